@@ -36,7 +36,7 @@ async fn main() -> ExitCode {
     println!("seed {}, {:?}, {} minutes", plan.seed, plan.wiring, options.minutes);
     let report = chaos::run(plan).await;
     println!("{report}");
-    if report.is_good() { ExitCode::SUCCESS } else { report_failure(&report, &options) }
+    if report.passed() { ExitCode::SUCCESS } else { report_failure(&report, &options) }
 }
 
 /// Writes the histories, and prints their paths and the command that reproduces the run.
@@ -46,6 +46,9 @@ fn report_failure(report: &Report, options: &Options) -> ExitCode {
         Err(error) => eprintln!("error: cannot write the histories: {error}"),
     }
     let proxied = if options.proxied { " --proxied" } else { "" };
-    println!("to reproduce: cargo xtask chaos --minutes {} --seed {}{proxied}", options.minutes, options.seed);
+    println!(
+        "to reproduce: cargo xtask chaos --minutes {} --seed {}{proxied}",
+        options.minutes, options.seed
+    );
     ExitCode::FAILURE
 }

@@ -17,13 +17,13 @@ use secrecy::SecretString;
 use serde_json::json;
 use workers::{RealTools, StepTools as _};
 
-use super::exam::{Examined, assert_covered};
+use super::exam::{TestTarget, assert_covered};
 
 #[tokio::test]
 async fn iam_users_pass_the_conformance_suite() {
     let (moto, access) = start_with_access_checks(&["deploy"]).await;
-    let subject = Examined { role: Some("dba"), ..test_target(&moto) };
-    let reports = subject.pass_with(Some(access)).await;
+    let subject = TestTarget { role: Some("dba"), ..test_target(&moto) };
+    let reports = subject.run_suite_with_access(Some(access)).await;
     assert_covered("aws-iam", "moto 5.2, not AWS itself", &reports);
 }
 
@@ -99,7 +99,7 @@ async fn start_with_access_checks(users: &[&str]) -> (Moto, Material) {
         moto.iam("create_user", json!({ "UserName": user })).await.unwrap();
     }
     moto.iam("create_group", json!({ "GroupName": "dba" })).await.unwrap();
-    let (id, secret) = moto.start_with_access_checks().await;
+    let (id, secret) = moto.enable_auth().await;
     (moto, material(&id, &secret))
 }
 
@@ -108,8 +108,8 @@ fn material(id: &str, secret: &str) -> Material {
     Material::new(named.map(|(name, text)| (name.to_owned(), SecretString::from(text))))
 }
 
-fn test_target(moto: &Moto) -> Examined<'static> {
-    Examined {
+fn test_target(moto: &Moto) -> TestTarget<'static> {
+    TestTarget {
         kind: "aws-iam",
         params: [("region", "us-east-1".to_owned()), ("endpoint_url", moto.endpoint())].into(),
         password: None,

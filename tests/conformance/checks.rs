@@ -8,11 +8,11 @@ use provider_sdk::{
 };
 use secrecy::SecretString;
 
-use crate::exam::Examined;
+use crate::exam::TestTarget;
 
 /// Checks that each TLS mode verifies what it should, and that an error names the mode that would work. The server's certificate
 /// must be issued by `ca_file` and be valid for `127.0.0.1` but not for `localhost`.
-pub async fn tls_modes(subject: &Examined<'_>, access: &Material, ca_file: &Path) {
+pub async fn tls_modes(subject: &TestTarget<'_>, access: &Material, ca_file: &Path) {
     let ca = std::fs::read_to_string(ca_file).unwrap().replace('\n', "\r\n  ");
     let other_ca = Client::named("other").authority;
     let connect = |host: &str, mode: &str, ca: Option<&str>| {

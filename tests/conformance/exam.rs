@@ -18,8 +18,7 @@ const README: &str = include_str!("../../README.md");
 const KINDS_THAT_LIST_USERS: [&str; 4] = ["mysql", "postgres", "rabbitmq", "redis"];
 
 /// A target to run the conformance suite against.
-#[deprecated(note = "Examined=>TestTarget")]
-pub struct Examined<'a> {
+pub struct TestTarget<'a> {
     pub kind: &'static str,
     pub params: BTreeMap<&'static str, String>,
     pub password: Option<&'a str>,
@@ -32,7 +31,7 @@ pub struct Examined<'a> {
     pub outage: Option<&'a dyn ServerOutage>,
 }
 
-impl Examined<'_> {
+impl TestTarget<'_> {
     pub fn target(&self) -> Target {
         let params = self.params.iter().map(|(name, value)| ((*name).to_owned(), value.clone()));
         Target {
@@ -62,7 +61,11 @@ impl Examined<'_> {
     }
 
     /// Checks that a login's session and rights are listed, that rotation kept the rights, and that closing needs no password.
-    async fn check_sessions_and_close_user(&self, suite: &ConformanceSuite<'_>, rights_before: &RightsByName) {
+    async fn check_sessions_and_close_user(
+        &self,
+        suite: &ConformanceSuite<'_>,
+        rights_before: &RightsByName,
+    ) {
         let provider = suite.tools.provider(&suite.target, suite.access.as_ref()).unwrap();
         let user = self.strategy.usernames()[0];
         let random = |name: &str| Login::new(name, suite.tools.generate_password(&suite.target.secrets));
@@ -74,7 +77,8 @@ impl Examined<'_> {
         .await;
         if let Some(application) = self.application.filter(|_| KINDS_THAT_LIST_USERS.contains(&self.kind)) {
             let mut open =
-                eventually("a session to open", suite.step_timeout, async || application.open(&login).await).await;
+                eventually("a session to open", suite.step_timeout, async || application.open(&login).await)
+                    .await;
             // A pooler connects to the server at the first query.
             assert!(open.is_alive().await);
             eventually("the session to be listed", suite.step_timeout, async || {
@@ -101,7 +105,8 @@ impl Examined<'_> {
 
     async fn rights(&self, suite: &ConformanceSuite<'_>) -> RightsByName {
         let names = self.strategy.usernames().into_iter().chain(self.role).map(str::to_owned).collect();
-        suite.tools
+        suite
+            .tools
             .provider(&suite.target, suite.access.as_ref())
             .unwrap()
             .inspector()
@@ -111,14 +116,12 @@ impl Examined<'_> {
     }
 
     /// Runs the conformance suite, and panics with all reports if any check fails.
-    #[deprecated(note = "pass=>run_suite")]
-    pub async fn pass(&self) -> Vec<CheckReport> {
-        self.pass_with(self.password.map(|password| SecretString::from(password).into())).await
+    pub async fn run_suite(&self) -> Vec<CheckReport> {
+        self.run_suite_with_access(self.password.map(|password| SecretString::from(password).into())).await
     }
 
     /// Runs the conformance suite for a kind whose admin credentials are more than a password.
-    #[deprecated(note = "pass_with=>run_suite_with_access")]
-    pub async fn pass_with(&self, access: Option<Material>) -> Vec<CheckReport> {
+    pub async fn run_suite_with_access(&self, access: Option<Material>) -> Vec<CheckReport> {
         let kind = provider_sdk::target::find_target_kind(self.kind).unwrap();
         let target = self.target();
         assert_eq!(kind.check(&target), Ok(()));

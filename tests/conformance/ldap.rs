@@ -16,7 +16,7 @@ use tokio::sync::Mutex;
 
 use super::{
     checks,
-    exam::{Examined, assert_covered},
+    exam::{TestTarget, assert_covered},
 };
 
 const ADMIN: &str = "cn=revolve,dc=example,dc=com";
@@ -85,7 +85,7 @@ const ACCESS: &str = "\
 access to attrs=userPassword by dn.exact=cn=revolve,dc=example,dc=com write by anonymous auth
 access to * by dn.exact=cn=revolve,dc=example,dc=com write by users read";
 
-fn test_target(server: &Slapd, strategy: Strategy) -> Examined<'static> {
+fn test_target(server: &Slapd, strategy: Strategy) -> TestTarget<'static> {
     let params = [
         ("host", "127.0.0.1".to_owned()),
         ("port", server.port().to_string()),
@@ -100,8 +100,8 @@ fn ldap_target<'a>(
     password: &'a str,
     strategy: Strategy,
     role: &'a str,
-) -> Examined<'a> {
-    Examined {
+) -> TestTarget<'a> {
+    TestTarget {
         kind: "ldap",
         params,
         password: Some(password),
@@ -113,13 +113,13 @@ fn ldap_target<'a>(
     }
 }
 
-fn provider(subject: &Examined<'_>) -> Box<dyn Provider> {
+fn provider(subject: &TestTarget<'_>) -> Box<dyn Provider> {
     let access = SecretString::from(subject.password.unwrap()).into();
     target::connect(&subject.target(), Some(&access), &NodeSettings::default()).unwrap()
 }
 
 /// Returns the preflight messages for a rotation whose passwords must stay valid for `lifetime`.
-async fn preflight_messages(subject: &Examined<'_>, lifetime: Span) -> Vec<String> {
+async fn preflight_messages(subject: &TestTarget<'_>, lifetime: Span) -> Vec<String> {
     let requirements = Requirements { lifetime: Some(lifetime), ..Requirements::rotation(&subject.strategy) };
     provider(subject).check(requirements).await.unwrap().into_iter().map(|issue| issue.message).collect()
 }
@@ -135,9 +135,9 @@ fn alternating(first: &str, second: &str) -> Strategy {
 #[tokio::test]
 async fn openldap_passes_the_conformance_suite() {
     let server = Slapd::start(ENTRIES, ACCESS).await;
-    test_target(&server, alternating("shop_a", "shop_b")).pass().await;
-    test_target(&server, Strategy::SingleUser { username: "lonely".into() }).pass().await;
-    let reports = test_target(&server, overlapping()).pass().await;
+    test_target(&server, alternating("shop_a", "shop_b")).run_suite().await;
+    test_target(&server, Strategy::SingleUser { username: "lonely".into() }).run_suite().await;
+    let reports = test_target(&server, overlapping()).run_suite().await;
     let admin = Login::new("CN=Revolve, dc=example,dc=com", SecretString::from("administrator"));
     checks::admin_is_never_disabled(&*provider(&test_target(&server, overlapping())), &admin).await;
     assert_covered("ldap", "OpenLDAP 2.5", &reports);
@@ -164,11 +164,14 @@ async fn retiring_keeps_other_passwords_and_an_inconclusive_probe_is_no_refusal(
     for login in [&foreign, &new] {
         assert_eq!(directory.probe(login).await, Probe::Live);
     }
-    assert!(matches!(directory.probe(&login("")).await, Probe::Unknown(_)), "an empty password binds anonymously");
+    assert!(
+        matches!(directory.probe(&login("")).await, Probe::Unknown(_)),
+        "an empty password binds anonymously"
+    );
 
     server.stop().await;
     assert!(matches!(directory.probe(&old).await, Probe::Unknown(_)));
-    server.start_again().await;
+    server.start_existing().await;
     directory.verify(&new).await.unwrap();
 
     subject.params.insert("ca_file", server.certificate().display().to_string());
@@ -190,7 +193,10 @@ async fn preflight_reports_group_and_permission_problems() {
     let issues = provider(&subject).check(requirements).await.unwrap();
     assert!(issues.len() == 2 && issues[1].message.contains("outlive a grant"), "{issues:?}");
     let suggested_fix = issues[0].fix.as_deref().unwrap();
-    assert!(suggested_fix.contains("uid=lonely,ou=people,dc=example,dc=com") && suggested_fix.contains(OPERATORS), "{suggested_fix}");
+    assert!(
+        suggested_fix.contains("uid=lonely,ou=people,dc=example,dc=com") && suggested_fix.contains(OPERATORS),
+        "{suggested_fix}"
+    );
 
     subject.params.insert("admin_user", "cn=guest,dc=example,dc=com".into());
     let strategy = overlapping();
@@ -209,18 +215,28 @@ async fn start_with_policy_and_access(limits: &str, access: &str) -> Slapd {
         "{ENTRIES}\ndn: cn=policy,dc=example,dc=com\nobjectClass: organizationalRole\nobjectClass: pwdPolicy\ncn: policy\n\
          pwdAttribute: userPassword\n{limits}\n"
     );
-    Slapd::with(&policy, access, "overlay ppolicy\nppolicy_default cn=policy,dc=example,dc=com\nlastbind on")
-        .await
+    Slapd::start_with_overlays(
+        &policy,
+        access,
+        "overlay ppolicy\nppolicy_default cn=policy,dc=example,dc=com\nlastbind on",
+    )
+    .await
 }
 
 /// The policies reject hashes and lock out quickly. A password history prevents a rollback, so the single user has none.
 pub async fn openldap_with_policies() {
     let limits = "pwdCheckQuality: 2\npwdMinLength: 8\npwdMaxAge: 7776000\npwdMinAge: 3600\npwdLockout: TRUE\npwdMaxFailure: 3";
     let with_history = format!("{limits}\npwdInHistory: 2");
-    let (no_history_server, history_server) = tokio::join!(start_with_policy(limits), start_with_policy(&with_history));
-    tokio::join!(async { test_target(&history_server, alternating("shop_a", "shop_b")).pass().await }, async {
-        test_target(&no_history_server, Strategy::SingleUser { username: "lonely".into() }).pass().await
-    },);
+    let (no_history_server, history_server) =
+        tokio::join!(start_with_policy(limits), start_with_policy(&with_history));
+    tokio::join!(
+        async { test_target(&history_server, alternating("shop_a", "shop_b")).run_suite().await },
+        async {
+            test_target(&no_history_server, Strategy::SingleUser { username: "lonely".into() })
+                .run_suite()
+                .await
+        },
+    );
 }
 
 /// A replica that the suite stops and restarts.
@@ -234,25 +250,25 @@ impl ServerOutage for Replica {
     }
 
     async fn end(&self) -> Result<(), BoxError> {
-        self.0.lock().await.start_again().await;
+        self.0.lock().await.start_existing().await;
         Ok(())
     }
 }
 
 pub async fn openldap_with_a_replica() {
-    let provider = Slapd::with(ENTRIES, ACCESS, "overlay syncprov").await;
+    let provider = Slapd::start_with_overlays(ENTRIES, ACCESS, "overlay syncprov").await;
     let source = format!("ldap://127.0.0.1:{}", provider.port());
     let syncrepl = format!(
         "syncrepl rid=001 provider={source} type=refreshAndPersist retry=\"1 +\" searchbase=dc=example,dc=com bindmethod=simple \
          binddn={ADMIN} credentials=administrator\nupdateref {source}"
     );
-    let replica = Slapd::with("", ACCESS, &syncrepl).await;
+    let replica = Slapd::start_with_overlays("", ACCESS, &syncrepl).await;
     let endpoints = format!("127.0.0.1:{}", replica.port());
     let replica = Replica(Mutex::new(replica));
     for strategy in [alternating("shop_a", "shop_b"), overlapping()] {
-        let mut subject = Examined { outage: Some(&replica), ..test_target(&provider, strategy) };
+        let mut subject = TestTarget { outage: Some(&replica), ..test_target(&provider, strategy) };
         subject.params.insert("endpoints", endpoints.clone());
-        subject.pass().await;
+        subject.run_suite().await;
     }
 }
 
@@ -274,7 +290,7 @@ pub async fn directory_server_389() {
     };
     let single = || Strategy::SingleUser { username: "lonely".into() };
     for strategy in [overlapping(), alternating("shop_a", "shop_b"), single()] {
-        test_target(strategy).pass().await;
+        test_target(strategy).run_suite().await;
     }
     // Changes by a password administrator count as resets, and Revolve cannot read this policy.
     let reset = format!(
@@ -307,8 +323,11 @@ pub async fn active_directory() {
     for strategy in [alternating("shop_a", "shop_b"), single()] {
         let subject = test_target(strategy);
         let messages = preflight_messages(&subject, Span::days(90)).await;
-        assert!(messages.iter().any(|message| message.contains("expires after 42d (`maxPwdAge`")), "{messages:?}");
-        subject.pass().await;
+        assert!(
+            messages.iter().any(|message| message.contains("expires after 42d (`maxPwdAge`")),
+            "{messages:?}"
+        );
+        subject.run_suite().await;
     }
     server.tool(&[
         "user",
@@ -357,13 +376,18 @@ async fn preflight_reports_how_a_password_policy_affects_rotation() {
     let server = start_with_policy(limits).await;
     let subject = test_target(&server, Strategy::SingleUser { username: "lonely".into() });
     let messages = preflight_messages(&subject, Span::days(30)).await;
-    for (message, expected) in
-        messages.iter().zip(["expires after 1h (`pwdMaxAge`", "cannot be changed for 10m", "one wrong password"])
-    {
+    for (message, expected) in messages.iter().zip([
+        "expires after 1h (`pwdMaxAge`",
+        "cannot be changed for 10m",
+        "one wrong password",
+    ]) {
         assert!(message.contains(expected), "{message}");
     }
     assert_eq!(messages.len(), 3, "{messages:?}");
-    assert!(!preflight_messages(&subject, Span::minutes(30)).await[0].contains("expires"), "the maximum age is sufficient");
+    assert!(
+        !preflight_messages(&subject, Span::minutes(30)).await[0].contains("expires"),
+        "the maximum age is sufficient"
+    );
     let fault = provider(&subject).preflight(Requirements::rotation(&subject.strategy)).await.unwrap_err();
     assert!(fault.message.contains("one wrong password") && !fault.message.contains("expires"), "{fault}");
 }
@@ -395,11 +419,13 @@ async fn a_rotated_entry_does_not_have_to_change_its_password() {
     let fault = directory.verify(&new).await.unwrap_err();
     assert!(fault.message.contains("must change its password"), "{fault}");
     let requirements = Requirements { current: Some(&old), ..Requirements::rotation(&subject.strategy) };
-    assert!(directory.check(requirements).await.unwrap().iter().any(|it| it.severity == IssueSeverity::LockedOut));
+    assert!(
+        directory.check(requirements).await.unwrap().iter().any(|it| it.severity == IssueSeverity::LockedOut)
+    );
 }
 
 /// Expects `lonely` to be marked as having to change its password. Preflight reports that, and a new password works.
-async fn assert_must_change_flag_is_cleared(subject: &Examined<'_>, current: &str) {
+async fn assert_must_change_flag_is_cleared(subject: &TestTarget<'_>, current: &str) {
     let directory = provider(subject);
     let [current, new] =
         [current, "The newer passw0rd"].map(|it| Login::new("lonely", SecretString::from(it)));
@@ -449,7 +475,7 @@ async fn login_activity_is_reported_when_the_directory_records_binds() {
 
 #[tokio::test]
 async fn client_certificate_is_presented_when_the_server_requires_one() {
-    let server = Slapd::start_asking_for_certificates(ENTRIES, ACCESS).await;
+    let server = Slapd::start_with_mutual_tls(ENTRIES, ACCESS).await;
     let mut subject = test_target(&server, overlapping());
     subject.params.insert("ca_file", server.certificate().display().to_string());
     subject.params.insert("port", server.tls_port().to_string());

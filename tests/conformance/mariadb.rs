@@ -17,8 +17,8 @@ use secrecy::SecretString;
 
 use super::{
     checks,
-    exam::{Examined, assert_covered},
-    topologies::mysql::follow_mariadb,
+    exam::{TestTarget, assert_covered},
+    topologies::mysql::start_mariadb_replication,
 };
 
 pub const SETUP: &str = "CREATE USER revolve@'%' IDENTIFIED BY 'administrator'; \
@@ -29,8 +29,7 @@ pub const SETUP: &str = "CREATE USER revolve@'%' IDENTIFIED BY 'administrator'; 
     CREATE USER app@'%' ACCOUNT LOCK; GRANT SELECT ON shop.* TO app@'%'; \
     CREATE USER app_a@'%' ACCOUNT LOCK; GRANT orders TO app_a@'%'; SET DEFAULT ROLE orders FOR app_a@'%'; \
     CREATE USER app_b@'%' ACCOUNT LOCK; GRANT orders TO app_b@'%'; SET DEFAULT ROLE orders FOR app_b@'%'";
-#[deprecated(note = "WITHIN=>TIMEOUT")]
-pub const WITHIN: Duration = Duration::from_secs(30);
+pub const TIMEOUT: Duration = Duration::from_secs(30);
 
 pub struct App<'a>(pub &'a MySql);
 struct OpenSession(Client);
@@ -46,13 +45,12 @@ impl TestApplication for App<'_> {
 #[async_trait]
 impl ApplicationSession for OpenSession {
     async fn is_alive(&mut self) -> bool {
-        self.0.ask("SELECT 1").await.is_ok()
+        self.0.query("SELECT 1").await.is_ok()
     }
 }
 
-#[deprecated(note = "examined=>test_target")]
-pub fn examined<'a>(server: &MySql, strategy: Strategy, application: &'a App<'a>) -> Examined<'a> {
-    Examined {
+pub fn test_target<'a>(server: &MySql, strategy: Strategy, application: &'a App<'a>) -> TestTarget<'a> {
+    TestTarget {
         kind: "mysql",
         params: [
             ("host", "127.0.0.1".to_owned()),
@@ -70,7 +68,7 @@ pub fn examined<'a>(server: &MySql, strategy: Strategy, application: &'a App<'a>
     }
 }
 
-pub fn connect(subject: &Examined<'_>) -> Box<dyn Provider> {
+pub fn connect(subject: &TestTarget<'_>) -> Box<dyn Provider> {
     let access = SecretString::from("administrator").into();
     target::connect(&subject.target(), Some(&access), &NodeSettings::default()).unwrap()
 }
@@ -79,8 +77,7 @@ pub fn overlapping() -> Strategy {
     Strategy::Overlapping { username: "app".into() }
 }
 
-#[deprecated(note = "in_turn=>alternating")]
-pub fn in_turn() -> Strategy {
+pub fn alternating() -> Strategy {
     Strategy::AlternatingUsers { usernames: ["app_a".into(), "app_b".into()] }
 }
 
@@ -93,13 +90,13 @@ async fn mariadb_passes_the_conformance_suite() {
     let server = MySql::mariadb(&[]).await;
     server.run(SETUP).await;
     let application = App(&server);
-    let reports = examined(&server, overlapping(), &application).pass().await;
-    for strategy in [in_turn(), Strategy::SingleUser { username: "app".into() }] {
-        examined(&server, strategy, &application).pass().await;
+    let reports = test_target(&server, overlapping(), &application).run_suite().await;
+    for strategy in [alternating(), Strategy::SingleUser { username: "app".into() }] {
+        test_target(&server, strategy, &application).run_suite().await;
     }
     assert_eq!(server.run("SELECT User FROM mysql.user WHERE User LIKE 'revolve\\_%'").await, "");
     checks::admin_is_never_disabled(
-        &*connect(&examined(&server, in_turn(), &application)),
+        &*connect(&test_target(&server, alternating(), &application)),
         &login("revolve", "administrator"),
     )
     .await;
@@ -115,9 +112,9 @@ async fn missing_privileges_are_reported_with_the_grants_that_fix_them() {
         .await;
     server.run("REVOKE ADMIN OPTION FOR orders FROM revolve@'%'").await;
     let application = App(&server);
-    let subject = examined(&server, in_turn(), &application);
+    let subject = test_target(&server, alternating(), &application);
     let provider = connect(&subject);
-    let strategy = in_turn();
+    let strategy = alternating();
     let requirements =
         Requirements { break_glass_roles: &["orders".to_owned()], ..Requirements::rotation(&strategy) };
     let issues = provider.check(requirements).await.unwrap();
@@ -138,7 +135,7 @@ async fn server_at_its_connection_limit_is_rotated_and_old_sessions_closed() {
     let server = MySql::mariadb(&["--max-connections=10"]).await;
     server.run(SETUP).await;
     let application = App(&server);
-    let provider = connect(&examined(&server, overlapping(), &application));
+    let provider = connect(&test_target(&server, overlapping(), &application));
     let (old, new) = (login("app", "the old password"), login("app", "the new password"));
     provider.install(&InstallRequest::initial(&old)).await.unwrap();
     let mut sessions = Vec::new();
@@ -148,16 +145,20 @@ async fn server_at_its_connection_limit_is_rotated_and_old_sessions_closed() {
     assert!(sessions.len() > 5, "{}", sessions.len());
 
     // Only one connection is reserved for admins, and the previous admin session may take a moment to close.
-    eventually("the new password to be installed", WITHIN, async || provider.install(&InstallRequest::initial(&new)).await)
-        .await;
+    eventually("the new password to be installed", TIMEOUT, async || {
+        provider.install(&InstallRequest::initial(&new)).await
+    })
+    .await;
     let probe = provider.probe(&new).await;
     assert!(matches!(probe, Probe::Unknown(_)), "a probe of a full server is inconclusive: {probe:?}");
     let retirement = RetireRequest { login: &old, survivor: Some(&new) };
-    eventually("the old password to be retired", WITHIN, async || provider.retire(&retirement).await).await;
-    let closed = eventually("the old sessions to be closed", WITHIN, async || provider.sever(&retirement).await).await;
+    eventually("the old password to be retired", TIMEOUT, async || provider.retire(&retirement).await).await;
+    let closed =
+        eventually("the old sessions to be closed", TIMEOUT, async || provider.sever(&retirement).await)
+            .await;
     assert_eq!(usize::try_from(closed.count).unwrap(), sessions.len());
     for client in &mut sessions {
-        assert!(client.ask("SELECT 1").await.is_err());
+        assert!(client.query("SELECT 1").await.is_err());
     }
     assert_eq!(provider.probe(&new).await, Probe::Live);
     assert!(matches!(provider.probe(&old).await, Probe::Refused(_)));
@@ -169,7 +170,7 @@ async fn password_rejected_by_policy_changes_nothing_and_is_not_leaked() {
     server.run(SETUP).await;
     server.run("INSTALL SONAME 'simple_password_check'").await;
     let application = App(&server);
-    let provider = connect(&examined(&server, in_turn(), &application));
+    let provider = connect(&test_target(&server, alternating(), &application));
 
     let overlapping = overlapping();
     let issues = provider.check(Requirements::rotation(&overlapping)).await.unwrap();
@@ -177,7 +178,7 @@ async fn password_rejected_by_policy_changes_nothing_and_is_not_leaked() {
         issues.iter().filter(|issue| issue.severity == IssueSeverity::Refused).collect();
     assert!(refused.len() == 1 && refused[0].message.contains("simple_password_check"), "{issues:?}");
 
-    provider.preflight(Requirements::rotation(&in_turn())).await.unwrap();
+    provider.preflight(Requirements::rotation(&alternating())).await.unwrap();
     let weak = login("app_a", "OnlyLettersAnd1Digit");
     let fault = provider.install(&InstallRequest::initial(&weak)).await.unwrap_err();
     assert!(
@@ -199,13 +200,13 @@ async fn login_is_retired_on_undeclared_replicas() {
         MySql::mariadb(&["--server-id=1", "--log-bin=changes"]),
         MySql::mariadb(&["--server-id=2", "--read-only"]),
     );
-    follow_mariadb(&replica, &primary).await;
+    start_mariadb_replication(&replica, &primary).await;
     primary.run(SETUP).await;
     let application = App(&primary);
-    let mut subject = examined(&primary, overlapping(), &application);
+    let mut subject = test_target(&primary, overlapping(), &application);
     let provider = connect(&subject);
     let replica_address = format!("127.0.0.1:{}", replica.port());
-    eventually("the replica to be discovered", WITHIN, async || {
+    eventually("the replica to be discovered", TIMEOUT, async || {
         let places = provider.places().await.unwrap();
         places.iter().any(|place| place.name == replica_address && place.hindrance.is_none())
     })
@@ -228,12 +229,12 @@ async fn login_is_retired_on_undeclared_replicas() {
     };
     assert!(at_replica().await.is_lagging());
     replica.run("START SLAVE SQL_THREAD").await;
-    eventually("the new password at the replica", WITHIN, async || at_replica().await == Probe::Live).await;
+    eventually("the new password at the replica", TIMEOUT, async || at_replica().await == Probe::Live).await;
     let retirement = RetireRequest { login: &old, survivor: Some(&new) };
     provider.retire(&retirement).await.unwrap();
     assert_eq!(provider.sever(&retirement).await.unwrap(), ClosedSessions { count: 1, missed: Vec::new() });
-    assert!(session.ask("SELECT 1").await.is_err());
-    eventually("every server to refuse the old login", WITHIN, async || {
+    assert!(session.query("SELECT 1").await.is_err());
+    eventually("every server to refuse the old login", TIMEOUT, async || {
         let probes = provider.probe_everywhere(&old).await;
         probes.len() == 2 && probes.iter().all(|(_, probe)| matches!(probe, Probe::Refused(_)))
     })
@@ -261,7 +262,7 @@ async fn accounts_with_the_same_name_rotate_together_and_keep_their_plugin() {
         ))
         .await;
     let application = App(&server);
-    let provider = connect(&examined(&server, overlapping(), &application));
+    let provider = connect(&test_target(&server, overlapping(), &application));
     let (leaked, new) = (login("far", "leaked"), login("far", "the new one"));
     let strategy = Strategy::Overlapping { username: "far".into() };
     let fault = provider.preflight(Requirements::rotation(&strategy)).await.unwrap_err();
@@ -284,7 +285,10 @@ async fn accounts_with_the_same_name_rotate_together_and_keep_their_plugin() {
     let last = login("far", "the last one");
     provider.install(&InstallRequest::initial(&last)).await.unwrap();
     let probes = provider.probe_everywhere(&last).await;
-    assert!(matches!(&probes[..], [(_, Probe::Live), (_, Probe::Admitted(_))]), "both should be unlocked: {probes:?}");
+    assert!(
+        matches!(&probes[..], [(_, Probe::Live), (_, Probe::Admitted(_))]),
+        "both should be unlocked: {probes:?}"
+    );
     let plugins =
         "SELECT Host, JSON_VALUE(Priv, '$.plugin') FROM mysql.global_priv WHERE User = 'far' ORDER BY Host";
     let plugins = server.run(plugins).await;
@@ -298,7 +302,7 @@ async fn sessions_are_closed_with_the_amazon_rds_procedure() {
     server.run(SETUP).await;
     server.run("REVOKE CONNECTION ADMIN ON *.* FROM revolve@'%'").await;
     let application = App(&server);
-    let provider = connect(&examined(&server, overlapping(), &application));
+    let provider = connect(&test_target(&server, overlapping(), &application));
     let (strategy, old) = (overlapping(), login("app", "the old password"));
     let fault = provider.preflight(Requirements::rotation(&strategy)).await.unwrap_err();
     assert!(fault.message.contains("may not terminate other users' sessions"), "{fault}");
@@ -314,7 +318,7 @@ async fn sessions_are_closed_with_the_amazon_rds_procedure() {
     let retirement = RetireRequest { login: &old, survivor: None };
     provider.retire(&retirement).await.unwrap();
     assert_eq!(provider.sever(&retirement).await.unwrap().count, 1);
-    assert!(session.ask("SELECT 1").await.is_err());
+    assert!(session.query("SELECT 1").await.is_err());
 }
 
 #[tokio::test]
@@ -322,7 +326,7 @@ async fn login_activity_is_detected_even_for_short_sessions() {
     let server = MySql::mariadb(&[]).await;
     server.run(SETUP).await;
     let application = App(&server);
-    let provider = connect(&examined(&server, overlapping(), &application));
+    let provider = connect(&test_target(&server, overlapping(), &application));
     let old = login("app", "the old password");
     provider.install(&InstallRequest::initial(&old)).await.unwrap();
     let long_ago = async || provider.inspector().logins_since(&old, Time(0)).await.unwrap();
@@ -339,10 +343,12 @@ async fn login_activity_is_detected_even_for_short_sessions() {
     );
     let (activity, ()) = tokio::join!(provider.inspector().logins_since(&old, later), async {
         for _ in 0..5 {
-            server.open("app", old.password()).await.unwrap().ask("SELECT SLEEP(0.1)").await.unwrap();
+            server.open("app", old.password()).await.unwrap().query("SELECT SLEEP(0.1)").await.unwrap();
         }
     });
-    assert!(matches!(activity.unwrap(), LoginActivity::Active(clients) if clients.contains("from 127.0.0.1")));
+    assert!(
+        matches!(activity.unwrap(), LoginActivity::Active(clients) if clients.contains("from 127.0.0.1"))
+    );
 }
 
 #[tokio::test]
@@ -351,7 +357,7 @@ async fn user_that_requires_tls_is_only_rotated_over_tls() {
     server.run(SETUP).await;
     server.run("ALTER USER app@'%' REQUIRE SSL").await;
     let application = App(&server);
-    let mut subject = examined(&server, overlapping(), &application);
+    let mut subject = test_target(&server, overlapping(), &application);
     // Without TLS the server also rejects the correct password, which could be mistaken for proof that it is retired.
     let fault = connect(&subject).preflight(Requirements::rotation(&overlapping())).await.unwrap_err();
     assert!(fault.message.contains("tls: verify"), "{fault}");
@@ -374,7 +380,7 @@ async fn user_that_requires_x509_is_rotated_with_a_client_certificate() {
     server.run(SETUP).await;
     server.run("ALTER USER app@'%' REQUIRE X509").await;
     let application = App(&server);
-    let mut subject = examined(&server, overlapping(), &application);
+    let mut subject = test_target(&server, overlapping(), &application);
     subject.params.insert("ca_file", server.certificate().display().to_string());
     let strategy = overlapping();
     let fault = connect(&subject).preflight(Requirements::rotation(&strategy)).await.unwrap_err();
@@ -399,13 +405,17 @@ async fn removing_a_temporary_user_lists_the_objects_it_defined() {
     let server = MySql::mariadb(&[]).await;
     server.run(SETUP).await;
     let application = App(&server);
-    let provider = connect(&examined(&server, overlapping(), &application));
+    let provider = connect(&test_target(&server, overlapping(), &application));
     let temporary_login = login("revolve_bg_1_test", "lent for a while");
-    let temporary =
-        TemporaryUser { login: temporary_login.clone(), role: "orders".into(), may: None, valid_until: Time(0) };
+    let temporary = TemporaryUser {
+        login: temporary_login.clone(),
+        role: "orders".into(),
+        may: None,
+        valid_until: Time(0),
+    };
     provider.temporary_users().install_user(&temporary).await.unwrap();
     let mut session = server.open(&temporary_login.principal, temporary_login.password()).await.unwrap();
-    session.ask("CREATE VIEW shop.seen AS SELECT 1 AS one").await.unwrap();
+    session.query("CREATE VIEW shop.seen AS SELECT 1 AS one").await.unwrap();
     let note = provider.temporary_users().remove_user(&temporary_login.principal, "orders").await.unwrap();
     assert!(note.contains("view shop.seen"), "{note}");
     assert!(provider.temporary_users().remove_user("app", "orders").await.is_err());
@@ -415,7 +425,7 @@ async fn removing_a_temporary_user_lists_the_objects_it_defined() {
 async fn access_to_all_tables_is_detected_through_nested_roles() {
     let server = MySql::mariadb(&[]).await;
     server.run(SETUP).await;
-    let provider = connect(&examined(&server, overlapping(), &App(&server)));
+    let provider = connect(&test_target(&server, overlapping(), &App(&server)));
     assert_eq!(provider.temporary_users().right_to_all_data("orders").await.unwrap(), None);
     server.run("CREATE ROLE wide; GRANT SELECT ON *.* TO wide; GRANT wide TO orders").await;
     let right = provider.temporary_users().right_to_all_data("orders").await.unwrap();

@@ -6,7 +6,7 @@ use provider_sdk::{
     InstallRequest, IssueSeverity, Login, PreflightIssue, Probe, Provider, Requirements, RetireRequest,
 };
 
-use crate::mariadb::{App, connect, examined, in_turn, login, may, overlapping, second_user};
+use crate::mariadb::{App, alternating, connect, login, may, overlapping, second_user, test_target};
 
 /// Creates the accounts that the conformance suite uses.
 pub const SETUP: &str = "CREATE USER revolve@'%' IDENTIFIED BY 'administrator'; \
@@ -29,7 +29,7 @@ async fn is_live(provider: &dyn Provider, login: &Login) -> bool {
 /// All cases share one server, because it takes seconds to start.
 #[tokio::test]
 async fn mysql_rotates_in_common_configurations() {
-    let server = MySql::itself(&["--password-history=5"]).await;
+    let server = MySql::start_mysql(&["--password-history=5"]).await;
     server.run(SETUP).await;
     old_passwords_are_retired_despite_password_history(&server).await;
     current_password_is_kept_even_if_it_is_the_secondary(&server).await;
@@ -37,16 +37,16 @@ async fn mysql_rotates_in_common_configurations() {
     accounts_for_other_hosts_are_retired_too(&server).await;
     admin_with_all_privileges_passes_preflight(&server).await;
     failed_login_limit_is_reported(&server).await;
-    second_user::is_as_good_as_the_first(&server, |role, user| format!("SET DEFAULT ROLE {role} TO {user}"))
+    second_user::check_matches_first_user(&server, |role, user| format!("SET DEFAULT ROLE {role} TO {user}"))
         .await;
     only_roles_and_revokes_that_have_an_effect_are_compared(&server).await;
     server.run("CREATE ROLE everybody; SET GLOBAL mandatory_roles = 'everybody'").await;
-    may::holds(&server, 1).await;
+    may::check_lease_permissions(&server, 1).await;
 }
 
 async fn old_passwords_are_retired_despite_password_history(server: &MySql) {
     let application = App(server);
-    let provider = connect(&examined(server, overlapping(), &application));
+    let provider = connect(&test_target(server, overlapping(), &application));
     let [first, second, third] =
         ["the first one", "the second one", "the third one"].map(|it| login("app", it));
     provider.install(&InstallRequest::initial(&first)).await.unwrap();
@@ -75,7 +75,7 @@ async fn current_password_is_kept_even_if_it_is_the_secondary(server: &MySql) {
         )
         .await;
     let application = App(server);
-    let provider = connect(&examined(server, overlapping(), &application));
+    let provider = connect(&test_target(server, overlapping(), &application));
     let (current, new) = (login("two", "in use"), login("two", "the new one"));
     for _ in 0..2 {
         provider
@@ -90,7 +90,7 @@ async fn users_without_a_password_can_alternate(server: &MySql) {
     server.run("CREATE USER a@'%', b@'%'").await;
     let strategy = Strategy::AlternatingUsers { usernames: ["a".into(), "b".into()] };
     let application = App(server);
-    let provider = connect(&examined(server, strategy.clone(), &application));
+    let provider = connect(&test_target(server, strategy.clone(), &application));
     provider.preflight(Requirements::rotation(&strategy)).await.unwrap();
     let new = login("a", "the first one");
     provider.install(&InstallRequest::initial(&new)).await.unwrap();
@@ -105,23 +105,29 @@ async fn accounts_for_other_hosts_are_retired_too(server: &MySql) {
         )
         .await;
     let application = App(server);
-    let provider = connect(&examined(server, overlapping(), &application));
+    let provider = connect(&test_target(server, overlapping(), &application));
     let (leaked, new) = (login("far", "leaked"), login("far", "the new one"));
     let probes = provider.probe_everywhere(&leaked).await;
     assert!(matches!(&probes[1..], [(name, Probe::Admitted(_))] if name == "far@10.%"), "{probes:?}");
     provider.retire(&RetireRequest { login: &leaked, survivor: None }).await.unwrap();
     let probes = provider.probe_everywhere(&leaked).await;
-    assert!(probes.len() == 2 && probes.iter().all(|(_, probe)| matches!(probe, Probe::Refused(_))), "{probes:?}");
+    assert!(
+        probes.len() == 2 && probes.iter().all(|(_, probe)| matches!(probe, Probe::Refused(_))),
+        "{probes:?}"
+    );
     provider.install(&InstallRequest::initial(&new)).await.unwrap();
     let probes = provider.probe_everywhere(&new).await;
-    assert!(matches!(&probes[..], [(_, Probe::Live), (_, Probe::Admitted(_))]), "both should be unlocked: {probes:?}");
+    assert!(
+        matches!(&probes[..], [(_, Probe::Live), (_, Probe::Admitted(_))]),
+        "both should be unlocked: {probes:?}"
+    );
     let lock_query = "SELECT account_locked FROM mysql.user WHERE Host = '10.1.%'";
     assert_eq!(server.run(lock_query).await, "N", "the account with another password should stay unlocked");
 }
 
 async fn only_roles_and_revokes_that_have_an_effect_are_compared(server: &MySql) {
-    let (application, strategy) = (App(server), in_turn());
-    let provider = connect(&examined(server, in_turn(), &application));
+    let (application, strategy) = (App(server), alternating());
+    let provider = connect(&test_target(server, alternating(), &application));
     let fixes = async |change: &str| {
         server.run(change).await;
         let issues = provider.check(Requirements::rotation(&strategy)).await.unwrap();
@@ -142,9 +148,9 @@ async fn only_roles_and_revokes_that_have_an_effect_are_compared(server: &MySql)
 async fn admin_with_all_privileges_passes_preflight(server: &MySql) {
     server.run("CREATE USER root2@'%' IDENTIFIED BY 'administrator'; GRANT ALL ON *.* TO root2@'%' WITH GRANT OPTION").await;
     let application = App(server);
-    let mut subject = examined(server, in_turn(), &application);
+    let mut subject = test_target(server, alternating(), &application);
     subject.params.insert("admin_user", "root2".to_owned());
-    let (strategy, roles) = (in_turn(), ["orders".to_owned()]);
+    let (strategy, roles) = (alternating(), ["orders".to_owned()]);
     let requirements = Requirements { break_glass_roles: &roles, ..Requirements::rotation(&strategy) };
     assert_eq!(connect(&subject).check(requirements).await.unwrap(), []);
 }
@@ -152,7 +158,7 @@ async fn admin_with_all_privileges_passes_preflight(server: &MySql) {
 async fn failed_login_limit_is_reported(server: &MySql) {
     server.run("ALTER USER app@'%' FAILED_LOGIN_ATTEMPTS 2 PASSWORD_LOCK_TIME 1").await;
     let application = App(server);
-    let provider = connect(&examined(server, overlapping(), &application));
+    let provider = connect(&test_target(server, overlapping(), &application));
     let strategy = overlapping();
     let issues = provider.check(Requirements::rotation(&strategy)).await.unwrap();
     let missing: Vec<&PreflightIssue> =

@@ -14,7 +14,7 @@ use provider_sdk::{Login, NodeSettings};
 use tokio::sync::Mutex;
 use tokio_postgres::Client;
 
-use super::exam::{Examined, assert_covered};
+use super::exam::{TestTarget, assert_covered};
 
 const SETUP: &str = "CREATE ROLE revolve LOGIN CREATEROLE PASSWORD 'administrator'; \
     GRANT pg_signal_backend, pg_read_all_stats TO revolve; \
@@ -43,9 +43,8 @@ impl ApplicationSession for OpenSession {
     }
 }
 
-#[deprecated(note = "examined=>test_target")]
-fn examined<'a>(server: &Postgres, application: &'a dyn TestApplication) -> Examined<'a> {
-    Examined {
+fn test_target<'a>(server: &Postgres, application: &'a dyn TestApplication) -> TestTarget<'a> {
+    TestTarget {
         kind: "postgres",
         params: [
             ("host", server.host().to_owned()),
@@ -66,7 +65,7 @@ fn examined<'a>(server: &Postgres, application: &'a dyn TestApplication) -> Exam
 async fn postgres_passes_the_conformance_suite() {
     let server = Postgres::start().await;
     server.admin().await.batch_execute(SETUP).await.unwrap();
-    let reports = examined(&server, &App(server.address())).pass().await;
+    let reports = test_target(&server, &App(server.address())).run_suite().await;
     assert_covered("postgres", "PostgreSQL 13, 15, 17, 18", &reports);
 }
 
@@ -74,14 +73,14 @@ async fn postgres_passes_the_conformance_suite() {
 pub async fn with_a_standby_and_a_pooler() {
     let server = Postgres::start().await;
     server.admin().await.batch_execute(SETUP).await.unwrap();
-    let (standby, pooler) = tokio::join!(server.follow(), PgBouncer::start(&server));
+    let (standby, pooler) = tokio::join!(server.start_standby(), PgBouncer::start(&server));
     let application = App(port::loopback(pooler.port()));
-    let mut subject = examined(&server, &application);
+    let mut subject = test_target(&server, &application);
     subject.params.insert("standbys", standby.address().to_string());
     subject.params.insert("consumer_port", pooler.port().to_string());
     let standby = Standby(Mutex::new(standby));
     subject.outage = Some(&standby);
-    subject.pass().await;
+    subject.run_suite().await;
 }
 
 struct Standby(Mutex<Postgres>);
@@ -94,7 +93,7 @@ impl ServerOutage for Standby {
     }
 
     async fn end(&self) -> Result<(), BoxError> {
-        self.0.lock().await.start_again().await;
+        self.0.lock().await.start_existing().await;
         Ok(())
     }
 }

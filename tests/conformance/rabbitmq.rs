@@ -27,7 +27,7 @@ use tokio::{
 
 use super::{
     checks,
-    exam::{Examined, assert_covered},
+    exam::{TestTarget, assert_covered},
 };
 
 fn definitions() -> Value {
@@ -52,8 +52,12 @@ fn definitions() -> Value {
     })
 }
 
-fn test_target<'a>(broker: &RabbitMq, tls: bool, application: Option<&'a dyn TestApplication>) -> Examined<'a> {
-    Examined {
+fn test_target<'a>(
+    broker: &RabbitMq,
+    tls: bool,
+    application: Option<&'a dyn TestApplication>,
+) -> TestTarget<'a> {
+    TestTarget {
         kind: "rabbitmq",
         params: [
             ("host", "127.0.0.1".to_owned()),
@@ -71,7 +75,7 @@ fn test_target<'a>(broker: &RabbitMq, tls: bool, application: Option<&'a dyn Tes
     }
 }
 
-fn provider(subject: &Examined<'_>) -> Box<dyn Provider> {
+fn provider(subject: &TestTarget<'_>) -> Box<dyn Provider> {
     let access = SecretString::from("administrator").into();
     target::connect(&subject.target(), Some(&access), &NodeSettings::default()).unwrap()
 }
@@ -80,7 +84,7 @@ fn provider(subject: &Examined<'_>) -> Box<dyn Provider> {
 async fn rabbitmq_passes_the_conformance_suite() {
     let broker = RabbitMq::start(&definitions()).await;
     let application = App(broker.amqp(false));
-    let reports = test_target(&broker, false, Some(&application)).pass().await;
+    let reports = test_target(&broker, false, Some(&application)).run_suite().await;
     assert_covered("rabbitmq", "RabbitMQ 3.10", &reports);
     messages_are_counted_while_their_channel_is_open(&broker).await;
 
@@ -153,8 +157,8 @@ async fn user_differences_come_with_fixes_and_a_restart_is_no_refusal() {
     broker.stop().await;
     assert!(matches!(server.probe(&login).await, Probe::Unknown(_)));
     let client_identity = Client::named("revolve");
-    broker.ask_for_certificates(&client_identity.authority, "/broker");
-    broker.start_again().await;
+    broker.require_client_certificates(&client_identity.authority, "/broker");
+    broker.start_existing().await;
     assert_eq!(server.probe(&login).await, Probe::Live);
 
     subject.params.insert("path_prefix", "/broker".into());
@@ -177,8 +181,11 @@ async fn user_differences_come_with_fixes_and_a_restart_is_no_refusal() {
     subject.params.insert("amqp_port", broker.amqp(true).to_string());
     subject.params.insert("ca_file", broker.certificate().display().to_string());
     let without_certificate = provider(&subject);
-    assert!(without_certificate.verify(&login).await.is_err() && without_certificate.check(Requirements::default()).await.is_err());
-    let access = client_identity.access("administrator");
+    assert!(
+        without_certificate.verify(&login).await.is_err()
+            && without_certificate.check(Requirements::default()).await.is_err()
+    );
+    let access = client_identity.admin_secrets("administrator");
     let encrypted = target::connect(&subject.target(), Some(&access), &NodeSettings::default()).unwrap();
     encrypted.verify(&login).await.unwrap();
     encrypted.preflight(Requirements::rotation(&subject.strategy)).await.unwrap();

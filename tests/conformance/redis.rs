@@ -17,7 +17,7 @@ use secrecy::SecretString;
 
 use super::{
     checks,
-    exam::{Examined, assert_covered},
+    exam::{TestTarget, assert_covered},
 };
 
 pub struct App<'a>(pub &'a Redis);
@@ -35,19 +35,18 @@ impl TestApplication for App<'_> {
 impl ApplicationSession for OpenSession {
     async fn is_alive(&mut self) -> bool {
         // A cluster member may redirect the command to another member.
-        self.0.ask("SET app:key 1").await.map_or_else(|error| error.starts_with("-MOVED"), |_| true)
+        self.0.command("SET app:key 1").await.map_or_else(|error| error.starts_with("-MOVED"), |_| true)
     }
 }
 
 /// Starts a server with the application's users and a least-privilege user for Revolve.
 async fn start() -> Redis {
     let server = Redis::start("superuser").await;
-    prepare(&server).await;
+    create_users(&server).await;
     server
 }
 
-#[deprecated(note = "prepare=>create_users")]
-pub async fn prepare(server: &Redis) {
+pub async fn create_users(server: &Redis) {
     for user in ["app", "app_a", "app_b", "operators"] {
         server.run(&format!("ACL SETUSER {user} off ~app:* -@all +@read +@write")).await;
     }
@@ -59,9 +58,8 @@ pub async fn prepare(server: &Redis) {
         .await;
 }
 
-#[deprecated(note = "examined=>test_target")]
-pub fn examined<'a>(server: &Redis, strategy: Strategy, application: &'a App<'a>) -> Examined<'a> {
-    Examined {
+pub fn test_target<'a>(server: &Redis, strategy: Strategy, application: &'a App<'a>) -> TestTarget<'a> {
+    TestTarget {
         kind: "redis",
         params: [
             ("host", "127.0.0.1".to_owned()),
@@ -78,7 +76,7 @@ pub fn examined<'a>(server: &Redis, strategy: Strategy, application: &'a App<'a>
     }
 }
 
-pub fn connect(subject: &Examined<'_>) -> Box<dyn Provider> {
+pub fn connect(subject: &TestTarget<'_>) -> Box<dyn Provider> {
     let access = SecretString::from("administrator").into();
     target::connect(&subject.target(), Some(&access), &NodeSettings::default()).unwrap()
 }
@@ -95,13 +93,14 @@ pub fn login(password: &str) -> Login {
 async fn redis_passes_the_conformance_suite() {
     let server = start().await;
     let application = App(&server);
-    let reports = examined(&server, overlapping(), &application).pass().await;
+    let reports = test_target(&server, overlapping(), &application).run_suite().await;
     let alternating = Strategy::AlternatingUsers { usernames: ["app_a".into(), "app_b".into()] };
     for strategy in [alternating, Strategy::SingleUser { username: "app".into() }] {
-        examined(&server, strategy, &application).pass().await;
+        test_target(&server, strategy, &application).run_suite().await;
     }
     let admin = Login::new("revolve", SecretString::from("administrator"));
-    checks::admin_is_never_disabled(&*connect(&examined(&server, overlapping(), &application)), &admin).await;
+    checks::admin_is_never_disabled(&*connect(&test_target(&server, overlapping(), &application)), &admin)
+        .await;
     assert_covered("redis", "Redis 7.0", &reports);
 }
 
@@ -109,7 +108,7 @@ async fn redis_passes_the_conformance_suite() {
 async fn rotation_survives_a_redis_restart() {
     let mut server = start().await;
     let application = App(&server);
-    let provider = connect(&examined(&server, overlapping(), &application));
+    let provider = connect(&test_target(&server, overlapping(), &application));
     let (old, new) = (login("the_old_password"), login("the_new_password"));
     for login in [&old, &new] {
         provider.install(&InstallRequest::initial(login)).await.unwrap();
@@ -128,7 +127,7 @@ async fn missing_permissions_get_one_fix_and_admin_roles_are_refused() {
     server.run("ACL SETUSER revolve -client|kill -config|rewrite").await;
     server.run("ACL SETUSER operators +@admin").await;
     let application = App(&server);
-    let provider = connect(&examined(&server, overlapping(), &application));
+    let provider = connect(&test_target(&server, overlapping(), &application));
     let strategy = overlapping();
     let requirements =
         Requirements { break_glass_roles: &["operators".to_owned()], ..Requirements::rotation(&strategy) };
@@ -149,7 +148,7 @@ async fn missing_permissions_get_one_fix_and_admin_roles_are_refused() {
 async fn tls_works_only_with_a_trusted_certificate() {
     let (server, other) = tokio::join!(start(), start());
     let application = App(&server);
-    let mut subject = examined(&server, overlapping(), &application);
+    let mut subject = test_target(&server, overlapping(), &application);
     subject.params.insert("port", server.tls_port().to_string());
     subject.params.insert("ca_file", server.certificate().display().to_string());
     let new = login("the_new_password");
@@ -167,7 +166,7 @@ async fn second_user_is_created_and_repaired_unless_it_is_in_use() {
     let server = start().await;
     let (application, strategy) =
         (App(&server), Strategy::AlternatingUsers { usernames: ["app".into(), "two".into()] });
-    let mut subject = examined(&server, strategy.clone(), &application);
+    let mut subject = test_target(&server, strategy.clone(), &application);
     let unmanaged = connect(&subject);
     subject.params.insert("manage_second_user", "true".into());
     let managed = connect(&subject);
@@ -182,7 +181,7 @@ async fn second_user_is_created_and_repaired_unless_it_is_in_use() {
     );
     managed.preflight(in_use(&first)).await.unwrap();
     managed.install(&InstallRequest::initial(&second)).await.unwrap();
-    server.open("two", second.password()).await.unwrap().ask("SET app:key 1").await.unwrap();
+    server.open("two", second.password()).await.unwrap().command("SET app:key 1").await.unwrap();
 
     server.run("ACL SETUSER two ~more:*").await;
     let fault = managed.preflight(in_use(&second)).await.unwrap_err();
@@ -196,7 +195,7 @@ async fn client_certificate_is_presented_when_redis_requires_one() {
     let server = start().await;
     server.run("CONFIG SET tls-auth-clients yes").await;
     let application = App(&server);
-    let mut subject = examined(&server, overlapping(), &application);
+    let mut subject = test_target(&server, overlapping(), &application);
     subject.params.insert("port", server.tls_port().to_string());
     subject.params.insert("ca_file", server.certificate().display().to_string());
     let read = |path: PathBuf| SecretString::from(std::fs::read_to_string(path).unwrap());
@@ -217,7 +216,7 @@ async fn every_password_in_use_stays_until_the_overlap_ends() {
     let server = start().await;
     server.run("ACL SETUSER app on >the_password_in_use >another_password").await;
     let application = App(&server);
-    let provider = connect(&examined(&server, overlapping(), &application));
+    let provider = connect(&test_target(&server, overlapping(), &application));
     let [used, other, new] = ["the_password_in_use", "another_password", "the_new_password"].map(login);
     provider
         .install(&InstallRequest { current: Some(&used), ..InstallRequest::initial(&new) })
@@ -238,12 +237,12 @@ async fn clients_that_use_a_login_are_reported() {
     let server = start().await;
     server.run("ACL SETUSER app on >the_old_password +client|setname").await;
     let application = App(&server);
-    let provider = connect(&examined(&server, overlapping(), &application));
+    let provider = connect(&test_target(&server, overlapping(), &application));
     let a_minute_ago = Time(u64::try_from(harness::certificates::now().as_millis()).unwrap() - 60_000);
     let old = login("the_old_password");
     assert_eq!(provider.inspector().logins_since(&old, a_minute_ago).await.unwrap(), LoginActivity::Idle);
     let mut open = server.open("app", old.password()).await.unwrap();
-    open.ask("CLIENT SETNAME billing").await.unwrap();
+    open.command("CLIENT SETNAME billing").await.unwrap();
     let activity = provider.inspector().logins_since(&old, a_minute_ago).await.unwrap();
     assert_eq!(activity, LoginActivity::Active("127.0.0.1 (`billing`): 1 connection".into()));
     server.run("ACL SETUSER revolve -client|list").await;
@@ -263,7 +262,7 @@ async fn rotation_works_when_the_config_command_is_disabled() {
     server.run("ACL SETUSER app off ~app:* -@all +@read +@write").await;
     server.run("ACL SETUSER revolve on >administrator +acl +client +info").await;
     let application = App(&server);
-    let provider = connect(&examined(&server, overlapping(), &application));
+    let provider = connect(&test_target(&server, overlapping(), &application));
     let issues = provider.check(Requirements::rotation(&overlapping())).await.unwrap();
     assert_eq!(
         issues.iter().map(|issue| issue.severity).collect::<Vec<_>>(),
@@ -279,8 +278,8 @@ async fn rotation_works_when_the_config_command_is_disabled() {
 #[tokio::test]
 async fn role_with_access_to_all_keys_is_detected() {
     let server = Redis::start("superuser").await;
-    prepare(&server).await;
-    let provider = connect(&examined(&server, overlapping(), &App(&server)));
+    create_users(&server).await;
+    let provider = connect(&test_target(&server, overlapping(), &App(&server)));
     for (rules, is_wide) in [("~app:*", false), ("allkeys", true), ("%R~*", true), ("~a (~* +get)", true)] {
         server.run(&format!("ACL SETUSER operators resetkeys clearselectors {rules}")).await;
         assert_eq!(

@@ -29,9 +29,9 @@ topologies! {
     ldap_with_a_replica: "ldap", "OpenLDAP 2.5", "a provider with a replica" => crate::ldap::openldap_with_a_replica;
     ldap_389: "ldap", "389 Directory Server 2.3", "one server" => crate::ldap::directory_server_389;
     ldap_active_directory: "ldap", "Samba 4.17", "one domain controller of Active Directory" => crate::ldap::active_directory;
-    redis_with_a_replica: "redis", "Redis 7.0", "a primary and a replica" => crate::redis::servers::a_replica;
-    redis_cluster: "redis", "Redis 7.0", "a cluster of three masters, declared by one" => crate::redis::servers::a_cluster;
-    redis_with_sentinel: "redis", "Redis 7.0", "Sentinel, which puts the replica in its primary's place" => crate::redis::servers::sentinel;
+    redis_with_a_replica: "redis", "Redis 7.0", "a primary and a replica" => crate::redis::servers::with_a_replica;
+    redis_cluster: "redis", "Redis 7.0", "a cluster of three masters, declared by one" => crate::redis::servers::with_a_cluster;
+    redis_with_sentinel: "redis", "Redis 7.0", "Sentinel, which puts the replica in its primary's place" => crate::redis::servers::with_sentinel;
     postgres_with_a_standby_and_a_pooler: "postgres", "PostgreSQL 15, PgBouncer 1.18", "a standby, and a pooler where consumers connect"
         => crate::postgres::with_a_standby_and_a_pooler;
     mariadb_in_a_galera_cluster: "mysql", "MariaDB 10.11", "a Galera cluster of two, declared by one of them" => mysql::galera;
@@ -55,5 +55,9 @@ fn reference_page_lists_every_tested_topology() {
     if std::env::var("TRYCMD").is_ok_and(|mode| mode == "overwrite") {
         std::fs::write(PAGE, &text).unwrap();
     }
-    assert_eq!(std::fs::read_to_string(PAGE).unwrap_or_default(), text, "rerun with TRYCMD=overwrite to update the page");
+    assert_eq!(
+        std::fs::read_to_string(PAGE).unwrap_or_default(),
+        text,
+        "rerun with TRYCMD=overwrite to update the page"
+    );
 }

@@ -4,7 +4,8 @@ use std::{fs::File, path::Path, time::Duration};
 
 use client::v1;
 use harness::{
-    Cluster, Setup, answered, granted, private_network::PrivateNetwork, refusal_code, surroundings,
+    Cluster, Setup, private_network::PrivateNetwork, refusal_code, retry_expecting_success,
+    retry_until_response, surroundings,
 };
 use secrecy::{ExposeSecret as _, SecretString};
 use tokio::process::Command;
@@ -20,7 +21,7 @@ const SIGNAL_ROUTES: &str = "^/v1/signals/";
 #[test]
 fn fuzzing_finds_no_server_error_or_accepted_invalid_request() {
     // Generated declarations name arbitrary hosts, which the nodes must not reach.
-    PrivateNetwork::make().inside(async || {
+    PrivateNetwork::create().inside(async || {
         let cluster = Cluster::start().await;
         // Reading the feed blocks, and a node that removes itself stops responding.
         let excluded = format!("(feed|cluster/remove)$|{SIGNAL_ROUTES}");
@@ -30,7 +31,7 @@ fn fuzzing_finds_no_server_error_or_accepted_invalid_request() {
 
 #[test]
 fn fuzzing_signal_streams_finds_no_server_error_or_accepted_invalid_request() {
-    PrivateNetwork::make().inside(async || {
+    PrivateNetwork::create().inside(async || {
         let cluster = Cluster::start().await;
         let token = declare_consumer(&cluster).await;
         run_schemathesis(&cluster, &token, ["--include-path-regex", SIGNAL_ROUTES]).await;
@@ -58,8 +59,10 @@ async fn run_schemathesis(cluster: &Cluster, token: &SecretString, routes: [&str
     assert!(stdout.contains(" passed"), "no request was sent: {stdout}");
     // If a request had revoked the token, all later ones would have been refused and shown nothing.
     let client = cluster.client(token.clone());
-    let response =
-        answered("a response", TIMEOUT, async || client.get_status(v1::GetStatusRequest {}).await).await;
+    let response = retry_until_response("a response", TIMEOUT, async || {
+        client.get_status(v1::GetStatusRequest {}).await
+    })
+    .await;
     let code = response.err().map(|error| refusal_code::<()>(Err(error)));
     assert_ne!(code.as_deref(), Some("unauthenticated"), "{stdout}");
 }
@@ -71,7 +74,7 @@ async fn declare_consumer(cluster: &Cluster) -> SecretString {
         v1::Consumer { name: "page".into(), owner: "team".into(), subscription, ..Default::default() };
     let request = v1::ApplyRequest { resources: vec![consumer.into()], ..Default::default() };
     let admin = cluster.admin();
-    granted("a consumer", TIMEOUT, async || admin.apply(request.clone()).await).await;
+    retry_expecting_success("a consumer", TIMEOUT, async || admin.apply(request.clone()).await).await;
     cluster.consumer_token("page").await
 }
 

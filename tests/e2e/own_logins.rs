@@ -28,7 +28,7 @@ async fn rotate(node: &SingleNode, name: &str) -> String {
 }
 
 async fn wait_for_rotated_password(node: &SingleNode, name: &str) -> String {
-    node.until(&format!("revolve rotation list --credential {name} --limit 1 -o json > last; cat last; grep -q '\"stage\": \"settled' last")).await;
+    node.run_until_success(&format!("revolve rotation list --credential {name} --limit 1 -o json > last; cat last; grep -q '\"stage\": \"settled' last")).await;
     let secret: Value =
         serde_json::from_str(&node.run(&format!("revolve secret get {name} -o json 2>/dev/null"))).unwrap();
     secret["password"].as_str().unwrap().to_owned()

@@ -12,8 +12,7 @@ use crate::eventually;
 /// # Panics
 ///
 /// If the cluster does not respond before `within` has passed.
-#[deprecated(note = "answered=>retry_until_response")]
-pub async fn answered<T>(
+pub async fn retry_until_response<T>(
     what: impl Display,
     within: Duration,
     mut request: impl AsyncFnMut() -> Result<T, Error>,
@@ -25,18 +24,17 @@ pub async fn answered<T>(
     .await
 }
 
-/// Like [`answered`], for a request that must succeed.
+/// Like [`retry_until_response`], for a request that must succeed.
 ///
 /// # Panics
 ///
 /// If the cluster refuses the request, or does not respond before `within` has passed.
-#[deprecated(note = "granted=>retry_expecting_success")]
-pub async fn granted<T>(
+pub async fn retry_expecting_success<T>(
     what: impl Display,
     within: Duration,
     request: impl AsyncFnMut() -> Result<T, Error>,
 ) -> T {
-    let response = answered(&what, within, request).await;
+    let response = retry_until_response(&what, within, request).await;
     response.unwrap_or_else(|error| panic!("{what}: {error:?}"))
 }
 

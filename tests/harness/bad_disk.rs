@@ -12,15 +12,13 @@ use crate::{Cluster, surroundings};
 
 /// Returns rules that fail or stall calls on files whose path within the data directory starts with `below`.
 #[must_use]
-#[deprecated(note = "hinder=>fault_rules")]
-pub fn hinder(call: Call, fate: Fate, below: &str) -> Orders {
+pub fn fault_rules(call: Call, fate: Fate, below: &str) -> Orders {
     Orders { orders: vec![Order { call, fate, below: below.into() }], room: None }
 }
 
 /// Returns rules that let the node write only `bytes` more bytes.
 #[must_use]
-#[deprecated(note = "leave=>limit_free_space")]
-pub fn leave(bytes: u64) -> Orders {
+pub fn limit_free_space(bytes: u64) -> Orders {
     static NUMBER: AtomicU64 = AtomicU64::new(1);
     let room = Room { number: NUMBER.fetch_add(1, Ordering::Relaxed), bytes };
     Orders { orders: Vec::new(), room: Some(room) }
@@ -31,8 +29,7 @@ pub fn leave(bytes: u64) -> Orders {
 /// # Panics
 ///
 /// If the rules cannot be written.
-#[deprecated(note = "order=>set_disk_rules")]
-pub fn order(cluster: &Cluster, id: u64, orders: &Orders) {
+pub fn set_disk_rules(cluster: &Cluster, id: u64, orders: &Orders) {
     let path = rules_path(cluster.folder(), id);
     let temporary = path.with_extension("draft");
     // Replace the file atomically, because the node may read it at any moment.

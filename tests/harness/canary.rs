@@ -42,7 +42,10 @@ impl Canary {
     #[must_use]
     pub fn new(name: &str, secret: impl AsRef<[u8]>) -> Self {
         let secret = secret.as_ref();
-        assert!(secret.len() >= MIN_SECRET_BYTES, "the canary `{name}` has fewer than {MIN_SECRET_BYTES} bytes");
+        assert!(
+            secret.len() >= MIN_SECRET_BYTES,
+            "the canary `{name}` has fewer than {MIN_SECRET_BYTES} bytes"
+        );
         let hex: String = secret.iter().map(|byte| format!("{byte:02x}")).collect();
         let mut forms = vec![("raw", secret.to_vec()), ("hex", hex.clone().into_bytes())];
         forms.push(("upper-case hex", hex.to_uppercase().into_bytes()));
@@ -85,7 +88,9 @@ impl fmt::Debug for Canary {
 /// If a file or directory exists but cannot be read.
 pub fn search(canaries: &[Canary], folder: &Path) -> io::Result<Vec<Sighting>> {
     let mut sightings = Vec::new();
-    for entry in default_if_not_found(std::fs::read_dir(folder).and_then(Iterator::collect::<io::Result<Vec<_>>>))? {
+    for entry in
+        default_if_not_found(std::fs::read_dir(folder).and_then(Iterator::collect::<io::Result<Vec<_>>>))?
+    {
         let path = entry.path();
         let kind = match entry.file_type() {
             Err(error) if error.kind() == ErrorKind::NotFound => continue,

@@ -29,9 +29,8 @@ const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 /// The start of an HTTP/2 connection: the client preface and an empty SETTINGS frame.
 const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
 
-/// The file name of the certificate that [`write_own`] writes.
-#[deprecated(note = "OWN=>SERVER_CERTIFICATE_FILE")]
-pub const OWN: &str = "server.pem";
+/// The file name of the certificate that [`write_self_signed`] writes.
+pub const SERVER_CERTIFICATE_FILE: &str = "server.pem";
 
 /// The peer CA and the client CA of a cluster, or of an impostor.
 #[derive(Debug)]
@@ -48,13 +47,14 @@ impl Authorities {
     /// If it has no root key.
     #[must_use]
     pub fn of(folder: &Path) -> Self {
-        Self::from_root_key(&RootKey::read_from(&folder.join("root.key")).expect("the root key of the cluster"))
+        Self::from_root_key(
+            &RootKey::read_from(&folder.join("root.key")).expect("the root key of the cluster"),
+        )
     }
 
     /// Derives CAs from a random root key, so that no cluster trusts them.
     #[must_use]
-    #[deprecated(note = "false_ones=>untrusted")]
-    pub fn false_ones() -> Self {
+    pub fn untrusted() -> Self {
         Self::from_root_key(&RootKey::generate())
     }
 
@@ -68,8 +68,7 @@ impl Authorities {
 
     /// Returns the CA for the peer port or the client port.
     #[must_use]
-    #[deprecated(note = "at=>authority")]
-    pub const fn at(&self, kind: AuthorityKind) -> &Authority {
+    pub const fn authority(&self, kind: AuthorityKind) -> &Authority {
         match kind {
             AuthorityKind::Peer => &self.peer,
             AuthorityKind::Client => &self.client,
@@ -107,7 +106,7 @@ impl Authorities {
             client_auth: true,
             lifetime: DAY,
         };
-        self.at(kind).issue(&leaf, &CertificateClock::new(at)).expect("a certificate")
+        self.authority(kind).issue(&leaf, &CertificateClock::new(at)).expect("a certificate")
     }
 
     /// Writes `ca.pem`, and a client's certificate as `NAME.pem` and `NAME.key`, into a directory.
@@ -133,8 +132,7 @@ impl Authorities {
     /// # Panics
     ///
     /// If the server does not respond in time.
-    #[deprecated(note = "call=>handshake")]
-    pub async fn call(
+    pub async fn handshake(
         &self,
         kind: AuthorityKind,
         address: SocketAddr,
@@ -146,13 +144,18 @@ impl Authorities {
             .expect("the connection is accepted or rejected")
     }
 
-    /// Opens a connection as [`Authorities::call`] does, and keeps it open and idle until the server closes it.
+    /// Opens a connection as [`Authorities::handshake`] does, and keeps it open and idle until the server closes it.
     ///
     /// # Panics
     ///
     /// If the connection is rejected.
-    #[deprecated(note = "hold=>hold_connection")]
-    pub async fn hold(&self, kind: AuthorityKind, address: SocketAddr, name: &str, own: &CertificateWithKey) {
+    pub async fn hold_connection(
+        &self,
+        kind: AuthorityKind,
+        address: SocketAddr,
+        name: &str,
+        own: &CertificateWithKey,
+    ) {
         let mut stream = self.open(kind, address, name, own).await.expect("the connection is accepted");
         let mut buffer = [0; 1_024];
         // An error also means that the connection is closed.
@@ -180,14 +183,16 @@ impl Authorities {
         own: &CertificateWithKey,
     ) -> Result<TlsStream<TcpStream>, String> {
         let describe = |error: std::io::Error| error.to_string();
-        let own = CertificateResolver::new(own.to_certified_key().expect("a matching key")).expect("a certificate");
-        let trust = TrustStore::new(std::slice::from_ref(self.at(kind)), RevocationList::default())
+        let own =
+            CertificateResolver::new(own.to_certified_key().expect("a matching key")).expect("a certificate");
+        let trust = TrustStore::new(std::slice::from_ref(self.authority(kind)), RevocationList::default())
             .expect("a valid CA");
         let config = client_config(own, trust, &CertificateClock::new(now), &[&TLS13], &["h2"])
             .expect("a configuration");
         let name = ServerName::try_from(name.to_owned()).expect("a name");
         let stream = TcpStream::connect(address).await.map_err(describe)?;
-        let mut stream = TlsConnector::from(Arc::new(config)).connect(name, stream).await.map_err(describe)?;
+        let mut stream =
+            TlsConnector::from(Arc::new(config)).connect(name, stream).await.map_err(describe)?;
         stream.write_all(HTTP2_PREFACE).await.map_err(describe)?;
         stream.flush().await.map_err(describe)?;
         // The first read shows whether the server accepted the certificate.
@@ -202,10 +207,10 @@ impl Authorities {
 ///
 /// If they cannot be written.
 #[must_use]
-#[deprecated(note = "write_own=>write_self_signed")]
-pub fn write_own(folder: &Path) -> [PathBuf; 2] {
-    let generated = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).expect("the address is valid");
-    let (certificate, key) = (folder.join(OWN), folder.join("server.key"));
+pub fn write_self_signed(folder: &Path) -> [PathBuf; 2] {
+    let generated =
+        rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).expect("the address is valid");
+    let (certificate, key) = (folder.join(SERVER_CERTIFICATE_FILE), folder.join("server.key"));
     fs::write(&certificate, generated.cert.pem()).expect("the test file is accessible");
     fs::write(&key, generated.signing_key.serialize_pem()).expect("the test file is accessible");
     [certificate, key]
@@ -240,8 +245,7 @@ impl Client {
 
     /// Returns the secrets for a target that requires both this certificate and a password.
     #[must_use]
-    #[deprecated(note = "access=>admin_secrets")]
-    pub fn access(&self, password: &str) -> Material {
+    pub fn admin_secrets(&self, password: &str) -> Material {
         let secrets =
             [("password", password), ("client_certificate", &self.certificate), ("client_key", &self.key)];
         Material::new(secrets.map(|(name, text)| (name.to_owned(), text.into())))
@@ -253,8 +257,7 @@ impl Client {
 /// # Panics
 ///
 /// If nothing listens on the port, or the connection stays open.
-#[deprecated(note = "speak_plainly=>send_plaintext")]
-pub async fn speak_plainly(address: SocketAddr) -> Vec<u8> {
+pub async fn send_plaintext(address: SocketAddr) -> Vec<u8> {
     let mut stream = TcpStream::connect(address).await.expect("the server is listening");
     stream.write_all(HTTP2_PREFACE).await.expect("a connection");
     let mut response = Vec::new();
@@ -277,10 +280,13 @@ pub fn now() -> Duration {
 /// If the certificate cannot be used.
 #[must_use]
 pub fn connector(authorities: &Authorities, node: u64, own: &CertificateWithKey) -> tls::TrackedTlsConnector {
-    let own = CertificateResolver::new(own.to_certified_key().expect("a matching key")).expect("a certificate");
-    let trust =
-        TrustStore::new(std::slice::from_ref(authorities.at(AuthorityKind::Peer)), RevocationList::default())
-            .expect("a valid CA");
+    let own =
+        CertificateResolver::new(own.to_certified_key().expect("a matching key")).expect("a certificate");
+    let trust = TrustStore::new(
+        std::slice::from_ref(authorities.authority(AuthorityKind::Peer)),
+        RevocationList::default(),
+    )
+    .expect("a valid CA");
     let config =
         client_config(own, trust, &CertificateClock::new(now), &[&TLS13], &["h2"]).expect("a configuration");
     let name = ServerName::try_from(format!("node-{node}.peer.revolve")).expect("a name");

@@ -120,7 +120,7 @@ pub async fn run(plan: Plan) -> Report {
         if all_faults_injected && enough {
             break;
         }
-        nemesis.strike(&mut cluster).await;
+        nemesis.inject_next_fault(&mut cluster).await;
         for id in cluster.reap() {
             ended.push(id);
             cluster.start_node(id);
@@ -162,8 +162,7 @@ async fn wait_for_operations(recorder: &Recorder, operations: usize) {
 impl Report {
     /// Whether the run showed conclusively that every guarantee held.
     #[must_use]
-    #[deprecated(note = "is_good=>passed")]
-    pub fn is_good(&self) -> bool {
+    pub fn passed(&self) -> bool {
         self.recording.findings.is_empty() && self.ended.is_empty()
     }
 

@@ -19,7 +19,7 @@ use tls::AuthorityKind;
 
 use crate::{
     Child,
-    answer::granted,
+    answer::retry_expecting_success,
     bad_disk,
     certificates::Authorities,
     eventually, false_clock,
@@ -28,8 +28,7 @@ use crate::{
 };
 
 /// How long a cluster may take to elect a leader and respond on a busy host.
-#[deprecated(note = "FORMED_WITHIN=>CLUSTER_READY_TIMEOUT")]
-pub const FORMED_WITHIN: Duration = Duration::from_secs(120);
+pub const CLUSTER_READY_TIMEOUT: Duration = Duration::from_secs(120);
 /// Long Raft timeouts, so that no leader or node is considered dead on a host that is busy with other tests.
 pub const PATIENT: &str = "[timing]\nheartbeat_ms = 150\nelection_min_ms = 1000\nelection_max_ms = 2000\n";
 /// Short Raft timeouts, for tests whose faults are brief and must be detected while they last.
@@ -99,8 +98,7 @@ impl Default for Setup {
 impl Setup {
     /// Enables verbose logging on the nodes, so that a leaked secret would show up.
     #[must_use]
-    #[deprecated(note = "loud=>with_verbose_logs")]
-    pub fn loud(mut self) -> Self {
+    pub fn with_verbose_logs(mut self) -> Self {
         self.environment.push(("REVOLVE_LOG".to_owned(), VERBOSE_LOG_FILTER.to_owned()));
         self
     }
@@ -133,7 +131,7 @@ impl Cluster {
         let init = revolve(["server", "init", "--nodes", "1", "--dir"]).arg(folder.path()).output();
         let init = init.expect("`revolve` can be run");
         assert!(init.status.success(), "{}", String::from_utf8_lossy(&init.stderr));
-        let network = Network::lay(setup.wiring, setup.nodes, folder.path()).await;
+        let network = Network::create(setup.wiring, setup.nodes, folder.path()).await;
         let ids = 1..=setup.nodes;
         for id in ids.clone() {
             let text = configuration_text(id, &network, &setup);
@@ -147,7 +145,7 @@ impl Cluster {
             let authorities = Authorities::of(folder.path());
             let admin = authorities.client("admin");
             let write = |name, text: &str| write_private(&folder.path().join(name), text);
-            let own = authorities.at(AuthorityKind::Client).pem();
+            let own = authorities.authority(AuthorityKind::Client).pem();
             write("ca.pem", setup.ca.as_deref().unwrap_or(own));
             write("admin.pem", &admin.pem);
             write("admin.key", &admin.key_pem);
@@ -166,7 +164,7 @@ impl Cluster {
     /// Waits until a node reports that it is ready: it participates and knows a leader. Other nodes may know the leader earlier.
     pub async fn ready(&self, id: u64) {
         let client = self.client_of(id);
-        eventually(format!("node {id} to be ready"), FORMED_WITHIN, async || {
+        eventually(format!("node {id} to be ready"), CLUSTER_READY_TIMEOUT, async || {
             let response = client.get_cluster(v1::GetClusterRequest {}).await;
             let unready = response.map_err(|error| format!("{error:?}"))?.unready;
             if unready.is_empty() { Ok(()) } else { Err(unready.join("; ")) }
@@ -181,10 +179,13 @@ impl Cluster {
     /// If it is running.
     pub fn start_node(&mut self, id: u64) {
         let mut command = revolve(["server", "--config"]);
-        command.arg(configuration_path(self.folder.path(), id)).env("REVOLVE_LOG", LOG_FILTER).env("RUST_BACKTRACE", "1");
+        command
+            .arg(configuration_path(self.folder.path(), id))
+            .env("REVOLVE_LOG", LOG_FILTER)
+            .env("RUST_BACKTRACE", "1");
         command.envs(self.setup.environment.iter().cloned());
         if self.setup.volatile {
-            power::watch(&mut command, self.folder.path(), id);
+            power::preload_journaling(&mut command, self.folder.path(), id);
         }
         if self.setup.bad_disks {
             bad_disk::command(&mut command, self.folder.path(), id);
@@ -192,7 +193,7 @@ impl Cluster {
         if self.setup.false_clocks {
             false_clock::command(&mut command, self.folder.path(), id, self.setup.clocks_ahead);
         }
-        let command = self.network.inside(id, command);
+        let command = self.network.wrap_command(id, command);
         let node = self.nodes.get_mut(&id).expect("a node of this cluster");
         assert!(node.is_none(), "node {id} is already running");
         *node = Some(Child::spawn(&format!("node-{id}"), self.folder.path(), command));
@@ -277,7 +278,7 @@ impl Cluster {
     pub fn reap(&mut self) -> Vec<u64> {
         let mut ended = Vec::new();
         for (id, node) in &mut self.nodes {
-            if node.as_mut().is_some_and(|process| process.ended().is_some()) {
+            if node.as_mut().is_some_and(|process| process.exit_status().is_some()) {
                 *node = None;
                 ended.push(*id);
             }
@@ -290,8 +291,7 @@ impl Cluster {
     /// # Panics
     ///
     /// If the node is not running, or does not exit before `within` has passed.
-    #[deprecated(note = "wait_for_end=>wait_for_exit")]
-    pub async fn wait_for_end(&mut self, id: u64, within: Duration) -> (ExitStatus, String) {
+    pub async fn wait_for_exit(&mut self, id: u64, within: Duration) -> (ExitStatus, String) {
         let process = self.process(id);
         let status = process.wait(within).await;
         let stderr = process.stderr();
@@ -309,7 +309,7 @@ impl Cluster {
     pub async fn leader(&self) -> u64 {
         let clients: Vec<(u64, Client)> =
             self.running().into_iter().map(|id| (id, self.client_of(id))).collect();
-        eventually("a leader", FORMED_WITHIN, async || {
+        eventually("a leader", CLUSTER_READY_TIMEOUT, async || {
             let mut votes = BTreeMap::<u64, usize>::new();
             let mut unreachable = Vec::new();
             for (id, client) in &clients {
@@ -386,7 +386,7 @@ impl Cluster {
     fn with_connection_settings(&self, options: Options) -> Options {
         let options = Options { timeout: REQUEST_TIMEOUT, ..options };
         if !self.setup.mutual_tls {
-            return self.network.trusted(options);
+            return self.network.with_trusted_ca(options);
         }
         let read = |name| fs::read_to_string(self.folder.path().join(name)).expect("a file of the cluster");
         options.ca(read("ca.pem")).certificate(read("admin.pem"), read("admin.key").into())
@@ -456,16 +456,17 @@ impl Cluster {
 
     async fn issue_with_retries(&self, request: v1::IssueTokenRequest) -> SecretString {
         let (admin, mut attempts) = (self.admin(), 0);
-        let issued = granted("a token", FORMED_WITHIN, async || {
+        let issued = retry_expecting_success("a token", CLUSTER_READY_TIMEOUT, async || {
             attempts += 1;
             // If a response was lost, the token cannot be retrieved and its name is taken, so a retry needs a new name.
-            let name = if attempts == 1 { request.name.clone() } else { format!("{}-{attempts}", request.name) };
+            let name =
+                if attempts == 1 { request.name.clone() } else { format!("{}-{attempts}", request.name) };
             admin.issue_token(v1::IssueTokenRequest { name, ..request.clone() }).await
         });
         issued.await.token.into()
     }
 
-    /// Runs the `revolve` CLI against this cluster as admin, and retries until it responds. See [`output_once_answered`].
+    /// Runs the `revolve` CLI against this cluster as admin, and retries until it responds. See [`output_with_retries`].
     pub fn cli<'a>(&self, arguments: impl IntoIterator<Item = &'a str>) -> Output {
         self.cli_as(&self.token_file(), arguments)
     }
@@ -477,7 +478,7 @@ impl Cluster {
     /// If it cannot be run.
     pub fn cli_as<'a>(&self, token_file: &Path, arguments: impl IntoIterator<Item = &'a str>) -> Output {
         let mut command = revolve(arguments);
-        if let Some(authority) = self.network.authority() {
+        if let Some(authority) = self.network.ca_file() {
             command.env("REVOLVE_CACERT", authority);
         }
         if self.setup.mutual_tls {
@@ -491,8 +492,8 @@ impl Cluster {
             .env("REVOLVE_TOKEN_FILE", token_file)
             .env("XDG_CONFIG_HOME", self.folder.path());
         // Retrying is pointless if no node is running.
-        let retry_timeout = if self.running().is_empty() { Duration::ZERO } else { FORMED_WITHIN };
-        output_once_answered(&mut command, retry_timeout)
+        let retry_timeout = if self.running().is_empty() { Duration::ZERO } else { CLUSTER_READY_TIMEOUT };
+        output_with_retries(&mut command, retry_timeout)
     }
 }
 
@@ -502,8 +503,7 @@ impl Cluster {
 /// # Panics
 ///
 /// If it cannot be run.
-#[deprecated(note = "output_once_answered=>output_with_retries")]
-pub fn output_once_answered(command: &mut Command, within: Duration) -> Output {
+pub fn output_with_retries(command: &mut Command, within: Duration) -> Output {
     let started = Instant::now();
     loop {
         let output = command.output().expect("`revolve` can be run");
@@ -560,7 +560,11 @@ fn configuration_text(id: u64, network: &Network, setup: &Setup) -> String {
 
 /// Writes a file that only its owner can read.
 fn write_private(path: &Path, text: &str) {
-    let mut file =
-        File::options().write(true).create_new(true).mode(0o600).open(path).expect("the test directory is writable");
+    let mut file = File::options()
+        .write(true)
+        .create_new(true)
+        .mode(0o600)
+        .open(path)
+        .expect("the test directory is writable");
     file.write_all(text.as_bytes()).expect("the test file is accessible");
 }

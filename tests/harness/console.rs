@@ -9,8 +9,7 @@ const HIDDEN_COMMAND_PREFIX: &str = "<!-- meanwhile ";
 
 /// One command.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[deprecated(note = "Typed=>ConsoleCommand")]
-pub struct Typed {
+pub struct ConsoleCommand {
     /// The host to run it on, or empty if any host will do.
     pub machine: String,
     /// The command.
@@ -44,7 +43,7 @@ pub fn blocks<'a>(text: &'a str, story: &str) -> Vec<&'a str> {
 ///
 /// If a block or a comment is not closed.
 #[must_use]
-pub fn page(text: &str) -> Vec<Typed> {
+pub fn page(text: &str) -> Vec<ConsoleCommand> {
     let mut typed = Vec::new();
     let mut lines = text.lines();
     while let Some(line) = lines.next() {
@@ -74,8 +73,8 @@ pub fn page(text: &str) -> Vec<Typed> {
 ///
 /// If an exit code is not a number.
 #[must_use]
-pub fn commands(block: &str) -> Vec<Typed> {
-    let mut typed: Vec<Typed> = Vec::new();
+pub fn commands(block: &str) -> Vec<ConsoleCommand> {
+    let mut typed: Vec<ConsoleCommand> = Vec::new();
     let mut continues = false;
     for line in block.lines() {
         match (typed.last_mut(), split_prompt(line)) {
@@ -86,7 +85,7 @@ pub fn commands(block: &str) -> Vec<Typed> {
             }
             (_, Some((machine, command))) => {
                 continues = command.ends_with('\\');
-                typed.push(Typed {
+                typed.push(ConsoleCommand {
                     machine: machine.to_owned(),
                     command: command.to_owned(),
                     code: 0,

@@ -22,7 +22,7 @@ impl Dev {
         command.args(arguments).env("TMPDIR", folder.path());
         let mut process = Child::spawn("dev", folder.path(), command);
         eventually("the introduction of `revolve dev`", WITHIN, async || {
-            assert!(process.ended().is_none(), "`revolve dev` exited\n{}", process.tail());
+            assert!(process.exit_status().is_none(), "`revolve dev` exited\n{}", process.tail());
             process.stdout().contains(LAST_INTRO_HEADING).then_some(()).ok_or_else(|| process.stdout())
         })
         .await;

@@ -53,7 +53,8 @@ impl DirectoryServer {
     ///
     /// If 389 Directory Server is missing (`389-ds-base`) or does not start.
     pub async fn start(entries: &str) -> Self {
-        let folder = tempfile::Builder::new().prefix("revolve-389-").tempdir().expect("a temporary directory");
+        let folder =
+            tempfile::Builder::new().prefix("revolve-389-").tempdir().expect("a temporary directory");
         let port = port::free_range(2);
         for name in ["schema", "db", "log", "lock", "ldif", "bak", "run"] {
             fs::create_dir(folder.path().join(name)).expect("the test directory is writable");
@@ -66,10 +67,15 @@ impl DirectoryServer {
         configure(&folder, port);
         install_certificate(&folder);
         let mut command = Command::new(surroundings::server("ns-slapd"));
-        command.arg("-D").arg(folder.path()).arg("-i").arg(folder.path().join("pid")).args(["-d", QUIET_LOG_LEVEL]);
+        command
+            .arg("-D")
+            .arg(folder.path())
+            .arg("-i")
+            .arg(folder.path().join("pid"))
+            .args(["-d", QUIET_LOG_LEVEL]);
         let mut server = Child::spawn("ns-slapd", folder.path(), command);
         eventually("389 Directory Server to respond", START_TIMEOUT, async || {
-            if let Some(status) = server.ended() {
+            if let Some(status) = server.exit_status() {
                 panic!("389 Directory Server exited with {status}\n{}", server.tail());
             }
             let status = as_manager("ldapwhoami", port).stdout(Stdio::null()).stderr(Stdio::null()).status();
@@ -90,7 +96,12 @@ impl DirectoryServer {
         let mut command = as_manager(program, self.port);
         let mut child =
             command.stdin(Stdio::piped()).stdout(Stdio::null()).spawn().expect("the LDAP client starts");
-        child.stdin.take().expect("stdin is piped").write_all(ldif.as_bytes()).expect("the client reads the LDIF");
+        child
+            .stdin
+            .take()
+            .expect("stdin is piped")
+            .write_all(ldif.as_bytes())
+            .expect("the client reads the LDIF");
         assert!(child.wait().expect("the client exits").success(), "a change was refused:\n{ldif}");
     }
 
@@ -163,7 +174,8 @@ fn install_certificate(folder: &TempDir) {
     let generated = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).expect("a certificate");
     let path = |name: &str| folder.path().join(name).display().to_string();
     fs::write(path("certificate.pem"), generated.cert.pem()).expect("the test directory is writable");
-    fs::write(path("key.pem"), generated.signing_key.serialize_pem()).expect("the test directory is writable");
+    fs::write(path("key.pem"), generated.signing_key.serialize_pem())
+        .expect("the test directory is writable");
     let (certificate, key, bundle, directory) =
         (path("certificate.pem"), path("key.pem"), path("both.p12"), path(""));
     run("certutil", &["-N", "-d", &directory, "--empty-password"]);

@@ -35,7 +35,7 @@ impl Gate {
     #[must_use]
     pub fn new(cluster: &Cluster, token_file: &Path, yaml: &str) -> Self {
         let urls = cluster.ids().into_iter().map(|id| format!("http://{}", cluster.client_address(id)));
-        Self::of_nodes(&urls.collect::<Vec<_>>(), token_file, yaml)
+        Self::with_node_urls(&urls.collect::<Vec<_>>(), token_file, yaml)
     }
 
     /// Like [`Gate::new`], with the URLs of the nodes or of proxies in front of them.
@@ -44,9 +44,9 @@ impl Gate {
     ///
     /// If its directory cannot be created.
     #[must_use]
-    #[deprecated(note = "of_nodes=>with_node_urls")]
-    pub fn of_nodes(urls: &[String], token_file: &Path, yaml: &str) -> Self {
-        let folder = tempfile::Builder::new().prefix("revolve-gate-").tempdir().expect("a temporary directory");
+    pub fn with_node_urls(urls: &[String], token_file: &Path, yaml: &str) -> Self {
+        let folder =
+            tempfile::Builder::new().prefix("revolve-gate-").tempdir().expect("a temporary directory");
         let mut text = format!(
             "cluster: {{addr: {urls:?}, tokenFile: '{}'}}\nstate: state\n{yaml}",
             token_file.display()
@@ -87,7 +87,7 @@ impl Gate {
         let before = self.log().matches(READY_MESSAGE).count();
         self.spawn();
         eventually("the gate to be ready", TIMEOUT, async || {
-            assert!(self.process().ended().is_none(), "the gate has exited");
+            assert!(self.process().exit_status().is_none(), "the gate has exited");
             self.log().matches(READY_MESSAGE).count() > before
         })
         .await;
@@ -123,8 +123,7 @@ impl Gate {
     }
 
     /// Waits until it has logged `text`.
-    #[deprecated(note = "logged=>wait_for_log")]
-    pub async fn logged(&self, text: &str) {
+    pub async fn wait_for_log(&self, text: &str) {
         eventually(format!("the gate to log `{text}`"), TIMEOUT, async || self.log().contains(text)).await;
     }
 

@@ -14,7 +14,7 @@ use crate::Cluster;
 /// If the node does not send a valid HTTP response.
 pub async fn get(cluster: &Cluster, id: u64, path: &str, token: Option<&str>) -> (u16, String) {
     let bearer = token.map_or_else(String::new, |token| format!("Authorization: Bearer {token}\r\n"));
-    let (code, _, body) = visit(cluster, id, path, &bearer).await;
+    let (code, _, body) = get_with_headers(cluster, id, path, &bearer).await;
     (code, body)
 }
 
@@ -23,15 +23,15 @@ pub async fn get(cluster: &Cluster, id: u64, path: &str, token: Option<&str>) ->
 /// # Panics
 ///
 /// Same as [`get`].
-#[deprecated(note = "visit=>get_with_headers")]
-pub async fn visit(cluster: &Cluster, id: u64, path: &str, lines: &str) -> (u16, String, String) {
+pub async fn get_with_headers(cluster: &Cluster, id: u64, path: &str, lines: &str) -> (u16, String, String) {
     let mut stream = TcpStream::connect(cluster.client_address(id)).await.expect("the node listens");
     let request = format!("GET {path} HTTP/1.1\r\nHost: node\r\nConnection: close\r\n{lines}\r\n");
     stream.write_all(request.as_bytes()).await.expect("the request is sent");
     let mut response = String::new();
     stream.read_to_string(&mut response).await.expect("the response is UTF-8");
     let (head, body) = response.split_once("\r\n\r\n").expect("the response has headers");
-    let code = head.split(' ').nth(1).and_then(|code| code.parse().ok()).expect("the response has a status code");
+    let code =
+        head.split(' ').nth(1).and_then(|code| code.parse().ok()).expect("the response has a status code");
     (code, head.to_owned(), body.to_owned())
 }
 
@@ -40,8 +40,7 @@ pub async fn visit(cluster: &Cluster, id: u64, path: &str, lines: &str) -> (u16,
 /// # Errors
 ///
 /// If the connection fails or closes without a response.
-#[deprecated(note = "ask=>json_request")]
-pub async fn ask(
+pub async fn json_request(
     cluster: &Cluster,
     id: u64,
     path: &str,

@@ -60,7 +60,8 @@ impl Kubernetes {
     ///
     /// If it does not start.
     pub async fn start() -> Self {
-        let folder = tempfile::Builder::new().prefix("revolve-kube-").tempdir().expect("a temporary directory");
+        let folder =
+            tempfile::Builder::new().prefix("revolve-kube-").tempdir().expect("a temporary directory");
         if let Some(kubeconfig) = std::env::var_os("REVOLVE_TEST_KUBECONFIG") {
             return Self { _server: None, _folder: folder, kubeconfig: kubeconfig.into() };
         }
@@ -69,7 +70,7 @@ impl Kubernetes {
         command.args(["-c", SERVER_SCRIPT, &port.to_string()]).current_dir(folder.path());
         let mut server = Child::spawn("kubernetes", folder.path(), command);
         eventually("the Kubernetes API to listen", START_TIMEOUT, async || {
-            if let Some(status) = server.ended() {
+            if let Some(status) = server.exit_status() {
                 panic!("the API server exited with {status}\n{}", server.tail());
             }
             TcpStream::connect(port::loopback(port)).await

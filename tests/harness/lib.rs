@@ -45,7 +45,7 @@ pub mod surroundings;
 pub mod tinyproxy;
 pub mod tls_front;
 
-pub use answer::{answered, granted, refusal_code};
+pub use answer::{refusal_code, retry_expecting_success, retry_until_response};
 pub use cluster::{Cluster, Setup};
 pub use ds389::DirectoryServer;
 pub use eventually::{CheckResult, eventually};

@@ -231,7 +231,9 @@ impl Search {
                     }
                 }
                 (Effect::Read(Some(value)), _) => {
-                    let write = self.unapplied_writes(prefix, deadline).find(|write| self.writes[*write].value == value);
+                    let write = self
+                        .unapplied_writes(prefix, deadline)
+                        .find(|write| self.writes[*write].value == value);
                     pending.extend(write.map(|write| extended.with_write(write, Some(value))));
                 }
                 (Effect::Read(None) | Effect::FoundNothing, _) => {

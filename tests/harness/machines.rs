@@ -44,7 +44,8 @@ impl Machines {
         fs::create_dir(machines.home()).expect("the test directory is writable");
         for name in (1..=MAX_HOSTS).map(node).chain([OPERATOR.to_owned()]) {
             for folder in ["etc/revolve", "var/lib/revolve", "bin"] {
-                fs::create_dir_all(machines.folder(&name).join(folder)).expect("the test directory is writable");
+                fs::create_dir_all(machines.folder(&name).join(folder))
+                    .expect("the test directory is writable");
             }
             let program = fs::canonicalize(surroundings::revolve_bin()).expect("the `revolve` binary exists");
             std::os::unix::fs::symlink(program, machines.folder(&name).join("bin/revolve")).expect("a link");
@@ -74,7 +75,8 @@ impl Machines {
             }
             machines.start(number);
         }
-        fs::copy(init_dir.join("admin.token"), machines.home().join("token")).expect("the test file is accessible");
+        fs::copy(init_dir.join("admin.token"), machines.home().join("token"))
+            .expect("the test file is accessible");
         Authorities::of(&init_dir).write_client("admin", &machines.home());
         machines
     }
@@ -128,8 +130,7 @@ impl Machines {
     }
 
     /// Runs `command` on a host. `systemctl` is simulated. Any other command runs in a shell, with `within` as its timeout.
-    #[deprecated(note = "type_at=>run_on")]
-    pub async fn type_at(&mut self, machine: &str, command: &str, within: Duration) -> Output {
+    pub async fn run_on(&mut self, machine: &str, command: &str, within: Duration) -> Output {
         if let Some(action) = command.strip_prefix("sudo systemctl ") {
             let number = machine.strip_prefix("node-").and_then(|number| number.parse().ok());
             self.systemctl(number.unwrap_or_else(|| panic!("there is no unit at `{machine}`")), action).await;
@@ -146,7 +147,9 @@ impl Machines {
         {
             shell.env_remove(name);
         }
-        shell.envs(self.operator_environment()).env("REVOLVE_DATA", self.folder(machine).join("var/lib/revolve"));
+        shell
+            .envs(self.operator_environment())
+            .env("REVOLVE_DATA", self.folder(machine).join("var/lib/revolve"));
         let mut output = shell.output().expect("a shell can be started");
         output.stdout = self.delocalize_output(machine, &output.stdout);
         output.stderr = self.delocalize_output(machine, &output.stderr);

@@ -29,7 +29,7 @@ impl MailServer {
     ///
     /// If it does not start.
     pub async fn start(port: u16) -> Self {
-        Self::guarded(port, "", None).await
+        Self::start_with_auth(port, "", None).await
     }
 
     /// Starts a server that requires `secret` as password or token. Given a file with a certificate and key, it requires
@@ -38,9 +38,9 @@ impl MailServer {
     /// # Panics
     ///
     /// If it does not start.
-    #[deprecated(note = "guarded=>start_with_auth")]
-    pub async fn guarded(port: u16, secret: &str, certificate: Option<&Path>) -> Self {
-        let folder = tempfile::Builder::new().prefix("revolve-mail-").tempdir().expect("a temporary directory");
+    pub async fn start_with_auth(port: u16, secret: &str, certificate: Option<&Path>) -> Self {
+        let folder =
+            tempfile::Builder::new().prefix("revolve-mail-").tempdir().expect("a temporary directory");
         let mut command = Command::new(surroundings::mail_python());
         command
             .args(["-c", SERVER_SCRIPT, &port.to_string(), secret])
@@ -48,7 +48,7 @@ impl MailServer {
             .env("PYTHONDONTWRITEBYTECODE", "1");
         let mut server = Child::spawn("mail", folder.path(), command);
         eventually("the mail server's greeting", START_TIMEOUT, async || {
-            if let Some(status) = server.ended() {
+            if let Some(status) = server.exit_status() {
                 panic!("the mail server exited with {status}\n{}", server.tail());
             }
             let stream = TcpStream::connect(port::loopback(port)).await?;

@@ -46,14 +46,15 @@ impl Moto {
     ///
     /// If moto is missing or does not start.
     pub async fn start() -> Self {
-        let folder = tempfile::Builder::new().prefix("revolve-moto-").tempdir().expect("a temporary directory");
+        let folder =
+            tempfile::Builder::new().prefix("revolve-moto-").tempdir().expect("a temporary directory");
         let port = port::free();
         let mut command = Command::new(surroundings::moto_python());
         command.args(["-c", SERVER_SCRIPT, "-H", "127.0.0.1", "-p", &port.to_string()]);
         command.current_dir(folder.path()).env("PYTHONDONTWRITEBYTECODE", "1");
         let mut server = Child::spawn("moto", folder.path(), command);
         eventually("moto to respond", START_TIMEOUT, async || {
-            if let Some(status) = server.ended() {
+            if let Some(status) = server.exit_status() {
                 panic!("moto exited with {status}\n{}", server.tail());
             }
             // The port may be open before the server responds.
@@ -135,8 +136,7 @@ impl Moto {
     /// # Panics
     ///
     /// If any of these steps fails.
-    #[deprecated(note = "guarded=>enable_auth")]
-    pub async fn guarded(&self) -> (String, String) {
+    pub async fn enable_auth(&self) -> (String, String) {
         let name = "administrator";
         self.iam("create_user", json!({ "UserName": name })).await.expect("a user");
         let statement = json!({ "Effect": "Allow", "Action": PERMISSIONS, "Resource": "*" });
@@ -145,7 +145,9 @@ impl Moto {
         self.iam("put_user_policy", policy).await.expect("a policy");
         let created = self.iam("create_access_key", json!({ "UserName": name })).await.expect("a key");
         // The body is the number of further actions after which the server starts checking.
-        control_request(self.port, "POST /moto-api/reset-auth", "0").await.expect("the server enables authentication");
+        control_request(self.port, "POST /moto-api/reset-auth", "0")
+            .await
+            .expect("the server enables authentication");
         let text = |field: &str| created["AccessKey"][field].as_str().expect("a string").to_owned();
         (text("AccessKeyId"), text("SecretAccessKey"))
     }
@@ -189,8 +191,10 @@ impl Moto {
 /// Sends a request to moto's own API. Any status other than 200 is an error.
 async fn control_request(port: u16, method_and_path: &str, body: &str) -> std::io::Result<()> {
     let mut stream = TcpStream::connect(port::loopback(port)).await?;
-    let request =
-        format!("{method_and_path} HTTP/1.0\r\nHost: localhost\r\nContent-Length: {}\r\n\r\n{body}", body.len());
+    let request = format!(
+        "{method_and_path} HTTP/1.0\r\nHost: localhost\r\nContent-Length: {}\r\n\r\n{body}",
+        body.len()
+    );
     stream.write_all(request.as_bytes()).await?;
     let mut response = String::new();
     stream.read_to_string(&mut response).await?;

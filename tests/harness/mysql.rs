@@ -53,8 +53,7 @@ impl MySql {
     pub async fn mariadb(options: &[&str]) -> Self {
         let data = DataDirectory::new();
         data.initialize_mariadb();
-        data
-            .start(&surroundings::server("mariadbd"), port::free(), &[&SMALL_MARIADB[..], options].concat())
+        data.start(&surroundings::server("mariadbd"), port::free(), &[&SMALL_MARIADB[..], options].concat())
             .await
     }
 
@@ -63,8 +62,7 @@ impl MySql {
     /// # Panics
     ///
     /// If MySQL is missing or does not start.
-    #[deprecated(note = "itself=>start_mysql")]
-    pub async fn itself(options: &[&str]) -> Self {
+    pub async fn start_mysql(options: &[&str]) -> Self {
         let data = DataDirectory::new();
         let program = surroundings::mysqld();
         data.initialize(&program, &[&SMALL_MYSQL[..], &["--initialize-insecure"]].concat());
@@ -77,8 +75,7 @@ impl MySql {
     /// # Panics
     ///
     /// If MariaDB is missing or does not start.
-    #[deprecated(note = "member=>start_galera_member")]
-    pub async fn member(first: Option<&Self>) -> Self {
+    pub async fn start_galera_member(first: Option<&Self>) -> Self {
         let port = port::free_range(4);
         let mut data = DataDirectory::new();
         match first {
@@ -126,8 +123,7 @@ impl MySql {
     /// # Panics
     ///
     /// If it does not start.
-    #[deprecated(note = "start_again=>start_existing")]
-    pub async fn start_again(&self) {
+    pub async fn start_existing(&self) {
         let server = spawn(&self.program, self.folder.path(), &self.options);
         *self.server() = server;
         self.wait_until_ready().await;
@@ -135,14 +131,14 @@ impl MySql {
 
     async fn wait_until_ready(&self) {
         eventually("the server to accept a login", START_TIMEOUT, async || {
-            let ended = self.server().ended();
+            let ended = self.server().exit_status();
             if let Some(status) = ended {
                 panic!("the server exited with {status}\n{}", self.server().tail());
             }
             // A cluster member may accept a login before it has caught up with the others.
             Client::open(self.port, SUPERUSER, &self.password)
                 .await?
-                .ask("SELECT 1 FROM mysql.user LIMIT 1")
+                .query("SELECT 1 FROM mysql.user LIMIT 1")
                 .await
         })
         .await;
@@ -161,7 +157,7 @@ impl MySql {
     /// The server's self-signed certificate.
     #[must_use]
     pub fn certificate(&self) -> PathBuf {
-        self.folder.path().join(certificates::OWN)
+        self.folder.path().join(certificates::SERVER_CERTIFICATE_FILE)
     }
 
     /// Opens a session as `user`.
@@ -180,14 +176,14 @@ impl MySql {
     /// If a statement fails.
     pub async fn run(&self, statements: &str) -> String {
         let client = self.open(SUPERUSER, &self.password).await;
-        let response = client.expect("the superuser logs in").ask(statements).await;
+        let response = client.expect("the superuser logs in").query(statements).await;
         response.unwrap_or_else(|error| panic!("{statements}: {error}"))
     }
 }
 
 impl Drop for MySql {
     fn drop(&mut self) {
-        self.server().end_blocking(Signal::SIGTERM, STOP_TIMEOUT);
+        self.server().stop_blocking(Signal::SIGTERM, STOP_TIMEOUT);
     }
 }
 
@@ -203,7 +199,8 @@ struct DataDirectory {
 
 impl DataDirectory {
     fn new() -> Self {
-        let folder = tempfile::Builder::new().prefix("revolve-mysql-").tempdir().expect("a temporary directory");
+        let folder =
+            tempfile::Builder::new().prefix("revolve-mysql-").tempdir().expect("a temporary directory");
         let (root, data) = (folder.path(), folder.path().join("data"));
         std::fs::create_dir(&data).expect("the test directory is writable");
         // At startup a server would remove the temporary tables of all other servers from a shared directory.
@@ -216,12 +213,20 @@ impl DataDirectory {
             }
             options.push(format!("--user={}", account.name));
         }
-        Self { folder, password: Alphanumeric.sample_string(&mut rand::rng(), 24), options, joins_cluster: false }
+        Self {
+            folder,
+            password: Alphanumeric.sample_string(&mut rand::rng(), 24),
+            options,
+            joins_cluster: false,
+        }
     }
 
     fn initialize_mariadb(&self) {
         let options = ["--auth-root-authentication-method=normal", "--skip-test-db", "--skip-name-resolve"];
-        self.initialize(&surroundings::server("mariadb-install-db"), &[&options[..], &SMALL_MARIADB[..1]].concat());
+        self.initialize(
+            &surroundings::server("mariadb-install-db"),
+            &[&options[..], &SMALL_MARIADB[..1]].concat(),
+        );
     }
 
     fn initialize(&self, program: &Path, options: &[&str]) {
@@ -230,7 +235,12 @@ impl DataDirectory {
         command.args(&self.options).args(options);
         let output = command.stdin(Stdio::null()).output().expect("the initialization command starts");
         let stderr_text = String::from_utf8_lossy(&output.stderr);
-        assert!(output.status.success(), "{} exited with {}\n{stderr_text}", program.display(), output.status);
+        assert!(
+            output.status.success(),
+            "{} exited with {}\n{stderr_text}",
+            program.display(),
+            output.status
+        );
     }
 
     async fn start(self, program: &Path, port: u16, extra_options: &[&str]) -> MySql {
@@ -243,7 +253,7 @@ impl DataDirectory {
              GRANT ALL ON *.* TO {SUPERUSER}@'%' WITH GRANT OPTION;\n"
         );
         std::fs::write(&setup, statements).expect("the test directory is writable");
-        let [certificate, key] = certificates::write_own(folder.path());
+        let [certificate, key] = certificates::write_self_signed(folder.path());
         if !joins_cluster {
             options.push(format!("--init-file={}", setup.display()));
         }
@@ -291,7 +301,7 @@ impl Client {
         let input = process.stdin.take().expect("the stream is piped");
         let output = BufReader::new(process.stdout.take().expect("the stream is piped")).lines();
         let mut client = Self { process, input, output };
-        client.ask("").await.map(|_| client)
+        client.query("").await.map(|_| client)
     }
 
     /// Runs statements and returns their output lines. An error ends the session.
@@ -303,8 +313,7 @@ impl Client {
     /// # Panics
     ///
     /// If the server does not respond in time.
-    #[deprecated(note = "ask=>query")]
-    pub async fn ask(&mut self, statements: &str) -> Result<String, String> {
+    pub async fn query(&mut self, statements: &str) -> Result<String, String> {
         timeout(RESPONSE_TIMEOUT, self.exchange(statements)).await.expect("the server responds")
     }
 

@@ -114,11 +114,12 @@ impl Nemesis {
     /// # Panics
     ///
     /// If the cluster does not elect a leader although a majority is available.
-    #[deprecated(note = "strike=>inject_next_fault")]
-    pub async fn strike(&mut self, cluster: &mut Cluster) {
+    pub async fn inject_next_fault(&mut self, cluster: &mut Cluster) {
         let planned = self.draw(cluster.ids().len());
         let ids = cluster.ids();
-        let current_leader = eventually("a leader before the next fault", ELECTION_TIMEOUT, async || leader(cluster).await).await;
+        let current_leader =
+            eventually("a leader before the next fault", ELECTION_TIMEOUT, async || leader(cluster).await)
+                .await;
         let victim = if planned.at_leader { current_leader } else { ids[planned.victim] };
         let others: Vec<u64> = ids.iter().copied().filter(|id| *id != victim).collect();
         let role = if victim == current_leader { "leader" } else { "follower" };

@@ -62,12 +62,14 @@ enum Links {
 
 impl Network {
     /// Creates the links between nodes 1 to `nodes`. Any files that they need are written to `directory`.
-    #[deprecated(note = "lay=>create")]
-    pub(crate) async fn lay(wiring: Wiring, nodes: u64, directory: &Path) -> Self {
-        let loopback = || NodeAddresses { client: port::loopback(port::free()), peer: port::loopback(port::free()) };
+    pub(crate) async fn create(wiring: Wiring, nodes: u64, directory: &Path) -> Self {
+        let loopback =
+            || NodeAddresses { client: port::loopback(port::free()), peer: port::loopback(port::free()) };
         let ids = 1..=nodes;
         match wiring {
-            Wiring::Direct => Self { addresses: ids.map(|id| (id, loopback())).collect(), links: Links::Direct },
+            Wiring::Direct => {
+                Self { addresses: ids.map(|id| (id, loopback())).collect(), links: Links::Direct }
+            }
             Wiring::Proxied => {
                 let addresses: BTreeMap<u64, NodeAddresses> = ids.map(|id| (id, loopback())).collect();
                 let mut proxies = BTreeMap::new();
@@ -84,7 +86,10 @@ impl Network {
                     client: namespaces.address(id, port::free()),
                     peer: namespaces.address(id, port::free()),
                 };
-                Self { addresses: ids.map(|id| (id, node_addresses(id))).collect(), links: Links::Namespaces(namespaces) }
+                Self {
+                    addresses: ids.map(|id| (id, node_addresses(id))).collect(),
+                    links: Links::Namespaces(namespaces),
+                }
             }
         }
     }
@@ -134,8 +139,7 @@ impl Network {
     }
 
     /// Wraps the command so that it runs in the network of node `id`.
-    #[deprecated(note = "inside=>wrap_command")]
-    pub(crate) fn inside(&self, id: u64, command: Command) -> Command {
+    pub(crate) fn wrap_command(&self, id: u64, command: Command) -> Command {
         match &self.links {
             Links::Direct | Links::Proxied(_) => command,
             Links::Namespaces(namespaces) => namespaces.wrap_command(id, &command),
@@ -148,17 +152,17 @@ impl Network {
     }
 
     /// Makes the options trust the certificate of the client ports, if there is one.
-    #[deprecated(note = "trusted=>with_trusted_ca")]
-    pub(crate) fn trusted(&self, options: Options) -> Options {
-        match self.authority() {
-            Some(file) => options.ca(std::fs::read_to_string(file).expect("failed to read the cluster's certificate")),
+    pub(crate) fn with_trusted_ca(&self, options: Options) -> Options {
+        match self.ca_file() {
+            Some(file) => {
+                options.ca(std::fs::read_to_string(file).expect("failed to read the cluster's certificate"))
+            }
             None => options,
         }
     }
 
     /// The file with the certificate that clients must trust.
-    #[deprecated(note = "authority=>ca_file")]
-    pub(crate) fn authority(&self) -> Option<PathBuf> {
+    pub(crate) fn ca_file(&self) -> Option<PathBuf> {
         self.tls().map(|(certificate, _)| certificate)
     }
 
@@ -222,6 +226,8 @@ mod tests {
 
     async fn assert_held_back(sender: &mut TcpStream, receiver: &mut TcpStream) {
         sender.write_u8(7).await.unwrap();
-        tokio::time::timeout(SILENCE_PERIOD, receiver.read_u8()).await.expect_err("the byte should be held back");
+        tokio::time::timeout(SILENCE_PERIOD, receiver.read_u8())
+            .await
+            .expect_err("the byte should be held back");
     }
 }

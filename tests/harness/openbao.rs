@@ -31,7 +31,8 @@ impl Openbao {
     ///
     /// If OpenBao is missing or does not start.
     pub async fn start() -> Self {
-        let folder = tempfile::Builder::new().prefix("revolve-bao-").tempdir().expect("a temporary directory");
+        let folder =
+            tempfile::Builder::new().prefix("revolve-bao-").tempdir().expect("a temporary directory");
         // OpenBao also binds the next port.
         let port = port::free_range(2);
         let mut command = Command::new(surroundings::openbao());
@@ -40,7 +41,7 @@ impl Openbao {
         command.current_dir(folder.path()).env("HOME", folder.path());
         let mut server = Child::spawn("openbao", folder.path(), command);
         eventually("OpenBao to listen", START_TIMEOUT, async || {
-            if let Some(status) = server.ended() {
+            if let Some(status) = server.exit_status() {
                 panic!("OpenBao exited with {status}\n{}", server.tail());
             }
             // The server listens before the engine is mounted.

@@ -37,25 +37,22 @@ impl PgBouncer {
     /// If PgBouncer is missing or does not start. The same holds for the other constructors.
     pub async fn start(server: &Postgres) -> Self {
         server.admin().await.batch_execute(LOOKUP_SETUP_SQL).await.expect("the superuser may do anything");
-        Self::before_standby(server).await
+        Self::start_for_standby(server).await
     }
 
     /// Starts a pooler for a standby that has replicated what [`PgBouncer::start`] creates on its primary.
-    #[deprecated(note = "before_standby=>start_for_standby")]
-    pub async fn before_standby(server: &Postgres) -> Self {
+    pub async fn start_for_standby(server: &Postgres) -> Self {
         let lines = "auth_user = pooler\nauth_query = SELECT * FROM pooler.lookup($1)\n";
         Self::launch(server, "\"pooler\" \"pooler\"\n", lines).await
     }
 
     /// Starts a pooler that accepts only the passwords in its auth file.
-    #[deprecated(note = "with_list=>start_with_auth_file")]
-    pub async fn with_list(server: &Postgres, logins: &[(&str, &str)]) -> Self {
+    pub async fn start_with_auth_file(server: &Postgres, logins: &[(&str, &str)]) -> Self {
         Self::launch(server, &auth_file(logins), "").await
     }
 
     /// Replaces the auth file and makes the pooler reload it.
-    #[deprecated(note = "set_list=>set_auth_file")]
-    pub fn set_list(&mut self, logins: &[(&str, &str)]) {
+    pub fn set_auth_file(&mut self, logins: &[(&str, &str)]) {
         // PgBouncer does not notice a file that is rewritten with the same size within a second. It notices a new one.
         let (staged, list) = (self.folder.path().join("users.new"), self.folder.path().join("users"));
         std::fs::write(&staged, auth_file(logins)).expect("the test directory is writable");
@@ -76,7 +73,8 @@ impl PgBouncer {
     }
 
     async fn launch(server: &Postgres, list: &str, lines: &str) -> Self {
-        let folder = tempfile::Builder::new().prefix("revolve-pgbouncer-").tempdir().expect("a temporary directory");
+        let folder =
+            tempfile::Builder::new().prefix("revolve-pgbouncer-").tempdir().expect("a temporary directory");
         let (port, directory) = (port::free(), folder.path().display());
         let settings = format!(
             "[databases]\n* = host={} port={}\n[pgbouncer]\nlisten_addr = 127.0.0.1\nlisten_port = {port}\nunix_socket_dir =\n\
@@ -99,7 +97,7 @@ impl PgBouncer {
         }
         let mut server = Child::spawn("pgbouncer", folder.path(), command);
         eventually("PgBouncer to listen", START_TIMEOUT, async || {
-            if let Some(status) = server.ended() {
+            if let Some(status) = server.exit_status() {
                 panic!("PgBouncer exited with {status}\n{}", server.tail());
             }
             TcpStream::connect(port::loopback(port)).await

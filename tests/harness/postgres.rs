@@ -64,7 +64,7 @@ impl Postgres {
             Some(shared) => postgres.copy_shared_data(&shared),
             None => postgres.run_initdb(),
         }
-        postgres.start_again().await;
+        postgres.start_existing().await;
         postgres
     }
 
@@ -82,7 +82,7 @@ impl Postgres {
             admin.batch_execute(statement).await.expect("PostgreSQL comes with the extension");
         }
         self.stop().await;
-        self.start_again().await;
+        self.start_existing().await;
         self
     }
 
@@ -91,20 +91,17 @@ impl Postgres {
     /// # Panics
     ///
     /// Same as [`Postgres::start`]. This also applies to the methods below.
-    #[deprecated(note = "follow=>start_standby")]
-    pub async fn follow(&self) -> Self {
-        self.follow_as(SUPERUSER, &self.password).await
+    pub async fn start_standby(&self) -> Self {
+        self.start_standby_as(SUPERUSER, &self.password).await
     }
 
     /// Starts a standby that replicates as `user`.
-    #[deprecated(note = "follow_as=>start_standby_as")]
-    pub async fn follow_as(&self, user: &str, password: &str) -> Self {
+    pub async fn start_standby_as(&self, user: &str, password: &str) -> Self {
         self.start_from_base_backup(port::loopback(port::free()), self.address, user, password).await
     }
 
     /// Starts a standby that listens on `address` and connects to this server through `upstream`.
-    #[deprecated(note = "follow_at=>start_standby_at")]
-    pub async fn follow_at(&self, address: SocketAddr, upstream: SocketAddr) -> Self {
+    pub async fn start_standby_at(&self, address: SocketAddr, upstream: SocketAddr) -> Self {
         self.start_from_base_backup(address, upstream, SUPERUSER, &self.password).await
     }
 
@@ -125,12 +122,20 @@ impl Postgres {
         let signal = self.data().join("standby.signal");
         File::create(&signal).expect("the data directory is writable");
         self.chown_to_server(&signal);
-        self.start_again().await;
+        self.start_existing().await;
     }
 
-    async fn start_from_base_backup(&self, address: SocketAddr, upstream: SocketAddr, user: &str, password: &str) -> Self {
-        let (superuser_password, account, bin_dir) = (self.password.clone(), self.account.clone(), self.bin_dir.clone());
-        let mut standby = Self { server: None, folder: folder(), address, password: superuser_password, account, bin_dir };
+    async fn start_from_base_backup(
+        &self,
+        address: SocketAddr,
+        upstream: SocketAddr,
+        user: &str,
+        password: &str,
+    ) -> Self {
+        let (superuser_password, account, bin_dir) =
+            (self.password.clone(), self.account.clone(), self.bin_dir.clone());
+        let mut standby =
+            Self { server: None, folder: folder(), address, password: superuser_password, account, bin_dir };
         standby.chown_to_server(standby.folder.path());
         let mut command = standby.program("pg_basebackup");
         command.env("PGPASSWORD", password).arg("-D").arg(standby.data());
@@ -139,7 +144,7 @@ impl Postgres {
         let mut backup = Child::spawn("pg_basebackup", standby.folder.path(), command);
         let status = backup.wait(START_TIMEOUT).await;
         assert!(status.success(), "pg_basebackup exited with {status}\n{}", backup.tail());
-        standby.start_again().await;
+        standby.start_existing().await;
         standby
     }
 
@@ -148,8 +153,7 @@ impl Postgres {
     /// # Panics
     ///
     /// If the server is already running or does not start.
-    #[deprecated(note = "start_again=>start_existing")]
-    pub async fn start_again(&mut self) {
+    pub async fn start_existing(&mut self) {
         assert!(self.server.is_none(), "PostgreSQL is already running");
         let mut command = self.program("postgres");
         command.arg("-D").arg(self.data()).args(["-p", &self.port().to_string()]);
@@ -166,7 +170,7 @@ impl Postgres {
         }
         let mut server = Child::spawn("postgres", self.folder.path(), command);
         eventually("PostgreSQL to accept a login", START_TIMEOUT, async || {
-            if let Some(status) = server.ended() {
+            if let Some(status) = server.exit_status() {
                 panic!("PostgreSQL exited with {status}\n{}", server.tail());
             }
             self.try_login(SUPERUSER, &self.password).await
@@ -175,7 +179,7 @@ impl Postgres {
         self.server = Some(server);
     }
 
-    /// Stops the server, closing all sessions: connections are refused until [`Postgres::start_again`].
+    /// Stops the server, closing all sessions: connections are refused until [`Postgres::start_existing`].
     ///
     /// # Panics
     ///
@@ -285,8 +289,7 @@ impl Postgres {
     ///
     /// If the server has never run.
     #[must_use]
-    #[deprecated(note = "logged=>count_in_log")]
-    pub fn logged(&self, text: &str) -> usize {
+    pub fn count_in_log(&self, text: &str) -> usize {
         let log = std::fs::read_to_string(self.folder.path().join("postgres.stderr"));
         log.expect("the server has a log").matches(text).count()
     }
@@ -314,7 +317,10 @@ impl Postgres {
             command.stdin(Stdio::piped()).stdout(Stdio::null()).spawn().expect("PostgreSQL starts");
         let input = backend.stdin.as_mut().expect("stdin is a pipe");
         writeln!(input, "ALTER ROLE {SUPERUSER} PASSWORD '{}'", self.password).expect("PostgreSQL reads it");
-        assert!(backend.wait().expect("PostgreSQL exits").success(), "failed to set the superuser's password");
+        assert!(
+            backend.wait().expect("PostgreSQL exits").success(),
+            "failed to set the superuser's password"
+        );
     }
 
     /// Runs initdb. The password is passed in a file, which is removed before the server starts.
@@ -355,7 +361,7 @@ impl Drop for Postgres {
     fn drop(&mut self) {
         if let Some(server) = &mut self.server {
             // SIGQUIT is PostgreSQL's immediate shutdown. It stops the child processes, which `kill -9` would leave behind.
-            server.end_blocking(Signal::SIGQUIT, STOP_TIMEOUT);
+            server.stop_blocking(Signal::SIGQUIT, STOP_TIMEOUT);
         }
     }
 }

@@ -21,8 +21,7 @@ pub struct Power {
 impl Power {
     /// The total size in bytes of the nodes' journals since the power was switched on.
     #[must_use]
-    #[deprecated(note = "activity=>journal_bytes")]
-    pub fn activity(cluster: &Cluster) -> u64 {
+    pub fn journal_bytes(cluster: &Cluster) -> u64 {
         let journals = cluster.running().into_iter().map(|id| journal(cluster.folder(), id));
         journals.filter_map(|journal| fs::metadata(journal).ok()).map(|found| found.len()).sum()
     }
@@ -66,8 +65,7 @@ impl Power {
 }
 
 /// Makes a node's command preload the journaling library.
-#[deprecated(note = "watch=>preload_journaling")]
-pub(crate) fn watch(command: &mut Command, cluster: &Path, id: u64) {
+pub(crate) fn preload_journaling(command: &mut Command, cluster: &Path, id: u64) {
     // Create the directory up front, because the node does not guarantee that its creation is durable.
     fs::create_dir_all(data(cluster, id)).expect("the test directory is writable");
     command

@@ -1,7 +1,7 @@
 //! A network namespace that has only a loopback interface. It allows no inbound connections, and outbound ones only to the ports
 //! that the test forwards.
 //!
-//! Creating a namespace requires root. Otherwise the process's own loopback is used, which only [`PrivateNetwork::is_sealed`]
+//! Creating a namespace requires root. Otherwise the process's own loopback is used, which only [`PrivateNetwork::is_isolated`]
 //! reveals.
 
 use std::fs::File;
@@ -26,15 +26,17 @@ impl PrivateNetwork {
     ///
     /// If iproute2 is missing.
     #[must_use]
-    #[deprecated(note = "make=>create")]
-    pub fn make() -> Self {
+    pub fn create() -> Self {
         let namespace = on_own_thread(|| {
             match unshare(CloneFlags::CLONE_NEWNET) {
                 Err(Errno::EPERM) => return None,
                 result => result.expect("a network namespace"),
             }
             let up = Command::new("ip").args(["link", "set", "lo", "up"]).status();
-            assert!(up.expect("iproute2 is installed").success(), "failed to bring up the loopback interface");
+            assert!(
+                up.expect("iproute2 is installed").success(),
+                "failed to bring up the loopback interface"
+            );
             Some(File::open("/proc/thread-self/ns/net").expect("the namespace of this thread"))
         });
         Self { namespace, forwarders: JoinSet::new() }
@@ -42,8 +44,7 @@ impl PrivateNetwork {
 
     /// Whether this is really a separate namespace.
     #[must_use]
-    #[deprecated(note = "is_sealed=>is_isolated")]
-    pub const fn is_sealed(&self) -> bool {
+    pub const fn is_isolated(&self) -> bool {
         self.namespace.is_some()
     }
 
@@ -67,9 +68,8 @@ impl PrivateNetwork {
     /// # Panics
     ///
     /// If the port is in use inside the namespace.
-    #[deprecated(note = "let_out_to=>forward_outbound")]
-    pub fn let_out_to(&mut self, address: SocketAddr) {
-        if !self.is_sealed() {
+    pub fn forward_outbound(&mut self, address: SocketAddr) {
+        if !self.is_isolated() {
             return;
         }
         let listener = self.inside(async || TcpListener::bind(address).await?.into_std());

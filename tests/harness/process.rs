@@ -53,8 +53,7 @@ impl Child {
     }
 
     /// The exit status, if the process has exited.
-    #[deprecated(note = "ended=>exit_status")]
-    pub fn ended(&mut self) -> Option<ExitStatus> {
+    pub fn exit_status(&mut self) -> Option<ExitStatus> {
         if self.ended.is_none() {
             self.ended = self.process.try_wait().expect("the child process can be waited for");
         }
@@ -64,7 +63,7 @@ impl Child {
     /// Sends `signal`, unless the process has exited.
     pub fn signal(&mut self, signal: Signal) {
         // The process has not been reaped, so its id cannot have been reused.
-        if self.ended().is_none() {
+        if self.exit_status().is_none() {
             let pid = Pid::from_raw(i32::try_from(self.pid()).expect("a process id is positive"));
             kill(pid, signal)
                 .unwrap_or_else(|error| panic!("cannot send {signal} to {}: {error}", self.name));
@@ -104,15 +103,14 @@ impl Child {
     /// If it is still running after `within`.
     pub async fn wait(&mut self, within: Duration) -> ExitStatus {
         let what = format!("process {} ({}) to exit", self.pid(), self.name);
-        eventually(what, within, async || self.ended()).await
+        eventually(what, within, async || self.exit_status()).await
     }
 
     /// Sends `signal` and waits synchronously, for use in `Drop`. Returns whether the process has exited.
-    #[deprecated(note = "end_blocking=>stop_blocking")]
-    pub fn end_blocking(&mut self, signal: Signal, within: Duration) -> bool {
+    pub fn stop_blocking(&mut self, signal: Signal, within: Duration) -> bool {
         self.signal(signal);
         let start = Instant::now();
-        while self.ended().is_none() && start.elapsed() < within {
+        while self.exit_status().is_none() && start.elapsed() < within {
             std::thread::sleep(REAP_INTERVAL);
         }
         self.ended.is_some()
@@ -156,7 +154,7 @@ impl Child {
 impl Drop for Child {
     #[expect(clippy::print_stderr, reason = "the test harness captures it and shows it with the failure")]
     fn drop(&mut self) {
-        if self.ended().is_none() {
+        if self.exit_status().is_none() {
             self.kill();
         }
         if std::thread::panicking() {

@@ -159,8 +159,7 @@ impl Proxy {
 
     /// The number of replies dropped so far, which is how often a trap has cut a connection.
     #[must_use]
-    #[deprecated(note = "lost=>lost_replies")]
-    pub fn lost(&self) -> usize {
+    pub fn lost_replies(&self) -> usize {
         self.shared.lost.load(Ordering::SeqCst)
     }
 

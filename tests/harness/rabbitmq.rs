@@ -38,11 +38,13 @@ impl RabbitMq {
     ///
     /// If RabbitMQ is missing or does not start.
     pub async fn start(definitions: &Value) -> Self {
-        let folder = tempfile::Builder::new().prefix("revolve-rabbitmq-").tempdir().expect("a temporary directory");
+        let folder =
+            tempfile::Builder::new().prefix("revolve-rabbitmq-").tempdir().expect("a temporary directory");
         let ports = Ports { first: port::free_range(6) };
         let generated = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).expect("a certificate");
-        let write =
-            |name: &str, text: &str| std::fs::write(folder.path().join(name), text).expect("the test directory is writable");
+        let write = |name: &str, text: &str| {
+            std::fs::write(folder.path().join(name), text).expect("the test directory is writable")
+        };
         write("certificate.pem", &generated.cert.pem());
         write("key.pem", &generated.signing_key.serialize_pem());
         write("definitions.json", &definitions.to_string());
@@ -52,9 +54,10 @@ impl RabbitMq {
         mapper.args(["-address", "127.0.0.1", "-port", &ports.mapper().to_string()]);
         let mapper = Child::spawn("epmd", folder.path(), mapper);
         let mut broker = Self { server: None, _mapper: mapper, folder, ports };
-        broker.start_again().await;
+        broker.start_existing().await;
         // If a restart loaded the definitions again, they would undo the test's changes.
-        std::fs::write(broker.folder.path().join("definitions.json"), "{}").expect("the test directory is writable");
+        std::fs::write(broker.folder.path().join("definitions.json"), "{}")
+            .expect("the test directory is writable");
         broker
     }
 
@@ -64,8 +67,7 @@ impl RabbitMq {
     /// # Panics
     ///
     /// If the configuration cannot be written.
-    #[deprecated(note = "ask_for_certificates=>require_client_certificates")]
-    pub fn ask_for_certificates(&self, authority: &str, prefix: &str) {
+    pub fn require_client_certificates(&self, authority: &str, prefix: &str) {
         let (folder, file) = (self.folder.path(), self.folder.path().join("rabbitmq.conf"));
         std::fs::write(folder.join("clients.pem"), authority).expect("the test directory is writable");
         let mut text = std::fs::read_to_string(&file).expect("the test file is accessible");
@@ -75,7 +77,8 @@ impl RabbitMq {
                 "{part}.cacertfile = {directory}/clients.pem\n{part}.verify = verify_peer\n{part}.fail_if_no_peer_cert = true\n"
             );
         }
-        std::fs::write(file, text + &format!("management.path_prefix = {prefix}\n")).expect("the test file is accessible");
+        std::fs::write(file, text + &format!("management.path_prefix = {prefix}\n"))
+            .expect("the test file is accessible");
     }
 
     /// Starts the broker after [`RabbitMq::stop`], on the same ports and data.
@@ -83,12 +86,11 @@ impl RabbitMq {
     /// # Panics
     ///
     /// If it is already running or does not start.
-    #[deprecated(note = "start_again=>start_existing")]
-    pub async fn start_again(&mut self) {
+    pub async fn start_existing(&mut self) {
         assert!(self.server.is_none(), "RabbitMQ is already running");
         let mut server = Child::spawn("rabbitmq", self.folder.path(), self.command());
         eventually("RabbitMQ to listen", START_TIMEOUT, async || {
-            if let Some(status) = server.ended() {
+            if let Some(status) = server.exit_status() {
                 panic!("RabbitMQ exited with {status}\n{}", server.tail());
             }
             // The AMQP ports are opened last.

@@ -66,13 +66,12 @@ impl Receiver {
             }
         });
         let receiver = Self { address, shared, acceptor: acceptor.abort_handle() };
-        receiver.answer_with(200, body);
+        receiver.respond_with(200, body);
         receiver
     }
 
     /// Sets the response to all further requests.
-    #[deprecated(note = "answer_with=>respond_with")]
-    pub fn answer_with(&self, status: u16, body: &str) {
+    pub fn respond_with(&self, status: u16, body: &str) {
         let response = format!("HTTP/1.1 {status} X\r\nContent-Length: {}\r\n\r\n{body}", body.len());
         *self.shared.response.lock().unwrap_or_else(PoisonError::into_inner) = response;
     }
@@ -120,8 +119,7 @@ async fn serve(mut stream: TcpStream, shared: Arc<Shared>) -> Option<()> {
 
 /// Whether `bytes` holds a request with its complete body.
 #[must_use]
-#[deprecated(note = "is_whole=>is_complete_request")]
-pub fn is_whole(bytes: &[u8]) -> bool {
+pub fn is_complete_request(bytes: &[u8]) -> bool {
     parse(bytes).is_some()
 }
 

@@ -159,7 +159,8 @@ impl Recorder {
             let shared = Arc::clone(&self.shared);
             async move { shared.read_last(index, checked).await }
         });
-        let findings = last_reads.buffer_unordered(FINAL_READ_CONCURRENCY).filter_map(async |finding| finding);
+        let findings =
+            last_reads.buffer_unordered(FINAL_READ_CONCURRENCY).filter_map(async |finding| finding);
         let findings = findings.collect().await;
         let reasons = std::mem::take(&mut *self.shared.reasons());
         Recording { counts: self.counts(), reasons, registers, findings }
@@ -212,9 +213,11 @@ impl Shared {
         }
         let mut history = histories.concat();
         let last = write_last(&mut callers[0], &mut history).await;
-        let search = tokio::task::spawn_blocking(move || (linear::check(&history, MAX_SEARCH_STEPS), history));
+        let search =
+            tokio::task::spawn_blocking(move || (linear::check(&history, MAX_SEARCH_STEPS), history));
         let (verdict, history) = search.await.expect("the search panicked");
-        let final_operations = history.iter().filter(|op| **op == last || may_take_effect(op)).copied().collect();
+        let final_operations =
+            history.iter().filter(|op| **op == last || may_take_effect(op)).copied().collect();
         CheckedRegister { finding: finding(&register, verdict, history), register, final_operations }
     }
 

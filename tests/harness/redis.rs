@@ -43,11 +43,12 @@ impl Redis {
     ///
     /// Same as [`Redis::start`].
     pub async fn start_with(password: &'static str, extra_config: impl Fn(u16) -> String) -> Self {
-        let folder = tempfile::Builder::new().prefix("revolve-redis-").tempdir().expect("a temporary directory");
+        let folder =
+            tempfile::Builder::new().prefix("revolve-redis-").tempdir().expect("a temporary directory");
         let mut redis = Self { server: None, folder, port: port::free_range(3), password };
         let directory = redis.folder.path().display();
         let [certificate, key] =
-            certificates::write_own(redis.folder.path()).map(|path| path.display().to_string());
+            certificates::write_self_signed(redis.folder.path()).map(|path| path.display().to_string());
         let lines = format!(
             "bind 127.0.0.1\nport {}\ndir {directory}\nsave \"\"\nappendonly no\nrepl-diskless-sync-delay 0\nrequirepass {password}\n\
              tls-port {}\ntls-cert-file {certificate}\ntls-key-file {key}\ntls-ca-cert-file {certificate}\ntls-auth-clients no\n{}",
@@ -57,7 +58,7 @@ impl Redis {
         );
         std::fs::write(redis.folder.path().join("redis.conf"), lines)
             .expect("the test directory is writable");
-        redis.begin().await;
+        redis.start_existing().await;
         redis
     }
 
@@ -91,8 +92,7 @@ impl Redis {
     /// # Panics
     ///
     /// If a command is rejected.
-    #[deprecated(note = "follow=>replicate_from")]
-    pub async fn follow(&self, primary: &Self) {
+    pub async fn replicate_from(&self, primary: &Self) {
         for server in [self, primary] {
             server.run("ACL SETUSER replication on >replication +psync +replconf +ping").await;
             server.run("CONFIG SET masteruser replication").await;
@@ -102,7 +102,7 @@ impl Redis {
         for server in [self, primary] {
             server.run("CONFIG REWRITE").await;
         }
-        self.wait_until_it_follows().await;
+        self.wait_for_replication().await;
     }
 
     /// Waits until the replication link to the primary is up.
@@ -110,8 +110,7 @@ impl Redis {
     /// # Panics
     ///
     /// If the link does not come up.
-    #[deprecated(note = "wait_until_it_follows=>wait_for_replication")]
-    pub async fn wait_until_it_follows(&self) {
+    pub async fn wait_for_replication(&self) {
         eventually("the replication link to come up", START_TIMEOUT, async || {
             let info = self.read("INFO replication").await?;
             if info.contains("master_link_status:up") { Ok(()) } else { Err(info) }
@@ -135,7 +134,7 @@ impl Redis {
     /// If it does not stop or start.
     pub async fn restart(&mut self) {
         self.server.take().expect("Redis is running").stop(STOP_TIMEOUT).await;
-        self.begin().await;
+        self.start_existing().await;
     }
 
     /// Starts it again after it was killed.
@@ -143,13 +142,12 @@ impl Redis {
     /// # Panics
     ///
     /// If it does not start.
-    #[deprecated(note = "begin=>start_existing")]
-    pub async fn begin(&mut self) {
+    pub async fn start_existing(&mut self) {
         let mut command = Command::new(surroundings::server("redis-server"));
         command.arg(self.folder.path().join("redis.conf"));
         let mut server = Child::spawn("redis", self.folder.path(), command);
         eventually("Redis to accept a login", START_TIMEOUT, async || {
-            if let Some(status) = server.ended() {
+            if let Some(status) = server.exit_status() {
                 panic!("Redis exited with {status}\n{}", server.tail());
             }
             self.open("default", self.password).await.map(drop)
@@ -173,7 +171,7 @@ impl Redis {
     /// The server's self-signed certificate.
     #[must_use]
     pub fn certificate(&self) -> PathBuf {
-        self.folder.path().join(certificates::OWN)
+        self.folder.path().join(certificates::SERVER_CERTIFICATE_FILE)
     }
 
     /// Opens a connection as `user`.
@@ -185,7 +183,7 @@ impl Redis {
         let stream =
             TcpStream::connect(port::loopback(self.port)).await.map_err(|error| error.to_string())?;
         let mut connection = Connection(BufReader::new(stream));
-        connection.ask(&format!("AUTH {user} {password}")).await?;
+        connection.command(&format!("AUTH {user} {password}")).await?;
         Ok(connection)
     }
 
@@ -196,7 +194,7 @@ impl Redis {
     /// If a command is rejected.
     pub async fn run(&self, command: &str) -> String {
         let mut connection = self.open("default", self.password).await.expect("`default` logs in");
-        connection.ask(command).await.unwrap_or_else(|error| panic!("{command}: {error}"))
+        connection.command(command).await.unwrap_or_else(|error| panic!("{command}: {error}"))
     }
 
     /// Runs a command that returns a bulk string, as the user `default`.
@@ -251,7 +249,7 @@ impl Sentinel {
             let stream = TcpStream::connect(port::loopback(port)).await.map_err(|error| error.to_string())?;
             let mut connection = Connection(BufReader::new(stream));
             // By default Sentinel polls only every ten seconds.
-            connection.ask("SENTINEL DEBUG info-period 100 publish-period 100 ask-period 100").await?;
+            connection.command("SENTINEL DEBUG info-period 100 publish-period 100 ask-period 100").await?;
             let info = connection.read("INFO sentinel").await?;
             let all = format!("slaves={}", replicas.len());
             if info.contains(&all) { Ok(()) } else { Err(info) }
@@ -277,8 +275,7 @@ impl Connection {
     /// # Errors
     ///
     /// The error from the server or the network.
-    #[deprecated(note = "ask=>command")]
-    pub async fn ask(&mut self, command: &str) -> Result<String, String> {
+    pub async fn command(&mut self, command: &str) -> Result<String, String> {
         let reply = timeout(RESPONSE_TIMEOUT, self.send_command(command)).await;
         let line = reply.map_err(|_| "no answer".to_owned())?.map_err(|error| error.to_string())?;
         match line.trim_end().split_at_checked(1) {
@@ -296,8 +293,9 @@ impl Connection {
         let first = self.send_command(command).await.map_err(|error| error.to_string())?;
         let length: usize = first.trim_end().strip_prefix('$').and_then(|it| it.parse().ok()).ok_or(first)?;
         let mut text = vec![0; length + "\r\n".len()];
-        let result =
-            timeout(RESPONSE_TIMEOUT, self.0.read_exact(&mut text)).await.map_err(|_| "no answer".to_owned())?;
+        let result = timeout(RESPONSE_TIMEOUT, self.0.read_exact(&mut text))
+            .await
+            .map_err(|_| "no answer".to_owned())?;
         result.map_err(|error| error.to_string())?;
         Ok(String::from_utf8_lossy(&text).into_owned())
     }

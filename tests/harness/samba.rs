@@ -31,13 +31,15 @@ impl Samba {
     ///
     /// If Samba is missing (`samba-ad-dc` and `samba-ad-provision`), is not allowed to bind port 636, or does not start.
     pub async fn start() -> Self {
-        let folder = tempfile::Builder::new().prefix("revolve-samba-").tempdir().expect("a temporary directory");
+        let folder =
+            tempfile::Builder::new().prefix("revolve-samba-").tempdir().expect("a temporary directory");
         // Samba's LDAP ports are not configurable, so each server gets its own loopback address.
         let [.., high, low] = std::process::id().to_be_bytes();
         let host = Ipv4Addr::new(127, 9, high, low.clamp(1, 254));
         let generated = rcgen::generate_simple_self_signed([host.to_string()]).expect("a certificate");
         let key = folder.path().join("key.pem");
-        std::fs::write(folder.path().join("certificate.pem"), generated.cert.pem()).expect("the test directory is writable");
+        std::fs::write(folder.path().join("certificate.pem"), generated.cert.pem())
+            .expect("the test directory is writable");
         std::fs::write(&key, generated.signing_key.serialize_pem()).expect("the test directory is writable");
         std::fs::set_permissions(&key, std::os::unix::fs::PermissionsExt::from_mode(0o600))
             .expect("the test file is accessible");
@@ -51,7 +53,7 @@ impl Samba {
         }
         let mut server = Child::spawn("samba", folder.path(), command);
         eventually("Samba to listen", START_TIMEOUT, async || {
-            if let Some(status) = server.ended() {
+            if let Some(status) = server.exit_status() {
                 panic!("Samba exited with {status}\n{}", server.tail());
             }
             TcpStream::connect((host, TLS_PORT)).await

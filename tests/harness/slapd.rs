@@ -32,7 +32,7 @@ impl Slapd {
     ///
     /// If OpenLDAP is missing or does not start.
     pub async fn start(entries: &str, access: &str) -> Self {
-        Self::with(entries, access, "").await
+        Self::start_with_overlays(entries, access, "").await
     }
 
     /// Like [`Slapd::start`], with `overlays`: configuration lines, the first of which names an overlay. `entries` may be empty.
@@ -40,12 +40,13 @@ impl Slapd {
     /// # Panics
     ///
     /// Same as [`Slapd::start`].
-    #[deprecated(note = "with=>start_with_overlays")]
-    pub async fn with(entries: &str, access: &str, overlays: &str) -> Self {
-        let folder = tempfile::Builder::new().prefix("revolve-slapd-").tempdir().expect("a temporary directory");
+    pub async fn start_with_overlays(entries: &str, access: &str, overlays: &str) -> Self {
+        let folder =
+            tempfile::Builder::new().prefix("revolve-slapd-").tempdir().expect("a temporary directory");
         let generated = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).expect("a certificate");
-        let write =
-            |name: &str, text: &str| std::fs::write(folder.path().join(name), text).expect("the test directory is writable");
+        let write = |name: &str, text: &str| {
+            std::fs::write(folder.path().join(name), text).expect("the test directory is writable")
+        };
         write("certificate.pem", &generated.cert.pem());
         write("key.pem", &generated.signing_key.serialize_pem());
         write("slapd.conf", &configuration(&folder.path().display().to_string(), access, overlays));
@@ -55,7 +56,7 @@ impl Slapd {
         if !entries.is_empty() {
             slapd.load();
         }
-        slapd.start_again().await;
+        slapd.start_existing().await;
         slapd
     }
 
@@ -65,9 +66,8 @@ impl Slapd {
     /// # Panics
     ///
     /// Same as [`Slapd::start`].
-    #[deprecated(note = "start_asking_for_certificates=>start_with_mutual_tls")]
-    pub async fn start_asking_for_certificates(entries: &str, access: &str) -> Self {
-        Self::with(entries, access, CLIENT_CERTIFICATE_CONFIG).await
+    pub async fn start_with_mutual_tls(entries: &str, access: &str) -> Self {
+        Self::start_with_overlays(entries, access, CLIENT_CERTIFICATE_CONFIG).await
     }
 
     /// Starts the server after [`Slapd::stop`], on the same ports and data.
@@ -75,8 +75,7 @@ impl Slapd {
     /// # Panics
     ///
     /// If it is already running or does not start.
-    #[deprecated(note = "start_again=>start_existing")]
-    pub async fn start_again(&mut self) {
+    pub async fn start_existing(&mut self) {
         assert!(self.server.is_none(), "OpenLDAP is already running");
         let mut command = self.program("slapd");
         let addresses = format!("ldap://127.0.0.1:{} ldaps://127.0.0.1:{}", self.port(), self.tls_port());
@@ -84,7 +83,7 @@ impl Slapd {
         command.args(["-d", "0", "-h", &addresses]);
         let mut server = Child::spawn("slapd", self.folder.path(), command);
         eventually("OpenLDAP to listen", START_TIMEOUT, async || {
-            if let Some(status) = server.ended() {
+            if let Some(status) = server.exit_status() {
                 panic!("OpenLDAP exited with {status}\n{}", server.tail());
             }
             TcpStream::connect(port::loopback(self.tls_port())).await

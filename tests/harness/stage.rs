@@ -24,9 +24,9 @@ use model::resource::credential::Strategy;
 pub use consumer::Consumer;
 pub use deployment::Deployment;
 pub use issuer::{AUDIENCE, Issuer, LOOPBACK, SUBJECT};
-pub use login::{Login, alive};
+pub use login::{Login, is_session_alive};
 pub use single::SingleNode;
-pub use witness::Witness;
+pub use witness::PasswordMonitor;
 
 /// The timeout for reaching an expected state, generous enough for a busy host.
 pub const WITHIN: Duration = Duration::from_secs(120);
@@ -99,8 +99,7 @@ impl DerefMut for Stage {
 
 impl Stage {
     /// Starts a stage without declaring any resources.
-    #[deprecated(note = "bare=>start_empty")]
-    pub async fn bare(setup: Setup) -> Self {
+    pub async fn start_empty(setup: Setup) -> Self {
         let (cluster, postgres) = tokio::join!(Cluster::start_with(setup.cluster), Postgres::start());
         let roles = format!(
             "CREATE ROLE {ROTATOR} LOGIN CREATEROLE PASSWORD '{ROTATOR_PASSWORD}'; \
@@ -116,7 +115,7 @@ impl Stage {
 
     /// Starts a stage, declares the credential and activates its first version.
     pub async fn start(setup: Setup, strategy: &Strategy, policy: v1::RotationPolicy) -> Self {
-        let stage = Self::bare(setup).await;
+        let stage = Self::start_empty(setup).await;
         stage.declare(strategy, policy).await;
         stage.rotate().await;
         stage
@@ -225,8 +224,7 @@ pub fn aws_store(moto: &Moto) -> v1::Store {
 }
 
 /// Describes a rotation and its history for failure messages.
-#[deprecated(note = "told=>describe_rotation")]
-pub fn told(rotation: &v1::Rotation) -> String {
+pub fn describe_rotation(rotation: &v1::Rotation) -> String {
     let history = rotation.history.iter().map(|entry| format!("\n  {}: {}", entry.stage, entry.note));
     format!(
         "the rotation is in `{}` after {} failed attempts ({}), attempt by {:?}, waiting for {:?}:{}",
@@ -240,12 +238,12 @@ pub fn told(rotation: &v1::Rotation) -> String {
 }
 
 /// Counts the entries for `stage` in a rotation's history whose note starts with `note`.
-#[deprecated(note = "passages=>count_history_entries")]
-pub fn passages(rotation: &v1::Rotation, stage: &str, note: &str) -> usize {
+pub fn count_history_entries(rotation: &v1::Rotation, stage: &str, note: &str) -> usize {
     rotation.history.iter().filter(|entry| entry.stage == stage && entry.note.starts_with(note)).count()
 }
 
 fn now_ms() -> u64 {
     let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
-    u64::try_from(now.expect("the time should be after 1970").as_millis()).expect("the time should fit in a u64")
+    u64::try_from(now.expect("the time should be after 1970").as_millis())
+        .expect("the time should fit in a u64")
 }

@@ -31,7 +31,8 @@ impl Tinyproxy {
     ///
     /// If it does not start.
     pub async fn start() -> Self {
-        let folder = tempfile::Builder::new().prefix("revolve-tinyproxy-").tempdir().expect("a temporary directory");
+        let folder =
+            tempfile::Builder::new().prefix("revolve-tinyproxy-").tempdir().expect("a temporary directory");
         let (port, hosts, settings) = (port::free(), folder.path().join("hosts"), folder.path().join("conf"));
         let lines = format!(
             "Listen 127.0.0.1\nPort {port}\nTimeout 600\nMaxClients 100\nLogLevel Connect\nBasicAuth {USER} {PASSWORD}\n\
@@ -44,7 +45,7 @@ impl Tinyproxy {
         command.args(["-d", "-c"]).arg(settings);
         let mut server = Child::spawn("tinyproxy", folder.path(), command);
         eventually("tinyproxy to listen", START_TIMEOUT, async || {
-            if let Some(status) = server.ended() {
+            if let Some(status) = server.exit_status() {
                 panic!("tinyproxy exited with {status}\n{}", server.tail());
             }
             TcpStream::connect(port::loopback(port)).await
@@ -61,8 +62,7 @@ impl Tinyproxy {
 
     /// The `host:port` of every CONNECT request so far.
     #[must_use]
-    #[deprecated(note = "asked=>connect_targets")]
-    pub fn asked(&self) -> Vec<String> {
+    pub fn connect_targets(&self) -> Vec<String> {
         let log = self.server.stdout();
         let targets = log.lines().filter_map(|line| line.split_once("): CONNECT ")?.1.split(' ').next());
         targets.map(str::to_owned).collect()

@@ -30,7 +30,8 @@ impl Default for TlsFront {
         let issuer = rcgen::CertifiedIssuer::self_signed(authority, key_pair()).expect("a valid CA");
         let names = rcgen::CertificateParams::new(["localhost", "127.0.0.1"].map(String::from));
         let key = key_pair();
-        let certificate = names.expect("the names are valid").signed_by(&key, &issuer).expect("a certificate");
+        let certificate =
+            names.expect("the names are valid").signed_by(&key, &issuer).expect("a certificate");
         let folder = tempfile::tempdir().expect("a temporary directory");
         for (name, text) in [("ca.pem", issuer.pem()), ("own.pem", certificate.pem() + &key.serialize_pem())]
         {

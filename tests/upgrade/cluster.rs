@@ -114,7 +114,7 @@ impl Cluster {
 
     pub fn assert_no_node_exited(&mut self) {
         for (id, node) in &mut self.nodes {
-            assert_eq!(node.ended(), None, "node {id} exited by itself");
+            assert_eq!(node.exit_status(), None, "node {id} exited by itself");
         }
     }
 

@@ -7,7 +7,7 @@ mod tests;
 use api::document::Tone;
 use axum::{
     body::{Body, to_bytes},
-    http::{HeaderMap, HeaderValue, StatusCode, header},
+    http::{HeaderMap, HeaderValue, StatusCode},
     response::{IntoResponse as _, Response},
 };
 use maud::{Markup, html};

@@ -5,7 +5,7 @@ use provider_sdk::{Login, NodeSettings};
 use secrecy::SecretString;
 use tokio::net::TcpListener;
 
-use crate::exam::Examined;
+use crate::exam::TestTarget;
 
 #[tokio::test]
 async fn demo_service_passes_the_conformance_suite() {
@@ -13,7 +13,7 @@ async fn demo_service_passes_the_conformance_suite() {
     let port = listener.local_addr().unwrap().port().to_string();
     let admin = Login::new("admin", SecretString::from("administrator"));
     let _service = provider_demo::DemoService::start(listener, &admin).unwrap();
-    let subject = Examined {
+    let subject = TestTarget {
         kind: "demo",
         params: [("host", "127.0.0.1".to_owned()), ("port", port)].into(),
         password: Some("administrator"),
@@ -23,5 +23,5 @@ async fn demo_service_passes_the_conformance_suite() {
         node: NodeSettings::default(),
         outage: None,
     };
-    subject.pass().await;
+    subject.run_suite().await;
 }

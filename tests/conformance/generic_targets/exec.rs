@@ -8,7 +8,7 @@ use std::{
 use model::resource::credential::Strategy;
 use provider_sdk::NodeSettings;
 
-use crate::exam::{Examined, assert_covered};
+use crate::exam::{TestTarget, assert_covered};
 
 const GUIDE: &str = include_str!("../../../docs/guides/programs.md");
 
@@ -25,7 +25,7 @@ async fn example_program_from_the_guide_passes_the_conformance_suite() {
     for verb in ["install", "retire"] {
         symlink("probe", programs.join(verb)).unwrap();
     }
-    let subject = Examined {
+    let subject = TestTarget {
         kind: "exec",
         params: [("programs", "erp".to_owned())].into(),
         password: None,
@@ -35,6 +35,6 @@ async fn example_program_from_the_guide_passes_the_conformance_suite() {
         node: NodeSettings { exec_folder: Some(directory.path().to_owned()), ..NodeSettings::default() },
         outage: None,
     };
-    let reports = subject.pass().await;
+    let reports = subject.run_suite().await;
     assert_covered("exec", "the program of its guide", &reports);
 }

@@ -17,7 +17,7 @@ use provider_sdk::{Material, NodeSettings, Requirements, target::find_target_kin
 use secrecy::SecretString;
 use service::{ADMIN, Service};
 
-use crate::exam::{Examined, assert_covered};
+use crate::exam::{TestTarget, assert_covered};
 
 /// The requests for an API that issues keys, several per account.
 const KEYS: &str = "
@@ -54,7 +54,7 @@ remove: {method: DELETE, path: '/users/{account}'}
 async fn web_api_that_issues_keys_passes_the_conformance_suite() {
     let (account, other) = ("Řízení/a b?#%", "other");
     let service = Service::start(&[account, other]).await;
-    let subject = Examined {
+    let subject = TestTarget {
         kind: "http",
         params: params(&service, KEYS, &[("value", "issued"), ("overlap", "many")]),
         password: None,
@@ -70,14 +70,14 @@ async fn web_api_that_issues_keys_passes_the_conformance_suite() {
     for _ in 0..3 {
         provider.issuer().issue_key(other, "exam").await.unwrap();
     }
-    subject.pass_with(Some(access())).await;
+    subject.run_suite_with_access(Some(access())).await;
     assert_eq!(service.keys(), 3, "only the other account's keys should remain");
 }
 
 #[tokio::test]
 async fn web_api_that_accepts_passwords_passes_the_conformance_suite() {
     let service = Service::start(&["orders_a", "orders_b"]).await;
-    let subject = Examined {
+    let subject = TestTarget {
         kind: "http",
         params: params(&service, PASSWORDS, &[]),
         password: None,
@@ -87,7 +87,7 @@ async fn web_api_that_accepts_passwords_passes_the_conformance_suite() {
         node: NodeSettings::default(),
         outage: None,
     };
-    let reports = subject.pass_with(Some(access())).await;
+    let reports = subject.run_suite_with_access(Some(access())).await;
     assert_covered("http", "a service of the tests", &reports);
 }
 
@@ -96,7 +96,7 @@ async fn a_private_ca_can_be_given_inline() {
     let service = Service::start(&["orders"]).await;
     let mut front = TlsFront::default();
     let port = front.port(service.port()).await;
-    let mut subject = Examined {
+    let mut subject = TestTarget {
         kind: "http",
         params: params(&service, PASSWORDS, &[]),
         password: None,
@@ -107,7 +107,7 @@ async fn a_private_ca_can_be_given_inline() {
         outage: None,
     };
     subject.params.insert("url", format!("https://127.0.0.1:{port}/api"));
-    let check = async |subject: &Examined<'_>| {
+    let check = async |subject: &TestTarget<'_>| {
         let provider =
             find_target_kind("http").unwrap().connect(&subject.target(), access(), &subject.node).unwrap();
         provider.check(Requirements::rotation(&subject.strategy)).await

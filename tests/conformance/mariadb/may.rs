@@ -8,7 +8,7 @@ use model::{
 };
 use provider_sdk::{IssueSeverity, PreflightIssue, Provider, TemporaryUser};
 
-use super::{App, SETUP, WITHIN, connect, examined, login, overlapping};
+use super::{App, SETUP, TIMEOUT, connect, login, overlapping, test_target};
 
 const TABLES: &str = "CREATE TABLE shop.orders (id INT PRIMARY KEY); INSERT INTO shop.orders VALUES (1); \
     CREATE TABLE shop.people (id INT PRIMARY KEY, card INT); CREATE TABLE shop.`da``i.ly` (id INT PRIMARY KEY); \
@@ -26,18 +26,18 @@ async fn mariadb_login_has_exactly_the_permissions_in_may() {
     server.run("SET GLOBAL userstat = ON").await;
     server.run("GRANT ALL ON `test\\_%`.* TO PUBLIC; CREATE ROLE everybody; GRANT everybody TO PUBLIC").await;
     server.run("INSERT INTO mysql.db (Host, Db, User, Select_priv) VALUES ('%', 'te\\\\_st', '', 'Y')").await;
-    holds(&server, 3).await;
+    check_lease_permissions(&server, 3).await;
 
     server.run("GRANT SELECT ON shop.orders TO PUBLIC").await;
-    let check =
-        async |table| provider(&server).temporary_users().check_permissions(&read_access(table)).await.unwrap();
+    let check = async |table| {
+        provider(&server).temporary_users().check_permissions(&read_access(table)).await.unwrap()
+    };
     assert_eq!(check("shop.orders").await, [], "the task needs it anyway");
     assert_eq!(check("shop.people").await.len(), 1);
 }
 
 /// Checks `may` on a server with the suite's accounts. `defaults` is the number of grants that apply to every account.
-#[deprecated(note = "holds=>check_lease_permissions")]
-pub async fn holds(server: &MySql, defaults: usize) {
+pub async fn check_lease_permissions(server: &MySql, defaults: usize) {
     server.run(TABLES).await;
     suggested_fixes_resolve_all_issues(server, defaults).await;
     nothing_else_is_allowed(server).await;
@@ -51,8 +51,7 @@ pub async fn holds(server: &MySql, defaults: usize) {
 }
 
 /// Checks that the login has its grants on a replica, and that its usage there is counted.
-#[deprecated(note = "holds_at_another=>check_lease_permissions_on_replica")]
-pub async fn holds_at_another(provider: &dyn Provider, primary: &MySql, other: &MySql) {
+pub async fn check_lease_permissions_on_replica(provider: &dyn Provider, primary: &MySql, other: &MySql) {
     primary.run(TABLES).await;
     primary.run("GRANT SELECT ON shop.orders TO revolve@'%' WITH GRANT OPTION").await;
     if other.run("SELECT VERSION()").await.contains("MariaDB") {
@@ -60,10 +59,13 @@ pub async fn holds_at_another(provider: &dyn Provider, primary: &MySql, other: &
     }
     let name = "revolve_bg_far";
     provider.temporary_users().install_user(&temporary_user(name, read_access("shop.orders"))).await.unwrap();
-    let mut session = eventually("the login to work on the other server", WITHIN, async || other.open(name, PASSWORD).await).await;
-    assert_eq!(session.ask("SELECT id FROM shop.orders").await.unwrap(), "1");
-    assert!(session.ask("SELECT id FROM shop.people").await.unwrap_err().contains("denied"));
-    eventually("the read to be reported", WITHIN, async || {
+    let mut session = eventually("the login to work on the other server", TIMEOUT, async || {
+        other.open(name, PASSWORD).await
+    })
+    .await;
+    assert_eq!(session.query("SELECT id FROM shop.orders").await.unwrap(), "1");
+    assert!(session.query("SELECT id FROM shop.people").await.unwrap_err().contains("denied"));
+    eventually("the read to be reported", TIMEOUT, async || {
         let used = provider.inspector().access_stats(name).await.unwrap().used;
         used.iter().any(|(right, _)| *right == AccessRight::new(AccessAction::Read, "shop.orders"))
     })
@@ -105,7 +107,7 @@ async fn nothing_else_is_allowed(server: &MySql) {
         [],
         "Revolve's own probes should not count as refusals"
     );
-    let query = async |statement| server.open(name, PASSWORD).await.unwrap().ask(statement).await;
+    let query = async |statement| server.open(name, PASSWORD).await.unwrap().query(statement).await;
     let work = "SELECT id FROM shop.people; INSERT INTO shop.`da``i.ly` SELECT id FROM shop.orders; \
         DELETE FROM shop.`da``i.ly`";
     query(work).await.unwrap();
@@ -142,7 +144,9 @@ async fn overly_broad_permissions_are_refused(server: &MySql) {
             provider.temporary_users().check_permissions(&may).await.unwrap(),
         )
         .unwrap();
-        assert!(provider.temporary_users().install_user(&temporary_user("revolve_bg_wide", may)).await.is_err());
+        assert!(
+            provider.temporary_users().install_user(&temporary_user("revolve_bg_wide", may)).await.is_err()
+        );
         issue
     };
     for _ in ["harmless", "hashes"] {
@@ -153,10 +157,18 @@ async fn overly_broad_permissions_are_refused(server: &MySql) {
     }
     assert!(single_issue(read_access("shop.typo")).await.message.contains("there is no table"));
     let columns = [("shop.orders".to_owned(), ["typo".to_owned()].into())].into();
-    assert!(single_issue(LeasePermissions { columns, ..read_access("shop.orders") }).await.message.contains("no column"));
+    assert!(
+        single_issue(LeasePermissions { columns, ..read_access("shop.orders") })
+            .await
+            .message
+            .contains("no column")
+    );
     let rows = [("shop.orders".to_owned(), [("id".to_owned(), "1".to_owned())].into())].into();
     assert!(
-        single_issue(LeasePermissions { rows, ..read_access("shop.orders") }).await.message.contains("create a view")
+        single_issue(LeasePermissions { rows, ..read_access("shop.orders") })
+            .await
+            .message
+            .contains("create a view")
     );
     server
         .run("GRANT SHOW VIEW ON shop.first TO revolve@'%'; GRANT orders TO revolve@'%' WITH ADMIN OPTION")
@@ -172,13 +184,13 @@ async fn only_granted_table_is_reported_as_used(server: &MySql) {
     };
     let mut session = server.open(name, PASSWORD).await.unwrap();
     assert!(!is_read().await, "a statement without a table reads none");
-    assert_eq!(session.ask("SELECT id FROM shop.first").await.unwrap(), "1");
+    assert_eq!(session.query("SELECT id FROM shop.first").await.unwrap(), "1");
     assert!(is_read().await);
     provider.temporary_users().remove_user(name, "reader").await.unwrap();
 }
 
 fn provider(server: &MySql) -> Box<dyn Provider> {
-    connect(&examined(server, overlapping(), &App(server)))
+    connect(&test_target(server, overlapping(), &App(server)))
 }
 
 fn read_access(table: &str) -> LeasePermissions {

@@ -4,7 +4,7 @@ use harness::MySql;
 use model::resource::credential::Strategy;
 use provider_sdk::{InstallRequest, IssueSeverity, PreflightIssue, Probe, Provider, Requirements};
 
-use super::{App, SETUP, connect, examined, login};
+use super::{App, SETUP, connect, login, test_target};
 
 const FIRST_USER: &str = "CREATE DATABASE books; CREATE TABLE books.items (id INT, `a, TO b` INT); \
     CREATE TABLE shop.sales (id INT); \
@@ -17,15 +17,14 @@ async fn second_mariadb_user_gets_the_same_privileges_as_the_first() {
     let server = MySql::mariadb(&[]).await;
     server.run(SETUP).await;
     server.run("GRANT UPDATE ON mysql.* TO revolve@'%'").await;
-    is_as_good_as_the_first(&server, |role, user| format!("SET DEFAULT ROLE {role} FOR {user}")).await;
+    check_matches_first_user(&server, |role, user| format!("SET DEFAULT ROLE {role} FOR {user}")).await;
 }
 
 /// `default_role` builds the server's statement from a role and a user.
-#[deprecated(note = "is_as_good_as_the_first=>check_matches_first_user")]
-pub async fn is_as_good_as_the_first(server: &MySql, default_role: fn(&str, &str) -> String) {
+pub async fn check_matches_first_user(server: &MySql, default_role: fn(&str, &str) -> String) {
     server.run(&format!("{FIRST_USER}; {}", default_role("orders", "one"))).await;
     let application = App(server);
-    let mut subject = examined(server, strategy("second"), &application);
+    let mut subject = test_target(server, strategy("second"), &application);
     let unmanaged = connect(&subject);
     subject.params.insert("manage_second_user", "true".into());
     let managed = connect(&subject);
@@ -72,7 +71,7 @@ async fn assert_rotates_to(server: &MySql, provider: &dyn Provider, second: &str
         .await
         .unwrap();
     let mut session = server.open(second, new.password()).await.unwrap();
-    session.ask("SELECT id FROM shop.sales; SELECT `a, TO b` FROM books.items").await.unwrap();
+    session.query("SELECT id FROM shop.sales; SELECT `a, TO b` FROM books.items").await.unwrap();
     let probes = provider.probe_everywhere(&new).await;
     assert!(matches!(&probes[..], [(_, Probe::Live), (_, Probe::Admitted(_))]), "{probes:?}");
 }

@@ -5,7 +5,7 @@ use harness::{Postgres, surroundings::other_postgres};
 use model::resource::permissions::LeasePermissions;
 use provider_sdk::IssueSeverity;
 
-use super::shop::{Shop, TEMPLATE, assert_denied, may, number};
+use super::shop::{Shop, TEMPLATE, assert_denied, lease_permissions, query_number};
 
 #[tokio::test]
 async fn login_can_access_only_its_tables_columns_and_rows() {
@@ -24,12 +24,12 @@ async fn overly_broad_permissions_are_refused_and_public_grants_are_reported() {
 #[tokio::test]
 async fn concurrent_leases_on_one_table_are_created_and_removed() {
     let shop = Shop::open(Postgres::start().await).await;
-    let may = may(&["shop.orders"], &["reports.daily"]);
-    shop.mend(&may).await;
+    let may = lease_permissions(&["shop.orders"], &["reports.daily"]);
+    shop.apply_fixes(&may).await;
     let before = shop.all_rights().await;
     join_all((0..12).map(async |_| {
         let (name, session) = shop.lease(&may).await;
-        assert_eq!(number(&session, "SELECT count(*) FROM shop.orders").await, 3);
+        assert_eq!(query_number(&session, "SELECT count(*) FROM shop.orders").await, 3);
         shop.provider().temporary_users().remove_user(&name, "no-such-role").await.unwrap();
     }))
     .await;
@@ -40,12 +40,12 @@ async fn check_tables_and_columns(shop: &Shop) {
     const ODD: &str = "shop.\"O\"\"; drop.--'\"";
     shop.run(&format!("CREATE TABLE {ODD} (\"a\"\" b\" int, c int); REVOKE CONNECT ON DATABASE postgres FROM PUBLIC; GRANT CONNECT ON DATABASE postgres TO revolve")).await;
     let odd = "shop.O\"; drop.--'";
-    let mut may = may(&["shop.orders", "shop.items", odd], &["reports.daily", odd]);
+    let mut may = lease_permissions(&["shop.orders", "shop.items", odd], &["reports.daily", odd]);
     may.columns.insert("shop.orders".into(), ["id".into(), "region".into()].into());
     may.columns.insert(odd.into(), ["a\" b".into()].into());
     let fault = shop.install("revolve_bg_early", &may).await.unwrap_err();
     assert!(fault.message.contains("TO \"revolve\" WITH GRANT OPTION"), "{fault}");
-    shop.mend(&may).await;
+    shop.apply_fixes(&may).await;
     let before = shop.all_rights().await;
 
     let (name, session) = shop.lease(&may).await;
@@ -69,7 +69,7 @@ async fn check_tables_and_columns(shop: &Shop) {
     assert_denied(&session, &denied).await;
     assert_eq!(shop.provider().inspector().granted_rights(&name).await.unwrap(), may.rights());
 
-    let less = super::shop::may(&["shop.items"], &[]);
+    let less = super::shop::lease_permissions(&["shop.items"], &[]);
     shop.install(&name, &less).await.unwrap();
     assert_eq!(shop.provider().inspector().granted_rights(&name).await.unwrap(), less.rights());
     let note = shop.provider().temporary_users().remove_user(&name, TEMPLATE).await.unwrap();
@@ -81,26 +81,26 @@ async fn check_tables_and_columns(shop: &Shop) {
 async fn check_row_limits(shop: &Shop) {
     let limited = |column: &str, value: &str| LeasePermissions {
         rows: [("shop.orders".into(), [(column.into(), value.into())].into())].into(),
-        ..may(&["shop.orders"], &["shop.orders"])
+        ..lease_permissions(&["shop.orders"], &["shop.orders"])
     };
     let may = limited("region", "o'\\");
-    let issues = format!("{:?}", shop.obstacles(&may).await);
+    let issues = format!("{:?}", shop.blocking_issues(&may).await);
     assert!(issues.contains("ENABLE ROW LEVEL SECURITY") && issues.contains("only its owner"), "{issues}");
-    shop.mend(&may).await;
-    assert_eq!(shop.obstacles(&limited("id", "one")).await[0].severity, IssueSeverity::Refused);
-    assert!(shop.obstacles(&limited("lost", "1")).await[0].message.contains("no column `lost`"));
+    shop.apply_fixes(&may).await;
+    assert_eq!(shop.blocking_issues(&limited("id", "one")).await[0].severity, IssueSeverity::Refused);
+    assert!(shop.blocking_issues(&limited("lost", "1")).await[0].message.contains("no column `lost`"));
     let before = shop.all_rights().await;
 
     let (name, session) = shop.lease(&may).await;
-    let (other, all) = shop.lease(&super::shop::may(&["shop.orders"], &[])).await;
-    assert_eq!(number(&session, "SELECT sum(id) FROM shop.orders").await, 3);
+    let (other, all) = shop.lease(&super::shop::lease_permissions(&["shop.orders"], &[])).await;
+    assert_eq!(query_number(&session, "SELECT sum(id) FROM shop.orders").await, 3);
     assert_eq!(session.execute("UPDATE shop.orders SET card = 'x'", &[]).await.unwrap(), 1);
     assert_denied(
         &session,
         &["INSERT INTO shop.orders VALUES (4, 'eu')", "UPDATE shop.orders SET region = 'eu'"],
     )
     .await;
-    assert_eq!(number(&all, "SELECT sum(id) FROM shop.orders").await, 6);
+    assert_eq!(query_number(&all, "SELECT sum(id) FROM shop.orders").await, 6);
     for name in [name, other] {
         shop.provider().temporary_users().remove_user(&name, TEMPLATE).await.unwrap();
     }
@@ -122,31 +122,39 @@ async fn check_refused_permissions(shop: &Shop) {
         ("shop.file", "`pg_read_file`"),
         ("shop.a\0", "NUL"),
     ] {
-        let may = may(&[table], &[]);
-        let issues = shop.obstacles(&may).await;
-        assert!(issues[0].severity == IssueSeverity::Refused && issues[0].message.contains(reason), "{issues:?}");
+        let may = lease_permissions(&[table], &[]);
+        let issues = shop.blocking_issues(&may).await;
+        assert!(
+            issues[0].severity == IssueSeverity::Refused && issues[0].message.contains(reason),
+            "{issues:?}"
+        );
         assert!(shop.install("revolve_bg_refused", &may).await.unwrap_err().message.contains(reason));
     }
-    assert!(shop.obstacles(&may(&["orders"], &[])).await[0].message.contains("`schema.table`"));
+    assert!(
+        shop.blocking_issues(&lease_permissions(&["orders"], &[])).await[0]
+            .message
+            .contains("`schema.table`")
+    );
     assert!(!shop.server.roles().await.contains(&"revolve_bg_refused".to_owned()));
 }
 
 async fn check_public_grants(shop: &Shop) {
-    let mut may = may(&["shop.orders"], &[]);
+    let mut may = lease_permissions(&["shop.orders"], &[]);
     may.columns.insert("shop.orders".into(), ["id".into()].into());
-    shop.mend(&may).await;
+    shop.apply_fixes(&may).await;
     shop.run(
         "GRANT SELECT ON shop.orders, shop.above, shop.staff, reports.daily TO PUBLIC; GRANT CREATE ON SCHEMA public TO PUBLIC; \
          CREATE FUNCTION shop.lookup() RETURNS text LANGUAGE sql SECURITY DEFINER AS 'SELECT min(passwd) FROM pg_shadow'; \
          CREATE FUNCTION shop.today() RETURNS int LANGUAGE sql SECURITY DEFINER AS 'SELECT 1'",
     )
     .await;
-    let blocking: Vec<String> = shop.obstacles(&may).await.into_iter().filter_map(|it| it.fix).collect();
+    let blocking: Vec<String> =
+        shop.blocking_issues(&may).await.into_iter().filter_map(|it| it.fix).collect();
     let expected =
         ["SELECT ON TABLE shop.above", "SELECT ON TABLE shop.orders", "EXECUTE ON ROUTINE shop.lookup()"];
     assert_eq!(blocking, expected.map(|right| format!("REVOKE {right} FROM PUBLIC")));
     shop.install("revolve_bg_1_y", &may).await.unwrap_err();
-    shop.mend(&may).await;
+    shop.apply_fixes(&may).await;
 
     let note = shop.install("revolve_bg_1_y", &may).await.unwrap();
     for right in
@@ -156,7 +164,7 @@ async fn check_public_grants(shop: &Shop) {
     }
     assert!(!note.contains("reports.daily"), "the login has no access to that schema: {note}");
     let granted = shop.provider().inspector().granted_rights("revolve_bg_1_y").await.unwrap();
-    assert_eq!(granted, super::shop::may(&["shop.orders", "shop.staff"], &[]).rights());
+    assert_eq!(granted, super::shop::lease_permissions(&["shop.orders", "shop.staff"], &[]).rights());
 
     for statement in shop
         .provider()
@@ -183,7 +191,7 @@ mod suite_topologies {
     async fn permissions_and_usage_work_on_every_supported_version() {
         join_all(other_postgres().iter().map(async |version| {
             let shop = Shop::open(Postgres::start_version(version).await.with_statistics().await).await;
-            crate::postgres::used::tables(&shop).await;
+            crate::postgres::used::check_table_usage(&shop).await;
             check_tables_and_columns(&shop).await;
             check_row_limits(&shop).await;
             check_refused_permissions(&shop).await;

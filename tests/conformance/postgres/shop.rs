@@ -10,7 +10,7 @@ use provider_sdk::{
 use secrecy::SecretString;
 use tokio_postgres::{Client, error::SqlState};
 
-use super::{App, examined};
+use super::{App, test_target};
 
 pub const PASSWORD: &str = "of a lease";
 /// The name of a lease template, which happens to be the name of a role too.
@@ -41,13 +41,16 @@ impl Shop {
     }
 
     pub async fn version(&self) -> i64 {
-        number(&self.server.admin().await, "SELECT current_setting('server_version_num')::bigint / 10000")
-            .await
+        query_number(
+            &self.server.admin().await,
+            "SELECT current_setting('server_version_num')::bigint / 10000",
+        )
+        .await
     }
 
     pub fn provider(&self) -> Box<dyn Provider> {
         let application = App(self.server.address());
-        let mut subject = examined(&self.server, &application);
+        let mut subject = test_target(&self.server, &application);
         if let Some(standby) = &self.standby {
             subject.params.insert("standbys", standby.address().to_string());
         }
@@ -56,20 +59,18 @@ impl Shop {
     }
 
     /// Returns the issues that prevent a login from being created.
-    #[deprecated(note = "obstacles=>blocking_issues")]
-    pub async fn obstacles(&self, may: &LeasePermissions) -> Vec<PreflightIssue> {
+    pub async fn blocking_issues(&self, may: &LeasePermissions) -> Vec<PreflightIssue> {
         let mut issues = self.provider().temporary_users().check_permissions(may).await.unwrap();
         issues.retain(|it| it.severity > IssueSeverity::Notice);
         issues
     }
 
     /// Runs the suggested fixes, and asserts that no blocking issue remains.
-    #[deprecated(note = "mend=>apply_fixes")]
-    pub async fn mend(&self, may: &LeasePermissions) {
-        for issue in self.obstacles(may).await {
+    pub async fn apply_fixes(&self, may: &LeasePermissions) {
+        for issue in self.blocking_issues(may).await {
             self.run(issue.fix.as_deref().unwrap_or_else(|| panic!("{issue:?}"))).await;
         }
-        assert_eq!(self.obstacles(may).await, []);
+        assert_eq!(self.blocking_issues(may).await, []);
     }
 
     pub async fn install(&self, name: &str, may: &LeasePermissions) -> Result<String, Fault> {
@@ -98,14 +99,12 @@ impl Shop {
     }
 }
 
-#[deprecated(note = "may=>lease_permissions")]
-pub fn may(read: &[&str], write: &[&str]) -> LeasePermissions {
+pub fn lease_permissions(read: &[&str], write: &[&str]) -> LeasePermissions {
     let set = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect();
     LeasePermissions { read: set(read), write: set(write), ..LeasePermissions::default() }
 }
 
-#[deprecated(note = "number=>query_number")]
-pub async fn number(session: &Client, query: &str) -> i64 {
+pub async fn query_number(session: &Client, query: &str) -> i64 {
     session.query_one(query, &[]).await.unwrap().get(0)
 }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use harness::{Postgres, eventually};
 use model::usage::{ForwardedRequest, GateEvidence, ObservedUsage, UsageCoverage};
 
-use super::shop::{PASSWORD, Shop, may};
+use super::shop::{PASSWORD, Shop, lease_permissions};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -21,7 +21,7 @@ async fn table_usage_is_counted_once_the_server_is_configured_as_advised() {
 
     let shop = Shop { server: shop.server.with_statistics().await, standby: None };
     shop.run("ALTER ROLE revolve SET pg_stat_statements.track = none").await;
-    tables(&shop).await;
+    check_table_usage(&shop).await;
     check_indirect_access(&shop).await;
     check_permanent_users(&shop).await;
     check_uncounted_statements(&shop).await;
@@ -33,11 +33,11 @@ async fn usage_on_standbys_is_counted_and_lost_entries_are_detected() {
     let mut shop = Shop::open(server).await;
     shop.run("ALTER SYSTEM SET pg_stat_statements.max = 100").await;
     shop.server.stop().await;
-    shop.server.start_again().await;
-    let may = may(&["shop.orders", "shop.items"], &[]);
-    shop.mend(&may).await;
+    shop.server.start_existing().await;
+    let may = lease_permissions(&["shop.orders", "shop.items"], &[]);
+    shop.apply_fixes(&may).await;
     shop.run("ALTER ROLE revolve SET pg_stat_statements.track = none").await;
-    let standby = shop.server.follow().await;
+    let standby = shop.server.start_standby().await;
     let (name, session) = shop.lease(&may).await;
     session.batch_execute("TABLE shop.orders").await.unwrap();
     let standby_session = eventually("the login to work on the standby", TIMEOUT, async || {
@@ -65,10 +65,9 @@ async fn usage_on_standbys_is_counted_and_lost_entries_are_detected() {
     assert_partial(&shop, &name, "were reset").await;
 }
 
-#[deprecated(note = "tables=>check_table_usage")]
-pub async fn tables(shop: &Shop) {
-    let may = may(&["shop.orders", "shop.items", "reports.daily"], &["reports.daily"]);
-    shop.mend(&may).await;
+pub async fn check_table_usage(shop: &Shop) {
+    let may = lease_permissions(&["shop.orders", "shop.items", "reports.daily"], &["reports.daily"]);
+    shop.apply_fixes(&may).await;
     let (name, session) = shop.lease(&may).await;
     for statement in [
         "SET search_path = shop; SET application_name = 'a literal'",
@@ -91,7 +90,10 @@ pub async fn tables(shop: &Shop) {
 
     session.batch_execute("SELECT count(*) FROM orders t; SELECT count(*) FROM items t").await.unwrap();
     let usage = shop.provider().inspector().access_stats(&name).await.unwrap();
-    assert!(format_usage(&usage).contains("shop.items") || usage.gap.contains("one alias"), "{version}: {usage:?}");
+    assert!(
+        format_usage(&usage).contains("shop.items") || usage.gap.contains("one alias"),
+        "{version}: {usage:?}"
+    );
 }
 
 async fn check_indirect_access(shop: &Shop) {
@@ -103,9 +105,11 @@ async fn check_indirect_access(shop: &Shop) {
          CREATE TRIGGER look BEFORE INSERT ON shop.staff FOR EACH ROW EXECUTE FUNCTION shop.look()",
     )
     .await;
-    let may =
-        may(&["shop.items", "shop.plain", "shop.calling", "shop.invoking"], &["shop.staff", "shop.items"]);
-    shop.mend(&may).await;
+    let may = lease_permissions(
+        &["shop.items", "shop.plain", "shop.calling", "shop.invoking"],
+        &["shop.staff", "shop.items"],
+    );
+    shop.apply_fixes(&may).await;
     for (statement, gap) in [
         ("SELECT * FROM shop.total()", "the function `total`"),
         ("TABLE shop.calling", "a function behind `shop.calling`"),
@@ -137,7 +141,7 @@ async fn check_permanent_users(shop: &Shop) {
     .await;
     assert_eq!(
         shop.provider().inspector().granted_rights("app").await.unwrap(),
-        may(&["shop.orders", "shop.items"], &[]).rights()
+        lease_permissions(&["shop.orders", "shop.items"], &[]).rights()
     );
     let session = shop.server.client("app", "app", "postgres").await.unwrap();
     session.batch_execute("TABLE shop.orders").await.unwrap();
@@ -153,8 +157,8 @@ async fn check_permanent_users(shop: &Shop) {
 
 /// PostgreSQL counts none of these statements, although each has read `shop.items`.
 async fn check_uncounted_statements(shop: &Shop) {
-    let may = may(&["shop.orders", "shop.items"], &[]);
-    shop.mend(&may).await;
+    let may = lease_permissions(&["shop.orders", "shop.items"], &[]);
+    shop.apply_fixes(&may).await;
     shop.run("INSERT INTO shop.items VALUES (1), (0)").await;
     let failing = "SELECT 1 / id FROM shop.items";
     let (name, session) = shop.lease(&may).await;

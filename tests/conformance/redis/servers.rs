@@ -6,7 +6,7 @@ use provider_conformance::{BoxError, ServerOutage};
 use provider_sdk::{InstallRequest, IssueSeverity, Probe, Requirements, RetireRequest};
 use tokio::{runtime::Handle, sync::Mutex, task::block_in_place};
 
-use super::{App, connect, examined, login, may, overlapping, prepare};
+use super::{App, connect, create_users, login, may, overlapping, test_target};
 
 const TIMEOUT: std::time::Duration = std::time::Duration::from_secs(60);
 
@@ -46,7 +46,7 @@ impl Outage<'_> {
 
     async fn restart(&self) {
         let mut server = self.server.lock().await;
-        server.begin().await;
+        server.start_existing().await;
         if let Some(peer) = self.peer {
             eventually("replication to resume", TIMEOUT, async || {
                 let info = server.read("INFO replication").await? + &peer.read("INFO replication").await?;
@@ -59,57 +59,54 @@ impl Outage<'_> {
 
 async fn start() -> Redis {
     let server = Redis::start("superuser").await;
-    prepare(&server).await;
+    create_users(&server).await;
     server
 }
 
 /// The suite stops and restarts the replica.
-#[deprecated(note = "a_replica=>with_a_replica")]
-pub async fn a_replica() {
+pub async fn with_a_replica() {
     let (primary, replica) = tokio::join!(start(), start());
-    replica.follow(&primary).await;
-    may::holds_at_each(&[&primary, &replica]).await;
+    replica.replicate_from(&primary).await;
+    may::check_lease_permissions_on_all(&[&primary, &replica]).await;
     let application = App(&primary);
     let outage = Outage { server: Mutex::new(replica), peer: Some(&primary), is_replaced: false };
-    let mut subject = examined(&primary, overlapping(), &application);
+    let mut subject = test_target(&primary, overlapping(), &application);
     subject.outage = Some(&outage);
-    subject.pass().await;
+    subject.run_suite().await;
 }
 
 /// The target declares one master, and the suite stops and restarts another.
-#[deprecated(note = "a_cluster=>with_a_cluster")]
-pub async fn a_cluster() {
+pub async fn with_a_cluster() {
     let [first, second, third] = Redis::start_cluster("superuser").await;
     for server in [&first, &second, &third] {
-        prepare(server).await;
+        create_users(server).await;
     }
-    may::holds_at_each(&[&first, &second, &third]).await;
+    may::check_lease_permissions_on_all(&[&first, &second, &third]).await;
     let application = App(&second);
     let outage = Outage { server: Mutex::new(third), peer: None, is_replaced: false };
-    let mut subject = examined(&first, overlapping(), &application);
+    let mut subject = test_target(&first, overlapping(), &application);
     subject.outage = Some(&outage);
-    subject.pass().await;
+    subject.run_suite().await;
 }
 
 /// The target declares the replica, which is promoted. Sentinel still knows the old primary while it is down.
-#[deprecated(note = "sentinel=>with_sentinel")]
-pub async fn sentinel() {
+pub async fn with_sentinel() {
     let (primary, replica) = tokio::join!(start(), start());
-    replica.follow(&primary).await;
+    replica.replicate_from(&primary).await;
     let sentinel = Sentinel::start(&primary, &[&replica]).await;
     let application = App(&replica);
     let outage = Outage { server: Mutex::new(primary), peer: Some(&replica), is_replaced: true };
-    let mut subject = examined(&replica, overlapping(), &application);
+    let mut subject = test_target(&replica, overlapping(), &application);
     subject.params.insert("sentinels", format!("127.0.0.1:{}", sentinel.port()));
     subject.outage = Some(&outage);
-    subject.pass().await;
+    subject.run_suite().await;
 }
 
 #[tokio::test]
 async fn login_is_retired_on_reachable_servers_first_and_on_others_later() {
     let (first, mut second) = tokio::join!(start(), start());
     let application = App(&first);
-    let mut subject = examined(&first, overlapping(), &application);
+    let mut subject = test_target(&first, overlapping(), &application);
     subject.params.insert("endpoints", format!("127.0.0.1:{}", second.port()));
     let provider = connect(&subject);
     let [old, new, newest] = ["the_old_password", "the_new_password", "the_newest_password"].map(login);
@@ -121,10 +118,13 @@ async fn login_is_retired_on_reachable_servers_first_and_on_others_later() {
     provider.retire(&retirement).await.unwrap();
     assert_eq!(provider.sever(&retirement).await.unwrap().count, 2);
     for session in &mut sessions {
-        assert!(session.ask("SET app:key 1").await.is_err());
+        assert!(session.command("SET app:key 1").await.is_err());
     }
     let probes = provider.probe_everywhere(&old).await;
-    assert!(probes.len() == 2 && probes.iter().all(|(_, probe)| matches!(probe, Probe::Refused(_))), "{probes:?}");
+    assert!(
+        probes.len() == 2 && probes.iter().all(|(_, probe)| matches!(probe, Probe::Refused(_))),
+        "{probes:?}"
+    );
 
     // While a server is down, nothing is installed unless no working login is left.
     second.kill();
@@ -142,7 +142,7 @@ async fn login_is_retired_on_reachable_servers_first_and_on_others_later() {
     assert!(matches!(&places[..], [(_, Probe::Live), (_, Probe::Unknown(_))]), "{places:?}");
 
     // The server restarts with its old passwords, and then receives both the retirement and the new password.
-    second.begin().await;
+    second.start_existing().await;
     assert!(matches!(provider.probe(&newest).await, Probe::Refused(_)));
     provider.retire(&RetireRequest { login: &new, survivor: Some(&newest) }).await.unwrap();
     assert_eq!(provider.probe(&newest).await, Probe::Live);
@@ -150,17 +150,20 @@ async fn login_is_retired_on_reachable_servers_first_and_on_others_later() {
     let mut session = first.open("app", newest.password()).await.unwrap();
     let retirement = RetireRequest { login: &new, survivor: Some(&newest) };
     provider.sever_at(&retirement, &[format!("127.0.0.1:{}", second.port())]).await.unwrap();
-    session.ask("SET app:key 1").await.unwrap();
+    session.command("SET app:key 1").await.unwrap();
     let probes = provider.probe_everywhere(&new).await;
-    assert!(probes.len() == 2 && probes.iter().all(|(_, probe)| matches!(probe, Probe::Refused(_))), "{probes:?}");
+    assert!(
+        probes.len() == 2 && probes.iter().all(|(_, probe)| matches!(probe, Probe::Refused(_))),
+        "{probes:?}"
+    );
 }
 
 #[tokio::test]
 async fn replication_login_is_not_rotated() {
     let (primary, replica) = tokio::join!(start(), start());
-    replica.follow(&primary).await;
+    replica.replicate_from(&primary).await;
     let application = App(&primary);
-    let provider = connect(&examined(&primary, overlapping(), &application));
+    let provider = connect(&test_target(&primary, overlapping(), &application));
     let issues = provider.check(Requirements::rotation(&overlapping())).await.unwrap();
     assert!(
         matches!(&issues[..], [issue] if issue.severity == IssueSeverity::Notice && issue.message.contains("endpoints")),
@@ -176,12 +179,14 @@ async fn replication_login_is_not_rotated() {
 async fn replica_that_announces_an_unreachable_address_is_reported_until_declared() {
     let (primary, replica) = tokio::join!(start(), start());
     replica.run(&format!("CONFIG SET replica-announce-port {}", port::free())).await;
-    replica.follow(&primary).await;
+    replica.replicate_from(&primary).await;
     let application = App(&primary);
-    let mut subject = examined(&primary, overlapping(), &application);
+    let mut subject = test_target(&primary, overlapping(), &application);
     let places = connect(&subject).places().await.unwrap();
-    let advice =
-        places.iter().filter_map(|place| place.hindrance.as_ref()).filter(|reason| reason.contains("`endpoints`"));
+    let advice = places
+        .iter()
+        .filter_map(|place| place.hindrance.as_ref())
+        .filter(|reason| reason.contains("`endpoints`"));
     assert_eq!((places.len(), advice.count()), (2, 1), "{places:?}");
 
     subject.params.insert("endpoints", format!("127.0.0.1:{}", replica.port()));

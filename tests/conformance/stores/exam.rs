@@ -16,33 +16,30 @@ use serde_json::{Map, Value};
 use workers::placement::{SecretOwnership, StorePlacement};
 
 /// The contents of a secret, with each value as text.
-#[deprecated(note = "Held=>SecretContents")]
-pub type Held = BTreeMap<String, String>;
+pub type SecretContents = BTreeMap<String, String>;
 
 /// A store under test, with an independent client that reads and writes it.
 #[async_trait]
-#[deprecated(note = "Place=>StoreFixture")]
-pub trait Place: Sync {
+pub trait StoreFixture: Sync {
     /// Returns the store's declaration and credentials.
-    fn store(&self) -> Opened;
+    fn store(&self) -> StoreConfig;
     /// Returns the same store with credentials that may not write.
-    fn refused(&self) -> Opened;
+    fn refused(&self) -> StoreConfig;
     /// Returns an unused path for this name.
     fn path(&self, name: &str) -> String;
     /// Reads the secret as a consumer would. The result is empty if the secret does not exist.
-    async fn read(&self, path: &str) -> Held;
+    async fn read(&self, path: &str) -> SecretContents;
     /// Writes one key as another client.
     async fn write(&self, path: &str, key: &str, value: &str);
 }
 
-#[deprecated(note = "Opened=>StoreConfig")]
-pub struct Opened {
+pub struct StoreConfig {
     pub declared: StoreResource,
     pub access: Option<SecretString>,
     pub node: NodeSettings,
 }
 
-impl Opened {
+impl StoreConfig {
     pub fn new(kind: &str, params: &[(&str, &str)]) -> Self {
         let params = params.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
         let declared =
@@ -52,8 +49,7 @@ impl Opened {
     }
 
     /// Sets the secret that authenticates to the store.
-    #[deprecated(note = "with=>with_secret")]
-    pub fn with(self, name: &str, secret: &str) -> Self {
+    pub fn with_secret(self, name: &str, secret: &str) -> Self {
         let access = SecretString::from(serde_json::json!({ name: secret }).to_string());
         assert_eq!(store::find_store_kind(&self.declared.kind).unwrap().check_access(&access), Ok(()));
         Self { access: Some(access), ..self }
@@ -81,16 +77,14 @@ pub fn bundle(version: u32) -> Bundle {
 }
 
 /// Returns what consumers should read for a version, together with the keys that other clients wrote.
-#[deprecated(note = "held=>expected_contents")]
-pub fn held(version: u32, others: &[(&str, &str)]) -> Held {
+pub fn expected_contents(version: u32, others: &[(&str, &str)]) -> SecretContents {
     let json: Map<String, Value> = serde_json::from_str(bundle(version).to_json().expose_secret()).unwrap();
     let others = others.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned()));
-    texts(json).chain(others).collect()
+    values_as_text(json).chain(others).collect()
 }
 
 /// Converts each value to text.
-#[deprecated(note = "texts=>values_as_text")]
-pub fn texts(json: Map<String, Value>) -> impl Iterator<Item = (String, String)> {
+pub fn values_as_text(json: Map<String, Value>) -> impl Iterator<Item = (String, String)> {
     json.into_iter().map(|(key, value)| {
         let text = value.as_str().map(str::to_owned);
         (key, text.unwrap_or_else(|| value.to_string()))
@@ -98,8 +92,7 @@ pub fn texts(json: Map<String, Value>) -> impl Iterator<Item = (String, String)>
 }
 
 /// Runs the conformance suite against a store.
-#[deprecated(note = "examine=>run_store_suite")]
-pub async fn examine(fixture: &dyn Place) {
+pub async fn run_store_suite(fixture: &dyn StoreFixture) {
     let store = fixture.store().connect().await.unwrap();
     versions_are_staged_promoted_and_restored(fixture, &*store).await;
     restoring_the_first_version_removes_its_keys(fixture, &*store).await;
@@ -113,54 +106,58 @@ pub async fn examine(fixture: &dyn Place) {
     a_created_secret_follows_the_target(fixture, &*store).await;
 }
 
-async fn versions_are_staged_promoted_and_restored(fixture: &dyn Place, store: &dyn Store) {
+async fn versions_are_staged_promoted_and_restored(fixture: &dyn StoreFixture, store: &dyn Store) {
     let path = &fixture.path("orders-db");
     let (one, two, three) = (bundle(1), bundle(2), bundle(3));
     store.stage(path, &one).await.unwrap();
-    assert_eq!(fixture.read(path).await, Held::new(), "a staged version should not be visible");
+    assert_eq!(fixture.read(path).await, SecretContents::new(), "a staged version should not be visible");
     // Repeat the call, as if the first response was lost.
     for _ in 0..2 {
         store.promote(path, &one).await.unwrap();
-        assert_eq!(fixture.read(path).await, held(1, &[]));
+        assert_eq!(fixture.read(path).await, expected_contents(1, &[]));
     }
     fixture.write(path, "sslmode", "verify-full").await;
     let external_keys = [("sslmode", "verify-full")];
     for _ in 0..2 {
         store.stage(path, &two).await.unwrap();
-        assert_eq!(fixture.read(path).await, held(1, &external_keys));
+        assert_eq!(fixture.read(path).await, expected_contents(1, &external_keys));
     }
     for _ in 0..2 {
         store.promote(path, &two).await.unwrap();
         // Simulate a delayed retry of the install step.
         store.stage(path, &two).await.unwrap();
-        assert_eq!(fixture.read(path).await, held(2, &external_keys));
+        assert_eq!(fixture.read(path).await, expected_contents(2, &external_keys));
     }
     store.stage(path, &three).await.unwrap();
     store.restore(path, &three, Some(&two)).await.unwrap();
-    assert_eq!(fixture.read(path).await, held(2, &external_keys), "version 3 was never current");
+    assert_eq!(fixture.read(path).await, expected_contents(2, &external_keys), "version 3 was never current");
     store.promote(path, &three).await.unwrap();
     for _ in 0..2 {
         store.restore(path, &three, Some(&two)).await.unwrap();
-        assert_eq!(fixture.read(path).await, held(2, &external_keys));
+        assert_eq!(fixture.read(path).await, expected_contents(2, &external_keys));
     }
     fixture.write(path, "password", "theirs").await;
     store.restore(path, &two, Some(&one)).await.unwrap();
-    assert_eq!(fixture.read(path).await["password"], "theirs", "only Revolve's own value should be rolled back");
+    assert_eq!(
+        fixture.read(path).await["password"],
+        "theirs",
+        "only Revolve's own value should be rolled back"
+    );
 }
 
-async fn restoring_the_first_version_removes_its_keys(fixture: &dyn Place, store: &dyn Store) {
+async fn restoring_the_first_version_removes_its_keys(fixture: &dyn StoreFixture, store: &dyn Store) {
     let path = &fixture.path("first");
     store.restore(path, &bundle(1), None).await.unwrap();
     store.promote(path, &bundle(1)).await.unwrap();
     fixture.write(path, "region", "eu").await;
     for _ in 0..2 {
         store.restore(path, &bundle(1), None).await.unwrap();
-        assert_eq!(fixture.read(path).await, Held::from([("region".to_owned(), "eu".to_owned())]));
+        assert_eq!(fixture.read(path).await, SecretContents::from([("region".to_owned(), "eu".to_owned())]));
     }
 }
 
 /// An operation that is cancelled at any point is atomic, and can be retried.
-async fn cancelled_promotion_is_atomic(fixture: &dyn Place, store: &dyn Store) {
+async fn cancelled_promotion_is_atomic(fixture: &dyn StoreFixture, store: &dyn Store) {
     let path = &fixture.path("cut-off");
     store.promote(path, &bundle(1)).await.unwrap();
     for version in 2..14 {
@@ -168,13 +165,16 @@ async fn cancelled_promotion_is_atomic(fixture: &dyn Place, store: &dyn Store) {
         let next = bundle(version);
         let _ = tokio::time::timeout(wait, store.promote(path, &next)).await;
         let contents = fixture.read(path).await;
-        assert!(contents == held(version - 1, &[]) || contents == held(version, &[]), "{contents:?}");
+        assert!(
+            contents == expected_contents(version - 1, &[]) || contents == expected_contents(version, &[]),
+            "{contents:?}"
+        );
         retry_until_done(|| store.promote(path, &next)).await;
-        assert_eq!(fixture.read(path).await, held(version, &[]));
+        assert_eq!(fixture.read(path).await, expected_contents(version, &[]));
     }
 }
 
-async fn concurrent_writes_are_not_lost(fixture: &dyn Place, store: &dyn Store) {
+async fn concurrent_writes_are_not_lost(fixture: &dyn StoreFixture, store: &dyn Store) {
     let path = &fixture.path("busy");
     store.promote(path, &bundle(1)).await.unwrap();
     let others: Vec<_> = (2..12).map(|number| (format!("key-{number}"), number.to_string())).collect();
@@ -183,10 +183,10 @@ async fn concurrent_writes_are_not_lost(fixture: &dyn Place, store: &dyn Store) 
         tokio::join!(retry_until_done(|| store.promote(path, &bundle)), fixture.write(path, key, value));
     }
     let others: Vec<_> = others.iter().map(|(key, value)| (key.as_str(), value.as_str())).collect();
-    assert_eq!(fixture.read(path).await, held(11, &others));
+    assert_eq!(fixture.read(path).await, expected_contents(11, &others));
 }
 
-async fn denied_access_is_detected_before_promotion(fixture: &dyn Place) {
+async fn denied_access_is_detected_before_promotion(fixture: &dyn StoreFixture) {
     let refused = fixture.refused();
     let fault = match refused.connect().await {
         Ok(store) => store.stage(&fixture.path("refused"), &bundle(1)).await.unwrap_err(),
@@ -196,12 +196,15 @@ async fn denied_access_is_detected_before_promotion(fixture: &dyn Place) {
         .access
         .map(|access| serde_json::from_str(access.expose_secret()).unwrap())
         .unwrap_or_default();
-    assert!(!texts(access).any(|(_, secret)| fault.message.contains(&secret)), "{fault}");
+    assert!(!values_as_text(access).any(|(_, secret)| fault.message.contains(&secret)), "{fault}");
     assert!(!fault.message.contains("password"), "{fault}");
     assert!(matches!(fault.class, FailureClass::RejectedByTarget | FailureClass::Unreachable), "{fault:?}");
 }
 
-async fn external_changes_are_detected_and_replaced_only_after_a_fresh_read(fixture: &dyn Place, store: &dyn Store) {
+async fn external_changes_are_detected_and_replaced_only_after_a_fresh_read(
+    fixture: &dyn StoreFixture,
+    store: &dyn Store,
+) {
     let path = &fixture.path("written-back");
     let read = async || store.read(path).await.unwrap().expect("this kind of store supports reading");
     assert!(read().await.data.is_none(), "there is no secret yet");
@@ -210,11 +213,15 @@ async fn external_changes_are_detected_and_replaced_only_after_a_fresh_read(fixt
     let before = read().await;
     fixture.write(path, "password", "theirs").await;
     store.replace(path, &before, &bundle(2)).await.unwrap_err();
-    assert_eq!(fixture.read(path).await["password"], "theirs", "a stale read should not overwrite a newer value");
+    assert_eq!(
+        fixture.read(path).await["password"],
+        "theirs",
+        "a stale read should not overwrite a newer value"
+    );
     let latest = read().await;
     assert!(!bundle(2).has_same_login(latest.data.as_ref().unwrap()));
     match store.replace(path, &latest, &bundle(2)).await {
-        Ok(()) => assert_eq!(fixture.read(path).await, held(2, &[])),
+        Ok(()) => assert_eq!(fixture.read(path).await, expected_contents(2, &[])),
         // Kubernetes assigns a key to its last writer, and `exec` stores have no such operation.
         Err(fault) => {
             assert_eq!(fault.class, FailureClass::RejectedByTarget, "{fault}");
@@ -224,15 +231,15 @@ async fn external_changes_are_detected_and_replaced_only_after_a_fresh_read(fixt
 }
 
 /// Opens the store the way a worker does for a credential.
-async fn open_placement(fixture: &dyn Place, path: &str, keys: &[(&str, &str)]) -> Box<dyn Store> {
-    let Opened { declared: store, access, node } = fixture.store();
+async fn open_placement(fixture: &dyn StoreFixture, path: &str, keys: &[(&str, &str)]) -> Box<dyn Store> {
+    let StoreConfig { declared: store, access, node } = fixture.store();
     let keys = keys.iter().map(|(key, template)| ((*key).to_owned(), (*template).to_owned())).collect();
     let placement =
         StorePlacement { store, access, path: path.to_owned(), keys, claims: SecretOwnership::default() };
     workers::placement::open(&placement, &node).await.unwrap()
 }
 
-async fn a_secret_belongs_to_one_credential(fixture: &dyn Place) {
+async fn a_secret_belongs_to_one_credential(fixture: &dyn StoreFixture) {
     let path = &fixture.path("shared");
     let store = open_placement(fixture, path, &[]).await;
     store.stage(path, &bundle(1)).await.unwrap();
@@ -240,10 +247,10 @@ async fn a_secret_belongs_to_one_credential(fixture: &dyn Place) {
     let other = Bundle { credential: "reports-db".parse().unwrap(), ..bundle(1) };
     let fault = store.stage(path, &other).await.unwrap_err();
     assert!(fault.message.contains("the secret is that of credential `orders-db`"), "{fault}");
-    assert_eq!(fixture.read(path).await, held(1, &[]));
+    assert_eq!(fixture.read(path).await, expected_contents(1, &[]));
 }
 
-async fn extra_keys_are_written_with_the_bundle(fixture: &dyn Place) {
+async fn extra_keys_are_written_with_the_bundle(fixture: &dyn StoreFixture) {
     let path = &fixture.path("named");
     let keys = [("DB_PASSWORD", "password"), ("DB_URL", "x://{{username}}:{{password|url}}@{{host}}")];
     let store = open_placement(fixture, path, &keys).await;
@@ -252,13 +259,16 @@ async fn extra_keys_are_written_with_the_bundle(fixture: &dyn Place) {
         store.promote(path, &bundle(version)).await.unwrap();
         let (password, url) =
             (format!("password\"-{version}"), format!("x://app:password%22-{version}@db.internal"));
-        assert_eq!(fixture.read(path).await, held(version, &[("DB_PASSWORD", &password), ("DB_URL", &url)]));
+        assert_eq!(
+            fixture.read(path).await,
+            expected_contents(version, &[("DB_PASSWORD", &password), ("DB_URL", &url)])
+        );
     }
     store.restore(path, &bundle(2), Some(&bundle(1))).await.unwrap();
     assert_eq!(fixture.read(path).await["DB_PASSWORD"], "password\"-1");
 }
 
-async fn an_existing_secret_keeps_its_address(fixture: &dyn Place) {
+async fn an_existing_secret_keeps_its_address(fixture: &dyn StoreFixture) {
     let path = &fixture.path("taken-over");
     let external_keys = [("host", "pooler"), ("dbname", "shop")];
     for (key, value) in external_keys {
@@ -285,12 +295,12 @@ async fn an_existing_secret_keeps_its_address(fixture: &dyn Place) {
     assert_holds(1, "new-pooler").await;
 }
 
-async fn a_created_secret_follows_the_target(fixture: &dyn Place, store: &dyn Store) {
+async fn a_created_secret_follows_the_target(fixture: &dyn StoreFixture, store: &dyn Store) {
     let (path, mut moved) = (&fixture.path("created"), bundle(2));
     moved.address.host = Some("new.internal".into());
     store.promote(path, &bundle(1)).await.unwrap();
     store.promote(path, &moved).await.unwrap();
-    assert_eq!(fixture.read(path).await, held(2, &[("host", "new.internal")]));
+    assert_eq!(fixture.read(path).await, expected_contents(2, &[("host", "new.internal")]));
 }
 
 /// Retries an operation while the failure is retryable, as the cluster does.

@@ -7,7 +7,7 @@ use provider_sdk::NodeSettings;
 use serde_json::{Map, Value};
 use tempfile::TempDir;
 
-use super::exam::{Held, Opened, Place, examine, texts};
+use super::exam::{SecretContents, StoreConfig, StoreFixture, run_store_suite, values_as_text};
 
 const GUIDE: &str = include_str!("../../../docs/guides/programs.md");
 
@@ -32,10 +32,10 @@ impl Files {
         Self { directory }
     }
 
-    fn config(&self, programs: &str) -> Opened {
-        let config =
-            Opened::new("exec", &[("programs", programs), ("region", "eu")]).with("token", "hunter2");
-        Opened {
+    fn config(&self, programs: &str) -> StoreConfig {
+        let config = StoreConfig::new("exec", &[("programs", programs), ("region", "eu")])
+            .with_secret("token", "hunter2");
+        StoreConfig {
             node: NodeSettings {
                 exec_folder: Some(self.directory.path().to_owned()),
                 ..NodeSettings::default()
@@ -58,13 +58,13 @@ impl Files {
 }
 
 #[async_trait]
-impl Place for Files {
-    fn store(&self) -> Opened {
+impl StoreFixture for Files {
+    fn store(&self) -> StoreConfig {
         self.config("files")
     }
 
     /// Uses a directory that has no `promote` program.
-    fn refused(&self) -> Opened {
+    fn refused(&self) -> StoreConfig {
         self.config("half")
     }
 
@@ -72,8 +72,8 @@ impl Place for Files {
         name.to_owned()
     }
 
-    async fn read(&self, path: &str) -> Held {
-        texts(self.read_json(path)).collect()
+    async fn read(&self, path: &str) -> SecretContents {
+        values_as_text(self.read_json(path)).collect()
     }
 
     async fn write(&self, path: &str, key: &str, value: &str) {
@@ -87,5 +87,5 @@ impl Place for Files {
 
 #[tokio::test]
 async fn exec_store_passes_the_conformance_suite() {
-    examine(&Files::new()).await;
+    run_store_suite(&Files::new()).await;
 }

@@ -9,7 +9,7 @@ use harness::{
 use model::process::attempt::FailureClass;
 use serde_json::json;
 
-use super::exam::{Held, Opened, Place, bundle, examine, held};
+use super::exam::{SecretContents, StoreConfig, StoreFixture, bundle, expected_contents, run_store_suite};
 
 struct Cluster {
     server: Kubernetes,
@@ -22,10 +22,10 @@ impl Cluster {
         Self { server: Kubernetes::start().await, run: rand::random() }
     }
 
-    fn config_for(&self, context: Context, params: &[(&str, &str)]) -> Opened {
+    fn config_for(&self, context: Context, params: &[(&str, &str)]) -> StoreConfig {
         let file = self.server.kubeconfig().to_str().unwrap();
         let defaults = [("kubeconfig", file), ("context", context.name())];
-        Opened::new("kubernetes-secret", &[&defaults, params].concat())
+        StoreConfig::new("kubernetes-secret", &[&defaults, params].concat())
     }
 }
 
@@ -34,12 +34,12 @@ fn name(path: &str) -> &str {
 }
 
 #[async_trait]
-impl Place for Cluster {
-    fn store(&self) -> Opened {
+impl StoreFixture for Cluster {
+    fn store(&self) -> StoreConfig {
         self.config_for(Context::Revolve, &[])
     }
 
-    fn refused(&self) -> Opened {
+    fn refused(&self) -> StoreConfig {
         self.config_for(Context::Stranger, &[])
     }
 
@@ -47,7 +47,7 @@ impl Place for Cluster {
         format!("{NAMESPACE}/{name}-{}", self.run)
     }
 
-    async fn read(&self, path: &str) -> Held {
+    async fn read(&self, path: &str) -> SecretContents {
         let secret = self.server.secret(name(path)).await;
         let text = |encoded: &str| String::from_utf8(BASE64_STANDARD.decode(encoded).unwrap()).unwrap();
         let data = secret["data"].as_object().cloned().unwrap_or_default();
@@ -61,7 +61,7 @@ impl Place for Cluster {
 
 #[tokio::test]
 async fn kubernetes_passes_the_store_conformance_suite() {
-    examine(&Cluster::start().await).await;
+    run_store_suite(&Cluster::start().await).await;
 }
 
 #[tokio::test]
@@ -75,13 +75,13 @@ async fn key_of_another_field_manager_is_taken_over_only_when_forced() {
         assert_eq!(fault.class, FailureClass::RejectedByTarget, "{fault}");
         assert!(fault.message.contains(r#"`.data.password`: conflict with "kubectl-edit""#), "{fault}");
     }
-    assert_eq!(cluster.read(&path).await, Held::from([("password".into(), "theirs".into())]));
+    assert_eq!(cluster.read(&path).await, SecretContents::from([("password".into(), "theirs".into())]));
     let forcing =
         cluster.config_for(Context::Revolve, &[("force_conflicts", "true")]).connect().await.unwrap();
     forcing.stage(&path, &bundle(1)).await.unwrap();
     forcing.promote(&path, &bundle(1)).await.unwrap();
     forcing.promote(&path, &bundle(2)).await.unwrap();
-    assert_eq!(cluster.read(&path).await, held(2, &[]));
+    assert_eq!(cluster.read(&path).await, expected_contents(2, &[]));
     let annotations = cluster.server.secret(name(&path)).await["metadata"]["annotations"].clone();
     assert_eq!(annotations, json!({ "revolve/credential": "orders-db", "revolve/version": "2" }));
 }

@@ -9,7 +9,9 @@ use model::process::attempt::FailureClass;
 use rcgen::{KeyPair, PKCS_ED25519, SigningKey as _};
 use serde_json::{Value, json};
 
-use super::exam::{Held, Opened, Place, bundle, examine, held, texts};
+use super::exam::{
+    SecretContents, StoreConfig, StoreFixture, bundle, expected_contents, run_store_suite, values_as_text,
+};
 
 const POLICY: &str = r#"path "secret/data/prod/*" { capabilities = ["create", "read", "update"] }"#;
 const READER: &str = r#"path "secret/data/prod/*" { capabilities = ["read"] }"#;
@@ -27,9 +29,9 @@ impl Vault {
         Self { server, token, reader }
     }
 
-    fn store_config(&self, params: &[(&str, &str)]) -> Opened {
+    fn store_config(&self, params: &[(&str, &str)]) -> StoreConfig {
         let url = self.server.url();
-        Opened::new("vault-kv", &[&[("url", url.as_str())], params].concat())
+        StoreConfig::new("vault-kv", &[&[("url", url.as_str())], params].concat())
     }
 
     async fn current_version(&self, path: &str) -> Value {
@@ -39,23 +41,23 @@ impl Vault {
 }
 
 #[async_trait]
-impl Place for Vault {
-    fn store(&self) -> Opened {
-        self.store_config(&[]).with("token", &self.token)
+impl StoreFixture for Vault {
+    fn store(&self) -> StoreConfig {
+        self.store_config(&[]).with_secret("token", &self.token)
     }
 
-    fn refused(&self) -> Opened {
-        self.store_config(&[]).with("token", &self.reader)
+    fn refused(&self) -> StoreConfig {
+        self.store_config(&[]).with_secret("token", &self.reader)
     }
 
     fn path(&self, name: &str) -> String {
         format!("prod/{name}")
     }
 
-    async fn read(&self, path: &str) -> Held {
+    async fn read(&self, path: &str) -> SecretContents {
         let response = self.server.run(&["kv", "get", "-mount=secret", path], "").await;
         let data = response.map(|response| response["data"]["data"].clone()).unwrap_or_default();
-        texts(data.as_object().cloned().unwrap_or_default()).collect()
+        values_as_text(data.as_object().cloned().unwrap_or_default()).collect()
     }
 
     async fn write(&self, path: &str, key: &str, value: &str) {
@@ -73,7 +75,7 @@ impl Place for Vault {
 
 #[tokio::test]
 async fn vault_passes_the_store_conformance_suite() {
-    examine(&Vault::start().await).await;
+    run_store_suite(&Vault::start().await).await;
 }
 
 #[tokio::test]
@@ -93,11 +95,14 @@ async fn retries_create_no_extra_version_and_restore_recovers_external_values() 
     vault.write("prod/a", "region", "eu").await;
     store.restore("prod/a", &bundle(1), None).await.unwrap();
     let external_keys = [("username", "theirs"), ("port", "1"), ("region", "eu")];
-    assert_eq!(vault.read("prod/a").await, external_keys.map(|(key, value)| (key.into(), value.into())).into());
+    assert_eq!(
+        vault.read("prod/a").await,
+        external_keys.map(|(key, value)| (key.into(), value.into())).into()
+    );
     // A deleted secret is recreated, continuing after its last version.
     vault.server.run(&["kv", "delete", "-mount=secret", "prod/a"], "").await.unwrap();
     store.promote("prod/a", &bundle(2)).await.unwrap();
-    assert_eq!(vault.read("prod/a").await, held(2, &[]));
+    assert_eq!(vault.read("prod/a").await, expected_contents(2, &[]));
 }
 
 #[tokio::test]
@@ -106,15 +111,24 @@ async fn missing_access_is_reported_with_the_policy_line_to_add() {
     vault.server.run(&["secrets", "enable", "-path=old", "-version=1", "kv"], "").await.unwrap();
     let revoked = vault.server.token("ended", POLICY).await;
     vault.server.run(&["token", "revoke", &revoked], "").await.unwrap();
-    let store_config = |token: &str, mount: &str| vault.store_config(&[("mount", mount)]).with("token", token);
+    let store_config =
+        |token: &str, mount: &str| vault.store_config(&[("mount", mount)]).with_secret("token", token);
     let cases = [
         (
             store_config(&vault.reader, "secret"),
             FailureClass::RejectedByTarget,
             r#"lacks `path "secret/data/prod/a" { capabilities = ["create", "update"] }`"#,
         ),
-        (store_config(&revoked, "secret"), FailureClass::WrongCredential, "the token has expired or was revoked"),
-        (store_config(ROOT_TOKEN, "old"), FailureClass::RejectedByTarget, "`old` is not a KV version 2 engine"),
+        (
+            store_config(&revoked, "secret"),
+            FailureClass::WrongCredential,
+            "the token has expired or was revoked",
+        ),
+        (
+            store_config(ROOT_TOKEN, "old"),
+            FailureClass::RejectedByTarget,
+            "`old` is not a KV version 2 engine",
+        ),
         (store_config(ROOT_TOKEN, "none"), FailureClass::RejectedByTarget, "there is no engine at `none`"),
         (vault.store_config(&[]), FailureClass::WrongCredential, "has no `token`"),
     ];
@@ -123,7 +137,7 @@ async fn missing_access_is_reported_with_the_policy_line_to_add() {
         let fault = store.stage("prod/a", &bundle(1)).await.unwrap_err();
         assert!(fault.class == class && fault.message.contains(expected_message), "{fault:?}");
     }
-    assert_eq!(vault.read("prod/a").await, Held::new());
+    assert_eq!(vault.read("prod/a").await, SecretContents::new());
 }
 
 #[tokio::test]
@@ -132,13 +146,14 @@ async fn a_private_ca_is_given_inline() {
     let (_, url) = front.url(&vault.server.url()).await;
     let promote = async |trusted: &TlsFront| {
         let ca = fs::read_to_string(trusted.ca_file()).unwrap();
-        let store_config = Opened::new("vault-kv", &[("url", &url), ("ca_cert", &ca)]).with("token", &vault.token);
+        let store_config = StoreConfig::new("vault-kv", &[("url", &url), ("ca_cert", &ca)])
+            .with_secret("token", &vault.token);
         store_config.connect().await.unwrap().promote("prod/a", &bundle(1)).await
     };
     let fault = promote(&TlsFront::default()).await.unwrap_err();
     assert!(fault.message.contains("invalid peer certificate"), "{fault}");
     promote(&front).await.unwrap();
-    assert_eq!(vault.read("prod/a").await, held(1, &[]));
+    assert_eq!(vault.read("prod/a").await, expected_contents(1, &[]));
 }
 
 #[tokio::test]
@@ -147,7 +162,8 @@ async fn the_engine_may_be_mounted_deeper_and_in_a_namespace() {
     let run = async |arguments: &[&str]| vault.server.run(arguments, "").await.unwrap();
     run(&["namespace", "create", "team"]).await;
     run(&["secrets", "enable", "-namespace=team", "-path=apps/kv", "-version=2", "kv"]).await;
-    let store_config = vault.store_config(&[("namespace", "team"), ("mount", "apps/kv")]).with("token", ROOT_TOKEN);
+    let store_config =
+        vault.store_config(&[("namespace", "team"), ("mount", "apps/kv")]).with_secret("token", ROOT_TOKEN);
     let store = store_config.connect().await.unwrap();
     store.stage("a", &bundle(1)).await.unwrap();
     store.promote("a", &bundle(1)).await.unwrap();
@@ -170,7 +186,7 @@ async fn node_logs_in_with_approle() {
     for version in 1..3 {
         store_config.connect().await.unwrap().promote("prod/a", &bundle(version)).await.unwrap();
     }
-    assert_eq!(vault.read("prod/a").await, held(2, &[]));
+    assert_eq!(vault.read("prod/a").await, expected_contents(2, &[]));
     store_config.access = Some(json!({ "role_id": role, "secret_id": "another" }).to_string().into());
     let fault = store_config.connect().await.unwrap().stage("prod/a", &bundle(2)).await.unwrap_err();
     assert_eq!(fault.class, FailureClass::WrongCredential, "{fault}");
@@ -201,5 +217,5 @@ async fn node_rereads_its_jwt_file_to_log_in() {
         let expected = if is_live { Ok(()) } else { Err(FailureClass::WrongCredential) };
         assert_eq!(promoted.map_err(|fault| fault.class), expected);
     }
-    assert_eq!(vault.read("prod/a").await, held(1, &[]));
+    assert_eq!(vault.read("prod/a").await, expected_contents(1, &[]));
 }

@@ -4,7 +4,7 @@ use async_trait::async_trait;
 use harness::{MySql, eventually};
 use provider_conformance::{BoxError, ServerOutage};
 
-use crate::mariadb::{App, SETUP, WITHIN, connect, examined, may, overlapping};
+use crate::mariadb::{App, SETUP, TIMEOUT, connect, may, overlapping, test_target};
 
 /// A server that the suite kills and restarts.
 struct Outage<'a>(&'a MySql);
@@ -22,20 +22,20 @@ impl ServerOutage for Outage<'_> {
     }
 
     async fn end(&self) -> Result<(), BoxError> {
-        self.0.start_again().await;
+        self.0.start_existing().await;
         Ok(())
     }
 }
 
 /// The target declares one member of the cluster, and the other is discovered.
 pub async fn galera() {
-    let first = MySql::member(None).await;
+    let first = MySql::start_galera_member(None).await;
     first.run(SETUP).await;
-    let second = MySql::member(Some(&first)).await;
+    let second = MySql::start_galera_member(Some(&first)).await;
     let application = App(&second);
-    let subject = examined(&first, overlapping(), &application);
-    may::holds_at_another(&*connect(&subject), &first, &second).await;
-    crate::exam::Examined { outage: Some(&Outage(&second)), ..subject }.pass().await;
+    let subject = test_target(&first, overlapping(), &application);
+    may::check_lease_permissions_on_replica(&*connect(&subject), &first, &second).await;
+    crate::exam::TestTarget { outage: Some(&Outage(&second)), ..subject }.run_suite().await;
 }
 
 pub async fn mariadb_with_a_replica() {
@@ -43,13 +43,12 @@ pub async fn mariadb_with_a_replica() {
         MySql::mariadb(&["--server-id=1", "--log-bin=changes"]),
         MySql::mariadb(&["--server-id=2", "--read-only", "--innodb-flush-log-at-trx-commit=1"]),
     );
-    follow_mariadb(&replica, &primary).await;
+    start_mariadb_replication(&replica, &primary).await;
     run_suite_with_replica(&primary, &replica, SETUP).await;
 }
 
 /// Configures `replica` to replicate from `primary`.
-#[deprecated(note = "follow_mariadb=>start_mariadb_replication")]
-pub async fn follow_mariadb(replica: &MySql, primary: &MySql) {
+pub async fn start_mariadb_replication(replica: &MySql, primary: &MySql) {
     primary
         .run("CREATE USER replica@'%' IDENTIFIED BY 'replica'; GRANT REPLICATION SLAVE ON *.* TO replica@'%'")
         .await;
@@ -64,7 +63,7 @@ pub async fn follow_mariadb(replica: &MySql, primary: &MySql) {
 pub async fn mysql_with_a_replica() {
     const GTID_OPTIONS: [&str; 2] = ["--gtid-mode=ON", "--enforce-gtid-consistency=ON"];
     let [one, two] = ["--server-id=1", "--server-id=2"].map(|id| [&GTID_OPTIONS[..], &[id]].concat());
-    let (primary, replica) = tokio::join!(MySql::itself(&one), MySql::itself(&two));
+    let (primary, replica) = tokio::join!(MySql::start_mysql(&one), MySql::start_mysql(&two));
     primary
         .run("CREATE USER replica@'%' IDENTIFIED BY 'replica'; GRANT REPLICATION SLAVE ON *.* TO replica@'%'")
         .await;
@@ -79,13 +78,13 @@ pub async fn mysql_with_a_replica() {
 
 async fn run_suite_with_replica(primary: &MySql, replica: &MySql, setup: &str) {
     primary.run(setup).await;
-    eventually("the accounts to be replicated", WITHIN, async || {
+    eventually("the accounts to be replicated", TIMEOUT, async || {
         replica.run("SELECT COUNT(*) FROM mysql.user WHERE User = 'app_b'").await == "1"
     })
     .await;
     let application = App(replica);
-    let mut subject = examined(primary, overlapping(), &application);
+    let mut subject = test_target(primary, overlapping(), &application);
     subject.params.insert("endpoints", format!("127.0.0.1:{}", replica.port()));
-    may::holds_at_another(&*connect(&subject), primary, replica).await;
-    crate::exam::Examined { outage: Some(&Outage(replica)), ..subject }.pass().await;
+    may::check_lease_permissions_on_replica(&*connect(&subject), primary, replica).await;
+    crate::exam::TestTarget { outage: Some(&Outage(replica)), ..subject }.run_suite().await;
 }

@@ -16,12 +16,12 @@ const ADOPTED_PASSWORD: &str = "adopted-canary-4f1c9b27";
 
 /// A setup in which the nodes log everything that they do.
 fn verbose_setup() -> Setup {
-    Setup { cluster: harness::Setup::default().loud(), ..Setup::default() }
+    Setup { cluster: harness::Setup::default().with_verbose_logs(), ..Setup::default() }
 }
 
 #[tokio::test]
 async fn secrets_appear_only_in_the_one_time_reveal() {
-    let stage = Stage::bare(Setup { moto: true, ..loud() }).await;
+    let stage = Stage::start_empty(Setup { moto: true, ..verbose_setup() }).await;
     let mut canaries = vec![
         Canary::new("the admin password of the target", ROTATOR_PASSWORD),
         Canary::new("the adopted password", ADOPTED_PASSWORD),
@@ -52,7 +52,7 @@ async fn secrets_appear_only_in_the_one_time_reveal() {
 
 #[tokio::test]
 async fn keys_and_tokens_appear_only_in_their_own_files() {
-    let stage = Stage::bare(verbose_setup()).await;
+    let stage = Stage::start_empty(verbose_setup()).await;
     let token = stage.cluster.admin_token();
     let root_key = std::fs::read_to_string(stage.cluster.folder().join("root.key")).unwrap();
     let canaries = [
@@ -72,7 +72,7 @@ async fn keys_and_tokens_appear_only_in_their_own_files() {
 
 #[tokio::test]
 async fn debug_bundle_contains_no_secret_and_matches_its_manifest() {
-    let stage = Stage::bare(verbose_setup()).await;
+    let stage = Stage::start_empty(verbose_setup()).await;
     let in_url = "swordfish-in-a-url-81c2";
     let mut canaries = plant_canaries(&stage, in_url).await;
     let grant = reveal_grant(&stage, &mut canaries).await;

@@ -11,8 +11,8 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use harness::stage::{
-    AWS_PATH, CREDENTIAL, GROUP, Login, ROTATOR, ROTATOR_PASSWORD, Setup, Stage, TARGET, WITHIN, alive,
-    alternating_users, single_user, told,
+    AWS_PATH, CREDENTIAL, GROUP, Login, ROTATOR, ROTATOR_PASSWORD, Setup, Stage, TARGET, WITHIN,
+    alternating_users, describe_rotation, is_session_alive, single_user,
 };
 
 /// Long enough for a rotation to finish, so that no run is skipped, and short enough to observe several.
@@ -31,7 +31,7 @@ async fn a_schedule_in_yaml_rotates_two_roles_in_turn_on_time() {
 }
 
 async fn assert_schedule_rotates(strategy: &Strategy) {
-    let stage = Stage::bare(Setup { moto: true, ..Setup::default() }).await;
+    let stage = Stage::start_empty(Setup { moto: true, ..Setup::default() }).await;
     let adopted = create_existing_login(&stage, strategy.usernames()[0]).await;
     let session = adopted.session(&stage.postgres).await;
     let files = ResourceFiles::write(&stage, strategy);
@@ -42,10 +42,10 @@ async fn assert_schedule_rotates(strategy: &Strategy) {
         let all = stage.rotations().await;
         let stuck = all.iter().find(|rotation| rotation.stage == "quarantined");
         if let Some(stuck) = stuck {
-            panic!("{} is quarantined: {}", stuck.id, told(stuck));
+            panic!("{} is quarantined: {}", stuck.id, describe_rotation(stuck));
         }
         let count = all.iter().filter(|rotation| rotation.stage == "settled").count();
-        if count >= 2 { Ok(all) } else { Err(all.iter().map(told).collect::<Vec<_>>()) }
+        if count >= 2 { Ok(all) } else { Err(all.iter().map(describe_rotation).collect::<Vec<_>>()) }
     })
     .await;
     assert_on_time(&stage, &settled).await;
@@ -55,7 +55,7 @@ async fn assert_schedule_rotates(strategy: &Strategy) {
     assert_eq!(current.version, adopted.version + rotated, "each rotation created one version");
     assert!(current.works(&stage.postgres).await);
     assert!(!adopted.works(&stage.postgres).await);
-    assert!(!alive(&session).await, "the session opened with the old password is terminated");
+    assert!(!is_session_alive(&session).await, "the session opened with the old password is terminated");
     stage.assert_only_expected_roles_and_one_live_password().await;
     assert_aws_labels(&stage, &current).await;
 }
@@ -87,7 +87,7 @@ async fn pause_schedule(stage: &Stage) -> u32 {
     stage.client.pause_schedule(request).await.unwrap();
     let all = eventually("all rotations to settle", WITHIN, async || {
         let all = stage.rotations().await;
-        let open = all.iter().find(|rotation| rotation.stage != "settled").map(told);
+        let open = all.iter().find(|rotation| rotation.stage != "settled").map(describe_rotation);
         open.map_or(Ok(all), Err)
     })
     .await;

@@ -12,14 +12,14 @@ use client::v1;
 use harness::canary::{Canary, search};
 use harness::certificates::Authorities;
 use harness::cluster::revolve;
-use harness::{Child, eventually, granted};
+use harness::{Child, eventually, retry_expecting_success};
 use nix::sys::signal::Signal;
 use secrecy::ExposeSecret as _;
 use tempfile::TempDir;
 use tls::AuthorityKind;
 
 use harness::stage::demo::DemoStage;
-use harness::stage::{CREDENTIAL, WITHIN, schedule, told};
+use harness::stage::{CREDENTIAL, WITHIN, describe_rotation, schedule};
 
 const CONSUMER: &str = "orders";
 const HOUR_MS: u64 = 3_600_000;
@@ -48,7 +48,7 @@ if [ -e held-up ]; then echo "held up with $ORDERS_DB_PASSWORD"; exit 1; fi
 
 #[tokio::test]
 async fn a_rotation_reaches_the_running_program_before_it_is_acknowledged() {
-    let mut env = Story::start().await;
+    let mut env = AgentEnv::start().await;
     let application = env.application();
     let mut agent = env.agent();
     env.rotate_to(1).await;
@@ -65,7 +65,7 @@ async fn a_rotation_reaches_the_running_program_before_it_is_acknowledged() {
     let rotation = env.rotation(&held_up).await;
     assert_eq!((rotation.stage.as_str(), &rotation.waiting_for[..]), ("drain", &[CONSUMER.to_owned()][..]));
     fs::remove_file(env.path("held-up")).unwrap();
-    env.settled(&held_up).await;
+    env.wait_until_settled(&held_up).await;
     env.wait_for_current_login().await;
 
     assert_eq!(env.secret_reads().await, 2, "each version must be read once");
@@ -77,7 +77,7 @@ async fn a_rotation_reaches_the_running_program_before_it_is_acknowledged() {
     let leader = env.stage.cluster.leader().await;
     env.stage.cluster.kill_node(leader);
     let mut agent = env.agent();
-    env.settled(&missed).await;
+    env.wait_until_settled(&missed).await;
     env.wait_for_current_login().await;
 
     // After a restart, the agent finds everything in place and reads no secret.
@@ -132,7 +132,7 @@ async fn a_rotation_reaches_the_running_program_before_it_is_acknowledged() {
 
 #[tokio::test]
 async fn exec_restarts_its_command_with_the_new_value_at_each_rotation() {
-    let env = Story::start().await;
+    let env = AgentEnv::start().await;
     let script = r#"
         exec 3<>"/dev/tcp/$ORDERS_DB_HOST/$ORDERS_DB_PORT"
         echo "LOGIN $ORDERS_DB_USERNAME $MINE" >&3
@@ -150,7 +150,7 @@ async fn exec_restarts_its_command_with_the_new_value_at_each_rotation() {
         let digest = env.digest().await;
         env.wait_for_login(&format!("OK {digest}")).await;
         let id = env.trigger().await;
-        env.settled(&id).await;
+        env.wait_until_settled(&id).await;
     }
     let digest = env.digest().await;
     env.wait_for_login(&format!("OK {digest}")).await;
@@ -160,12 +160,12 @@ async fn exec_restarts_its_command_with_the_new_value_at_each_rotation() {
 
 #[tokio::test]
 async fn the_agent_is_ready_once_its_file_exists_even_without_the_cluster() {
-    let mut env = Story::start_with(harness::Setup { nodes: 1, ..harness::Setup::default() }).await;
+    let mut env = AgentEnv::start_with(harness::Setup { nodes: 1, ..harness::Setup::default() }).await;
     env.rotate_to(1).await;
     let (socket_path, file) = (env.path("notify"), env.path("db.env"));
     let socket = UnixDatagram::bind(&socket_path).unwrap();
     socket.set_nonblocking(true).unwrap();
-    let run_until_ready = async |env: &Story| {
+    let run_until_ready = async |env: &AgentEnv| {
         let mut command = env.revolve(["agent", "--config", "agent.yaml"]);
         command.env("NOTIFY_SOCKET", &socket_path);
         let mut agent = Child::spawn("agent", env.folder.path(), command);
@@ -188,7 +188,7 @@ async fn the_agent_is_ready_once_its_file_exists_even_without_the_cluster() {
 
 #[tokio::test]
 async fn the_agent_exits_on_a_template_with_an_unknown_field() {
-    let env = Story::start_with(harness::Setup { nodes: 1, ..harness::Setup::default() }).await;
+    let env = AgentEnv::start_with(harness::Setup { nodes: 1, ..harness::Setup::default() }).await;
     env.rotate_to(1).await;
     let template = "format: template, template: '{{user}}'";
     env.write("agent.yaml", &read(&env.path("agent.yaml")).replace("format: env", template), 0o644);
@@ -199,7 +199,7 @@ async fn the_agent_exits_on_a_template_with_an_unknown_field() {
 
 #[tokio::test]
 async fn the_agent_renews_its_certificate_in_the_last_third() {
-    let env = Story::start_with(harness::Setup { mutual_tls: true, ..harness::Setup::default() }).await;
+    let env = AgentEnv::start_with(harness::Setup { mutual_tls: true, ..harness::Setup::default() }).await;
     let twenty_hours_ago =
         SystemTime::now().duration_since(UNIX_EPOCH).unwrap() - Duration::from_secs(20 * 3_600);
     let authorities = Authorities::of(env.stage.cluster.folder());
@@ -213,15 +213,14 @@ async fn the_agent_renews_its_certificate_in_the_last_third() {
 }
 
 /// A demo service with one credential, its consumer, and a directory for the application.
-#[deprecated(note = "Story=>AgentEnv")]
-struct Story {
+struct AgentEnv {
     stage: DemoStage,
     folder: TempDir,
     /// Whether clients need a certificate.
     uses_mutual_tls: bool,
 }
 
-impl Story {
+impl AgentEnv {
     async fn start() -> Self {
         Self::start_with(harness::Setup::default()).await
     }
@@ -299,32 +298,32 @@ impl Story {
     async fn trigger(&self) -> String {
         let request = || v1::TriggerScheduleRequest { name: CREDENTIAL.into() };
         let trigger = async || self.stage.client.trigger_schedule(request()).await;
-        granted("a rotation to be started", WITHIN, trigger).await.rotation
+        retry_expecting_success("a rotation to be started", WITHIN, trigger).await.rotation
     }
 
     async fn rotation(&self, id: &str) -> v1::Rotation {
         let request = || v1::GetRotationRequest { id: id.into() };
-        let response =
-            granted("the rotation", WITHIN, async || self.stage.client.get_rotation(request()).await);
+        let response = retry_expecting_success("the rotation", WITHIN, async || {
+            self.stage.client.get_rotation(request()).await
+        });
         response.await.rotation.unwrap()
     }
 
     async fn wait_for_rotation(&self, id: &str, what: &str, condition: impl Fn(&v1::Rotation) -> bool) {
         eventually(format!("{id} to be {what}"), WITHIN, async || {
             let rotation = self.rotation(id).await;
-            if condition(&rotation) { Ok(()) } else { Err(told(&rotation)) }
+            if condition(&rotation) { Ok(()) } else { Err(describe_rotation(&rotation)) }
         })
         .await;
     }
 
-    #[deprecated(note = "settled=>wait_until_settled")]
-    async fn settled(&self, id: &str) {
+    async fn wait_until_settled(&self, id: &str) {
         self.wait_for_rotation(id, "settled", |rotation| rotation.stage == "settled").await;
     }
 
     async fn rotate_to(&self, version: u32) {
         let id = self.trigger().await;
-        self.settled(&id).await;
+        self.wait_until_settled(&id).await;
         assert_eq!(self.secret().await.version, version);
     }
 
@@ -342,7 +341,8 @@ impl Story {
     /// Reads the current value as an admin.
     async fn secret(&self) -> v1::GetSecretResponse {
         let request = || v1::GetSecretRequest { credential: CREDENTIAL.into() };
-        granted("the secret", WITHIN, async || self.stage.client.get_secret(request()).await).await
+        retry_expecting_success("the secret", WITHIN, async || self.stage.client.get_secret(request()).await)
+            .await
     }
 
     /// Returns the output of `sha256sum` for the current password.
@@ -372,7 +372,7 @@ impl Story {
     /// Returns how often the consumer has read a value.
     async fn secret_reads(&self) -> usize {
         let client = &self.stage.client;
-        let records = granted("the audit log", WITHIN, async || {
+        let records = retry_expecting_success("the audit log", WITHIN, async || {
             let mut stream = client.watch_audit(v1::WatchAuditRequest::default()).await?;
             let mut records = Vec::new();
             while let Ok(Some(message)) = stream.message().await {

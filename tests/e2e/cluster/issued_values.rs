@@ -6,7 +6,7 @@ use std::{fs, os::unix::fs::PermissionsExt as _, path::Path};
 use client::v1;
 use harness::{Cluster, eventually};
 
-use harness::stage::{WITHIN, identity, no_overlap, schedule, told};
+use harness::stage::{WITHIN, describe_rotation, identity, no_overlap, schedule};
 
 const PROGRAMS: [(&str, &str); 4] = [
     ("list", include_str!("../../programs/list")),
@@ -42,7 +42,7 @@ async fn a_crash_around_issuing_leaves_exactly_one_value() {
             let request = v1::GetRotationRequest { id: id.clone() };
             let rotation = client.get_rotation(request).await.map_err(|error| format!("{error:?}"))?.rotation;
             let rotation = rotation.ok_or("no rotation")?;
-            if rotation.stage == "settled" { Ok(()) } else { Err(told(&rotation)) }
+            if rotation.stage == "settled" { Ok(()) } else { Err(describe_rotation(&rotation)) }
         })
         .await;
 

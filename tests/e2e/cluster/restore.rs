@@ -10,7 +10,7 @@ use std::{
 
 use client::{Client, Error, ReceiptStage, SubscribeOptions, v1};
 use futures::{StreamExt as _, stream};
-use harness::{Cluster, Setup, answered, eventually, granted, stage::WITHIN};
+use harness::{Cluster, Setup, eventually, retry_expecting_success, retry_until_response, stage::WITHIN};
 use provider_demo::DemoService;
 use provider_sdk::Login;
 use secrecy::SecretString;
@@ -558,7 +558,7 @@ impl RestoreEnv {
 }
 
 async fn retry<T>(what: &str, call: impl AsyncFn() -> Result<T, Error>) -> T {
-    granted(what, WITHIN, call).await
+    retry_expecting_success(what, WITHIN, call).await
 }
 
 /// Waits for the cluster to respond, and returns the code of its refusal.
@@ -567,7 +567,7 @@ async fn retry<T>(what: &str, call: impl AsyncFn() -> Result<T, Error>) -> T {
 ///
 /// Panics immediately if the call succeeds.
 async fn refusal(call: impl AsyncFn() -> Result<(), Error>) -> String {
-    let error = answered("a refusal", WITHIN, call).await.expect_err("the call must be refused");
+    let error = retry_until_response("a refusal", WITHIN, call).await.expect_err("the call must be refused");
     error.refused().unwrap_or_else(|| panic!("{error:?}")).code.clone()
 }
 

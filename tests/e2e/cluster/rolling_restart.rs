@@ -12,7 +12,7 @@ use nix::sys::signal::Signal;
 use tokio::task::JoinHandle;
 
 use harness::stage::demo::{DemoStage, assert_none_missed_none_doubled, every};
-use harness::stage::{WITHIN, identity, told};
+use harness::stage::{WITHIN, describe_rotation, identity};
 
 const PERIOD_MS: u64 = 5_000;
 const SCHEDULES: usize = 3;
@@ -61,7 +61,7 @@ async fn a_rolling_restart_loses_no_write_and_runs_each_rotation_once() {
 
     stage.pause(&names).await;
     for name in &names {
-        assert_none_missed_none_doubled(&stage.due(name).await, PERIOD_MS, stage.cluster.ids().len());
+        assert_none_missed_none_doubled(&stage.due_runs(name).await, PERIOD_MS, stage.cluster.ids().len());
     }
 }
 
@@ -72,7 +72,7 @@ async fn wait_for_rotations(stage: &DemoStage, names: &[String]) {
         eventually(format!("one more rotation of {name}"), WITHIN, async || {
             let all = stage.rotations_of(name).await;
             let next = all.iter().find(|rotation| rotation.due_ms > seen && rotation.stage == "settled");
-            next.map(drop).ok_or_else(|| all.last().map(told))
+            next.map(drop).ok_or_else(|| all.last().map(describe_rotation))
         })
         .await;
     }

@@ -82,7 +82,7 @@ async fn an_agent_follows_a_root_key_rotation_and_outdated_clients_are_listed() 
         revolve cluster snapshot save old.backup --reason r
         revolve key generate root --to new.key; cp new.key draft; mv draft root.key.next",
     );
-    node.until("rm -rf m; revolve certificate issue admin --out m; test $(grep -c BEGIN m/ca.pem) = 2; cp m/ca.pem .").await;
+    node.run_until_success("rm -rf m; revolve certificate issue admin --out m; test $(grep -c BEGIN m/ca.pem) = 2; cp m/ca.pem .").await;
     let agent = async |name: &str, expected: &str| {
         let line = "revolve agent --config agent.yaml --token-file a/token --cacert a/ca.pem --client-cert a/app.pem --client-key a/app.key";
         let child = node.spawn(name, line);
@@ -90,17 +90,21 @@ async fn an_agent_follows_a_root_key_rotation_and_outdated_clients_are_listed() 
             if child.stderr().contains(expected) { Ok(()) } else { Err(child.tail()) }
         })
         .await;
-        node.until("grep secret-of-erp erp.env").await;
+        node.run_until_success("grep secret-of-erp erp.env").await;
     };
     agent("first", "authorities of the cluster have changed").await;
-    assert!(node.until("revolve key rotate root --reason r --yes").await.contains("admin, app, forgotten"));
+    assert!(
+        node.run_until_success("revolve key rotate root --reason r --yes")
+            .await
+            .contains("admin, app, forgotten")
+    );
     agent("second", "certificate was renewed").await;
 
     let recover =
         "revolve cluster recover admin --server $REVOLVE_ADDR --out n --reason r --yes --root-key-file";
     node.assert_refused(&format!("{recover} root.key"), "active root key");
     node.run(&format!("{recover} new.key; cp n/* ."));
-    let finished = node.until("revolve key finish root --reason r --yes").await;
+    let finished = node.run_until_success("revolve key finish root --reason r --yes").await;
     assert!(finished.contains("no new certificate: forgotten\n"), "{finished}");
     node.run("revolve certificate list | grep 'forgotten *former-authority'; rm erp.env");
     node.run("revolve finding list | grep 'needs a former root key'");
@@ -113,7 +117,7 @@ async fn status_doctor_and_finding_list_agree() {
     let _child = node.start("").await;
     let common_findings = || {
         let [status, doctor, list] = ["status", "doctor", "finding list"].map(|command| {
-            let output = node.attempt(&format!("revolve {command} -o json 2>/dev/null"));
+            let output = node.try_run(&format!("revolve {command} -o json 2>/dev/null"));
             let succeeded = output.is_ok();
             let json: serde_json::Value = serde_json::from_str(&output.unwrap_or_else(|text| text)).unwrap();
             let findings = json.get("findings").unwrap_or(&json).as_array().unwrap().iter();

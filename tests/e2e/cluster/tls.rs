@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use api::v1::{self, peer_client::PeerClient};
 use client::{CertificateProblem, Client, Error};
-use harness::certificates::{Authorities, connector, now, speak_plainly};
+use harness::certificates::{Authorities, connector, now, send_plaintext};
 use harness::{Cluster, Setup, eventually};
 use tls::{AuthorityKind, CertificateInfo, parse_certificate};
 use tonic::Code;
@@ -79,22 +79,28 @@ fn assert_refused(result: Result<CertificateInfo, String>, why: &str) {
 #[tokio::test]
 async fn the_client_port_requires_a_valid_certificate() {
     let cluster = start_mutual_tls().await;
-    let (good, bad) = (Authorities::of(cluster.folder()), Authorities::false_ones());
+    let (good, bad) = (Authorities::of(cluster.folder()), Authorities::untrusted());
     let (address, name) = (client_port(&cluster, 1), "node-1.client.revolve");
-    good.call(AuthorityKind::Client, address, name, &good.client("ci")).await.unwrap();
+    good.handshake(AuthorityKind::Client, address, name, &good.client("ci")).await.unwrap();
 
-    let plain = speak_plainly(address).await;
+    let plain = send_plaintext(address).await;
     assert!(plain.is_empty() || plain[0] == 21, "expected at most a TLS alert: {plain:?}");
     let foreign = bad.client("ci");
-    assert_refused(good.call(AuthorityKind::Client, address, name, &foreign).await, "alert");
+    assert_refused(good.handshake(AuthorityKind::Client, address, name, &foreign).await, "alert");
     let expired = good.issue(AuthorityKind::Client, "ci", || now() - 2 * DAY);
-    assert_refused(good.call(AuthorityKind::Client, address, name, &expired).await, "CertificateExpired");
-    assert_refused(good.call(AuthorityKind::Client, address, name, &good.node(1)).await, "alert");
     assert_refused(
-        good.call(AuthorityKind::Client, address, "node-2.client.revolve", &good.client("ci")).await,
+        good.handshake(AuthorityKind::Client, address, name, &expired).await,
+        "CertificateExpired",
+    );
+    assert_refused(good.handshake(AuthorityKind::Client, address, name, &good.node(1)).await, "alert");
+    assert_refused(
+        good.handshake(AuthorityKind::Client, address, "node-2.client.revolve", &good.client("ci")).await,
         "certificate",
     );
-    assert_refused(bad.call(AuthorityKind::Client, address, name, &bad.client("ci")).await, "certificate");
+    assert_refused(
+        bad.handshake(AuthorityKind::Client, address, name, &bad.client("ci")).await,
+        "certificate",
+    );
 
     let bare = Client::connect(client::Options { certificate: None, ..cluster.options_of(1) }).unwrap();
     let error = bare.get_cluster(v1::GetClusterRequest {}).await.unwrap_err();
@@ -155,7 +161,7 @@ async fn a_connection_does_not_outlive_its_certificate() {
     let good = Authorities::of(cluster.folder());
     // A one-day certificate that was issued almost a day ago.
     let brief = good.issue(AuthorityKind::Client, "ci", || now() - DAY + SHORT_LIFETIME);
-    let authority = good.at(AuthorityKind::Client).pem().to_owned();
+    let authority = good.authority(AuthorityKind::Client).pem().to_owned();
     let options =
         cluster.options_of(1).ca(authority).certificate(brief.pem.clone(), brief.key_pem.to_string().into());
     let client = Client::connect(options).unwrap();
@@ -180,7 +186,7 @@ async fn a_connection_does_not_outlive_its_certificate() {
     let (address, name) = (cluster.peer_address(1), "node-1.peer.revolve");
     let expired =
         good.issue(AuthorityKind::Peer, "node-2.peer.revolve", || now() - DAY + SHORT_IDLE_LIFETIME);
-    tokio::time::timeout(WITHIN, good.hold(AuthorityKind::Peer, address, name, &expired))
+    tokio::time::timeout(WITHIN, good.hold_connection(AuthorityKind::Peer, address, name, &expired))
         .await
         .expect("the connection must be closed");
     assert!(now() > parse_certificate(&expired.certificate).unwrap().not_after, "closed before the expiry");
@@ -190,21 +196,21 @@ async fn a_connection_does_not_outlive_its_certificate() {
 #[tokio::test]
 async fn the_peer_port_accepts_only_nodes_under_their_own_names() {
     let cluster = Cluster::start().await;
-    let (good, bad) = (Authorities::of(cluster.folder()), Authorities::false_ones());
+    let (good, bad) = (Authorities::of(cluster.folder()), Authorities::untrusted());
     let (address, name) = (cluster.peer_address(1), "node-1.peer.revolve");
-    good.call(AuthorityKind::Peer, address, name, &good.node(2)).await.unwrap();
+    good.handshake(AuthorityKind::Peer, address, name, &good.node(2)).await.unwrap();
 
-    let plain = speak_plainly(address).await;
+    let plain = send_plaintext(address).await;
     assert!(plain.is_empty() || plain[0] == 21, "expected at most a TLS alert: {plain:?}");
-    assert_refused(good.call(AuthorityKind::Peer, address, name, &bad.node(2)).await, "alert");
+    assert_refused(good.handshake(AuthorityKind::Peer, address, name, &bad.node(2)).await, "alert");
     let expired = good.issue(AuthorityKind::Peer, "node-2.peer.revolve", || now() - 2 * DAY);
-    assert_refused(good.call(AuthorityKind::Peer, address, name, &expired).await, "CertificateExpired");
+    assert_refused(good.handshake(AuthorityKind::Peer, address, name, &expired).await, "CertificateExpired");
     assert_refused(
-        good.call(AuthorityKind::Peer, address, name, &good.client("node-2.peer.revolve")).await,
+        good.handshake(AuthorityKind::Peer, address, name, &good.client("node-2.peer.revolve")).await,
         "alert",
     );
     assert_refused(
-        good.call(AuthorityKind::Peer, address, "node-2.peer.revolve", &good.node(2)).await,
+        good.handshake(AuthorityKind::Peer, address, "node-2.peer.revolve", &good.node(2)).await,
         "certificate",
     );
 
@@ -243,7 +249,7 @@ async fn a_revoked_node_is_disconnected_and_the_others_continue() {
     let revoked = cluster.ids().into_iter().find(|id| *id != leader).unwrap();
     let good = Authorities::of(cluster.folder());
     let (address, name) = (cluster.peer_address(leader), format!("node-{leader}.peer.revolve"));
-    good.call(AuthorityKind::Peer, address, &name, &good.node(revoked)).await.unwrap();
+    good.handshake(AuthorityKind::Peer, address, &name, &good.node(revoked)).await.unwrap();
 
     let party = format!("node-{revoked}");
     // This is refused while another node is briefly unreachable, because the majority needs both of the others.
@@ -255,7 +261,7 @@ async fn a_revoked_node_is_disconnected_and_the_others_continue() {
     .await;
     // The revocation takes effect once the leader has applied it, but the response may have come from another node.
     eventually("the revoked node to be refused", WITHIN, async || {
-        let result = good.call(AuthorityKind::Peer, address, &name, &good.node(revoked)).await;
+        let result = good.handshake(AuthorityKind::Peer, address, &name, &good.node(revoked)).await;
         if result.as_ref().is_err_and(|error| error.contains("CertificateRevoked")) {
             Ok(())
         } else {
@@ -334,7 +340,7 @@ async fn certificates_are_renewed_under_load_and_no_write_fails() {
             AuthorityKind::Peer => (cluster.peer_address(1), "node-1.peer.revolve"),
         };
         let own = if kind == AuthorityKind::Client { good.client("ci") } else { good.node(2) };
-        good.call(kind, address, name, &own).await.unwrap()
+        good.handshake(kind, address, name, &own).await.unwrap()
     };
 
     let (done, written) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
@@ -375,7 +381,7 @@ async fn certificates_are_renewed_under_load_and_no_write_fails() {
 async fn changed_certificate_files_are_reloaded_unless_they_are_invalid() {
     let dir = tempfile::tempdir().unwrap();
     let (certificate, key) = (dir.path().join("port.pem"), dir.path().join("port.key"));
-    let issuer = Authorities::false_ones();
+    let issuer = Authorities::untrusted();
     let put = |issued: &tls::CertificateWithKey| {
         std::fs::write(&certificate, &issued.pem).unwrap();
         std::fs::write(&key, issued.key_pem.as_bytes()).unwrap();
@@ -385,13 +391,13 @@ async fn changed_certificate_files_are_reloaded_unless_they_are_invalid() {
     let configuration =
         format!("[tls]\ncert_file = \"{}\"\nkey_file = \"{}\"\n", certificate.display(), key.display());
     // Client certificates are still issued by the cluster's CA.
-    let ca = Some(issuer.at(AuthorityKind::Client).pem().to_owned());
+    let ca = Some(issuer.authority(AuthorityKind::Client).pem().to_owned());
     let setup = Setup { nodes: 1, mutual_tls: true, configuration, ca, ..Setup::default() };
     let cluster = Cluster::start_with(setup).await;
     let own = Authorities::of(cluster.folder()).client("ci");
     let presented = async || {
         issuer
-            .call(AuthorityKind::Client, client_port(&cluster, 1), "127.0.0.1", &own)
+            .handshake(AuthorityKind::Client, client_port(&cluster, 1), "127.0.0.1", &own)
             .await
             .map(|info| info.serial)
     };

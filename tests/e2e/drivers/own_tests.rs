@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, io::Write as _, net::SocketAddr, process::Comma
 
 use harness::{Child, surroundings};
 
-use crate::gate::scene::{CREDENTIAL, OLD_PASSWORD, Scene};
+use crate::gate::scene::{CREDENTIAL, GateEnv, OLD_PASSWORD};
 
 /// Some of asyncpg's tests insist on this name.
 const DATABASE: &str = "postgres";
@@ -95,8 +95,8 @@ async fn compare(driver: &Driver) {
     assert!(rotations >= MIN_ROTATIONS, "only {rotations} rotations:\n{}", gate.log());
 }
 
-async fn start_env() -> Scene {
-    let env = Scene::start().await;
+async fn start_env() -> GateEnv {
+    let env = GateEnv::start().await;
     let roles = format!(
         "ALTER DATABASE {DATABASE} OWNER TO orders; ALTER ROLE orders CREATEDB;
          GRANT pg_signal_backend, pg_read_all_stats TO orders;
@@ -108,7 +108,7 @@ async fn start_env() -> Scene {
 }
 
 /// Returns the names of the tests that passed, and pytest's report on the others.
-async fn run(env: &Scene, driver: &Driver, server: SocketAddr) -> (BTreeSet<String>, String) {
+async fn run(env: &GateEnv, driver: &Driver, server: SocketAddr) -> (BTreeSet<String>, String) {
     // The source tree has the driver without its compiled parts, so only its tests are put on Python's path.
     let directory = tempfile::tempdir_in(env.cluster.folder()).unwrap();
     let mut copy = Command::new("cp");

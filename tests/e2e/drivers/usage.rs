@@ -6,7 +6,7 @@ use futures::TryStreamExt as _;
 use harness::{Cluster, MySql, redis::Redis, surroundings};
 use serde_json::Value;
 
-use crate::gate::scene::{AGENT, Scene};
+use crate::gate::scene::{AGENT, GateEnv};
 
 const ADMIN_PASSWORD: &str = "password-of-the-administrator";
 const BOTH_TABLES: [&str; 2] = ["read shop.customers 1", "read shop.orders 1"];
@@ -81,7 +81,7 @@ async fn mysql2_prepared_statements_count_as_usage_but_connection_setup_does_not
     for (server, privilege) in [
         (MySql::mariadb(&["--performance-schema=ON"]).await, "CONNECTION ADMIN"),
         (MySql::mariadb(&["--userstat=ON"]).await, "CONNECTION ADMIN"),
-        (MySql::itself(&[]).await, "CONNECTION_ADMIN"),
+        (MySql::start_mysql(&[]).await, "CONNECTION_ADMIN"),
     ] {
         let setup = format!(
             "CREATE DATABASE shop; CREATE TABLE shop.events (id INT PRIMARY KEY); \
@@ -112,8 +112,8 @@ async fn mysql2_prepared_statements_count_as_usage_but_connection_setup_does_not
 }
 
 /// Starts a shop database with statement statistics, a third table, and the template `extract` for direct logins.
-async fn start_shop() -> Scene {
-    let mut env = Scene::start().await;
+async fn start_shop() -> GateEnv {
+    let mut env = GateEnv::start().await;
     env.postgres = env.postgres.with_statistics().await;
     let setup = "CREATE TABLE shop.items AS SELECT generate_series(1, 1000) AS id; GRANT SELECT ON shop.items TO readonly; \
         GRANT USAGE ON SCHEMA shop TO revolve WITH GRANT OPTION; \

@@ -6,9 +6,11 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use client::v1;
 use harness::{eventually, false_clock};
 
-use harness::stage::break_glass::{People, SHORT_GRANT_MS, ended};
+use harness::stage::break_glass::{People, SHORT_GRANT_MS, wait_for_grant_end};
 use harness::stage::demo::{Due, assert_none_missed_none_doubled};
-use harness::stage::{CREDENTIAL, Setup, Stage, WITHIN, alternating_users, no_overlap, schedule, told};
+use harness::stage::{
+    CREDENTIAL, Setup, Stage, WITHIN, alternating_users, describe_rotation, no_overlap, schedule,
+};
 
 /// Long enough for a rotation to finish, so that few scheduled runs are skipped.
 const PERIOD_MS: u64 = 10_000;
@@ -28,14 +30,14 @@ const MAX_DELAY_MS: u64 = 300_000;
 #[tokio::test]
 async fn a_leader_clock_jump_shifts_neither_rotations_nor_grant_expiry() {
     let cluster = harness::Setup { false_clocks: true, ..harness::Setup::default() };
-    let stage = Stage::bare(Setup { cluster, ..Setup::default() }).await;
+    let stage = Stage::start_empty(Setup { cluster, ..Setup::default() }).await;
     stage.declare(&alternating_users(), no_overlap()).await;
-    let people = People::of(&stage).await;
+    let people = People::create(&stage).await;
     let timing = Some(v1::Timing { every_ms: PERIOD_MS, ..v1::Timing::default() });
     stage.apply(vec![v1::Schedule { timing, ..schedule(no_overlap()) }.into()]).await;
 
     for (offset, offset_ms) in JUMPS {
-        let (grant, login) = people.granted(SHORT_GRANT_MS).await;
+        let (grant, login) = people.activate_grant(SHORT_GRANT_MS).await;
         let skewed_node = stage.cluster.leader().await;
         false_clock::set(&stage.cluster, skewed_node, offset);
         let jumped_at_ms = real_now_ms();
@@ -47,7 +49,7 @@ async fn a_leader_clock_jump_shifts_neither_rotations_nor_grant_expiry() {
         .await;
 
         wait_for_next_rotation(&stage, jumped_at_ms).await;
-        let expired = ended(&stage, &people.bob, &grant).await;
+        let expired = wait_for_grant_end(&stage, &people.bob, &grant).await;
         assert_eq!(expired.end_reason, "expired", "{offset}");
         assert!(
             expired.ended_ms >= expired.expires_ms && real_now_ms() + SKEW_MS >= expired.expires_ms,
@@ -82,7 +84,7 @@ async fn wait_for_next_rotation(stage: &Stage, after: u64) {
     let rotation = eventually("the next rotation", WITHIN, async || {
         let all = stage.rotations().await;
         let next = all.iter().find(|rotation| rotation.due_ms > after && rotation.stage == "settled");
-        next.cloned().ok_or_else(|| all.iter().map(told).collect::<Vec<_>>())
+        next.cloned().ok_or_else(|| all.iter().map(describe_rotation).collect::<Vec<_>>())
     })
     .await;
     assert!(real_now_ms() + SKEW_MS >= rotation.due_ms, "{} was early", rotation.id);
@@ -100,7 +102,7 @@ async fn assert_each_run_happens_once(stage: &Stage) {
     // If a rotation takes long, the next scheduled run is recorded as skipped.
     let records = stage.audit(&format!("schedule/{CREDENTIAL}")).await;
     let due_records = records.iter().filter(|record| record.action == "schedule.due");
-    let runs: Vec<Due> = due_records.map(Due::of).collect();
+    let runs: Vec<Due> = due_records.map(Due::from_audit_record).collect();
     assert_none_missed_none_doubled(&runs, PERIOD_MS, JUMPS.len() + 1);
 }
 

@@ -27,7 +27,7 @@ async fn a_jump_of_all_clocks_causes_no_burst_or_early_run() {
             false_clock::set(&stage.cluster, id, offset);
         }
         wait_for_clock_offsets(&stage, Some(offset_ms)).await;
-        let before = stage.due(&name).await;
+        let before = stage.due_runs(&name).await;
         let due = wait_for_runs(&stage, &name, before.len() + RUNS_PER_JUMP).await;
         let (real, last) = (now_ms(), due[due.len() - 1].at_ms);
         assert!(last <= real + SKEW_MS, "{offset}: {last} became due early");
@@ -42,7 +42,7 @@ async fn a_jump_of_all_clocks_causes_no_burst_or_early_run() {
         }
         wait_for_clock_offsets(&stage, None).await;
     }
-    let due = stage.due(&name).await;
+    let due = stage.due_runs(&name).await;
     assert_none_missed_none_doubled(&due, PERIOD_MS, 2);
     assert!(stage.rotations_of(&name).await.iter().any(|rotation| rotation.stage == "settled"));
 }
@@ -50,7 +50,7 @@ async fn a_jump_of_all_clocks_causes_no_burst_or_early_run() {
 /// Waits until a total of `count` scheduled runs have become due.
 async fn wait_for_runs(stage: &DemoStage, name: &str, count: usize) -> Vec<Due> {
     eventually("more scheduled runs", WITHIN, async || {
-        let due = stage.due(name).await;
+        let due = stage.due_runs(name).await;
         if due.len() >= count { Ok(due) } else { Err(due) }
     })
     .await

@@ -66,7 +66,7 @@ async fn check_transition(zone: &str, kind: &str) {
             Some(stage.schedule(name).await.next_ms).filter(|next_ms| *next_ms > transition_ms)
         })
         .await;
-        let due = stage.due(name).await;
+        let due = stage.due_runs(name).await;
         assert!(due.first().is_none_or(|first| first.has_started()), "{context}: {due:?}");
         let due = due.iter().map(|due| due.at_ms).filter(|at_ms| (declared_ms..next_ms).contains(at_ms));
         let found: Vec<u64> = due.chain([next_ms]).collect();

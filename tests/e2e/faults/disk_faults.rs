@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use client::{Client, SubscribeOptions, Update, v1};
-use harness::bad_disk::{hinder, leave, order};
+use harness::bad_disk::{fault_rules, limit_free_space, set_disk_rules};
 use harness::http::get;
 use harness::{Cluster, Setup, eventually};
 use secrecy::ExposeSecret;
@@ -38,8 +38,8 @@ async fn a_node_with_a_failed_disk_exits_without_losing_acknowledged_writes() {
         let leader = fixture.cluster.leader().await;
         let victim = if at_leader { leader } else { fixture.others(leader)[0] };
         let writers_guard = fixture.start_writers();
-        order(&fixture.cluster, victim, &hinder(call, Fate::Fails, path_prefix));
-        let (status, stderr) = fixture.cluster.wait_for_end(victim, WITHIN).await;
+        set_disk_rules(&fixture.cluster, victim, &fault_rules(call, Fate::Fails, path_prefix));
+        let (status, stderr) = fixture.cluster.wait_for_exit(victim, WITHIN).await;
         let context = format!("{call:?} below {path_prefix} of node {victim}, leader {leader}");
         assert_eq!(status.code(), Some(6), "{context}");
         let last = exit_error(&stderr);
@@ -50,7 +50,7 @@ async fn a_node_with_a_failed_disk_exits_without_losing_acknowledged_writes() {
         }
         fixture.wait_for_more_writes().await;
         drop(writers_guard);
-        order(&fixture.cluster, victim, &Orders::default());
+        set_disk_rules(&fixture.cluster, victim, &Orders::default());
         fixture.cluster.start_node(victim);
         fixture.assert_no_writes_lost(&context).await;
     }
@@ -62,10 +62,10 @@ async fn a_leader_with_a_full_disk_hands_over_and_writes_continue() {
     for bytes in [11 * MEBIBYTE, 40_000] {
         let full = fixture.cluster.leader().await;
         let writers_guard = fixture.start_writers();
-        order(&fixture.cluster, full, &leave(bytes));
+        set_disk_rules(&fixture.cluster, full, &limit_free_space(bytes));
         fixture.wait_for_leader("a different node", |leader| leader != full).await;
         fixture.wait_for_more_writes().await;
-        order(&fixture.cluster, full, &Orders::default());
+        set_disk_rules(&fixture.cluster, full, &Orders::default());
         drop(writers_guard);
         fixture.assert_no_writes_lost(&format!("{bytes} bytes for the leader")).await;
     }
@@ -80,7 +80,7 @@ async fn a_full_cluster_refuses_writes_serves_reads_and_recovers() {
         fixture.wait_for_more_writes().await;
         let context = format!("{bytes} bytes for each node");
         for id in fixture.cluster.ids() {
-            order(&fixture.cluster, id, &leave(bytes));
+            set_disk_rules(&fixture.cluster, id, &limit_free_space(bytes));
         }
         fixture.wait_until_all_refuse_writes(&context).await;
         drop(writers_guard);
@@ -92,7 +92,7 @@ async fn a_full_cluster_refuses_writes_serves_reads_and_recovers() {
         fixture.cluster.resume_node(leader);
         fixture.assert_reads_work(&context).await;
         for id in fixture.cluster.ids() {
-            order(&fixture.cluster, id, &Orders::default());
+            set_disk_rules(&fixture.cluster, id, &Orders::default());
         }
         let writers_guard = fixture.start_writers();
         fixture.wait_for_more_writes().await;
@@ -107,10 +107,10 @@ async fn a_leader_whose_disk_stalls_hands_over_and_catches_up_later() {
     for call in [Call::Sync, Call::Write] {
         let stalled = fixture.cluster.leader().await;
         let writers_guard = fixture.start_writers();
-        order(&fixture.cluster, stalled, &hinder(call, Fate::Stalls, ""));
+        set_disk_rules(&fixture.cluster, stalled, &fault_rules(call, Fate::Stalls, ""));
         fixture.wait_for_leader("a different node", |leader| leader != stalled).await;
         fixture.wait_for_more_writes().await;
-        order(&fixture.cluster, stalled, &Orders::default());
+        set_disk_rules(&fixture.cluster, stalled, &Orders::default());
         drop(writers_guard);
         fixture.assert_no_writes_lost(&format!("{call:?} stalled")).await;
     }
@@ -121,7 +121,7 @@ async fn a_node_survives_a_signal_during_log_allocation() {
     let mut fixture = Fixture::start().await;
     let victim = fixture.others(fixture.cluster.leader().await)[0];
     fixture.cluster.kill_node(victim);
-    order(&fixture.cluster, victim, &hinder(Call::Allocate, Fate::IsInterrupted, "log/"));
+    set_disk_rules(&fixture.cluster, victim, &fault_rules(Call::Allocate, Fate::IsInterrupted, "log/"));
     // The node's first write allocates disk space.
     fixture.cluster.start_node(victim);
     let writers_guard = fixture.start_writers();
@@ -135,15 +135,15 @@ async fn a_disk_failure_during_snapshot_transfer_stops_the_node_until_restart() 
     let mut fixture = Fixture::start().await;
     for call in [Call::Write, Call::Sync] {
         let victim = fixture.make_follower_need_snapshot().await;
-        order(&fixture.cluster, victim, &hinder(call, Fate::Fails, "snapshots/"));
+        set_disk_rules(&fixture.cluster, victim, &fault_rules(call, Fate::Fails, "snapshots/"));
         fixture.cluster.start_node(victim);
-        let (status, stderr) = fixture.cluster.wait_for_end(victim, WITHIN).await;
+        let (status, stderr) = fixture.cluster.wait_for_exit(victim, WITHIN).await;
         assert_eq!(status.code(), Some(6), "{call:?}");
         let last = exit_error(&stderr);
         for word in ["a snapshot cannot be written", "Input/output error", "start this node again"] {
             assert!(last.contains(word), "{call:?}: `{word}` is not in: {last}");
         }
-        order(&fixture.cluster, victim, &Orders::default());
+        set_disk_rules(&fixture.cluster, victim, &Orders::default());
         fixture.cluster.start_node(victim);
         fixture.assert_no_writes_lost(&format!("{call:?} of an incoming snapshot")).await;
     }
@@ -153,7 +153,7 @@ async fn a_disk_failure_during_snapshot_transfer_stops_the_node_until_restart() 
 async fn a_snapshot_that_does_not_fit_is_received_once_space_is_freed() {
     let mut fixture = Fixture::start().await;
     let victim = fixture.make_follower_need_snapshot().await;
-    order(&fixture.cluster, victim, &leave(MIN_FREE_BYTES / 2));
+    set_disk_rules(&fixture.cluster, victim, &limit_free_space(MIN_FREE_BYTES / 2));
     fixture.cluster.start_node(victim);
     let log = fixture.cluster.folder().join(format!("node-{victim}.stderr"));
     eventually("a log line about the lack of space for a snapshot", WITHIN, async || {
@@ -165,7 +165,7 @@ async fn a_snapshot_that_does_not_fit_is_received_once_space_is_freed() {
     let writers_guard = fixture.start_writers();
     fixture.wait_for_more_writes().await;
     drop(writers_guard);
-    order(&fixture.cluster, victim, &Orders::default());
+    set_disk_rules(&fixture.cluster, victim, &Orders::default());
     fixture.assert_no_writes_lost("a snapshot that did not fit").await;
 }
 

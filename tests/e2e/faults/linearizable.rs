@@ -13,7 +13,7 @@ async fn fifty_thousand_operations_under_faults_are_linearizable() {
     let plan = Plan::short(SEED);
     let report = chaos::run(plan.clone()).await;
     println!("{report}\n{}", report.log.join("\n"));
-    if !report.is_good() {
+    if !report.passed() {
         let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join("linearizable");
         let written = report.write_findings(&dir).unwrap();
         panic!("{}: see {written:?}", report.verdict());

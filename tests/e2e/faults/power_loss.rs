@@ -46,8 +46,10 @@ async fn lose_power(first_seed: u64) {
         // A quarter of the cuts happen while the nodes are still reconnecting after the previous one.
         if rng.random_bool(0.25) {
             let bytes = rng.random_range(1..20_000);
-            eventually("some bytes in the journals", WITHIN, async || Power::activity(&cluster) >= bytes)
-                .await;
+            eventually("some bytes in the journals", WITHIN, async || {
+                Power::journal_bytes(&cluster) >= bytes
+            })
+            .await;
         } else {
             let enough = writes.acknowledged() + rng.random_range(20..250);
             eventually("acknowledged writes", WITHIN, async || {
@@ -71,9 +73,9 @@ async fn lose_power(first_seed: u64) {
 
 /// Waits until something has just been written and is probably not durable yet.
 async fn wait_for_disk_activity(cluster: &Cluster) {
-    let before = Power::activity(cluster);
+    let before = Power::journal_bytes(cluster);
     let changed = async {
-        while Power::activity(cluster) == before {
+        while Power::journal_bytes(cluster) == before {
             tokio::task::yield_now().await;
         }
     };

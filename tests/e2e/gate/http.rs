@@ -14,7 +14,7 @@ use self::{
     curl::Curl,
     upstream::{Upstream, gzip},
 };
-use super::scene::{AGENT, CREDENTIAL, OLD_PASSWORD, Scene, WITHIN};
+use super::scene::{AGENT, CREDENTIAL, GateEnv, OLD_PASSWORD, WITHIN};
 use harness::{
     dev::Dev,
     stage::{AUDIENCE, Issuer, LOOPBACK, SUBJECT},
@@ -68,7 +68,7 @@ const NO_ADMIN: &str = r#"@remedy("ask the shop's team")
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_fixed_key_works_through_rotations_and_policies_cannot_be_bypassed() {
-    let env = Scene::start().await;
+    let env = GateEnv::start().await;
     env.apply(REQUIRED);
     env.policy("no-admin", &NO_ADMIN.replace("principal,", r#"principal == Identity::"agent-7","#));
     let upstream = Upstream::start(env.postgres.port()).await;
@@ -78,15 +78,15 @@ async fn a_fixed_key_works_through_rotations_and_policies_cannot_be_bypassed() {
 
     let refused = anonymous.with(&["-u", "legacy:wrong"]).refused("/orders", 401, "password").await;
     assert!(refused.head.contains("www-authenticate: basic"), "{refused:?}");
-    assert!(upstream.seen().is_empty());
+    assert!(upstream.requests().is_empty());
     anonymous.with(&["--anyauth", "-u", &format!("legacy:{OLD_PASSWORD}")]).call("/orders").await;
     anonymous.with(&["--oauth2-bearer", OLD_PASSWORD]).ok("/orders?card=4111-1111").await;
-    assert_eq!(upstream.seen().len(), 2);
+    assert_eq!(upstream.requests().len(), 2);
 
     requests_pass_unchanged_without_a_policy(&upstream, &app, gate.folder()).await;
     let ambiguous = app.stream("/events/a%2Fb").await;
     env.policy("no-admin", NO_ADMIN);
-    ambiguous.cut().await;
+    ambiguous.assert_aborted().await;
     let projects = Curl::new(format!("http://{}", gate.address("projects")));
     projects.with(&["--oauth2-bearer", OLD_PASSWORD]).ok("/projects/group%2fapp").await;
     assert_eq!(upstream.last().line, "GET /projects/group%2Fapp");
@@ -101,7 +101,7 @@ async fn a_fixed_key_works_through_rotations_and_policies_cannot_be_bypassed() {
     assert!(calls.contains("GET /admin/users") && calls.contains("no-admin"), "{calls}");
     let written = calls + &gate.log();
     assert!(!written.contains("4111-1111") && !written.contains(OLD_PASSWORD), "{written}");
-    assert!(upstream.seen().iter().all(|request| !written.contains(&request.password)));
+    assert!(upstream.requests().iter().all(|request| !written.contains(&request.password)));
 }
 
 async fn requests_pass_unchanged_without_a_policy(upstream: &Upstream, app: &Curl, dir: &Path) {
@@ -119,10 +119,10 @@ async fn requests_pass_unchanged_without_a_policy(upstream: &Upstream, app: &Cur
     let page = app.with(&["--compressed"]).header("Host: localhost:81").call("/pages").await;
     assert_eq!(page.body, r#"{"next":"http://localhost:81/pages?page=2"}"#);
     assert!(page.head.contains("link: <http://localhost:81/pages?page=2>; rel=next"), "{page:?}");
-    assert!(page.is_whole && page.head.contains("content-encoding: gzip"), "{page:?}");
+    assert!(page.is_complete && page.head.contains("content-encoding: gzip"), "{page:?}");
 }
 
-async fn calls_continue_through_rotations(env: &Scene, upstream: &Upstream, app: &Curl) {
+async fn calls_continue_through_rotations(env: &GateEnv, upstream: &Upstream, app: &Curl) {
     let calling = async {
         loop {
             app.ok("/orders").await;
@@ -135,13 +135,14 @@ async fn calls_continue_through_rotations(env: &Scene, upstream: &Upstream, app:
         }
     };
     tokio::select! { () = calling => {}, () = rotating => {} }
-    let passwords: BTreeSet<_> = upstream.seen().into_iter().map(|request| request.password).collect();
+    let passwords: BTreeSet<_> = upstream.requests().into_iter().map(|request| request.password).collect();
     assert_eq!(passwords.len(), 3);
 }
 
-async fn a_request_during_a_rotation_is_retried(env: &Scene, upstream: &Upstream, app: &Curl) {
-    let attempts =
-        || upstream.seen().into_iter().filter(|request| request.line == "POST /stale").collect::<Vec<_>>();
+async fn a_request_during_a_rotation_is_retried(env: &GateEnv, upstream: &Upstream, app: &Curl) {
+    let attempts = || {
+        upstream.requests().into_iter().filter(|request| request.line == "POST /stale").collect::<Vec<_>>()
+    };
     let rotating = async {
         eventually("the request to arrive", WITHIN, async || !attempts().is_empty()).await;
         let rotation = env.trigger(CREDENTIAL).await;
@@ -151,7 +152,7 @@ async fn a_request_during_a_rotation_is_retried(env: &Scene, upstream: &Upstream
         })
         .await;
         upstream.release();
-        env.reached(&rotation, "settled").await;
+        env.wait_for_stage(&rotation, "settled").await;
     };
     let posting = app.with(&["-d", "item=tea"]);
     tokio::join!(posting.ok("/stale"), rotating);
@@ -160,7 +161,7 @@ async fn a_request_during_a_rotation_is_retried(env: &Scene, upstream: &Upstream
 }
 
 async fn the_upstream_gets_what_was_authorized(upstream: &Upstream, app: &Curl) {
-    let before = upstream.seen().len();
+    let before = upstream.requests().len();
     for path in ["/admin/users", "//admin", "/orders/../admin", "/orders/%2e%2E/%61dmin"] {
         let refused = app.refused(path, 403, "no-admin").await;
         assert!(refused.body.contains("ask the shop's team"), "{refused:?}");
@@ -175,7 +176,7 @@ async fn the_upstream_gets_what_was_authorized(upstream: &Upstream, app: &Curl) 
     app.header("Origin: https://page.example").refused("/orders", 403, "callers.origins").await;
     let large = app.header(&format!("X-Large: {}", "x".repeat(66_000))).call("/orders").await;
     assert!(matches!(large.status, 0 | 431), "{large:?}");
-    assert_eq!(upstream.seen().len(), before);
+    assert_eq!(upstream.requests().len(), before);
 
     let headers = ["X-Original-URL: /admin", "Cookie: a=b", "Revolve-Task: t", "X-Kept: 1"];
     let careless = headers.iter().fold(app.with(&["--http2", "--compressed"]), |curl, it| curl.header(it));
@@ -196,11 +197,11 @@ async fn bodies_pass_and_the_secret_does_not(upstream: &Upstream, app: &Curl, di
         assert!(upstream.last().body == bytes, "{framing}");
     }
     let head = app.with(&["--head"]).call("/large").await;
-    assert!(head.is_whole && head.head.contains("content-length: 5000"), "{head:?}");
+    assert!(head.is_complete && head.head.contains("content-length: 5000"), "{head:?}");
 
     let echo = app.call("/echo").await;
     let stars = "*".repeat(upstream.last().password.len());
-    assert!(echo.is_whole && echo.body.starts_with(&format!("<{stars}**> *")), "{echo:?}");
+    assert!(echo.is_complete && echo.body.starts_with(&format!("<{stars}**> *")), "{echo:?}");
     assert_eq!(echo.body.replace(['*', '='], ""), "<> ");
     assert!(echo.head.contains("x-echo: ****") && !echo.head.contains("cookie"), "{echo:?}");
     assert_eq!(app.with(&["--compressed"]).ok("/zipped").await, stars);
@@ -214,7 +215,7 @@ async fn bodies_pass_and_the_secret_does_not(upstream: &Upstream, app: &Curl, di
 async fn an_agent_is_authenticated_authorized_limited_and_disconnected() {
     let (issuer, mut tls) = (Issuer::start().await, TlsFront::default());
     let env =
-        Scene::start_with(harness::Setup { configuration: LOOPBACK.into(), ..Default::default() }).await;
+        GateEnv::start_with(harness::Setup { configuration: LOOPBACK.into(), ..Default::default() }).await;
     let (root, certificate) = workload_certificate("spiffe://shop/orders");
     let by_token = json!({"issuer": issuer.name(), "audience": AUDIENCE, "claims": {"sub": SUBJECT}});
     let by_certificate = json!({"certificate": "spiffe://shop/orders", "authorities": root});
@@ -244,8 +245,8 @@ async fn an_agent_is_authenticated_authorized_limited_and_disconnected() {
     reading.refused("/large", 429, "bytes").await;
     neither_ranges_nor_compression_reveal_the_key(&task("downloading")).await;
     let part = task("streaming").call("/endless").await;
-    assert!(!part.is_whole && part.body.len() <= 2048, "{part:?}");
-    reading.until("/orders", 429).await;
+    assert!(!part.is_complete && part.body.len() <= 2048, "{part:?}");
+    reading.wait_for_status("/orders", 429).await;
     assert!(reading.refused("/orders", 429, "minute").await.head.contains("retry-after: "));
 
     gate.write("client.pem", &certificate);
@@ -258,18 +259,18 @@ async fn an_agent_is_authenticated_authorized_limited_and_disconnected() {
     let (prices, mut orders) =
         (watching.stream("/events/prices").await, watching.stream("/events/orders").await);
     env.policy("no-prices", &NO_ADMIN.replace("/admin*", "/events/prices"));
-    prices.cut().await;
-    upstream.streams_closed(1).await;
+    prices.assert_aborted().await;
+    upstream.wait_for_closed_streams(1).await;
     assert!(orders.is_open());
     env.run(&format!("identity lock {AGENT} --reason misused --yes"));
-    orders.cut().await;
-    upstream.streams_closed(2).await;
+    orders.assert_aborted().await;
+    upstream.wait_for_closed_streams(2).await;
     watching.refused("/orders", 403, "identity unlock").await;
 }
 
 async fn neither_ranges_nor_compression_reveal_the_key(agent: &Curl) {
     let part = agent.with(&["--range", "2-6"]).call("/file").await;
-    assert!(part.is_whole && part.head.contains("content-range: bytes 2-6/"), "{part:?}");
+    assert!(part.is_complete && part.head.contains("content-range: bytes 2-6/"), "{part:?}");
     assert_eq!((part.status, &*part.body), (206, "y ***"));
     assert_eq!(agent.with(&["--range", "900-901"]).call("/file").await.status, 416);
     assert!(agent.with(&["--compressed"]).ok("/zipped").await.starts_with("********"));

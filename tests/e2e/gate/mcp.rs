@@ -16,7 +16,7 @@ use harness::{Child, eventually, gate::Gate, port, surroundings};
 use serde_json::{Value, json};
 
 use self::agent::Agent;
-use super::scene::{AGENT, CREDENTIAL, Scene, WITHIN};
+use super::scene::{AGENT, CREDENTIAL, GateEnv, WITHIN};
 
 const PROGRAMS: [&str; 5] = ["agent.py", "shop.py", "agent.mjs", "conformance.mjs", "examinee.mjs"];
 
@@ -33,7 +33,7 @@ const NEEDS_APPROVAL: &str = r#"forbid (principal, action == Action::"call", res
 
 #[tokio::test]
 async fn agents_are_subject_to_policies_approvals_and_locks() {
-    let env = Scene::start().await;
+    let env = GateEnv::start().await;
     env.policy("only-orders", ONLY_ORDERS);
     env.policy("ask-first", NEEDS_APPROVAL);
     let mut gate = unstarted_gate(&env, &[("shop", "lease: pg-main/readonly", SHOP_ON_STDIO)]);
@@ -49,28 +49,28 @@ async fn agents_are_subject_to_policies_approvals_and_locks() {
 
     env.policy("no-wiping", &forbid_tool("wipe"));
     for (order, agent) in agents.iter_mut().enumerate() {
-        agent.heard("changed").await;
+        agent.receive("changed").await;
         assert_policies_apply(agent).await;
         let refund = json!({"order": order});
-        approve(&env, &agent.refused("refund", &refund).await);
-        agent.refused("refund", &json!({"order": 99})).await;
-        assert_eq!(agent.called("refund", &refund).await, format!("refunded {order}"));
-        assert!(agent.refused("refund", &refund).await.contains("ask-first"));
+        approve(&env, &agent.call_refused("refund", &refund).await);
+        agent.call_refused("refund", &json!({"order": 99})).await;
+        assert_eq!(agent.call_ok("refund", &refund).await, format!("refunded {order}"));
+        assert!(agent.call_refused("refund", &refund).await.contains("ask-first"));
     }
     // The server asks for confirmation, so the client sends this call twice.
-    approve(&env, &agents[0].refused("confirm", &json!({})).await);
-    assert_eq!(agents[0].called("confirm", &json!({})).await, "confirmed");
+    approve(&env, &agents[0].call_refused("confirm", &json!({})).await);
+    assert_eq!(agents[0].call_ok("confirm", &json!({})).await, "confirmed");
     assert_eq!(events(&gate), "refund 0\nrefund 1\nrefund 2\n");
 
     let mut servers = Vec::new();
     for agent in &mut agents {
         servers.push(leak_login(agent, &gate).await.0);
-        agent.begin("wait", &json!({"in_database": true})).await;
-        agent.heard("progress").await;
+        agent.start_call("wait", &json!({"in_database": true})).await;
+        agent.receive("progress").await;
     }
     env.run(&format!("identity lock {AGENT} --reason misuse --yes"));
     let locked = Instant::now();
-    for result in join_all(agents.iter_mut().map(|agent| agent.heard("result"))).await {
+    for result in join_all(agents.iter_mut().map(|agent| agent.receive("result"))).await {
         assert!(result["isError"] == true && result["text"].as_str().unwrap().contains("lock"), "{result}");
     }
     println!("all three calls were aborted {:?} after the lock", locked.elapsed());
@@ -86,21 +86,21 @@ async fn assert_policies_apply(agent: &mut Agent) {
         agent.tools().await,
         json!(["query", "refund", "confirm", "wait", "blab", "gate_permissions"])
     );
-    assert!(agent.refused("wipe", &json!({})).await.contains("no-wiping"));
+    assert!(agent.call_refused("wipe", &json!({})).await.contains("no-wiping"));
     let orders = json!({"sql": "SELECT item FROM shop.orders WHERE amount > 11 ORDER BY id"});
-    assert_eq!(agent.called("query", &orders).await, "cups\nkettle");
-    let refusal = agent.refused("query", &json!({"sql": "SELECT email FROM shop.customers"})).await;
+    assert_eq!(agent.call_ok("query", &orders).await, "cups\nkettle");
+    let refusal = agent.call_refused("query", &json!({"sql": "SELECT email FROM shop.customers"})).await;
     assert!(refusal.contains("only-orders") && refusal.contains("revolve policy get"), "{refusal}");
 
     let permissions: Value =
-        serde_json::from_str(&agent.called("gate_permissions", &json!({})).await).unwrap();
+        serde_json::from_str(&agent.call_ok("gate_permissions", &json!({})).await).unwrap();
     assert_eq!((&permissions["identity"], &permissions["task"]), (&json!(AGENT), &json!(agent.task)));
     let firsts = ["allowed", "needsApproval", "refused"].map(|group| permissions[group][0]["tool"].clone());
     assert_eq!(firsts, ["query", "refund", "wipe"], "{permissions}");
     assert!(permissions["refused"][0]["why"].as_str().unwrap().contains("no-wiping"), "{permissions}");
 }
 
-async fn assert_receipt(env: &Scene, gate: &Gate, task: &str) {
+async fn assert_receipt(env: &GateEnv, gate: &Gate, task: &str) {
     eventually(format!("the receipt of `{task}`"), WITHIN, async || {
         let receipt = env.cluster.cli(["task", "receipt", task, "-o", "json"]);
         let receipt = String::from_utf8([receipt.stdout, receipt.stderr].concat()).unwrap();
@@ -119,7 +119,7 @@ async fn assert_receipt(env: &Scene, gate: &Gate, task: &str) {
 
 #[tokio::test]
 async fn servers_follow_a_rotation_and_cannot_leak_their_password() {
-    let env = Scene::start().await;
+    let env = GateEnv::start().await;
     let (port, callers) = (port::free(), format!("credential: {CREDENTIAL}\n    identities: [{AGENT}]"));
     let remote =
         format!("{{url: 'http://127.0.0.1:{port}/mcp', headers: {{Authorization: 'Basic {{{{basic}}}}'}}}}");
@@ -137,30 +137,30 @@ async fn servers_follow_a_rotation_and_cannot_leak_their_password() {
     let (first_process, first_user, environment) = leak_login(&mut agents[0], &gate).await;
     assert_eq!(environment.replace("LC_CTYPE,", ""), "PATH,PGHOST,PGPASSWORD,PGPORT,PGUSER");
 
-    gate.logged("blabbed").await;
+    gate.wait_for_log("blabbed").await;
 
     // The rotation settles only when no idle process or open stream holds the old login.
     env.rotate().await;
     assert!(!is_running(&first_process));
     for agent in &mut agents {
-        let user = agent.called("query", &json!({"sql": "SELECT session_user"})).await;
+        let user = agent.call_ok("query", &json!({"sql": "SELECT session_user"})).await;
         assert!(user.starts_with("app_") && user != first_user, "{user}");
         assert_eq!(leak_login(agent, &gate).await.1, user);
-        agent.begin("wait", &json!({})).await;
-        agent.heard("progress").await;
+        agent.start_call("wait", &json!({})).await;
+        agent.receive("progress").await;
     }
 
     env.policy("no-waiting", &forbid_tool("wait"));
     for agent in &mut agents {
-        assert!(agent.heard("result").await["text"].as_str().unwrap().contains("no-waiting"));
-        agent.heard("changed").await;
+        assert!(agent.receive("result").await["text"].as_str().unwrap().contains("no-waiting"));
+        agent.receive("changed").await;
     }
     eventually("the servers to stop their calls", WITHIN, async || {
         events(&gate).matches("stopped").count() == 3
     })
     .await;
     let last_process = leak_login(&mut agents[0], &gate).await.0;
-    agents[0].leave().await;
+    agents[0].disconnect().await;
     eventually("the process to exit with its session", WITHIN, async || !is_running(&last_process)).await;
     let log = gate.log();
     for password in events(&gate).lines().filter_map(|event| event.strip_prefix("password ")) {
@@ -171,7 +171,7 @@ async fn servers_follow_a_rotation_and_cannot_leak_their_password() {
 
 #[tokio::test]
 async fn the_conformance_suite_gives_the_same_results_through_the_gate() {
-    let (env, port) = (Scene::start().await, port::free());
+    let (env, port) = (GateEnv::start().await, port::free());
     let (callers, remote) =
         (format!("identities: [{AGENT}]"), format!("{{url: 'http://127.0.0.1:{port}/mcp'}}"));
     let child = "{command: [node, examinee.mjs]}";
@@ -194,8 +194,8 @@ async fn the_conformance_suite_gives_the_same_results_through_the_gate() {
 
     // The server closes this call's stream, so the gate has to resume it.
     let mut agent = Agent::on_stdio(&env, &gate, "remote", "stdio").await;
-    assert_eq!(agent.called("test_reconnection", &json!({})).await, "still here");
-    agent.leave().await;
+    assert_eq!(agent.call_ok("test_reconnection", &json!({})).await, "still here");
+    agent.disconnect().await;
 }
 
 #[tokio::test]
@@ -216,7 +216,7 @@ async fn the_test_programs_pass_type_checks_and_linters() {
 }
 
 /// Creates a gate with the test programs in its directory. Each listener is a name, extra settings, and an `mcp` value.
-fn unstarted_gate(env: &Scene, listeners: &[(&str, &str, &str)]) -> Gate {
+fn unstarted_gate(env: &GateEnv, listeners: &[(&str, &str, &str)]) -> Gate {
     let listeners = listeners.iter().map(|(name, settings, mcp)| {
         format!("  - name: {name}\n    listen: 127.0.0.1:0\n    {settings}\n    mcp: {mcp}\n")
     });
@@ -239,7 +239,7 @@ async fn start_server(gate: &Gate, mut interpreter: Command, program: &str, port
     let (mut server, address): (_, SocketAddr) =
         (Child::spawn(program, gate.folder(), interpreter), port::loopback(port));
     eventually(format!("`{program}` to listen"), WITHIN, async || {
-        assert!(server.ended().is_none(), "{}", server.tail());
+        assert!(server.exit_status().is_none(), "{}", server.tail());
         tokio::net::TcpStream::connect(address).await.is_ok()
     })
     .await;
@@ -265,14 +265,14 @@ fn forbid_tool(tool: &str) -> String {
 }
 
 /// Runs the approval command that the refusal suggests.
-fn approve(env: &Scene, refusal: &str) {
+fn approve(env: &GateEnv, refusal: &str) {
     let command = refusal.split('`').find_map(|quoted| quoted.strip_prefix("revolve approval approve "));
     env.run(&format!("approval approve {} --yes", command.unwrap_or_else(|| panic!("{refusal}"))));
 }
 
 /// Returns the server's process ID, user name and environment. The server also leaks its password, which must be masked.
 async fn leak_login(agent: &mut Agent, gate: &Gate) -> (String, String, String) {
-    let leaked = agent.called("blab", &json!({})).await;
+    let leaked = agent.call_ok("blab", &json!({})).await;
     let [pid, user, password, environment] = leaked.split(' ').collect::<Vec<_>>()[..] else {
         panic!("{leaked}")
     };

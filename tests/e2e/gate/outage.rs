@@ -11,7 +11,7 @@ use harness::{
 };
 use tokio_postgres::Client;
 
-use super::scene::{OLD_PASSWORD, Scene, WITHIN, said};
+use super::scene::{GateEnv, OLD_PASSWORD, WITHIN, error_message};
 
 const OUTAGE: Duration = Duration::from_secs(60);
 const LISTENERS: &str = "
@@ -25,10 +25,10 @@ const DURING: &str = "SELECT amount FROM shop.orders";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_gate_survives_a_cluster_outage_and_catches_up_afterwards() {
-    let env = Scene::start().await;
+    let env = GateEnv::start().await;
     let network = Proxy::start(env.cluster.client_address(1).parse().unwrap()).await;
     let mut gate =
-        Gate::of_nodes(&[format!("http://{}", network.address())], &env.file("gate.token"), LISTENERS);
+        Gate::with_node_urls(&[format!("http://{}", network.address())], &env.file("gate.token"), LISTENERS);
     gate.write("old.password", OLD_PASSWORD);
     gate.start().await;
     let (orders, strict) = (gate.address("orders"), gate.address("strict"));
@@ -57,18 +57,18 @@ async fn the_gate_survives_a_cluster_outage_and_catches_up_afterwards() {
     let closed_after = closed_after.expect("the strict listener must close its session");
     assert!((5..20).contains(&closed_after.as_secs()), "{closed_after:?}");
     let why = "the gate has had no contact with its cluster for 10s (`maxStale` of listener `strict`)";
-    assert!(said(&env.connect_agent(strict, "late").await.unwrap_err()).contains(why));
-    gate.logged(&format!("a session is cut: {why}")).await;
-    gate.logged("the cluster is unreachable").await;
+    assert!(error_message(&env.connect_agent(strict, "late").await.unwrap_err()).contains(why));
+    gate.wait_for_log(&format!("a session is cut: {why}")).await;
+    gate.wait_for_log("the cluster is unreachable").await;
 
     network.pass();
-    gate.logged("the cluster is reachable again").await;
+    gate.wait_for_log("the cluster is reachable again").await;
     let user = current_user(&old).await;
     env.rotate().await;
     assert_ne!(current_user(&old).await, user, "the existing connection must switch logins");
     env.connect_agent(strict, "again").await.unwrap().batch_execute(BEFORE).await.unwrap();
     patient_session.batch_execute(BEFORE).await.unwrap();
-    env.open_leases(1).await;
+    env.wait_for_open_leases(1).await;
     eventually("the calls made during the outage to be committed", WITHIN, async || {
         let records = gate.state().display().to_string();
         let calls = env.cluster.cli(["task", "calls", "orders", "--records", &records, "-o", "json"]);

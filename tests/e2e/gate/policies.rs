@@ -3,7 +3,7 @@
 use harness::{eventually, postgres::connect};
 use tokio_postgres::Client;
 
-use super::scene::{AGENT, OLD_PASSWORD, Scene, WITHIN, said};
+use super::scene::{AGENT, GateEnv, OLD_PASSWORD, WITHIN, error_message};
 
 const LISTENERS: &str = "
 listeners:
@@ -19,7 +19,7 @@ const OTHER_SHOP: &str =
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_agent_is_confined_to_its_database_and_literals_are_not_recorded() {
-    let env = Scene::start().await;
+    let env = GateEnv::start().await;
     let admin = env.postgres.admin().await;
     admin.batch_execute("CREATE DATABASE globex").await.unwrap();
     let address = ([127, 0, 0, 1], env.postgres.port()).into();
@@ -36,11 +36,11 @@ async fn an_agent_is_confined_to_its_database_and_literals_are_not_recorded() {
     for table in
         ["pg_shadow", "pg_stats", "pg_largeobject", "pg_stat_activity", "pg_user_mappings", "pg_roles"]
     {
-        let refusal = said(&agent.batch_execute(&format!("TABLE {table}")).await.unwrap_err());
+        let refusal = error_message(&agent.batch_execute(&format!("TABLE {table}")).await.unwrap_err());
         assert!(refusal.contains("policy") && refusal.contains(table), "{refusal}");
     }
     let elsewhere = connect(gate.address("agents"), "report", &env.agent_token, "globex").await.unwrap();
-    let refusal = said(&elsewhere.batch_execute("TABLE shop.orders").await.unwrap_err());
+    let refusal = error_message(&elsewhere.batch_execute("TABLE shop.orders").await.unwrap_err());
     assert!(refusal.contains("in database `globex`") && refusal.contains("context.database"), "{refusal}");
 
     // The gate parses the agent's SQL. The application's SQL is parsed only by the server.
@@ -66,7 +66,7 @@ async fn an_agent_is_confined_to_its_database_and_literals_are_not_recorded() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_change_of_the_credentials_database_reaches_open_connections() {
-    let env = Scene::start().await;
+    let env = GateEnv::start().await;
     env.postgres.admin().await.batch_execute("CREATE DATABASE globex").await.unwrap();
     env.policy("only-orders", &ONLY_ORDERS.replace(AGENT, "orders-service"));
     let gate = env.gate(LISTENERS).await;
@@ -84,14 +84,14 @@ async fn a_change_of_the_credentials_database_reaches_open_connections() {
     declare("globex");
     let refusal =
         eventually("a refusal", WITHIN, async || application.query(&statement, &[]).await.err()).await;
-    assert!(said(&refusal).contains("in database `postgres`"), "{refusal:?}");
+    assert!(error_message(&refusal).contains("in database `postgres`"), "{refusal:?}");
     declare("postgres");
     eventually("the query to pass", WITHIN, async || application.query(&statement, &[]).await.is_ok()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn new_tables_share_a_catalog_connection_and_a_full_pool_is_explained() {
-    let env = Scene::start().await;
+    let env = GateEnv::start().await;
     let admin = env.postgres.admin().await;
     admin.batch_execute("GRANT CREATE ON SCHEMA shop TO orders").await.unwrap();
     env.policy("no-customers", NO_CUSTOMERS);
@@ -108,7 +108,7 @@ async fn new_tables_share_a_catalog_connection_and_a_full_pool_is_explained() {
     // On a very slow host the connection may expire in between.
     assert!((1..5).contains(&backends.len()), "{backends:?}");
     admin.batch_execute("CREATE VIEW shop.names AS SELECT name FROM shop.customers").await.unwrap();
-    let refusal = said(&application.batch_execute("TABLE shop.names").await.unwrap_err());
+    let refusal = error_message(&application.batch_execute("TABLE shop.names").await.unwrap_err());
     assert!(refusal.contains("no-customers"), "{refusal}");
 
     eventually("the idle connection to close", WITHIN, async || catalog_backends(&admin).await.is_empty())
@@ -117,7 +117,7 @@ async fn new_tables_share_a_catalog_connection_and_a_full_pool_is_explained() {
         .batch_execute("ALTER ROLE app_a CONNECTION LIMIT 1; ALTER ROLE app_b CONNECTION LIMIT 1")
         .await
         .unwrap();
-    let refusal = said(&application.batch_execute("TABLE shop.unknown").await.unwrap_err());
+    let refusal = error_message(&application.batch_execute("TABLE shop.unknown").await.unwrap_err());
     assert!(refusal.contains("a policy applies") && refusal.contains("CONNECTION LIMIT"), "{refusal}");
 }
 

@@ -17,7 +17,7 @@ use harness::{
 };
 use tokio_postgres::{Client, Error, NoTls, SimpleQueryMessage, error::DbError};
 
-use super::scene::{AGENT, CREDENTIAL, OLD_PASSWORD, SINGLE_USER, Scene, WITHIN};
+use super::scene::{AGENT, CREDENTIAL, GateEnv, OLD_PASSWORD, SINGLE_USER, WITHIN};
 
 const ORDER: &str = "INSERT INTO shop.orders (customer, item, amount) VALUES (1, 'load', $1)";
 const NO_CUSTOMERS: &str = r#"@remedy("ask the owner of the shop")
@@ -27,7 +27,7 @@ const CLOSED_WITHIN: Duration = Duration::from_secs(5);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_fixed_password_works_through_ten_rotations_without_a_failed_query() {
-    let env = Scene::start().await;
+    let env = GateEnv::start().await;
     let gate = env
         .gate(&format!(
             "listeners:\n{}{}",
@@ -58,9 +58,9 @@ async fn a_fixed_password_works_through_ten_rotations_without_a_failed_query() {
         (one + other).to_string()
     );
     for bench in &mut benches {
-        assert!(bench.ended().is_none() && !bench.stderr().contains("error"), "{}", bench.stderr());
+        assert!(bench.exit_status().is_none() && !bench.stderr().contains("error"), "{}", bench.stderr());
     }
-    assert!(env.postgres.logged("-- pgbench") > 20);
+    assert!(env.postgres.count_in_log("-- pgbench") > 20);
     for user in ["orders", "app_a", "app_b"] {
         assert!(env.postgres.try_login(user, OLD_PASSWORD).await.is_err());
     }
@@ -72,7 +72,7 @@ async fn a_fixed_password_works_through_ten_rotations_without_a_failed_query() {
 
 #[tokio::test]
 async fn a_session_switches_logins_once_its_state_can_be_transferred() {
-    let env = Scene::start().await;
+    let env = GateEnv::start().await;
     let pooler = PgBouncer::start(&env.postgres).await;
     let function = "CREATE FUNCTION shop.enter() RETURNS text LANGUAGE sql AS $$SELECT set_config('app.user', 'ann', false)$$";
     env.postgres.admin().await.batch_execute(function).await.unwrap();
@@ -95,12 +95,12 @@ async fn a_session_switches_logins_once_its_state_can_be_transferred() {
     env.postgres.admin().await.batch_execute(new_default).await.unwrap();
 
     let rotation = env.trigger(CREDENTIAL).await;
-    gate.logged("keeps its old login: it has a temporary table").await;
+    gate.wait_for_log("keeps its old login: it has a temporary table").await;
     for caller in &callers {
         assert_eq!(value(caller, "SELECT session_user").await, before);
         caller.batch_execute("DROP TABLE cart").await.unwrap();
     }
-    env.reached(&rotation, "settled").await;
+    env.wait_for_stage(&rotation, "settled").await;
 
     for (caller, (state, cart)) in callers.iter().zip(statements) {
         assert_ne!(value(caller, "SELECT session_user").await, before);
@@ -151,40 +151,40 @@ async fn a_session_switches_logins_once_its_state_can_be_transferred() {
 
 #[tokio::test]
 async fn a_move_does_not_wait_for_a_locked_table_with_a_row_policy() {
-    let env = Scene::start().await;
+    let env = GateEnv::start().await;
     let gate = env.gate(&format!("listeners:\n{}", fixed_listener("direct", ""))).await;
     let (caller, admin) = (connect_app(gate.address("direct")).await, env.postgres.admin().await);
     admin.batch_execute("CREATE POLICY own ON shop.customers USING (id = 1)").await.unwrap();
     admin.batch_execute("BEGIN; LOCK shop.customers").await.unwrap();
 
     let rotation = env.trigger(CREDENTIAL).await;
-    gate.logged("keeps its old login: a locked table").await;
+    gate.wait_for_log("keeps its old login: a locked table").await;
     let before = value(&caller, "SELECT session_user").await;
     admin.batch_execute("COMMIT").await.unwrap();
-    env.reached(&rotation, "settled").await;
+    env.wait_for_stage(&rotation, "settled").await;
     assert_ne!(value(&caller, "SELECT session_user").await, before);
     assert_eq!(value(&caller, "SHOW lock_timeout").await, "0");
 }
 
 #[tokio::test]
 async fn an_idle_connection_survives_a_single_user_rotation() {
-    let env = Scene::start().await;
+    let env = GateEnv::start().await;
     env.apply(SINGLE_USER);
-    env.reached(&env.trigger("single").await, "settled").await;
+    env.wait_for_stage(&env.trigger("single").await, "settled").await;
     let gate = env
         .gate(&format!("listeners:\n{}", fixed_listener("single", "").replace(CREDENTIAL, "single")))
         .await;
     let caller = connect_app(gate.address("single")).await;
     caller.batch_execute("SET app.tenant = '7'").await.unwrap();
-    env.reached(&env.trigger("single").await, "settled").await;
+    env.wait_for_stage(&env.trigger("single").await, "settled").await;
 
-    assert!(env.postgres.logged("terminating connection") > 0);
+    assert!(env.postgres.count_in_log("terminating connection") > 0);
     assert_eq!(value(&caller, "SHOW app.tenant").await, "7");
 }
 
 #[tokio::test]
 async fn an_agent_is_restricted_by_policies_limits_and_locks() {
-    let env = Scene::start().await;
+    let env = GateEnv::start().await;
     let listener =
         "{name: shop, listen: 127.0.0.1:0, lease: pg-main/readonly, limits: {rows: 20}, postgres: {}}";
     let gate = env.gate(&format!("listeners: [{listener}]")).await;
@@ -192,7 +192,7 @@ async fn an_agent_is_restricted_by_policies_limits_and_locks() {
     let printed = psql(address, "user=sly", &env.agent_token, "ALTER ROLE CURRENT_USER PASSWORD 'mine'");
     assert!(printed.contains("no policy permits SQL"), "{printed}");
     env.policy("no-customers", NO_CUSTOMERS);
-    gate.logged("the policies have changed").await;
+    gate.wait_for_log("the policies have changed").await;
     assert_eq!(refusal(connect(address, "report", "a guess", "postgres").await).code().code(), "28P01");
 
     let agent = env.connect_agent(address, "report").await.unwrap();
@@ -228,7 +228,7 @@ async fn an_agent_is_restricted_by_policies_limits_and_locks() {
 
 #[tokio::test]
 async fn a_client_certificate_authenticates_and_both_connections_are_encrypted() {
-    let (env, front) = (Scene::start().await, TlsFront::default());
+    let (env, front) = (GateEnv::start().await, TlsFront::default());
     let (own, authority) =
         (front.certificate_file().display().to_string(), front.ca_file().display().to_string());
     let admin = env.postgres.admin().await;
@@ -319,7 +319,7 @@ async fn insert_orders(address: SocketAddr, should_stop: &AtomicBool) -> u64 {
 }
 
 /// Starts `pgbench`, which runs until it is dropped or hits its first error.
-fn pgbench(env: &Scene, mode: &str, address: SocketAddr) -> Child {
+fn pgbench(env: &GateEnv, mode: &str, address: SocketAddr) -> Child {
     let script = env.file(mode);
     fs::write(&script, "BEGIN;\nSELECT item -- pgbench\nFROM shop.orders WHERE id = :client_id;\nCOMMIT;\n")
         .unwrap();
@@ -344,7 +344,7 @@ fn psql(address: SocketAddr, options: &str, password: &str, sql: &str) -> String
 
 /// Returns the error message with which a long query is aborted after `change`.
 #[expect(clippy::print_stdout, reason = "the times are for the reader of the test")]
-async fn abort_message(env: &Scene, address: SocketAddr, task: &str, change: impl FnOnce()) -> String {
+async fn abort_message(env: &GateEnv, address: SocketAddr, task: &str, change: impl FnOnce()) -> String {
     let agent = env.connect_agent(address, task).await.unwrap();
     let change = async {
         wait_for_sleepers(env, 1).await;
@@ -362,7 +362,7 @@ async fn abort_message(env: &Scene, address: SocketAddr, task: &str, change: imp
     refusal(aborted).message().to_owned()
 }
 
-async fn wait_for_sleepers(env: &Scene, count: usize) {
+async fn wait_for_sleepers(env: &GateEnv, count: usize) {
     let (admin, sql) =
         (env.postgres.admin().await, "SELECT FROM pg_stat_activity WHERE wait_event = 'PgSleep'");
     eventually(format!("{count} long queries"), WITHIN, async || {

@@ -13,7 +13,7 @@ use nix::sys::signal::Signal;
 use tokio::net::TcpStream;
 use tokio_postgres::Client;
 
-use super::scene::{AGENT, CREDENTIAL, OLD_PASSWORD, SINGLE_USER, Scene, WITHIN, said};
+use super::scene::{AGENT, CREDENTIAL, GateEnv, OLD_PASSWORD, SINGLE_USER, WITHIN, error_message};
 
 const ORDERS: &str = "
 listeners:
@@ -36,18 +36,20 @@ async fn wait_until_closed(client: &Client) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rotations_wait_for_transactions_and_holds_close_connections() {
-    let env = Scene::start().await;
+    let env = GateEnv::start().await;
     let mut gate = env.gate(ORDERS).await;
     let busy = application(&gate).await;
     busy.batch_execute("BEGIN; SELECT 1").await.unwrap();
     let rotation = env.trigger(CREDENTIAL).await;
-    gate.logged("version 1 is still used by 1 connection(s) or request(s); the oldest is of task `orders`")
-        .await;
-    env.reached(&rotation, "drain").await;
+    gate.wait_for_log(
+        "version 1 is still used by 1 connection(s) or request(s); the oldest is of task `orders`",
+    )
+    .await;
+    env.wait_for_stage(&rotation, "drain").await;
     busy.batch_execute(READ).await.unwrap();
     gate.kill();
     gate.start().await;
-    env.reached(&rotation, "settled").await;
+    env.wait_for_stage(&rotation, "settled").await;
 
     let held = application(&gate).await;
     held.batch_execute("BEGIN; SELECT 1").await.unwrap();
@@ -55,7 +57,7 @@ async fn rotations_wait_for_transactions_and_holds_close_connections() {
     let holds = env.json("revocation list");
     let hold = holds[0]["id"].as_str().unwrap();
     wait_until_closed(&held).await;
-    gate.logged(&format!("version 2 of `orders-db` is on hold ({hold})")).await;
+    gate.wait_for_log(&format!("version 2 of `orders-db` is on hold ({hold})")).await;
     eventually("the hold to be acknowledged", WITHIN, async || {
         let status = env.json("consumer get gate-1")["status"].clone();
         if status["outstanding"] == 0 { Ok(()) } else { Err(status) }
@@ -78,34 +80,34 @@ async fn rotations_wait_for_transactions_and_holds_close_connections() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn new_connections_wait_out_a_single_user_rotation() {
-    let env = Scene::start().await;
+    let env = GateEnv::start().await;
     env.apply(SINGLE_USER);
     let network = Proxy::start(env.cluster.client_address(1).parse().unwrap()).await;
     let listeners = ORDERS.replace("orders-db", "single");
     let mut gate =
-        Gate::of_nodes(&[format!("http://{}", network.address())], &env.file("gate.token"), &listeners);
+        Gate::with_node_urls(&[format!("http://{}", network.address())], &env.file("gate.token"), &listeners);
     gate.write("old.password", OLD_PASSWORD);
     gate.start().await;
-    env.reached(&env.trigger("single").await, "settled").await;
+    env.wait_for_stage(&env.trigger("single").await, "settled").await;
     application(&gate).await.batch_execute(READ).await.unwrap();
 
     // The gap lasts until the gate learns of the new version.
     network.hold_replies();
     let rotation = env.trigger("single").await;
-    env.reached(&rotation, "drain").await;
-    let refusals = || env.postgres.logged("password authentication failed for user \"app\"");
+    env.wait_for_stage(&rotation, "drain").await;
+    let refusals = || env.postgres.count_in_log("password authentication failed for user \"app\"");
     let before = refusals();
     let (delayed, ()) = tokio::join!(application(&gate), async {
         eventually("the old password to be refused", WITHIN, async || refusals() > before).await;
         network.pass();
     });
     delayed.batch_execute(READ).await.unwrap();
-    env.reached(&rotation, "settled").await;
+    env.wait_for_stage(&rotation, "settled").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leases_last_as_long_as_their_sessions_and_a_hung_node_does_not_delay_a_lock() {
-    let env = Scene::start().await;
+    let env = GateEnv::start().await;
     env.apply(
         "apiVersion: revolve/v1\nkind: LeaseTemplate\nmetadata: {name: read-shop}\n\
          spec: {target: pg-main, role: readonly, maxTtl: 6s, identities: [agent-7], gates: [gate-1]}\n",
@@ -113,7 +115,7 @@ async fn leases_last_as_long_as_their_sessions_and_a_hung_node_does_not_delay_a_
     let node: SocketAddr = env.cluster.client_address(1).parse().unwrap();
     let (first, second) = tokio::join!(Proxy::start(node), Proxy::start(node));
     let urls = [first.address(), second.address()].map(|address| format!("http://{address}"));
-    let mut gate = Gate::of_nodes(&urls, &env.file("gate.token"), AGENTS);
+    let mut gate = Gate::with_node_urls(&urls, &env.file("gate.token"), AGENTS);
     gate.start().await;
     let agents = gate.address("agents");
 
@@ -128,18 +130,18 @@ async fn leases_last_as_long_as_their_sessions_and_a_hung_node_does_not_delay_a_
         () = eventually("its lease to be issued", WITHIN, async || has_lease("impatient").await) => {}
     }
     first.pass();
-    gate.logged("the lease is ended").await;
+    gate.wait_for_log("the lease is ended").await;
     second.pass();
 
     let (long_lived, started) = (env.connect_agent(agents, "lasting").await.unwrap(), Instant::now());
 
     env.connect_agent(agents, "counted").await.unwrap().batch_execute(READ).await.unwrap();
-    env.open_leases(1).await;
+    env.wait_for_open_leases(1).await;
     let again = env.connect_agent(agents, "counted").await.unwrap();
-    assert!(said(&again.batch_execute(READ).await.unwrap_err()).contains("limit of 5 rows"));
+    assert!(error_message(&again.batch_execute(READ).await.unwrap_err()).contains("limit of 5 rows"));
     drop(again);
     let unauthenticated = connect(agents, "counted", "no-token", "postgres").await.unwrap_err();
-    assert_eq!(unauthenticated.code().unwrap().code(), "28P01", "{}", said(&unauthenticated));
+    assert_eq!(unauthenticated.code().unwrap().code(), "28P01", "{}", error_message(&unauthenticated));
 
     eventually("the first lease to outlast its ttl", WITHIN, async || {
         long_lived.batch_execute("SET application_name = 'lasting'").await.unwrap();
@@ -151,7 +153,7 @@ async fn leases_last_as_long_as_their_sessions_and_a_hung_node_does_not_delay_a_
     first.blackhole();
     env.run(&format!("identity lock {AGENT} --reason drill --yes"));
     let locked = Instant::now();
-    gate.logged("a session is cut: identity `agent-7` is locked").await;
+    gate.wait_for_log("a session is cut: identity `agent-7` is locked").await;
     assert!(locked.elapsed() < Duration::from_secs(3), "{:?}", locked.elapsed());
     wait_until_closed(&shared).await;
     wait_until_closed(&long_lived).await;
@@ -162,13 +164,13 @@ async fn leases_last_as_long_as_their_sessions_and_a_hung_node_does_not_delay_a_
     let idle = connect(agents, "idle", fs::read_to_string(token).unwrap().trim(), "postgres").await.unwrap();
     assert!(gate.stop().await.success());
     assert!(gate.log().rsplit_once("stopping: ").unwrap().1.contains("the lease is ended"));
-    env.open_leases(0).await;
+    env.wait_for_open_leases(0).await;
     wait_until_closed(&idle).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_gate_reloads_its_files_and_stops_when_its_token_is_revoked() {
-    let env = Scene::start().await;
+    let env = GateEnv::start().await;
     let secure = "  - {name: secure, listen: '127.0.0.1:0', identities: [agent-7], tls: {cert: gate.pem, key: gate.key}, \
                   http: {upstream: 'http://127.0.0.1:0'}}\n";
     let mut gate = env.unstarted_gate(&format!("{ORDERS}{secure}"));
@@ -192,14 +194,14 @@ async fn a_gate_reloads_its_files_and_stops_when_its_token_is_revoked() {
     let second = renew(&gate);
     assert!(!handshake(gate.address("secure"), second.clone()).await);
     gate.process().signal(Signal::SIGHUP);
-    gate.logged("other changes need a restart").await;
+    gate.wait_for_log("other changes need a restart").await;
     assert!(handshake(gate.address("secure"), second).await);
     open.batch_execute(READ).await.unwrap();
 
     env.run("token revoke gate-1 --reason drill --yes");
     wait_until_closed(&open).await;
     let refused = connect(gate.address("orders"), "orders", OLD_PASSWORD, "postgres").await.unwrap_err();
-    assert!(said(&refused).contains("no longer accepts this gate"), "{}", said(&refused));
+    assert!(error_message(&refused).contains("no longer accepts this gate"), "{}", error_message(&refused));
     let mut other = env.unstarted_gate(ORDERS);
     other.spawn();
     assert_eq!(other.wait().await.code(), Some(4), "{}", other.log());

@@ -6,10 +6,10 @@ use std::{
     process::Output,
 };
 
-use harness::{eventually, gate::Gate, http::ask, postgres::connect};
+use harness::{eventually, gate::Gate, http::json_request, postgres::connect};
 use serde_json::{Value, json};
 
-use super::scene::{AGENT, OLD_PASSWORD, Scene, WITHIN};
+use super::scene::{AGENT, GateEnv, OLD_PASSWORD, WITHIN};
 
 const LISTENERS: &str = "
 listeners:
@@ -29,7 +29,7 @@ const OMITTED: &str = "literal-that-is-left-out";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn calls_survive_a_kill_and_a_modified_segment_is_detected() {
-    let env = Scene::start().await;
+    let env = GateEnv::start().await;
     env.policy("no-customers", NO_CUSTOMERS);
     let mut gate = env.gate(LISTENERS).await;
     receipts_wait_for_the_last_calls(&env, &gate).await;
@@ -74,7 +74,7 @@ async fn calls_survive_a_kill_and_a_modified_segment_is_detected() {
 }
 
 /// A task's listing verifies only the segments that hold its calls, and the two tasks may be in different segments.
-fn a_changed_or_missing_segment_is_reported(env: &Scene, gate: &Gate, task: &str) {
+fn a_changed_or_missing_segment_is_reported(env: &GateEnv, gate: &Gate, task: &str) {
     let command = format!("task calls {task} --records {}", gate.state().display());
     assert_eq!(env.run(&command).lines().count(), 3);
     let has_its_refusal = |path: &PathBuf| {
@@ -92,7 +92,7 @@ fn a_changed_or_missing_segment_is_reported(env: &Scene, gate: &Gate, task: &str
 }
 
 /// The task `report` has a lease, and `unleased` has none.
-async fn receipts_wait_for_the_last_calls(env: &Scene, gate: &Gate) {
+async fn receipts_wait_for_the_last_calls(env: &GateEnv, gate: &Gate) {
     for (listener, task) in [("agents", "report"), ("own-proof", "unleased")] {
         let agent = env.connect_agent(gate.address(listener), task).await.unwrap();
         for _ in 0..2 {
@@ -120,17 +120,17 @@ async fn receipts_wait_for_the_last_calls(env: &Scene, gate: &Gate) {
             assert!(shown.contains(fact), "{shown}");
         }
         let route = format!("/v1/tasks/{task}/calls");
-        let (status, body) = ask(&env.cluster, 1, &route, &env.agent_token, None).await.unwrap();
+        let (status, body) = json_request(&env.cluster, 1, &route, &env.agent_token, None).await.unwrap();
         assert_eq!((status, &body["calls"], &body["identity"]), (200, &receipt["calls"], &json!(AGENT)));
         assert_eq!(env.json(&format!("task calls {task}")), body);
     }
 }
 
 /// Returns the runs of the callers with the fixed password. There are two if the test runs across midnight.
-async fn daily_runs(env: &Scene) -> Vec<Value> {
+async fn daily_runs(env: &GateEnv) -> Vec<Value> {
     let token = fs::read_to_string(env.cluster.token_file()).unwrap();
     let route = "/v1/identities/orders-service/receipts";
-    let (_, page) = ask(&env.cluster, 1, route, token.trim(), None).await.unwrap();
+    let (_, page) = json_request(&env.cluster, 1, route, token.trim(), None).await.unwrap();
     page["items"].as_array().unwrap().iter().map(|it| it["receipt"].clone()).collect()
 }
 

@@ -3,7 +3,7 @@
 use std::{fs, net::SocketAddr, os::unix::fs::PermissionsExt as _, path::PathBuf, process::Output};
 
 use client::v1;
-use harness::{Cluster, Postgres, eventually, gate::Gate, granted, postgres::connect};
+use harness::{Cluster, Postgres, eventually, gate::Gate, postgres::connect, retry_expecting_success};
 use serde_json::Value;
 use tokio_postgres::{Client, Error};
 
@@ -86,8 +86,7 @@ metadata: {name: read-shop}
 spec: {target: pg-main, role: readonly, maxTtl: 1h, identities: [agent-7], gates: [gate-1]}
 ";
 
-#[deprecated(note = "Scene=>GateEnv")]
-pub struct Scene {
+pub struct GateEnv {
     pub cluster: Cluster,
     pub postgres: Postgres,
     /// An admin client.
@@ -96,7 +95,7 @@ pub struct Scene {
     pub agent_token: String,
 }
 
-impl Scene {
+impl GateEnv {
     /// Declares all resources. The gate's consumer is declared after [`CREDENTIAL`] has its first version.
     pub async fn start() -> Self {
         Self::start_with(harness::Setup::default()).await
@@ -178,7 +177,7 @@ impl Scene {
     /// Rotates [`CREDENTIAL`] and waits until the old version is retired, which requires the gate to switch.
     pub async fn rotate(&self) {
         let rotation = self.trigger(CREDENTIAL).await;
-        self.reached(&rotation, "settled").await;
+        self.wait_for_stage(&rotation, "settled").await;
     }
 
     /// Returns the current password of [`CREDENTIAL`].
@@ -187,8 +186,7 @@ impl Scene {
     }
 
     /// Waits until exactly `count` leases are open.
-    #[deprecated(note = "open_leases=>wait_for_open_leases")]
-    pub async fn open_leases(&self, count: usize) {
+    pub async fn wait_for_open_leases(&self, count: usize) {
         eventually(format!("{count} open lease(s)"), WITHIN, async || {
             let open = self.json("lease list --open");
             if open.as_array().unwrap().len() == count { Ok(()) } else { Err(open) }
@@ -199,12 +197,13 @@ impl Scene {
     /// Starts a rotation by its schedule, and returns its id.
     pub async fn trigger(&self, schedule: &str) -> String {
         let request = || v1::TriggerScheduleRequest { name: schedule.into() };
-        granted("a rotation", WITHIN, async || self.client.trigger_schedule(request()).await).await.rotation
+        retry_expecting_success("a rotation", WITHIN, async || self.client.trigger_schedule(request()).await)
+            .await
+            .rotation
     }
 
     /// Waits until a rotation is in `stage`.
-    #[deprecated(note = "reached=>wait_for_stage")]
-    pub async fn reached(&self, id: &str, stage: &str) {
+    pub async fn wait_for_stage(&self, id: &str, stage: &str) {
         eventually(format!("{id} to be {stage}"), WITHIN, async || {
             let response = self.client.get_rotation(v1::GetRotationRequest { id: id.into() }).await;
             let rotation = response.map_err(|error| error.to_string())?.rotation.unwrap();
@@ -215,7 +214,6 @@ impl Scene {
 }
 
 /// Returns the error message from PostgreSQL or from the gate.
-#[deprecated(note = "said=>error_message")]
-pub fn said(error: &Error) -> String {
+pub fn error_message(error: &Error) -> String {
     error.as_db_error().map_or_else(|| error.to_string(), ToString::to_string)
 }

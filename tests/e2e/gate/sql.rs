@@ -10,7 +10,7 @@ use gate::{
 use harness::{Postgres, eventually, postgres::connect};
 use tokio_postgres::{Client, error::SqlState, types::Type};
 
-use super::scene::{CREDENTIAL, OLD_PASSWORD, Scene, WITHIN, said};
+use super::scene::{CREDENTIAL, GateEnv, OLD_PASSWORD, WITHIN, error_message};
 
 /// Each query is substituted into each of [`CONTEXTS`].
 const QUERIES: [&str; 6] = [
@@ -123,7 +123,7 @@ async fn a_partial_catalog_lookup_matches_the_full_catalog() {
 
 #[tokio::test]
 async fn a_new_policy_applies_to_existing_prepared_statements_and_cursors() {
-    let env = Scene::start().await;
+    let env = GateEnv::start().await;
     let password = "{username: orders, file: old.password}";
     let listener = format!(
         "{{name: shop, listen: '127.0.0.1:0', credential: {CREDENTIAL}, password: {password}, postgres: {{}}}}"
@@ -146,7 +146,7 @@ async fn a_new_policy_applies_to_existing_prepared_statements_and_cursors() {
     let is_refused = async || caller().await.batch_execute("TABLE shop.customers").await.is_err();
     eventually("the policy", WITHIN, is_refused).await;
     for (caller, text) in [(&prepared, "EXECUTE q"), (&declared, "FETCH c"), (&parsed, by_name.as_str())] {
-        let refusal = said(&caller.batch_execute(text).await.unwrap_err());
+        let refusal = error_message(&caller.batch_execute(text).await.unwrap_err());
         assert!(refusal.contains("no-customers"), "{text}: {refusal}");
     }
     other.batch_execute(r"EXECUTE q; SELECT 'a' LIKE 'b' ESCAPE '\'").await.unwrap();

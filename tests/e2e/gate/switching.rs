@@ -13,7 +13,7 @@ use tokio::{
 };
 use tokio_postgres::{Client, Error};
 
-use super::scene::{CREDENTIAL, OLD_PASSWORD, Scene, WITHIN, said};
+use super::scene::{CREDENTIAL, GateEnv, OLD_PASSWORD, WITHIN, error_message};
 
 const ORDERS: &str = "
 monitoring: {listen: '127.0.0.1:0'}
@@ -25,7 +25,7 @@ const WRITE: &str = "INSERT INTO shop.orders (item) VALUES ('tea')";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_refused_login_is_not_used_and_a_stuck_connection_is_closed() {
-    let env = Scene::start().await;
+    let env = GateEnv::start().await;
     let admin = env.postgres.admin().await;
     for sql in ["CREATE DATABASE reports", "CREATE DATABASE dropped"] {
         admin.batch_execute(sql).await.unwrap();
@@ -56,10 +56,10 @@ async fn a_refused_login_is_not_used_and_a_stuck_connection_is_closed() {
     let metrics = get(&gate, "/metrics").await;
     assert!(metrics.contains("revolve_gate_login_failing{credential=\"orders-db\"} 1"), "{metrics}");
     assert!(metrics.contains("revolve_gate_ready 1"), "{metrics}");
-    env.reached(&rotation, "drain").await;
+    env.wait_for_stage(&rotation, "drain").await;
     fs::write(&hba, rules).unwrap();
     admin.batch_execute("SELECT pg_reload_conf()").await.unwrap();
-    env.reached(&rotation, "settled").await;
+    env.wait_for_stage(&rotation, "settled").await;
     assert_eq!(user_at(&gate, "reports").await, "app_b");
 
     env.apply(
@@ -69,13 +69,13 @@ async fn a_refused_login_is_not_used_and_a_stuck_connection_is_closed() {
     let leader = application(&gate, "postgres").await.unwrap();
     leader.batch_execute("SELECT pg_advisory_lock(1)").await.unwrap();
     let (interrupted, ()) = tokio::join!(leader.batch_execute("SELECT pg_sleep(600)"), env.rotate());
-    assert!(said(&interrupted.unwrap_err()).contains("`overlapMax` has passed"));
+    assert!(error_message(&interrupted.unwrap_err()).contains("`overlapMax` has passed"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_gate_follows_a_failover_and_drains_after_sigterm() {
-    let mut env = Scene::start().await;
-    let standby = env.postgres.follow().await;
+    let mut env = GateEnv::start().await;
+    let standby = env.postgres.start_standby().await;
     let mut gate = env.gate(ORDERS).await;
     assert!(get(&gate, "/readyz").await.starts_with("HTTP/1.1 200"));
 
@@ -87,11 +87,12 @@ async fn the_gate_follows_a_failover_and_drains_after_sigterm() {
         standby.port(),
         env.postgres.address()
     ));
-    eventually("the gate to try the new address", WITHIN, async || standby.logged("user=app_a") > 0).await;
+    eventually("the gate to try the new address", WITHIN, async || standby.count_in_log("user=app_a") > 0)
+        .await;
     application(&gate, "postgres").await.unwrap().batch_execute(WRITE).await.unwrap();
     env.postgres.stop().await;
     eventually("the error to mention the standby", WITHIN, async || {
-        let refusal = said(&application(&gate, "postgres").await.unwrap_err());
+        let refusal = error_message(&application(&gate, "postgres").await.unwrap_err());
         if refusal.contains("is a standby") { Ok(()) } else { Err(refusal) }
     })
     .await;
@@ -100,7 +101,7 @@ async fn the_gate_follows_a_failover_and_drains_after_sigterm() {
     open.batch_execute(WRITE).await.unwrap();
 
     gate.process().signal(Signal::SIGTERM);
-    gate.logged("draining").await;
+    gate.wait_for_log("draining").await;
     assert!(get(&gate, "/readyz").await.starts_with("HTTP/1.1 503"));
     assert!(get(&gate, "/livez").await.starts_with("HTTP/1.1 200"));
     application(&gate, "postgres").await.unwrap().batch_execute(WRITE).await.unwrap();
@@ -111,7 +112,7 @@ async fn the_gate_follows_a_failover_and_drains_after_sigterm() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn libpq_gets_channel_binding_and_replication_until_a_policy_applies() {
-    let (env, front) = (Scene::start().await, TlsFront::default());
+    let (env, front) = (GateEnv::start().await, TlsFront::default());
     env.postgres.admin().await.batch_execute("ALTER ROLE app_a REPLICATION").await.unwrap();
     let mut gate = env
         .unstarted_gate(&ORDERS.replace("postgres: {}", "tls: {cert: own.pem, key: own.pem}, postgres: {}"));

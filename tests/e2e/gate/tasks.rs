@@ -10,7 +10,7 @@ use tokio::{
 };
 use tokio_postgres::{Client, Config, Error, NoTls};
 
-use super::scene::{AGENT, CREDENTIAL, OLD_PASSWORD, Scene, WITHIN, said};
+use super::scene::{AGENT, CREDENTIAL, GateEnv, OLD_PASSWORD, WITHIN, error_message};
 
 const AGENTS: &str = "
 listeners:
@@ -32,14 +32,14 @@ const CUSTOMERS_ONLY_TO_NOTIFY: &str = r#"
 
 #[tokio::test]
 async fn a_subtask_shares_its_parents_limits_and_policies_across_gates() {
-    let env = Scene::start().await;
+    let env = GateEnv::start().await;
     env.policy("customers", CUSTOMERS_ONLY_TO_NOTIFY);
     let (one, other) = tokio::join!(env.gate(AGENTS), env.gate(AGENTS));
     env.run(&format!("task declare job --identity {AGENT} --step extract=pg-main/readonly"));
     let job = env.connect_agent(one.address("agents"), "job").await.unwrap();
     env.run(&format!("task start part --parent job --identity {AGENT} --step notify=pg-main/readonly"));
     let part = env.connect_agent(other.address("agents"), "part").await.unwrap();
-    let refused = said(&part.simple_query("SELECT email FROM shop.customers").await.unwrap_err());
+    let refused = error_message(&part.simple_query("SELECT email FROM shop.customers").await.unwrap_err());
     assert!(refused.contains("customers"), "{refused}");
 
     // Both connections stay open, so a gate can learn of the other's rows only through its periodic reviews.
@@ -50,7 +50,11 @@ async fn a_subtask_shares_its_parents_limits_and_policies_across_gates() {
         read_rows(&part, 1).await.err().ok_or("not yet")
     })
     .await;
-    assert!(said(&limit).contains("`limits.rows`") && tries.get() <= 100, "{tries:?}: {}", said(&limit));
+    assert!(
+        error_message(&limit).contains("`limits.rows`") && tries.get() <= 100,
+        "{tries:?}: {}",
+        error_message(&limit)
+    );
 
     let (token, address) = (env.agent_token.as_str(), one.address("agents"));
     for (user, database, application) in
@@ -59,7 +63,7 @@ async fn a_subtask_shares_its_parents_limits_and_policies_across_gates() {
         let mut config = Config::new();
         config.host("127.0.0.1").port(address.port()).password(token);
         let connected = config.user(user).dbname(database).application_name(application).connect(NoTls).await;
-        let refused = said(&connected.map(drop).unwrap_err());
+        let refused = error_message(&connected.map(drop).unwrap_err());
         assert!(refused.contains("contains a token"), "{refused}");
     }
     let response = http_get(one.address("tools"), token, token).await;
@@ -71,7 +75,7 @@ async fn a_subtask_shares_its_parents_limits_and_policies_across_gates() {
 
 #[tokio::test]
 async fn a_compromised_fixed_password_is_refused_until_it_is_replaced() {
-    let env = Scene::start().await;
+    let env = GateEnv::start().await;
     let mut gate = env.gate(APPLICATIONS).await;
     let (legacy, api) = (gate.address("legacy"), gate.address("api"));
     let open = connect(legacy, "app", OLD_PASSWORD, "postgres").await.unwrap();
@@ -88,7 +92,8 @@ async fn a_compromised_fixed_password_is_refused_until_it_is_replaced() {
     gate.kill();
     fs::remove_dir_all(gate.state()).unwrap();
     gate.start().await;
-    let refused = said(&connect(legacy, "app", OLD_PASSWORD, "postgres").await.map(drop).unwrap_err());
+    let refused =
+        error_message(&connect(legacy, "app", OLD_PASSWORD, "postgres").await.map(drop).unwrap_err());
     assert!(refused.contains("revoked as compromised (rev-1)"), "{refused}");
     let response = http_get(api, OLD_PASSWORD, "").await;
     assert!(response.starts_with("HTTP/1.1 401") && response.contains("rev-1"), "{response}");

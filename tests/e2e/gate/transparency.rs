@@ -6,7 +6,7 @@ use std::{fs, net::SocketAddr, process::Command};
 use harness::{Child, eventually, gate::Gate, postgres::connect, surroundings::postgres_bin};
 use tokio_postgres::{Client, Error, Row, SimpleQueryMessage, Statement};
 
-use super::scene::{CREDENTIAL, OLD_PASSWORD, Scene, WITHIN, said};
+use super::scene::{CREDENTIAL, GateEnv, OLD_PASSWORD, WITHIN, error_message};
 
 const TABLES: &str = "
     CREATE SCHEMA other; GRANT USAGE ON SCHEMA other TO orders;
@@ -125,13 +125,13 @@ async fn nothing_is_refused_until_the_first_policy_reaches_open_connections() {
         r#"forbid (principal, action == Action::"query", resource) unless { context.writes.isEmpty() };"#;
     env.policy("read-only", read_only);
     eventually("the transaction to be terminated", WITHIN, async || writing.is_closed()).await;
-    eventually("replication to be terminated", WITHIN, async || standby.ended().is_some()).await;
+    eventually("replication to be terminated", WITHIN, async || standby.exit_status().is_some()).await;
     assert_eq!(run(&idle, &allowed).await, Ok(3));
-    assert!(said(&idle.execute(&forbidden, &[]).await.unwrap_err()).contains("read-only"));
+    assert!(error_message(&idle.execute(&forbidden, &[]).await.unwrap_err()).contains("read-only"));
 }
 
-async fn start() -> (Scene, Gate) {
-    let env = Scene::start().await;
+async fn start() -> (GateEnv, Gate) {
+    let env = GateEnv::start().await;
     let listener = format!(
         "{{name: orders, listen: 127.0.0.1:0, credential: {CREDENTIAL}, \
          password: {{username: orders, file: old.password}}, postgres: {{}}}}"

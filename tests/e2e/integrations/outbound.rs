@@ -37,14 +37,14 @@ async fn the_address_guard_also_applies_behind_a_proxy() {
             assert!(message.contains("is not a public address"), "{message}");
         }
     }
-    assert_eq!(proxy.asked(), [""; 0]);
+    assert_eq!(proxy.connect_targets(), [""; 0]);
 
     // This process does not trust the CA, and tunnelling through the proxy does not change that.
     for by_name in [false, true] {
         let message = refusal(&["127.0.0.0/8", "::1"], by_name, &url).await;
         assert!(message.contains("through the proxy") && message.contains("UnknownIssuer"), "{message}");
     }
-    assert_eq!(proxy.asked(), [format!("127.0.0.1:{port}"), format!("localhost:{port}")]);
+    assert_eq!(proxy.connect_targets(), [format!("127.0.0.1:{port}"), format!("localhost:{port}")]);
     assert_eq!(partner.count(), 0);
 }
 
@@ -114,8 +114,8 @@ async fn mail_reaches_valid_recipients_through_the_proxy_with_token_or_password(
     let (token_port, token_url) = proxied.front.url(&provider.url()).await;
     let (starttls, plain, certificate) = (port::free(), port::free(), proxied.front.certificate_file());
     let (microsoft, other) = tokio::join!(
-        MailServer::guarded(starttls, &token, Some(&certificate)),
-        MailServer::guarded(plain, "a&b secret", None)
+        MailServer::start_with_auth(starttls, &token, Some(&certificate)),
+        MailServer::start_with_auth(plain, "a&b secret", None)
     );
     let implicit = proxied.front.port(plain).await;
     proxied.write("secret", "a&b secret");
@@ -145,11 +145,11 @@ async fn mail_reaches_valid_recipients_through_the_proxy_with_token_or_password(
         "grant_type=client_credentials&client_id=app&client_secret=a%26b+secret&scope=https%3A%2F%2Foutlook.office365.com%2F.default"
     );
 
-    provider.answer_with(200, r#"{"access_token": "of-another"}"#);
+    provider.respond_with(200, r#"{"access_token": "of-another"}"#);
     let output = proxied.run_cli(&["notification", "test", "token"]);
     assert!(output.contains("535") && output.contains("may send as `user`"), "{output}");
     provider
-        .answer_with(401, r#"{"error": "invalid_client", "error_description": "a&b secret has expired"}"#);
+        .respond_with(401, r#"{"error": "invalid_client", "error_description": "a&b secret has expired"}"#);
     let output = proxied.run_cli(&["notification", "test", "token"]);
     assert!(output.contains("no token from `token_url`: HTTP 401: invalid_client … has expired"), "{output}");
     assert_eq!(microsoft.messages().len(), 1);
@@ -250,7 +250,7 @@ impl ProxiedNode {
 
     #[track_caller]
     fn assert_proxied(&self, host: &str, port: u16) {
-        let requested = self.proxy.asked();
+        let requested = self.proxy.connect_targets();
         assert!(requested.contains(&format!("{host}:{port}")), "{host}:{port} is not among {requested:?}");
     }
 }

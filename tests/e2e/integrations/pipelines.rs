@@ -20,7 +20,7 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use self::{
-    publisher::{Authority, Publisher, Signer, with},
+    publisher::{Authority, Publisher, Signer, merge_claims},
     tokens::{KUBERNETES, PIPELINES, Platform, github},
 };
 
@@ -31,19 +31,19 @@ const EXCHANGE: &str = "grant_type=urn:ietf:params:oauth:grant-type:token-exchan
 
 #[tokio::test]
 async fn each_declaration_in_the_guide_accepts_only_its_own_pipeline() {
-    let (web, signer) = (Web::start().await, Signer::rsa("one"));
+    let (web, signer) = (TrustedServer::start().await, Signer::rsa("one"));
     let cluster = Cluster::start_with(web.setup()).await;
     for platform in &PIPELINES {
         let public_issuer = (platform.claims)("", "")["iss"].as_str().unwrap().to_owned();
-        let local_issuer = web.site.host(&public_issuer, &signer);
-        declare(
+        let local_issuer = web.site.mock_issuer(&public_issuer, &signer);
+        declare_identity(
             &cluster,
             &identity_name(platform),
-            &from_guide(platform.name, 0, &[(&public_issuer, &local_issuer)]),
+            &yaml_from_guide(platform.name, 0, &[(&public_issuer, &local_issuer)]),
         )
         .await;
         check_platform(&cluster, platform, |claims| {
-            signer.sign(&with(claims, &json!({ "iss": local_issuer })))
+            signer.sign(&merge_claims(claims, &json!({ "iss": local_issuer })))
         })
         .await;
     }
@@ -51,7 +51,8 @@ async fn each_declaration_in_the_guide_accepts_only_its_own_pipeline() {
 
 #[tokio::test]
 async fn kubernetes_keys_are_fetched_with_its_own_ca_and_token() {
-    let (web, signer, authority) = (Web::start().await, Signer::rsa("one"), Authority::new("kubernetes"));
+    let (web, signer, authority) =
+        (TrustedServer::start().await, Signer::rsa("one"), Authority::new("kubernetes"));
     let cluster = Cluster::start_with(web.setup()).await;
     let api = Publisher::start(authority.issue("127.0.0.1")).await;
     let dir = web.folder.path().to_str().unwrap();
@@ -66,24 +67,24 @@ async fn kubernetes_keys_are_fetched_with_its_own_ca_and_token() {
         ("https://kubernetes.default.svc/", &*format!("{}/", api.url)),
         ("/var/run/secrets/kubernetes.io/serviceaccount", dir),
     ];
-    let declaration = from_guide("Kubernetes", 0, &changes);
-    declare(&cluster, "kubernetes", &declaration).await;
+    let declaration = yaml_from_guide("Kubernetes", 0, &changes);
+    declare_identity(&cluster, "kubernetes", &declaration).await;
     let claims = (KUBERNETES.claims)(KUBERNETES.ids[0], "reports");
 
     fs::write(format!("{dir}/ca.crt"), Authority::new("another").root.pem()).unwrap();
-    assert_says(&exchange(&cluster, &signer.sign(&claims)).await, 503, "certificate");
-    assert!(api.site().asked.is_empty(), "the token was sent to a server with an untrusted CA");
+    assert_response(&exchange(&cluster, &signer.sign(&claims)).await, 503, "certificate");
+    assert!(api.site().requested_paths.is_empty(), "the token was sent to a server with an untrusted CA");
     fs::write(format!("{dir}/ca.crt"), authority.root.pem()).unwrap();
     check_platform(&cluster, &KUBERNETES, |claims| signer.sign(claims)).await;
 
     let next = Signer::ec("two");
     publish(&next);
-    assert_says(&exchange(&cluster, &next.sign(&claims)).await, 200, "access_token");
+    assert_response(&exchange(&cluster, &next.sign(&claims)).await, 200, "access_token");
 
     let operator = cluster.folder().join("olga.token");
     assert!(
         cluster
-            .cli(["token", "issue", "olga", "--role", "operator", "--out", text(&operator)])
+            .cli(["token", "issue", "olga", "--role", "operator", "--out", path_str(&operator)])
             .status
             .success()
     );
@@ -95,30 +96,31 @@ async fn kubernetes_keys_are_fetched_with_its_own_ca_and_token() {
 
 #[tokio::test]
 async fn concurrent_jobs_all_authenticate_and_wait_out_an_issuer_outage() {
-    let (web, signer) = (Web::start().await, Signer::rsa("one"));
-    let stage = Stage::bare(Setup { cluster: web.setup(), ..Setup::default() }).await;
-    let (cluster, local_issuer) = (&stage.cluster, web.site.host(GITHUB, &signer));
+    let (web, signer) = (TrustedServer::start().await, Signer::rsa("one"));
+    let stage = Stage::start_empty(Setup { cluster: web.setup(), ..Setup::default() }).await;
+    let (cluster, local_issuer) = (&stage.cluster, web.site.mock_issuer(GITHUB, &signer));
     for name in ["report", "twin"] {
-        declare(cluster, name, &from_guide("GitHub Actions", 0, &[(GITHUB, &local_issuer)])).await;
+        declare_identity(cluster, name, &yaml_from_guide("GitHub Actions", 0, &[(GITHUB, &local_issuer)]))
+            .await;
     }
-    let claims = with(&github("456789", "reports"), &json!({ "iss": local_issuer }));
+    let claims = merge_claims(&github("456789", "reports"), &json!({ "iss": local_issuer }));
     let proof = signer.sign(&claims);
 
     web.site.site().delay = Duration::from_millis(300);
-    let (http, form) = (http(), format!("{EXCHANGE}{proof}&audience=unknown&audience=report"));
-    for reply in join_all((0..200).map(|_| post(&http, "http", cluster, &form))).await {
-        assert_says(&reply.unwrap(), 200, "access_token");
+    let (http, form) = (http_client(), format!("{EXCHANGE}{proof}&audience=unknown&audience=report"));
+    for reply in join_all((0..200).map(|_| post_token_request(&http, "http", cluster, &form))).await {
+        assert_response(&reply.unwrap(), 200, "access_token");
     }
-    let reads = web.site.site().asked.iter().filter(|path| path.ends_with("/keys")).count();
+    let reads = web.site.site().requested_paths.iter().filter(|path| path.ends_with("/keys")).count();
     assert!(reads <= 2, "the keys were read {reads} times");
-    assert_says(&exchange(cluster, &proof).await, 400, "matches both `report` and `twin`");
+    assert_response(&exchange(cluster, &proof).await, 400, "matches both `report` and `twin`");
 
     web.site.site().is_down = true;
     let next = Signer::ec("two");
     let waiting = exchange(cluster, &next.sign(&claims)).await;
-    assert_says(&waiting, 503, "its issuer responded with status 503");
+    assert_response(&waiting, 503, "its issuer responded with status 503");
     assert_eq!(waiting.retry_after, Some(1));
-    assert_says(&post(&http, "http", cluster, &form).await.unwrap(), 200, "access_token");
+    assert_response(&post_token_request(&http, "http", cluster, &form).await.unwrap(), 200, "access_token");
 
     let template = v1::LeaseTemplate {
         name: "read-orders".into(),
@@ -130,16 +132,16 @@ async fn concurrent_jobs_all_authenticate_and_wait_out_an_issuer_outage() {
     };
     let resources = vec![stage.target(ROTATOR_PASSWORD).into(), template.into()];
     let request = v1::ApplyRequest { resources, ..Default::default() };
-    stage.asked("the template", async || stage.client.apply_resources(request.clone()).await).await;
-    let (file, request_count) = (cluster.folder().join("proof"), web.site.site().asked.len());
+    stage.call_with_retry("the template", async || stage.client.apply_resources(request.clone()).await).await;
+    let (file, request_count) = (cluster.folder().join("proof"), web.site.site().requested_paths.len());
     fs::write(&file, next.sign(&claims)).unwrap();
     let jobs = join_all((0..3).map(|number| run_job(cluster, &file, number)));
     let (outputs, ()) = tokio::join!(jobs, async {
         eventually("the jobs to reach the unavailable issuer", WITHIN, async || {
-            web.site.site().asked.len() > request_count
+            web.site.site().requested_paths.len() > request_count
         })
         .await;
-        web.site.host(GITHUB, &next);
+        web.site.mock_issuer(GITHUB, &next);
         web.site.site().is_down = false;
     });
     for output in outputs {
@@ -149,15 +151,19 @@ async fn concurrent_jobs_all_authenticate_and_wait_out_an_issuer_outage() {
 
 #[tokio::test]
 async fn explain_reports_why_a_token_is_refused_without_printing_it() {
-    let (web, signer) = (Web::start().await, Signer::ec("one"));
-    let (cluster, local_issuer) = (Cluster::start_with(web.setup()).await, web.site.host(GITHUB, &signer));
+    let (web, signer) = (TrustedServer::start().await, Signer::ec("one"));
+    let (cluster, local_issuer) =
+        (Cluster::start_with(web.setup()).await, web.site.mock_issuer(GITHUB, &signer));
     let sign = |changes: Value| {
-        signer.sign(&with(&with(&github("456789", "reports"), &json!({ "iss": local_issuer })), &changes))
+        signer.sign(&merge_claims(
+            &merge_claims(&github("456789", "reports"), &json!({ "iss": local_issuer })),
+            &changes,
+        ))
     };
     assert!(explain(&cluster, &sign(json!({}))).1.contains("no identity declares"));
-    let declaration = from_guide("GitHub Actions", 0, &[(GITHUB, &local_issuer)]);
-    declare(&cluster, "report", &declaration).await;
-    declare(&cluster, "billing", &declaration.replace("456789", "111")).await;
+    let declaration = yaml_from_guide("GitHub Actions", 0, &[(GITHUB, &local_issuer)]);
+    declare_identity(&cluster, "report", &declaration).await;
+    declare_identity(&cluster, "billing", &declaration.replace("456789", "111")).await;
     for (changes, expected_text) in [
         (json!({ "exp": get_current_timestamp() - 3_600 }), "it expired at"),
         (json!({ "nbf": get_current_timestamp() + 3_600 }), "check the clocks"),
@@ -171,7 +177,7 @@ async fn explain_reports_why_a_token_is_refused_without_printing_it() {
         let proof = sign(changes);
         let (code, printed) = explain(&cluster, &proof);
         assert!(code == 2 && printed.contains(expected_text), "{code}, expected {expected_text}: {printed}");
-        assert_says(&exchange(&cluster, &proof).await, 400, "the proof is refused");
+        assert_response(&exchange(&cluster, &proof).await, 400, "the proof is refused");
     }
 
     let proof = sign(json!({}));
@@ -195,13 +201,12 @@ async fn explain_reports_why_a_token_is_refused_without_printing_it() {
 }
 
 /// An HTTPS server whose CA is the only one in the node's system trust store.
-#[deprecated(note = "Web=>TrustedServer")]
-struct Web {
+struct TrustedServer {
     site: Publisher,
     folder: TempDir,
 }
 
-impl Web {
+impl TrustedServer {
     async fn start() -> Self {
         let (authority, folder) = (Authority::new("web"), tempfile::tempdir().unwrap());
         fs::write(folder.path().join("web.pem"), authority.root.pem()).unwrap();
@@ -210,7 +215,7 @@ impl Web {
 
     fn setup(&self) -> harness::Setup {
         let environment =
-            vec![("SSL_CERT_FILE".to_owned(), text(&self.folder.path().join("web.pem")).to_owned())];
+            vec![("SSL_CERT_FILE".to_owned(), path_str(&self.folder.path().join("web.pem")).to_owned())];
         harness::Setup { nodes: 1, configuration: LOOPBACK.to_owned(), environment, ..Default::default() }
     }
 }
@@ -219,17 +224,17 @@ impl Web {
 async fn check_platform(cluster: &Cluster, platform: &Platform, sign: impl Fn(&Value) -> String) {
     let (Platform { ids: [own_id, other_id], claims, .. }, identity) = (platform, identity_name(platform));
     for name in ["reports", "renamed"] {
-        assert_says(&exchange(cluster, &sign(&claims(own_id, name))).await, 200, "access_token");
+        assert_response(&exchange(cluster, &sign(&claims(own_id, name))).await, 200, "access_token");
     }
     let (code, printed) = explain(cluster, &sign(&claims(own_id, "reports")));
     assert!(code == 0 && printed.contains(&format!("it fits `{identity}`")), "{printed}");
     let impostor = claims(other_id, "reports");
-    assert_says(&exchange(cluster, &sign(&impostor)).await, 400, impostor["sub"].as_str().unwrap());
+    assert_response(&exchange(cluster, &sign(&impostor)).await, 400, impostor["sub"].as_str().unwrap());
     let (code, printed) = explain(cluster, &sign(&impostor));
     assert!(code == 2 && printed.contains(&format!("the nearest, `{identity}`")), "{printed}");
     if let Some([from, to]) = platform.other_job {
         let other_job = claims(own_id, "reports").to_string().replace(from, to).parse().unwrap();
-        assert_says(
+        assert_response(
             &exchange(cluster, &sign(&other_job)).await,
             400,
             "no identity matches its issuer and claims",
@@ -242,8 +247,7 @@ fn identity_name(platform: &Platform) -> String {
 }
 
 /// Returns a YAML block from under a heading of the guide, with its addresses and paths replaced by the test's.
-#[deprecated(note = "from_guide=>yaml_from_guide")]
-fn from_guide(heading: &str, block: usize, changes: &[(&str, &str)]) -> String {
+fn yaml_from_guide(heading: &str, block: usize, changes: &[(&str, &str)]) -> String {
     let section = GUIDE.split_once(&format!("\n## {heading}\n")).unwrap().1;
     let block = section.split("```yaml\n").nth(block + 1).unwrap().split_once("```").unwrap().0;
     changes.iter().fold(block.to_owned(), |block, (from, to)| {
@@ -258,11 +262,10 @@ fn write_identity(cluster: &Cluster, name: &str, authentication: &str) -> String
     let file = cluster.folder().join("identity.yaml");
     let head = format!("apiVersion: revolve/v1\nkind: Identity\nmetadata: {{name: {name}}}\n");
     fs::write(&file, format!("{head}spec:\n  {spec}\n")).unwrap();
-    text(&file).to_owned()
+    path_str(&file).to_owned()
 }
 
-#[deprecated(note = "declare=>declare_identity")]
-async fn declare(cluster: &Cluster, name: &str, authentication: &str) {
+async fn declare_identity(cluster: &Cluster, name: &str, authentication: &str) {
     let file = write_identity(cluster, name, authentication);
     let output = eventually("the newest feature level", WITHIN, async || {
         let output = cluster.cli(["apply", "-f", &file]);
@@ -276,7 +279,7 @@ async fn declare(cluster: &Cluster, name: &str, authentication: &str) {
 fn explain(cluster: &Cluster, proof: &str) -> (i32, String) {
     let file = cluster.folder().join("proof");
     fs::write(&file, format!("{proof}\n")).unwrap();
-    let output = cluster.cli(["identity", "explain", text(&file)]);
+    let output = cluster.cli(["identity", "explain", path_str(&file)]);
     let printed = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
     (
         output.status.code().unwrap(),
@@ -294,17 +297,15 @@ async fn run_job(cluster: &Cluster, proof: &Path, number: u32) -> std::process::
     tokio::process::Command::from(command).kill_on_drop(true).output().await.unwrap()
 }
 
-#[deprecated(note = "http=>http_client")]
-fn http() -> OutboundHttpClient {
+fn http_client() -> OutboundHttpClient {
     OutboundHttpClient::new(None, WITHIN).unwrap()
 }
 
 async fn exchange(cluster: &Cluster, proof: &str) -> ParsedResponse {
-    post(&http(), "http", cluster, &format!("{EXCHANGE}{proof}")).await.unwrap()
+    post_token_request(&http_client(), "http", cluster, &format!("{EXCHANGE}{proof}")).await.unwrap()
 }
 
-#[deprecated(note = "post=>post_token_request")]
-async fn post(
+async fn post_token_request(
     http: &OutboundHttpClient,
     scheme: &str,
     cluster: &Cluster,
@@ -316,8 +317,7 @@ async fn post(
 }
 
 #[track_caller]
-#[deprecated(note = "assert_says=>assert_response")]
-fn assert_says(reply: &ParsedResponse, status: u16, expected_text: &str) {
+fn assert_response(reply: &ParsedResponse, status: u16, expected_text: &str) {
     let body = String::from_utf8_lossy(&reply.body);
     assert!(
         reply.status == status && body.contains(expected_text),
@@ -326,7 +326,6 @@ fn assert_says(reply: &ParsedResponse, status: u16, expected_text: &str) {
     );
 }
 
-#[deprecated(note = "text=>path_str")]
-fn text(path: &Path) -> &str {
+fn path_str(path: &Path) -> &str {
     path.to_str().unwrap()
 }

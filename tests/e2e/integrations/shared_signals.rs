@@ -6,7 +6,9 @@ mod two_clusters;
 use std::{fs, os::unix::fs::symlink, process::Command};
 
 use client::{Client, v1};
-use harness::{Child, Cluster, Receiver, Setup, console, eventually, granted, http, port, surroundings};
+use harness::{
+    Child, Cluster, Receiver, Setup, console, eventually, http, port, retry_expecting_success, surroundings,
+};
 use secrecy::ExposeSecret as _;
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -76,15 +78,16 @@ print(json.dumps({"sub": claims["sub"], "first": packed[bits // 8] >> bits % 8 &
 // A worker thread keeps requests to the nodes running while the test blocks on subprocesses.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn receivers_get_all_events_in_order_despite_leader_and_receiver_failures() {
-    let mut fixture = Story::start().await;
+    let mut fixture = SignalsFixture::start().await;
     let (node, port) = (fixture.follower().await, port::free());
     let unavailable = Receiver::start("").await;
-    unavailable.answer_with(503, "");
-    fixture.push_to(node, &fixture.consumer("away").await, &unavailable.url()).await;
-    let pushed_token = fixture.consumer("pushed").await;
-    let stream = fixture.push_to(node, &pushed_token, &format!("http://127.0.0.1:{port}/events")).await;
+    unavailable.respond_with(503, "");
+    fixture.create_push_stream(node, &fixture.register_consumer("away").await, &unavailable.url()).await;
+    let pushed_token = fixture.register_consumer("pushed").await;
+    let stream =
+        fixture.create_push_stream(node, &pushed_token, &format!("http://127.0.0.1:{port}/events")).await;
     let pushed = fixture.spawn_push_receiver(node, port);
-    let polled = fixture.spawn_guide_receiver(node, &fixture.consumer("polled").await);
+    let polled = fixture.spawn_guide_receiver(node, &fixture.register_consumer("polled").await);
 
     for hold in 0..HOLDS {
         if hold == HOLDS / 2 {
@@ -104,9 +107,14 @@ async fn receivers_get_all_events_in_order_despite_leader_and_receiver_failures(
     }
 
     let verification = json!({ "stream_id": stream, "state": "are you there?" });
-    let response =
-        http::ask(&fixture.cluster, node, "/v1/signals/verifications", &pushed_token, Some(&verification))
-            .await;
+    let response = http::json_request(
+        &fixture.cluster,
+        node,
+        "/v1/signals/verifications",
+        &pushed_token,
+        Some(&verification),
+    )
+    .await;
     assert_eq!(response.unwrap().0, 204);
     eventually("the verification", WITHIN, async || pushed.stdout().contains("are you there?")).await;
     eventually("the receipts to be recorded", WITHIN, async || {
@@ -122,13 +130,13 @@ async fn receivers_get_all_events_in_order_despite_leader_and_receiver_failures(
 
 #[tokio::test]
 async fn a_status_list_reports_whether_each_version_is_valid() {
-    let fixture = Story::start().await;
+    let fixture = SignalsFixture::start().await;
     let address = fixture.address(fixture.cluster.leader().await);
     let list = format!("{address}/v1/status-lists/{CREDENTIAL}");
     let environment = [
         ("KEYS", format!("{address}/.well-known/jwks.json")),
         ("LIST", list.clone()),
-        ("TOKEN", fixture.consumer("reader").await),
+        ("TOKEN", fixture.register_consumer("reader").await),
     ];
     let read = || {
         let mut python = Command::new(surroundings::webhooks_python());
@@ -145,14 +153,13 @@ async fn a_status_list_reports_whether_each_version_is_valid() {
 }
 
 /// A cluster with a credential `orders` that the tests generate events for.
-#[deprecated(note = "Story=>SignalsFixture")]
-struct Story {
+struct SignalsFixture {
     cluster: Cluster,
     client: Client,
     folder: TempDir,
 }
 
-impl Story {
+impl SignalsFixture {
     async fn start() -> Self {
         Self::with_nodes(3).await
     }
@@ -187,12 +194,14 @@ impl Story {
 
     async fn apply(&self, resources: Vec<v1::Resource>) {
         let request = || v1::ApplyRequest { resources: resources.clone(), ..Default::default() };
-        granted("the resources to be applied", WITHIN, async || self.client.apply(request()).await).await;
+        retry_expecting_success("the resources to be applied", WITHIN, async || {
+            self.client.apply(request()).await
+        })
+        .await;
     }
 
     /// Registers a consumer and returns its token.
-    #[deprecated(note = "consumer=>register_consumer")]
-    async fn consumer(&self, name: &str) -> String {
+    async fn register_consumer(&self, name: &str) -> String {
         let consumer = v1::Consumer {
             name: name.into(),
             owner: "team-partners".into(),
@@ -214,14 +223,13 @@ impl Story {
     }
 
     /// Creates a push stream and returns its id.
-    #[deprecated(note = "push_to=>create_push_stream")]
-    async fn push_to(&self, node: u64, token: &str, url: &str) -> String {
+    async fn create_push_stream(&self, node: u64, token: &str, url: &str) -> String {
         let delivery = json!({
             "method": "urn:ietf:rfc:8935", "endpoint_url": url, "authorization_header": "Bearer of-the-partner",
         });
         let body = json!({ "delivery": delivery });
         let stream = eventually("a stream", WITHIN, async || {
-            match http::ask(&self.cluster, node, STREAMS, token, Some(&body)).await {
+            match http::json_request(&self.cluster, node, STREAMS, token, Some(&body)).await {
                 Ok((201, created)) => Ok(created),
                 other => Err(other),
             }
@@ -264,13 +272,17 @@ impl Story {
             reason: "drill".into(),
             ..Default::default()
         };
-        granted("a hold", WITHIN, async || self.client.create_revocation(request.clone()).await).await.id
+        retry_expecting_success("a hold", WITHIN, async || {
+            self.client.create_revocation(request.clone()).await
+        })
+        .await
+        .id
     }
 
     async fn hold_and_lift(&self) {
         let id = self.hold().await;
         let lift = || v1::LiftRevocationRequest { id: id.clone(), reason: "over".into() };
-        let lifted = harness::answered("the hold to be lifted", WITHIN, async || {
+        let lifted = harness::retry_until_response("the hold to be lifted", WITHIN, async || {
             self.client.lift_revocation(lift()).await
         });
         if let Err(error) = lifted.await {
@@ -284,7 +296,7 @@ impl Story {
 
     async fn revision(&self) -> u64 {
         let status = async || self.client.get_status(v1::GetStatusRequest {}).await;
-        granted("the status", WITHIN, status).await.revision
+        retry_expecting_success("the status", WITHIN, status).await.revision
     }
 }
 

@@ -12,7 +12,7 @@ use harness::{
     Child, Cluster, Setup,
     cluster::revolve,
     eventually,
-    http::visit,
+    http::get_with_headers,
     port,
     stage::{LOOPBACK, WITHIN},
     surroundings,
@@ -69,8 +69,8 @@ async fn the_guides_declarations_work_for_the_cli_and_the_dashboard() {
 
     let audit = run_cli(cluster, &["audit", "list", "-o", "json"]);
     assert_eq!(audit.matches("operator for ada@example.com:").count(), 2 * cases.len(), "{audit}");
-    let listed = visit(cluster, 1, "/oauth/sign-ins", "").await.2;
-    let buttons = visit(cluster, 1, "/ui/enter", "").await.2;
+    let listed = get_with_headers(cluster, 1, "/oauth/sign-ins", "").await.2;
+    let buttons = get_with_headers(cluster, 1, "/ui/enter", "").await.2;
     assert!(listed.contains("\"google\"") && !listed.contains("google-web"), "{listed}");
     assert!(buttons.contains("/google-web?") && !buttons.contains("/google?"), "{buttons}");
     let shown = run_cli(cluster, &["sign-in", "get", "google", "-o", "yaml"]);

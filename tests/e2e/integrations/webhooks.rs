@@ -11,7 +11,9 @@ use std::process::{Command, Output, Stdio};
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use client::{Client, v1};
 use harness::receiver::Request;
-use harness::{Child, Cluster, Receiver, Setup, console, eventually, granted, port, surroundings};
+use harness::{
+    Child, Cluster, Receiver, Setup, console, eventually, port, retry_expecting_success, surroundings,
+};
 use secrecy::ExposeSecret as _;
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -32,7 +34,7 @@ new Webhook(secret).verify(body, headers);
 #[tokio::test]
 async fn a_partner_gets_all_events_in_order_despite_leader_and_receiver_failures() {
     let (partner, busy) = (Receiver::start("").await, Receiver::start("").await);
-    busy.answer_with(503, "");
+    busy.respond_with(503, "");
     // This listener accepts connections and never responds.
     let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let mut fixture = WebhookFixture::start(&partner.url()).await;
@@ -187,7 +189,10 @@ impl WebhookFixture {
 
     async fn apply(&self, resource: v1::Resource) {
         let request = || v1::ApplyRequest { resources: vec![resource.clone()], ..Default::default() };
-        granted("a resource to be declared", WITHIN, async || self.client.apply(request()).await).await;
+        retry_expecting_success("a resource to be declared", WITHIN, async || {
+            self.client.apply(request()).await
+        })
+        .await;
     }
 
     async fn register(&self, name: &str, url: &str) {
@@ -212,9 +217,9 @@ impl WebhookFixture {
             ..Default::default()
         };
         let create_hold = async || self.client.create_revocation(request.clone()).await;
-        let id = granted("a hold", WITHIN, create_hold).await.id;
+        let id = retry_expecting_success("a hold", WITHIN, create_hold).await.id;
         let lift = || v1::LiftRevocationRequest { id: id.clone(), reason: "over".into() };
-        let lifted = harness::answered("the hold to be lifted", WITHIN, async || {
+        let lifted = harness::retry_until_response("the hold to be lifted", WITHIN, async || {
             self.client.lift_revocation(lift()).await
         });
         if let Err(error) = lifted.await {
@@ -229,7 +234,7 @@ impl WebhookFixture {
 
     async fn revision(&self) -> u64 {
         let status = async || self.client.get_status(v1::GetStatusRequest {}).await;
-        granted("the status", WITHIN, status).await.revision
+        retry_expecting_success("the status", WITHIN, status).await.revision
     }
 
     /// Waits until `receiver` was sent the event `revision`.

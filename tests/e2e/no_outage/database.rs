@@ -16,7 +16,7 @@ impl Database {
         execute(&primary, include_str!("schema.sql")).await;
         // After a switchover, the old primary needs the log from before the promotion.
         execute(&primary, "ALTER SYSTEM SET wal_keep_size = '64MB'").await;
-        let standby = primary.follow().await;
+        let standby = primary.start_standby().await;
         let proxies = [Proxy::start(primary.address()).await, Proxy::start(standby.address()).await];
         Self { proxies, primary, standby }
     }
@@ -38,7 +38,7 @@ impl Database {
         primary.stop().await;
         execute(standby, "SELECT pg_promote()").await;
         std::fs::write(primary.folder().join("data/standby.signal"), "").unwrap();
-        primary.start_again().await;
+        primary.start_existing().await;
         std::mem::swap(primary, standby);
         eventually("the old primary to follow the new one", WITHIN, async || {
             has_streaming_standby(primary).await

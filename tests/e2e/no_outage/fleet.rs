@@ -90,7 +90,7 @@ impl Fleet {
         assert!(failures.is_empty(), "the application had an outage:\n{failures}");
         let pools = self.pools.values_mut().flat_map(|pool| [&mut pool.agent, &mut pool.process]);
         for process in pools.chain(self.replicas.iter_mut().map(|replica| &mut replica.exec)) {
-            assert_eq!(process.ended(), None, "a process has exited:\n{}", process.tail());
+            assert_eq!(process.exit_status(), None, "a process has exited:\n{}", process.tail());
         }
     }
 }
@@ -165,7 +165,7 @@ impl Launcher {
         let (port, login_file) = (port::free(), self.login_file(service));
         let mut agent = self.start_agent(service, port);
         eventually("the agent to write its file", WITHIN, async || {
-            assert_eq!(agent.ended(), None, "{}", agent.tail());
+            assert_eq!(agent.exit_status(), None, "{}", agent.tail());
             login_file.exists()
         })
         .await;
@@ -233,7 +233,7 @@ fn tool_path(variable: &str) -> PathBuf {
 
 async fn wait_until_serving(process: &mut Child, port: u16) {
     eventually("a service to start", WITHIN, async || {
-        assert_eq!(process.ended(), None, "{}", process.tail());
+        assert_eq!(process.exit_status(), None, "{}", process.tail());
         get(port, "/health").await
     })
     .await;

@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use client::v1;
-use harness::stage::{CREDENTIAL, Deployment, Login, ROTATOR_PASSWORD, WITHIN, told};
-use harness::{Cluster, Proxy, Setup, answered, eventually};
+use harness::stage::{CREDENTIAL, Deployment, Login, ROTATOR_PASSWORD, WITHIN, describe_rotation};
+use harness::{Cluster, Proxy, Setup, eventually, retry_until_response};
 use tempfile::TempDir;
 
 use super::database::{Database, execute};
@@ -129,7 +129,8 @@ impl Scenario {
         let request = v1::AbortRotationRequest { id: self.rotation.clone(), reason: "not today".into() };
         let client = &self.revolve.client;
         if let Err(error) =
-            answered("the abort", WITHIN, async || client.abort_rotation(request.clone()).await).await
+            retry_until_response("the abort", WITHIN, async || client.abort_rotation(request.clone()).await)
+                .await
         {
             // The first request was carried out, and its response was lost.
             assert!(error.refused().is_some_and(|it| it.code == "rotation_ended"), "{error:?}");
@@ -188,7 +189,7 @@ impl Scenario {
         // The request is repeated, because the server may be restarting with a new login.
         eventually("`revolve exec` to exit with its server", WITHIN, async || {
             let response = get(replica.port, "/crash").await;
-            replica.exec.ended().ok_or(response)
+            replica.exec.exit_status().ok_or(response)
         })
         .await;
         self.add_replica(replica.name).await;
@@ -256,10 +257,10 @@ impl Scenario {
                 return Ok(());
             }
             let has_stopped = ["settled", "aborted", "quarantined"].contains(&rotation.stage.as_str());
-            assert!(!has_stopped, "{} should be {what}, but: {}", rotation.id, told(&rotation));
+            assert!(!has_stopped, "{} should be {what}, but: {}", rotation.id, describe_rotation(&rotation));
             // Each request costs the nodes processor time, which the other seeds need.
             tokio::time::sleep(Duration::from_millis(100)).await;
-            Err(told(&rotation))
+            Err(describe_rotation(&rotation))
         })
         .await;
     }

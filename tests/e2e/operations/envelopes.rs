@@ -13,14 +13,14 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use harness::{
-    stage::break_glass::{ended, grant},
-    stage::{GROUP, Login, ROTATOR_PASSWORD, Setup, Stage, TARGET, WITHIN, alive},
+    stage::break_glass::{grant, wait_for_grant_end},
+    stage::{GROUP, Login, ROTATOR_PASSWORD, Setup, Stage, TARGET, WITHIN, is_session_alive},
 };
 
 #[tokio::test]
 async fn an_envelope_opened_offline_by_two_holders_is_reported_and_replaced() {
     let (mut stage, holders, slack) =
-        (Stage::bare(Setup::default()).await, HolderKeys::new(), Hook::start().await);
+        (Stage::start_empty(Setup::default()).await, HolderKeys::new(), Hook::start().await);
     let approver = holders.seal(&stage).await;
     let chat = "apiVersion: revolve/v1\nkind: Notification\nmetadata: {name: chat}\n\
                 spec: {owner: ops, kind: slack, access: {url: {env: SLACK}}}";
@@ -65,7 +65,7 @@ async fn an_envelope_opened_offline_by_two_holders_is_reported_and_replaced() {
     fs::write(holders.path("typed"), typed).unwrap();
     fs::write(holders.path("bob.share"), expect_success(&holders.offline("share typed --holder bob=bob")))
         .unwrap();
-    assert_eq!(stage.postgres.logged("_envelope_opened"), 0);
+    assert_eq!(stage.postgres.count_in_log("_envelope_opened"), 0);
 
     let open = "open typed --holder ann=ann.key --share bob.share -ojson";
     let login = parse_login(&holders.offline(open));
@@ -74,8 +74,8 @@ async fn an_envelope_opened_offline_by_two_holders_is_reported_and_replaced() {
     session.batch_execute(&format!("SET ROLE {GROUP}")).await.unwrap();
     drop(session);
     eventually("the logout", WITHIN, async || stage.postgres.sessions(&login.username).await == 0).await;
-    assert!(stage.postgres.logged(&format!("{}_envelope_opened", login.username)) > 0);
-    assert!(!paper.contains(&login.password) && stage.postgres.logged(&login.password) == 0);
+    assert!(stage.postgres.count_in_log(&format!("{}_envelope_opened", login.username)) > 0);
+    assert!(!paper.contains(&login.password) && stage.postgres.count_in_log(&login.password) == 0);
 
     for node in 1..=3 {
         stage.cluster.start_node(node);
@@ -98,7 +98,7 @@ async fn an_envelope_opened_offline_by_two_holders_is_reported_and_replaced() {
 
 #[tokio::test]
 async fn a_holders_key_that_expires_before_the_envelope_is_reported() {
-    let (stage, holders) = (Stage::bare(Setup::default()).await, HolderKeys::new());
+    let (stage, holders) = (Stage::start_empty(Setup::default()).await, HolderKeys::new());
     holders.run("gpg --homedir bob --batch --passphrase= --quick-generate-key dan@example.com future-default default 1d");
     holders.run("gpg --homedir bob --armor --output dan.pub --export dan@example.com");
     stage.apply(vec![stage.target(ROTATOR_PASSWORD).into()]).await;
@@ -122,27 +122,28 @@ async fn a_holders_key_that_expires_before_the_envelope_is_reported() {
 async fn an_envelope_opened_at_a_standby_is_detected_by_its_session() {
     let limits = vec![("watch_every_ms".to_owned(), 1_000)];
     let cluster = harness::Setup { nodes: 1, limits, ..harness::Setup::default() };
-    let (stage, holders) = (Stage::bare(Setup { cluster, ..Setup::default() }).await, HolderKeys::new());
+    let (stage, holders) =
+        (Stage::start_empty(Setup { cluster, ..Setup::default() }).await, HolderKeys::new());
     let approver = holders.seal(&stage).await;
-    let standby = stage.postgres.follow().await;
+    let standby = stage.postgres.start_standby().await;
 
     let open = "open paper --holder ann=ann.key --holder bob=bob -ojson";
     let opened = holders.offline(&format!("{open} --param port={}", standby.port()));
     assert!(String::from_utf8_lossy(&opened.stderr).contains("was not recorded at the target"), "{opened:?}");
-    assert!(standby.logged("_envelope_opened") > 0);
+    assert!(standby.count_in_log("_envelope_opened") > 0);
     let login = parse_login(&opened);
     let session = stage.postgres.client(&login.username, &login.password, "postgres").await.unwrap();
     let is_detected = async || grant(&approver, "bg-1").await.is_ok_and(|it| it.stage == "active");
     eventually("the opening to be detected", WITHIN, is_detected).await;
-    assert!(alive(&session).await, "the session stays open during the repair");
+    assert!(is_session_alive(&session).await, "the session stays open during the repair");
     let ended_grant = end_opened_envelope(&stage, &approver).await;
     assert!(ended_grant.notes[0].contains("was used"), "{ended_grant:?}");
-    assert!(!alive(&session).await);
+    assert!(!is_session_alive(&session).await);
 }
 
 async fn end_opened_envelope(stage: &Stage, approver: &Client) -> client::v1::Grant {
     expect_success(&stage.cluster.cli(["breakglass", "end", "bg-1", "--reason", "repaired", "--yes"]));
-    ended(stage, approver, "bg-1").await
+    wait_for_grant_end(stage, approver, "bg-1").await
 }
 
 /// A directory with the keys of three holders. Ann and Carol use age, and Bob uses GnuPG.

@@ -9,9 +9,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use client::{Client, v1};
 use harness::{
-    Cluster, answered,
+    Cluster,
     canary::{self, Canary},
-    eventually,
+    eventually, retry_until_response,
 };
 use tokio::task::JoinHandle;
 
@@ -35,7 +35,7 @@ async fn a_data_key_rotation_under_load_survives_a_leader_crash() {
     // Only one key rotation may run at a time. Check that before killing the leader, because it finishes within seconds.
     let request = || v1::RotateDataKeyRequest { reason: "too soon".into() };
     let rotate_again = async || stage.client.rotate_data_key(request()).await;
-    let again = answered("a second rotation", WITHIN, rotate_again)
+    let again = retry_until_response("a second rotation", WITHIN, rotate_again)
         .await
         .expect_err("the second rotation is refused");
     assert!(again.to_string().contains("still being replaced"), "{again}");
@@ -82,7 +82,7 @@ async fn a_data_key_rotation_under_load_survives_a_leader_crash() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_root_key_is_rotated_under_load_and_the_old_one_refused() {
     let setup = harness::Setup { own_root_keys: true, ..harness::Setup::default() };
-    let setup = Setup { cluster: setup.loud(), ..Setup::default() };
+    let setup = Setup { cluster: setup.with_verbose_logs(), ..Setup::default() };
     let mut stage = Stage::start(setup, &alternating_users(), no_overlap()).await;
     let load = Load::start(stage.client.clone());
     let new = generate_root_key(stage.cluster.folder(), "new.key");
@@ -129,7 +129,7 @@ async fn a_root_key_is_rotated_under_load_and_the_old_one_refused() {
     let key_file = stage.cluster.root_key_file(3);
     write_private(&key_file, &old_key);
     stage.cluster.start_node(3);
-    let (status, stderr) = stage.cluster.wait_for_end(3, WITHIN).await;
+    let (status, stderr) = stage.cluster.wait_for_exit(3, WITHIN).await;
     assert_eq!(status.code(), Some(5), "{stderr}");
     assert!(stderr.contains(&id) && stderr.contains("set `root_key_file`"), "{stderr}");
     fs::copy(&new, &key_file).unwrap();
@@ -165,7 +165,7 @@ async fn a_node_without_its_root_key_refuses_to_start_and_names_it() {
 
     fs::copy(&wrong, &key_file).unwrap();
     cluster.start_node(1);
-    let (status, stderr) = cluster.wait_for_end(1, WITHIN).await;
+    let (status, stderr) = cluster.wait_for_exit(1, WITHIN).await;
     let last = stderr.lines().rev().take(3).collect::<Vec<_>>().join("\n");
     assert_eq!(status.code(), Some(5), "{last}");
     assert!(last.contains(&format!("data key 1 is wrapped by root key {id}")), "{last}");
@@ -173,7 +173,7 @@ async fn a_node_without_its_root_key_refuses_to_start_and_names_it() {
 
     fs::remove_file(&key_file).unwrap();
     cluster.start_node(1);
-    let (status, stderr) = cluster.wait_for_end(1, WITHIN).await;
+    let (status, stderr) = cluster.wait_for_exit(1, WITHIN).await;
     assert_eq!(status.code(), Some(64), "{stderr}");
     assert!(
         stderr.lines().rev().take(3).any(|line| line.contains("cannot read the root key file")),
@@ -203,7 +203,7 @@ async fn a_node_with_only_the_old_key_stops_after_catching_up() {
     let key_file = cluster.root_key_file(lost);
     fs::remove_file(next_key_path(&key_file)).unwrap();
     cluster.start_node(lost);
-    let (status, stderr) = cluster.wait_for_end(lost, WITHIN).await;
+    let (status, stderr) = cluster.wait_for_exit(lost, WITHIN).await;
     assert_eq!(status.code(), Some(5), "{stderr}");
     let last = stderr.lines().rev().take(3).collect::<Vec<_>>().join("\n");
     assert!(last.contains(&format!("wrapped by root key {id}")), "{last}");
@@ -270,7 +270,8 @@ impl Load {
         for name in written {
             let kind = v1::ResourceKind::Identity.into();
             let request = || v1::GetResourceRequest { kind, name: name.clone() };
-            let found = answered(&name, WITHIN, async || self.client.get_resource(request()).await).await;
+            let found =
+                retry_until_response(&name, WITHIN, async || self.client.get_resource(request()).await).await;
             assert!(found.is_ok(), "{name} was acknowledged and is lost: {found:?}");
         }
     }
@@ -286,7 +287,7 @@ async fn declare_targets(stage: &Stage) -> Vec<v1::ResourceChange> {
     let mut changes = Vec::new();
     for chunk in all.chunks(CHUNK_SIZE) {
         let request = || v1::ApplyRequest { resources: chunk.to_vec(), ..Default::default() };
-        let response = stage.asked("targets", async || stage.client.apply(request()).await).await;
+        let response = stage.call_with_retry("targets", async || stage.client.apply(request()).await).await;
         changes.extend(response.changes);
     }
     changes

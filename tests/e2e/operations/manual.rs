@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 
-use harness::console::{self, Typed};
+use harness::console::{self, ConsoleCommand};
 use harness::http::get;
 use harness::{Cluster, Machines, eventually, surroundings};
 use secrecy::ExposeSecret;
@@ -175,7 +175,7 @@ async fn run_page(page: &str, start_hosts: fn() -> Machines) {
     let mut machines = start_hosts();
     if page != "first-cluster" {
         eventually("the cluster", WITHIN, async || {
-            let status = machines.type_at("you", "revolve cluster status", WITHIN).await;
+            let status = machines.run_on("you", "revolve cluster status", WITHIN).await;
             if status.status.success() {
                 Ok(())
             } else {
@@ -190,7 +190,7 @@ async fn run_page(page: &str, start_hosts: fn() -> Machines) {
         // the command.
         let is_repeatable = REPEATABLE.iter().any(|command| typed.command.contains(command));
         eventually(format!("the documented output of `{context}`"), RETRY_WITHIN, async || {
-            let output = machines.type_at(&typed.machine, &typed.command, WITHIN).await;
+            let output = machines.run_on(&typed.machine, &typed.command, WITHIN).await;
             let comparison = compare_with_page(&output, &typed);
             let may_repeat = is_repeatable || output.status.code() == Some(EXIT_NO_RESPONSE);
             assert!(comparison.is_ok() || may_repeat, "`{context}`\n{}", comparison.unwrap_err());
@@ -201,7 +201,7 @@ async fn run_page(page: &str, start_hosts: fn() -> Machines) {
 }
 
 /// Checks a command's exit code and output against its page, and returns the difference as an error.
-fn compare_with_page(output: &Output, typed: &Typed) -> Result<(), String> {
+fn compare_with_page(output: &Output, typed: &ConsoleCommand) -> Result<(), String> {
     let (stdout, stderr) = (
         String::from_utf8_lossy(&output.stdout).into_owned(),
         String::from_utf8_lossy(&output.stderr).into_owned(),

@@ -18,7 +18,7 @@ use harness::{
 use serde_json::Value;
 
 use harness::{
-    stage::break_glass::{People, SHORT_GRANT_MS, ended},
+    stage::break_glass::{People, SHORT_GRANT_MS, wait_for_grant_end},
     stage::{
         CREDENTIAL, GROUP, Login, ROTATOR, ROTATOR_PASSWORD, Stage, TARGET, WITHIN, alternating_users,
         credential, identity, no_overlap, schedule,
@@ -43,7 +43,7 @@ async fn workers_rotate_an_unreachable_target_even_when_one_is_killed() {
     assert!(fixture.run_cli(&["target", "check", TARGET]).contains("no worker of network `dmz`"));
     assert!(fixture.run_cli(&["finding", "list", "-o", "json"]).contains("network `dmz` has no worker"));
     assert_eq!(
-        stage.postgres.logged(&format!("user={ROTATOR}")),
+        stage.postgres.count_in_log(&format!("user={ROTATOR}")),
         0,
         "nothing has logged in to the target yet"
     );
@@ -70,12 +70,12 @@ async fn workers_rotate_an_unreachable_target_even_when_one_is_killed() {
     one.pause();
     let (started, id) = (Instant::now(), stage.trigger().await);
     stage
-        .seen(&id, "a step at the target", |it| {
+        .wait_for_rotation_state(&id, "a step at the target", |it| {
             it.stage != "prepare" && !it.attempt_node.is_empty() || it.stage == "settled"
         })
         .await;
     one.kill();
-    stage.settled(&id).await;
+    stage.wait_until_settled(&id).await;
     assert!(started.elapsed() < STEP_TIMEOUT);
     let second = stage.secret().await;
     assert!(fixture.works(&second) && !fixture.works(&first));
@@ -101,7 +101,7 @@ async fn workers_rotate_an_unreachable_target_even_when_one_is_killed() {
 
 impl Fixture {
     async fn start() -> Self {
-        let mut network = PrivateNetwork::make();
+        let mut network = PrivateNetwork::create();
         let postgres = network.inside(async || {
             let postgres = Postgres::start().await;
             let roles = format!(
@@ -112,10 +112,10 @@ impl Fixture {
             postgres.admin().await.batch_execute(&roles).await.unwrap();
             postgres
         });
-        assert_eq!(std::net::TcpStream::connect(postgres.address()).is_err(), network.is_sealed());
+        assert_eq!(std::net::TcpStream::connect(postgres.address()).is_err(), network.is_isolated());
         let cluster = Cluster::start_with(harness::Setup { mutual_tls: true, ..Default::default() }).await;
         for id in cluster.ids() {
-            network.let_out_to(cluster.client_address(id).parse().unwrap());
+            network.forward_outbound(cluster.client_address(id).parse().unwrap());
         }
         let stage =
             Stage { deployment: harness::stage::Deployment::new(cluster), postgres, proxy: None, moto: None };
@@ -130,11 +130,11 @@ impl Fixture {
 
     /// Checks that a grant's login works until the grant is ended, and returns the login.
     async fn break_glass(&self) -> Login {
-        let people = People::of(&self.stage).await;
-        let (id, login) = people.granted(SHORT_GRANT_MS).await;
+        let people = People::create(&self.stage).await;
+        let (id, login) = people.activate_grant(SHORT_GRANT_MS).await;
         assert!(self.works(&login));
         people.alice.end_grant(v1::EndGrantRequest { id: id.clone(), reason: "done".into() }).await.unwrap();
-        ended(&self.stage, &people.bob, &id).await;
+        wait_for_grant_end(&self.stage, &people.bob, &id).await;
         assert!(!self.works(&login));
         login
     }
@@ -160,7 +160,7 @@ impl Fixture {
         };
         let lease = self
             .stage
-            .asked("a lease", async || self.stage.client.issue_lease(lease_request.clone()).await)
+            .call_with_retry("a lease", async || self.stage.client.issue_lease(lease_request.clone()).await)
             .await;
         let login = Login { version: 0, username: lease.username, password: lease.password };
         assert!(self.works(&login));

@@ -4,13 +4,14 @@ use client::v1;
 use harness::eventually;
 use harness::stage::revocation::revoke;
 use harness::stage::{
-    CREDENTIAL, Login, ROTATOR, ROTATOR_PASSWORD, Setup, Stage, WITHIN, alive, alternating_users, no_overlap,
+    CREDENTIAL, Login, ROTATOR, ROTATOR_PASSWORD, Setup, Stage, WITHIN, alternating_users, is_session_alive,
+    no_overlap,
 };
 use model::resource::credential::Strategy;
 
 #[tokio::test]
 async fn early_abort_spares_an_unadopted_login_but_revocation_disables_it() {
-    let stage = Stage::bare(Setup::default()).await;
+    let stage = Stage::start_empty(Setup::default()).await;
     stage.declare(&alternating_users(), no_overlap()).await;
     // The second user lacks this role, so the rotation fails its preflight checks.
     let sql = "ALTER ROLE app_a PASSWORD 'in-use'; CREATE ROLE reports; GRANT reports TO app_a";
@@ -19,7 +20,7 @@ async fn early_abort_spares_an_unadopted_login_but_revocation_disables_it() {
     let session = login.session(&stage.postgres).await;
 
     abort_when_quarantined(&stage).await;
-    assert!(login.works(&stage.postgres).await && alive(&session).await);
+    assert!(login.works(&stage.postgres).await && is_session_alive(&session).await);
 
     revoke(&stage, "key-compromise", 60_000).await;
     eventually("the revoked login to be refused", WITHIN, async || !login.works(&stage.postgres).await).await;
@@ -27,15 +28,15 @@ async fn early_abort_spares_an_unadopted_login_but_revocation_disables_it() {
 
 #[tokio::test]
 async fn an_abort_does_not_disable_the_administrative_user() {
-    let stage = Stage::bare(Setup::default()).await;
+    let stage = Stage::start_empty(Setup::default()).await;
     stage.declare(&Strategy::SingleUser { username: ROTATOR.into() }, no_overlap()).await;
     abort_when_quarantined(&stage).await;
     stage.postgres.try_login(ROTATOR, ROTATOR_PASSWORD).await.unwrap();
 
     let id = stage.trigger().await;
-    stage.reached(&id, "quarantined").await;
+    stage.wait_for_rotation_stage(&id, "quarantined").await;
     revoke(&stage, "cessation-of-operation", 60_000).await;
-    stage.settled(&id).await;
+    stage.wait_until_settled(&id).await;
     stage
         .postgres
         .try_login(ROTATOR, ROTATOR_PASSWORD)
@@ -45,21 +46,21 @@ async fn an_abort_does_not_disable_the_administrative_user() {
 
 #[tokio::test]
 async fn rotation_can_be_aborted_and_released_while_its_server_is_down() {
-    let mut stage = Stage::bare(Setup::default()).await;
+    let mut stage = Stage::start_empty(Setup::default()).await;
     stage.declare(&alternating_users(), v1::RotationPolicy { step_timeout_ms: 2_000, ..no_overlap() }).await;
     stage.postgres.stop().await;
     let id = stage.trigger().await;
-    stage.seen(&id, "a failed install", |rotation| rotation.failed_attempts > 0).await;
+    stage.wait_for_rotation_state(&id, "a failed install", |rotation| rotation.failed_attempts > 0).await;
     let request = v1::AbortRotationRequest { id: id.clone(), reason: "the server is gone".into() };
     stage.client.abort_rotation(request).await.unwrap();
-    stage.reached(&id, "aborted").await;
+    stage.wait_for_rotation_stage(&id, "aborted").await;
     let released = stage.cluster.cli(["credential", "release", CREDENTIAL, "--reason", "gone", "--yes"]);
     assert!(released.status.success(), "{released:?}");
 }
 
 #[tokio::test]
 async fn rotation_of_a_user_revolve_cannot_alter_can_be_aborted() {
-    let stage = Stage::bare(Setup::default()).await;
+    let stage = Stage::start_empty(Setup::default()).await;
     stage
         .postgres
         .admin()
@@ -74,8 +75,8 @@ async fn rotation_of_a_user_revolve_cannot_alter_can_be_aborted() {
 
 async fn abort_when_quarantined(stage: &Stage) {
     let id = stage.trigger().await;
-    stage.reached(&id, "quarantined").await;
+    stage.wait_for_rotation_stage(&id, "quarantined").await;
     let request = v1::AbortRotationRequest { id: id.clone(), reason: "not today".into() };
     stage.client.abort_rotation(request).await.unwrap();
-    stage.reached(&id, "aborted").await;
+    stage.wait_for_rotation_stage(&id, "aborted").await;
 }

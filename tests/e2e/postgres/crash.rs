@@ -10,8 +10,8 @@ use model::resource::credential::Strategy;
 use tempfile::TempDir;
 
 use harness::stage::{
-    Consumer, Login, Setup, Stage, WITHIN, Witness, alternating_users, no_overlap, schedule, single_user,
-    told,
+    Consumer, Login, PasswordMonitor, Setup, Stage, WITHIN, alternating_users, describe_rotation, no_overlap,
+    schedule, single_user,
 };
 
 /// The steps of a rotation that a worker performs.
@@ -44,16 +44,18 @@ async fn rotation_survives_leader_crashes_during_a_hung_step_and_drain() {
     let setup = Setup { proxy: true, ..Setup::default() };
     let mut stage = Stage::start(setup, &alternating_users(), no_overlap()).await;
     let mut versions = vec![stage.secret().await];
-    let witness = Witness::begin(&stage.postgres).await;
+    let witness = PasswordMonitor::start(&stage.postgres).await;
 
     stage.proxy().blackhole();
     let id = stage.trigger().await;
     stage
-        .seen(&id, "an attempt that hangs", |run| run.stage == "install" && !run.attempt_node.is_empty())
+        .wait_for_rotation_state(&id, "an attempt that hangs", |run| {
+            run.stage == "install" && !run.attempt_node.is_empty()
+        })
         .await;
     let first = stage.kill_leader().await;
     stage.proxy().pass();
-    stage.settled(&id).await;
+    stage.wait_until_settled(&id).await;
     versions.push(stage.secret().await);
     stage.cluster.start_node(first);
 
@@ -61,17 +63,17 @@ async fn rotation_survives_leader_crashes_during_a_hung_step_and_drain() {
     let policy = v1::RotationPolicy { overlap_max_ms: 3_600_000, ..v1::RotationPolicy::default() };
     stage.apply(vec![schedule(policy).into()]).await;
     let id = stage.trigger().await;
-    stage.reached(&id, "drain").await;
+    stage.wait_for_rotation_stage(&id, "drain").await;
     versions.push(stage.secret().await);
     let second = stage.kill_leader().await;
-    let waiting = stage.reached(&id, "drain").await;
-    assert_eq!(waiting.waiting_for, ["billing"], "{}", told(&waiting));
+    let waiting = stage.wait_for_rotation_stage(&id, "drain").await;
+    assert_eq!(waiting.waiting_for, ["billing"], "{}", describe_rotation(&waiting));
     let _billing = Consumer::follow(&billing);
-    stage.settled(&id).await;
+    stage.wait_until_settled(&id).await;
     stage.cluster.start_node(second);
 
-    witness.confirm(&stage.postgres, &versions).await;
-    assert_eq!(stage.told_by_feed().await, expected_events(3));
+    witness.stop_and_verify(&stage.postgres, &versions).await;
+    assert_eq!(stage.event_kinds_and_versions().await, expected_events(3));
     assert_eq!(stage.rotations().await.len(), 3);
     stage.assert_only_expected_roles_and_one_live_password().await;
     stage.assert_nodes_agree().await;
@@ -114,7 +116,7 @@ impl CrashTest {
     /// Runs one rotation, during which a node crashes at `point` and is restarted.
     async fn crash_at(&mut self, point: &str, crashed_nodes: CrashedNodes) {
         let leader = self.stage.cluster.leader().await;
-        let witness = Witness::begin(&self.stage.postgres).await;
+        let witness = PasswordMonitor::start(&self.stage.postgres).await;
         self.arm_crash_point(point);
         let id = self.stage.trigger().await;
         let cluster = &mut self.stage.cluster;
@@ -137,7 +139,7 @@ impl CrashTest {
         assert_eq!(current.version, old.version + 1, "{point}: there is one new version");
         assert!(!old.works(&self.stage.postgres).await, "{point}: the old version is refused");
         self.versions.push(current.clone());
-        witness.confirm(&self.stage.postgres, &[old, current]).await;
+        witness.stop_and_verify(&self.stage.postgres, &[old, current]).await;
         self.stage.assert_only_expected_roles_and_one_live_password().await;
     }
 
@@ -152,8 +154,8 @@ impl CrashTest {
                 }
             }
             let rotation = self.stage.rotation(id).await;
-            assert_ne!(rotation.stage, "quarantined", "{point}: {}", told(&rotation));
-            if rotation.stage == "settled" { Ok(()) } else { Err(told(&rotation)) }
+            assert_ne!(rotation.stage, "quarantined", "{point}: {}", describe_rotation(&rotation));
+            if rotation.stage == "settled" { Ok(()) } else { Err(describe_rotation(&rotation)) }
         })
         .await;
     }
@@ -170,9 +172,9 @@ impl CrashTest {
         let Self { stage, versions, consumer, .. } = self;
         let count = u32::try_from(versions.len()).unwrap();
         let expected = expected_events(count);
-        assert_eq!(stage.told_by_feed().await, expected);
+        assert_eq!(stage.event_kinds_and_versions().await, expected);
         eventually("the consumer to have seen the last event", WITHIN, async || {
-            let seen = consumer.seen();
+            let seen = consumer.received_events();
             let seen: Vec<_> = seen.iter().map(|event| (event.kind(), event.version)).collect();
             // The consumer was registered after the first version was published.
             if seen == expected[1..] { Ok(()) } else { Err(seen) }

@@ -88,7 +88,7 @@ impl TaskFixture {
         let issuer = Issuer::start().await;
         let cluster =
             harness::Setup { nodes: 1, configuration: LOOPBACK.to_owned(), ..harness::Setup::default() };
-        let stage = Stage::bare(Setup { cluster, ..Setup::default() }).await;
+        let stage = Stage::start_empty(Setup { cluster, ..Setup::default() }).await;
         let create = format!("CREATE ROLE {WRITERS}; GRANT {WRITERS} TO revolve WITH ADMIN OPTION");
         stage.postgres.admin().await.batch_execute(&create).await.unwrap();
         let identity = |name: &str| v1::Identity {
@@ -119,7 +119,9 @@ impl TaskFixture {
             template("write", WRITERS).into(),
         ];
         let request = v1::ApplyRequest { resources, ..Default::default() };
-        stage.asked("the declarations", async || stage.client.apply_resources(request.clone()).await).await;
+        stage
+            .call_with_retry("the declarations", async || stage.client.apply_resources(request.clone()).await)
+            .await;
         Self { stage, issuer }
     }
 

@@ -4,7 +4,10 @@ use client::v1::EventKind::{CredentialRestored, CredentialRevoked, CredentialRot
 use client::{Client, ReceiptStage, v1};
 use harness::eventually;
 
-use harness::stage::{Consumer, Login, Setup, Stage, WITHIN, alive, alternating_users, passages, told};
+use harness::stage::{
+    Consumer, Login, Setup, Stage, WITHIN, alternating_users, count_history_entries, describe_rotation,
+    is_session_alive,
+};
 
 /// Long enough to check both versions during the overlap, and short enough to wait for.
 const SHORT_OVERLAP_MS: u64 = 20_000;
@@ -13,10 +16,10 @@ const HOUR_MS: u64 = 3_600_000;
 #[tokio::test]
 async fn retire_policy_retires_the_old_version_when_the_overlap_expires() {
     let (stage, run) = start_overlap("retire").await;
-    let rotation = stage.settled(&run.id).await;
+    let rotation = stage.wait_until_settled(&run.id).await;
     assert_overlap_expired(&run, &rotation, "overlap over without billing: retired all the same");
     assert!(!run.old.works(&stage.postgres).await);
-    assert!(!alive(&run.session).await, "the old version's session is terminated");
+    assert!(!is_session_alive(&run.session).await, "the old version's session is terminated");
     stage.assert_only_expected_roles_and_one_live_password().await;
     let unacknowledged = stage.status().await.unacknowledged;
     assert!(
@@ -28,38 +31,38 @@ async fn retire_policy_retires_the_old_version_when_the_overlap_expires() {
 #[tokio::test]
 async fn hold_policy_keeps_both_versions_until_an_operator_decides() {
     let (stage, run) = start_overlap("hold").await;
-    let held = stage.reached(&run.id, "quarantined").await;
+    let held = stage.wait_for_rotation_stage(&run.id, "quarantined").await;
     assert_overlap_expired(&run, &held, "overlap over without billing: held for a decision");
     let quarantined = stage.status().await.quarantined;
     assert_eq!(quarantined.iter().map(|rotation| &rotation.id).collect::<Vec<_>>(), [&run.id]);
     assert!(run.old.works(&stage.postgres).await && run.new.works(&stage.postgres).await);
-    assert!(alive(&run.session).await);
+    assert!(is_session_alive(&run.session).await);
 
     let revision = stage.events().await.last().unwrap().revision;
     let billing = Consumer::follow(&run.silent);
     eventually("the late acknowledgement", WITHIN, async || {
-        billing.seen().iter().any(|event| event.revision == revision)
+        billing.received_events().iter().any(|event| event.revision == revision)
     })
     .await;
     stage.retry(&run.id).await;
-    stage.settled(&run.id).await;
-    assert!(!run.old.works(&stage.postgres).await && !alive(&run.session).await);
+    stage.wait_until_settled(&run.id).await;
+    assert!(!run.old.works(&stage.postgres).await && !is_session_alive(&run.session).await);
     stage.assert_only_expected_roles_and_one_live_password().await;
 }
 
 #[tokio::test]
 async fn abort_policy_restores_the_old_version_when_the_overlap_expires() {
     let (stage, run) = start_overlap("abort").await;
-    let rotation = stage.reached(&run.id, "aborted").await;
+    let rotation = stage.wait_for_rotation_stage(&run.id, "aborted").await;
     assert_overlap_expired(&run, &rotation, "overlap over without billing: rolled back");
     assert_eq!(stage.secret().await, run.old);
     assert!(run.old.works(&stage.postgres).await && !run.new.works(&stage.postgres).await);
-    assert!(alive(&run.session).await, "the restored version keeps its sessions");
+    assert!(is_session_alive(&run.session).await, "the restored version keeps its sessions");
     stage.assert_only_expected_roles_and_one_live_password().await;
     assert_eq!(stage.versions().await, [(1, "active".into()), (2, "destroyed".into())]);
     let expected =
         [(CredentialRotated, 1), (CredentialRotated, 2), (CredentialRestored, 1), (CredentialRevoked, 2)];
-    assert_eq!(stage.told_by_feed().await, expected);
+    assert_eq!(stage.event_kinds_and_versions().await, expected);
 }
 
 #[tokio::test]
@@ -70,12 +73,19 @@ async fn old_version_is_retired_as_soon_as_every_consumer_acknowledges() {
     let (billing, shipping) = (stage.consumer("billing").await, stage.consumer("shipping").await);
     let billing = Consumer::follow(&billing);
     let id = stage.trigger().await;
-    let waiting = stage.seen(&id, "waiting for shipping alone", |run| run.waiting_for == ["shipping"]).await;
+    let waiting = stage
+        .wait_for_rotation_state(&id, "waiting for shipping alone", |run| run.waiting_for == ["shipping"])
+        .await;
     assert!(old.works(&stage.postgres).await, "one acknowledgement of two is not enough");
 
     let shipping = Consumer::follow(&shipping);
-    let rotation = stage.settled(&id).await;
-    assert_eq!(passages(&rotation, "drain", "every required consumer has moved"), 1, "{}", told(&rotation));
+    let rotation = stage.wait_until_settled(&id).await;
+    assert_eq!(
+        count_history_entries(&rotation, "drain", "every required consumer has moved"),
+        1,
+        "{}",
+        describe_rotation(&rotation)
+    );
     assert!(rotation.ended_ms < waiting.drain_until_ms, "the rotation did not wait for the maximum overlap");
     assert!(!old.works(&stage.postgres).await);
     stage.assert_only_expected_roles_and_one_live_password().await;
@@ -83,7 +93,7 @@ async fn old_version_is_retired_as_soon_as_every_consumer_acknowledges() {
     let is_revocation = |event: &v1::Event| event.kind() == CredentialRevoked && event.version == old.version;
     for consumer in [&billing, &shipping] {
         eventually("each consumer to receive the revocation", WITHIN, async || {
-            consumer.seen().iter().any(is_revocation)
+            consumer.received_events().iter().any(is_revocation)
         })
         .await;
     }
@@ -101,7 +111,7 @@ async fn received_or_failed_receipt_does_not_end_the_overlap() {
     let old = stage.secret().await;
     let billing = stage.consumer("billing").await;
     let id = stage.trigger().await;
-    stage.reached(&id, "drain").await;
+    stage.wait_for_rotation_stage(&id, "drain").await;
     let revision = stage.events().await.last().unwrap().revision;
     let mut feed = billing.subscribe(client::SubscribeOptions::default());
     while feed.progress().position() < revision {
@@ -117,7 +127,7 @@ async fn received_or_failed_receipt_does_not_end_the_overlap() {
         assert!(old.works(&stage.postgres).await);
     }
     billing.acknowledge(ReceiptStage::Enforced, [revision..=revision], "").await.unwrap();
-    stage.settled(&id).await;
+    stage.wait_until_settled(&id).await;
     assert!(!old.works(&stage.postgres).await);
 }
 
@@ -136,16 +146,18 @@ async fn session_activity_keeps_the_old_login_until_it_is_idle() {
         );
     let _billing = Consumer::follow(&stage.consumer("billing").await);
     let id = stage.trigger().await;
-    stage.seen(&id, "the running statement", |rotation| !rotation.used_by.is_empty()).await;
+    stage
+        .wait_for_rotation_state(&id, "the running statement", |rotation| !rotation.used_by.is_empty())
+        .await;
 
     admin.batch_execute("SELECT pg_advisory_unlock(1)").await.unwrap();
     let session = statement.await.unwrap().expect("the statement was not interrupted");
     let last_activity = std::time::Instant::now();
-    assert!(alive(&session).await);
-    let rotation = stage.settled(&id).await;
-    assert!(last_activity.elapsed().as_millis() >= QUIET_MS.into(), "{}", told(&rotation));
-    assert!(!alive(&session).await, "an idle session does not delay retirement");
-    let history = told(&rotation);
+    assert!(is_session_alive(&session).await);
+    let rotation = stage.wait_until_settled(&id).await;
+    assert!(last_activity.elapsed().as_millis() >= QUIET_MS.into(), "{}", describe_rotation(&rotation));
+    assert!(!is_session_alive(&session).await, "an idle session does not delay retirement");
+    let history = describe_rotation(&rotation);
     assert!(history.contains("has been idle since") && !history.contains("nobody was seen"), "{history}");
 }
 
@@ -180,7 +192,9 @@ async fn start_overlap(policy: &str) -> (Stage, Overlap) {
     let shipping = stage.consumer("shipping").await;
     let responsive = Consumer::follow(&shipping);
     let id = stage.trigger().await;
-    let waiting = stage.seen(&id, "waiting for billing alone", |run| run.waiting_for == ["billing"]).await;
+    let waiting = stage
+        .wait_for_rotation_state(&id, "waiting for billing alone", |run| run.waiting_for == ["billing"])
+        .await;
     let new = stage.secret().await;
     assert_eq!(new.version, old.version + 1);
     assert!(new.works(&stage.postgres).await, "the new version is published before the old one is retired");
@@ -193,7 +207,7 @@ async fn start_overlap(policy: &str) -> (Stage, Overlap) {
 /// Asserts that the drain ended for this reason, and not before the maximum overlap.
 fn assert_overlap_expired(overlap: &Overlap, rotation: &v1::Rotation, reason: &str) {
     let entry = rotation.history.iter().find(|entry| entry.stage == "drain");
-    let entry = entry.unwrap_or_else(|| panic!("no drain: {}", told(rotation)));
-    assert!(entry.note.starts_with(reason), "{}", told(rotation));
+    let entry = entry.unwrap_or_else(|| panic!("no drain: {}", describe_rotation(rotation)));
+    assert!(entry.note.starts_with(reason), "{}", describe_rotation(rotation));
     assert!(entry.at_ms >= overlap.until_ms, "the drain ended before the maximum overlap");
 }

@@ -39,8 +39,11 @@ async fn every_protocol_delivers_events_once_in_order_across_leader_failure() {
         read_sse_until(&stage.cluster, &tokens["listening"], last),
     );
     let streamed = eventually("the stream to be complete", WITHIN, async || {
-        let seen: RevisionPairs =
-            streaming.seen().iter().map(|event| (event.previous_revision, event.revision)).collect();
+        let seen: RevisionPairs = streaming
+            .received_events()
+            .iter()
+            .map(|event| (event.previous_revision, event.revision))
+            .collect();
         if seen.last().is_some_and(|(_, revision)| *revision == last) { Ok(seen) } else { Err(seen) }
     })
     .await;
@@ -55,7 +58,9 @@ async fn every_protocol_delivers_events_once_in_order_across_leader_failure() {
         |revision: u64| json!({ "stage": "enforced", "ranges": [{ "first": revision, "last": revision }] });
     let acknowledge = async |revision| {
         let path = "/v1/feed/acknowledgements";
-        http::ask(&stage.cluster, node, path, &tokens["asking"], Some(&body(revision))).await.unwrap()
+        http::json_request(&stage.cluster, node, path, &tokens["asking"], Some(&body(revision)))
+            .await
+            .unwrap()
     };
     assert_eq!(acknowledge(last).await.0, 200);
     place_and_lift_hold(&stage).await;
@@ -73,12 +78,15 @@ async fn place_and_lift_hold(stage: &Stage) {
         ack_within_ms: 60_000,
     };
     // A retry after a lost response returns the existing hold.
-    let id = stage.asked("a hold", async || stage.client.create_revocation(hold.clone()).await).await.id;
+    let id =
+        stage.call_with_retry("a hold", async || stage.client.create_revocation(hold.clone()).await).await.id;
     let lift = v1::LiftRevocationRequest { id, reason: "over".into() };
     stage
-        .asked("the hold to be lifted", async || match stage.client.lift_revocation(lift.clone()).await {
-            Err(error) if error.refused().is_some_and(|it| it.code == "already_lifted") => Ok(()),
-            result => result.map(drop),
+        .call_with_retry("the hold to be lifted", async || {
+            match stage.client.lift_revocation(lift.clone()).await {
+                Err(error) if error.refused().is_some_and(|it| it.code == "already_lifted") => Ok(()),
+                result => result.map(drop),
+            }
         })
         .await;
 }
@@ -89,7 +97,7 @@ async fn poll_until(cluster: &Cluster, token: &str, last: u64) -> RevisionPairs 
     eventually("all events by polling", WITHIN, async || {
         for id in cluster.running() {
             let path = format!("/v1/feed?after={position}&wait=1s&limit=5");
-            let Ok((200, page)) = http::ask(cluster, id, &path, token, None).await else { continue };
+            let Ok((200, page)) = http::json_request(cluster, id, &path, token, None).await else { continue };
             seen.extend(page["events"].as_array().unwrap().iter().map(revisions));
             position = page["upTo"].as_u64().unwrap();
         }

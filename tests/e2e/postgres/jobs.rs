@@ -9,7 +9,8 @@ use serde_json::json;
 use tempfile::TempDir;
 
 use harness::stage::{
-    CREDENTIAL, Setup, Stage, WITHIN, alive, alternating_users, no_overlap, schedule, told,
+    CREDENTIAL, Setup, Stage, WITHIN, alternating_users, describe_rotation, is_session_alive, no_overlap,
+    schedule,
 };
 
 const CONSUMER: &str = "batch";
@@ -42,14 +43,19 @@ async fn check_job_outlives_wait_and_overlap(fixture: &JobFixture) {
     let mut job = fixture.exec("import", "1m").await;
     let id = stage.trigger().await;
     let waiting = stage.rotation(&id).await;
-    assert_eq!((waiting.stage.as_str(), waiting.to_version), ("prepare", 0), "{}", told(&waiting));
+    assert_eq!(
+        (waiting.stage.as_str(), waiting.to_version),
+        ("prepare", 0),
+        "{}",
+        describe_rotation(&waiting)
+    );
     let shown = output_text(&stage.cluster.cli(["rotation", "get", &id]));
     assert!(shown.contains("waitingForJobs") && shown.contains("name: import."), "{shown}");
 
     fixture.job(&["start", "export"]);
     fixture.set_job_wait(1).await;
-    let drain = stage.reached(&id, "drain").await;
-    assert_eq!(drain.waiting_for_jobs.len(), 2, "{}", told(&drain));
+    let drain = stage.wait_for_rotation_stage(&id, "drain").await;
+    assert_eq!(drain.waiting_for_jobs.len(), 2, "{}", describe_rotation(&drain));
     fixture.job(&["renew", "export"]);
     let listed = output_text(&stage.cluster.cli(["job", "list"]));
     assert_eq!(listed.matches(&id).count(), 2, "{listed}");
@@ -58,13 +64,13 @@ async fn check_job_outlives_wait_and_overlap(fixture: &JobFixture) {
     assert_eq!(waited.status.code(), Some(124));
     assert!(output_text(&waited).contains("drain, waiting for job import."), "{}", output_text(&waited));
     let new = stage.secret().await;
-    assert!(new != old && new.works(&stage.postgres).await && alive(&session).await);
+    assert!(new != old && new.works(&stage.postgres).await && is_session_alive(&session).await);
 
     fs::write(fixture.directory.path().join("finish"), "").unwrap();
     assert_eq!(job.wait(WITHIN).await.code(), Some(7), "{}", job.tail());
     assert_eq!(job.stdout(), format!("{0}\n{0}\n", old.username), "one start, and two logins");
-    stage.settled(&id).await;
-    assert!(!old.works(&stage.postgres).await && !alive(&session).await);
+    stage.wait_until_settled(&id).await;
+    assert!(!old.works(&stage.postgres).await && !is_session_alive(&session).await);
     assert_eq!(fixture.findings().await, [""; 0]);
 }
 
@@ -75,12 +81,12 @@ async fn check_killed_job_is_reported_and_blocks_nothing(fixture: &JobFixture) {
     let mut job = fixture.exec("doomed", "4s").await;
     let id = stage.trigger().await;
     stage
-        .seen(&id, "a heartbeat", |rotation| {
+        .wait_for_rotation_state(&id, "a heartbeat", |rotation| {
             rotation.waiting_for_jobs.iter().any(|job| job.expires_ms > job.started_ms + job.ttl_ms)
         })
         .await;
     job.kill();
-    stage.settled(&id).await;
+    stage.wait_until_settled(&id).await;
     assert!(!old.works(&stage.postgres).await);
     let findings = fixture.findings().await;
     assert!(matches!(&findings[..], [only] if only.contains("job `doomed.")), "{findings:?}");
@@ -90,7 +96,8 @@ async fn check_revocation_does_not_wait_for_jobs(fixture: &JobFixture) {
     let stage = &fixture.stage;
     let old = stage.secret().await;
     let token = fs::read_to_string(&fixture.token).unwrap();
-    let post = async |path, body| http::ask(&stage.cluster, 1, path, &token, Some(&body)).await.unwrap();
+    let post =
+        async |path, body| http::json_request(&stage.cluster, 1, path, &token, Some(&body)).await.unwrap();
     let (status, started) = post("/v1/jobs", json!({ "name": "report", "credential": CREDENTIAL })).await;
     assert_eq!((status, &started["version"]), (200, &json!(old.version)), "{started}");
     let mut job = fixture.exec("revoked", "6s").await;
@@ -100,7 +107,7 @@ async fn check_revocation_does_not_wait_for_jobs(fixture: &JobFixture) {
     let revoked =
         stage.cluster.cli(["revocation", "create", "credential", CREDENTIAL].into_iter().chain(reason_flags));
     assert!(revoked.status.success(), "{}", output_text(&revoked));
-    stage.settled(&id).await;
+    stage.wait_until_settled(&id).await;
     assert!(!old.works(&stage.postgres).await && stage.secret().await.works(&stage.postgres).await);
     assert_eq!(job.wait(WITHIN).await.code(), Some(5), "{}", job.tail());
     assert!(job.stderr().contains("the program was stopped"), "{}", job.tail());
@@ -108,7 +115,7 @@ async fn check_revocation_does_not_wait_for_jobs(fixture: &JobFixture) {
     assert_eq!(refused["code"], "no_secret");
     let (status, response) = post("/v1/jobs/report/end", json!({ "credential": CREDENTIAL })).await;
     assert!((200..300).contains(&status), "{response}");
-    let (_, left) = http::ask(&stage.cluster, 1, "/v1/jobs", &token, None).await.unwrap();
+    let (_, left) = http::json_request(&stage.cluster, 1, "/v1/jobs", &token, None).await.unwrap();
     assert_eq!(left["items"], json!([]));
 }
 
@@ -150,7 +157,7 @@ impl JobFixture {
         command.env("REVOLVE_TOKEN_FILE", &self.token).env("XDG_CONFIG_HOME", self.directory.path());
         let mut child = Child::spawn(name, self.directory.path(), command);
         eventually("the job to log in", WITHIN, async || {
-            assert_eq!(child.ended(), None, "{}", child.tail());
+            assert_eq!(child.exit_status(), None, "{}", child.tail());
             !child.stdout().is_empty()
         })
         .await;
@@ -166,8 +173,10 @@ impl JobFixture {
     /// Returns the texts of the `job-expired` findings.
     async fn findings(&self) -> Vec<String> {
         let request = || v1::ListFindingsRequest { kind: "job-expired".into() };
-        let found =
-            self.stage.asked("findings", async || self.stage.client.list_findings(request()).await).await;
+        let found = self
+            .stage
+            .call_with_retry("findings", async || self.stage.client.list_findings(request()).await)
+            .await;
         found.findings.into_iter().map(|finding| finding.text).collect()
     }
 }

@@ -6,10 +6,10 @@ use api::v1;
 use client::v1 as released;
 use harness::{
     eventually,
-    http::ask,
+    http::json_request,
     stage::{
         AUDIENCE, GROUP, Issuer, LOOPBACK, Login, ROLES, ROTATOR_PASSWORD, SUBJECT, Setup, Stage, TARGET,
-        WITHIN, alive,
+        WITHIN, is_session_alive,
     },
     surroundings,
 };
@@ -24,7 +24,7 @@ const REVOCATION_DEADLINE: Duration = Duration::from_secs(10);
 /// Starts a fixture in which the workload may lease the read privileges of [`GROUP`].
 async fn start_fixture(issuer: &Issuer) -> Stage {
     let cluster = harness::Setup { configuration: LOOPBACK.to_owned(), ..harness::Setup::default() };
-    let stage = Stage::bare(Setup { cluster, ..Setup::default() }).await;
+    let stage = Stage::start_empty(Setup { cluster, ..Setup::default() }).await;
     let authentication = v1::Authentication {
         issuer: issuer.name(),
         audience: AUDIENCE.into(),
@@ -49,7 +49,7 @@ async fn start_fixture(issuer: &Issuer) -> Stage {
     let target = stage.target(ROTATOR_PASSWORD);
     let resources = vec![identity.into(), other.into(), target.into(), template.into()];
     stage
-        .asked("the declarations", async || {
+        .call_with_retry("the declarations", async || {
             let request = v1::ApplyRequest { resources: resources.clone(), ..Default::default() };
             stage.client.apply_resources(request).await
         })
@@ -94,7 +94,7 @@ async fn pipeline_lease_is_revoked_with_its_task_despite_leader_failure() {
 
     let lease_request = json!({ "target": TARGET, "role": GROUP, "task": "nightly-2031", "ttl": "15m" });
     let (status, issued) =
-        ask(&stage.cluster, node, "/v1/leases", token, Some(&lease_request)).await.unwrap();
+        json_request(&stage.cluster, node, "/v1/leases", token, Some(&lease_request)).await.unwrap();
     assert_eq!(status, 200, "{issued}");
     let text = |name: &str| issued[name].as_str().unwrap().to_owned();
     let login = Login { version: 0, username: text("username"), password: text("password") };
@@ -106,10 +106,11 @@ async fn pipeline_lease_is_revoked_with_its_task_despite_leader_failure() {
         ("another identity", json!({ "target": TARGET, "role": GROUP, "task": "t", "identity": "other" })),
         ("another role", json!({ "target": TARGET, "role": "postgres", "task": "t" })),
     ] {
-        let (status, refused) = ask(&stage.cluster, node, "/v1/leases", token, Some(&body)).await.unwrap();
+        let (status, refused) =
+            json_request(&stage.cluster, node, "/v1/leases", token, Some(&body)).await.unwrap();
         assert_eq!(status, 403, "{what}: {refused}");
     }
-    let (status, _) = ask(&stage.cluster, node, "/v1/credentials", token, None).await.unwrap();
+    let (status, _) = json_request(&stage.cluster, node, "/v1/credentials", token, None).await.unwrap();
     assert_eq!(status, 403, "the token cannot list credentials");
 
     stage.cluster.kill_node(node);
@@ -117,7 +118,7 @@ async fn pipeline_lease_is_revoked_with_its_task_despite_leader_failure() {
     let task_ended_at = Instant::now();
     let done = json!({ "task": "nightly-2031", "reason": "the report is written" });
     eventually("the request to end the task to be accepted", WITHIN, async || {
-        match ask(&stage.cluster, new_leader, "/v1/leases/end", token, Some(&done)).await {
+        match json_request(&stage.cluster, new_leader, "/v1/leases/end", token, Some(&done)).await {
             Ok((204, _)) => Ok(()),
             other => Err(format!("{other:?}")),
         }
@@ -130,7 +131,7 @@ async fn pipeline_lease_is_revoked_with_its_task_despite_leader_failure() {
         if roles == ROLES { Ok(()) } else { Err(format!("{roles:?}")) }
     })
     .await;
-    assert!(!alive(&session).await, "the lease's session was terminated");
+    assert!(!is_session_alive(&session).await, "the lease's session was terminated");
 
     let issued: Vec<_> = stage.audit(&format!("identity/{IDENTITY}")).await;
     let issued = issued.iter().filter(|record| record.action == "lease.issue" && record.refused.is_empty());

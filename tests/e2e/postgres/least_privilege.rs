@@ -3,13 +3,13 @@
 use std::time::{Duration, Instant};
 
 use api::v1;
-use harness::{Setup as ClusterSetup, cluster::revolve, eventually, http::visit, surroundings};
+use harness::{Setup as ClusterSetup, cluster::revolve, eventually, http::get_with_headers, surroundings};
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer as Authority, KeyPair, SanType};
 use serde_json::json;
 
 use harness::stage::{
-    CREDENTIAL, GROUP, Issuer, LOOPBACK, Login, ROTATOR_PASSWORD, Setup, Stage, TARGET, WITHIN, alive,
-    alternating_users, credential, no_overlap, schedule,
+    CREDENTIAL, GROUP, Issuer, LOOPBACK, Login, ROTATOR_PASSWORD, Setup, Stage, TARGET, WITHIN,
+    alternating_users, credential, is_session_alive, no_overlap, schedule,
 };
 
 const IDENTITY: &str = "nightly-report";
@@ -35,7 +35,7 @@ fn template(role: &str) -> v1::LeaseTemplate {
 
 /// Starts a fixture in which the identity may lease two roles.
 async fn start_fixture() -> Stage {
-    let stage = Stage::bare(Setup::default()).await;
+    let stage = Stage::start_empty(Setup::default()).await;
     let create = format!("CREATE ROLE {WRITERS}; GRANT {WRITERS} TO revolve WITH ADMIN OPTION");
     stage.postgres.admin().await.batch_execute(&create).await.unwrap();
     declare(
@@ -53,7 +53,7 @@ async fn start_fixture() -> Stage {
 
 async fn declare(stage: &Stage, resources: Vec<v1::Resource>) {
     stage
-        .asked("the declarations", async || {
+        .call_with_retry("the declarations", async || {
             let request = v1::ApplyRequest { resources: resources.clone(), ..Default::default() };
             stage.client.apply_resources(request).await
         })
@@ -102,7 +102,7 @@ async fn workflow_has_only_the_logins_of_its_current_step() {
     assert_eq!((second.len(), second[0].role.as_str()), (1, WRITERS));
     assert!(login(&second[0]).works(&stage.postgres).await);
     assert_refused_in_time(&stage, &first, since).await;
-    eventually("the session to be terminated", WITHIN, async || !alive(&session).await).await;
+    eventually("the session to be terminated", WITHIN, async || !is_session_alive(&session).await).await;
     let early = stage.client.issue_lease(lease_request(GROUP)).await.unwrap_err();
     assert_eq!(
         early.refused().unwrap().code,
@@ -166,7 +166,7 @@ async fn locked_identity_is_refused_and_gets_new_logins_after_unlock() {
     stage.client.lock_identity(lock).await.unwrap();
     assert_refused_in_time(&stage, &standing, since).await;
     assert_refused_in_time(&stage, &leased, since).await;
-    eventually("the session to be terminated", WITHIN, async || !alive(&session).await).await;
+    eventually("the session to be terminated", WITHIN, async || !is_session_alive(&session).await).await;
     let refused = stage.client.issue_lease(lease_request(GROUP)).await.unwrap_err();
     assert_eq!(refused.refused().unwrap().code, "identity_locked");
 
@@ -198,7 +198,7 @@ async fn locked_identity_is_refused_and_gets_new_logins_after_unlock() {
 async fn users_sign_in_with_oidc_and_get_their_groups_role() {
     let provider = Issuer::start().await;
     let setup = ClusterSetup { configuration: LOOPBACK.to_owned(), ..ClusterSetup::default() };
-    let stage = Stage::bare(Setup { cluster: setup, ..Setup::default() }).await;
+    let stage = Stage::start_empty(Setup { cluster: setup, ..Setup::default() }).await;
     let sign_in = v1::SignIn {
         name: "corp".into(),
         issuer: provider.name(),
@@ -217,12 +217,12 @@ async fn users_sign_in_with_oidc_and_get_their_groups_role() {
     let claims = |groups: &str| {
         [("aud", json!("revolve-cli")), ("email", json!("ann@corp.example")), ("groups", json!([groups]))]
     };
-    provider.signs_in(&claims("guests"));
+    provider.enable_sign_in(&claims("guests"));
     let unauthorized = run(&["login"]).await;
     let message = String::from_utf8_lossy(&unauthorized.stderr).into_owned();
     assert!(!unauthorized.status.success() && message.contains("none of the groups"), "{message}");
 
-    provider.signs_in(&claims("platform"));
+    provider.enable_sign_in(&claims("platform"));
     let signed_in = run(&["login"]).await;
     let message = String::from_utf8_lossy(&signed_in.stderr).into_owned();
     assert!(signed_in.status.success() && message.contains("WDJB-MJHT"), "{message}");
@@ -244,20 +244,20 @@ async fn sign_in_with_a_browser(cluster: &harness::Cluster) {
         let kept = line(head, "set-cookie").unwrap_or_else(|| panic!("no cookie: {head}"));
         format!("Cookie: {}\r\n", kept.split(';').next().unwrap_or_default())
     };
-    let (code, head, _) = visit(cluster, 1, "/ui/sign-in/corp?next=/ui/cluster", "").await;
+    let (code, head, _) = get_with_headers(cluster, 1, "/ui/sign-in/corp?next=/ui/cluster", "").await;
     let provider = line(&head, "location").unwrap_or_default();
     assert!(code == 303 && provider.contains("code_challenge_method=S256"), "{code} {head}");
     let state = provider.split("state=").nth(1).and_then(|rest| rest.split('&').next()).unwrap();
     let back = format!("/ui/sign-in?code=c&state={state}");
-    assert_eq!(visit(cluster, 1, &back, "").await.0, 400, "in another browser");
+    assert_eq!(get_with_headers(cluster, 1, &back, "").await.0, 400, "in another browser");
     assert_eq!(
-        visit(cluster, 1, "/ui/sign-in?code=c&state=x", &cookie(&head)).await.0,
+        get_with_headers(cluster, 1, "/ui/sign-in?code=c&state=x", &cookie(&head)).await.0,
         400,
         "for another sign-in"
     );
-    let (code, head, page) = visit(cluster, 1, &back, &cookie(&head)).await;
+    let (code, head, page) = get_with_headers(cluster, 1, &back, &cookie(&head)).await;
     assert_eq!(code, 200, "{page}");
-    let (code, _, page) = visit(cluster, 1, "/ui/cluster", &cookie(&head)).await;
+    let (code, _, page) = get_with_headers(cluster, 1, "/ui/cluster", &cookie(&head)).await;
     assert!(code == 200 && page.contains("ann@corp.example (auditor)"), "{code} {page}");
 }
 
@@ -265,7 +265,7 @@ async fn sign_in_with_a_browser(cluster: &harness::Cluster) {
 async fn workload_authenticates_with_a_certificate_from_an_external_ca() {
     const SPIFFE_ID: &str = "spiffe://corp/reports";
     let setup = ClusterSetup { mutual_tls: true, ..ClusterSetup::default() };
-    let stage = Stage::bare(Setup { cluster: setup, ..Setup::default() }).await;
+    let stage = Stage::start_empty(Setup { cluster: setup, ..Setup::default() }).await;
     let key = KeyPair::generate().unwrap();
     let mut params = CertificateParams::default();
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -364,5 +364,5 @@ async fn manual_changes_raise_findings_and_locks_revoke_unrotated_logins() {
     for login in &logins {
         assert_refused_in_time(&stage, login, since).await;
     }
-    eventually("the session to be terminated", WITHIN, async || !alive(&session).await).await;
+    eventually("the session to be terminated", WITHIN, async || !is_session_alive(&session).await).await;
 }

@@ -4,7 +4,10 @@
 use harness::proxy::Reply;
 use model::resource::credential::Strategy;
 
-use harness::stage::{Setup, Stage, Witness, alternating_users, no_overlap, passages, single_user, told};
+use harness::stage::{
+    PasswordMonitor, Setup, Stage, alternating_users, count_history_entries, describe_rotation, no_overlap,
+    single_user,
+};
 
 #[tokio::test]
 async fn unconfirmed_single_user_change_is_probed_not_repeated() {
@@ -21,21 +24,36 @@ async fn rotate_with_lost_reply(strategy: &Strategy, changed_role: &str) {
     let stage = Stage::start(setup, strategy, no_overlap()).await;
     let first = stage.secret().await;
     let statement = format!("ALTER ROLE \"{changed_role}\" LOGIN PASSWORD");
-    let before = stage.postgres.logged(&statement);
-    let witness = Witness::begin(&stage.postgres).await;
+    let before = stage.postgres.count_in_log(&statement);
+    let witness = PasswordMonitor::start(&stage.postgres).await;
 
     stage.proxy().lose_reply(&statement, Reply::Committed);
     let rotation = stage.rotate().await;
 
-    assert_eq!(stage.proxy().lost(), 1);
-    assert_eq!(passages(&rotation, "install", "outcome unknown"), 1, "{}", told(&rotation));
-    assert_eq!(passages(&rotation, "uncertain", "candidate live"), 1, "{}", told(&rotation));
-    assert_eq!(passages(&rotation, "prepare", "candidate sealed"), 1, "{}", told(&rotation));
-    assert_eq!(stage.postgres.logged(&statement), before + 1, "the role was changed once");
+    assert_eq!(stage.proxy().lost_replies(), 1);
+    assert_eq!(
+        count_history_entries(&rotation, "install", "outcome unknown"),
+        1,
+        "{}",
+        describe_rotation(&rotation)
+    );
+    assert_eq!(
+        count_history_entries(&rotation, "uncertain", "candidate live"),
+        1,
+        "{}",
+        describe_rotation(&rotation)
+    );
+    assert_eq!(
+        count_history_entries(&rotation, "prepare", "candidate sealed"),
+        1,
+        "{}",
+        describe_rotation(&rotation)
+    );
+    assert_eq!(stage.postgres.count_in_log(&statement), before + 1, "the role was changed once");
     let second = stage.secret().await;
     assert_eq!(second.version, first.version + 1, "there is one new version");
     assert_eq!(stage.versions().await, [(1, "destroyed".into()), (2, "active".into())]);
     assert!(!first.works(&stage.postgres).await);
-    witness.confirm(&stage.postgres, &[first, second]).await;
+    witness.stop_and_verify(&stage.postgres, &[first, second]).await;
     stage.assert_only_expected_roles_and_one_live_password().await;
 }

@@ -1,10 +1,10 @@
 //! A target is moved to another address while its logins still work on the old server.
 
 use client::v1;
-use harness::stage::break_glass::{People, ended};
+use harness::stage::break_glass::{People, wait_for_grant_end};
 use harness::stage::revocation::revoke;
 use harness::stage::{
-    GROUP, ROTATOR, ROTATOR_PASSWORD, Setup, Stage, TARGET, WITHIN, alive, no_overlap, single_user,
+    GROUP, ROTATOR, ROTATOR_PASSWORD, Setup, Stage, TARGET, WITHIN, is_session_alive, no_overlap, single_user,
 };
 use harness::{Postgres, Proxy, eventually};
 
@@ -37,20 +37,22 @@ async fn first_version(stage: &Stage) -> v1::Version {
 #[tokio::test]
 async fn revocation_and_grant_termination_reach_the_old_server() {
     let stage = start_single_node().await;
-    let people = People::of(&stage).await;
-    let ((grant, temporary), leaked) = (people.granted(3_600_000).await, stage.secret().await);
+    let people = People::create(&stage).await;
+    let ((grant, temporary), leaked) = (people.activate_grant(3_600_000).await, stage.secret().await);
     let sessions = [temporary.session(&stage.postgres).await, leaked.session(&stage.postgres).await];
     let new_server = move_to_new_server(&stage).await;
 
     revoke(&stage, "key-compromise", 60_000).await;
     eventually("the refusal to be proven", WITHIN, async || first_version(&stage).await.refused_ms > 0).await;
-    assert!(!leaked.works(&stage.postgres).await && !alive(&sessions[1]).await);
+    assert!(!leaked.works(&stage.postgres).await && !is_session_alive(&sessions[1]).await);
     eventually("the replacement", WITHIN, async || stage.credential().await.current_version == 2).await;
     assert!(stage.secret().await.works(&new_server).await);
 
     stage.client.end_grant(v1::EndGrantRequest { id: grant.clone(), reason: "done".into() }).await.unwrap();
-    ended(&stage, &people.bob, &grant).await;
-    assert!(!alive(&sessions[0]).await && !stage.postgres.roles().await.contains(&temporary.username));
+    wait_for_grant_end(&stage, &people.bob, &grant).await;
+    assert!(
+        !is_session_alive(&sessions[0]).await && !stage.postgres.roles().await.contains(&temporary.username)
+    );
 }
 
 #[tokio::test]
@@ -72,7 +74,7 @@ async fn retirement_stays_unproven_until_an_unreachable_old_server_is_forgotten(
         first_version(&stage).await.state == "destroyed"
     })
     .await;
-    assert!(alive(&session).await, "the retries did not terminate the new version's sessions");
+    assert!(is_session_alive(&session).await, "the retries did not terminate the new version's sessions");
 }
 
 #[tokio::test]

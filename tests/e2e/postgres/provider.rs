@@ -25,19 +25,25 @@ use model::{
 };
 use provider_sdk::Login;
 use secrecy::SecretString;
-use stage::{SOON, Stage, alive, certificate, class, note, perform, seen};
+use stage::{
+    POLL_TIMEOUT, ProviderFixture, expect_success, failure_class, is_session_alive, perform, probed_liveness,
+    self_signed_certificate,
+};
 use workers::task::{GrantContext, OpenedVersion, RotationContext, StepSubject};
 
 #[tokio::test]
 async fn alternating_users_overlap_until_the_old_one_is_retired_and_severed() {
-    let stage = Stage::new().await;
-    let run = stage.alternating();
-    let first = stage.introduced(&run, None, 1).await;
+    let stage = ProviderFixture::new().await;
+    let run = stage.alternating_rotation();
+    let first = stage.publish_version(&run, None, 1).await;
     let old = stage.session(&first).await;
-    let second = stage.introduced(&run, Some(&first), 2).await;
+    let second = stage.publish_version(&run, Some(&first), 2).await;
     assert_eq!((first.login.principal.as_str(), second.login.principal.as_str()), ("app_a", "app_b"));
     let new = stage.session(&second).await;
-    assert!(alive(&old).await && alive(&new).await, "both sessions work during the overlap");
+    assert!(
+        is_session_alive(&old).await && is_session_alive(&new).await,
+        "both sessions work during the overlap"
+    );
 
     let retirement = RotationContext {
         candidate: Some(second.clone()),
@@ -48,24 +54,24 @@ async fn alternating_users_overlap_until_the_old_one_is_retired_and_severed() {
     };
     let live = stage.perform(Step::ProveRefused, &retirement).await;
     assert!(matches!(live, StepOutcome::StillLive { .. }), "{live:?}");
-    note(&stage.perform(Step::Retire, &retirement).await);
-    assert!(alive(&old).await, "PostgreSQL keeps sessions when a role is disabled");
-    assert_eq!(note(&stage.perform(Step::Sever, &retirement).await), "1 session cut");
-    assert!(!alive(&old).await);
-    note(&stage.perform(Step::ProveRefused, &retirement).await);
+    expect_success(&stage.perform(Step::Retire, &retirement).await);
+    assert!(is_session_alive(&old).await, "PostgreSQL keeps sessions when a role is disabled");
+    assert_eq!(expect_success(&stage.perform(Step::Sever, &retirement).await), "1 session cut");
+    assert!(!is_session_alive(&old).await);
+    expect_success(&stage.perform(Step::ProveRefused, &retirement).await);
     for step in [Step::Install, Step::Verify, Step::Publish, Step::Retire, Step::Sever, Step::ProveRefused] {
-        note(&stage.perform(step, &retirement).await);
+        expect_success(&stage.perform(step, &retirement).await);
     }
-    assert!(alive(&new).await, "repeating a step is harmless");
+    assert!(is_session_alive(&new).await, "repeating a step is harmless");
 }
 
 #[tokio::test]
 async fn single_user_gets_a_new_password_and_old_sessions_are_terminated() {
-    let stage = Stage::new().await;
-    let run = stage.single();
-    let first = stage.introduced(&run, None, 1).await;
+    let stage = ProviderFixture::new().await;
+    let run = stage.single_user_rotation();
+    let first = stage.publish_version(&run, None, 1).await;
     let old = stage.session(&first).await;
-    let second = stage.introduced(&run, Some(&first), 2).await;
+    let second = stage.publish_version(&run, Some(&first), 2).await;
     let retirement = RotationContext {
         candidate: Some(second.clone()),
         current: Some(first.clone()),
@@ -73,60 +79,67 @@ async fn single_user_gets_a_new_password_and_old_sessions_are_terminated() {
         survivor: Some(second.clone()),
         ..run.clone()
     };
-    note(&stage.perform(Step::Retire, &retirement).await);
-    assert_eq!(note(&stage.perform(Step::Sever, &retirement).await), "1 session cut");
-    assert!(!alive(&old).await);
-    note(&stage.perform(Step::ProveRefused, &retirement).await);
+    expect_success(&stage.perform(Step::Retire, &retirement).await);
+    assert_eq!(expect_success(&stage.perform(Step::Sever, &retirement).await), "1 session cut");
+    assert!(!is_session_alive(&old).await);
+    expect_success(&stage.perform(Step::ProveRefused, &retirement).await);
     stage.session(&second).await;
 
     // A revocation leaves no working version, and the next install enables the role again.
     let revoked = RotationContext { retiring: vec![second.clone()], survivor: None, ..run.clone() };
     for step in [Step::Retire, Step::Sever, Step::ProveRefused] {
-        note(&stage.perform(step, &revoked).await);
+        expect_success(&stage.perform(step, &revoked).await);
     }
-    let third = stage.introduced(&run, None, 3).await;
-    assert!(alive(&stage.session(&third).await).await);
+    let third = stage.publish_version(&run, None, 3).await;
+    assert!(is_session_alive(&stage.session(&third).await).await);
 }
 
 #[tokio::test]
 async fn lost_reply_gives_an_unknown_outcome_that_a_probe_resolves() {
-    let stage = Stage::new().await;
-    let run = stage.single();
-    let first = stage.introduced(&run, None, 1).await;
-    let second = stage.prepared(&run, Some(&first), 2).await;
+    let stage = ProviderFixture::new().await;
+    let run = stage.single_user_rotation();
+    let first = stage.publish_version(&run, None, 1).await;
+    let second = stage.prepare_version(&run, Some(&first), 2).await;
     let install = RotationContext { candidate: Some(second), current: Some(first), ..run };
     stage.proxy.lose_reply("ALTER ROLE", Reply::Committed);
     let outcome = stage.perform(Step::Install, &install).await;
     assert!(matches!(outcome, StepOutcome::Unknown { .. }), "{outcome:?}");
-    assert_eq!(stage.proxy.lost(), 1);
+    assert_eq!(stage.proxy.lost_replies(), 1);
     let probed = stage.perform(Step::Probe, &install).await;
-    assert_eq!(seen(&probed), (Liveness::Live, Liveness::Refused));
-    note(&stage.perform(Step::Install, &install).await);
+    assert_eq!(probed_liveness(&probed), (Liveness::Live, Liveness::Refused));
+    expect_success(&stage.perform(Step::Install, &install).await);
 }
 
 #[tokio::test]
 async fn steps_against_an_unreachable_server_fail_as_unreachable() {
-    let stage = Stage::new().await;
-    let run = stage.single();
-    let first = stage.introduced(&run, None, 1).await;
+    let stage = ProviderFixture::new().await;
+    let run = stage.single_user_rotation();
+    let first = stage.publish_version(&run, None, 1).await;
     let install = RotationContext { candidate: Some(first.clone()), retiring: vec![first], ..run };
     stage.proxy.refuse();
     stage.proxy.cut_all();
     for step in [Step::Install, Step::Verify, Step::Retire, Step::Sever, Step::ProveRefused] {
-        assert_eq!(class(&stage.perform(step, &install).await), FailureClass::Unreachable, "{step:?}");
+        assert_eq!(
+            failure_class(&stage.perform(step, &install).await),
+            FailureClass::Unreachable,
+            "{step:?}"
+        );
     }
-    assert_eq!(seen(&stage.perform(Step::Probe, &install).await), (Liveness::Unknown, Liveness::Absent));
+    assert_eq!(
+        probed_liveness(&stage.perform(Step::Probe, &install).await),
+        (Liveness::Unknown, Liveness::Absent)
+    );
     stage.proxy.blackhole();
-    assert_eq!(class(&stage.perform(Step::Install, &install).await), FailureClass::Unreachable);
+    assert_eq!(failure_class(&stage.perform(Step::Install, &install).await), FailureClass::Unreachable);
     stage.proxy.pass();
-    note(&stage.perform(Step::Install, &install).await);
+    expect_success(&stage.perform(Step::Install, &install).await);
 }
 
 #[tokio::test]
 async fn missing_privileges_are_reported_before_any_change() {
-    let stage = Stage::new().await;
-    let run = stage.alternating();
-    let candidate = stage.prepared(&run, None, 1).await;
+    let stage = ProviderFixture::new().await;
+    let run = stage.alternating_rotation();
+    let candidate = stage.prepare_version(&run, None, 1).await;
     let install = RotationContext { candidate: Some(candidate), ..run };
     let admin = stage.postgres.admin().await;
     for (break_sql, expected_message, repair) in [
@@ -163,40 +176,40 @@ async fn missing_privileges_are_reported_before_any_change() {
         assert!(failure.message.contains(expected_message), "{break_sql}: {failure:?}");
         admin.batch_execute(repair).await.unwrap();
     }
-    note(&stage.perform(Step::Install, &install).await);
+    expect_success(&stage.perform(Step::Install, &install).await);
 
     let mut wrong = stage.task(Step::Install, StepSubject::Rotation(install));
     wrong.access = Some(SecretString::from("wrong").into());
-    assert_eq!(class(&perform(&wrong).await), FailureClass::WrongCredential);
+    assert_eq!(failure_class(&perform(&wrong).await), FailureClass::WrongCredential);
 }
 
 #[tokio::test]
 async fn server_that_ignores_passwords_proves_nothing() {
-    let stage = Stage::new().await;
-    let run = stage.single();
-    let first = stage.introduced(&run, None, 1).await;
+    let stage = ProviderFixture::new().await;
+    let run = stage.single_user_rotation();
+    let first = stage.publish_version(&run, None, 1).await;
     let both = RotationContext { candidate: Some(first.clone()), retiring: vec![first], ..run };
 
-    stage.rule("host all app 127.0.0.1/32 trust").await;
+    stage.prepend_hba_rule("host all app 127.0.0.1/32 trust").await;
     for step in [Step::Install, Step::Verify] {
         let outcome = stage.perform(step, &both).await;
-        assert_eq!(class(&outcome), FailureClass::Permanent, "{outcome:?}");
+        assert_eq!(failure_class(&outcome), FailureClass::Permanent, "{outcome:?}");
         assert!(format!("{outcome:?}").contains("accepts any password"), "{outcome:?}");
     }
     // A rejection based on the client's address says nothing about the password.
-    stage.rule("host all app 127.0.0.1/32 reject").await;
+    stage.prepend_hba_rule("host all app 127.0.0.1/32 reject").await;
     let outcome = stage.perform(Step::ProveRefused, &both).await;
-    assert_eq!(class(&outcome), FailureClass::RejectedByTarget, "{outcome:?}");
+    assert_eq!(failure_class(&outcome), FailureClass::RejectedByTarget, "{outcome:?}");
 }
 
 #[tokio::test]
 async fn tls_requires_a_verified_certificate_or_channel_binding() {
-    let stage = Stage::new().await;
-    let first = stage.introduced(&stage.single(), None, 1).await;
-    let both = RotationContext { candidate: Some(first), ..stage.single() };
-    let own = stage.speak_tls("localhost").await;
+    let stage = ProviderFixture::new().await;
+    let first = stage.publish_version(&stage.single_user_rotation(), None, 1).await;
+    let both = RotationContext { candidate: Some(first), ..stage.single_user_rotation() };
+    let own = stage.enable_tls("localhost").await;
     let foreign = stage.postgres.folder().join("foreign.pem");
-    std::fs::write(&foreign, certificate("localhost").0).unwrap();
+    std::fs::write(&foreign, self_signed_certificate("localhost").0).unwrap();
 
     let verified = async |host: &str, tls: &str, ca_file: Option<&Path>| {
         let mut task = stage.task(Step::Verify, StepSubject::Rotation(both.clone()));
@@ -207,28 +220,28 @@ async fn tls_requires_a_verified_certificate_or_channel_binding() {
         ca_file.map(|path| set("ca_file", path.to_str().unwrap()));
         perform(&task).await
     };
-    note(&verified("localhost", "verify", Some(&own)).await);
-    note(&verified("127.0.0.1", "require", None).await);
+    expect_success(&verified("localhost", "verify", Some(&own)).await);
+    expect_success(&verified("127.0.0.1", "require", None).await);
     for (host, ca_file) in [("127.0.0.1", &own), ("localhost", &foreign)] {
         let outcome = verified(host, "verify", Some(ca_file)).await;
-        assert_eq!(class(&outcome), FailureClass::Permanent, "{host}: {outcome:?}");
+        assert_eq!(failure_class(&outcome), FailureClass::Permanent, "{host}: {outcome:?}");
     }
-    stage.rule("hostnossl all app 127.0.0.1/32 reject").await;
+    stage.prepend_hba_rule("hostnossl all app 127.0.0.1/32 reject").await;
     let outcome = verified("localhost", "disable", None).await;
-    assert_eq!(class(&outcome), FailureClass::RejectedByTarget, "{outcome:?}");
-    note(&verified("localhost", "verify", Some(&own)).await);
+    assert_eq!(failure_class(&outcome), FailureClass::RejectedByTarget, "{outcome:?}");
+    expect_success(&verified("localhost", "verify", Some(&own)).await);
 
     // Channel binding needs SCRAM, so without it the server is not authenticated.
-    stage.rule("hostssl all app 127.0.0.1/32 password").await;
+    stage.prepend_hba_rule("hostssl all app 127.0.0.1/32 password").await;
     let outcome = verified("127.0.0.1", "require", None).await;
-    assert_eq!(class(&outcome), FailureClass::Permanent, "{outcome:?}");
+    assert_eq!(failure_class(&outcome), FailureClass::Permanent, "{outcome:?}");
 }
 
 #[tokio::test]
 async fn password_accepted_without_a_session_counts_as_live() {
-    let stage = Stage::new().await;
-    let run = stage.single();
-    let first = stage.introduced(&run, None, 1).await;
+    let stage = ProviderFixture::new().await;
+    let run = stage.single_user_rotation();
+    let first = stage.publish_version(&run, None, 1).await;
     let both = RotationContext { candidate: Some(first.clone()), retiring: vec![first], ..run };
     let admin = stage.postgres.admin().await;
     for (break_sql, repair) in [
@@ -241,48 +254,55 @@ async fn password_accepted_without_a_session_counts_as_live() {
         let outcome = stage.perform(Step::ProveRefused, &both).await;
         assert!(matches!(outcome, StepOutcome::StillLive { .. }), "{break_sql}: {outcome:?}");
         let verified = stage.perform(Step::Verify, &both).await;
-        assert!(note(&verified).contains("accepted"), "the password is still verified: {verified:?}");
+        assert!(
+            expect_success(&verified).contains("accepted"),
+            "the password is still verified: {verified:?}"
+        );
         admin.batch_execute(repair).await.unwrap();
     }
-    note(&stage.perform(Step::Verify, &both).await);
+    expect_success(&stage.perform(Step::Verify, &both).await);
 }
 
 #[tokio::test]
 async fn rotation_extends_an_expiring_password() {
-    let stage = Stage::new().await;
-    let run = stage.single();
+    let stage = ProviderFixture::new().await;
+    let run = stage.single_user_rotation();
     let admin = stage.postgres.admin().await;
     for expiry in ["2001-01-01", "2090-01-01"] {
         admin.batch_execute(&format!("ALTER ROLE app VALID UNTIL '{expiry}'")).await.unwrap();
-        let version = stage.prepared(&run, None, 1).await;
+        let version = stage.prepare_version(&run, None, 1).await;
         let run = RotationContext {
             candidate: Some(version),
             needed_until: Time(2_500_000_000_000),
             ..run.clone()
         };
-        let message = note(&stage.perform(Step::Install, &run).await).to_owned();
+        let message = expect_success(&stage.perform(Step::Install, &run).await).to_owned();
         assert_eq!(message.contains("valid until 2049-"), expiry == "2001-01-01", "{message}");
-        note(&stage.perform(Step::Verify, &run).await);
+        expect_success(&stage.perform(Step::Verify, &run).await);
     }
 }
 
 #[tokio::test]
 async fn passwords_are_sent_as_md5_or_plain_text_when_configured() {
-    let stage = Stage::new().await;
+    let stage = ProviderFixture::new().await;
     let admin = stage.postgres.admin().await;
     let stored = "SELECT left(rolpassword, 3) FROM pg_authid WHERE rolname = 'app'";
     admin.batch_execute("ALTER SYSTEM SET password_encryption = md5").await.unwrap();
-    stage.rule("host all app 127.0.0.1/32 md5").await;
-    let first = stage.introduced(&stage.single(), None, 1).await;
+    stage.prepend_hba_rule("host all app 127.0.0.1/32 md5").await;
+    let first = stage.publish_version(&stage.single_user_rotation(), None, 1).await;
     assert_eq!(admin.query_one(stored, &[]).await.unwrap().get::<_, String>(0), "md5");
 
     admin.batch_execute("ALTER SYSTEM SET password_encryption = 'scram-sha-256'").await.unwrap();
-    stage.rule("host all app 127.0.0.1/32 scram-sha-256").await;
-    let second = stage.prepared(&stage.single(), Some(&first), 2).await;
-    let run = RotationContext { candidate: Some(second.clone()), current: Some(first), ..stage.single() };
+    stage.prepend_hba_rule("host all app 127.0.0.1/32 scram-sha-256").await;
+    let second = stage.prepare_version(&stage.single_user_rotation(), Some(&first), 2).await;
+    let run = RotationContext {
+        candidate: Some(second.clone()),
+        current: Some(first),
+        ..stage.single_user_rotation()
+    };
     let mut task = stage.task(Step::Install, StepSubject::Rotation(run));
     task.target.params.insert("password_form".to_owned(), "plain".to_owned());
-    note(&perform(&task).await);
+    expect_success(&perform(&task).await);
     let password_canary = Canary::new("password", second.login.password());
     assert!(
         !canary::search(&[password_canary], stage.postgres.folder()).unwrap().is_empty(),
@@ -293,22 +313,22 @@ async fn passwords_are_sent_as_md5_or_plain_text_when_configured() {
 
 #[tokio::test]
 async fn open_transaction_does_not_block_retirement() {
-    let stage = Stage::new().await;
-    let run = stage.alternating();
-    let stolen = stage.introduced(&run, None, 1).await;
+    let stage = ProviderFixture::new().await;
+    let run = stage.alternating_rotation();
+    let stolen = stage.publish_version(&run, None, 1).await;
     let attacker = stage.session(&stolen).await;
     let (name, password) = (&stolen.login.principal, stolen.login.password());
     attacker.batch_execute(&format!("BEGIN; ALTER ROLE {name} PASSWORD '{password}'")).await.unwrap();
     let retirement = RotationContext { retiring: vec![stolen], ..run };
-    let message = note(&stage.perform(Step::Retire, &retirement).await).to_owned();
+    let message = expect_success(&stage.perform(Step::Retire, &retirement).await).to_owned();
     assert!(message.contains("1 sessions that kept it locked were terminated"), "{message}");
-    assert!(!alive(&attacker).await);
-    note(&stage.perform(Step::ProveRefused, &retirement).await);
+    assert!(!is_session_alive(&attacker).await);
+    expect_success(&stage.perform(Step::ProveRefused, &retirement).await);
 }
 
 #[tokio::test]
 async fn short_lock_timeout_does_not_carry_over_to_the_next_step() {
-    let stage = Stage::new().await;
+    let stage = ProviderFixture::new().await;
     let login = Login::new("revolve_bg_7_test", SecretString::from("of-the-temporary-user"));
     let valid_until = Time(4_000_000_000_000);
     let grant = GrantContext {
@@ -319,30 +339,30 @@ async fn short_lock_timeout_does_not_carry_over_to_the_next_step() {
         login: Some(login),
         valid_until,
     };
-    note(&stage.grant(Step::Install, &grant).await);
+    expect_success(&stage.perform_grant_step(Step::Install, &grant).await);
     // This step waits at most half a second for a lock, and the next step reuses its session.
-    note(&stage.grant(Step::Retire, &grant).await);
+    expect_success(&stage.perform_grant_step(Step::Retire, &grant).await);
     let (admin, witness) = (stage.postgres.admin().await, stage.postgres.admin().await);
     admin.batch_execute("BEGIN; LOCK TABLE pg_authid IN SHARE MODE").await.unwrap();
     let unlock = async {
         const WAITING: &str = "SELECT FROM pg_stat_activity \
             WHERE wait_event_type = 'Lock' AND query_start < clock_timestamp() - interval '1 s'";
-        eventually("the next step to wait longer for the lock", SOON, async || {
+        eventually("the next step to wait longer for the lock", POLL_TIMEOUT, async || {
             !witness.query(WAITING, &[]).await.unwrap().is_empty()
         })
         .await;
         admin.batch_execute("ROLLBACK").await.unwrap();
     };
-    let (installed, ()) = tokio::join!(stage.grant(Step::Install, &grant), unlock);
-    note(&installed);
+    let (installed, ()) = tokio::join!(stage.perform_grant_step(Step::Install, &grant), unlock);
+    expect_success(&installed);
 }
 
 #[tokio::test]
 async fn login_is_proven_refused_only_when_every_server_refuses_it() {
-    let stage = Stage::new().await;
-    let run = stage.single();
-    let version = stage.introduced(&run, None, 1).await;
-    let standby = stage.postgres.follow().await;
+    let stage = ProviderFixture::new().await;
+    let run = stage.single_user_rotation();
+    let version = stage.publish_version(&run, None, 1).await;
+    let standby = stage.postgres.start_standby().await;
     let session = standby.client("app", version.login.password(), "postgres").await.unwrap();
     standby.admin().await.batch_execute("SELECT pg_wal_replay_pause()").await.unwrap();
     let retirement = RotationContext { retiring: vec![version], ..run };
@@ -352,16 +372,16 @@ async fn login_is_proven_refused_only_when_every_server_refuses_it() {
         task.target.params.insert("standbys".to_owned(), place);
         task
     };
-    note(&perform(&both(Step::Retire)).await);
+    expect_success(&perform(&both(Step::Retire)).await);
     let live = perform(&both(Step::ProveRefused)).await;
     assert!(
         matches!(live, StepOutcome::StillLive { .. }),
         "the login works on the lagging standby: {live:?}"
     );
-    assert_eq!(note(&perform(&both(Step::Sever)).await), "1 session cut");
-    assert!(!alive(&session).await);
+    assert_eq!(expect_success(&perform(&both(Step::Sever)).await), "1 session cut");
+    assert!(!is_session_alive(&session).await);
     standby.admin().await.batch_execute("SELECT pg_wal_replay_resume()").await.unwrap();
-    eventually("the standby to refuse it too", SOON, async || {
+    eventually("the standby to refuse it too", POLL_TIMEOUT, async || {
         let outcome = perform(&both(Step::ProveRefused)).await;
         matches!(outcome, StepOutcome::Seen { note, .. } if note.contains(&standby.address().to_string()))
     })
@@ -370,7 +390,7 @@ async fn login_is_proven_refused_only_when_every_server_refuses_it() {
 
 #[tokio::test]
 async fn break_glass_objects_pass_to_the_role_without_exposing_privileges() {
-    let stage = Stage::new().await;
+    let stage = ProviderFixture::new().await;
     let admin = stage.postgres.admin().await;
     admin
         .batch_execute(
@@ -387,12 +407,13 @@ async fn break_glass_objects_pass_to_the_role_without_exposing_privileges() {
         login: None,
         valid_until: Time(4_000_000_000_000),
     };
-    let StepOutcome::Prepared { principal, sealed } = stage.grant(Step::Prepare, &grant).await else {
+    let StepOutcome::Prepared { principal, sealed } = stage.perform_grant_step(Step::Prepare, &grant).await
+    else {
         panic!()
     };
     let login = Login::new(principal, stage.key.open(&sealed, &associated::grant(GrantId(8))).unwrap());
     grant.login = Some(login.clone());
-    note(&stage.grant(Step::Install, &grant).await);
+    expect_success(&stage.perform_grant_step(Step::Install, &grant).await);
     let person = stage.session(&OpenedVersion { number: 1, login }).await;
     person
         .batch_execute(
@@ -402,9 +423,9 @@ async fn break_glass_objects_pass_to_the_role_without_exposing_privileges() {
         .await
         .unwrap();
     for step in [Step::Retire, Step::Sever, Step::ProveRefused] {
-        note(&stage.grant(step, &grant).await);
+        expect_success(&stage.perform_grant_step(step, &grant).await);
     }
-    let message = note(&stage.grant(Step::Remove, &grant).await).to_owned();
+    let message = expect_success(&stage.perform_grant_step(Step::Remove, &grant).await).to_owned();
     assert!(
         message.contains("function public.repair(text)") && message.contains("view public.recent"),
         "{message}"
@@ -426,7 +447,7 @@ async fn break_glass_objects_pass_to_the_role_without_exposing_privileges() {
 
 #[tokio::test]
 async fn overprivileged_roles_are_refused_for_break_glass() {
-    let stage = Stage::new().await;
+    let stage = ProviderFixture::new().await;
     let admin = stage.postgres.admin().await;
     for role in ["makers CREATEROLE", "machine IN ROLE pg_execute_server_program", "helpers IN ROLE revolve"]
     {
@@ -441,7 +462,7 @@ async fn overprivileged_roles_are_refused_for_break_glass() {
             login: Some(login),
             valid_until: Time(4_000_000_000_000),
         };
-        let outcome = stage.grant(Step::Install, &grant).await;
+        let outcome = stage.perform_grant_step(Step::Install, &grant).await;
         assert!(format!("{outcome:?}").contains("is not allowed for break-glass"), "{outcome:?}");
     }
     let mut target = stage.target.clone();
@@ -451,26 +472,26 @@ async fn overprivileged_roles_are_refused_for_break_glass() {
 
 #[tokio::test]
 async fn rollback_restores_the_old_password_and_keeps_its_sessions() {
-    let stage = Stage::new().await;
-    for run in [stage.single(), stage.alternating()] {
-        let first = stage.introduced(&run, None, 1).await;
+    let stage = ProviderFixture::new().await;
+    for run in [stage.single_user_rotation(), stage.alternating_rotation()] {
+        let first = stage.publish_version(&run, None, 1).await;
         let old = stage.session(&first).await;
-        let second = stage.introduced(&run, Some(&first), 2).await;
+        let second = stage.publish_version(&run, Some(&first), 2).await;
         let rollback = RotationContext { candidate: Some(second), current: Some(first.clone()), ..run };
         for _ in 0..2 {
-            note(&stage.perform(Step::Rollback, &rollback).await);
+            expect_success(&stage.perform(Step::Rollback, &rollback).await);
             assert_eq!(
-                seen(&stage.perform(Step::Probe, &rollback).await),
+                probed_liveness(&stage.perform(Step::Probe, &rollback).await),
                 (Liveness::Refused, Liveness::Live)
             );
         }
-        assert!(alive(&old).await);
+        assert!(is_session_alive(&old).await);
     }
 }
 
 #[tokio::test]
 async fn temporary_user_expires_on_the_server_and_its_objects_remain() {
-    let stage = Stage::new().await;
+    let stage = ProviderFixture::new().await;
     let admin = stage.postgres.admin().await;
     admin.batch_execute("CREATE DATABASE elsewhere").await.unwrap();
     for database in ["postgres", "elsewhere"] {
@@ -486,25 +507,25 @@ async fn temporary_user_expires_on_the_server_and_its_objects_remain() {
         login: None,
         valid_until: Time(4_000_000_000_000),
     };
-    let prepared = stage.grant(Step::Prepare, &grant).await;
+    let prepared = stage.perform_grant_step(Step::Prepare, &grant).await;
     let StepOutcome::Prepared { principal, sealed } = prepared else { panic!("{prepared:?}") };
     let password = stage.key.open(&sealed, &associated::grant(GrantId(7))).unwrap();
     let login = Login::new(principal.clone(), password);
     grant.login = Some(login.clone());
-    note(&stage.grant(Step::Install, &grant).await);
-    note(&stage.grant(Step::Install, &grant).await);
+    expect_success(&stage.perform_grant_step(Step::Install, &grant).await);
+    expect_success(&stage.perform_grant_step(Step::Install, &grant).await);
     let here = stage.session(&OpenedVersion { number: 1, login: login.clone() }).await;
     here.batch_execute("CREATE TABLE public.made_here ()").await.unwrap();
     let there = stage.postgres.client(&principal, login.password(), "elsewhere").await.unwrap();
     there.batch_execute("CREATE TABLE public.made_there ()").await.unwrap();
 
-    note(&stage.grant(Step::Retire, &grant).await);
-    assert_eq!(note(&stage.grant(Step::Sever, &grant).await), "2 sessions cut");
-    assert!(!alive(&here).await && !alive(&there).await);
+    expect_success(&stage.perform_grant_step(Step::Retire, &grant).await);
+    assert_eq!(expect_success(&stage.perform_grant_step(Step::Sever, &grant).await), "2 sessions cut");
+    assert!(!is_session_alive(&here).await && !is_session_alive(&there).await);
     for step in
         [Step::ProveRefused, Step::Remove, Step::Remove, Step::Retire, Step::Sever, Step::ProveRefused]
     {
-        note(&stage.grant(step, &grant).await);
+        expect_success(&stage.perform_grant_step(step, &grant).await);
     }
     assert!(!stage.postgres.roles().await.contains(&principal));
     let kept = "SELECT count(*) FROM pg_tables WHERE tablename = 'made_here'";
@@ -514,22 +535,22 @@ async fn temporary_user_expires_on_the_server_and_its_objects_remain() {
     let clock = "SELECT (extract(epoch FROM clock_timestamp()) * 1000)::bigint + 1500";
     let soon: i64 = admin.query_one(clock, &[]).await.unwrap().get(0);
     grant.valid_until = Time(soon.unsigned_abs());
-    note(&stage.grant(Step::Install, &grant).await);
-    eventually("the temporary user to be refused", SOON, async || {
-        matches!(stage.grant(Step::ProveRefused, &grant).await, StepOutcome::Done { .. })
+    expect_success(&stage.perform_grant_step(Step::Install, &grant).await);
+    eventually("the temporary user to be refused", POLL_TIMEOUT, async || {
+        matches!(stage.perform_grant_step(Step::ProveRefused, &grant).await, StepOutcome::Done { .. })
     })
     .await;
     let other = GrantContext { login: Some(Login::new("app", SecretString::from("x"))), ..grant };
-    assert_eq!(class(&stage.grant(Step::Remove, &other).await), FailureClass::Permanent);
+    assert_eq!(failure_class(&stage.perform_grant_step(Step::Remove, &other).await), FailureClass::Permanent);
     assert!(stage.postgres.roles().await.contains(&"app".to_owned()));
 }
 
 #[tokio::test]
 async fn no_password_reaches_the_servers_log() {
-    let stage = Stage::new().await;
-    let run = stage.single();
-    let first = stage.introduced(&run, None, 1).await;
-    let second = stage.introduced(&run, Some(&first), 2).await;
+    let stage = ProviderFixture::new().await;
+    let run = stage.single_user_rotation();
+    let first = stage.publish_version(&run, None, 1).await;
+    let second = stage.publish_version(&run, Some(&first), 2).await;
     let canaries = [&first, &second].map(|version| Canary::new("password", version.login.password()));
     // The server logs every statement.
     let found = canary::search(&canaries, stage.postgres.folder()).unwrap();

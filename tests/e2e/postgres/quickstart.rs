@@ -4,7 +4,7 @@ use std::{fs, path::PathBuf, process::Command};
 
 use harness::{
     Postgres,
-    console::{Typed, blocks, commands},
+    console::{ConsoleCommand, blocks, commands},
     dev::Dev,
     surroundings,
 };
@@ -20,7 +20,7 @@ async fn the_quickstart_runs_as_written() {
     let dev = Dev::start(&[]).await;
     let workdir = create_workdir(&postgres);
     for typed in blocks(README, "quickstart").into_iter().flat_map(commands) {
-        let Typed { command, code, output: expected, .. } = typed;
+        let ConsoleCommand { command, code, output: expected, .. } = typed;
         let output = Command::new("sh")
             .args(["-c", &command])
             .current_dir(workdir.path())

@@ -54,11 +54,11 @@ async fn a_role_is_narrowed_to_what_its_leases_have_used() {
 async fn start_fixture() -> Stage {
     let limits = vec![("watch_every_ms".to_owned(), 1_000)];
     let cluster = harness::Setup { nodes: 1, limits, ..harness::Setup::default() };
-    let mut stage = Stage::bare(Setup { cluster, ..Setup::default() }).await;
+    let mut stage = Stage::start_empty(Setup { cluster, ..Setup::default() }).await;
     let preload = "ALTER SYSTEM SET shared_preload_libraries = 'pg_stat_statements'";
     stage.postgres.admin().await.batch_execute(preload).await.unwrap();
     stage.postgres.stop().await;
-    stage.postgres.start_again().await;
+    stage.postgres.start_existing().await;
     let admin = stage.postgres.admin().await;
     let tables = format!(
         "CREATE EXTENSION pg_stat_statements; CREATE SCHEMA shop; \
@@ -87,7 +87,7 @@ async fn start_fixture() -> Stage {
     eventually("the rollbacks of the setup to be counted", WITHIN, async || {
         let query = "SELECT xact_rollback FROM pg_stat_database WHERE datname = current_database()";
         let counted: i64 = stage.postgres.admin().await.query_one(query, &[]).await.unwrap().get(0);
-        usize::try_from(counted).unwrap() >= stage.postgres.logged("ROLLBACK")
+        usize::try_from(counted).unwrap() >= stage.postgres.count_in_log("ROLLBACK")
     })
     .await;
     stage

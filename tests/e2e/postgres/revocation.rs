@@ -3,7 +3,7 @@
 use client::v1;
 use harness::eventually;
 
-use harness::stage::revocation::{receipt, revoke, seen};
+use harness::stage::revocation::{receipt, revoke, wait_for_revocation_state};
 use harness::stage::{Consumer, Setup, Stage, WITHIN, alternating_users};
 
 /// Long enough for connected consumers to acknowledge on a busy host, and short enough to wait for another to become overdue.
@@ -19,44 +19,51 @@ async fn revocation_stays_open_until_the_offline_consumer_acknowledges() {
     let session = compromised.session(&stage.postgres).await;
 
     let id = revoke(&stage, "key-compromise", ACK_WITHIN_MS).await;
-    let status = seen(&stage, &id, "two of three have enforced it and one is overdue", |status| {
-        let states = |name: &str| receipt(status, name).map(|row| (row.enforced, row.overdue));
-        states("api") == Some((true, false))
-            && states("worker") == Some((true, false))
-            && states("batch") == Some((false, true))
-    })
+    let status = wait_for_revocation_state(
+        &stage,
+        &id,
+        "two of three have enforced it and one is overdue",
+        |status| {
+            let states = |name: &str| receipt(status, name).map(|row| (row.enforced, row.overdue));
+            states("api") == Some((true, false))
+                && states("worker") == Some((true, false))
+                && states("batch") == Some((false, true))
+        },
+    )
     .await;
     assert!(!status.revocation.unwrap().acked);
-    assert!(!receipt(&seen(&stage, &id, "any", |_| true).await, "batch").unwrap().delivered);
+    assert!(
+        !receipt(&wait_for_revocation_state(&stage, &id, "any", |_| true).await, "batch").unwrap().delivered
+    );
 
-    let status = seen(&stage, &id, "the refusal is proven", |status| {
+    let status = wait_for_revocation_state(&stage, &id, "the refusal is proven", |status| {
         status.evidence.iter().all(|row| row.refused_ms > 0)
     })
     .await;
     assert_eq!(status.evidence.len(), 1);
     assert!(!compromised.works(&stage.postgres).await);
-    assert!(!harness::stage::alive(&session).await);
+    assert!(!harness::stage::is_session_alive(&session).await);
 
     let leader = stage.cluster.leader().await;
     stage.cluster.kill_node(leader);
     stage.cluster.leader().await;
-    let after = seen(&stage, &id, "any", |_| true).await;
+    let after = wait_for_revocation_state(&stage, &id, "any", |_| true).await;
     assert!(receipt(&after, "api").unwrap().enforced, "receipts are not lost with the leader");
     assert!(!after.revocation.unwrap().acked);
 
     let batch = Consumer::follow(&batch);
-    let closed = seen(&stage, &id, "acknowledged by all", |status| {
+    let closed = wait_for_revocation_state(&stage, &id, "acknowledged by all", |status| {
         status.revocation.as_ref().is_some_and(|row| row.acked)
     })
     .await;
     assert!(receipt(&closed, "batch").unwrap().enforced);
     let repair = stage.rotations().await.remove(0);
-    stage.settled(&repair.id).await;
+    stage.wait_until_settled(&repair.id).await;
     let current = stage.credential().await.current_version;
     assert!(current > compromised.version, "a new version replaced the compromised one");
     eventually("all consumers to receive the same events", WITHIN, async || {
         let seen = [&api, &worker, &batch].map(|consumer| {
-            consumer.seen().iter().map(|event| (event.revision, event.version)).collect::<Vec<_>>()
+            consumer.received_events().iter().map(|event| (event.revision, event.version)).collect::<Vec<_>>()
         });
         if seen[0].len() >= 2 && seen.iter().all(|one| *one == seen[0]) { Ok(()) } else { Err(seen) }
     })

@@ -59,7 +59,7 @@ async fn consumers_move_in_turn_and_the_shared_login_is_revoked_last() {
     fixture.stage.cluster.kill_node(leader);
     let client = fixture.stage.cluster.client(fs::read_to_string(fixture.token("batch")).unwrap().into());
     let request = || v1::GetSecretRequest { credential: "orders-db-batch".into() };
-    fixture.stage.asked("the new login", async || client.get_secret(request()).await).await;
+    fixture.stage.call_with_retry("the new login", async || client.get_secret(request()).await).await;
     wait_for_stderr(&split, "2 of 2: waiting for `batch` to acknowledge").await;
     assert!(shared.works(&fixture.stage.postgres).await);
 

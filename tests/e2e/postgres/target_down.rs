@@ -5,8 +5,8 @@ use client::v1;
 use harness::eventually;
 
 use harness::stage::{
-    ROTATOR, ROTATOR_PASSWORD, Setup, Stage, WITHIN, Witness, alternating_users, no_overlap, single_user,
-    told,
+    PasswordMonitor, ROTATOR, ROTATOR_PASSWORD, Setup, Stage, WITHIN, alternating_users, describe_rotation,
+    no_overlap, single_user,
 };
 
 #[tokio::test]
@@ -22,9 +22,11 @@ async fn unreachable_target_is_retried_with_backoff_across_a_leader_change() {
                 && run.history.last().is_some_and(|last| run.not_before_ms > last.at_ms)
         }
     };
-    let first = stage.seen(&id, "a failed attempt", backing_off(1)).await;
+    let first = stage.wait_for_rotation_state(&id, "a failed attempt", backing_off(1)).await;
     // Wait for two more failures. Each doubles the delay, which is more than jitter can hide.
-    let before = stage.seen(&id, "more failed attempts", backing_off(first.failed_attempts + 2)).await;
+    let before = stage
+        .wait_for_rotation_state(&id, "more failed attempts", backing_off(first.failed_attempts + 2))
+        .await;
     let (short, long) = (backoff_ms(&first), backoff_ms(&before));
     assert!(long > short, "the delay should grow: {short} ms, then {long} ms");
     let failing = stage.status().await.failing;
@@ -34,11 +36,17 @@ async fn unreachable_target_is_retried_with_backoff_across_a_leader_change() {
     stage.cluster.kill_node(leader);
     assert_ne!(stage.cluster.leader().await, leader);
     let kept = stage.rotation(&id).await;
-    assert!(kept.failed_attempts >= before.failed_attempts, "the counter was reset: {}", told(&kept));
-    stage.seen(&id, "one more failed attempt", backing_off(kept.failed_attempts + 1)).await;
+    assert!(
+        kept.failed_attempts >= before.failed_attempts,
+        "the counter was reset: {}",
+        describe_rotation(&kept)
+    );
+    stage
+        .wait_for_rotation_state(&id, "one more failed attempt", backing_off(kept.failed_attempts + 1))
+        .await;
 
-    stage.postgres.start_again().await;
-    stage.settled(&id).await;
+    stage.postgres.start_existing().await;
+    stage.wait_until_settled(&id).await;
     assert_eq!(stage.secret().await.version, old.version + 1);
     assert!(!old.works(&stage.postgres).await);
     stage.assert_only_expected_roles_and_one_live_password().await;
@@ -74,16 +82,16 @@ async fn wrong_admin_password_is_not_retried_until_it_is_updated() {
 async fn trigger_refused_rotation(stage: &Stage, class: &str, cause: &str) -> String {
     let old = stage.secret().await;
     let session = old.session(&stage.postgres).await;
-    let witness = Witness::begin(&stage.postgres).await;
+    let witness = PasswordMonitor::start(&stage.postgres).await;
     let id = stage.trigger().await;
-    let rotation = stage.reached(&id, "quarantined").await;
+    let rotation = stage.wait_for_rotation_stage(&id, "quarantined").await;
     assert_eq!(
         (rotation.failure_class.as_str(), rotation.failed_attempts),
         (class, 1),
         "{}",
-        told(&rotation)
+        describe_rotation(&rotation)
     );
-    assert!(rotation.failure.contains(cause), "{}", told(&rotation));
+    assert!(rotation.failure.contains(cause), "{}", describe_rotation(&rotation));
     let shown = stage.status().await.quarantined;
     assert_eq!(shown.iter().map(|rotation| &rotation.id).collect::<Vec<_>>(), [&id]);
     let audited = stage.audit(&format!("rotation/{id}")).await;
@@ -92,7 +100,7 @@ async fn trigger_refused_rotation(stage: &Stage, class: &str, cause: &str) -> St
     assert_eq!(stage.secret().await, old);
     assert!(old.works(&stage.postgres).await);
     assert!(session.simple_query("SELECT 1").await.is_ok(), "the old version's sessions stay open");
-    witness.confirm(&stage.postgres, &[old]).await;
+    witness.stop_and_verify(&stage.postgres, &[old]).await;
     stage.assert_only_expected_roles_and_one_live_password().await;
     id
 }
@@ -101,7 +109,7 @@ async fn trigger_refused_rotation(stage: &Stage, class: &str, cause: &str) -> St
 async fn retry_and_settle(stage: &Stage, id: &str) {
     let old = stage.secret().await;
     stage.retry(id).await;
-    stage.settled(id).await;
+    stage.wait_until_settled(id).await;
     assert_eq!(stage.versions().await, [(1, "destroyed".into()), (2, "active".into())]);
     assert!(!old.works(&stage.postgres).await);
     eventually("the quarantine to be empty", WITHIN, async || stage.status().await.quarantined.is_empty())

@@ -7,7 +7,7 @@ use harness::{
     Cluster,
     cluster::revolve,
     eventually,
-    http::{ask, get},
+    http::{get, json_request},
 };
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
@@ -53,19 +53,26 @@ async fn receipt_records_observations_and_verifies_offline_after_key_rotation() 
     for route in
         ["/v1/tasks/nightly/receipt?identity=nightly-report", "/v1/identities/nightly-report/receipts"]
     {
-        assert_eq!(ask(&stage.cluster, 1, route, foreign.trim(), None).await.unwrap().0, 403, "{route}");
+        assert_eq!(
+            json_request(&stage.cluster, 1, route, foreign.trim(), None).await.unwrap().0,
+            403,
+            "{route}"
+        );
     }
 
     let token = fs::read_to_string(&own).unwrap();
     let request = json!({ "target": POOLED, "role": GROUP, "task": "ad/hoc" });
-    assert_eq!(ask(&stage.cluster, 1, "/v1/leases", token.trim(), Some(&request)).await.unwrap().0, 200);
+    assert_eq!(
+        json_request(&stage.cluster, 1, "/v1/leases", token.trim(), Some(&request)).await.unwrap().0,
+        200
+    );
     as_own("task complete ad/hoc", 0);
     assert_contains_all(
         &as_own("task receipt ad/hoc --wait", 2),
         &["not proven everywhere", "lease-2 was not tried at"],
     );
     let (status, response) =
-        ask(&stage.cluster, 1, "/v1/tasks/ad%2Fhoc/receipt", token.trim(), None).await.unwrap();
+        json_request(&stage.cluster, 1, "/v1/tasks/ad%2Fhoc/receipt", token.trim(), None).await.unwrap();
     assert_eq!((status, &response["receipt"]["result"]), (200, &json!("unproven")), "{response}");
 
     expect_exit_code(
@@ -101,7 +108,7 @@ async fn receipt_records_observations_and_verifies_offline_after_key_rotation() 
 
 async fn start_fixture() -> Stage {
     let cluster = harness::Setup { nodes: 1, own_root_keys: true, ..harness::Setup::default() };
-    let stage = Stage::bare(Setup { cluster, ..Setup::default() }).await;
+    let stage = Stage::start_empty(Setup { cluster, ..Setup::default() }).await;
     let table = format!("CREATE TABLE items (id int); GRANT SELECT ON items TO {GROUP}");
     stage.postgres.admin().await.batch_execute(&table).await.unwrap();
     let pool = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -133,7 +140,9 @@ async fn start_fixture() -> Stage {
         policy.into(),
     ];
     let request = v1::ApplyRequest { resources, ..Default::default() };
-    stage.asked("the declarations", async || stage.client.apply_resources(request.clone()).await).await;
+    stage
+        .call_with_retry("the declarations", async || stage.client.apply_resources(request.clone()).await)
+        .await;
     stage
 }
 

@@ -9,7 +9,7 @@ const AGENT: &str = "agent";
 
 #[tokio::test]
 async fn agent_gets_only_template_data_unless_an_exception_allows_all() {
-    let stage = Stage::bare(Setup::default()).await;
+    let stage = Stage::start_empty(Setup::default()).await;
     let admin = stage.postgres.admin().await;
     let setup = format!(
         "CREATE SCHEMA shop; CREATE TABLE shop.orders (id int); CREATE TABLE shop.items (id int); \
@@ -23,7 +23,9 @@ async fn agent_gets_only_template_data_unless_an_exception_allows_all() {
     let (target, both) = (stage.target(ROTATOR_PASSWORD), read_template(&["shop.orders", "shop.items"]));
     let resources = vec![agent.into(), target.into(), by_role.clone().into(), both.into()];
     let request = v1::ApplyRequest { resources, ..Default::default() };
-    stage.asked("the declarations", async || stage.client.apply_resources(request.clone()).await).await;
+    stage
+        .call_with_retry("the declarations", async || stage.client.apply_resources(request.clone()).await)
+        .await;
 
     let refused = declare(&stage, read_template(&["pg_catalog.pg_authid"])).await.unwrap_err();
     assert!(refused.contains("pg_authid"), "{refused}");

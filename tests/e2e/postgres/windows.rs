@@ -1,6 +1,6 @@
 //! A real PostgreSQL role rotates only when its window and the freezes allow it, unless triggered manually or by a revocation.
 
-use harness::{eventually, http::visit};
+use harness::{eventually, http::get_with_headers};
 use secrecy::ExposeSecret as _;
 use serde_json::{Value, json};
 
@@ -9,7 +9,7 @@ use harness::stage::{CREDENTIAL, Setup, Stage, TARGET, WITHIN, no_overlap, singl
 #[tokio::test(flavor = "multi_thread")]
 async fn freezes_and_windows_defer_scheduled_rotations_but_not_triggers_or_revocations() {
     let cluster = harness::Setup { nodes: 1, ..harness::Setup::default() };
-    let stage = Stage::bare(Setup { cluster, ..Setup::default() }).await;
+    let stage = Stage::start_empty(Setup { cluster, ..Setup::default() }).await;
     stage.declare(&single_user(), no_overlap()).await;
     let dates = json!([{"from": "2020-01-01", "to": "2089-12-31"}]);
     let selector = json!({"targets": [TARGET], "environments": ["test"]});
@@ -36,7 +36,7 @@ async fn freezes_and_windows_defer_scheduled_rotations_but_not_triggers_or_revoc
     assert!(triggered.works(&stage.postgres).await);
     let revoke = ["revocation", "create", "credential", CREDENTIAL, "--reason-code", "key-compromise"];
     cli(&stage, &[&revoke[..], &["--reason", "leaked", "--yes"]].concat());
-    stage.settled(&stage.rotations().await[0].id).await;
+    stage.wait_until_settled(&stage.rotations().await[0].id).await;
     let replaced = stage.secret().await;
     assert!(!triggered.works(&stage.postgres).await && replaced.works(&stage.postgres).await);
 
@@ -70,7 +70,7 @@ async fn freezes_and_windows_defer_scheduled_rotations_but_not_triggers_or_revoc
     })
     .await;
     assert!(due.due_ms < end && end <= due.started_ms, "{due:?}");
-    stage.settled(&due.id).await;
+    stage.wait_until_settled(&due.id).await;
     assert!(!replaced.works(&stage.postgres).await);
 }
 
@@ -94,7 +94,7 @@ async fn assert_deferral_is_reported(stage: &Stage) {
 
     let cookie = format!("Cookie: revolve={}\r\n", stage.cluster.admin_token().expose_secret());
     let page = eventually("the calendar to be computed", WITHIN, async || {
-        let (code, _, page) = visit(&stage.cluster, 1, "/ui/timeline?span=month", &cookie).await;
+        let (code, _, page) = get_with_headers(&stage.cluster, 1, "/ui/timeline?span=month", &cookie).await;
         assert_eq!(code, 200);
         if page.contains("being worked out") { Err("it is not ready") } else { Ok(page) }
     })

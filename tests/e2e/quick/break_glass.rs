@@ -1,7 +1,7 @@
 //! A break-glass grant needs a second person's approval, creates a dedicated login, and leaves nothing behind.
 
 use client::v1;
-use harness::stage::break_glass::{People, ended, grant_request};
+use harness::stage::break_glass::{People, grant_request, wait_for_grant_end};
 use harness::stage::demo::DemoStage;
 use harness::{Setup, refusal_code};
 
@@ -10,7 +10,7 @@ const HOUR_MS: u64 = 3_600_000;
 #[tokio::test]
 async fn grant_can_be_denied_or_ended_but_not_self_approved() {
     let stage = DemoStage::with_credential(Setup::default()).await;
-    let people = People::of(&stage).await;
+    let people = People::create(&stage).await;
     let approve = |id: &str| v1::ApproveGrantRequest { id: id.into() };
 
     let denied = people.request(HOUR_MS).await;
@@ -31,14 +31,14 @@ async fn grant_can_be_denied_or_ended_but_not_self_approved() {
         .unwrap();
     assert_eq!(refusal_code(people.bob.approve_grant(approve(&denied)).await), "wrong_stage");
 
-    let (id, login) = people.granted(HOUR_MS).await;
+    let (id, login) = people.activate_grant(HOUR_MS).await;
     let mut session = stage.log_in(&login).await.expect("the granted login works");
     assert_eq!(
         refusal_code(people.bob.reveal_grant(v1::RevealGrantRequest { id: id.clone() }).await),
         "not_the_requester"
     );
     people.alice.end_grant(v1::EndGrantRequest { id: id.clone(), reason: "done".into() }).await.unwrap();
-    let ended_grant = ended(&stage, &people.bob, &id).await;
+    let ended_grant = wait_for_grant_end(&stage, &people.bob, &id).await;
     assert_eq!(ended_grant.end_reason, "ended by alice");
     assert!(ended_grant.ended_ms < ended_grant.expires_ms && ended_grant.refused_ms > 0, "{ended_grant:?}");
     assert!(!session.is_alive().await, "its session was closed");

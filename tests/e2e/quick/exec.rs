@@ -48,7 +48,7 @@ async fn restart_and_stop_a_start_script(stdin: &str) {
     let first = format!("started {}", stage.secret().await.password);
     expect_events(&[&first]).await;
 
-    stage.reached(&stage.trigger().await, "drain").await;
+    stage.wait_for_rotation_stage(&stage.trigger().await, "drain").await;
     let second = format!("started {}", stage.secret().await.password);
     expect_events(&[&first, "stopping"]).await;
     fs::write(directory.path().join("may-exit"), "").expect("the directory is writable");
@@ -56,7 +56,7 @@ async fn restart_and_stop_a_start_script(stdin: &str) {
 
     exec.signal(Signal::SIGTERM);
     expect_events(&[&first, "stopping", &second, "stopping"]).await;
-    assert!(exec.ended().is_none(), "`exec` waits for the server");
+    assert!(exec.exit_status().is_none(), "`exec` waits for the server");
     fs::write(directory.path().join("may-exit"), "").expect("the directory is writable");
     exec.wait(WITHIN).await;
     assert!(!directory.path().join("lock").exists());

@@ -2,7 +2,7 @@
 
 use client::{Client, ReceiptStage, v1};
 use harness::stage::demo::DemoStage;
-use harness::stage::revocation::{receipt, revoke, seen};
+use harness::stage::revocation::{receipt, revoke, wait_for_revocation_state};
 use harness::stage::{CREDENTIAL, Consumer, WITHIN};
 use harness::{Setup, eventually, refusal_code};
 
@@ -17,7 +17,7 @@ async fn revocation_replaces_the_value_and_waits_for_the_last_consumer() {
     let mut session = stage.log_in(&leaked).await.expect("the current version works");
 
     let id = revoke(&stage, "key-compromise", HOUR_MS).await;
-    let status = seen(&stage, &id, "proven refused and enforced by `api`", |status| {
+    let status = wait_for_revocation_state(&stage, &id, "proven refused and enforced by `api`", |status| {
         status.evidence.iter().any(|row| row.refused_ms > 0)
             && receipt(status, "api").is_some_and(|row| row.enforced)
     })
@@ -28,11 +28,11 @@ async fn revocation_replaces_the_value_and_waits_for_the_last_consumer() {
     assert!(!status.revocation.unwrap().acked);
 
     let _batch = Consumer::follow(&batch);
-    seen(&stage, &id, "acknowledged by all", |status| {
+    wait_for_revocation_state(&stage, &id, "acknowledged by all", |status| {
         status.revocation.as_ref().is_some_and(|row| row.acked)
     })
     .await;
-    stage.settled(&stage.rotations().await[0].id).await;
+    stage.wait_until_settled(&stage.rotations().await[0].id).await;
     let replacement = stage.secret().await;
     assert_eq!(replacement.version, leaked.version + 1);
     assert!(stage.log_in(&replacement).await.is_some());
@@ -45,7 +45,7 @@ async fn a_forged_acknowledgement_is_refused_and_audited() {
     let silent = stage.consumer("silent").await;
     let following = Consumer::follow(&api);
     let id = revoke(&stage, "key-compromise", HOUR_MS).await;
-    let status = seen(&stage, &id, "enforced by `api`", |status| {
+    let status = wait_for_revocation_state(&stage, &id, "enforced by `api`", |status| {
         receipt(status, "api").is_some_and(|row| row.enforced)
     })
     .await;
@@ -75,7 +75,7 @@ async fn a_forged_acknowledgement_is_refused_and_audited() {
         "a caller with an invalid token"
     );
 
-    let status = seen(&stage, &id, "any", |_| true).await;
+    let status = wait_for_revocation_state(&stage, &id, "any", |_| true).await;
     assert!(!receipt(&status, "silent").unwrap().enforced && !status.revocation.unwrap().acked);
     eventually("four audited refusals", WITHIN, async || {
         let audit = stage.audit("").await;
@@ -106,7 +106,8 @@ async fn hold_is_published_and_lifted_without_changing_the_target() {
     assert_eq!(stage.secret().await, held);
     let again = stage.client.lift_revocation(lift).await;
     assert_eq!(refusal_code(again), "already_lifted");
-    let kinds: Vec<v1::EventKind> = stage.told_by_feed().await.into_iter().map(|(kind, _)| kind).collect();
+    let kinds: Vec<v1::EventKind> =
+        stage.event_kinds_and_versions().await.into_iter().map(|(kind, _)| kind).collect();
     assert_eq!(kinds[kinds.len() - 2..], [v1::EventKind::CredentialRevoked, v1::EventKind::HoldLifted]);
 }
 
@@ -118,5 +119,5 @@ async fn acknowledgement_refusal(client: &Client, revision: u64) -> String {
 
 /// Retries a request until the cluster responds, with either a success or a refusal.
 async fn await_response<T>(request: impl AsyncFn() -> Result<T, client::Error>) -> Result<T, client::Error> {
-    harness::answered("a response", WITHIN, request).await
+    harness::retry_until_response("a response", WITHIN, request).await
 }

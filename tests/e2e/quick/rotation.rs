@@ -4,7 +4,7 @@
 use client::v1::EventKind::{CredentialRevoked, CredentialRotated};
 use harness::Setup;
 use harness::stage::demo::DemoStage;
-use harness::stage::{Consumer, told};
+use harness::stage::{Consumer, describe_rotation};
 
 #[tokio::test]
 async fn old_value_works_until_the_consumer_switches_then_is_refused() {
@@ -14,8 +14,8 @@ async fn old_value_works_until_the_consumer_switches_then_is_refused() {
     let mut session = stage.log_in(&old).await.expect("the first version works");
 
     let id = stage.trigger().await;
-    let waiting = stage.reached(&id, "drain").await;
-    assert_eq!(waiting.waiting_for, ["billing"], "{}", told(&waiting));
+    let waiting = stage.wait_for_rotation_stage(&id, "drain").await;
+    assert_eq!(waiting.waiting_for, ["billing"], "{}", describe_rotation(&waiting));
     let new = stage.secret().await;
     assert_ne!(new.password, old.password);
     assert!(stage.log_in(&new).await.is_some());
@@ -25,12 +25,12 @@ async fn old_value_works_until_the_consumer_switches_then_is_refused() {
     );
 
     let _billing = Consumer::follow(&billing);
-    stage.settled(&id).await;
+    stage.wait_until_settled(&id).await;
     assert!(stage.log_in(&old).await.is_none());
     assert!(!session.is_alive().await);
     assert!(stage.log_in(&new).await.is_some());
     assert_eq!(
-        stage.told_by_feed().await,
+        stage.event_kinds_and_versions().await,
         [(CredentialRotated, 1), (CredentialRotated, 2), (CredentialRevoked, 1)]
     );
     stage.assert_nodes_agree().await;
@@ -42,21 +42,21 @@ async fn a_rotation_finishes_exactly_once_when_the_leader_is_killed_midway() {
     let billing = stage.consumer("billing").await;
     let old = stage.secret().await;
     let id = stage.trigger().await;
-    stage.reached(&id, "drain").await;
+    stage.wait_for_rotation_stage(&id, "drain").await;
     let new = stage.secret().await;
 
     let killed = stage.kill_leader().await;
-    assert_eq!(stage.reached(&id, "drain").await.waiting_for, ["billing"]);
+    assert_eq!(stage.wait_for_rotation_stage(&id, "drain").await.waiting_for, ["billing"]);
     assert_eq!(stage.secret().await, new, "the new leader has the same value");
     assert!(stage.log_in(&old).await.is_some(), "the old value still works");
 
     let _billing = Consumer::follow(&billing);
-    stage.settled(&id).await;
+    stage.wait_until_settled(&id).await;
     assert!(stage.log_in(&old).await.is_none());
     assert!(stage.log_in(&new).await.is_some());
     assert_eq!(stage.rotations().await.len(), 2, "the first version, and this rotation");
     assert_eq!(
-        stage.told_by_feed().await,
+        stage.event_kinds_and_versions().await,
         [(CredentialRotated, 1), (CredentialRotated, 2), (CredentialRevoked, 1)]
     );
     stage.cluster.start_node(killed);

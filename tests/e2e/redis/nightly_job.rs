@@ -66,11 +66,11 @@ struct Job {
 impl Job {
     async fn start() -> Self {
         let cluster = harness::Setup { nodes: 1, ..harness::Setup::default() };
-        let mut stage = Stage::bare(Setup { cluster, ..Setup::default() }).await;
+        let mut stage = Stage::start_empty(Setup { cluster, ..Setup::default() }).await;
         let preload = "ALTER SYSTEM SET shared_preload_libraries = 'pg_stat_statements'";
         stage.postgres.admin().await.batch_execute(preload).await.unwrap();
         stage.postgres.stop().await;
-        stage.postgres.start_again().await;
+        stage.postgres.start_existing().await;
         stage.postgres.admin().await.batch_execute(TABLES).await.unwrap();
         stage.apply(vec![stage.target(ROTATOR_PASSWORD).into()]).await;
         let job = Self { stage, redis: Redis::start(REDIS_PASSWORD).await };
@@ -119,9 +119,9 @@ impl Job {
         }
         let Login { username, password, .. } = self.enter_step(task, "publish");
         let mut cache = self.redis.open(&username, &password).await.unwrap();
-        assert_eq!(cache.ask("SET report:today 1").await.unwrap(), "OK");
+        assert_eq!(cache.command("SET report:today 1").await.unwrap(), "OK");
         for command in ["GET report:today", "SET session:1 x", "KEYS *", "FLUSHALL", "ACL LIST"] {
-            assert!(cache.ask(command).await.unwrap_err().contains("NOPERM"), "{command}");
+            assert!(cache.command(command).await.unwrap_err().contains("NOPERM"), "{command}");
         }
         self.run_as_workload(&format!("task complete {task}"));
         eventually("the last login to be refused", WITHIN, async || {

@@ -80,7 +80,7 @@ async fn postgresql_comes_back_on_the_same_port_with_the_same_data() {
     let down = postgres.try_login("app", "kept").await.unwrap_err();
     assert_eq!(down.code(), None, "the connection itself is refused: {down:?}");
 
-    postgres.start_again().await;
+    postgres.start_existing().await;
     postgres.try_login("app", "kept").await.unwrap();
 }
 
@@ -93,18 +93,18 @@ async fn the_proxy_loses_the_reply_of_a_committed_statement() {
     // The extended protocol: the statement is prepared in one exchange and executed in the next.
     let lost = client.execute("ALTER ROLE app PASSWORD 'second'", &[]).await.unwrap_err();
     assert_eq!(lost.code(), None, "the network failed, not the statement: {lost:?}");
-    assert_eq!(proxy.lost(), 1);
+    assert_eq!(proxy.lost_replies(), 1);
     postgres.try_login("app", "second").await.unwrap();
     postgres.try_login("app", "first").await.unwrap_err();
 
     let again = connect_through(&proxy, &postgres).await.unwrap();
     again.batch_execute("ALTER ROLE app PASSWORD 'third'").await.unwrap();
-    assert_eq!(proxy.lost(), 1, "the reply is dropped only once");
+    assert_eq!(proxy.lost_replies(), 1, "the reply is dropped only once");
 
     // The simple protocol.
     proxy.lose_reply("ALTER ROLE", Reply::Committed);
     again.batch_execute("ALTER ROLE app PASSWORD 'fourth'").await.unwrap_err();
-    assert_eq!(proxy.lost(), 2);
+    assert_eq!(proxy.lost_replies(), 2);
     postgres.try_login("app", "fourth").await.unwrap();
 }
 
@@ -120,9 +120,9 @@ async fn the_proxy_loses_the_reply_to_commit_of_a_transaction() {
 
     let transaction = client.transaction().await.unwrap();
     transaction.batch_execute("ALTER ROLE app PASSWORD 'committed'").await.unwrap();
-    assert_eq!(proxy.lost(), 0);
+    assert_eq!(proxy.lost_replies(), 0);
     transaction.commit().await.unwrap_err();
-    assert_eq!(proxy.lost(), 1);
+    assert_eq!(proxy.lost_replies(), 1);
     postgres.try_login("app", "committed").await.unwrap();
 }
 
@@ -132,7 +132,7 @@ async fn the_proxy_delivers_the_reply_of_a_failed_statement() {
     proxy.lose_reply("ALTER ROLE", Reply::Committed);
     let failed = client.execute("ALTER ROLE unknown PASSWORD 'x'", &[]).await.unwrap_err();
     assert_eq!(failed.code(), Some(&SqlState::UNDEFINED_OBJECT), "{failed:?}");
-    assert_eq!(proxy.lost(), 0);
+    assert_eq!(proxy.lost_replies(), 0);
 }
 
 #[tokio::test]
@@ -198,7 +198,7 @@ async fn the_proxy_loses_the_reply_of_an_http_server() {
 
     let output = client.output().await.unwrap();
     assert!(!output.status.success(), "the client received a response");
-    assert_eq!(proxy.lost(), 1);
+    assert_eq!(proxy.lost_replies(), 1);
     assert_eq!(moto.secret("lost").await["stages"]["AWSCURRENT"]["value"], "x");
 }
 
@@ -235,7 +235,7 @@ async fn a_child_is_paused_resumed_and_killed_by_its_id() {
     eventually("a stopped process", WITHIN, async || process_state(pid) == Some('T')).await;
     child.resume();
     eventually("a running process", WITHIN, async || process_state(pid) == Some('S')).await;
-    assert_eq!(child.ended(), None);
+    assert_eq!(child.exit_status(), None);
     child.kill();
     assert_eq!(process_state(pid), None);
     child.pause();

@@ -67,14 +67,13 @@ pub fn survives_text(inputs: u32, seeds: &[&str], target: impl Fn(&str)) {
 
 fn input(seeds: Vec<Vec<u8>>) -> impl Strategy<Value = Vec<u8>> {
     let others = seeds.clone();
-    let mutated = (select(seeds), select(others), prop::collection::vec(mutation(), 0..MAX_MUTATIONS)).prop_map(
-        |(mut input, other, mutations)| {
+    let mutated = (select(seeds), select(others), prop::collection::vec(mutation(), 0..MAX_MUTATIONS))
+        .prop_map(|(mut input, other, mutations)| {
             for mutation in mutations {
                 mutation.apply(&mut input, &other);
             }
             input
-        },
-    );
+        });
     prop_oneof![9 => mutated, 1 => prop::collection::vec(any::<u8>(), 0..MAX_RANDOM_BYTES)]
 }
 
@@ -117,7 +116,8 @@ impl Mutation {
         let length = input.len();
         // The end of the input is a valid position too.
         let position = |at: Index| at.index(length + 1);
-        let range = |one: Index, two: Index| position(one).min(position(two))..position(one).max(position(two));
+        let range =
+            |one: Index, two: Index| position(one).min(position(two))..position(one).max(position(two));
         match self {
             Self::Flip(..) | Self::Set(..) if length == 0 => {}
             Self::Flip(at, bit) => input[at.index(length)] ^= 1 << bit,

@@ -47,7 +47,9 @@ fn a_stale_read_is_detected_and_identified() {
         (4, 5, Effect::Read(Some(1))),
         (6, 7, Effect::Read(Some(2))),
     ];
-    let Verdict::Violation { prefix_len, stuck } = verdict(&history) else { panic!("{:?}", verdict(&history)) };
+    let Verdict::Violation { prefix_len, stuck } = verdict(&history) else {
+        panic!("{:?}", verdict(&history))
+    };
     assert_eq!((prefix_len, stuck.effect), (2, Effect::Read(Some(1))));
 }
 
@@ -275,7 +277,11 @@ fn observed_effect(plan: &PlannedOperation, actual: Response) -> Effect {
         (Call::Read, _) if no_response => Effect::NotRead,
         (Call::Write(value), _) => Effect::Wrote(value),
         (Call::Read, Response::Found(value)) => {
-            Effect::Read(if let Delivery::WrongValue(wrong_value) = plan.delivery { wrong_value } else { value })
+            Effect::Read(if let Delivery::WrongValue(wrong_value) = plan.delivery {
+                wrong_value
+            } else {
+                value
+            })
         }
         (Call::Remove, Response::NotFound) => Effect::FoundNothing,
         (Call::Read | Call::Remove, _) => Effect::Removed,

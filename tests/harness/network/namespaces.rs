@@ -34,7 +34,8 @@ impl Namespaces {
     /// Checks whether this process may create network namespaces by creating one.
     pub(super) fn are_available() -> bool {
         let name = format!("rv{}try", std::process::id());
-        let created = geteuid().is_root() && try_ip(&["netns", "add", &name]).is_ok_and(|error| error.is_empty());
+        let created =
+            geteuid().is_root() && try_ip(&["netns", "add", &name]).is_ok_and(|error| error.is_empty());
         created && try_ip(&["netns", "del", &name]).is_ok_and(|error| error.is_empty())
     }
 
@@ -129,7 +130,8 @@ impl Namespaces {
     /// Writes one certificate for all client ports, which need TLS because they are not on the loopback interface.
     fn write_certificate(&self) {
         let names: Vec<String> = (1..=self.nodes).map(|id| self.node(id).to_string()).collect();
-        let generated = rcgen::generate_simple_self_signed(names).expect("IP addresses should be valid certificate names");
+        let generated = rcgen::generate_simple_self_signed(names)
+            .expect("IP addresses should be valid certificate names");
         let (certificate, key) = self.tls();
         fs::write(certificate, generated.cert.pem()).expect("failed to write the TLS files");
         fs::write(key, generated.signing_key.serialize_pem()).expect("failed to write the TLS files");

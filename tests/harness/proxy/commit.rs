@@ -100,7 +100,10 @@ mod tests {
         let rolled_back = [complete("ROLLBACK"), ready(IDLE)].concat();
         assert_eq!(CommitDetector::default().process(&rolled_back), Verdict::Forward(rolled_back.clone()));
         let second_failed = [complete("ALTER ROLE"), failed].concat();
-        assert_eq!(CommitDetector::default().process(&second_failed), Verdict::Forward(second_failed.clone()));
+        assert_eq!(
+            CommitDetector::default().process(&second_failed),
+            Verdict::Forward(second_failed.clone())
+        );
     }
 
     #[test]

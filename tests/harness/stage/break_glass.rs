@@ -4,7 +4,7 @@ use client::{Client, v1};
 use secrecy::SecretString;
 
 use super::{Deployment, GROUP, Login, TARGET, WITHIN};
-use crate::{eventually, granted};
+use crate::{eventually, retry_expecting_success};
 
 /// For tests that wait until a grant expires.
 pub const SHORT_GRANT_MS: u64 = 25_000;
@@ -21,8 +21,7 @@ pub struct People {
 
 impl People {
     /// Creates the users' tokens and clients.
-    #[deprecated(note = "of=>create")]
-    pub async fn of(stage: &Deployment) -> Self {
+    pub async fn create(stage: &Deployment) -> Self {
         let client = async |name: &str, principal: &str, role: &str| {
             let token: SecretString = stage.cluster.token(name, principal, role).await;
             stage.cluster.client(token)
@@ -36,12 +35,13 @@ impl People {
 
     /// Requests a grant for `duration_ms`, and returns its id.
     pub async fn request(&self, duration_ms: u64) -> String {
-        send_with_retry("a grant", async || self.alice.request_grant(grant_request(duration_ms)).await).await.id
+        send_with_retry("a grant", async || self.alice.request_grant(grant_request(duration_ms)).await)
+            .await
+            .id
     }
 
     /// Requests and approves a grant, waits until it is active, and returns its id and login.
-    #[deprecated(note = "granted=>activate_grant")]
-    pub async fn granted(&self, duration_ms: u64) -> (String, Login) {
+    pub async fn activate_grant(&self, duration_ms: u64) -> (String, Login) {
         let id = self.request(duration_ms).await;
         let approve = || v1::ApproveGrantRequest { id: id.clone() };
         send_with_retry("an approval", async || match self.bob.approve_grant(approve()).await {
@@ -84,14 +84,13 @@ pub async fn grant(client: &Client, id: &str) -> Result<v1::Grant, client::Error
 ///
 /// Panics immediately if the cluster refuses the request.
 async fn send_with_retry<T>(what: &str, send: impl AsyncFn() -> Result<T, client::Error>) -> T {
-    granted(what, WITHIN, send).await
+    retry_expecting_success(what, WITHIN, send).await
 }
 
 /// Waits until the grant is verified to have ended and is awaiting review, and returns it.
-#[deprecated(note = "ended=>wait_for_grant_end")]
-pub async fn ended(stage: &Deployment, client: &Client, id: &str) -> v1::Grant {
+pub async fn wait_for_grant_end(stage: &Deployment, client: &Client, id: &str) -> v1::Grant {
     eventually("the grant to await review", WITHIN, async || {
-        let grant = stage.asked("the grant", async || grant(client, id).await).await;
+        let grant = stage.call_with_retry("the grant", async || grant(client, id).await).await;
         if grant.stage == "awaiting-review" { Ok(grant) } else { Err(format!("{grant:?}")) }
     })
     .await

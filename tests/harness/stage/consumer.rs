@@ -51,8 +51,7 @@ impl Consumer {
     /// # Panics
     ///
     /// Panics if the consumer has stopped following the feed.
-    #[deprecated(note = "seen=>received_events")]
-    pub fn seen(&self) -> Vec<v1::Event> {
+    pub fn received_events(&self) -> Vec<v1::Event> {
         assert!(!self.task.is_finished(), "the consumer has stopped following the feed");
         self.received.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }

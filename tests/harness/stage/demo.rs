@@ -15,7 +15,9 @@ use tokio::{
     net::{TcpListener, TcpStream},
 };
 
-use super::{CREDENTIAL, Deployment, GROUP, TARGET, WITHIN, identity, no_overlap, schedule, told};
+use super::{
+    CREDENTIAL, Deployment, GROUP, TARGET, WITHIN, describe_rotation, identity, no_overlap, schedule,
+};
 use crate::{Cluster, eventually};
 
 const ADMIN: &str = "admin";
@@ -109,15 +111,18 @@ impl DemoStage {
         let mut rotations = eventually("the rotations", WITHIN, list).await.rotations;
         rotations.reverse();
         for rotation in &rotations {
-            assert_ne!(rotation.stage, "quarantined", "{}", told(rotation));
-            assert!(rotation.started_ms >= rotation.due_ms, "the rotation started early: {}", told(rotation));
+            assert_ne!(rotation.stage, "quarantined", "{}", describe_rotation(rotation));
+            assert!(
+                rotation.started_ms >= rotation.due_ms,
+                "the rotation started early: {}",
+                describe_rotation(rotation)
+            );
         }
         rotations
     }
 
     /// Reads all runs of a schedule and their outcomes from the audit log, oldest first. Asserts that none was early.
-    #[deprecated(note = "due=>due_runs")]
-    pub async fn due(&self, schedule: &str) -> Vec<Due> {
+    pub async fn due_runs(&self, schedule: &str) -> Vec<Due> {
         let object = format!("schedule/{schedule}");
         let records = eventually("the audit log", WITHIN, async || {
             let mut stream =
@@ -131,7 +136,7 @@ impl DemoStage {
         .await;
         let schedule_records =
             records.iter().filter(|record| record.action == "schedule.due" && record.object == object);
-        let due: Vec<Due> = schedule_records.map(Due::of).collect();
+        let due: Vec<Due> = schedule_records.map(Due::from_audit_record).collect();
         assert!(due.iter().all(|due| due.seen_ms >= due.at_ms), "a run was early: {due:?}");
         due
     }
@@ -205,8 +210,7 @@ impl Due {
     /// # Panics
     ///
     /// Panics if the record has a different format.
-    #[deprecated(note = "of=>from_audit_record")]
-    pub fn of(record: &v1::AuditRecord) -> Self {
+    pub fn from_audit_record(record: &v1::AuditRecord) -> Self {
         let parts = record.detail.strip_prefix("due ").and_then(|rest| rest.split_once(": "));
         let (at, effect) = parts.unwrap_or_else(|| panic!("{record:?}"));
         let at = chrono::DateTime::parse_from_rfc3339(at).unwrap().timestamp_millis();

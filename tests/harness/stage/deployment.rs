@@ -2,8 +2,8 @@
 
 use client::{Client, Error, SubscribeOptions, Update, v1};
 
-use super::{CREDENTIAL, Login, WITHIN, told};
-use crate::{Cluster, eventually, granted};
+use super::{CREDENTIAL, Login, WITHIN, describe_rotation};
+use crate::{Cluster, eventually, retry_expecting_success};
 
 /// A running cluster on which the credential [`CREDENTIAL`] is, or will be, declared.
 #[derive(Debug)]
@@ -23,21 +23,28 @@ impl Deployment {
     /// Declares resources.
     pub async fn apply(&self, resources: Vec<v1::Resource>) {
         let request = v1::ApplyRequest { resources, ..Default::default() };
-        self.client.apply(request).await.unwrap_or_else(|error| panic!("failed to apply the resources: {error:?}"));
+        self.client
+            .apply(request)
+            .await
+            .unwrap_or_else(|error| panic!("failed to apply the resources: {error:?}"));
     }
 
     /// Starts a rotation, and returns its id.
     pub async fn trigger(&self) -> String {
         let request = || v1::TriggerScheduleRequest { name: CREDENTIAL.into() };
         let mut is_retry = false;
-        self.asked("a rotation to be started", async || match self.client.trigger_schedule(request()).await {
-            // The first attempt succeeded, but its response was lost.
-            Err(error) if is_retry && error.refused().is_some_and(|it| it.code == "rotation_in_flight") => {
-                Ok(self.rotations().await.remove(0).id)
-            }
-            response => {
-                is_retry = true;
-                response.map(|started| started.rotation)
+        self.call_with_retry("a rotation to be started", async || {
+            match self.client.trigger_schedule(request()).await {
+                // The first attempt succeeded, but its response was lost.
+                Err(error)
+                    if is_retry && error.refused().is_some_and(|it| it.code == "rotation_in_flight") =>
+                {
+                    Ok(self.rotations().await.remove(0).id)
+                }
+                response => {
+                    is_retry = true;
+                    response.map(|started| started.rotation)
+                }
             }
         })
         .await
@@ -47,12 +54,16 @@ impl Deployment {
     pub async fn retry(&self, id: &str) {
         let request = || v1::RetryRotationRequest { id: id.into() };
         let mut is_retry = false;
-        self.asked("a rotation to resume", async || match self.client.retry_rotation(request()).await {
-            // The first attempt succeeded, but its response was lost.
-            Err(error) if is_retry && error.refused().is_some_and(|it| it.code == "wrong_stage") => Ok(()),
-            response => {
-                is_retry = true;
-                response.map(drop)
+        self.call_with_retry("a rotation to resume", async || {
+            match self.client.retry_rotation(request()).await {
+                // The first attempt succeeded, but its response was lost.
+                Err(error) if is_retry && error.refused().is_some_and(|it| it.code == "wrong_stage") => {
+                    Ok(())
+                }
+                response => {
+                    is_retry = true;
+                    response.map(drop)
+                }
             }
         })
         .await;
@@ -61,20 +72,23 @@ impl Deployment {
     /// Rotates once, and returns the rotation when it has settled.
     pub async fn rotate(&self) -> v1::Rotation {
         let id = self.trigger().await;
-        self.settled(&id).await
+        self.wait_until_settled(&id).await
     }
 
     /// Fetches a rotation.
     pub async fn rotation(&self, id: &str) -> v1::Rotation {
         let request = || v1::GetRotationRequest { id: id.into() };
-        let response = self.asked("a rotation", async || self.client.get_rotation(request()).await).await;
+        let response =
+            self.call_with_retry("a rotation", async || self.client.get_rotation(request()).await).await;
         response.rotation.expect("the response should contain the rotation")
     }
 
     /// All rotations of the credential, newest first.
     pub async fn rotations(&self) -> Vec<v1::Rotation> {
         let request = || v1::ListRotationsRequest { credential: CREDENTIAL.into(), ..Default::default() };
-        self.asked("the rotations", async || self.client.list_rotations(request()).await).await.rotations
+        self.call_with_retry("the rotations", async || self.client.list_rotations(request()).await)
+            .await
+            .rotations
     }
 
     /// Waits until the rotation has settled, and returns it.
@@ -82,9 +96,8 @@ impl Deployment {
     /// # Panics
     ///
     /// Panics immediately, with the rotation's history, if it is aborted or quarantined.
-    #[deprecated(note = "settled=>wait_until_settled")]
-    pub async fn settled(&self, id: &str) -> v1::Rotation {
-        self.reached(id, "settled").await
+    pub async fn wait_until_settled(&self, id: &str) -> v1::Rotation {
+        self.wait_for_rotation_stage(id, "settled").await
     }
 
     /// Waits until the rotation is in `stage`, and returns it.
@@ -92,9 +105,8 @@ impl Deployment {
     /// # Panics
     ///
     /// Panics immediately, with the rotation's history, if it finishes or is quarantined first.
-    #[deprecated(note = "reached=>wait_for_rotation_stage")]
-    pub async fn reached(&self, id: &str, stage: &str) -> v1::Rotation {
-        self.seen(id, stage, |rotation| rotation.stage == stage).await
+    pub async fn wait_for_rotation_stage(&self, id: &str, stage: &str) -> v1::Rotation {
+        self.wait_for_rotation_state(id, stage, |rotation| rotation.stage == stage).await
     }
 
     /// Waits until the rotation satisfies `condition`, and returns it.
@@ -102,16 +114,24 @@ impl Deployment {
     /// # Panics
     ///
     /// Panics immediately, with the rotation's history, if it finishes or is quarantined first.
-    #[deprecated(note = "seen=>wait_for_rotation_state")]
-    pub async fn seen(&self, id: &str, what: &str, condition: impl Fn(&v1::Rotation) -> bool) -> v1::Rotation {
+    pub async fn wait_for_rotation_state(
+        &self,
+        id: &str,
+        what: &str,
+        condition: impl Fn(&v1::Rotation) -> bool,
+    ) -> v1::Rotation {
         eventually(format!("{id} to reach the expected state: {what}"), WITHIN, async || {
             let rotation = self.rotation(id).await;
             if condition(&rotation) {
                 return Ok(rotation);
             }
             let stuck = ["settled", "aborted", "quarantined"].contains(&rotation.stage.as_str());
-            assert!(!stuck, "{id} stopped before the expected state: {what}; {}", told(&rotation));
-            Err(told(&rotation))
+            assert!(
+                !stuck,
+                "{id} stopped before the expected state: {what}; {}",
+                describe_rotation(&rotation)
+            );
+            Err(describe_rotation(&rotation))
         })
         .await
     }
@@ -120,7 +140,8 @@ impl Deployment {
     pub async fn credential(&self) -> v1::Credential {
         let kind = v1::ResourceKind::Credential.into();
         let request = || v1::GetResourceRequest { kind, name: CREDENTIAL.into() };
-        let response = self.asked("the credential", async || self.client.get_resource(request()).await).await;
+        let response =
+            self.call_with_retry("the credential", async || self.client.get_resource(request()).await).await;
         match response.resource.and_then(|resource| resource.kind) {
             Some(v1::resource::Kind::Credential(credential)) => credential,
             other => panic!("not a credential: {other:?}"),
@@ -136,13 +157,15 @@ impl Deployment {
     /// The current secret, as consumers read it.
     pub async fn secret(&self) -> Login {
         let request = || v1::GetSecretRequest { credential: CREDENTIAL.into() };
-        let secret = self.asked("the secret", async || self.client.get_secret(request()).await).await;
+        let secret =
+            self.call_with_retry("the secret", async || self.client.get_secret(request()).await).await;
         Login { version: secret.version, username: secret.username, password: secret.password }
     }
 
     /// The status report, which lists what needs attention.
     pub async fn status(&self) -> v1::GetStatusResponse {
-        self.asked("the status", async || self.client.get_status(v1::GetStatusRequest {}).await).await
+        self.call_with_retry("the status", async || self.client.get_status(v1::GetStatusRequest {}).await)
+            .await
     }
 
     /// All events of the feed, in order.
@@ -161,8 +184,7 @@ impl Deployment {
     }
 
     /// Returns the kind and credential version of every event, after asserting that no revision is missing.
-    #[deprecated(note = "told_by_feed=>event_kinds_and_versions")]
-    pub async fn told_by_feed(&self) -> Vec<(v1::EventKind, u32)> {
+    pub async fn event_kinds_and_versions(&self) -> Vec<(v1::EventKind, u32)> {
         let events = self.events().await;
         let revisions: Vec<u64> = events.iter().map(|event| event.revision).collect();
         assert_eq!(revisions, (1..).take(events.len()).collect::<Vec<u64>>(), "the feed has gaps");
@@ -171,7 +193,7 @@ impl Deployment {
 
     /// The audit records for `object`, such as `rotation/rot-3`, or all records if `object` is empty.
     pub async fn audit(&self, object: &str) -> Vec<v1::AuditRecord> {
-        self.asked("the audit log", async || {
+        self.call_with_retry("the audit log", async || {
             let mut stream = self.client.watch_audit(v1::WatchAuditRequest::default()).await?;
             let mut records = Vec::new();
             // If the stream fails, the retry reads it again from the start.
@@ -203,7 +225,11 @@ impl Deployment {
                 states.push((node.applied, node.digest));
             }
             let (applied, _) = states[0];
-            if states.iter().all(|(other, _)| *other == applied) { Ok(states) } else { Err(format!("{states:?}")) }
+            if states.iter().all(|(other, _)| *other == applied) {
+                Ok(states)
+            } else {
+                Err(format!("{states:?}"))
+            }
         })
         .await;
         assert!(digests.iter().all(|node| *node == digests[0]), "states differ: {digests:?}");
@@ -214,9 +240,8 @@ impl Deployment {
     /// # Panics
     ///
     /// Panics immediately if the cluster refuses the request.
-    #[deprecated(note = "asked=>call_with_retry")]
-    pub async fn asked<T>(&self, what: &str, send: impl AsyncFnMut() -> Result<T, Error>) -> T {
-        granted(what, WITHIN, send).await
+    pub async fn call_with_retry<T>(&self, what: &str, send: impl AsyncFnMut() -> Result<T, Error>) -> T {
+        retry_expecting_success(what, WITHIN, send).await
     }
 
     /// Kills the leader with SIGKILL, and returns its id once another node has been elected.

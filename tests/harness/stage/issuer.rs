@@ -28,13 +28,12 @@ impl Issuer {
         let key = json!({ "kty": "OKP", "crv": "Ed25519", "alg": "EdDSA", "kid": "one", "x": x });
         // The server returns the same body for every path.
         let response = json!({ "jwks_uri": server.url(), "keys": [key] });
-        server.answer_with(200, &response.to_string());
+        server.respond_with(200, &response.to_string());
         Self { keys, server, response }
     }
 
     /// Enables user sign-in. From now on, every request immediately receives an ID token with these claims.
-    #[deprecated(note = "signs_in=>enable_sign_in")]
-    pub fn signs_in(&self, claims: &[(&str, Value)]) {
+    pub fn enable_sign_in(&self, claims: &[(&str, Value)]) {
         let url = self.server.url();
         let sign_in_fields = json!({
             "device_authorization_endpoint": url, "authorization_endpoint": url, "token_endpoint": url, "device_code": "d", "user_code": "WDJB-MJHT",
@@ -44,7 +43,7 @@ impl Issuer {
         for (name, value) in sign_in_fields.as_object().into_iter().flatten() {
             response[name] = value.clone();
         }
-        self.server.answer_with(200, &response.to_string());
+        self.server.respond_with(200, &response.to_string());
     }
 
     /// The value of the `iss` claim.

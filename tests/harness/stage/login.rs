@@ -26,7 +26,8 @@ impl Login {
         match postgres.try_login(&self.username, &self.password).await {
             Ok(()) => true,
             Err(error) => {
-                let refusal_codes = [SqlState::INVALID_PASSWORD, SqlState::INVALID_AUTHORIZATION_SPECIFICATION];
+                let refusal_codes =
+                    [SqlState::INVALID_PASSWORD, SqlState::INVALID_AUTHORIZATION_SPECIFICATION];
                 let refused = error.code().is_some_and(|code| refusal_codes.contains(code));
                 assert!(refused, "{self:?} was neither accepted nor refused: {error:?}");
                 false
@@ -42,7 +43,6 @@ impl Login {
 }
 
 /// Whether a session still responds to queries.
-#[deprecated(note = "alive=>is_session_alive")]
-pub async fn alive(session: &Client) -> bool {
+pub async fn is_session_alive(session: &Client) -> bool {
     session.simple_query("SELECT 1").await.is_ok()
 }

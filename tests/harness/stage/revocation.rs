@@ -18,8 +18,7 @@ pub async fn revoke(stage: &Deployment, code: &str, ack_within_ms: u64) -> Strin
 }
 
 /// Waits until the status of a revocation satisfies `condition`, and returns it.
-#[deprecated(note = "seen=>wait_for_revocation_state")]
-pub async fn seen(
+pub async fn wait_for_revocation_state(
     stage: &Deployment,
     id: &str,
     what: &str,

@@ -28,7 +28,7 @@ impl SingleNode {
     /// Starts the node with additional environment variables, and waits until it accepts requests.
     pub async fn start(&self, variables: &str) -> Child {
         let child = self.spawn("node", &format!("env {variables} revolve server --config node-1.toml"));
-        self.until("revolve token list").await;
+        self.run_until_success("revolve token list").await;
         child
     }
 
@@ -41,25 +41,23 @@ impl SingleNode {
     }
 
     /// Runs a script and returns its stdout followed by its stderr, as an error if the script fails.
-    #[deprecated(note = "attempt=>try_run")]
-    pub fn attempt(&self, script: &str) -> Result<String, String> {
+    pub fn try_run(&self, script: &str) -> Result<String, String> {
         let output = self.shell(script).output().unwrap();
         let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
         if output.status.success() { Ok(text) } else { Err(text) }
     }
 
     pub fn run(&self, script: &str) -> String {
-        self.attempt(script).unwrap_or_else(|text| panic!("{script}\n{text}"))
+        self.try_run(script).unwrap_or_else(|text| panic!("{script}\n{text}"))
     }
 
     pub fn assert_refused(&self, script: &str, reason: &str) {
-        let text = self.attempt(script).unwrap_err();
+        let text = self.try_run(script).unwrap_err();
         assert!(text.contains(reason), "{script}\n{text}");
     }
 
-    #[deprecated(note = "until=>run_until_success")]
-    pub async fn until(&self, script: &str) -> String {
-        eventually(script.to_owned(), WITHIN, async || self.attempt(script)).await
+    pub async fn run_until_success(&self, script: &str) -> String {
+        eventually(script.to_owned(), WITHIN, async || self.try_run(script)).await
     }
 
     /// Returns a script that declares a resource.

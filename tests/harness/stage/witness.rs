@@ -20,16 +20,14 @@ type Verifiers = BTreeSet<(String, String)>;
 
 /// Continuously polls the application roles.
 #[derive(Debug)]
-#[deprecated(note = "Witness=>PasswordMonitor")]
-pub struct Witness {
+pub struct PasswordMonitor {
     stop: oneshot::Sender<()>,
     task: JoinHandle<Verifiers>,
 }
 
-impl Witness {
+impl PasswordMonitor {
     /// Starts polling.
-    #[deprecated(note = "begin=>start")]
-    pub async fn begin(postgres: &Postgres) -> Self {
+    pub async fn start(postgres: &Postgres) -> Self {
         let (stop, stopped) = oneshot::channel();
         let task = tokio::spawn(poll_verifiers(postgres.admin().await, stopped));
         Self { stop, task }
@@ -41,8 +39,7 @@ impl Witness {
     /// # Panics
     ///
     /// Panics if either condition was violated.
-    #[deprecated(note = "confirm=>stop_and_verify")]
-    pub async fn confirm(self, postgres: &Postgres, versions: &[Login]) {
+    pub async fn stop_and_verify(self, postgres: &Postgres, versions: &[Login]) {
         drop(self.stop);
         let observed = self.task.await.unwrap_or_else(|error| panic!("the password monitor failed: {error}"));
         let admin = postgres.admin().await;
@@ -80,7 +77,10 @@ async fn verifier_matches(postgres: &Postgres, admin: &Client, verifier: &str, p
     admin.batch_execute(&create).await.expect("a verifier should be accepted as a password");
     let login = Login { version: 0, username: TEMPORARY_ROLE.into(), password: password.into() };
     let works = login.works(postgres).await;
-    admin.batch_execute(&format!("DROP ROLE {TEMPORARY_ROLE}")).await.expect("failed to drop the temporary role");
+    admin
+        .batch_execute(&format!("DROP ROLE {TEMPORARY_ROLE}"))
+        .await
+        .expect("failed to drop the temporary role");
     works
 }
 

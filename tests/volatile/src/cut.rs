@@ -58,7 +58,13 @@ impl Disk {
         }
         self.image(
             |(durable, _)| durable,
-            |file| if fate == Fate::Scattered { scattered_content(file, &mut random) } else { file.as_of(moment) },
+            |file| {
+                if fate == Fate::Scattered {
+                    scattered_content(file, &mut random)
+                } else {
+                    file.as_of(moment)
+                }
+            },
         )
     }
 }
@@ -69,7 +75,8 @@ fn scattered_content(file: &File, random: &mut StdRng) -> Vec<u8> {
     content.resize(length_after(file, random_change_count(changes.len(), random)), 0);
     for page in touched_pages(&changes, file.durable.len()) {
         let first = random_change_count(changes.len(), random);
-        let second = if random.random_bool(0.25) { random_change_count(changes.len(), random) } else { first };
+        let second =
+            if random.random_bool(0.25) { random_change_count(changes.len(), random) } else { first };
         let (first, second) = (page_after(file, page, first), page_after(file, page, second));
         for (sector, start) in
             (page * PAGE_BYTES..).step_by(SECTOR_BYTES).take(PAGE_BYTES / SECTOR_BYTES).enumerate()
@@ -173,7 +180,11 @@ mod tests {
                 });
             }
         }
-        assert_eq!(kinds, b"\x000ab?".iter().copied().collect(), "expected lost, durable, intermediate, latest and torn pages");
+        assert_eq!(
+            kinds,
+            b"\x000ab?".iter().copied().collect(),
+            "expected lost, durable, intermediate, latest and torn pages"
+        );
     }
 
     #[test]

@@ -210,7 +210,8 @@ impl Disk {
             Record::Sync { inode, covered } => self.sync(inode, covered),
             Record::Rename { from, to } => {
                 let node = self.find(from).unwrap_or_else(|| panic!("{from:?} was renamed but is unknown"));
-                let ((old, old_name), (new, new_name)) = (self.parent_and_name(from), self.parent_and_name(to));
+                let ((old, old_name), (new, new_name)) =
+                    (self.parent_and_name(from), self.parent_and_name(to));
                 self.change_entries(vec![(old, old_name, None), (new, new_name, Some(node))]);
             }
             Record::Unlink { path } => {

@@ -63,7 +63,7 @@ async fn main() {
     let (cluster, postgres) = tokio::join!(Cluster::start_with(setup), Postgres::start());
     postgres.admin().await.batch_execute(ROLES).await.unwrap();
     pgbench(postgres.port(), "--initialize --quiet");
-    let pooler = PgBouncer::with_list(&postgres, &[(USER, PASSWORD)]).await;
+    let pooler = PgBouncer::start_with_auth_file(&postgres, &[(USER, PASSWORD)]).await;
     let mut gate = start_gate(&cluster, &postgres).await;
     let pid = gate.process().pid();
     println!("mode      through      a second    a core  ratio  p50 ms    more");
@@ -71,7 +71,12 @@ async fn main() {
         let baseline = measure(&options, mode, pooler.port(), pooler.pid());
         print_row(mode, "PgBouncer", &baseline, &baseline);
         for listener in ["passed", "recorded", "judged"] {
-            print_row(mode, listener, &measure(&options, mode, gate.address(listener).port(), pid), &baseline);
+            print_row(
+                mode,
+                listener,
+                &measure(&options, mode, gate.address(listener).port(), pid),
+                &baseline,
+            );
         }
     }
     println!("wanted: a ratio of 0.9 when passed or recorded and 0.5 when judged, and at most 0.15 ms more");
@@ -80,7 +85,9 @@ async fn main() {
 fn print_row(mode: &str, through: &str, ours: &Measurement, baseline: &Measurement) {
     let Measurement { per_second, per_core, p50_ms } = ours;
     let (ratio, added_ms) = (per_core / baseline.per_core, p50_ms - baseline.p50_ms);
-    println!("{mode:8}  {through:9}  {per_second:10.0}  {per_core:8.0}  {ratio:5.2}  {p50_ms:6.3}  {added_ms:6.3}");
+    println!(
+        "{mode:8}  {through:9}  {per_second:10.0}  {per_core:8.0}  {ratio:5.2}  {p50_ms:6.3}  {added_ms:6.3}"
+    );
 }
 
 async fn start_gate(cluster: &Cluster, postgres: &Postgres) -> Gate {

@@ -216,7 +216,13 @@ fn target(name: &str, provider: &str, params: [(&str, &str); 3]) -> v1::Resource
     .into()
 }
 
-fn scheduled_credential(index: usize, target: &str, strategy: &str, user: String, timing: v1::Timing) -> [v1::Resource; 2] {
+fn scheduled_credential(
+    index: usize,
+    target: &str,
+    strategy: &str,
+    user: String,
+    timing: v1::Timing,
+) -> [v1::Resource; 2] {
     let credential = v1::Credential {
         name: format!("app-{index}"),
         identity: "apps".into(),

@@ -13,7 +13,7 @@ use std::{
 use clap::Parser;
 use client::{Client, SubscribeOptions, Update, v1};
 use futures::{StreamExt as _, stream};
-use harness::{Cluster, Setup, eventually, granted, hold::hold, http};
+use harness::{Cluster, Setup, eventually, hold::hold, http, retry_expecting_success};
 use secrecy::ExposeSecret as _;
 use tokio::sync::mpsc;
 
@@ -95,14 +95,17 @@ async fn grow(admin: &Client, numbers: Range<usize>, deadline: Instant) -> usize
 async fn measure(cluster: &mut Cluster) {
     let id = cluster.leader().await;
     let (client, started) = (cluster.client_of(id), Instant::now());
-    granted("the status", TIMEOUT, async || client.get_status(v1::GetStatusRequest::default()).await).await;
+    retry_expecting_success("the status", TIMEOUT, async || {
+        client.get_status(v1::GetStatusRequest::default()).await
+    })
+    .await;
     print_elapsed("status", started);
     let token = cluster.admin_token();
     let lines = format!("Cookie: revolve={0}\r\nAuthorization: Bearer {0}\r\n", token.expose_secret());
     for path in PAGES {
         for visit in ["first", "again"] {
             let started = Instant::now();
-            let (code, ..) = http::visit(cluster, id, path, &lines).await;
+            let (code, ..) = http::get_with_headers(cluster, id, path, &lines).await;
             print_elapsed(&format!("{path}, {visit}: {code}"), started);
         }
     }
@@ -116,7 +119,7 @@ async fn measure(cluster: &mut Cluster) {
     cluster.start_node(id);
     cluster.ready(id).await;
     let request = || v1::ListRotationsRequest { limit: 1, ..Default::default() };
-    granted("a current read", TIMEOUT, async || client.list_rotations(request()).await).await;
+    retry_expecting_success("a current read", TIMEOUT, async || client.list_rotations(request()).await).await;
     print_elapsed("from a start after `kill -9` to a current read", started);
     print_memory(cluster, id).await;
 }
@@ -193,7 +196,7 @@ fn bytes_in(path: &Path) -> u64 {
 async fn declare(client: &Client, resources: Vec<v1::Resource>) {
     for part in resources.chunks(3 * BATCH_SIZE) {
         let request = || v1::ApplyRequest { resources: part.to_vec(), dry_run: false, brief: true };
-        granted("the resources", TIMEOUT, async || client.apply(request()).await).await;
+        retry_expecting_success("the resources", TIMEOUT, async || client.apply(request()).await).await;
     }
 }
 
@@ -202,8 +205,7 @@ fn target(index: usize) -> v1::Resource {
 }
 
 fn applications(numbers: Range<usize>) -> Vec<v1::Resource> {
-    let identities =
-        numbers.start / CREDENTIALS_PER_IDENTITY..numbers.end.div_ceil(CREDENTIALS_PER_IDENTITY);
+    let identities = numbers.start / CREDENTIALS_PER_IDENTITY..numbers.end.div_ceil(CREDENTIALS_PER_IDENTITY);
     identities.map(identity).chain(numbers.flat_map(scheduled_credential)).collect()
 }
 

@@ -16,8 +16,9 @@ use clap::Parser;
 use client::{Client, v1};
 use futures::{StreamExt as _, stream};
 use harness::{
-    Cluster, Receiver, Setup, eventually, granted,
+    Cluster, Receiver, Setup, eventually,
     hold::{hold, lift},
+    retry_expecting_success,
 };
 use model::time::Time;
 use provider_sdk::http::{OutboundHttpClient, guard::AddressGuard};
@@ -171,5 +172,6 @@ async fn declare(client: &Client, secret: &str, receivers: &[Receiver]) {
         consumer.into()
     }));
     let request = || v1::ApplyRequest { resources: resources.clone(), ..Default::default() };
-    granted("the consumers to be applied", TIMEOUT, async || client.apply(request()).await).await;
+    retry_expecting_success("the consumers to be applied", TIMEOUT, async || client.apply(request()).await)
+        .await;
 }

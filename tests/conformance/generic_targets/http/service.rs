@@ -122,8 +122,10 @@ async fn serve(mut stream: TcpStream, state: Arc<Mutex<State>>) -> Option<()> {
     sleep(RESPONSE_DELAY).await;
     let body = if status == 204 { String::new() } else { body.to_string() };
     let retry_after = if status == 429 { "Retry-After: 0\r\n" } else { "" };
-    let head =
-        format!("HTTP/1.1 {status} X\r\nConnection: close\r\n{retry_after}Content-Length: {}\r\n\r\n", body.len());
+    let head = format!(
+        "HTTP/1.1 {status} X\r\nConnection: close\r\n{retry_after}Content-Length: {}\r\n\r\n",
+        body.len()
+    );
     if is_delivered {
         stream.write_all((head + &body).as_bytes()).await.ok()?;
     }

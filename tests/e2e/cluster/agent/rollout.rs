@@ -6,7 +6,7 @@ use client::v1;
 use harness::stage::{CREDENTIAL, WITHIN};
 use harness::{Child, Setup, eventually};
 
-use super::{CONSUMER, Story, consumer, read};
+use super::{AgentEnv, CONSUMER, consumer, read};
 
 /// Logs its starts and stops under the name in `$0`, cannot start while `broken` exists, and does not outlive `revolve exec`.
 const REPLICA: &str = r#"
@@ -57,7 +57,9 @@ async fn a_crash_halts_the_rollout_until_an_abort_or_a_working_replacement() {
         env.write("broken", "", 0o600);
         let id = env.trigger().await;
         let crashed = eventually("a replica to crash", WITHIN, async || {
-            replicas.iter_mut().position(|replica| replica.ended().is_some_and(|it| it.code() == Some(3)))
+            replicas
+                .iter_mut()
+                .position(|replica| replica.exit_status().is_some_and(|it| it.code() == Some(3)))
         })
         .await;
         let (name, other) = (names[crashed], names[1 - crashed]);
@@ -75,11 +77,11 @@ async fn a_crash_halts_the_rollout_until_an_abort_or_a_working_replacement() {
             env.stage.client.abort_rotation(request).await.unwrap();
             eventually("the old version", WITHIN, async || env.secret().await.version == 1).await;
             replicas[crashed] = replica(&env, name);
-            env.stage.reached(&id, "aborted").await;
+            env.stage.wait_for_rotation_stage(&id, "aborted").await;
             assert_eq!(wait_for_lines(&env, 1).await, [format!("{name} starts")]);
         } else {
             replicas[crashed] = replica(&env, name);
-            env.settled(&id).await;
+            env.wait_until_settled(&id).await;
             let expected = [format!("{name} starts"), format!("{other} stops"), format!("{other} starts")];
             assert_eq!(take_log(&env), expected);
         }
@@ -87,8 +89,8 @@ async fn a_crash_halts_the_rollout_until_an_abort_or_a_working_replacement() {
 }
 
 /// Starts one node with the first version of the credential and a consumer that declares `instances` instances.
-async fn start(instances: u32) -> Story {
-    let env = Story::start_with(Setup { nodes: 1, ..Setup::default() }).await;
+async fn start(instances: u32) -> AgentEnv {
+    let env = AgentEnv::start_with(Setup { nodes: 1, ..Setup::default() }).await;
     eventually("the cluster to track instances", WITHIN, async || {
         let status = env.stage.client.get_cluster(v1::GetClusterRequest {}).await;
         status.is_ok_and(|status| status.feature_level >= 4)
@@ -99,20 +101,20 @@ async fn start(instances: u32) -> Story {
     env
 }
 
-fn replica(env: &Story, name: &str) -> Child {
+fn replica(env: &AgentEnv, name: &str) -> Child {
     let mut command = env.revolve(["exec", "--credential", CREDENTIAL, "--consumer", CONSUMER]);
     command.args(["--grace", "100ms", "--", "bash", "-c", REPLICA, name]);
     Child::spawn(name, env.folder.path(), command)
 }
 
-async fn wait_for_lines(env: &Story, count: usize) -> Vec<String> {
+async fn wait_for_lines(env: &AgentEnv, count: usize) -> Vec<String> {
     eventually("the replicas to start", WITHIN, async || read(&env.path("log")).lines().count() >= count)
         .await;
     take_log(env)
 }
 
 /// Returns the lines of the log, and empties it.
-fn take_log(env: &Story) -> Vec<String> {
+fn take_log(env: &AgentEnv) -> Vec<String> {
     let lines = read(&env.path("log")).lines().map(str::to_owned).collect();
     env.write("log", "", 0o600);
     lines

@@ -8,7 +8,7 @@ use std::process::{Command, Output};
 use std::time::Duration;
 
 use client::{Client, Options, v1};
-use harness::cluster::{PATIENT, output_once_answered, revolve};
+use harness::cluster::{PATIENT, output_with_retries, revolve};
 use harness::{Child, eventually, port};
 use tempfile::TempDir;
 
@@ -20,8 +20,7 @@ const CRASH_FILE: &str = "crash";
 const STOPS_WITHIN: Duration = Duration::from_secs(30);
 
 /// A set of hosts. Dropping it kills their nodes and deletes their data.
-#[deprecated(note = "Machines=>Hosts")]
-pub struct Machines {
+pub struct Hosts {
     // Dropped first, so that the processes exit before their directories are deleted.
     running: BTreeMap<u64, Child>,
     listeners: BTreeMap<u64, Addresses>,
@@ -35,14 +34,13 @@ struct Addresses {
 }
 
 /// Asserts that a command exited with `code`, and returns its standard error.
-#[deprecated(note = "refused=>expect_failure")]
-pub fn refused(output: &Output, code: i32) -> String {
+pub fn expect_failure(output: &Output, code: i32) -> String {
     let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
     assert_eq!(output.status.code(), Some(code), "{stderr}");
     stderr
 }
 
-impl Machines {
+impl Hosts {
     /// Starts a one-node cluster, and grows it to `nodes` with join tokens.
     pub async fn start(nodes: u64) -> Self {
         let dir = tempfile::Builder::new().prefix("revolve-machines-").tempdir().unwrap();
@@ -54,19 +52,18 @@ impl Machines {
         let output = revolve(init).args(["--listen-peer", &peer]).output().unwrap();
         assert!(output.status.success(), "{output:?}");
         hosts.relax_timeouts(first);
-        hosts.run(first);
-        hosts.voters(&[1]).await;
+        hosts.start_node(first);
+        hosts.wait_for_voters(&[1]).await;
         for node in 2..=nodes {
             assert_eq!(hosts.join(&[]).await, node);
         }
         let all: Vec<u64> = (1..=nodes).collect();
-        hosts.voters(&all).await;
+        hosts.wait_for_voters(&all).await;
         hosts
     }
 
     /// Creates a host that has only the root key. Returns its number, which must also become its node's ID.
-    #[deprecated(note = "prepare=>prepare_host")]
-    pub fn prepare(&mut self) -> u64 {
+    pub fn prepare_host(&mut self) -> u64 {
         let host = self.create_host();
         fs::copy(self.path(1, "node/root.key"), self.root_key(host)).unwrap();
         host
@@ -92,8 +89,7 @@ impl Machines {
     }
 
     /// Returns the data directory of a host's node.
-    #[deprecated(note = "data=>data_dir")]
-    pub fn data(&self, host: u64) -> PathBuf {
+    pub fn data_dir(&self, host: u64) -> PathBuf {
         let name = if host == 1 { "node/node-1" } else { "node/data" };
         self.path(host, name).into()
     }
@@ -106,8 +102,7 @@ impl Machines {
     }
 
     /// Runs `cluster join` on a host.
-    #[deprecated(note = "ask=>request_join")]
-    pub fn ask(&self, host: u64, token: &str, extra_args: &[&str]) -> Output {
+    pub fn request_join(&self, host: u64, token: &str, extra_args: &[&str]) -> Output {
         let Addresses { client, peer } = self.listeners[&host];
         let server = self.listeners[&self.running_host()].client.to_string();
         let (client, peer) = (client.to_string(), peer.to_string());
@@ -116,23 +111,23 @@ impl Machines {
         command.args(["--root-key-file", &self.root_key(host), "--listen-client", &client]);
         command.args(["--listen-peer", &peer]).args(extra_args).env("REVOLVE_JOIN_TOKEN", token);
         // A host that misses the response may retry, and is given the same ID.
-        output_once_answered(&mut command, WITHIN)
+        output_with_retries(&mut command, WITHIN)
     }
 
     /// Joins and starts a node on a new host, and returns its ID.
     pub async fn join(&mut self, extra_args: &[&str]) -> u64 {
-        let (token, host) = (self.invite(&[]), self.prepare());
+        let (token, host) = (self.invite(&[]), self.prepare_host());
         self.join_at(host, &token, extra_args).await
     }
 
     /// Joins and starts a node on `host` with `token`, and returns its ID.
     pub async fn join_at(&mut self, host: u64, token: &str, extra_args: &[&str]) -> u64 {
-        let output = self.ask(host, token, extra_args);
+        let output = self.request_join(host, token, extra_args);
         assert!(output.status.success(), "{output:?}");
         let printed = String::from_utf8(output.stdout).unwrap();
         assert_eq!(printed.trim(), self.path(host, &format!("node/node-{host}.toml")));
         self.relax_timeouts(host);
-        self.run(host);
+        self.start_node(host);
         let client = self.admin_of(host);
         eventually("the node to respond", WITHIN, async || {
             client.get_status(v1::GetStatusRequest {}).await.map(drop)
@@ -153,8 +148,7 @@ impl Machines {
     }
 
     /// Starts a host's node.
-    #[deprecated(note = "run=>start_node")]
-    pub fn run(&mut self, host: u64) {
+    pub fn start_node(&mut self, host: u64) {
         let mut command = revolve(["server", "--config", &self.configuration(host)]);
         command.env("REVOLVE_LOG", "debug,h2=warn,hyper=warn,tower=warn");
         command.env("REVOLVE_CRASH_FILE", self.dir.path().join(CRASH_FILE));
@@ -186,12 +180,11 @@ impl Machines {
     pub async fn restart(&mut self, host: u64) {
         let mut process = self.running.remove(&host).unwrap();
         assert!(process.stop(STOPS_WITHIN).await.success());
-        self.run(host);
+        self.start_node(host);
     }
 
     /// Returns everything that a node has logged.
-    #[deprecated(note = "said=>log")]
-    pub fn said(&self, host: u64) -> String {
+    pub fn log(&self, host: u64) -> String {
         self.running[&host].stderr()
     }
 
@@ -208,8 +201,7 @@ impl Machines {
     }
 
     /// Waits until a node exits with an error on its own, and returns its log.
-    #[deprecated(note = "ended=>wait_for_exit")]
-    pub async fn ended(&mut self, host: u64) -> String {
+    pub async fn wait_for_exit(&mut self, host: u64) -> String {
         let mut process = self.running.remove(&host).unwrap();
         let status = process.wait(WITHIN).await;
         assert!(!status.success(), "{status}");
@@ -238,8 +230,7 @@ impl Machines {
 
     /// Runs `cluster <verb>` for a node with a reason and `--yes`. Retries while it is refused, because on a busy host a node can
     /// be briefly unreachable.
-    #[deprecated(note = "order=>change_member")]
-    pub async fn order(&self, verb: &str, node: u64, reason: &str) {
+    pub async fn change_member(&self, verb: &str, node: u64, reason: &str) {
         let name = format!("node-{node}");
         eventually(format!("{verb} {name}"), WITHIN, async || {
             let output = self.cli(&["cluster", verb, &name, "--reason", reason, "--yes"]);
@@ -255,7 +246,7 @@ impl Machines {
     /// Runs the CLI as admin against all running nodes, and retries while none responds.
     pub fn cli(&self, arguments: &[&str]) -> Output {
         let addresses: Vec<String> = self.running.keys().map(|host| self.url(*host)).collect();
-        output_once_answered(&mut self.cli_to(&addresses, arguments), WITHIN)
+        output_with_retries(&mut self.cli_to(&addresses, arguments), WITHIN)
     }
 
     /// Runs the CLI as admin once, against one node.
@@ -319,8 +310,7 @@ impl Machines {
     }
 
     /// Waits until every running node reports exactly these voters as reachable.
-    #[deprecated(note = "voters=>wait_for_voters")]
-    pub async fn voters(&self, expected: &[u64]) {
+    pub async fn wait_for_voters(&self, expected: &[u64]) {
         for host in self.running.keys() {
             let client = self.admin_of(*host);
             eventually(format!("voters {expected:?} at host {host}"), WITHIN, async || {
@@ -336,8 +326,7 @@ impl Machines {
 
     /// Waits until `revolve health` reports a host's node as ready. A node that was just promoted first asks the others whether
     /// it may vote.
-    #[deprecated(note = "ready=>wait_until_ready")]
-    pub async fn ready(&self, host: u64) {
+    pub async fn wait_until_ready(&self, host: u64) {
         let ready = (Some(0), "ready\n".to_owned());
         eventually(format!("host {host} to be ready"), WITHIN, async || {
             let health = self.health(host);
@@ -354,8 +343,7 @@ impl Machines {
 
     /// Waits until every running node knows a leader and exactly these voters, reachable or not, and no membership change is in
     /// progress.
-    #[deprecated(note = "settled=>wait_until_settled")]
-    pub async fn settled(&self, expected: &[u64]) {
+    pub async fn wait_until_settled(&self, expected: &[u64]) {
         for host in self.running.keys() {
             eventually(format!("voters {expected:?}, settled, at host {host}"), WITHIN, async || {
                 let seen = self.seen_by(*host).await?;

@@ -32,8 +32,7 @@ impl Writers {
     }
 
     /// Waits until `more` additional writes have been acknowledged.
-    #[deprecated(note = "have_written=>wait_for_writes")]
-    pub async fn have_written(&self, more: usize) {
+    pub async fn wait_for_writes(&self, more: usize) {
         let initial = self.count();
         eventually(format!("{more} more writes"), WITHIN, async || {
             let count = self.count() - initial;

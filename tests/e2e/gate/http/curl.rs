@@ -21,15 +21,13 @@ pub struct Curl {
 }
 
 #[derive(Debug)]
-#[deprecated(note = "Answer=>CurlResponse")]
-pub struct Answer {
+pub struct CurlResponse {
     /// 0 if there was no response.
     pub status: u16,
     /// The status line and headers, in lowercase.
     pub head: String,
     pub body: String,
-    #[deprecated(note = "is_whole=>is_complete")]
-    pub is_whole: bool,
+    pub is_complete: bool,
 }
 
 /// A streaming response that has started and does not end.
@@ -50,24 +48,29 @@ impl Curl {
         self.with(&["-H", header])
     }
 
-    pub async fn call(&self, path: &str) -> Answer {
+    pub async fn call(&self, path: &str) -> CurlResponse {
         let output = self.command(path).arg("--include").output().await.unwrap();
         let text = String::from_utf8(output.stdout).unwrap();
         let text = text.strip_prefix("HTTP/1.1 100 Continue\r\n\r\n").unwrap_or(&text);
         let (head, body) = text.split_once("\r\n\r\n").unwrap_or_default();
         let status = head.split(' ').nth(1).map_or(0, |status| status.parse().unwrap());
-        Answer { status, head: head.to_lowercase(), body: body.to_owned(), is_whole: output.status.success() }
+        CurlResponse {
+            status,
+            head: head.to_lowercase(),
+            body: body.to_owned(),
+            is_complete: output.status.success(),
+        }
     }
 
     /// Asserts that the status is 200, and returns the body.
     pub async fn ok(&self, path: &str) -> String {
         let response = self.call(path).await;
-        assert!(response.status == 200 && response.is_whole, "{path}: {response:?}");
+        assert!(response.status == 200 && response.is_complete, "{path}: {response:?}");
         response.body
     }
 
     /// Asserts that the response is a problem document with this status, and with `words` in its detail or remedy.
-    pub async fn refused(&self, path: &str, status: u16, words: &str) -> Answer {
+    pub async fn refused(&self, path: &str, status: u16, words: &str) -> CurlResponse {
         let response = self.call(path).await;
         assert!(
             response.status == status && response.head.contains("application/problem+json"),
@@ -79,8 +82,7 @@ impl Curl {
     }
 
     /// Waits until calls return this status.
-    #[deprecated(note = "until=>wait_for_status")]
-    pub async fn until(&self, path: &str, status: u16) {
+    pub async fn wait_for_status(&self, path: &str, status: u16) {
         eventually(format!("{path} to return {status}"), WITHIN, async || {
             let response = self.call(path).await;
             if response.status == status { Ok(()) } else { Err(format!("{response:?}")) }
@@ -121,8 +123,7 @@ impl Stream {
     }
 
     /// Waits until the stream is aborted, and asserts that the caller can tell that it is incomplete.
-    #[deprecated(note = "cut=>assert_aborted")]
-    pub async fn cut(mut self) {
+    pub async fn assert_aborted(mut self) {
         let status = timeout(WITHIN, self.0.wait()).await.expect("the stream was not aborted").unwrap();
         assert!(!status.success(), "an aborted stream looks complete");
     }

@@ -35,14 +35,13 @@ pub struct Upstream {
 struct Shared {
     address: SocketAddr,
     postgres: SocketAddr,
-    seen: Mutex<Vec<Seen>>,
+    seen: Mutex<Vec<RecordedRequest>>,
     release: Notify,
     streams_closed: AtomicUsize,
 }
 
 #[derive(Clone, Debug, Default)]
-#[deprecated(note = "Seen=>RecordedRequest")]
-pub struct Seen {
+pub struct RecordedRequest {
     /// The request's method and target.
     pub line: String,
     pub headers: BTreeMap<String, String>,
@@ -67,13 +66,12 @@ impl Upstream {
         Self { port: address.port(), shared, _serving: serving }
     }
 
-    #[deprecated(note = "seen=>requests")]
-    pub fn seen(&self) -> Vec<Seen> {
+    pub fn requests(&self) -> Vec<RecordedRequest> {
         self.shared.seen.lock().unwrap().clone()
     }
 
-    pub fn last(&self) -> Seen {
-        self.seen().pop().unwrap()
+    pub fn last(&self) -> RecordedRequest {
+        self.requests().pop().unwrap()
     }
 
     /// Lets the first request for `/stale` receive its 401.
@@ -81,8 +79,7 @@ impl Upstream {
         self.shared.release.notify_one();
     }
 
-    #[deprecated(note = "streams_closed=>wait_for_closed_streams")]
-    pub async fn streams_closed(&self, count: usize) {
+    pub async fn wait_for_closed_streams(&self, count: usize) {
         let closed = async || self.shared.streams_closed.load(Ordering::SeqCst) == count;
         eventually("the gate to close the upstream's stream", WITHIN, closed).await;
     }
@@ -166,8 +163,9 @@ fn chunked(headers: &str, chunks: &[impl AsRef<[u8]>]) -> Vec<u8> {
     response
 }
 
-async fn read_request(stream: &mut BufReader<TcpStream>) -> io::Result<Seen> {
-    let mut seen = Seen { line: line(stream).await?.replace(" HTTP/1.1", ""), ..Seen::default() };
+async fn read_request(stream: &mut BufReader<TcpStream>) -> io::Result<RecordedRequest> {
+    let mut seen =
+        RecordedRequest { line: line(stream).await?.replace(" HTTP/1.1", ""), ..RecordedRequest::default() };
     while let Some((name, value)) = line(stream).await?.split_once(": ") {
         seen.headers.insert(name.to_lowercase(), value.to_owned());
     }

@@ -15,7 +15,7 @@ use tokio::{
     time::timeout,
 };
 
-use super::{Scene, WITHIN};
+use super::{GateEnv, WITHIN};
 
 pub struct Agent {
     pub task: &'static str,
@@ -28,20 +28,20 @@ pub struct Agent {
 }
 
 impl Agent {
-    pub async fn python(env: &Scene, gate: &Gate, listener: SocketAddr, task: &'static str) -> Self {
+    pub async fn python(env: &GateEnv, gate: &Gate, listener: SocketAddr, task: &'static str) -> Self {
         let mut command = Command::new(surroundings::mcp_python());
         command.args(["agent.py", &format!("http://{listener}/mcp"), task]);
         Self::start(command, env, gate, task).await
     }
 
-    pub async fn typescript(env: &Scene, gate: &Gate, listener: SocketAddr, task: &'static str) -> Self {
+    pub async fn typescript(env: &GateEnv, gate: &Gate, listener: SocketAddr, task: &'static str) -> Self {
         let mut command = Command::new("node");
         command.args(["agent.mjs", &format!("http://{listener}/mcp"), task]);
         Self::start(command, env, gate, task).await
     }
 
     /// Starts an agent that spawns its own gate, with the configuration of `gate`.
-    pub async fn on_stdio(env: &Scene, gate: &Gate, listener: &str, task: &'static str) -> Self {
+    pub async fn on_stdio(env: &GateEnv, gate: &Gate, listener: &str, task: &'static str) -> Self {
         let (mut command, own) = (Command::new("node"), gate.command());
         command.arg("agent.mjs").arg(own.get_program()).args(own.get_args());
         command.args(["--stdio", listener, "--task", task, "--proof"]).arg(env.file("agent.token"));
@@ -50,29 +50,25 @@ impl Agent {
 
     pub async fn tools(&mut self) -> Value {
         self.send(&json!([])).await;
-        self.heard("tools").await
+        self.receive("tools").await
     }
 
-    #[deprecated(note = "begin=>start_call")]
-    pub async fn begin(&mut self, tool: &str, arguments: &Value) {
+    pub async fn start_call(&mut self, tool: &str, arguments: &Value) {
         self.send(&json!([tool, arguments])).await;
     }
 
     /// Calls a tool, asserts that it succeeds, and returns the text.
-    #[deprecated(note = "called=>call_ok")]
-    pub async fn called(&mut self, tool: &str, arguments: &Value) -> String {
+    pub async fn call_ok(&mut self, tool: &str, arguments: &Value) -> String {
         self.call(tool, arguments, false).await
     }
 
     /// Calls a tool, asserts that it fails, and returns the text.
-    #[deprecated(note = "refused=>call_refused")]
-    pub async fn refused(&mut self, tool: &str, arguments: &Value) -> String {
+    pub async fn call_refused(&mut self, tool: &str, arguments: &Value) -> String {
         self.call(tool, arguments, true).await
     }
 
     /// Waits for the first unconsumed message that has `key`, and returns that value.
-    #[deprecated(note = "heard=>receive")]
-    pub async fn heard(&mut self, key: &str) -> Value {
+    pub async fn receive(&mut self, key: &str) -> Value {
         loop {
             if let Some(index) = self.pending.iter().position(|message| message.get(key).is_some()) {
                 return self.pending.remove(index)[key].take();
@@ -85,26 +81,25 @@ impl Agent {
         }
     }
 
-    #[deprecated(note = "leave=>disconnect")]
-    pub async fn leave(&mut self) {
+    pub async fn disconnect(&mut self) {
         // `wait` closes the agent's standard input.
         assert!(timeout(WITHIN, self.process.wait()).await.unwrap().unwrap().success());
     }
 
-    async fn start(mut command: Command, env: &Scene, gate: &Gate, task: &'static str) -> Self {
+    async fn start(mut command: Command, env: &GateEnv, gate: &Gate, task: &'static str) -> Self {
         command.current_dir(gate.folder()).env("TOKEN", &env.agent_token).kill_on_drop(true);
         let log = gate.folder().join(format!("{task}.stderr"));
         command.stderr(File::create(&log).unwrap());
         let mut process = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
         let output = BufReader::new(process.stdout.take().unwrap()).lines();
         let mut agent = Self { task, version: Value::Null, process, log, output, pending: Vec::new() };
-        agent.version = agent.heard("version").await;
+        agent.version = agent.receive("version").await;
         agent
     }
 
     async fn call(&mut self, tool: &str, arguments: &Value, is_error: bool) -> String {
-        self.begin(tool, arguments).await;
-        let result = self.heard("result").await;
+        self.start_call(tool, arguments).await;
+        let result = self.receive("result").await;
         assert_eq!(result["isError"], is_error, "`{}` calls `{tool}`: {result}", self.task);
         result["text"].as_str().unwrap().to_owned()
     }

@@ -10,7 +10,7 @@ use tokio::{
     time::timeout,
 };
 
-use super::{AGENT, CREDENTIAL, SHOP_ON_STDIO, Scene, WITHIN, events, forbid_tool, unstarted_gate};
+use super::{AGENT, CREDENTIAL, GateEnv, SHOP_ON_STDIO, WITHIN, events, forbid_tool, unstarted_gate};
 
 const NO_LEDGER: &str = r#"forbid (principal, action == Action::"call", resource)
     when { context.tool == "shop://books/ledger" || context.method like "*vendor/*" };"#;
@@ -28,7 +28,7 @@ struct Caller {
 
 #[tokio::test]
 async fn every_message_is_authorized_and_sessions_belong_to_their_caller() {
-    let env = Scene::start().await;
+    let env = GateEnv::start().await;
     env.policy("no-wiping", &forbid_tool("wipe"));
     env.policy("no-ledger", NO_LEDGER);
     let one_process = format!("{SHOP_ON_STDIO}\n      maxProcesses: 1");
@@ -99,7 +99,7 @@ async fn every_message_is_authorized_and_sessions_belong_to_their_caller() {
 
 #[tokio::test]
 async fn a_failing_server_is_reported_and_killed_with_its_children() {
-    let env = Scene::start().await;
+    let env = GateEnv::start().await;
     let callers = format!("identities: [{AGENT}]");
     let with_login = format!("credential: {CREDENTIAL}\n    {callers}");
     let hangs = r#"{timeout: 2s, command: [sh, -c, "trap '' TERM; sleep 300 & echo $! > events; wait"]}"#;
@@ -123,13 +123,13 @@ async fn a_failing_server_is_reported_and_killed_with_its_children() {
         let response = caller.initialize().await;
         assert!(response.contains(expected) && caller.session.is_empty(), "{response}");
     }
-    gate.logged("no field `pasword`").await;
+    gate.wait_for_log("no field `pasword`").await;
     let mut caller = Caller::new(&env, &gate, "misnamed", "try");
     caller.initialize().await;
     caller.request("tools/list", &json!({})).await;
     let response = caller.request("tools/call", &json!({"name": "test_simple_text"})).await;
     assert!(response.contains("`mcp.sql` names the tool `qurey`"), "{response}");
-    gate.logged("`qurey`").await;
+    gate.wait_for_log("`qurey`").await;
 
     let status = format!("/proc/{}/status", events(&gate).trim().parse::<u32>().unwrap());
     let is_running = || std::fs::read_to_string(&status).is_ok_and(|status| !status.contains("zombie"));
@@ -138,7 +138,7 @@ async fn a_failing_server_is_reported_and_killed_with_its_children() {
 
 #[tokio::test]
 async fn a_new_process_resumes_the_session_and_a_revocation_aborts_calls() {
-    let env = Scene::start().await;
+    let env = GateEnv::start().await;
     let callers = format!("credential: {CREDENTIAL}\n    identities: [{AGENT}]");
     let logging_server =
         r#"{command: [sh, -c, "tee -a events | node examinee.mjs"], env: {KEY: "{{password}}"}}"#;
@@ -172,7 +172,7 @@ async fn a_new_process_resumes_the_session_and_a_revocation_aborts_calls() {
 
 #[tokio::test]
 async fn messages_pass_unchanged_and_tasks_and_sessions_stay_with_their_caller() {
-    let env = Scene::start().await;
+    let env = GateEnv::start().await;
     let only_research =
         r#"forbid (principal, action == Action::"call", resource) unless { context.tool == "research" };"#;
     env.policy("tools", only_research);
@@ -188,7 +188,7 @@ async fn messages_pass_unchanged_and_tasks_and_sessions_stay_with_their_caller()
     assert!(caller.post(&call).await.contains(&format!(r#""result":{params}}}"#)));
     let unreadable = caller.request("tools/call", &json!({"name": "research", "n": "BAD"})).await;
     assert!(unreadable.contains("cannot read"), "{unreadable}");
-    gate.logged("not passed on").await;
+    gate.wait_for_log("not passed on").await;
 
     let file = env.file("newer.token");
     env.run(&format!("token issue newer --role workload --identity {AGENT} --out {}", file.display()));
@@ -205,7 +205,7 @@ async fn messages_pass_unchanged_and_tasks_and_sessions_stay_with_their_caller()
 }
 
 impl Caller {
-    fn new(env: &Scene, gate: &Gate, listener: &str, task: &'static str) -> Self {
+    fn new(env: &GateEnv, gate: &Gate, listener: &str, task: &'static str) -> Self {
         Self {
             listener: gate.address(listener),
             token: env.agent_token.clone(),

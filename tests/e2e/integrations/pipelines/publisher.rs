@@ -84,7 +84,7 @@ impl Signer {
     /// Signs a JWT. Adds `iat`, `nbf` and `exp` unless `claims` has them.
     pub fn sign(&self, claims: &Value) -> String {
         let now = get_current_timestamp();
-        let claims = with(&json!({ "iat": now, "nbf": now - 5, "exp": now + 600 }), claims);
+        let claims = merge_claims(&json!({ "iat": now, "nbf": now - 5, "exp": now + 600 }), claims);
         if !self.is_rsa() {
             let header = Header { kid: Some(self.name.into()), ..Header::new(Algorithm::ES256) };
             return encode(&header, &claims, &EncodingKey::from_ec_der(&self.key.serialize_der())).unwrap();
@@ -100,8 +100,7 @@ impl Signer {
 }
 
 /// Returns `claims` with the members of `changes` added or replaced.
-#[deprecated(note = "with=>merge_claims")]
-pub fn with(claims: &Value, changes: &Value) -> Value {
+pub fn merge_claims(claims: &Value, changes: &Value) -> Value {
     let mut all = claims.as_object().unwrap().clone();
     all.extend(changes.as_object().unwrap().clone());
     all.into()
@@ -132,8 +131,7 @@ pub struct Site {
     pub is_down: bool,
     pub delay: Duration,
     /// The paths that were requested.
-    #[deprecated(note = "asked=>requested_paths")]
-    pub asked: Vec<String>,
+    pub requested_paths: Vec<String>,
 }
 
 impl Publisher {
@@ -147,7 +145,7 @@ impl Publisher {
             token: None,
             is_down: false,
             delay: Duration::ZERO,
-            asked: Vec::new(),
+            requested_paths: Vec::new(),
         }));
         let served = Arc::clone(&site);
         let accepting = tokio::spawn(async move {
@@ -163,8 +161,7 @@ impl Publisher {
         self.site.lock().unwrap()
     }
 
-    #[deprecated(note = "show_certificate=>set_certificate")]
-    pub fn show_certificate(&self, certified_key: (Certificate, KeyPair)) {
+    pub fn set_certificate(&self, certified_key: (Certificate, KeyPair)) {
         self.site().tls = acceptor(certified_key);
     }
 
@@ -173,8 +170,7 @@ impl Publisher {
     }
 
     /// Mocks a public issuer with OpenID discovery, and returns its local `iss`.
-    #[deprecated(note = "host=>mock_issuer")]
-    pub fn host(&self, issuer: &str, signer: &Signer) -> String {
+    pub fn mock_issuer(&self, issuer: &str, signer: &Signer) -> String {
         let path = issuer.strip_prefix("https:/").unwrap();
         let local_issuer = format!("{}{path}", self.url);
         let metadata = json!({ "issuer": local_issuer, "jwks_uri": format!("{local_issuer}/keys") });
@@ -208,7 +204,7 @@ async fn serve(stream: TcpStream, site: Arc<Mutex<Site>>) -> Option<()> {
     let location = site.lock().unwrap().redirects.get(path).map(|to| format!("Location: {to}\r\n"));
     let (status, body, delay) = {
         let mut site = site.lock().unwrap();
-        site.asked.push(path.to_owned());
+        site.requested_paths.push(path.to_owned());
         let token = head.lines().find_map(|line| line.strip_prefix("authorization: Bearer "));
         match site.documents.get(path) {
             _ if site.is_down => (503, String::new(), Duration::ZERO),

@@ -10,7 +10,7 @@ use tokio::{
     task::JoinHandle,
 };
 
-use super::{CREDENTIAL, Story, WITHIN};
+use super::{CREDENTIAL, SignalsFixture, WITHIN};
 
 /// Verifies each message with its sender's published keys, and handles each id once, regardless of the sender.
 const PARTNER: &str = r#"
@@ -51,7 +51,7 @@ createServer(async (request, response) => {
 // The proxy needs a worker thread, because the test blocks on CLI commands.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_partner_of_two_clusters_survives_proxy_failures_and_key_rotation() {
-    let (staging, production) = tokio::join!(Story::with_nodes(1), Story::with_nodes(1));
+    let (staging, production) = tokio::join!(SignalsFixture::with_nodes(1), SignalsFixture::with_nodes(1));
     let direct = SocketAddr::from(([127, 0, 0, 1], port::free()));
     let mut command = staging.javascript(PARTNER);
     command.env("staging", staging.address(1)).env("production", production.address(1));
@@ -72,7 +72,11 @@ async fn a_partner_of_two_clusters_survives_proxy_failures_and_key_rotation() {
         )
         .await;
         fixture
-            .push_to(1, &fixture.consumer("signals").await, &format!("http://{signal}/{name}/signal"))
+            .create_push_stream(
+                1,
+                &fixture.register_consumer("signals").await,
+                &format!("http://{signal}/{name}/signal"),
+            )
             .await;
         fixture.hold_and_lift().await;
         run_until_success(
@@ -98,7 +102,7 @@ async fn a_partner_of_two_clusters_survives_proxy_failures_and_key_rotation() {
 }
 
 /// Retries a command until it succeeds, because the cluster may not have reached the required feature level yet.
-async fn run_until_success(fixture: &Story, arguments: &[&str]) {
+async fn run_until_success(fixture: &SignalsFixture, arguments: &[&str]) {
     eventually(arguments.join(" "), WITHIN, async || {
         let output = fixture.cluster.cli(arguments.iter().copied());
         if output.status.success() { Ok(()) } else { Err(String::from_utf8(output.stderr)) }
@@ -107,7 +111,7 @@ async fn run_until_success(fixture: &Story, arguments: &[&str]) {
 }
 
 /// Revokes the first version as compromised, and returns the revision of the event.
-async fn revoke_as_compromised(fixture: &Story) -> u64 {
+async fn revoke_as_compromised(fixture: &SignalsFixture) -> u64 {
     let version = v1::VersionRef { credential: CREDENTIAL.into(), version: 1 };
     let request = v1::CreateRevocationRequest {
         subject: Some(v1::RevocationSubject {
@@ -117,7 +121,7 @@ async fn revoke_as_compromised(fixture: &Story) -> u64 {
         reason: "found in a log".into(),
         ..Default::default()
     };
-    harness::granted("a revocation", WITHIN, async || {
+    harness::retry_expecting_success("a revocation", WITHIN, async || {
         fixture.client.create_revocation(request.clone()).await
     })
     .await;
@@ -164,7 +168,7 @@ impl Drop for Proxy {
 
 async fn handle(mut client: TcpStream, partner: SocketAddr, handling: Handling) -> io::Result<()> {
     let mut request = Vec::new();
-    while !harness::receiver::is_whole(&request) {
+    while !harness::receiver::is_complete_request(&request) {
         if client.read_buf(&mut request).await? == 0 {
             return Ok(());
         }

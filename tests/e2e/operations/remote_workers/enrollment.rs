@@ -87,7 +87,7 @@ mod suite_integrations {
         ];
         let direct = fixture.worker("direct", "shared", &[], &[("HTTPS_PROXY", &wrong), ("NO_PROXY", "*")]);
         fixture.wait_for_workers(3).await;
-        assert!(proxy.asked().contains(&fixture.0.client_address(1)));
+        assert!(proxy.connect_targets().contains(&fixture.0.client_address(1)));
 
         proxy.kill();
         assert!(

@@ -10,7 +10,7 @@ use provider_sdk::Login;
 use secrecy::SecretString;
 use workers::task::{GrantContext, OpenedVersion, RotationContext};
 
-use super::stage::{SOON, Stage, alive, class, note};
+use super::stage::{POLL_TIMEOUT, ProviderFixture, expect_success, failure_class, is_session_alive};
 
 async fn can_log_in(server: &Postgres, version: &OpenedVersion) -> bool {
     server.try_login(&version.login.principal, version.login.password()).await.is_ok()
@@ -29,33 +29,33 @@ fn lease() -> GrantContext {
 
 #[tokio::test]
 async fn steps_use_the_new_primary_after_a_switchover() {
-    let mut stage = Stage::new().await;
-    let run = stage.alternating();
-    let first = stage.introduced(&run, None, 1).await;
-    let standby = stage.postgres.follow().await;
-    stage.declare("port", stage.postgres.port());
-    stage.declare("standbys", standby.address());
+    let mut stage = ProviderFixture::new().await;
+    let run = stage.alternating_rotation();
+    let first = stage.publish_version(&run, None, 1).await;
+    let standby = stage.postgres.start_standby().await;
+    stage.set_param("port", stage.postgres.port());
+    stage.set_param("standbys", standby.address());
     // Only a connected standby receives the last WAL at shutdown. Without it, the old primary could not rejoin.
-    eventually("the standby to stream", SOON, async || {
+    eventually("the standby to stream", POLL_TIMEOUT, async || {
         let query =
             "SELECT FROM pg_stat_replication WHERE state = 'streaming' AND application_name = 'walreceiver'";
         stage.postgres.admin().await.query(query, &[]).await.unwrap().len() == 1
     })
     .await;
     stage.postgres.stop().await;
-    let candidate = Some(stage.prepared(&run, Some(&first), 2).await);
+    let candidate = Some(stage.prepare_version(&run, Some(&first), 2).await);
     let install = RotationContext { candidate, current: Some(first.clone()), ..run.clone() };
-    assert_eq!(class(&stage.perform(Step::Install, &install).await), FailureClass::Unreachable);
+    assert_eq!(failure_class(&stage.perform(Step::Install, &install).await), FailureClass::Unreachable);
 
     standby.promote().await;
-    let second = stage.introduced(&run, Some(&first), 2).await;
+    let second = stage.publish_version(&run, Some(&first), 2).await;
     assert!(can_log_in(&standby, &second).await);
     let session = standby.client("app_a", first.login.password(), "postgres").await.unwrap();
     let retirement =
         RotationContext { retiring: vec![first.clone()], survivor: Some(second.clone()), ..run.clone() };
-    note(&stage.perform(Step::Retire, &retirement).await);
-    note(&stage.perform(Step::Sever, &retirement).await);
-    assert!(!alive(&session).await && !can_log_in(&standby, &first).await);
+    expect_success(&stage.perform(Step::Retire, &retirement).await);
+    expect_success(&stage.perform(Step::Sever, &retirement).await);
+    assert!(!is_session_alive(&session).await && !can_log_in(&standby, &first).await);
     let StepOutcome::Seen { places, .. } = stage.perform(Step::ProveRefused, &retirement).await else {
         panic!()
     };
@@ -67,9 +67,11 @@ async fn steps_use_the_new_primary_after_a_switchover() {
     );
 
     stage.postgres.rejoin(&standby).await;
-    eventually("the old primary to catch up", SOON, async || !can_log_in(&stage.postgres, &first).await)
-        .await;
-    let third = stage.introduced(&run, Some(&second), 3).await;
+    eventually("the old primary to catch up", POLL_TIMEOUT, async || {
+        !can_log_in(&stage.postgres, &first).await
+    })
+    .await;
+    let third = stage.publish_version(&run, Some(&second), 3).await;
     assert!(can_log_in(&stage.postgres, &third).await, "consumers are still sent there");
     let found = stage.check(&run, Some(&third)).await;
     assert!(
@@ -77,34 +79,36 @@ async fn steps_use_the_new_primary_after_a_switchover() {
         "{found:?}"
     );
     for step in [Step::Install, Step::Retire, Step::Sever, Step::Remove] {
-        note(&stage.grant(step, &lease()).await);
+        expect_success(&stage.perform_grant_step(step, &lease()).await);
     }
 }
 
 #[tokio::test]
 async fn with_two_primaries_rotation_waits_and_revocation_acts_on_both() {
-    let mut stage = Stage::new().await;
-    let run = stage.alternating();
-    let other_primary = stage.postgres.follow().await;
+    let mut stage = ProviderFixture::new().await;
+    let run = stage.alternating_rotation();
+    let other_primary = stage.postgres.start_standby().await;
     // Here `host` is another address of the first server, which must not count as a split brain.
-    stage.declare("standbys", format!("{},{}", stage.postgres.address(), other_primary.address()));
-    let first = stage.introduced(&run, None, 1).await;
-    let second = stage.introduced(&run, Some(&first), 2).await;
+    stage.set_param("standbys", format!("{},{}", stage.postgres.address(), other_primary.address()));
+    let first = stage.publish_version(&run, None, 1).await;
+    let second = stage.publish_version(&run, Some(&first), 2).await;
 
     other_primary.promote().await;
-    let candidate = Some(stage.prepared(&run, Some(&second), 3).await);
+    let candidate = Some(stage.prepare_version(&run, Some(&second), 3).await);
     let install = RotationContext { candidate, current: Some(second.clone()), ..run.clone() };
-    for waiting in [stage.perform(Step::Install, &install).await, stage.grant(Step::Install, &lease()).await]
-    {
-        assert_eq!(class(&waiting), FailureClass::Unreachable);
+    for waiting in [
+        stage.perform(Step::Install, &install).await,
+        stage.perform_grant_step(Step::Install, &lease()).await,
+    ] {
+        assert_eq!(failure_class(&waiting), FailureClass::Unreachable);
         assert!(waiting.to_string().contains("claim to be the primary"), "{waiting}");
     }
-    note(
+    expect_success(
         &stage
             .perform(Step::Retire, &RotationContext { retiring: vec![second.clone()], ..run.clone() })
             .await,
     );
-    let replacement = stage.introduced(&run, None, 4).await;
+    let replacement = stage.publish_version(&run, None, 4).await;
     for server in [&stage.postgres, &other_primary] {
         assert!(!can_log_in(server, &second).await && can_log_in(server, &replacement).await);
     }
@@ -112,36 +116,37 @@ async fn with_two_primaries_rotation_waits_and_revocation_acts_on_both() {
 
 #[tokio::test]
 async fn an_undeclared_primary_is_used_only_if_it_proves_its_host_name() {
-    let mut stage = Stage::new().await;
-    let certificate = stage.speak_tls("127.0.0.1").await;
-    let standby = stage.postgres.follow().await;
-    stage.declare("port", standby.port());
-    let run = stage.single();
-    let install = RotationContext { candidate: Some(stage.prepared(&run, None, 1).await), ..run.clone() };
+    let mut stage = ProviderFixture::new().await;
+    let certificate = stage.enable_tls("127.0.0.1").await;
+    let standby = stage.postgres.start_standby().await;
+    stage.set_param("port", standby.port());
+    let run = stage.single_user_rotation();
+    let install =
+        RotationContext { candidate: Some(stage.prepare_version(&run, None, 1).await), ..run.clone() };
     let advice = format!("{} may be the primary: add it to `standbys`", stage.postgres.address());
-    eventually("the standby to name its primary", SOON, async || {
+    eventually("the standby to name its primary", POLL_TIMEOUT, async || {
         stage.perform(Step::Install, &install).await.to_string().contains(&advice)
     })
     .await;
-    stage.declare("ca_file", certificate.display());
-    assert!(can_log_in(&standby, &stage.introduced(&run, None, 1).await).await);
+    stage.set_param("ca_file", certificate.display());
+    assert!(can_log_in(&standby, &stage.publish_version(&run, None, 1).await).await);
 }
 
 #[tokio::test]
 async fn verification_waits_until_a_standby_has_replayed_the_password() {
-    let mut stage = Stage::new().await;
+    let mut stage = ProviderFixture::new().await;
     // Creates what the pooler needs on the standby.
     drop(PgBouncer::start(&stage.postgres).await);
-    let first = stage.introduced(&stage.alternating(), None, 1).await;
-    let standby = stage.postgres.follow().await;
+    let first = stage.publish_version(&stage.alternating_rotation(), None, 1).await;
+    let standby = stage.postgres.start_standby().await;
     let (pooler, balancer) =
-        tokio::join!(PgBouncer::before_standby(&standby), Proxy::start(standby.address()));
+        tokio::join!(PgBouncer::start_for_standby(&standby), Proxy::start(standby.address()));
     let control = standby.admin().await;
     control.batch_execute("SELECT pg_wal_replay_pause()").await.unwrap();
-    let candidate = Some(stage.prepared(&stage.alternating(), Some(&first), 2).await);
-    let planned = RotationContext { candidate, current: Some(first), ..stage.alternating() };
+    let candidate = Some(stage.prepare_version(&stage.alternating_rotation(), Some(&first), 2).await);
+    let planned = RotationContext { candidate, current: Some(first), ..stage.alternating_rotation() };
     let urgent = RotationContext { current: None, ..planned.clone() };
-    note(&stage.perform(Step::Install, &planned).await);
+    expect_success(&stage.perform(Step::Install, &planned).await);
 
     let declared = ("standbys", standby.address().to_string());
     let consumers = |port: u16| ("consumer_port", port.to_string());
@@ -159,13 +164,13 @@ async fn verification_waits_until_a_standby_has_replayed_the_password() {
     let (outcomes, unblocked) =
         tokio::join!(verify_all(), stage.perform_with(Step::Verify, &urgent, &only_declared));
     for outcome in outcomes {
-        assert_eq!(class(&outcome), FailureClass::Unreachable, "{outcome}");
+        assert_eq!(failure_class(&outcome), FailureClass::Unreachable, "{outcome}");
         assert!(outcome.to_string().contains("to replay the password"), "{outcome}");
     }
-    note(&unblocked);
+    expect_success(&unblocked);
 
     control.batch_execute("SELECT pg_wal_replay_resume()").await.unwrap();
-    eventually("every verification to pass", SOON, async || {
+    eventually("every verification to pass", POLL_TIMEOUT, async || {
         verify_all().await.iter().all(|outcome| matches!(outcome, StepOutcome::Seen { .. }))
     })
     .await;
@@ -178,6 +183,6 @@ async fn verification_waits_until_a_standby_has_replayed_the_password() {
     ] {
         control.batch_execute(statement).await.unwrap();
     }
-    stage.declare("standbys", standby.address());
-    stage.introduced(&stage.alternating(), planned.candidate.as_ref(), 3).await;
+    stage.set_param("standbys", standby.address());
+    stage.publish_version(&stage.alternating_rotation(), planned.candidate.as_ref(), 3).await;
 }

@@ -20,40 +20,44 @@ use tokio::{
 };
 use workers::task::{OpenedVersion, RotationContext, StepSubject};
 
-use super::stage::{ADMIN_PASSWORD, Stage, alive, class, note, perform};
+use super::stage::{
+    ADMIN_PASSWORD, ProviderFixture, expect_success, failure_class, is_session_alive, perform,
+};
 
 #[tokio::test]
 async fn login_refused_by_a_pooler_is_not_published() {
-    let mut stage = Stage::new().await;
-    let run = stage.alternating();
-    let first = stage.introduced(&run, None, 1).await;
-    let second = stage.prepared(&run, Some(&first), 2).await;
+    let mut stage = ProviderFixture::new().await;
+    let run = stage.alternating_rotation();
+    let first = stage.publish_version(&run, None, 1).await;
+    let second = stage.prepare_version(&run, Some(&first), 2).await;
     let run = RotationContext { candidate: Some(second), current: Some(first.clone()), ..run };
-    note(&stage.perform(Step::Install, &run).await);
+    expect_success(&stage.perform(Step::Install, &run).await);
 
     let login = (first.login.principal.as_str(), first.login.password());
     let listed = [login];
-    let (list_pooler, query_pooler) =
-        tokio::join!(PgBouncer::with_list(&stage.postgres, &listed), PgBouncer::start(&stage.postgres));
-    stage.declare("consumer_port", list_pooler.port());
+    let (list_pooler, query_pooler) = tokio::join!(
+        PgBouncer::start_with_auth_file(&stage.postgres, &listed),
+        PgBouncer::start(&stage.postgres)
+    );
+    stage.set_param("consumer_port", list_pooler.port());
     let refused = stage.perform(Step::Verify, &run).await;
-    assert_eq!(class(&refused), FailureClass::RejectedByTarget, "{refused:?}");
+    assert_eq!(failure_class(&refused), FailureClass::RejectedByTarget, "{refused:?}");
     assert!(refused.to_string().contains("where consumers connect"), "{refused}");
 
-    stage.declare("consumer_port", query_pooler.port());
+    stage.set_param("consumer_port", query_pooler.port());
     let StepOutcome::Seen { note, places } = stage.perform(Step::Verify, &run).await else { panic!() };
     assert!(note.contains("where consumers connect"), "{note}");
     assert_eq!(places.len(), 1, "{places:?}");
     // A consumer address that Revolve cannot reach says nothing about the login.
-    stage.declare("consumer_port", port::free());
+    stage.set_param("consumer_port", port::free());
     assert!(matches!(stage.perform(Step::Verify, &run).await, StepOutcome::Seen { .. }));
 }
 
 #[tokio::test]
 async fn new_sessions_with_an_old_login_are_detected() {
-    let stage = Stage::new().await;
-    let run = stage.alternating();
-    let old = stage.introduced(&run, None, 1).await;
+    let stage = ProviderFixture::new().await;
+    let run = stage.alternating_rotation();
+    let old = stage.publish_version(&run, None, 1).await;
     let _before = stage.session(&old).await;
     let published = Time(u64::try_from(now().as_millis()).unwrap());
     let usage = async || stage.provider().inspector().logins_since(&old.login, published).await.unwrap();
@@ -69,39 +73,40 @@ async fn new_sessions_with_an_old_login_are_detected() {
 
 #[tokio::test]
 async fn undeclared_standby_is_reported_and_severed_only_once_trusted() {
-    let mut stage = Stage::new().await;
-    let version = stage.introduced(&stage.single(), None, 1).await;
-    let certificate = stage.speak_tls("127.0.0.1").await;
+    let mut stage = ProviderFixture::new().await;
+    let version = stage.publish_version(&stage.single_user_rotation(), None, 1).await;
+    let certificate = stage.enable_tls("127.0.0.1").await;
     // Simulates a separate host that uses the same port as the primary.
     let standby_ip = IpAddr::from([127, 0, 0, 2]);
-    stage.rule("host replication all 127.0.0.2/32 scram-sha-256").await;
+    stage.prepend_hba_rule("host replication all 127.0.0.2/32 scram-sha-256").await;
     let forwarder = start_forwarder(standby_ip, stage.postgres.address()).await;
-    let standby = stage.postgres.follow_at((standby_ip, stage.postgres.port()).into(), forwarder).await;
+    let standby =
+        stage.postgres.start_standby_at((standby_ip, stage.postgres.port()).into(), forwarder).await;
     let (name, password) = (&version.login.principal, version.login.password());
     let session = standby.client(name, password, "postgres").await.unwrap();
-    let retirement = RotationContext { retiring: vec![version.clone()], ..stage.single() };
+    let retirement = RotationContext { retiring: vec![version.clone()], ..stage.single_user_rotation() };
 
     let message = stage.perform(Step::Sever, &retirement).await.to_string();
     assert!(message.contains("sessions there are not terminated: 127.0.0.2"), "{message}");
-    assert!(alive(&session).await);
+    assert!(is_session_alive(&session).await);
     let places = stage.provider().places().await.unwrap();
     let named: Vec<_> = places.iter().map(|place| (place.name.as_str(), place.hindrance.is_some())).collect();
     assert_eq!(named, [(stage.proxy.address().to_string().as_str(), false), ("127.0.0.2", true)]);
 
-    stage.declare("port", stage.postgres.port());
-    stage.declare("tls", "verify");
-    stage.declare("ca_file", certificate.display());
+    stage.set_param("port", stage.postgres.port());
+    stage.set_param("tls", "verify");
+    stage.set_param("ca_file", certificate.display());
     // The standby's certificate is for another address, so it receives no credentials.
     let message = stage.perform(Step::Sever, &retirement).await.to_string();
     assert!(message.contains("not at 127.0.0.2:"), "{message}");
-    assert!(alive(&session).await);
+    assert!(is_session_alive(&session).await);
 
-    stage.declare("tls", "disable");
+    stage.set_param("tls", "disable");
     stage.target.params.remove("ca_file");
-    stage.declare("standbys", "127.0.0.2");
+    stage.set_param("standbys", "127.0.0.2");
     let message = stage.perform(Step::Sever, &retirement).await.to_string();
     assert!(message.contains("1 session cut") && !message.contains("not terminated"), "{message}");
-    assert!(!alive(&session).await);
+    assert!(!is_session_alive(&session).await);
 }
 
 /// Starts a TCP forwarder through which the server sees `from` as the client's address.
@@ -121,9 +126,9 @@ async fn start_forwarder(from: IpAddr, server: SocketAddr) -> SocketAddr {
 
 #[tokio::test]
 async fn preflight_check_finds_later_problems_without_changing_anything() {
-    let stage = Stage::new().await;
+    let stage = ProviderFixture::new().await;
     let admin = stage.postgres.admin().await;
-    let version = stage.introduced(&stage.single(), None, 1).await;
+    let version = stage.publish_version(&stage.single_user_rotation(), None, 1).await;
     let single = Strategy::SingleUser { username: "app".into() };
     let check = async || {
         let requirements = Requirements {
@@ -150,28 +155,32 @@ async fn preflight_check_finds_later_problems_without_changing_anything() {
     assert!(check().await.is_empty());
     assert_eq!(password().await, before, "the trial change was rolled back");
 
-    let _standby = stage.postgres.follow_as(&version.login.principal, version.login.password()).await;
+    let _standby = stage.postgres.start_standby_as(&version.login.principal, version.login.password()).await;
     let found = check().await;
     assert!(
         matches!(&found[..], [(IssueSeverity::Refused, text), ..] if text.contains("lock it out")),
         "{found:?}"
     );
     let candidate = OpenedVersion { number: 2, ..version.clone() };
-    let run = RotationContext { candidate: Some(candidate), current: Some(version), ..stage.single() };
-    assert_eq!(class(&stage.perform(Step::Install, &run).await), FailureClass::RejectedByTarget);
+    let run = RotationContext {
+        candidate: Some(candidate),
+        current: Some(version),
+        ..stage.single_user_rotation()
+    };
+    assert_eq!(failure_class(&stage.perform(Step::Install, &run).await), FailureClass::RejectedByTarget);
 }
 
 #[tokio::test]
 async fn a_server_that_asks_for_a_certificate_is_shown_one() {
-    let mut stage = Stage::new().await;
-    let first = stage.introduced(&stage.single(), None, 1).await;
-    let run = RotationContext { candidate: Some(first), ..stage.single() };
-    let certificate = stage.speak_tls("127.0.0.1").await;
+    let mut stage = ProviderFixture::new().await;
+    let first = stage.publish_version(&stage.single_user_rotation(), None, 1).await;
+    let run = RotationContext { candidate: Some(first), ..stage.single_user_rotation() };
+    let certificate = stage.enable_tls("127.0.0.1").await;
     let own = Client::named("revolve");
-    stage.trust(&own).await;
-    stage.rule("hostssl all all 127.0.0.1/32 scram-sha-256 clientcert=verify-ca").await;
-    stage.rule("hostssl all revolve 127.0.0.1/32 scram-sha-256 clientcert=verify-full").await;
-    stage.declare("ca_file", certificate.display());
+    stage.trust_client_ca(&own).await;
+    stage.prepend_hba_rule("hostssl all all 127.0.0.1/32 scram-sha-256 clientcert=verify-ca").await;
+    stage.prepend_hba_rule("hostssl all revolve 127.0.0.1/32 scram-sha-256 clientcert=verify-full").await;
+    stage.set_param("ca_file", certificate.display());
 
     let verified = async |access: Material, tls: &str| {
         let mut task = stage.task(Step::Verify, StepSubject::Rotation(run.clone()));
@@ -186,13 +195,13 @@ async fn a_server_that_asks_for_a_certificate_is_shown_one() {
     };
     let (without, _) = verified(SecretString::from(ADMIN_PASSWORD).into(), "verify").await;
     assert!(!matches!(without, StepOutcome::Done { .. }), "{without:?}");
-    let access = own.access(ADMIN_PASSWORD);
+    let access = own.admin_secrets(ADMIN_PASSWORD);
     for tls in ["verify", "require"] {
         let (login, administration) = verified(access.clone(), tls).await;
-        note(&login);
-        note(&administration);
+        expect_success(&login);
+        expect_success(&administration);
     }
-    stage.rule("hostssl all app 127.0.0.1/32 scram-sha-256 clientcert=verify-full").await;
+    stage.prepend_hba_rule("hostssl all app 127.0.0.1/32 scram-sha-256 clientcert=verify-full").await;
     let (foreign, _) = verified(access, "verify").await;
     assert!(foreign.to_string().contains("verify-ca"), "{foreign}");
 }

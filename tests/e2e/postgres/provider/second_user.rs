@@ -8,13 +8,13 @@ use model::{
 use provider_sdk::{IssueSeverity, PreflightIssue};
 use workers::task::{OpenedVersion, RotationContext};
 
-use super::stage::{Stage, class, note};
+use super::stage::{ProviderFixture, expect_success, failure_class};
 
 /// Statements that an application runs when it owns its schema.
 const MIGRATE: &str = "ALTER TABLE invoices ADD COLUMN extra int; ALTER TABLE invoices DROP COLUMN extra; \
     INSERT INTO invoices DEFAULT VALUES";
 
-impl Stage {
+impl ProviderFixture {
     async fn sql(&self, database: &str, statements: &str) {
         let client =
             self.postgres.client(self.postgres.superuser(), self.postgres.password(), database).await;
@@ -39,17 +39,17 @@ impl Stage {
         let blocking =
             found.iter().find(|it| it.severity > IssueSeverity::Notice && it.message.contains(reason));
         let blocking = blocking.unwrap_or_else(|| panic!("no `{reason}` in {found:#?}")).clone();
-        let candidate = Some(self.prepared(run, Some(current), 9).await);
+        let candidate = Some(self.prepare_version(run, Some(current), 9).await);
         let install = RotationContext { candidate, current: Some(current.clone()), ..run.clone() };
         let outcome = self.perform(Step::Install, &install).await;
-        assert_eq!(class(&outcome), FailureClass::RejectedByTarget, "{outcome}");
+        assert_eq!(failure_class(&outcome), FailureClass::RejectedByTarget, "{outcome}");
         assert!(outcome.to_string().contains(reason), "{outcome}");
         blocking
     }
 
     /// Creates a single role `owner` with its own database and tables, and a rotation that adds `owner_b`.
     async fn with_owner(postgres: Postgres) -> (Self, RotationContext, OpenedVersion) {
-        let mut stage = Self::at(postgres).await;
+        let mut stage = Self::with_server(postgres).await;
         stage.sql("postgres", "CREATE ROLE owner LOGIN CREATEDB CONNECTION LIMIT 20 IN ROLE orders").await;
         stage.sql("postgres", "CREATE DATABASE shop OWNER owner").await;
         let setup = "REVOKE CONNECT ON DATABASE shop FROM PUBLIC; ALTER ROLE owner SET work_mem = '9MB'; \
@@ -57,10 +57,12 @@ impl Stage {
             DO $$ BEGIN IF current_setting('server_version_num')::int >= 160000 THEN \
                 GRANT owner TO revolve WITH ADMIN OPTION; END IF; END $$";
         stage.sql("postgres", setup).await;
-        stage.declare("consumer_database", "shop");
-        let single =
-            RotationContext { strategy: Strategy::SingleUser { username: "owner".into() }, ..stage.single() };
-        let first = stage.introduced(&single, None, 1).await;
+        stage.set_param("consumer_database", "shop");
+        let single = RotationContext {
+            strategy: Strategy::SingleUser { username: "owner".into() },
+            ..stage.single_user_rotation()
+        };
+        let first = stage.publish_version(&single, None, 1).await;
         stage.run_as(&first, "CREATE SCHEMA owner; CREATE TABLE invoices (id serial)").await;
         let strategy = Strategy::AlternatingUsers { usernames: ["owner".into(), "owner_b".into()] };
         (stage, RotationContext { strategy, ..single }, first)
@@ -68,28 +70,28 @@ impl Stage {
 
     /// Rotates to the second user and back, with migrations in between.
     async fn migrate_across_rotations(&self, run: &RotationContext, first: OpenedVersion) {
-        let second = self.introduced(run, Some(&first), 2).await;
+        let second = self.publish_version(run, Some(&first), 2).await;
         let retirement =
             RotationContext { retiring: vec![first], survivor: Some(second.clone()), ..run.clone() };
         for step in [Step::Retire, Step::Sever, Step::ProveRefused] {
-            note(&self.perform(step, &retirement).await);
+            expect_success(&self.perform(step, &retirement).await);
         }
         self.run_as(&second, &format!("{MIGRATE}; CREATE TABLE later ()")).await;
         assert_eq!(self.check(run, Some(&second)).await, []);
-        let third = self.introduced(run, Some(&second), 3).await;
+        let third = self.publish_version(run, Some(&second), 3).await;
         self.run_as(&third, &format!("{MIGRATE}; DROP TABLE later")).await;
     }
 }
 
 #[tokio::test]
 async fn each_missing_privilege_blocks_rotation_until_its_suggested_fix_runs() {
-    let stage = Stage::new().await;
-    let run = stage.alternating();
+    let stage = ProviderFixture::new().await;
+    let run = stage.alternating_rotation();
     stage.sql("postgres", "CREATE DATABASE shop").await;
     let setup = "DROP ROLE app; CREATE ROLE reports; CREATE TABLE rates (id int, rate int); \
         GRANT CREATE ON SCHEMA public TO orders";
     stage.sql("shop", setup).await;
-    let first = stage.introduced(&run, None, 1).await;
+    let first = stage.publish_version(&run, None, 1).await;
     let found = stage.check(&run, Some(&first)).await;
     assert!(
         matches!(&found[..], [only] if only.severity == IssueSeverity::Notice && only.message.contains("migration")),
@@ -128,26 +130,30 @@ async fn each_missing_privilege_blocks_rotation_until_its_suggested_fix_runs() {
     stage.sql("shop", &stage.assert_blocked(&run, &first, "public.hidden").await.fix.unwrap()).await;
     // A privilege that only the next user has is not lost in this rotation.
     stage.sql("shop", "ALTER ROLE app_b CREATEDB").await;
-    let second = stage.introduced(&run, Some(&first), 2).await;
+    let second = stage.publish_version(&run, Some(&first), 2).await;
     stage.run_as(&second, &format!("{MIGRATE}; SELECT id FROM rates; TABLE hidden")).await;
     stage.assert_blocked(&run, &second, "CREATEDB").await;
 }
 
 #[tokio::test]
 async fn user_rejected_by_pg_hba_for_a_used_database_is_not_installed() {
-    let mut stage = Stage::new().await;
-    let run = stage.alternating();
+    let mut stage = ProviderFixture::new().await;
+    let run = stage.alternating_rotation();
     stage.sql("postgres", "CREATE DATABASE shop").await;
-    let first = stage.introduced(&run, None, 1).await;
+    let first = stage.publish_version(&run, None, 1).await;
     let _session = stage.postgres.client("app_a", first.login.password(), "shop").await.unwrap();
-    stage.rule("host shop app_a 127.0.0.1/32 scram-sha-256\nhost shop +orders 127.0.0.1/32 reject").await;
+    stage
+        .prepend_hba_rule("host shop app_a 127.0.0.1/32 scram-sha-256\nhost shop +orders 127.0.0.1/32 reject")
+        .await;
     stage
         .assert_blocked(&run, &first, "to the database `shop` from Revolve's address, and not `app_b`")
         .await;
 
     // Both users are admitted from Revolve's address, but not from the addresses of other applications.
     stage
-        .rule("host shop +orders 127.0.0.1/32 scram-sha-256\nhost shop app_a 192.0.2.0/24 scram-sha-256")
+        .prepend_hba_rule(
+            "host shop +orders 127.0.0.1/32 scram-sha-256\nhost shop app_a 192.0.2.0/24 scram-sha-256",
+        )
         .await;
     stage.sql("postgres", "GRANT SELECT ON pg_hba_file_rules TO revolve; GRANT EXECUTE ON FUNCTION pg_hba_file_rules TO revolve").await;
     let found = stage.check(&run, Some(&first)).await;
@@ -157,22 +163,22 @@ async fn user_rejected_by_pg_hba_for_a_used_database_is_not_installed() {
     );
 
     // The application connects without TLS, and Revolve with it.
-    let certificate = stage.speak_tls("127.0.0.1").await;
-    stage.declare("ca_file", certificate.display());
-    stage.rule("hostnossl shop app_b 127.0.0.0/8 reject").await;
+    let certificate = stage.enable_tls("127.0.0.1").await;
+    stage.set_param("ca_file", certificate.display());
+    stage.prepend_hba_rule("hostnossl shop app_b 127.0.0.0/8 reject").await;
     stage.assert_blocked(&run, &first, "from 127.0.0.1, and not `app_b`").await;
 }
 
 async fn check_suggested_sql_creates_second_owner(postgres: Postgres) {
-    let (stage, run, first) = Stage::with_owner(postgres).await;
+    let (stage, run, first) = ProviderFixture::with_owner(postgres).await;
     let missing = stage.assert_blocked(&run, &first, "manage_second_user: true").await;
     stage.sql("postgres", &missing.fix.unwrap()).await;
     stage.migrate_across_rotations(&run, first).await;
 }
 
 async fn check_revolve_creates_and_repairs_second_owner(postgres: Postgres) {
-    let (mut stage, run, first) = Stage::with_owner(postgres).await;
-    stage.declare("manage_second_user", true);
+    let (mut stage, run, first) = ProviderFixture::with_owner(postgres).await;
+    stage.set_param("manage_second_user", true);
     let found = stage.check(&run, Some(&first)).await;
     assert!(
         matches!(&found[..], [only] if only.severity == IssueSeverity::Notice && only.message.contains("CREATE ROLE")),
@@ -183,17 +189,17 @@ async fn check_revolve_creates_and_repairs_second_owner(postgres: Postgres) {
 
     let single =
         RotationContext { strategy: Strategy::SingleUser { username: "owner".into() }, ..run.clone() };
-    let first = stage.introduced(&single, None, 4).await;
+    let first = stage.publish_version(&single, None, 4).await;
     let drift = "ALTER ROLE owner_b RESET role; ALTER ROLE owner SET work_mem = '7MB'; ALTER ROLE owner SET log_statement = none";
     stage.sql("postgres", drift).await;
     // Only a superuser may change that setting.
     stage.sql("postgres", &stage.assert_blocked(&run, &first, "log_statement").await.fix.unwrap()).await;
-    let second = stage.introduced(&run, Some(&first), 5).await;
+    let second = stage.publish_version(&run, Some(&first), 5).await;
     stage.run_as(&second, &format!("{MIGRATE}; SELECT 1 / (current_setting('work_mem') = '7MB')::int")).await;
 
     // The user that is currently in use is never changed.
     stage.sql("postgres", "ALTER ROLE owner SET work_mem = '5MB'").await;
-    stage.introduced(&run, Some(&second), 6).await;
+    stage.publish_version(&run, Some(&second), 6).await;
     stage.run_as(&second, "SELECT 1 / (current_setting('work_mem') = '7MB')::int").await;
 }
 

@@ -26,14 +26,11 @@ use workers::{
     task::{GrantContext, OpenedVersion, RotationContext, StepSubject},
 };
 
-#[deprecated(note = "WITHIN=>STEP_TIMEOUT")]
-pub const WITHIN: Duration = Duration::from_secs(60);
-#[deprecated(note = "SOON=>POLL_TIMEOUT")]
-pub const SOON: Duration = Duration::from_secs(60);
+pub const STEP_TIMEOUT: Duration = Duration::from_secs(60);
+pub const POLL_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A server behind a proxy, with an administrator who is not a superuser and with roles to rotate.
-#[deprecated(note = "Stage=>ProviderFixture")]
-pub struct Stage {
+pub struct ProviderFixture {
     pub postgres: Postgres,
     pub proxy: Proxy,
     pub target: Target,
@@ -42,13 +39,12 @@ pub struct Stage {
 
 pub const ADMIN_PASSWORD: &str = "the-administrator";
 
-impl Stage {
+impl ProviderFixture {
     pub async fn new() -> Self {
-        Self::at(Postgres::start().await).await
+        Self::with_server(Postgres::start().await).await
     }
 
-    #[deprecated(note = "at=>with_server")]
-    pub async fn at(postgres: Postgres) -> Self {
+    pub async fn with_server(postgres: Postgres) -> Self {
         let setup = format!(
             "CREATE ROLE revolve LOGIN CREATEROLE PASSWORD '{ADMIN_PASSWORD}'; \
              GRANT pg_signal_backend, pg_read_all_stats TO revolve; CREATE ROLE orders; \
@@ -81,8 +77,7 @@ impl Stage {
         target::connect(&self.target, Some(&access), &NodeSettings::default()).unwrap()
     }
 
-    #[deprecated(note = "declare=>set_param")]
-    pub fn declare(&mut self, name: &str, value: impl ToString) {
+    pub fn set_param(&mut self, name: &str, value: impl ToString) {
         self.target.params.insert(name.to_owned(), value.to_string());
     }
 
@@ -95,18 +90,15 @@ impl Stage {
             .unwrap()
     }
 
-    #[deprecated(note = "single=>single_user_rotation")]
-    pub fn single(&self) -> RotationContext {
+    pub fn single_user_rotation(&self) -> RotationContext {
         rotation(Strategy::SingleUser { username: "app".into() })
     }
 
-    #[deprecated(note = "alternating=>alternating_rotation")]
-    pub fn alternating(&self) -> RotationContext {
+    pub fn alternating_rotation(&self) -> RotationContext {
         rotation(Strategy::AlternatingUsers { usernames: ["app_a".into(), "app_b".into()] })
     }
 
-    #[deprecated(note = "prepared=>prepare_version")]
-    pub async fn prepared(
+    pub async fn prepare_version(
         &self,
         run: &RotationContext,
         current: Option<&OpenedVersion>,
@@ -121,18 +113,17 @@ impl Stage {
         OpenedVersion { number, login: Login::new(principal, password) }
     }
 
-    #[deprecated(note = "introduced=>publish_version")]
-    pub async fn introduced(
+    pub async fn publish_version(
         &self,
         run: &RotationContext,
         current: Option<&OpenedVersion>,
         number: u32,
     ) -> OpenedVersion {
-        let version = self.prepared(run, current, number).await;
+        let version = self.prepare_version(run, current, number).await;
         let run =
             RotationContext { candidate: Some(version.clone()), current: current.cloned(), ..run.clone() };
         for step in [Step::Install, Step::Verify, Step::Publish] {
-            note(&self.perform(step, &run).await);
+            expect_success(&self.perform(step, &run).await);
         }
         version
     }
@@ -144,8 +135,7 @@ impl Stage {
     }
 
     /// Inserts a rule at the top of `pg_hba.conf`, and waits until it applies to new sessions.
-    #[deprecated(note = "rule=>prepend_hba_rule")]
-    pub async fn rule(&self, rule: &str) {
+    pub async fn prepend_hba_rule(&self, rule: &str) {
         let path = self.postgres.folder().join("data/pg_hba.conf");
         let rules = std::fs::read_to_string(&path).unwrap();
         let loaded = async || -> String {
@@ -155,15 +145,14 @@ impl Stage {
         let before = loaded().await;
         std::fs::write(&path, format!("{rule}\n{rules}")).unwrap();
         self.postgres.admin().await.batch_execute("SELECT pg_reload_conf()").await.unwrap();
-        eventually("the rule to take effect", SOON, async || loaded().await != before).await;
+        eventually("the rule to take effect", POLL_TIMEOUT, async || loaded().await != before).await;
     }
 
     /// Enables TLS on the server with a self-signed certificate for `host`, and returns the certificate's path.
-    #[deprecated(note = "speak_tls=>enable_tls")]
-    pub async fn speak_tls(&self, host: &str) -> PathBuf {
+    pub async fn enable_tls(&self, host: &str) -> PathBuf {
         let data = self.postgres.folder().join("data");
         let owner = std::fs::metadata(&data).unwrap();
-        let (certificate, key) = certificate(host);
+        let (certificate, key) = self_signed_certificate(host);
         for (name, text) in [("server.crt", certificate), ("server.key", key)] {
             let path = data.join(name);
             std::fs::write(&path, text).unwrap();
@@ -173,7 +162,7 @@ impl Stage {
         let admin = self.postgres.admin().await;
         admin.batch_execute("ALTER SYSTEM SET ssl = on").await.unwrap();
         admin.batch_execute("SELECT pg_reload_conf()").await.unwrap();
-        eventually("the server to offer TLS", SOON, async || {
+        eventually("the server to offer TLS", POLL_TIMEOUT, async || {
             let row = self.postgres.admin().await.query_one("SHOW ssl", &[]).await.unwrap();
             row.get::<_, String>(0) == "on"
         })
@@ -182,8 +171,7 @@ impl Stage {
     }
 
     /// Makes the server trust a client's CA. This takes effect once a rule requires client certificates.
-    #[deprecated(note = "trust=>trust_client_ca")]
-    pub async fn trust(&self, client: &certificates::Client) {
+    pub async fn trust_client_ca(&self, client: &certificates::Client) {
         std::fs::write(self.postgres.folder().join("data/clients.crt"), &client.authority).unwrap();
         let admin = self.postgres.admin().await;
         admin.batch_execute("ALTER SYSTEM SET ssl_ca_file = 'clients.crt'").await.unwrap();
@@ -217,14 +205,13 @@ impl Stage {
         perform(&task).await
     }
 
-    #[deprecated(note = "grant=>perform_grant_step")]
-    pub async fn grant(&self, step: Step, grant: &GrantContext) -> StepOutcome {
+    pub async fn perform_grant_step(&self, step: Step, grant: &GrantContext) -> StepOutcome {
         perform(&self.task(step, StepSubject::Grant(grant.clone()))).await
     }
 }
 
 pub async fn perform(task: &StepTask) -> StepOutcome {
-    workers::perform_step(task.clone(), Arc::new(RealTools::default()), WITHIN).await
+    workers::perform_step(task.clone(), Arc::new(RealTools::default()), STEP_TIMEOUT).await
 }
 
 fn rotation(strategy: Strategy) -> RotationContext {
@@ -252,34 +239,29 @@ fn rotation(strategy: Strategy) -> RotationContext {
 }
 
 /// Generates a self-signed certificate for `host`, and returns it with its key.
-#[deprecated(note = "certificate=>self_signed_certificate")]
-pub fn certificate(host: &str) -> (String, String) {
+pub fn self_signed_certificate(host: &str) -> (String, String) {
     let generated = rcgen::generate_simple_self_signed([host.to_owned()]).unwrap();
     (generated.cert.pem(), generated.signing_key.serialize_pem())
 }
 
-#[deprecated(note = "alive=>is_session_alive")]
-pub async fn alive(client: &Client) -> bool {
+pub async fn is_session_alive(client: &Client) -> bool {
     client.simple_query("SELECT 1").await.is_ok()
 }
 
 /// Returns the note of a successful step, and panics on any other outcome.
-#[deprecated(note = "note=>expect_success")]
-pub fn note(outcome: &StepOutcome) -> &str {
+pub fn expect_success(outcome: &StepOutcome) -> &str {
     let (StepOutcome::Done { note } | StepOutcome::Seen { note, .. }) = outcome else {
         panic!("the step did not succeed: {outcome:?}")
     };
     note
 }
 
-#[deprecated(note = "seen=>probed_liveness")]
-pub fn seen(outcome: &StepOutcome) -> (Liveness, Liveness) {
+pub fn probed_liveness(outcome: &StepOutcome) -> (Liveness, Liveness) {
     let StepOutcome::Probed(probed) = outcome else { panic!("not a probe outcome: {outcome:?}") };
     (probed.candidate, probed.current)
 }
 
-#[deprecated(note = "class=>failure_class")]
-pub fn class(outcome: &StepOutcome) -> FailureClass {
+pub fn failure_class(outcome: &StepOutcome) -> FailureClass {
     let StepOutcome::Failed { failure, .. } = outcome else { panic!("the step did not fail: {outcome:?}") };
     failure.class
 }

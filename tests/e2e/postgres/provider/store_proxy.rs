@@ -14,7 +14,7 @@ use workers::{
     task::{RotationContext, StepSubject},
 };
 
-use super::stage::{SOON, Stage, WITHIN, class, note};
+use super::stage::{POLL_TIMEOUT, ProviderFixture, STEP_TIMEOUT, expect_success, failure_class};
 
 /// An `exec` store that keeps the last request that changed it.
 fn store(directory: &Path) -> StorePlacement {
@@ -40,51 +40,52 @@ fn sync_pooler_from_store(pooler: &mut PgBouncer, directory: &Path) {
     let request: serde_json::Value =
         serde_json::from_slice(&fs::read(directory.join("files/current")).unwrap()).unwrap();
     let bundle = request.get("current").unwrap_or(&request["bundle"]);
-    pooler.set_list(&[(bundle["username"].as_str().unwrap(), bundle["password"].as_str().unwrap())]);
+    pooler.set_auth_file(&[(bundle["username"].as_str().unwrap(), bundle["password"].as_str().unwrap())]);
 }
 
 #[tokio::test]
 async fn store_backed_proxy_is_probed_after_publication_and_follows_rollback() {
-    let mut stage = Stage::new().await;
-    let first = stage.introduced(&stage.single(), None, 1).await;
-    let mut pooler = PgBouncer::with_list(&stage.postgres, &[("app", first.login.password())]).await;
-    stage.declare("consumer_port", pooler.port());
-    stage.declare("consumer_auth", "store");
+    let mut stage = ProviderFixture::new().await;
+    let first = stage.publish_version(&stage.single_user_rotation(), None, 1).await;
+    let mut pooler =
+        PgBouncer::start_with_auth_file(&stage.postgres, &[("app", first.login.password())]).await;
+    stage.set_param("consumer_port", pooler.port());
+    stage.set_param("consumer_auth", "store");
     let directory = tempfile::tempdir().unwrap();
     let run = RotationContext {
-        candidate: Some(stage.prepared(&stage.single(), Some(&first), 2).await),
+        candidate: Some(stage.prepare_version(&stage.single_user_rotation(), Some(&first), 2).await),
         current: Some(first.clone()),
         placements: vec![store(directory.path())],
-        ..stage.single()
+        ..stage.single_user_rotation()
     };
     let perform = async |step, failures| {
         let node = NodeSettings { exec_folder: Some(directory.path().to_owned()), ..NodeSettings::default() };
         let mut task = stage.task(step, StepSubject::Rotation(run.clone()));
         task.failures = failures;
-        workers::perform_step(task, Arc::new(RealTools { node }), WITHIN).await
+        workers::perform_step(task, Arc::new(RealTools { node }), STEP_TIMEOUT).await
     };
-    note(&perform(Step::Install, 0).await);
-    note(&perform(Step::Verify, 0).await);
+    expect_success(&perform(Step::Install, 0).await);
+    expect_success(&perform(Step::Verify, 0).await);
     assert_eq!(
-        class(&perform(Step::Publish, 0).await),
+        failure_class(&perform(Step::Publish, 0).await),
         FailureClass::Retryable,
         "the proxy has not read the store yet"
     );
     assert_eq!(
-        class(&perform(Step::Publish, 100).await),
+        failure_class(&perform(Step::Publish, 100).await),
         FailureClass::RejectedByTarget,
         "the proxy never reads the store"
     );
 
     sync_pooler_from_store(&mut pooler, directory.path());
-    eventually("the proxy to accept the new login", SOON, async || {
+    eventually("the proxy to accept the new login", POLL_TIMEOUT, async || {
         matches!(perform(Step::Publish, 1).await, StepOutcome::Done { note } if note.contains("it logs in at"))
     })
     .await;
 
-    note(&perform(Step::Rollback, 0).await);
+    expect_success(&perform(Step::Rollback, 0).await);
     sync_pooler_from_store(&mut pooler, directory.path());
-    eventually("the old login to work through the proxy", SOON, async || {
+    eventually("the old login to work through the proxy", POLL_TIMEOUT, async || {
         let client =
             connect(port::loopback(pooler.port()), "app", first.login.password(), "postgres").await?;
         client.batch_execute("SELECT 1").await

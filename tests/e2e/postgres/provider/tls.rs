@@ -3,16 +3,18 @@
 use model::process::attempt::{FailureClass, Step};
 use workers::task::RotationContext;
 
-use super::stage::{Stage, certificate, class, note};
+use super::stage::{ProviderFixture, expect_success, failure_class, self_signed_certificate};
 
 #[tokio::test]
 async fn verify_ca_checks_the_issuer_and_verify_full_also_the_host() {
-    let stage = Stage::new().await;
-    let run =
-        RotationContext { candidate: Some(stage.prepared(&stage.single(), None, 1).await), ..stage.single() };
-    let own = std::fs::read_to_string(stage.speak_tls("localhost").await).unwrap();
-    let foreign = certificate("localhost").0;
-    stage.rule("hostnossl all revolve,app 127.0.0.1/32 reject").await;
+    let stage = ProviderFixture::new().await;
+    let run = RotationContext {
+        candidate: Some(stage.prepare_version(&stage.single_user_rotation(), None, 1).await),
+        ..stage.single_user_rotation()
+    };
+    let own = std::fs::read_to_string(stage.enable_tls("localhost").await).unwrap();
+    let foreign = self_signed_certificate("localhost").0;
+    stage.prepend_hba_rule("hostnossl all revolve,app 127.0.0.1/32 reject").await;
     for (host, tls, ca, advice) in [
         ("localhost", "verify-full", &own, None),
         ("127.0.0.1", "verify-ca", &own, None),
@@ -23,10 +25,10 @@ async fn verify_ca_checks_the_issuer_and_verify_full_also_the_host() {
         for step in [Step::Install, Step::Verify] {
             let outcome = stage.perform_with(step, &run, &params).await;
             let Some(advice) = advice else {
-                note(&outcome);
+                expect_success(&outcome);
                 continue;
             };
-            assert_eq!(class(&outcome), FailureClass::Permanent, "{host} {tls}: {outcome}");
+            assert_eq!(failure_class(&outcome), FailureClass::Permanent, "{host} {tls}: {outcome}");
             assert!(outcome.to_string().contains(advice), "{outcome}");
         }
     }

@@ -12,7 +12,7 @@ use libc::off64_t;
 use volatile::orders::{Call, Fate, Orders};
 
 use crate::real;
-use crate::watch::{absolute, abort_with, path_of, status};
+use crate::watch::{abort_with, absolute, path_of, status};
 
 /// How often a stalled call checks whether it may continue.
 const POLL_INTERVAL_NS: i64 = 5_000_000;
@@ -71,7 +71,12 @@ impl Disk {
     }
 
     /// Reserves space for a write at `offset` or at the file position, and returns how many of `length` bytes fit.
-    pub(crate) fn reserve_for_write(&self, fd: c_int, offset: Option<off64_t>, length: usize) -> Option<usize> {
+    pub(crate) fn reserve_for_write(
+        &self,
+        fd: c_int,
+        offset: Option<off64_t>,
+        length: usize,
+    ) -> Option<usize> {
         if !self.contains_fd(fd) {
             return Some(length);
         }
@@ -116,7 +121,8 @@ impl Disk {
         let Some(path) = absolute(dir_fd, path).filter(|path| path.starts_with(&self.directory)) else {
             return 0;
         };
-        std::fs::symlink_metadata(path).map_or(0, |stat| if stat.is_file() { occupied_size(&stat) } else { 0 })
+        std::fs::symlink_metadata(path)
+            .map_or(0, |stat| if stat.is_file() { occupied_size(&stat) } else { 0 })
     }
 
     pub(crate) fn release_space(&self, bytes: u64) {

@@ -19,7 +19,7 @@ use volatile::journal::Record;
 use volatile::orders::Call;
 
 use disk::{Disk, set_errno};
-use watch::{Watch, absolute, exists, abort_with};
+use watch::{Watch, abort_with, absolute, exists};
 
 /// # Safety
 /// As `open(2)`. C declares the mode as a variadic argument, which is passed like a fixed one on the Linux platforms that Rust
@@ -113,7 +113,9 @@ pub unsafe extern "C" fn pwrite64(
     // SAFETY: the caller upholds this function's contract.
     let write = || unsafe { real::pwrite64(fd, data, length, offset) };
     // SAFETY: `count` is at most `length`.
-    record_write(fd, Some(offset), write, |count| unsafe { slice::from_raw_parts(data.cast(), count) }.to_vec())
+    record_write(fd, Some(offset), write, |count| {
+        unsafe { slice::from_raw_parts(data.cast(), count) }.to_vec()
+    })
 }
 
 /// # Safety

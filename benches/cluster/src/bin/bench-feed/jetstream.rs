@@ -21,7 +21,7 @@ use tokio::{
     },
 };
 
-use super::{AT_ONCE, Feed, WITHIN, heard};
+use super::{Feed, SETUP_CONCURRENCY, TIMEOUT, wait_for_acknowledgements};
 
 const NODES: usize = 3;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
@@ -56,13 +56,13 @@ impl JetStream {
         });
         let nodes = nodes.collect();
         let address = clients[0];
-        eventually("NATS to accept connections", WITHIN, async || {
+        eventually("NATS to accept connections", TIMEOUT, async || {
             TcpStream::connect(("127.0.0.1", address)).await.map(drop).map_err(|error| error.to_string())
         })
         .await;
         let publisher = Connection::open(address, None).await;
         let stream = json!({ "name": "R", "subjects": ["r"], "num_replicas": NODES, "storage": "file" });
-        eventually("a stream on three nodes", WITHIN, async || {
+        eventually("a stream on three nodes", TIMEOUT, async || {
             let response = publisher.request("$JS.API.STREAM.CREATE.R", &stream).await;
             if response["error"].is_null() { Ok(()) } else { Err(response.to_string()) }
         })
@@ -81,7 +81,7 @@ impl JetStream {
             let response = receiver.request(&path, &request).await;
             assert!(response["error"].is_null(), "{response}");
         });
-        receivers.buffer_unordered(AT_ONCE).collect::<()>().await;
+        receivers.buffer_unordered(SETUP_CONCURRENCY).collect::<()>().await;
         let mut this = Self { _nodes: nodes, _directory: directory, publisher, consumers, acknowledged };
         this.tell(1).await;
         this
@@ -95,7 +95,7 @@ impl Feed for JetStream {
             let response = self.publisher.request("r", &json!({ "revoked": "orders" })).await;
             assert!(response["error"].is_null(), "{response}");
         }
-        heard(&mut self.acknowledged, events * self.consumers).await;
+        wait_for_acknowledgements(&mut self.acknowledged, events * self.consumers).await;
         started.elapsed()
     }
 }
@@ -204,7 +204,8 @@ async fn read_all(
             && unacknowledged > 0
             && (!together || lines.buffer().is_empty())
         {
-            let (confirmed, on_confirmed) = (send(&out, &pending, &inbox, &last, "+ACK"), on_confirmed.clone());
+            let (confirmed, on_confirmed) =
+                (send(&out, &pending, &inbox, &last, "+ACK"), on_confirmed.clone());
             let covered = std::mem::take(&mut unacknowledged);
             tokio::spawn(async move {
                 confirmed.await.unwrap();

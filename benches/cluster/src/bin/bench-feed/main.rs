@@ -11,18 +11,17 @@ use clap::Parser;
 use client::{Client, ReceiptStage, SubscribeOptions, Subscriber, Update, v1};
 use futures::{StreamExt as _, stream};
 use harness::{
-    Cluster, granted,
+    Cluster,
     hold::{hold, lift},
+    retry_expecting_success,
 };
 use jetstream::JetStream;
 use tokio::sync::mpsc::{self, UnboundedReceiver, UnboundedSender};
 
-#[deprecated(note = "WITHIN=>TIMEOUT")]
-const WITHIN: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 const IDLE_PAUSE: Duration = Duration::from_secs(1);
 /// The number of concurrent setup requests.
-#[deprecated(note = "AT_ONCE=>SETUP_CONCURRENCY")]
-const AT_ONCE: usize = 32;
+const SETUP_CONCURRENCY: usize = 32;
 
 #[derive(Parser)]
 struct Options {
@@ -81,14 +80,13 @@ async fn measure(feed: &mut impl Feed, runs: usize, row: Option<usize>) -> Vec<(
 }
 
 /// Waits for `count` acknowledgements: one per consumer and event.
-#[deprecated(note = "heard=>wait_for_acknowledgements")]
-async fn heard(from: &mut UnboundedReceiver<()>, count: usize) {
+async fn wait_for_acknowledgements(from: &mut UnboundedReceiver<()>, count: usize) {
     let all = async {
         for _ in 0..count {
             from.recv().await.unwrap();
         }
     };
-    tokio::time::timeout(WITHIN, all).await.expect("timed out waiting for acknowledgements");
+    tokio::time::timeout(TIMEOUT, all).await.expect("timed out waiting for acknowledgements");
 }
 
 struct Revolve {
@@ -104,7 +102,10 @@ impl Revolve {
         let admin = cluster.admin();
         let names: Vec<String> = (0..consumers).map(|index| format!("edge-{index}")).collect();
         let request = || v1::ApplyRequest { resources: build_resources(&names), ..Default::default() };
-        granted("the consumers to be applied", WITHIN, async || admin.apply(request()).await).await;
+        retry_expecting_success("the consumers to be applied", TIMEOUT, async || {
+            admin.apply(request()).await
+        })
+        .await;
         let (sender, acknowledged) = mpsc::unbounded_channel();
         let tokens: Vec<String> = stream::iter(&names)
             .map(|name| {
@@ -118,7 +119,7 @@ impl Revolve {
                 let admin = admin.clone();
                 async move { admin.issue_token(request).await.unwrap().token }
             })
-            .buffered(AT_ONCE)
+            .buffered(SETUP_CONCURRENCY)
             .collect()
             .await;
         for token in tokens {
@@ -137,15 +138,15 @@ impl Feed for Revolve {
         for _ in 0..events.div_ceil(2) {
             let id = hold(&self.admin, "orders", 1).await.unwrap();
             if events == 1 {
-                heard(&mut self.acknowledged, self.consumers).await;
+                wait_for_acknowledgements(&mut self.acknowledged, self.consumers).await;
                 let took = started.elapsed();
                 lift(&self.admin, id).await.unwrap();
-                heard(&mut self.acknowledged, self.consumers).await;
+                wait_for_acknowledgements(&mut self.acknowledged, self.consumers).await;
                 return took;
             }
             lift(&self.admin, id).await.unwrap();
         }
-        heard(&mut self.acknowledged, events.div_ceil(2) * 2 * self.consumers).await;
+        wait_for_acknowledgements(&mut self.acknowledged, events.div_ceil(2) * 2 * self.consumers).await;
         started.elapsed()
     }
 }
