@@ -45,8 +45,8 @@ impl<'a> ClientCertificate<'a> {
     pub(crate) fn chain_and_key(
         &self,
     ) -> Result<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>), Fault> {
-        let read = CertificateDer::pem_slice_iter(self.certificate.as_bytes()).collect::<Result<Vec<_>, _>>();
-        let chain = read.ok().filter(|chain| !chain.is_empty());
+        let parsed = CertificateDer::pem_slice_iter(self.certificate.as_bytes()).collect::<Result<Vec<_>, _>>();
+        let chain = parsed.ok().filter(|chain| !chain.is_empty());
         let chain =
             chain.ok_or_else(|| invalid_secret_fault(&CLIENT_CERTIFICATE, "holds no PEM certificate"))?;
         let key = PrivateKeyDer::from_pem_slice(self.key.as_bytes());
@@ -69,12 +69,12 @@ mod tests {
     #[test]
     fn a_certificate_needs_its_key_and_errors_quote_neither() {
         assert!(ClientCertificate::from_access(&access(&[("password", "x")])).unwrap().is_none());
-        for (given, expected) in [
+        for (secrets, expected) in [
             (&[("client_key", "k3y")][..], "`client_certificate` is missing"),
             (&[("client_certificate", "c3rt")][..], "`client_key` is missing"),
             (&[("client_certificate", "c3rt"), ("client_key", "k3y")][..], "holds no PEM certificate"),
         ] {
-            let access = access(given);
+            let access = access(secrets);
             let fault = ClientCertificate::from_access(&access).err().expect("it is refused");
             assert!(fault.message.contains(expected), "{fault}");
             assert!(!fault.message.contains("c3rt") && !fault.message.contains("k3y"), "{fault}");

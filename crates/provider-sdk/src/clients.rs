@@ -32,14 +32,14 @@ impl From<ClientCounts> for LoginActivity {
         }
         let mut clients: Vec<_> = clients.into_iter().collect();
         clients.sort_by_key(|(_, count)| Reverse(*count));
-        let more = clients.len().saturating_sub(MAX_LISTED_CLIENTS);
+        let unlisted_count = clients.len().saturating_sub(MAX_LISTED_CLIENTS);
         let summary = clients.into_iter().take(MAX_LISTED_CLIENTS).map(|((application, address), count)| {
             let sessions = if count == 1 { "session" } else { "sessions" };
             format!("{count} {sessions} of {application} from {address}")
         });
         let mut summary = summary.collect::<Vec<_>>().join(", ");
-        if more > 0 {
-            summary += &format!(" and {more} more");
+        if unlisted_count > 0 {
+            summary += &format!(" and {unlisted_count} more");
         }
         Self::Active(summary)
     }
@@ -52,14 +52,14 @@ mod tests {
     #[test]
     fn the_busiest_clients_are_listed_first_and_the_rest_are_counted() {
         assert_eq!(LoginActivity::from(ClientCounts::default()), LoginActivity::Idle);
-        let mut users = ClientCounts::default();
+        let mut counts = ClientCounts::default();
         for application in ["cron", "shop", "shop"] {
-            users.add(application, "10.0.0.5");
+            counts.add(application, "10.0.0.5");
         }
-        let two = "2 sessions of shop from 10.0.0.5, 1 session of cron from 10.0.0.5";
-        assert_eq!(LoginActivity::from(users), LoginActivity::Active(two.into()));
+        let expected = "2 sessions of shop from 10.0.0.5, 1 session of cron from 10.0.0.5";
+        assert_eq!(LoginActivity::from(counts), LoginActivity::Active(expected.into()));
         let mut many = ClientCounts::default();
-        (0..9).for_each(|at| many.add(&at.to_string(), "::1"));
+        (0..9).for_each(|index| many.add(&index.to_string(), "::1"));
         let LoginActivity::Active(summary) = many.into() else { panic!("expected activity") };
         assert!(summary.ends_with(" and 4 more"), "{summary}");
     }

@@ -87,7 +87,7 @@ impl Fault {
     }
 }
 
-/// Strips the `place: ` prefix from a message.
+/// Strips the `place: ` prefix, which names the server or account that failed, from a message.
 #[must_use]
 pub fn strip_place_prefix<'a>(message: &'a str, place: &str) -> &'a str {
     message.strip_prefix(place).and_then(|rest| rest.strip_prefix(": ")).unwrap_or(message)

@@ -16,11 +16,11 @@ pub struct NodeSettings {
 impl NodeSettings {
     /// Checks that a store may read credentials from the file.
     pub fn check_store_file(&self, file: &Path) -> Result<(), Fault> {
-        let Some(allowed) = &self.store_files else { return Ok(()) };
+        let Some(allowed_paths) = &self.store_files else { return Ok(()) };
         // A symlink or `..` may escape the directory. A missing file is reported when it is read.
         let Ok(resolved) = file.canonicalize() else { return Ok(()) };
-        let is_allowed = |it: &PathBuf| it.canonicalize().is_ok_and(|it| resolved.starts_with(it));
-        if allowed.iter().any(is_allowed) {
+        let is_allowed = |path: &PathBuf| path.canonicalize().is_ok_and(|canonical| resolved.starts_with(canonical));
+        if allowed_paths.iter().any(is_allowed) {
             return Ok(());
         }
         let file = file.display();
@@ -35,20 +35,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn stores_log_in_with_the_files_that_a_node_allows() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = |name: &str| folder.path().join(name);
+    fn stores_may_read_only_the_allowed_files() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = |name: &str| directory.path().join(name);
         std::fs::create_dir(path("tokens")).unwrap();
         for file in ["tokens/a", "root.key"] {
             std::fs::write(path(file), "x").unwrap();
         }
         std::os::unix::fs::symlink(path("root.key"), path("tokens/b")).unwrap();
-        let allowed = |node: &NodeSettings, file: &str| node.check_store_file(&path(file)).is_ok();
-        assert!(allowed(&NodeSettings::default(), "root.key"));
+        let is_allowed = |node: &NodeSettings, file: &str| node.check_store_file(&path(file)).is_ok();
+        assert!(is_allowed(&NodeSettings::default(), "root.key"));
         let node = NodeSettings { store_files: Some(vec![path("tokens")]), ..NodeSettings::default() };
-        assert!(allowed(&node, "tokens/a") && !allowed(&node, "root.key"));
+        assert!(is_allowed(&node, "tokens/a") && !is_allowed(&node, "root.key"));
         assert!(
-            !allowed(&node, "tokens/../root.key") && !allowed(&node, "tokens/b"),
+            !is_allowed(&node, "tokens/../root.key") && !is_allowed(&node, "tokens/b"),
             "neither by `..` nor by a symlink"
         );
     }

@@ -98,21 +98,21 @@ impl fmt::Display for ParamType {
 }
 
 impl Param {
-    pub const fn required(name: &'static str, form: ParamType, help: &'static str) -> Self {
-        Self { name, param_type: form, requiredness: Requiredness::Required, help, is_harmless: false }
+    pub const fn required(name: &'static str, param_type: ParamType, help: &'static str) -> Self {
+        Self { name, param_type, requiredness: Requiredness::Required, help, is_harmless: false }
     }
 
-    pub const fn optional(name: &'static str, form: ParamType, help: &'static str) -> Self {
-        Self { name, param_type: form, requiredness: Requiredness::Optional, help, is_harmless: false }
+    pub const fn optional(name: &'static str, param_type: ParamType, help: &'static str) -> Self {
+        Self { name, param_type, requiredness: Requiredness::Optional, help, is_harmless: false }
     }
 
     pub const fn default(
         name: &'static str,
-        form: ParamType,
+        param_type: ParamType,
         value: &'static str,
         help: &'static str,
     ) -> Self {
-        Self { name, param_type: form, requiredness: Requiredness::Default(value), help, is_harmless: false }
+        Self { name, param_type, requiredness: Requiredness::Default(value), help, is_harmless: false }
     }
 
     /// Marks a parameter that cannot redirect a secret, so anyone who may apply the resource may change it.
@@ -184,17 +184,17 @@ impl KindDescription {
     ) -> Option<&'a str> {
         let names = old.keys().chain(new.keys()).map(String::as_str);
         names.filter(|name| self.effective_value(old, name) != self.effective_value(new, name)).find(|name| {
-            let described = self.params.iter().find(|param| param.name == *name);
-            described.is_none_or(Param::can_redirect_secrets)
+            let definition = self.params.iter().find(|param| param.name == *name);
+            definition.is_none_or(Param::can_redirect_secrets)
         })
     }
 
-    fn effective_value<'a>(&self, given: &'a BTreeMap<String, String>, name: &str) -> Option<&'a str> {
+    fn effective_value<'a>(&self, values: &'a BTreeMap<String, String>, name: &str) -> Option<&'a str> {
         let default = || {
-            let described = self.params.iter().find(|param| param.name == name)?;
-            if let Requiredness::Default(value) = described.requiredness { Some(value) } else { None }
+            let definition = self.params.iter().find(|param| param.name == name)?;
+            if let Requiredness::Default(value) = definition.requiredness { Some(value) } else { None }
         };
-        given.get(name).map(|value| value.trim()).or_else(default)
+        values.get(name).map(|value| value.trim()).or_else(default)
     }
 
     /// Whether the kind falls back to the node's ambient credentials: its secrets are optional, and none was given.
@@ -204,10 +204,10 @@ impl KindDescription {
     }
 
     /// Rejects the first unknown secret name.
-    pub fn check_access<'a>(&self, given: impl IntoIterator<Item = &'a str>) -> Result<(), ParamError> {
+    pub fn check_access<'a>(&self, names: impl IntoIterator<Item = &'a str>) -> Result<(), ParamError> {
         let is_unknown =
             |name: &&str| !self.is_open && !self.access.iter().any(|secret| secret.name == *name);
-        given.into_iter().find(is_unknown).map_or(Ok(()), |name| {
+        names.into_iter().find(is_unknown).map_or(Ok(()), |name| {
             let known: Vec<&str> = self.access.iter().map(|secret| secret.name).collect();
             Err(ParamError::UnknownSecret { name: name.to_owned(), known: known.join(", ") })
         })
@@ -224,11 +224,11 @@ pub struct Params<'a> {
 impl<'a> Params<'a> {
     /// Rejects the first unknown parameter.
     pub fn read(
-        given: &'a BTreeMap<String, String>,
+        values: &'a BTreeMap<String, String>,
         kind: &'static KindDescription,
     ) -> Result<Self, ParamError> {
         let is_known = |name: &str| kind.params.iter().any(|param| param.name == name);
-        for (name, value) in given.iter().filter(|(name, _)| !is_known(name)) {
+        for (name, value) in values.iter().filter(|(name, _)| !is_known(name)) {
             if looks_like_secret_name(name) || is_url_with_password(value) {
                 return Err(ParamError::Secret(name.clone()));
             }
@@ -237,13 +237,13 @@ impl<'a> Params<'a> {
                 return Err(ParamError::Unknown { name: name.clone(), known: known.join(", ") });
             }
         }
-        Ok(Self { values: given, definitions: kind.params })
+        Ok(Self { values, definitions: kind.params })
     }
 
     /// Returns the value or its default. Fails if it is empty, contains a NUL, or is required and missing.
     pub fn text(self, name: &'static str) -> Result<Option<&'a str>, ParamError> {
-        let need = self.definitions.iter().find(|param| param.name == name).map(|param| param.requiredness);
-        match (self.values.get(name).map(|value| value.trim()), need) {
+        let requiredness = self.definitions.iter().find(|param| param.name == name).map(|param| param.requiredness);
+        match (self.values.get(name).map(|value| value.trim()), requiredness) {
             (Some(""), _) => Err(ParamError::invalid(name, "it is empty")),
             (Some(value), _) if value.contains('\0') => Err(ParamError::invalid(name, "it contains a NUL")),
             (Some(value), _) => Ok(Some(value)),
@@ -258,17 +258,17 @@ impl<'a> Params<'a> {
     }
 
     pub fn port(self, name: &'static str) -> Result<Option<u16>, ParamError> {
-        let read = |text: &str| match text.parse() {
+        let parse = |text: &str| match text.parse() {
             Ok(port) if port > 0 => Ok(port),
             _ => Err(ParamError::invalid(name, format!("`{text}` is not a port, 1 to 65535"))),
         };
-        self.text(name)?.map(read).transpose()
+        self.text(name)?.map(parse).transpose()
     }
 
     /// Reads a number from 1 to the maximum of its [`ParamType::Count`].
     pub fn count(self, name: &'static str) -> Result<usize, ParamError> {
-        let form = self.definitions.iter().find(|param| param.name == name).map(|param| param.param_type);
-        let max = if let Some(ParamType::Count(max)) = form { max } else { usize::MAX };
+        let param_type = self.definitions.iter().find(|param| param.name == name).map(|param| param.param_type);
+        let max = if let Some(ParamType::Count(max)) = param_type { max } else { usize::MAX };
         let text = self.required(name)?;
         match text.parse() {
             Ok(count) if (1..=max).contains(&count) => Ok(count),
@@ -294,8 +294,8 @@ impl<'a> Params<'a> {
 
     /// Reads a parameter that must be one of the choices of its [`ParamType::OneOf`].
     pub fn choice(self, name: &'static str) -> Result<Option<&'a str>, ParamError> {
-        let form = self.definitions.iter().find(|param| param.name == name).map(|param| param.param_type);
-        let choices = if let Some(ParamType::OneOf(choices)) = form { choices } else { &[] };
+        let param_type = self.definitions.iter().find(|param| param.name == name).map(|param| param.param_type);
+        let choices = if let Some(ParamType::OneOf(choices)) = param_type { choices } else { &[] };
         match self.text(name)? {
             Some(word) if !choices.contains(&word) => {
                 Err(ParamError::invalid(name, format!("`{word}` is not one of {}", choices.join(", "))))
@@ -340,7 +340,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_parameter_is_refused_and_a_secret_one_says_where_it_belongs() {
+    fn unknown_and_secret_parameters_are_rejected() {
         let unknown = given(&[("hots", "db")]);
         assert!(matches!(Params::read(&unknown, &KIND), Err(ParamError::Unknown { .. })));
         let url = given(&[("url", "https://admin:hunter2@erp/")]);
@@ -373,8 +373,8 @@ mod tests {
 
     #[test]
     fn an_explicit_default_value_is_not_a_change() {
-        let written = BTreeMap::from([("port".to_owned(), " 5432".to_owned())]);
-        assert_eq!(KIND.redirecting_change(&BTreeMap::new(), &written), None);
+        let explicit_default = BTreeMap::from([("port".to_owned(), " 5432".to_owned())]);
+        assert_eq!(KIND.redirecting_change(&BTreeMap::new(), &explicit_default), None);
         let unknown = BTreeMap::from([("further".to_owned(), "x".to_owned())]);
         assert_eq!(KIND.redirecting_change(&BTreeMap::new(), &unknown), Some("further"));
     }

@@ -88,11 +88,11 @@ pub fn fail_if_blocking(issues: &[PreflightIssue]) -> Result<(), Fault> {
     if blocking.is_empty() {
         return Ok(());
     }
-    let message: Vec<&str> = blocking.iter().map(|issue| issue.message.as_str()).collect();
+    let messages: Vec<&str> = blocking.iter().map(|issue| issue.message.as_str()).collect();
     let mut fixes: Vec<&str> = blocking.iter().filter_map(|issue| issue.fix.as_deref()).collect();
     fixes.dedup();
     let advice = if fixes.is_empty() { String::new() } else { format!("; run: {}", fixes.join("; ")) };
-    Err(Fault::rejected(format!("{}{advice}", message.join("; "))))
+    Err(Fault::rejected(format!("{}{advice}", messages.join("; "))))
 }
 
 #[cfg(test)]
@@ -102,12 +102,12 @@ mod tests {
     #[test]
     fn one_message_lists_every_blocking_issue_and_its_fix() {
         assert_eq!(fail_if_blocking(&[PreflightIssue::notice("worth knowing")]), Ok(()));
-        let both = [
+        let issues = [
             PreflightIssue::missing("`r` may not change `a`", "GRANT a TO r"),
             PreflightIssue::notice("worth knowing"),
             PreflightIssue::missing("`r` may not change `b`", "GRANT b TO r"),
         ];
-        let fault = fail_if_blocking(&both).unwrap_err();
+        let fault = fail_if_blocking(&issues).unwrap_err();
         assert_eq!(
             fault.message,
             "`r` may not change `a`; `r` may not change `b`; run: GRANT a TO r; GRANT b TO r"

@@ -38,6 +38,8 @@ pub enum Probe {
     Unknown(Fault),
     /// The login can never be tested from this node, for example because the account is restricted to another network.
     /// Holds the reason.
+    #[serde(rename = "Unasked")]
+    #[deprecated(note = "Unasked=>Untestable")]
     Unasked(String),
 }
 
@@ -71,6 +73,8 @@ pub struct TargetPlace {
     pub name: String,
     pub kind: PlaceKind,
     /// Why the place is currently unavailable, for display.
+    #[serde(rename = "hindrance")]
+    #[deprecated(note = "hindrance=>unavailable_reason")]
     pub hindrance: Option<String>,
 }
 
@@ -147,14 +151,14 @@ impl ClosedSessions {
 /// Sums the results of closing sessions at each place.
 impl FromIterator<(String, Result<u64, Fault>)> for ClosedSessions {
     fn from_iter<I: IntoIterator<Item = (String, Result<u64, Fault>)>>(results: I) -> Self {
-        let mut all = Self::default();
+        let mut closed = Self::default();
         for (place, result) in results {
             match result {
-                Ok(count) => all.count += count,
-                Err(fault) => all.record_missed(place, &fault),
+                Ok(count) => closed.count += count,
+                Err(fault) => closed.record_missed(place, &fault),
             }
         }
-        all
+        closed
     }
 }
 
@@ -185,7 +189,7 @@ pub type RightsByName = BTreeMap<String, BTreeSet<String>>;
 pub struct RetireRequest<'a> {
     /// The login to retire.
     pub login: &'a Login,
-    /// The login of the same credential that must keep working, if any.
+    /// The login of the same credential that must keep working, if any. After a rotation, this is the new login.
     pub survivor: Option<&'a Login>,
 }
 
@@ -194,9 +198,10 @@ pub struct RetireRequest<'a> {
 pub struct TemporaryUser {
     /// Its name begins with [`TEMPORARY_PREFIX`].
     pub login: Login,
-    /// The role that the user becomes a member of, unless `may` is set.
+    /// The role that the user becomes a member of, unless `permissions` is set.
     pub role: String,
-    /// The user's exact permissions, instead of a role.
+    /// The user's exact permissions (`may` in a lease template), instead of a role.
+    #[deprecated(note = "may=>permissions")]
     pub may: Option<LeasePermissions>,
     /// The target itself refuses the login from then on, as a second safeguard.
     pub valid_until: Time,
@@ -219,7 +224,7 @@ pub trait Provider: Send + Sync {
     /// [`Topology::probe_everywhere`] finds the places that were missed.
     async fn retire(&self, request: &RetireRequest<'_>) -> Result<String, Fault>;
 
-    /// Closes the sessions opened with a login at each place that responds, and returns once they are gone.
+    /// Severs a login: closes its sessions at each place that responds, and returns once they are gone.
     async fn sever(&self, request: &RetireRequest<'_>) -> Result<ClosedSessions, Fault>;
 
     /// Runs at the start of an install, and fails if a requirement is not met. It changes no login, but may prepare an
@@ -315,9 +320,9 @@ pub async fn close_user(provider: &dyn Provider, stand_in: &Login, is_admin: boo
 pub async fn verify<P: Provider + ?Sized>(provider: &P, login: &Login) -> Result<String, Fault> {
     let name = &login.principal;
     // A temporary user has no earlier password that a server might still be using.
-    let times = if name.starts_with(TEMPORARY_PREFIX) { 1 } else { VERIFY_LOGIN_COUNT };
+    let login_count = if name.starts_with(TEMPORARY_PREFIX) { 1 } else { VERIFY_LOGIN_COUNT };
     let mut no_session_reason = None;
-    for _ in 0..times {
+    for _ in 0..login_count {
         match provider.probe(login).await {
             Probe::Live => {}
             Probe::Admitted(reason) => no_session_reason = Some(reason),
@@ -331,8 +336,8 @@ pub async fn verify<P: Provider + ?Sized>(provider: &P, login: &Login) -> Result
     }
     check_wrong_password_refused(provider, login).await?;
     Ok(match no_session_reason {
-        None if times == 1 => format!("`{name}` logged in; a wrong password was refused"),
-        None => format!("`{name}` logged in {times} times; a wrong password was refused"),
+        None if login_count == 1 => format!("`{name}` logged in; a wrong password was refused"),
+        None => format!("`{name}` logged in {login_count} times; a wrong password was refused"),
         Some(reason) => format!(
             "the password of `{name}` was accepted and a wrong one refused, though it was given no session: {reason}"
         ),
@@ -345,9 +350,9 @@ pub async fn check_wrong_password_refused<P: Provider + ?Sized>(
     login: &Login,
 ) -> Result<(), Fault> {
     let name = &login.principal;
-    let wrong =
+    let wrong_login =
         Login::new(name, login.material.with_all_replaced(&Password::generate(&SecretPolicy::default())));
-    match provider.probe(&wrong).await {
+    match provider.probe(&wrong_login).await {
         Probe::Refused(_) => Ok(()),
         Probe::Live | Probe::Admitted(_) => Err(Fault::permanent(format!(
             "the target accepts any password for `{name}`: rotating it would prove nothing"

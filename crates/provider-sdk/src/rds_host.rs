@@ -18,7 +18,7 @@ pub fn instance_host(endpoint: &str, instance: &str) -> Option<String> {
 /// it.
 fn split_rds_host(host: &str) -> Option<(String, String)> {
     let host = host.trim().trim_end_matches('.').to_ascii_lowercase();
-    let suffix = ["amazonaws.com", "amazonaws.com.cn"].into_iter().find(|it| host.ends_with(it))?;
+    let suffix = ["amazonaws.com", "amazonaws.com.cn"].into_iter().find(|suffix| host.ends_with(suffix))?;
     let labels: Vec<&str> = host.strip_suffix(suffix)?.strip_suffix('.')?.split('.').collect();
     let [_, .., id, first, second] = labels[..] else { return None };
     (first == "rds" || second == "rds").then(|| (id.to_owned(), format!("{first}.{second}.{suffix}")))

@@ -41,7 +41,7 @@ impl Material {
         let only_password = self
             .0
             .get(PASSWORD)
-            .filter(|it| self.0.len() == 1 && !it.expose_secret().starts_with(JSON_MARKER));
+            .filter(|password| self.0.len() == 1 && !password.expose_secret().starts_with(JSON_MARKER));
         if let Some(password) = only_password {
             return password.clone();
         }
@@ -148,7 +148,7 @@ impl From<Password> for SecretString {
 pub fn contains_name_part(password: &str, name: &str) -> bool {
     let mut parts = name.split([',', '.', '-', '_', ' ', '#', '\t', '=']).filter(|part| part.len() >= 3);
     parts.any(|part| {
-        password.as_bytes().windows(part.len()).any(|it| it.eq_ignore_ascii_case(part.as_bytes()))
+        password.as_bytes().windows(part.len()).any(|window| window.eq_ignore_ascii_case(part.as_bytes()))
     })
 }
 
@@ -219,21 +219,21 @@ mod tests {
     fn every_character_is_drawn_about_equally_often() {
         const DRAWS: u32 = 400;
         let policy = SecretPolicy { length: 256, alphabet: Alphabet::Alphanumeric };
-        let mut seen = BTreeMap::<char, u32>::new();
+        let mut counts = BTreeMap::<char, u32>::new();
         for _ in 0..DRAWS {
             for c in Password::generate(&policy).expose().chars() {
-                *seen.entry(c).or_default() += 1;
+                *counts.entry(c).or_default() += 1;
             }
         }
         let expected = f64::from(DRAWS * 256) / 62.0;
-        assert_eq!(seen.len(), 62);
+        assert_eq!(counts.len(), 62);
         // Chi-squared with 61 degrees of freedom: 130 is passed by chance less than once in a million runs.
-        let distance: f64 = seen.values().map(|n| (f64::from(*n) - expected).powi(2) / expected).sum();
-        assert!(distance < 130.0, "{distance}");
+        let chi_squared: f64 = counts.values().map(|n| (f64::from(*n) - expected).powi(2) / expected).sum();
+        assert!(chi_squared < 130.0, "{chi_squared}");
     }
 
     #[test]
-    fn parts_of_a_name_are_found_from_three_characters_on() {
+    fn name_parts_of_at_least_three_characters_are_detected() {
         assert!(contains_name_part("x7SvCq", "svc_db") && contains_name_part("1APP2", "CN=app,DC=example"));
         assert!(!contains_name_part("x7dbq", "svc_db") && !contains_name_part("orde", "orders"));
     }
@@ -249,16 +249,16 @@ mod tests {
 
     #[test]
     fn material_round_trips_and_a_single_password_is_stored_unchanged() {
-        let back = |material: &Material| Material::from_text(material.to_text());
+        let round_trip = |material: &Material| Material::from_text(material.to_text());
         let plain = Material::from(SecretString::from("pass"));
-        assert_eq!((plain.to_text().expose_secret(), back(&plain).get("password")), ("pass", "pass"));
+        assert_eq!((plain.to_text().expose_secret(), round_trip(&plain).get("password")), ("pass", "pass"));
         let key = Material::new([("id".to_owned(), "AKIA".into()), ("secret".to_owned(), "s\"".into())]);
         assert_eq!(
-            (back(&key).get("id"), back(&key).get("secret"), back(&key).get("password")),
+            (round_trip(&key).get("id"), round_trip(&key).get("secret"), round_trip(&key).get("password")),
             ("AKIA", "s\"", "")
         );
-        let odd = Material::from(SecretString::from("\u{1}{}"));
-        assert_eq!(back(&odd).get("password"), "\u{1}{}");
+        let starts_with_marker = Material::from(SecretString::from("\u{1}{}"));
+        assert_eq!(round_trip(&starts_with_marker).get("password"), "\u{1}{}");
         assert!(!format!("{key:?}").contains("AKIA"));
     }
 }

@@ -46,7 +46,7 @@ pub struct Bundle {
     pub login: Login,
     /// The values of the additional keys that were declared, such as `DB_PASSWORD`.
     pub extra_keys: Material,
-    /// The declarations from which `named` was filled.
+    /// The declarations from which `extra_keys` was filled.
     pub templates: BTreeMap<String, String>,
     /// The address keys that do not simply follow the target.
     pub address_sources: BTreeMap<&'static str, AddressSource>,
@@ -89,7 +89,7 @@ impl Bundle {
         self.fill_keys(keys, &self.target_address().map(|(key, _)| key))
     }
 
-    fn fill_keys(&self, keys: &BTreeMap<String, String>, may_lack: &[&str]) -> Result<Self, BundleKeyError> {
+    fn fill_keys(&self, keys: &BTreeMap<String, String>, optional_fields: &[&str]) -> Result<Self, BundleKeyError> {
         let plain = Self { extra_keys: Material::default(), ..self.clone() };
         let mut fields = parse_json_object(Some(&plain.to_json()));
         fields.retain(|key, value| key != KEPT_KEYS && !value.is_null());
@@ -102,7 +102,7 @@ impl Bundle {
         let text = |name: &str| match fields.get(name) {
             Some(Value::String(text)) => Ok(text.clone()),
             Some(other) => Ok(other.to_string()),
-            None if may_lack.contains(&name) => Ok(String::new()),
+            None if optional_fields.contains(&name) => Ok(String::new()),
             // The target has not issued the secrets yet.
             None if self.login.material.is_empty() => Ok(String::new()),
             None => {
@@ -121,8 +121,8 @@ impl Bundle {
             };
             filled.map(|text| (key.clone(), text.into()))
         });
-        let named = Material::new(filled.collect::<Result<Vec<_>, _>>()?);
-        Ok(Self { extra_keys: named, templates: keys.clone(), ..plain })
+        let extra_keys = Material::new(filled.collect::<Result<Vec<_>, _>>()?);
+        Ok(Self { extra_keys, templates: keys.clone(), ..plain })
     }
 
     /// Serializes the bundle with the keys that AWS uses for database secrets (`engine`, `host`, `port`, `dbname`,
@@ -140,16 +140,16 @@ impl Bundle {
     /// Like `to_json`, but keeps the unrelated keys of `other` if that is a JSON object.
     #[must_use]
     pub fn to_json_merged(&self, other: Option<&SecretString>) -> SecretString {
-        let own = self.to_json();
-        let mut others = parse_json_object(other);
-        others.retain(|key, _| !self.owns_key(key));
-        if others.is_empty() {
-            return own;
+        let bundle_json = self.to_json();
+        let mut unrelated = parse_json_object(other);
+        unrelated.retain(|key, _| !self.owns_key(key));
+        if unrelated.is_empty() {
+            return bundle_json;
         }
-        let others = serde_json::to_string(&others).expect("what was read as JSON can be written");
+        let unrelated = serde_json::to_string(&unrelated).expect("what was read as JSON can be written");
         // Concatenate the two objects.
-        let (own, others) = (own.expose_secret().trim_end_matches('}'), others.trim_start_matches('{'));
-        format!("{own},{others}").into()
+        let (bundle_json, unrelated) = (bundle_json.expose_secret().trim_end_matches('}'), unrelated.trim_start_matches('{'));
+        format!("{bundle_json},{unrelated}").into()
     }
 
     /// Removes this bundle from `current`: restores its keys from `before` and leaves the other keys unchanged.

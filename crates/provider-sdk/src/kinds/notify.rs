@@ -69,7 +69,7 @@ pub fn check_access(kind: &dyn NotifierKind, access: &Material) -> Result<(), Ac
     description.check_access(names)?;
     let is_missing = |name: &str| access.get(name).trim().is_empty();
     let missing =
-        description.access.iter().find(|it| it.requiredness == Requiredness::Required && is_missing(it.name));
+        description.access.iter().find(|secret| secret.requiredness == Requiredness::Required && is_missing(secret.name));
     match missing {
         Some(missing) => Err(AccessError::Missing { name: missing.name, help: missing.help }),
         None => kind.check_access(access),
@@ -85,10 +85,10 @@ pub async fn send(
     message: &NotificationMessage,
     time_limit: Duration,
 ) -> Result<String, Fault> {
-    let sent = timeout(time_limit, kind.send(params, access, message)).await;
-    let sent =
-        sent.unwrap_or_else(|_| Err(Fault::response_lost(format!("no response within {time_limit:?}"))));
-    match sent {
+    let result = timeout(time_limit, kind.send(params, access, message)).await;
+    let result =
+        result.unwrap_or_else(|_| Err(Fault::response_lost(format!("no response within {time_limit:?}"))));
+    match result {
         Ok(response) => Ok(redact_secrets(&response, [access])),
         Err(fault) => Err(Fault { message: redact_secrets(&fault.message, [access]), ..fault }),
     }

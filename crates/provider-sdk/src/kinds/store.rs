@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use async_trait::async_trait;
-use model::{resource::store::Store as Declared, time::Span};
+use model::{resource::store::Store as DeclaredStore, time::Span};
 use secrecy::{ExposeSecret as _, SecretString};
 
 use crate::{
@@ -36,16 +36,16 @@ impl SecretPathError {
 pub trait StoreKind: Send + Sync {
     fn description(&self) -> &'static KindDescription;
 
-    fn check(&self, store: &Declared) -> Result<(), ParamError>;
+    fn check(&self, store: &DeclaredStore) -> Result<(), ParamError>;
 
     fn check_path(&self, path: &str) -> Result<(), SecretPathError>;
 
     /// Whether the store uses the node's ambient credentials, such as the host's cloud identity.
-    fn uses_ambient_credentials(&self, store: &Declared, has_access: bool) -> bool;
+    fn uses_ambient_credentials(&self, store: &DeclaredStore, has_access: bool) -> bool;
 
     /// Returns a key that identifies the secret, and is equal for all stores that refer to it. Returns `None` if that
     /// cannot be determined from the declaration.
-    fn secret_location(&self, store: &Declared, path: &str) -> Option<String>;
+    fn secret_location(&self, store: &DeclaredStore, path: &str) -> Option<String>;
 
     /// Whether two paths may refer to the same secret.
     fn may_be_same_secret(&self, one: &str, other: &str) -> bool {
@@ -63,7 +63,7 @@ pub trait StoreKind: Send + Sync {
     /// Builds a client without contacting the store.
     async fn connect(
         &self,
-        store: &Declared,
+        store: &DeclaredStore,
         access: Option<&SecretString>,
         node: &NodeSettings,
     ) -> Result<Box<dyn Store>, Fault>;
@@ -123,7 +123,7 @@ pub fn find_store_kind(name: &str) -> Result<&'static dyn StoreKind, ParamError>
 
 /// Builds a client without contacting the store.
 pub async fn connect(
-    store: &Declared,
+    store: &DeclaredStore,
     access: Option<&SecretString>,
     node: &NodeSettings,
 ) -> Result<Box<dyn Store>, Fault> {
@@ -141,6 +141,6 @@ pub fn parse_access(access: &SecretString) -> Result<Material, AccessError> {
 
 /// Converts a parameter error into a fault. A parameter that was validated can still be rejected by a different build.
 #[must_use]
-pub fn invalid_store_fault(store: &Declared, error: &ParamError) -> Fault {
+pub fn invalid_store_fault(store: &DeclaredStore, error: &ParamError) -> Fault {
     Fault::permanent(format!("store `{}`: {error}", store.name))
 }

@@ -42,7 +42,7 @@ pub trait TemporaryUsers: Send + Sync {
     async fn remove_user(&self, principal: &str, role: &str) -> Result<String, Fault>;
 
     /// Lists the reasons why a temporary user cannot be given exactly these permissions. Changes nothing.
-    async fn check_permissions(&self, _may: &LeasePermissions) -> Result<Vec<PreflightIssue>, Fault> {
+    async fn check_permissions(&self, _permissions: &LeasePermissions) -> Result<Vec<PreflightIssue>, Fault> {
         Ok(vec![PreflightIssue::refused("this kind of target does not support `may`: set `role` instead")])
     }
 

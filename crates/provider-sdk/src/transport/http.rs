@@ -100,25 +100,25 @@ impl OutboundHttpClient {
         Self::build(config, time_limit, None)
     }
 
-    /// Creates a client that truncates responses and only connects to addresses that `reach` allows. It connects to
-    /// the exact address that it checked, even if DNS changes later.
-    pub fn guarded(reach: AddressGuard, time_limit: Duration) -> Result<Self, Fault> {
-        Self::build(client_config(None)?, time_limit, Some(Arc::new(reach)))
+    /// Creates a client that truncates responses and only connects to addresses that `address_guard` allows. It
+    /// connects to the exact address that it checked, even if DNS changes later.
+    pub fn guarded(address_guard: AddressGuard, time_limit: Duration) -> Result<Self, Fault> {
+        Self::build(client_config(None)?, time_limit, Some(Arc::new(address_guard)))
     }
 
     /// Like `guarded`, with a custom TLS configuration.
     pub fn guarded_with_tls(
         config: ClientConfig,
-        reach: AddressGuard,
+        address_guard: AddressGuard,
         time_limit: Duration,
     ) -> Result<Self, Fault> {
-        Self::build(config, time_limit, Some(Arc::new(reach)))
+        Self::build(config, time_limit, Some(Arc::new(address_guard)))
     }
 
     fn build(
         config: ClientConfig,
         time_limit: Duration,
-        reach: Option<Arc<AddressGuard>>,
+        address_guard: Option<Arc<AddressGuard>>,
     ) -> Result<Self, Fault> {
         let mut builder = Client::builder()
             .tls_backend_preconfigured(config.clone())
@@ -127,15 +127,15 @@ impl OutboundHttpClient {
             .connect_timeout(time_limit)
             .timeout(time_limit)
             .user_agent(USER_AGENT);
-        if let Some(reach) = &reach {
+        if let Some(address_guard) = &address_guard {
             builder = builder
-                .dns_resolver(Arc::clone(reach))
+                .dns_resolver(Arc::clone(address_guard))
                 .pool_max_idle_per_host(1)
                 .pool_idle_timeout(IDLE_TIMEOUT);
         }
         let client = builder.build().map_err(|error| Fault::permanent(describe_request_error(&error)))?;
         let http =
-            Self { client, address_guard: reach, proxied: None, tls: Arc::new(config), timeout: time_limit };
+            Self { client, address_guard, proxied: None, tls: Arc::new(config), timeout: time_limit };
         Ok(match OutboundSettings::installed().proxy.clone() {
             Some(proxy) => http.with_proxy(proxy),
             None => http,
@@ -160,7 +160,7 @@ impl OutboundHttpClient {
         let RawResponse { status, headers, body, .. } = self.send_raw(request).await?;
         let header = |name: &str| headers.get(name)?.to_str().ok();
         let retry_after = header("retry-after").and_then(parse_retry_after);
-        let date = header("date").and_then(|it| httpdate::parse_http_date(it).ok());
+        let date = header("date").and_then(|value| httpdate::parse_http_date(value).ok());
         let content_type = one_line_excerpt(header("content-type").unwrap_or("of no type"));
         let location = header("location").map(str::to_owned);
         Ok(ParsedResponse { status, retry_after, content_type, location, date, body })
@@ -169,9 +169,9 @@ impl OutboundHttpClient {
     /// Like `send`, with all headers.
     pub async fn send_raw(&self, request: RequestBuilder) -> Result<RawResponse, Fault> {
         let request = request.build().map_err(|error| Fault::unreachable(describe_request_error(&error)))?;
-        if let Some(reach) = &self.address_guard {
+        if let Some(address_guard) = &self.address_guard {
             // An IP literal bypasses the resolver.
-            reach.check_host(request.url().host_str().unwrap_or_default()).map_err(Fault::rejected)?;
+            address_guard.check_host(request.url().host_str().unwrap_or_default()).map_err(Fault::rejected)?;
         }
         let max_bytes =
             if self.address_guard.is_some() { MAX_UNTRUSTED_RESPONSE_BYTES } else { MAX_RESPONSE_BYTES };
@@ -179,9 +179,9 @@ impl OutboundHttpClient {
             Some(proxied) => Box::pin(proxied.send_raw(request, max_bytes)).await?,
             None => {
                 let response = self.client.execute(request).await.map_err(|error| {
-                    let unsent = error.is_connect() || error.is_builder();
+                    let is_unsent = error.is_connect() || error.is_builder();
                     let message = describe_request_error(&error);
-                    if unsent { Fault::unreachable(message) } else { Fault::response_lost(message) }
+                    if is_unsent { Fault::unreachable(message) } else { Fault::response_lost(message) }
                 })?;
                 read_response(response, max_bytes).await?
             }
@@ -198,26 +198,26 @@ impl OutboundHttpClient {
 
 /// Parses `Retry-After`, which is a number of seconds or a date, into seconds from now.
 fn parse_retry_after(text: &str) -> Option<u64> {
-    let until = || httpdate::parse_http_date(text).ok()?.duration_since(SystemTime::now()).ok();
-    text.parse().ok().or_else(|| until().map(|span| span.as_secs()))
+    let time_until_date = || httpdate::parse_http_date(text).ok()?.duration_since(SystemTime::now()).ok();
+    text.parse().ok().or_else(|| time_until_date().map(|span| span.as_secs()))
 }
 
 /// Reads the response, keeping at most `max_bytes` of the body.
 async fn read_response(mut response: Response, max_bytes: usize) -> Result<RawResponse, Fault> {
-    let (mut body, mut is_whole) = (Zeroizing::new(Vec::new()), true);
-    while is_whole
+    let (mut body, mut is_complete) = (Zeroizing::new(Vec::new()), true);
+    while is_complete
         && let Some(part) =
             response.chunk().await.map_err(|error| Fault::response_lost(describe_request_error(&error)))?
     {
         let remaining = max_bytes - body.len();
         body.extend_from_slice(&part[..part.len().min(remaining)]);
-        is_whole = part.len() <= remaining;
+        is_complete = part.len() <= remaining;
     }
     Ok(RawResponse {
         status: response.status(),
         headers: std::mem::take(response.headers_mut()),
         body,
-        is_complete: is_whole,
+        is_complete,
     })
 }
 
@@ -265,11 +265,11 @@ pub fn check_url(url: &str) -> Result<(), UrlError> {
         Some(rest) => rest.split(']').next().unwrap_or_default(),
         None => authority.split(':').next().unwrap_or_default(),
     };
-    let loopback = host == "localhost" || host.parse::<IpAddr>().is_ok_and(|address| address.is_loopback());
+    let is_loopback = host == "localhost" || host.parse::<IpAddr>().is_ok_and(|address| address.is_loopback());
     match scheme {
         _ if host.is_empty() => Err(UrlError::NoHost),
         "https" => Ok(()),
-        "http" if loopback => Ok(()),
+        "http" if is_loopback => Ok(()),
         "http" => Err(UrlError::Plaintext),
         _ => Err(UrlError::UnsupportedScheme),
     }

@@ -162,7 +162,7 @@ pub fn parse_endpoints(
     text: Option<&str>,
     port: u16,
 ) -> Result<Vec<Endpoint>, ParamError> {
-    let read = |entry: &str| {
+    let parse_entry = |entry: &str| {
         let entry = entry.trim();
         let (host, port_text) = match entry.rsplit_once(':') {
             Some((host, port_text)) if !host.contains(':') || host.ends_with(']') => (host, Some(port_text)),
@@ -178,7 +178,7 @@ pub fn parse_endpoints(
             _ => Err(ParamError::invalid(name, format!("`{entry}` is not a host, or `host:port`"))),
         }
     };
-    text.map(|text| text.split(',').map(read).collect()).unwrap_or_else(|| Ok(Vec::new()))
+    text.map(|text| text.split(',').map(parse_entry).collect()).unwrap_or_else(|| Ok(Vec::new()))
 }
 
 pub fn is_loopback(host: &str) -> bool {
@@ -207,20 +207,20 @@ mod tests {
     };
 
     fn read(pairs: &[(&str, &str)]) -> Result<NetworkSettings, ParamError> {
-        let given = pairs.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
-        NetworkSettings::read(Params::read(&given, &KIND)?)
+        let values = pairs.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
+        NetworkSettings::read(Params::read(&values, &KIND)?)
     }
 
     #[test]
     fn servers_and_the_consumer_address_are_parsed_separately() {
-        let all =
+        let settings =
             read(&[("host", "a"), ("endpoints", "b, c:7,[::1]:8,::2"), ("consumer_host", "p")]).unwrap();
-        let named: Vec<String> = all.servers.iter().map(ToString::to_string).collect();
-        assert_eq!(named, ["a:3306", "b:3306", "c:7", "[::1]:8", "[::2]:3306"]);
-        assert_eq!(all.consumer_address("mysql", None).host.as_deref(), Some("p"));
-        assert_eq!(all.separate_consumer_endpoint().map(ToString::to_string).as_deref(), Some("p:3306"));
+        let servers: Vec<String> = settings.servers.iter().map(ToString::to_string).collect();
+        assert_eq!(servers, ["a:3306", "b:3306", "c:7", "[::1]:8", "[::2]:3306"]);
+        assert_eq!(settings.consumer_address("mysql", None).host.as_deref(), Some("p"));
+        assert_eq!(settings.separate_consumer_endpoint().map(ToString::to_string).as_deref(), Some("p:3306"));
         assert_eq!(read(&[("host", "a")]).unwrap().separate_consumer_endpoint(), None);
-        assert_eq!(all.server_address("mysql", None).host.as_deref(), Some("a"));
+        assert_eq!(settings.server_address("mysql", None).host.as_deref(), Some("a"));
         for (name, value) in [("host", "a,b"), ("host", "a:1"), ("endpoints", "a,,b"), ("endpoints", "a:x")] {
             let mut pairs = vec![("host", "localhost")];
             pairs.retain(|(known, _)| *known != name);

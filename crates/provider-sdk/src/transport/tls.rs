@@ -205,18 +205,18 @@ pub fn certificate_needs_tls() -> Fault {
 /// The CAs to trust: those of a file, or else the system's and the node's.
 pub fn load_trusted_cas(ca_file: Option<&Path>) -> Result<Vec<CertificateDer<'static>>, Fault> {
     let Some(file) = ca_file else {
-        let mut found = rustls_native_certs::load_native_certs().certs;
+        let mut certificates = rustls_native_certs::load_native_certs().certs;
         if let Some(file) = &OutboundSettings::installed().ca_file {
-            found.extend(load_trusted_cas(Some(file))?);
+            certificates.extend(load_trusted_cas(Some(file))?);
         }
-        let none = "this system has no CA certificates: give `ca_file`";
-        return if found.is_empty() { Err(Fault::permanent(none)) } else { Ok(found) };
+        let message = "this system has no CA certificates: give `ca_file`";
+        return if certificates.is_empty() { Err(Fault::permanent(message)) } else { Ok(certificates) };
     };
     let unusable =
         |reason: String| Fault::permanent(format!("cannot use `ca_file` `{}`: {reason}", file.display()));
     let read = CertificateDer::pem_file_iter(file).and_then(Iterator::collect::<Result<Vec<_>, _>>);
-    let found = read.map_err(|error| unusable(error.to_string()))?;
-    if found.is_empty() { Err(unusable("it contains no certificate".into())) } else { Ok(found) }
+    let certificates = read.map_err(|error| unusable(error.to_string()))?;
+    if certificates.is_empty() { Err(unusable("it contains no certificate".into())) } else { Ok(certificates) }
 }
 
 /// Fully verified TLS that trusts the CAs of `ca_file`, or else the system's and the node's.
@@ -234,9 +234,9 @@ pub fn client_config_with(
 
 fn root_store(authorities: Vec<CertificateDer<'static>>) -> Result<RootCertStore, Fault> {
     let mut roots = RootCertStore::empty();
-    let (added, refused) = roots.add_parsable_certificates(authorities);
+    let (added, rejected_count) = roots.add_parsable_certificates(authorities);
     if added == 0 {
-        return Err(Fault::permanent(format!("none of the {refused} CA certificates can be used")));
+        return Err(Fault::permanent(format!("none of the {rejected_count} CA certificates can be used")));
     }
     Ok(roots)
 }
@@ -358,8 +358,8 @@ BQ==
     };
 
     fn read(host: &str, pairs: &[(&str, &str)]) -> Result<TargetTls, ParamError> {
-        let given = pairs.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
-        TargetTls::read(Params::read(&given, &KIND)?, host)
+        let values = pairs.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
+        TargetTls::read(Params::read(&values, &KIND)?, host)
     }
 
     #[test]
@@ -386,7 +386,7 @@ BQ==
     }
 
     #[test]
-    fn pem_is_accepted_as_people_paste_it() {
+    fn pasted_pem_is_accepted_with_any_line_breaks() {
         let expected = CertificateDer::from_pem_slice(CA.as_bytes()).unwrap();
         for line_break in ["\n", "\r\n", "\n    ", " ", "\\n", ""] {
             let pasted = format!("subject=CN = first\n{CA}\n# second\n{CA}").replace('\n', line_break);

@@ -62,27 +62,27 @@ impl Bundle {
     /// there.
     pub fn address_notices(&self, stored: Option<&SecretString>) -> Vec<String> {
         let stored = parse_json_object(stored);
-        let (mut kept, mut notices) = (Vec::new(), Vec::new());
-        for (key, ours) in self.target_address() {
-            let (Some(theirs), Some(ours)) =
-                (stored.get(key).map(value_to_text), ours.as_ref().map(value_to_text))
+        let (mut kept_descriptions, mut notices) = (Vec::new(), Vec::new());
+        for (key, target_value) in self.target_address() {
+            let (Some(stored_value), Some(target_value)) =
+                (stored.get(key).map(value_to_text), target_value.as_ref().map(value_to_text))
             else {
                 continue;
             };
-            if !secret_owns_key(&stored, key) || theirs == ours {
+            if !secret_owns_key(&stored, key) || stored_value == target_value {
                 continue;
             }
-            let theirs = quote_if_plain(&theirs);
+            let stored_value = quote_if_plain(&stored_value);
             if self.is_declared(key) {
                 notices.push(format!(
-                    "the next rotation replaces `{key}` {theirs} with `{ours}`, which is declared for consumers"
+                    "the next rotation replaces `{key}` {stored_value} with `{target_value}`, which is declared for consumers"
                 ));
             } else {
-                kept.push(format!("`{key}` {theirs} (the target has `{ours}`)"));
+                kept_descriptions.push(format!("`{key}` {stored_value} (the target has `{target_value}`)"));
             }
         }
-        if !kept.is_empty() {
-            notices.push(format!("rotations keep its {}; edit the secret to change that", kept.join(", ")));
+        if !kept_descriptions.is_empty() {
+            notices.push(format!("rotations keep its {}; edit the secret to change that", kept_descriptions.join(", ")));
         }
         notices
     }
@@ -98,9 +98,9 @@ impl Bundle {
     }
 
     pub(super) fn written_address(&self) -> [(&'static str, Option<Value>); 4] {
-        self.target_address().map(|(key, ours)| match self.address_sources.get(key) {
-            Some(AddressSource::Kept(theirs)) => (key, theirs.clone()),
-            Some(AddressSource::Declared) | None => (key, ours),
+        self.target_address().map(|(key, target_value)| match self.address_sources.get(key) {
+            Some(AddressSource::Kept(stored_value)) => (key, stored_value.clone()),
+            Some(AddressSource::Declared) | None => (key, target_value),
         })
     }
 
@@ -169,9 +169,9 @@ mod tests {
         Bundle::at_address(&"shop".parse().unwrap(), 2, &target, &login, address).with_keys(&keys).unwrap()
     }
 
-    fn written(bundle: &Bundle, held: &Value) -> Value {
-        let held = SecretString::from(held.to_string());
-        parse_json_object(Some(&bundle.keeping_address_of(Some(&held)).unwrap().to_json_merged(Some(&held))))
+    fn secret_after_rotation(bundle: &Bundle, stored: &Value) -> Value {
+        let stored = SecretString::from(stored.to_string());
+        parse_json_object(Some(&bundle.keeping_address_of(Some(&stored)).unwrap().to_json_merged(Some(&stored))))
             .into()
     }
 
@@ -181,11 +181,11 @@ mod tests {
 
     #[test]
     fn only_an_address_that_revolve_did_not_write_is_kept() {
-        let targets = json!(["postgres", "db", 5432, "postgres", "db:5432/postgres"]);
-        for (held, expected) in [
-            (json!({}), targets.clone()),
-            (json!({ "username": "app", "host": "" }), targets.clone()),
-            (json!({ "host": "before-the-move", "credential": "shop", "version": 1 }), targets),
+        let target_address = json!(["postgres", "db", 5432, "postgres", "db:5432/postgres"]);
+        for (stored, expected) in [
+            (json!({}), target_address.clone()),
+            (json!({ "username": "app", "host": "" }), target_address.clone()),
+            (json!({ "host": "before-the-move", "credential": "shop", "version": 1 }), target_address),
             (
                 json!({ "engine": "aurora", "host": "pool", "port": "6432", "dbname": "shop" }),
                 json!(["aurora", "pool", "6432", "shop", "pool:6432/shop"]),
@@ -197,9 +197,9 @@ mod tests {
                 json!(["postgres", "pool", 5432, "postgres", "pool:5432/postgres"]),
             ),
         ] {
-            let first = written(&bundle(&[]), &held);
-            assert_eq!(address(&first), expected, "{held}");
-            assert_eq!(written(&bundle(&[]), &first), first, "the next rotation after {held}");
+            let first = secret_after_rotation(&bundle(&[]), &stored);
+            assert_eq!(address(&first), expected, "{stored}");
+            assert_eq!(secret_after_rotation(&bundle(&[]), &first), first, "the next rotation after {stored}");
         }
     }
 
@@ -208,7 +208,7 @@ mod tests {
         let mut plain = bundle(&[]);
         plain.address.database = None;
         let bundle = plain.with_keys(&plain.templates).unwrap();
-        assert_eq!(written(&bundle, &json!({ "dbname": "shop" }))["URL"], "db:5432/shop");
+        assert_eq!(secret_after_rotation(&bundle, &json!({ "dbname": "shop" }))["URL"], "db:5432/shop");
         let fault = bundle.keeping_address_of(None).unwrap_err();
         assert!(fault.message.contains("there is no field `dbname`"), "{fault}");
     }
@@ -216,15 +216,15 @@ mod tests {
     #[test]
     fn an_address_declared_for_consumers_replaces_the_secrets_own_after_a_notice() {
         let bundle = bundle(&[("consumer_host", "proxy")]);
-        let held = json!({ "host": "pool", "port": "5432", "dbname": "x://app:hunter2@db" });
+        let stored = json!({ "host": "pool", "port": "5432", "dbname": "x://app:hunter2@db" });
         assert_eq!(
-            bundle.address_notices(Some(&held.to_string().into())),
+            bundle.address_notices(Some(&stored.to_string().into())),
             [
                 "the next rotation replaces `host` `pool` with `proxy`, which is declared for consumers",
                 "rotations keep its `dbname` [not shown] (the target has `postgres`); edit the secret to change that",
             ]
         );
-        let after = written(&bundle, &held);
+        let after = secret_after_rotation(&bundle, &stored);
         assert_eq!((&after["host"], &after[KEPT_KEYS]), (&json!("proxy"), &json!("dbname,engine,port")));
     }
 }

@@ -37,6 +37,7 @@ pub struct NotificationMessage {
     pub cluster: String,
     /// The URL of the page that lists all findings.
     pub link: Option<String>,
+    #[deprecated(note = "at=>created_at")]
     pub at: Time,
     pub notes: Vec<FindingNote>,
     /// The keys of resolved findings.
@@ -82,28 +83,28 @@ impl NotificationMessage {
     /// Lists the findings in the order of [`NotificationMessage::sort`].
     #[must_use]
     pub fn new(
-        row: &Notification,
+        notification: &Notification,
         active: &[Finding],
         resolved: &[String],
         sender: &SenderInfo,
-        at: Time,
+        now: Time,
     ) -> Self {
         let mut findings = active.to_vec();
         Self::sort(&mut findings);
         let mut hash = Sha256::new().chain_update(&sender.unique_id);
-        hash.update(format!("\0{}\0{}\0{}\0", sender.cluster, row.name, row.since.0));
+        hash.update(format!("\0{}\0{}\0{}\0", sender.cluster, notification.name, notification.since.0));
         for finding in &findings {
             let key = finding.key();
-            let before = row.told.get(&key).or(row.recurrences.get(&key).map(|it| &it.changed));
-            hash.update(format!("{key}\0{}\0{}\0", finding.since.0, before.map_or(0, |at| at.0)));
+            let last_sent_at = notification.told.get(&key).or(notification.recurrences.get(&key).map(|recurrence| &recurrence.changed));
+            hash.update(format!("{key}\0{}\0{}\0", finding.since.0, last_sent_at.map_or(0, |time| time.0)));
         }
         resolved.iter().for_each(|key| hash.update(format!("{key}\0over\0")));
         Self {
             id: message_id(hash),
-            name: row.name.clone(),
+            name: notification.name.clone(),
             cluster: sender.cluster.clone(),
             link: sender.link.clone(),
-            at,
+            at: now,
             notes: findings.iter().map(FindingNote::from).collect(),
             resolved: resolved.to_vec(),
         }
@@ -111,7 +112,7 @@ impl NotificationMessage {
 
     /// Sorts the most severe findings first, and groups them by cause.
     pub fn sort(findings: &mut [Finding]) {
-        findings.sort_by_cached_key(|it| (it.kind.severity(), it.kind, it.cause.clone()));
+        findings.sort_by_cached_key(|finding| (finding.kind.severity(), finding.kind, finding.cause.clone()));
     }
 
     /// Removes all text that users or other systems wrote, for a service that has rejected the message.
@@ -127,15 +128,15 @@ impl NotificationMessage {
 
     /// Builds a message that tests delivery.
     #[must_use]
-    pub fn test(name: &NotificationName, cluster: String, at: Time) -> Self {
+    pub fn test(name: &NotificationName, cluster: String, now: Time) -> Self {
         let object = format!("notification/{name}");
         let note = FindingNote {
             event: "test",
             severity: Severity::Notice.as_str(),
             cause: "test".to_owned(),
-            key: format!("test {object} {}", at.0),
+            key: format!("test {object} {}", now.0),
             object,
-            since: at,
+            since: now,
             text: format!("this is a test of the notification `{name}`: nothing needs to be done"),
             owners: Vec::new(),
             next_command: String::new(),
@@ -146,7 +147,7 @@ impl NotificationMessage {
             name: name.clone(),
             cluster,
             link: None,
-            at,
+            at: now,
             resolved: vec![note.key.clone()],
             notes: vec![note],
         }
@@ -156,7 +157,7 @@ impl NotificationMessage {
     #[must_use]
     pub fn subject(&self) -> String {
         match &self.notes[..] {
-            [one] => truncate_line(&one.text, MAX_SUBJECT_BYTES),
+            [note] => truncate_line(&note.text, MAX_SUBJECT_BYTES),
             notes => format!("{} findings need attention", notes.len()),
         }
     }

@@ -38,12 +38,12 @@ fn finding(object: &str) -> Finding {
 
 #[test]
 fn a_message_lists_the_worst_first_and_groups_by_cause() {
-    let of = |object: &str, kind, cause: &str| Finding { kind, cause: cause.into(), ..finding(object) };
+    let finding_with = |object: &str, kind, cause: &str| Finding { kind, cause: cause.into(), ..finding(object) };
     let findings = [
-        of("1", Event::GrantWaiting, "a"),
-        of("2", Event::RotationQuarantined, "b"),
-        of("3", Event::RotationQuarantined, "c"),
-        of("4", Event::RotationQuarantined, "b"),
+        finding_with("1", Event::GrantWaiting, "a"),
+        finding_with("2", Event::RotationQuarantined, "b"),
+        finding_with("3", Event::RotationQuarantined, "c"),
+        finding_with("4", Event::RotationQuarantined, "b"),
     ];
     let message = NotificationMessage::new(&notification(), &findings, &[], &SenderInfo::default(), Time(10));
     let listed: Vec<_> = message.notes.iter().map(|note| (note.object.as_str(), note.severity)).collect();
@@ -52,16 +52,16 @@ fn a_message_lists_the_worst_first_and_groups_by_cause() {
 
 #[test]
 fn only_a_resent_message_has_the_same_id() {
-    let mut row = notification();
-    let id = |row: &Notification, object: &str, at: u64| {
-        NotificationMessage::new(row, &[finding(object)], &[], &SenderInfo::default(), Time(at)).id
+    let mut declared = notification();
+    let id = |declared: &Notification, object: &str, now_ms: u64| {
+        NotificationMessage::new(declared, &[finding(object)], &[], &SenderInfo::default(), Time(now_ms)).id
     };
-    let first = id(&row, "grant/bg-1", 10);
-    assert_eq!(first, id(&row, "grant/bg-1", 20));
-    assert_ne!(first, id(&row, "grant/bg-2", 10));
-    let twin = SenderInfo { unique_id: vec![1], ..SenderInfo::default() };
-    assert_ne!(first, NotificationMessage::new(&row, &[finding("grant/bg-1")], &[], &twin, Time(10)).id);
+    let first = id(&declared, "grant/bg-1", 10);
+    assert_eq!(first, id(&declared, "grant/bg-1", 20));
+    assert_ne!(first, id(&declared, "grant/bg-2", 10));
+    let other_cluster = SenderInfo { unique_id: vec![1], ..SenderInfo::default() };
+    assert_ne!(first, NotificationMessage::new(&declared, &[finding("grant/bg-1")], &[], &other_cluster, Time(10)).id);
     assert_ne!(first, id(&Notification { since: Time(2), ..notification() }, "grant/bg-1", 10));
-    row.told.insert(finding("grant/bg-1").key(), Time(30));
-    assert_ne!(first, id(&row, "grant/bg-1", 40), "a reminder is a new message");
+    declared.told.insert(finding("grant/bg-1").key(), Time(30));
+    assert_ne!(first, id(&declared, "grant/bg-1", 40), "a reminder is a new message");
 }

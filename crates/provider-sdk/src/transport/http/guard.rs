@@ -112,10 +112,10 @@ impl AddressGuard {
 
 impl Resolve for AddressGuard {
     fn resolve(&self, name: Name) -> Resolving {
-        let reach = self.clone();
+        let guard = self.clone();
         Box::pin(async move {
-            let found = tokio::net::lookup_host((name.as_str(), 0)).await?.map(|address| address.ip());
-            let allowed = reach.filter_allowed(found.collect())?;
+            let resolved = tokio::net::lookup_host((name.as_str(), 0)).await?.map(|address| address.ip());
+            let allowed = guard.filter_allowed(resolved.collect())?;
             Ok(Box::new(allowed.into_iter().map(|address| SocketAddr::new(address, 0))) as Addrs)
         })
     }
@@ -127,11 +127,11 @@ fn is_public(address: IpAddr) -> bool {
             let address = IpNetwork::to_mapped_bits(address.into());
             !NOT_PUBLIC_V4
                 .iter()
-                .any(|(first, bits)| IpNetwork::new((*first).into(), *bits).contains_bits(address))
+                .any(|(base, prefix_len)| IpNetwork::new((*base).into(), *prefix_len).contains_bits(address))
         }
         IpAddr::V6(address) => {
-            let is_in = |(first, bits): &(Ipv6Addr, u32)| {
-                IpNetwork::new((*first).into(), *bits).contains_bits(address.to_bits())
+            let is_in = |(base, prefix_len): &(Ipv6Addr, u32)| {
+                IpNetwork::new((*base).into(), *prefix_len).contains_bits(address.to_bits())
             };
             is_in(&GLOBAL_V6) && !NOT_PUBLIC_V6.iter().any(is_in)
         }
@@ -139,11 +139,11 @@ fn is_public(address: IpAddr) -> bool {
 }
 
 impl IpNetwork {
-    /// `bits` is the prefix length in the address's own family.
-    const fn new(first: IpAddr, bits: u32) -> Self {
-        match first {
-            IpAddr::V4(_) => Self { base: Self::to_mapped_bits(first), prefix_len: bits + 96 },
-            IpAddr::V6(_) => Self { base: Self::to_mapped_bits(first), prefix_len: bits },
+    /// `prefix_len` is counted in the address's own family.
+    const fn new(base: IpAddr, prefix_len: u32) -> Self {
+        match base {
+            IpAddr::V4(_) => Self { base: Self::to_mapped_bits(base), prefix_len: prefix_len + 96 },
+            IpAddr::V6(_) => Self { base: Self::to_mapped_bits(base), prefix_len },
         }
     }
 
@@ -170,11 +170,11 @@ impl FromStr for IpNetwork {
 
     fn from_str(text: &str) -> Result<Self, NetworkError> {
         let invalid = || NetworkError(text.to_owned());
-        let (first, bits) = text.split_once('/').map_or((text, None), |(first, bits)| (first, Some(bits)));
-        let first: IpAddr = first.parse().map_err(|_| invalid())?;
-        let max_bits = if first.is_ipv4() { 32 } else { 128 };
-        let bits = bits.map_or(Ok(max_bits), |bits| bits.parse().map_err(|_| invalid()))?;
-        if bits > max_bits { Err(invalid()) } else { Ok(Self::new(first, bits)) }
+        let (base, prefix_len) = text.split_once('/').map_or((text, None), |(base, prefix_len)| (base, Some(prefix_len)));
+        let base: IpAddr = base.parse().map_err(|_| invalid())?;
+        let max_prefix_len = if base.is_ipv4() { 32 } else { 128 };
+        let prefix_len = prefix_len.map_or(Ok(max_prefix_len), |prefix_len| prefix_len.parse().map_err(|_| invalid()))?;
+        if prefix_len > max_prefix_len { Err(invalid()) } else { Ok(Self::new(base, prefix_len)) }
     }
 }
 
@@ -189,8 +189,8 @@ impl TryFrom<String> for IpNetwork {
 impl fmt::Display for IpNetwork {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match IpAddr::V6(Ipv6Addr::from_bits(self.base)).to_canonical() {
-            IpAddr::V4(first) if self.prefix_len >= 96 => write!(f, "{first}/{}", self.prefix_len - 96),
-            first @ (IpAddr::V4(_) | IpAddr::V6(_)) => write!(f, "{first}/{}", self.prefix_len),
+            IpAddr::V4(base) if self.prefix_len >= 96 => write!(f, "{base}/{}", self.prefix_len - 96),
+            base @ (IpAddr::V4(_) | IpAddr::V6(_)) => write!(f, "{base}/{}", self.prefix_len),
         }
     }
 }
@@ -207,7 +207,7 @@ mod tests {
 
     #[test]
     fn only_public_addresses_are_allowed_by_default() {
-        for inside in [
+        for non_public in [
             "0.0.0.0",
             "10.1.2.3",
             "100.100.100.200",
@@ -235,7 +235,7 @@ mod tests {
             "fec0::1",
             "ff02::1",
         ] {
-            assert!(!AddressGuard::default().allows(inside.parse().unwrap()), "{inside}");
+            assert!(!AddressGuard::default().allows(non_public.parse().unwrap()), "{non_public}");
         }
         for public in ["1.1.1.1", "172.32.0.1", "100.128.0.1", "::ffff:8.8.8.8", "2606:4700::1", "2a00::1"] {
             assert!(AddressGuard::default().allows(public.parse().unwrap()), "{public}");
@@ -244,12 +244,12 @@ mod tests {
 
     #[test]
     fn networks_are_allowed_in_cidr_notation() {
-        let reach = |text: &str| AddressGuard::new(vec![text.parse().unwrap()]);
-        let allows = |reach: &AddressGuard, address: &str| reach.allows(address.parse().unwrap());
-        let private = reach("10.0.0.0/8");
+        let guard = |text: &str| AddressGuard::new(vec![text.parse().unwrap()]);
+        let allows = |guard: &AddressGuard, address: &str| guard.allows(address.parse().unwrap());
+        let private = guard("10.0.0.0/8");
         assert!(allows(&private, "10.255.0.1") && allows(&private, "::ffff:10.0.0.1"));
         assert!(!allows(&private, "192.168.0.1") && !allows(&private, "::1"));
-        assert!(allows(&reach("fd00::/8"), "fd12::1") && allows(&reach("::1"), "::1"));
+        assert!(allows(&guard("fd00::/8"), "fd12::1") && allows(&guard("::1"), "::1"));
         assert!(
             allows(&AddressGuard::allow_all(), "127.0.0.1") && allows(&AddressGuard::allow_all(), "fe80::1")
         );
@@ -263,29 +263,29 @@ mod tests {
 
     #[test]
     fn a_private_address_is_rejected_in_any_notation() {
-        let reach = AddressGuard::default();
+        let guard = AddressGuard::default();
         for url in
             ["https://127.0.0.1/", "https://127.1/", "https://2130706433/x", "https://[::ffff:7f00:1]:8443"]
         {
-            assert!(reach.check_url(url).unwrap_err().to_string().contains("not a public address"), "{url}");
+            assert!(guard.check_url(url).unwrap_err().to_string().contains("not a public address"), "{url}");
         }
-        assert_eq!(reach.check_url("https://partner.example/hook?key=1"), Ok(()));
-        assert_eq!(reach.check_url("http://partner.example/hook"), Err(UrlError::Plaintext));
+        assert_eq!(guard.check_url("https://partner.example/hook?key=1"), Ok(()));
+        assert_eq!(guard.check_url("http://partner.example/hook"), Err(UrlError::Plaintext));
     }
 
     #[tokio::test]
     async fn a_guarded_client_connects_to_loopback_only_if_allowed() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
-        let within = Duration::from_secs(10);
-        let http = OutboundHttpClient::guarded(AddressGuard::default(), within).unwrap();
+        let time_limit = Duration::from_secs(10);
+        let http = OutboundHttpClient::guarded(AddressGuard::default(), time_limit).unwrap();
         for host in ["127.0.0.1", "localhost"] {
             let request = http.request(Method::GET, &format!("http://{host}:{port}/"));
             let fault = http.send(request).await.err().unwrap();
             assert!(fault.message.contains("is not a public address"), "{host}: {fault}");
         }
         let allowed =
-            OutboundHttpClient::guarded(AddressGuard::new(vec!["127.0.0.0/8".parse().unwrap()]), within)
+            OutboundHttpClient::guarded(AddressGuard::new(vec!["127.0.0.0/8".parse().unwrap()]), time_limit)
                 .unwrap();
         let request = allowed.request(Method::GET, &format!("http://localhost:{port}/"));
         tokio::select! {

@@ -36,7 +36,7 @@ pub(super) struct ProxiedClient {
 #[derive(Clone)]
 struct TunnelConnector {
     proxy: Arc<OutboundProxy>,
-    reach: Option<Arc<AddressGuard>>,
+    address_guard: Option<Arc<AddressGuard>>,
     timeout: Duration,
 }
 
@@ -44,11 +44,11 @@ impl ProxiedClient {
     pub(super) fn new(
         proxy: Arc<OutboundProxy>,
         tls: Arc<ClientConfig>,
-        reach: Option<Arc<AddressGuard>>,
+        address_guard: Option<Arc<AddressGuard>>,
         time_limit: Duration,
     ) -> Self {
         // Tunnels time out before the request does, so that the error names the proxy.
-        let tunnels = TunnelConnector { proxy: Arc::clone(&proxy), reach, timeout: time_limit * 3 / 4 };
+        let tunnels = TunnelConnector { proxy: Arc::clone(&proxy), address_guard, timeout: time_limit * 3 / 4 };
         let client = Client::builder(TokioExecutor::new())
             .pool_timer(TokioTimer::new())
             .pool_idle_timeout(IDLE_TIMEOUT)
@@ -96,11 +96,11 @@ impl tower::Service<Uri> for TunnelConnector {
         Poll::Ready(Ok(()))
     }
 
-    fn call(&mut self, to: Uri) -> Self::Future {
-        let Self { proxy, reach, timeout: within } = self.clone();
+    fn call(&mut self, uri: Uri) -> Self::Future {
+        let Self { proxy, address_guard, timeout: time_limit } = self.clone();
         Box::pin(async move {
-            let (host, port) = (to.host().unwrap_or_default(), to.port_u16().unwrap_or(443));
-            proxy.open_tunnel(host, port, reach.as_deref(), within).await.map(TokioIo::new)
+            let (host, port) = (uri.host().unwrap_or_default(), uri.port_u16().unwrap_or(443));
+            proxy.open_tunnel(host, port, address_guard.as_deref(), time_limit).await.map(TokioIo::new)
         })
     }
 }

@@ -76,7 +76,7 @@ impl OutboundProxy {
         if url.scheme() != "http" || !is_bare || url.as_str().parse::<Uri>().is_err() {
             return Err(FORM);
         }
-        let exceptions: Vec<&str> = exceptions.iter().map(|it| it.trim_start_matches('*')).collect();
+        let exceptions: Vec<&str> = exceptions.iter().map(|exception| exception.trim_start_matches('*')).collect();
         let matcher = Matcher::builder().https(url.to_string()).no(exceptions.join(",")).build();
         Ok(Self { matcher, login: None, resolves_names: false, no_proxy_setting: "outbound.no_proxy" })
     }
@@ -123,19 +123,19 @@ impl OutboundProxy {
         self.route(host).is_some()
     }
 
-    /// Opens a tunnel to a host that the proxy [handles](Self::handles). With `reach`, the destination is checked
-    /// first.
+    /// Opens a tunnel to a host that the proxy [handles](Self::handles). With `address_guard`, the destination is
+    /// checked first.
     pub async fn open_tunnel(
         &self,
         host: &str,
         port: u16,
-        reach: Option<&AddressGuard>,
+        address_guard: Option<&AddressGuard>,
         time_limit: Duration,
     ) -> Result<TcpStream, Fault> {
         let route =
             self.route(host).ok_or_else(|| Fault::permanent("no proxy is configured for this host"))?;
-        let hosts = match reach {
-            Some(reach) => self.checked_destinations(unbracketed(host), reach, &route).await?,
+        let hosts = match address_guard {
+            Some(address_guard) => self.checked_destinations(unbracketed(host), address_guard, &route).await?,
             None => vec![bracketed(host)],
         };
         // Split the time, so that an unresponsive address leaves some for the others.
@@ -143,7 +143,7 @@ impl OutboundProxy {
         let mut last_error = TunnelError::Loopback { setting: self.no_proxy_setting };
         for host in hosts {
             let destination = format!("{host}:{port}");
-            let result = timeout(time_limit, self.connect(&route, &destination, reach.is_some())).await;
+            let result = timeout(time_limit, self.connect(&route, &destination, address_guard.is_some())).await;
             match result {
                 Ok(Ok(stream)) => return Ok(stream),
                 Ok(Err(error)) => last_error = error,
@@ -164,40 +164,40 @@ impl OutboundProxy {
     async fn checked_destinations(
         &self,
         host: &str,
-        reach: &AddressGuard,
+        address_guard: &AddressGuard,
         route: &Intercept,
     ) -> Result<Vec<String>, Fault> {
-        let refused = |error| Fault::unreachable(format!("failed to connect: {error}"));
+        let to_fault = |error| Fault::unreachable(format!("failed to connect: {error}"));
         if self.resolves_names {
-            if let Ok(Ok(found)) = timeout(DNS_TIMEOUT, resolve_host(host)).await {
+            if let Ok(Ok(addresses)) = timeout(DNS_TIMEOUT, resolve_host(host)).await {
                 // The proxy may choose any of them.
-                found
+                addresses
                     .into_iter()
-                    .try_for_each(|one| reach.filter_allowed(vec![one]).map(drop))
-                    .map_err(refused)?;
+                    .try_for_each(|candidate| address_guard.filter_allowed(vec![candidate]).map(drop))
+                    .map_err(to_fault)?;
             }
             return Ok(vec![bracketed(host)]);
         }
-        let found = resolve_host(host).await.map_err(|error| {
+        let addresses = resolve_host(host).await.map_err(|error| {
             let advice = "if only the proxy can resolve such names, set `outbound.proxy_resolves_names`";
             Fault::unreachable(format!(
                 "failed to connect: this node cannot resolve `{host}` ({error}); {advice}"
             ))
         })?;
-        let mut found = reach.filter_allowed(found).map_err(refused)?;
-        found.sort_by_key(IpAddr::is_ipv6);
-        let found =
-            found.iter().map(ToString::to_string).filter(|address| is_reachable_via_proxy(route, address));
-        Ok(found.take(MAX_ADDRESSES).map(|address| bracketed(&address)).collect())
+        let mut addresses = address_guard.filter_allowed(addresses).map_err(to_fault)?;
+        addresses.sort_by_key(IpAddr::is_ipv6);
+        let addresses =
+            addresses.iter().map(ToString::to_string).filter(|address| is_reachable_via_proxy(route, address));
+        Ok(addresses.take(MAX_ADDRESSES).map(|address| bracketed(&address)).collect())
     }
 
-    async fn connect(&self, route: &Intercept, to: &str, is_guarded: bool) -> Result<TcpStream, TunnelError> {
+    async fn connect(&self, route: &Intercept, destination: &str, is_guarded: bool) -> Result<TcpStream, TunnelError> {
         let uri = route.uri();
         if uri.scheme_str() != Some("http") {
             return Err(TunnelError::UnsupportedScheme);
         }
-        let mut request = Zeroizing::new(format!("CONNECT {to} HTTP/1.1\r\nHost: {to}\r\n"));
-        let from_url = route.basic_auth().and_then(|it| it.to_str().ok()).map(|it| it.to_owned().into());
+        let mut request = Zeroizing::new(format!("CONNECT {destination} HTTP/1.1\r\nHost: {destination}\r\n"));
+        let from_url = route.basic_auth().and_then(|header| header.to_str().ok()).map(|header| header.to_owned().into());
         let from_file = self.login.as_ref().map(|(user, file)| basic_auth_header(user, file)).transpose();
         if let Some(login) = from_file.map_err(TunnelError::PasswordFile)?.or(from_url) {
             request.extend(["Proxy-Authorization: ", login.as_str(), "\r\n"]);
@@ -217,7 +217,7 @@ impl OutboundProxy {
                 };
                 Err(TunnelError::Rejected {
                     status,
-                    destination: to.to_owned(),
+                    destination: destination.to_owned(),
                     advice,
                     setting: self.no_proxy_setting,
                 })
@@ -316,14 +316,14 @@ mod tests {
     async fn tunnel(response: Vec<u8>) -> Result<TcpStream, Fault> {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let proxy = OutboundProxy::new(&format!("http://{}", listener.local_addr().unwrap()), &[]).unwrap();
-        let within = Duration::from_millis(if response.is_empty() { 50 } else { 60_000 });
+        let time_limit = Duration::from_millis(if response.is_empty() { 50 } else { 60_000 });
         let serve = async {
             let (mut stream, _) = listener.accept().await.unwrap();
             stream.write_all(&response).await.unwrap();
             std::future::pending().await
         };
         tokio::select! {
-            opened = proxy.open_tunnel("localhost", 25, None, within) => opened,
+            opened = proxy.open_tunnel("localhost", 25, None, time_limit) => opened,
             never = serve => never,
         }
     }
