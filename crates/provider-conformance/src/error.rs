@@ -53,7 +53,7 @@ impl CheckError {
     }
 }
 
-/// A target with a single place has an empty place name.
+/// Names the place (a server, account or address) in a message. The name is empty if the target has only one.
 fn at_place(place: &str) -> String {
     if place.is_empty() { String::new() } else { format!(" at {place}") }
 }

@@ -90,29 +90,29 @@ impl ConformanceSuite<'_> {
     /// Runs the checks in order and reports each. Stops after a failure that later checks depend on.
     pub async fn run(&self, report: &mut (dyn FnMut(&CheckReport) + Send)) -> Vec<CheckReport> {
         let mut trial = TrialRotation::new(self);
-        let before = trial.values_at_target().await.ok();
-        let mut findings = Vec::new();
+        let initial_values = trial.values_at_target().await.ok();
+        let mut reports = Vec::new();
         for check in CHECKS {
             let (name, result) = self.run_check(check, &mut trial).await;
             let verdict = result.unwrap_or_else(|error| CheckVerdict::Failed(error.to_string()));
             let must_stop = check.is_prerequisite() && matches!(verdict, CheckVerdict::Failed(_));
-            let finding = CheckReport { check: name, verdict };
-            report(&finding);
-            findings.push(finding);
+            let check_report = CheckReport { check: name, verdict };
+            report(&check_report);
+            reports.push(check_report);
             if must_stop {
                 // Leftover values would make the next run fail.
-                if let Err(error) = trial.clean_up(before.as_deref()).await {
+                if let Err(error) = trial.clean_up(initial_values.as_deref()).await {
                     let cleanup = CheckReport {
                         check: "a failed test run leaves nothing behind",
                         verdict: CheckVerdict::Failed(error.to_string()),
                     };
                     report(&cleanup);
-                    findings.push(cleanup);
+                    reports.push(cleanup);
                 }
                 break;
             }
         }
-        findings
+        reports
     }
 
     async fn run_check(
@@ -177,11 +177,11 @@ impl ConformanceSuite<'_> {
             break_glass_roles: &self.target.break_glass_roles,
             ..Requirements::rotation(strategy)
         };
-        let declared = provider.check(requirements(&self.strategy)).await?;
-        fail_if_blocking(&declared)?;
+        let issues = provider.check(requirements(&self.strategy)).await?;
+        fail_if_blocking(&issues)?;
         let is_missing = |issue: &PreflightIssue| issue.severity > IssueSeverity::Notice;
         let message = match provider.check(requirements(&unknown_account)).await {
-            Ok(found) => found.into_iter().find(is_missing).map(|issue| issue.message),
+            Ok(unknown_account_issues) => unknown_account_issues.into_iter().find(is_missing).map(|issue| issue.message),
             Err(fault) => Some(fault.message),
         };
         let skipped =
@@ -194,9 +194,9 @@ impl ConformanceSuite<'_> {
             return Ok(CheckVerdict::Skipped("this target needs no access".into()));
         };
         let candidate = trial.prepare().await?;
-        let wrong = access.with_all_replaced(&Password::generate(&SecretPolicy::default()));
-        let refused = trial.install_with(&self.target, Some(wrong), &candidate).await;
-        match &refused {
+        let wrong_access = access.with_all_replaced(&Password::generate(&SecretPolicy::default()));
+        let result = trial.install_with(&self.target, Some(wrong_access), &candidate).await;
+        match &result {
             StepOutcome::Failed { failure, .. } if failure.class == FailureClass::WrongCredential => {}
             other => {
                 let outcome = Box::new(other.clone());
@@ -283,11 +283,11 @@ impl ConformanceSuite<'_> {
         };
         let provider = self.provider(self.access.as_ref())?;
         let account = self.strategy.usernames()[0];
-        let foreign = provider.issuer().issue_key(account, "exam").await?;
+        let unrecorded_key = provider.issuer().issue_key(account, "exam").await?;
         let prepared = trial.prepare().await;
-        let request = provider_sdk::RetireRequest { login: &foreign, survivor: None };
+        let request = provider_sdk::RetireRequest { login: &unrecorded_key, survivor: None };
         provider.retire(&request).await?;
-        let principal = foreign.principal;
+        let principal = unrecorded_key.principal;
         match prepared {
             Err(error) if error.to_string().contains(&principal) => {
                 Ok(CheckVerdict::Passed(error.to_string()))
@@ -387,9 +387,9 @@ async fn check_first_login(trial: &mut TrialRotation<'_>) -> CheckResult {
 }
 
 async fn check_interrupted_install(trial: &mut TrialRotation<'_>) -> CheckResult {
-    for after in INTERRUPT_AFTER_MS {
+    for delay_ms in INTERRUPT_AFTER_MS {
         let candidate = trial.prepare().await?;
-        trial.interrupt_after(Duration::from_millis(after), Step::Install, &candidate).await;
+        trial.interrupt_after(Duration::from_millis(delay_ms), Step::Install, &candidate).await;
         trial.complete(candidate).await?;
         trial.retire_previous().await?;
     }

@@ -43,16 +43,16 @@ pub(super) struct TrialRotation<'a> {
 }
 
 impl<'a> TrialRotation<'a> {
-    pub(super) fn new(exam: &'a ConformanceSuite<'a>) -> Self {
+    pub(super) fn new(suite: &'a ConformanceSuite<'a>) -> Self {
         Self {
-            suite: exam,
+            suite,
             name: "exam".parse().expect("it is a name"),
             key: Arc::new(DataKey::generate(1)),
             versions: Vec::new(),
             former_user: None,
             next_version: 1,
             session: None,
-            secrets: exam.access.iter().cloned().collect(),
+            secrets: suite.access.iter().cloned().collect(),
             messages: Vec::new(),
         }
     }
@@ -117,24 +117,24 @@ impl<'a> TrialRotation<'a> {
     }
 
     /// Starts a step and abandons it, as a crashing node would.
-    pub(super) async fn interrupt_after(&mut self, after: Duration, step: Step, candidate: &OpenedVersion) {
+    pub(super) async fn interrupt_after(&mut self, delay: Duration, step: Step, candidate: &OpenedVersion) {
         let task = self.task(step, StepSubject::Rotation(self.rotation(Some(candidate), &[])));
-        if let Ok(outcome) = timeout(after, steps::step(&task, &*self.suite.tools)).await {
+        if let Ok(outcome) = timeout(delay, steps::step(&task, &*self.suite.tools)).await {
             self.messages.push(outcome.to_string());
         }
     }
 
     pub(super) fn previous_version(&self) -> Result<&OpenedVersion, CheckError> {
-        let before = self.versions.len().checked_sub(2).map(|at| &self.versions[at]);
-        before.ok_or(CheckError::NoVersion("previous"))
+        let previous = self.versions.len().checked_sub(2).map(|index| &self.versions[index]);
+        previous.ok_or(CheckError::NoVersion("previous"))
     }
 
     /// Retires the previous version, and checks that the newest still works.
     pub(super) async fn retire_previous(&mut self) -> Result<String, CheckError> {
         let old = self.previous_version()?.clone();
-        let at = self.versions.len() - 2;
+        let index = self.versions.len() - 2;
         let note = self.retire(&old).await?;
-        self.versions.remove(at);
+        self.versions.remove(index);
         let newest = self.versions.last().expect("the newest stays").login.clone();
         match self.probe(&newest).await {
             Probe::Live => Ok(note),
@@ -166,17 +166,17 @@ impl<'a> TrialRotation<'a> {
         self.retire(old).await?;
         let provider = self.suite.provider(self.suite.access.as_ref())?;
         let probes = provider.probe_everywhere(&old.login).await;
-        let live = |(_, probe): &&(String, Probe)| matches!(probe, Probe::Live | Probe::Admitted(_));
-        match probes.iter().find(live) {
+        let is_live = |(_, probe): &&(String, Probe)| matches!(probe, Probe::Live | Probe::Admitted(_));
+        match probes.iter().find(is_live) {
             Some((place, probe)) => Err(CheckError::LoginNotRefused {
                 login: "the old login",
                 place: place.clone(),
                 probe: probe.clone(),
             }),
             None => {
-                let reported =
+                let describe =
                     |(place, probe): &(String, Probe)| format!("{place}: {}", probe.liveness().as_str());
-                Ok(probes.iter().map(reported).collect::<Vec<_>>().join(", "))
+                Ok(probes.iter().map(describe).collect::<Vec<_>>().join(", "))
             }
         }
     }
@@ -213,8 +213,8 @@ impl<'a> TrialRotation<'a> {
         let mut result = Ok(());
         for attempt in 1..=MAX_ATTEMPTS {
             let probes = provider.probe_everywhere(newest).await;
-            let fails = |(_, probe): &(String, Probe)| matches!(probe, Probe::Refused(_) | Probe::Unknown(_));
-            let Some((place, probe)) = probes.into_iter().find(fails) else { return Ok(()) };
+            let is_failure = |(_, probe): &(String, Probe)| matches!(probe, Probe::Refused(_) | Probe::Unknown(_));
+            let Some((place, probe)) = probes.into_iter().find(is_failure) else { return Ok(()) };
             result = Err(CheckError::LoginFails { login: "the new login", place, probe });
             sleep(RETRY_DELAY * attempt).await;
         }
@@ -245,13 +245,13 @@ impl<'a> TrialRotation<'a> {
         Ok(provider.issuer().list_keys(suite.strategy.usernames()[0]).await?)
     }
 
-    /// Removes what the test created. The values in `before` may be in use and are kept. If `before` is unknown, only
+    /// Removes what the test created. `initial_values` may be in use and are kept. If they are unknown, only
     /// the tracked versions are retired.
-    pub(super) async fn clean_up(&mut self, before: Option<&[String]>) -> Result<(), CheckError> {
+    pub(super) async fn clean_up(&mut self, initial_values: Option<&[String]>) -> Result<(), CheckError> {
         self.retire_all().await?;
-        let Some(before) = before else { return Ok(()) };
+        let Some(initial_values) = initial_values else { return Ok(()) };
         let provider = self.suite.provider(self.suite.access.as_ref())?;
-        for principal in self.values_at_target().await?.into_iter().filter(|it| !before.contains(it)) {
+        for principal in self.values_at_target().await?.into_iter().filter(|id| !initial_values.contains(id)) {
             let login = Login::new(principal, Material::default());
             let request = RetireRequest { login: &login, survivor: None };
             provider.retire(&request).await?;
@@ -352,9 +352,9 @@ impl<'a> TrialRotation<'a> {
     }
 
     fn rotation(&self, candidate: Option<&OpenedVersion>, retiring: &[OpenedVersion]) -> RotationContext {
-        let alive = |version: &&OpenedVersion| !retiring.iter().any(|old| old.number == version.number);
-        let current = self.versions.iter().rfind(alive).cloned();
-        let recorded = self.versions.iter().map(|version| version.login.principal.clone()).collect();
+        let is_remaining = |version: &&OpenedVersion| !retiring.iter().any(|old| old.number == version.number);
+        let current = self.versions.iter().rfind(is_remaining).cloned();
+        let recorded_principals = self.versions.iter().map(|version| version.login.principal.clone()).collect();
         RotationContext {
             credential: self.name.clone(),
             strategy: self.suite.strategy.clone(),
@@ -370,7 +370,7 @@ impl<'a> TrialRotation<'a> {
             last_used: None,
             is_own_login: false,
             inherited: Vec::new(),
-            recorded_principals: recorded,
+            recorded_principals,
             needed_until: now().plus(Span::days(1)),
             watched_since: now(),
             lifetime: Some(Span::days(1)),
@@ -432,6 +432,6 @@ impl<'a> TrialRotation<'a> {
 }
 
 fn now() -> Time {
-    let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
-    Time(u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
+    let since_epoch = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
+    Time(u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX))
 }
