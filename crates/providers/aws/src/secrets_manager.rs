@@ -8,7 +8,7 @@ use std::{collections::HashMap, fmt::Write as _};
 
 use async_trait::async_trait;
 use aws_sdk_secretsmanager::{Client, config, operation::describe_secret::DescribeSecretOutput};
-use model::{resource::store::Store as Declared, time::Span};
+use model::{resource::store::Store as DeclaredStore, time::Span};
 use provider_sdk::{
     Fault, NodeSettings,
     bundle::Bundle,
@@ -42,11 +42,11 @@ impl StoreKind for AwsSecretsManager {
         &DESCRIPTION
     }
 
-    fn check(&self, store: &Declared) -> Result<(), ParamError> {
+    fn check(&self, store: &DeclaredStore) -> Result<(), ParamError> {
         parse_settings(store).map(drop)
     }
 
-    fn uses_ambient_credentials(&self, _: &Declared, has_access: bool) -> bool {
+    fn uses_ambient_credentials(&self, _: &DeclaredStore, has_access: bool) -> bool {
         DESCRIPTION.uses_ambient_credentials(has_access)
     }
 
@@ -70,7 +70,7 @@ impl StoreKind for AwsSecretsManager {
     }
 
     /// The account behind explicit credentials is unknown, but an ARN names it.
-    fn secret_location(&self, store: &Declared, path: &str) -> Option<String> {
+    fn secret_location(&self, store: &DeclaredStore, path: &str) -> Option<String> {
         if is_arn(path) {
             return Some(path.to_owned());
         }
@@ -103,7 +103,7 @@ impl StoreKind for AwsSecretsManager {
 
     async fn connect(
         &self,
-        store: &Declared,
+        store: &DeclaredStore,
         access: Option<&SecretString>,
         _: &NodeSettings,
     ) -> Result<Box<dyn Store>, Fault> {
@@ -113,7 +113,7 @@ impl StoreKind for AwsSecretsManager {
     }
 }
 
-fn parse_settings(store: &Declared) -> Result<AwsSettings, ParamError> {
+fn parse_settings(store: &DeclaredStore) -> Result<AwsSettings, ParamError> {
     AwsSettings::read(Params::read(&store.params, &DESCRIPTION)?)
 }
 
@@ -176,8 +176,8 @@ impl SecretsManager {
     }
 
     async fn read_version(&self, path: &str, version: &str) -> Result<SecretString, Fault> {
-        let read = self.client.get_secret_value().secret_id(path).version_id(version).send().await;
-        let value = read.map_err(|error| client::classify_error(&error))?.secret_string;
+        let response = self.client.get_secret_value().secret_id(path).version_id(version).send().await;
+        let value = response.map_err(|error| client::classify_error(&error))?.secret_string;
         value.map(SecretString::from).ok_or_else(|| Fault::rejected("a version of the secret is not text"))
     }
 
@@ -348,7 +348,7 @@ impl VersionLabels {
 
     /// Returns the version that has `label`. Fails if several have it.
     fn version_with(&self, label: &str) -> Result<Option<&str>, Fault> {
-        let has_label = |labels: &Vec<String>| labels.iter().any(|one| one == label);
+        let has_label = |labels: &Vec<String>| labels.iter().any(|attached| attached == label);
         let mut versions = self
             .by_version
             .iter()
@@ -424,7 +424,7 @@ mod tests {
     }
 
     #[test]
-    fn a_version_keeps_its_token_and_no_two_versions_share_one() {
+    fn request_tokens_are_stable_and_unique_per_version() {
         let one = request_token(&bundle(1, "db", "p"));
         assert_eq!(one, request_token(&bundle(1, "db", "q")), "the password does not show in the token");
         assert_eq!(one.len(), 36);
@@ -437,9 +437,9 @@ mod tests {
     fn a_bundle_uses_the_aws_format_for_database_secrets() {
         let bundle = bundle(3, "db", "p\"q");
         let json = bundle.to_json();
-        let read: serde_json::Value = serde_json::from_str(json.expose_secret()).unwrap();
+        let parsed: serde_json::Value = serde_json::from_str(json.expose_secret()).unwrap();
         assert_eq!(
-            read,
+            parsed,
             serde_json::json!({
                 "engine": "postgres", "host": "db", "port": 5432, "dbname": "orders",
                 "username": "app", "password": "p\"q", "credential": "orders-db", "version": 3,
@@ -447,14 +447,14 @@ mod tests {
         );
         assert!(bundle.has_same_login(&json));
 
-        let kept =
+        let stored =
             SecretString::from(r#"{"password": "old", "sslmode": "verify-full", "port": 1, "ro": ["a"]}"#);
-        let beside = bundle.to_json_merged(Some(&kept));
-        let beside: serde_json::Value = serde_json::from_str(beside.expose_secret()).unwrap();
-        let mut expected = read.clone();
+        let merged = bundle.to_json_merged(Some(&stored));
+        let merged: serde_json::Value = serde_json::from_str(merged.expose_secret()).unwrap();
+        let mut expected = parsed.clone();
         expected["sslmode"] = "verify-full".into();
         expected["ro"] = serde_json::json!(["a"]);
-        assert_eq!(beside, expected);
+        assert_eq!(merged, expected);
         let text = SecretString::from("not JSON");
         assert_eq!(bundle.to_json_merged(Some(&text)).expose_secret(), json.expose_secret());
         assert!(!format!("{bundle:?}").contains("p\\\"q"));
@@ -475,7 +475,7 @@ mod tests {
             );
             stream.write_all(response.as_bytes()).await.unwrap();
         });
-        let declared = Declared {
+        let declared = DeclaredStore {
             name: "aws".parse().unwrap(),
             kind: DESCRIPTION.name.to_owned(),
             params: [("region".to_owned(), "eu-west-1".to_owned()), ("endpoint_url".to_owned(), url)].into(),

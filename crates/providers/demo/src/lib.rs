@@ -87,8 +87,8 @@ struct DemoSettings {
 }
 
 impl DemoSettings {
-    fn parse(given: &BTreeMap<String, String>) -> Result<Self, ParamError> {
-        let params = Params::read(given, &DESCRIPTION)?;
+    fn parse(raw_params: &BTreeMap<String, String>) -> Result<Self, ParamError> {
+        let params = Params::read(raw_params, &DESCRIPTION)?;
         let (host, port) = (params.required("host")?, params.port("port")?);
         let admin_user = params.required("admin_user")?;
         check_user(admin_user).map_err(|reason| ParamError::invalid("admin_user", reason))?;
@@ -146,8 +146,8 @@ impl DemoProvider {
 #[async_trait]
 impl Provider for DemoProvider {
     async fn check(&self, requirements: Requirements<'_>) -> Result<Vec<PreflightIssue>, Fault> {
-        let refused = requirements.strategy.map(check_strategy).and_then(Result::err);
-        Ok(refused.map(PreflightIssue::refused).into_iter().collect())
+        let strategy_error = requirements.strategy.map(check_strategy).and_then(Result::err);
+        Ok(strategy_error.map(PreflightIssue::refused).into_iter().collect())
     }
 
     async fn preflight(&self, requirements: Requirements<'_>) -> Result<(), Fault> {

@@ -64,8 +64,8 @@ impl DemoService {
             admin: (admin.principal.clone(), digest(admin.password())),
             state: Mutex::default(),
         });
-        let accepting = tokio::spawn(accept_loop(listener, Arc::clone(&shared))).abort_handle();
-        Ok(Self { address, shared, accept_task: accepting })
+        let accept_task = tokio::spawn(accept_loop(listener, Arc::clone(&shared))).abort_handle();
+        Ok(Self { address, shared, accept_task })
     }
 
     #[must_use]
@@ -75,7 +75,7 @@ impl DemoService {
 
     /// Adds `login` as the `ADD` command would, to restore the state of a service that has lost it.
     pub fn add_password(&self, login: &Login) {
-        let password = ValidPassword { digest: digest(login.password()), until: None };
+        let password = ValidPassword { digest: digest(login.password()), expires_at: None };
         self.shared.state().users.entry(login.principal.clone()).or_default().push(password);
     }
 
@@ -108,7 +108,7 @@ struct UsersAndSessions {
 #[derive(Debug)]
 struct ValidPassword {
     digest: Digest,
-    until: Option<Time>,
+    expires_at: Option<Time>,
 }
 
 #[derive(Debug)]
@@ -136,8 +136,8 @@ impl ServiceState {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn is_admin(&self, user: &str, given: &Digest) -> bool {
-        user == self.admin.0 && constant_time_eq(&self.admin.1, given)
+    fn is_admin(&self, user: &str, password_digest: &Digest) -> bool {
+        user == self.admin.0 && constant_time_eq(&self.admin.1, password_digest)
     }
 
     fn accepts(&self, user: &str, digest: &Digest) -> bool {
@@ -146,7 +146,7 @@ impl ServiceState {
         let passwords = state.users.get(user).map(Vec::as_slice).unwrap_or_default();
         passwords
             .iter()
-            .any(|one| constant_time_eq(&one.digest, digest) && one.until.is_none_or(|until| now < until))
+            .any(|password| constant_time_eq(&password.digest, digest) && password.expires_at.is_none_or(|expires_at| now < expires_at))
     }
 
     /// Adds a session to the table.
@@ -158,23 +158,23 @@ impl ServiceState {
         SessionGuard { shared: Arc::clone(self), id }
     }
 
-    fn add_password(&self, user: &str, digest: Digest, until: Option<Time>) {
+    fn add_password(&self, user: &str, digest: Digest, expires_at: Option<Time>) {
         let mut state = self.state();
         let passwords = state.users.entry(user.to_owned()).or_default();
-        passwords.retain(|one| one.digest != digest);
-        passwords.push(ValidPassword { digest, until });
+        passwords.retain(|password| password.digest != digest);
+        passwords.push(ValidPassword { digest, expires_at });
     }
 
     fn remove_password(&self, user: &str, digest: &Digest) {
         if let Some(passwords) = self.state().users.get_mut(user) {
-            passwords.retain(|one| one.digest != *digest);
+            passwords.retain(|password| password.digest != *digest);
         }
     }
 
     fn close_sessions(&self, user: &str, digest: &Digest) -> usize {
         let mut state = self.state();
-        let cut = state.sessions.extract_if(.., |_, one| one.user == user && one.digest == *digest);
-        cut.filter_map(|(_, session)| session.task).map(|task| task.abort()).count()
+        let closed = state.sessions.extract_if(.., |_, entry| entry.user == user && entry.digest == *digest);
+        closed.filter_map(|(_, session)| session.task).map(|task| task.abort()).count()
     }
 }
 
@@ -195,43 +195,43 @@ async fn accept_loop(listener: TcpListener, shared: Arc<ServiceState>) {
 }
 
 async fn serve_connection(stream: TcpStream, shared: Arc<ServiceState>) -> io::Result<()> {
-    let (read, mut write) = stream.into_split();
-    let mut read = BufReader::new(read);
-    let Ok(first) = tokio::time::timeout(LOGIN_TIMEOUT, read_line(&mut read)).await else { return Ok(()) };
-    let Some(first) = first? else { return Ok(()) };
-    let mut words = first.splitn(3, ' ');
+    let (reader, mut writer) = stream.into_split();
+    let mut reader = BufReader::new(reader);
+    let Ok(first_line) = tokio::time::timeout(LOGIN_TIMEOUT, read_line(&mut reader)).await else { return Ok(()) };
+    let Some(first_line) = first_line? else { return Ok(()) };
+    let mut words = first_line.splitn(3, ' ');
     let (Some("LOGIN"), Some(user), Some(password)) = (words.next(), words.next(), words.next()) else {
-        return write_line(&mut write, "ERROR log in first").await;
+        return write_line(&mut writer, "ERROR log in first").await;
     };
-    let given = digest(password);
-    if shared.is_admin(user, &given) {
-        write_line(&mut write, "OK").await?;
-        return run_admin_session(&mut read, &mut write, &shared).await;
+    let password_digest = digest(password);
+    if shared.is_admin(user, &password_digest) {
+        write_line(&mut writer, "OK").await?;
+        return run_admin_session(&mut reader, &mut writer, &shared).await;
     }
     // Register before checking, so that a password revoked in between is either refused or disconnected.
-    let guard = shared.register_session(user, given);
-    if !shared.accepts(user, &given) {
-        return write_line(&mut write, "REFUSED").await;
+    let guard = shared.register_session(user, password_digest);
+    if !shared.accepts(user, &password_digest) {
+        return write_line(&mut writer, "REFUSED").await;
     }
-    run_session(read, write, guard).await
+    run_session(reader, writer, guard).await
 }
 
 /// Runs a session in its own task, so that `CUT` can abort it.
 async fn run_session(
-    mut read: BufReader<tokio::net::tcp::OwnedReadHalf>,
-    mut write: OwnedWriteHalf,
+    mut reader: BufReader<tokio::net::tcp::OwnedReadHalf>,
+    mut writer: OwnedWriteHalf,
     guard: SessionGuard,
 ) -> io::Result<()> {
     let (shared, id) = (Arc::clone(&guard.shared), guard.id);
     let mut task = JoinSet::new();
     let handle = task.spawn(async move {
         let _guard = guard;
-        write_line(&mut write, "OK").await?;
-        while let Some(line) = read_line(&mut read).await? {
+        write_line(&mut writer, "OK").await?;
+        while let Some(line) = read_line(&mut reader).await? {
             match line.as_str() {
-                "PING" => write_line(&mut write, "PONG").await?,
-                "QUIT" => return write_line(&mut write, "BYE").await,
-                _ => write_line(&mut write, "ERROR unknown command").await?,
+                "PING" => write_line(&mut writer, "PONG").await?,
+                "QUIT" => return write_line(&mut writer, "BYE").await,
+                _ => write_line(&mut writer, "ERROR unknown command").await?,
             }
         }
         Ok(())
@@ -248,19 +248,19 @@ async fn run_session(
 }
 
 async fn run_admin_session(
-    read: &mut (impl AsyncBufRead + Unpin),
-    write: &mut OwnedWriteHalf,
+    reader: &mut (impl AsyncBufRead + Unpin),
+    writer: &mut OwnedWriteHalf,
     shared: &ServiceState,
 ) -> io::Result<()> {
-    while let Some(line) = read_line(read).await? {
+    while let Some(line) = read_line(reader).await? {
         let words: Vec<&str> = line.split(' ').collect();
         let response = match words[..] {
             ["ADD", user, hex] => {
                 parse_digest(hex).map(|digest| shared.add_password(user, digest, None)).map(|()| "OK".into())
             }
-            ["ADD", user, hex, until] => parse_digest(hex)
-                .zip(until.parse().ok())
-                .map(|(digest, until)| shared.add_password(user, digest, Some(Time(until))))
+            ["ADD", user, hex, expires_at] => parse_digest(hex)
+                .zip(expires_at.parse().ok())
+                .map(|(digest, expires_at)| shared.add_password(user, digest, Some(Time(expires_at))))
                 .map(|()| "OK".into()),
             ["DROP", user, hex] => {
                 parse_digest(hex).map(|digest| shared.remove_password(user, &digest)).map(|()| "OK".into())
@@ -272,21 +272,21 @@ async fn run_admin_session(
                 shared.state().users.remove(user);
                 Some("OK".into())
             }
-            ["QUIT"] => return write_line(write, "BYE").await,
+            ["QUIT"] => return write_line(writer, "BYE").await,
             _ => None,
         };
-        write_line(write, &response.unwrap_or_else(|| "ERROR unknown command".to_owned())).await?;
+        write_line(writer, &response.unwrap_or_else(|| "ERROR unknown command".to_owned())).await?;
     }
     Ok(())
 }
 
 /// Reads the next line without its newline, or `None` at the end of the stream. An overlong line is an error.
 pub(crate) async fn read_line(
-    read: &mut (impl AsyncBufRead + Unpin),
+    reader: &mut (impl AsyncBufRead + Unpin),
 ) -> io::Result<Option<Zeroizing<String>>> {
     let capacity = usize::try_from(MAX_LINE_BYTES).expect("a small number");
     let mut text = Zeroizing::new(String::with_capacity(capacity));
-    read.take(MAX_LINE_BYTES).read_line(&mut text).await?;
+    reader.take(MAX_LINE_BYTES).read_line(&mut text).await?;
     if text.is_empty() {
         return Ok(None);
     }
@@ -296,8 +296,8 @@ pub(crate) async fn read_line(
     Ok(Some(text))
 }
 
-async fn write_line(write: &mut OwnedWriteHalf, text: &str) -> io::Result<()> {
-    write.write_all(format!("{text}\n").as_bytes()).await
+async fn write_line(writer: &mut OwnedWriteHalf, text: &str) -> io::Result<()> {
+    writer.write_all(format!("{text}\n").as_bytes()).await
 }
 
 fn parse_digest(hex: &str) -> Option<Digest> {
@@ -317,6 +317,6 @@ fn constant_time_eq(one: &Digest, other: &Digest) -> bool {
 }
 
 fn now() -> Time {
-    let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-    Time(u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
+    let since_epoch = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+    Time(u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX))
 }

@@ -46,14 +46,14 @@ pub const PROGRAMS_PARAM: Param = Param::required(
 
 /// Reads [`PROGRAMS_PARAM`] and rejects a value that escapes the node's `exec_folder`.
 pub fn read_programs_param(params: Params<'_>) -> Result<&str, ParamError> {
-    let folder = params.required(PROGRAMS_PARAM.name)?;
-    if folder.starts_with('.') || folder.contains(['/', '\\']) {
+    let directory = params.required(PROGRAMS_PARAM.name)?;
+    if directory.starts_with('.') || directory.contains(['/', '\\']) {
         return Err(ParamError::invalid(
             PROGRAMS_PARAM.name,
             "it must be the name of one directory, not a path",
         ));
     }
-    Ok(folder)
+    Ok(directory)
 }
 
 pub struct ProgramDirectory {
@@ -64,28 +64,28 @@ pub struct ProgramDirectory {
 }
 
 impl ProgramDirectory {
-    /// Resolves `folder` under the node's `exec_folder`. Fails if that is not configured.
+    /// Resolves `directory` under the node's `exec_folder`. Fails if that is not configured.
     pub fn new(
         node: &NodeSettings,
-        folder: &str,
-        common: Map<String, Value>,
+        directory: &str,
+        common_input: Map<String, Value>,
         access: Material,
     ) -> Result<Self, Fault> {
-        let Some(allowed) = &node.exec_folder else {
+        let Some(exec_root) = &node.exec_folder else {
             let message =
                 "this node is not configured to run programs: set `exec_folder` in its configuration";
             return Err(Fault::unreachable(message));
         };
         // Programs run with this as their working directory, which would break a relative path.
-        let folder = absolute(allowed.join(folder))
+        let directory = absolute(exec_root.join(directory))
             .map_err(|error| Fault::unreachable(format!("`exec_folder`: {error}")))?;
-        Ok(Self { path: folder, common_input: common, access })
+        Ok(Self { path: directory, common_input, access })
     }
 
     pub fn require(&self, verb: &'static str) -> Result<VerbProgram<'_>, Fault> {
         self.find(verb)?.ok_or_else(|| {
-            let folder = self.path.display();
-            Fault::unreachable(format!("there is no program `{verb}` in `{folder}` on this node"))
+            let directory = self.path.display();
+            Fault::unreachable(format!("there is no program `{verb}` in `{directory}` on this node"))
         })
     }
 
@@ -111,8 +111,8 @@ impl ProgramDirectory {
 }
 
 fn check_owner(path: &Path, metadata: &Metadata) -> Result<(), Fault> {
-    let is_ours = [0, geteuid().as_raw()].contains(&metadata.uid());
-    if is_ours && metadata.permissions().mode() & 0o022 == 0 {
+    let has_trusted_owner = [0, geteuid().as_raw()].contains(&metadata.uid());
+    if has_trusted_owner && metadata.permissions().mode() & 0o022 == 0 {
         return Ok(());
     }
     let message = format!(
@@ -203,8 +203,8 @@ impl VerbProgram<'_> {
     ) -> Result<T, Fault> {
         let input = self.build_input(fields, sensitive);
         let FinishedRun { status, output, errors } = self.run(&input).await?;
-        if let Ok(failed) = serde_json::from_slice::<FailureReport>(&output) {
-            return Err(self.reported_fault(&failed, sensitive));
+        if let Ok(report) = serde_json::from_slice::<FailureReport>(&output) {
+            return Err(self.reported_fault(&report, sensitive));
         }
         let unknown_effect = |message| Err(Fault { effect: Effect::Unknown, ..Fault::retryable(message) });
         if !status.success() {
@@ -252,7 +252,7 @@ impl VerbProgram<'_> {
         if let Value::Object(fields) = fields {
             input.extend(fields);
         }
-        input.extend(sensitive.iter().map(|(name, it)| ((*name).to_owned(), it.to_value())));
+        input.extend(sensitive.iter().map(|(name, secret)| ((*name).to_owned(), secret.to_value())));
         // Shell scripts match on text, so the field order must be stable.
         let mut input = Value::Object(input);
         input.sort_all_objects();
@@ -269,7 +269,7 @@ impl VerbProgram<'_> {
             Fault::unreachable(format!("failed to start `{path}`, check its `#!` line: {error}"))
         })?;
         let mut running = ProcessGuard(child);
-        let lost = |error: io::Error| Fault::response_lost(format!("`{}`: {error}", self.verb));
+        let io_fault = |error: io::Error| Fault::response_lost(format!("`{}`: {error}", self.verb));
         let (mut stdin, stdout, stderr) = running.pipes();
         let write = async {
             // A program may close stdin early.
@@ -282,37 +282,37 @@ impl VerbProgram<'_> {
             read_limited(stdout, MAX_STDOUT_BYTES, &mut output),
             read_limited(stderr, MAX_STDERR_BYTES, &mut errors)
         );
-        let errors = errors_read.map_err(lost)?.then_some(errors);
-        if !output_read.map_err(lost)? {
+        let errors = errors_read.map_err(io_fault)?.then_some(errors);
+        if !output_read.map_err(io_fault)? {
             return Err(Fault::response_lost(format!(
                 "`{}` printed more than {} KiB",
                 self.verb,
                 MAX_STDOUT_BYTES >> 10
             )));
         }
-        let status = running.0.wait().await.map_err(lost)?;
+        let status = running.0.wait().await.map_err(io_fault)?;
         Ok(FinishedRun { status, output, errors })
     }
 
-    fn reported_fault(&self, failed: &FailureReport, sensitive: &[(&str, &dyn SecretInput)]) -> Fault {
-        let class = match failed.class {
+    fn reported_fault(&self, report: &FailureReport, sensitive: &[(&str, &dyn SecretInput)]) -> Fault {
+        let class = match report.class {
             Some(ReportedClass::Retryable) | None => FailureClass::Retryable,
             Some(ReportedClass::RejectedByTarget) => FailureClass::RejectedByTarget,
             Some(ReportedClass::WrongCredential) => FailureClass::WrongCredential,
             Some(ReportedClass::Unreachable) => FailureClass::Unreachable,
             Some(ReportedClass::Permanent) => FailureClass::Permanent,
         };
-        let effect = match failed.effect {
+        let effect = match report.effect {
             ReportedEffect::None => Effect::None,
             ReportedEffect::Unknown => Effect::Unknown,
         };
-        Fault { effect, ..Fault::new(class, self.redact(&failed.failed, sensitive)) }
+        Fault { effect, ..Fault::new(class, self.redact(&report.failed, sensitive)) }
     }
 
     fn redact(&self, text: &str, sensitive: &[(&str, &dyn SecretInput)]) -> String {
         redact_secrets(
             text,
-            sensitive.iter().flat_map(|(_, it)| it.materials()).chain([&self.directory.access]),
+            sensitive.iter().flat_map(|(_, secret)| secret.materials()).chain([&self.directory.access]),
         )
     }
 }
@@ -325,10 +325,10 @@ fn secrets_to_json(material: &Material) -> Value {
 async fn read_limited(
     stream: impl AsyncRead + Unpin,
     max_bytes: u64,
-    into: &mut Vec<u8>,
+    buffer: &mut Vec<u8>,
 ) -> io::Result<bool> {
     let mut stream = stream.take(max_bytes);
-    stream.read_to_end(into).await?;
+    stream.read_to_end(buffer).await?;
     let mut rest = stream.into_inner();
     Ok(tokio::io::copy(&mut rest, &mut tokio::io::sink()).await? == 0)
 }

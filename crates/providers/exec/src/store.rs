@@ -2,7 +2,7 @@
 //! `exec_folder` (see `program.rs`).
 
 use async_trait::async_trait;
-use model::resource::store::Store as Declared;
+use model::resource::store::Store as DeclaredStore;
 use provider_sdk::{
     Fault, NodeSettings,
     bundle::Bundle,
@@ -37,12 +37,12 @@ impl StoreKind for Exec {
         &DESCRIPTION
     }
 
-    fn check(&self, store: &Declared) -> Result<(), ParamError> {
+    fn check(&self, store: &DeclaredStore) -> Result<(), ParamError> {
         program::read_programs_param(Params::read(&store.params, &DESCRIPTION)?).map(drop)
     }
 
     /// Programs get no ambient credentials.
-    fn uses_ambient_credentials(&self, _: &Declared, _: bool) -> bool {
+    fn uses_ambient_credentials(&self, _: &DeclaredStore, _: bool) -> bool {
         false
     }
 
@@ -53,7 +53,7 @@ impl StoreKind for Exec {
         Err(SecretPathError::TooLongOrUnprintable { max_bytes: MAX_PATH_BYTES })
     }
 
-    fn secret_location(&self, store: &Declared, path: &str) -> Option<String> {
+    fn secret_location(&self, store: &DeclaredStore, path: &str) -> Option<String> {
         Some(format!("{:?} {path}", store.params))
     }
 
@@ -63,21 +63,21 @@ impl StoreKind for Exec {
 
     async fn connect(
         &self,
-        store: &Declared,
+        store: &DeclaredStore,
         access: Option<&SecretString>,
         node: &NodeSettings,
     ) -> Result<Box<dyn Store>, Fault> {
         let params =
             Params::read(&store.params, &DESCRIPTION).map_err(|error| invalid_store_fault(store, &error))?;
-        let folder =
+        let directory =
             program::read_programs_param(params).map_err(|error| invalid_store_fault(store, &error))?;
         let access = access.map(parse_access).transpose().map_err(Fault::permanent)?.unwrap_or_default();
-        let common =
+        let common_input =
             [("store".to_owned(), json!(store.name.as_str())), ("params".to_owned(), json!(store.params))];
         Ok(Box::new(ExecStoreClient(ProgramDirectory::new(
             node,
-            folder,
-            common.into_iter().collect(),
+            directory,
+            common_input.into_iter().collect(),
             access,
         )?)))
     }

@@ -71,9 +71,9 @@ impl TargetKind for Exec {
     ) -> Result<Box<dyn Provider>, Fault> {
         let settings =
             ExecSettings::parse(&target.params).map_err(|error| invalid_target_fault(target, &error))?;
-        let common =
+        let common_input =
             [("target".to_owned(), json!(target.name.as_str())), ("params".to_owned(), json!(target.params))];
-        let programs = ProgramDirectory::new(node, &settings.programs, common.into_iter().collect(), access)
+        let programs = ProgramDirectory::new(node, &settings.programs, common_input.into_iter().collect(), access)
             .map_err(|fault| fault.with_context(&format!("target `{}`", target.name)))?;
         Ok(Box::new(ExecProvider { programs, values: settings.values }))
     }
@@ -90,8 +90,8 @@ struct ExecSettings {
 }
 
 impl ExecSettings {
-    fn parse(given: &BTreeMap<String, String>) -> Result<Self, ParamError> {
-        let params = Params::read(given, &DESCRIPTION)?;
+    fn parse(raw_params: &BTreeMap<String, String>) -> Result<Self, ParamError> {
+        let params = Params::read(raw_params, &DESCRIPTION)?;
         let text = |name| params.text(name).map(|text| text.map(str::to_owned));
         Ok(Self {
             values: ValueSettings::read(params)?,
@@ -120,8 +120,8 @@ struct NoteOutput {
 #[derive(Deserialize)]
 struct ProbeOutput {
     answer: ProbeVerdict,
-    #[serde(default)]
-    why: String,
+    #[serde(default, rename = "why")]
+    reason: String,
 }
 
 #[derive(Deserialize)]
@@ -140,8 +140,10 @@ struct CheckOutput {
 
 #[derive(Deserialize)]
 struct ReportedIssue {
-    what: String,
-    mend: Option<String>,
+    #[serde(rename = "what")]
+    message: String,
+    #[serde(rename = "mend")]
+    fix: Option<String>,
     /// Informational: it blocks nothing.
     #[serde(default)]
     notice: bool,
@@ -219,11 +221,11 @@ impl ExecProvider {
 }
 
 impl From<ReportedIssue> for PreflightIssue {
-    fn from(ReportedIssue { what, mend, notice }: ReportedIssue) -> Self {
-        match mend {
-            _ if notice => Self::notice(what),
-            Some(mend) => Self::missing(what, mend),
-            None => Self::blocking(what),
+    fn from(ReportedIssue { message, fix, notice }: ReportedIssue) -> Self {
+        match fix {
+            _ if notice => Self::notice(message),
+            Some(fix) => Self::missing(message, fix),
+            None => Self::blocking(message),
         }
     }
 }
@@ -240,8 +242,8 @@ impl Provider for ExecProvider {
         };
         match probe.await {
             Ok(ProbeOutput { answer: ProbeVerdict::Live, .. }) => Probe::Live,
-            Ok(ProbeOutput { answer: ProbeVerdict::Admitted, why }) => Probe::Admitted(why),
-            Ok(ProbeOutput { answer: ProbeVerdict::Refused, why }) => Probe::Refused(why),
+            Ok(ProbeOutput { answer: ProbeVerdict::Admitted, reason }) => Probe::Admitted(reason),
+            Ok(ProbeOutput { answer: ProbeVerdict::Refused, reason }) => Probe::Refused(reason),
             Err(fault) => Probe::Unknown(fault),
         }
     }
@@ -287,8 +289,8 @@ impl Provider for ExecProvider {
 
 #[async_trait]
 impl KeyIssuer for ExecProvider {
-    async fn issue_key(&self, account: &str, key: &str) -> Result<Login, Fault> {
-        let input = json!({ "account": account, "key": key });
+    async fn issue_key(&self, account: &str, idempotency_key: &str) -> Result<Login, Fault> {
+        let input = json!({ "account": account, "key": idempotency_key });
         let issued: IssueOutput = self.programs.require("issue")?.call(input, &[]).await?;
         if issued.principal.is_empty()
             || issued.secrets.values().all(|secret| secret.expose_secret().is_empty())

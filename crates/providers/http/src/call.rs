@@ -83,8 +83,8 @@ impl TargetApiClient {
         reply: &ParsedResponse,
     ) -> Fault {
         // An error response may contain a secret that the service has just created.
-        let may_hold_new = request.verb == RequestVerb::Issue && !reply.status.is_client_error();
-        let detail = if may_hold_new {
+        let may_contain_new_secret = request.verb == RequestVerb::Issue && !reply.status.is_client_error();
+        let detail = if may_contain_new_secret {
             "the response may contain the new value and is not shown".to_owned()
         } else {
             let detail = self.redact(request, variables, &readable_text(&reply.body));
@@ -95,7 +95,7 @@ impl TargetApiClient {
             }
         };
         let mut fault = reply.to_fault(&detail);
-        if may_hold_new {
+        if may_contain_new_secret {
             fault.effect = Effect::Unknown;
         }
         fault.with_context(&format!("`{}`", request.verb.as_str()))
@@ -123,12 +123,12 @@ impl TargetApiClient {
         let url = Zeroizing::new(format!("{}{}", self.url, *path));
         let mut headers = HeaderMap::new();
         headers.insert(ACCEPT, HeaderValue::from_static("application/json"));
-        let mut built = self.http.request(request.method.clone(), &url);
+        let mut builder = self.http.request(request.method.clone(), &url);
         if let Some(body) = &request.body {
             let mut body = body.fill(bindings)?;
             body.sort_all_objects();
             headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
-            built = built.body(serde_json::to_vec(&body).expect("JSON can be written"));
+            builder = builder.body(serde_json::to_vec(&body).expect("JSON can be written"));
         }
         for (name, template) in &request.headers {
             let text = template.fill(bindings, str::to_owned)?;
@@ -140,16 +140,16 @@ impl TargetApiClient {
             value.set_sensitive(true);
             headers.insert(name.clone(), value);
         }
-        built = built.headers(headers);
+        builder = builder.headers(headers);
         if let Some((user, password)) = &request.basic {
             let (user, password) =
                 (user.fill(bindings, str::to_owned)?, password.fill(bindings, str::to_owned)?);
             if user.contains(':') {
                 return Err(Fault::permanent("the user name in `basic` must not contain a colon"));
             }
-            built = built.basic_auth(user.as_str(), Some(password.as_str()));
+            builder = builder.basic_auth(user.as_str(), Some(password.as_str()));
         }
-        Ok(built)
+        Ok(builder)
     }
 
     /// Redacts every secret sent to the service, in any encoding.
@@ -167,7 +167,7 @@ impl TargetApiClient {
         {
             encodings.push(Zeroizing::new(BASE64_STANDARD.encode(format!("{}:{}", *user, *password))));
         }
-        encodings.iter().fold(text.to_owned(), |text, form| text.replace(form.as_str(), "…"))
+        encodings.iter().fold(text.to_owned(), |text, encoding| text.replace(encoding.as_str(), "…"))
     }
 }
 

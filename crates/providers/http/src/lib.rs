@@ -114,7 +114,7 @@ impl TargetKind for HttpTarget {
         )?;
         let url = settings.url.as_str().trim_end_matches('/').to_owned();
         Ok(Box::new(HttpProvider {
-            caller: TargetApiClient { http, url, params: settings.custom_params, access },
+            client: TargetApiClient { http, url, params: settings.custom_params, access },
             requests: settings.requests,
             values: settings.values,
             secret_policy: target.secrets.clone(),
@@ -149,10 +149,10 @@ impl HttpTargetSettings {
         }
         let url = Url::parse(url).map_err(|error| invalid(error.to_string()))?;
         let is_builtin = |name: &str| DESCRIPTION.params.iter().any(|param| param.name == name);
-        let mut others = target.params.clone();
-        others.retain(|name, _| !is_builtin(name));
+        let mut custom_params = target.params.clone();
+        custom_params.retain(|name, _| !is_builtin(name));
         let values = ValueSettings::read(params)?;
-        let names: BTreeSet<&str> = others.keys().map(String::as_str).collect();
+        let names: BTreeSet<&str> = custom_params.keys().map(String::as_str).collect();
         let has_temporary_users =
             !target.break_glass_roles.is_empty() && values.origin == ValueOrigin::Generated;
         let requests =
@@ -169,13 +169,13 @@ impl HttpTargetSettings {
                 database: text("database")?,
             },
             url,
-            custom_params: others,
+            custom_params,
         })
     }
 }
 
 struct HttpProvider {
-    caller: TargetApiClient,
+    client: TargetApiClient,
     requests: RequestSpecs,
     values: ValueSettings,
     secret_policy: SecretPolicy,
@@ -211,7 +211,7 @@ impl HttpProvider {
             (PASSWORD, login.password()),
             ("random", random.expose()),
         ];
-        self.caller.send_checked(self.request(verb)?, &variables).await.map(|reply| reply.status)
+        self.client.send_checked(self.request(verb)?, &variables).await.map(|reply| reply.status)
     }
 
     /// Refuses to retire a secret with which the requests themselves authenticate, unless the same account keeps
@@ -219,7 +219,7 @@ impl HttpProvider {
     fn protect_access(&self, request: &RetireRequest<'_>) -> Result<(), Fault> {
         let login = request.login;
         let is_access = !login.password().is_empty()
-            && self.caller.access.iter().any(|(_, secret)| secret.expose_secret() == login.password());
+            && self.client.access.iter().any(|(_, secret)| secret.expose_secret() == login.password());
         if is_access && request.survivor.is_none_or(|survivor| survivor.principal != login.principal) {
             return Err(Fault::permanent(format!(
                 "`{}` is the target's own `access` and cannot revoke itself: give the target another one first",
@@ -257,7 +257,7 @@ impl HttpProvider {
         let request = self.requests.get(RequestVerb::Check).or_else(|| self.requests.get(RequestVerb::List));
         let Some(request) = request else { return Ok(issues) };
         for account in requirements.strategy.map(Strategy::usernames).unwrap_or_default() {
-            match self.caller.send_checked(request, &[("account", account), ("page", "1")]).await {
+            match self.client.send_checked(request, &[("account", account), ("page", "1")]).await {
                 Ok(_) => {}
                 Err(fault) if fault.class == FailureClass::RejectedByTarget => {
                     issues.push(PreflightIssue::blocking(format!("`{account}`: {fault}")));
@@ -281,13 +281,13 @@ impl HttpProvider {
         }
         let body: Value = reply.json()?;
         for (pointer, template) in &request.response.conditions {
-            let found = body.pointer(pointer).and_then(scalar_to_string);
-            let found = found.ok_or_else(|| {
+            let actual = body.pointer(pointer).and_then(scalar_to_string);
+            let actual = actual.ok_or_else(|| {
                 Fault::rejected(format!("`probe`: the response has no value at `{pointer}`"))
             })?;
-            if found != *self.caller.fill_template(template, variables)? {
-                let found = one_line_excerpt(&self.caller.redact(request, variables, &found));
-                return Ok(Probe::Refused(format!("`probe`: the response has `{found}` at `{pointer}`")));
+            if actual != *self.client.fill_template(template, variables)? {
+                let actual = one_line_excerpt(&self.client.redact(request, variables, &actual));
+                return Ok(Probe::Refused(format!("`probe`: the response has `{actual}` at `{pointer}`")));
             }
         }
         Ok(Probe::Live)
@@ -300,7 +300,7 @@ impl HttpProvider {
         account: &str,
         body: &Value,
     ) -> Result<(usize, Vec<String>), Fault> {
-        let missing = |what: &str| Fault::rejected(format!("`list`: the response has no {what}"));
+        let missing = |expected_part: &str| Fault::rejected(format!("`list`: the response has no {expected_part}"));
         let pointers = &request.response;
         let items = body.pointer(&pointers.items).and_then(Value::as_array);
         let items = items.ok_or_else(|| missing(&format!("list at `{}`", pointers.items)))?;
@@ -308,7 +308,7 @@ impl HttpProvider {
         for item in items {
             let mut is_match = true;
             for (pointer, template) in &pointers.conditions {
-                let expected = self.caller.fill_template(template, &[("account", account)])?;
+                let expected = self.client.fill_template(template, &[("account", account)])?;
                 is_match &=
                     item.pointer(pointer).and_then(scalar_to_string).is_some_and(|text| text == *expected);
             }
@@ -341,14 +341,14 @@ impl Provider for HttpProvider {
         let variables = [("account", account), ("principal", id), (PASSWORD, login.password())];
         let send = async {
             let request = self.request(RequestVerb::Probe)?;
-            Ok((request, self.caller.send(request, &variables).await?))
+            Ok((request, self.client.send(request, &variables).await?))
         };
         match send.await {
             Ok((request, reply)) if request.is_success(reply.status) => {
                 self.check_probe_body(request, &variables, &reply).unwrap_or_else(Probe::Unknown)
             }
             Ok((request, reply)) => {
-                let fault = self.caller.error_fault(request, &variables, &reply);
+                let fault = self.client.error_fault(request, &variables, &reply);
                 if request.is_refused(reply.status) {
                     Probe::Refused(fault.message)
                 } else {
@@ -364,7 +364,7 @@ impl Provider for HttpProvider {
         let (account, until) = (&login.principal, needed_until.to_string());
         let variables =
             [("account", account.as_str()), (PASSWORD, login.password()), ("needed_until", &until)];
-        self.caller.send_checked(self.request(RequestVerb::Install)?, &variables).await?;
+        self.client.send_checked(self.request(RequestVerb::Install)?, &variables).await?;
         Ok(format!("`{account}` has its new value"))
     }
 
@@ -405,13 +405,13 @@ impl Provider for HttpProvider {
 
 #[async_trait]
 impl KeyIssuer for HttpProvider {
-    async fn issue_key(&self, account: &str, key: &str) -> Result<Login, Fault> {
+    async fn issue_key(&self, account: &str, idempotency_key: &str) -> Result<Login, Fault> {
         let request = self.request(RequestVerb::Issue)?;
-        let reply = self.caller.send_checked(request, &[("account", account), ("key", key)]).await?;
+        let reply = self.client.send_checked(request, &[("account", account), ("key", idempotency_key)]).await?;
         let body: Value = reply.json().map_err(|fault| Fault::response_lost(fault.message))?;
         let extract = |pointer: &str| {
-            let found = body.pointer(pointer).and_then(scalar_to_string).filter(|text| !text.is_empty());
-            found.ok_or_else(|| {
+            let value = body.pointer(pointer).and_then(scalar_to_string).filter(|text| !text.is_empty());
+            value.ok_or_else(|| {
                 Fault::response_lost(format!("`issue`: the response has nothing at `{pointer}`"))
             })
         };
@@ -422,24 +422,24 @@ impl KeyIssuer for HttpProvider {
 
     async fn list_keys(&self, account: &str) -> Result<Vec<String>, Fault> {
         let request = self.request(RequestVerb::List)?;
-        let (mut found, mut last) = (Vec::new(), None);
+        let (mut principals, mut previous_body) = (Vec::new(), None);
         for page in 1..=MAX_PAGES {
             let reply = self
-                .caller
+                .client
                 .send_checked(request, &[("account", account), ("page", &page.to_string())])
                 .await?;
             let body: Value = reply.json()?;
-            let (items, ids) = self.parse_list_page(request, account, &body)?;
-            found.extend(ids);
-            if items == 0 || !request.uses_placeholder("page") {
-                return Ok(found);
+            let (item_count, ids) = self.parse_list_page(request, account, &body)?;
+            principals.extend(ids);
+            if item_count == 0 || !request.uses_placeholder("page") {
+                return Ok(principals);
             }
-            if last.as_ref() == Some(&body) {
+            if previous_body.as_ref() == Some(&body) {
                 return Err(Fault::rejected(
                     "`list`: every page is the same: remove `{page}` from the request",
                 ));
             }
-            last = Some(body);
+            previous_body = Some(body);
         }
         Err(Fault::rejected(format!("`list`: there are more than {MAX_PAGES} pages")))
     }
@@ -455,7 +455,7 @@ impl TemporaryUsers for HttpProvider {
             ("role", &temporary.role),
             ("valid_until", &until),
         ];
-        self.caller.send_checked(self.request(RequestVerb::Lend)?, &variables).await?;
+        self.client.send_checked(self.request(RequestVerb::Lend)?, &variables).await?;
         Ok(format!("`{}` has `{}` until {until}", login.principal, temporary.role))
     }
 
@@ -464,7 +464,7 @@ impl TemporaryUsers for HttpProvider {
             return Err(Fault::permanent(format!("`{principal}` is not a temporary user")));
         }
         let reply = self
-            .caller
+            .client
             .send_checked(self.request(RequestVerb::Remove)?, &[("account", principal), ("role", role)])
             .await?;
         if reply.status == StatusCode::NOT_FOUND {

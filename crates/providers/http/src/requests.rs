@@ -64,10 +64,10 @@ impl RequestSpecs {
         origin: ValueOrigin,
         has_temporary_users: bool,
     ) -> Result<Self, RequestSpecError> {
-        let mut form = schema::parse_yaml(text)?;
-        let common = RequestDefaults::read(&mut form, custom_params)?;
-        let RawRequestSpecs { install, issue, list, retire, probe, sever, check, lend, remove, .. } = form;
-        let given = [
+        let mut raw = schema::parse_yaml(text)?;
+        let defaults = RequestDefaults::read(&mut raw, custom_params)?;
+        let RawRequestSpecs { install, issue, list, retire, probe, sever, check, lend, remove, .. } = raw;
+        let declared = [
             (RequestVerb::Install, install),
             (RequestVerb::Issue, issue),
             (RequestVerb::List, list),
@@ -78,22 +78,22 @@ impl RequestSpecs {
             (RequestVerb::Lend, lend),
             (RequestVerb::Remove, remove),
         ];
-        let mut by_verb = BTreeMap::new();
-        for (verb, form) in given.into_iter().filter_map(|(verb, form)| Some((verb, form?))) {
-            by_verb.insert(
+        let mut specs = BTreeMap::new();
+        for (verb, raw) in declared.into_iter().filter_map(|(verb, raw)| Some((verb, raw?))) {
+            specs.insert(
                 verb,
                 RequestParser::new(verb.variables(origin), custom_params)
-                    .parse_request(verb, origin, form, &common)?,
+                    .parse_request(verb, origin, raw, &defaults)?,
             );
         }
-        check_verbs(&by_verb, origin, has_temporary_users)?;
-        let used: BTreeSet<&String> = by_verb.values().flat_map(|request| &request.placeholders).collect();
+        check_verbs(&specs, origin, has_temporary_users)?;
+        let used: BTreeSet<&String> = specs.values().flat_map(|request| &request.placeholders).collect();
         if let Some(unused) = custom_params.iter().find(|name| !used.iter().any(|used| used == *name)) {
             return Err(RequestSpecError::UnusedParameter { name: (*unused).to_owned() });
         }
         let secrets =
             used.into_iter().filter_map(|name| name.strip_prefix(ACCESS_PREFIX)).map(str::to_owned).collect();
-        Ok(Self { specs: by_verb, secrets })
+        Ok(Self { specs, secrets })
     }
 
     pub fn get(&self, verb: RequestVerb) -> Option<&RequestSpec> {
@@ -112,7 +112,7 @@ impl RequestSpecs {
 
 /// Rejects a missing request, or one that would never be sent.
 fn check_verbs(
-    by_verb: &BTreeMap<RequestVerb, RequestSpec>,
+    specs: &BTreeMap<RequestVerb, RequestSpec>,
     origin: ValueOrigin,
     has_temporary_users: bool,
 ) -> Result<(), RequestSpecError> {
@@ -127,10 +127,10 @@ fn check_verbs(
         if has_temporary_users { &[RequestVerb::Lend, RequestVerb::Remove] } else { &[] };
     let mut needed =
         needed.iter().chain(&[RequestVerb::Probe, RequestVerb::Retire]).chain(for_temporary_users);
-    if let Some(missing) = needed.find(|verb| !by_verb.contains_key(verb)) {
+    if let Some(missing) = needed.find(|verb| !specs.contains_key(verb)) {
         return Err(RequestSpecError::MissingRequest(*missing));
     }
-    match unused.iter().find(|verb| by_verb.contains_key(verb)) {
+    match unused.iter().find(|verb| specs.contains_key(verb)) {
         Some(unused) => Err(RequestSpecError::UnusedRequest(*unused)),
         None => Ok(()),
     }
@@ -161,10 +161,10 @@ struct RequestDefaults {
 }
 
 impl RequestDefaults {
-    fn read(form: &mut RawRequestSpecs, custom_params: &BTreeSet<&str>) -> Result<Self, RequestSpecError> {
-        let mut reader = RequestParser::new(&["account"], custom_params);
-        let headers = reader.parse_headers("headers", std::mem::take(&mut form.headers))?;
-        let basic = form.basic.take().map(|text| reader.parse_basic_auth("basic", &text)).transpose()?;
+    fn read(raw: &mut RawRequestSpecs, custom_params: &BTreeSet<&str>) -> Result<Self, RequestSpecError> {
+        let mut parser = RequestParser::new(&["account"], custom_params);
+        let headers = parser.parse_headers("headers", std::mem::take(&mut raw.headers))?;
+        let basic = raw.basic.take().map(|text| parser.parse_basic_auth("basic", &text)).transpose()?;
         Ok(Self { headers, basic })
     }
 }
@@ -177,61 +177,61 @@ struct RequestParser<'a> {
 }
 
 impl<'a> RequestParser<'a> {
-    fn new(variables: &'static [&'static str], others: &'a BTreeSet<&'a str>) -> Self {
-        Self { variables, custom_params: others, placeholders: BTreeSet::new() }
+    fn new(variables: &'static [&'static str], custom_params: &'a BTreeSet<&'a str>) -> Self {
+        Self { variables, custom_params, placeholders: BTreeSet::new() }
     }
 
     fn parse_request(
         mut self,
         verb: RequestVerb,
         origin: ValueOrigin,
-        form: RawRequestSpec,
-        common: &RequestDefaults,
+        raw: RawRequestSpec,
+        defaults: &RequestDefaults,
     ) -> Result<RequestSpec, RequestSpecError> {
         let name = verb.as_str();
-        let at = |field: &str| format!("{name}.{field}");
-        check_fields(verb, &form)?;
-        let method = match &form.method {
+        let field_path = |field: &str| format!("{name}.{field}");
+        check_fields(verb, &raw)?;
+        let method = match &raw.method {
             Some(method) => {
-                method.parse().map_err(|_| RequestSpecError::InvalidMethod { field: at("method") })?
+                method.parse().map_err(|_| RequestSpecError::InvalidMethod { field: field_path("method") })?
             }
             None if verb.is_read_only() => Method::GET,
-            None => return Err(RequestSpecError::MissingField { field: at("method") }),
+            None => return Err(RequestSpecError::MissingField { field: field_path("method") }),
         };
-        let path = self.parse_path(&at("path"), &form.path)?;
-        let mut headers = self.parse_headers(&at("headers"), form.headers)?;
-        let mut basic = form.basic.map(|text| self.parse_basic_auth(&at("basic"), &text)).transpose()?;
+        let path = self.parse_path(&field_path("path"), &raw.path)?;
+        let mut headers = self.parse_headers(&field_path("headers"), raw.headers)?;
+        let mut basic = raw.basic.map(|text| self.parse_basic_auth(&field_path("basic"), &text)).transpose()?;
         let has_authorization = headers.iter().any(|(name, _)| *name == AUTHORIZATION) || basic.is_some();
         // The admin credentials must not make a probe succeed.
         let is_inherited = |template: &TextTemplate| {
             verb != RequestVerb::Probe || !template.placeholders().any(is_access_placeholder)
         };
-        for (name, template) in common.headers.iter().filter(|(_, template)| is_inherited(template)) {
+        for (name, template) in defaults.headers.iter().filter(|(_, template)| is_inherited(template)) {
             let is_overridden =
-                headers.iter().any(|(own, _)| own == name) || (has_authorization && *name == AUTHORIZATION);
+                headers.iter().any(|(header_name, _)| header_name == name) || (has_authorization && *name == AUTHORIZATION);
             if !is_overridden {
                 headers.push((name.clone(), template.clone()));
             }
         }
         if !has_authorization {
             basic =
-                common.basic.clone().filter(|(user, password)| is_inherited(user) && is_inherited(password));
+                defaults.basic.clone().filter(|(user, password)| is_inherited(user) && is_inherited(password));
         }
         let inherited =
             headers.iter().map(|(_, template)| template).chain(basic.iter().flat_map(|(a, b)| [a, b]));
         self.placeholders.extend(inherited.flat_map(TextTemplate::placeholders).map(str::to_owned));
-        let body = form.body.map(|body| self.parse_body(&at("body"), "", body)).transpose()?;
-        let only = form.only.unwrap_or_default().into_iter();
-        let only = only.map(|(pointer, text)| match pointer.starts_with('/') {
-            true => Ok((pointer, self.parse_template(&at("where"), &text)?)),
-            false => Err(RequestSpecError::InvalidPointerKey { field: at("where"), key: pointer }),
+        let body = raw.body.map(|body| self.parse_body(&field_path("body"), "", body)).transpose()?;
+        let conditions = raw.only.unwrap_or_default().into_iter();
+        let conditions = conditions.map(|(pointer, text)| match pointer.starts_with('/') {
+            true => Ok((pointer, self.parse_template(&field_path("where"), &text)?)),
+            false => Err(RequestSpecError::InvalidPointerKey { field: field_path("where"), key: pointer }),
         });
-        let answer = ResponsePointers {
-            conditions: only.collect::<Result<_, RequestSpecError>>()?,
-            principal: form.principal.unwrap_or_default(),
-            secret: form.secret.unwrap_or_default(),
-            items: form.items.unwrap_or_default(),
-            id: form.id.unwrap_or_default(),
+        let response = ResponsePointers {
+            conditions: conditions.collect::<Result<_, RequestSpecError>>()?,
+            principal: raw.principal.unwrap_or_default(),
+            secret: raw.secret.unwrap_or_default(),
+            items: raw.items.unwrap_or_default(),
+            id: raw.id.unwrap_or_default(),
         };
         if let Some(needed) =
             verb.required_placeholder(origin).filter(|needed| !self.uses_placeholder(needed, origin))
@@ -245,9 +245,9 @@ impl<'a> RequestParser<'a> {
             headers,
             basic,
             body,
-            success: form.success,
-            refused: form.refused.unwrap_or_else(|| vec![StatusCode::UNAUTHORIZED.as_u16()]),
-            response: answer,
+            success: raw.success,
+            refused: raw.refused.unwrap_or_else(|| vec![StatusCode::UNAUTHORIZED.as_u16()]),
+            response,
             placeholders: self.placeholders,
         })
     }
@@ -277,7 +277,7 @@ impl<'a> RequestParser<'a> {
         Ok(template)
     }
 
-    /// Like `template`, but rejects a literal value if `name` suggests a secret.
+    /// Like `parse_template`, but rejects a literal value if `name` suggests a secret.
     fn parse_named_value(
         &mut self,
         field: &str,
@@ -307,14 +307,14 @@ impl<'a> RequestParser<'a> {
     fn parse_headers(
         &mut self,
         field: &str,
-        given: BTreeMap<String, String>,
+        headers: BTreeMap<String, String>,
     ) -> Result<Vec<(HeaderName, TextTemplate)>, RequestSpecError> {
         let read = |(name, text): (String, String)| {
             let invalid = |_| RequestSpecError::InvalidHeader { field: field.to_owned(), name: name.clone() };
             let header = name.parse::<HeaderName>().map_err(invalid)?;
             Ok((header, self.parse_named_value(field, &name, &text)?))
         };
-        given.into_iter().map(read).collect()
+        headers.into_iter().map(read).collect()
     }
 
     fn parse_basic_auth(
@@ -361,38 +361,38 @@ fn is_secret_placeholder(name: &str) -> bool {
 }
 
 /// Rejects fields that do not apply to the verb, and invalid status codes and JSON pointers.
-fn check_fields(verb: RequestVerb, form: &RawRequestSpec) -> Result<(), RequestSpecError> {
+fn check_fields(verb: RequestVerb, raw: &RawRequestSpec) -> Result<(), RequestSpecError> {
     let name = verb.as_str();
-    let at = |field: &str| format!("{name}.{field}");
+    let field_path = |field: &str| format!("{name}.{field}");
     let misplaced = |field: &str, belongs_to: &str| RequestSpecError::MisplacedField {
-        field: at(field),
+        field: field_path(field),
         belongs_to: belongs_to.to_owned(),
     };
     let pointers = [
-        ("principal", &form.principal, RequestVerb::Issue, true),
-        ("secret", &form.secret, RequestVerb::Issue, true),
-        ("items", &form.items, RequestVerb::List, false),
-        ("id", &form.id, RequestVerb::List, true),
+        ("principal", &raw.principal, RequestVerb::Issue, true),
+        ("secret", &raw.secret, RequestVerb::Issue, true),
+        ("items", &raw.items, RequestVerb::List, false),
+        ("id", &raw.id, RequestVerb::List, true),
     ];
-    for (field, given, owner, is_required) in pointers {
-        match given {
+    for (field, value, owner, is_required) in pointers {
+        match value {
             Some(_) if owner != verb => return Err(misplaced(field, &format!("`{}`", owner.as_str()))),
             Some(pointer) if !pointer.is_empty() && !pointer.starts_with('/') => {
-                return Err(RequestSpecError::InvalidPointer { field: at(field) });
+                return Err(RequestSpecError::InvalidPointer { field: field_path(field) });
             }
             None if owner == verb && is_required => {
-                return Err(RequestSpecError::MissingField { field: at(field) });
+                return Err(RequestSpecError::MissingField { field: field_path(field) });
             }
             Some(_) | None => {}
         }
     }
-    if form.only.is_some() && !matches!(verb, RequestVerb::List | RequestVerb::Probe) {
+    if raw.only.is_some() && !matches!(verb, RequestVerb::List | RequestVerb::Probe) {
         return Err(misplaced("where", "`list` or `probe`"));
     }
-    if form.refused.is_some() && verb != RequestVerb::Probe {
+    if raw.refused.is_some() && verb != RequestVerb::Probe {
         return Err(misplaced("refused", "`probe`"));
     }
-    let codes = form.success.iter().chain(&form.refused).flatten();
+    let codes = raw.success.iter().chain(&raw.refused).flatten();
     match codes.into_iter().find(|code| !(200..600).contains(*code)) {
         Some(code) => Err(RequestSpecError::InvalidStatus { request: name, code: *code }),
         None => Ok(()),

@@ -47,6 +47,7 @@ pub struct RawRequestSpec {
     pub id: Option<String>,
     /// The values that a list item or a probe's response must have, by JSON pointer.
     #[serde(rename = "where")]
+    #[deprecated(note = "only=>conditions")]
     pub only: Option<BTreeMap<String, String>>,
 }
 
@@ -71,8 +72,8 @@ fn redact_yaml_error(error: &serde_saphyr::Error) -> RequestSpecError {
         E::SerdeInvalidType { expected, .. } => YamlError::InvalidType { expected: expected.clone() },
         _ => YamlError::Other,
     };
-    match error.location().filter(|at| at.line() > 0) {
-        Some(at) => RequestSpecError::YamlAt { line: at.line(), column: at.column(), error: redacted },
+    match error.location().filter(|location| location.line() > 0) {
+        Some(location) => RequestSpecError::YamlAt { line: location.line(), column: location.column(), error: redacted },
         None => RequestSpecError::Yaml(redacted),
     }
 }

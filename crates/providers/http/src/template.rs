@@ -63,9 +63,9 @@ impl FromStr for TextTemplate {
 
 /// Splits `text` at the next brace.
 fn next_brace(text: &str) -> Option<(&str, char, &str)> {
-    let at = text.find(['{', '}'])?;
-    let brace = if text[at..].starts_with('{') { '{' } else { '}' };
-    Some((&text[..at], brace, &text[at + 1..]))
+    let index = text.find(['{', '}'])?;
+    let brace = if text[index..].starts_with('{') { '{' } else { '}' };
+    Some((&text[..index], brace, &text[index + 1..]))
 }
 
 impl TextTemplate {
@@ -137,24 +137,24 @@ pub fn percent_encode(value: &str) -> String {
 mod tests {
     use super::*;
 
-    fn filled(text: &str, encode: fn(&str) -> String) -> Result<String, Fault> {
+    fn fill_template(text: &str, encode: fn(&str) -> String) -> Result<String, Fault> {
         let (params, access) =
             ([("org".to_owned(), "a/b".to_owned())].into(), Material::new([("t".to_owned(), "s".into())]));
-        let given =
+        let bindings =
             Bindings {
                 variables: &[("account", "x?y#z é"), ("none", "")], params: &params, access: &access
             };
-        text.parse::<TextTemplate>().unwrap().fill(&given, encode).map(|text| text.to_string())
+        text.parse::<TextTemplate>().unwrap().fill(&bindings, encode).map(|text| text.to_string())
     }
 
     #[test]
     fn inserted_values_are_encoded() {
         assert_eq!(
-            filled("/{org}/{account}?t={access.t}", percent_encode).unwrap(),
+            fill_template("/{org}/{account}?t={access.t}", percent_encode).unwrap(),
             "/a%2Fb/x%3Fy%23z%20%C3%A9?t=s"
         );
-        assert_eq!(filled("{{{org}}}", str::to_owned).unwrap(), "{a/b}");
-        assert!(filled("{none}", str::to_owned).is_err() && filled("{access.other}", str::to_owned).is_err());
+        assert_eq!(fill_template("{{{org}}}", str::to_owned).unwrap(), "{a/b}");
+        assert!(fill_template("{none}", str::to_owned).is_err() && fill_template("{access.other}", str::to_owned).is_err());
     }
 
     #[test]

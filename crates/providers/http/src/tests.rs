@@ -16,14 +16,14 @@ retire: {method: DELETE, path: '/u/{principal}'}
 probe: {path: /me, basic: '{principal}:{password}'}
 ";
 
-fn target(url: &str, requests: &str, others: &[(&str, &str)]) -> Target {
-    let own = [("url", url), ("requests", requests)];
+fn target(url: &str, requests: &str, extra_params: &[(&str, &str)]) -> Target {
+    let required = [("url", url), ("requests", requests)];
     Target {
         name: "api".parse().unwrap(),
         provider: "http".into(),
-        params: own
+        params: required
             .iter()
-            .chain(others)
+            .chain(extra_params)
             .map(|(name, text)| ((*name).to_owned(), (*text).to_owned()))
             .collect(),
         admin: None,
@@ -34,7 +34,7 @@ fn target(url: &str, requests: &str, others: &[(&str, &str)]) -> Target {
     }
 }
 
-fn refusal(from: &str, to: &str) -> String {
+fn validation_result(from: &str, to: &str) -> String {
     assert!(ISSUED.contains(from), "{from}");
     let target =
         target("https://a.example", &ISSUED.replace(from, to), &[("value", "issued"), ("plan", "x")]);
@@ -43,7 +43,7 @@ fn refusal(from: &str, to: &str) -> String {
 
 #[test]
 fn invalid_declarations_are_rejected_with_the_field_name() {
-    assert_eq!(refusal("n: 1", "n: 2"), "accepted");
+    assert_eq!(validation_result("n: 1", "n: 2"), "accepted");
     for (from, to, expected) in [
         ("probe:", "prob:", "line 5, column 1: unknown field `prob`"),
         ("path: /me, ", "", "`path` is missing"),
@@ -62,8 +62,8 @@ fn invalid_declarations_are_rejected_with_the_field_name() {
         ("list: {", "install: {", "`install.id` is not allowed here"),
         ("'{plan}'", "none", "no request uses the parameter `plan`"),
     ] {
-        let refusal = refusal(from, to);
-        assert!(refusal.contains(expected), "{to}: {refusal}");
+        let message = validation_result(from, to);
+        assert!(message.contains(expected), "{to}: {message}");
     }
     let generated = target("https://a.example", ISSUED, &[("plan", "x")]);
     assert!(HttpTarget.check(&generated).unwrap_err().to_string().contains("there is no request `install`"));
@@ -85,10 +85,10 @@ fn literal_secrets_are_rejected_without_being_quoted() {
         ("n: 1", "deep: [{secret: 'hunter2{key}'}]"),
         ("{principal}:{password}", "{password}:hunter2"),
     ] {
-        let refusal = refusal(from, to);
-        assert!(refusal.contains("looks like a secret") && !refusal.contains("hunter2"), "{to}: {refusal}");
+        let message = validation_result(from, to);
+        assert!(message.contains("looks like a secret") && !message.contains("hunter2"), "{to}: {message}");
     }
-    assert!(!refusal("n: 1", "n: 1}, success: hunter2, x: {").contains("hunter2"));
+    assert!(!validation_result("n: 1", "n: 1}, success: hunter2, x: {").contains("hunter2"));
 }
 
 /// Responds to one request, and returns that request.
@@ -147,13 +147,13 @@ async fn values_are_escaped_in_requests_and_redacted_in_messages() {
 }
 
 #[tokio::test]
-async fn a_404_is_not_reported_as_ended_and_the_targets_own_token_is_never_retired() {
+async fn retire_explains_a_404_and_protects_the_admin_token() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
     let target = target(&url, ISSUED, &[("value", "issued"), ("plan", "x")]);
     let access = Material::new([("token".to_owned(), "own".into())]);
     let service = HttpTarget.connect(&target, access, &NodeSettings::default()).unwrap();
-    let [leaked, own] = ["leaked", "own"].map(|token| Login::new("7", secrecy::SecretString::from(token)));
+    let [leaked, admin_login] = ["leaked", "own"].map(|token| Login::new("7", secrecy::SecretString::from(token)));
 
     for (probe_status, expected) in [(200, "still logs in; most likely"), (401, "was already gone:")] {
         let request = RetireRequest { login: &leaked, survivor: None };
@@ -164,7 +164,7 @@ async fn a_404_is_not_reported_as_ended_and_the_targets_own_token_is_never_retir
         });
         assert!(note.as_ref().unwrap().contains(expected), "{note:?}");
     }
-    let fault = service.retire(&RetireRequest { login: &own, survivor: None }).await.unwrap_err();
+    let fault = service.retire(&RetireRequest { login: &admin_login, survivor: None }).await.unwrap_err();
     assert!(fault.message.contains("cannot revoke itself"), "{fault}");
 }
 

@@ -9,9 +9,12 @@ pub enum RequestVerb {
     List,
     Retire,
     Probe,
+    /// Closes the sessions of a login.
     Sever,
     Check,
+    /// Creates a temporary user.
     Lend,
+    /// Removes a temporary user.
     Remove,
 }
 

@@ -71,20 +71,20 @@ impl ClusterConnection {
     }
 
     pub fn client_config(&self) -> Result<ClientConfig, Fault> {
-        let unusable = |what: &str| Fault::unreachable(format!("{what} is not in PEM"));
+        let unusable = |subject: &str| Fault::unreachable(format!("{subject} is not in PEM"));
         let certificates = |pem: &[u8]| CertificateDer::pem_slice_iter(pem).collect::<Result<Vec<_>, _>>();
         let authorities = match &self.authorities {
             Some(pem) => certificates(pem).map_err(|_| unusable("the cluster's authority"))?,
             None => load_trusted_cas(None)?,
         };
-        let own = match &self.identity {
+        let client_identity = match &self.identity {
             ClusterCredentials::Certificate { chain, key } => {
                 let chain = certificates(chain).map_err(|_| unusable("the client certificate"))?;
                 Some((chain, PrivateKeyDer::from_pem_slice(key).map_err(|_| unusable("the client key"))?))
             }
             ClusterCredentials::Token(_) | ClusterCredentials::TokenFile(_) => None,
         };
-        client_config_with(authorities, own)
+        client_config_with(authorities, client_identity)
     }
 
     /// The bearer token, if any. Rereads a token file each time, because the token rotates before it expires.
@@ -111,8 +111,8 @@ mod tests {
 
     #[test]
     fn a_pod_uses_its_service_account_and_rereads_the_token() {
-        let folder = tempfile::tempdir().unwrap();
-        let at = |host: &'static str| {
+        let directory = tempfile::tempdir().unwrap();
+        let env_with_host = |host: &'static str| {
             move |name: &str| match name {
                 "KUBERNETES_SERVICE_HOST" => Some(host.to_owned()),
                 "KUBERNETES_SERVICE_PORT" => Some("443".to_owned()),
@@ -120,22 +120,22 @@ mod tests {
             }
         };
         assert!(
-            ClusterConnection::from_service_account(folder.path(), |_| None)
+            ClusterConnection::from_service_account(directory.path(), |_| None)
                 .unwrap_err()
                 .message
                 .contains("set `kubeconfig`")
         );
         assert!(
-            ClusterConnection::from_service_account(folder.path(), at("::1"))
+            ClusterConnection::from_service_account(directory.path(), env_with_host("::1"))
                 .unwrap_err()
                 .message
                 .contains("ca.crt")
         );
-        fs::write(folder.path().join("ca.crt"), "").unwrap();
-        let pod = ClusterConnection::from_service_account(folder.path(), at("fd00::1")).unwrap();
+        fs::write(directory.path().join("ca.crt"), "").unwrap();
+        let pod = ClusterConnection::from_service_account(directory.path(), env_with_host("fd00::1")).unwrap();
         assert_eq!(pod.server, "https://[fd00::1]:443");
         for token in ["first", "second"] {
-            fs::write(folder.path().join("token"), format!("{token}\n")).unwrap();
+            fs::write(directory.path().join("token"), format!("{token}\n")).unwrap();
             assert_eq!(pod.token().unwrap().unwrap().expose_secret(), token);
         }
     }

@@ -10,7 +10,7 @@ mod settings;
 
 use api::{ApplyMode, SecretsClient};
 use async_trait::async_trait;
-use model::resource::store::Store as Declared;
+use model::resource::store::Store as DeclaredStore;
 use provider_sdk::{
     Fault, NodeSettings,
     bundle::Bundle,
@@ -28,11 +28,11 @@ impl StoreKind for KubernetesSecret {
         &DESCRIPTION
     }
 
-    fn check(&self, store: &Declared) -> Result<(), ParamError> {
+    fn check(&self, store: &DeclaredStore) -> Result<(), ParamError> {
         Settings::parse(&store.params).map(drop)
     }
 
-    fn uses_ambient_credentials(&self, _: &Declared, _: bool) -> bool {
+    fn uses_ambient_credentials(&self, _: &DeclaredStore, _: bool) -> bool {
         true
     }
 
@@ -41,7 +41,7 @@ impl StoreKind for KubernetesSecret {
     }
 
     /// Without a kubeconfig, the Secret is in the Kubernetes cluster that the nodes run in.
-    fn secret_location(&self, store: &Declared, path: &str) -> Option<String> {
+    fn secret_location(&self, store: &DeclaredStore, path: &str) -> Option<String> {
         let Settings { kubeconfig, context, .. } = Settings::parse(&store.params).ok()?;
         let kubeconfig = kubeconfig.unwrap_or_default();
         Some(format!("{} {} {path}", kubeconfig.display(), context.unwrap_or_default()))
@@ -53,7 +53,7 @@ impl StoreKind for KubernetesSecret {
 
     async fn connect(
         &self,
-        store: &Declared,
+        store: &DeclaredStore,
         _: Option<&SecretString>,
         node: &NodeSettings,
     ) -> Result<Box<dyn Store>, Fault> {
@@ -118,8 +118,8 @@ impl Store for SecretStore {
         self.put(path, bundle, ApplyMode::DryRun).await
     }
 
-    async fn check(&self, path: &str, like: &Bundle) -> Result<(), Fault> {
-        self.stage(path, like).await
+    async fn check(&self, path: &str, sample: &Bundle) -> Result<(), Fault> {
+        self.stage(path, sample).await
     }
 
     async fn read(&self, path: &str) -> Result<Option<StoredSecret>, Fault> {

@@ -35,8 +35,8 @@ pub struct Settings {
 }
 
 impl Settings {
-    pub fn parse(given: &BTreeMap<String, String>) -> Result<Self, ParamError> {
-        let params = Params::read(given, &DESCRIPTION)?;
+    pub fn parse(raw_params: &BTreeMap<String, String>) -> Result<Self, ParamError> {
+        let params = Params::read(raw_params, &DESCRIPTION)?;
         let (kubeconfig, context) = (params.text("kubeconfig")?, params.text("context")?);
         if context.is_some() && kubeconfig.is_none() {
             return Err(ParamError::invalid("context", "it requires `kubeconfig`"));

@@ -26,16 +26,16 @@ const DISABLED: u32 = 0x2;
 const NORMAL_ACCOUNT: u32 = 0x200;
 const MAX_HISTORY_ATTEMPTS: u32 = 6;
 
-/// Sets an entry's password. If `is_added`, its other passwords are kept.
+/// Sets an entry's password. If `keeps_others`, its other passwords are kept.
 pub async fn install(
     session: &mut LdapSession,
     directory: DirectoryKind,
     dn: &str,
     secret: &str,
-    is_added: bool,
+    keeps_others: bool,
 ) -> Result<String, Fault> {
     let result = match directory {
-        DirectoryKind::OpenLdap if is_added => {
+        DirectoryKind::OpenLdap if keeps_others => {
             let value =
                 if session.wants_plaintext().await? { to_bytes(secret) } else { password::ssha_hash(secret) };
             modify_passwords(session, dn, vec![Mod::Add(to_bytes("userPassword"), single_value(value))])
@@ -53,7 +53,7 @@ pub async fn install(
         }
     };
     match result.rc {
-        SUCCESS | VALUE_EXISTS if is_added => Ok(format!("`{dn}` has one more password")),
+        SUCCESS | VALUE_EXISTS if keeps_others => Ok(format!("`{dn}` has one more password")),
         SUCCESS => Ok(format!("`{dn}` has a new password")),
         NO_SUCH_OBJECT => Err(Fault::rejected(format!("there is no entry `{dn}`: create it first"))),
         CONSTRAINT_VIOLATION if directory == DirectoryKind::ActiveDirectory => {
@@ -63,7 +63,7 @@ pub async fn install(
         CONSTRAINT_VIOLATION if !session.is_private => Err(session.result_fault(&result).with_advice(
             "if the server rejects hashes, passwords must be sent over TLS: declare `tls: verify-full`",
         )),
-        CONSTRAINT_VIOLATION if is_added => Err(session.result_fault(&result).with_advice(
+        CONSTRAINT_VIOLATION if keeps_others => Err(session.result_fault(&result).with_advice(
             "if the server rejects hashes, an entry can have only one password: use `alternating-users`",
         )),
         _ => Err(session.result_fault(&result)),
@@ -95,15 +95,15 @@ pub async fn remove_password(
     if directory == DirectoryKind::ActiveDirectory {
         return invalidate_previous_password(session, dn, new).await.map(Some);
     }
-    let is_clear = session.wants_plaintext().await?;
-    let old = if is_clear { to_bytes(old) } else { password::ssha_hash(old) };
+    let is_plaintext = session.wants_plaintext().await?;
+    let old = if is_plaintext { to_bytes(old) } else { password::ssha_hash(old) };
     let result =
         modify_passwords(session, dn, vec![Mod::Delete(to_bytes("userPassword"), single_value(old))]).await?;
     match result.rc {
         SUCCESS => Ok(Some(format!("`{dn}` no longer has the old password"))),
         NO_SUCH_OBJECT => Ok(Some(format!("there is no entry `{dn}`"))),
         // A server that hashes passwords itself compares the password with every value, whoever stored it.
-        NO_SUCH_ATTRIBUTE if is_clear => Ok(Some(format!("`{dn}` no longer has this password"))),
+        NO_SUCH_ATTRIBUTE if is_plaintext => Ok(Some(format!("`{dn}` no longer has this password"))),
         NO_SUCH_ATTRIBUTE => Ok(None),
         _ => Err(session.result_fault(&result)),
     }
@@ -135,9 +135,9 @@ pub async fn remove_foreign_password(
         1 if is_safe => {
             (Mod::Delete(to_bytes("userPassword"), to_delete), "no longer has the old password".to_owned())
         }
-        many if many > 0 && is_safe => (
+        count if count > 0 && is_safe => (
             Mod::Delete(to_bytes("userPassword"), to_delete),
-            format!("had {many} passwords removed, because they could not be told apart"),
+            format!("had {count} passwords removed, because they could not be told apart"),
         ),
         _ => (
             replace_change("userPassword", password::ssha_hash(new)),
@@ -244,15 +244,15 @@ async fn apply_with_history_retry(
     dn: &str,
     change: PasswordChange<'_>,
 ) -> Result<LdapResult, Fault> {
-    let mut tries = 0;
+    let mut attempts = 0;
     loop {
         let result = match change {
             PasswordChange::Modify(changes) => must_change::modify_password(session, dn, changes).await?,
             PasswordChange::ExtendedOperation(secret) => session.set_password(dn, secret).await?,
         };
-        tries += 1;
+        attempts += 1;
         let is_too_soon = result.rc == VALUE_EXISTS && result.text.contains("pwdHistory");
-        if !is_too_soon || tries == MAX_HISTORY_ATTEMPTS {
+        if !is_too_soon || attempts == MAX_HISTORY_ATTEMPTS {
             return Ok(result);
         }
         tokio::time::sleep(Duration::from_millis(250)).await;
@@ -295,11 +295,11 @@ pub async fn join_group(
     let member = Mod::Add(to_bytes(group.member_attribute), single_value(to_bytes(dn)));
     let result = session.modify(&group.dn, vec![member]).await?;
     check_result(session, &result, &[VALUE_EXISTS, ENTRY_EXISTS])?;
-    let end = match directory {
+    let expiry_note = match directory {
         DirectoryKind::OpenLdap => "until Revolve removes it".to_owned(),
         DirectoryKind::ActiveDirectory => format!("until {}", temporary.valid_until),
     };
-    Ok(format!("`{dn}` is a member of `{}` {end}", group.dn))
+    Ok(format!("`{dn}` is a member of `{}` {expiry_note}", group.dn))
 }
 
 /// Deletes a temporary entry. Removes its group membership first, unless the directory does that itself.
@@ -333,7 +333,7 @@ async fn enable_change(
     enable: bool,
 ) -> Result<Option<Mod<Vec<u8>>>, Fault> {
     let entry = session.read_entry(dn, "(objectClass=*)", &["userAccountControl"]).await?;
-    let flags = entry.and_then(|it| it.attrs.get("userAccountControl")?.first()?.parse::<u32>().ok());
+    let flags = entry.and_then(|entry| entry.attrs.get("userAccountControl")?.first()?.parse::<u32>().ok());
     let Some(flags) = flags.filter(|flags| (flags & DISABLED == 0) != enable) else { return Ok(None) };
     Ok(Some(replace_change("userAccountControl", to_bytes(&(flags ^ DISABLED).to_string()))))
 }

@@ -132,8 +132,8 @@ fn describe_result(result: &LdapResult) -> String {
         _ if text.is_empty() => "refused",
         _ => "",
     };
-    let gap = if name.is_empty() || text.is_empty() { "" } else { ": " };
-    format!("{name}{gap}{text} (LDAP result {})", result.rc)
+    let separator = if name.is_empty() || text.is_empty() { "" } else { ": " };
+    format!("{name}{separator}{text} (LDAP result {})", result.rc)
 }
 
 #[cfg(test)]
@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_password_that_was_checked_proves_anything() {
+    fn a_bind_is_unknown_unless_the_password_was_checked() {
         let windows = |code: &str| {
             let text = format!("80090308: LdapErr: DSID-0C090447, comment: error, data {code}, v3839\0");
             classify_bind(&result(49, &text))
@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn a_password_that_expired_was_right_and_a_locked_account_proves_nothing() {
+    fn an_expired_password_is_admitted_and_a_locked_account_is_unknown() {
         let probe_of = |rc, error: u8| {
             let val = Some(vec![0x30, 3, 0x81, 1, error]);
             let control = RawControl { ctype: PASSWORD_POLICY.into(), crit: false, val };

@@ -20,7 +20,7 @@ impl LdapGroup {
     fn from_entry(entry: SearchEntry, directory: DirectoryKind) -> Self {
         let classes = entry.attrs.iter().find(|(name, _)| name.eq_ignore_ascii_case("objectClass"));
         let is_unique = classes.is_some_and(|(_, classes)| {
-            classes.iter().any(|it| it.eq_ignore_ascii_case("groupOfUniqueNames"))
+            classes.iter().any(|class| class.eq_ignore_ascii_case("groupOfUniqueNames"))
         });
         Self {
             dn: entry.dn,
@@ -52,13 +52,13 @@ pub async fn groups_of(
     let root = session.read_entry("", "(objectClass=*)", &["defaultNamingContext", "namingContexts"]).await?;
     let attributes = root.map(|root| root.attrs).unwrap_or_default();
     let contexts = attributes.get("defaultNamingContext").or_else(|| attributes.get("namingContexts"));
-    let mut found = BTreeSet::new();
+    let mut memberships = BTreeSet::new();
     for context in contexts.into_iter().flatten() {
         let groups =
             session.search(context, Scope::Subtree, &membership_filter(dn), &["objectClass"]).await?;
-        found.extend(groups.into_iter().map(|group| LdapGroup::from_entry(group, directory)));
+        memberships.extend(groups.into_iter().map(|group| LdapGroup::from_entry(group, directory)));
     }
-    Ok(found)
+    Ok(memberships)
 }
 
 fn membership_filter(dn: &str) -> String {

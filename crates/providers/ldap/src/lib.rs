@@ -46,12 +46,12 @@ impl TargetKind for Ldap {
     }
 
     fn capabilities(&self, target: &Target) -> Capabilities {
-        let ends_by_itself = LdapSettings::parse(target)
+        let expires_users = LdapSettings::parse(target)
             .is_ok_and(|settings| settings.directory == DirectoryKind::ActiveDirectory);
         Capabilities {
             origin: ValueOrigin::Generated,
             distinguishes_sessions: false,
-            expires_users: ends_by_itself,
+            expires_users,
         }
     }
 

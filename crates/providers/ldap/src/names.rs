@@ -28,7 +28,7 @@ pub fn validate_dn(text: &str) -> Result<(), InvalidDnError> {
 }
 
 pub fn parent_dn(dn: &str) -> Option<&str> {
-    find_separator(dn).map(|at| dn[at + 1..].trim_start())
+    find_separator(dn).map(|index| dn[index + 1..].trim_start())
 }
 
 pub fn child_dn(attribute: &str, name: &str, parent: &str) -> String {
@@ -66,10 +66,10 @@ pub fn dns_domain(dn: &str) -> String {
 /// Returns the position of the first unescaped comma.
 fn find_separator(dn: &str) -> Option<usize> {
     let mut is_escaped = false;
-    dn.char_indices().find_map(|(at, c)| {
-        let ends = c == ',' && !is_escaped;
+    dn.char_indices().find_map(|(index, c)| {
+        let is_separator = c == ',' && !is_escaped;
         is_escaped = c == '\\' && !is_escaped;
-        ends.then_some(at)
+        is_separator.then_some(index)
     })
 }
 

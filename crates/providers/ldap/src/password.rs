@@ -71,13 +71,13 @@ pub const fn from_windows_time(ticks: u64) -> Time {
 
 /// Parses an LDAP time (RFC 4517, section 3.3.13) in UTC, such as `20261221165545Z` or `20261221165545.783371Z`.
 pub fn parse_ldap_time(text: &str) -> Option<Time> {
-    let (whole, rest) = text.split_at_checked(14)?;
-    let part = |from: usize, to: usize| whole.get(from..to);
+    let (digits, rest) = text.split_at_checked(14)?;
+    let part = |from: usize, to: usize| digits.get(from..to);
     let (date, time) =
         ((part(0, 4)?, part(4, 6)?, part(6, 8)?), (part(8, 10)?, part(10, 12)?, part(12, 14)?));
-    let written = format!("{}-{}-{}T{}:{}:{}{rest}", date.0, date.1, date.2, time.0, time.1, time.2);
-    let since = humantime::parse_rfc3339(&written).ok()?.duration_since(UNIX_EPOCH).ok()?;
-    u64::try_from(since.as_millis()).ok().map(Time)
+    let rfc3339 = format!("{}-{}-{}T{}:{}:{}{rest}", date.0, date.1, date.2, time.0, time.1, time.2);
+    let since_epoch = humantime::parse_rfc3339(&rfc3339).ok()?.duration_since(UNIX_EPOCH).ok()?;
+    u64::try_from(since_epoch.as_millis()).ok().map(Time)
 }
 
 #[cfg(test)]
@@ -85,7 +85,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn passwords_are_written_as_each_directory_reads_them() {
+    fn passwords_and_times_are_encoded_for_each_directory() {
         assert_eq!(encode_unicode_pwd("aé"), [34, 0, 97, 0, 233, 0, 34, 0]);
         assert_eq!(to_windows_time(Time(0)), "116444736000000000");
         assert_eq!(ssha_hash("one"), ssha_hash("one"));
@@ -93,11 +93,11 @@ mod tests {
     }
 
     #[test]
-    fn a_stored_value_is_recognized_whoever_stored_it() {
-        let own = String::from_utf8(ssha_hash("one")).unwrap();
+    fn stored_passwords_are_matched_in_every_known_scheme() {
+        let revolve_hash = String::from_utf8(ssha_hash("one")).unwrap();
         // As `slappasswd -s one` wrote it, with each of its schemes.
         for stored in [
-            own.as_str(),
+            revolve_hash.as_str(),
             "one",
             "{SSHA}BAe1GWfhoJ1MGqXmdLszzySMvA3KHjmu",
             "{SHA}/gW83NxJKAEngaXxoqd8u1OY4QY=",

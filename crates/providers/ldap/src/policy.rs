@@ -80,7 +80,7 @@ pub async fn check_entry(
         entry.policies.iter_mut().for_each(|policy| policy.history = None);
     }
     let is_in_use = requirements.current.is_some_and(|login| {
-        settings.account_dn(&login.principal).is_ok_and(|it| names::is_same_dn(&it, dn))
+        settings.account_dn(&login.principal).is_ok_and(|current_dn| names::is_same_dn(&current_dn, dn))
     });
     let marked_by =
         if is_in_use { must_change::marking_attribute(session, settings.directory, dn).await? } else { None };
@@ -109,17 +109,17 @@ impl EntryPolicies {
             if self.policies.len() == 1 {
                 issues.extend(policy_issues);
             } else {
-                let conditional = |it: PreflightIssue| {
-                    PreflightIssue::notice(format!("if `{}` applies to it: {}", policy.dn, it.message))
+                let conditional = |issue: PreflightIssue| {
+                    PreflightIssue::notice(format!("if `{}` applies to it: {}", policy.dn, issue.message))
                 };
                 issues.extend(policy_issues.into_iter().map(conditional));
             }
         }
-        let by_age = match &self.policies[..] {
-            [policy] => policy.max_age.zip(self.changed_at).map(|((age, _), began)| began.plus(age)),
+        let expiry_by_age = match &self.policies[..] {
+            [policy] => policy.max_age.zip(self.changed_at).map(|((age, _), changed_at)| changed_at.plus(age)),
             _ => None,
         };
-        if let (Some(now), Some(expiry)) = (now, self.expires_at.or(by_age)) {
+        if let (Some(now), Some(expiry)) = (now, self.expires_at.or(expiry_by_age)) {
             if expiry <= now {
                 issues.push(PreflightIssue::locked_out(format!(
                     "the password of `{dn}` expired at {expiry}, by the policy of the directory"
@@ -137,7 +137,7 @@ impl EntryPolicies {
 
 impl PasswordPolicy {
     fn evaluate(&self, dn: &str, lifetime: Option<Span>) -> Vec<PreflightIssue> {
-        let place = &self.dn;
+        let policy_dn = &self.dn;
         let mut issues = Vec::new();
         if let Some((age, attribute)) = self.max_age
             && lifetime.is_none_or(|lifetime| lifetime > age)
@@ -149,41 +149,41 @@ impl PasswordPolicy {
                 None => "a schedule has to rotate it before then".to_owned(),
             };
             issues.push(PreflightIssue::notice(format!(
-                "a password of `{dn}` expires after {age} (`{attribute}` in `{place}`), and {advice}"
+                "a password of `{dn}` expires after {age} (`{attribute}` in `{policy_dn}`), and {advice}"
             )));
         }
         if let Some((age, attribute)) = self.min_age {
             issues.push(PreflightIssue::notice(format!(
-                "a password of `{dn}` cannot be changed for {age} (`{attribute}` in `{place}`): a leaked one would work for that long, unless \
+                "a password of `{dn}` cannot be changed for {age} (`{attribute}` in `{policy_dn}`): a leaked one would work for that long, unless \
                  Revolve's entry may write `pwdReset`"
             )));
         }
         if let Some((_, attribute)) = self.history {
             issues.push(PreflightIssue::notice(format!(
-                "`{place}` refuses former passwords (`{attribute}`): if a rotation of `{dn}` fails half way, its old password cannot be \
+                "`{policy_dn}` refuses former passwords (`{attribute}`): if a rotation of `{dn}` fails half way, its old password cannot be \
                  restored; alternating-users avoids this"
             )));
         }
         if let Some((1, attribute)) = self.max_failures {
             issues.push(blocking_issue(format!(
-                "one wrong password locks `{dn}` (`{attribute}` in `{place}`), and each rotation tries one on purpose: allow more"
+                "one wrong password locks `{dn}` (`{attribute}` in `{policy_dn}`), and each rotation tries one on purpose: allow more"
             )));
         }
         if let Some(((), attribute)) = self.requires_old_password {
             issues.push(PreflightIssue::notice(format!(
-                "`{attribute}` in `{place}` lets only the root entry change the password of `{dn}` without its old one: give it a \
+                "`{attribute}` in `{policy_dn}` lets only the root entry change the password of `{dn}` without its old one: give it a \
                  policy without that setting"
             )));
         }
         if let Some(((), attribute)) = self.forces_change {
             issues.push(blocking_issue(format!(
-                "`{attribute}` in `{place}` makes `{dn}` change each password that Revolve sets, before it can be used: administer with \
+                "`{attribute}` in `{policy_dn}` makes `{dn}` change each password that Revolve sets, before it can be used: administer with \
                  an entry that is not a password administrator, or switch it off"
             )));
         }
         if let Some(((), attribute)) = self.may_force_change {
             issues.push(PreflightIssue::notice(format!(
-                "if Revolve's entry has `manage` access to `userPassword`, `{attribute}` in `{place}` makes `{dn}` change each new \
+                "if Revolve's entry has `manage` access to `userPassword`, `{attribute}` in `{policy_dn}` makes `{dn}` change each new \
                  password before it can work: give it `write` access instead, or let it write `pwdReset`"
             )));
         }
@@ -193,23 +193,23 @@ impl PasswordPolicy {
 
 /// An entry either names its policy or has the default one, which only the server's configuration names.
 async fn read_openldap_policies(session: &mut LdapSession, dn: &str) -> Result<EntryPolicies, Fault> {
-    const OWN: [&str; 3] = ["pwdPolicySubentry", "pwdChangedTime", "pwdAccountLockedTime"];
-    let Some(entry) = session.read_entry(dn, ANY_OBJECT, &OWN).await? else {
+    const ENTRY_ATTRIBUTES: [&str; 3] = ["pwdPolicySubentry", "pwdChangedTime", "pwdAccountLockedTime"];
+    let Some(entry) = session.read_entry(dn, ANY_OBJECT, &ENTRY_ATTRIBUTES).await? else {
         return Ok(EntryPolicies::default());
     };
-    let named = match first_value(&entry, "pwdPolicySubentry") {
-        Some(named) => Some(named.to_owned()),
+    let policy_dn = match first_value(&entry, "pwdPolicySubentry") {
+        Some(policy_dn) => Some(policy_dn.to_owned()),
         None => default_policy(session).await,
     };
-    let mut found = Vec::new();
-    if let Some(named) = named {
-        found.extend(session.read_entry(&named, ANY_OBJECT, &["*"]).await?);
+    let mut policy_entries = Vec::new();
+    if let Some(policy_dn) = policy_dn {
+        policy_entries.extend(session.read_entry(&policy_dn, ANY_OBJECT, &["*"]).await?);
     } else {
         for context in session.root_dse_values("namingContexts").await? {
-            found.extend(session.search(&context, Scope::Subtree, "(objectClass=pwdPolicy)", &["*"]).await?);
+            policy_entries.extend(session.search(&context, Scope::Subtree, "(objectClass=pwdPolicy)", &["*"]).await?);
         }
     }
-    let mut policies: Vec<PasswordPolicy> = found.iter().map(PasswordPolicy::from_openldap).collect();
+    let mut policies: Vec<PasswordPolicy> = policy_entries.iter().map(PasswordPolicy::from_openldap).collect();
     if policies.iter().any(|policy| policy.may_force_change.is_some())
         && must_change::may_clear_pwd_reset(session, dn).await?
     {
@@ -228,8 +228,8 @@ async fn read_openldap_policies(session: &mut LdapSession, dn: &str) -> Result<E
 async fn default_policy(session: &mut LdapSession) -> Option<String> {
     let found =
         session.search("cn=config", Scope::Subtree, "(olcPPolicyDefault=*)", &["olcPPolicyDefault"]).await;
-    let [one] = &found.ok()?[..] else { return None };
-    first_value(one, "olcPPolicyDefault").map(str::to_owned)
+    let [config] = &found.ok()?[..] else { return None };
+    first_value(config, "olcPPolicyDefault").map(str::to_owned)
 }
 
 async fn read_389_policies(
@@ -237,16 +237,16 @@ async fn read_389_policies(
     settings: &LdapSettings,
     dn: &str,
 ) -> Result<EntryPolicies, Fault> {
-    const OWN: [&str; 3] = ["pwdpolicysubentry", "passwordExpirationTime", "nsAccountLock"];
-    let Some(entry) = session.read_entry(dn, ANY_OBJECT, &OWN).await? else {
+    const ENTRY_ATTRIBUTES: [&str; 3] = ["pwdpolicysubentry", "passwordExpirationTime", "nsAccountLock"];
+    let Some(entry) = session.read_entry(dn, ANY_OBJECT, &ENTRY_ATTRIBUTES).await? else {
         return Ok(EntryPolicies::default());
     };
-    let place = first_value(&entry, "pwdpolicysubentry").unwrap_or("cn=config").to_owned();
-    let policy = session.read_entry(&place, ANY_OBJECT, &["*", "passwordAdminDN"]).await.ok().flatten();
+    let policy_dn = first_value(&entry, "pwdpolicysubentry").unwrap_or("cn=config").to_owned();
+    let policy = session.read_entry(&policy_dn, ANY_OBJECT, &["*", "passwordAdminDN"]).await.ok().flatten();
     Ok(EntryPolicies {
         policies: policy
             .iter()
-            .filter_map(|found| PasswordPolicy::from_389(found, &settings.admin_user))
+            .filter_map(|policy_entry| PasswordPolicy::from_389(policy_entry, &settings.admin_user))
             .collect(),
         changed_at: None,
         expires_at: first_value(&entry, "passwordExpirationTime").and_then(password::parse_ldap_time),
@@ -255,19 +255,19 @@ async fn read_389_policies(
 }
 
 async fn read_active_directory_policies(session: &mut LdapSession, dn: &str) -> Result<EntryPolicies, Fault> {
-    const OWN: [&str; 4] =
+    const ENTRY_ATTRIBUTES: [&str; 4] =
         ["pwdLastSet", "msDS-UserPasswordExpiryTimeComputed", "userAccountControl", "msDS-ResultantPSO"];
-    let Some(entry) = session.read_entry(dn, ANY_OBJECT, &OWN).await? else {
+    let Some(entry) = session.read_entry(dn, ANY_OBJECT, &ENTRY_ATTRIBUTES).await? else {
         return Ok(EntryPolicies::default());
     };
     let domain = session.root_dse_values("defaultNamingContext").await?.first().cloned().unwrap_or_default();
-    let place = first_value(&entry, "msDS-ResultantPSO").map_or(domain, str::to_owned);
-    let ages = ["maxPwdAge", "msDS-MaximumPasswordAge", "lockoutThreshold", "msDS-LockoutThreshold"];
+    let policy_dn = first_value(&entry, "msDS-ResultantPSO").map_or(domain, str::to_owned);
+    let policy_attributes = ["maxPwdAge", "msDS-MaximumPasswordAge", "lockoutThreshold", "msDS-LockoutThreshold"];
     // Revolve may not be allowed to read a group's own policy, but the entry still shows the resulting expiry.
-    let policy = session.read_entry(&place, ANY_OBJECT, &ages).await.ok().flatten();
+    let policy = session.read_entry(&policy_dn, ANY_OBJECT, &policy_attributes).await.ok().flatten();
     let last_set = number_value(&entry, "pwdLastSet").filter(|last_set| *last_set > 0);
     let expiry = number_value(&entry, "msDS-UserPasswordExpiryTimeComputed").filter(|expiry| *expiry > 0);
-    let most_age = match (last_set, expiry) {
+    let max_age = match (last_set, expiry) {
         _ if number_value(&entry, "userAccountControl")
             .is_some_and(|flags| flags & PASSWORD_NEVER_EXPIRES != 0) =>
         {
@@ -284,16 +284,16 @@ async fn read_active_directory_policies(session: &mut LdapSession, dn: &str) -> 
             Some(Span(ticks / password::WINDOWS_TICKS_PER_MS))
         }),
     };
-    let wrong_ones = policy.as_ref().and_then(|policy| {
+    let max_failures = policy.as_ref().and_then(|policy| {
         let [fine_grained, domain] = ["msDS-LockoutThreshold", "lockoutThreshold"];
         number_value(policy, fine_grained)
             .map(|limit| (limit, fine_grained))
             .or_else(|| number_value(policy, domain).map(|limit| (limit, domain)))
     });
     let policy = PasswordPolicy {
-        dn: place,
-        max_age: most_age.filter(|age| age.0 > 0).map(|age| (age, "maxPwdAge")),
-        max_failures: wrong_ones,
+        dn: policy_dn,
+        max_age: max_age.filter(|age| age.0 > 0).map(|age| (age, "maxPwdAge")),
+        max_failures,
         ..PasswordPolicy::default()
     };
     let expiry = expiry.filter(|expiry| *expiry < NEVER).map(password::from_windows_time);
@@ -303,14 +303,14 @@ async fn read_active_directory_policies(session: &mut LdapSession, dn: &str) -> 
 impl PasswordPolicy {
     fn from_openldap(entry: &SearchEntry) -> Self {
         let span = |name| positive_value(entry, name).map(|seconds| (Span::seconds(seconds), name));
-        let locks = is_on(entry, "pwdLockout");
+        let has_lockout = is_on(entry, "pwdLockout");
         Self {
             dn: entry.dn.clone(),
             max_age: span("pwdMaxAge"),
             min_age: span("pwdMinAge"),
             history: positive_value(entry, "pwdInHistory").map(|count| (count, "pwdInHistory")),
             max_failures: positive_value(entry, "pwdMaxFailure")
-                .filter(|_| locks)
+                .filter(|_| has_lockout)
                 .map(|limit| (limit, "pwdMaxFailure")),
             requires_old_password: is_on(entry, "pwdSafeModify").then_some(((), "pwdSafeModify")),
             forces_change: None,
@@ -326,7 +326,7 @@ impl PasswordPolicy {
             .into_iter()
             .flatten()
             .any(|dn| names::is_same_dn(dn, admin));
-        let wrong_ones =
+        let failure_limit =
             positive_value(entry, "passwordMaxFailure").filter(|_| is_on(entry, "passwordLockout"));
         Some(Self {
             dn: entry.dn.clone(),
@@ -335,7 +335,7 @@ impl PasswordPolicy {
             history: positive_value(entry, "passwordInHistory")
                 .filter(|_| is_on(entry, "passwordHistory") && !is_root)
                 .map(|count| (count, "passwordInHistory")),
-            max_failures: wrong_ones.map(|limit| (limit, "passwordMaxFailure")),
+            max_failures: failure_limit.map(|limit| (limit, "passwordMaxFailure")),
             requires_old_password: None,
             forces_change: (is_root && is_on(entry, "passwordMustChange"))
                 .then_some(((), "passwordMustChange")),
@@ -363,6 +363,6 @@ fn is_on(entry: &SearchEntry, name: &str) -> bool {
 }
 
 fn now() -> Time {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    Time(u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
+    let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    Time(u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX))
 }

@@ -54,17 +54,17 @@ pub async fn compare_groups(
     settings: &LdapSettings,
     [first, second]: [&str; 2],
 ) -> Result<Vec<PreflightIssue>, Fault> {
-    let one = groups::groups_of(session, settings.directory, first).await?;
-    let other = groups::groups_of(session, settings.directory, second).await?;
-    let lacking = |has: &str, lacks: &str, group: &LdapGroup| {
+    let first_groups = groups::groups_of(session, settings.directory, first).await?;
+    let second_groups = groups::groups_of(session, settings.directory, second).await?;
+    let membership_issue = |member: &str, non_member: &str, group: &LdapGroup| {
         let message = format!(
-            "alternating entries must be in the same groups: `{has}` is in `{}`, `{lacks}` is not",
+            "alternating entries must be in the same groups: `{member}` is in `{}`, `{non_member}` is not",
             group.dn
         );
-        PreflightIssue::refused(message).with_fix(join_group_command(settings, group, lacks))
+        PreflightIssue::refused(message).with_fix(join_group_command(settings, group, non_member))
     };
-    let second_lacks = one.difference(&other).map(|group| lacking(first, second, group));
-    let first_lacks = other.difference(&one).map(|group| lacking(second, first, group));
+    let second_lacks = first_groups.difference(&second_groups).map(|group| membership_issue(first, second, group));
+    let first_lacks = second_groups.difference(&first_groups).map(|group| membership_issue(second, first, group));
     Ok(second_lacks.chain(first_lacks).collect())
 }
 

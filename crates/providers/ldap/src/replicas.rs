@@ -44,29 +44,29 @@ pub async fn discover(session: &mut LdapSession, settings: &LdapSettings) -> Vec
 /// undeclared host.
 fn keep_undeclared(settings: &LdapSettings, reported: Vec<ReplicaAddress>) -> Vec<Endpoint> {
     let declared = &settings.network.servers;
-    let mut found: Vec<Endpoint> = Vec::new();
+    let mut undeclared: Vec<Endpoint> = Vec::new();
     for ReplicaAddress { host, port } in reported {
         let port = port.filter(|(_, is_tls)| *is_tls == settings.uses_implicit_tls()).map(|(port, _)| port);
         let server = Endpoint { host: host.to_lowercase(), port: port.unwrap_or(declared[0].port) };
         let is_known =
             |known: &Endpoint| known.port == server.port && known.host.eq_ignore_ascii_case(&server.host);
         if (settings.network.tls.is_enabled() || is_loopback(&server.host))
-            && !declared.iter().chain(&found).any(is_known)
+            && !declared.iter().chain(&undeclared).any(is_known)
         {
-            found.push(server);
+            undeclared.push(server);
         }
     }
-    found
+    undeclared
 }
 
 async fn domain_controllers(session: &mut LdapSession) -> Result<Vec<ReplicaAddress>, Fault> {
-    let own = session.root_dse_values("dnsHostName").await?;
+    let own_hosts = session.root_dse_values("dnsHostName").await?;
     let mut reported = Vec::new();
     for domain in session.root_dse_values("defaultNamingContext").await? {
-        let found =
+        let entries =
             session.search(&domain, Scope::Subtree, DOMAIN_CONTROLLER_FILTER, &["dNSHostName"]).await?;
-        let hosts = found.iter().filter_map(|computer| first_value(computer, "dNSHostName"));
-        let others = hosts.filter(|host| !own.iter().any(|own| own.eq_ignore_ascii_case(host)));
+        let hosts = entries.iter().filter_map(|computer| first_value(computer, "dNSHostName"));
+        let others = hosts.filter(|host| !own_hosts.iter().any(|own_host| own_host.eq_ignore_ascii_case(host)));
         reported.extend(others.map(|host| ReplicaAddress { host: host.to_owned(), port: None }));
     }
     Ok(reported)
@@ -76,25 +76,25 @@ async fn domain_controllers(session: &mut LdapSession) -> Result<Vec<ReplicaAddr
 async fn replication_agreements(session: &mut LdapSession) -> Result<Vec<ReplicaAddress>, Fault> {
     const ATTRIBUTES: [&str; 3] = ["nsDS5ReplicaHost", "nsDS5ReplicaPort", "nsDS5ReplicaTransportInfo"];
     let filter = "(objectClass=nsds5replicationagreement)";
-    let found = session.search("cn=mapping tree,cn=config", Scope::Subtree, filter, &ATTRIBUTES).await?;
+    let entries = session.search("cn=mapping tree,cn=config", Scope::Subtree, filter, &ATTRIBUTES).await?;
     let read = |agreement: &SearchEntry| {
-        let is_tls = first_value(agreement, ATTRIBUTES[2]).is_some_and(|by| ["SSL", "LDAPS"].contains(&by));
+        let is_tls = first_value(agreement, ATTRIBUTES[2]).is_some_and(|transport| ["SSL", "LDAPS"].contains(&transport));
         let port = first_value(agreement, ATTRIBUTES[1]).and_then(|port| port.parse().ok());
         let host = first_value(agreement, ATTRIBUTES[0])?.to_owned();
         Some(ReplicaAddress { host, port: port.map(|port| (port, is_tls)) })
     };
-    Ok(found.iter().filter_map(read).collect())
+    Ok(entries.iter().filter_map(read).collect())
 }
 
 /// Returns the servers that OpenLDAP's configuration lists as members of the directory or as replication sources.
 async fn openldap_replicas(session: &mut LdapSession) -> Result<Vec<ReplicaAddress>, Fault> {
     let filter = "(|(olcServerID=*)(olcSyncrepl=*))";
-    let found = session.search("cn=config", Scope::Subtree, filter, &["olcServerID", "olcSyncrepl"]).await?;
-    let members = found
+    let entries = session.search("cn=config", Scope::Subtree, filter, &["olcServerID", "olcSyncrepl"]).await?;
+    let members = entries
         .iter()
         .flat_map(|entry| attribute_values(entry, "olcServerID"))
         .filter_map(|text| text.split(' ').nth(1));
-    let sources = found
+    let sources = entries
         .iter()
         .flat_map(|entry| attribute_values(entry, "olcSyncrepl"))
         .filter_map(|text| syncrepl_provider(text));
@@ -129,15 +129,15 @@ fn parse_ldap_url(url: &str) -> Option<ReplicaAddress> {
 mod tests {
     use super::*;
 
-    fn named(host: &str, port: u16, is_tls: bool) -> ReplicaAddress {
+    fn replica(host: &str, port: u16, is_tls: bool) -> ReplicaAddress {
         ReplicaAddress { host: host.into(), port: Some((port, is_tls)) }
     }
 
     #[test]
-    fn addresses_are_read_out_of_a_configuration_and_nothing_else() {
+    fn replica_addresses_are_parsed_from_the_configuration() {
         let text = "rid=001 provider=ldap://a.example:3890 bindmethod=simple credentials=ldap://y searchbase=\"dc=a\"";
-        assert_eq!(syncrepl_provider(text).and_then(parse_ldap_url), Some(named("a.example", 3890, false)));
-        assert_eq!(parse_ldap_url("ldaps://[::1]/"), Some(named("::1", 636, true)));
+        assert_eq!(syncrepl_provider(text).and_then(parse_ldap_url), Some(replica("a.example", 3890, false)));
+        assert_eq!(parse_ldap_url("ldaps://[::1]/"), Some(replica("::1", 636, true)));
         assert_eq!(parse_ldap_url("ldapi:///"), None);
     }
 }

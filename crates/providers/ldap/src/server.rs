@@ -62,14 +62,14 @@ impl LdapProvider {
     async fn servers(&self) -> &[Endpoint] {
         let declared = &self.settings().network.servers;
         let find = || async {
-            for (at, server) in declared.iter().enumerate() {
+            for (index, server) in declared.iter().enumerate() {
                 let discovered = match self.connector.open_admin_session(server, &self.admin).await {
                     Ok(mut session) => replicas::discover(&mut session, self.settings()).await,
                     Err(fault) if fault.class == FailureClass::Unreachable => continue,
                     Err(_) => Vec::new(),
                 };
                 // Unreachable servers come last, because each costs a full connection timeout.
-                let (unreachable, others) = declared.split_at(at);
+                let (unreachable, others) = declared.split_at(index);
                 return [others, &discovered, unreachable].concat();
             }
             declared.clone()
@@ -144,10 +144,10 @@ impl LdapProvider {
         session: &mut LdapSession,
         dn: &str,
         login: &Login,
-        is_added: bool,
+        keeps_others: bool,
     ) -> Result<String, Fault> {
         let directory = self.settings().directory;
-        let note = match entries::install(session, directory, dn, login.password(), is_added).await {
+        let note = match entries::install(session, directory, dn, login.password(), keeps_others).await {
             // Some policies reject the current password, which an earlier attempt may have set.
             Err(fault) if fault.class == FailureClass::RejectedByTarget => {
                 let probe = self.probe(login).await;
@@ -156,7 +156,7 @@ impl LdapProvider {
                 }
                 format!("`{dn}` has this password already")
             }
-            done => done?,
+            result => result?,
         };
         match must_change::clear_mark(session, directory, dn).await {
             Ok(()) => Ok(note),
@@ -264,13 +264,13 @@ impl ServerFailover<'_> {
 #[async_trait]
 impl Provider for LdapProvider {
     async fn check(&self, requirements: Requirements<'_>) -> Result<Vec<PreflightIssue>, Fault> {
-        let mut tries = self.failover().await;
+        let mut failover = self.failover().await;
         loop {
-            let mut session = tries.next_session().await?;
+            let mut session = failover.next_session().await?;
             let mut issues = match self.run_checks(&mut session, requirements).await {
                 Ok(issues) => issues,
                 Err(fault) => {
-                    tries.record_failure(fault)?;
+                    failover.record_failure(fault)?;
                     continue;
                 }
             };
@@ -300,27 +300,27 @@ impl Provider for LdapProvider {
             Ok(dn) => dn,
             Err(fault) => return Probe::Unknown(fault),
         };
-        let mut unknown = None;
+        let mut first_fault = None;
         for server in self.servers().await {
             let probe = self.probe_at(server, &dn, login.password()).await;
             let Probe::Unknown(fault) = probe else { return probe };
             if fault.class != FailureClass::Unreachable {
                 return Probe::Unknown(fault);
             }
-            unknown = unknown.or(Some(fault));
+            first_fault = first_fault.or(Some(fault));
         }
-        Probe::Unknown(unknown.unwrap_or_else(|| Fault::unreachable("no server is known")))
+        Probe::Unknown(first_fault.unwrap_or_else(|| Fault::unreachable("no server is known")))
     }
 
     async fn install(&self, request: &InstallRequest<'_>) -> Result<String, Fault> {
         let login = request.login;
         let dn = self.account_dn(&login.principal)?;
-        let mut tries = self.failover().await;
+        let mut failover = self.failover().await;
         loop {
-            let mut session = tries.next_session().await?;
+            let mut session = failover.next_session().await?;
             match self.set_password(&mut session, &dn, login, request.overlaps).await {
-                Ok(done) => return Ok(done),
-                Err(fault) => tries.record_failure(fault)?,
+                Ok(note) => return Ok(note),
+                Err(fault) => failover.record_failure(fault)?,
             }
         }
     }
@@ -331,7 +331,7 @@ impl Provider for LdapProvider {
         let places = self.probe_everywhere(login).await;
         let name = &login.principal;
         if places.iter().any(|(_, probe)| errors::must_change(probe))
-            && !places.iter().any(|(_, it)| *it == Probe::Live)
+            && !places.iter().any(|(_, probe)| *probe == Probe::Live)
         {
             return Err(Fault::rejected(format!(
                 "`{name}` can bind, but must change its password before it can work: let Revolve write `pwdReset` (389 Directory \

@@ -30,6 +30,7 @@ pub struct LdapConnector {
 pub struct LdapSession {
     ldap: Ldap,
     timeout: Duration,
+    /// The server's `host:port`, for messages.
     place: String,
     /// Whether the connection is safe from eavesdropping.
     pub is_private: bool,
@@ -162,7 +163,7 @@ impl LdapSession {
             found.map_err(|error| Fault { effect: Effect::None, ..self.connection_lost_fault(&error) })?;
         match found.1.rc {
             SUCCESS => {
-                let entries = found.0.into_iter().filter(|one| !one.is_ref() && !one.is_intermediate());
+                let entries = found.0.into_iter().filter(|entry| !entry.is_ref() && !entry.is_intermediate());
                 Ok(entries.map(SearchEntry::construct).collect())
             }
             NO_SUCH_OBJECT => Ok(Vec::new()),
@@ -191,7 +192,7 @@ impl LdapSession {
     /// Whether it has password policies in the manner of OpenLDAP's `ppolicy` overlay.
     pub async fn has_ppolicy(&mut self) -> Result<bool, Fault> {
         Ok(!self.is_389().await?
-            && self.root_dse_values("supportedControl").await?.iter().any(|it| it == PASSWORD_POLICY))
+            && self.root_dse_values("supportedControl").await?.iter().any(|oid| oid == PASSWORD_POLICY))
     }
 
     /// Converts a failed result into a fault that names the server.

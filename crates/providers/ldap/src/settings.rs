@@ -73,7 +73,7 @@ pub struct LdapSettings {
     pub directory: DirectoryKind,
     pub admin_user: String,
     /// The base DN of accounts that are given by name only.
-    people: Option<String>,
+    people_dn: Option<String>,
     /// The base DN of temporary entries.
     temporary_base_dn: Option<String>,
 }
@@ -100,13 +100,13 @@ impl LdapSettings {
             names::validate_dn(dn).map_err(|error| ParamError::invalid(name, error))?;
             Ok::<_, ParamError>(dn.to_owned())
         };
-        let people = params.text("people")?.map(|dn| checked_dn("people", dn)).transpose()?;
+        let people_dn = params.text("people")?.map(|dn| checked_dn("people", dn)).transpose()?;
         Ok(Self {
             start_tls,
             directory,
             admin_user: checked_dn("admin_user", params.required("admin_user")?)?,
-            temporary_base_dn: temporary_base_dn(people.as_deref(), &target.break_glass_roles)?,
-            people,
+            temporary_base_dn: temporary_base_dn(people_dn.as_deref(), &target.break_glass_roles)?,
+            people_dn,
             network,
         })
     }
@@ -127,7 +127,7 @@ impl LdapSettings {
             true => {
                 (&self.temporary_base_dn, "the base DN of temporary entries is not known: declare `people`")
             }
-            false => (&self.people, "it must be a DN unless `people` is declared"),
+            false => (&self.people_dn, "it must be a DN unless `people` is declared"),
         };
         let base = base.as_ref().ok_or_else(|| AccountNameError::invalid(account, "an account", problem))?;
         Ok(names::child_dn(self.directory.rdn_attribute(), account, base))
@@ -145,24 +145,24 @@ impl DirectoryKind {
 }
 
 /// Reads the network settings. The default port depends on TLS, and the default for TLS depends on the host.
-fn read_network(given: &BTreeMap<String, String>, start_tls: bool) -> Result<NetworkSettings, ParamError> {
-    let network = NetworkSettings::read(Params::read(given, &DESCRIPTION)?)?;
-    if !network.tls.is_enabled() || start_tls || given.contains_key("port") {
+fn read_network(raw_params: &BTreeMap<String, String>, start_tls: bool) -> Result<NetworkSettings, ParamError> {
+    let network = NetworkSettings::read(Params::read(raw_params, &DESCRIPTION)?)?;
+    if !network.tls.is_enabled() || start_tls || raw_params.contains_key("port") {
         return Ok(network);
     }
-    let mut given = given.clone();
-    given.insert("port".to_owned(), TLS_PORT.to_owned());
-    NetworkSettings::read(Params::read(&given, &DESCRIPTION)?)
+    let mut raw_params = raw_params.clone();
+    raw_params.insert("port".to_owned(), TLS_PORT.to_owned());
+    NetworkSettings::read(Params::read(&raw_params, &DESCRIPTION)?)
 }
 
-fn temporary_base_dn(people: Option<&str>, roles: &[String]) -> Result<Option<String>, ParamError> {
+fn temporary_base_dn(people_dn: Option<&str>, roles: &[String]) -> Result<Option<String>, ParamError> {
     const PARAM: &str = "breakGlassRoles";
     roles
         .iter()
         .try_for_each(|role| names::validate_dn(role))
         .map_err(|error| ParamError::invalid(PARAM, error))?;
-    if let Some(people) = people {
-        return Ok(Some(people.to_owned()));
+    if let Some(people_dn) = people_dn {
+        return Ok(Some(people_dn.to_owned()));
     }
     let mut parents = roles.iter().filter_map(|role| names::parent_dn(role));
     let first = parents.next();
@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn the_port_follows_from_how_tls_begins() {
+    fn the_default_port_depends_on_the_tls_mode() {
         let port = |pairs: &[_]| parse(pairs, &[]).unwrap().network.servers[0].port;
         assert_eq!(port(&[]), 389);
         assert_eq!(port(&[("host", "ldap.example.com")]), 636);
@@ -216,12 +216,12 @@ mod tests {
 
     #[test]
     fn an_account_is_a_dn_or_a_name_below_a_known_base() {
-        let bare = parse(&[], &["cn=operators,ou=groups"]).unwrap();
-        assert_eq!(bare.account_dn("uid=app,ou=people").as_deref(), Ok("uid=app,ou=people"));
-        assert_eq!(bare.account_dn("revolve_bg_1_x").as_deref(), Ok("uid=revolve_bg_1_x,ou=groups"));
-        assert!(bare.account_dn("app").is_err());
-        let placed = parse(&[("people", "ou=people")], &["cn=operators,ou=groups"]).unwrap();
-        assert_eq!(placed.account_dn("a,b").as_deref(), Ok(r"uid=a\2cb,ou=people"));
-        assert_eq!(placed.account_dn("revolve_bg_1_x").as_deref(), Ok("uid=revolve_bg_1_x,ou=people"));
+        let without_people = parse(&[], &["cn=operators,ou=groups"]).unwrap();
+        assert_eq!(without_people.account_dn("uid=app,ou=people").as_deref(), Ok("uid=app,ou=people"));
+        assert_eq!(without_people.account_dn("revolve_bg_1_x").as_deref(), Ok("uid=revolve_bg_1_x,ou=groups"));
+        assert!(without_people.account_dn("app").is_err());
+        let with_people = parse(&[("people", "ou=people")], &["cn=operators,ou=groups"]).unwrap();
+        assert_eq!(with_people.account_dn("a,b").as_deref(), Ok(r"uid=a\2cb,ou=people"));
+        assert_eq!(with_people.account_dn("revolve_bg_1_x").as_deref(), Ok("uid=revolve_bg_1_x,ou=people"));
     }
 }

@@ -44,18 +44,18 @@ pub async fn read_server_info(session: &mut MySqlSession) -> Result<ServerInfo, 
     // An Amazon Aurora reader shows that it is read-only only through `innodb_read_only`.
     const QUERY: &str = "SELECT VERSION(), UNIX_TIMESTAMP(), CAST(@@read_only AS CHAR), CAST(@@innodb_read_only AS CHAR), \
         CAST(@@default_password_lifetime AS SIGNED)";
-    const CHECKERS: &str = "SELECT GROUP_CONCAT(PLUGIN_NAME) FROM information_schema.PLUGINS \
+    const VALIDATION_PLUGINS: &str = "SELECT GROUP_CONCAT(PLUGIN_NAME) FROM information_schema.PLUGINS \
         WHERE PLUGIN_TYPE = 'PASSWORD VALIDATION' AND PLUGIN_STATUS = 'ACTIVE' AND @@strict_password_validation";
-    let unsent = |error: Error| errors::classify_read_error(&error);
-    let rows = session.query(QUERY).await.map_err(unsent)?;
-    let (version, now, server, storage, lifetime): (String, u64, String, String, i64) =
+    let read_fault = |error: Error| errors::classify_read_error(&error);
+    let rows = session.query(QUERY).await.map_err(read_fault)?;
+    let (version, now, server, storage, password_lifetime_days): (String, u64, String, String, i64) =
         rows.into_iter().next().ok_or_else(|| Fault::retryable("the server returned no row"))?;
     let read_only = [server, storage].iter().any(|setting| !["0", "OFF"].contains(&setting.as_str()));
     let dialect = if version.contains("MariaDB") { Dialect::MariaDb } else { Dialect::MySql };
-    let (mut checkers, mut refusals) = (None, None);
+    let (mut validation_plugins, mut max_failed_logins) = (None, None);
     if dialect == Dialect::MariaDb {
-        checkers = session.query(CHECKERS).await.map_err(unsent)?.into_iter().next().flatten();
-        refusals = session.query("SELECT @@max_password_errors").await.map_err(unsent)?.into_iter().next();
+        validation_plugins = session.query(VALIDATION_PLUGINS).await.map_err(read_fault)?.into_iter().next().flatten();
+        max_failed_logins = session.query("SELECT @@max_password_errors").await.map_err(read_fault)?.into_iter().next();
     }
     let mut numbers = version.split('.').map(|text| text.parse().unwrap_or_default());
     let version = (numbers.next().unwrap_or_default(), numbers.next().unwrap_or_default());
@@ -64,9 +64,9 @@ pub async fn read_server_info(session: &mut MySqlSession) -> Result<ServerInfo, 
         version,
         now,
         read_only,
-        password_lifetime_days: lifetime,
-        max_failed_logins: refusals,
-        validation_plugins: checkers,
+        password_lifetime_days,
+        max_failed_logins,
+        validation_plugins,
     })
 }
 
@@ -135,10 +135,10 @@ impl MySqlAccount {
         if !self.is_locked && self.accepts(password) == Some(true) {
             return self.methods.clone();
         }
-        let stays = !self.is_locked && self.supports_multiple_passwords();
-        let mut all = vec![AuthMethod::from_password(self.plugin(), password)];
-        all.extend(self.methods.iter().filter(|one| stays || one.is_passwordless()).cloned());
-        all
+        let keeps_others = !self.is_locked && self.supports_multiple_passwords();
+        let mut methods = vec![AuthMethod::from_password(self.plugin(), password)];
+        methods.extend(self.methods.iter().filter(|method| keeps_others || method.is_passwordless()).cloned());
+        methods
     }
 
     /// The methods after removing `old` and keeping `survivor`. If the survivor is the newest, all other passwords go
@@ -146,7 +146,7 @@ impl MySqlAccount {
     pub fn methods_after_removing(&self, old: &str, survivor: &str) -> Vec<AuthMethod> {
         let newest = self.methods.iter().find(|method| !method.is_passwordless());
         let is_newest = newest.is_some_and(|method| method.accepts(survivor) == Some(true));
-        let stays = |method: &&AuthMethod| {
+        let is_kept = |method: &&AuthMethod| {
             let unwanted = if is_newest {
                 method.accepts(survivor) != Some(true)
             } else {
@@ -154,7 +154,7 @@ impl MySqlAccount {
             };
             method.is_passwordless() || !unwanted
         };
-        let mut remaining: Vec<AuthMethod> = self.methods.iter().filter(stays).cloned().collect();
+        let mut remaining: Vec<AuthMethod> = self.methods.iter().filter(is_kept).cloned().collect();
         if remaining.iter().all(AuthMethod::is_passwordless) {
             remaining.insert(0, AuthMethod::from_password(self.plugin(), survivor));
         }
@@ -174,24 +174,24 @@ pub async fn read_accounts(
         User_attributes->>'$.additional_password', User_attributes->>'$.metadata.revolve' IS NOT NULL, \
         CAST(User_attributes->>'$.Password_locking.failed_login_attempts' AS UNSIGNED) \
         FROM mysql.user WHERE User = ? ORDER BY Host";
-    let unsent = |error: Error| errors::classify_read_error(&error);
+    let read_fault = |error: Error| errors::classify_read_error(&error);
     match dialect {
         Dialect::MariaDb => {
             let rows: Vec<(String, String)> =
-                session.query_with_params(MARIADB, (name,)).await.map_err(unsent)?;
+                session.query_with_params(MARIADB, (name,)).await.map_err(read_fault)?;
             rows.into_iter().map(|(host, text)| parse_global_priv(host, &text)).collect()
         }
         Dialect::MySql => {
-            let rows: Vec<MySqlUserRow> = session.query_with_params(MYSQL, (name,)).await.map_err(unsent)?;
+            let rows: Vec<MySqlUserRow> = session.query_with_params(MYSQL, (name,)).await.map_err(read_fault)?;
             Ok(rows.into_iter().map(MySqlAccount::from).collect())
         }
     }
 }
 
 /// Splits accounts into the one for the declared host and the others.
-pub fn split_declared(mut all: Vec<MySqlAccount>, host: &str) -> (Option<MySqlAccount>, Vec<MySqlAccount>) {
-    let at = all.iter().position(|account| account.host.eq_ignore_ascii_case(host));
-    (at.map(|at| all.remove(at)), all)
+pub fn split_declared(mut accounts: Vec<MySqlAccount>, host: &str) -> (Option<MySqlAccount>, Vec<MySqlAccount>) {
+    let index = accounts.iter().position(|account| account.host.eq_ignore_ascii_case(host));
+    (index.map(|index| accounts.remove(index)), accounts)
 }
 
 /// A row of `mysql.user`: host, locked flag, TLS requirement, password lifetime, plugin, hash, previous password's
@@ -201,17 +201,17 @@ type MySqlUserRow =
 
 impl From<MySqlUserRow> for MySqlAccount {
     fn from(
-        (host, is_locked, tls, lifetime, plugin, hash, before, is_marked, refusals): MySqlUserRow,
+        (host, is_locked, tls, password_lifetime_days, plugin, hash, previous_hash, is_marked, max_failed_logins): MySqlUserRow,
     ) -> Self {
-        let second = before.map(|stored| AuthMethod::new(plugin.clone(), stored));
+        let second = previous_hash.map(|stored| AuthMethod::new(plugin.clone(), stored));
         Self {
             host,
             is_locked,
             is_retired: is_locked && is_marked,
             needs_tls: !tls.is_empty(),
             needs_certificate: !["", "ANY"].contains(&tls.as_str()),
-            password_lifetime_days: lifetime,
-            max_failed_logins: refusals.filter(|count| *count > 0),
+            password_lifetime_days,
+            max_failed_logins: max_failed_logins.filter(|count| *count > 0),
             methods: [AuthMethod::new(plugin, hash.unwrap_or_default())].into_iter().chain(second).collect(),
         }
     }
@@ -258,12 +258,12 @@ fn parse_global_priv(host: String, text: &str) -> Result<MySqlAccount, Fault> {
     if methods.is_empty() {
         methods.push(first);
     }
-    let is_ended = row.account_locked && methods.iter().any(AuthMethod::is_retired);
+    let is_retired = row.account_locked && methods.iter().any(AuthMethod::is_retired);
     methods.retain(AuthMethod::is_usable);
     Ok(MySqlAccount {
         host,
         is_locked: row.account_locked,
-        is_retired: is_ended,
+        is_retired,
         needs_tls: row.ssl_type > 0,
         needs_certificate: row.ssl_type > 1,
         password_lifetime_days: row.password_lifetime.filter(|days| *days >= 0),
@@ -277,7 +277,7 @@ mod tests {
     use super::*;
 
     /// As MariaDB 10.11 writes it for two passwords.
-    const TWO: &str = r#"{"access":0,"version_id":101119,"plugin":"mysql_native_password",
+    const TWO_PASSWORDS: &str = r#"{"access":0,"version_id":101119,"plugin":"mysql_native_password",
         "authentication_string":"*0F9CE6C4B9C3AA1B7AAD7D7C4C1D1B8A4E3D7B7F","password_last_changed":1797777602,
         "auth_or":[{},{"plugin":"ed25519","authentication_string":"abc"}],"password_lifetime":-1}"#;
 
@@ -287,14 +287,14 @@ mod tests {
     }
 
     /// Returns which of the passwords `1`, `2` and `3` the methods accept.
-    fn opened(methods: Vec<AuthMethod>) -> Vec<&'static str> {
+    fn accepted_passwords(methods: Vec<AuthMethod>) -> Vec<&'static str> {
         let account = MySqlAccount { methods, ..MySqlAccount::default() };
         ["1", "2", "3"].into_iter().filter(|password| account.accepts(password) == Some(true)).collect()
     }
 
     #[test]
     fn all_methods_of_an_account_are_read() {
-        let two = parse_global_priv("%".into(), TWO).unwrap();
+        let two = parse_global_priv("%".into(), TWO_PASSWORDS).unwrap();
         let clauses: Vec<String> = two.methods.iter().map(AuthMethod::to_clause).collect();
         assert_eq!(
             clauses,
@@ -304,10 +304,10 @@ mod tests {
             ]
         );
         assert_eq!((two.password_lifetime_days, two.is_locked, two.needs_tls), (None, false, false));
-        let ended =
+        let retired =
             r#"{"plugin":"mysql_native_password","authentication_string":"invalid","account_locked":true}"#;
-        let ended = parse_global_priv("%".into(), ended).unwrap();
-        assert!(ended.is_retired && ended.is_locked && ended.methods.is_empty());
+        let retired = parse_global_priv("%".into(), retired).unwrap();
+        assert!(retired.is_retired && retired.is_locked && retired.methods.is_empty());
         let new = parse_global_priv(
             "%".into(),
             r#"{"plugin":"","authentication_string":"","account_locked":true}"#,
@@ -321,21 +321,21 @@ mod tests {
     }
 
     #[test]
-    fn passwords_stay_beside_the_new_one_until_an_old_one_is_retired() {
+    fn existing_passwords_are_kept_until_one_is_retired() {
         let two = account(NATIVE, &["1", "2"]);
         let mut three = MySqlAccount { methods: two.methods_after_adding("3"), ..two };
-        assert_eq!(opened(three.methods.clone()), ["1", "2", "3"]);
+        assert_eq!(accepted_passwords(three.methods.clone()), ["1", "2", "3"]);
         assert_eq!(three.methods_after_adding("3"), three.methods, "repeated");
         assert_eq!(
-            opened(three.methods_after_removing("2", "3")),
+            accepted_passwords(three.methods_after_removing("2", "3")),
             ["3"],
             "the unrecorded password is removed too"
         );
-        assert_eq!(opened(three.methods_after_removing("3", "2")), ["1", "2"], "rolled back");
+        assert_eq!(accepted_passwords(three.methods_after_removing("3", "2")), ["1", "2"], "rolled back");
         three.is_locked = true;
-        assert_eq!(opened(three.methods_after_adding("3")), ["3"]);
+        assert_eq!(accepted_passwords(three.methods_after_adding("3")), ["3"]);
         assert_eq!(
-            opened(account(NATIVE, &["1"]).methods_after_removing("1", "2")),
+            accepted_passwords(account(NATIVE, &["1"]).methods_after_removing("1", "2")),
             ["2"],
             "the survivor is added"
         );
@@ -346,9 +346,9 @@ mod tests {
         for plugin in ["ed25519", "parsec"] {
             let one = account(plugin, &["1"]);
             let next = MySqlAccount { methods: one.methods_after_adding("2"), ..one };
-            assert_eq!((next.plugin(), opened(next.methods.clone())), (plugin, vec!["2"]));
+            assert_eq!((next.plugin(), accepted_passwords(next.methods.clone())), (plugin, vec!["2"]));
             assert_eq!(next.methods_after_removing("1", "2"), next.methods);
-            assert_eq!(opened(next.methods_after_removing("2", "1")), ["1"], "rolled back");
+            assert_eq!(accepted_passwords(next.methods_after_removing("2", "1")), ["1"], "rolled back");
         }
     }
 

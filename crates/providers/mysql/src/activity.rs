@@ -39,17 +39,17 @@ pub async fn terminate_sessions(session: &mut MySqlSession, username: &str) -> R
             .await
             .map_err(|error| errors::classify_read_error(&error))?;
         // The server's comparison ignores case, but user names are case-sensitive.
-        let mut waiting = false;
+        let mut has_sessions = false;
         for (id, user) in open {
             if user == username {
                 kill_session(session, id).await?;
                 terminated.insert(id);
-                waiting = true;
+                has_sessions = true;
             }
             // It may have read its password before that was retired, so wait until it has authenticated.
-            waiting |= user == UNAUTHENTICATED_USER;
+            has_sessions |= user == UNAUTHENTICATED_USER;
         }
-        empty_polls = if waiting { 0 } else { empty_polls + 1 };
+        empty_polls = if has_sessions { 0 } else { empty_polls + 1 };
         if empty_polls < REQUIRED_EMPTY_POLLS {
             sleep(POLL_INTERVAL).await;
         }
@@ -77,43 +77,43 @@ async fn kill_session(session: &mut MySqlSession, id: u64) -> Result<(), Fault> 
     }
 }
 
-/// Counts by address the user's sessions that were opened or active in the last `elapsed` seconds. Samples for one
+/// Counts by address the user's sessions that were opened or active in the last `elapsed_secs` seconds. Samples for one
 /// second to catch short sessions.
 pub async fn recent_clients(
     session: &mut MySqlSession,
     username: &str,
-    elapsed: u64,
+    elapsed_secs: u64,
 ) -> Result<SessionsByAddress, Fault> {
     const OPEN: &str = "SELECT ID, USER, HOST, COMMAND = 'Sleep', CAST(TIME AS SIGNED) FROM information_schema.PROCESSLIST \
         WHERE USER = ?";
-    let end = Instant::now() + SAMPLE_DURATION;
+    let deadline = Instant::now() + SAMPLE_DURATION;
     let initial_counts = connection_counts(session, username).await?;
-    let mut before = None;
+    let mut initial_max_id = None;
     let mut seen = BTreeMap::<String, BTreeSet<u64>>::new();
     loop {
         let open: Vec<(u64, String, String, bool, i64)> = session
             .query_with_params(OPEN, (username,))
             .await
             .map_err(|error| errors::classify_read_error(&error))?;
-        let newest = *before.get_or_insert_with(|| open.iter().map(|row| row.0).max().unwrap_or_default());
+        let max_id = *initial_max_id.get_or_insert_with(|| open.iter().map(|row| row.0).max().unwrap_or_default());
         for (id, user, client, is_idle, seconds) in open {
             let is_recent =
-                !is_idle || id > newest || u64::try_from(seconds).is_ok_and(|idle| idle < elapsed);
+                !is_idle || id > max_id || u64::try_from(seconds).is_ok_and(|idle| idle < elapsed_secs);
             if user == username && is_recent {
                 seen.entry(strip_port(&client).to_owned()).or_default().insert(id);
             }
         }
-        if Instant::now() >= end {
+        if Instant::now() >= deadline {
             break;
         }
         sleep(POLL_INTERVAL).await;
     }
     let mut clients: SessionsByAddress = seen.into_iter().map(|(host, ids)| (host, ids.len())).collect();
     for (host, count) in connection_counts(session, username).await? {
-        let more = count.saturating_sub(initial_counts.get(&host).copied().unwrap_or_default());
-        if more > 0 {
+        let new_connections = count.saturating_sub(initial_counts.get(&host).copied().unwrap_or_default());
+        if new_connections > 0 {
             let seen = clients.entry(host).or_default();
-            *seen = more.max(*seen);
+            *seen = new_connections.max(*seen);
         }
     }
     Ok(clients)
@@ -122,8 +122,8 @@ pub async fn recent_clients(
 /// Returns how many connections a user has opened from each address since the server began to count. Empty if the
 /// server does not count them or denies access.
 async fn connection_counts(session: &mut MySqlSession, username: &str) -> Result<SessionsByAddress, Fault> {
-    const COUNTED: &str = "SELECT HOST, TOTAL_CONNECTIONS FROM performance_schema.accounts WHERE USER = ?";
-    match session.query_with_params::<(String, usize)>(COUNTED, (username,)).await {
+    const QUERY: &str = "SELECT HOST, TOTAL_CONNECTIONS FROM performance_schema.accounts WHERE USER = ?";
+    match session.query_with_params::<(String, usize)>(QUERY, (username,)).await {
         Ok(rows) => Ok(rows.into_iter().collect()),
         Err(error @ Error::Server(_)) if !errors::ends_session(&error) => Ok(SessionsByAddress::new()),
         Err(error) => Err(errors::classify_read_error(&error)),

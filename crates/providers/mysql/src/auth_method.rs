@@ -133,15 +133,15 @@ fn parsec_hash(password: &str) -> String {
 /// The stored value has three colon-separated parts: `P` with the number of times that the rounds are doubled, the
 /// salt and the public key.
 fn parsec_accepts(stored: &str, password: &str) -> Option<bool> {
-    let (doubled, rest) = stored.strip_prefix('P')?.split_once(':')?;
+    let (doublings, rest) = stored.strip_prefix('P')?.split_once(':')?;
     let (salt, key) = rest.split_once(':')?;
     let salt = BASE64.decode(salt.trim_end_matches('=')).ok()?;
-    Some(parsec_key(password, &salt, doubled.parse().ok()?)? == key.trim_end_matches('='))
+    Some(parsec_key(password, &salt, doublings.parse().ok()?)? == key.trim_end_matches('='))
 }
 
-fn parsec_key(password: &str, salt: &[u8], doubled: u32) -> Option<String> {
+fn parsec_key(password: &str, salt: &[u8], doublings: u32) -> Option<String> {
     // More rounds would take longer than a login may.
-    let rounds = (doubled < 10).then(|| NonZero::new(1024 << doubled)).flatten()?;
+    let rounds = (doublings < 10).then(|| NonZero::new(1024 << doublings)).flatten()?;
     let mut seed = Zeroizing::new([0; 32]);
     pbkdf2::derive(pbkdf2::PBKDF2_HMAC_SHA512, rounds, salt, password.as_bytes(), &mut *seed);
     let pair = Ed25519KeyPair::from_seed_unchecked(&*seed).ok()?;

@@ -176,8 +176,8 @@ mod tests {
         assert!(matches!(classify_login_error(&server(1045)), Probe::Refused(_)));
         assert!(matches!(classify_login_error(&server(4151)), Probe::Refused(_)));
         assert!(matches!(classify_login_error(&server(1203)), Probe::Admitted(_)));
-        for unread in [1040, 1130, 3955, 4150] {
-            assert!(matches!(classify_login_error(&server(unread)), Probe::Unknown(_)), "{unread}");
+        for code in [1040, 1130, 3955, 4150] {
+            assert!(matches!(classify_login_error(&server(code)), Probe::Unknown(_)), "{code}");
         }
     }
 

@@ -33,12 +33,12 @@ impl GrantSet {
         let mut set = Self::default();
         for line in lines {
             if let Some((revoked, _)) =
-                line.strip_prefix("REVOKE ").and_then(|it| split_unquoted(it, " FROM "))
+                line.strip_prefix("REVOKE ").and_then(|rest| split_unquoted(rest, " FROM "))
             {
                 set.revoked.extend(parse_privileges(revoked).into_iter().flatten());
             }
             let Some((granted, grantee)) =
-                line.strip_prefix("GRANT ").and_then(|it| split_unquoted(it, " TO "))
+                line.strip_prefix("GRANT ").and_then(|rest| split_unquoted(rest, " TO "))
             else {
                 continue;
             };
@@ -49,7 +49,7 @@ impl GrantSet {
                 continue;
             };
             let is_grantable = has_option(" GRANT OPTION");
-            for privilege in privileges.into_iter().filter(|it| it.name != USAGE || is_grantable) {
+            for privilege in privileges.into_iter().filter(|privilege| privilege.name != USAGE || is_grantable) {
                 *set.privileges.entry(privilege).or_default() |= is_grantable;
             }
         }
@@ -58,9 +58,9 @@ impl GrantSet {
 
     /// Whether the set has the privilege on exactly this object.
     pub fn has(&self, object: &str, name: &str, with_grant_option: bool) -> bool {
-        self.privileges.iter().any(|(own, is_grantable)| {
-            own.object == object
-                && (own.name == name || own.name == ALL_PRIVILEGES || name == USAGE)
+        self.privileges.iter().any(|(granted, is_grantable)| {
+            granted.object == object
+                && (granted.name == name || granted.name == ALL_PRIVILEGES || name == USAGE)
                 && (*is_grantable || !with_grant_option)
         })
     }
@@ -69,22 +69,22 @@ impl GrantSet {
     pub fn can_grant(&self, ObjectPrivilege { object, name }: &ObjectPrivilege) -> bool {
         let is_in_scope =
             |scope: &str| scope == GLOBAL_SCOPE || scope == object || is_database_of(scope, object);
-        let held: Vec<_> = self.privileges.iter().filter(|(own, _)| is_in_scope(&own.object)).collect();
-        let holds = |name: &str| held.iter().any(|(own, _)| own.name == name);
+        let in_scope: Vec<_> = self.privileges.iter().filter(|(granted, _)| is_in_scope(&granted.object)).collect();
+        let has_privilege = |name: &str| in_scope.iter().any(|(granted, _)| granted.name == name);
         let on_all_columns = name.split(" (").next().unwrap_or(name);
-        let is_held = match on_all_columns {
+        let is_granted = match on_all_columns {
             USAGE => true,
-            "PROXY" => holds(name),
+            "PROXY" => has_privilege(name),
             ALL_PRIVILEGES => {
-                holds(ALL_PRIVILEGES) || (object != GLOBAL_SCOPE && ALL_ON_DATABASE.split(',').all(holds))
+                has_privilege(ALL_PRIVILEGES) || (object != GLOBAL_SCOPE && ALL_ON_DATABASE.split(',').all(has_privilege))
             }
-            _ => holds(ALL_PRIVILEGES) || holds(name) || holds(on_all_columns),
+            _ => has_privilege(ALL_PRIVILEGES) || has_privilege(name) || has_privilege(on_all_columns),
         };
-        is_held && held.iter().any(|(_, is_grantable)| **is_grantable)
+        is_granted && in_scope.iter().any(|(_, is_grantable)| **is_grantable)
     }
 
     pub fn can_grant_role(&self, role: &str) -> bool {
-        let is_role_admin = self.privileges.keys().any(|own| own.name == "ROLE_ADMIN");
+        let is_role_admin = self.privileges.keys().any(|granted| granted.name == "ROLE_ADMIN");
         is_role_admin || self.roles.get(role) == Some(&true)
     }
 }
@@ -103,7 +103,7 @@ fn is_database_of(scope: &str, object: &str) -> bool {
 /// Splits ``SELECT (`a`, `b`), INSERT ON object`` by privilege and column. `None` if it is a list of roles.
 fn parse_privileges(text: &str) -> Option<Vec<ObjectPrivilege>> {
     let (names, object) = split_unquoted(text, " ON ")?;
-    let by_column = |name: &str| match name.strip_suffix(')').and_then(|it| it.split_once(" (")) {
+    let by_column = |name: &str| match name.strip_suffix(')').and_then(|rest| rest.split_once(" (")) {
         Some((verb, columns)) => {
             split_list(columns).iter().map(|column| format!("{verb} ({column})")).collect()
         }
@@ -126,13 +126,13 @@ fn split_list(mut text: &str) -> Vec<&str> {
 /// Splits at the first `separator` outside quotes and parentheses.
 fn split_unquoted<'a>(text: &'a str, separator: &str) -> Option<(&'a str, &'a str)> {
     let (mut quote, mut is_in_parentheses) = (None, false);
-    for (at, character) in text.char_indices() {
+    for (index, character) in text.char_indices() {
         match (quote, character) {
             (Some(open), _) => quote = quote.filter(|_| character != open),
             (None, '`' | '\'') => quote = Some(character),
             (None, '(' | ')') => is_in_parentheses = character == '(',
-            (None, _) if !is_in_parentheses && text[at..].starts_with(separator) => {
-                return Some((&text[..at], &text[at + separator.len()..]));
+            (None, _) if !is_in_parentheses && text[index..].starts_with(separator) => {
+                return Some((&text[..index], &text[index + separator.len()..]));
             }
             (None, _) => {}
         }

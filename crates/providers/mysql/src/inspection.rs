@@ -18,8 +18,8 @@ use crate::{
 impl MySqlProvider {
     pub(super) async fn list_all_sessions(&self) -> Result<Vec<watch::TargetSession>, Fault> {
         let discovered = self.discover_members().await?.endpoints;
-        let all = self.connector.servers().iter().chain(&discovered);
-        merge_server_lists(join_all(all.map(|server| self.sessions_at(server))).await)
+        let servers = self.connector.servers().iter().chain(&discovered);
+        merge_server_lists(join_all(servers.map(|server| self.sessions_at(server))).await)
     }
 
     async fn sessions_at(&self, server: &Endpoint) -> Result<Vec<watch::TargetSession>, Fault> {
@@ -86,22 +86,22 @@ fn parse_granted_roles(line: &str) -> Vec<String> {
 
 /// Splits a line of `SHOW GRANTS` into single rights, so that revoking one does not make the others look new.
 fn parse_rights(line: &str, account: &str) -> Vec<String> {
-    let given = parse_granted_roles(line);
-    if !given.is_empty() {
-        return given.iter().map(|role| format!("role {role}")).collect();
+    let roles = parse_granted_roles(line);
+    if !roles.is_empty() {
+        return roles.iter().map(|role| format!("role {role}")).collect();
     }
     let (before, after) = split_grant_line(line, &format!(" TO {account}"));
     // Skips the lines of other accounts, which are read when those accounts are queried.
-    let own = before.strip_prefix("GRANT ").filter(|_| before != line);
-    let Some((privileges, object)) = own.and_then(|it| it.split_once(" ON ")) else { return Vec::new() };
+    let grant = before.strip_prefix("GRANT ").filter(|_| before != line);
+    let Some((privileges, object)) = grant.and_then(|text| text.split_once(" ON ")) else { return Vec::new() };
     let mut is_in_list = false;
-    let each = privileges.split(|c| {
+    let names = privileges.split(|c| {
         is_in_list = c == '(' || is_in_list && c != ')';
         c == ',' && !is_in_list
     });
-    let each = each.map(str::trim).chain(after.contains("GRANT OPTION").then_some("GRANT OPTION"));
+    let names = names.map(str::trim).chain(after.contains("GRANT OPTION").then_some("GRANT OPTION"));
     // `USAGE` stands for the account itself, and the server omits it if the account has other privileges.
-    let rights = each.filter(|it| *it != "USAGE").map(|it| format!("{it} on {object} for {account}"));
+    let rights = names.filter(|name| *name != "USAGE").map(|name| format!("{name} on {object} for {account}"));
     rights.chain([format!("account {account}")]).collect()
 }
 
@@ -113,7 +113,7 @@ mod tests {
     fn grants_are_read_right_by_right_and_without_the_password() {
         let line = "GRANT SELECT (`a`, `b`), INSERT ON `s`.`t` TO `u`@`%` IDENTIFIED BY PASSWORD '*9F' WITH GRANT OPTION";
         let rights =
-            ["SELECT (`a`, `b`)", "INSERT", "GRANT OPTION"].map(|it| format!("{it} on `s`.`t` for `u`@`%`"));
+            ["SELECT (`a`, `b`)", "INSERT", "GRANT OPTION"].map(|name| format!("{name} on `s`.`t` for `u`@`%`"));
         assert_eq!(parse_rights(line, "`u`@`%`")[..3], rights);
         assert_eq!(parse_rights(line, "`other`@`%`"), [""; 0]);
         assert_eq!(

@@ -163,33 +163,33 @@ impl MySqlProvider {
 
     async fn user_manager(&self) -> Result<UserManager<'_>, Fault> {
         let mut session = self.admin_session().await?;
-        let facts = accounts::read_server_info(&mut session).await?;
+        let server_info = accounts::read_server_info(&mut session).await?;
         let is_private = self.connector.settings().network.is_private();
-        Ok(UserManager { session, server_info: facts, host: self.user_host(), is_private })
+        Ok(UserManager { session, server_info, host: self.user_host(), is_private })
     }
 
     async fn run_checks(&self, requirements: Requirements<'_>) -> Result<PreflightReport, Fault> {
         let mut session = self.admin_session().await?;
         let admin = preflight::read_admin_info(&mut session).await?;
-        let mut survey = PreflightReport { issues: admin.check_privileges(), ..PreflightReport::default() };
+        let mut report = PreflightReport { issues: admin.check_privileges(), ..PreflightReport::default() };
         if !admin.can_read_accounts() {
-            return Ok(survey);
+            return Ok(report);
         }
         if let Some(strategy) = requirements.strategy {
             check_strategy(strategy).map_err(Fault::permanent)?;
             if let Strategy::AlternatingUsers { usernames: [first, second] } = strategy {
                 let host = self.user_host();
-                survey.comparison =
+                report.comparison =
                     second_user::compare(&mut session, &admin, [first, second], host, requirements.current)
                         .await?;
             }
-            self.check_users(&mut session, &admin, strategy, requirements, &mut survey).await?;
-            survey.issues.extend(survey.comparison.to_issues(self.connector.settings().manages_second_user));
+            self.check_users(&mut session, &admin, strategy, requirements, &mut report).await?;
+            report.issues.extend(report.comparison.to_issues(self.connector.settings().manages_second_user));
         }
         for role in requirements.break_glass_roles {
-            survey.issues.extend(preflight::check_break_glass_role(&mut session, &admin, role).await?);
+            report.issues.extend(preflight::check_break_glass_role(&mut session, &admin, role).await?);
         }
-        Ok(survey)
+        Ok(report)
     }
 
     async fn check_users(
@@ -198,7 +198,7 @@ impl MySqlProvider {
         admin: &preflight::AdminInfo,
         strategy: &Strategy,
         requirements: Requirements<'_>,
-        PreflightReport { issues: found, live_users: live, comparison }: &mut PreflightReport,
+        PreflightReport { issues, live_users, comparison }: &mut PreflightReport,
     ) -> Result<(), Fault> {
         let network = &self.connector.settings().network;
         let connection = ConnectionSecurity {
@@ -207,21 +207,21 @@ impl MySqlProvider {
         };
         let (host, server_info) = (self.user_host(), &admin.server_info);
         let overlaps = matches!(strategy, Strategy::Overlapping { .. });
-        found.extend(preflight::check_password_policy(server_info, overlaps, network.is_private()));
+        issues.extend(preflight::check_password_policy(server_info, overlaps, network.is_private()));
         for name in strategy.usernames() {
             if name == self.admin.principal && !requirements.is_own_login {
                 return Err(Fault::permanent(format!(
                     "`{name}` is the administrative user and cannot revoke its own login"
                 )));
             }
-            let all = accounts::read_accounts(session, server_info.dialect, name).await?;
-            let (account, others) = accounts::split_declared(all, host);
+            let user_accounts = accounts::read_accounts(session, server_info.dialect, name).await?;
+            let (account, others) = accounts::split_declared(user_accounts, host);
             let current =
                 requirements.current.filter(|current| current.principal == name).map(Login::password);
             // The comparison reports a missing second user, with everything that it needs.
             if account.is_some() || comparison.is_equal() {
-                found.extend(preflight::check_account(name, host, account.as_ref(), connection));
-                found.extend(preflight::check_other_accounts(
+                issues.extend(preflight::check_account(name, host, account.as_ref(), connection));
+                issues.extend(preflight::check_other_accounts(
                     name,
                     account.as_ref(),
                     &others,
@@ -229,22 +229,22 @@ impl MySqlProvider {
                     &comparison.hosts,
                 ));
             }
-            found.extend(admin.check_replication_user(name));
+            issues.extend(admin.check_replication_user(name));
             if let Some(account) = account {
-                let together = others.iter().filter(|other| account.rotates_with(other, current));
-                found.extend(
+                let rotated_together = others.iter().filter(|other| account.rotates_with(other, current));
+                issues.extend(
                     std::iter::once(&account)
-                        .chain(together)
-                        .filter_map(|one| preflight::check_overlap(name, one, server_info, overlaps)),
+                        .chain(rotated_together)
+                        .filter_map(|account| preflight::check_overlap(name, account, server_info, overlaps)),
                 );
-                found.extend(preflight::check_lockout(name, &account, server_info, strategy));
-                found.extend(preflight::check_password_lifetime(
+                issues.extend(preflight::check_lockout(name, &account, server_info, strategy));
+                issues.extend(preflight::check_password_lifetime(
                     name,
                     &account,
                     server_info,
                     requirements.lifetime,
                 ));
-                live.extend((!account.is_locked).then(|| name.to_owned()));
+                live_users.extend((!account.is_locked).then(|| name.to_owned()));
             }
         }
         Ok(())
@@ -285,10 +285,10 @@ impl MySqlProvider {
 #[async_trait]
 impl Provider for MySqlProvider {
     async fn check(&self, requirements: Requirements<'_>) -> Result<Vec<PreflightIssue>, Fault> {
-        let PreflightReport { mut issues, live_users: live, .. } = self.run_checks(requirements).await?;
+        let PreflightReport { mut issues, live_users, .. } = self.run_checks(requirements).await?;
         issues.extend(self.hidden_sessions().await?.map(PreflightIssue::notice));
         issues.extend(self.connector.settings().network.tls.unverified_notice());
-        for name in live {
+        for name in live_users {
             match self.check_wrong_password_refused(&name, requirements).await {
                 Err(fault) if fault.class == FailureClass::Permanent => {
                     issues.push(PreflightIssue { fix: None, ..PreflightIssue::missing(fault.message, "") });
@@ -300,10 +300,10 @@ impl Provider for MySqlProvider {
     }
 
     async fn preflight(&self, requirements: Requirements<'_>) -> Result<(), Fault> {
-        let PreflightReport { issues: obstacles, live_users: live, comparison } =
+        let PreflightReport { issues, live_users, comparison } =
             self.run_checks(requirements).await?;
-        fail_if_blocking(&obstacles)?;
-        for name in live {
+        fail_if_blocking(&issues)?;
+        for name in live_users {
             self.check_wrong_password_refused(&name, requirements).await?;
         }
         if comparison.is_equal() {
@@ -381,10 +381,10 @@ impl Topology for MySqlProvider {
 
 #[async_trait]
 impl TemporaryUsers for MySqlProvider {
-    async fn check_permissions(&self, may: &LeasePermissions) -> Result<Vec<PreflightIssue>, Fault> {
-        let grants = match TableGrant::from_permissions(may) {
+    async fn check_permissions(&self, permissions: &LeasePermissions) -> Result<Vec<PreflightIssue>, Fault> {
+        let grants = match TableGrant::from_permissions(permissions) {
             Ok(grants) => grants,
-            Err(refused) => return Ok(refused),
+            Err(issues) => return Ok(issues),
         };
         let mut session = self.admin_session().await?;
         let admin = preflight::read_admin_info(&mut session).await?;
@@ -404,22 +404,22 @@ impl TemporaryUsers for MySqlProvider {
         let is_global = |right: &String| {
             let (privilege, object) = right.split_once(" on ").unwrap_or_default();
             ON_DATA.contains(&privilege)
-                && ["*.* ", "`%`.* ", "`mysql`."].iter().any(|it| object.starts_with(it))
+                && ["*.* ", "`%`.* ", "`mysql`."].iter().any(|scope| object.starts_with(scope))
         };
         Ok(self.list_rights(&[role.to_owned()].into()).await?.into_values().flatten().find(is_global))
     }
 
     async fn install_user(&self, temporary: &TemporaryUser) -> Result<String, Fault> {
-        if let Some(may) = &temporary.may {
-            fail_if_blocking(&self.check_permissions(may).await?)?;
+        if let Some(permissions) = &temporary.may {
+            fail_if_blocking(&self.check_permissions(permissions).await?)?;
             let grants =
-                TableGrant::from_permissions(may).expect("`check_permissions` has validated the grants");
+                TableGrant::from_permissions(permissions).expect("`check_permissions` has validated the grants");
             return self.user_manager().await?.install_with_grants(temporary, &grants).await;
         }
         let roles = std::slice::from_ref(&temporary.role);
-        let survey =
+        let report =
             self.run_checks(Requirements { break_glass_roles: roles, ..Requirements::default() }).await?;
-        fail_if_blocking(&survey.issues)?;
+        fail_if_blocking(&report.issues)?;
         let mut users = self.user_manager().await?;
         let note = users.install_temporary(temporary).await?;
         if users.server_info.dialect == Dialect::MariaDb {

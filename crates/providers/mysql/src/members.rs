@@ -44,7 +44,7 @@ impl DiscoveredMembers {
         let servers = match self.unlocated_count {
             0 => return None,
             1 => "1 other server replicates from this one or is in a cluster with it".to_owned(),
-            many => format!("{many} other servers replicate from this one or are in a cluster with it"),
+            count => format!("{count} other servers replicate from this one or are in a cluster with it"),
         };
         Some(format!(
             "{servers}, and it does not report their addresses: sessions there are not terminated unless `endpoints` lists them"
@@ -59,13 +59,13 @@ pub async fn discover(
     settings: &MySqlSettings,
 ) -> Result<DiscoveredMembers, Fault> {
     let port = settings.network.servers[0].port;
-    let mut all = galera_members(session, port).await?;
+    let mut discovered = galera_members(session, port).await?;
     if dialect == Dialect::MySql {
-        add_group_members(session, &mut all).await?;
-        add_aurora_readers(session, settings, &mut all).await?;
+        add_group_members(session, &mut discovered).await?;
+        add_aurora_readers(session, settings, &mut discovered).await?;
     }
-    add_replicas(session, dialect, settings, &mut all).await?;
-    Ok(remove_declared(all, &settings.network.servers).await)
+    add_replicas(session, dialect, settings, &mut discovered).await?;
+    Ok(remove_declared(discovered, &settings.network.servers).await)
 }
 
 /// Whether this server is a cluster member that accepts writes and replicates them to the others.
@@ -89,33 +89,33 @@ pub async fn is_delayed(session: &mut MySqlSession) -> Result<bool, Fault> {
         none_if_rejected(session.query("SHOW REPLICA STATUS").await)?.unwrap_or_default();
     Ok(channels
         .iter()
-        .any(|row| row.get_opt::<u64, _>("SQL_Delay").and_then(Result::ok).is_some_and(|it| it > 0)))
+        .any(|row| row.get_opt::<u64, _>("SQL_Delay").and_then(Result::ok).is_some_and(|delay| delay > 0)))
 }
 
 /// Removes the declared servers, even if they are reported under another name.
-async fn remove_declared(all: DiscoveredMembers, servers: &[Endpoint]) -> DiscoveredMembers {
-    let declared = servers.len() - 1;
-    let total = all.endpoints.len() + all.unlocated_count;
-    if total <= declared {
+async fn remove_declared(discovered: DiscoveredMembers, servers: &[Endpoint]) -> DiscoveredMembers {
+    let declared_count = servers.len() - 1;
+    let total = discovered.endpoints.len() + discovered.unlocated_count;
+    if total <= declared_count {
         return DiscoveredMembers::default();
     }
     let mut known = BTreeSet::new();
     for server in servers {
         known.extend(resolve_addresses(server).await);
     }
-    let mut found = Vec::new();
-    for server in all.endpoints {
+    let mut undeclared = Vec::new();
+    for server in discovered.endpoints {
         if !servers.contains(&server) && known.is_disjoint(&resolve_addresses(&server).await) {
-            found.push(server);
+            undeclared.push(server);
         }
     }
-    let nameless = (total - declared).saturating_sub(found.len());
-    DiscoveredMembers { endpoints: found, unlocated_count: nameless }
+    let unlocated_count = (total - declared_count).saturating_sub(undeclared.len());
+    DiscoveredMembers { endpoints: undeclared, unlocated_count }
 }
 
 async fn resolve_addresses(server: &Endpoint) -> BTreeSet<std::net::SocketAddr> {
-    let found = timeout(LOOKUP_TIMEOUT, lookup_host((server.host.as_str(), server.port))).await;
-    found.ok().and_then(Result::ok).map(Iterator::collect).unwrap_or_default()
+    let addresses = timeout(LOOKUP_TIMEOUT, lookup_host((server.host.as_str(), server.port))).await;
+    addresses.ok().and_then(Result::ok).map(Iterator::collect).unwrap_or_default()
 }
 
 /// The members of a Galera cluster.
@@ -128,9 +128,9 @@ async fn galera_members(session: &mut MySqlSession, port: u16) -> Result<Discove
     if size < 2 {
         return Ok(members);
     }
-    let own = read_variable(session, OWN).await?.unwrap_or_default();
+    let own_uuid = read_variable(session, OWN).await?.unwrap_or_default();
     let others: Vec<String> =
-        none_if_rejected(session.query_with_params(OTHERS, (own,)).await)?.unwrap_or_default();
+        none_if_rejected(session.query_with_params(OTHERS, (own_uuid,)).await)?.unwrap_or_default();
     others.iter().for_each(|text| members.add(parse_member_address(text, port)));
     members.unlocated_count += (size - 1).saturating_sub(others.len());
     Ok(members)
@@ -255,16 +255,16 @@ mod tests {
 
     #[tokio::test]
     async fn servers_that_are_declared_are_not_found_again() {
-        let all = DiscoveredMembers {
+        let discovered = DiscoveredMembers {
             endpoints: vec![server("127.0.0.1", 3307), server("127.0.0.1", 3308)],
             unlocated_count: 0,
         };
         let primary = server("localhost", 3306);
-        let one = remove_declared(all.clone(), &[primary.clone(), server("localhost", 3307)]).await;
+        let one = remove_declared(discovered.clone(), &[primary.clone(), server("localhost", 3307)]).await;
         assert_eq!(one, DiscoveredMembers { endpoints: vec![server("127.0.0.1", 3308)], unlocated_count: 0 });
         let both = [primary, server("proxy-a", 1), server("proxy-b", 1)];
         assert_eq!(
-            remove_declared(all, &both).await,
+            remove_declared(discovered, &both).await,
             DiscoveredMembers::default(),
             "declared under other names"
         );

@@ -46,24 +46,24 @@ pub struct TableGrant<'a> {
 
 impl<'a> TableGrant<'a> {
     /// Returns the grants for `may`, or the reasons why no server can give them.
-    pub fn from_permissions(may: &'a LeasePermissions) -> Result<Vec<Self>, Vec<PreflightIssue>> {
-        let (mut grants, mut refused) = (Vec::new(), Vec::new());
-        for object in may.read.union(&may.write) {
-            match Self::new(may, object) {
+    pub fn from_permissions(permissions: &'a LeasePermissions) -> Result<Vec<Self>, Vec<PreflightIssue>> {
+        let (mut grants, mut issues) = (Vec::new(), Vec::new());
+        for object in permissions.read.union(&permissions.write) {
+            match Self::new(permissions, object) {
                 Ok(grant) => grants.push(grant),
-                Err(error) => refused.push(PreflightIssue::refused(error)),
+                Err(error) => issues.push(PreflightIssue::refused(error)),
             }
         }
-        refused.extend(may.rows.keys().map(|object| {
+        issues.extend(permissions.rows.keys().map(|object| {
             PreflightIssue::refused(format!(
                 "MariaDB and MySQL cannot limit the `rows` of `{object}`: create a view of these rows `WITH CHECK OPTION`, and name \
                  the view instead"
             ))
         }));
-        if refused.is_empty() { Ok(grants) } else { Err(refused) }
+        if issues.is_empty() { Ok(grants) } else { Err(issues) }
     }
 
-    fn new(may: &'a LeasePermissions, object: &'a str) -> Result<Self, TableGrantError> {
+    fn new(permissions: &'a LeasePermissions, object: &'a str) -> Result<Self, TableGrantError> {
         let parts = object
             .split_once('.')
             .filter(|(database, table)| is_valid_name(database) && is_valid_name(table));
@@ -72,23 +72,23 @@ impl<'a> TableGrant<'a> {
         if SYSTEM_DATABASES.contains(&database.to_lowercase().as_str()) {
             return Err(TableGrantError::SystemTable { object: object.to_owned() });
         }
-        let limit = may.columns.get(object);
-        if limit.is_some_and(|columns| columns.is_empty() || !columns.iter().all(|it| is_valid_name(it))) {
+        let column_limit = permissions.columns.get(object);
+        if column_limit.is_some_and(|columns| columns.is_empty() || !columns.iter().all(|column| is_valid_name(column))) {
             return Err(TableGrantError::InvalidColumns { object: object.to_owned() });
         }
-        let (reads, writes) = (may.read.contains(object), may.write.contains(object));
+        let (reads, writes) = (permissions.read.contains(object), permissions.write.contains(object));
         // Deleting a row would change the other columns too.
         let verbs = [
             ("SELECT", reads),
             ("INSERT", writes),
             ("UPDATE", writes),
-            ("DELETE", writes && limit.is_none()),
+            ("DELETE", writes && column_limit.is_none()),
         ];
         Ok(Self {
             database,
             table,
             verbs: verbs.into_iter().filter_map(|(verb, is_given)| is_given.then_some(verb)).collect(),
-            columns: limit.into_iter().flatten().map(String::as_str).collect(),
+            columns: column_limit.into_iter().flatten().map(String::as_str).collect(),
         })
     }
 
@@ -101,8 +101,8 @@ impl<'a> TableGrant<'a> {
 
     pub fn privileges(&self) -> Vec<DataPrivilege> {
         let columns = if self.columns.is_empty() { &[""][..] } else { &self.columns };
-        let of = |verb| columns.iter().map(move |it| DataPrivilege::new(self.database, self.table, it, verb));
-        self.verbs.iter().copied().flat_map(of).collect()
+        let for_verb = |verb| columns.iter().map(move |column| DataPrivilege::new(self.database, self.table, column, verb));
+        self.verbs.iter().copied().flat_map(for_verb).collect()
     }
 
     fn qualified_name(&self) -> String {
@@ -124,11 +124,11 @@ pub async fn check_grants(
     grants: &[TableGrant<'_>],
 ) -> Result<Vec<PreflightIssue>, Fault> {
     let dialect = admin.server_info.dialect;
-    let held = privileges::effective_privileges(session, dialect, vec![admin.account_id.clone()]).await?;
+    let admin_privileges = privileges::effective_privileges(session, dialect, vec![admin.account_id.clone()]).await?;
     let account = quote_account(&admin.account_id.0, &admin.account_id.1);
     let mut issues = check_public_privileges(session, dialect, grants).await?;
     for grant in grants {
-        if can_grant(session, &held, grant).await? {
+        if can_grant(session, &admin_privileges, grant).await? {
             issues.extend(check_table(session, grant, &account).await?);
         } else {
             let name = grant.qualified_name();
@@ -150,11 +150,11 @@ pub fn check_default_database(database: Option<&str>, grants: &[TableGrant<'_>])
 
 async fn can_grant(
     session: &mut MySqlSession,
-    held: &BTreeSet<DataPrivilege>,
+    admin_privileges: &BTreeSet<DataPrivilege>,
     grant: &TableGrant<'_>,
 ) -> Result<bool, Fault> {
     let patterns: BTreeSet<&str> =
-        held.iter().filter(|it| it.table.is_empty()).map(|it| it.database.as_str()).collect();
+        admin_privileges.iter().filter(|privilege| privilege.table.is_empty()).map(|privilege| privilege.database.as_str()).collect();
     let mut matching = BTreeSet::from([""]);
     for pattern in patterns {
         let query = format!("SELECT {} LIKE {}", quote_literal(grant.database), quote_literal(pattern));
@@ -162,11 +162,11 @@ async fn can_grant(
             matching.insert(pattern);
         }
     }
-    let covers = |it: &&DataPrivilege| match it.table.as_str() {
-        "" => matching.contains(it.database.as_str()),
-        table => it.database == grant.database && table == grant.table && it.column.is_empty(),
+    let covers = |privilege: &&DataPrivilege| match privilege.table.as_str() {
+        "" => matching.contains(privilege.database.as_str()),
+        table => privilege.database == grant.database && table == grant.table && privilege.column.is_empty(),
     };
-    let verbs: BTreeSet<&str> = held.iter().filter(covers).map(|it| it.verb.as_str()).collect();
+    let verbs: BTreeSet<&str> = admin_privileges.iter().filter(covers).map(|privilege| privilege.verb.as_str()).collect();
     Ok(verbs.contains("GRANT") && grant.verbs.iter().all(|verb| verbs.contains(verb)))
 }
 
@@ -180,17 +180,17 @@ async fn check_table(
     const COLUMNS: &str =
         "SELECT LOWER(COLUMN_NAME) FROM information_schema.COLUMNS WHERE TABLE_SCHEMA = ? AND TABLE_NAME = ?";
     let (name, table_key) = (grant.qualified_name(), (grant.database, grant.table));
-    let absent = |object: String| {
+    let missing_issue = |object: String| {
         let message = format!("there is no {object}: create it first, or correct `may`");
         Some(PreflightIssue { fix: None, ..PreflightIssue::missing(message, "") })
     };
     let types: Vec<String> = session.query_with_params(TYPE, table_key).await.map_err(read_fault)?;
     if types.is_empty() {
-        return Ok(absent(format!("table {name}")));
+        return Ok(missing_issue(format!("table {name}")));
     }
     let columns: Vec<String> = session.query_with_params(COLUMNS, table_key).await.map_err(read_fault)?;
-    if let Some(column) = grant.columns.iter().find(|it| !columns.contains(&it.to_lowercase())) {
-        return Ok(absent(format!("column {} in {name}", quote_identifier(column))));
+    if let Some(column) = grant.columns.iter().find(|column| !columns.contains(&column.to_lowercase())) {
+        return Ok(missing_issue(format!("column {} in {name}", quote_identifier(column))));
     }
     if types == ["VIEW"] { check_view(session, name, admin).await } else { Ok(None) }
 }
@@ -217,7 +217,7 @@ async fn check_view(
         // The server writes each table with its database, and both in backticks.
         let lower = text.to_lowercase();
         if lower.contains("load_file(")
-            || SYSTEM_DATABASES.iter().any(|it| lower.contains(&format!("`{it}`.")))
+            || SYSTEM_DATABASES.iter().any(|database| lower.contains(&format!("`{database}`.")))
         {
             return Ok(Some(PreflightIssue::refused(format!(
                 "the view {name} reads files or the server's own tables: name a view of your own tables"
@@ -283,22 +283,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_single_tables_outside_the_server_s_own_are_granted() {
+    fn patterns_and_system_tables_are_rejected() {
         for object in ["orders", "shop.*", "*.*", ".orders", "shop.a\nb", "mysql.user", "MySQL.db", "sys.x"] {
-            let may = LeasePermissions { read: [object.to_owned()].into(), ..LeasePermissions::default() };
-            assert!(TableGrant::from_permissions(&may).is_err(), "{object}");
+            let permissions = LeasePermissions { read: [object.to_owned()].into(), ..LeasePermissions::default() };
+            assert!(TableGrant::from_permissions(&permissions).is_err(), "{object}");
         }
     }
 
     #[test]
     fn names_are_quoted_and_a_column_limit_excludes_delete() {
         let object = "s.t` TO x; --".to_owned();
-        let mut may = LeasePermissions { write: [object.clone()].into(), ..LeasePermissions::default() };
-        let statement = |may: &LeasePermissions| TableGrant::from_permissions(may).unwrap()[0].statement("u");
-        assert_eq!(statement(&may), "GRANT INSERT, UPDATE, DELETE ON `s`.`t`` TO x; --` TO u");
-        may.columns.insert(object.clone(), ["a`".to_owned()].into());
-        assert_eq!(statement(&may), "GRANT INSERT (`a```), UPDATE (`a```) ON `s`.`t`` TO x; --` TO u");
-        may.columns.insert(object, BTreeSet::new());
-        assert!(TableGrant::from_permissions(&may).is_err(), "an empty list must not mean all columns");
+        let mut permissions = LeasePermissions { write: [object.clone()].into(), ..LeasePermissions::default() };
+        let statement = |permissions: &LeasePermissions| TableGrant::from_permissions(permissions).unwrap()[0].statement("u");
+        assert_eq!(statement(&permissions), "GRANT INSERT, UPDATE, DELETE ON `s`.`t`` TO x; --` TO u");
+        permissions.columns.insert(object.clone(), ["a`".to_owned()].into());
+        assert_eq!(statement(&permissions), "GRANT INSERT (`a```), UPDATE (`a```) ON `s`.`t`` TO x; --` TO u");
+        permissions.columns.insert(object, BTreeSet::new());
+        assert!(TableGrant::from_permissions(&permissions).is_err(), "an empty list must not mean all columns");
     }
 }

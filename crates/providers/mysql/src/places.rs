@@ -67,14 +67,14 @@ impl MySqlProvider {
 
     pub(super) async fn list_places(&self) -> Result<Vec<TargetPlace>, Fault> {
         let discovered = self.discover_members().await?.endpoints;
-        let all = self.connector.servers().iter().chain(&discovered);
-        Ok(join_all(all.map(|server| self.check_place(server))).await)
+        let servers = self.connector.servers().iter().chain(&discovered);
+        Ok(join_all(servers.map(|server| self.check_place(server))).await)
     }
 
     async fn check_place(&self, server: &Endpoint) -> TargetPlace {
-        let hindrance =
+        let reason =
             self.connector.open_admin_session(server, &self.admin).await.err().map(|fault| fault.message);
-        TargetPlace { name: server.to_string(), kind: PlaceKind::Server, hindrance }
+        TargetPlace { name: server.to_string(), kind: PlaceKind::Server, hindrance: reason }
     }
 
     async fn probe_at(&self, server: &Endpoint, login: &Login) -> (String, Probe) {
@@ -96,8 +96,8 @@ impl MySqlProvider {
     async fn probe_by_stored_hash(&self, server: &Endpoint, login: &Login) -> Result<Option<Probe>, Fault> {
         let mut session = self.connector.open_admin_session(server, &self.admin).await?;
         let dialect = accounts::read_server_info(&mut session).await?.dialect;
-        let all = accounts::read_accounts(&mut session, dialect, &login.principal).await?;
-        let Some(account) = accounts::split_declared(all, self.user_host()).0 else {
+        let user_accounts = accounts::read_accounts(&mut session, dialect, &login.principal).await?;
+        let Some(account) = accounts::split_declared(user_accounts, self.user_host()).0 else {
             return Ok(Some(Probe::Refused("there is no such account".into())));
         };
         let is_comparable = account.is_locked || account.accepts(login.password()).is_some();
@@ -137,12 +137,12 @@ impl MySqlProvider {
         let mut session = self.admin_session().await?;
         let dialect = accounts::read_server_info(&mut session).await?.dialect;
         let members = members::discover(&mut session, dialect, self.connector.settings()).await?;
-        let all = accounts::read_accounts(&mut session, dialect, &login.principal).await?;
-        let (declared, others) = accounts::split_declared(all, self.user_host());
+        let user_accounts = accounts::read_accounts(&mut session, dialect, &login.principal).await?;
+        let (declared, others) = accounts::split_declared(user_accounts, self.user_host());
         let probes = others.iter().filter_map(|other| {
-            let moves = declared.as_ref().is_some_and(|declared| declared.rotates_with(other, None));
+            let is_rotated_together = declared.as_ref().is_some_and(|declared| declared.rotates_with(other, None));
             let name = format!("{}@{}", login.principal, other.host);
-            Some((name, probe_from_hashes(other, login.password(), moves)?))
+            Some((name, probe_from_hashes(other, login.password(), is_rotated_together)?))
         });
         Ok((members, probes.collect()))
     }
@@ -200,8 +200,8 @@ impl MySqlProvider {
         places: &[String],
     ) -> Result<ClosedSessions, Fault> {
         let discovered = self.discover_members().await?.endpoints;
-        let all = self.connector.servers().iter().chain(&discovered);
-        let selected: Vec<&Endpoint> = all.filter(|server| places.contains(&server.to_string())).collect();
+        let servers = self.connector.servers().iter().chain(&discovered);
+        let selected: Vec<&Endpoint> = servers.filter(|server| places.contains(&server.to_string())).collect();
         let results =
             join_all(selected.iter().map(|server| self.terminate_sessions_at(server, username))).await;
         Ok(selected.iter().map(ToString::to_string).zip(results).collect())
@@ -209,13 +209,13 @@ impl MySqlProvider {
 
     /// Terminates a user's sessions at each server, and reports declared servers that do not respond.
     pub(super) async fn terminate_sessions(&self, username: &str) -> Result<ClosedSessions, Fault> {
-        let first = self.terminate_sessions_at_writer(username).await;
-        let (done, discovered, mut count) = match &first {
+        let writer_result = self.terminate_sessions_at_writer(username).await;
+        let (writer, discovered, mut count) = match &writer_result {
             Ok((server, members, count)) => (Some(*server), members.endpoints.as_slice(), *count),
             Err(_) => (None, &[][..], 0),
         };
         let declared: Vec<&Endpoint> =
-            self.connector.servers().iter().filter(|server| Some(*server) != done).collect();
+            self.connector.servers().iter().filter(|server| Some(*server) != writer).collect();
         let (results, others) = tokio::join!(
             join_all(declared.iter().map(|server| self.terminate_sessions_at(server, username))),
             join_all(discovered.iter().map(|server| self.terminate_sessions_at(server, username)))
@@ -229,7 +229,7 @@ impl MySqlProvider {
                 Err(fault) => missed.push((server.to_string(), fault.message)),
             }
         }
-        match first {
+        match writer_result {
             Err(fault) if missed.len() == declared.len() => Err(fault),
             Ok(_) | Err(_) => Ok(ClosedSessions { count, missed }),
         }
@@ -259,13 +259,13 @@ impl MySqlProvider {
     pub(super) async fn describe_unreachable_servers(&self) -> Result<Option<String>, Fault> {
         let members = self.discover_members().await?;
         let places = join_all(members.endpoints.iter().map(|server| self.check_place(server))).await;
-        let mut reported: Vec<String> = places
+        let mut warnings: Vec<String> = places
             .into_iter()
             .filter_map(|place| place.hindrance)
             .map(|reason| format!("sessions at an unreachable server are not terminated: {reason}"))
             .collect();
-        reported.extend(members.unlocated_warning());
-        Ok((!reported.is_empty()).then(|| reported.join("; ")))
+        warnings.extend(members.unlocated_warning());
+        Ok((!warnings.is_empty()).then(|| warnings.join("; ")))
     }
 
     async fn recent_clients_at(
@@ -282,18 +282,18 @@ impl MySqlProvider {
     /// Lists the clients that have used a login at any server since `since`.
     pub(super) async fn clients_since(&self, username: &str, since: Time) -> Result<LoginActivity, Fault> {
         let discovered = self.discover_members().await?.endpoints;
-        let all: Vec<&Endpoint> = self.connector.servers().iter().chain(&discovered).collect();
+        let servers: Vec<&Endpoint> = self.connector.servers().iter().chain(&discovered).collect();
         let results =
-            join_all(all.iter().map(|server| self.recent_clients_at(server, username, since))).await;
-        let (mut clients, mut missed) = (Vec::new(), false);
-        for (server, result) in all.iter().zip(results) {
-            missed |= result.is_err();
+            join_all(servers.iter().map(|server| self.recent_clients_at(server, username, since))).await;
+        let (mut clients, mut has_failures) = (Vec::new(), false);
+        for (server, result) in servers.iter().zip(results) {
+            has_failures |= result.is_err();
             clients.extend(result.into_iter().flatten().map(|(client, count)| {
                 let sessions = if count == 1 { "session" } else { "sessions" };
                 format!("{count} {sessions} from {client} at {server}")
             }));
         }
-        Ok(match (clients.is_empty(), missed) {
+        Ok(match (clients.is_empty(), has_failures) {
             (false, _) => LoginActivity::Active(clients.join(", ")),
             // It may be in use at a server that was not checked.
             (true, true) => LoginActivity::Unsupported,
@@ -332,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn an_account_for_other_hosts_is_refused_only_if_its_hash_says_so() {
+    fn accounts_for_other_hosts_are_probed_by_their_hashes() {
         let leaked = account(AuthMethod::from_password("ed25519", "leaked"));
         assert!(matches!(probe_from_hashes(&leaked, "leaked", true), Some(Probe::Admitted(_))));
         assert!(matches!(probe_from_hashes(&leaked, "the next", true), Some(Probe::Refused(_))));

@@ -45,24 +45,24 @@ pub struct AdminInfo {
 }
 
 pub async fn read_admin_info(session: &mut MySqlSession) -> Result<AdminInfo, Fault> {
-    const FOLLOWERS: &str =
+    const REPLICATION_USERS: &str =
         "SELECT DISTINCT USER FROM information_schema.PROCESSLIST WHERE COMMAND LIKE 'Binlog Dump%'";
     const RDS_KILL: &str = "SELECT COUNT(*) FROM information_schema.ROUTINES \
         WHERE ROUTINE_SCHEMA = 'mysql' AND ROUTINE_NAME = 'rds_kill'";
-    let facts = accounts::read_server_info(session).await?;
+    let server_info = accounts::read_server_info(session).await?;
     let name: Vec<String> =
         session.query("SELECT CURRENT_USER()").await.map_err(|error| errors::classify_read_error(&error))?;
     let (name, host) = name.first().and_then(|name| name.rsplit_once('@')).unwrap_or_default();
     let grants = session.query("SHOW GRANTS").await.map_err(|error| errors::classify_read_error(&error))?;
-    let followers = session.query(FOLLOWERS).await.map_err(|error| errors::classify_read_error(&error))?;
+    let replication_users = session.query(REPLICATION_USERS).await.map_err(|error| errors::classify_read_error(&error))?;
     let procedures: Vec<u64> =
         session.query(RDS_KILL).await.map_err(|error| errors::classify_read_error(&error))?;
     Ok(AdminInfo {
-        server_info: facts,
+        server_info,
         account_id: (name.to_owned(), host.to_owned()),
         account: quote_account(name, host),
         grants: GrantLines(grants),
-        replication_users: followers,
+        replication_users,
         has_rds_kill: procedures.first().is_some_and(|count| *count > 0),
     })
 }
@@ -88,8 +88,8 @@ impl GrantLines {
         self.0.iter().filter_map(rights).flatten()
     }
 
-    fn has_any(&self, object: &str, any: &[&str]) -> bool {
-        self.privileges_on(object).any(|right| any.contains(&right))
+    fn has_any(&self, object: &str, privileges: &[&str]) -> bool {
+        self.privileges_on(object).any(|right| privileges.contains(&right))
     }
 
     /// Whether the admin may grant the role.
@@ -100,7 +100,7 @@ impl GrantLines {
             let roles = line.strip_prefix("GRANT ").and_then(|line| line.split_once(" TO "));
             line.ends_with("WITH ADMIN OPTION")
                 && roles.is_some_and(|(roles, _)| {
-                    roles.split(',').any(|one| names.iter().any(|name| name == one.trim()))
+                    roles.split(',').any(|granted| names.iter().any(|name| name == granted.trim()))
                 })
         };
         self.has_any("*.*", &["ROLE_ADMIN"]) || self.0.iter().any(has_admin_option)
@@ -113,8 +113,8 @@ impl AdminInfo {
     }
 
     pub fn can_read_accounts(&self) -> bool {
-        let any = ["SELECT", "ALL PRIVILEGES"];
-        self.grants.has_any("*.*", &any) || self.grants.has_any("`mysql`.*", &any)
+        let privileges = ["SELECT", "ALL PRIVILEGES"];
+        self.grants.has_any("*.*", &privileges) || self.grants.has_any("`mysql`.*", &privileges)
     }
 
     fn can_kill_sessions(&self, right: &str) -> bool {
@@ -157,7 +157,7 @@ impl AdminInfo {
 
     /// Returns a notice if replicas log in as a user that is to be rotated.
     pub fn check_replication_user(&self, name: &str) -> Option<PreflightIssue> {
-        self.replication_users.iter().any(|follower| follower == name).then(|| {
+        self.replication_users.iter().any(|user| user == name).then(|| {
             PreflightIssue::notice(format!(
                 "replicas log in as `{name}`: they stop at their next connection unless they are given each new password, so give them \
                  a user of their own"
@@ -207,10 +207,10 @@ pub fn check_account(
 pub fn check_overlap(
     name: &str,
     account: &MySqlAccount,
-    facts: &ServerInfo,
+    server_info: &ServerInfo,
     overlaps: bool,
 ) -> Option<PreflightIssue> {
-    let supports_overlap = facts.dialect == Dialect::MySql || account.supports_multiple_passwords();
+    let supports_overlap = server_info.dialect == Dialect::MySql || account.supports_multiple_passwords();
     (overlaps && !supports_overlap).then(|| {
         PreflightIssue::refused(format!(
             "most clients try only one of several passwords with the plugin `{}`, which {} uses: use alternating-users",
@@ -227,13 +227,13 @@ const OWN_FAILED_LOGINS: u64 = 4;
 pub fn check_lockout(
     name: &str,
     account: &MySqlAccount,
-    facts: &ServerInfo,
+    server_info: &ServerInfo,
     strategy: &Strategy,
 ) -> Option<PreflightIssue> {
     let quoted = quote_account(name, &account.host);
     let (limit, fix) = match account.max_failed_logins {
         Some(limit) => (limit, format!("ALTER USER {quoted} FAILED_LOGIN_ATTEMPTS 10")),
-        None => (facts.max_failed_logins?, "SET GLOBAL max_password_errors = 100".to_owned()),
+        None => (server_info.max_failed_logins?, "SET GLOBAL max_password_errors = 100".to_owned()),
     };
     let lockout = format!("after {limit} refused logins in a row the server locks out {quoted}");
     if limit <= OWN_FAILED_LOGINS {
@@ -255,11 +255,11 @@ const MAX_RELEVANT_LOCKOUT_LIMIT: u64 = 10_000;
 pub fn check_password_lifetime(
     name: &str,
     account: &MySqlAccount,
-    facts: &ServerInfo,
+    server_info: &ServerInfo,
     needed: Option<Span>,
 ) -> Option<PreflightIssue> {
     const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
-    let days = u64::try_from(account.password_lifetime_days.unwrap_or(facts.password_lifetime_days))
+    let days = u64::try_from(account.password_lifetime_days.unwrap_or(server_info.password_lifetime_days))
         .ok()
         .filter(|days| *days > 0)?;
     let needed = needed?.0.div_ceil(DAY_MS);
@@ -272,10 +272,10 @@ pub fn check_password_lifetime(
 }
 
 /// Checks that the server's password handling allows setting a password, and keeping two if `overlaps` is set.
-pub fn check_password_policy(facts: &ServerInfo, overlaps: bool, is_private: bool) -> Option<PreflightIssue> {
+pub fn check_password_policy(server_info: &ServerInfo, overlaps: bool, is_private: bool) -> Option<PreflightIssue> {
     const FIX: &str = "SET GLOBAL strict_password_validation = OFF";
-    let plugins = facts.validation_plugins.as_ref();
-    if facts.dialect == Dialect::MySql {
+    let plugins = server_info.validation_plugins.as_ref();
+    if server_info.dialect == Dialect::MySql {
         let message = "MySQL receives new passwords unhashed, so they need TLS: declare `tls: verify-full` or `tls: verify-ca`";
         return (!is_private).then(|| PreflightIssue::refused(message));
     }
@@ -338,7 +338,7 @@ pub fn split_grant_line(line: &str, user: &str) -> (String, String) {
         return (before.to_owned(), after.to_owned());
     };
     let clause_end = [" REQUIRE ", " WITH "].iter().filter_map(|word| secret.find(word)).min();
-    (before.to_owned(), clause_end.map_or_else(String::new, |at| secret[at..].to_owned()))
+    (before.to_owned(), clause_end.map_or_else(String::new, |index| secret[index..].to_owned()))
 }
 
 /// Checks that a break-glass role exists, can be granted and is not too privileged.
@@ -390,7 +390,7 @@ mod tests {
     }
 
     #[test]
-    fn grants_are_read_as_the_server_writes_them() {
+    fn mariadb_grants_are_parsed() {
         let grants = grants();
         assert!(grants.has_any("*.*", &["CREATE USER"]) && grants.has_any("`mysql`.*", &["SELECT"]));
         assert!(!grants.has_any("*.*", &["SELECT"]) && !grants.has_any("*.*", &["USER"]));
@@ -401,7 +401,7 @@ mod tests {
 
     /// Output of MySQL 9.7, which puts no space between dynamic privileges or between roles.
     #[test]
-    fn grants_of_mysql_are_read_as_well() {
+    fn mysql_grants_are_parsed() {
         let lines = [
             "GRANT SELECT, CREATE USER, PROCESS ON *.* TO `revolve`@`%` WITH GRANT OPTION",
             "GRANT BACKUP_ADMIN,CONNECTION_ADMIN,XA_RECOVER_ADMIN ON *.* TO `revolve`@`%` WITH GRANT OPTION",
@@ -420,33 +420,33 @@ mod tests {
 
     #[test]
     fn lockout_policies_are_reported() {
-        let facts = |refusals| ServerInfo {
+        let server_info = |max_failed_logins| ServerInfo {
             dialect: Dialect::MySql,
             version: (9, 7),
             now: 0,
             read_only: false,
             password_lifetime_days: 0,
-            max_failed_logins: refusals,
+            max_failed_logins,
             validation_plugins: None,
         };
-        let found = |refusals, strategy: &Strategy| {
+        let lockout_issue = |max_failed_logins, strategy: &Strategy| {
             check_lockout(
                 "app",
-                &MySqlAccount { max_failed_logins: refusals, ..MySqlAccount::default() },
-                &facts(None),
+                &MySqlAccount { max_failed_logins, ..MySqlAccount::default() },
+                &server_info(None),
                 strategy,
             )
-            .map(|one| (one.severity, one.fix.is_some()))
+            .map(|issue| (issue.severity, issue.fix.is_some()))
         };
-        let one = Strategy::Overlapping { username: "app".into() };
-        let two = Strategy::AlternatingUsers { usernames: ["app".into(), "b".into()] };
-        assert_eq!(found(Some(3), &two), Some((IssueSeverity::Missing, true)));
-        assert_eq!(found(Some(10), &one), Some((IssueSeverity::Notice, false)));
-        assert_eq!((found(Some(10), &two), found(None, &one)), (None, None));
-        let by_server = check_lockout("app", &MySqlAccount::default(), &facts(Some(2)), &two).unwrap();
+        let overlapping = Strategy::Overlapping { username: "app".into() };
+        let alternating = Strategy::AlternatingUsers { usernames: ["app".into(), "b".into()] };
+        assert_eq!(lockout_issue(Some(3), &alternating), Some((IssueSeverity::Missing, true)));
+        assert_eq!(lockout_issue(Some(10), &overlapping), Some((IssueSeverity::Notice, false)));
+        assert_eq!((lockout_issue(Some(10), &alternating), lockout_issue(None, &overlapping)), (None, None));
+        let by_server = check_lockout("app", &MySqlAccount::default(), &server_info(Some(2)), &alternating).unwrap();
         assert!(by_server.fix.unwrap().contains("max_password_errors"));
         assert_eq!(
-            check_lockout("app", &MySqlAccount::default(), &facts(Some(u64::from(u32::MAX))), &one),
+            check_lockout("app", &MySqlAccount::default(), &server_info(Some(u64::from(u32::MAX))), &overlapping),
             None
         );
     }

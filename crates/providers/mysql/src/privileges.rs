@@ -40,7 +40,7 @@ impl DataPrivilege {
             "INSERT" | "UPDATE" | "DELETE" | "ALTER" | "DROP" => AccessAction::Write,
             _ => return None,
         };
-        let [database, table] = [&self.database, &self.table].map(|it| if it.is_empty() { "*" } else { it });
+        let [database, table] = [&self.database, &self.table].map(|name| if name.is_empty() { "*" } else { name });
         Some(AccessRight::new(action, format!("{database}.{table}")))
     }
 }
@@ -75,15 +75,15 @@ pub async fn effective_privileges(
         Dialect::MySql => mandatory_roles(session).await?,
     });
     let anonymous: Vec<Row> = session.query(ANONYMOUS).await.map_err(read_fault)?;
-    let mut all: BTreeSet<DataPrivilege> = anonymous.iter().flat_map(privileges_from_row).collect();
+    let mut privileges: BTreeSet<DataPrivilege> = anonymous.iter().flat_map(privileges_from_row).collect();
     let mut seen = BTreeSet::new();
     while let Some(holder) = pending.pop() {
         if seen.insert(holder.clone()) {
-            all.extend(direct_privileges(session, &holder).await?);
+            privileges.extend(direct_privileges(session, &holder).await?);
             pending.extend(direct_roles(session, dialect, &holder).await?);
         }
     }
-    Ok(all)
+    Ok(privileges)
 }
 
 /// Returns the privileges that were granted directly to an account.
@@ -99,20 +99,20 @@ pub async fn direct_privileges(
         "SELECT Db, Table_name, '', Table_priv FROM mysql.tables_priv WHERE User = ? AND Host = ?",
         "SELECT Db, Table_name, Column_name, Column_priv FROM mysql.columns_priv WHERE User = ? AND Host = ?",
     ];
-    let mut all = BTreeSet::new();
+    let mut privileges = BTreeSet::new();
     for query in WIDE {
         let rows: Vec<Row> = session.query_with_params(query, (user, host)).await.map_err(read_fault)?;
-        all.extend(rows.iter().flat_map(privileges_from_row));
+        privileges.extend(rows.iter().flat_map(privileges_from_row));
     }
     for query in NARROW {
         let rows: Vec<(String, String, String, String)> =
             session.query_with_params(query, (user, host)).await.map_err(read_fault)?;
         for (database, table, column, verbs) in rows {
             let verbs = verbs.split(',').filter(|verb| !verb.is_empty());
-            all.extend(verbs.map(|verb| DataPrivilege::new(&database, &table, &column, verb)));
+            privileges.extend(verbs.map(|verb| DataPrivilege::new(&database, &table, &column, verb)));
         }
     }
-    Ok(all)
+    Ok(privileges)
 }
 
 /// Returns the roles that were granted directly to an account.
@@ -145,12 +145,12 @@ pub async fn mandatory_roles(session: &mut MySqlSession) -> Result<Vec<AccountId
 fn privileges_from_row(row: &Row) -> Vec<DataPrivilege> {
     let text = |column: &str| row.get_opt::<String, _>(column).and_then(Result::ok).unwrap_or_default();
     let database = text("Db");
-    let held = row.columns_ref().iter().filter_map(|column| {
+    let privileges = row.columns_ref().iter().filter_map(|column| {
         let name = column.name_str();
         let verb = name.strip_suffix("_priv")?.replace('_', " ");
         (text(&name) == "Y").then(|| DataPrivilege::new(&database, "", "", &verb))
     });
-    held.collect()
+    privileges.collect()
 }
 
 pub fn read_fault(error: Error) -> Fault {

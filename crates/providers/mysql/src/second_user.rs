@@ -74,10 +74,10 @@ pub async fn compare(
         return Ok(UserComparison::default());
     }
     let mut hosts = BTreeSet::from([declared_host.to_lowercase()]);
-    for (name, all) in users.into_iter().zip([&first, &second]) {
-        let Some(declared) = account_for_host(all, declared_host) else { continue };
+    for (name, user_accounts) in users.into_iter().zip([&first, &second]) {
+        let Some(declared) = account_for_host(user_accounts, declared_host) else { continue };
         let password = current.filter(|login| login.principal == name).map(Login::password);
-        let sharing = all.iter().filter(|other| declared.rotates_with(other, password));
+        let sharing = user_accounts.iter().filter(|other| declared.rotates_with(other, password));
         hosts.extend(sharing.map(|other| other.host.to_lowercase()));
     }
     let roles = RoleSettings::read(session, dialect).await?;
@@ -86,20 +86,20 @@ pub async fn compare(
     for host in &hosts {
         let (one, other) = (account_for_host(&first, host), account_for_host(&second, host));
         let is_in_use = !is_first_current && other.is_some_and(|account| !account.is_locked);
-        // If the first user lacks an account that the second has, the second is the model.
+        // If the first user lacks an account that the second has, the second is the original.
         let is_reversed = one.is_none();
-        let [model, copy] = if is_reversed { [users[1], users[0]] } else { users };
+        let [original, copy] = if is_reversed { [users[1], users[0]] } else { users };
         let Some(existing) = one.or(other) else { continue };
-        let model = AccountProfile::read(session, dialect, (model, host), &roles).await?;
+        let original = AccountProfile::read(session, dialect, (original, host), &roles).await?;
         let mut diff =
             DifferenceCollector { dialect, admin: admin.grant_set(), is_in_use, differences: Vec::new() };
         let copy = if one.and(other).is_some() {
             AccountProfile::read(session, dialect, (copy, host), &roles).await?
         } else {
             lacks_account = true;
-            diff.add_missing_account(&model, quote_account(copy, host), existing)
+            diff.add_missing_account(&original, quote_account(copy, host), existing)
         };
-        diff.compare(&model, &copy);
+        diff.compare(&original, &copy);
         if is_reversed {
             diff.differences.iter_mut().for_each(|difference| difference.blocker = Some(FIRST_USER_BLOCKER));
         }
@@ -108,8 +108,8 @@ pub async fn compare(
     Ok(UserComparison { hosts, differences, lacks_account })
 }
 
-fn account_for_host<'a>(all: &'a [MySqlAccount], host: &str) -> Option<&'a MySqlAccount> {
-    all.iter().find(|account| account.host.eq_ignore_ascii_case(host))
+fn account_for_host<'a>(user_accounts: &'a [MySqlAccount], host: &str) -> Option<&'a MySqlAccount> {
+    user_accounts.iter().find(|account| account.host.eq_ignore_ascii_case(host))
 }
 
 impl UserComparison {
@@ -121,7 +121,7 @@ impl UserComparison {
         let mut hint = self
             .differences
             .iter()
-            .any(|it| it.blocker != Some(FIRST_USER_BLOCKER))
+            .any(|difference| difference.blocker != Some(FIRST_USER_BLOCKER))
             .then_some(MANAGE_SECOND_USER_HINT);
         let to_issue = |AccountDifference { message, statement, blocker }: &AccountDifference| {
             if will_repair {
@@ -148,7 +148,7 @@ impl UserComparison {
             // Otherwise `GRANT` would recreate a user that was dropped meanwhile, without a password.
             session.execute("SET SESSION sql_mode = 'NO_AUTO_CREATE_USER'").await.map_err(read_fault)?;
         }
-        for AccountDifference { statement, .. } in self.differences.iter().filter(|it| it.blocker.is_none()) {
+        for AccountDifference { statement, .. } in self.differences.iter().filter(|difference| difference.blocker.is_none()) {
             let advice = format!("to repair the second user, run: {statement}");
             session
                 .execute(statement)
@@ -174,29 +174,29 @@ impl DifferenceCollector {
         self.differences.push(AccountDifference { message, statement, blocker });
     }
 
-    /// Adds the creation of a locked account with the plugin of `like`, and returns its profile. It is marked as
+    /// Adds the creation of a locked account with the plugin of `template`, and returns its profile. It is marked as
     /// retired, so that it gets the next password whatever its host.
     fn add_missing_account(
         &mut self,
-        model: &AccountProfile,
+        original: &AccountProfile,
         account: String,
-        like: &MySqlAccount,
+        template: &MySqlAccount,
     ) -> AccountProfile {
         let options = match self.dialect {
             Dialect::MariaDb => {
-                let method = AuthMethod::retired(like.plugin());
+                let method = AuthMethod::retired(template.plugin());
                 format!("IDENTIFIED VIA {} ACCOUNT LOCK", method.to_clause())
             }
             Dialect::MySql => {
-                let known = like.methods.iter().find(|method| method.is_known());
+                let known = template.methods.iter().find(|method| method.is_known());
                 let plugin =
-                    known.map(|it| format!("WITH {} ", quote_identifier(&it.plugin))).unwrap_or_default();
+                    known.map(|method| format!("WITH {} ", quote_identifier(&method.plugin))).unwrap_or_default();
                 format!(
                     "IDENTIFIED {plugin}BY RANDOM PASSWORD ACCOUNT LOCK ATTRIBUTE '{{\"revolve\": \"ended\"}}'"
                 )
             }
         };
-        let message = format!("there is no user {account} to alternate with {}", model.account);
+        let message = format!("there is no user {account} to alternate with {}", original.account);
         self.add(message, format!("CREATE USER IF NOT EXISTS {account} {options}"), None);
         AccountProfile {
             account,
@@ -226,7 +226,7 @@ impl DifferenceCollector {
         let limits: BTreeSet<_> = first.limits.keys().chain(second.limits.keys()).collect();
         for limit in limits {
             let [expected, actual] =
-                [first, second].map(|it| it.limits.get(limit).map_or("0", String::as_str));
+                [first, second].map(|profile| profile.limits.get(limit).map_or("0", String::as_str));
             if expected != actual {
                 let message = format!("{one} has {limit} {expected}, but {other} has {actual}");
                 self.add(message, format!("ALTER USER {other} WITH {limit} {expected}"), in_use);
@@ -236,34 +236,34 @@ impl DifferenceCollector {
 
     fn compare_grants(
         &mut self,
-        has: &AccountProfile,
-        lacks: &AccountProfile,
+        source: &AccountProfile,
+        destination: &AccountProfile,
         blocker: Option<&'static str>,
     ) {
-        let (one, other) = (&has.account, &lacks.account);
+        let (source_account, destination_account) = (&source.account, &destination.account);
         let mut by_object = BTreeMap::<_, Vec<_>>::new();
-        for (privilege, is_grantable) in &has.grants.privileges {
-            if !lacks.grants.has(&privilege.object, &privilege.name, *is_grantable) {
+        for (privilege, is_grantable) in &source.grants.privileges {
+            if !destination.grants.has(&privilege.object, &privilege.name, *is_grantable) {
                 by_object.entry((&privilege.object, *is_grantable)).or_default().push(privilege);
             }
         }
         for ((object, is_grantable), privileges) in by_object {
-            let names = privileges.iter().map(|it| it.name.as_str()).collect::<Vec<_>>().join(", ");
+            let names = privileges.iter().map(|privilege| privilege.name.as_str()).collect::<Vec<_>>().join(", ");
             let option = if is_grantable { " WITH GRANT OPTION" } else { "" };
             let is_allowed = privileges.iter().all(|privilege| self.admin.can_grant(privilege));
             self.add(
-                format!("{other} lacks {names} ON {object}{option}, which {one} has"),
-                format!("GRANT {names} ON {object} TO {other}{option}"),
+                format!("{destination_account} lacks {names} ON {object}{option}, which {source_account} has"),
+                format!("GRANT {names} ON {object} TO {destination_account}{option}"),
                 blocker.or((!is_allowed).then_some(NO_RIGHT_BLOCKER)),
             );
         }
-        for (role, is_admin) in &has.grants.roles {
-            if lacks.grants.roles.get(role).is_none_or(|is_admin_too| *is_admin && !is_admin_too) {
+        for (role, is_admin) in &source.grants.roles {
+            if destination.grants.roles.get(role).is_none_or(|is_admin_too| *is_admin && !is_admin_too) {
                 let option = if *is_admin { " WITH ADMIN OPTION" } else { "" };
                 let is_allowed = self.admin.can_grant_role(role);
                 self.add(
-                    format!("{other} lacks the role {role}{option}, which {one} has"),
-                    format!("GRANT {role} TO {other}{option}"),
+                    format!("{destination_account} lacks the role {role}{option}, which {source_account} has"),
+                    format!("GRANT {role} TO {destination_account}{option}"),
                     blocker.or((!is_allowed).then_some(NO_RIGHT_BLOCKER)),
                 );
             }
@@ -271,42 +271,42 @@ impl DifferenceCollector {
     }
 
     fn compare_partial_revokes(&mut self, first: &AccountProfile, second: &AccountProfile) {
-        let (one, other) = (&first.account, &second.account);
+        let (first_account, second_account) = (&first.account, &second.account);
         for privilege in first.grants.revoked.symmetric_difference(&second.grants.revoked) {
             let (name, object) = (&privilege.name, &privilege.object);
             let no_right = (!self.admin.can_grant(privilege)).then_some(NO_RIGHT_BLOCKER);
             if first.grants.revoked.contains(privilege) {
-                let message = format!("{name} ON {object} is revoked from {one}, but not from {other}");
+                let message = format!("{name} ON {object} is revoked from {first_account}, but not from {second_account}");
                 let blocker = no_right.or(self.is_in_use.then_some(IN_USE_BLOCKER));
-                self.add(message, format!("REVOKE {name} ON {object} FROM {other}"), blocker);
+                self.add(message, format!("REVOKE {name} ON {object} FROM {second_account}"), blocker);
             } else if first.grants.has(GLOBAL_SCOPE, name, false) {
-                let message = format!("{name} ON {object} is revoked from {other}, but not from {one}");
-                self.add(message, format!("GRANT {name} ON {object} TO {other}"), no_right);
+                let message = format!("{name} ON {object} is revoked from {second_account}, but not from {first_account}");
+                self.add(message, format!("GRANT {name} ON {object} TO {second_account}"), no_right);
             }
         }
     }
 
     fn compare_default_roles(
         &mut self,
-        has: &AccountProfile,
-        lacks: &AccountProfile,
+        source: &AccountProfile,
+        destination: &AccountProfile,
         blocker: Option<&'static str>,
     ) {
-        let (one, other) = (&has.account, &lacks.account);
-        let roles = has.default_roles.iter().map(String::as_str).collect::<Vec<_>>().join(", ");
+        let (source_account, destination_account) = (&source.account, &destination.account);
+        let roles = source.default_roles.iter().map(String::as_str).collect::<Vec<_>>().join(", ");
         let (statement, is_allowed) = match self.dialect {
-            Dialect::MySql => (format!("ALTER USER {other} DEFAULT ROLE {roles}"), true),
+            Dialect::MySql => (format!("ALTER USER {destination_account} DEFAULT ROLE {roles}"), true),
             Dialect::MariaDb => (
-                format!("SET DEFAULT ROLE {roles} FOR {other}"),
+                format!("SET DEFAULT ROLE {roles} FOR {destination_account}"),
                 [GLOBAL_SCOPE, "`mysql`.*"].iter().any(|object| self.admin.has(object, "UPDATE", false)),
             ),
         };
-        let is_restricting = self.is_in_use && !lacks.default_roles.is_subset(&has.default_roles);
+        let is_restricting = self.is_in_use && !destination.default_roles.is_subset(&source.default_roles);
         let blocker = blocker
             .or((!is_allowed).then_some(NO_RIGHT_BLOCKER))
             .or(is_restricting.then_some(IN_USE_BLOCKER));
         self.add(
-            format!("{one} logs in with the default role {roles}, but {other} does not"),
+            format!("{source_account} logs in with the default role {roles}, but {destination_account} does not"),
             statement,
             blocker,
         );
@@ -368,8 +368,8 @@ async fn read_tls_requirement(session: &mut MySqlSession, account: (&str, &str))
         "X509" => kind,
         _ => {
             let parts = [("CIPHER", cipher), ("ISSUER", issuer), ("SUBJECT", subject)];
-            let given = parts.iter().filter(|(_, value)| !value.is_empty());
-            let clauses = given
+            let specified = parts.iter().filter(|(_, value)| !value.is_empty());
+            let clauses = specified
                 .map(|(word, value)| format!("{word} {}", quote_literal(&String::from_utf8_lossy(value))));
             clauses.collect::<Vec<_>>().join(" AND ")
         }

@@ -48,14 +48,14 @@ impl MySqlConnector {
     }
 
     pub async fn open_admin_session(&self, server: &Endpoint, admin: &Login) -> Result<MySqlSession, Fault> {
-        let within = |fault: Fault| fault.with_context(&server.to_string());
+        let with_server = |fault: Fault| fault.with_context(&server.to_string());
         let opened = self.open(server, admin, None).await;
         let mut session =
-            opened.map_err(|error| within(errors::classify_admin_login_error(&error, &admin.principal)))?;
+            opened.map_err(|error| with_server(errors::classify_admin_login_error(&error, &admin.principal)))?;
         // Force backslash escapes and bound lock waits.
         let seconds = self.settings.network.statement_timeout.as_secs().max(1);
         let setup = format!("SET SESSION sql_mode = '', lock_wait_timeout = {seconds}");
-        session.execute(&setup).await.map_err(|error| within(errors::classify_read_error(&error)))?;
+        session.execute(&setup).await.map_err(|error| with_server(errors::classify_read_error(&error)))?;
         Ok(session)
     }
 

@@ -67,8 +67,8 @@ pub struct MySqlSettings {
 }
 
 impl MySqlSettings {
-    pub fn parse(given: &BTreeMap<String, String>) -> Result<Self, ParamError> {
-        let params = Params::read(given, &DESCRIPTION)?;
+    pub fn parse(raw_params: &BTreeMap<String, String>) -> Result<Self, ParamError> {
+        let params = Params::read(raw_params, &DESCRIPTION)?;
         let network = NetworkSettings::read(params)?;
         let admin_user = params.required("admin_user")?;
         crate::check_user_name(admin_user).map_err(|error| ParamError::invalid("admin_user", error))?;
@@ -105,10 +105,10 @@ mod tests {
 
     #[test]
     fn omitted_parameters_have_defaults() {
-        let all = parse(&[("host", "db"), ("admin_user", "revolve"), ("endpoints", "db-2")]).unwrap();
-        assert_eq!((all.user_host.as_str(), all.max_connections, &all.database), ("%", 4, &None));
-        assert_eq!(all.network.servers[1].port, 3306);
-        assert_eq!(all.consumer_address().engine, "mysql");
+        let settings = parse(&[("host", "db"), ("admin_user", "revolve"), ("endpoints", "db-2")]).unwrap();
+        assert_eq!((settings.user_host.as_str(), settings.max_connections, &settings.database), ("%", 4, &None));
+        assert_eq!(settings.network.servers[1].port, 3306);
+        assert_eq!(settings.consumer_address().engine, "mysql");
         let long = "x".repeat(81);
         assert!(parse(&[("host", "db"), ("admin_user", &long)]).is_err());
         assert_eq!(parse(&[("host", "db")]).unwrap_err(), ParamError::Missing("admin_user"));

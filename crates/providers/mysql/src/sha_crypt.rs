@@ -92,13 +92,13 @@ fn encode_hash(hash: &Sha256Hash) -> String {
     let mut text = String::with_capacity(43);
     let mut add = |[high, middle, low]: [u8; 3], characters: usize| {
         let bits = u32::from_be_bytes([0, high, middle, low]);
-        let character = |at: usize| char::from(ALPHABET[(bits >> (6 * at)) as usize & 63]);
+        let character = |index: usize| char::from(ALPHABET[(bits >> (6 * index)) as usize & 63]);
         text.extend((0..characters).map(character));
     };
-    let mut at = [0, 10, 20];
+    let mut indices = [0, 10, 20];
     for _ in 0..10 {
-        add(at.map(|at| hash[at]), 4);
-        at = [at[2] + 1, at[0] + 1, at[1] + 1];
+        add(indices.map(|index| hash[index]), 4);
+        indices = [indices[2] + 1, indices[0] + 1, indices[1] + 1];
     }
     add([0, hash[31], hash[30]], 3);
     text

@@ -39,19 +39,19 @@ type StatementEvents = (String, u64, u64, u64, u64);
 impl MySqlProvider {
     pub(super) async fn measure_usage(&self, name: &str) -> Result<ObservedUsage, Fault> {
         let members = self.discover_members().await?;
-        let all: Vec<&Endpoint> = self.connector.servers().iter().chain(&members.endpoints).collect();
-        let (mut per_server, mut gaps) = (Vec::new(), Vec::new());
-        for result in join_all(all.iter().map(|server| self.counters_at(server, name))).await {
+        let servers: Vec<&Endpoint> = self.connector.servers().iter().chain(&members.endpoints).collect();
+        let (mut per_server, mut coverage_gaps) = (Vec::new(), Vec::new());
+        for result in join_all(servers.iter().map(|server| self.counters_at(server, name))).await {
             match result {
                 Ok(counters) => per_server.push(counters),
-                Err(fault) => gaps.push(fault.message),
+                Err(fault) => coverage_gaps.push(fault.message),
             }
         }
         if members.unlocated_count > 0 {
-            gaps.push("other servers were not checked: add them to `endpoints`".to_owned());
+            coverage_gaps.push("other servers were not checked: add them to `endpoints`".to_owned());
         }
         if per_server.is_empty() {
-            return Ok(ObservedUsage::unmeasured(gaps.join("; ")));
+            return Ok(ObservedUsage::unmeasured(coverage_gaps.join("; ")));
         }
         // The rights of a permanent user may have changed since counting began.
         let mut granted = BTreeSet::new();
@@ -60,15 +60,15 @@ impl MySqlProvider {
             let dialect = accounts::read_server_info(&mut session).await?.dialect;
             granted = privileges::granted_rights(&mut session, dialect, name).await?;
         }
-        gaps.insert(0, PER_ACCOUNT_GAP.to_owned());
-        let sources: BTreeSet<&str> = per_server.iter().map(|it| it.source).collect();
+        coverage_gaps.insert(0, PER_ACCOUNT_GAP.to_owned());
+        let sources: BTreeSet<&str> = per_server.iter().map(|counters| counters.source).collect();
         let refused =
-            per_server.iter().map(|it| (AccessRight::new(AccessAction::Other, "statements"), it.refused));
+            per_server.iter().map(|counters| (AccessRight::new(AccessAction::Other, "statements"), counters.refused));
         Ok(ObservedUsage {
             coverage: UsageCoverage::Partial,
             source: Vec::from_iter(sources).join(", "),
-            gap: gaps.join("; "),
-            used: sum_by_right(per_server.iter().flat_map(|it| it.used_rights(&granted))),
+            gap: coverage_gaps.join("; "),
+            used: sum_by_right(per_server.iter().flat_map(|counters| counters.used_rights(&granted))),
             refused: sum_by_right(refused.filter(|(_, count)| *count > 0)),
         })
     }
@@ -91,15 +91,15 @@ impl MySqlProvider {
 
 impl AccountCounters {
     fn used_rights(&self, granted: &BTreeSet<AccessRight>) -> Vec<(AccessRight, u64)> {
-        let only = |action| {
+        let sole_right = |action| {
             let mut rights = granted.iter().filter(|right| right.action == action);
             rights.next().filter(|right| !right.object.ends_with(".*") && rights.next().is_none()).cloned()
         };
         // `SELECT 1` reads no table, and the rows may be those of a write.
         let may_have_written =
-            self.has_tried_writing && granted.iter().any(|it| it.action == AccessAction::Write);
-        let read = only(AccessAction::Read).filter(|_| self.rows > 0 && !may_have_written);
-        let write = only(AccessAction::Write).filter(|_| self.rows > 0);
+            self.has_tried_writing && granted.iter().any(|right| right.action == AccessAction::Write);
+        let read = sole_right(AccessAction::Read).filter(|_| self.rows > 0 && !may_have_written);
+        let write = sole_right(AccessAction::Write).filter(|_| self.rows > 0);
         let all = [
             (read.unwrap_or_else(|| AccessRight::new(AccessAction::Other, "reading statements")), self.reads),
             (
@@ -144,9 +144,9 @@ impl AccountCounters {
         counters.writes += writes;
         counters.prepared = counters.prepared.saturating_sub(reads + writes);
         if let Some(locks) = table_locks {
-            let left = locks.saturating_sub(counters.writes);
-            counters.prepared = counters.prepared.min(left);
-            counters.reads = counters.reads.min(left - counters.prepared);
+            let remaining_locks = locks.saturating_sub(counters.writes);
+            counters.prepared = counters.prepared.min(remaining_locks);
+            counters.reads = counters.reads.min(remaining_locks - counters.prepared);
         }
         counters
     }
@@ -204,12 +204,12 @@ async fn read_user_statistics(
     }
     let rows: Vec<(u64, u64, u64, u64)> =
         session.query_with_params(QUERY, (name,)).await.map_err(read_fault)?;
-    let (reads, writes, read, changed) = rows.into_iter().next().unwrap_or_default();
-    let (has_tried_writing, rows) = (writes > 0, read + changed);
+    let (reads, writes, rows_read, rows_changed) = rows.into_iter().next().unwrap_or_default();
+    let (has_tried_writing, rows) = (writes > 0, rows_read + rows_changed);
     // The counts include refused statements.
-    let writes = if changed > 0 { writes } else { 0 };
+    let writes = if rows_changed > 0 { writes } else { 0 };
     // A driver's setup queries and Revolve's own probes read no rows.
-    let reads = reads.min(read);
+    let reads = reads.min(rows_read);
     let source = "USER_STATISTICS";
     Ok(Some(AccountCounters { source, reads, writes, has_tried_writing, rows, ..AccountCounters::default() }))
 }

@@ -60,9 +60,9 @@ impl UserManager<'_> {
     /// The host patterns from which applications can use `login`. The user that takes over must work from all of them.
     async fn hosts_accepting(&mut self, login: &Login) -> Result<Vec<String>, Fault> {
         let (_, others) = self.read_accounts(&login.principal).await?;
-        let is_opened =
+        let accepts_login =
             |account: &MySqlAccount| !account.is_locked && account.accepts(login.password()) == Some(true);
-        Ok(others.into_iter().filter(is_opened).map(|account| account.host).collect())
+        Ok(others.into_iter().filter(accepts_login).map(|account| account.host).collect())
     }
 
     async fn add_password(
@@ -85,7 +85,7 @@ impl UserManager<'_> {
         if self.server_info.dialect == Dialect::MySql {
             // An empty password cannot be retained, and a locked account's password was retired.
             if !account.is_locked
-                && account.methods.iter().take(1).any(|it| it.is_known() && !it.stored.is_empty())
+                && account.methods.iter().take(1).any(|method| method.is_known() && !method.stored.is_empty())
             {
                 self.make_current_password_primary(account, &user, current).await?;
                 retain = " RETAIN CURRENT PASSWORD";
@@ -179,7 +179,7 @@ impl UserManager<'_> {
     pub async fn check_no_other_account(&mut self, name: &str) -> Result<(), Fault> {
         let (_, others) = self.read_accounts(name).await?;
         let unlocked: Vec<String> =
-            others.iter().filter(|it| !it.is_locked).map(|it| quote_account(name, &it.host)).collect();
+            others.iter().filter(|account| !account.is_locked).map(|account| quote_account(name, &account.host)).collect();
         if unlocked.is_empty() {
             Ok(())
         } else {
@@ -191,7 +191,7 @@ impl UserManager<'_> {
     /// retired by Revolve, so that it gets the next password.
     async fn lock_account(&mut self, account: &MySqlAccount, name: &str) -> Result<String, Fault> {
         let user = quote_account(name, &account.host);
-        let emptied = match (self.server_info.dialect, account.methods.first()) {
+        let retired_clause = match (self.server_info.dialect, account.methods.first()) {
             (Dialect::MariaDb, _) if self.server_info.accepts_hashes() => {
                 identified_via_clause(&[AuthMethod::retired(account.plugin())]).as_str().to_owned()
             }
@@ -204,7 +204,7 @@ impl UserManager<'_> {
             }
             (Dialect::MariaDb | Dialect::MySql, _) => String::new(),
         };
-        self.execute(&format!("ALTER USER {user} {emptied} ACCOUNT LOCK")).await?;
+        self.execute(&format!("ALTER USER {user} {retired_clause} ACCOUNT LOCK")).await?;
         if self.server_info.dialect == Dialect::MySql {
             self.execute(&format!("ALTER USER {user} DISCARD OLD PASSWORD")).await?;
             let mark = format!("ALTER USER {user} ATTRIBUTE '{{\"revolve\": \"ended\"}}'");
@@ -239,11 +239,11 @@ impl UserManager<'_> {
         grants: &[TableGrant<'_>],
     ) -> Result<String, Fault> {
         let user = self.quote_temporary_user(&temporary.login.principal)?;
-        let holder = (temporary.login.principal.clone(), self.host.to_owned());
+        let account_id = (temporary.login.principal.clone(), self.host.to_owned());
         let desired = grants.iter().flat_map(TableGrant::privileges).collect();
         // Keeps an existing user that has no other privileges, so that a retry does not disturb its work.
-        if !privileges::direct_privileges(&mut self.session, &holder).await?.is_subset(&desired)
-            || !privileges::direct_roles(&mut self.session, self.server_info.dialect, &holder)
+        if !privileges::direct_privileges(&mut self.session, &account_id).await?.is_subset(&desired)
+            || !privileges::direct_roles(&mut self.session, self.server_info.dialect, &account_id)
                 .await?
                 .is_empty()
         {
@@ -295,10 +295,10 @@ impl UserManager<'_> {
         if self.read_accounts(name).await?.0.is_none() {
             return Ok(format!("there is no user {user}"));
         }
-        let holder = (name.to_owned(), self.host.to_owned());
+        let account_id = (name.to_owned(), self.host.to_owned());
         // A user without a role could not define any objects.
         let objects =
-            match privileges::direct_roles(&mut self.session, self.server_info.dialect, &holder).await {
+            match privileges::direct_roles(&mut self.session, self.server_info.dialect, &account_id).await {
                 Ok(roles) if roles.is_empty() => Ok(Vec::new()),
                 Ok(_) | Err(_) => self.list_defined_objects(name, role).await,
             };
@@ -310,10 +310,10 @@ impl UserManager<'_> {
             }
             Ok(objects) => {
                 let shown = objects[..objects.len().min(MAX_LEFTOVERS_LISTED)].join(", ");
-                let more = objects.len().saturating_sub(MAX_LEFTOVERS_LISTED);
-                let more = if more > 0 { format!(" and {more} more") } else { String::new() };
+                let overflow = objects.len().saturating_sub(MAX_LEFTOVERS_LISTED);
+                let overflow = if overflow > 0 { format!(" and {overflow} more") } else { String::new() };
                 format!(
-                    "{user} is removed; these objects still have it as their definer and must be recreated: {shown}{more}"
+                    "{user} is removed; these objects still have it as their definer and must be recreated: {shown}{overflow}"
                 )
             }
         })
@@ -330,9 +330,9 @@ impl UserManager<'_> {
         self.session.execute(&format!("SET ROLE {}", quote_identifier(role))).await?;
         let definer = format!("{name}@{}", self.host);
         let values = (&definer, &definer, &definer, &definer);
-        let found = self.session.query_with_params(QUERY, values).await;
+        let objects = self.session.query_with_params(QUERY, values).await;
         self.session.execute("SET ROLE NONE").await?;
-        found
+        objects
     }
 
     /// Returns the user's declared account and its other accounts.
@@ -340,8 +340,8 @@ impl UserManager<'_> {
         &mut self,
         name: &str,
     ) -> Result<(Option<MySqlAccount>, Vec<MySqlAccount>), Fault> {
-        let all = accounts::read_accounts(&mut self.session, self.server_info.dialect, name).await?;
-        Ok(accounts::split_declared(all, self.host))
+        let user_accounts = accounts::read_accounts(&mut self.session, self.server_info.dialect, name).await?;
+        Ok(accounts::split_declared(user_accounts, self.host))
     }
 
     /// Quotes a temporary user's name. Rejects any other name.
@@ -356,11 +356,11 @@ impl UserManager<'_> {
     /// note.
     fn extend_expiry_clause(&self, account: &MySqlAccount, needed_until: Time) -> (String, String) {
         let lifetime = account.password_lifetime_days.unwrap_or(self.server_info.password_lifetime_days);
-        let needed = self.days_until(needed_until);
-        if lifetime <= 0 || lifetime.unsigned_abs() >= needed {
+        let needed_days = self.days_until(needed_until);
+        if lifetime <= 0 || lifetime.unsigned_abs() >= needed_days {
             return (String::new(), String::new());
         }
-        (format!(" PASSWORD EXPIRE INTERVAL {needed} DAY"), format!(", which expires after {needed} days"))
+        (format!(" PASSWORD EXPIRE INTERVAL {needed_days} DAY"), format!(", which expires after {needed_days} days"))
     }
 
     /// Returns the days until `time` by the server's clock, rounded up.

@@ -4,7 +4,7 @@ use async_trait::async_trait;
 use provider_sdk::{
     Fault, Material,
     http::{OutboundHttpClient, check_url},
-    notify::{FindingNote, NotificationMessage, NotifierKind, NotifierParams as Given, text::truncate_line},
+    notify::{FindingNote, NotificationMessage, NotifierKind, NotifierParams, text::truncate_line},
     params::{KindDescription, Param, ParamError, ParamType, Params},
 };
 use serde_json::{Value, json};
@@ -45,8 +45,8 @@ struct PagerDutySettings<'a> {
 }
 
 impl<'a> PagerDutySettings<'a> {
-    fn parse(given: &'a Given) -> Result<Self, ParamError> {
-        let params = Params::read(given, &DESCRIPTION)?;
+    fn parse(raw_params: &'a NotifierParams) -> Result<Self, ParamError> {
+        let params = Params::read(raw_params, &DESCRIPTION)?;
         let url = params.required("url")?;
         check_url(url).map_err(|reason| ParamError::invalid("url", reason))?;
         Ok(Self { url, severity: params.choice("severity")?.unwrap_or_default() })
@@ -59,7 +59,7 @@ impl NotifierKind for PagerDuty {
         &DESCRIPTION
     }
 
-    fn check(&self, params: &Given) -> Result<(), ParamError> {
+    fn check(&self, params: &NotifierParams) -> Result<(), ParamError> {
         PagerDutySettings::parse(params).map(drop)
     }
 
@@ -73,7 +73,7 @@ impl NotifierKind for PagerDuty {
 
     async fn send(
         &self,
-        params: &Given,
+        params: &NotifierParams,
         access: &Material,
         message: &NotificationMessage,
     ) -> Result<String, Fault> {
@@ -93,9 +93,9 @@ impl NotifierKind for PagerDuty {
 pub(super) fn build_events(message: &NotificationMessage, severity: &str) -> Vec<Value> {
     let link = message.link.as_ref().map(|link| json!({ "href": link, "text": "All findings" }));
     let trigger = |note: &FindingNote| {
-        let mut facts: serde_json::Map<String, Value> =
+        let mut details: serde_json::Map<String, Value> =
             note.details().into_iter().map(|(name, value)| (name.to_owned(), value.into())).collect();
-        facts.insert("cause".to_owned(), truncate_line(&note.cause, MAX_KEY_BYTES).into());
+        details.insert("cause".to_owned(), truncate_line(&note.cause, MAX_KEY_BYTES).into());
         json!({
             "event_action": "trigger",
             "dedup_key": dedup_key(message, &note.key),
@@ -106,7 +106,7 @@ pub(super) fn build_events(message: &NotificationMessage, severity: &str) -> Vec
                 "source": truncate_line(&format!("revolve {}", note.object), MAX_KEY_BYTES),
                 "severity": severity,
                 "class": note.event,
-                "custom_details": facts,
+                "custom_details": details,
             },
         })
     };
@@ -115,11 +115,11 @@ pub(super) fn build_events(message: &NotificationMessage, severity: &str) -> Vec
 }
 
 fn dedup_key(message: &NotificationMessage, key: &str) -> String {
-    let whole = format!("revolve {} {key}", message.cluster);
-    if whole.len() <= MAX_KEY_BYTES {
-        whole
+    let full_key = format!("revolve {} {key}", message.cluster);
+    if full_key.len() <= MAX_KEY_BYTES {
+        full_key
     } else {
-        format!("revolve {}", hex::encode(Sha256::digest(whole)))
+        format!("revolve {}", hex::encode(Sha256::digest(full_key)))
     }
 }
 
@@ -140,6 +140,6 @@ mod tests {
         assert_eq!(raised["payload"]["custom_details"]["severity"], "notice");
         assert_eq!(raised["payload"]["custom_details"]["cause"], "test");
         let other = NotificationMessage::test(&"ops".parse().unwrap(), "c2".into(), model::time::Time(7));
-        assert_ne!(build_events(&other, "info")[0]["dedup_key"], raised["dedup_key"], "of another cluster");
+        assert_ne!(build_events(&other, "info")[0]["dedup_key"], raised["dedup_key"], "each cluster has its own keys");
     }
 }

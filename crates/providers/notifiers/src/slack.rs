@@ -4,7 +4,7 @@ use async_trait::async_trait;
 use provider_sdk::{
     Fault, Material,
     http::OutboundHttpClient,
-    notify::{NotificationMessage, NotifierKind, NotifierParams as Given},
+    notify::{NotificationMessage, NotifierKind, NotifierParams},
     params::{AccessError, KindDescription, Param, ParamError, ParamType, Params},
 };
 use serde_json::{Value, json};
@@ -32,7 +32,7 @@ impl NotifierKind for Slack {
         &DESCRIPTION
     }
 
-    fn check(&self, params: &Given) -> Result<(), ParamError> {
+    fn check(&self, params: &NotifierParams) -> Result<(), ParamError> {
         Params::read(params, &DESCRIPTION).map(drop)
     }
 
@@ -42,7 +42,7 @@ impl NotifierKind for Slack {
 
     async fn send(
         &self,
-        _: &Given,
+        _: &NotifierParams,
         access: &Material,
         message: &NotificationMessage,
     ) -> Result<String, Fault> {
@@ -63,17 +63,17 @@ pub(super) fn render_body(message: &NotificationMessage) -> Value {
         let mut blocks = Vec::new();
         for note in &message.notes[..shown] {
             blocks.push(json!({ "type": "section", "text": plain_text_object(&note.summary_line()) }));
-            let facts = note
+            let details = note
                 .details()
                 .into_iter()
                 .map(|(name, value)| plain_text_object(&format!("{name}: {value}")));
-            blocks.push(json!({ "type": "context", "elements": facts.collect::<Vec<_>>() }));
+            blocks.push(json!({ "type": "context", "elements": details.collect::<Vec<_>>() }));
         }
-        if let Some(rest) = message.overflow_line(shown) {
+        if let Some(overflow) = message.overflow_line(shown) {
             let text = message
                 .link
                 .as_deref()
-                .map_or_else(|| plain_text_object(&rest), |link| link_object(&rest, link));
+                .map_or_else(|| plain_text_object(&overflow), |link| link_object(&overflow, link));
             blocks.push(json!({ "type": "section", "text": text }));
         }
         json!({ "text": escape_markup(&format!("Revolve: {}", message.subject())), "blocks": blocks })

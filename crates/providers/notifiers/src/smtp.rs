@@ -16,7 +16,7 @@ use lettre::message::{
 use provider_sdk::{
     Fault, Material,
     network::is_loopback,
-    notify::{NotificationMessage, NotifierKind, NotifierParams as Given},
+    notify::{NotificationMessage, NotifierKind, NotifierParams},
     params::{KindDescription, Param, ParamError, ParamType, Params},
     tls::CA_FILE,
 };
@@ -81,8 +81,8 @@ struct SmtpSettings {
 }
 
 impl SmtpSettings {
-    fn parse(given: &Given) -> Result<Self, ParamError> {
-        let params = Params::read(given, &DESCRIPTION)?;
+    fn parse(raw_params: &NotifierParams) -> Result<Self, ParamError> {
+        let params = Params::read(raw_params, &DESCRIPTION)?;
         let (host, user) = (params.required("host")?, params.text("user")?);
         let tls = match params.choice("tls")? {
             Some("disable") => SmtpTlsMode::Disable,
@@ -124,13 +124,13 @@ impl NotifierKind for Smtp {
         &DESCRIPTION
     }
 
-    fn check(&self, params: &Given) -> Result<(), ParamError> {
+    fn check(&self, params: &NotifierParams) -> Result<(), ParamError> {
         SmtpSettings::parse(params).map(drop)
     }
 
     async fn send(
         &self,
-        params: &Given,
+        params: &NotifierParams,
         access: &Material,
         message: &NotificationMessage,
     ) -> Result<String, Fault> {
@@ -183,8 +183,8 @@ pub(super) fn render_text(message: &NotificationMessage) -> String {
             }
             text.push('\n');
         }
-        if let Some(rest) = message.overflow_line(shown) {
-            text.push_str(&format!("{rest}\n"));
+        if let Some(overflow) = message.overflow_line(shown) {
+            text.push_str(&format!("{overflow}\n"));
             text.extend(message.link.iter().map(|link| format!("{link}\n")));
             text.push('\n');
         }
@@ -197,19 +197,19 @@ mod tests {
     use super::*;
 
     fn parse(pairs: &[(&str, &str)]) -> Result<SmtpSettings, ParamError> {
-        let usual = [("host", "mail.example.com"), ("from", "r@example.com"), ("to", "a@example.com")];
-        let all = usual.iter().chain(pairs).map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
+        let defaults = [("host", "mail.example.com"), ("from", "r@example.com"), ("to", "a@example.com")];
+        let all = defaults.iter().chain(pairs).map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
         SmtpSettings::parse(&all.collect())
     }
 
     #[test]
-    fn a_password_never_travels_in_the_clear_and_addresses_are_of_one_line() {
-        assert!(parse(&[("tls", "disable")]).is_ok_and(|it| it.port == 587));
+    fn plaintext_logins_and_invalid_addresses_are_rejected() {
+        assert!(parse(&[("tls", "disable")]).is_ok_and(|settings| settings.port == 587));
         assert!(parse(&[("tls", "disable"), ("user", "r")]).is_err());
         assert!(
-            parse(&[("host", "localhost"), ("user", "r")]).is_ok_and(|it| it.tls == SmtpTlsMode::Disable)
+            parse(&[("host", "localhost"), ("user", "r")]).is_ok_and(|settings| settings.tls == SmtpTlsMode::Disable)
         );
-        assert!(parse(&[("tls", "implicit")]).is_ok_and(|it| it.port == 465));
+        assert!(parse(&[("tls", "implicit")]).is_ok_and(|settings| settings.port == 465));
         assert!(parse(&[("to", "Ada <a@example.com>, b@example.com")]).is_ok());
         for bad in ["ada", "", "a@example.com\r\nBcc: b@example.com"] {
             assert!(parse(&[("to", bad)]).is_err(), "{bad}");
@@ -218,13 +218,13 @@ mod tests {
 
     #[test]
     fn oauth_needs_all_its_parameters_and_an_https_token_url() {
-        let whole = [("user", "r"), ("client_id", "c"), ("token_url", "https://login.example.com/token")];
-        assert!(parse(&whole).is_ok_and(|it| it.oauth.is_some()));
-        for (missing, _) in whole {
-            let rest: Vec<_> = whole.into_iter().filter(|(name, _)| *name != missing).collect();
+        let complete = [("user", "r"), ("client_id", "c"), ("token_url", "https://login.example.com/token")];
+        assert!(parse(&complete).is_ok_and(|settings| settings.oauth.is_some()));
+        for (missing, _) in complete {
+            let rest: Vec<_> = complete.into_iter().filter(|(name, _)| *name != missing).collect();
             assert_eq!(parse(&rest).err(), Some(ParamError::Missing(missing)));
         }
-        assert!(parse(&[whole[0], whole[1], ("token_url", "http://login.example.com/token")]).is_err());
+        assert!(parse(&[complete[0], complete[1], ("token_url", "http://login.example.com/token")]).is_err());
     }
 
     #[test]

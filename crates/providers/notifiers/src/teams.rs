@@ -4,7 +4,7 @@ use async_trait::async_trait;
 use provider_sdk::{
     Fault, Material,
     http::OutboundHttpClient,
-    notify::{NotificationMessage, NotifierKind, NotifierParams as Given},
+    notify::{NotificationMessage, NotifierKind, NotifierParams},
     params::{AccessError, KindDescription, Param, ParamError, ParamType, Params},
 };
 use serde_json::{Value, json};
@@ -30,7 +30,7 @@ impl NotifierKind for Teams {
         &DESCRIPTION
     }
 
-    fn check(&self, params: &Given) -> Result<(), ParamError> {
+    fn check(&self, params: &NotifierParams) -> Result<(), ParamError> {
         Params::read(params, &DESCRIPTION).map(drop)
     }
 
@@ -40,7 +40,7 @@ impl NotifierKind for Teams {
 
     async fn send(
         &self,
-        _: &Given,
+        _: &NotifierParams,
         access: &Material,
         message: &NotificationMessage,
     ) -> Result<String, Fault> {
@@ -68,10 +68,10 @@ fn adaptive_card(message: &NotificationMessage, shown: usize) -> Value {
             blocks.push(rich_text_block(&[("", &format!("{name}  ")), (name, &value)], "None"));
         }
     }
-    let rest = message.overflow_line(shown);
-    blocks.extend(rest.iter().map(|rest| rich_text_block(&[("", rest)], "Medium")));
-    let link = rest.and(message.link.as_ref());
-    let open = link.map(|url| json!({ "type": "Action.OpenUrl", "title": "All findings", "url": url }));
+    let overflow = message.overflow_line(shown);
+    blocks.extend(overflow.iter().map(|overflow| rich_text_block(&[("", overflow)], "Medium")));
+    let link = overflow.and(message.link.as_ref());
+    let open_action = link.map(|url| json!({ "type": "Action.OpenUrl", "title": "All findings", "url": url }));
     let card = json!({
         "$schema": "http://adaptivecards.io/schemas/adaptive-card.json",
         "type": "AdaptiveCard",
@@ -79,7 +79,7 @@ fn adaptive_card(message: &NotificationMessage, shown: usize) -> Value {
         "fallbackText": format!("Revolve: {}", message.subject()),
         "msteams": { "width": "Full" },
         "body": blocks,
-        "actions": open.as_slice(),
+        "actions": open_action.as_slice(),
     });
     let attachment = json!({
         "contentType": "application/vnd.microsoft.card.adaptive",

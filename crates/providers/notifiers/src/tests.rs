@@ -14,7 +14,7 @@ fn material(pairs: &[(&str, &str)]) -> Material {
 }
 
 #[test]
-fn a_declaration_has_the_secrets_that_its_kind_needs_and_no_others() {
+fn missing_unknown_and_malformed_secrets_are_rejected() {
     let check = |kind: &dyn NotifierKind, pairs: &[(&str, &str)]| check_access(kind, &material(pairs));
     assert!(check(&Slack, &[("url", "https://hooks.slack.com/services/T/B/x")]).is_ok());
     assert!(check(&Smtp, &[]).is_ok());
@@ -37,8 +37,8 @@ async fn an_unreachable_server_gives_a_fault_without_the_secret_url() {
     drop(listener);
     let (slack, message) = (&Slack, NotificationMessage::test(&"ops".parse().unwrap(), "c".into(), Time(0)));
     let access = material(&[("url", &url)]);
-    let sent = send(slack, &NotifierParams::new(), &access, &message, Duration::from_secs(5)).await;
-    let fault = sent.unwrap_err();
+    let result = send(slack, &NotifierParams::new(), &access, &message, Duration::from_secs(5)).await;
+    let fault = result.unwrap_err();
     assert_eq!(fault.class, FailureClass::Unreachable);
     assert!(!fault.message.contains("hunter2"), "{fault}");
 }
@@ -60,6 +60,6 @@ async fn shortening_a_response_leaves_no_part_of_the_secret_url() {
     });
     let message = NotificationMessage::test(&"ops".parse().unwrap(), "c".into(), Time(0));
     let access = material(&[("url", &format!("{url}\n"))]);
-    let sent = send(&Slack, &NotifierParams::new(), &access, &message, Duration::from_secs(60)).await;
-    assert_eq!(sent.unwrap_err().message, format!("HTTP 404: {padding}…"));
+    let result = send(&Slack, &NotifierParams::new(), &access, &message, Duration::from_secs(60)).await;
+    assert_eq!(result.unwrap_err().message, format!("HTTP 404: {padding}…"));
 }

@@ -8,7 +8,7 @@ use base64::{Engine as _, prelude::BASE64_STANDARD as BASE64};
 use provider_sdk::{
     Fault, Material,
     http::{OutboundHttpClient, check_url},
-    notify::{FindingNote, NotificationMessage, NotifierKind, NotifierParams as Given, text::truncate_line},
+    notify::{FindingNote, NotificationMessage, NotifierKind, NotifierParams, text::truncate_line},
     params::{AccessError, KindDescription, Param, ParamError, ParamType, Params},
     tls::CA_FILE,
 };
@@ -49,8 +49,8 @@ struct WebhookNotifierSettings<'a> {
 }
 
 impl<'a> WebhookNotifierSettings<'a> {
-    fn parse(given: &'a Given) -> Result<Self, ParamError> {
-        let params = Params::read(given, &DESCRIPTION)?;
+    fn parse(raw_params: &'a NotifierParams) -> Result<Self, ParamError> {
+        let params = Params::read(raw_params, &DESCRIPTION)?;
         let url = params.required("url")?;
         check_url(url).map_err(|reason| ParamError::invalid("url", reason))?;
         Ok(Self { url, ca_file: params.text("ca_file")?.map(PathBuf::from) })
@@ -63,7 +63,7 @@ impl NotifierKind for WebhookNotifier {
         &DESCRIPTION
     }
 
-    fn check(&self, params: &Given) -> Result<(), ParamError> {
+    fn check(&self, params: &NotifierParams) -> Result<(), ParamError> {
         WebhookNotifierSettings::parse(params).map(drop)
     }
 
@@ -82,16 +82,16 @@ impl NotifierKind for WebhookNotifier {
 
     async fn send(
         &self,
-        params: &Given,
+        params: &NotifierParams,
         access: &Material,
         message: &NotificationMessage,
     ) -> Result<String, Fault> {
         let settings =
             WebhookNotifierSettings::parse(params).map_err(|error| Fault::permanent(error.to_string()))?;
-        let (body, at) = (render_body(message), message.at.0 / 1_000);
-        let mut headers = vec![("webhook-id", message.id.clone()), ("webhook-timestamp", at.to_string())];
+        let (body, timestamp) = (render_body(message), message.at.0 / 1_000);
+        let mut headers = vec![("webhook-id", message.id.clone()), ("webhook-timestamp", timestamp.to_string())];
         if let Some(key) = signing_key(access).map_err(Fault::permanent)? {
-            headers.push(("webhook-signature", signature(&key, &message.id, at, &body.to_string())));
+            headers.push(("webhook-signature", signature(&key, &message.id, timestamp, &body.to_string())));
         }
         post_json(
             &OutboundHttpClient::new(settings.ca_file.as_deref(), REQUEST_TIMEOUT)?,
@@ -106,7 +106,7 @@ impl NotifierKind for WebhookNotifier {
 
 fn note_to_json(note: &FindingNote) -> Value {
     let owners: Vec<String> =
-        note.owners.iter().take(MAX_LISTED_OWNERS).map(|it| truncate_line(it, MAX_OWNER_BYTES)).collect();
+        note.owners.iter().take(MAX_LISTED_OWNERS).map(|owner| truncate_line(owner, MAX_OWNER_BYTES)).collect();
     json!({
         "event": note.event,
         "severity": note.severity,
@@ -144,8 +144,8 @@ fn signing_key(access: &Material) -> Result<Option<Zeroizing<Vec<u8>>>, AccessEr
     }
 }
 
-fn signature(key: &[u8], id: &str, at: u64, body: &str) -> String {
-    let signed = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, key), format!("{id}.{at}.{body}").as_bytes());
+fn signature(key: &[u8], id: &str, timestamp: u64, body: &str) -> String {
+    let signed = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, key), format!("{id}.{timestamp}.{body}").as_bytes());
     format!("v1,{}", BASE64.encode(signed.as_ref()))
 }
 

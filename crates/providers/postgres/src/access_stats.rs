@@ -47,6 +47,7 @@ struct UsageTally {
     possibly_used: BTreeSet<AccessRight>,
     read: BTreeSet<u32>,
     written: BTreeSet<u32>,
+    /// The reasons why the usage may be incomplete.
     gaps: BTreeSet<String>,
 }
 
@@ -75,12 +76,12 @@ impl PostgresProvider {
         }
         if gaps.is_empty() {
             let unchecked = self.list_places().await?.into_iter();
-            let unchecked = unchecked.filter(|it| it.kind == PlaceKind::Server && !places.contains(&it.name));
-            gaps.extend(unchecked.map(|it| format!("{} was not checked: add it to `standbys`", it.name)));
+            let unchecked = unchecked.filter(|place| place.kind == PlaceKind::Server && !places.contains(&place.name));
+            gaps.extend(unchecked.map(|place| format!("{} was not checked: add it to `standbys`", place.name)));
         }
         let database = self.connector.settings().database.as_str();
         // Rollbacks in other databases are not read, so only the gate may know that the login used one.
-        if gate.is_some_and(|gate| gate.requests.iter().any(|it| ran_elsewhere(it, database))) {
+        if gate.is_some_and(|gate| gate.requests.iter().any(|request| ran_elsewhere(request, database))) {
             gaps.insert(counters::OTHER_DATABASE_GAP.to_owned());
         }
         let (mut source, mut recorded) = (SOURCE_WITH_ROLLBACKS, Vec::new());
@@ -96,8 +97,8 @@ impl PostgresProvider {
                 None => source = SOURCE_WITH_GATE,
             }
         }
-        let all: Vec<&ParsedStatement> = statements.iter().chain(&recorded).map(|(it, _)| it).collect();
-        let mut tally = UsageTally::new(&client, login, &all).await?;
+        let all_statements: Vec<&ParsedStatement> = statements.iter().chain(&recorded).map(|(statement, _)| statement).collect();
+        let mut tally = UsageTally::new(&client, login, &all_statements).await?;
         tally.gaps.extend(gaps);
         for (statement, calls) in &statements {
             tally.add_counted(statement, *calls);
@@ -105,7 +106,7 @@ impl PostgresProvider {
         for (statement, runs) in &recorded {
             tally.add_recorded(statement, *runs);
         }
-        tally.find_indirect_access(&client, &all).await?;
+        tally.find_indirect_access(&client, &all_statements).await?;
         Ok(tally.into_usage(source))
     }
 }
@@ -115,17 +116,17 @@ fn merge_counters(
     results: Vec<(String, Result<StatementCounters, Fault>)>,
 ) -> Result<StatementCounters, Fault> {
     let mut merged = StatementCounters::default();
-    for (at, (place, counters)) in results.into_iter().enumerate() {
+    for (index, (place, counters)) in results.into_iter().enumerate() {
         match counters {
             Ok(counters) => {
-                let prefix = if at == 0 { String::new() } else { format!("{place}: ") };
+                let prefix = if index == 0 { String::new() } else { format!("{place}: ") };
                 merged.gaps.extend(counters.gaps.iter().map(|gap| format!("{prefix}{gap}")));
                 merged.statements.extend(counters.statements);
                 merged.possible_loss = merged.possible_loss.or(counters.possible_loss);
                 merged.has_used_other_database |= counters.has_used_other_database;
                 merged.is_measured |= counters.is_measured;
             }
-            Err(fault) if at == 0 => return Err(fault),
+            Err(fault) if index == 0 => return Err(fault),
             Err(fault) => {
                 merged.gaps.push(format!("{place} did not respond: {}", fault.message_without_place(&place)));
             }
@@ -145,26 +146,26 @@ fn recorded_statements(
     has_used_other_database: bool,
 ) -> Vec<(ParsedStatement, u64)> {
     let requests =
-        gate.requests.iter().filter(|it| it.protocol == GATE_PROTOCOL && !ran_elsewhere(it, database));
-    let texts = requests.filter_map(|it| {
-        let is_uncertain = it.database.is_empty() && has_used_other_database;
-        Some((it.text.as_deref()?, if is_uncertain { 0 } else { it.runs }))
+        gate.requests.iter().filter(|request| request.protocol == GATE_PROTOCOL && !ran_elsewhere(request, database));
+    let texts = requests.filter_map(|request| {
+        let is_uncertain = request.database.is_empty() && has_used_other_database;
+        Some((request.text.as_deref()?, if is_uncertain { 0 } else { request.runs }))
     });
     texts
-        .flat_map(|(text, runs)| ParsedStatement::parse_recorded(text).into_iter().map(move |it| (it, runs)))
+        .flat_map(|(text, runs)| ParsedStatement::parse_recorded(text).into_iter().map(move |statement| (statement, runs)))
         .collect()
 }
 
 /// Returns why the gate's records cannot replace the statements that a server has lost.
 fn gap_at_gate(gate: &GateEvidence) -> Option<&str> {
     // An MCP or HTTP server is given the login, and connects to the database by itself.
-    let is_relayed = !gate.requests.is_empty() && gate.requests.iter().all(|it| it.protocol == GATE_PROTOCOL);
+    let is_relayed = !gate.requests.is_empty() && gate.requests.iter().all(|request| request.protocol == GATE_PROTOCOL);
     if gate.gap.is_none() && !is_relayed {
         return Some(
             "the gate may have passed the login to an MCP or HTTP server, whose statements it does not see",
         );
     }
-    let has_unknown_text = gate.requests.iter().any(|it| it.text.is_none());
+    let has_unknown_text = gate.requests.iter().any(|request| request.text.is_none());
     gate.gap.as_deref().or(has_unknown_text.then_some(
         "the gate's summary lacks a statement's text, which it has only for short statements under a policy on queries",
     ))
@@ -185,7 +186,7 @@ impl UsageTally {
              FROM held JOIN pg_class AS class USING (oid) WHERE held.relname = ANY($2::text[])"
         );
         let names: BTreeSet<&str> =
-            statements.iter().flat_map(|it| &it.mentions).map(|it| it.table.as_str()).collect();
+            statements.iter().flat_map(|statement| &statement.mentions).map(|mention| mention.table.as_str()).collect();
         let mut tally = Self::default();
         for row in query(client, &text, &[&login, &Vec::from_iter(names)]).await? {
             let (oid, schema, is_data) = (row.get(1), row.get(2), row.get(3));
@@ -221,14 +222,14 @@ impl UsageTally {
         let mut rights = BTreeSet::new();
         for TableMention { schema, table, action, certainty } in &statement.mentions {
             let same_name = self.relations.get(table).map_or(&[][..], Vec::as_slice);
-            let right = |it: &CandidateRelation| AccessRight::new(*action, format!("{}.{table}", it.schema));
+            let right = |relation: &CandidateRelation| AccessRight::new(*action, format!("{}.{table}", relation.schema));
             let candidates: Vec<&CandidateRelation> = match schema {
-                Some(schema) => same_name.iter().filter(|it| it.schema == *schema).collect(),
-                None => same_name.iter().filter(|it| it.allows(*action)).collect(),
+                Some(schema) => same_name.iter().filter(|relation| relation.schema == *schema).collect(),
+                None => same_name.iter().filter(|relation| relation.allows(*action)).collect(),
             };
             let touched = if *action == AccessAction::Write { &mut self.written } else { &mut self.read };
-            touched.extend(candidates.iter().map(|it| it.oid));
-            let is_granted = |it: &&CandidateRelation| it.is_data && it.allows(*action);
+            touched.extend(candidates.iter().map(|relation| relation.oid));
+            let is_granted = |relation: &&CandidateRelation| relation.is_data && relation.allows(*action);
             let certainty = if has_run { *certainty } else { MentionCertainty::Possible };
             match (certainty, &candidates[..]) {
                 (MentionCertainty::Named, []) => {
@@ -236,10 +237,10 @@ impl UsageTally {
                         "a statement names a table that is gone, renamed or no longer granted".into(),
                     );
                 }
-                (MentionCertainty::Named, [one]) => rights.extend(one.is_data.then(|| right(one))),
-                (MentionCertainty::Implied, [one]) => rights.extend(is_granted(one).then(|| right(one))),
-                (MentionCertainty::Named | MentionCertainty::Implied | MentionCertainty::Possible, all) => {
-                    self.possibly_used.extend(all.iter().copied().filter(is_granted).map(right));
+                (MentionCertainty::Named, [relation]) => rights.extend(relation.is_data.then(|| right(relation))),
+                (MentionCertainty::Implied, [relation]) => rights.extend(is_granted(relation).then(|| right(relation))),
+                (MentionCertainty::Named | MentionCertainty::Implied | MentionCertainty::Possible, matching) => {
+                    self.possibly_used.extend(matching.iter().copied().filter(is_granted).map(right));
                 }
             }
             if is_grouped && certainty == MentionCertainty::Named {
@@ -286,10 +287,10 @@ impl UsageTally {
                         AND objid IN (SELECT oid FROM pg_constraint WHERE contypid <> 0))) \
                     AND NOT EXISTS (SELECT FROM pg_depend WHERE classid = 'pg_proc'::regclass AND objid = code.oid AND deptype = 'e')"
         );
-        let all: Vec<u32> = self.read.union(&self.written).copied().collect();
+        let accessed: Vec<u32> = self.read.union(&self.written).copied().collect();
         let written: Vec<u32> = self.written.iter().copied().collect();
-        let calls: BTreeSet<&String> = statements.iter().flat_map(|it| &it.functions).collect();
-        for row in query(client, &text, &[&all, &written, &Vec::from_iter(calls)]).await? {
+        let calls: BTreeSet<&String> = statements.iter().flat_map(|statement| &statement.functions).collect();
+        for row in query(client, &text, &[&accessed, &written, &Vec::from_iter(calls)]).await? {
             self.gaps
                 .insert(format!("{} may have used tables that no statement names", row.get::<_, &str>(0)));
         }
@@ -302,7 +303,7 @@ impl UsageTally {
             let count = used.entry(right).or_default();
             *count = runs.max(*count);
         }
-        for AccessRight { action, object } in self.possibly_used.iter().filter(|it| !used.contains_key(it)) {
+        for AccessRight { action, object } in self.possibly_used.iter().filter(|right| !used.contains_key(right)) {
             self.gaps.insert(format!("a statement may have needed to {} `{object}`", action.as_str()));
         }
         let coverage = if self.gaps.is_empty() { UsageCoverage::Whole } else { UsageCoverage::Partial };
@@ -318,7 +319,7 @@ impl UsageTally {
 }
 
 fn summarize_gaps(gaps: BTreeSet<String>) -> String {
-    let more = gaps.len().saturating_sub(MAX_GAPS_SHOWN);
-    let more = (more > 0).then(|| format!("and {more} more"));
-    gaps.into_iter().take(MAX_GAPS_SHOWN).chain(more).collect::<Vec<_>>().join("; ")
+    let overflow = gaps.len().saturating_sub(MAX_GAPS_SHOWN);
+    let overflow = (overflow > 0).then(|| format!("and {overflow} more"));
+    gaps.into_iter().take(MAX_GAPS_SHOWN).chain(overflow).collect::<Vec<_>>().join("; ")
 }

@@ -65,9 +65,9 @@ pub async fn granted_rights(client: &AdminSession, login: &str) -> Result<BTreeS
     );
     let mut rights = BTreeSet::new();
     for row in query(client, &text, &[&login]).await? {
-        let held = [(AccessAction::Read, row.get::<_, bool>(1)), (AccessAction::Write, row.get(2))];
-        let held = held.into_iter().filter(|(_, is_held)| *is_held);
-        rights.extend(held.map(|(action, _)| AccessRight::new(action, row.get::<_, &str>(0))));
+        let actions = [(AccessAction::Read, row.get::<_, bool>(1)), (AccessAction::Write, row.get(2))];
+        let actions = actions.into_iter().filter(|(_, is_granted)| *is_granted);
+        rights.extend(actions.map(|(action, _)| AccessRight::new(action, row.get::<_, &str>(0))));
     }
     Ok(rights)
 }

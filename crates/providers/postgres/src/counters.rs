@@ -40,6 +40,7 @@ pub struct StatementCounters {
     pub is_measured: bool,
     /// Each statement with its number of calls.
     pub statements: Vec<(ParsedStatement, u64)>,
+    /// The reasons why the counts may be incomplete.
     pub gaps: Vec<String>,
     pub has_used_other_database: bool,
     /// Why there may be statements that never ended normally, and so were not counted.
@@ -62,31 +63,31 @@ impl StatsExtension {
                 LEFT JOIN pg_namespace ON pg_namespace.oid = extnamespace \
                 LEFT JOIN pg_settings AS track ON track.name = 'pg_stat_statements.track'";
         let row = client.query_one(QUERY, &[]).await.map_err(|error| errors::classify_read_error(&error))?;
-        let is = |at: usize| row.get::<_, Option<bool>>(at) == Some(true);
+        let flag = |column: usize| row.get::<_, Option<bool>>(column) == Some(true);
         let schema = row.get::<_, Option<&str>>(0).map(escape_identifier);
         let (admin, track) = (escape_identifier(row.get(2)), row.get::<_, Option<&str>>(5));
         let schema_name = schema.as_deref().unwrap_or_default();
         let steps = [
             (track.is_none(), PRELOAD_ADVICE.to_owned()),
             (schema.is_none(), "run `CREATE EXTENSION pg_stat_statements` in the target's database".into()),
-            (track == Some("none") && !is(6), "set `pg_stat_statements.track = top`".into()),
-            (is(8), "set `compute_query_id = auto`".into()),
-            (!is(3), format!("run `GRANT pg_read_all_stats TO {admin}`")),
-            (schema.is_some() && !is(4), format!("run `GRANT USAGE ON SCHEMA {schema_name} TO {admin}`")),
+            (track == Some("none") && !flag(6), "set `pg_stat_statements.track = top`".into()),
+            (flag(8), "set `compute_query_id = auto`".into()),
+            (!flag(3), format!("run `GRANT pg_read_all_stats TO {admin}`")),
+            (schema.is_some() && !flag(4), format!("run `GRANT USAGE ON SCHEMA {schema_name} TO {admin}`")),
             (
-                schema.is_some() && !is(10),
+                schema.is_some() && !flag(10),
                 format!("run `GRANT SELECT ON {schema_name}.pg_stat_statements TO {admin}`"),
             ),
         ];
         let steps: Vec<String> =
-            steps.into_iter().filter_map(|(is_due, step)| is_due.then_some(step)).collect();
+            steps.into_iter().filter_map(|(is_needed, step)| is_needed.then_some(step)).collect();
         Ok(Self {
             advice: (!steps.is_empty())
                 .then(|| format!("statements are not counted: {}", steps.join(", then "))),
             schema,
-            has_history: is(9),
-            counts_utility: is(7),
-            is_track_hidden: is(6),
+            has_history: flag(9),
+            counts_utility: flag(7),
+            is_track_hidden: flag(6),
             now_ms: row.get(1),
         })
     }
@@ -143,7 +144,7 @@ pub async fn read(
     counters.gaps.extend(dropped_entries_reason(client, &extension, label).await?.map(str::to_owned));
     counters.gaps.extend(uncounted_reasons(client, &extension, schema, login).await?);
     // The database does not count rollbacks to a savepoint.
-    counters.possible_loss = if counters.statements.iter().any(|(it, _)| it.is_rollback) {
+    counters.possible_loss = if counters.statements.iter().any(|(statement, _)| statement.is_rollback) {
         Some("the login has rolled back")
     } else {
         rollbacks::possible_loss(client, login, label).await?
@@ -226,8 +227,8 @@ pub async fn new_role_label(client: &AdminSession, has_may: bool) -> Result<Role
             tracing::warn!(%fault, "failed to read the database's rollback count");
             None
         },
-        |it| it.current,
+        |stats| stats.current,
     );
-    let evictions = history.map_or(0, |it| it.evictions);
+    let evictions = history.map_or(0, |history| history.evictions);
     Ok(RoleLabel { has_may, created_ms: extension.now_ms, evictions, rollbacks })
 }

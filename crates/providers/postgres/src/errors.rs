@@ -100,7 +100,7 @@ pub fn classify_write_error(error: &Error) -> Fault {
         // The server is a standby. After a failover, the host name may resolve to the primary again.
         | SqlState::READ_ONLY_SQL_TRANSACTION => Fault::retryable(reason),
         _ if db_error.code().code().starts_with("53") => Fault::retryable(reason),
-        SqlState::INTERNAL_ERROR if db_error.routine().is_some_and(|it| it.starts_with(CONCURRENT_UPDATE_PREFIX)) => {
+        SqlState::INTERNAL_ERROR if db_error.routine().is_some_and(|routine| routine.starts_with(CONCURRENT_UPDATE_PREFIX)) => {
             Fault::retryable(reason)
         }
         _ => Fault::rejected(reason),
@@ -113,7 +113,7 @@ pub fn may_need_plaintext(error: &Error) -> bool {
         [SqlState::INTERNAL_ERROR, SqlState::INVALID_PARAMETER_VALUE, SqlState::FEATURE_NOT_SUPPORTED];
     error.as_db_error().is_some_and(|db_error| {
         codes.contains(db_error.code())
-            && !db_error.routine().is_some_and(|it| it.starts_with(CONCURRENT_UPDATE_PREFIX))
+            && !db_error.routine().is_some_and(|routine| routine.starts_with(CONCURRENT_UPDATE_PREFIX))
     })
 }
 
@@ -126,7 +126,7 @@ pub fn is_lock_timeout(error: &Error) -> bool {
 pub fn is_conflict(error: &Error) -> bool {
     error.as_db_error().is_some_and(|db_error| {
         *db_error.code() == SqlState::T_R_DEADLOCK_DETECTED
-            || db_error.routine().is_some_and(|it| it.starts_with(CONCURRENT_UPDATE_PREFIX))
+            || db_error.routine().is_some_and(|routine| routine.starts_with(CONCURRENT_UPDATE_PREFIX))
     })
 }
 

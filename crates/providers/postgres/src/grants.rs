@@ -25,8 +25,8 @@ pub async fn execute_with_retry(client: &AdminSession, statements: &str) -> Resu
     let (mut conflicts, mut timeouts) = (0, 0);
     loop {
         // Any login can hold the advisory lock, so retries after a timeout skip it.
-        let queue = if timeouts == 0 { ADVISORY_LOCK } else { "" };
-        let text = Zeroizing::new(format!("{queue}{SET_LOCK_TIMEOUT}{statements}"));
+        let lock_statement = if timeouts == 0 { ADVISORY_LOCK } else { "" };
+        let text = Zeroizing::new(format!("{lock_statement}{SET_LOCK_TIMEOUT}{statements}"));
         match client.batch_execute(&text).await {
             Err(error) if errors::is_conflict(&error) && conflicts < MAX_CONFLICTS => conflicts += 1,
             Err(error) if errors::is_lock_timeout(&error) && timeouts < MAX_LOCK_TIMEOUTS => timeouts += 1,

@@ -74,11 +74,11 @@ impl TargetKind for Postgres {
 
     fn check(&self, target: &Target) -> Result<(), ParamError> {
         let settings = PostgresSettings::parse(&target.params)?;
-        let refused = target
+        let rejection = target
             .break_glass_roles
             .iter()
             .find_map(|role| preflight::check_break_glass_name(role, &settings.admin_user));
-        refused.map_or(Ok(()), |reason| Err(ParamError::invalid("breakGlassRoles", reason)))
+        rejection.map_or(Ok(()), |reason| Err(ParamError::invalid("breakGlassRoles", reason)))
     }
 
     fn check_strategy(&self, _: &Target, strategy: &Strategy) -> Result<(), StrategyError> {
@@ -112,7 +112,7 @@ impl TargetKind for Postgres {
     /// Empty if consumers connect through a pooler or another address, which has to follow a failover itself.
     fn standbys(&self, target: &Target) -> Vec<String> {
         let direct =
-            PostgresSettings::parse(&target.params).ok().filter(|it| it.consumer_endpoint() == it.endpoint());
+            PostgresSettings::parse(&target.params).ok().filter(|settings| settings.consumer_endpoint() == settings.endpoint());
         direct.iter().flat_map(|settings| &settings.standbys).map(ToString::to_string).collect()
     }
 
@@ -242,11 +242,11 @@ impl Provider for PostgresProvider {
     async fn install(&self, request: &InstallRequest<'_>) -> Result<String, Fault> {
         let InstallRequest { login, needed_until, .. } = *request;
         let form = self.connector.settings().password_form;
-        let is_own = login.principal == self.admin.principal;
+        let is_own_login = login.principal == self.admin.principal;
         let topology = self.topology(SessionSource::Cached).await;
         let mut notes = Vec::new();
         for primary in topology.all_primaries()? {
-            let installed = roles::set_password(&primary.session, login, form, needed_until, is_own).await;
+            let installed = roles::set_password(&primary.session, login, form, needed_until, is_own_login).await;
             let is_partial = !notes.is_empty();
             notes.push(
                 installed
@@ -280,11 +280,11 @@ impl Provider for PostgresProvider {
             .await?;
         let is_standby_reachable = results[1..].iter().any(|(_, result)| result.is_ok());
         let mut closed = ClosedSessions::default();
-        for (at, (place, result)) in results.into_iter().enumerate() {
+        for (index, (place, result)) in results.into_iter().enumerate() {
             match result {
                 Ok(count) => closed.count += count,
                 Err(fault)
-                    if at > 0 || (is_standby_reachable && fault.class == FailureClass::Unreachable) =>
+                    if index > 0 || (is_standby_reachable && fault.class == FailureClass::Unreachable) =>
                 {
                     closed.record_missed(place, &fault);
                 }
@@ -337,7 +337,7 @@ impl provider_sdk::Topology for PostgresProvider {
     ) -> Result<ClosedSessions, Fault> {
         self.protect_admin(request)?;
         let name = request.login.principal.as_str();
-        let is_selected = |place: &str| places.iter().any(|it| it == place);
+        let is_selected = |place: &str| places.iter().any(|selected| selected == place);
         let results =
             self.run_at_servers(is_selected, |client| async move {
                 roles::terminate_sessions(&client, name).await
@@ -357,9 +357,9 @@ impl TemporaryUsers for PostgresProvider {
         Ok(row.map_err(|error| errors::classify_read_error(&error))?.map(|row| row.get(0)))
     }
 
-    async fn check_permissions(&self, may: &LeasePermissions) -> Result<Vec<PreflightIssue>, Fault> {
+    async fn check_permissions(&self, permissions: &LeasePermissions) -> Result<Vec<PreflightIssue>, Fault> {
         let client = self.admin_session().await?;
-        let mut issues = self.plan_grants(&client, may).await?.issues;
+        let mut issues = self.plan_grants(&client, permissions).await?.issues;
         issues.extend(counters::StatsExtension::find(&client).await?.advice.map(PreflightIssue::notice));
         Ok(issues)
     }
@@ -367,7 +367,7 @@ impl TemporaryUsers for PostgresProvider {
     async fn install_user(&self, temporary: &TemporaryUser) -> Result<String, Fault> {
         self.topology(SessionSource::Cached).await.require_one_primary()?;
         match &temporary.may {
-            Some(may) => self.install_with_permissions(temporary, may).await,
+            Some(permissions) => self.install_with_permissions(temporary, permissions).await,
             None => self.install_member(temporary).await,
         }
     }
@@ -426,11 +426,11 @@ impl Inspector for PostgresProvider {
         let results = self
             .run_at_all_servers(|client| async move { usage::sample_clients(&client, name, since).await })
             .await?;
-        for (at, (_, result)) in results.into_iter().enumerate() {
+        for (index, (_, result)) in results.into_iter().enumerate() {
             match result {
-                Ok(more) => clients.extend(more),
+                Ok(server_clients) => clients.extend(server_clients),
                 // A standby that is down has no clients.
-                Err(_) if at > 0 => {}
+                Err(_) if index > 0 => {}
                 Err(fault) => return Err(fault),
             }
         }

@@ -34,7 +34,7 @@ impl PostgresProvider {
         // A login can be tried without the admin login, which does not work while it is itself being rotated.
         for server in self.declared_servers() {
             match server.probe(login).await {
-                Probe::Unknown(failed) if failed.class == FailureClass::Unreachable => fault = failed,
+                Probe::Unknown(failure) if failure.class == FailureClass::Unreachable => fault = failure,
                 probe @ (Probe::Live
                 | Probe::Admitted(_)
                 | Probe::Refused(_)

@@ -49,20 +49,20 @@ impl GrantPlan {
     pub async fn new(
         client: &AdminSession,
         settings: &PostgresSettings,
-        may: &LeasePermissions,
+        permissions: &LeasePermissions,
     ) -> Result<Self, Fault> {
-        let mut plan = Self { issues: check_syntax(may), ..Self::default() };
+        let mut plan = Self { issues: check_syntax(permissions), ..Self::default() };
         if !plan.issues.is_empty() {
             return Ok(plan);
         }
         let admin = settings.admin_user.as_str();
-        let tables = plan.find_tables(client, settings, may).await?;
+        let tables = plan.find_tables(client, settings, permissions).await?;
         for table in &tables {
-            plan.grant_table(admin, table, may);
-            plan.limit_rows(client, admin, table, may.rows.get(&table.name)).await?;
+            plan.grant_table(admin, table, permissions);
+            plan.limit_rows(client, admin, table, permissions.rows.get(&table.name)).await?;
         }
-        plan.grant_dependencies(client, admin, &tables, may).await?;
-        let public_grants = public_rights::find_extra_rights(client, &tables, may).await?;
+        plan.grant_dependencies(client, admin, &tables, permissions).await?;
+        let public_grants = public_rights::find_extra_rights(client, &tables, permissions).await?;
         plan.issues.extend(public_grants.issues);
         plan.public_rights = public_grants.rights;
         Ok(plan)
@@ -87,7 +87,7 @@ impl GrantPlan {
         &mut self,
         client: &AdminSession,
         settings: &PostgresSettings,
-        may: &LeasePermissions,
+        permissions: &LeasePermissions,
     ) -> Result<Vec<GrantedTable>, Fault> {
         const TABLES: &str = "SELECT class.oid, nspname || '.' || relname, relnamespace, format('%I.%I', nspname, relname), \
                 relkind::text, nspname ~ '^pg_' OR nspname = 'information_schema', pg_get_userbyid(relowner)::text, \
@@ -97,24 +97,24 @@ impl GrantPlan {
                     WHERE has_table_privilege(class.oid, it || ' WITH GRANT OPTION')) \
             FROM pg_class AS class JOIN pg_namespace ON pg_namespace.oid = relnamespace \
             WHERE relkind IN ('r', 'p', 'v', 'm', 'f') AND nspname || '.' || relname = ANY($1::text[])";
-        const ELSEWHERE: &str =
+        const IS_OTHER_DATABASE: &str =
             "SELECT FROM pg_database WHERE datname = $1 AND datname <> current_database()";
         let (database, consumer_database) = (&settings.database, &settings.consumer_database);
-        if consumer_database != database && !query(client, ELSEWHERE, &[consumer_database]).await?.is_empty()
+        if consumer_database != database && !query(client, IS_OTHER_DATABASE, &[consumer_database]).await?.is_empty()
         {
             self.issues.push(PreflightIssue::refused(format!(
                 "`may` grants in `{database}`, and consumers are sent to `{consumer_database}`: declare it as the target's `database`"
             )));
             return Ok(Vec::new());
         }
-        let names: Vec<&String> = may.read.union(&may.write).collect();
+        let names: Vec<&String> = permissions.read.union(&permissions.write).collect();
         let mut tables: Vec<GrantedTable> =
             query(client, TABLES, &[&names]).await?.iter().map(GrantedTable::from_row).collect();
         let oids: Vec<u32> = tables.iter().map(|table| table.oid).collect();
         let sensitive = catalog::find_sensitive_relations(client, &oids).await?;
         for name in names {
-            let found: Vec<&GrantedTable> = tables.iter().filter(|table| table.name == *name).collect();
-            let issue = match found[..] {
+            let matching: Vec<&GrantedTable> = tables.iter().filter(|table| table.name == *name).collect();
+            let issue = match matching[..] {
                 [] if name.contains('*') => PreflightIssue::refused(format!(
                     "`{name}` is a pattern, and PostgreSQL grants on single tables: name each one"
                 )),
@@ -140,25 +140,25 @@ impl GrantPlan {
         Ok(tables)
     }
 
-    fn grant_table(&mut self, admin: &str, table: &GrantedTable, may: &LeasePermissions) {
+    fn grant_table(&mut self, admin: &str, table: &GrantedTable, permissions: &LeasePermissions) {
         let GrantedTable { name, quoted, .. } = table;
-        let columns = may.columns.get(name);
-        let filtered = may.rows.get(name).into_iter().flat_map(BTreeMap::keys);
-        for column in columns.into_iter().flatten().chain(filtered).filter(|it| !table.columns.contains(it)) {
+        let columns = permissions.columns.get(name);
+        let filtered = permissions.rows.get(name).into_iter().flat_map(BTreeMap::keys);
+        for column in columns.into_iter().flatten().chain(filtered).filter(|column| !table.columns.contains(column)) {
             self.issues
                 .push(blocking_issue(format!("`{name}` has no column `{column}`: add it, or correct `may`")));
         }
-        if table.kind == "m" && may.write.contains(name) {
+        if table.kind == "m" && permissions.write.contains(name) {
             let message =
                 format!("`{name}` is a materialized view and cannot be written: remove it from `write`");
             self.issues.push(PreflightIssue::refused(message));
         }
         let list = columns.map_or(String::new(), |columns| {
-            format!(" ({})", columns.iter().map(|it| escape_identifier(it)).collect::<Vec<_>>().join(", "))
+            format!(" ({})", columns.iter().map(|column| escape_identifier(column)).collect::<Vec<_>>().join(", "))
         });
-        let mut needed = table_privileges(may, name);
+        let mut needed = table_privileges(permissions, name);
         self.grants.extend(needed.iter().map(|privilege| format!("{privilege}{list} ON TABLE {quoted}")));
-        needed.retain(|privilege| !table.grantable.iter().any(|it| it == privilege));
+        needed.retain(|privilege| !table.grantable.iter().any(|grantable| grantable == privilege));
         if !needed.is_empty() {
             self.issues.push(not_grantable_issue(admin, &format!("{} ON TABLE {quoted}", needed.join(", "))));
         }
@@ -201,10 +201,10 @@ impl GrantPlan {
                 format!("GRANT {} TO {}", escape_identifier(owner), escape_identifier(admin)),
             ));
         }
-        let equal = rows
+        let comparisons = rows
             .iter()
             .map(|(column, value)| format!("{} = {}", escape_identifier(column), escape_literal(value)));
-        let condition = equal.collect::<Vec<_>>().join(" AND ");
+        let condition = comparisons.collect::<Vec<_>>().join(" AND ");
         if table.is_owned && rows.keys().all(|column| table.columns.contains(column)) {
             match client.prepare(&format!("SELECT FROM {quoted} WHERE {condition}")).await {
                 Err(error) if errors::is_invalid_value(&error) => {
@@ -228,7 +228,7 @@ impl GrantPlan {
         client: &AdminSession,
         admin: &str,
         tables: &[GrantedTable],
-        may: &LeasePermissions,
+        permissions: &LeasePermissions,
     ) -> Result<(), Fault> {
         let text = format!(
             "{UNDERLYING_RELATIONS_CTE}, counters AS MATERIALIZED (SELECT DISTINCT seqrelid FROM behind JOIN pg_attrdef ON adrelid = part \
@@ -247,7 +247,7 @@ impl GrantPlan {
                 WHERE relnamespace <> ALL($2) AND NOT has_schema_privilege(relnamespace, 'USAGE')"
         );
         let written: Vec<u32> =
-            tables.iter().filter(|it| may.write.contains(&it.name)).map(|it| it.oid).collect();
+            tables.iter().filter(|table| permissions.write.contains(&table.name)).map(|table| table.oid).collect();
         let schemas: Vec<u32> = tables.iter().map(|table| table.schema).collect();
         for row in query(client, &text, &[&written, &schemas]).await? {
             let grant: String = row.get(0);
@@ -284,26 +284,26 @@ impl GrantedTable {
 }
 
 /// Returns the privileges that the login gets on a table. `DELETE` removes whole rows, so `columns` excludes it.
-pub fn table_privileges(may: &LeasePermissions, table: &str) -> Vec<&'static str> {
-    let (reads, writes) = (may.read.contains(table), may.write.contains(table));
-    let deletes = writes && !may.columns.contains_key(table);
-    let all = [("SELECT", reads), ("INSERT", writes), ("UPDATE", writes), ("DELETE", deletes)];
-    all.into_iter().filter_map(|(privilege, is_given)| is_given.then_some(privilege)).collect()
+pub fn table_privileges(permissions: &LeasePermissions, table: &str) -> Vec<&'static str> {
+    let (reads, writes) = (permissions.read.contains(table), permissions.write.contains(table));
+    let deletes = writes && !permissions.columns.contains_key(table);
+    let privileges = [("SELECT", reads), ("INSERT", writes), ("UPDATE", writes), ("DELETE", deletes)];
+    privileges.into_iter().filter_map(|(privilege, is_given)| is_given.then_some(privilege)).collect()
 }
 
 /// Reports permissions that cannot be expressed in SQL.
-fn check_syntax(may: &LeasePermissions) -> Vec<PreflightIssue> {
-    let tables = may.read.iter().chain(&may.write);
-    let values = may.rows.values().flatten().flat_map(|(column, value)| [column, value]);
+fn check_syntax(permissions: &LeasePermissions) -> Vec<PreflightIssue> {
+    let tables = permissions.read.iter().chain(&permissions.write);
+    let values = permissions.rows.values().flatten().flat_map(|(column, value)| [column, value]);
     let mut issues = Vec::new();
-    if tables.chain(may.columns.values().flatten()).chain(values).any(|text| text.contains('\0')) {
+    if tables.chain(permissions.columns.values().flatten()).chain(values).any(|text| text.contains('\0')) {
         issues.push(PreflightIssue::refused(
             "PostgreSQL does not allow NUL in a name or a value: remove it from `may`",
         ));
     }
-    let columns = may.columns.iter().map(|(table, columns)| (table, columns.is_empty()));
-    for (table, is_empty) in columns.chain(may.rows.iter().map(|(table, rows)| (table, rows.is_empty()))) {
-        if is_empty || table_privileges(may, table).is_empty() {
+    let columns = permissions.columns.iter().map(|(table, columns)| (table, columns.is_empty()));
+    for (table, is_empty) in columns.chain(permissions.rows.iter().map(|(table, rows)| (table, rows.is_empty()))) {
+        if is_empty || table_privileges(permissions, table).is_empty() {
             issues.push(PreflightIssue::refused(format!(
                 "the limit on `{table}` needs at least one column, and the table must be in `read` or `write`"
             )));

@@ -117,7 +117,7 @@ pub fn check_rotated_role(
     let Some(role) = role else { return vec![missing_role(name)] };
     let mut issues = check_admin_privileges(admin, role);
     let quoted = escape_identifier(name);
-    if !role.databases.iter().any(|it| it == database) {
+    if !role.databases.iter().any(|allowed| allowed == database) {
         issues.push(PreflightIssue::missing(
             format!("`{name}` may not connect to the database `{database}` of this target"),
             format!("GRANT CONNECT ON DATABASE {} TO {quoted}", escape_identifier(database)),
@@ -142,34 +142,34 @@ pub fn check_admin_privileges(admin: &AdminInfo, role: &RoleInfo) -> Vec<Preflig
     }
     let (admin_role, target_role) = (escape_identifier(&admin.name), escape_identifier(&role.name));
     let mut issues = Vec::new();
-    let mut lacks = |action: &str, grant: String| {
+    let mut report_missing = |action: &str, grant: String| {
         issues.push(PreflightIssue::missing(
             format!("`{}` may not {action} `{}`", admin.name, role.name),
             grant,
         ));
     };
     if role.superuser {
-        lacks("change the superuser", format!("ALTER ROLE {admin_role} SUPERUSER"));
+        report_missing("change the superuser", format!("ALTER ROLE {admin_role} SUPERUSER"));
     } else if role.replication && admin.server_version < ADMIN_OPTION_SINCE {
-        lacks(
+        report_missing(
             "change (before PostgreSQL 16) the replication role",
             format!("ALTER ROLE {admin_role} SUPERUSER"),
         );
     }
     if !admin.create_role {
-        lacks("change", format!("ALTER ROLE {admin_role} CREATEROLE"));
+        report_missing("change", format!("ALTER ROLE {admin_role} CREATEROLE"));
     }
     if admin.server_version >= ADMIN_OPTION_SINCE && !role.has_admin_option {
-        lacks("change", format!("GRANT {target_role} TO {admin_role} WITH ADMIN OPTION"));
+        report_missing("change", format!("GRANT {target_role} TO {admin_role} WITH ADMIN OPTION"));
     }
     // In PostgreSQL 16 a role's admin may also use it, unless that was revoked.
     let usable =
         role.is_usable_by_admin || (admin.server_version >= ADMIN_OPTION_SINCE && !role.has_admin_option);
     if !admin.can_signal && !usable {
-        lacks("terminate the sessions of", format!("GRANT pg_signal_backend TO {admin_role}"));
+        report_missing("terminate the sessions of", format!("GRANT pg_signal_backend TO {admin_role}"));
     }
     if !admin.can_read_stats && !usable {
-        lacks("see the sessions of", format!("GRANT pg_read_all_stats TO {admin_role}"));
+        report_missing("see the sessions of", format!("GRANT pg_read_all_stats TO {admin_role}"));
     }
     issues
 }
@@ -230,12 +230,12 @@ pub async fn check_break_glass_role(
 /// messages.
 pub fn check_temporary_role_privileges(admin: &AdminInfo, purpose: &str) -> Vec<PreflightIssue> {
     let admin_role = escape_identifier(&admin.name);
-    let needs = [
+    let requirements = [
         (admin.create_role, "create the roles", format!("ALTER ROLE {admin_role} CREATEROLE")),
         (admin.can_signal, "terminate the sessions", format!("GRANT pg_signal_backend TO {admin_role}")),
         (admin.can_read_stats, "see the sessions", format!("GRANT pg_read_all_stats TO {admin_role}")),
     ];
-    let unmet = needs.into_iter().filter(|(is_met, ..)| !is_met && !admin.superuser);
+    let unmet = requirements.into_iter().filter(|(is_met, ..)| !is_met && !admin.superuser);
     unmet
         .map(|(_, action, fix)| {
             PreflightIssue::missing(format!("`{}` may not {action} of {purpose}", admin.name), fix)

@@ -32,7 +32,7 @@ pub async fn set_password(
     login: &Login,
     form: PasswordForm,
     needed_until: Time,
-    is_own: bool,
+    is_own_login: bool,
 ) -> Result<String, Fault> {
     const EXPIRY: &str = "SELECT (extract(epoch FROM rolvaliduntil) * 1000)::bigint FROM pg_roles \
         WHERE rolname = $1 AND isfinite(rolvaliduntil)";
@@ -41,18 +41,18 @@ pub async fn set_password(
     let expiry =
         client.query_opt(EXPIRY, &[name]).await.map_err(|error| errors::classify_read_error(&error))?;
     let too_early = |expiry: i64| expiry < i64::try_from(needed_until.0).unwrap_or(i64::MAX);
-    let renewed = expiry.is_some_and(|row| too_early(row.get(0)));
-    let until = if renewed {
+    let is_extended = expiry.is_some_and(|row| too_early(row.get(0)));
+    let valid_until_clause = if is_extended {
         format!(" VALID UNTIL {}", escape_literal(&needed_until.to_string()))
     } else {
         String::new()
     };
     let (password, format_note) = password_literal(client, login, form).await?;
     // From PostgreSQL 16 on, a role may change its own password but not its attributes.
-    let enable = if is_own { "" } else { " LOGIN" };
-    let statement = Zeroizing::new(format!("ALTER ROLE {role}{enable} PASSWORD {}{until}", *password));
+    let enable = if is_own_login { "" } else { " LOGIN" };
+    let statement = Zeroizing::new(format!("ALTER ROLE {role}{enable} PASSWORD {}{valid_until_clause}", *password));
     client.batch_execute(&statement).await.map_err(|error| classify_password_error(&error, login, form))?;
-    let expiry_note = if renewed { format!(", valid until {needed_until}") } else { String::new() };
+    let expiry_note = if is_extended { format!(", valid until {needed_until}") } else { String::new() };
     Ok(format!("`{name}` has a new password{format_note}{expiry_note}"))
 }
 
@@ -105,17 +105,17 @@ pub async fn retire(client: &AdminSession, username: &str) -> Result<String, Fau
 /// Terminates the sessions with an uncommitted change to any role, if their transaction is older than 400 ms or they
 /// belong to `username`.
 async fn terminate_lock_holders(client: &AdminSession, username: &str) -> Result<u64, Fault> {
-    const LOCKERS: &str = "SELECT DISTINCT session.pid, session.usename::text FROM pg_locks AS held \
+    const LOCK_HOLDERS: &str = "SELECT DISTINCT session.pid, session.usename::text FROM pg_locks AS held \
         JOIN pg_stat_activity AS session USING (pid) \
         WHERE held.locktype = 'relation' AND held.relation = 'pg_authid'::regclass AND held.granted \
             AND held.mode <> 'AccessShareLock' AND session.pid <> pg_backend_pid() \
             AND (session.usename = $1 OR session.xact_start IS NULL \
                 OR session.xact_start < clock_timestamp() - interval '400 ms')";
-    let lockers =
-        client.query(LOCKERS, &[&username]).await.map_err(|error| errors::classify_read_error(&error))?;
+    let holders =
+        client.query(LOCK_HOLDERS, &[&username]).await.map_err(|error| errors::classify_read_error(&error))?;
     let mut terminated = 0;
-    for locker in &lockers {
-        let (pid, user): (i32, Option<String>) = (locker.get(0), locker.get(1));
+    for holder in &holders {
+        let (pid, user): (i32, Option<String>) = (holder.get(0), holder.get(1));
         client.query("SELECT pg_terminate_backend($1)", &[&pid]).await.map_err(|error| {
             let user = user.as_deref().unwrap_or("unknown");
             errors::classify_read_error(&error).into_retryable().with_context(&format!(
@@ -139,12 +139,12 @@ pub async fn terminate_sessions(client: &AdminSession, username: &str) -> Result
             OR backend_start < timestamptz 'epoch' + $2::bigint * interval '1 microsecond')";
 
     let now = client.query_one(NOW, &[]).await.map_err(|error| errors::classify_read_error(&error))?;
-    let before: i64 = now.get(0);
+    let cutoff_micros: i64 = now.get(0);
     let mut terminated = BTreeSet::<i32>::new();
     let mut empty_polls = 0;
     while empty_polls < REQUIRED_EMPTY_POLLS {
         let rows = client
-            .query(TERMINATE, &[&username, &before])
+            .query(TERMINATE, &[&username, &cutoff_micros])
             .await
             .map_err(|error| errors::classify_write_error(&error))?;
         empty_polls = if rows.is_empty() { empty_polls + 1 } else { 0 };

@@ -24,13 +24,13 @@ pub async fn check_replication_logins(
         FROM pg_stat_replication WHERE usename = ANY($1) AND state IS DISTINCT FROM 'backup' GROUP BY usename ORDER BY 1";
     let names = strategy.usernames();
     let rows = client.query(QUERY, &[&names]).await.map_err(|error| errors::classify_read_error(&error))?;
-    let changed = strategy.next_username(current);
+    let next_user = strategy.next_username(current);
     Ok(rows
         .iter()
         .map(|row| {
-            let (name, from): (&str, &str) = (row.get(0), row.get(1));
-            let message = format!("a server at {from} replicates from this one as `{name}`");
-            if name == changed {
+            let (name, addresses): (&str, &str) = (row.get(0), row.get(1));
+            let message = format!("a server at {addresses} replicates from this one as `{name}`");
+            if name == next_user {
                 PreflightIssue::refused(format!(
                     "{message}, and a new password would lock it out: give it a login of its own"
                 ))
@@ -55,9 +55,9 @@ pub async fn check_password_accepted(
     let statement = Zeroizing::new(format!("ALTER ROLE {} PASSWORD {}", escape_identifier(name), *password));
     let begin = client.batch_execute("BEGIN").await;
     begin.map_err(|error| errors::classify_read_error(&error))?;
-    let tried = client.batch_execute(&statement).await;
+    let result = client.batch_execute(&statement).await;
     client.batch_execute("ROLLBACK").await.map_err(|error| errors::classify_read_error(&error))?;
-    let Err(error) = tried else { return Ok(None) };
+    let Err(error) = result else { return Ok(None) };
     let fault = roles::classify_password_error(&error, login, form);
     // A transient failure, such as a concurrent change to the role, is not an issue.
     Ok((!fault.class.is_transient()).then(|| {

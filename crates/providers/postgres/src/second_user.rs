@@ -134,7 +134,7 @@ impl UserPair<'_> {
         } else {
             UserSwitch { from: first, to: second }
         };
-        let back = UserSwitch { from: next.to, to: next.from };
+        let reverse = UserSwitch { from: next.to, to: next.from };
         let (databases, skipped) = self.databases_used_by(next.from);
         let shared = objects::shared_role(self.session(), first, second, self.database).await?;
 
@@ -144,13 +144,13 @@ impl UserPair<'_> {
         if self.is_managed() && (is_second_in_use || self.current.is_none()) {
             issues = issues.into_iter().map(as_notice).collect();
         }
-        let mut lost = roles::check_connect(next);
-        lost.extend(objects::check(self, next, &databases, &shared).await?);
+        let mut access_losses = roles::check_connect(next);
+        access_losses.extend(objects::check(self, next, &databases, &shared).await?);
         if self.current.is_some() {
-            issues.append(&mut lost);
+            issues.append(&mut access_losses);
         }
         let repairable = !self.is_managed() && !is_second_in_use;
-        if let Some(blocking) = issues.iter_mut().find(|it| repairable && it.severity > IssueSeverity::Notice)
+        if let Some(blocking) = issues.iter_mut().find(|issue| repairable && issue.severity > IssueSeverity::Notice)
         {
             blocking.message = format!("{} ({MANAGE_SECOND_USER_HINT})", blocking.message);
         }
@@ -158,16 +158,16 @@ impl UserPair<'_> {
         if self.current.is_some() {
             issues.extend(rejected);
         } else {
-            lost.extend(rejected);
+            access_losses.extend(rejected);
         }
         // Without a current login there is no application to protect, and a revoked login must get its replacement.
-        issues.extend(lost.into_iter().map(as_notice));
+        issues.extend(access_losses.into_iter().map(as_notice));
 
-        let databases = self.databases_used_by(back.from).0;
-        let differences = roles::check(self.session(), back, &databases).await?;
+        let databases = self.databases_used_by(reverse.from).0;
+        let differences = roles::check(self.session(), reverse, &databases).await?;
         let is_strict = self.current.is_none() && !self.is_managed();
-        issues.extend(differences.into_iter().map(|it| if is_strict { it } else { as_notice(it) }));
-        issues.extend(objects::check(self, back, &databases, &shared).await?.into_iter().map(as_notice));
+        issues.extend(differences.into_iter().map(|issue| if is_strict { issue } else { as_notice(issue) }));
+        issues.extend(objects::check(self, reverse, &databases, &shared).await?.into_iter().map(as_notice));
         issues.extend([first, second].into_iter().flat_map(objects::check_directly_owned_objects));
         issues.extend(skipped);
         Ok(issues)

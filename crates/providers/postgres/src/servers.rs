@@ -57,28 +57,28 @@ impl PostgresProvider {
     /// Discovers the standbys of the primary that are not declared.
     pub async fn discover_standbys(&self) -> Result<DiscoveredStandbys, Fault> {
         let topology = self.topology(SessionSource::Cached).await;
-        let followers = query_standbys(&topology.primary()?.session).await?;
-        Ok(find_undeclared(&topology, followers).await)
+        let reported = query_standbys(&topology.primary()?.session).await?;
+        Ok(find_undeclared(&topology, reported).await)
     }
 
-    /// Runs `act` with an admin session at every server concurrently, so a server that is down does not delay the
+    /// Runs `operation` with an admin session at every server concurrently, so a server that is down does not delay the
     /// others. The first result is the primary's or, if none was found, that of a server that failed to respond.
     pub async fn run_at_all_servers<T, F>(
         &self,
-        act: impl Fn(Arc<AdminSession>) -> F + Sync,
+        operation: impl Fn(Arc<AdminSession>) -> F + Sync,
     ) -> Result<Vec<(String, Result<T, Fault>)>, Fault>
     where
         T: Send,
         F: Future<Output = Result<T, Fault>> + Send,
     {
-        self.run_at_servers(|_| true, act).await
+        self.run_at_servers(|_| true, operation).await
     }
 
     /// Like [`Self::run_at_all_servers`], but only at the servers whose place name passes `is_selected`.
     pub async fn run_at_servers<T, F>(
         &self,
         is_selected: impl Fn(&str) -> bool + Sync,
-        act: impl Fn(Arc<AdminSession>) -> F + Sync,
+        operation: impl Fn(Arc<AdminSession>) -> F + Sync,
     ) -> Result<Vec<(String, Result<T, Fault>)>, Fault>
     where
         T: Send,
@@ -98,19 +98,19 @@ impl PostgresProvider {
             }
         }
         servers.retain(|(server, _)| is_selected(&server.place_name()));
-        let act = &act;
-        let acts = servers.into_iter().map(|(server, session)| async move {
+        let operation = &operation;
+        let operations = servers.into_iter().map(|(server, session)| async move {
             let session = match session {
                 Some(session) => session,
                 None => self.open_session(&server, SessionSource::Cached).await.map(Arc::new),
             };
             let outcome = match session {
-                Ok(session) => act(session).await,
+                Ok(session) => operation(session).await,
                 Err(fault) => Err(fault),
             };
             (server.place_name(), outcome)
         });
-        Ok(join_all(acts).await)
+        Ok(join_all(operations).await)
     }
 
     /// Tries the login at each server. Waits for an unreachable standby only if it is declared.
@@ -134,14 +134,14 @@ impl PostgresProvider {
                 return probes;
             }
         };
-        let open = discovered.trusted.iter().map(|server| async move {
+        let trusted_probes = discovered.trusted.iter().map(|server| async move {
             let mut probe = server.probe(login).await;
             if let Probe::Unknown(fault) = probe {
                 probe = Probe::Unasked(format!("{UNDECLARED_STANDBY}: {fault}"));
             }
             (server.place_name(), probe)
         });
-        probes.extend(join_all(open).await);
+        probes.extend(join_all(trusted_probes).await);
         probes.extend(
             discovered
                 .untrusted
@@ -154,35 +154,35 @@ impl PostgresProvider {
     /// Lists each server and the consumers' address, with the reason if one is unavailable. Cascading standbys are
     /// included.
     pub async fn list_places(&self) -> Result<Vec<TargetPlace>, Fault> {
-        let server = |name, hindrance| TargetPlace { name, kind: PlaceKind::Server, hindrance };
+        let server = |name, reason| TargetPlace { name, kind: PlaceKind::Server, hindrance: reason };
         let results = self.run_at_all_servers(|client| async move { query_standbys(&client).await }).await?;
-        let (mut places, mut followers) = (Vec::new(), ReportedStandbys::default());
+        let (mut places, mut reported) = (Vec::new(), ReportedStandbys::default());
         for (name, result) in results {
-            let hindrance = match result {
-                Ok(more) => {
-                    followers.addresses.extend(more.addresses);
-                    followers.readers.extend(more.readers);
+            let reason = match result {
+                Ok(standbys) => {
+                    reported.addresses.extend(standbys.addresses);
+                    reported.readers.extend(standbys.readers);
                     None
                 }
                 Err(fault) => Some(fault.message_without_place(&name).to_owned()),
             };
-            places.push(server(name, hindrance));
+            places.push(server(name, reason));
         }
         let topology = self.topology(SessionSource::Cached).await;
-        let DiscoveredStandbys { trusted, mut untrusted } = find_undeclared(&topology, followers).await;
+        let DiscoveredStandbys { trusted, mut untrusted } = find_undeclared(&topology, reported).await;
         untrusted.extend(trusted.iter().map(PostgresConnector::place_name));
         untrusted.retain(|name| !places.iter().any(|place| place.name == *name));
         places.extend(untrusted.into_iter().map(|name| server(name, Some(UNDECLARED_STANDBY.to_owned()))));
         if let Some((name, consumer)) = self.connector.settings().consumer_settings() {
             let reached = check_reachable(&consumer.endpoint(), consumer.connect_timeout).await;
-            let hindrance = reached.err().map(|error| error.to_string());
-            places.push(TargetPlace { name, kind: PlaceKind::ForConsumers, hindrance });
+            let reason = reached.err().map(|error| error.to_string());
+            places.push(TargetPlace { name, kind: PlaceKind::ForConsumers, hindrance: reason });
         }
         Ok(if places.len() > 1 { places } else { Vec::new() })
     }
 }
 
-async fn find_undeclared(topology: &ServerTopology, followers: ReportedStandbys) -> DiscoveredStandbys {
+async fn find_undeclared(topology: &ServerTopology, reported: ReportedStandbys) -> DiscoveredStandbys {
     let servers = topology.servers();
     let primary = &servers[0];
     let settings = primary.settings();
@@ -192,20 +192,20 @@ async fn find_undeclared(topology: &ServerTopology, followers: ReportedStandbys)
         Some(host) => discovered.trusted.push(primary.for_server(&Endpoint { host, port: settings.port })),
         None => drop(discovered.untrusted.insert(known_as)),
     };
-    for reader in followers.readers {
+    for reader in reported.readers {
         let host =
             known.iter().find_map(|server| provider_sdk::rds_host::instance_host(&server.host, &reader));
         if !known.iter().any(|server| host.as_ref() == Some(&server.host)) {
             add(host, reader);
         }
     }
-    let unmatched = unmatched_addresses(settings, &known[1..], followers.addresses).await;
+    let unmatched = unmatched_addresses(settings, &known[1..], reported.addresses).await;
     // A standby on the same host must use another port.
     let primary_addresses =
         if unmatched.is_empty() { Vec::new() } else { resolve_addresses(&known[0], settings).await };
     for address in unmatched {
-        let known_as = address.map_or("an address that is not shown".to_owned(), |it| it.to_string());
-        add(address.filter(|it| !primary_addresses.contains(it)).map(|it| it.to_string()), known_as);
+        let known_as = address.map_or("an address that is not shown".to_owned(), |ip| ip.to_string());
+        add(address.filter(|ip| !primary_addresses.contains(ip)).map(|ip| ip.to_string()), known_as);
     }
     discovered
 }
@@ -218,7 +218,7 @@ async fn query_standbys(client: &AdminSession) -> Result<ReportedStandbys, Fault
     let row = client.query_one(QUERY, &[]).await.map_err(|error| errors::classify_read_error(&error))?;
     let addresses = row.get::<_, Vec<Option<String>>>(0);
     let addresses = addresses.iter().map(|text| text.as_deref()?.parse().ok()).collect();
-    let readers = rds::list_aurora_instances(client).await?.map(|it| it.readers).unwrap_or_default();
+    let readers = rds::list_aurora_instances(client).await?.map(|instances| instances.readers).unwrap_or_default();
     Ok(ReportedStandbys { addresses, readers })
 }
 
@@ -235,8 +235,8 @@ async fn unmatched_addresses(
     let mut unmatched = 0;
     for standby in standbys {
         let declared = resolve_addresses(standby, settings).await;
-        match connected.iter().position(|one| one.is_some_and(|one| declared.contains(&one))) {
-            Some(at) => drop(connected.swap_remove(at)),
+        match connected.iter().position(|address| address.is_some_and(|address| declared.contains(&address))) {
+            Some(index) => drop(connected.swap_remove(index)),
             None => unmatched += 1,
         }
     }
@@ -262,7 +262,7 @@ mod tests {
         let given = given.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
         let settings = PostgresSettings::parse(&given).unwrap();
         let address = |last: u8| Some(IpAddr::from([127, 0, 0, last]));
-        for (following, expected) in [
+        for (connected, expected) in [
             (vec![address(2), address(3)], vec![]),
             (vec![address(2), address(4), address(3)], vec![address(4)]),
             // The primary may see the two declared standbys under other addresses.
@@ -271,9 +271,9 @@ mod tests {
             (vec![address(2), address(3), None], vec![None]),
         ] {
             assert_eq!(
-                unmatched_addresses(&settings, &settings.standbys, following.clone()).await,
+                unmatched_addresses(&settings, &settings.standbys, connected.clone()).await,
                 expected,
-                "{following:?}"
+                "{connected:?}"
             );
         }
     }

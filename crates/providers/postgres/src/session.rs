@@ -134,7 +134,7 @@ impl PostgresConnector {
         let resolved =
             timeout(settings.connect_timeout, lookup_host((settings.host.as_str(), settings.port)));
         let addresses = match resolved.await {
-            Ok(found) => found.map_err(ConnectError::Unresolved)?,
+            Ok(addresses) => addresses.map_err(ConnectError::Unresolved)?,
             Err(_) => return Err(ConnectError::Timeout),
         };
         let mut failure = ConnectError::Unresolved(io::Error::other("the name has no address"));

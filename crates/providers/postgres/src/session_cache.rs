@@ -39,16 +39,16 @@ pub(super) async fn take(settings: &PostgresSettings, admin: &Login, setup: &str
     loop {
         let session = {
             let mut cache = lock_cache();
-            let is_same = |it: &CachedSession| {
-                it.expires_at > Instant::now()
-                    && it.settings == *settings
-                    && it.user == admin.principal
-                    && it.password.expose_secret() == admin.password()
+            let is_same = |cached: &CachedSession| {
+                cached.expires_at > Instant::now()
+                    && cached.settings == *settings
+                    && cached.user == admin.principal
+                    && cached.password.expose_secret() == admin.password()
             };
-            let matching = cache.iter().enumerate().filter(|(_, it)| is_same(it));
+            let matching = cache.iter().enumerate().filter(|(_, cached)| is_same(cached));
             // A new backend process has to read the catalogue first, so prefer the session that has been used most.
-            let (at, _) = matching.max_by_key(|(_, it)| it.client.prepared_count())?;
-            cache.swap_remove(at).client
+            let (index, _) = matching.max_by_key(|(_, cached)| cached.client.prepared_count())?;
+            cache.swap_remove(index).client
         };
         if matches!(timeout(HEALTH_CHECK_TIMEOUT, session.batch_execute(setup)).await, Ok(Ok(()))) {
             return Some(session);
@@ -71,6 +71,6 @@ pub(super) fn put(settings: &PostgresSettings, admin: &Login, client: AdminSessi
     runtime.spawn(async {
         sleep(IDLE_TTL).await;
         let now = Instant::now();
-        lock_cache().retain(|it| it.expires_at > now);
+        lock_cache().retain(|cached| cached.expires_at > now);
     });
 }

@@ -113,8 +113,8 @@ pub struct PostgresSettings {
 }
 
 impl PostgresSettings {
-    pub fn parse(given: &BTreeMap<String, String>) -> Result<Self, ParamError> {
-        let params = Params::read(given, &DESCRIPTION)?;
+    pub fn parse(raw_params: &BTreeMap<String, String>) -> Result<Self, ParamError> {
+        let params = Params::read(raw_params, &DESCRIPTION)?;
         let host = params.required("host")?;
         check_host("host", host)?;
         let admin_user = params.required("admin_user")?;
@@ -243,13 +243,13 @@ mod tests {
         }
         let explicit = parse(&[("host", "db"), ("admin_user", "r"), ("tls", "disable")]).unwrap();
         assert_eq!(explicit.tls.mode, TlsMode::Disable);
-        let own = parse(&[("host", "localhost"), ("admin_user", "r"), ("ca_file", "/ca.pem")]).unwrap();
-        assert_eq!(own.tls.mode, TlsMode::VerifyFull);
+        let with_ca = parse(&[("host", "localhost"), ("admin_user", "r"), ("ca_file", "/ca.pem")]).unwrap();
+        assert_eq!(with_ca.tls.mode, TlsMode::VerifyFull);
     }
 
     #[test]
     fn standbys_and_the_consumer_address_are_parsed_with_their_ports() {
-        let all = parse(&[
+        let settings = parse(&[
             ("host", "db"),
             ("admin_user", "r"),
             ("port", "6000"),
@@ -258,33 +258,33 @@ mod tests {
             ("consumer_port", "6432"),
         ])
         .unwrap();
-        let named: Vec<(&str, u16)> = all.standbys.iter().map(|one| (one.host.as_str(), one.port)).collect();
-        assert_eq!(named, [("db-2", 6000), ("db-3", 6001), ("::1", 7), ("::2", 6000)]);
+        let standbys: Vec<(&str, u16)> = settings.standbys.iter().map(|standby| (standby.host.as_str(), standby.port)).collect();
+        assert_eq!(standbys, [("db-2", 6000), ("db-3", 6001), ("::1", 7), ("::2", 6000)]);
         assert_eq!(
-            (all.consumer_address().host.as_deref(), all.consumer_address().port),
+            (settings.consumer_address().host.as_deref(), settings.consumer_address().port),
             (Some("pool"), Some(6432))
         );
         assert_eq!(
-            (all.server_address().host.as_deref(), all.server_address().port),
+            (settings.server_address().host.as_deref(), settings.server_address().port),
             (Some("db"), Some(6000))
         );
     }
 
     #[test]
     fn consumer_address_is_probed_only_if_it_differs_from_the_server() {
-        let tried = |pairs: &[_]| {
+        let probed_address = |pairs: &[_]| {
             let given =
                 [("host", "db"), ("admin_user", "r")].iter().chain(pairs).copied().collect::<Vec<_>>();
-            parse(&given).unwrap().consumer_settings().map(|(name, there)| (name, there.tls.mode))
+            parse(&given).unwrap().consumer_settings().map(|(name, consumer)| (name, consumer.tls.mode))
         };
-        assert_eq!(tried(&[]), None);
-        assert_eq!(tried(&[("consumer_host", "db"), ("consumer_port", "5432")]), None);
-        let at = |place: &str, tls| Some((place.to_owned(), tls));
-        assert_eq!(tried(&[("consumer_host", "pool")]), at("pool:5432", TlsMode::VerifyFull));
-        assert_eq!(tried(&[("consumer_port", "6432"), ("tls", "require")]), at("db:6432", TlsMode::Require));
+        assert_eq!(probed_address(&[]), None);
+        assert_eq!(probed_address(&[("consumer_host", "db"), ("consumer_port", "5432")]), None);
+        let address = |place: &str, tls| Some((place.to_owned(), tls));
+        assert_eq!(probed_address(&[("consumer_host", "pool")]), address("pool:5432", TlsMode::VerifyFull));
+        assert_eq!(probed_address(&[("consumer_port", "6432"), ("tls", "require")]), address("db:6432", TlsMode::Require));
         let in_the_clear = [("consumer_host", "pool"), ("consumer_tls", "disable")];
-        assert_eq!(tried(&in_the_clear), at("pool:5432", TlsMode::Disable));
-        assert_eq!(tried(&[("consumer_database", "orders")]), at("db:5432/orders", TlsMode::VerifyFull));
+        assert_eq!(probed_address(&in_the_clear), address("pool:5432", TlsMode::Disable));
+        assert_eq!(probed_address(&[("consumer_database", "orders")]), address("db:5432/orders", TlsMode::VerifyFull));
     }
 
     #[test]

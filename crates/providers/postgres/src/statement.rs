@@ -206,9 +206,9 @@ impl<'a> StatementParser<'a> {
     /// Updates the state for a keyword. Returns `false` if `word` has no bearing on tables in this position.
     fn handle_keyword(&mut self, word: &str) -> bool {
         let (before, after) = (self.word_at(self.position.wrapping_sub(1)), self.word_at(self.position + 1));
-        let begins = self.position == 0
+        let starts_statement = self.position == 0
             || before == "as"
-            || ['(', ')'].iter().any(|it| self.is_punctuation_at(self.position - 1, *it));
+            || ['(', ')'].iter().any(|bracket| self.is_punctuation_at(self.position - 1, *bracket));
         let is_merging = matches!(self.scope.written, Some((_, TableOperation::Merge)));
         match word {
             _ if self.is_punctuation_at(self.position + 1, '.') => return false,
@@ -217,8 +217,8 @@ impl<'a> StatementParser<'a> {
             }
             "insert" if after == "into" => self.expected = Some(TableOperation::Insert),
             "merge" if after == "into" => self.expected = Some(TableOperation::Merge),
-            "delete" if after == "from" && begins => self.expected = Some(TableOperation::Delete),
-            "update" if begins && !self.is_punctuation_at(self.position + 1, '(') => {
+            "delete" if after == "from" && starts_statement => self.expected = Some(TableOperation::Delete),
+            "update" if starts_statement && !self.is_punctuation_at(self.position + 1, '(') => {
                 self.expected = Some(TableOperation::Update)
             }
             "update" | "delete" => self.may_write |= !matches!(before, "do" | "then"),
@@ -249,10 +249,10 @@ impl<'a> StatementParser<'a> {
 
     fn end_list(&mut self, clause: &str, after: &str) {
         self.scope.is_in_list = false;
-        let Some((table, purpose)) = &self.scope.written else { return };
+        let Some((table, operation)) = &self.scope.written else { return };
         let reads = match clause {
             "returning" => true,
-            "where" => *purpose != TableOperation::Insert,
+            "where" => *operation != TableOperation::Insert,
             "conflict" => after != "do",
             _ => false,
         };
@@ -268,14 +268,14 @@ impl<'a> StatementParser<'a> {
     /// `COPY table TO` reads, and `COPY table FROM` writes.
     fn copy_operation(&self) -> TableOperation {
         let direction =
-            (0..self.tokens.len()).map(|at| self.word_at(at)).find(|it| matches!(*it, "to" | "from"));
+            (0..self.tokens.len()).map(|index| self.word_at(index)).find(|word| matches!(*word, "to" | "from"));
         if direction == Some("to") { TableOperation::Read } else { TableOperation::Insert }
     }
 
     /// Reads a name with all its dotted parts.
     fn handle_name(&mut self) {
         let tokens = self.tokens;
-        let name = |at: usize| tokens.get(at).and_then(SqlToken::name);
+        let name = |index: usize| tokens.get(index).and_then(SqlToken::name);
         let is_field = self.is_punctuation_at(self.position.wrapping_sub(1), '.');
         let (mut parts, mut end): (Vec<&'a str>, usize) =
             (name(self.position).into_iter().collect(), self.position);
@@ -305,16 +305,16 @@ impl<'a> StatementParser<'a> {
                 }
                 self.add_mention(schema, last, AccessAction::Read, MentionCertainty::Possible);
             }
-            Some(purpose) => {
+            Some(operation) => {
                 let table = self.add_mention(schema, last, AccessAction::Write, MentionCertainty::Named);
-                if purpose == TableOperation::Merge {
+                if operation == TableOperation::Merge {
                     self.add_mention(schema, last, AccessAction::Read, MentionCertainty::Implied);
-                } else if purpose == TableOperation::Update {
+                } else if operation == TableOperation::Update {
                     // `SET n = n + 1` reads as well.
                     self.add_mention(schema, last, AccessAction::Read, MentionCertainty::Possible);
                 }
-                self.scope.is_query = purpose != TableOperation::Insert;
-                self.scope.written = Some((table, purpose));
+                self.scope.is_query = operation != TableOperation::Insert;
+                self.scope.written = Some((table, operation));
                 self.detect_alias();
             }
         }
@@ -341,12 +341,12 @@ impl<'a> StatementParser<'a> {
     }
 
     /// Returns the word at this position, or an empty string if the token is not a word.
-    fn word_at(&self, at: usize) -> &'a str {
-        if let Some(SqlToken::Word(word)) = self.tokens.get(at) { word } else { "" }
+    fn word_at(&self, index: usize) -> &'a str {
+        if let Some(SqlToken::Word(word)) = self.tokens.get(index) { word } else { "" }
     }
 
-    fn is_punctuation_at(&self, at: usize, mark: char) -> bool {
-        self.tokens.get(at) == Some(&SqlToken::Punctuation(mark))
+    fn is_punctuation_at(&self, index: usize, mark: char) -> bool {
+        self.tokens.get(index) == Some(&SqlToken::Punctuation(mark))
     }
 }
 
@@ -401,7 +401,7 @@ mod tests {
             let statement = ParsedStatement::parse(text);
             assert!(!statement.is_opaque, "{text}");
             assert_eq!(
-                listed(&statement, |it| it != MentionCertainty::Possible).join(", "),
+                rights_with_certainty(&statement, |certainty| certainty != MentionCertainty::Possible).join(", "),
                 expected,
                 "{text}"
             );
@@ -416,8 +416,8 @@ mod tests {
             ("WITH t AS (SELECT * FROM t) TABLE t", "read t"),
             ("WITH RECURSIVE r AS (SELECT $1) CYCLE a SET b USING c UPDATE t SET a = $2", "write t"),
         ] {
-            let possible = listed(&ParsedStatement::parse(text), |it| it == MentionCertainty::Possible);
-            assert!(possible.iter().any(|it| it == right), "{text}: {possible:?}");
+            let possible = rights_with_certainty(&ParsedStatement::parse(text), |certainty| certainty == MentionCertainty::Possible);
+            assert!(possible.iter().any(|candidate| candidate == right), "{text}: {possible:?}");
         }
         for text in
             ["DO $$ $$", "CALL p()", "EXPLAIN TABLE t", "TABLE U&\"\\0074\"", "SELECT 'a\\'", "SELECT /*", ""]
@@ -435,9 +435,9 @@ mod tests {
         let text = "begin; select * from a where b = '?' and c in ($?,$?); table \"d;e\"; rollback to f;";
         let statements = ParsedStatement::parse_recorded(text);
         let tables: Vec<_> =
-            statements.iter().flat_map(|it| listed(it, |it| it == MentionCertainty::Named)).collect();
+            statements.iter().flat_map(|statement| rights_with_certainty(statement, |certainty| certainty == MentionCertainty::Named)).collect();
         assert_eq!(tables, ["read a", "read d;e"]);
-        let marks: Vec<_> = statements.iter().map(|it| (it.is_opaque, it.is_rollback)).collect();
+        let marks: Vec<_> = statements.iter().map(|statement| (statement.is_opaque, statement.is_rollback)).collect();
         assert_eq!(marks, [(false, false), (false, false), (false, false), (false, true)]);
     }
 
@@ -446,10 +446,10 @@ mod tests {
         fuzzing::survives_text(fuzzing::INPUTS, &CASES.map(|(text, _)| text), crate::fuzz::statement);
     }
 
-    fn listed(statement: &ParsedStatement, wanted: fn(MentionCertainty) -> bool) -> Vec<String> {
-        let rights = statement.mentions.iter().filter(|it| wanted(it.certainty)).map(|it| {
-            let schema = it.schema.as_ref().map_or(String::new(), |schema| format!("{schema}."));
-            format!("{} {schema}{}", it.action.as_str(), it.table)
+    fn rights_with_certainty(statement: &ParsedStatement, is_included: fn(MentionCertainty) -> bool) -> Vec<String> {
+        let rights = statement.mentions.iter().filter(|mention| is_included(mention.certainty)).map(|mention| {
+            let schema = mention.schema.as_ref().map_or(String::new(), |schema| format!("{schema}."));
+            format!("{} {schema}{}", mention.action.as_str(), mention.table)
         });
         Vec::from_iter(rights.collect::<BTreeSet<_>>())
     }

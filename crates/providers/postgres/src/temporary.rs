@@ -48,19 +48,19 @@ impl PostgresProvider {
     pub async fn install_with_permissions(
         &self,
         temporary: &TemporaryUser,
-        may: &LeasePermissions,
+        permissions: &LeasePermissions,
     ) -> Result<String, Fault> {
         let name = &temporary.login.principal;
         let client = self.admin_session().await?;
         let create = self.create_role_statements(&client, temporary).await?;
-        let plan = self.plan_grants(&client, may).await?;
+        let plan = self.plan_grants(&client, permissions).await?;
         fail_if_blocking(&plan.issues)?;
         let revoke_previous = grants::revoke_statements(&client, name).await?;
         let statement = Zeroizing::new(format!("{}{revoke_previous}{}", *create, plan.statements(name)));
         grants::execute_with_retry(&client, &statement)
             .await
             .map_err(|error| classify_change_error(&error, name))?;
-        let rights = may.rights().into_iter().map(|it| format!("{} `{}`", it.action.as_str(), it.object));
+        let rights = permissions.rights().into_iter().map(|right| format!("{} `{}`", right.action.as_str(), right.object));
         let note =
             format!("`{name}` may {} until {}", summarize_list(rights.collect()), temporary.valid_until);
         if plan.public_rights.is_empty() {
@@ -72,10 +72,10 @@ impl PostgresProvider {
     pub async fn plan_grants(
         &self,
         client: &AdminSession,
-        may: &LeasePermissions,
+        permissions: &LeasePermissions,
     ) -> Result<GrantPlan, Fault> {
         let admin = preflight::read_admin_info(client).await?;
-        let mut plan = GrantPlan::new(client, self.connector.settings(), may).await?;
+        let mut plan = GrantPlan::new(client, self.connector.settings(), permissions).await?;
         plan.issues.extend(preflight::check_temporary_role_privileges(&admin, "leases"));
         Ok(plan)
     }
@@ -142,26 +142,26 @@ impl PostgresProvider {
         };
         let mut all_objects = Vec::new();
         for database in databases {
-            let within = |fault: Fault| fault.with_context(&format!("database `{database}`"));
+            let with_database = |fault: Fault| fault.with_context(&format!("database `{database}`"));
             let session = primary.connector.open_admin_session(&self.admin, Some(&database)).await?;
-            let objects = list_owned_objects(&session, name).await.map_err(within)?;
+            let objects = list_owned_objects(&session, name).await.map_err(with_database)?;
             if !has_may && !has_new_owner && !objects.is_empty() {
                 let objects = summarize_list(objects);
-                return Err(within(Fault::rejected(format!(
+                return Err(with_database(Fault::rejected(format!(
                     "there is no role `{new_owner}` to own {objects}: create it"
                 ))));
             }
             all_objects.extend(objects);
-            let revoke_functions = revoke_functions_statements(&session, name).await.map_err(within)?;
+            let revoke_functions = revoke_functions_statements(&session, name).await.map_err(with_database)?;
             let revoke = if has_may {
-                grants::revoke_statements(&session, name).await.map_err(within)?
+                grants::revoke_statements(&session, name).await.map_err(with_database)?
             } else {
                 String::new()
             };
             let statement = format!("{revoke_functions}{revoke}{reassign}DROP OWNED BY {user}");
             grants::execute_with_retry(&session, &statement)
                 .await
-                .map_err(|error| within(classify_change_error(&error, name)))?;
+                .map_err(|error| with_database(classify_change_error(&error, name)))?;
         }
         drop_role(&client, name).await?;
         Ok(match (all_objects.is_empty(), has_new_owner) {
@@ -209,9 +209,9 @@ fn classify_change_error(error: &tokio_postgres::Error, name: &str) -> Fault {
 }
 
 fn summarize_list(mut items: Vec<String>) -> String {
-    let more = items.len().saturating_sub(MAX_LISTED);
+    let unlisted_count = items.len().saturating_sub(MAX_LISTED);
     items.truncate(MAX_LISTED);
-    if more > 0 { format!("{} and {more} more", items.join(", ")) } else { items.join(", ") }
+    if unlisted_count > 0 { format!("{} and {unlisted_count} more", items.join(", ")) } else { items.join(", ") }
 }
 
 /// Describes the objects that a role owns in this database.

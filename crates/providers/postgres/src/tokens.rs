@@ -26,7 +26,7 @@ pub fn tokenize(text: &str) -> Option<Vec<SqlToken>> {
         let after = &rest[first.len_utf8()..];
         let (token, next) = match first {
             ' ' | '\t' | '\n' | '\r' | '\x0b' | '\x0c' => (None, after),
-            '-' if after.starts_with('-') => (None, after.trim_start_matches(|it| it != '\n' && it != '\r')),
+            '-' if after.starts_with('-') => (None, after.trim_start_matches(|c| c != '\n' && c != '\r')),
             '/' if after.starts_with('*') => (None, skip_block_comment(&after[1..])?),
             '"' => {
                 let (name, next) = split_quoted(after, '"', false)?;
@@ -34,21 +34,21 @@ pub fn tokenize(text: &str) -> Option<Vec<SqlToken>> {
             }
             '\'' => (
                 Some(SqlToken::Literal),
-                split_quoted(after, '\'', false).filter(|(it, _)| !it.contains('\\'))?.1,
+                split_quoted(after, '\'', false).filter(|(literal, _)| !literal.contains('\\'))?.1,
             ),
             'e' | 'E' if after.starts_with('\'') => {
                 (Some(SqlToken::Literal), split_quoted(&after[1..], '\'', true)?.1)
             }
             'u' | 'U' if after.starts_with("&\"") => return None,
-            '$' if !after.starts_with(|it: char| it.is_ascii_digit()) => {
+            '$' if !after.starts_with(|c: char| c.is_ascii_digit()) => {
                 let tag = rest.get(..after.find('$')? + 2)?;
                 (Some(SqlToken::Literal), rest[tag.len()..].split_once(tag)?.1)
             }
             '$' | '0'..='9' => {
-                (Some(SqlToken::Literal), after.trim_start_matches(|it: char| it.is_ascii_digit()))
+                (Some(SqlToken::Literal), after.trim_start_matches(|c: char| c.is_ascii_digit()))
             }
             _ if is_word_char(first) => {
-                let (word, next) = rest.split_at(rest.find(|it| !is_word_char(it)).unwrap_or(rest.len()));
+                let (word, next) = rest.split_at(rest.find(|c| !is_word_char(c)).unwrap_or(rest.len()));
                 (Some(SqlToken::Word(word.to_ascii_lowercase())), next)
             }
             _ => (Some(SqlToken::Punctuation(first)), after),
@@ -59,18 +59,18 @@ pub fn tokenize(text: &str) -> Option<Vec<SqlToken>> {
     Some(tokens)
 }
 
-fn is_word_char(letter: char) -> bool {
-    letter.is_ascii_alphanumeric() || matches!(letter, '_' | '$') || !letter.is_ascii()
+fn is_word_char(character: char) -> bool {
+    character.is_ascii_alphanumeric() || matches!(character, '_' | '$') || !character.is_ascii()
 }
 
 /// Splits `text` at the closing quote.
 fn split_quoted(text: &str, quote: char, has_escapes: bool) -> Option<(&str, &str)> {
-    let mut letters = text.char_indices().peekable();
-    while let Some((at, letter)) = letters.next() {
-        if has_escapes && letter == '\\' {
-            letters.next();
-        } else if letter == quote && letters.next_if(|(_, next)| *next == quote).is_none() {
-            return Some((&text[..at], &text[at + 1..]));
+    let mut characters = text.char_indices().peekable();
+    while let Some((index, character)) = characters.next() {
+        if has_escapes && character == '\\' {
+            characters.next();
+        } else if character == quote && characters.next_if(|(_, next)| *next == quote).is_none() {
+            return Some((&text[..index], &text[index + 1..]));
         }
     }
     None

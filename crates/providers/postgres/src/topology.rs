@@ -37,7 +37,7 @@ pub struct PrimaryServer {
     pub session: Arc<AdminSession>,
     /// The server's start time. Identifies a server that is declared under two names, such as a virtual address and its
     /// own.
-    started: String,
+    started_at: String,
 }
 
 /// Whether an admin session may come from the cache.
@@ -52,7 +52,7 @@ pub enum SessionSource {
 struct ServerStatus {
     session: AdminSession,
     is_writable: bool,
-    started: String,
+    started_at: String,
 }
 
 impl ServerTopology {
@@ -90,7 +90,7 @@ impl ServerTopology {
     /// Every server, primaries first.
     pub fn servers(&self) -> Vec<PostgresConnector> {
         let mut servers: Vec<PostgresConnector> =
-            self.primaries.iter().map(|it| it.connector.clone()).collect();
+            self.primaries.iter().map(|primary| primary.connector.clone()).collect();
         servers.extend(self.others.iter().map(|(connector, _)| connector.clone()));
         servers
     }
@@ -127,14 +127,14 @@ impl ServerTopology {
 
 impl PostgresProvider {
     /// Returns the topology that this step has already discovered, or discovers it.
-    pub async fn topology(&self, sessions: SessionSource) -> Arc<ServerTopology> {
+    pub async fn topology(&self, source: SessionSource) -> Arc<ServerTopology> {
         let mut cached = self.topology.lock().await;
         if let Some(topology) =
-            cached.as_ref().filter(|it| sessions == SessionSource::Cached && it.is_reusable())
+            cached.as_ref().filter(|topology| source == SessionSource::Cached && topology.is_reusable())
         {
             return Arc::clone(topology);
         }
-        let found = self.find_topology(sessions).await;
+        let found = self.find_topology(source).await;
         Arc::clone(cached.insert(Arc::new(found)))
     }
 
@@ -154,9 +154,9 @@ impl PostgresProvider {
     pub async fn open_session(
         &self,
         server: &PostgresConnector,
-        sessions: SessionSource,
+        source: SessionSource,
     ) -> Result<AdminSession, Fault> {
-        if sessions == SessionSource::Cached
+        if source == SessionSource::Cached
             && let Some(session) =
                 session_cache::take(server.settings(), &self.admin, &server.setup_statements()).await
         {
@@ -165,11 +165,11 @@ impl PostgresProvider {
         server.open_admin_session(&self.admin, None).await
     }
 
-    async fn find_topology(&self, sessions: SessionSource) -> ServerTopology {
+    async fn find_topology(&self, source: SessionSource) -> ServerTopology {
         let declared = self.declared_servers();
-        let responses = self.query_all_statuses(&declared, sessions).await;
+        let responses = self.query_all_statuses(&declared, source).await;
         let has_primary =
-            responses.iter().any(|it| matches!(it, Some(Ok(ServerStatus { is_writable: true, .. }))));
+            responses.iter().any(|response| matches!(response, Some(Ok(ServerStatus { is_writable: true, .. }))));
         let mut topology = ServerTopology::default();
         for (server, response) in declared.into_iter().zip(responses) {
             match response {
@@ -194,12 +194,12 @@ impl PostgresProvider {
     async fn query_all_statuses(
         &self,
         servers: &[PostgresConnector],
-        sessions: SessionSource,
+        source: SessionSource,
     ) -> Vec<Option<Result<ServerStatus, Fault>>> {
         let mut pending = FuturesUnordered::new();
         let mut responses = Vec::new();
         for (index, server) in servers.iter().enumerate() {
-            pending.push(async move { (index, self.query_status(server, sessions).await) });
+            pending.push(async move { (index, self.query_status(server, source).await) });
             responses.push(None);
         }
         let mut deadline = None;
@@ -219,15 +219,15 @@ impl PostgresProvider {
     async fn query_status(
         &self,
         server: &PostgresConnector,
-        sessions: SessionSource,
+        source: SessionSource,
     ) -> Result<ServerStatus, Fault> {
         const QUERY: &str = "SELECT NOT pg_is_in_recovery() AND current_setting('transaction_read_only') = 'off', \
             extract(epoch FROM pg_postmaster_start_time())::text";
-        let session = self.open_session(server, sessions).await?;
+        let session = self.open_session(server, source).await?;
         let row = session.query_one(QUERY, &[]).await;
         let row =
             row.map_err(|error| errors::classify_read_error(&error).with_context(&server.place_name()))?;
-        Ok(ServerStatus { session, is_writable: row.get(0), started: row.get(1) })
+        Ok(ServerStatus { session, is_writable: row.get(0), started_at: row.get(1) })
     }
 
     async fn add_to_topology(
@@ -237,14 +237,14 @@ impl PostgresProvider {
         response: ServerStatus,
         has_primary: bool,
     ) {
-        let ServerStatus { session, is_writable, started } = response;
-        if is_writable && !topology.primaries.iter().any(|primary| primary.started == started) {
-            topology.primaries.push(PrimaryServer { connector: server, session: Arc::new(session), started });
+        let ServerStatus { session, is_writable, started_at } = response;
+        if is_writable && !topology.primaries.iter().any(|primary| primary.started_at == started_at) {
+            topology.primaries.push(PrimaryServer { connector: server, session: Arc::new(session), started_at });
             return;
         }
         if !has_primary {
             match query_upstream(&session, &server).await {
-                Ok(Some(found)) if !topology.upstreams.contains(&found) => topology.upstreams.push(found),
+                Ok(Some(upstream)) if !topology.upstreams.contains(&upstream) => topology.upstreams.push(upstream),
                 Ok(_) => {}
                 Err(fault) => tracing::debug!(%fault, "failed to read where a standby replicates from"),
             }

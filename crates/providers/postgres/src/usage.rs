@@ -30,7 +30,7 @@ pub async fn sample_clients(
             AND backend_type IN ('client backend', 'walsender') \
             AND (greatest(backend_start, state_change) > clock_timestamp() - $3::bigint * interval '1 millisecond' \
                 OR state IN ('active', 'fastpath function call', 'idle in transaction'))";
-    let (started, mut seen, mut clients) =
+    let (started_at, mut seen, mut clients) =
         (Instant::now(), BTreeSet::<(i32, String)>::new(), ClientCounts::default());
     loop {
         let age_ms = i64::try_from(age(since).as_millis()).unwrap_or(i64::MAX);
@@ -40,7 +40,7 @@ pub async fn sample_clients(
                 clients.add(session.get(2), session.get(3));
             }
         }
-        if started.elapsed() >= SAMPLE_DURATION {
+        if started_at.elapsed() >= SAMPLE_DURATION {
             return Ok(clients);
         }
         sleep(POLL_INTERVAL).await;

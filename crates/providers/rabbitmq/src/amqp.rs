@@ -44,12 +44,12 @@ pub async fn probe(
     time_limit: Duration,
 ) -> Probe {
     let attempt = async {
-        let mut wire =
+        let mut stream =
             AmqpTransport::open(server, tls).await.map_err(|error| transport::classify_io_error(&error))?;
-        if let Some(refused) = authenticate(&mut wire, login).await? {
+        if let Some(refused) = authenticate(&mut stream, login).await? {
             return Ok(refused);
         }
-        Ok(open_vhost(&mut wire, vhost).await)
+        Ok(open_vhost(&mut stream, vhost).await)
     };
     let probe = match timeout(time_limit, attempt).await {
         Ok(outcome) => outcome,
@@ -59,24 +59,24 @@ pub async fn probe(
 }
 
 /// Sends the password. Returns the refusal, or `None` if the password is accepted.
-async fn authenticate(wire: &mut AmqpTransport, login: &Login) -> Result<Option<Probe>, Fault> {
-    let lost = |error: io::Error| transport::classify_io_error(&error);
-    wire.write(HEADER).await.map_err(lost)?;
-    let first = receive_method(wire).await.map_err(lost)?;
+async fn authenticate(stream: &mut AmqpTransport, login: &Login) -> Result<Option<Probe>, Fault> {
+    let io_fault = |error: io::Error| transport::classify_io_error(&error);
+    stream.write(HEADER).await.map_err(io_fault)?;
+    let first = receive_method(stream).await.map_err(io_fault)?;
     if first.number != START {
         return Err(Fault::unreachable(format!(
             "the server did not send `connection.start`: {}",
             first.describe()
         )));
     }
-    wire.write(&start_ok(login)).await.map_err(lost)?;
+    stream.write(&start_ok(login)).await.map_err(io_fault)?;
     // With `authentication_failure_close` the server always reports a refusal, so a dropped connection proves nothing.
-    let response = receive_method(wire).await.map_err(lost)?;
+    let response = receive_method(stream).await.map_err(io_fault)?;
     match (response.number, response.reply_code()) {
         (TUNE, _) => {
             // The server's limits, and no heartbeats.
             let limits = response.arguments.get(..6).unwrap_or(&[0; 6]);
-            wire.write(&encode_frame(TUNE_OK, &[limits, &[0, 0]].concat())).await.map_err(lost)?;
+            stream.write(&encode_frame(TUNE_OK, &[limits, &[0, 0]].concat())).await.map_err(io_fault)?;
             Ok(None)
         }
         (CLOSE, ACCESS_REFUSED) => Ok(Some(Probe::Refused(response.describe()))),
@@ -85,15 +85,15 @@ async fn authenticate(wire: &mut AmqpTransport, login: &Login) -> Result<Option<
 }
 
 /// Opens the virtual host. The password has been accepted, whatever happens here.
-async fn open_vhost(wire: &mut AmqpTransport, vhost: &str) -> Probe {
+async fn open_vhost(stream: &mut AmqpTransport, vhost: &str) -> Probe {
     let open = [&short_string(vhost)[..], &[0, 0]].concat();
-    let entered = async {
-        wire.write(&encode_frame(OPEN, &open)).await?;
-        receive_method(wire).await
+    let exchange = async {
+        stream.write(&encode_frame(OPEN, &open)).await?;
+        receive_method(stream).await
     };
-    match entered.await {
+    match exchange.await {
         Ok(response) if response.number == OPEN_OK => {
-            close_connection(wire).await;
+            close_connection(stream).await;
             Probe::Live
         }
         Ok(response) => Probe::Admitted(response.describe()),
@@ -102,11 +102,11 @@ async fn open_vhost(wire: &mut AmqpTransport, vhost: &str) -> Probe {
 }
 
 /// Closes the connection cleanly, so that the server logs no warning and stops counting it.
-async fn close_connection(wire: &mut AmqpTransport) {
+async fn close_connection(stream: &mut AmqpTransport) {
     let mut arguments = 200_u16.to_be_bytes().to_vec();
     arguments.extend([0; 5]);
-    if wire.write(&encode_frame(CLOSE, &arguments)).await.is_ok() {
-        while let Ok(response) = receive_method(wire).await {
+    if stream.write(&encode_frame(CLOSE, &arguments)).await.is_ok() {
+        while let Ok(response) = receive_method(stream).await {
             if response.number == CLOSE_OK {
                 break;
             }
@@ -115,20 +115,20 @@ async fn close_connection(wire: &mut AmqpTransport) {
 }
 
 /// Reads the next `connection` method, and skips other frames.
-async fn receive_method(wire: &mut AmqpTransport) -> io::Result<AmqpMethod> {
-    let no_amqp = || io::Error::other("the server does not speak AMQP 0-9-1");
+async fn receive_method(stream: &mut AmqpTransport) -> io::Result<AmqpMethod> {
+    let protocol_error = || io::Error::other("the server does not speak AMQP 0-9-1");
     loop {
         let mut head = [0; 7];
-        wire.read_exact(&mut head).await?;
+        stream.read_exact(&mut head).await?;
         let [kind, _, _, size @ ..] = head;
         let size = usize::try_from(u32::from_be_bytes(size)).unwrap_or(usize::MAX);
         if kind > 8 || size > MAX_FRAME_BYTES {
-            return Err(no_amqp());
+            return Err(protocol_error());
         }
         let mut payload = vec![0; size + 1];
-        wire.read_exact(&mut payload).await?;
+        stream.read_exact(&mut payload).await?;
         if payload.pop() != Some(FRAME_END) {
-            return Err(no_amqp());
+            return Err(protocol_error());
         }
         match payload[..] {
             [class_high, class_low, high, low, ..]
@@ -233,16 +233,16 @@ mod tests {
         probe
     }
 
-    fn closed(code: u16, text: &str) -> Vec<u8> {
+    fn close_frame(code: u16, text: &str) -> Vec<u8> {
         encode_frame(CLOSE, &[&code.to_be_bytes()[..], &short_string(text), &[0; 4]].concat())
     }
 
     #[tokio::test]
     async fn only_an_explicit_refusal_counts_as_refused() {
         let greeting = || encode_frame(START, &[0, 9]);
-        let refused = probe_mock(vec![greeting(), closed(403, "ACCESS_REFUSED")]).await;
+        let refused = probe_mock(vec![greeting(), close_frame(403, "ACCESS_REFUSED")]).await;
         assert_eq!(refused, Probe::Refused("ACCESS_REFUSED".into()));
-        for unclear in [vec![], vec![greeting()], vec![greeting(), closed(320, "CONNECTION_FORCED")]] {
+        for unclear in [vec![], vec![greeting()], vec![greeting(), close_frame(320, "CONNECTION_FORCED")]] {
             assert!(matches!(probe_mock(unclear).await, Probe::Unknown(_)));
         }
         assert!(matches!(probe_mock(vec![b"AMQP\0\0\x09\x01".to_vec()]).await, Probe::Unknown(_)));
@@ -251,7 +251,7 @@ mod tests {
     #[tokio::test]
     async fn a_password_counts_as_accepted_even_if_the_virtual_host_is_denied() {
         let tune = encode_frame(TUNE, &[7, 255, 0, 2, 0, 0, 0, 60]);
-        let refused = closed(530, "NOT_ALLOWED");
+        let refused = close_frame(530, "NOT_ALLOWED");
         let admitted = probe_mock(vec![encode_frame(START, &[0, 9]), tune, refused]).await;
         assert_eq!(admitted, Probe::Admitted("NOT_ALLOWED".into()));
     }

@@ -151,8 +151,8 @@ impl ManagementApi {
             Some(config) => ("https", OutboundHttpClient::with_tls(config, network.statement_timeout)?),
             None => ("http", OutboundHttpClient::new(None, network.statement_timeout)?),
         };
-        let root = format!("{scheme}://{place}{}/api", settings.path_prefix);
-        Ok(Self { http, base_url: root, place, admin })
+        let base_url = format!("{scheme}://{place}{}/api", settings.path_prefix);
+        Ok(Self { http, base_url, place, admin })
     }
 
     /// Lists the nodes of the cluster, as the queried node sees them.
@@ -177,11 +177,11 @@ impl ManagementApi {
     }
 
     /// Creates or updates a user with a password, or with none that works. The API replaces the tags, so those of
-    /// `like` are sent again.
-    pub async fn put_user(&self, name: &str, password: Option<&str>, like: &BrokerUser) -> Result<(), Fault> {
+    /// `template` are sent again.
+    pub async fn put_user(&self, name: &str, password: Option<&str>, template: &BrokerUser) -> Result<(), Fault> {
         let hash = password.map(hash_password).unwrap_or_default();
         let algorithm = "rabbit_password_hashing_sha256";
-        let body = json!({ "password_hash": *hash, "hashing_algorithm": algorithm, "tags": like.tags });
+        let body = json!({ "password_hash": *hash, "hashing_algorithm": algorithm, "tags": template.tags });
         self.change(Method::PUT, &["users", name], Some(&body)).await
     }
 
@@ -211,15 +211,15 @@ impl ManagementApi {
     /// `None` before version 3.10.8, which has no such list.
     pub async fn connection_names(&self, user: &str) -> Result<Option<Vec<String>>, Fault> {
         // For a user without connections, the response is an empty list.
-        let found: Option<Vec<NamedItem>> = self.get_path(&["connections", "username", user]).await?;
-        Ok(found.map(|found| found.into_iter().map(|one| one.name).collect()))
+        let connections: Option<Vec<NamedItem>> = self.get_path(&["connections", "username", user]).await?;
+        Ok(connections.map(|connections| connections.into_iter().map(|connection| connection.name).collect()))
     }
 
     /// Returns a user's open connections from the statistics, which lag by seconds, and the server's clock skew in
     /// milliseconds.
     pub async fn connection_stats(&self, user: &str) -> Result<(Vec<ConnectionStats>, i64), Fault> {
         let (mut connections, skew_ms) = self.all_connection_stats().await?;
-        connections.retain(|one| one.user == user);
+        connections.retain(|connection| connection.user == user);
         Ok((connections, skew_ms))
     }
 
@@ -247,7 +247,7 @@ impl ManagementApi {
         match reply.map_err(|fault| self.with_location(fault))? {
             reply if reply.status.as_u16() == 200 => {
                 let page: ConnectionPage = reply.json().map_err(|fault| self.with_location(fault))?;
-                Ok(page.items.iter().any(|shown| shown.name == connection))
+                Ok(page.items.iter().any(|item| item.name == connection))
             }
             _ => Ok(true),
         }
@@ -286,12 +286,12 @@ impl ManagementApi {
 
     /// Changes the resource at a path. Deleting one that does not exist succeeds.
     async fn change(&self, method: Method, path: &[&str], body: Option<&Value>) -> Result<(), Fault> {
-        let deletes = method == Method::DELETE;
+        let is_delete = method == Method::DELETE;
         let reply =
             self.send(method, &self.url(path), body).await.map_err(|fault| self.with_location(fault))?;
         match reply.status.as_u16() {
             200..=299 => Ok(()),
-            404 if deletes => Ok(()),
+            404 if is_delete => Ok(()),
             _ => Err(self.with_location(self.classify_failure(&reply))),
         }
     }

@@ -21,8 +21,8 @@ const SAMPLE_DURATION: Duration = Duration::from_secs(1);
 /// The connection name that Revolve uses.
 pub const OWN_CONNECTION_NAME: &str = "revolve";
 
-/// Closes a user's connections and returns once they are gone. If the user `lives_on` with a newer password, later
-/// connections are left open.
+/// Closes a user's connections and returns once they are gone. With `keeps_password`, the user has a newer password, so
+/// later connections are left open.
 pub async fn close(api: &ManagementApi, user: &str, keeps_password: bool) -> Result<u64, Fault> {
     let Some(open) = api.connection_names(user).await? else {
         return close_by_name(api, user, keeps_password).await;
@@ -31,19 +31,19 @@ pub async fn close(api: &ManagementApi, user: &str, keeps_password: bool) -> Res
     if !seen.is_empty() {
         api.close_connections(user).await?;
     }
-    let (started, mut gone) = (Instant::now(), BTreeSet::new());
+    let (started_at, mut stale) = (Instant::now(), BTreeSet::new());
     let mut empty_polls = 0;
     while empty_polls < REQUIRED_EMPTY_POLLS {
         sleep(POLL_INTERVAL).await;
         let mut remaining = api.connection_names(user).await?.unwrap_or_default();
-        if started.elapsed() > STATISTICS_DELAY {
+        if started_at.elapsed() > STATISTICS_DELAY {
             for name in &remaining {
                 if seen.contains(name) && !api.is_in_statistics(name).await? {
-                    gone.insert(name.clone());
+                    stale.insert(name.clone());
                 }
             }
         }
-        remaining.retain(|name| !gone.contains(name));
+        remaining.retain(|name| !stale.contains(name));
         if keeps_password {
             remaining.retain(|name| seen.contains(name));
         } else if !remaining.is_empty() {
@@ -59,19 +59,19 @@ pub async fn close(api: &ManagementApi, user: &str, keeps_password: bool) -> Res
 /// Like [`close`], for brokers before 3.10.8, which only list all users' connections, and with a delay. Closes each
 /// connection by name.
 async fn close_by_name(api: &ManagementApi, user: &str, keeps_password: bool) -> Result<u64, Fault> {
-    let (mut seen, mut last_found) = (BTreeSet::new(), Instant::now());
+    let (mut seen, mut last_found_at) = (BTreeSet::new(), Instant::now());
     loop {
-        let (shown, _) = api.connection_stats(user).await?;
-        for ConnectionStats { name, .. } in &shown {
+        let (stats, _) = api.connection_stats(user).await?;
+        for ConnectionStats { name, .. } in &stats {
             let is_new = seen.insert(name.clone());
             if is_new || !keeps_password {
                 api.close_connection(name).await?;
             }
             if is_new && !keeps_password {
-                last_found = Instant::now();
+                last_found_at = Instant::now();
             }
         }
-        if last_found.elapsed() > STATISTICS_DELAY && (keeps_password || shown.is_empty()) {
+        if last_found_at.elapsed() > STATISTICS_DELAY && (keeps_password || stats.is_empty()) {
             return Ok(count(&seen));
         }
         sleep(POLL_INTERVAL * 5).await;
@@ -84,17 +84,17 @@ fn count(names: &BTreeSet<String>) -> u64 {
 
 /// Lists the clients that have opened connections as `user` since `since`.
 pub async fn sample_activity(api: &ManagementApi, user: &str, since: Time) -> Result<LoginActivity, Fault> {
-    let started = Instant::now();
+    let started_at = Instant::now();
     let before = BTreeSet::from_iter(api.connection_names(user).await?.unwrap_or_default());
     let mut new = BTreeSet::new();
-    while started.elapsed() < SAMPLE_DURATION {
+    while started_at.elapsed() < SAMPLE_DURATION {
         sleep(POLL_INTERVAL).await;
         let open = api.connection_names(user).await?.unwrap_or_default();
         new.extend(open.into_iter().filter(|name| !before.contains(name)));
     }
     loop {
-        let (shown, skew_ms) = match api.connection_stats(user).await {
-            Ok(shown) => shown,
+        let (stats, skew_ms) = match api.connection_stats(user).await {
+            Ok(stats) => stats,
             // Statistics may be switched off.
             Err(fault) if fault.class == FailureClass::RejectedByTarget => {
                 return Ok(LoginActivity::Unsupported);
@@ -103,20 +103,20 @@ pub async fn sample_activity(api: &ManagementApi, user: &str, since: Time) -> Re
         };
         let since = since.0.saturating_add_signed(skew_ms);
         let mut clients = ClientCounts::default();
-        for one in
-            shown.iter().filter(|one| one.connected_at > since && one.client_name() != OWN_CONNECTION_NAME)
+        for connection in
+            stats.iter().filter(|connection| connection.connected_at > since && connection.client_name() != OWN_CONNECTION_NAME)
         {
-            clients.add(one.client_name(), &one.peer_host);
+            clients.add(connection.client_name(), &connection.peer_host);
         }
         // These connections may have closed before the statistics recorded them.
-        for name in new.iter().filter(|name| !shown.iter().any(|one| one.name == **name)) {
+        for name in new.iter().filter(|name| !stats.iter().any(|connection| connection.name == **name)) {
             clients.add("a client", peer_host(name));
         }
         // A connection that is listed but not in the statistics is either new or stale. The statistics will soon show
         // which.
         let open = api.connection_names(user).await?.unwrap_or_default();
-        let is_unclear = open.iter().any(|name| !shown.iter().any(|one| one.name == *name));
-        if !clients.is_empty() || !is_unclear || started.elapsed() > STATISTICS_DELAY {
+        let is_unclear = open.iter().any(|name| !stats.iter().any(|connection| connection.name == *name));
+        if !clients.is_empty() || !is_unclear || started_at.elapsed() > STATISTICS_DELAY {
             return Ok(clients.into());
         }
         sleep(POLL_INTERVAL * 5).await;

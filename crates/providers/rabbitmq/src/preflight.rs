@@ -27,17 +27,17 @@ pub fn check_user(name: &str, account: Option<&BrokerAccount>, vhost: &str) -> O
         let message = format!("user `{name}` does not exist: create it with its permissions first");
         return Some(PreflightIssue::missing(message, format!("rabbitmqctl add_user {}", shell_quote(name))));
     };
-    let may_enter = account.permissions.iter().any(|one| one.vhost == vhost);
-    (!may_enter).then(|| {
+    let may_open = account.permissions.iter().any(|permission| permission.vhost == vhost);
+    (!may_open).then(|| {
         let message =
             format!("`{name}` may not open the virtual host `{vhost}`: give it the patterns it needs");
-        let none = VhostPermission {
+        let empty_permission = VhostPermission {
             vhost: vhost.to_owned(),
             configure: String::new(),
             write: String::new(),
             read: String::new(),
         };
-        PreflightIssue::missing(message, none.set_command(name))
+        PreflightIssue::missing(message, empty_permission.set_command(name))
     })
 }
 
@@ -75,43 +75,43 @@ pub fn compare_accounts(first: &BrokerAccount, second: &BrokerAccount) -> Vec<Pr
         let tags = account.user.tags().into_iter().filter(|tag| *tag != PROTECTED_TAG).map(str::to_owned);
         tags.collect::<BTreeSet<_>>().into_iter().collect::<Vec<_>>()
     };
-    let tagged = tags(first);
-    if tagged != tags(second) {
-        let (one, other) = (&first.user.name, &second.user.name);
-        let message = format!("`{one}` has the tags ({}), `{other}` has others", tagged.join(", "));
-        let command = format!("rabbitmqctl set_user_tags {} {}", shell_quote(other), tagged.join(" "));
+    let first_tags = tags(first);
+    if first_tags != tags(second) {
+        let (first_name, second_name) = (&first.user.name, &second.user.name);
+        let message = format!("`{first_name}` has the tags ({}), `{second_name}` has others", first_tags.join(", "));
+        let command = format!("rabbitmqctl set_user_tags {} {}", shell_quote(second_name), first_tags.join(" "));
         issues.push(difference_issue(&message, command.trim_end().to_owned()));
     }
     issues
 }
 
-/// Reports what `has` has and `lacks` does not. Unless `only_new` is set, also reports values that differ.
-fn find_differences(has: &BrokerAccount, lacks: &BrokerAccount, only_new: bool) -> Vec<PreflightIssue> {
-    let (one, other) = (&has.user.name, &lacks.user.name);
+/// Reports what `source` has and `destination` does not. Unless `only_new` is set, also reports values that differ.
+fn find_differences(source: &BrokerAccount, destination: &BrokerAccount, only_new: bool) -> Vec<PreflightIssue> {
+    let (source_name, destination_name) = (&source.user.name, &destination.user.name);
     let mut issues = Vec::new();
-    let mut lacking = |description: String, command: String| {
-        issues.push(difference_issue(&format!("`{one}` has {description}, `{other}` does not"), command));
+    let mut report_difference = |description: String, command: String| {
+        issues.push(difference_issue(&format!("`{source_name}` has {description}, `{destination_name}` does not"), command));
     };
-    for permission in &has.permissions {
-        let existing = lacks.permissions.iter().find(|it| it.vhost == permission.vhost);
+    for permission in &source.permissions {
+        let existing = destination.permissions.iter().find(|other| other.vhost == permission.vhost);
         if existing.is_none() || (!only_new && existing != Some(permission)) {
-            lacking(permission.describe(), permission.set_command(other));
+            report_difference(permission.describe(), permission.set_command(destination_name));
         }
     }
-    for topic in &has.topics {
+    for topic in &source.topics {
         let existing =
-            lacks.topics.iter().find(|it| (&it.vhost, &it.exchange) == (&topic.vhost, &topic.exchange));
+            destination.topics.iter().find(|other| (&other.vhost, &other.exchange) == (&topic.vhost, &topic.exchange));
         if existing.is_none() || (!only_new && existing != Some(topic)) {
-            lacking(topic.describe(), topic.set_command(other));
+            report_difference(topic.describe(), topic.set_command(destination_name));
         }
     }
-    let other_limits = user_limits(&lacks.user);
-    for (name, value) in user_limits(&has.user) {
+    let other_limits = user_limits(&destination.user);
+    for (name, value) in user_limits(&source.user) {
         let existing = other_limits.get(name);
         if existing.is_none() || (!only_new && existing != Some(&value)) {
             let limit = shell_quote(&format!("{{\"{name}\": {value}}}"));
-            let command = format!("rabbitmqctl set_user_limits {} {limit}", shell_quote(other));
-            lacking(format!("the limit {name} = {value}"), command);
+            let command = format!("rabbitmqctl set_user_limits {} {limit}", shell_quote(destination_name));
+            report_difference(format!("the limit {name} = {value}"), command);
         }
     }
     issues

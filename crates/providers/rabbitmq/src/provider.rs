@@ -321,7 +321,7 @@ mod tests {
     use crate::{RabbitMq, connections::STATISTICS_DELAY};
 
     /// Starts a mock management API that maps the start of each request to a status and a body.
-    async fn broker(respond: impl Fn(&str) -> (u16, &'static str) + Send + 'static) -> SocketAddr {
+    async fn mock_broker(respond: impl Fn(&str) -> (u16, &'static str) + Send + 'static) -> SocketAddr {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         tokio::spawn(async move {
@@ -362,9 +362,9 @@ mod tests {
 
     #[tokio::test]
     async fn a_stale_entry_in_the_connection_list_counts_as_closed() {
-        let listing = |shown: &'static str| {
-            broker(move |request| match request {
-                _ if request.starts_with("GET /api/connections?") => (200, shown),
+        let listing = |stats_body: &'static str| {
+            mock_broker(move |request| match request {
+                _ if request.starts_with("GET /api/connections?") => (200, stats_body),
                 _ if request.starts_with("GET /api/nodes") => (200, r#"[{"name": "b", "running": false}]"#),
                 _ => (200, r#"[{"name": "a -> b"}]"#),
             })
@@ -379,7 +379,7 @@ mod tests {
     #[tokio::test]
     async fn an_older_broker_closes_connections_by_their_names() {
         let is_open = AtomicBool::new(true);
-        let older = broker(move |request| match request {
+        let older = mock_broker(move |request| match request {
             _ if request.starts_with("GET /api/connections?") && is_open.load(Relaxed) => {
                 (200, r#"[{"name": "a -> b", "user": "app"}, {"name": "c -> b", "user": "other"}]"#)
             }

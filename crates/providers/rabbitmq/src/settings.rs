@@ -67,8 +67,8 @@ pub struct RabbitMqSettings {
 }
 
 impl RabbitMqSettings {
-    pub fn parse(given: &BTreeMap<String, String>) -> Result<Self, ParamError> {
-        let params = Params::read(given, &DESCRIPTION)?;
+    pub fn parse(raw_params: &BTreeMap<String, String>) -> Result<Self, ParamError> {
+        let params = Params::read(raw_params, &DESCRIPTION)?;
         let network = NetworkSettings::read(params)?;
         let checked_name = |name| {
             let text = params.required(name)?;
@@ -120,9 +120,9 @@ mod tests {
     use super::*;
 
     fn parse(pairs: &[(&str, &str)]) -> Result<RabbitMqSettings, ParamError> {
-        let given = [("host", "localhost"), ("admin_user", "revolve")].iter().chain(pairs);
+        let raw_params = [("host", "localhost"), ("admin_user", "revolve")].iter().chain(pairs);
         RabbitMqSettings::parse(
-            &given.map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect(),
+            &raw_params.map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect(),
         )
     }
 
@@ -137,17 +137,17 @@ mod tests {
     }
 
     #[test]
-    fn a_password_is_sent_to_consumers_address_as_safely_as_to_the_server() {
-        let tried = |pairs: &[_]| {
+    fn a_remote_consumer_address_uses_tls_unless_it_is_disabled() {
+        let probed_address = |pairs: &[_]| {
             parse(pairs)
                 .unwrap()
                 .consumer_endpoint()
-                .map(|(there, tls)| (there.to_string(), tls.is_enabled()))
+                .map(|(endpoint, tls)| (endpoint.to_string(), tls.is_enabled()))
         };
-        assert_eq!(tried(&[]), None);
-        assert_eq!(tried(&[("consumer_port", "7000")]), Some(("localhost:7000".into(), false)));
-        assert_eq!(tried(&[("consumer_host", "mq")]), Some(("mq:5672".into(), true)));
-        assert_eq!(tried(&[("consumer_host", "mq"), ("tls", "disable")]), Some(("mq:5672".into(), false)));
+        assert_eq!(probed_address(&[]), None);
+        assert_eq!(probed_address(&[("consumer_port", "7000")]), Some(("localhost:7000".into(), false)));
+        assert_eq!(probed_address(&[("consumer_host", "mq")]), Some(("mq:5672".into(), true)));
+        assert_eq!(probed_address(&[("consumer_host", "mq"), ("tls", "disable")]), Some(("mq:5672".into(), false)));
     }
 
     #[test]

@@ -15,8 +15,8 @@ const OPEN_CHANNELS_GAP: &str =
 
 pub async fn granted_rights(api: &ManagementApi, user: &str) -> Result<BTreeSet<AccessRight>, Fault> {
     let permissions = api.permissions(user).await?;
-    let all = [AccessAction::Read, AccessAction::Write, AccessAction::Other];
-    Ok(permissions.iter().flat_map(|it| all.map(|action| to_right(it, action))).flatten().collect())
+    let actions = [AccessAction::Read, AccessAction::Write, AccessAction::Other];
+    Ok(permissions.iter().flat_map(|permission| actions.map(|action| to_right(permission, action))).flatten().collect())
 }
 
 /// A user has one pattern per action in a virtual host, so each message counts as a use of that pattern.
@@ -57,6 +57,6 @@ fn to_right(permission: &VhostPermission, action: AccessAction) -> Option<Access
         AccessAction::Write => ("", &permission.write),
         AccessAction::Other => ("configure ", &permission.configure),
     };
-    let gives = !matches!(pattern.as_str(), "" | "^$");
-    gives.then(|| AccessRight::new(action, format!("{verb}{pattern} in {}", permission.vhost)))
+    let is_granted = !matches!(pattern.as_str(), "" | "^$");
+    is_granted.then(|| AccessRight::new(action, format!("{verb}{pattern} in {}", permission.vhost)))
 }

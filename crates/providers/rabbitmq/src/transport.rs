@@ -44,13 +44,13 @@ impl AmqpTransport {
         }
     }
 
-    pub async fn read_exact(&mut self, into: &mut [u8]) -> io::Result<()> {
+    pub async fn read_exact(&mut self, buffer: &mut [u8]) -> io::Result<()> {
         let Some(tls) = &mut self.tls else {
-            return self.stream.read_exact(into).await.map(drop);
+            return self.stream.read_exact(buffer).await.map(drop);
         };
         let mut filled = 0;
-        while filled < into.len() {
-            match tls.reader().read(&mut into[filled..]) {
+        while filled < buffer.len() {
+            match tls.reader().read(&mut buffer[filled..]) {
                 Ok(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
                 Ok(count) => filled += count,
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {

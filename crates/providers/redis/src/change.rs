@@ -51,8 +51,8 @@ pub async fn retire_login(server: &RedisServer, request: &RetireRequest<'_>) -> 
     // Setting rules for a user that does not exist would create it.
     if let Some(user) = session.read_user(name).await? {
         let rules = match &survivor {
-            Some((same, kept)) if *same == name => {
-                user.rules_to_remove_password(&hash_password(request.login.password()), kept)
+            Some((survivor_name, survivor_hash)) if *survivor_name == name => {
+                user.rules_to_remove_password(&hash_password(request.login.password()), survivor_hash)
             }
             Some(_) | None => vec!["off".to_owned(), "resetpass".to_owned()],
         };
@@ -60,10 +60,10 @@ pub async fn retire_login(server: &RedisServer, request: &RetireRequest<'_>) -> 
             session.set_user(name, &rules).await?;
         }
     }
-    if let Some((other, kept)) = survivor.filter(|(other, _)| *other != name)
-        && let Some(user) = session.read_user(other).await?.filter(|user| !user.accepts_hash(&kept))
+    if let Some((survivor_name, survivor_hash)) = survivor.filter(|(survivor_name, _)| *survivor_name != name)
+        && let Some(user) = session.read_user(survivor_name).await?.filter(|user| !user.accepts_hash(&survivor_hash))
     {
-        session.set_user(other, &user.rules_to_add_password(&kept, None)).await?;
+        session.set_user(survivor_name, &user.rules_to_add_password(&survivor_hash, None)).await?;
     }
     session.save_users().await
 }
@@ -89,7 +89,7 @@ pub async fn create_temporary_user(
     let session = server.session()?;
     let missing = || Fault::rejected(format!("there is no user `{}` at {}", temporary.role, session.place));
     let granted = match &temporary.may {
-        Some(may) => permissions::to_acl_rules(may, session.info.is_clustered),
+        Some(permissions) => permissions::to_acl_rules(permissions, session.info.is_clustered),
         None => session.read_user(&temporary.role).await?.ok_or_else(missing)?.rules,
     };
     let secret = format!("#{}", hash_password(temporary.login.password()));
@@ -114,9 +114,9 @@ pub struct ChangeResults {
 
 impl ChangeResults {
     pub fn from_results(results: impl IntoIterator<Item = Result<(), Fault>>) -> Self {
-        let mut tally = Self::default();
-        results.into_iter().for_each(|result| tally.add(result));
-        tally
+        let mut summary = Self::default();
+        results.into_iter().for_each(|result| summary.add(result));
+        summary
     }
 
     pub fn add(&mut self, result: Result<(), Fault>) {
@@ -127,15 +127,15 @@ impl ChangeResults {
     }
 
     /// Summarizes where the change succeeded and failed. Fails if it succeeded nowhere.
-    pub fn summarize(self, done: &str) -> Result<String, Fault> {
-        let mut missed = self.failures.into_iter();
+    pub fn summarize(self, description: &str) -> Result<String, Fault> {
+        let mut failures = self.failures.into_iter();
         if self.succeeded == 0
-            && let Some(fault) = missed.next()
+            && let Some(fault) = failures.next()
         {
             return Err(fault);
         }
-        let missed: String = missed.map(|fault| format!("; failed elsewhere: {fault}")).collect();
-        Ok(format!("{done} at {}{missed}", format_server_count(self.succeeded)))
+        let failures: String = failures.map(|fault| format!("; failed elsewhere: {fault}")).collect();
+        Ok(format!("{description} at {}{failures}", format_server_count(self.succeeded)))
     }
 }
 

@@ -81,7 +81,7 @@ pub async fn sample_activity(
     user: &str,
     since: Time,
 ) -> Result<LoginActivity, Fault> {
-    let until = Instant::now() + SAMPLE_DURATION;
+    let deadline = Instant::now() + SAMPLE_DURATION;
     let mut seen = BTreeMap::new();
     let mut is_listed = false;
     loop {
@@ -91,10 +91,10 @@ pub async fn sample_activity(
             let Some(clients) = listed? else { continue };
             is_listed = true;
             let now = now();
-            let fresh = clients.into_iter().filter(|it| it.user == user && it.is_active_after(since, now));
-            seen.extend(fresh.map(|client| ((server, client.id), client)));
+            let active = clients.into_iter().filter(|client| client.user == user && client.is_active_after(since, now));
+            seen.extend(active.map(|client| ((server, client.id), client)));
         }
-        if !is_listed || Instant::now() >= until {
+        if !is_listed || Instant::now() >= deadline {
             break;
         }
         sleep(POLL_INTERVAL).await;
@@ -136,7 +136,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn connections_are_read_with_their_user_idle_time_and_duty() {
+    fn client_list_lines_are_parsed() {
         let line = "id=7 addr=10.0.0.7:35856 laddr=10.0.0.1:6379 fd=9 name=billing age=60 idle=3 flags=N db=0 user=app redir=-1";
         let client = ClientInfo::parse(line);
         assert_eq!(
@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn who_uses_a_login_is_counted_by_address_and_name() {
+    fn clients_are_counted_by_address_and_name() {
         let client = |host: &str, name: &str| ClientInfo {
             host: host.into(),
             name: name.into(),
@@ -164,7 +164,7 @@ mod tests {
         };
         let seen = [client("a", ""), client("a", "job"), client("a", "")];
         assert_eq!(describe_clients(seen.iter()), "a: 2 connections, a (`job`): 1 connection");
-        let many: Vec<_> = (0..7).map(|it| client(&it.to_string(), "")).collect();
+        let many: Vec<_> = (0..7).map(|index| client(&index.to_string(), "")).collect();
         assert!(describe_clients(many.iter()).ends_with("2 others"));
     }
 }

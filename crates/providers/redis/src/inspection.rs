@@ -10,12 +10,12 @@ use crate::{clients, permissions, servers::RedisServer, user::AclUser};
 
 /// Lists client sessions, without those of replicas and Sentinels.
 pub async fn list_sessions(servers: &[RedisServer]) -> Result<Vec<TargetSession>, Fault> {
-    let hidden = || Fault::rejected("the administrative user lacks `+client|list`");
+    let permission_fault = || Fault::rejected("the administrative user lacks `+client|list`");
     let lists = join_all(
-        servers.iter().map(|server| async { clients::list(server.session()?).await?.ok_or_else(hidden) }),
+        servers.iter().map(|server| async { clients::list(server.session()?).await?.ok_or_else(permission_fault) }),
     );
-    let clients = merge_server_lists(lists.await)?.into_iter().filter(|it| it.internal_purpose().is_none());
-    Ok(clients.map(|it| TargetSession { user: it.user, client: it.host, idle: it.idle }).collect())
+    let clients = merge_server_lists(lists.await)?.into_iter().filter(|client| client.internal_purpose().is_none());
+    Ok(clients.map(|client| TargetSession { user: client.user, client: client.host, idle: client.idle }).collect())
 }
 
 /// The keys that a user may read and write at any server.
@@ -43,12 +43,12 @@ pub async fn list_rights(servers: &[RedisServer], names: &BTreeSet<String>) -> R
             .rules
             .iter()
             .map(String::as_str)
-            .filter(|it| it.starts_with('-') && *it != "-@all")
+            .filter(|rule| rule.starts_with('-') && *rule != "-@all")
             .collect();
         // Redis 7.0 lists them in another order after each start.
         exclusions.sort_unstable();
         let granting = user.rules.iter().filter(|rule| rule.starts_with(['+', '~', '%', '&', '(']));
-        let held = granting.map(|rule| {
+        let granted = granting.map(|rule| {
             if rule.starts_with("+@") {
                 [&[rule.as_str()], &exclusions[..]].concat().join(" ")
             } else {
@@ -58,7 +58,7 @@ pub async fn list_rights(servers: &[RedisServer], names: &BTreeSet<String>) -> R
         rights
             .entry(user.name.clone())
             .or_default()
-            .extend(held.chain(user.accepts_any_password.then(|| "nopass".to_owned())));
+            .extend(granted.chain(user.accepts_any_password.then(|| "nopass".to_owned())));
     }
     Ok(rights)
 }

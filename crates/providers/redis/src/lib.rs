@@ -38,13 +38,13 @@ impl TargetKind for Redis {
     fn check(&self, target: &Target) -> Result<(), ParamError> {
         let settings = RedisSettings::parse(&target.params)?;
         let mut roles = target.break_glass_roles.iter();
-        let refused = roles.find_map(|role| match *role == settings.admin_user {
+        let rejection = roles.find_map(|role| match *role == settings.admin_user {
             true => {
                 Some(format!("`{role}` is the administrative user, so it is not allowed for break-glass"))
             }
             false => check_user_name(role).err().map(|error| error.to_string()),
         });
-        refused.map_or(Ok(()), |reason| Err(ParamError::invalid("breakGlassRoles", reason)))
+        rejection.map_or(Ok(()), |reason| Err(ParamError::invalid("breakGlassRoles", reason)))
     }
 
     fn check_strategy(&self, _: &Target, strategy: &Strategy) -> Result<(), StrategyError> {

@@ -31,14 +31,14 @@ const WRITE_COMMANDS: &str = "del unlink expire pexpire expireat pexpireat persi
 const NON_DATA_CATEGORIES: [&str; 5] = ["@admin", "@connection", "@pubsub", "@scripting", "@transaction"];
 
 /// Reports the parts of `may` that Redis cannot express.
-pub fn validate(may: &LeasePermissions) -> Vec<PreflightIssue> {
+pub fn validate(permissions: &LeasePermissions) -> Vec<PreflightIssue> {
     let mut issues = Vec::new();
-    if !may.columns.is_empty() || !may.rows.is_empty() {
+    if !permissions.columns.is_empty() || !permissions.rows.is_empty() {
         issues.push(PreflightIssue::refused("Redis has no `columns` or `rows`: name narrower key patterns"));
     }
     // The server writes patterns unquoted to its files, and would not start again.
     let is_syntax = |c: char| c.is_whitespace() || c.is_control() || "()\"'".contains(c);
-    for pattern in may.read.union(&may.write).filter(|it| it.is_empty() || it.contains(is_syntax)) {
+    for pattern in permissions.read.union(&permissions.write).filter(|pattern| pattern.is_empty() || pattern.contains(is_syntax)) {
         issues.push(PreflightIssue::refused(format!(
             "`{}` cannot be a key pattern: write `?` for each space, quote or parenthesis",
             pattern.escape_debug()
@@ -47,21 +47,21 @@ pub fn validate(may: &LeasePermissions) -> Vec<PreflightIssue> {
     issues
 }
 
-/// Returns the ACL rules for permissions that have no [`validate`]. Writes get their own selector, because some read
+/// Returns the ACL rules for permissions that pass [`validate`]. Writes get their own selector, because some read
 /// commands, such as `STRLEN`, accept either permission on a key.
-pub fn to_acl_rules(may: &LeasePermissions, is_clustered: bool) -> Vec<String> {
+pub fn to_acl_rules(permissions: &LeasePermissions, is_clustered: bool) -> Vec<String> {
     let mut rules = vec!["resetchannels".to_owned()];
     rules.extend(allow_rules(CONNECTION_COMMANDS));
     if is_clustered {
         rules.extend(allow_rules(CLUSTER_COMMANDS));
     }
-    if !may.read.is_empty() {
+    if !permissions.read.is_empty() {
         rules
-            .extend(may.read.iter().map(|pattern| format!("%R~{pattern}")).chain(allow_rules(READ_COMMANDS)));
+            .extend(permissions.read.iter().map(|pattern| format!("%R~{pattern}")).chain(allow_rules(READ_COMMANDS)));
     }
-    if !may.write.is_empty() {
-        let key = |it: &String| if may.read.contains(it) { format!("~{it}") } else { format!("%W~{it}") };
-        let mut selector: Vec<String> = may.write.iter().map(key).collect();
+    if !permissions.write.is_empty() {
+        let key = |pattern: &String| if permissions.read.contains(pattern) { format!("~{pattern}") } else { format!("%W~{pattern}") };
+        let mut selector: Vec<String> = permissions.write.iter().map(key).collect();
         // The server accepts no further pattern after `~*`.
         if selector.iter().any(|rule| rule == "~*") {
             selector = vec!["~*".to_owned()];
@@ -77,14 +77,14 @@ pub fn to_acl_rules(may: &LeasePermissions, is_clustered: bool) -> Vec<String> {
 pub fn rights_from_rules(rules: &[String]) -> BTreeSet<AccessRight> {
     let (selectors, root): (Vec<&str>, Vec<&str>) =
         rules.iter().map(String::as_str).partition(|rule| rule.starts_with('('));
-    let selectors = selectors.into_iter().map(|it| it.trim_matches(['(', ')']).split(' ').collect());
+    let selectors = selectors.into_iter().map(|selector| selector.trim_matches(['(', ')']).split(' ').collect());
     selectors.chain([root]).flat_map(|selector: Vec<&str>| selector_rights(&selector)).collect()
 }
 
 /// Classifies a command that `may` allows as a read or a write.
 pub fn command_action(command: &str) -> Option<AccessAction> {
     let mut lists = [(READ_COMMANDS, AccessAction::Read), (WRITE_COMMANDS, AccessAction::Write)].into_iter();
-    lists.find_map(|(list, action)| list.split(' ').any(|it| it == command).then_some(action))
+    lists.find_map(|(list, action)| list.split(' ').any(|name| name == command).then_some(action))
 }
 
 fn selector_rights(rules: &[&str]) -> Vec<AccessRight> {
@@ -101,7 +101,7 @@ fn selector_rights(rules: &[&str]) -> Vec<AccessRight> {
         };
         match (sign, name) {
             ("+", _) => actions.extend(affected),
-            ("-", "@all" | "@read" | "@write") => actions.retain(|it| !affected.contains(it)),
+            ("-", "@all" | "@read" | "@write") => actions.retain(|action| !affected.contains(action)),
             _ => {}
         }
     }
@@ -129,8 +129,8 @@ mod tests {
     #[test]
     fn a_pattern_cannot_become_a_rule() {
         for pattern in ["", "a +@all", "a)", "(a", "a\nb", "a\"", "a'"] {
-            let may = LeasePermissions { write: [pattern.to_owned()].into(), ..LeasePermissions::default() };
-            assert_eq!(validate(&may).len(), 1, "{pattern}");
+            let permissions = LeasePermissions { write: [pattern.to_owned()].into(), ..LeasePermissions::default() };
+            assert_eq!(validate(&permissions).len(), 1, "{pattern}");
         }
     }
 

@@ -71,7 +71,7 @@ pub async fn run_checks(
         }
     }
     if !server.is_required {
-        result.issues.iter_mut().for_each(|one| one.severity = IssueSeverity::Notice);
+        result.issues.iter_mut().for_each(|issue| issue.severity = IssueSeverity::Notice);
     }
     // Overly broad rules are refused at every server.
     for role in requirements.break_glass_roles.iter().filter(|_| has_admin_rights) {
@@ -79,7 +79,7 @@ pub async fn run_checks(
         result.issues.extend(
             role_issues
                 .into_iter()
-                .filter(|one| server.is_required || one.severity == IssueSeverity::Refused),
+                .filter(|issue| server.is_required || issue.severity == IssueSeverity::Refused),
         );
     }
     Ok(result)
@@ -87,12 +87,12 @@ pub async fn run_checks(
 
 /// Reports the commands that the admin user may not run. If it may not even run `ACL DRYRUN`, reports all of them.
 async fn check_admin(session: &RedisSession, admin: &str) -> Result<Vec<PreflightIssue>, Fault> {
-    let mut lacking = Vec::new();
+    let mut missing_rules = Vec::new();
     let place = &session.place;
     for (index, (command, rule)) in REQUIRED_COMMANDS.into_iter().chain(REQUIRED_IF_AVAILABLE).enumerate() {
         match may_run(session, admin, command).await {
             Ok(true) => {}
-            Ok(false) => lacking.push(rule),
+            Ok(false) => missing_rules.push(rule),
             Err(error) if error.code() == Some(errors::GENERIC_ERROR) => {
                 if index < REQUIRED_COMMANDS.len() {
                     let message = format!(
@@ -103,18 +103,18 @@ async fn check_admin(session: &RedisSession, admin: &str) -> Result<Vec<Prefligh
                 }
             }
             Err(error) if error.code() == Some(errors::NO_PERMISSION) => {
-                lacking = vec!["+acl|dryrun"];
-                lacking
+                missing_rules = vec!["+acl|dryrun"];
+                missing_rules
                     .extend(REQUIRED_COMMANDS.into_iter().chain(REQUIRED_IF_AVAILABLE).map(|(_, rule)| rule));
                 break;
             }
             Err(error) => return Err(errors::classify_read_error(&error).with_context(place)),
         }
     }
-    if lacking.is_empty() {
+    if missing_rules.is_empty() {
         return Ok(Vec::new());
     }
-    let rules = lacking.join(" ");
+    let rules = missing_rules.join(" ");
     let message = format!("`{admin}` lacks {rules} at {place}");
     Ok(vec![PreflightIssue::missing(message, format!("ACL SETUSER {admin} {rules}"))])
 }
@@ -182,7 +182,7 @@ async fn check_users(
     requirements: &Requirements<'_>,
     is_managed: bool,
 ) -> Result<PreflightResult, Fault> {
-    let (mut obstacles, mut users, mut repair) = (Vec::new(), Vec::<AclUser>::new(), None);
+    let (mut issues, mut users, mut repair) = (Vec::new(), Vec::<AclUser>::new(), None);
     for name in strategy.usernames() {
         let user = session.read_user(name).await?;
         if let Some(first) = users.first() {
@@ -191,7 +191,7 @@ async fn check_users(
                 let is_idle = user.as_ref().is_none_or(|second| !second.is_enabled)
                     || requirements.current.is_some_and(|current| current.principal == first.name);
                 let PreflightIssue { message, fix, .. } = &issue;
-                obstacles.push(match (is_managed, is_idle) {
+                issues.push(match (is_managed, is_idle) {
                     (true, true) => {
                         repair = Some(user_repair);
                         PreflightIssue::notice(format!(
@@ -208,22 +208,22 @@ async fn check_users(
                 });
             }
         } else if user.is_none() {
-            obstacles.push(missing_user_issue(name, &session.place));
+            issues.push(missing_user_issue(name, &session.place));
         }
         users.extend(user);
     }
     for user in users.iter().filter(|user| user.is_enabled && user.accepts_any_password) {
-        obstacles.push(PreflightIssue::notice(format!(
+        issues.push(PreflightIssue::notice(format!(
             "`{}` accepts any password until it is rotated",
             user.name
         )));
     }
-    let live = users
+    let live_users = users
         .into_iter()
         .filter(|user| user.is_enabled && !user.accepts_any_password)
         .map(|user| user.name)
         .collect();
-    Ok(PreflightResult { issues: obstacles, live_users: live, repair })
+    Ok(PreflightResult { issues, live_users, repair })
 }
 
 fn missing_user_issue(name: &str, place: &str) -> PreflightIssue {
@@ -345,19 +345,19 @@ pub async fn check_replication_logins(
     }
     for session in sessions {
         for client in
-            clients::list(session).await?.unwrap_or_default().iter().filter(|it| is_shared(&it.user))
+            clients::list(session).await?.unwrap_or_default().iter().filter(|client| is_shared(&client.user))
         {
             // A replica's configuration takes precedence over its connection, which may be older.
-            let duty = client.internal_purpose().filter(|_| !client.is_replica || !all_reported);
+            let purpose = client.internal_purpose().filter(|_| !client.is_replica || !all_reported);
             issues.extend(
-                duty.map(|duty| {
-                    shared_login_issue(&format!("{duty} {} as `{}`", session.place, client.user))
+                purpose.map(|purpose| {
+                    shared_login_issue(&format!("{purpose} {} as `{}`", session.place, client.user))
                 }),
             );
         }
     }
     let mut reported = BTreeSet::new();
-    issues.retain(|one| reported.insert(one.message.clone()));
+    issues.retain(|issue| reported.insert(issue.message.clone()));
     Ok(issues)
 }
 

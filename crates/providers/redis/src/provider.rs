@@ -69,35 +69,35 @@ impl RedisProvider {
             }
         }
         let mut repairs = Vec::new();
-        let (mut found, mut live, mut faults) = (Vec::new(), Vec::new(), Vec::new());
+        let (mut issues, mut live_users, mut faults) = (Vec::new(), Vec::new(), Vec::new());
         for (index, server) in servers.iter().enumerate() {
             match preflight::run_checks(server, self.connector.settings(), requirements).await {
                 Ok(result) => {
-                    found.push(result.issues);
+                    issues.push(result.issues);
                     repairs.extend(result.repair.map(|repair| (index, repair)));
-                    live.extend(result.live_users.into_iter().map(|name| (index, name)));
+                    live_users.extend(result.live_users.into_iter().map(|name| (index, name)));
                 }
                 Err(fault) if server.is_required && !is_urgent => return Err(fault),
                 Err(fault) => faults.push(fault),
             }
         }
-        if found.is_empty()
+        if issues.is_empty()
             && let Some(fault) = faults.first()
         {
             return Err(fault.clone());
         }
-        if is_urgent && found.iter().any(|result| fail_if_blocking(result).is_ok()) {
-            let missing = found.iter_mut().flatten().filter(|one| one.severity == IssueSeverity::Missing);
-            missing.for_each(|one| one.severity = IssueSeverity::Notice);
+        if is_urgent && issues.iter().any(|result| fail_if_blocking(result).is_ok()) {
+            let missing = issues.iter_mut().flatten().filter(|issue| issue.severity == IssueSeverity::Missing);
+            missing.for_each(|issue| issue.severity = IssueSeverity::Notice);
         }
-        let mut found: Vec<PreflightIssue> = found.into_iter().flatten().collect();
-        found.extend(faults.into_iter().map(|fault| PreflightIssue::notice(fault.message)));
-        found.extend(preflight::check_undeclared_replicas(servers));
+        let mut issues: Vec<PreflightIssue> = issues.into_iter().flatten().collect();
+        issues.extend(faults.into_iter().map(|fault| PreflightIssue::notice(fault.message)));
+        issues.extend(preflight::check_undeclared_replicas(servers));
         // In an emergency no login works, including that of the replicas, so there is nothing to protect.
         if let Some(strategy) = requirements.strategy.filter(|_| !is_urgent) {
-            found.extend(preflight::check_replication_logins(servers, strategy).await?);
+            issues.extend(preflight::check_replication_logins(servers, strategy).await?);
         }
-        Ok(PreflightReport { issues: found, live_users: live, repairs })
+        Ok(PreflightReport { issues, live_users, repairs })
     }
 
     /// Runs `change` at every server concurrently, and returns the results in the order of the servers.
@@ -151,10 +151,10 @@ impl Provider for RedisProvider {
     async fn preflight(&self, requirements: Requirements<'_>) -> Result<(), Fault> {
         let is_urgent = requirements.current.is_none();
         let servers = self.discover_servers().await;
-        let PreflightReport { issues: found, live_users: live, repairs } =
+        let PreflightReport { issues, live_users, repairs } =
             self.run_checks(&servers, &requirements, is_urgent).await?;
-        fail_if_blocking(&found)?;
-        for (index, name) in live {
+        fail_if_blocking(&issues)?;
+        for (index, name) in live_users {
             let random_login = Login::new(name, Password::generate(&SecretPolicy::default()));
             self.check_wrong_password_refused(&servers[index], &random_login).await?;
         }
@@ -184,12 +184,12 @@ impl Provider for RedisProvider {
     async fn install(&self, request: &InstallRequest<'_>) -> Result<String, Fault> {
         let name = &request.login.principal;
         let servers = self.discover_servers().await;
-        let (mut changes, mut tally) = (Vec::new(), ChangeResults::default());
+        let (mut changes, mut results) = (Vec::new(), ChangeResults::default());
         for server in &servers {
             match PasswordChange::prepare(server, request).await {
                 Ok(change) => changes.extend(change),
                 Err(fault) if server.is_required && !request.is_urgent => return Err(fault),
-                Err(fault) => tally.add(Err(fault)),
+                Err(fault) => results.add(Err(fault)),
             }
         }
         for change in changes {
@@ -197,9 +197,9 @@ impl Provider for RedisProvider {
             if !request.is_urgent {
                 result.clone()?;
             }
-            tally.add(result);
+            results.add(result);
         }
-        tally.summarize(&format!("`{name}` has a new password"))
+        results.summarize(&format!("`{name}` has a new password"))
     }
 
     /// Verifies the login at each server that responds. One that does not either has the login, or was already down
@@ -212,8 +212,8 @@ impl Provider for RedisProvider {
         {
             places.push((server.endpoint.to_string(), result?));
         }
-        let live = places.iter().filter(|(_, probe)| *probe == Probe::Live).count();
-        if live == 0 {
+        let live_count = places.iter().filter(|(_, probe)| *probe == Probe::Live).count();
+        if live_count == 0 {
             let unknown = places.into_iter().find_map(|(_, probe)| match probe {
                 Probe::Unknown(fault) => Some(fault),
                 Probe::Live | Probe::Admitted(_) | Probe::Refused(_) | Probe::Unasked(_) => None,
@@ -225,7 +225,7 @@ impl Provider for RedisProvider {
         let note = format!(
             "`{}` logged in at {}; a wrong password was refused",
             login.principal,
-            change::format_server_count(live)
+            change::format_server_count(live_count)
         );
         Ok(Verification { note, places: if places.len() == 1 { Vec::new() } else { places } })
     }
@@ -307,9 +307,9 @@ impl Topology for RedisProvider {
         places: &[String],
     ) -> Result<ClosedSessions, Fault> {
         self.protect_admin(request)?;
-        let all = self.discover_servers().await;
+        let discovered = self.discover_servers().await;
         let servers: Vec<RedisServer> =
-            all.into_iter().filter(|server| places.contains(&server.endpoint.to_string())).collect();
+            discovered.into_iter().filter(|server| places.contains(&server.endpoint.to_string())).collect();
         let results =
             Self::run_at_each(&servers, |server| change::kill_sessions(server, &request.login.principal))
                 .await;
@@ -319,8 +319,8 @@ impl Topology for RedisProvider {
 
 #[async_trait]
 impl TemporaryUsers for RedisProvider {
-    async fn check_permissions(&self, may: &LeasePermissions) -> Result<Vec<PreflightIssue>, Fault> {
-        let mut issues = permissions::validate(may);
+    async fn check_permissions(&self, permissions: &LeasePermissions) -> Result<Vec<PreflightIssue>, Fault> {
+        let mut issues = permissions::validate(permissions);
         if issues.is_empty() {
             let servers = self.discover_servers().await;
             issues = self.run_checks(&servers, &Requirements::default(), true).await?.issues;
@@ -334,7 +334,7 @@ impl TemporaryUsers for RedisProvider {
     async fn right_to_all_data(&self, role: &str) -> Result<Option<String>, Fault> {
         let is_every_key = |rule: &str| {
             let pattern = rule.trim_end_matches(')').split_once('~').map(|(_, pattern)| pattern);
-            pattern.is_some_and(|it| it.contains('*') && it.chars().all(|c| matches!(c, '*' | '?')))
+            pattern.is_some_and(|pattern| pattern.contains('*') && pattern.chars().all(|c| matches!(c, '*' | '?')))
         };
         let rights = self.list_rights(&[role.to_owned()].into()).await?;
         Ok(rights.into_values().flatten().find(|right| right.split(' ').any(is_every_key)))
@@ -344,8 +344,8 @@ impl TemporaryUsers for RedisProvider {
         let name = check_temporary_name(&temporary.login.principal)?;
         let role = &temporary.role;
         let (roles, source) = match &temporary.may {
-            Some(may) => {
-                fail_if_blocking(&permissions::validate(may))?;
+            Some(permissions) => {
+                fail_if_blocking(&permissions::validate(permissions))?;
                 (&[][..], "may")
             }
             None => (std::slice::from_ref(role), role.as_str()),
@@ -421,7 +421,7 @@ impl Inspector for RedisProvider {
         let servers = self.discover_servers().await;
         let hidden = servers.iter().filter(|server| !server.is_awaited());
         let hidden: Vec<String> =
-            hidden.filter_map(|it| it.session().err()).map(|fault| fault.message).collect();
+            hidden.filter_map(|server| server.session().err()).map(|fault| fault.message).collect();
         Ok((!hidden.is_empty()).then(|| format!("sessions may remain open at {}", hidden.join("; "))))
     }
 }

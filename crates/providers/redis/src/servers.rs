@@ -29,15 +29,15 @@ pub struct RedisServer {
 
 impl RedisServer {
     fn matches(&self, other: &ReportedServer) -> bool {
-        let run = self.session.as_ref().ok().map(|session| &session.info.run_id);
-        let is_known = |id: &String| !id.is_empty() && (self.id.as_ref() == Some(id) || run == Some(id));
+        let run_id = self.session.as_ref().ok().map(|session| &session.info.run_id);
+        let is_known = |id: &String| !id.is_empty() && (self.id.as_ref() == Some(id) || run_id == Some(id));
         self.endpoint == other.endpoint || other.id.as_ref().is_some_and(is_known)
     }
 
     /// Whether both are the same server under different addresses.
     fn is_same_server(&self, other: &Self) -> bool {
         match (&self.session, &other.session) {
-            (Ok(one), Ok(two)) => !one.info.run_id.is_empty() && one.info.run_id == two.info.run_id,
+            (Ok(session), Ok(other_session)) => !session.info.run_id.is_empty() && session.info.run_id == other_session.info.run_id,
             _ => false,
         }
     }
@@ -51,7 +51,7 @@ impl RedisServer {
     pub async fn is_relevant_for(&self, user: &str) -> bool {
         match &self.session {
             _ if self.is_required => true,
-            Ok(session) => session.read_user(user).await.is_ok_and(|found| found.is_some()),
+            Ok(session) => session.read_user(user).await.is_ok_and(|acl_user| acl_user.is_some()),
             Err(_) => false,
         }
     }
@@ -89,60 +89,60 @@ impl RedisConnector {
             is_down: false,
         };
         let mut next: Vec<ReportedServer> = self.servers().iter().map(declared).collect();
-        let mut found: Vec<RedisServer> = Vec::new();
+        let mut servers: Vec<RedisServer> = Vec::new();
         let mut sentinels = self.sentinels();
         while !next.is_empty() {
             let mut reported = Vec::new();
-            for (server, others) in join_all(next.into_iter().map(|one| self.connect_to(one, admin))).await {
+            for (server, others) in join_all(next.into_iter().map(|candidate| self.connect_to(candidate, admin))).await {
                 reported.extend(others);
-                match found.iter_mut().find(|known| known.is_same_server(&server)) {
+                match servers.iter_mut().find(|known| known.is_same_server(&server)) {
                     Some(same) => {
                         same.is_required |= server.is_required;
                         same.is_reported = true;
                     }
-                    None => found.push(server),
+                    None => servers.push(server),
                 }
             }
             // Sentinel's entries come first, because Sentinel knows more.
-            let watched = self.query_sentinels(std::mem::take(&mut sentinels), &mut found).await;
+            let monitored = self.query_sentinels(std::mem::take(&mut sentinels), &mut servers).await;
             next = Vec::new();
-            for other in watched.into_iter().chain(reported) {
-                if let Some(known) = found.iter_mut().find(|known| known.matches(&other)) {
+            for other in monitored.into_iter().chain(reported) {
+                if let Some(known) = servers.iter_mut().find(|known| known.matches(&other)) {
                     known.is_required |= other.is_required;
                     known.is_reported = true;
                     known.id = known.id.take().or(other.id);
-                } else if !next.iter().any(|it: &ReportedServer| it.endpoint == other.endpoint) {
+                } else if !next.iter().any(|queued: &ReportedServer| queued.endpoint == other.endpoint) {
                     next.push(other);
                 }
             }
-            next.truncate(caps::MAX_PLACES.saturating_sub(found.len()));
+            next.truncate(caps::MAX_PLACES.saturating_sub(servers.len()));
         }
-        remove_duplicate_addresses(&mut found, self.servers());
+        remove_duplicate_addresses(&mut servers, self.servers());
         let is_declared = |server: &RedisServer| self.servers().contains(&server.endpoint);
-        found.iter_mut().filter(|server| !is_declared(server)).for_each(RedisServer::add_advice);
-        found
+        servers.iter_mut().filter(|server| !is_declared(server)).for_each(RedisServer::add_advice);
+        servers
     }
 
-    /// Returns the servers that the first responding Sentinel groups with those in `found`. If none responds, the set
-    /// of servers is unknown, and a failed entry for a Sentinel is added to `found`.
+    /// Returns the servers that the first responding Sentinel groups with those in `servers`. If none responds, the set
+    /// of servers is unknown, and a failed entry for a Sentinel is added to `servers`.
     async fn query_sentinels(
         &self,
         sentinels: &[Endpoint],
-        found: &mut Vec<RedisServer>,
+        servers: &mut Vec<RedisServer>,
     ) -> Vec<ReportedServer> {
         let mut last_failure = None;
         for sentinel in sentinels {
             match self.list_monitored_servers(sentinel).await {
-                Ok(mut all) => {
-                    let is_found = |one: &ReportedServer| found.iter().any(|server| server.matches(one));
-                    let is_only_group = all.len() == 1;
-                    all.retain(|group| is_only_group || group.iter().any(is_found));
-                    return all.into_iter().flatten().collect();
+                Ok(mut groups) => {
+                    let is_found = |candidate: &ReportedServer| servers.iter().any(|server| server.matches(candidate));
+                    let is_only_group = groups.len() == 1;
+                    groups.retain(|group| is_only_group || group.iter().any(is_found));
+                    return groups.into_iter().flatten().collect();
                 }
                 Err(fault) => last_failure = Some((sentinel, fault.message)),
             }
         }
-        found.extend(last_failure.map(|(sentinel, reason)| RedisServer {
+        servers.extend(last_failure.map(|(sentinel, reason)| RedisServer {
             endpoint: sentinel.clone(),
             id: Some(String::new()),
             is_required: false,
@@ -157,10 +157,10 @@ impl RedisConnector {
 
     async fn connect_to(
         &self,
-        neighbour: ReportedServer,
+        reported: ReportedServer,
         admin: &Login,
     ) -> (RedisServer, Vec<ReportedServer>) {
-        let ReportedServer { endpoint, id, is_required: is_needed, is_down: is_away } = neighbour;
+        let ReportedServer { endpoint, id, is_required, is_down } = reported;
         let opened = match self.check_safe_to_send(&endpoint) {
             Ok(()) => self.open_admin_session(&endpoint, admin).await,
             Err(fault) => Err(fault),
@@ -174,8 +174,8 @@ impl RedisConnector {
             RedisServer {
                 endpoint,
                 id,
-                is_required: is_needed,
-                is_down: is_away,
+                is_required,
+                is_down,
                 is_reported: false,
                 session,
             },
@@ -223,7 +223,7 @@ impl RedisConnector {
 /// Removes servers that appear twice because they announce an address in a private network, which Revolve cannot reach.
 /// If at least as many servers were declared under other addresses, they are assumed to be the same ones. Cluster
 /// members are matched by id instead.
-fn remove_duplicate_addresses(found: &mut Vec<RedisServer>, declared: &[Endpoint]) {
+fn remove_duplicate_addresses(servers: &mut Vec<RedisServer>, declared: &[Endpoint]) {
     for is_replica in [false, true] {
         let is_unreachable = |server: &RedisServer| {
             let is_discovered = server.id.is_none() && !declared.contains(&server.endpoint);
@@ -231,12 +231,12 @@ fn remove_duplicate_addresses(found: &mut Vec<RedisServer>, declared: &[Endpoint
         };
         let is_unreported = |server: &RedisServer| {
             let session = server.session.as_ref().ok().filter(|_| !server.is_reported);
-            session.is_some_and(|it| it.info.is_replica == is_replica && !it.info.is_clustered)
+            session.is_some_and(|session| session.info.is_replica == is_replica && !session.info.is_clustered)
         };
-        if found.iter().filter(|it| is_unreachable(it)).count()
-            <= found.iter().filter(|it| is_unreported(it)).count()
+        if servers.iter().filter(|server| is_unreachable(server)).count()
+            <= servers.iter().filter(|server| is_unreported(server)).count()
         {
-            found.retain(|server| !is_unreachable(server));
+            servers.retain(|server| !is_unreachable(server));
         }
     }
 }

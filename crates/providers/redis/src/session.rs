@@ -35,12 +35,12 @@ impl RedisConnector {
         let tls = &settings.network.tls;
         let certificate = ClientCertificate::from_access(access)?.filter(|_| tls.is_enabled());
         let tls = tls.client_config(certificate.as_ref())?.map(|config| TlsConnector::from(Arc::new(config)));
-        let watcher = RedisConnectionInfo::default().set_skip_set_lib_name();
-        let watcher = match access.get(SENTINEL_PASSWORD) {
-            "" => watcher,
-            password => watcher.set_password(password),
+        let sentinel_login = RedisConnectionInfo::default().set_skip_set_lib_name();
+        let sentinel_login = match access.get(SENTINEL_PASSWORD) {
+            "" => sentinel_login,
+            password => sentinel_login.set_password(password),
         };
-        Ok(Self { settings, tls, sentinel_login: watcher })
+        Ok(Self { settings, tls, sentinel_login })
     }
 
     /// Returns the declared servers.
@@ -105,11 +105,11 @@ impl RedisConnector {
         let opened = self.open(sentinel, self.sentinel_login.clone()).await;
         let connection = opened.map_err(|error| errors::classify_admin_login_error(&error, "default"))?;
         let session = RedisSession { connection, place: sentinel.to_string(), info: ServerInfo::default() };
-        let mut all = Vec::new();
+        let mut groups = Vec::new();
         for primary in session.query::<Vec<Vec<String>>>(&["SENTINEL", "MASTERS"]).await? {
             let Some([_, name]) = primary.chunks_exact(2).find(|pair| pair[0] == "name") else { continue };
             let replicas: Vec<Vec<String>> = session.query(&["SENTINEL", "REPLICAS", name]).await?;
-            all.push(
+            groups.push(
                 [&primary]
                     .into_iter()
                     .chain(&replicas)
@@ -117,7 +117,7 @@ impl RedisConnector {
                     .collect(),
             );
         }
-        Ok(all)
+        Ok(groups)
     }
 
     /// Attempts a login at one server.
@@ -179,6 +179,7 @@ impl fmt::Debug for RedisConnector {
 /// A connection of the administrative user.
 pub struct RedisSession {
     connection: RedisConnection,
+    /// The server's `host:port`, for messages.
     pub place: String,
     pub info: ServerInfo,
 }

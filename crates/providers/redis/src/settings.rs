@@ -58,8 +58,8 @@ pub struct RedisSettings {
 }
 
 impl RedisSettings {
-    pub fn parse(given: &BTreeMap<String, String>) -> Result<Self, ParamError> {
-        let params = Params::read(given, &DESCRIPTION)?;
+    pub fn parse(raw_params: &BTreeMap<String, String>) -> Result<Self, ParamError> {
+        let params = Params::read(raw_params, &DESCRIPTION)?;
         let network = NetworkSettings::read(params)?;
         let admin_user = params.required("admin_user")?;
         crate::check_user_name(admin_user).map_err(|error| ParamError::invalid("admin_user", error))?;

@@ -30,31 +30,31 @@ struct ServerCounters {
 }
 
 pub async fn measure_usage(servers: &[RedisServer], admin: &str, name: &str) -> ObservedUsage {
-    let (mut per_server, mut gaps) = (Vec::new(), Vec::new());
+    let (mut per_server, mut coverage_gaps) = (Vec::new(), Vec::new());
     for result in join_all(servers.iter().map(|server| read_counters(server, admin, name))).await {
         match result {
             Ok(counters) => per_server.push(counters),
-            Err(fault) => gaps.push(fault.message),
+            Err(fault) => coverage_gaps.push(fault.message),
         }
     }
     if per_server.is_empty() {
-        return ObservedUsage::unmeasured(gaps.join("; "));
+        return ObservedUsage::unmeasured(coverage_gaps.join("; "));
     }
     let [reads, writes] = [AccessAction::Read, AccessAction::Write].map(|action| {
-        let calls = per_server.iter().flat_map(|it| &it.calls).filter(|(of, _)| *of == action);
+        let calls = per_server.iter().flat_map(|counters| &counters.calls).filter(|(call_action, _)| *call_action == action);
         calls.fold(0_u64, |sum, (_, count)| sum.saturating_add(*count))
     });
-    let shared = format!(
+    let shared_counters_gap = format!(
         "Redis keeps only the latest refusals by user; it counts commands by server, for all users together (reads: {reads}, \
          writes: {writes}), and only a proxy that logs them could attribute them to users"
     );
-    gaps.insert(0, shared);
+    coverage_gaps.insert(0, shared_counters_gap);
     ObservedUsage {
         coverage: UsageCoverage::Partial,
         source: "ACL LOG".to_owned(),
-        gap: gaps.join("; "),
+        gap: coverage_gaps.join("; "),
         used: Vec::new(),
-        refused: sum_by_right(per_server.into_iter().flat_map(|it| it.refused)),
+        refused: sum_by_right(per_server.into_iter().flat_map(|counters| counters.refused)),
     }
 }
 
@@ -88,7 +88,7 @@ fn parse_refusal(entry: &BTreeMap<String, Value>, name: &str) -> Option<(AccessR
     };
     let object = text("object").filter(|_| text("username").as_deref() == Some(name))?;
     let object = match text("reason")?.as_str() {
-        "command" if !DRIVER_SETUP_COMMANDS.split(' ').any(|it| it == object) => format!("command {object}"),
+        "command" if !DRIVER_SETUP_COMMANDS.split(' ').any(|command| command == object) => format!("command {object}"),
         reason @ ("key" | "channel") if !object.starts_with(DRIVER_NAME_PREFIX) => {
             format!("{reason} {}", key_prefix_pattern(&object))
         }

@@ -28,24 +28,24 @@ pub struct ReportedServer {
 
 /// Parses `INFO` into the server itself, and its replicas and primary.
 pub fn parse_info(text: &str) -> (ServerInfo, Vec<ReportedServer>) {
-    let is = |name: &str, value: &str| info_field(text, name) == Some(value);
+    let field_equals = |name: &str, value: &str| info_field(text, name) == Some(value);
     let info = ServerInfo {
         run_id: info_field(text, "run_id").unwrap_or_default().to_owned(),
         id: None,
-        is_clustered: is("cluster_enabled", "1"),
-        is_replica: is("role", "slave"),
+        is_clustered: field_equals("cluster_enabled", "1"),
+        is_replica: field_equals("role", "slave"),
         has_config_file: info_field(text, "config_file").is_some_and(|path| !path.is_empty()),
     };
-    let without_id = |endpoint, is_needed, is_away| ReportedServer {
+    let without_id = |endpoint, is_required, is_down| ReportedServer {
         endpoint,
         id: None,
-        is_required: is_needed,
-        is_down: is_away,
+        is_required,
+        is_down,
     };
     let primary = info_field(text, "master_host").zip(info_field(text, "master_port"));
     let primary = primary.and_then(|(host, port)| parse_endpoint(host, port));
     let mut others: Vec<_> = primary
-        .map(|endpoint| without_id(endpoint, true, !is("master_link_status", "up")))
+        .map(|endpoint| without_id(endpoint, true, !field_equals("master_link_status", "up")))
         .into_iter()
         .collect();
     // Such as `slave0:ip=10.0.0.7,port=6379,state=online,offset=42,lag=0`.
@@ -66,8 +66,8 @@ pub fn parse_cluster_nodes(text: &str, by_name: bool) -> (Option<String>, Vec<Re
         // Such as `ID 10.0.0.7:6379@16379,host master - 0 0 3 connected 0-5460`.
         let words: Vec<&str> = line.split_whitespace().collect();
         let [id, address, flags, _, _, _, _, link, slots @ ..] = &words[..] else { continue };
-        let has = |flag: &str| flags.split(',').any(|it| it == flag);
-        if has("myself") {
+        let has_flag = |flag: &str| flags.split(',').any(|name| name == flag);
+        if has_flag("myself") {
             own_id = Some((*id).to_owned());
             continue;
         }
@@ -81,8 +81,8 @@ pub fn parse_cluster_nodes(text: &str, by_name: bool) -> (Option<String>, Vec<Re
         others.push(ReportedServer {
             endpoint,
             id: Some((*id).to_owned()),
-            is_required: has("master") && !slots.is_empty(),
-            is_down: has("fail") || *link != "connected",
+            is_required: has_flag("master") && !slots.is_empty(),
+            is_down: has_flag("fail") || *link != "connected",
         });
     }
     (own_id, others)
@@ -91,12 +91,12 @@ pub fn parse_cluster_nodes(text: &str, by_name: bool) -> (Option<String>, Vec<Re
 /// Parses Sentinel's description of a server, which alternates field names and values.
 pub fn parse_sentinel_entry(reply: &[String]) -> Option<ReportedServer> {
     let field = |name| reply.chunks_exact(2).find(|pair| pair[0] == name).map(|pair| pair[1].as_str());
-    let has = |flag: &str| field("flags").is_some_and(|flags| flags.split(',').any(|it| it == flag));
+    let has_flag = |flag: &str| field("flags").is_some_and(|flags| flags.split(',').any(|name| name == flag));
     Some(ReportedServer {
         endpoint: parse_endpoint(field("ip")?, field("port")?)?,
         id: Some(field("runid").unwrap_or_default().to_owned()),
-        is_required: has("master"),
-        is_down: has("s_down") || has("o_down") || has("disconnected"),
+        is_required: has_flag("master"),
+        is_down: has_flag("s_down") || has_flag("o_down") || has_flag("disconnected"),
     })
 }
 
@@ -121,20 +121,20 @@ mod tests {
 
     #[test]
     fn a_primary_names_its_replicas_and_a_replica_its_primary() {
-        let (about, others) = parse_info(
+        let (info, others) = parse_info(
             "# Server\r\nrun_id:ab12\r\nconfig_file:/etc/redis.conf\r\nrole:master\r\nconnected_slaves:2\r\n\
              slave0:ip=10.0.0.7,port=6379,state=online,offset=42,lag=0\r\nslave1:ip=::1,port=7,state=wait_bgsave\r\n\
              slave_read_repl_offset:1\r\ncluster_enabled:0\r\n",
         );
         assert_eq!(names(&others), ["10.0.0.7:6379", "[::1]:7"]);
         assert!(others.iter().all(|other| !other.is_required && !other.is_down));
-        assert!(about.has_config_file && !about.is_replica && !about.is_clustered, "{about:?}");
-        assert_eq!(about.run_id, "ab12");
+        assert!(info.has_config_file && !info.is_replica && !info.is_clustered, "{info:?}");
+        assert_eq!(info.run_id, "ab12");
 
-        let (about, others) = parse_info(
+        let (info, others) = parse_info(
             "config_file:\nrole:slave\nmaster_host:db\nmaster_port:6379\nmaster_link_status:down\n",
         );
-        assert!(about.is_replica && !about.has_config_file);
+        assert!(info.is_replica && !info.has_config_file);
         assert_eq!(names(&others), ["db:6379"]);
         assert!(others[0].is_required && others[0].is_down);
     }
@@ -153,12 +153,12 @@ mod tests {
             "flags",
             "s_down,slave,disconnected",
         ];
-        let watched = parse_sentinel_entry(&reply.map(str::to_owned)).unwrap();
+        let server = parse_sentinel_entry(&reply.map(str::to_owned)).unwrap();
         assert_eq!(
-            (watched.endpoint.to_string().as_str(), watched.id.as_deref()),
+            (server.endpoint.to_string().as_str(), server.id.as_deref()),
             ("10.0.0.3:6379", Some("ab"))
         );
-        assert!(watched.is_down && !watched.is_required);
+        assert!(server.is_down && !server.is_required);
     }
 
     #[test]
@@ -173,8 +173,8 @@ f6 ::1:7@8 master - 0 0 2 connected";
         let (own, others) = parse_cluster_nodes(nodes, false);
         assert_eq!(own.as_deref(), Some("a1"));
         assert_eq!(names(&others), ["10.0.0.2:6379", "10.0.0.3:6379", "10.0.0.4:6379", "[::1]:7"]);
-        assert_eq!(others.iter().map(|it| it.is_required).collect::<Vec<_>>(), [true, true, false, false]);
-        assert_eq!(others.iter().map(|it| it.is_down).collect::<Vec<_>>(), [false, true, false, false]);
+        assert_eq!(others.iter().map(|server| server.is_required).collect::<Vec<_>>(), [true, true, false, false]);
+        assert_eq!(others.iter().map(|server| server.is_down).collect::<Vec<_>>(), [false, true, false, false]);
         assert_eq!(names(&parse_cluster_nodes(nodes, true).1)[..2], ["cache-2:6379", "10.0.0.3:6379"]);
     }
 }

@@ -38,18 +38,18 @@ impl AclUser {
     /// The rules that add a password. Working passwords stay, since they may be in use. Those of a disabled user were
     /// retired.
     pub fn rules_to_add_password(&self, new: &str, current: Option<&str>) -> Vec<String> {
-        let mut kept: Vec<&str> =
+        let mut kept_hashes: Vec<&str> =
             self.hashes.iter().map(String::as_str).filter(|_| self.is_enabled).collect();
-        kept.extend(current.filter(|current| !self.hashes.iter().any(|hash| hash == current)));
-        kept.retain(|hash| *hash != new);
-        rules_for_passwords(kept.into_iter().chain([new]))
+        kept_hashes.extend(current.filter(|current| !self.hashes.iter().any(|hash| hash == current)));
+        kept_hashes.retain(|hash| *hash != new);
+        rules_for_passwords(kept_hashes.into_iter().chain([new]))
     }
 
     /// The rules that remove `old` and keep `survivor`, or none if that is already the case. Passwords are listed in
     /// the order they were added. When an overlap ends, all that are older than the survivor are removed. When a newer
     /// one is rolled back, only that one is removed.
     pub fn rules_to_remove_password(&self, old: &str, survivor: &str) -> Vec<String> {
-        let position = |hash: &str| self.hashes.iter().position(|it| it == hash);
+        let position = |hash: &str| self.hashes.iter().position(|stored| stored == hash);
         let first_kept = match (position(old), position(survivor)) {
             (Some(old), Some(survivor)) if old < survivor => survivor,
             (Some(_), None) => self.hashes.len(),
@@ -65,7 +65,7 @@ impl AclUser {
 
     /// Whether it accepts this password.
     pub fn accepts_hash(&self, hash: &str) -> bool {
-        self.is_enabled && self.hashes.iter().any(|it| it == hash)
+        self.is_enabled && self.hashes.iter().any(|stored| stored == hash)
     }
 }
 
@@ -82,19 +82,19 @@ pub fn hash_password(password: &str) -> String {
 
 /// Splits at spaces, except within parentheses.
 fn split_rules(line: &str) -> Vec<&str> {
-    let (mut found, mut begin, mut depth) = (Vec::new(), 0, 0_u32);
-    for (at, character) in line.char_indices().chain([(line.len(), ' ')]) {
+    let (mut rules, mut start, mut depth) = (Vec::new(), 0, 0_u32);
+    for (index, character) in line.char_indices().chain([(line.len(), ' ')]) {
         match character {
             '(' => depth += 1,
             ')' => depth = depth.saturating_sub(1),
-            ' ' if depth == 0 || at == line.len() => {
-                found.extend(Some(&line[begin..at]).filter(|word| !word.is_empty()));
-                begin = at + 1;
+            ' ' if depth == 0 || index == line.len() => {
+                rules.extend(Some(&line[start..index]).filter(|word| !word.is_empty()));
+                start = index + 1;
             }
             _ => {}
         }
     }
-    found
+    rules
 }
 
 #[cfg(test)]
@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn passwords_in_use_stay_beside_the_new_one_until_the_overlap_ends() {
+    fn existing_passwords_are_kept_until_the_overlap_ends() {
         let user = |hashes: &[&str]| AclUser {
             is_enabled: true,
             hashes: hashes.iter().map(|hash| (*hash).to_owned()).collect(),

@@ -180,13 +180,13 @@ impl VaultClient {
         if renewable && ttl < creation_ttl {
             let reply = self.call(Method::POST, "auth/token/renew-self", None).await?;
             let renewed = reply.status.is_success().then(|| reply.json::<AuthResponse>()).transpose()?;
-            ttl = renewed.and_then(|it| it.auth).map_or(ttl, |token| token.lease_duration);
+            ttl = renewed.and_then(|response| response.auth).map_or(ttl, |token| token.lease_duration);
         }
-        let soon = ACCESS_EXPIRY_WARNING.0 / 1_000;
-        let expires_soon = creation_ttl > 2 * soon && ttl < soon;
+        let warning_secs = ACCESS_EXPIRY_WARNING.0 / 1_000;
+        let expires_soon = creation_ttl > 2 * warning_secs && ttl < warning_secs;
         Ok(expires_soon.then(|| {
-            let left = Span(ttl / 3_600 * 3_600 * 1_000);
-            format!("its token expires in {left} and cannot be renewed: give the store another one")
+            let remaining = Span(ttl / 3_600 * 3_600 * 1_000);
+            format!("its token expires in {remaining} and cannot be renewed: give the store another one")
         }))
     }
 
@@ -316,8 +316,8 @@ impl VaultClient {
             else {
                 return Err(Fault::rejected(format!("`{api_path}` returned no token")));
             };
-            let lifetime = (lease_duration > 0).then(|| Duration::from_secs(lease_duration));
-            return Ok(LoginToken { token, ttl: lifetime, uses: (num_uses > 0).then_some(num_uses) });
+            let ttl = (lease_duration > 0).then(|| Duration::from_secs(lease_duration));
+            return Ok(LoginToken { token, ttl, uses: (num_uses > 0).then_some(num_uses) });
         }
         let fault = reply.to_fault(&format!("the login at `{api_path}` was refused"));
         Err(match reply.status.as_u16() {
@@ -327,14 +327,14 @@ impl VaultClient {
     }
 
     /// Classifies an error response. Vault responds in the same way to an expired token and to an unauthorized one.
-    async fn classify_error(&self, reply: &ParsedResponse, path: &str, needed: &str) -> Fault {
+    async fn classify_error(&self, reply: &ParsedResponse, path: &str, capabilities: &str) -> Fault {
         if reply.status.is_redirection() {
             return Fault::retryable("a standby has responded: `url` must point to the active server");
         }
         if reply.status != StatusCode::FORBIDDEN {
             return reply.to_fault(&error_text(reply));
         }
-        let line = format!(r#"path "{}" {{ capabilities = [{needed}] }}"#, self.data_path(path));
+        let line = format!(r#"path "{}" {{ capabilities = [{capabilities}] }}"#, self.data_path(path));
         match self.call(Method::GET, "auth/token/lookup-self", None).await {
             Ok(lookup) if lookup.status.is_success() => {
                 Fault::rejected(format!("permission denied: the policy of the token lacks `{line}`"))

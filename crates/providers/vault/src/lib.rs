@@ -10,7 +10,7 @@ mod tokens;
 
 use api::VaultClient;
 use async_trait::async_trait;
-use model::resource::store::Store as Declared;
+use model::resource::store::Store as DeclaredStore;
 use provider_sdk::{
     Fault, NodeSettings,
     bundle::Bundle,
@@ -33,11 +33,11 @@ impl StoreKind for VaultKv {
         &DESCRIPTION
     }
 
-    fn check(&self, store: &Declared) -> Result<(), ParamError> {
+    fn check(&self, store: &DeclaredStore) -> Result<(), ParamError> {
         VaultSettings::parse(&store.params).map(drop)
     }
 
-    fn uses_ambient_credentials(&self, store: &Declared, _: bool) -> bool {
+    fn uses_ambient_credentials(&self, store: &DeclaredStore, _: bool) -> bool {
         VaultSettings::parse(&store.params)
             .is_ok_and(|settings| matches!(settings.auth, VaultAuth::Kubernetes { .. }))
     }
@@ -46,7 +46,7 @@ impl StoreKind for VaultKv {
         settings::check_path(path)
     }
 
-    fn secret_location(&self, store: &Declared, path: &str) -> Option<String> {
+    fn secret_location(&self, store: &DeclaredStore, path: &str) -> Option<String> {
         let VaultSettings { url, mount, namespace, .. } = VaultSettings::parse(&store.params).ok()?;
         let url = canonical_url(&url)?;
         Some(format!("{url} {} {mount}/{path}", namespace.unwrap_or_default()))
@@ -58,7 +58,7 @@ impl StoreKind for VaultKv {
 
     async fn connect(
         &self,
-        store: &Declared,
+        store: &DeclaredStore,
         access: Option<&SecretString>,
         node: &NodeSettings,
     ) -> Result<Box<dyn Store>, Fault> {

@@ -74,8 +74,8 @@ pub enum VaultAuth {
 }
 
 impl VaultSettings {
-    pub fn parse(given: &BTreeMap<String, String>) -> Result<Self, ParamError> {
-        let params = Params::read(given, &DESCRIPTION)?;
+    pub fn parse(raw_params: &BTreeMap<String, String>) -> Result<Self, ParamError> {
+        let params = Params::read(raw_params, &DESCRIPTION)?;
         let url = params.required("url")?;
         check_url(url).map_err(|reason| ParamError::invalid("url", reason))?;
         let namespace = params
@@ -168,8 +168,8 @@ mod tests {
     fn each_auth_method_requires_its_parameters() {
         assert_eq!(parse(&[("auth", "kubernetes")]).unwrap_err(), ParamError::Missing("role"));
         assert!(parse(&[("role", "revolve")]).is_err());
-        let by_pod = parse(&[("auth", "kubernetes"), ("role", "revolve")]).unwrap().auth;
-        assert!(matches!(by_pod, VaultAuth::Kubernetes { mount, .. } if mount == "kubernetes"));
+        let kubernetes = parse(&[("auth", "kubernetes"), ("role", "revolve")]).unwrap().auth;
+        assert!(matches!(kubernetes, VaultAuth::Kubernetes { mount, .. } if mount == "kubernetes"));
         let approle = parse(&[("auth", "approle"), ("auth_mount", "machines")]).unwrap().auth;
         assert_eq!(approle, VaultAuth::AppRole { mount: "machines".into() });
     }

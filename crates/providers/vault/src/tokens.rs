@@ -36,15 +36,15 @@ struct CachedToken {
 }
 
 impl CachedToken {
-    fn new(LoginToken { token, ttl: lasts, uses }: LoginToken) -> Self {
-        let since = Instant::now();
+    fn new(LoginToken { token, ttl, uses }: LoginToken) -> Self {
+        let issued_at = Instant::now();
         // The token must not expire in flight.
-        let until = lasts.and_then(|lasts| since.checked_add(lasts - lasts / 10));
-        Self { token, issued_at: since, expires_at: until, uses_left: uses }
+        let expires_at = ttl.and_then(|ttl| issued_at.checked_add(ttl - ttl / 10));
+        Self { token, issued_at, expires_at, uses_left: uses }
     }
 
     fn is_usable(&self) -> bool {
-        self.uses_left != Some(0) && self.expires_at.is_none_or(|until| Instant::now() < until)
+        self.uses_left != Some(0) && self.expires_at.is_none_or(|expires_at| Instant::now() < expires_at)
     }
 
     fn consume_use(&mut self) -> SecretString {
@@ -70,7 +70,7 @@ impl TokenCacheEntry {
         // An unused slot with an expired token belongs to a removed declaration.
         cache.retain(|_, slot| {
             Arc::strong_count(slot) > 1
-                || slot.try_lock().is_ok_and(|it| it.as_ref().is_some_and(CachedToken::is_usable))
+                || slot.try_lock().is_ok_and(|cached| cached.as_ref().is_some_and(CachedToken::is_usable))
         });
         Self(Arc::clone(cache.entry(hash.finalize().into()).or_default()))
     }
@@ -106,8 +106,8 @@ impl TokenCacheEntry {
 mod tests {
     use super::*;
 
-    fn issued(token: &str, lasts: Option<Duration>, uses: Option<u64>) -> LoginToken {
-        LoginToken { token: token.into(), ttl: lasts, uses }
+    fn issued(token: &str, ttl: Option<Duration>, uses: Option<u64>) -> LoginToken {
+        LoginToken { token: token.into(), ttl, uses }
     }
 
     async fn get(tokens: &TokenCacheEntry, next: LoginToken) -> String {

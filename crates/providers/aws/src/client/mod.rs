@@ -126,12 +126,12 @@ impl AwsCredentials {
     }
 
     /// Reads the named secrets of a target; `None` if nothing was given.
-    pub fn from_material(given: &Material) -> Result<Option<Self>, Fault> {
-        if given.is_empty() {
+    pub fn from_material(access: &Material) -> Result<Option<Self>, Fault> {
+        if access.is_empty() {
             return Ok(None);
         }
         let [id, secret, token] =
-            [ACCESS_KEY_ID, SECRET_ACCESS_KEY, SESSION_TOKEN].map(|name| given.get(name));
+            [ACCESS_KEY_ID, SECRET_ACCESS_KEY, SESSION_TOKEN].map(|name| access.get(name));
         for (name, text) in [(ACCESS_KEY_ID, id), (SECRET_ACCESS_KEY, secret)] {
             if text.is_empty() {
                 return Err(Fault::wrong_credential(format!("the access lacks `{name}`")));
@@ -188,13 +188,13 @@ mod tests {
 
     #[test]
     fn incomplete_access_is_rejected_with_the_missing_name() {
-        let given =
+        let access_with =
             |names: &[&str]| Material::new(names.iter().map(|name| ((*name).to_owned(), "hunter2".into())));
-        assert!(AwsCredentials::from_material(&given(&[])).unwrap().is_none());
+        assert!(AwsCredentials::from_material(&access_with(&[])).unwrap().is_none());
         assert!(
-            AwsCredentials::from_material(&given(&["access_key_id", "secret_access_key"])).unwrap().is_some()
+            AwsCredentials::from_material(&access_with(&["access_key_id", "secret_access_key"])).unwrap().is_some()
         );
-        let fault = AwsCredentials::from_material(&given(&["access_key_id"])).unwrap_err();
+        let fault = AwsCredentials::from_material(&access_with(&["access_key_id"])).unwrap_err();
         assert_eq!(fault.message, "the access lacks `secret_access_key`");
     }
 }

@@ -33,10 +33,10 @@ pub(super) fn custom_http_client(
     let http = OutboundHttpClient::new(None, connect_timeout).map(|http| http.with_proxy(proxy));
     Some(http_client_fn(move |settings, _| {
         // The providers of ambient credentials have short timeouts of their own.
-        let own = settings.read_timeout().map(|read| read + settings.connect_timeout().unwrap_or_default());
+        let sdk_timeout = settings.read_timeout().map(|read| read + settings.connect_timeout().unwrap_or_default());
         SharedHttpConnector::new(OutboundConnector {
             http: http.clone(),
-            timeout: own.unwrap_or(operation_timeout),
+            timeout: sdk_timeout.unwrap_or(operation_timeout),
         })
     }))
 }
@@ -56,12 +56,12 @@ async fn send_request(
     time_limit: Duration,
 ) -> Result<HttpResponse, Fault> {
     let (http, invalid_request) = (http?, || Fault::permanent("failed to build the request to AWS"));
-    let mut sent = http.request(request.method().parse().map_err(|_| invalid_request())?, request.uri());
+    let mut builder = http.request(request.method().parse().map_err(|_| invalid_request())?, request.uri());
     for (name, value) in request.headers().iter_bytes() {
-        sent = sent.header(name, value);
+        builder = builder.header(name, value);
     }
     let body = request.body().bytes().ok_or_else(invalid_request)?.to_vec();
-    let received = http.send_raw(sent.body(body).timeout(time_limit)).await?;
+    let received = http.send_raw(builder.body(body).timeout(time_limit)).await?;
     let invalid_response = |_| Fault::response_lost("failed to parse the response from AWS");
     let status = received.status.as_u16().try_into().map_err(invalid_response)?;
     let mut response = HttpResponse::new(status, received.body.to_vec().into());

@@ -43,15 +43,15 @@ impl IamProvider {
         let name = require_temporary_user(user)?;
         ignore_existing(client.create_user().user_name(name).send().await.map(drop))?;
         put_deny_policy(client, name, Some(temporary.valid_until)).await?;
-        let joined = client.add_user_to_group().user_name(name).group_name(group).send().await;
-        if ignore_missing(joined.map(drop))?.is_none() {
+        let join_result = client.add_user_to_group().user_name(name).group_name(group).send().await;
+        if ignore_missing(join_result.map(drop))?.is_none() {
             return Err(Fault::rejected(format!("there is no IAM group `{group}`")));
         }
         let password = temporary.login.password();
-        let first = client.create_login_profile().user_name(name).password(password).send().await;
-        if !ignore_existing(first.map(drop)).map_err(|fault| redact_password(fault, password))? {
-            let again = client.update_login_profile().user_name(name).password(password).send().await;
-            ignore_missing(again.map(drop)).map_err(|fault| redact_password(fault, password))?;
+        let create_result = client.create_login_profile().user_name(name).password(password).send().await;
+        if !ignore_existing(create_result.map(drop)).map_err(|fault| redact_password(fault, password))? {
+            let update_result = client.update_login_profile().user_name(name).password(password).send().await;
+            ignore_missing(update_result.map(drop)).map_err(|fault| redact_password(fault, password))?;
         }
         Ok(format!(
             "`{user}` is in the group `{group}` until {}, and signs in at the console",
@@ -88,20 +88,20 @@ impl IamProvider {
         self.disable_console_user(user).await?;
         let (client, name) = (self.client().await, require_temporary_user(user)?);
         let groups = ignore_missing(client.list_groups_for_user().user_name(name).send().await)?;
-        for group in groups.into_iter().flat_map(|found| found.groups) {
-            let left = client.remove_user_from_group().user_name(name).group_name(group.group_name);
-            ignore_missing(left.send().await.map(drop))?;
+        for group in groups.into_iter().flat_map(|response| response.groups) {
+            let remove_request = client.remove_user_from_group().user_name(name).group_name(group.group_name);
+            ignore_missing(remove_request.send().await.map(drop))?;
         }
         let attached = ignore_missing(client.list_attached_user_policies().user_name(name).send().await)?;
-        for policy in attached.into_iter().flat_map(|found| found.attached_policies.unwrap_or_default()) {
-            let detached = client.detach_user_policy().user_name(name).set_policy_arn(policy.policy_arn);
-            ignore_missing(detached.send().await.map(drop))?;
+        for policy in attached.into_iter().flat_map(|response| response.attached_policies.unwrap_or_default()) {
+            let detach_request = client.detach_user_policy().user_name(name).set_policy_arn(policy.policy_arn);
+            ignore_missing(detach_request.send().await.map(drop))?;
         }
         let devices = ignore_missing(client.list_mfa_devices().user_name(name).send().await)?;
-        for device in devices.into_iter().flat_map(|found| found.mfa_devices) {
+        for device in devices.into_iter().flat_map(|response| response.mfa_devices) {
             let serial = device.serial_number;
-            let off = client.deactivate_mfa_device().user_name(name).serial_number(&serial).send().await;
-            ignore_missing(off.map(drop))?;
+            let deactivate_result = client.deactivate_mfa_device().user_name(name).serial_number(&serial).send().await;
+            ignore_missing(deactivate_result.map(drop))?;
             ignore_missing(client.delete_virtual_mfa_device().serial_number(serial).send().await.map(drop))?;
         }
         // Look for other credentials only after a conflict, so that a normal removal needs no permissions for them.
@@ -123,7 +123,7 @@ impl IamProvider {
 async fn delete_user(client: &Client, user: &str) -> Result<bool, Fault> {
     // Delete the deny-all policy last.
     let policies = ignore_missing(client.list_user_policies().user_name(user).send().await)?;
-    let mut policies = policies.map(|found| found.policy_names).unwrap_or_default();
+    let mut policies = policies.map(|response| response.policy_names).unwrap_or_default();
     policies.sort_by_key(|policy| policy == EXPIRY_POLICY);
     for policy in policies {
         ignore_missing(
@@ -139,19 +139,19 @@ async fn delete_user(client: &Client, user: &str) -> Result<bool, Fault> {
 /// Deletes the SSH keys, signing certificates and service-specific credentials that a user has created for itself.
 async fn delete_other_credentials(client: &Client, user: &str) -> Result<(), Fault> {
     let keys = ignore_missing(client.list_ssh_public_keys().user_name(user).send().await)?;
-    for key in keys.and_then(|found| found.ssh_public_keys).unwrap_or_default() {
+    for key in keys.and_then(|response| response.ssh_public_keys).unwrap_or_default() {
         let delete = client.delete_ssh_public_key().user_name(user).ssh_public_key_id(key.ssh_public_key_id);
         ignore_missing(delete.send().await.map(drop))?;
     }
     let certificates = ignore_missing(client.list_signing_certificates().user_name(user).send().await)?;
-    for certificate in certificates.into_iter().flat_map(|found| found.certificates) {
+    for certificate in certificates.into_iter().flat_map(|response| response.certificates) {
         let delete =
             client.delete_signing_certificate().user_name(user).certificate_id(certificate.certificate_id);
         ignore_missing(delete.send().await.map(drop))?;
     }
     let credentials =
         ignore_missing(client.list_service_specific_credentials().user_name(user).send().await)?;
-    for credential in credentials.and_then(|found| found.service_specific_credentials).unwrap_or_default() {
+    for credential in credentials.and_then(|response| response.service_specific_credentials).unwrap_or_default() {
         let delete = client.delete_service_specific_credential().user_name(user);
         let delete = delete.service_specific_credential_id(credential.service_specific_credential_id);
         ignore_missing(delete.send().await.map(drop))?;
@@ -159,13 +159,14 @@ async fn delete_other_credentials(client: &Client, user: &str) -> Result<(), Fau
     Ok(())
 }
 
-/// Denies a user all actions from `at` on, or immediately if that is `None`. Returns `None` if the user does not exist.
-async fn put_deny_policy(client: &Client, user: &str, at: Option<Time>) -> Result<Option<()>, Fault> {
+/// Denies a user all actions from `deny_from` on, or immediately if that is `None`. Returns `None` if the user does not
+/// exist.
+async fn put_deny_policy(client: &Client, user: &str, deny_from: Option<Time>) -> Result<Option<()>, Fault> {
     let mut statement = json!({ "Effect": "Deny", "Action": "*", "Resource": "*" });
-    if let Some(at) = at {
+    if let Some(deny_from) = deny_from {
         // IAM writes timestamps in whole seconds.
-        let at = Time(at.0 / 1_000 * 1_000).to_string().replace(".000Z", "Z");
-        statement["Condition"] = json!({ "DateGreaterThan": { "aws:CurrentTime": at } });
+        let deny_from = Time(deny_from.0 / 1_000 * 1_000).to_string().replace(".000Z", "Z");
+        statement["Condition"] = json!({ "DateGreaterThan": { "aws:CurrentTime": deny_from } });
     }
     let document = json!({ "Version": "2012-10-17", "Statement": [statement] }).to_string();
     let put = client.put_user_policy().user_name(user).policy_name(EXPIRY_POLICY).policy_document(document);
@@ -178,7 +179,7 @@ where
     E: ProvideErrorMetadata + std::error::Error + 'static,
 {
     match result {
-        Ok(found) => Ok(Some(found)),
+        Ok(response) => Ok(Some(response)),
         Err(error) if client::has_error_code(&error, NO_SUCH_ENTITY) => Ok(None),
         Err(error) => Err(client::classify_error(&error)),
     }
@@ -203,8 +204,8 @@ fn redact_password(mut fault: Fault, password: &str) -> Fault {
 
 /// Rejects any name that is not a temporary user's.
 fn require_temporary_user(user: &str) -> Result<&str, Fault> {
-    let refused = || Fault::permanent(format!("`{user}` is not a temporary user"));
-    Some(user).filter(|user| user.starts_with(TEMPORARY_PREFIX)).ok_or_else(refused)
+    let not_temporary = || Fault::permanent(format!("`{user}` is not a temporary user"));
+    Some(user).filter(|user| user.starts_with(TEMPORARY_PREFIX)).ok_or_else(not_temporary)
 }
 
 #[cfg(test)]

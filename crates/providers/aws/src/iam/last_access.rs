@@ -35,29 +35,29 @@ impl IamProvider {
 
     /// Counts each service once. The report covers the user, and therefore all of its keys.
     pub(super) async fn called_services(&self, principal: &str) -> Result<ObservedUsage, Fault> {
-        let Some((user, last)) = self.last_use(principal).await? else {
+        let Some((user, last_service)) = self.last_use(principal).await? else {
             return Ok(ObservedUsage::unmeasured(format!(
                 "IAM does not know `{principal}`; CloudTrail has its calls"
             )));
         };
-        let mut used = BTreeSet::from_iter(last);
-        let (source, gap) = match self.last_accessed_report(&user).await {
+        let mut used = BTreeSet::from_iter(last_service);
+        let (source, coverage_gap) = match self.last_accessed_report(&user).await {
             Ok(services) => {
-                used.extend(services.iter().filter(|it| it.last_authenticated.is_some()).map(service_right));
+                used.extend(services.iter().filter(|service| service.last_authenticated.is_some()).map(service_right));
                 ("IAM last accessed", LAST_ACCESSED_GAP.to_owned())
             }
             Err(fault) => {
-                let gap = format!("IAM gave no report of services ({fault}): {PERMISSIONS_HINT}");
+                let coverage_gap = format!("IAM gave no report of services ({fault}): {PERMISSIONS_HINT}");
                 if principal.starts_with(TEMPORARY_PREFIX) {
-                    return Ok(ObservedUsage::unmeasured(gap));
+                    return Ok(ObservedUsage::unmeasured(coverage_gap));
                 }
-                ("the key's last use", gap)
+                ("the key's last use", coverage_gap)
             }
         };
         Ok(ObservedUsage {
             coverage: UsageCoverage::Partial,
             source: source.to_owned(),
-            gap,
+            gap: coverage_gap,
             used: used.into_iter().map(|right| (right, 1)).collect(),
             refused: Vec::new(),
         })
@@ -68,23 +68,23 @@ impl IamProvider {
         if principal.starts_with(TEMPORARY_PREFIX) {
             return Ok(Some((principal.to_owned(), None)));
         }
-        let found = match self.client().await.get_access_key_last_used().access_key_id(principal).send().await
+        let response = match self.client().await.get_access_key_last_used().access_key_id(principal).send().await
         {
-            Ok(found) => found,
+            Ok(response) => response,
             Err(error) if client::has_error_code(&error, NO_SUCH_ENTITY) => return Ok(None),
             Err(error) => return Err(client::classify_error(&error)),
         };
-        let last = found.access_key_last_used.filter(|it| it.last_used_date.is_some());
-        Ok(found
+        let last_service = response.access_key_last_used.filter(|last_use| last_use.last_used_date.is_some());
+        Ok(response
             .user_name
-            .map(|user| (user, last.map(|it| AccessRight::new(AccessAction::Other, it.service_name)))))
+            .map(|user| (user, last_service.map(|last_use| AccessRight::new(AccessAction::Other, last_use.service_name)))))
     }
 
     async fn last_accessed_report(&self, user: &str) -> Result<Vec<ServiceLastAccessed>, Fault> {
         let client = self.client().await;
-        let found =
+        let response =
             client.get_user().user_name(user).send().await.map_err(|error| client::classify_error(&error))?;
-        let request = client.generate_service_last_accessed_details().set_arn(found.user.map(|it| it.arn));
+        let request = client.generate_service_last_accessed_details().set_arn(response.user.map(|info| info.arn));
         let job = request.send().await.map_err(|error| client::classify_error(&error))?.job_id;
         let (mut services, mut marker) = (Vec::new(), None);
         for _ in 0..MAX_POLLS {

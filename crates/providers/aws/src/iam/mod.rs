@@ -169,7 +169,7 @@ impl IamProvider {
     async fn key_owner(&self, login: &Login) -> Result<Option<String>, Fault> {
         let request = self.client().await.get_access_key_last_used().access_key_id(&login.principal);
         let error = match request.send().await {
-            Ok(found) => return Ok(found.user_name),
+            Ok(response) => return Ok(response.user_name),
             Err(error) if client::has_error_code(&error, NO_SUCH_ENTITY) => return Ok(None),
             Err(error) => error,
         };
@@ -251,13 +251,13 @@ impl Provider for IamProvider {
             return self.disable_console_user(&request.login.principal).await;
         }
         let id = &request.login.principal;
-        let gone = || format!("the access key `{id}` was gone already");
-        let Some(owner) = self.key_owner(request.login).await? else { return Ok(gone()) };
+        let already_deleted = || format!("the access key `{id}` was gone already");
+        let Some(owner) = self.key_owner(request.login).await? else { return Ok(already_deleted()) };
         let deleted =
             self.client().await.delete_access_key().user_name(&owner).access_key_id(id).send().await;
         match deleted {
             Ok(_) => Ok(format!("the access key `{id}` of `{owner}` is deleted")),
-            Err(error) if client::has_error_code(&error, NO_SUCH_ENTITY) => Ok(gone()),
+            Err(error) if client::has_error_code(&error, NO_SUCH_ENTITY) => Ok(already_deleted()),
             Err(error) => Err(client::classify_error(&error)),
         }
     }
@@ -329,18 +329,18 @@ impl Inspector for IamProvider {
         }
         let result =
             self.client().await.get_access_key_last_used().access_key_id(&login.principal).send().await;
-        let used = match result {
-            Ok(found) => found.access_key_last_used,
+        let last_use = match result {
+            Ok(response) => response.access_key_last_used,
             Err(error) if client::has_error_code(&error, NO_SUCH_ENTITY) => None,
             Err(error) => return Err(client::classify_error(&error)),
         };
-        let Some((used, at)) = used.and_then(|used| Some((used.clone(), used.last_used_date?))) else {
+        let Some((last_use, last_used_at)) = last_use.and_then(|last_use| Some((last_use.clone(), last_use.last_used_date?))) else {
             return Ok(LoginActivity::Idle);
         };
-        let at = Time(at.to_millis().ok().and_then(|at| u64::try_from(at).ok()).unwrap_or_default());
-        Ok(if at > since {
-            LoginActivity::Active(format!("{} in {}, last at {at}", used.service_name, used.region))
-        } else if at.plus(LAST_USED_GRANULARITY) > since {
+        let last_used_at = Time(last_used_at.to_millis().ok().and_then(|millis| u64::try_from(millis).ok()).unwrap_or_default());
+        Ok(if last_used_at > since {
+            LoginActivity::Active(format!("{} in {}, last at {last_used_at}", last_use.service_name, last_use.region))
+        } else if last_used_at.plus(LAST_USED_GRANULARITY) > since {
             LoginActivity::Unsupported
         } else {
             LoginActivity::Idle
@@ -391,7 +391,7 @@ mod tests {
     }
 
     #[test]
-    fn another_endpoint_is_another_server() {
+    fn server_address_depends_on_the_endpoint_but_not_the_region() {
         let server = |params| AwsIam.server_address(&target(params, &[])).unwrap();
         assert_eq!(server(&[("region", "eu-west-1")]), server(&[("region", "us-east-1")]));
         let moved = [("region", "eu-west-1"), ("endpoint_url", "https://iam.example.com")];

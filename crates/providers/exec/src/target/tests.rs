@@ -23,19 +23,19 @@ fn target(params: &[(&str, &str)]) -> Target {
 
 /// Creates a directory with these programs as shell scripts.
 fn programs(scripts: &[(&str, &str)]) -> TempDir {
-    let folder = tempfile::tempdir().unwrap();
-    fs::create_dir(folder.path().join("erp")).unwrap();
-    fs::set_permissions(folder.path().join("erp"), fs::Permissions::from_mode(0o755)).unwrap();
+    let directory = tempfile::tempdir().unwrap();
+    fs::create_dir(directory.path().join("erp")).unwrap();
+    fs::set_permissions(directory.path().join("erp"), fs::Permissions::from_mode(0o755)).unwrap();
     for (verb, script) in scripts {
-        let path = folder.path().join("erp").join(verb);
+        let path = directory.path().join("erp").join(verb);
         fs::write(&path, format!("#!/bin/sh\n{script}\n")).unwrap();
         fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).unwrap();
     }
-    folder
+    directory
 }
 
-fn connect(folder: &Path, params: &[(&str, &str)]) -> Box<dyn Provider> {
-    let node = NodeSettings { exec_folder: Some(folder.to_owned()), ..NodeSettings::default() };
+fn connect(directory: &Path, params: &[(&str, &str)]) -> Box<dyn Provider> {
+    let node = NodeSettings { exec_folder: Some(directory.to_owned()), ..NodeSettings::default() };
     let access = Material::new([("token".to_owned(), "the-access".into())]);
     Exec.connect(&target(params), access, &node).unwrap_or_else(|fault| panic!("{fault}"))
 }
@@ -52,8 +52,8 @@ async fn a_program_gets_secrets_only_on_stdin_and_prints_json() {
             *'"access":{"token":"the-access"}'*'"secrets":{"password":"hunter2"}'*'"verb":"probe"'*) echo '{"answer":"live"}';;
             *) echo '{"answer":"refused","why":"another password"}';;
         esac"#;
-    let folder = programs(&[("probe", script)]);
-    let provider = connect(folder.path(), &[("region", "eu")]);
+    let directory = programs(&[("probe", script)]);
+    let provider = connect(directory.path(), &[("region", "eu")]);
     assert_eq!(provider.probe(&login()).await, Probe::Live);
     assert_eq!(
         provider.verify(&login()).await.unwrap().note,
@@ -63,17 +63,17 @@ async fn a_program_gets_secrets_only_on_stdin_and_prints_json() {
 
 #[tokio::test]
 async fn exec_folder_may_be_a_relative_path() {
-    let folder = programs(&[("probe", "cat >/dev/null; echo '{\"answer\":\"live\"}'")]);
+    let directory = programs(&[("probe", "cat >/dev/null; echo '{\"answer\":\"live\"}'")]);
     let up = "../".repeat(std::env::current_dir().unwrap().components().count());
-    let relative = Path::new(&up).join(folder.path().strip_prefix("/").unwrap());
+    let relative = Path::new(&up).join(directory.path().strip_prefix("/").unwrap());
     assert_eq!(connect(&relative, &[]).probe(&login()).await, Probe::Live);
 }
 
 #[tokio::test]
 async fn a_failure_has_its_class_and_shows_no_secret() {
-    let failed = r#"cat >/dev/null; echo '{"failed":"no such user, not even with hunter2","class":"rejected-by-target"}'"#;
-    let folder = programs(&[("install", failed), ("retire", "cat >&2; exit 3"), ("sever", "echo nonsense")]);
-    let (provider, login) = (connect(folder.path(), &[]), login());
+    let failing_script = r#"cat >/dev/null; echo '{"failed":"no such user, not even with hunter2","class":"rejected-by-target"}'"#;
+    let directory = programs(&[("install", failing_script), ("retire", "cat >&2; exit 3"), ("sever", "echo nonsense")]);
+    let (provider, login) = (connect(directory.path(), &[]), login());
     let request = RetireRequest { login: &login, survivor: None };
     let fault = provider.install(&InstallRequest::initial(&login)).await.unwrap_err();
     assert_eq!(fault, Fault::rejected("no such user, not even with …"));
@@ -89,10 +89,10 @@ async fn a_failure_has_its_class_and_shows_no_secret() {
 
 #[tokio::test]
 async fn shortening_the_error_output_leaves_no_part_of_a_secret() {
-    let long = format!("printf '{}hunter2' >&2; exit 1", "x".repeat((8 << 10) - 6));
-    let folder =
-        programs(&[("install", &long), ("retire", r"printf 'bad key: first\nsecond\n' >&2; exit 1")]);
-    let provider = connect(folder.path(), &[]);
+    let long_error_script = format!("printf '{}hunter2' >&2; exit 1", "x".repeat((8 << 10) - 6));
+    let directory =
+        programs(&[("install", &long_error_script), ("retire", r"printf 'bad key: first\nsecond\n' >&2; exit 1")]);
+    let provider = connect(directory.path(), &[]);
     let fault = provider.install(&InstallRequest::initial(&login())).await.unwrap_err();
     assert_eq!(
         fault.message,
@@ -107,49 +107,49 @@ async fn shortening_the_error_output_leaves_no_part_of_a_secret() {
 async fn output_is_redacted_and_preflight_finds_missing_programs() {
     let probe = r#"echo '{"answer":"refused","why":"not hunter2 with the-access"}'"#;
     let issue = r#"echo "made s3cret" >&2; exit 1"#;
-    let folder = programs(&[("probe", probe), ("issue", issue)]);
-    let provider = connect(folder.path(), &[("value", "issued")]);
+    let directory = programs(&[("probe", probe), ("issue", issue)]);
+    let provider = connect(directory.path(), &[("value", "issued")]);
     assert_eq!(provider.probe(&login()).await, Probe::Refused("not … with …".to_owned()));
     let fault = provider.issuer().issue_key("app", "key").await.unwrap_err();
     assert!(fault.message.contains("not shown") && !fault.message.contains("s3cret"), "{fault}");
     let missing = provider.check(Requirements::default()).await.unwrap();
-    let missing: Vec<_> = missing.iter().map(|it| it.message.split('`').nth(1).unwrap_or_default()).collect();
+    let missing: Vec<_> = missing.iter().map(|issue| issue.message.split('`').nth(1).unwrap_or_default()).collect();
     assert_eq!(missing, ["retire", "list"]);
 }
 
 #[tokio::test]
 async fn a_program_that_hangs_or_prints_forever_is_killed_with_its_children() {
-    let mark = tempfile::tempdir().unwrap();
-    let started = mark.path().join("started");
-    let hang = format!("(sleep 600 & echo $! >{}; wait)", started.display());
-    let folder = programs(&[("probe", &hang), ("install", "yes")]);
-    let provider = connect(folder.path(), &[]);
-    let probing = tokio::time::timeout(Duration::from_secs(2), provider.probe(&login())).await;
-    assert!(probing.is_err(), "{probing:?}");
-    let id = fs::read_to_string(&started).unwrap();
-    let is_there = || Path::new(&format!("/proc/{}/fd/0", id.trim())).exists();
+    let pid_directory = tempfile::tempdir().unwrap();
+    let pid_file = pid_directory.path().join("started");
+    let hang = format!("(sleep 600 & echo $! >{}; wait)", pid_file.display());
+    let directory = programs(&[("probe", &hang), ("install", "yes")]);
+    let provider = connect(directory.path(), &[]);
+    let probe_result = tokio::time::timeout(Duration::from_secs(2), provider.probe(&login())).await;
+    assert!(probe_result.is_err(), "{probe_result:?}");
+    let id = fs::read_to_string(&pid_file).unwrap();
+    let is_running = || Path::new(&format!("/proc/{}/fd/0", id.trim())).exists();
     for _ in 0..1_000 {
-        if !is_there() {
+        if !is_running() {
             break;
         }
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
-    assert!(!is_there(), "its child was killed too");
-    let talking =
+    assert!(!is_running(), "its child was killed too");
+    let install_result =
         tokio::time::timeout(Duration::from_secs(2), provider.install(&InstallRequest::initial(&login())))
             .await;
-    assert!(talking.is_err() || talking.unwrap().is_err());
+    assert!(install_result.is_err() || install_result.unwrap().is_err());
 }
 
 #[tokio::test]
 async fn a_program_that_others_could_change_is_not_run() {
-    let folder = programs(&[("probe", "echo '{\"answer\":\"live\"}'")]);
-    fs::set_permissions(folder.path().join("erp/probe"), fs::Permissions::from_mode(0o777)).unwrap();
-    let Probe::Unknown(fault) = connect(folder.path(), &[]).probe(&login()).await else {
-        panic!("it was run")
+    let directory = programs(&[("probe", "echo '{\"answer\":\"live\"}'")]);
+    fs::set_permissions(directory.path().join("erp/probe"), fs::Permissions::from_mode(0o777)).unwrap();
+    let Probe::Unknown(fault) = connect(directory.path(), &[]).probe(&login()).await else {
+        panic!("the program should not have run")
     };
     assert!(fault.message.contains("could be changed by others"), "{fault}");
-    let missing = connect(folder.path(), &[]).install(&InstallRequest::initial(&login())).await.unwrap_err();
+    let missing = connect(directory.path(), &[]).install(&InstallRequest::initial(&login())).await.unwrap_err();
     assert!(missing.message.contains("there is no program `install`"), "{missing}");
 }
 
@@ -162,6 +162,6 @@ fn invalid_declarations_are_rejected() {
     assert!(Exec.check(&with_roles).is_err());
     assert!(
         Exec.connect(&target(&[]), Material::default(), &NodeSettings::default()).is_err(),
-        "no folder is named"
+        "`exec_folder` is not configured"
     );
 }

@@ -82,12 +82,12 @@ fn without_content(error: ReadError, file: &Path) -> KubeconfigError {
         return KubeconfigError::Io(error);
     }
     let ReadError::Parse(error) = error else { return KubeconfigError::Invalid };
-    let Some(at) = error.location().filter(|at| at.line() > 0) else { return KubeconfigError::Invalid };
+    let Some(location) = error.location().filter(|location| location.line() > 0) else { return KubeconfigError::Invalid };
     let text = Zeroizing::new(fs::read_to_string(file).unwrap_or_default());
-    let line = usize::try_from(at.line() - 1).ok().and_then(|index| text.lines().nth(index));
+    let line = usize::try_from(location.line() - 1).ok().and_then(|index| text.lines().nth(index));
     let has_tab = |line: &str| line.chars().take_while(|c| c.is_whitespace()).any(|c| c == '\t');
     let hint = if line.is_some_and(has_tab) { ": indent it with spaces, not with tabs" } else { "" };
-    KubeconfigError::Syntax { line: at.line(), column: at.column(), hint }
+    KubeconfigError::Syntax { line: location.line(), column: location.column(), hint }
 }
 
 fn server_url(cluster: &Cluster) -> Result<String, KubeconfigEntryError> {
@@ -165,7 +165,7 @@ fn read_inline_or_file(
 mod tests {
     use super::*;
 
-    const TWO: &str = r#"# kept by hand
+    const TWO_CONTEXTS: &str = r#"# kept by hand
 apiVersion: v1
 kind: Config
 preferences: {}
@@ -197,16 +197,16 @@ users:
 "#;
 
     fn read_text(text: &str, context: Option<&str>) -> Result<ClusterConnection, String> {
-        let folder = tempfile::tempdir().unwrap();
-        fs::create_dir(folder.path().join("pki")).unwrap();
-        fs::write(folder.path().join("pki/ca.crt"), "authority").unwrap();
-        fs::write(folder.path().join("config"), text).unwrap();
-        read(&folder.path().join("config"), context).map_err(|error| error.to_string())
+        let directory = tempfile::tempdir().unwrap();
+        fs::create_dir(directory.path().join("pki")).unwrap();
+        fs::write(directory.path().join("pki/ca.crt"), "authority").unwrap();
+        fs::write(directory.path().join("config"), text).unwrap();
+        read(&directory.path().join("config"), context).map_err(|error| error.to_string())
     }
 
     #[test]
-    fn the_current_context_counts_unless_another_is_named() {
-        for text in [TWO.to_owned(), TWO.replace('\n', "\r\n"), format!("\u{feff}{TWO}")] {
+    fn the_current_context_is_the_default() {
+        for text in [TWO_CONTEXTS.to_owned(), TWO_CONTEXTS.replace('\n', "\r\n"), format!("\u{feff}{TWO_CONTEXTS}")] {
             let dev = read_text(&text, None).unwrap();
             assert_eq!(
                 (dev.server.as_str(), dev.authorities.as_deref()),
@@ -223,12 +223,12 @@ users:
             let ClusterCredentials::TokenFile(file) = prod.identity else { panic!("another identity") };
             assert!(file.ends_with("../robot.token") && file.is_absolute(), "{}", file.display());
         }
-        let unknown = read_text(TWO, Some("test")).unwrap_err();
+        let unknown = read_text(TWO_CONTEXTS, Some("test")).unwrap_err();
         assert_eq!(unknown, "there is no context `test`: use one of dev, prod");
     }
 
     #[test]
-    fn json_is_a_kubeconfig_too() {
+    fn a_json_kubeconfig_is_accepted() {
         let text = r#"{"current-context": "a", "contexts": [{"name": "a", "context": {"cluster": "c", "user": "u"}}],
             "clusters": [{"name": "c", "cluster": {"server": "https://c"}}],
             "users": [{"name": "u", "user": {"token": "t"}}]}"#;
@@ -238,9 +238,9 @@ users:
 
     #[test]
     fn errors_name_the_problem_and_contain_no_secret() {
-        let changed = |from: &str, to: &str| {
-            assert!(TWO.contains(from), "{from}");
-            read_text(&TWO.replace(from, to), Some("prod")).unwrap_err()
+        let error_after_replacing = |from: &str, to: &str| {
+            assert!(TWO_CONTEXTS.contains(from), "{from}");
+            read_text(&TWO_CONTEXTS.replace(from, to), Some("prod")).unwrap_err()
         };
         for (from, to, expected) in [
             ("tokenFile: ../robot.token", "exec: {command: aws}", "`exec` is not supported"),
@@ -265,11 +265,11 @@ users:
             ("user: robot", "user: nobody", "there is no user `nobody`"),
             ("token: hunter2", "token: [hunter2", "not a valid kubeconfig at line"),
         ] {
-            let error = changed(from, to);
+            let error = error_after_replacing(from, to);
             assert!(error.contains(expected) && !error.contains("hunter2"), "{to}: {error}");
         }
         assert!(read_text("", None).is_err());
-        let unset = read_text(&TWO.replace("current-context: 'dev'", "current-context: \"\""), None);
+        let unset = read_text(&TWO_CONTEXTS.replace("current-context: 'dev'", "current-context: \"\""), None);
         assert_eq!(unset.unwrap_err(), "it has no `current-context`: set `context`");
     }
 }

@@ -22,9 +22,9 @@ impl Topology for LdapProvider {
             return Ok(Vec::new());
         }
         Ok(join_all(servers.iter().map(async |server| {
-            let hindrance =
+            let reason =
                 self.connector.open_admin_session(server, &self.admin).await.err().map(|fault| fault.message);
-            TargetPlace { name: server.to_string(), kind: PlaceKind::Server, hindrance }
+            TargetPlace { name: server.to_string(), kind: PlaceKind::Server, hindrance: reason }
         }))
         .await)
     }
@@ -59,28 +59,28 @@ impl Topology for LdapProvider {
 impl TemporaryUsers for LdapProvider {
     async fn install_user(&self, temporary: &TemporaryUser) -> Result<String, Fault> {
         let dn = self.temporary_dn(&temporary.login.principal)?;
-        let mut tries = self.failover().await;
+        let mut failover = self.failover().await;
         loop {
-            let mut session = tries.next_session().await?;
+            let mut session = failover.next_session().await?;
             let checked =
                 preflight::check_break_glass_group(&mut session, self.settings(), &temporary.role).await?;
             let group = checked.map_err(|issue| Fault::rejected(issue.message))?;
             match self.create_temporary_entry(&mut session, &dn, temporary, &group).await {
-                Ok(done) => return Ok(done),
-                Err(fault) => tries.record_failure(fault)?,
+                Ok(note) => return Ok(note),
+                Err(fault) => failover.record_failure(fault)?,
             }
         }
     }
 
     async fn remove_user(&self, principal: &str, role: &str) -> Result<String, Fault> {
         let dn = self.temporary_dn(principal)?;
-        let mut tries = self.failover().await;
+        let mut failover = self.failover().await;
         loop {
-            let mut session = tries.next_session().await?;
+            let mut session = failover.next_session().await?;
             let group = groups::read_group(&mut session, self.settings().directory, role).await?;
             match entries::remove_temporary(&mut session, &dn, group.as_ref()).await {
-                Ok(done) => return Ok(done),
-                Err(fault) => tries.record_failure(fault)?,
+                Ok(note) => return Ok(note),
+                Err(fault) => failover.record_failure(fault)?,
             }
         }
     }
@@ -106,23 +106,23 @@ impl Inspector for LdapProvider {
         let queries = self.servers().await.iter().map(async |server| {
             let mut session = self.connector.open_admin_session(server, &self.admin).await?;
             let entry = session.read_entry(&dn, "(objectClass=*)", &LAST_LOGIN_ATTRIBUTES).await?;
-            let last = entry.and_then(|entry| {
+            let last_login = entry.and_then(|entry| {
                 LAST_LOGIN_ATTRIBUTES
                     .iter()
                     .find_map(|name| password::parse_ldap_time(first_value(&entry, name)?))
             });
-            Ok::<_, Fault>((server, last))
+            Ok::<_, Fault>((server, last_login))
         });
         let results = join_all(queries).await;
-        let replies: Vec<_> = results.iter().filter_map(|one| one.as_ref().ok()).collect();
+        let replies: Vec<_> = results.iter().filter_map(|result| result.as_ref().ok()).collect();
         // Some servers record whole seconds, so a login in the same second may have been earlier.
-        let is_later = |last: Time| last.0 > since.plus(Span::seconds(1)).0;
+        let is_later = |last_login: Time| last_login.0 > since.plus(Span::seconds(1)).0;
         let recent_login = replies
             .iter()
-            .find_map(|(server, last)| last.filter(|last| is_later(*last)).map(|last| (server, last)));
+            .find_map(|(server, last_login)| last_login.filter(|last_login| is_later(*last_login)).map(|last_login| (server, last_login)));
         Ok(match recent_login {
-            Some((server, last)) => LoginActivity::Active(format!("a login at {server}, {last}")),
-            None if replies.len() == results.len() && replies.iter().all(|(_, last)| last.is_some()) => {
+            Some((server, last_login)) => LoginActivity::Active(format!("a login at {server}, {last_login}")),
+            None if replies.len() == results.len() && replies.iter().all(|(_, last_login)| last_login.is_some()) => {
                 LoginActivity::Idle
             }
             None => LoginActivity::Unsupported,

@@ -16,7 +16,7 @@ const LINK: &str = "https://revolve.example:7800/ui/findings";
 const LETTERS: [char; 12] = ['a', ' ', '&', '<', '>', '"', '\\', '\u{1}', '\n', 'ä', '語', '🔑'];
 
 #[test]
-fn a_text_is_cut_between_characters_and_escapes() {
+fn truncation_never_splits_a_character_or_an_escape() {
     let escape = |c| (c == '&').then_some("&amp;");
     assert_eq!(
         [truncate_line("abcdef", 6), truncate_line("abcdefg", 6), truncate_line("äääää", 8)],
@@ -34,10 +34,10 @@ fn every_message_is_within_the_limits_of_slack() {
         let body = slack::render_body(&message);
         let blocks = body["blocks"].as_array().unwrap();
         assert!(blocks.len() <= 50 && body.to_string().len() <= 12_000, "seed {seed}");
-        let contexts: Vec<&Vec<Value>> = blocks.iter().filter_map(|it| it["elements"].as_array()).collect();
+        let contexts: Vec<&Vec<Value>> = blocks.iter().filter_map(|block| block["elements"].as_array()).collect();
         assert!(contexts.iter().all(|elements| (1..=10).contains(&elements.len())), "seed {seed}");
-        let objects = blocks.iter().map(|it| &it["text"]).chain(contexts.iter().copied().flatten());
-        for object in objects.filter(|it| it["type"] == "plain_text").chain([&body]) {
+        let objects = blocks.iter().map(|block| &block["text"]).chain(contexts.iter().copied().flatten());
+        for object in objects.filter(|object| object["type"] == "plain_text").chain([&body]) {
             let text = object["text"].as_str().unwrap();
             assert!((1..=3_000).contains(&text.len()), "seed {seed}");
             let bare = text.replace("&amp;", "").replace("&lt;", "").replace("&gt;", "");
@@ -61,7 +61,7 @@ fn every_message_is_within_the_limits_of_teams() {
 fn every_event_is_within_the_limits_of_pagerduty() {
     for (seed, message) in messages() {
         let events = pagerduty::build_events(&message, "error");
-        let keys: std::collections::BTreeSet<_> = events.iter().map(|it| it["dedup_key"].as_str()).collect();
+        let keys: std::collections::BTreeSet<_> = events.iter().map(|event| event["dedup_key"].as_str()).collect();
         assert_eq!(keys.len(), message.notes.len(), "seed {seed}: shortened keys stay distinct");
         for event in &events {
             assert!(event["dedup_key"].as_str().unwrap().len() <= 255, "seed {seed}");
@@ -85,9 +85,9 @@ fn a_mail_is_short_and_has_no_long_line() {
 #[test]
 fn a_webhook_body_stays_within_100_kib() {
     for (seed, mut message) in messages() {
-        let taken = webhook::WebhookNotifier.notes_per_message(&message);
-        message.notes.truncate(taken);
-        assert!(taken > 0 && webhook::render_body(&message).to_string().len() <= 102_400, "seed {seed}");
+        let note_count = webhook::WebhookNotifier.notes_per_message(&message);
+        message.notes.truncate(note_count);
+        assert!(note_count > 0 && webhook::render_body(&message).to_string().len() <= 102_400, "seed {seed}");
     }
 }
 
@@ -95,7 +95,7 @@ fn a_webhook_body_stays_within_100_kib() {
 fn assert_complete(message: &NotificationMessage, body: &str, seed: u64) {
     let is_shown = |number: &usize| body.contains(&format!("#{number}#"));
     let shown = (0..message.notes.len()).take_while(is_shown).count();
-    assert!(shown > 0 && !(shown..message.notes.len()).any(|it| is_shown(&it)), "seed {seed}");
+    assert!(shown > 0 && !(shown..message.notes.len()).any(|number| is_shown(&number)), "seed {seed}");
     let rest = message.notes.len() - shown;
     assert_eq!(body.contains(LINK), rest > 0, "seed {seed}");
     assert!(rest == 0 || body.contains(&format!("and {rest} other")), "seed {seed}");

@@ -78,11 +78,11 @@ impl SmtpSession {
             return Err(Fault::permanent("the mail server does not offer XOAUTH2: log in with `password`"));
         }
         self.command("AUTH XOAUTH2\r\n").await?;
-        let proof = Zeroizing::new(format!("user={user}\x01auth=Bearer {token}\x01\x01"));
-        let mut line = Zeroizing::new(BASE64_STANDARD.encode(proof.as_bytes()));
+        let sasl_response = Zeroizing::new(format!("user={user}\x01auth=Bearer {token}\x01\x01"));
+        let mut line = Zeroizing::new(BASE64_STANDARD.encode(sasl_response.as_bytes()));
         line.push_str("\r\n");
         let mut response = self.command(line.as_str()).await;
-        if response.as_ref().is_ok_and(|it| it.has_code(AUTH_CONTINUE)) {
+        if response.as_ref().is_ok_and(|reply| reply.has_code(AUTH_CONTINUE)) {
             // Some servers explain a refusal first, and give its code after an empty line.
             response = self.command("\r\n").await;
         }
@@ -103,17 +103,17 @@ impl SmtpSession {
             options = vec![MailParameter::SmtpUtfEight, MailParameter::Body(MailBodyParameter::EightBitMime)];
         }
         self.command(commands::Mail::new(envelope.from().cloned(), options)).await?;
-        let mut refused = Vec::new();
+        let mut rejections = Vec::new();
         for to in envelope.to() {
             let rcpt = self.connection.command(commands::Rcpt::new(to.clone(), Vec::new()));
             match timeout(self.timeout, rcpt).await.map_err(|_| timeout_fault(self.timeout))? {
                 Ok(_) => {}
-                Err(error) if error.is_permanent() => refused.push(format!("`{to}` is refused: {error}")),
+                Err(error) if error.is_permanent() => rejections.push(format!("`{to}` is refused: {error}")),
                 Err(error) => return Err(classify_error(&error)),
             }
         }
-        if refused.len() == envelope.to().len() {
-            return Err(Fault::permanent(refused.join("; ")));
+        if rejections.len() == envelope.to().len() {
+            return Err(Fault::permanent(rejections.join("; ")));
         }
         self.command(commands::Data).await?;
         let sent = timeout(self.timeout, self.connection.message(&content)).await;
@@ -124,11 +124,11 @@ impl SmtpSession {
             })?;
         // The mail is already accepted, so the result of QUIT does not matter.
         drop(timeout(Duration::from_secs(1), self.connection.quit()).await);
-        if !refused.is_empty() {
-            tracing::warn!(why = refused.join("; "), "the mail server rejected some recipients");
+        if !rejections.is_empty() {
+            tracing::warn!(why = rejections.join("; "), "the mail server rejected some recipients");
         }
         let summary = format!("{} {}", response.code(), response.message().collect::<Vec<_>>().join(" "));
-        Ok([vec![summary], refused].concat().join("; "))
+        Ok([vec![summary], rejections].concat().join("; "))
     }
 
     async fn command(&mut self, command: impl Display) -> Result<Response, Fault> {
@@ -206,9 +206,9 @@ impl AsyncRead for ImplicitTlsStream {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
-        into: &mut ReadBuf<'_>,
+        buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_read(cx, into)
+        Pin::new(&mut self.0).poll_read(cx, buffer)
     }
 }
 

@@ -26,9 +26,9 @@ impl RollbackStats {
                 AND current_setting('track_counts')::bool) AS server(is_counted) \
             WHERE datname = current_database()";
         let row = client.query_one(QUERY, &[]).await.map_err(|error| errors::classify_read_error(&error))?;
-        let counted =
+        let current =
             row.get::<_, Option<i64>>(1).map(|count| RollbackCount { server_started_ms: row.get(0), count });
-        Ok(Self { current: counted, reset_ms: row.get(2) })
+        Ok(Self { current, reset_ms: row.get(2) })
     }
 
     /// Why a statement may have been lost since `label` was written, or at any time if there is none.
@@ -36,11 +36,11 @@ impl RollbackStats {
         let Some(now) = self.current else {
             return Some("only PostgreSQL 15 and later, with `track_counts`, show that there were none");
         };
-        let before =
-            label.and_then(|it| it.rollbacks).filter(|it| it.server_started_ms == now.server_started_ms);
-        if self.reset_ms.is_some_and(|at| label.is_none_or(|label| at > label.created_ms)) {
+        let baseline =
+            label.and_then(|label| label.rollbacks).filter(|baseline| baseline.server_started_ms == now.server_started_ms);
+        if self.reset_ms.is_some_and(|reset_ms| label.is_none_or(|label| reset_ms > label.created_ms)) {
             Some("the database's statistics were reset")
-        } else if now.count != before.map_or(0, |it| it.count) {
+        } else if now.count != baseline.map_or(0, |baseline| baseline.count) {
             Some("the database has rolled back transactions")
         } else {
             None
@@ -75,8 +75,8 @@ mod tests {
     fn a_count_is_compared_only_with_an_earlier_one_of_the_same_server() {
         let count = |server_started_ms, count| Some(RollbackCount { server_started_ms, count });
         let label = Some(RoleLabel { created_ms: 100, rollbacks: count(1, 7), ..RoleLabel::default() });
-        let of_the_last_release = serde_json::from_str(r#"{"has_may":true,"created_ms":100}"#).ok();
-        for (counted, reset_ms, label, is_trusted) in [
+        let previous_release_label = serde_json::from_str(r#"{"has_may":true,"created_ms":100}"#).ok();
+        for (current, reset_ms, label, is_trusted) in [
             (count(1, 7), None, label, true),
             (count(1, 7), Some(99), label, true),
             (count(1, 8), None, label, false),
@@ -84,12 +84,12 @@ mod tests {
             (count(2, 7), None, label, false),
             (count(2, 0), None, label, true),
             (None, None, label, false),
-            (count(1, 7), None, of_the_last_release, false),
+            (count(1, 7), None, previous_release_label, false),
             (count(1, 0), None, None, true),
             (count(1, 0), Some(1), None, false),
         ] {
-            let doubt = RollbackStats { current: counted, reset_ms }.loss_reason(label);
-            assert_eq!(doubt.is_none(), is_trusted, "{counted:?}, {reset_ms:?}, {label:?}: {doubt:?}");
+            let reason = RollbackStats { current, reset_ms }.loss_reason(label);
+            assert_eq!(reason.is_none(), is_trusted, "{current:?}, {reset_ms:?}, {label:?}: {reason:?}");
         }
     }
 }

@@ -27,10 +27,10 @@ type PublicRight = (String, Option<String>);
 pub async fn find_extra_rights(
     client: &AdminSession,
     tables: &[GrantedTable],
-    may: &LeasePermissions,
+    permissions: &LeasePermissions,
 ) -> Result<ExtraPublicRights, Fault> {
     let schemas: Vec<u32> = tables.iter().map(|table| table.schema).collect();
-    let mut public_rights = rights_on_relations(client, tables, &schemas, may).await?;
+    let mut public_rights = rights_on_relations(client, tables, &schemas, permissions).await?;
     public_rights.extend(rights_on_other_objects(client, &schemas).await?);
     public_rights.sort_by_key(|(_, risk)| risk.is_none());
     let to_issue = |(right, risk): &PublicRight| PreflightIssue {
@@ -40,9 +40,9 @@ pub async fn find_extra_rights(
     };
     let mut issues: Vec<PreflightIssue> = public_rights.iter().take(MAX_REPORTED).map(to_issue).collect();
     if public_rights.len() > MAX_REPORTED {
-        let more = public_rights.len() - MAX_REPORTED;
+        let unlisted_count = public_rights.len() - MAX_REPORTED;
         issues.push(PreflightIssue::notice(format!(
-            "`PUBLIC` has {more} more rights: revoke these to see them"
+            "`PUBLIC` has {unlisted_count} more rights: revoke these to see them"
         )));
     }
     Ok(ExtraPublicRights { rights: public_rights.into_iter().map(|(right, _)| right).collect(), issues })
@@ -52,7 +52,7 @@ async fn rights_on_relations(
     client: &AdminSession,
     tables: &[GrantedTable],
     schemas: &[u32],
-    may: &LeasePermissions,
+    permissions: &LeasePermissions,
 ) -> Result<Vec<PublicRight>, Fault> {
     let text = format!(
         "WITH RECURSIVE parts(root, part) AS (SELECT root, root FROM unnest($2::oid[]) AS root \
@@ -68,8 +68,8 @@ async fn rights_on_relations(
          WHERE ({IS_DATA} OR (oid < 16384 AND relname IN ({SENSITIVE_CATALOGS}))) \
             AND (relnamespace = ANY($1) OR has_schema_privilege('public', relnamespace, 'USAGE')) ORDER BY 4"
     );
-    let named: Vec<u32> = tables.iter().map(|table| table.oid).collect();
-    let rows = query(client, &text, &[&schemas, &named]).await?;
+    let table_oids: Vec<u32> = tables.iter().map(|table| table.oid).collect();
+    let rows = query(client, &text, &[&schemas, &table_oids]).await?;
     let oids: Vec<u32> = rows.iter().map(|row| row.get(0)).collect();
     let sensitive = catalog::find_sensitive_relations(client, &oids).await?;
     let mut public_rights = Vec::new();
@@ -77,13 +77,13 @@ async fn rights_on_relations(
         let (oid, column, privilege): (u32, Option<&str>, &str) = (row.get(0), row.get(1), row.get(2));
         let root: Option<u32> = row.get(4);
         let risk = if let Some(GrantedTable { name, oid: table_oid, .. }) =
-            tables.iter().find(|it| Some(it.oid) == root)
+            tables.iter().find(|table| Some(table.oid) == root)
         {
             let fits_columns =
-                may.columns.get(name).is_none_or(|only| column.is_some_and(|it| only.contains(it)));
+                permissions.columns.get(name).is_none_or(|allowed| column.is_some_and(|column| allowed.contains(column)));
             // A table's policies do not apply to queries that name its partitions directly.
-            let fits_rows = *table_oid == oid || !may.rows.contains_key(name);
-            if fits_columns && fits_rows && table_privileges(may, name).contains(&privilege) {
+            let fits_rows = *table_oid == oid || !permissions.rows.contains_key(name);
+            if fits_columns && fits_rows && table_privileges(permissions, name).contains(&privilege) {
                 continue;
             }
             Some(format!("which is more than `may` allows on `{name}`"))

@@ -56,16 +56,16 @@ pub async fn check(
     }
     let is_lost =
         |client: &HbaClient| !reported.contains(&client.database.as_str()) && is_locked_out(&rules, client);
-    let blocked = issues.len();
+    let initial_issue_count = issues.len();
     for client in list_clients(pair.session(), &from.name).await?.iter().filter(|client| is_lost(client)) {
         issues.push(PreflightIssue::missing(problem(&client.database, &client.address.to_string()), RELOAD));
     }
-    if issues.len() == blocked {
+    if issues.len() == initial_issue_count {
         for rule in rules.iter().filter(|rule| rule.matches_from && !rule.matches_to) {
             let Ok(address) = rule.address.parse() else { continue };
             let uses_tls = rule.kind != "hostnossl";
             let mut possible =
-                databases.iter().map(|it| HbaClient { database: it.clone(), address, uses_tls });
+                databases.iter().map(|database| HbaClient { database: database.clone(), address, uses_tls });
             if let Some(client) = possible.find(|client| is_lost(client)) {
                 issues
                     .push(PreflightIssue::notice(problem(&client.database, &rule.address)).with_fix(RELOAD));
@@ -140,15 +140,15 @@ impl HbaRule {
     /// such as `samenet`.
     fn covers(&self, client: &HbaClient) -> Option<bool> {
         let other_kind = if client.uses_tls { "hostnossl" } else { "hostssl" };
-        let is_named = self.databases.iter().any(|it| it == "all" || *it == client.database);
-        let is_pattern = self.databases.iter().any(|it| it.starts_with("same") || it.starts_with('/'));
+        let is_named = self.databases.iter().any(|name| name == "all" || *name == client.database);
+        let is_pattern = self.databases.iter().any(|name| name.starts_with("same") || name.starts_with('/'));
         if self.kind == other_kind || !(is_named || is_pattern) {
             return Some(false);
         }
         let is_within = match (self.address.parse::<IpAddr>(), self.netmask, client.address) {
             _ if self.address == "all" => true,
-            (Ok(IpAddr::V4(network)), Some(IpAddr::V4(mask)), IpAddr::V4(it)) => network & mask == it & mask,
-            (Ok(IpAddr::V6(network)), Some(IpAddr::V6(mask)), IpAddr::V6(it)) => network & mask == it & mask,
+            (Ok(IpAddr::V4(network)), Some(IpAddr::V4(mask)), IpAddr::V4(ip)) => network & mask == ip & mask,
+            (Ok(IpAddr::V6(network)), Some(IpAddr::V6(mask)), IpAddr::V6(ip)) => network & mask == ip & mask,
             (Ok(_), ..) => false,
             (Err(_), ..) => return None,
         };

@@ -119,7 +119,7 @@ pub async fn check(
     pair: &UserPair<'_>,
     switch: UserSwitch<'_>,
     databases: &[String],
-    shared: &str,
+    shared_role: &str,
 ) -> Result<Vec<PreflightIssue>, Fault> {
     let connector = &pair.primary.connector;
     let mut issues = Vec::new();
@@ -127,7 +127,7 @@ pub async fn check(
         if switch.from.acts_as(database) == switch.to.acts_as(database) {
             continue;
         }
-        let comparison = ObjectComparison { switch, database, shared_role: shared };
+        let comparison = ObjectComparison { switch, database, shared_role };
         issues.extend(if *database == connector.settings().database {
             comparison.inspect(pair.session()).await?
         } else {
@@ -166,12 +166,12 @@ struct ObjectComparison<'a> {
 impl ObjectComparison<'_> {
     async fn inspect(&self, session: &AdminSession) -> Result<Vec<PreflightIssue>, Fault> {
         let (UserSwitch { from, to }, database) = (self.switch, self.database);
-        let (has, lacks) = (from.acts_as(database), to.acts_as(database));
+        let (from_role, to_role) = (from.acts_as(database), to.acts_as(database));
         let search_path = [Some(database.to_owned()), None].into_iter().find_map(|database| {
             from.settings.get(&RoleSetting { database, name: "search_path".to_owned() })
         });
         let (mut owned, mut granted, mut grants) = (Vec::new(), Vec::new(), Vec::new());
-        for row in query(session, LOST_OBJECTS_QUERY, &[&has, &lacks, &search_path]).await? {
+        for row in query(session, LOST_OBJECTS_QUERY, &[&from_role, &to_role, &search_path]).await? {
             match row.get::<_, Option<String>>(1) {
                 None => owned.push(row.get(0)),
                 Some(grant) => {
@@ -183,18 +183,18 @@ impl ObjectComparison<'_> {
         let mut issues = Vec::new();
         let cannot_use = format!("in the database `{database}`, `{}` cannot use", to.name);
         if !owned.is_empty() {
-            let message = format!("{cannot_use} what `{has}` owns: {}", summarize_objects(owned.clone()));
+            let message = format!("{cannot_use} what `{from_role}` owns: {}", summarize_objects(owned.clone()));
             issues.push(PreflightIssue::missing(message, self.shared_role_statements()));
         }
         if !granted.is_empty() {
             grants.truncate(MAX_STATEMENTS);
-            let message = format!("{cannot_use} what is granted to `{has}`: {}", summarize_objects(granted));
+            let message = format!("{cannot_use} what is granted to `{from_role}`: {}", summarize_objects(granted));
             issues.push(PreflightIssue::missing(message, grants.join("; ")));
         }
-        for row in query(session, FUTURE_OBJECTS_QUERY, &[&has, &lacks]).await? {
+        for row in query(session, FUTURE_OBJECTS_QUERY, &[&from_role, &to_role]).await? {
             if row.get::<_, bool>(0) && owned.is_empty() {
                 let message = format!(
-                    "in the database `{database}`, objects that a migration creates as `{}` belong to `{has}`, and `{}` cannot alter \
+                    "in the database `{database}`, objects that a migration creates as `{}` belong to `{from_role}`, and `{}` cannot alter \
                      them and may not be able to read them",
                     from.name, to.name
                 );
@@ -203,7 +203,7 @@ impl ObjectComparison<'_> {
             let defaults: Vec<String> = row.get(1);
             if !defaults.is_empty() {
                 let message = format!(
-                    "in the database `{database}`, new objects are granted to `{has}` and not to `{lacks}`"
+                    "in the database `{database}`, new objects are granted to `{from_role}` and not to `{to_role}`"
                 );
                 issues.push(PreflightIssue::notice(message).with_fix(defaults.join("; ")));
             }
@@ -214,8 +214,8 @@ impl ObjectComparison<'_> {
     /// Estimates the result of [`Self::inspect`] for a database that the admin user cannot connect to.
     async fn estimate(&self, pair: &UserPair<'_>, refusal: &Fault) -> Result<Vec<PreflightIssue>, Fault> {
         let (UserSwitch { from, to }, database) = (self.switch, self.database);
-        let (has, lacks) = (from.acts_as(database), to.acts_as(database));
-        let rows = query(pair.session(), UNSHARED_TABLES_QUERY, &[&has, &lacks, &database]).await?;
+        let (from_role, to_role) = (from.acts_as(database), to.acts_as(database));
+        let rows = query(pair.session(), UNSHARED_TABLES_QUERY, &[&from_role, &to_role, &database]).await?;
         let tables: i64 = rows.first().map_or(0, |row| row.get(0));
         let admin = escape_identifier(&pair.server.admin.principal);
         let grant_connect = format!("GRANT CONNECT ON DATABASE {} TO {admin}", escape_identifier(database));
@@ -223,7 +223,7 @@ impl ObjectComparison<'_> {
         let mut issues = vec![PreflightIssue::notice(notice).with_fix(grant_connect.clone())];
         if tables > 0 {
             let message =
-                format!("in the database `{database}`, `{}` cannot use {tables} tables of `{has}`", to.name);
+                format!("in the database `{database}`, `{}` cannot use {tables} tables of `{from_role}`", to.name);
             issues.push(PreflightIssue::missing(
                 message,
                 if from.owns_objects(database) { self.shared_role_statements() } else { grant_connect },
@@ -236,7 +236,7 @@ impl ObjectComparison<'_> {
     fn shared_role_statements(&self) -> String {
         let mut users = [self.switch.from, self.switch.to];
         users.sort_by_key(|user| &user.name);
-        let (mut grants, mut moves, mut settings) = (Vec::new(), Vec::new(), Vec::new());
+        let (mut grants, mut reassignments, mut settings) = (Vec::new(), Vec::new(), Vec::new());
         for user in users {
             if user.name != self.shared_role && !user.is_member_of(self.shared_role) {
                 grants.push(format!(
@@ -246,15 +246,15 @@ impl ObjectComparison<'_> {
                 ));
             }
             if user.name != self.shared_role && user.owns_objects(self.database) {
-                moves.push(reassign_statement(user, self.shared_role));
+                reassignments.push(reassign_statement(user, self.shared_role));
             }
             if user.acts_as(self.database) != self.shared_role {
-                let here = RoleSetting::role(Some(self.database));
-                let setting = if user.settings.contains_key(&here) { here } else { RoleSetting::role(None) };
+                let database_setting = RoleSetting::role(Some(self.database));
+                let setting = if user.settings.contains_key(&database_setting) { database_setting } else { RoleSetting::role(None) };
                 settings.push(user.alter_setting_statement(&setting, Some(self.shared_role)));
             }
         }
-        [grants, moves, settings].concat().join("; ")
+        [grants, reassignments, settings].concat().join("; ")
     }
 }
 
@@ -264,7 +264,7 @@ fn reassign_statement(user: &RoleProfile, new_owner: &str) -> String {
 
 fn summarize_objects(mut objects: Vec<String>) -> String {
     objects.dedup();
-    let more = objects.len().saturating_sub(MAX_NAMED);
+    let unlisted_count = objects.len().saturating_sub(MAX_NAMED);
     objects.truncate(MAX_NAMED);
-    if more > 0 { format!("{} and {more} more", objects.join(", ")) } else { objects.join(", ") }
+    if unlisted_count > 0 { format!("{} and {unlisted_count} more", objects.join(", ")) } else { objects.join(", ") }
 }

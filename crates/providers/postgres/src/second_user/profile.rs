@@ -125,14 +125,14 @@ impl RoleProfile {
     }
 
     pub fn is_member_of(&self, role: &str) -> bool {
-        self.member_of.iter().any(|it| it == role)
+        self.member_of.iter().any(|group| group == role)
     }
 
     /// The statement that gives this user a setting, or resets it.
     pub fn alter_setting_statement(&self, setting: &RoleSetting, value: Option<&str>) -> String {
         let RoleSetting { database, name } = setting;
-        let scope = database.as_ref().map(|it| format!(" IN DATABASE {}", escape_identifier(it)));
-        let is_plain = name.chars().all(|it| it.is_ascii_alphabetic() || it == '_');
+        let scope = database.as_ref().map(|database| format!(" IN DATABASE {}", escape_identifier(database)));
+        let is_plain = name.chars().all(|c| c.is_ascii_alphabetic() || c == '_');
         let quoted = if is_plain { name.clone() } else { escape_identifier(name) };
         let change = match value {
             None => format!("RESET {quoted}"),
@@ -159,7 +159,7 @@ fn quote_list(list: &str) -> String {
         is_quoted ^= character == '"';
         character == ',' && !is_quoted
     });
-    let literal = |element: &str| match element.strip_prefix('"').and_then(|it| it.strip_suffix('"')) {
+    let literal = |element: &str| match element.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')) {
         Some(quoted) => escape_literal(&quoted.replace("\"\"", "\"")),
         None => escape_literal(&element.to_ascii_lowercase()),
     };

@@ -16,12 +16,12 @@ pub async fn check(
 ) -> Result<Vec<PreflightIssue>, Fault> {
     let UserSwitch { from, to } = switch;
     let mut issues = compare_memberships(session, &from.name, &to.name, "MEMBER").await?;
-    let acting: BTreeSet<(&str, &str)> =
-        databases.iter().map(|it| (from.acts_as(it), to.acts_as(it))).collect();
-    for (has, lacks) in acting {
-        if has != lacks {
-            issues.extend(compare_attributes(session, has, lacks).await?);
-            issues.extend(compare_memberships(session, has, lacks, "USAGE").await?);
+    let role_pairs: BTreeSet<(&str, &str)> =
+        databases.iter().map(|database| (from.acts_as(database), to.acts_as(database))).collect();
+    for (from_role, to_role) in role_pairs {
+        if from_role != to_role {
+            issues.extend(compare_attributes(session, from_role, to_role).await?);
+            issues.extend(compare_memberships(session, from_role, to_role, "USAGE").await?);
         }
     }
     if from.can_replicate && !to.can_replicate {
@@ -55,8 +55,8 @@ pub fn check_settings(UserSwitch { from, to }: UserSwitch<'_>) -> Vec<PreflightI
 }
 
 pub fn check_connect(UserSwitch { from, to }: UserSwitch<'_>) -> Vec<PreflightIssue> {
-    let closed = from.databases.keys().filter(|it| from.can_connect(it) && !to.can_connect(it));
-    closed
+    let inaccessible = from.databases.keys().filter(|database| from.can_connect(database) && !to.can_connect(database));
+    inaccessible
         .map(|database| {
             PreflightIssue::missing(
                 format!(
@@ -71,28 +71,28 @@ pub fn check_connect(UserSwitch { from, to }: UserSwitch<'_>) -> Vec<PreflightIs
 
 async fn compare_attributes(
     session: &AdminSession,
-    has: &str,
-    lacks: &str,
+    from_role: &str,
+    to_role: &str,
 ) -> Result<Vec<PreflightIssue>, Fault> {
     const QUERY: &str = "SELECT attribute FROM pg_roles AS has, pg_roles AS lacks, LATERAL (VALUES \
             ('SUPERUSER', has.rolsuper), ('CREATEROLE', has.rolcreaterole AND NOT lacks.rolcreaterole), \
             ('CREATEDB', has.rolcreatedb AND NOT lacks.rolcreatedb), \
             ('BYPASSRLS', has.rolbypassrls AND NOT lacks.rolbypassrls)) AS it(attribute, is_lost) \
         WHERE has.rolname = $1 AND lacks.rolname = $2 AND is_lost AND NOT lacks.rolsuper";
-    let rows = query(session, QUERY, &[&has, &lacks]).await?;
-    Ok(rows.iter().map(|row| missing_attribute_issue(has, lacks, row.get(0))).collect())
+    let rows = query(session, QUERY, &[&from_role, &to_role]).await?;
+    Ok(rows.iter().map(|row| missing_attribute_issue(from_role, to_role, row.get(0))).collect())
 }
 
-fn missing_attribute_issue(has: &str, lacks: &str, attribute: &str) -> PreflightIssue {
-    PreflightIssue::refused(format!("`{has}` has {attribute}, and `{lacks}` does not"))
-        .with_fix(format!("ALTER ROLE {} {attribute}", escape_identifier(lacks)))
+fn missing_attribute_issue(from_role: &str, to_role: &str, attribute: &str) -> PreflightIssue {
+    PreflightIssue::refused(format!("`{from_role}` has {attribute}, and `{to_role}` does not"))
+        .with_fix(format!("ALTER ROLE {} {attribute}", escape_identifier(to_role)))
 }
 
 /// `kind` is `MEMBER` for the right to `SET ROLE`, or `USAGE` for inherited privileges.
 async fn compare_memberships(
     session: &AdminSession,
-    has: &str,
-    lacks: &str,
+    from_role: &str,
+    to_role: &str,
     kind: &str,
 ) -> Result<Vec<PreflightIssue>, Fault> {
     const QUERY: &str = "SELECT DISTINCT granted.rolname::text, pg_has_role(lacks.oid, roleid, 'MEMBER'), \
@@ -101,14 +101,14 @@ async fn compare_memberships(
         WHERE has.rolname = $1 AND lacks.rolname = $2 AND member = has.oid \
             AND pg_has_role(has.oid, roleid, $3::text) AND NOT pg_has_role(lacks.oid, roleid, $3::text) ORDER BY 1";
     let mut issues = Vec::new();
-    for row in query(session, QUERY, &[&has, &lacks, &kind]).await? {
+    for row in query(session, QUERY, &[&from_role, &to_role, &kind]).await? {
         let (role, is_member, inherits_by_grant): (&str, bool, bool) = (row.get(0), row.get(1), row.get(2));
-        let grant = format!("GRANT {} TO {}", escape_identifier(role), escape_identifier(lacks));
-        let not_inherited = format!("`{has}` inherits the privileges of `{role}`, and `{lacks}` does not");
+        let grant = format!("GRANT {} TO {}", escape_identifier(role), escape_identifier(to_role));
+        let not_inherited = format!("`{from_role}` inherits the privileges of `{role}`, and `{to_role}` does not");
         let (message, fix) = match (is_member, inherits_by_grant) {
-            (false, _) => (format!("`{has}` is a member of `{role}`, and `{lacks}` is not"), grant),
+            (false, _) => (format!("`{from_role}` is a member of `{role}`, and `{to_role}` is not"), grant),
             (true, true) => (not_inherited, format!("{grant} WITH INHERIT TRUE")),
-            (true, false) => (not_inherited, format!("ALTER ROLE {} INHERIT", escape_identifier(lacks))),
+            (true, false) => (not_inherited, format!("ALTER ROLE {} INHERIT", escape_identifier(to_role))),
         };
         issues.push(PreflightIssue::refused(message).with_fix(fix));
     }
