@@ -46,7 +46,11 @@ impl Rpc {
     }
 
     pub fn idempotency(&self) -> Idempotency {
-        match self.method.options().get_field_by_name("idempotency_level").and_then(|it| it.as_enum_number())
+        match self
+            .method
+            .options()
+            .get_field_by_name("idempotency_level")
+            .and_then(|level| level.as_enum_number())
         {
             Some(1) => Idempotency::NoSideEffects,
             Some(2) => Idempotency::Idempotent,
@@ -54,9 +58,9 @@ impl Rpc {
         }
     }
 
-    /// Returns the error for an RPC that lacks `what`.
-    pub fn needs(&self, what: &str) -> Box<dyn std::error::Error> {
-        format!("admin.proto: rpc {} needs {what}; see options.proto", self.method.name()).into()
+    /// Returns the error for an RPC that lacks `requirement`.
+    pub fn needs(&self, requirement: &str) -> Box<dyn std::error::Error> {
+        format!("admin.proto: rpc {} needs {requirement}; see options.proto", self.method.name()).into()
     }
 }
 

@@ -82,16 +82,18 @@ impl IntoValue<u64> for Date {
 
 impl IntoValue<Vec<v1::TaskStep>> for Vec<TaskStep> {
     fn into_value(self) -> Vec<v1::TaskStep> {
-        let login = |it: TaskLogin| v1::TaskLogin { target: it.target, role: it.role };
-        let step =
-            |it: TaskStep| v1::TaskStep { name: it.name, logins: it.logins.into_iter().map(login).collect() };
+        let login = |login: TaskLogin| v1::TaskLogin { target: login.target, role: login.role };
+        let step = |step: TaskStep| v1::TaskStep {
+            name: step.name,
+            logins: step.logins.into_iter().map(login).collect(),
+        };
         self.into_iter().map(step).collect()
     }
 }
 
 impl IntoValue<Vec<v1::Policy>> for Vec<PolicyToTry> {
     fn into_value(self) -> Vec<v1::Policy> {
-        self.into_iter().map(|it| v1::Policy { name: it.name, policy: it.policy }).collect()
+        self.into_iter().map(|policy| v1::Policy { name: policy.name, policy: policy.policy }).collect()
     }
 }
 
@@ -140,7 +142,7 @@ pub struct EnvelopeHolder {
 
 impl IntoValue<Vec<v1::EnvelopeHolder>> for Vec<EnvelopeHolder> {
     fn into_value(self) -> Vec<v1::EnvelopeHolder> {
-        self.into_iter().map(|it| v1::EnvelopeHolder { name: it.name, key: it.key }).collect()
+        self.into_iter().map(|holder| v1::EnvelopeHolder { name: holder.name, key: holder.key }).collect()
     }
 }
 

@@ -17,24 +17,24 @@ use crate::{FieldError, document::schedule, resource::Kind, v1};
 pub fn requests(bytes: &[u8]) {
     let Some((kind, bytes)) = bytes.split_first() else { return };
     match kind % 15 {
-        0 => read::<v1::Identity, PutIdentity>(bytes),
-        1 => read::<v1::Target, PutTarget>(bytes),
-        2 => read::<v1::Store, PutStore>(bytes),
-        3 => read::<v1::Credential, PutCredential>(bytes),
-        4 => read::<v1::Consumer, PutConsumer>(bytes),
-        5 => read::<v1::RequestGrantRequest, RequestGrant>(bytes),
-        6 => read::<v1::CreateRevocationRequest, CreateRevocation>(bytes),
-        7 => read::<v1::RevocationSubject, RevocationSubject>(bytes),
+        0 => decode_and_convert::<v1::Identity, PutIdentity>(bytes),
+        1 => decode_and_convert::<v1::Target, PutTarget>(bytes),
+        2 => decode_and_convert::<v1::Store, PutStore>(bytes),
+        3 => decode_and_convert::<v1::Credential, PutCredential>(bytes),
+        4 => decode_and_convert::<v1::Consumer, PutConsumer>(bytes),
+        5 => decode_and_convert::<v1::RequestGrantRequest, RequestGrant>(bytes),
+        6 => decode_and_convert::<v1::CreateRevocationRequest, CreateRevocation>(bytes),
+        7 => decode_and_convert::<v1::RevocationSubject, RevocationSubject>(bytes),
         8 => {
             if let Ok(wire) = v1::Schedule::decode(bytes) {
                 drop(schedule::declared(&wire, None, Span::minutes(1), Time(1_700_000_000_000)));
             }
         }
-        9 => read::<v1::Notification, PutNotification>(bytes),
-        11 => read::<v1::LeaseTemplate, PutLeaseTemplate>(bytes),
-        12 => read::<v1::Policy, PutPolicy>(bytes),
-        13 => read::<v1::SignIn, PutSignIn>(bytes),
-        14 => read::<v1::StartTaskRequest, StartTask>(bytes),
+        9 => decode_and_convert::<v1::Notification, PutNotification>(bytes),
+        11 => decode_and_convert::<v1::LeaseTemplate, PutLeaseTemplate>(bytes),
+        12 => decode_and_convert::<v1::Policy, PutPolicy>(bytes),
+        13 => decode_and_convert::<v1::SignIn, PutSignIn>(bytes),
+        14 => decode_and_convert::<v1::StartTaskRequest, StartTask>(bytes),
         _ => {
             for resource in v1::ApplyRequest::decode(bytes).unwrap_or_default().resources {
                 let _ = resource.key().map(|(kind, name)| (Kind::as_str(kind), name.len()));
@@ -43,7 +43,7 @@ pub fn requests(bytes: &[u8]) {
     }
 }
 
-fn read<M: Message + Default, T: TryFrom<M, Error = FieldError>>(bytes: &[u8]) {
+fn decode_and_convert<M: Message + Default, T: TryFrom<M, Error = FieldError>>(bytes: &[u8]) {
     if let Ok(message) = M::decode(bytes) {
         drop(T::try_from(message));
     }
@@ -61,7 +61,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_of_any_content_are_read_or_refused() {
+    fn decoding_arbitrary_requests_does_not_panic() {
         let text = String::from;
         let identity = v1::Identity {
             name: text("orders"),

@@ -72,6 +72,6 @@ pub fn wire_size(message: &impl prost::Message) -> usize {
 
 /// Converts an optional instant to its wire form, in which 0 means none.
 #[cfg(feature = "documents")]
-fn or_zero(at: Option<Time>) -> u64 {
-    at.map_or(0, |at| at.0)
+fn or_zero(time: Option<Time>) -> u64 {
+    time.map_or(0, |time| time.0)
 }

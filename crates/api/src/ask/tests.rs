@@ -21,7 +21,9 @@ fn apply_resolves_secret_references_from_the_secrets_field() {
         )
     };
     let request = declared(json!({ "env": "ADMIN" }), json!({ "ADMIN": "canary" })).unwrap();
-    let Some(v1::resource::Kind::Target(target)) = &request.resources[0].kind else { panic!("a target") };
+    let Some(v1::resource::Kind::Target(target)) = &request.resources[0].kind else {
+        panic!("expected a target")
+    };
     assert_eq!((target.admin_password.as_str(), target.params["port"].as_str()), ("canary", "5432"));
     for (password, secrets) in [
         (json!("canary"), json!({})),
@@ -41,8 +43,8 @@ fn a_revocation_needs_exactly_one_subject() {
         to_message::<RevocationWanted, v1::CreateRevocationRequest>(body)
     };
     assert!(revoke(json!({ "credential": "a", "version": 2, "ackWithin": "5m" })).is_ok());
-    for wrong in [json!({}), json!({ "version": 2 }), json!({ "credential": "a", "identity": "b" })] {
-        assert!(revoke(wrong).is_err());
+    for invalid in [json!({}), json!({ "version": 2 }), json!({ "credential": "a", "identity": "b" })] {
+        assert!(revoke(invalid).is_err());
     }
     assert!(revoke(json!({ "credential": "a", "ackWithin": "0s" })).is_err());
     assert!(revoke(json!({ "credental": "a" })).unwrap_err().contains("credental"));

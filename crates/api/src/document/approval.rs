@@ -33,25 +33,25 @@ document! {
 }
 
 #[must_use]
-pub fn to_wire(state: &State, row: &approval::Approval) -> v1::Approval {
-    let call = &row.call;
+pub fn to_wire(state: &State, approval: &approval::Approval) -> v1::Approval {
+    let call = &approval.call;
     let task = call.task.parse().ok().and_then(|name| state.tasks().get(&name));
     let task = task.filter(|task| task.identity == call.identity);
     v1::Approval {
-        id: row.id.to_string(),
-        state: row.stage.as_str().to_owned(),
+        id: approval.id.to_string(),
+        state: approval.stage.as_str().to_owned(),
         identity: call.identity.to_string(),
         task: call.task.clone(),
         on_behalf_of: task.map(|task| task.on_behalf_of.clone()).unwrap_or_default(),
-        gate: row.gate.to_string(),
+        gate: approval.gate.to_string(),
         listener: call.listener.clone(),
         target: call.target.clone(),
         what: call.what.clone(),
         call: call.text.clone(),
         digest: call.digest(),
-        requested_ms: row.requested.0,
-        expires_ms: row.expires.0,
-        decided_by: row.decided_by.clone(),
-        reason: row.reason.clone(),
+        requested_ms: approval.requested.0,
+        expires_ms: approval.expires.0,
+        decided_by: approval.decided_by.clone(),
+        reason: approval.reason.clone(),
     }
 }

@@ -36,21 +36,21 @@ document! {
 }
 
 impl From<&audit::AuditRecord> for v1::AuditRecord {
-    fn from(row: &audit::AuditRecord) -> Self {
-        let (actor, token) = split_actor(&row.actor);
+    fn from(record: &audit::AuditRecord) -> Self {
+        let (actor, token) = split_actor(&record.actor);
         Self {
-            sequence: row.sequence,
-            at_ms: row.at.0,
+            sequence: record.sequence,
+            at_ms: record.at.0,
             actor: actor.to_owned(),
             token: token.unwrap_or_default().to_owned(),
-            action: row.action.clone(),
-            object: row.object.clone(),
-            detail: row.detail.clone(),
-            refused: row.refused.clone().unwrap_or_default(),
-            before: row.before.to_vec(),
-            after: row.after.to_vec(),
-            previous: row.previous.to_vec(),
-            hash: row.hash.to_vec(),
+            action: record.action.clone(),
+            object: record.object.clone(),
+            detail: record.detail.clone(),
+            refused: record.refused.clone().unwrap_or_default(),
+            before: record.before.to_vec(),
+            after: record.after.to_vec(),
+            previous: record.previous.to_vec(),
+            hash: record.hash.to_vec(),
         }
     }
 }

@@ -12,6 +12,7 @@ use crate::v1;
 document! {
     /// A problem at a target
     struct Obstacle shows v1::Obstacle {
+        // `weight` is the severity, and `what` the message.
         #[schemars(extend("enum" = names!(IssueWeight)))]
         weight: String,
         what: String,
@@ -128,5 +129,6 @@ pub struct Health {
     pub ok: bool,
     /// `live` or `ready`
     pub probe: &'static str,
+    // The reasons why the probe failed.
     pub wrong: Vec<String>,
 }

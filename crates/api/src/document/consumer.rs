@@ -43,7 +43,7 @@ document! {
         #[serde(default)]
         subscription: SubscriptionSpec,
         /// Whether rotations wait for it, and missing acknowledgements are escalated
-        #[serde(default = "yes")]
+        #[serde(default = "default_true")]
         required: bool,
         /// The minimum number of instances that must enforce an event; 1 by default. All running instances always must
         #[serde(default, skip_serializing_if = "is_one", deserialize_with = "scalar::nonzero")]
@@ -153,7 +153,7 @@ const fn is_one(instances: &u32) -> bool {
     *instances <= 1
 }
 
-const fn yes() -> bool {
+const fn default_true() -> bool {
     true
 }
 
@@ -206,8 +206,8 @@ fn read_channel(wire: &v1::Consumer) -> Result<Channel, FieldError> {
 }
 
 /// Shows the labels and the credentials that were named, in place of all credentials that match.
-fn write_labels(row: &Consumer, wire: &mut v1::Consumer) {
-    let LabelSubscription { labels, named } = &row.by_label;
+fn write_labels(consumer: &Consumer, wire: &mut v1::Consumer) {
+    let LabelSubscription { labels, named } = &consumer.by_label;
     if !labels.is_empty() {
         let subscription = wire.subscription.get_or_insert_default();
         subscription.credentials = write(named);
@@ -217,30 +217,30 @@ fn write_labels(row: &Consumer, wire: &mut v1::Consumer) {
 
 /// Converts a consumer to its message, counting the events that are outstanding at `now`.
 #[must_use]
-pub fn to_wire(state: &State, row: &Consumer, now: Time) -> v1::Consumer {
+pub fn to_wire(state: &State, consumer: &Consumer, now: Time) -> v1::Consumer {
     let (mut outstanding, mut overdue, mut oldest) = (0, 0, None);
-    for event in state.outstanding_events(row) {
+    for event in state.outstanding_events(consumer) {
         outstanding += 1;
-        overdue += u64::from(now >= row.deadline(event));
+        overdue += u64::from(now >= consumer.deadline(event));
         oldest = oldest.or(Some(event.at));
     }
     v1::Consumer {
-        since_revision: row.since,
-        delivered_up_to: row.delivered,
-        received_up_to: row.received.cursor(),
-        enforced_up_to: row.enforced.cursor(),
+        since_revision: consumer.since,
+        delivered_up_to: consumer.delivered,
+        received_up_to: consumer.received.cursor(),
+        enforced_up_to: consumer.enforced.cursor(),
         outstanding,
         oldest_outstanding_ms: oldest.map_or(0, |at| now.since(at).0),
-        last_answer_ms: or_zero(row.last_answer),
+        last_answer_ms: or_zero(consumer.last_answer),
         overdue,
-        undelivered: row.delivery_problem(),
-        received_after_ms: row.received_after.0,
-        enforced_after_ms: row.enforced_after.0,
-        suspended: state.suspending_event(row, now).is_some(),
-        excused_until_ms: or_zero(row.waived_until.values().max().copied()),
-        running_instances: state.running_instances(&row.name).map(str::to_owned).collect(),
-        unenforced: state.unenforced_credentials(row).into_iter().map(ToString::to_string).collect(),
-        ..row.into()
+        undelivered: consumer.delivery_problem(),
+        received_after_ms: consumer.received_after.0,
+        enforced_after_ms: consumer.enforced_after.0,
+        suspended: state.suspending_event(consumer, now).is_some(),
+        excused_until_ms: or_zero(consumer.waived_until.values().max().copied()),
+        running_instances: state.running_instances(&consumer.name).map(str::to_owned).collect(),
+        unenforced: state.unenforced_credentials(consumer).into_iter().map(ToString::to_string).collect(),
+        ..consumer.into()
     }
 }
 

@@ -39,24 +39,27 @@ string_enum! {
 }
 
 #[must_use]
-pub fn to_wire(state: &State, row: &consumer_job::ConsumerJob) -> v1::ConsumerJob {
-    let rotation =
-        state.credentials().get(&row.credential).and_then(|it| state.rotations().get(&it.rotation?));
-    let waiting = rotation.filter(|it| state.jobs_awaited_by(it).any(|job| job.name == row.name));
+pub fn to_wire(state: &State, job: &consumer_job::ConsumerJob) -> v1::ConsumerJob {
+    let rotation = state
+        .credentials()
+        .get(&job.credential)
+        .and_then(|credential| state.rotations().get(&credential.rotation?));
+    let waiting =
+        rotation.filter(|rotation| state.jobs_awaited_by(rotation).any(|awaited| awaited.name == job.name));
     v1::ConsumerJob {
-        name: row.name.to_string(),
-        credential: row.credential.to_string(),
-        consumer: row.consumer.to_string(),
-        version: row.version,
-        state: if state.is_job_version_live(row) {
+        name: job.name.to_string(),
+        credential: job.credential.to_string(),
+        consumer: job.consumer.to_string(),
+        version: job.version,
+        state: if state.is_job_version_live(job) {
             JobState::Running.as_str()
         } else {
             JobState::Revoked.as_str()
         }
         .to_owned(),
-        rotation: waiting.map(|it| it.id.to_string()).unwrap_or_default(),
-        ttl_ms: row.ttl.0,
-        started_ms: row.started.0,
-        expires_ms: row.expires.0,
+        rotation: waiting.map(|rotation| rotation.id.to_string()).unwrap_or_default(),
+        ttl_ms: job.ttl.0,
+        started_ms: job.started.0,
+        expires_ms: job.expires.0,
     }
 }

@@ -235,7 +235,7 @@ scalars! {
     Option<Span>: u64 = |_, wire| Ok((*wire > 0).then_some(Span(*wire))), |value| value.unwrap_or_default().0;
     Role: String = |field, wire| parse(field, wire), |value| value.as_str().to_owned();
     Alphabet, Autonomy, MisfirePolicy, OverlapEndAction: String =
-        |field, wire| word(field, wire, &Self::ALL.map(|it| (it.as_str(), it))),
+        |field, wire| word(field, wire, &Self::ALL.map(|variant| (variant.as_str(), variant))),
         |value| value.as_str().to_owned();
     name::ConsumerName, name::CredentialName, name::FreezeName, name::IdentityName, name::NetworkName,
     name::NotificationName, name::PolicyName, name::ScheduleName, name::SignInName, name::StoreName,
@@ -250,7 +250,7 @@ macro_rules! lists {
     ($($list:ident $(: $bound:ident)?),*) => {$(
         impl<W, T: ReadField<W> $(+ $bound)?> ReadField<Vec<W>> for $list<T> {
             fn read_field(field: &str, wire: &Vec<W>) -> Result<Self, FieldError> {
-                wire.iter().enumerate().map(|(index, it)| read(&format!("{field}[{index}]"), it)).collect()
+                wire.iter().enumerate().map(|(index, item)| read(&format!("{field}[{index}]"), item)).collect()
             }
         }
 
@@ -266,19 +266,19 @@ lists!(Vec, BTreeSet: Ord);
 
 impl<W, T: ReadField<W>> ReadField<BTreeMap<String, W>> for BTreeMap<String, T> {
     fn read_field(field: &str, wire: &BTreeMap<String, W>) -> Result<Self, FieldError> {
-        wire.iter().map(|(key, it)| Ok((key.clone(), read(field, it)?))).collect()
+        wire.iter().map(|(key, value)| Ok((key.clone(), read(field, value)?))).collect()
     }
 }
 
 impl<W, T: WriteField<W>> WriteField<BTreeMap<String, W>> for BTreeMap<String, T> {
     fn to_field(&self) -> BTreeMap<String, W> {
-        self.iter().map(|(key, it)| (key.clone(), it.to_field())).collect()
+        self.iter().map(|(key, value)| (key.clone(), value.to_field())).collect()
     }
 }
 
 impl<W, T: ReadField<W>> ReadField<Option<W>> for Option<T> {
     fn read_field(field: &str, wire: &Option<W>) -> Result<Self, FieldError> {
-        wire.as_ref().map(|it| read(field, it)).transpose()
+        wire.as_ref().map(|value| read(field, value)).transpose()
     }
 }
 
@@ -332,8 +332,8 @@ mod tests {
     }
 
     #[test]
-    fn a_message_is_written_back_as_it_was_read() {
-        let may = v1::Permissions {
+    fn a_message_round_trips_through_the_model() {
+        let permissions = v1::Permissions {
             read: vec!["s.t".into()],
             columns: [("s.t".into(), v1::ColumnList { names: vec!["id".into()] })].into(),
             ..Default::default()
@@ -346,7 +346,7 @@ mod tests {
             identities: vec!["job".into()],
             autonomy: "scripted".into(),
             exception: Some(v1::SharedException { owner: "ann".into(), reason: "batch".into(), ends_ms: 7 }),
-            may: Some(may),
+            may: Some(permissions),
             ..Default::default()
         };
         assert_eq!(v1::LeaseTemplate::from(&PutLeaseTemplate::try_from(&wire).unwrap()), wire);

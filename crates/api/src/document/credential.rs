@@ -228,21 +228,21 @@ fn read_address(wire: &v1::Credential) -> Result<Option<Box<ConsumerAddress>>, F
     Ok((address != ConsumerAddress::default()).then(|| Box::new(address)))
 }
 
-fn write_address(row: &CredentialSettings, wire: &mut v1::Credential) {
-    let ConsumerAddress { database, host, port } = row.address.as_deref().cloned().unwrap_or_default();
+fn write_address(settings: &CredentialSettings, wire: &mut v1::Credential) {
+    let ConsumerAddress { database, host, port } = settings.address.as_deref().cloned().unwrap_or_default();
     (wire.database, wire.consumer_host, wire.consumer_port) = (database, host, port.into());
 }
 
-fn write_strategy(row: &Credential, wire: &mut v1::Credential) {
-    wire.strategy = row.strategy.as_str().to_owned();
-    wire.usernames = row.strategy.usernames().into_iter().map(str::to_owned).collect();
+fn write_strategy(credential: &Credential, wire: &mut v1::Credential) {
+    wire.strategy = credential.strategy.as_str().to_owned();
+    wire.usernames = credential.strategy.usernames().into_iter().map(str::to_owned).collect();
 }
 
 /// Converts a credential to its message, with its newest versions and all live ones.
 #[must_use]
-pub fn to_wire(state: &State, row: &Credential) -> v1::Credential {
+pub fn to_wire(state: &State, credential: &Credential) -> v1::Credential {
     let mut versions: Vec<_> = state
-        .versions_of(&row.name)
+        .versions_of(&credential.name)
         .rev()
         .enumerate()
         .filter(|(age, version)| *age < VERSIONS_SHOWN || version.state.is_live())
@@ -250,11 +250,11 @@ pub fn to_wire(state: &State, row: &Credential) -> v1::Credential {
         .collect();
     versions.reverse();
     v1::Credential {
-        current_version: row.current.unwrap_or_default(),
+        current_version: credential.current.unwrap_or_default(),
         versions,
-        rotation: row.rotation.map(|id| id.to_string()).unwrap_or_default(),
-        readers: state.readers_of(row).into_iter().map(ToString::to_string).collect(),
-        ..row.into()
+        rotation: credential.rotation.map(|id| id.to_string()).unwrap_or_default(),
+        readers: state.readers_of(credential).into_iter().map(ToString::to_string).collect(),
+        ..credential.into()
     }
 }
 
@@ -323,11 +323,11 @@ fn parse_strategy(name: &str, usernames: Vec<String>) -> Result<Strategy, FieldE
     let count = usernames.len();
     let wrong_count =
         |expected| FieldError::new("usernames", format!("`{name}` takes {expected}, not {count}"));
-    let one =
+    let single_username =
         |usernames: Vec<String>| <[String; 1]>::try_from(usernames).map_err(|_| wrong_count("one username"));
     match name {
-        "single-user" => one(usernames).map(|[username]| Strategy::SingleUser { username }),
-        "overlapping" => one(usernames).map(|[username]| Strategy::Overlapping { username }),
+        "single-user" => single_username(usernames).map(|[username]| Strategy::SingleUser { username }),
+        "overlapping" => single_username(usernames).map(|[username]| Strategy::Overlapping { username }),
         "alternating-users" => <[String; 2]>::try_from(usernames)
             .map(|usernames| Strategy::AlternatingUsers { usernames })
             .map_err(|_| wrong_count("two usernames")),

@@ -128,22 +128,22 @@ impl From<event::EventKind> for v1::EventKind {
 
 /// Converts an event to its message. `previous_revision` is the revision of the preceding event in the same stream.
 #[must_use]
-pub fn to_wire(row: &event::Event, previous_revision: u64) -> v1::Event {
-    let (credential, version, grant) = match &row.about {
+pub fn to_wire(event: &event::Event, previous_revision: u64) -> v1::Event {
+    let (credential, version, grant) = match &event.about {
         EventSubject::Version { credential, version } => (credential.to_string(), *version, String::new()),
         EventSubject::Grant(id) => (String::new(), 0, id.to_string()),
     };
     v1::Event {
-        revision: row.revision,
+        revision: event.revision,
         previous_revision,
-        at_ms: row.at.0,
-        kind: v1::EventKind::from(row.kind).into(),
+        at_ms: event.at.0,
+        kind: v1::EventKind::from(event.kind).into(),
         credential,
         version,
         grant,
-        target: row.target.to_string(),
-        reason_code: row.reason.as_str().to_owned(),
-        revocation: row.revocation.map(|id| id.to_string()).unwrap_or_default(),
-        deadline_ms: row.deadline.0,
+        target: event.target.to_string(),
+        reason_code: event.reason.as_str().to_owned(),
+        revocation: event.revocation.map(|id| id.to_string()).unwrap_or_default(),
+        deadline_ms: event.deadline.0,
     }
 }

@@ -35,17 +35,17 @@ pub type ReadSecret<'a, E> = &'a dyn Fn(&SecretRef) -> Result<SecretString, E>;
 
 macro_rules! document {
     ($(#[$meta:meta])* struct $name:ident shows $wire:ty {
-        $($(#[$about:meta])* $field:ident: $type:ty $(= $from:tt)?,)*
+        $($(#[$attribute:meta])* $field:ident: $type:ty $(= $from:tt)?,)*
     }) => {
         #[derive(Clone, Debug, serde::Serialize, schemars::JsonSchema)]
         #[serde(rename_all = "camelCase")]
         $(#[$meta])*
-        pub struct $name { $($(#[$about])* pub $field: $type,)* }
+        pub struct $name { $($(#[$attribute])* pub $field: $type,)* }
 
         $crate::document::field::from_wire! { $name, $wire, $($field $(= $from)?,)* }
     };
     ($(#[$meta:meta])* struct $name:ident declares $wire:ty {
-        $($(#[$about:meta])* $field:ident $(formerly $old:ident)?: $type:ty $(= $from:tt)?,)*
+        $($(#[$attribute:meta])* $field:ident $(formerly $old:ident)?: $type:ty $(= $from:tt)?,)*
     }) => {
         $crate::document::field::declared_struct! {
             [
@@ -54,7 +54,7 @@ macro_rules! document {
                     $crate::document::renamed::RenamedField::new::<$type>(stringify!($field), stringify!($old))
                 )])?)*
             ]
-            $name, $wire, $([$field $($old)?] [$(#[$about])*] [$(= $from)?] $type,)*
+            $name, $wire, $([$field $($old)?] [$(#[$attribute])*] [$(= $from)?] $type,)*
         }
 
         impl serde::Serialize for $name {
@@ -99,15 +99,15 @@ macro_rules! document {
 
 /// Defines the struct of a declaration, with one field for each name.
 macro_rules! declared_struct {
-    ($meta:tt $name:ident, $wire:ty, $([$($field:ident)+] $about:tt $from:tt $type:ty,)*) => {
-        $crate::document::field::declared_struct! { @fields $meta $name, $wire, $($($field $about $from $type,)+)* }
+    ($meta:tt $name:ident, $wire:ty, $([$($field:ident)+] $attribute:tt $from:tt $type:ty,)*) => {
+        $crate::document::field::declared_struct! { @fields $meta $name, $wire, $($($field $attribute $from $type,)+)* }
     };
-    (@fields [$($meta:tt)*] $name:ident, $wire:ty, $($field:ident [$($about:tt)*] [$($from:tt)*] $type:ty,)*) => {
+    (@fields [$($meta:tt)*] $name:ident, $wire:ty, $($field:ident [$($attribute:tt)*] [$($from:tt)*] $type:ty,)*) => {
         // `remote` makes serde derive inherent functions, which the trait implementations in `document!` wrap.
         #[derive(Clone, Debug, Default, PartialEq, serde::Serialize, serde::Deserialize, schemars::JsonSchema)]
         #[serde(remote = "Self", rename_all = "camelCase", deny_unknown_fields)]
         $($meta)*
-        pub struct $name { $($($about)* pub $field: $type,)* }
+        pub struct $name { $($($attribute)* pub $field: $type,)* }
 
         $crate::document::field::from_wire! { $name, $wire, $($field $($from)*,)* }
     };
@@ -139,8 +139,8 @@ macro_rules! field_value {
     ($wire:ident.$field:ident) => {
         $crate::document::field::FromWire::from_wire(&$wire.$field)
     };
-    ($wire:ident.$field:ident = ($of:expr)) => {
-        $of($wire)
+    ($wire:ident.$field:ident = ($convert:expr)) => {
+        $convert($wire)
     };
     ($wire:ident.$field:ident = $from:ident) => {
         $crate::document::field::FromWire::from_wire(&$wire.$from)
@@ -271,7 +271,9 @@ impl FromWire<BTreeMap<String, String>> for BTreeMap<String, SecretRef> {
 
 impl IntoWire<BTreeMap<String, String>> for BTreeMap<String, SecretRef> {
     fn into_wire<E>(self, secrets: ReadSecret<'_, E>) -> Result<BTreeMap<String, String>, E> {
-        let resolved = self.into_iter().map(|(key, it)| Ok((key, secrets(&it)?.expose_secret().to_owned())));
+        let resolved = self
+            .into_iter()
+            .map(|(key, reference)| Ok((key, secrets(&reference)?.expose_secret().to_owned())));
         resolved.collect()
     }
 }

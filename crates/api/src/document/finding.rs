@@ -26,16 +26,16 @@ document! {
 }
 
 impl From<finding::Finding> for v1::Finding {
-    fn from(row: finding::Finding) -> Self {
+    fn from(finding: finding::Finding) -> Self {
         Self {
-            kind: row.kind.to_string(),
-            object: row.object,
-            since_ms: row.since.0,
-            text: row.text,
-            owners: row.owners,
-            next: row.next_step,
-            severity: row.kind.severity().as_str().to_owned(),
-            cause: row.cause,
+            kind: finding.kind.to_string(),
+            object: finding.object,
+            since_ms: finding.since.0,
+            text: finding.text,
+            owners: finding.owners,
+            next: finding.next_step,
+            severity: finding.kind.severity().as_str().to_owned(),
+            cause: finding.cause,
         }
     }
 }
@@ -43,8 +43,8 @@ impl From<finding::Finding> for v1::Finding {
 impl Severity {
     /// Parses a severity. An unknown name is treated as a warning.
     #[must_use]
-    pub fn named(word: &str) -> Self {
-        match word {
+    pub fn named(name: &str) -> Self {
+        match name {
             "critical" => Self::Critical,
             "notice" => Self::Notice,
             _ => Self::Warning,

@@ -114,9 +114,9 @@ impl ResourceMessage for v1::Freeze {
     fn of_row(_state: &State, row: &Freeze, now: Time) -> Self {
         let period = row.periods_from(now).next();
         Self {
-            active: period.is_some_and(|it| it.start <= now),
-            start_ms: or_zero(period.map(|it| it.start)),
-            end_ms: or_zero(period.map(|it| it.end)),
+            active: period.is_some_and(|period| period.start <= now),
+            start_ms: or_zero(period.map(|period| period.start)),
+            end_ms: or_zero(period.map(|period| period.end)),
             ..row.into()
         }
     }
@@ -130,7 +130,7 @@ impl ResourceMessage for v1::Freeze {
     }
 
     fn summary(&self) -> Summary {
-        let (state, tone, what, at_ms) = match (self.active, self.start_ms) {
+        let (state, tone, label, at_ms) = match (self.active, self.start_ms) {
             (true, _) => ("active", Tone::Warn, "ends", self.end_ms),
             (false, 0) => ("over", Tone::Plain, "ended", 0),
             (false, start_ms) => ("coming", Tone::Plain, "starts", start_ms),
@@ -139,7 +139,7 @@ impl ResourceMessage for v1::Freeze {
             about: self.reason.clone(),
             state: state.to_owned(),
             tone,
-            moment: Some(Moment { what, at: Time(at_ms), is_deadline: false }),
+            moment: Some(Moment { what: label, at: Time(at_ms), is_deadline: false }),
             owner: Some(self.owner.clone()),
             ..Summary::default()
         }

@@ -84,39 +84,39 @@ impl TryFrom<v1::RequestGrantRequest> for RequestGrant {
 }
 
 impl From<&grant::Grant> for v1::Grant {
-    fn from(row: &grant::Grant) -> Self {
-        let (decided_by, decided) = row.decided.clone().unzip();
-        let review = row.review.as_ref();
-        let envelope = row.envelope.as_deref();
-        let holders = envelope.into_iter().flat_map(|it| &it.holders);
+    fn from(grant: &grant::Grant) -> Self {
+        let (decided_by, decided_at) = grant.decided.clone().unzip();
+        let review = grant.review.as_ref();
+        let envelope = grant.envelope.as_deref();
+        let holders = envelope.into_iter().flat_map(|envelope| &envelope.holders);
         Self {
-            id: row.id.to_string(),
-            requester: row.requester.clone(),
-            target: row.target.to_string(),
-            role: row.role.clone(),
-            duration_ms: row.duration.0,
-            ticket: row.ticket.clone(),
-            reason: row.reason.clone(),
-            requested_ms: row.requested.0,
-            stage: if row.is_sealed() { SEALED } else { row.stage.as_str() }.to_owned(),
+            id: grant.id.to_string(),
+            requester: grant.requester.clone(),
+            target: grant.target.to_string(),
+            role: grant.role.clone(),
+            duration_ms: grant.duration.0,
+            ticket: grant.ticket.clone(),
+            reason: grant.reason.clone(),
+            requested_ms: grant.requested.0,
+            stage: if grant.is_sealed() { SEALED } else { grant.stage.as_str() }.to_owned(),
             decided_by: decided_by.unwrap_or_default(),
-            decided_ms: or_zero(decided),
-            expires_ms: or_zero(row.expires),
-            username: row.principal.clone().unwrap_or_default(),
-            revealed_ms: or_zero(row.revealed),
-            end_reason: row.ended.as_ref().map(|(end, _)| end_reason(end)).unwrap_or_default(),
-            ended_ms: or_zero(row.ended.as_ref().map(|(_, at)| *at)),
-            refused_ms: or_zero(row.refused),
+            decided_ms: or_zero(decided_at),
+            expires_ms: or_zero(grant.expires),
+            username: grant.principal.clone().unwrap_or_default(),
+            revealed_ms: or_zero(grant.revealed),
+            end_reason: grant.ended.as_ref().map(|(end, _)| end_reason(end)).unwrap_or_default(),
+            ended_ms: or_zero(grant.ended.as_ref().map(|(_, at)| *at)),
+            refused_ms: or_zero(grant.refused),
             reviewed_by: review.map(|review| review.by.clone()).unwrap_or_default(),
             reviewed_ms: review.map_or(0, |review| review.at.0),
             review_note: review.map(|review| review.note.clone()).unwrap_or_default(),
-            failed_attempts: row.progress.retry.count,
-            failure: row.progress.retry.last.as_ref().map(|last| last.message.clone()).unwrap_or_default(),
-            ended_revision: row.ended_revision.unwrap_or_default(),
-            notes: row.notes.clone(),
-            threshold: envelope.map_or(0, |it| it.threshold.into()),
-            holders: holders.map(|it| format!("{} {}", it.name, it.fingerprint)).collect(),
-            drilled_ms: or_zero(envelope.and_then(|it| it.drilled)),
+            failed_attempts: grant.progress.retry.count,
+            failure: grant.progress.retry.last.as_ref().map(|last| last.message.clone()).unwrap_or_default(),
+            ended_revision: grant.ended_revision.unwrap_or_default(),
+            notes: grant.notes.clone(),
+            threshold: envelope.map_or(0, |envelope| envelope.threshold.into()),
+            holders: holders.map(|holder| format!("{} {}", holder.name, holder.fingerprint)).collect(),
+            drilled_ms: or_zero(envelope.and_then(|envelope| envelope.drilled)),
         }
     }
 }

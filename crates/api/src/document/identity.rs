@@ -186,27 +186,30 @@ conversions! {
 }
 
 fn read_keys_from(wire: &v1::Identity) -> Result<Option<Box<KeySource>>, FieldError> {
-    let source = wire.authentication.as_ref().and_then(|it| it.keys_from.as_ref());
-    source.filter(|it| **it != v1::KeySource::default()).map(|it| read("keysFrom", it)).transpose()
+    let source = wire.authentication.as_ref().and_then(|authentication| authentication.keys_from.as_ref());
+    source
+        .filter(|source| **source != v1::KeySource::default())
+        .map(|source| read("keysFrom", source))
+        .transpose()
 }
 
-fn write_keys_from(row: &Identity, wire: &mut v1::Identity) {
+fn write_keys_from(identity: &Identity, wire: &mut v1::Identity) {
     if let Some(authentication) = &mut wire.authentication {
-        authentication.keys_from = write(&row.keys_from);
+        authentication.keys_from = write(&identity.keys_from);
     }
 }
 
-fn write_declared_tasks(row: &Identity, wire: &mut v1::Identity) {
-    if let Some(tasks) = &row.declared_tasks {
+fn write_declared_tasks(identity: &Identity, wire: &mut v1::Identity) {
+    if let Some(tasks) = &identity.declared_tasks {
         wire.tasks = DECLARED.to_owned();
         wire.tasks_from = write(&tasks.from);
     }
 }
 
 impl From<&CompletedReview> for v1::IdentityReview {
-    fn from(row: &CompletedReview) -> Self {
-        let ReviewAnswers { may, when, ends, owner, used } = row.answers.clone();
-        Self { by: row.by.clone(), at_ms: row.at.0, may, when, ends, owner, used }
+    fn from(review: &CompletedReview) -> Self {
+        let ReviewAnswers { may, when, ends, owner, used } = review.answers.clone();
+        Self { by: review.by.clone(), at_ms: review.at.0, may, when, ends, owner, used }
     }
 }
 
@@ -221,14 +224,14 @@ impl ResourceMessage for v1::Identity {
         state.identities()
     }
 
-    fn of_row(state: &State, row: &Identity, _now: Time) -> Self {
-        let standing = state.identity_activity(&row.name);
+    fn of_row(state: &State, identity: &Identity, _now: Time) -> Self {
+        let activity = state.identity_activity(&identity.name);
         Self {
-            risk: standing.risk.as_str().to_owned(),
-            locked: state.is_locked(&row.name),
-            used_ms: or_zero(standing.used),
-            review: standing.review.as_ref().map(Into::into),
-            ..row.into()
+            risk: activity.risk.as_str().to_owned(),
+            locked: state.is_locked(&identity.name),
+            used_ms: or_zero(activity.used),
+            review: activity.review.as_ref().map(Into::into),
+            ..identity.into()
         }
     }
 

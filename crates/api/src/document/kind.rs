@@ -156,9 +156,9 @@ macro_rules! kinds {
             #[must_use]
             pub fn of(message: &v1::Resource) -> Option<Self> {
                 let (kind, name, spec, status, summary) = match message.kind.as_ref()? {
-                    $(v1::resource::Kind::$kind(it) => {
-                        let status = it.status().map(Status::$kind);
-                        (Kind::$kind, it.name.clone(), Spec::$kind(it.into()), status, it.summary())
+                    $(v1::resource::Kind::$kind(resource) => {
+                        let status = resource.status().map(Status::$kind);
+                        (Kind::$kind, resource.name.clone(), Spec::$kind(resource.into()), status, resource.summary())
                     })*
                 };
                 let metadata = Metadata {
@@ -292,7 +292,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_kind_is_read_back_from_the_wire_and_nothing_else_is() {
+    fn known_kinds_round_trip_and_unknown_numbers_are_rejected() {
         for kind in Kind::ALL {
             assert_eq!(Kind::named(v1::ResourceKind::from(kind).into()), Ok(kind));
         }
@@ -335,8 +335,8 @@ mod tests {
         let names = |after| Kind::Store.list(&state, after, Time(1)).unwrap().map(|(name, _)| name);
         assert_eq!(names("").collect::<Vec<_>>(), ["a", "b", "c"]);
         assert_eq!(names("a").collect::<Vec<_>>(), ["b", "c"]);
-        let found = Kind::Store.get(&state, "b", Time(1)).unwrap().unwrap();
-        assert_eq!(found.key(), Some((Kind::Store, "b")));
+        let resource = Kind::Store.get(&state, "b", Time(1)).unwrap().unwrap();
+        assert_eq!(resource.key(), Some((Kind::Store, "b")));
         for kind in Kind::ALL {
             assert_eq!(kind.contains(&state, "b"), Ok(kind == Kind::Store));
             assert_eq!(kind.removal("b").unwrap().action(), format!("{kind}.remove"));

@@ -125,24 +125,24 @@ impl TryFrom<v1::EndLeasesRequest> for EndLeases {
 impl v1::Lease {
     /// Converts a grant row to its message, or returns `None` if the row is not a lease.
     #[must_use]
-    pub fn of(row: &Grant) -> Option<Self> {
-        let lease = row.lease.as_ref()?;
+    pub fn of(grant: &Grant) -> Option<Self> {
+        let lease = grant.lease.as_ref()?;
         Some(Self {
-            id: row.id.to_string(),
+            id: grant.id.to_string(),
             identity: lease.identity.to_string(),
-            target: row.target.to_string(),
-            role: row.role.clone(),
+            target: grant.target.to_string(),
+            role: grant.role.clone(),
             task: lease.task.clone(),
             step: lease.step.clone(),
             template: lease.template.to_string(),
-            requester: row.requester.clone(),
-            state: lease_state(row).to_owned(),
-            username: row.principal.clone().unwrap_or_default(),
-            issued_ms: row.requested.0,
-            expires_ms: or_zero(row.expires),
-            end_reason: row.ended.as_ref().map(|(end, _)| end_reason(end)).unwrap_or_default(),
-            refused_ms: or_zero(row.refused),
-            failure: row.progress.retry.last.as_ref().map(|last| last.message.clone()).unwrap_or_default(),
+            requester: grant.requester.clone(),
+            state: lease_state(grant).to_owned(),
+            username: grant.principal.clone().unwrap_or_default(),
+            issued_ms: grant.requested.0,
+            expires_ms: or_zero(grant.expires),
+            end_reason: grant.ended.as_ref().map(|(end, _)| end_reason(end)).unwrap_or_default(),
+            refused_ms: or_zero(grant.refused),
+            failure: grant.progress.retry.last.as_ref().map(|last| last.message.clone()).unwrap_or_default(),
         })
     }
 }
@@ -157,12 +157,12 @@ string_enum! {
     }
 }
 
-fn lease_state(row: &Grant) -> &'static str {
-    if row.stage.is_terminal() {
+fn lease_state(grant: &Grant) -> &'static str {
+    if grant.stage.is_terminal() {
         LeaseState::Ended.as_str()
-    } else if row.ended.is_some() {
+    } else if grant.ended.is_some() {
         LeaseState::Ending.as_str()
-    } else if row.stage == GrantStage::Active {
+    } else if grant.stage == GrantStage::Active {
         LeaseState::Active.as_str()
     } else {
         LeaseState::Starting.as_str()

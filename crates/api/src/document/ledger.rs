@@ -22,14 +22,14 @@ document! {
 /// Converts a ledger entry to its message, including the decoded statement if this build can decode it.
 #[must_use]
 pub fn to_wire(entry: &LedgerEntry) -> v1::LedgerEntry {
-    let bare = v1::LedgerEntry {
+    let undecoded = v1::LedgerEntry {
         sequence: entry.sequence,
         previous: entry.previous.to_vec(),
         hash: entry.hash.to_vec(),
         body: entry.body.clone(),
         ..v1::LedgerEntry::default()
     };
-    let Ok(statement) = entry.statement() else { return bare };
+    let Ok(statement) = entry.statement() else { return undecoded };
     let content = &statement.what;
     v1::LedgerEntry {
         at_ms: statement.at.0,
@@ -40,7 +40,7 @@ pub fn to_wire(entry: &LedgerEntry) -> v1::LedgerEntry {
         actor: statement.actor,
         action: statement.action,
         why: statement.why,
-        ..bare
+        ..undecoded
     }
 }
 

@@ -124,18 +124,18 @@ impl Evidence {
     #[must_use]
     pub fn next_step(&self) -> Option<&str> {
         let is_password = self.subject.starts_with(PasswordEvidence::SUBJECT) && self.refused.0 > 0;
-        self.places.first().map(|at| at.note.as_str()).filter(|note| is_password && !note.is_empty())
+        self.places.first().map(|place| place.note.as_str()).filter(|note| is_password && !note.is_empty())
     }
 
-    /// Describes each place that is not yet known to refuse the login, with its status.
+    /// Describes each place (a server, account or address of the target) that is not yet known to refuse the login.
     #[must_use]
     pub fn open_places(&self) -> Vec<String> {
-        let open = self.places.iter().filter(|at| at.found != PlaceStatus::Refused.as_str());
-        let describe = |at: &AtPlace| match at.note.as_str() {
-            "" => format!("{}: {}", at.place, at.found),
-            note => format!("{}: {} ({note})", at.place, at.found),
+        let unproven = self.places.iter().filter(|place| place.found != PlaceStatus::Refused.as_str());
+        let describe = |place: &AtPlace| match place.note.as_str() {
+            "" => format!("{}: {}", place.place, place.found),
+            note => format!("{}: {} ({note})", place.place, place.found),
         };
-        open.map(describe).collect()
+        unproven.map(describe).collect()
     }
 }
 
@@ -149,8 +149,9 @@ impl RevocationStatus {
     /// Returns whether every revoked login was refused, or is destroyed or unverified and will get no further evidence.
     #[must_use]
     pub fn is_ended(&self) -> bool {
-        let is_over = |it: &Evidence| {
-            it.refused.0 > 0 || [VersionState::Destroyed.as_str(), UNVERIFIED].contains(&it.state.as_str())
+        let is_over = |evidence: &Evidence| {
+            evidence.refused.0 > 0
+                || [VersionState::Destroyed.as_str(), UNVERIFIED].contains(&evidence.state.as_str())
         };
         !self.evidence.is_empty() && self.evidence.iter().all(is_over)
     }
@@ -210,44 +211,44 @@ impl TryFrom<v1::RevokeCredentialsRequest> for CreateRevocation {
 
 /// Converts a revocation to its message, including whether every required consumer has settled it.
 #[must_use]
-pub fn to_wire(state: &State, row: &event::Revocation) -> v1::Revocation {
+pub fn to_wire(state: &State, revocation: &event::Revocation) -> v1::Revocation {
     v1::Revocation {
-        id: row.id.to_string(),
-        subject: row.subject.to_string(),
-        reason_code: row.code.as_str().to_owned(),
-        reason: row.reason.clone(),
-        by: row.by.clone(),
-        at_ms: row.at.0,
-        revisions: row.revisions.clone(),
-        lifted_ms: or_zero(row.lifted.as_ref().map(|(at, _)| *at)),
-        lifted_by: row.lifted.as_ref().map(|(_, by)| by.clone()).unwrap_or_default(),
-        acked: state.is_acked(row),
+        id: revocation.id.to_string(),
+        subject: revocation.subject.to_string(),
+        reason_code: revocation.code.as_str().to_owned(),
+        reason: revocation.reason.clone(),
+        by: revocation.by.clone(),
+        at_ms: revocation.at.0,
+        revisions: revocation.revisions.clone(),
+        lifted_ms: or_zero(revocation.lifted.as_ref().map(|(at, _)| *at)),
+        lifted_by: revocation.lifted.as_ref().map(|(_, by)| by.clone()).unwrap_or_default(),
+        acked: state.is_acked(revocation),
     }
 }
 
 /// Returns the receipts for all events of the revocation, including events that are no longer retained.
 #[must_use]
-pub fn receipts(state: &State, row: &event::Revocation, now: Time) -> Vec<v1::ReceiptStanding> {
+pub fn receipts(state: &State, revocation: &event::Revocation, now: Time) -> Vec<v1::ReceiptStanding> {
     let standings = |revision: &u64| {
         let (event, revision) = (state.events().get(revision), *revision);
-        state.notified_consumers(row, revision).map(move |consumer| {
-            let deadline = event.map_or(row.deadline, |event| consumer.deadline(event));
+        state.notified_consumers(revocation, revision).map(move |consumer| {
+            let deadline = event.map_or(revocation.deadline, |event| consumer.deadline(event));
             receipt_standing(consumer, revision, deadline, now)
         })
     };
-    row.revisions.iter().flat_map(standings).collect()
+    revocation.revisions.iter().flat_map(standings).collect()
 }
 
 /// Returns the evidence for every version or grant that the revocation covers, then for the fixed passwords of gates.
 #[must_use]
-pub fn evidence(state: &State, row: &event::Revocation) -> Vec<v1::Evidence> {
-    let mut all = target_evidence(state, row);
-    all.extend(state.password_evidence(row).iter().map(v1::Evidence::from));
-    all
+pub fn evidence(state: &State, revocation: &event::Revocation) -> Vec<v1::Evidence> {
+    let mut evidence = target_evidence(state, revocation);
+    evidence.extend(state.password_evidence(revocation).iter().map(v1::Evidence::from));
+    evidence
 }
 
-fn target_evidence(state: &State, row: &event::Revocation) -> Vec<v1::Evidence> {
-    let events = row.revisions.iter().filter_map(|revision| state.events().get(revision));
+fn target_evidence(state: &State, revocation: &event::Revocation) -> Vec<v1::Evidence> {
+    let events = revocation.revisions.iter().filter_map(|revision| state.events().get(revision));
     let mut subjects: Vec<&EventSubject> = Vec::new();
     for event in events {
         if !subjects.contains(&&event.about) {
@@ -255,7 +256,7 @@ fn target_evidence(state: &State, row: &event::Revocation) -> Vec<v1::Evidence> 
         }
     }
     if subjects.is_empty() {
-        return subject_evidence(state, &row.subject);
+        return subject_evidence(state, &revocation.subject);
     }
     subjects
         .into_iter()
@@ -280,22 +281,29 @@ impl From<&Version> for v1::Evidence {
 }
 
 impl From<&PasswordEvidence<'_>> for v1::Evidence {
-    fn from(it: &PasswordEvidence<'_>) -> Self {
-        let state =
-            if it.status == PlaceStatus::CannotBeAsked { UNVERIFIED } else { VersionState::Revoked.as_str() };
-        let (place, found) = (format!("gate {}", it.gate), it.status.as_str().to_owned());
+    fn from(evidence: &PasswordEvidence<'_>) -> Self {
+        let state = if evidence.status == PlaceStatus::CannotBeAsked {
+            UNVERIFIED
+        } else {
+            VersionState::Revoked.as_str()
+        };
+        let (place, found) = (format!("gate {}", evidence.gate), evidence.status.as_str().to_owned());
         Self {
-            subject: format!("{} at {place}", it.subject()),
+            subject: format!("{} at {place}", evidence.subject()),
             state: state.to_owned(),
-            refused_ms: or_zero(it.refused_at),
-            places: vec![v1::AtPlace { place, found, note: it.note.to_owned() }],
+            refused_ms: or_zero(evidence.refused_at),
+            places: vec![v1::AtPlace { place, found, note: evidence.note.to_owned() }],
         }
     }
 }
 
 impl From<&attempt::PlaceObservation> for v1::AtPlace {
-    fn from(at: &attempt::PlaceObservation) -> Self {
-        Self { place: at.place.clone(), found: at.found.as_str().to_owned(), note: at.note.clone() }
+    fn from(observation: &attempt::PlaceObservation) -> Self {
+        Self {
+            place: observation.place.clone(),
+            found: observation.found.as_str().to_owned(),
+            note: observation.note.clone(),
+        }
     }
 }
 

@@ -101,50 +101,53 @@ string_enum! {
 
 /// Converts a rotation to its message, including the consumers and jobs that it waits for.
 #[must_use]
-pub fn to_wire(state: &State, row: &rotation::Rotation) -> v1::Rotation {
-    let (cause, schedule, due_ms) = match &row.cause {
+pub fn to_wire(state: &State, rotation: &rotation::Rotation) -> v1::Rotation {
+    let (cause, schedule, due_ms) = match &rotation.cause {
         RotationCause::Due { schedule, at } => (CauseKind::Due.as_str(), schedule.to_string(), at.0),
         RotationCause::Departure => (CauseKind::Departure.as_str(), String::new(), 0),
         RotationCause::Triggered { schedule } => (CauseKind::Triggered.as_str(), schedule.to_string(), 0),
         RotationCause::Revoked => (CauseKind::Revoked.as_str(), String::new(), 0),
     };
-    let last = row.progress.retry.last.as_ref();
+    let last_failure = rotation.progress.retry.last.as_ref();
     v1::Rotation {
-        id: row.id.to_string(),
-        credential: row.credential.to_string(),
+        id: rotation.id.to_string(),
+        credential: rotation.credential.to_string(),
         cause: cause.to_owned(),
         schedule,
         due_ms,
-        from_version: row.from.unwrap_or_default(),
-        to_version: row.to.unwrap_or_default(),
-        stage: row.stage.as_str().to_owned(),
-        failed_attempts: row.progress.retry.count,
-        not_before_ms: row.progress.retry.not_before.0,
-        failure_class: last.map(|failure| failure.class.as_str().to_owned()).unwrap_or_default(),
-        failure: last.map(|failure| failure.message.clone()).unwrap_or_default(),
-        drain_until_ms: or_zero(row.drain_until),
-        started_ms: row.started.0,
-        ended_ms: or_zero(row.ended),
-        history: row.history.iter().map(v1::Passage::from).collect(),
-        waiting_for: awaited_consumers(state, row).map(|consumer| consumer.name.to_string()).collect(),
-        waiting_for_instances: awaited_instances(state, row),
-        deferred_until_ms: or_zero(row.deferred_until),
-        attempt_node: row
+        from_version: rotation.from.unwrap_or_default(),
+        to_version: rotation.to.unwrap_or_default(),
+        stage: rotation.stage.as_str().to_owned(),
+        failed_attempts: rotation.progress.retry.count,
+        not_before_ms: rotation.progress.retry.not_before.0,
+        failure_class: last_failure.map(|failure| failure.class.as_str().to_owned()).unwrap_or_default(),
+        failure: last_failure.map(|failure| failure.message.clone()).unwrap_or_default(),
+        drain_until_ms: or_zero(rotation.drain_until),
+        started_ms: rotation.started.0,
+        ended_ms: or_zero(rotation.ended),
+        history: rotation.history.iter().map(v1::Passage::from).collect(),
+        waiting_for: awaited_consumers(state, rotation).map(|consumer| consumer.name.to_string()).collect(),
+        waiting_for_instances: awaited_instances(state, rotation),
+        deferred_until_ms: or_zero(rotation.deferred_until),
+        attempt_node: rotation
             .progress
             .attempt
             .as_ref()
             .map(|attempt| attempt.node.to_string())
             .unwrap_or_default(),
-        by_hand: describe_manual_step(state, row).unwrap_or_default(),
-        used_by: row.used_by.clone(),
-        waiting_for_jobs: state.jobs_awaited_by(row).map(|job| consumer_job::to_wire(state, job)).collect(),
-        job_wait_until_ms: or_zero(row.job_wait_until),
+        by_hand: describe_manual_step(state, rotation).unwrap_or_default(),
+        used_by: rotation.used_by.clone(),
+        waiting_for_jobs: state
+            .jobs_awaited_by(rotation)
+            .map(|job| consumer_job::to_wire(state, job))
+            .collect(),
+        job_wait_until_ms: or_zero(rotation.job_wait_until),
     }
 }
 
 /// Describes the pending manual step and its assignee, using the text from the target's parameters if there is one.
-fn describe_manual_step(state: &State, row: &rotation::Rotation) -> Option<String> {
-    let job = Job::Rotation(row.id);
+fn describe_manual_step(state: &State, rotation: &rotation::Rotation) -> Option<String> {
+    let job = Job::Rotation(rotation.id);
     let step = state.pending_manual_step(job)?;
     let params = &state.target_of_job(job)?.params;
     let (default_text, param) = match step {
@@ -163,22 +166,23 @@ fn describe_manual_step(state: &State, row: &rotation::Rotation) -> Option<Strin
     let mut instruction = params.get(param).map_or(default_text, String::as_str).to_owned();
     let retiring: &[u32] = match step {
         Step::Prepare | Step::Install | Step::Publish => &[],
-        Step::Rollback => row.to.as_slice(),
+        Step::Rollback => rotation.to.as_slice(),
         Step::Probe
         | Step::Verify
         | Step::Retire
         | Step::Sever
         | Step::ProveRefused
         | Step::Remove
-        | Step::Watch => &row.retiring,
+        | Step::Watch => &rotation.retiring,
     };
-    let keys = retiring.iter().filter_map(|number| state.versions().get(&(row.credential.clone(), *number)));
-    let keys: Vec<String> = keys.map(|version| format!("`{}`", version.principal)).collect();
-    if !keys.is_empty() {
-        instruction = format!("{instruction} ({})", keys.join(", "));
+    let versions =
+        retiring.iter().filter_map(|number| state.versions().get(&(rotation.credential.clone(), *number)));
+    let principals: Vec<String> = versions.map(|version| format!("`{}`", version.principal)).collect();
+    if !principals.is_empty() {
+        instruction = format!("{instruction} ({})", principals.join(", "));
     }
-    if let Some(until) = state.manual_step_deadline(row) {
-        let text = until.to_string();
+    if let Some(deadline) = state.manual_step_deadline(rotation) {
+        let text = deadline.to_string();
         instruction =
             format!("{instruction}, by {}", text.split_once('T').map_or(text.as_str(), |(day, _)| day));
     }
@@ -196,14 +200,14 @@ impl From<&rotation::HistoryEntry> for v1::Passage {
 
 fn awaited_consumers<'a>(
     state: &'a State,
-    row: &'a rotation::Rotation,
+    rotation: &'a rotation::Rotation,
 ) -> impl Iterator<Item = &'a Consumer> {
-    (row.stage == RotationStage::Drain).then(|| state.awaited_consumers(row)).into_iter().flatten()
+    (rotation.stage == RotationStage::Drain).then(|| state.awaited_consumers(rotation)).into_iter().flatten()
 }
 
-fn awaited_instances(state: &State, row: &rotation::Rotation) -> Vec<String> {
-    let revision = row.published_revision.unwrap_or_default();
-    let instances = awaited_consumers(state, row).flat_map(|consumer| {
+fn awaited_instances(state: &State, rotation: &rotation::Rotation) -> Vec<String> {
+    let revision = rotation.published_revision.unwrap_or_default();
+    let instances = awaited_consumers(state, rotation).flat_map(|consumer| {
         let running = state.awaited_instances(consumer, revision).running;
         running.into_iter().map(move |instance| format!("{}/{instance}", consumer.name))
     });

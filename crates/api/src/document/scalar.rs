@@ -220,21 +220,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn spans_are_read_back_as_written() {
+    fn spans_round_trip() {
         for (text, ms) in [("30d", 30 * DAY_MS), ("1h 30m", 5_400_000), ("250ms", 250), ("0s", 0)] {
             assert_eq!(text.parse(), Ok(Span(ms)));
             assert_eq!(Span(ms).to_string(), text);
         }
         assert_eq!("1h30m".parse(), Ok(Span(5_400_000)));
         assert!("30".parse::<Span>().is_err(), "a number needs a unit");
-        for wrong in ["1M", "45 M", "1h 2M", "0.4ms"] {
-            assert!(wrong.parse::<Span>().is_err(), "{wrong}");
+        for invalid in ["1M", "45 M", "1h 2M", "0.4ms"] {
+            assert!(invalid.parse::<Span>().is_err(), "{invalid}");
         }
         assert_eq!((Span::parse_nonzero("0s").is_err(), Span::parse_nonzero("1s")), (true, Ok(Span(1_000))));
     }
 
     #[test]
-    fn dates_and_instants_are_read_back_as_written() {
+    fn dates_and_instants_round_trip() {
         for text in ["2027-01-31", "2027-01-31T09:30:00.000Z"] {
             assert_eq!(text.parse::<Date>().unwrap().to_string(), text);
         }

@@ -186,7 +186,9 @@ pub fn declared(
 /// the same second. An unchanged interval keeps its phase.
 fn with_derived_phase(timing: Timing, name: &ScheduleName, old: Option<&Schedule>) -> Timing {
     match (timing, old.map(|old| &old.timing)) {
-        (Timing::Every { period, .. }, Some(Timing::Every { period: same, phase })) if period == *same => {
+        (Timing::Every { period, .. }, Some(Timing::Every { period: old_period, phase }))
+            if period == *old_period =>
+        {
             Timing::Every { period, phase: *phase }
         }
         (Timing::Every { period, .. }, _) => {
@@ -290,17 +292,17 @@ impl ResourceMessage for v1::Schedule {
         state.schedules()
     }
 
-    fn of_row(state: &State, row: &Schedule, now: Time) -> Self {
-        let (next, by) = state.next_start(row, now).unzip();
-        let deferred_by = by.flatten().map(|by| by.to_string()).unwrap_or_default();
+    fn of_row(state: &State, schedule: &Schedule, now: Time) -> Self {
+        let (next, deferral) = state.next_start(schedule, now).unzip();
+        let deferred_by = deferral.flatten().map(|deferral| deferral.to_string()).unwrap_or_default();
         Self {
-            paused: row.paused.is_some(),
-            paused_reason: row.paused.clone().unwrap_or_default(),
-            paused_until_ms: or_zero(row.paused_until),
+            paused: schedule.paused.is_some(),
+            paused_reason: schedule.paused.clone().unwrap_or_default(),
+            paused_until_ms: or_zero(schedule.paused_until),
             next_ms: or_zero(next),
-            last_ms: or_zero(row.last),
+            last_ms: or_zero(schedule.last),
             deferred_by,
-            ..row.into()
+            ..schedule.into()
         }
     }
 
@@ -321,7 +323,7 @@ impl ResourceMessage for v1::Schedule {
             (every, _) => format!("every {}", scalar::Span(every)),
         };
         let (state, tone) = if self.paused { ("paused", Tone::Warn) } else { ("running", Tone::Good) };
-        let (what, at_ms) = match (self.paused_until_ms, self.deferred_by.is_empty()) {
+        let (label, at_ms) = match (self.paused_until_ms, self.deferred_by.is_empty()) {
             (0, true) => ("next", self.next_ms),
             (0, false) => ("moved to", self.next_ms),
             (until_ms, _) => ("until", until_ms),
@@ -330,7 +332,7 @@ impl ResourceMessage for v1::Schedule {
             about: format!("{}: {timing}", self.credential),
             state: state.to_owned(),
             tone,
-            moment: Some(Moment { what, at: Time(at_ms), is_deadline: false }),
+            moment: Some(Moment { what: label, at: Time(at_ms), is_deadline: false }),
             credential: Some(self.credential.clone()),
             ..Summary::default()
         }
@@ -372,7 +374,7 @@ mod tests {
     #[test]
     fn the_phase_is_derived_from_the_name_unless_it_is_given_or_already_stored() {
         const MONTH: Span = Span::days(30);
-        let read = |name: &str, timing: v1::Timing, old: Option<&Schedule>| {
+        let declare = |name: &str, timing: v1::Timing, old: Option<&Schedule>| {
             let wire = v1::Schedule {
                 name: name.into(),
                 credential: "db".into(),
@@ -383,16 +385,20 @@ mod tests {
         };
         let phase = |put: &PutSchedule| match put.timing {
             Timing::Every { phase, .. } => phase,
-            Timing::Cron { .. } => panic!("no interval"),
+            Timing::Cron { .. } => panic!("expected an interval"),
         };
         let names = ["a", "b", "c", "d"];
-        let phases: BTreeSet<Span> = names.map(|name| phase(&read(name, every(MONTH.0), None))).into();
+        let phases: BTreeSet<Span> = names.map(|name| phase(&declare(name, every(MONTH.0), None))).into();
         assert_eq!(phases.len(), names.len());
-        let given = v1::Timing { has_phase: true, ..every(MONTH.0) };
-        assert_eq!(phase(&read("a", given.clone(), None)), Span(0), "zero can be given");
+        let explicit_phase = v1::Timing { has_phase: true, ..every(MONTH.0) };
+        assert_eq!(
+            phase(&declare("a", explicit_phase.clone(), None)),
+            Span(0),
+            "an explicit phase of zero is kept"
+        );
 
         // An existing schedule with a phase of zero.
-        let put = read("a", given, None);
+        let put = declare("a", explicit_phase, None);
         let old = Schedule {
             name: put.name,
             credential: put.credential,
@@ -408,8 +414,8 @@ mod tests {
             paused_until: None,
             deferral: None,
         };
-        assert_eq!(phase(&read("a", every(MONTH.0), Some(&old))), Span(0));
-        assert_ne!(phase(&read("a", every(Span::days(7).0), Some(&old))), Span(0), "the interval changed");
+        assert_eq!(phase(&declare("a", every(MONTH.0), Some(&old))), Span(0));
+        assert_ne!(phase(&declare("a", every(Span::days(7).0), Some(&old))), Span(0), "the interval changed");
         let written = v1::Schedule::from(&old).timing.unwrap();
         assert_eq!(
             TimingSpec::from(&written).phase,

@@ -57,9 +57,11 @@ document! {
         accepted_loss: Option<String>,
         /// How many versions get a test login
         to_look_at: u32,
+        // How many of those test logins succeeded, were refused, or could not be made.
         log_in: u32,
         refused: u32,
         not_asked: u32,
+        // The versions whose result was not the expected one.
         odd: Vec<OddVersion>,
     }
 }
@@ -103,6 +105,6 @@ impl Status {
             || !self.refused_logins.is_empty()
             || !self.outdated_stores.is_empty()
             || !self.failing_notifications.is_empty()
-            || self.findings.iter().any(|it| it.severity != Severity::Notice)
+            || self.findings.iter().any(|finding| finding.severity != Severity::Notice)
     }
 }

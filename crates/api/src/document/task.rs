@@ -126,29 +126,29 @@ string_enum! {
 }
 
 #[must_use]
-pub fn to_wire(row: &Row, now: Time) -> v1::Task {
+pub fn to_wire(task: &Row, now: Time) -> v1::Task {
     let login = |login: &Login| v1::TaskLogin { target: login.target.to_string(), role: login.role.clone() };
     let step = |step: &Step| v1::TaskStep {
         name: step.name.clone(),
         logins: step.logins.iter().map(login).collect(),
     };
     v1::Task {
-        name: row.name.to_string(),
-        identity: row.identity.to_string(),
-        steps: row.steps.iter().map(step).collect(),
-        step: row.current_step().map(|step| step.name.clone()).unwrap_or_default(),
-        parent: row.parent.as_ref().map(ToString::to_string).unwrap_or_default(),
-        on_behalf_of: row.on_behalf_of.clone(),
-        started_ms: row.started.0,
-        ends_ms: row.ended.unwrap_or(row.ends).0,
-        state: if row.is_open(now) { TaskState::Open.as_str() } else { TaskState::Over.as_str() }.to_owned(),
-        declared_by: row
+        name: task.name.to_string(),
+        identity: task.identity.to_string(),
+        steps: task.steps.iter().map(step).collect(),
+        step: task.current_step().map(|step| step.name.clone()).unwrap_or_default(),
+        parent: task.parent.as_ref().map(ToString::to_string).unwrap_or_default(),
+        on_behalf_of: task.on_behalf_of.clone(),
+        started_ms: task.started.0,
+        ends_ms: task.ended.unwrap_or(task.ends).0,
+        state: if task.is_open(now) { TaskState::Open.as_str() } else { TaskState::Over.as_str() }.to_owned(),
+        declared_by: task
             .declaration
             .as_ref()
-            .and(row.origin.as_ref())
-            .map(|it| it.by.clone())
+            .and(task.origin.as_ref())
+            .map(|origin| origin.by.clone())
             .unwrap_or_default(),
-        claims: row.declaration.as_ref().map(|it| it.claims.clone()).unwrap_or_default(),
+        claims: task.declaration.as_ref().map(|declaration| declaration.claims.clone()).unwrap_or_default(),
     }
 }
 
@@ -160,6 +160,6 @@ pub fn list<'a>(
     now: Time,
 ) -> impl Iterator<Item = (TaskName, v1::Task)> + 'a {
     let rows = state.tasks().range((after, std::ops::Bound::Unbounded));
-    rows.filter(move |(_, row)| !open_only || row.is_open(now))
-        .map(move |(name, row)| (name.clone(), to_wire(row, now)))
+    rows.filter(move |(_, task)| !open_only || task.is_open(now))
+        .map(move |(name, task)| (name.clone(), to_wire(task, now)))
 }

@@ -91,7 +91,7 @@ macro_rules! by_table {
     ($($type:ty, $model:ty: $wire:ident.$field:ident;)*) => {$(
         impl FromWire<BTreeMap<String, v1::$wire>> for BTreeMap<String, $type> {
             fn from_wire(wire: &BTreeMap<String, v1::$wire>) -> Self {
-                wire.iter().map(|(table, it)| (table.clone(), it.$field.clone())).collect()
+                wire.iter().map(|(table, wrapper)| (table.clone(), wrapper.$field.clone())).collect()
             }
         }
 
@@ -228,12 +228,17 @@ impl ResourceMessage for v1::LeaseTemplate {
     }
 
     fn summary(&self) -> Summary {
-        let may = self.may.as_ref().and_then(|may| LeasePermissions::try_from(may).ok());
-        let may = may.map(|may| format!(" ({may})")).unwrap_or_default();
+        let permissions = self.may.as_ref().and_then(|wire| LeasePermissions::try_from(wire).ok());
+        let permissions = permissions.map(|permissions| format!(" ({permissions})")).unwrap_or_default();
         let gates =
             if self.gates.is_empty() { String::new() } else { format!(" through {}", self.gates.join(", ")) };
         Summary {
-            about: format!("{}{may} at {} for {}{gates}", self.role, self.target, self.identities.join(", ")),
+            about: format!(
+                "{}{permissions} at {} for {}{gates}",
+                self.role,
+                self.target,
+                self.identities.join(", ")
+            ),
             state: format!("at most {}", Span(self.max_ttl_ms)),
             target: Some(self.target.clone()),
             ..Summary::default()

@@ -66,33 +66,33 @@ fn used_by(wire: &v1::JoinToken) -> Option<String> {
 }
 
 impl From<&token::Token> for v1::Token {
-    fn from(row: &token::Token) -> Self {
+    fn from(token: &token::Token) -> Self {
         Self {
-            name: row.name.to_string(),
-            principal: row.principal.clone(),
-            role: row.role.as_str().to_owned(),
-            consumer: row.consumer.as_ref().map(ToString::to_string).unwrap_or_default(),
-            issued_ms: row.issued.0,
-            expires_ms: or_zero(row.expires),
-            revoked_ms: or_zero(row.revoked),
-            issued_by: row.issued_by.clone(),
-            reason: row.reason.clone(),
-            environments: row.environments.clone(),
-            owners: row.owners.clone(),
-            identity: row.identity.as_ref().map(ToString::to_string).unwrap_or_default(),
+            name: token.name.to_string(),
+            principal: token.principal.clone(),
+            role: token.role.as_str().to_owned(),
+            consumer: token.consumer.as_ref().map(ToString::to_string).unwrap_or_default(),
+            issued_ms: token.issued.0,
+            expires_ms: or_zero(token.expires),
+            revoked_ms: or_zero(token.revoked),
+            issued_by: token.issued_by.clone(),
+            reason: token.reason.clone(),
+            environments: token.environments.clone(),
+            owners: token.owners.clone(),
+            identity: token.identity.as_ref().map(ToString::to_string).unwrap_or_default(),
         }
     }
 }
 
 impl From<&membership::JoinToken> for v1::JoinToken {
-    fn from(row: &membership::JoinToken) -> Self {
+    fn from(token: &membership::JoinToken) -> Self {
         Self {
-            name: row.name.to_string(),
-            issued_by: row.issued_by.clone(),
-            issued_ms: row.issued.0,
-            expires_ms: row.expires.0,
-            revoked_ms: or_zero(row.revoked),
-            used_by: row.used_by.map_or(0, |node| node.0),
+            name: token.name.to_string(),
+            issued_by: token.issued_by.clone(),
+            issued_ms: token.issued.0,
+            expires_ms: token.expires.0,
+            revoked_ms: or_zero(token.revoked),
+            used_by: token.used_by.map_or(0, |node| node.0),
         }
     }
 }

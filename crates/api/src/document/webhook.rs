@@ -78,24 +78,24 @@ mod tests {
             deadline_ms: 1_790_000_900_000,
             ..v1::Event::default()
         };
-        let posted = WebhookBody::event(&event);
-        assert_eq!(posted.id(), "event-7");
+        let body = WebhookBody::event(&event);
+        assert_eq!(body.id(), "event-7");
         let expected = serde_json::json!({
             "type": "credential-revoked",
             "timestamp": "2026-09-21T14:13:20.123Z",
             "data": Event::from(&event),
         });
-        assert_eq!(serde_json::to_value(&posted).unwrap(), expected);
+        assert_eq!(serde_json::to_value(&body).unwrap(), expected);
         assert_eq!(expected["data"]["previousRevision"], 3);
 
         let versions = vec![v1::VersionStanding { credential: "c".into(), version: 1, state: "held".into() }];
-        let posted = WebhookBody::snapshot(&v1::Snapshot { revision: 9, versions }, 1_790_000_000_000);
-        assert_eq!(posted.id(), "snapshot-9");
+        let body = WebhookBody::snapshot(&v1::Snapshot { revision: 9, versions }, 1_790_000_000_000);
+        assert_eq!(body.id(), "snapshot-9");
         let expected = serde_json::json!({
             "type": "snapshot",
             "timestamp": "2026-09-21T14:13:20.000Z",
             "data": {"revision": 9, "versions": [{"credential": "c", "version": 1, "state": "held"}]},
         });
-        assert_eq!(serde_json::to_value(&posted).unwrap(), expected);
+        assert_eq!(serde_json::to_value(&body).unwrap(), expected);
     }
 }
