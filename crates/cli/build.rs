@@ -12,8 +12,8 @@ use std::{
 fn main() -> Result<(), Box<dyn Error>> {
     let root = PathBuf::from(env::var("CARGO_MANIFEST_DIR")?).join("../..");
     println!("cargo::rerun-if-env-changed=REVOLVE_COMMIT");
-    let given = env::var("REVOLVE_COMMIT").ok().filter(|commit| !commit.is_empty());
-    let commit = given.or_else(|| commit(&root)).unwrap_or_else(|| "unknown".to_owned());
+    let from_env = env::var("REVOLVE_COMMIT").ok().filter(|commit| !commit.is_empty());
+    let commit = from_env.or_else(|| commit(&root)).unwrap_or_else(|| "unknown".to_owned());
     println!("cargo::rustc-env=REVOLVE_VERSION={}+{commit}", env::var("CARGO_PKG_VERSION")?);
 
     println!("cargo::rerun-if-changed=../../docs/SUMMARY.md");

@@ -204,7 +204,7 @@ impl From<AgentError> for CommandError {
                 "an admin can issue one with `revolve token issue NAME --role consumer --consumer NAME`",
             ),
             E::HostName => Self::usage(message, "set `instance`"),
-            E::NoProgram => Self::usage(message, "put it after `--`"),
+            E::NoProgram => Self::usage(message, "put the program after `--`"),
             E::Spawn { .. } => Self::usage(message, ""),
             E::Template { .. } | E::Mapping(_) => Self::usage(message, APPLICATIONS_PAGE),
             E::LeaseMapping { available, .. } if available.is_empty() => {
@@ -334,7 +334,7 @@ mod tests {
     use client::{Error, Refused};
 
     #[test]
-    fn every_failure_ends_with_the_documented_code() {
+    fn every_error_maps_to_its_documented_exit_code() {
         let refused = || Refused { code: "x".into(), message: "no".into(), remedy: String::new() };
         let cases = [
             (CommandError::from(Error::Refused(refused())), 5),

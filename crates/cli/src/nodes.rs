@@ -58,7 +58,7 @@ async fn query_nodes_once(app: &App) -> Result<Vec<NodeQuery>, CommandError> {
 
 async fn query_node(app: &App, address: String) -> Result<NodeQuery, CommandError> {
     // The client may reject an address that another node reported.
-    let answer = match Client::connect(app.client_options(std::slice::from_ref(&address))?) {
+    let response = match Client::connect(app.client_options(std::slice::from_ref(&address))?) {
         Ok(client) => {
             let cluster = client.get_cluster(GetClusterRequest {}).await;
             cluster.map(|cluster| NodeResponse { client, cluster })
@@ -66,7 +66,7 @@ async fn query_node(app: &App, address: String) -> Result<NodeQuery, CommandErro
         Err(error) if app.settings.addresses.contains(&address) => return Err(error.into()),
         Err(error) => Err(error),
     };
-    Ok(NodeQuery { address, response: answer })
+    Ok(NodeQuery { address, response })
 }
 
 /// Returns the addresses of members that other nodes reported and that have not been queried yet.

@@ -59,7 +59,7 @@ async fn request_token_with_retries(
     addresses: &[String],
     form: &str,
     hint: &str,
-    limit: Duration,
+    timeout: Duration,
 ) -> Result<SecretString, CommandError> {
     let started = Instant::now();
     loop {
@@ -75,7 +75,7 @@ async fn request_token_with_retries(
             }
         }
         let Some((wait, message)) = retry else { return Err(failure.into()) };
-        if started.elapsed().saturating_add(wait) > limit {
+        if started.elapsed().saturating_add(wait) > timeout {
             let next = "try again later; if it persists, check a node's log".to_owned();
             return Err(CommandError::Local { exit: ExitKind::Unreachable, message, next });
         }
@@ -129,7 +129,7 @@ mod tests {
     const FORM: &str = "the=form";
 
     /// Starts a server that sends these responses in order and then closes its port.
-    async fn node(responses: &'static [&'static str]) -> String {
+    async fn mock_node(responses: &'static [&'static str]) -> String {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = format!("http://{}", listener.local_addr().unwrap());
         tokio::spawn(async move {
@@ -158,26 +158,27 @@ mod tests {
     #[tokio::test]
     async fn retries_a_busy_node_after_retry_after() {
         let started = Instant::now();
-        exchange(&[node(&["503 Busy\r\nRetry-After: 2\r\n\r\n<html>", TOKEN]).await]).await.unwrap();
+        exchange(&[mock_node(&["503 Busy\r\nRetry-After: 2\r\n\r\n<html>", TOKEN]).await]).await.unwrap();
         assert!(started.elapsed() >= Duration::from_secs(2));
     }
 
     #[tokio::test]
     async fn tries_other_nodes_first_and_gives_up_at_the_timeout() {
-        let busy = &["503 Busy\r\nRetry-After: 3600\r\n\r\n{\"error_description\": \"the issuer is away\"}"];
-        exchange(&[node(busy).await, node(&[TOKEN]).await]).await.unwrap();
-        let error = exchange(&[node(busy).await]).await.unwrap_err();
+        let busy =
+            &["503 Busy\r\nRetry-After: 3600\r\n\r\n{\"error_description\": \"the issuer is unavailable\"}"];
+        exchange(&[mock_node(busy).await, mock_node(&[TOKEN]).await]).await.unwrap();
+        let error = exchange(&[mock_node(busy).await]).await.unwrap_err();
         assert_eq!(
             (error.exit_kind(), error.to_string().as_str()),
-            (ExitKind::Unreachable, "the issuer is away")
+            (ExitKind::Unreachable, "the issuer is unavailable")
         );
     }
 
     #[tokio::test]
-    async fn a_refusal_is_final() {
-        let refuses = node(&["400 No\r\n\r\n{\"error_description\": \"no\"}", TOKEN]).await;
+    async fn a_refusal_is_not_retried_at_another_node() {
+        let refusing_node = mock_node(&["400 No\r\n\r\n{\"error_description\": \"no\"}", TOKEN]).await;
         assert_eq!(
-            exchange(&[refuses, node(&[TOKEN]).await]).await.unwrap_err().exit_kind(),
+            exchange(&[refusing_node, mock_node(&[TOKEN]).await]).await.unwrap_err().exit_kind(),
             ExitKind::Refused
         );
     }

@@ -10,14 +10,14 @@ use crate::exit::CommandError;
 
 /// Lists all resources of a kind.
 pub async fn fetch_all_resources(client: &Client, kind: Kind) -> Result<Vec<v1::Resource>, CommandError> {
-    let (mut found, mut page_token) = (Vec::new(), String::new());
+    let (mut resources, mut page_token) = (Vec::new(), String::new());
     loop {
         let kind = v1::ResourceKind::from(kind).into();
         let page = client.resources(ListResourcesRequest { kind, page_size: 0, page_token }).await?;
-        found.extend(page.resources);
+        resources.extend(page.resources);
         page_token = page.next_page_token;
         if page_token.is_empty() {
-            return Ok(found);
+            return Ok(resources);
         }
     }
 }

@@ -86,15 +86,15 @@ async fn serve(path: &Path, rejoin: bool, until_stdin_closes: bool) -> anyhow::R
     if rejoin {
         config.rejoin = RejoinConfig::Automatic;
     }
-    let data = config.data.clone();
+    let data_dir = config.data.clone();
     let result = run_until_stopped(path, config, until_stdin_closes).await;
     // An operator may have run the node manually as root. Restore ownership, so that the service can still start.
-    if data.is_dir()
-        && let Err(error) = chown_to_owner(&data)
+    if data_dir.is_dir()
+        && let Err(error) = chown_to_owner(&data_dir)
     {
         output::write_stderr_line(&format!(
             "some files in `{}` still belong to root: {error}",
-            data.display()
+            data_dir.display()
         ));
     }
     result
@@ -109,7 +109,7 @@ async fn run_until_stopped(
     let mut terminate = signal(SignalKind::terminate()).context("cannot wait for SIGTERM")?;
     let mut interrupt = signal(SignalKind::interrupt()).context("cannot wait for SIGINT")?;
     let mut hangup = signal(SignalKind::hangup()).context("cannot wait for SIGHUP")?;
-    let running = read_raw_config(path)?;
+    let running_config = read_raw_config(path)?;
     let listeners = NodeListeners::bind(&config).await?;
     let shutdown = CancellationToken::new();
     let mut server = match Server::start(config, listeners, shutdown.clone()).await {
@@ -124,7 +124,7 @@ async fn run_until_stopped(
             _ = terminate.recv() => break Ok(()),
             _ = interrupt.recv() => break Ok(()),
             () = stdin_closed(), if until_stdin_closes => break Ok(()),
-            _ = hangup.recv() => report_reload(reload(&server, path, &running)),
+            _ = hangup.recv() => report_reload(reload(&server, path, &running_config)),
         }
     };
     systemd::notify_stopping();
@@ -139,12 +139,17 @@ async fn run_until_stopped(
 }
 
 /// Reloads keys and certificates. Returns the names of changed settings, which need a restart.
-fn reload(server: &Server, path: &Path, running: &toml::Table) -> anyhow::Result<Vec<String>> {
+fn reload(server: &Server, path: &Path, running_config: &toml::Table) -> anyhow::Result<Vec<String>> {
     NodeConfig::load(path)?;
-    let new = read_raw_config(path)?;
+    let new_config = read_raw_config(path)?;
     server.reload()?;
-    let removed = running.keys().filter(|name| !new.contains_key(*name));
-    Ok(new.keys().filter(|name| running.get(*name) != new.get(*name)).chain(removed).cloned().collect())
+    let removed = running_config.keys().filter(|name| !new_config.contains_key(*name));
+    Ok(new_config
+        .keys()
+        .filter(|name| running_config.get(*name) != new_config.get(*name))
+        .chain(removed)
+        .cloned()
+        .collect())
 }
 
 fn report_reload(outcome: anyhow::Result<Vec<String>>) {

@@ -243,7 +243,7 @@ impl Settings {
         self.render_toml(token_file)
     }
 
-    /// Like `to_file`, with another token.
+    /// Like [`Self::to_toml`], with another token file.
     pub fn to_toml_with_token_file(&self, token_file: PathBuf) -> Result<String, CommandError> {
         self.render_toml(Some(token_file))
     }
@@ -314,8 +314,8 @@ impl Settings {
     }
 }
 
-fn incomplete_key_pair_error(given: &str, other: &str) -> CommandError {
-    CommandError::usage(format!("only the client {given} is set"), format!("also set {other}"))
+fn incomplete_key_pair_error(present: &str, missing_flag: &str) -> CommandError {
+    CommandError::usage(format!("only the client {present} is set"), format!("also set {missing_flag}"))
 }
 
 /// Prefers the flag, then the variable, then the configuration file.

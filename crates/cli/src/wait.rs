@@ -27,17 +27,17 @@ pub enum PollStatus<T> {
     Pending(String),
 }
 
-/// Polls until done, retrying transient errors; exits 124 after `limit`. `resume` is the command that continues watching.
+/// Polls until done, retrying transient errors; exits 124 after `timeout`. `resume` is the command that resumes watching.
 pub async fn poll_until<T>(
     output: &Output,
-    limit: Span,
+    timeout: Span,
     resume: &str,
     mut poll: impl AsyncFnMut() -> Result<PollStatus<T>, CommandError>,
 ) -> Result<T, CommandError> {
     app::set_resume_hint(Some(format!("the operation continues; watch it with `{resume}`")));
-    let deadline = Instant::now() + Duration::from_millis(limit.0);
+    let deadline = Instant::now() + Duration::from_millis(timeout.0);
     let mut reporter = ProgressReporter::new(output);
-    let mut pause = MIN_POLL_INTERVAL;
+    let mut interval = MIN_POLL_INTERVAL;
     loop {
         let status = match poll().await {
             Ok(PollStatus::Done(value)) => {
@@ -50,16 +50,16 @@ pub async fn poll_until<T>(
             Err(failure) => return Err(failure),
         };
         reporter.update(&status);
-        if Instant::now() + pause > deadline {
+        if Instant::now() + interval > deadline {
             reporter.finish();
             return Err(CommandError::Local {
                 exit: ExitKind::TimedOut,
-                message: format!("still running after {limit}: {status}"),
+                message: format!("still running after {timeout}: {status}"),
                 next: resume.to_owned(),
             });
         }
-        sleep(pause).await;
-        pause = (pause * 2).min(MAX_POLL_INTERVAL);
+        sleep(interval).await;
+        interval = (interval * 2).min(MAX_POLL_INTERVAL);
     }
 }
 

@@ -1,10 +1,10 @@
-//! What the command line prints, against golden files. `TRYCMD=overwrite cargo test -p revolve --test golden` renews them.
+//! Compares the CLI's output with golden files. `TRYCMD=overwrite cargo test -p revolve --test golden` updates them.
 
 use std::{fs, os::unix::fs::PermissionsExt, path::Path};
 
 #[test]
-fn the_command_line_prints_what_the_golden_files_say() {
-    // Git keeps no such modes, so they are set here.
+fn cli_output_matches_the_golden_files() {
+    // Git does not store these file modes, so they are set here.
     let inputs = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/cmd/inputs");
     fs::set_permissions(inputs.join("open-secret"), fs::Permissions::from_mode(0o644)).unwrap();
     fs::set_permissions(inputs.join("closed-secret"), fs::Permissions::from_mode(0o600)).unwrap();
@@ -21,7 +21,7 @@ fn the_command_line_prints_what_the_golden_files_say() {
         .env("HOME", "/nonexistent")
         .env("XDG_CONFIG_HOME", "/nonexistent")
         .env("REVOLVE_TIMEOUT", "5s")
-        // A port that nothing may listen on.
+        // A port on which nothing listens.
         .env("REVOLVE_ADDR", "http://127.0.0.1:1")
         .case("tests/cmd/*.trycmd");
 }

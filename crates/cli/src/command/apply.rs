@@ -55,12 +55,12 @@ pub async fn run(app: &App, args: ApplyArgs) -> CommandResult {
     let declared = source::read_all(&args.files)?;
     let changes = send_resources(app, &declared, false).await?;
     app.output.print_list(&changes)?;
-    let remarks: Vec<String> = changes.iter().flat_map(prefixed_notes).collect();
-    remarks.iter().take(MAX_NOTES).for_each(|remark| app.output.print_note(remark));
-    if remarks.len() > MAX_NOTES {
+    let notes: Vec<String> = changes.iter().flat_map(prefixed_notes).collect();
+    notes.iter().take(MAX_NOTES).for_each(|note| app.output.print_note(note));
+    if notes.len() > MAX_NOTES {
         app.output.print_note(&format!(
             "and {} more remarks, which `revolve plan` and `-o json` show",
-            remarks.len() - MAX_NOTES
+            notes.len() - MAX_NOTES
         ));
     }
     let undeclared = args.prune.find_undeclared(&app.client()?, &declared).await?;
@@ -126,10 +126,15 @@ async fn send_resources(
 /// Drops the "no schedule" warning of credentials whose schedule came in a later batch.
 fn drop_resolved_warnings(changes: &mut [Change], declared: &[LocatedResource]) {
     let schedules = declared.iter().filter_map(|located| {
-        if let Some(api::v1::resource::Kind::Schedule(it)) = &located.resource.kind { Some(it) } else { None }
+        if let Some(api::v1::resource::Kind::Schedule(schedule)) = &located.resource.kind {
+            Some(schedule)
+        } else {
+            None
+        }
     });
-    let scheduled: std::collections::BTreeSet<&String> = schedules.map(|it| &it.credential).collect();
-    for change in changes.iter_mut().filter(|it| scheduled.contains(&it.name)) {
+    let scheduled: std::collections::BTreeSet<&String> =
+        schedules.map(|schedule| &schedule.credential).collect();
+    for change in changes.iter_mut().filter(|change| scheduled.contains(&change.name)) {
         change.notes.retain(|note| note != model::resource::credential::NO_SCHEDULE_WARNING);
     }
 }
@@ -194,9 +199,9 @@ fn with_yaml_field_names(message: &str) -> String {
     let fields = document::fields();
     // Every second part is between backticks. It may also be a resource name, which must not change.
     let parts = message.split('`').enumerate().map(|(index, part)| {
-        let written: Vec<String> = part.split('.').map(to_camel_case).collect();
-        let is_field = index % 2 == 1 && written.last().is_some_and(|last| fields.contains(last));
-        if is_field { written.join(".") } else { part.to_owned() }
+        let segments: Vec<String> = part.split('.').map(to_camel_case).collect();
+        let is_field = index % 2 == 1 && segments.last().is_some_and(|last| fields.contains(last));
+        if is_field { segments.join(".") } else { part.to_owned() }
     });
     parts.collect::<Vec<_>>().join("`")
 }
@@ -215,20 +220,20 @@ mod tests {
     use super::*;
 
     fn declared(count: usize) -> Vec<LocatedResource> {
-        let one = |at: usize| LocatedResource {
+        let resource = |line: usize| LocatedResource {
             resource: api::v1::Resource::default(),
-            location: format!("f.yaml:{at}"),
+            location: format!("f.yaml:{line}"),
         };
-        (0..count).map(one).collect()
+        (0..count).map(resource).collect()
     }
 
     #[test]
     fn apply_is_batched_and_a_dry_run_is_one_request() {
-        let many = declared(3 * MAX_BATCH_RESOURCES + 1);
+        let resources = declared(3 * MAX_BATCH_RESOURCES + 1);
         let sizes: Vec<usize> =
-            split_into_batches(&many, false).unwrap().iter().map(|part| part.len()).collect();
+            split_into_batches(&resources, false).unwrap().iter().map(|batch| batch.len()).collect();
         assert_eq!(sizes, [MAX_BATCH_RESOURCES, MAX_BATCH_RESOURCES, MAX_BATCH_RESOURCES, 1]);
-        assert_eq!(split_into_batches(&many, true).unwrap().len(), 1);
+        assert_eq!(split_into_batches(&resources, true).unwrap().len(), 1);
         assert!(split_into_batches(&declared(caps::MAX_RESOURCES + 1), true).is_err());
     }
 

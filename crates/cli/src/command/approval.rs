@@ -42,16 +42,19 @@ pub async fn run(app: &App, verb: ApprovalCommand) -> CommandResult {
     let now = app.output.now();
     match verb {
         ApprovalCommand::List => {
-            let all = list_open_approvals(app).await?;
-            let rendered: Vec<String> = all.iter().map(|it| render_approval(it, now)).collect();
-            app.output.print_text_or_names(&all, |approval| &approval.id, &rendered.join("\n"))?;
-            if all.is_empty() {
+            let approvals = list_open_approvals(app).await?;
+            let rendered: Vec<String> =
+                approvals.iter().map(|approval| render_approval(approval, now)).collect();
+            app.output.print_text_or_names(&approvals, |approval| &approval.id, &rendered.join("\n"))?;
+            if approvals.is_empty() {
                 app.output.print_note("no call waits for approval");
             }
         }
         ApprovalCommand::Approve { id, yes } => {
             let id = id.to_string();
-            let Some(approval) = list_open_approvals(app).await?.into_iter().find(|it| it.id == id) else {
+            let Some(approval) =
+                list_open_approvals(app).await?.into_iter().find(|approval| approval.id == id)
+            else {
                 let problem = format!("{id} is unknown, used or expired");
                 return Err(CommandError::failed(problem, "see `revolve approval list`"));
             };
@@ -70,13 +73,13 @@ pub async fn run(app: &App, verb: ApprovalCommand) -> CommandResult {
 
 async fn list_open_approvals(app: &App) -> Result<Vec<Approval>, CommandError> {
     let client = app.client()?;
-    let (mut all, mut page_token) = (Vec::new(), String::new());
+    let (mut approvals, mut page_token) = (Vec::new(), String::new());
     loop {
         let page = client.list_approvals(ListApprovalsRequest { limit: 0, page_token }).await?;
-        all.extend(page.approvals.iter().map(Approval::from));
+        approvals.extend(page.approvals.iter().map(Approval::from));
         page_token = page.next_page_token;
         if page_token.is_empty() {
-            return Ok(all);
+            return Ok(approvals);
         }
     }
 }
@@ -85,11 +88,11 @@ async fn list_open_approvals(app: &App) -> Result<Vec<Approval>, CommandError> {
 fn render_approval(approval: &Approval, now: Time) -> String {
     let Approval { id, state, identity, task, gate, listener, target, what, call, .. } = approval;
     let prefixed = |prefix: &str, text: &Option<String>| {
-        text.as_ref().map(|it| format!("{prefix}{it}")).unwrap_or_default()
+        text.as_ref().map(|text| format!("{prefix}{text}")).unwrap_or_default()
     };
-    let (by, reason) = (prefixed(" by ", &approval.decided_by), prefixed(": ", &approval.reason));
+    let (decided_by, reason) = (prefixed(" by ", &approval.decided_by), prefixed(": ", &approval.reason));
     let summary = [
-        format!("{id} is {state}{by}{reason}"),
+        format!("{id} is {state}{decided_by}{reason}"),
         format!("  caller   {identity}, task {task}{}", prefixed(", for ", &approval.on_behalf_of)),
         format!("  at       listener {listener} of {gate}, target {target}"),
         format!("  expires  {}", time_format::format_with_relative(approval.expires.0, now)),

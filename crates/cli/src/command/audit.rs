@@ -51,13 +51,13 @@ pub async fn run(app: &App, verb: AuditCommand) -> CommandResult {
         AuditCommand::List { after, limit } => {
             let request = WatchAuditRequest { after_sequence: after, last: 0, follow: false };
             let mut records = client.watch_audit(request).await?;
-            let mut found = Vec::new();
-            while found.len() < limit
+            let mut listed_records = Vec::new();
+            while listed_records.len() < limit
                 && let Some(response) = records.message().await.map_err(stream_error)?
             {
-                found.extend(response.record.as_ref().map(AuditRecord::from));
+                listed_records.extend(response.record.as_ref().map(AuditRecord::from));
             }
-            app.output.print_list(&found)?;
+            app.output.print_list(&listed_records)?;
         }
         AuditCommand::Verify => {
             let response = client.verify_audit(VerifyAuditRequest {}).await?;

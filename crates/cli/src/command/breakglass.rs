@@ -124,8 +124,8 @@ pub(super) async fn wait_for_login(
 ) -> Result<(), CommandError> {
     let resume = format!("revolve breakglass {verb} {id}");
     wait::poll_until(&app.output, LOGIN_CREATION_TIMEOUT, &resume, async || {
-        let found = client.get_grant(GetGrantRequest { id: id.to_owned() }).await?.grant;
-        Ok(match found {
+        let grant = client.get_grant(GetGrantRequest { id: id.to_owned() }).await?.grant;
+        Ok(match grant {
             Some(grant) if matches!(grant.stage.as_str(), "prepare" | "install" | "uncertain") => {
                 PollStatus::Pending(format!("{id}: its login is being made"))
             }
@@ -157,16 +157,16 @@ pub async fn run(app: &App, verb: BreakglassCommand) -> CommandResult {
             app.output.print_note(&format!("grant `{id}` is ending; see `revolve breakglass get {id}`"));
         }
         BreakglassCommand::List { open, limit } => {
-            let found = app
+            let page = app
                 .client()?
                 .grants(api::v1::ListGrantsRequest { open_only: open, limit, ..Default::default() })
                 .await?;
-            app.output.print_list(&found.grants.iter().map(Grant::from).collect::<Vec<_>>())?;
-            note_if_truncated(app, &found.next_page_token);
+            app.output.print_list(&page.grants.iter().map(Grant::from).collect::<Vec<_>>())?;
+            note_if_truncated(app, &page.next_page_token);
         }
         BreakglassCommand::Get { id } => {
-            let found = app.client()?.get_grant(GetGrantRequest { id }).await?.grant;
-            app.output.print_item(&Grant::from(&found.ok_or_else(unexpected_response)?))?;
+            let grant = app.client()?.get_grant(GetGrantRequest { id }).await?.grant;
+            app.output.print_item(&Grant::from(&grant.ok_or_else(unexpected_response)?))?;
         }
         BreakglassCommand::Reveal { id } => {
             let client = app.client()?;

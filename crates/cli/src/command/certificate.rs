@@ -94,9 +94,9 @@ pub async fn run(app: &App, verb: CertificateCommand) -> CommandResult {
         }
         CertificateCommand::Renew { before } => renew_certificate(app, before).await,
         CertificateCommand::List => {
-            let found =
+            let certificates =
                 app.client()?.certificates(api::v1::ListCertificatesRequest::default()).await?.certificates;
-            app.output.print_list(&found.iter().map(Certificate::from).collect::<Vec<_>>())?;
+            app.output.print_list(&certificates.iter().map(Certificate::from).collect::<Vec<_>>())?;
             Ok(ExitKind::Done)
         }
         CertificateCommand::Revoke { party, reason_code, reason, yes } => {
@@ -137,15 +137,19 @@ async fn renew_certificate(app: &App, before: Option<document::Span>) -> Command
             "set --client-cert and --client-key",
         ));
     };
-    let facts = parse_certificate_info(&current.certificate)?;
+    let info = parse_certificate_info(&current.certificate)?;
     let remaining =
-        Time(u64::try_from(facts.not_after.as_millis()).unwrap_or(u64::MAX)).since(app.output.now());
+        Time(u64::try_from(info.not_after.as_millis()).unwrap_or(u64::MAX)).since(app.output.now());
     if before.is_some_and(|before| remaining.0 > before.0) {
         app.output.print_note(&format!("`{}` is good for {remaining}, and stays", path.display()));
         return Ok(ExitKind::Done);
     }
-    let until = Time(renew_into(app, &current, path).await?);
-    app.output.print_note(&format!("`{}` is good until {}", path.display(), time_format::format_utc(until)));
+    let expires_at = Time(renew_into(app, &current, path).await?);
+    app.output.print_note(&format!(
+        "`{}` is good until {}",
+        path.display(),
+        time_format::format_utc(expires_at)
+    ));
     Ok(ExitKind::Done)
 }
 
@@ -162,9 +166,9 @@ pub async fn issue_into_dir(
     let (certificate, key) = (path_for("pem"), path_for("key"));
     // Create the files first, so that no certificate is issued that cannot be saved.
     let mut files = create_both(&certificate, &key)?;
-    match request_certificate(client, name, ttl).await.and_then(|(response, pem)| {
+    match request_certificate(client, name, ttl).await.and_then(|(response, key_pem)| {
         files[0].write_all(response.certificate_pem.as_bytes())?;
-        files[1].write_all(pem.as_bytes())?;
+        files[1].write_all(key_pem.as_bytes())?;
         Ok(response)
     }) {
         Ok(response) => {

@@ -152,7 +152,7 @@ async fn check(app: &App, kind: Kind, name: String, view: CheckView) -> CommandR
                 places.len()
             )
         }
-        (false, _) => issues.iter().map(|it| it.render_text(&app.output)).collect(),
+        (false, _) => issues.iter().map(|issue| issue.render_text(&app.output)).collect(),
     };
     if !places.is_empty() {
         text.push('\n');

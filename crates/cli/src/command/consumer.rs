@@ -102,7 +102,7 @@ pub async fn run(app: &App, verb: ConsumerCommand) -> CommandResult {
             let changes = client.apply_resources(request).await?.changes;
             let changes: Vec<Change> = changes.iter().map(Change::from).collect();
             app.output.print_list(&changes)?;
-            changes.iter().flat_map(prefixed_notes).for_each(|remark| app.output.print_note(&remark));
+            changes.iter().flat_map(prefixed_notes).for_each(|note| app.output.print_note(&note));
         }
         ConsumerCommand::Waive { name, revision, ttl, reason } => {
             let ttl = ttl.unwrap_or(if revision.is_some() { Span(0) } else { DEFAULT_WAIVER_TTL });
@@ -113,12 +113,12 @@ pub async fn run(app: &App, verb: ConsumerCommand) -> CommandResult {
                 lasts_ms: ttl.0,
             };
             app.client()?.waive(request).await?;
-            let from = revision.map_or_else(
+            let scope = revision.map_or_else(
                 || "all that is outstanding".to_owned(),
                 |revision| format!("revision {revision}"),
             );
-            let until = if ttl.0 == 0 { String::new() } else { format!(" for {ttl}") };
-            app.output.print_note(&format!("consumer `{name}` is excused from {from}{until}"));
+            let duration = if ttl.0 == 0 { String::new() } else { format!(" for {ttl}") };
+            app.output.print_note(&format!("consumer `{name}` is excused from {scope}{duration}"));
         }
         ConsumerCommand::Replay { name, after } => {
             let request = ReplayConsumerRequest { name: name.clone(), after_revision: after };
@@ -134,7 +134,7 @@ pub async fn run(app: &App, verb: ConsumerCommand) -> CommandResult {
 async fn fetch_existing_consumer(client: &Client, name: &str) -> Result<v1::Resource, Error> {
     let request = GetResourceRequest { kind: ResourceKind::Consumer.into(), name: name.to_owned() };
     match client.resource(request).await {
-        Ok(found) => Ok(found.resource.unwrap_or_default()),
+        Ok(response) => Ok(response.resource.unwrap_or_default()),
         Err(Error::Refused(refused)) if refused.code == Code::UnknownConsumer.as_str() => {
             Ok(v1::Resource::default())
         }
@@ -145,11 +145,11 @@ async fn fetch_existing_consumer(client: &Client, name: &str) -> Result<v1::Reso
 impl RegisterConsumerArgs {
     /// Applies the flags to a consumer and keeps its other fields.
     fn apply_to(&self, existing: v1::Resource) -> v1::Resource {
-        let before = match existing.kind {
+        let previous = match existing.kind {
             Some(Consumer(consumer)) => consumer,
             _ => v1::Consumer::default(),
         };
-        let previous_signer = before.webhook.as_ref().map(|webhook| webhook.sign_with.clone());
+        let previous_signer = previous.webhook.as_ref().map(|webhook| webhook.sign_with.clone());
         let sign_with = self.sign_with.clone().or(previous_signer).unwrap_or_default();
         let consumer = v1::Consumer {
             name: self.name.clone(),
@@ -163,11 +163,11 @@ impl RegisterConsumerArgs {
             required: !self.optional,
             // One is the default.
             instances: if self.instances > 1 { self.instances } else { 0 },
-            webhook: self.webhook.clone().map(|url| v1::Webhook { url, sign_with }).or(before.webhook),
-            silence: before.silence,
-            environment: self.environment.clone().unwrap_or(before.environment),
-            listen_only: self.listen_only || before.listen_only,
-            gate: before.gate,
+            webhook: self.webhook.clone().map(|url| v1::Webhook { url, sign_with }).or(previous.webhook),
+            silence: previous.silence,
+            environment: self.environment.clone().unwrap_or(previous.environment),
+            listen_only: self.listen_only || previous.listen_only,
+            gate: previous.gate,
             ..v1::Consumer::default()
         };
         v1::Resource { kind: Some(Consumer(consumer)), labels: existing.labels, ..Default::default() }
@@ -192,7 +192,7 @@ mod tests {
         let labels = [("team".to_owned(), "shop".to_owned())].into();
         let declared = v1::Resource { kind: Some(Consumer(before)), labels, ..Default::default() };
         let merged = register.apply_to(declared.clone());
-        let Some(Consumer(consumer)) = merged.kind else { panic!("it is a consumer") };
+        let Some(Consumer(consumer)) = merged.kind else { panic!("expected a consumer") };
         assert_eq!((consumer.webhook, consumer.owner.as_str()), (webhook, "team"));
         assert_eq!(merged.labels, declared.labels);
     }

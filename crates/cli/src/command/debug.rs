@@ -46,8 +46,10 @@ pub struct BundleArgs {
 #[derive(Debug, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
 struct BundleManifest {
-    made_by: String,
-    made_at: String,
+    #[serde(rename = "madeBy")]
+    created_by: String,
+    #[serde(rename = "madeAt")]
+    created_at: String,
     files: Vec<BundleEntry>,
     missing: Vec<MissingFile>,
 }
@@ -62,7 +64,8 @@ struct BundleEntry {
 #[derive(Debug, Serialize)]
 struct MissingFile {
     address: String,
-    why: String,
+    #[serde(rename = "why")]
+    reason: String,
 }
 
 pub async fn run(app: &App, verb: DebugCommand) -> CommandResult {
@@ -81,17 +84,19 @@ pub async fn run(app: &App, verb: DebugCommand) -> CommandResult {
     let text =
         format!("{file}: {} files, manifest.json lists them with their SHA-256\n", manifest.files.len());
     app.output.print_text(&manifest, &text)?;
-    for MissingFile { address, why } in &manifest.missing {
-        app.output.print_note(&format!("missing from the bundle: `{address}`: {why}"));
+    for MissingFile { address, reason } in &manifest.missing {
+        app.output.print_note(&format!("missing from the bundle: `{address}`: {reason}"));
     }
     Ok(if manifest.missing.is_empty() { ExitKind::Done } else { ExitKind::Attention })
 }
 
 async fn fill_bundle(app: &App, reason: &str, archive: &mut BundleArchive) -> Result<(), CommandError> {
-    let queried = nodes::query_all_nodes(app).await?;
-    for node in &queried {
+    let queries = nodes::query_all_nodes(app).await?;
+    for node in &queries {
         let collected = match &node.response {
-            Ok(it) => collect_node_files(&it.client, reason).await.map(|files| (it.cluster.node, files)),
+            Ok(response) => {
+                collect_node_files(&response.client, reason).await.map(|files| (response.cluster.node, files))
+            }
             Err(error) => Err(Error::Failed { message: error.to_string() }),
         };
         match collected {
@@ -104,7 +109,7 @@ async fn fill_bundle(app: &App, reason: &str, archive: &mut BundleArchive) -> Re
             Err(error) => archive.record_missing(&node.address, error.to_string()),
         }
     }
-    let nodes = queried.into_iter().map(ObservedNode::from);
+    let nodes = queries.into_iter().map(ObservedNode::from);
     // Diagnose only the nodes, because the cluster status contains user-chosen names.
     let report = run_checks(&ClusterObservation { nodes: nodes.collect(), ..ClusterObservation::default() });
     let preamble = "Nodes, disks, clocks and versions alone: `revolve doctor` also tells of credentials, consumers and grants.\n\n";
@@ -156,20 +161,20 @@ impl BundleArchive {
     /// Adds a file and redacts it again, in case a node missed a secret.
     fn add_file(&mut self, path: &str, content: Vec<u8>) -> Result<(), CommandError> {
         let text = String::from_utf8_lossy(&content);
-        let clean: Vec<String> = text.lines().map(server::logs::redact_secrets).collect();
-        let content = (clean.join("\n") + "\n").into_bytes();
+        let redacted: Vec<String> = text.lines().map(server::logs::redact_secrets).collect();
+        let content = (redacted.join("\n") + "\n").into_bytes();
         let sha256 = hex::encode(Sha256::digest(&content));
         self.manifest.files.push(BundleEntry { path: path.to_owned(), bytes: content.len(), sha256 });
         Ok(self.append_entry(path, &content)?)
     }
 
-    fn record_missing(&mut self, address: &str, why: String) {
-        self.manifest.missing.push(MissingFile { address: address.to_owned(), why });
+    fn record_missing(&mut self, address: &str, reason: String) {
+        self.manifest.missing.push(MissingFile { address: address.to_owned(), reason });
     }
 
     fn finish(mut self, app: &App) -> io::Result<BundleManifest> {
-        self.manifest.made_by = format!("revolve {}", crate::VERSION);
-        self.manifest.made_at = app.output.now().to_string();
+        self.manifest.created_by = format!("revolve {}", crate::VERSION);
+        self.manifest.created_at = app.output.now().to_string();
         let text = serde_json::to_string_pretty(&self.manifest)? + "\n";
         self.append_entry("manifest.json", text.as_bytes())?;
         let mut file = self.tar.into_inner()?.finish()?;

@@ -27,9 +27,11 @@ pub struct DoctorArgs {
 
 #[derive(Debug, Serialize)]
 struct DataCheckRow {
-    part: &'static str,
+    #[serde(rename = "part")]
+    component: &'static str,
     ok: bool,
-    found: String,
+    #[serde(rename = "found")]
+    summary: String,
 }
 
 pub async fn run(app: &App, args: DoctorArgs) -> CommandResult {
@@ -41,8 +43,8 @@ pub async fn run(app: &App, args: DoctorArgs) -> CommandResult {
 
 async fn diagnose_data_dir(app: &App, data: PathBuf) -> CommandResult {
     let path = data.display().to_string();
-    let examined = tokio::task::spawn_blocking(move || server::offline::inspect_data_dir(&data)).await;
-    let parts = match examined.map_err(anyhow::Error::from)? {
+    let inspection = tokio::task::spawn_blocking(move || server::offline::inspect_data_dir(&data)).await;
+    let parts = match inspection.map_err(anyhow::Error::from)? {
         Ok(parts) => parts,
         Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
             let next = "run `revolve doctor` without --data, or stop the node first";
@@ -53,13 +55,13 @@ async fn diagnose_data_dir(app: &App, data: PathBuf) -> CommandResult {
             return Err(CommandError::usage(format!("failed to inspect `{path}`: {error}"), next));
         }
     };
-    let to_row = |ComponentReport { name, summary: found }: ComponentReport| {
-        let ok = found.is_ok();
-        DataCheckRow { part: name, ok, found: found.unwrap_or_else(|problem| problem.to_string()) }
+    let to_row = |ComponentReport { name, summary }: ComponentReport| {
+        let ok = summary.is_ok();
+        DataCheckRow { component: name, ok, summary: summary.unwrap_or_else(|problem| problem.to_string()) }
     };
     let parts: Vec<DataCheckRow> = parts.into_iter().map(to_row).collect();
     let line = |part: &DataCheckRow| {
-        format!("{:<10}  {:<3}  {}\n", part.part, if part.ok { "ok" } else { "BAD" }, part.found)
+        format!("{:<10}  {:<3}  {}\n", part.component, if part.ok { "ok" } else { "BAD" }, part.summary)
     };
     let mut text: String = parts.iter().map(line).collect();
     let is_healthy = parts.iter().all(|part| part.ok);
@@ -71,9 +73,9 @@ async fn diagnose_data_dir(app: &App, data: PathBuf) -> CommandResult {
 }
 
 async fn diagnose_cluster(app: &App) -> CommandResult {
-    let queried = nodes::query_all_nodes(app).await?;
+    let queries = nodes::query_all_nodes(app).await?;
     let (mut status, mut keys) = (None, None);
-    for node in queried.iter().filter_map(|node| node.response.as_ref().ok()) {
+    for node in queries.iter().filter_map(|node| node.response.as_ref().ok()) {
         let response =
             tokio::time::timeout(STATUS_TIMEOUT, node.client.get_status(GetStatusRequest {})).await;
         if let Ok(Ok(response)) = response {
@@ -91,15 +93,12 @@ async fn diagnose_cluster(app: &App) -> CommandResult {
         .client_certificate()?
         .map(|pair| parse_certificate_info(&pair.certificate))
         .transpose()?;
-    let own_certificate_left =
-        certificate.map(|it| Time(it.not_after.as_secs().saturating_mul(1_000)).since(app.output.now()));
-    let nodes = queried.into_iter().map(ObservedNode::from);
-    let report = run_checks(&ClusterObservation {
-        nodes: nodes.collect(),
-        status,
-        keys,
-        own_certificate_remaining: own_certificate_left,
+    let own_certificate_remaining = certificate.map(|certificate| {
+        Time(certificate.not_after.as_secs().saturating_mul(1_000)).since(app.output.now())
     });
+    let nodes = queries.into_iter().map(ObservedNode::from);
+    let report =
+        run_checks(&ClusterObservation { nodes: nodes.collect(), status, keys, own_certificate_remaining });
     app.output.print_view(&report)?;
     Ok(match report.answered {
         0 => ExitKind::Unreachable,

@@ -75,7 +75,7 @@ pub struct ShareSourceArgs {
 #[derive(Debug, Args)]
 pub struct OpenEnvelopeArgs {
     #[command(flatten)]
-    gathering: ShareSourceArgs,
+    share_sources: ShareSourceArgs,
     /// Override a target parameter, such as host or ca_file; an empty value removes it
     #[arg(long = "param", value_name = "NAME=VALUE", value_parser = parse_key_value)]
     params: Vec<(String, String)>,
@@ -121,9 +121,9 @@ pub fn run_share(args: &ShareArgs) -> Result<(), CommandError> {
 }
 
 pub async fn run_open(app: &App, args: OpenEnvelopeArgs) -> Result<(), CommandError> {
-    let (printing, shares) = args.gathering.collect_shares(SharePurpose::Opening)?;
+    let (parsed, shares) = args.share_sources.collect_shares(SharePurpose::Opening)?;
     let (header, password) =
-        (&printing.header, printing.recover_password(&shares).map_err(invalid_shares_error)?);
+        (&parsed.header, parsed.recover_password(&shares).map_err(invalid_shares_error)?);
     let mut access = Vec::new();
     for (name, file) in args.access {
         access.push((name, parse_file(Path::new(&file), |text| Ok(SecretString::from(text)))?));
@@ -158,8 +158,8 @@ pub async fn run_open(app: &App, args: OpenEnvelopeArgs) -> Result<(), CommandEr
 }
 
 pub async fn run_drill(app: &App, args: &ShareSourceArgs) -> Result<(), CommandError> {
-    let (printing, shares) = args.collect_shares(SharePurpose::Drill)?;
-    let (id, proof) = (printing.header.id, printing.drill_proof(&shares).map_err(invalid_shares_error)?);
+    let (parsed, shares) = args.collect_shares(SharePurpose::Drill)?;
+    let (id, proof) = (parsed.header.id, parsed.drill_proof(&shares).map_err(invalid_shares_error)?);
     app.client()?.drill_envelope(v1::DrillEnvelopeRequest { id: id.to_string(), proof }).await?;
     app.output.print_note(&format!(
         "envelope `{id}` has passed: the shares fit, the login works, and it stays sealed"
@@ -172,22 +172,22 @@ impl ShareSourceArgs {
         &self,
         purpose: SharePurpose,
     ) -> Result<(ParsedEnvelope, Vec<envelope::Share>), CommandError> {
-        let printing = parse_file(&self.file, ParsedEnvelope::read)?;
+        let parsed = parse_file(&self.file, ParsedEnvelope::read)?;
         let remote = self.shares.iter().map(|file| parse_file(file, envelope::Share::read));
-        let local = self.holders.iter().map(|holder| decrypt_share(&printing, holder, purpose));
+        let local = self.holders.iter().map(|holder| decrypt_share(&parsed, holder, purpose));
         let shares = remote.chain(local).collect::<Result<_, _>>()?;
-        Ok((printing, shares))
+        Ok((parsed, shares))
     }
 }
 
 fn decrypt_share(
-    printing: &ParsedEnvelope,
+    parsed: &ParsedEnvelope,
     holder: &str,
     purpose: SharePurpose,
 ) -> Result<envelope::Share, CommandError> {
     let (name, key) =
         holder.split_once('=').map_or((holder, None), |(name, key)| (name, Some(Path::new(key))));
-    printing.decrypt_share(name, key, purpose).map_err(|error| CommandError::failed(error.to_string(), ""))
+    parsed.decrypt_share(name, key, purpose).map_err(|error| CommandError::failed(error.to_string(), ""))
 }
 
 fn invalid_shares_error(error: EnvelopeError) -> CommandError {
@@ -198,19 +198,19 @@ fn invalid_shares_error(error: EnvelopeError) -> CommandError {
 }
 
 fn parse_file<T>(file: &Path, parse: impl Fn(&str) -> Result<T, EnvelopeError>) -> Result<T, CommandError> {
-    let unusable = |reason: String| CommandError::failed(format!("`{}`: {reason}", file.display()), "");
+    let file_error = |reason: String| CommandError::failed(format!("`{}`: {reason}", file.display()), "");
     let mut bytes = Zeroizing::new(Vec::new());
     let read = File::open(file).and_then(|file| file.take(MAX_FILE_BYTES).read_to_end(&mut bytes));
-    read.map_err(|error| unusable(error.to_string()))?;
+    read.map_err(|error| file_error(error.to_string()))?;
     let text = match bytes.strip_prefix(b"\xff\xfe") {
         // Windows PowerShell redirects output into UTF-16.
-        Some(wide) => {
-            let units = wide.as_chunks().0.iter().map(|unit| u16::from_le_bytes(*unit));
-            char::decode_utf16(units).map(|it| it.unwrap_or(char::REPLACEMENT_CHARACTER)).collect()
+        Some(utf16) => {
+            let units = utf16.as_chunks().0.iter().map(|unit| u16::from_le_bytes(*unit));
+            char::decode_utf16(units).map(|decoded| decoded.unwrap_or(char::REPLACEMENT_CHARACTER)).collect()
         }
         None => String::from_utf8_lossy(&bytes).into_owned(),
     };
-    parse(&Zeroizing::new(text)).map_err(|error| unusable(error.to_string()))
+    parse(&Zeroizing::new(text)).map_err(|error| file_error(error.to_string()))
 }
 
 fn parse_key_value(text: &str) -> Result<(String, String), &'static str> {

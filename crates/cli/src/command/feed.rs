@@ -147,7 +147,7 @@ struct EventFile {
 impl EventFile {
     /// Opens or creates the file for appending.
     fn open(path: &Path) -> Result<Self, CommandError> {
-        let unusable = || format!("failed to open `{}`", path.display());
+        let open_error = || format!("failed to open `{}`", path.display());
         let mut revision = 0;
         if path.exists() {
             let not_a_feed_file =
@@ -155,11 +155,12 @@ impl EventFile {
             revision = consumer_file::read(path).with_context(not_a_feed_file)?.revision();
             // An event truncated by a crash is received again.
             LineFile::read(path)
-                .with_context(unusable)?
+                .with_context(open_error)?
                 .truncate_torn_line("{\"type\":")
                 .with_context(not_a_feed_file)?;
         }
-        let file = File::options().append(true).create(true).mode(0o600).open(path).with_context(unusable)?;
+        let file =
+            File::options().append(true).create(true).mode(0o600).open(path).with_context(open_error)?;
         Ok(Self { file, revision })
     }
 

@@ -36,9 +36,9 @@ pub async fn run(app: &App, verb: FindingCommand) -> CommandResult {
     match verb {
         FindingCommand::List { kind } => {
             let request = ListFindingsRequest { kind: kind.unwrap_or_default() };
-            let found = app.client()?.list_findings(request).await?.findings;
-            app.output.print_list(&found.iter().map(Finding::from).collect::<Vec<_>>())?;
-            if found.iter().any(|it| Severity::named(&it.severity) != Severity::Notice) {
+            let findings = app.client()?.list_findings(request).await?.findings;
+            app.output.print_list(&findings.iter().map(Finding::from).collect::<Vec<_>>())?;
+            if findings.iter().any(|finding| Severity::named(&finding.severity) != Severity::Notice) {
                 return Ok(ExitKind::Attention);
             }
             app.output.print_note("nothing needs a person");

@@ -61,10 +61,10 @@ pub async fn run(app: &App, args: HealthArgs) -> CommandResult {
 /// Returns the options for connecting to the local node, in fallback order. Unless the settings name a CA, trusts the
 /// root key's CA or the node's own certificate file.
 fn local_node_options(app: &App, path: &Path) -> Result<Vec<Options>, CommandError> {
-    let unusable = |problem: String| {
+    let config_error = |problem: String| {
         CommandError::usage(problem, "pass the configuration file that the node was started with")
     };
-    let config = NodeConfig::load(path).map_err(|error| unusable(error.to_string()))?;
+    let config = NodeConfig::load(path).map_err(|error| config_error(error.to_string()))?;
     let mut address = config.listen.client;
     if address.ip().is_unspecified() {
         let loopback: IpAddr =
@@ -79,7 +79,7 @@ fn local_node_options(app: &App, path: &Path) -> Result<Vec<Options>, CommandErr
     let configured_ca = app.settings.read_ca()?;
     let node_certificate = config.tls.as_ref().map(|tls| {
         let read = fs::read_to_string(&tls.cert_file);
-        read.map_err(|error| unusable(format!("`{}`: {error}", tls.cert_file.display())))
+        read.map_err(|error| config_error(format!("`{}`: {error}", tls.cert_file.display())))
     });
     let (ca, name) = match node_certificate.transpose()? {
         Some(pem) => (Some(configured_ca.unwrap_or(pem)), advertised_host(&config)),

@@ -67,9 +67,9 @@ pub fn run(args: &HelpArgs) -> CommandResult {
 }
 
 pub fn write_man_pages(dir: &Path) -> CommandResult {
-    let all = Cli::command().mut_subcommands(|command| command.hide(false));
+    let root = Cli::command().mut_subcommands(|command| command.hide(false));
     fs::create_dir_all(dir)
-        .and_then(|()| clap_mangen::generate_to(all, dir))
+        .and_then(|()| clap_mangen::generate_to(root, dir))
         .with_context(|| format!("failed to write to `{}`", dir.display()))?;
     Ok(ExitKind::Done)
 }

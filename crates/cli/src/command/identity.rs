@@ -95,7 +95,7 @@ pub struct ReviewIdentityArgs {
         default_value = "",
         hide_default_value = true
     )]
-    may: String,
+    permissions: String,
     /// When it uses its access
     #[arg(
         long = "usage",
@@ -104,7 +104,7 @@ pub struct ReviewIdentityArgs {
         default_value = "",
         hide_default_value = true
     )]
-    when: String,
+    usage: String,
     /// When its access expires
     #[arg(
         long = "expiry",
@@ -113,7 +113,7 @@ pub struct ReviewIdentityArgs {
         default_value = "",
         hide_default_value = true
     )]
-    ends: String,
+    expiry: String,
     /// Responsible person or team
     #[arg(long, default_value = "", hide_default_value = true)]
     owner: String,
@@ -125,7 +125,7 @@ pub struct ReviewIdentityArgs {
         default_value = "",
         hide_default_value = true
     )]
-    used: String,
+    last_used: String,
     /// Next review date, as YYYY-MM-DD
     #[arg(long, value_name = "DATE")]
     next: Date,
@@ -180,9 +180,17 @@ pub async fn run(app: &App, verb: IdentityCommand) -> CommandResult {
             app.client()?.unlock_identity(request).await?;
             app.output.print_note(&format!("identity `{name}` is unlocked; its credentials get new values"));
         }
-        IdentityCommand::Review(ReviewIdentityArgs { name, may, when, ends, owner, used, next }) => {
-            let request =
-                ReviewIdentityRequest { name: name.clone(), may, when, ends, owner, used, next_ms: next.0 };
+        IdentityCommand::Review(args) => {
+            let ReviewIdentityArgs { name, permissions, usage, expiry, owner, last_used, next } = args;
+            let request = ReviewIdentityRequest {
+                name: name.clone(),
+                may: permissions,
+                when: usage,
+                ends: expiry,
+                owner,
+                used: last_used,
+                next_ms: next.0,
+            };
             app.client()?.review_identity(request).await?;
             app.output.print_note(&format!(
                 "identity `{name}` is reviewed; update `reviewBy` in its YAML file too"
@@ -215,11 +223,14 @@ pub async fn run_owner(app: &App, verb: OwnerCommand) -> CommandResult {
             response.kept_tokens.join(", ")
         ));
     }
-    let all = query::fetch_all_resources(&client, Kind::Identity).await?.into_iter().filter_map(|it| it.kind);
-    let is_theirs = |it: &Wire| matches!(it, Wire::Identity(identity) if identity.owner.to_lowercase() == owner.to_lowercase());
-    let owned = all.filter(is_theirs).count();
+    let identities = query::fetch_all_resources(&client, Kind::Identity)
+        .await?
+        .into_iter()
+        .filter_map(|resource| resource.kind);
+    let is_owned = |resource: &Wire| matches!(resource, Wire::Identity(identity) if identity.owner.to_lowercase() == owner.to_lowercase());
+    let owned_count = identities.filter(is_owned).count();
     let next =
         if returned { "" } else { "; `revolve finding list` shows what has ended and what is left to do" };
-    app.output.print_note(&format!("`{owner}` is the owner of {owned} identities{next}"));
+    app.output.print_note(&format!("`{owner}` is the owner of {owned_count} identities{next}"));
     Ok(ExitKind::Done)
 }

@@ -33,16 +33,16 @@ pub struct ImportArgs {
 
 pub async fn run(app: &App, args: ImportArgs) -> CommandResult {
     let request = ListLoginsRequest { target: args.target.clone() };
-    let found = app.client()?.list_logins(request).await?.logins;
-    let found: Vec<ExistingLogin> = found.iter().map(ExistingLogin::from).collect();
+    let target_logins = app.client()?.list_logins(request).await?.logins;
+    let target_logins: Vec<ExistingLogin> = target_logins.iter().map(ExistingLogin::from).collect();
     if args.logins.is_empty() {
-        app.output.print_list(&found)?;
-        let unmanaged = found.iter().filter(|login| login.credential.is_none()).count();
-        app.output.print_note(&format!("{unmanaged} of {} belong to no credential", found.len()));
+        app.output.print_list(&target_logins)?;
+        let unmanaged = target_logins.iter().filter(|login| login.credential.is_none()).count();
+        app.output.print_note(&format!("{unmanaged} of {} belong to no credential", target_logins.len()));
         return Ok(ExitKind::Done);
     }
     for login in &args.logins {
-        let existing = found.iter().find(|one| one.name == *login);
+        let existing = target_logins.iter().find(|candidate| candidate.name == *login);
         let existing = existing.ok_or_else(|| {
             let next = format!("`revolve credential import {}` lists its logins", args.target);
             CommandError::refused(format!("target `{}` has no login `{login}`", args.target), next)
@@ -62,8 +62,8 @@ pub async fn run(app: &App, args: ImportArgs) -> CommandResult {
 async fn names_in_use(app: &App) -> Result<BTreeSet<String>, CommandError> {
     let mut names = BTreeSet::new();
     for kind in [Kind::Identity, Kind::Credential, Kind::Schedule] {
-        let found = query::fetch_all_resources(&app.client()?, kind).await?;
-        names.extend(found.iter().filter_map(|row| Some(row.key()?.1.to_owned())));
+        let resources = query::fetch_all_resources(&app.client()?, kind).await?;
+        names.extend(resources.iter().filter_map(|resource| Some(resource.key()?.1.to_owned())));
     }
     Ok(names)
 }

@@ -149,9 +149,10 @@ async fn rotate_data_key(app: &App, args: RotateKeyArgs) -> CommandResult {
                 "nothing is sealed under data key {} any more",
                 response.retiring
             )),
-            Some(left) => {
-                PollStatus::Pending(format!("{left} values are left under data key {}", response.retiring))
-            }
+            Some(remaining) => PollStatus::Pending(format!(
+                "{remaining} values are left under data key {}",
+                response.retiring
+            )),
         })
     })
     .await?;
@@ -165,9 +166,11 @@ async fn rotate_root_key(app: &App, args: RotateKeyArgs) -> CommandResult {
     }
     let certificates =
         app.client()?.certificates(api::v1::ListCertificatesRequest::default()).await?.certificates;
-    let valid =
-        certificates.into_iter().filter(|it| it.revoked_ms == 0 && it.expires_ms > app.output.now().0);
-    let names: Vec<_> = valid.map(|it| it.name).collect::<BTreeSet<_>>().into_iter().collect();
+    let valid = certificates
+        .into_iter()
+        .filter(|certificate| certificate.revoked_ms == 0 && certificate.expires_ms > app.output.now().0);
+    let names: Vec<_> =
+        valid.map(|certificate| certificate.name).collect::<BTreeSet<_>>().into_iter().collect();
     if !names.is_empty() {
         app.output.print_note(&format!(
             "these clients need the new ca.pem first; running agents fetch it: {}",
@@ -189,15 +192,20 @@ async fn rotate_signing_key(app: &App, args: RotateKeyArgs) -> CommandResult {
     confirm(&app.output, args.yes, "rotating the signing key", "signing")?;
     let request = RotateSigningKeyRequest { reason: args.reason, immediately: args.immediately };
     let response = app.client()?.rotate_signing_key(request).await?;
-    let from = time_format::format_utc(Time(response.signs_from_ms));
-    app.output.print_note(&format!("signing key {} is published, and signs from {from}", response.id));
+    let signs_from = time_format::format_utc(Time(response.signs_from_ms));
+    app.output.print_note(&format!("signing key {} is published, and signs from {signs_from}", response.id));
     Ok(ExitKind::Done)
 }
 
 async fn finish_root_key_rotation(app: &App, args: FinishKeyArgs) -> CommandResult {
     let mut outdated = fetch_keys(app).await?.outdated_clients;
     // Ignore errors: older nodes do not have this RPC.
-    if app.client()?.get_authorities(GetAuthoritiesRequest {}).await.is_ok_and(|it| it.must_renew) {
+    if app
+        .client()?
+        .get_authorities(GetAuthoritiesRequest {})
+        .await
+        .is_ok_and(|authorities| authorities.must_renew)
+    {
         outdated.push("you".to_owned());
     }
     if !outdated.is_empty() {

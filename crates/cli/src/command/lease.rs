@@ -65,7 +65,7 @@ pub struct IssueLeaseArgs {
     #[arg(long, value_parser = non_empty())]
     task: String,
     #[command(flatten)]
-    wanted: LeaseOptions,
+    options: LeaseOptions,
 }
 
 /// Optional flags of a lease request.
@@ -98,7 +98,7 @@ impl LeaseOptions {
 pub async fn run(app: &App, verb: LeaseCommand) -> CommandResult {
     let client = app.client()?;
     match verb {
-        LeaseCommand::Issue(IssueLeaseArgs { target, role, task, wanted: options }) => {
+        LeaseCommand::Issue(IssueLeaseArgs { target, role, task, options }) => {
             let issued = client.issue_lease(options.into_request(target, role, task)).await?;
             app.output.print_note("this login is shown once, now; it ends by itself");
             app.output.print_view(&LeaseIssued::from(issued))?;
@@ -120,9 +120,9 @@ pub async fn run(app: &App, verb: LeaseCommand) -> CommandResult {
         }
         LeaseCommand::List { open, limit } => {
             let request = ListLeasesRequest { open_only: open, limit, ..Default::default() };
-            let found = client.list_leases(request).await?;
-            app.output.print_list(&found.leases.iter().map(Lease::from).collect::<Vec<_>>())?;
-            note_if_truncated(app, &found.next_page_token);
+            let page = client.list_leases(request).await?;
+            app.output.print_list(&page.leases.iter().map(Lease::from).collect::<Vec<_>>())?;
+            note_if_truncated(app, &page.next_page_token);
         }
     }
     Ok(ExitKind::Done)

@@ -9,7 +9,7 @@ use std::{
 
 use anyhow::Context as _;
 use api::{
-    document::{Hex, LedgerHead as ShownHead},
+    document::{Hex, LedgerHead as LedgerHeadDocument},
     v1::{GetLedgerRequest, WatchLedgerRequest},
 };
 use clap::{Args, Subcommand};
@@ -57,7 +57,7 @@ pub async fn run(app: &App, verb: LedgerCommand) -> CommandResult {
         LedgerCommand::Verify { path, key } => verify_ledger(app, &path, key.as_ref()),
         LedgerCommand::Head => {
             let response = app.client()?.get_ledger(GetLedgerRequest {}).await?;
-            app.output.print_view(&ShownHead::from(&response))?;
+            app.output.print_view(&LedgerHeadDocument::from(&response))?;
             Ok(ExitKind::Done)
         }
     }
@@ -97,11 +97,16 @@ async fn export_ledger(app: &App, args: ExportLedgerArgs) -> CommandResult {
 }
 
 fn verify_ledger(app: &App, path: &Path, key: Option<&LedgerPublicKey>) -> CommandResult {
-    let unreadable = || format!("failed to read `{}`", path.display());
-    let (head, problem) = last_valid_entry(ledger_file::read(path).with_context(unreadable)?);
+    let read_error = || format!("failed to read `{}`", path.display());
+    let (head, problem) = last_valid_entry(ledger_file::read(path).with_context(read_error)?);
     let head = head.unwrap_or_default();
     let hash = Hex(head.hash.to_vec());
-    app.output.print_view(&ShownHead { sequence: head.sequence, hash, revision: None, public_key: None })?;
+    app.output.print_view(&LedgerHeadDocument {
+        sequence: head.sequence,
+        hash,
+        revision: None,
+        public_key: None,
+    })?;
     match problem {
         None => verify_signature(app, path, key),
         Some(problem) => Err(CommandError::failed(
@@ -149,8 +154,8 @@ fn last_valid_entry(
             Err(error) => return (last, Some(error.to_string())),
         };
         let checked = last.map_or_else(|| entry.verify_hash(), |last| entry.verify_after(last));
-        if let Err(broken) = checked {
-            return (last, Some(broken.to_string()));
+        if let Err(error) = checked {
+            return (last, Some(error.to_string()));
         }
         last = Some(entry.head());
     }
@@ -168,11 +173,11 @@ impl LedgerSink {
         if path == Path::new("-") {
             return Ok((Self::Stdout, None));
         }
-        let unusable = || format!("failed to open `{}`", path.display());
+        let open_error = || format!("failed to open `{}`", path.display());
         let mut file_head = None;
         if path.exists() {
-            let lines = LineFile::read(path).with_context(unusable)?;
-            let complete_lines = File::open(path).with_context(unusable)?.take(lines.complete_bytes);
+            let lines = LineFile::read(path).with_context(open_error)?;
+            let complete_lines = File::open(path).with_context(open_error)?.take(lines.complete_bytes);
             let (head, problem) = last_valid_entry(ledger_file::read_from(complete_lines));
             // A line torn by a crash is exported again.
             let problem =
@@ -185,7 +190,8 @@ impl LedgerSink {
             }
             file_head = head;
         }
-        let file = File::options().append(true).create(true).mode(0o600).open(path).with_context(unusable)?;
+        let file =
+            File::options().append(true).create(true).mode(0o600).open(path).with_context(open_error)?;
         Ok((Self::File(file), file_head))
     }
 

@@ -82,14 +82,14 @@ impl ListFilter {
 
 pub async fn run(app: &App, kind: Kind, filter: &ListFilter) -> CommandResult {
     let client = app.client()?;
-    let found = fetch_all_resources(&client, kind).await?;
+    let resources = fetch_all_resources(&client, kind).await?;
     let index = if filter.needs_relations() || app.output.is_wide() {
         Some(RelationIndex::fetch(&client).await?)
     } else {
         None
     };
     let now = app.output.now();
-    let rows = found.iter().filter_map(|message| {
+    let rows = resources.iter().filter_map(|message| {
         let resource = Resource::of(message)?;
         let related = index.as_ref().map(|index| index.relations_of(message, &resource.summary));
         if related.as_ref().is_some_and(|related| !related.matches(filter)) {
@@ -101,9 +101,12 @@ pub async fn run(app: &App, kind: Kind, filter: &ListFilter) -> CommandResult {
         if !state_matches || !filter.word.as_ref().is_none_or(|word| contains_word(&resource, word)) {
             return None;
         }
-        let ResourceRelations { owners, created_ms: made, rotated_ms: rotated, .. } =
-            related.unwrap_or_default();
-        Some(ResourceRow::new(resource, owners.into_iter().collect(), (made.unwrap_or_default(), rotated)))
+        let ResourceRelations { owners, created_ms, rotated_ms, .. } = related.unwrap_or_default();
+        Some(ResourceRow::new(
+            resource,
+            owners.into_iter().collect(),
+            (created_ms.unwrap_or_default(), rotated_ms),
+        ))
     });
     app.output.print_list(&rows.collect::<Vec<_>>())?;
     Ok(ExitKind::Done)
@@ -114,12 +117,12 @@ pub async fn matching_credentials(
     filter: &ListFilter,
 ) -> Result<Vec<v1::Credential>, CommandError> {
     let index = RelationIndex::fetch(client).await?;
-    let fits = |credential: &&v1::Credential| {
+    let matches_filter = |credential: &&v1::Credential| {
         let mut related = ResourceRelations::default();
         index.add_credential(&mut related, credential);
         related.matches(filter)
     };
-    Ok(index.credentials.values().filter(fits).cloned().collect())
+    Ok(index.credentials.values().filter(matches_filter).cloned().collect())
 }
 
 /// Whether the resource's metadata or spec contains the word, ignoring case.
@@ -155,9 +158,9 @@ struct ResourceRelations {
 impl ResourceRelations {
     fn matches(&self, filter: &ListFilter) -> bool {
         let matches = |expected: &Option<String>, values: &BTreeSet<String>| {
-            expected
-                .as_ref()
-                .is_none_or(|expected| values.iter().any(|one| one.to_lowercase() == expected.to_lowercase()))
+            expected.as_ref().is_none_or(|expected| {
+                values.iter().any(|value| value.to_lowercase() == expected.to_lowercase())
+            })
         };
         matches(&filter.owner, &self.owners)
             && matches(&filter.environment, &self.environments)
@@ -187,14 +190,14 @@ impl RelationIndex {
         };
         for resource in fetch_all_resources(client, Kind::Identity).await? {
             record_labels(&resource);
-            if let Some(Wire::Identity(it)) = resource.kind {
-                identities.insert(it.name.clone(), it);
+            if let Some(Wire::Identity(identity)) = resource.kind {
+                identities.insert(identity.name.clone(), identity);
             }
         }
         for resource in fetch_all_resources(client, Kind::Credential).await? {
             record_labels(&resource);
-            if let Some(Wire::Credential(it)) = resource.kind {
-                credentials.insert(it.name.clone(), it);
+            if let Some(Wire::Credential(credential)) = resource.kind {
+                credentials.insert(credential.name.clone(), credential);
             }
         }
         Ok(Self { identities, credentials, labels })
@@ -247,14 +250,14 @@ impl RelationIndex {
 mod tests {
     use super::*;
 
-    fn others() -> RelationIndex {
+    fn relation_index() -> RelationIndex {
         let identity = |name: &str, owner: &str, environment: &str| v1::Identity {
             name: name.into(),
             owner: owner.into(),
             environment: environment.into(),
             ..v1::Identity::default()
         };
-        let credential = |name: &str, identity: &str, target: &str, made: u64| v1::Credential {
+        let credential = |name: &str, identity: &str, target: &str, created_ms: u64| v1::Credential {
             name: name.into(),
             identity: identity.into(),
             target: target.into(),
@@ -264,7 +267,7 @@ mod tests {
             versions: [1, 2]
                 .map(|number| v1::Version {
                     number,
-                    created_ms: made + u64::from(number),
+                    created_ms: created_ms + u64::from(number),
                     ..Default::default()
                 })
                 .into(),
@@ -274,37 +277,40 @@ mod tests {
         let credentials =
             [credential("orders-db", "orders", "pg", 10), credential("mail-db", "mail", "pg", 20)];
         RelationIndex {
-            identities: identities.into_iter().map(|it| (it.name.clone(), it)).collect(),
-            credentials: credentials.into_iter().map(|it| (it.name.clone(), it)).collect(),
+            identities: identities.into_iter().map(|identity| (identity.name.clone(), identity)).collect(),
+            credentials: credentials
+                .into_iter()
+                .map(|credential| (credential.name.clone(), credential))
+                .collect(),
             labels: [((Kind::Identity, "orders".to_owned()), [("tier".to_owned(), "1".to_owned())].into())]
                 .into(),
         }
     }
 
     /// Formats the owners, environments, targets, users, creation time and last rotation time of a resource.
-    fn related(resource: impl Into<v1::Resource>) -> String {
+    fn describe_relations(resource: impl Into<v1::Resource>) -> String {
         let resource = resource.into();
-        let it = others().relations_of(&resource, &Resource::of(&resource).unwrap().summary);
-        let lists = [it.owners, it.environments, it.targets, it.users];
+        let relations = relation_index().relations_of(&resource, &Resource::of(&resource).unwrap().summary);
+        let lists = [relations.owners, relations.environments, relations.targets, relations.users];
         let lists = lists.map(|list| list.into_iter().collect::<Vec<_>>().join("+"));
-        format!("{} {:?} {}", lists.join(" "), it.created_ms, it.rotated_ms)
+        format!("{} {:?} {}", lists.join(" "), relations.created_ms, relations.rotated_ms)
     }
 
     #[test]
     fn a_selector_matches_labels_and_built_in_keys() {
         let pair = |key: &str, value: &str| (key.to_owned(), value.to_owned());
-        let both = SelectorArg(vec![pair("environment", "production"), pair("tier", "1")]);
-        assert_eq!(parse_selector("environment=production, tier=1").unwrap(), both);
-        for wrong in ["", "production", "target=", "=x", "target=a,target=b"] {
-            assert!(parse_selector(wrong).is_err(), "{wrong}");
+        let expected = SelectorArg(vec![pair("environment", "production"), pair("tier", "1")]);
+        assert_eq!(parse_selector("environment=production, tier=1").unwrap(), expected);
+        for invalid in ["", "production", "target=", "=x", "target=a,target=b"] {
+            assert!(parse_selector(invalid).is_err(), "{invalid}");
         }
-        let fits = |text: &str| {
+        let matches = |text: &str| {
             let resource = v1::Credential { name: "orders-db".into(), ..Default::default() }.into();
-            let related = others().relations_of(&resource, &Resource::of(&resource).unwrap().summary);
+            let related = relation_index().relations_of(&resource, &Resource::of(&resource).unwrap().summary);
             related.matches(&ListFilter::from_selector(parse_selector(text).unwrap()))
         };
-        assert!(fits("tier=1") && fits("tier=1,owner=Ada"));
-        assert!(!fits("tier=2") && !fits("tier=1,owner=bob") && !fits("team=a"));
+        assert!(matches("tier=1") && matches("tier=1,owner=Ada"));
+        assert!(!matches("tier=2") && !matches("tier=1,owner=bob") && !matches("team=a"));
     }
 
     #[test]
@@ -314,14 +320,29 @@ mod tests {
         let both = "production+test pg mail-db-user+orders-db-user Some(11) 22";
         let (owner, environment) = (name("ada"), name("production"));
         let identity = v1::Identity { name: name("orders"), owner, environment, ..Default::default() };
-        assert_eq!(related(identity), orders);
-        assert_eq!(related(v1::Credential { name: name("orders-db"), ..Default::default() }), orders);
-        assert_eq!(related(v1::Schedule { credential: name("orders-db"), ..Default::default() }), orders);
-        assert_eq!(related(v1::Target { name: name("pg"), ..Default::default() }), format!("ada+bob {both}"));
-        assert_eq!(related(v1::Target { name: name("new"), ..Default::default() }), "  new  None 0");
-        assert_eq!(related(v1::Store { name: name("aws"), ..Default::default() }), format!("ada+bob {both}"));
+        assert_eq!(describe_relations(identity), orders);
+        assert_eq!(
+            describe_relations(v1::Credential { name: name("orders-db"), ..Default::default() }),
+            orders
+        );
+        assert_eq!(
+            describe_relations(v1::Schedule { credential: name("orders-db"), ..Default::default() }),
+            orders
+        );
+        assert_eq!(
+            describe_relations(v1::Target { name: name("pg"), ..Default::default() }),
+            format!("ada+bob {both}")
+        );
+        assert_eq!(
+            describe_relations(v1::Target { name: name("new"), ..Default::default() }),
+            "  new  None 0"
+        );
+        assert_eq!(
+            describe_relations(v1::Store { name: name("aws"), ..Default::default() }),
+            format!("ada+bob {both}")
+        );
         let subscription = Some(v1::Subscription { targets: vec![name("pg")], ..Default::default() });
         let consumer = v1::Consumer { owner: name("eve"), subscription, ..Default::default() };
-        assert_eq!(related(consumer), format!("eve {both}"));
+        assert_eq!(describe_relations(consumer), format!("eve {both}"));
     }
 }

@@ -49,11 +49,11 @@ struct WebhookForwarder<'a> {
 
 pub async fn run(app: &App, args: ForwardFeedArgs) -> CommandResult {
     let ForwardFeedArgs { forward: url, secret_file, after, count } = args;
-    let reach = AddressGuard::allow_all();
-    let unusable = |error| {
+    let guard = AddressGuard::allow_all();
+    let invalid_url = |error| {
         CommandError::usage(format!("--forward: {error}"), "use a URL such as http://localhost:3000/hook")
     };
-    reach.check_url(&url).map_err(unusable)?;
+    guard.check_url(&url).map_err(invalid_url)?;
     let secret = match &secret_file {
         Some(path) => read_secret(path)?,
         None => {
@@ -65,9 +65,9 @@ pub async fn run(app: &App, args: ForwardFeedArgs) -> CommandResult {
     let key = SigningKey::read(secret.expose_secret()).map_err(|error| {
         CommandError::usage(format!("--secret-file: {error}"), "use a file with a valid signing secret")
     })?;
-    let http = OutboundHttpClient::guarded(reach, webhook::REQUEST_TIMEOUT)
+    let http = OutboundHttpClient::guarded(guard, webhook::REQUEST_TIMEOUT)
         .context("failed to create the HTTP client")?;
-    let forward = WebhookForwarder { app, http, url, keys: [key] };
+    let forwarder = WebhookForwarder { app, http, url, keys: [key] };
 
     let options =
         SubscribeOptions { after, patience: Some(RECONNECT_TIMEOUT), ..SubscribeOptions::default() };
@@ -77,7 +77,7 @@ pub async fn run(app: &App, args: ForwardFeedArgs) -> CommandResult {
     while remaining > 0 {
         let update = feed.next().await?;
         let Some((payload, range)) = webhook_payload(&update) else { continue };
-        let (stage, detail) = match forward.post(&payload).await? {
+        let (stage, detail) = match forwarder.post(&payload).await? {
             Receipt::Received | Receipt::Undelivered { .. } | Receipt::Gone { .. } => {
                 (ReceiptStage::Received, String::new())
             }
@@ -91,7 +91,7 @@ pub async fn run(app: &App, args: ForwardFeedArgs) -> CommandResult {
         if stage == ReceiptStage::Failed {
             app.output.print_note(&format!("the receiver reported a failure for {}: {detail}", payload.id()));
         }
-        let resume = format!("resume with `revolve listen --forward {} --after {last}`", forward.url);
+        let resume = format!("resume with `revolve listen --forward {} --after {last}`", forwarder.url);
         app::set_resume_hint(Some(resume));
         app.output.print_stream_item(&show::event::to_feed_message(&update))?;
         remaining -= u64::from(matches!(update, Update::Event(_)));
@@ -118,16 +118,17 @@ impl WebhookForwarder<'_> {
         let message = WebhookMessage { id, body, checkpoint: None };
         let mut failures = 0;
         loop {
-            let sent = webhook::post(&self.http, &self.url, &message, &self.keys, app::now()).await;
-            let DeliveryError { reason: why, retry_after, .. } = match sent {
+            let result = webhook::post(&self.http, &self.url, &message, &self.keys, app::now()).await;
+            let DeliveryError { reason, retry_after, .. } = match result {
                 Ok(receipt) => return Ok(receipt),
-                Err(undelivered) => undelivered,
+                Err(error) => error,
             };
             let wait = webhook::delay(failures, retry_after, 0.0);
             if failures > 0 {
-                self.app
-                    .output
-                    .print_note(&format!("{} was not accepted: {why}; retrying in {wait:?}", payload.id()));
+                self.app.output.print_note(&format!(
+                    "{} was not accepted: {reason}; retrying in {wait:?}",
+                    payload.id()
+                ));
             }
             failures += 1;
             tokio::time::sleep(wait).await;

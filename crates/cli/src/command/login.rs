@@ -35,7 +35,7 @@ pub struct LoginArgs {
     name: Option<String>,
     /// Context to save the token in and switch to
     #[arg(long = "as", value_name = "CONTEXT", default_value = "default", value_parser = non_empty())]
-    kept_as: String,
+    context_name: String,
 }
 
 #[derive(Debug, Deserialize)]
@@ -57,13 +57,13 @@ pub async fn run(app: &App, args: LoginArgs) -> CommandResult {
     } else {
         sign_in_at_provider(app, &sign_in).await?
     };
-    let file = contexts::save_token(&args.kept_as, &token)?;
+    let file = contexts::save_token(&args.context_name, &token)?;
     contexts::write_private_file(
-        &contexts::context_path(&args.kept_as)?,
+        &contexts::context_path(&args.context_name)?,
         &app.settings.to_toml_with_token_file(file)?,
     )?;
-    contexts::set_current_context(&args.kept_as)?;
-    app.output.print_note(&format!("signed in; context `{}` is in use", args.kept_as));
+    contexts::set_current_context(&args.context_name)?;
+    app.output.print_note(&format!("signed in; context `{}` is in use", args.context_name));
     Ok(ExitKind::Done)
 }
 
@@ -76,11 +76,12 @@ async fn find_sign_in(
     for address in &app.settings.addresses {
         match oauth::get_json(http, &format!("{}/oauth/sign-ins", address.trim_end_matches('/'))).await {
             Ok(response) => {
-                let mut all: Vec<SignInMethod> = serde_json::from_value(response)
+                let mut sign_ins: Vec<SignInMethod> = serde_json::from_value(response)
                     .context("the response does not come from a Revolve node")?;
-                let names: Vec<String> = all.iter().map(|sign_in| format!("`{}`", sign_in.name)).collect();
-                all.retain(|sign_in| requested.is_none_or(|requested| requested == sign_in.name));
-                return match (all.pop(), all.is_empty()) {
+                let names: Vec<String> =
+                    sign_ins.iter().map(|sign_in| format!("`{}`", sign_in.name)).collect();
+                sign_ins.retain(|sign_in| requested.is_none_or(|requested| requested == sign_in.name));
+                return match (sign_ins.pop(), sign_ins.is_empty()) {
                     (Some(sign_in), true) => Ok(sign_in),
                     (Some(_), false) => Err(CommandError::usage(
                         format!("this cluster has several sign-ins: {}", names.join(", ")),
@@ -162,10 +163,10 @@ async fn wait_for_confirmation<T>(
 ) -> Result<T, CommandError> {
     app.output
         .print_note(&format!("open {}\nand confirm the code {}", code.verification_uri, code.user_code));
-    let mut pause = Duration::from_secs(code.interval).min(MAX_POLL_INTERVAL);
+    let mut interval = Duration::from_secs(code.interval).min(MAX_POLL_INTERVAL);
     let started = Instant::now();
     while started.elapsed() < Duration::from_secs(code.expires_in) {
-        tokio::time::sleep(pause).await;
+        tokio::time::sleep(interval).await;
         let error = match poll().await {
             Ok(response) => return Ok(response),
             Err(error) => error,
@@ -173,17 +174,17 @@ async fn wait_for_confirmation<T>(
         if let OpenIdError::Unavailable(reason) = &error {
             app.output.print_note(&format!("{reason}; trying again"));
         }
-        pause = next_poll_interval(pause, &error).ok_or_else(|| sign_in_error(error))?;
+        interval = next_poll_interval(interval, &error).ok_or_else(|| sign_in_error(error))?;
     }
     Err(CommandError::failed("the code expired before it was confirmed", RETRY_HINT))
 }
 
 /// Returns the next polling interval, or `None` if the error is final (RFC 8628 section 3.5).
-fn next_poll_interval(pause: Duration, error: &OpenIdError) -> Option<Duration> {
+fn next_poll_interval(interval: Duration, error: &OpenIdError) -> Option<Duration> {
     let next = match error {
-        OpenIdError::Refused { code, .. } if code == "authorization_pending" => pause,
-        OpenIdError::Refused { code, .. } if code == "slow_down" => pause + SLOW_DOWN_INCREMENT,
-        OpenIdError::Unavailable(_) => pause * 2,
+        OpenIdError::Refused { code, .. } if code == "authorization_pending" => interval,
+        OpenIdError::Refused { code, .. } if code == "slow_down" => interval + SLOW_DOWN_INCREMENT,
+        OpenIdError::Unavailable(_) => interval * 2,
         OpenIdError::Refused { .. } | OpenIdError::Misconfigured(_) => return None,
     };
     Some(next.min(MAX_POLL_INTERVAL))
@@ -214,12 +215,12 @@ mod tests {
     #[test]
     fn polling_backs_off_on_slow_down_and_when_the_provider_is_unavailable() {
         let refused = |code: &str| OpenIdError::Refused { code: code.into(), description: String::new() };
-        let lost = || OpenIdError::Unavailable(String::new());
+        let unavailable = || OpenIdError::Unavailable(String::new());
         for (before, error, after) in [
             (3, refused("authorization_pending"), Some(3)),
             (3, refused("slow_down"), Some(8)),
-            (3, lost(), Some(6)),
-            (40, lost(), Some(60)),
+            (3, unavailable(), Some(6)),
+            (40, unavailable(), Some(60)),
             (3, refused("access_denied"), None),
         ] {
             assert_eq!(

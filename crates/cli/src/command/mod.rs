@@ -81,7 +81,7 @@ pub struct Cli {
 #[derive(Debug, Subcommand)]
 enum Command {
     #[command(flatten)]
-    Ask(Box<ClientCommand>),
+    Client(Box<ClientCommand>),
     /// Write an application's credentials to files and keep them current
     Agent(Box<agent::AgentArgs>),
     /// Run a program with credentials in its environment
@@ -217,7 +217,7 @@ impl Cli {
             Command::Worker(args) => args.wants_log(),
             // Log only warnings, because the lines are interleaved with the child process's output.
             Command::Exec(_) => return self.flags.log_filter().or_else(|| Some("warn".to_owned())),
-            Command::Ask(_)
+            Command::Client(_)
             | Command::Completion(_)
             | Command::Schema
             | Command::Man { .. }
@@ -242,7 +242,7 @@ pub async fn run(cli: Cli) -> ExitCode {
         Command::Completion(args) => completion::run(&args),
         Command::Man { dir } => help::write_man_pages(&dir),
         Command::Schema => schema::run(),
-        Command::Ask(command) => {
+        Command::Client(command) => {
             tokio::spawn(exit_on_interrupt());
             run_client_command(&flags, *command).await
         }
@@ -333,7 +333,7 @@ mod tests {
     use clap::CommandFactory;
 
     #[test]
-    fn the_grammar_is_sound() {
+    fn the_clap_definition_is_valid() {
         Cli::command().debug_assert();
     }
 

@@ -46,13 +46,13 @@ const HIDDEN_KINDS: [Kind; 4] = [Kind::LeaseTemplate, Kind::Policy, Kind::SignIn
 impl Subcommand for ResourceKindCommand {
     #[expect(clippy::wildcard_enum_match_arm, reason = "a new kind needs nothing here")]
     fn augment_subcommands(command: Command) -> Command {
-        let special = ExtendedKindCommand::augment_subcommands(Command::new("special"));
+        let extended = ExtendedKindCommand::augment_subcommands(Command::new("special"));
         Kind::ALL.into_iter().fold(command, |command, kind| {
-            let plain = || {
+            let common = || {
                 let noun = Command::new(kind.as_str()).subcommand_required(true).arg_required_else_help(true);
                 resource::ResourceCommand::augment_subcommands(noun)
             };
-            let noun = special.find_subcommand(kind.as_str()).cloned().unwrap_or_else(plain);
+            let noun = extended.find_subcommand(kind.as_str()).cloned().unwrap_or_else(common);
             let last = command.get_subcommands().last().map_or(0, Command::get_display_order);
             let order = match kind {
                 Kind::Consumer => Some(last + AFTER_ROTATION_OFFSET),
@@ -78,8 +78,8 @@ impl FromArgMatches for ResourceKindCommand {
         if matches.subcommand_name().is_some_and(ExtendedKindCommand::has_subcommand) {
             return ExtendedKindCommand::from_arg_matches(matches).map(Self::Extended);
         }
-        let found = matches.subcommand().and_then(|(name, verb)| Some((parse_kind(name)?, verb)));
-        let (kind, verb) = found.ok_or_else(|| clap::Error::new(ErrorKind::InvalidSubcommand))?;
+        let subcommand = matches.subcommand().and_then(|(name, verb)| Some((parse_kind(name)?, verb)));
+        let (kind, verb) = subcommand.ok_or_else(|| clap::Error::new(ErrorKind::InvalidSubcommand))?;
         Ok(Self::Common(kind, resource::ResourceCommand::from_arg_matches(verb)?))
     }
 

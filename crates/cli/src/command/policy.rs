@@ -121,20 +121,20 @@ fn load_policies(files: &[PathBuf]) -> Result<Vec<Policy>, CommandError> {
         return Ok(Vec::new());
     }
     let policy = |kind| if let Some(Wire::Policy(policy)) = kind { Some(policy) } else { None };
-    let found: Vec<Policy> =
-        source::read_all(files)?.into_iter().filter_map(|one| policy(one.resource.kind)).collect();
-    if found.is_empty() {
+    let policies: Vec<Policy> =
+        source::read_all(files)?.into_iter().filter_map(|located| policy(located.resource.kind)).collect();
+    if policies.is_empty() {
         return Err(CommandError::usage(
             "no file declares a policy",
             "write `kind: Policy`; see `revolve help policies`",
         ));
     }
-    Ok(found)
+    Ok(policies)
 }
 
 fn run_test_cases(app: &App, cases: &std::path::Path, files: &[PathBuf]) -> CommandResult {
     let declared = load_policies(files)?;
-    let texts = declared.iter().map(|it| (it.name.as_str(), it.policy.as_str()));
+    let texts = declared.iter().map(|policy| (policy.name.as_str(), policy.policy.as_str()));
     let policies = PolicyEngine::parse_strict(texts)
         .map_err(|error| CommandError::usage(error.to_string(), "see `revolve policy schema`"))?;
     let path = cases.display();
@@ -157,7 +157,7 @@ fn run_test_cases(app: &App, cases: &std::path::Path, files: &[PathBuf]) -> Comm
     let results: Vec<CaseResult> =
         cases.into_iter().map(|case| evaluate_case(&policies, case, app.output.now())).collect();
     app.output.print_list(&results)?;
-    let failed = results.iter().filter(|it| !it.passed).count();
+    let failed = results.iter().filter(|result| !result.passed).count();
     if failed > 0 {
         return Err(CommandError::failed(format!("{failed} of {} cases failed", results.len()), ""));
     }
@@ -182,11 +182,11 @@ fn evaluate_case(policies: &PolicyEngine, case: PolicyTestCase, now: Time) -> Ca
     };
     let is_by_expected_policy =
         by.is_none_or(|by| reason.contains(&format!("`{by}`")) || reason.contains(&format!("`{by}#")));
-    let word = if decision == ExpectedDecision::Allowed { "allowed" } else { "denied" };
+    let label = if decision == ExpectedDecision::Allowed { "allowed" } else { "denied" };
     CaseResult {
         case,
         passed: decision == expect && is_by_expected_policy,
-        verdict: format!("{word}: {reason}"),
+        verdict: format!("{label}: {reason}"),
     }
 }
 

@@ -41,46 +41,49 @@ impl PruneArgs {
         declared: &[LocatedResource],
     ) -> Result<Vec<ResourceKey>, CommandError> {
         let Some(SelectorArg(labels)) = &self.selector else { return Ok(Vec::new()) };
-        let declared: BTreeSet<(Kind, &str)> = declared.iter().filter_map(|one| one.resource.key()).collect();
+        let declared: BTreeSet<(Kind, &str)> =
+            declared.iter().filter_map(|located| located.resource.key()).collect();
         let mut kinds = Kind::ALL;
         kinds.sort_by_key(|kind| std::cmp::Reverse(*kind));
-        let mut found = Vec::new();
+        let mut undeclared = Vec::new();
         // A credential inherits the labels of its identity.
         let identities = query::fetch_all_resources(client, Kind::Identity).await?;
-        let inherited = |resource: &Resource, key: &String| {
-            let Some(Wire::Credential(it)) = &resource.kind else { return None };
+        let inherited_label = |resource: &Resource, key: &String| {
+            let Some(Wire::Credential(credential)) = &resource.kind else { return None };
             let mut identities = identities.iter();
-            let identity = identities.find(|one| one.key() == Some((Kind::Identity, &it.identity)))?;
+            let identity =
+                identities.find(|identity| identity.key() == Some((Kind::Identity, &credential.identity)))?;
             identity.labels.get(key).cloned()
         };
         for kind in kinds {
             for resource in query::fetch_all_resources(client, kind).await? {
-                let label = |key| resource.labels.get(key).cloned().or_else(|| inherited(&resource, key));
+                let label =
+                    |key| resource.labels.get(key).cloned().or_else(|| inherited_label(&resource, key));
                 let matches = labels.iter().all(|(key, value)| label(key).as_ref() == Some(value));
-                let undeclared = resource.key().filter(|key| matches && !declared.contains(key));
-                found.extend(undeclared.map(|(kind, name)| (kind, name.to_owned())));
+                let key = resource.key().filter(|key| matches && !declared.contains(key));
+                undeclared.extend(key.map(|(kind, name)| (kind, name.to_owned())));
             }
         }
-        Ok(found)
+        Ok(undeclared)
     }
 
     /// Lists the resources, asks for confirmation and removes them. One refusal does not stop the rest.
     pub async fn remove_undeclared(
         &self,
         app: &App,
-        found: Vec<ResourceKey>,
+        undeclared: Vec<ResourceKey>,
         yes: bool,
     ) -> Result<(), CommandError> {
-        if found.is_empty() {
+        if undeclared.is_empty() {
             return Ok(());
         }
-        let names: Vec<String> = found.iter().map(|(kind, name)| format!("{kind}/{name}")).collect();
+        let names: Vec<String> = undeclared.iter().map(|(kind, name)| format!("{kind}/{name}")).collect();
         app.output.print_note(&format!("no longer declared: {}", names.join(", ")));
         let count = names.len().to_string();
         confirm(&app.output, yes, &format!("removing {count} of them"), &count)?;
         let client = app.client()?;
         let mut refusals = Vec::new();
-        for ((kind, name), display_name) in found.into_iter().zip(names) {
+        for ((kind, name), display_name) in undeclared.into_iter().zip(names) {
             let request = RemoveResourceRequest { kind: ResourceKind::from(kind).into(), name };
             match client.remove_resource(request).await {
                 Ok(_) => app.output.print_note(&format!("{display_name} is removed")),

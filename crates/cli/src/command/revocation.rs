@@ -105,18 +105,18 @@ enum WaitCondition {
 
 pub async fn run(app: &App, verb: RevocationCommand) -> CommandResult {
     match verb {
-        RevocationCommand::Create(create) => state(app, create).await,
+        RevocationCommand::Create(args) => create_revocation(app, args).await,
         RevocationCommand::Status { id } => {
-            let found = app.client()?.get_revocation(GetRevocationRequest { id }).await?;
-            print_status(app, &(&found).into())
+            let response = app.client()?.get_revocation(GetRevocationRequest { id }).await?;
+            print_status(app, &(&response).into())
         }
         RevocationCommand::List { limit } => {
-            let found = app
+            let response = app
                 .client()?
                 .revocations(api::v1::ListRevocationsRequest { limit, ..Default::default() })
                 .await?;
-            app.output.print_list(&found.revocations.iter().map(Revocation::from).collect::<Vec<_>>())?;
-            note_if_truncated(app, &found.next_page_token);
+            app.output.print_list(&response.revocations.iter().map(Revocation::from).collect::<Vec<_>>())?;
+            note_if_truncated(app, &response.next_page_token);
             Ok(ExitKind::Done)
         }
         RevocationCommand::Lift { id, reason } => {
@@ -128,9 +128,9 @@ pub async fn run(app: &App, verb: RevocationCommand) -> CommandResult {
     }
 }
 
-async fn state(app: &App, create: CreateRevocationArgs) -> CommandResult {
+async fn create_revocation(app: &App, args: CreateRevocationArgs) -> CommandResult {
     let CreateRevocationArgs { kind, name, selector, reason_code, reason, ack_within, wait, timeout, yes } =
-        create;
+        args;
     let client = app.client()?;
     let ack_within_ms = ack_within.unwrap_or_default().0;
     let response = if let (Some(kind), Some(name)) = (kind, name) {
@@ -165,9 +165,9 @@ async fn state(app: &App, create: CreateRevocationArgs) -> CommandResult {
             ));
             Ok(ExitKind::Done)
         }
-        Some(until) => {
+        Some(condition) => {
             app.output.print_note(&format!("{} is committed", result.id));
-            wait_and_print_status(app, &client, &result.id, until, timeout).await
+            wait_and_print_status(app, &client, &result.id, condition, timeout).await
         }
     }
 }
@@ -205,12 +205,12 @@ async fn wait_and_print_status(
     app: &App,
     client: &Client,
     id: &str,
-    until: WaitCondition,
+    condition: WaitCondition,
     timeout: Span,
 ) -> CommandResult {
-    let status = wait_for_condition(app, client, id, until, timeout).await?;
+    let status = wait_for_condition(app, client, id, condition, timeout).await?;
     print_status(app, &status)?;
-    if matches!(until, WaitCondition::Refused) && !status.is_refused() {
+    if matches!(condition, WaitCondition::Refused) && !status.is_refused() {
         app.output.print_note("it has ended, and no login was seen to be refused at some places: see above");
         return Ok(ExitKind::Attention);
     }
@@ -231,14 +231,14 @@ async fn wait_for_condition(
     app: &App,
     client: &Client,
     id: &str,
-    until: WaitCondition,
+    condition: WaitCondition,
     timeout: Span,
 ) -> Result<RevocationStatus, CommandError> {
     let resume = format!("revolve revocation status {id}");
     let polling = wait::poll_until(&app.output, timeout, &resume, async || {
-        let found = client.get_revocation(GetRevocationRequest { id: id.to_owned() }).await?;
-        let status = RevocationStatus::from(&found);
-        Ok(match until {
+        let response = client.get_revocation(GetRevocationRequest { id: id.to_owned() }).await?;
+        let status = RevocationStatus::from(&response);
+        Ok(match condition {
             WaitCondition::Acked if status.revocation.acked => PollStatus::Done(status),
             WaitCondition::Acked => PollStatus::Pending(summarize_acknowledgements(&status)),
             WaitCondition::Refused if status.is_ended() => PollStatus::Done(status),

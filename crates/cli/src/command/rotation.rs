@@ -84,16 +84,16 @@ pub async fn run(app: &App, verb: RotationCommand) -> CommandResult {
             let credential = credential.unwrap_or_default();
             let request =
                 api::v1::ListRotationsRequest { credential, open_only: open, limit, ..Default::default() };
-            let found = client.rotations(request).await?;
-            app.output.print_list(&found.rotations.iter().map(Rotation::from).collect::<Vec<_>>())?;
-            note_if_truncated(app, &found.next_page_token);
+            let page = client.rotations(request).await?;
+            app.output.print_list(&page.rotations.iter().map(Rotation::from).collect::<Vec<_>>())?;
+            note_if_truncated(app, &page.next_page_token);
         }
         RotationCommand::Get { id, wait: true, timeout } => {
             return schedule::wait_for_rotation(app, &client, &id, timeout).await;
         }
         RotationCommand::Get { id, .. } => {
-            let found = client.get_rotation(GetRotationRequest { id }).await?.rotation;
-            app.output.print_item(&Rotation::from(&found.ok_or_else(unexpected_response)?))?;
+            let rotation = client.get_rotation(GetRotationRequest { id }).await?.rotation;
+            app.output.print_item(&Rotation::from(&rotation.ok_or_else(unexpected_response)?))?;
         }
         RotationCommand::Abort { id, reason, yes } => {
             confirm(&app.output, yes, &format!("aborting rotation `{id}`"), &id)?;

@@ -167,8 +167,8 @@ pub async fn wait_for_rotation(
             "" => format!(
                 "version {version} is in use; the old one ends by {end}, unless it is still used then"
             ),
-            by => format!(
-                "version {version} is in use, and the old one is still used ({by}); it works until {end}"
+            used_by => format!(
+                "version {version} is in use, and the old one is still used ({used_by}); it works until {end}"
             ),
         });
     }
@@ -185,15 +185,15 @@ fn preview_offline(app: &App, preview: &PreviewArgs) -> CommandResult {
         (Some(expression), _) => Timing::cron(expression, &preview.tz, after),
         (None, every) => {
             let every = Span(every.unwrap_or_default().0);
-            let by_name = preview.name.as_ref().map(|name| timing::default_phase(name, every));
-            let given = preview.phase.map(|phase| Span(phase.0));
-            Timing::every(every, by_name.or(given).unwrap_or_default(), PERIOD_FLOOR)
+            let derived_phase = preview.name.as_ref().map(|name| timing::default_phase(name, every));
+            let explicit_phase = preview.phase.map(|phase| Span(phase.0));
+            Timing::every(every, derived_phase.or(explicit_phase).unwrap_or_default(), PERIOD_FLOOR)
         }
     };
     let timing =
         timing.map_err(|error| CommandError::usage(error.to_string(), "see `revolve help resources`"))?;
-    let clock = CronRules { zones: &BundledTimeZones, ..CronRules::default() };
-    let fires = timing.preview_with_rules(clock, after, preview.count.into());
+    let rules = CronRules { zones: &BundledTimeZones, ..CronRules::default() };
+    let fires = timing.preview_with_rules(rules, after, preview.count.into());
     let fires: Vec<Fire> = fires.iter().map(|fire| (&v1::FireTime::from(fire)).into()).collect();
     // Relative times are measured from `--after`, if it is given.
     app.output.clone().with_now(after).print_list(&fires)?;

@@ -21,7 +21,7 @@ pub enum SecretCommand {
 
 pub async fn run(app: &App, verb: SecretCommand) -> CommandResult {
     let SecretCommand::Get { credential } = verb;
-    let found = app.client()?.get_secret(GetSecretRequest { credential }).await?;
-    app.output.print_view(&Login::from(found))?;
+    let secret = app.client()?.get_secret(GetSecretRequest { credential }).await?;
+    app.output.print_view(&Login::from(secret))?;
     Ok(ExitKind::Done)
 }

@@ -143,11 +143,11 @@ async fn save_backup_to_file(app: &App, args: SaveSnapshotArgs) -> CommandResult
             "choose another name",
         ));
     }
-    let unwritable = || format!("failed to write `{}`", args.file.display());
+    let write_error = || format!("failed to write `{}`", args.file.display());
     let mut file = tempfile::Builder::new()
         .suffix(".part")
         .tempfile_in(parent_dir(&args.file))
-        .with_context(unwritable)?;
+        .with_context(write_error)?;
     let mut stream = app.client()?.save_snapshot(SaveSnapshotRequest { reason: args.reason }).await?;
     let bar = indicatif::ProgressBar::new(0).with_message("records");
     let mut is_complete = false;
@@ -161,16 +161,16 @@ async fn save_backup_to_file(app: &App, args: SaveSnapshotArgs) -> CommandResult
         bar.set_length(part.total);
         bar.inc(part.records);
         is_complete = bar.position() >= part.total;
-        file.write_all(&part.data).with_context(unwritable)?;
+        file.write_all(&part.data).with_context(write_error)?;
     }
     bar.finish_and_clear();
     if !is_complete {
         return Err(CommandError::failed("the backup is incomplete", "take the backup again"));
     }
-    file.as_file().sync_all().with_context(unwritable)?;
+    file.as_file().sync_all().with_context(write_error)?;
     let backup = BackupReader::open(file.path()).map_err(backup_error)?;
-    file.persist_noclobber(&args.file).with_context(unwritable)?;
-    File::open(parent_dir(&args.file)).and_then(|dir| dir.sync_all()).with_context(unwritable)?;
+    file.persist_noclobber(&args.file).with_context(write_error)?;
+    File::open(parent_dir(&args.file)).and_then(|dir| dir.sync_all()).with_context(write_error)?;
     print_backup(&app.output, &args.file, &backup, false)?;
     app.output.print_note(
         "keep it apart from root.key, and a ledger beside it: revolve ledger export --follow FILE",
@@ -182,8 +182,10 @@ fn inspect_backup(app: &App, args: &InspectSnapshotArgs) -> CommandResult {
     let file = if args.file.is_dir() { backup_dir::newest_backup(&args.file)? } else { args.file.clone() };
     let backup = BackupReader::open(&file).map_err(backup_error)?;
     if let Some(path) = &args.root_key_file {
-        let retired_key =
-            backup.root_key().map(|id| path.with_added_extension(id.to_string())).filter(|it| it.exists());
+        let retired_key = backup
+            .root_key()
+            .map(|id| path.with_added_extension(id.to_string()))
+            .filter(|path| path.exists());
         let root = RootKey::read_from(retired_key.as_ref().unwrap_or(path))
             .context("failed to load the root key")?;
         check_root_key(&backup, &root)?;

@@ -112,12 +112,12 @@ impl CredentialSplit<'_> {
         let changes = self.client.apply_resources(request).await?.changes;
         let users: Vec<&String> = plan.moves.iter().flat_map(|migration| &migration.usernames).collect();
         // Other notes are only advice, or also turn up in the check of the shared credential.
-        let blocks = |note: &String| {
+        let is_blocker = |note: &String| {
             note.starts_with("the target was not asked")
                 || (note.contains("; run: ") && users.iter().any(|user| note.contains(user.as_str())))
         };
         let mut missing = self.blocking_issues(&self.args.name).await?;
-        missing.extend(changes.into_iter().flat_map(|change| change.notes).filter(blocks));
+        missing.extend(changes.into_iter().flat_map(|change| change.notes).filter(is_blocker));
         missing.dedup();
         Ok(missing)
     }
@@ -145,7 +145,7 @@ impl CredentialSplit<'_> {
         if migration.must_read && !dedicated.readers.contains(consumer) {
             return pending(format!("waiting for `{consumer}` to read `{credential}`"));
         }
-        if self.consumer(consumer).await?.0.unenforced.contains(credential) {
+        if self.fetch_consumer(consumer).await?.0.unenforced.contains(credential) {
             return pending(format!("waiting for `{consumer}` to acknowledge `{credential}`"));
         }
         if let Some(job) = self.running_jobs().await?.iter().find(|job| job.consumer == *consumer) {
@@ -162,8 +162,8 @@ impl CredentialSplit<'_> {
     ) -> Result<String, CommandError> {
         let (name, id) = (&dedicated.name, &dedicated.rotation);
         if !id.is_empty() {
-            let found = self.client.get_rotation(v1::GetRotationRequest { id: id.clone() }).await?;
-            let rotation = found.rotation.ok_or_else(unexpected_response)?;
+            let response = self.client.get_rotation(v1::GetRotationRequest { id: id.clone() }).await?;
+            let rotation = response.rotation.ok_or_else(unexpected_response)?;
             if rotation.stage == "quarantined" {
                 let message = format!("failed to set the first password of `{name}`: {}", rotation.failure);
                 let next = format!("fix the cause, run `revolve rotation retry {id}`, then {RESUME_HINT}");
@@ -193,11 +193,11 @@ impl CredentialSplit<'_> {
         let (name, output) = (&self.args.name, &self.app.output);
         output.print_note(&format!("all have moved; `{name}` works for {} more", self.args.grace));
         tokio::time::sleep(Duration::from_millis(self.args.grace.0)).await;
-        let ending = self.poll_until_done(async || {
+        let revocation_id = self.poll_until_done(async || {
             let plan = self.load_plan().await?;
-            if let Some(late) = plan.moves.iter().find(|migration| !migration.has_moved) {
+            if let Some(pending_move) = plan.moves.iter().find(|migration| !migration.has_moved) {
                 let message =
-                    format!("consumer `{}` also uses `{name}`, so it was not revoked", late.consumer);
+                    format!("consumer `{}` also uses `{name}`, so it was not revoked", pending_move.consumer);
                 return Err(CommandError::failed(message, RESUME_HINT));
             }
             if plan.has_stores {
@@ -219,7 +219,7 @@ impl CredentialSplit<'_> {
             };
             Ok(PollStatus::Done(Some(self.client.create_revocation(request).await?.id)))
         });
-        let Some(id) = ending.await? else {
+        let Some(id) = revocation_id.await? else {
             output.print_note(&format!(
                 "`{name}` still works, because Revolve cannot see who reads its stores. When nobody does, remove its schedule and run \
                  `revolve revocation create credential {name} --reason-code cessation-of-operation --reason REASON`"
@@ -253,12 +253,12 @@ impl CredentialSplit<'_> {
 
     /// Adds a credential to a consumer's subscription, or removes it.
     async fn set_subscription(&self, name: &str, credential: &str, subscribed: bool) -> Result<(), Error> {
-        let (mut consumer, labels) = self.consumer(name).await?;
+        let (mut consumer, labels) = self.fetch_consumer(name).await?;
         let credentials = &mut consumer.subscription.get_or_insert_default().credentials;
-        if credentials.iter().any(|it| it == credential) == subscribed {
+        if credentials.iter().any(|subscribed_name| subscribed_name == credential) == subscribed {
             return Ok(());
         }
-        credentials.retain(|it| it != credential);
+        credentials.retain(|subscribed_name| subscribed_name != credential);
         credentials.extend(subscribed.then(|| credential.to_owned()));
         self.apply_resources(vec![v1::Resource {
             kind: Some(Message::Consumer(consumer)),
@@ -274,11 +274,11 @@ impl CredentialSplit<'_> {
 
     async fn blocking_issues(&self, credential: &str) -> Result<Vec<String>, Error> {
         let kind = v1::ResourceKind::Credential.into();
-        let found = self.client.check(v1::CheckRequest { kind, name: credential.to_owned() }).await?;
-        let blocking = found.obstacles.iter().filter(|it| Obstacle::from(*it).is_in_the_way());
-        let describe = |it: &v1::Obstacle| match it.mend.as_str() {
-            "" => it.what.clone(),
-            fix => format!("{}; run: {fix}", it.what),
+        let response = self.client.check(v1::CheckRequest { kind, name: credential.to_owned() }).await?;
+        let blocking = response.obstacles.iter().filter(|issue| Obstacle::from(*issue).is_in_the_way());
+        let describe = |issue: &v1::Obstacle| match issue.mend.as_str() {
+            "" => issue.what.clone(),
+            fix => format!("{}; run: {fix}", issue.what),
         };
         Ok(blocking.map(describe).collect())
     }
@@ -298,13 +298,21 @@ impl CredentialSplit<'_> {
     }
 
     async fn fetch_credential(&self, name: &str) -> Result<v1::Credential, Error> {
-        let found = self.fetch_resource(Kind::Credential, name).await?;
-        if let Some(Message::Credential(it)) = found.kind { Ok(it) } else { Err(unexpected_response()) }
+        let resource = self.fetch_resource(Kind::Credential, name).await?;
+        if let Some(Message::Credential(credential)) = resource.kind {
+            Ok(credential)
+        } else {
+            Err(unexpected_response())
+        }
     }
 
-    async fn consumer(&self, name: &str) -> Result<(v1::Consumer, BTreeMap<String, String>), Error> {
+    async fn fetch_consumer(&self, name: &str) -> Result<(v1::Consumer, BTreeMap<String, String>), Error> {
         let v1::Resource { kind, labels, .. } = self.fetch_resource(Kind::Consumer, name).await?;
-        if let Some(Message::Consumer(it)) = kind { Ok((it, labels)) } else { Err(unexpected_response()) }
+        if let Some(Message::Consumer(consumer)) = kind {
+            Ok((consumer, labels))
+        } else {
+            Err(unexpected_response())
+        }
     }
 
     async fn fetch_resource(&self, kind: Kind, name: &str) -> Result<v1::Resource, Error> {

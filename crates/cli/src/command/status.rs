@@ -8,8 +8,8 @@ use crate::{
 };
 
 pub async fn run(app: &App) -> CommandResult {
-    let found = app.client()?.get_status(GetStatusRequest {}).await?;
-    let status = Status::from(&found);
+    let response = app.client()?.get_status(GetStatusRequest {}).await?;
+    let status = Status::from(&response);
     app.output.print_view(&status)?;
     Ok(match (status.leader.is_some(), status.needs_attention()) {
         (false, _) => ExitKind::Unreachable,

@@ -65,24 +65,24 @@ pub async fn run(app: &App, args: TargetTestArgs) -> CommandResult {
         outage: None,
         step_timeout: STEP_TIMEOUT,
     };
-    let mut written = Ok(());
-    let findings = suite
-        .run(&mut |finding| {
-            if written.is_ok() {
-                written = app.output.print_stream_item(&ConformanceRow(finding));
+    let mut print_result = Ok(());
+    let reports = suite
+        .run(&mut |report| {
+            if print_result.is_ok() {
+                print_result = app.output.print_stream_item(&ConformanceRow(report));
             }
         })
         .await;
-    written?;
-    let failed = |finding: &CheckReport| matches!(finding.verdict, CheckVerdict::Failed(_));
-    Ok(if findings.iter().any(failed) { ExitKind::Attention } else { ExitKind::Done })
+    print_result?;
+    let failed = |report: &CheckReport| matches!(report.verdict, CheckVerdict::Failed(_));
+    Ok(if reports.iter().any(failed) { ExitKind::Attention } else { ExitKind::Done })
 }
 
 /// Loads the file's only target and the secrets that it refers to.
 fn load_target(file: &PathBuf) -> Result<(Target, Option<Material>), CommandError> {
     let declared = source::read_all(std::slice::from_ref(file))?;
-    let one = <[_; 1]>::try_from(declared).ok().and_then(|[one]| one.resource.kind);
-    let Some(Wire::Target(mut wire)) = one else {
+    let resource = <[_; 1]>::try_from(declared).ok().and_then(|[located]| located.resource.kind);
+    let Some(Wire::Target(mut wire)) = resource else {
         let message = format!("`{}` must declare exactly one target and nothing else", file.display());
         return Err(CommandError::usage(
             message,
@@ -96,8 +96,8 @@ fn load_target(file: &PathBuf) -> Result<(Target, Option<Material>), CommandErro
         secrets.push((PASSWORD.to_owned(), password.into()));
     }
     let access = (!secrets.is_empty()).then(|| Material::new(secrets));
-    let put = PutTarget::try_from(wire).map_err(|error| CommandError::refused(error.to_string(), ""))?;
-    Ok((put, access))
+    let target = PutTarget::try_from(wire).map_err(|error| CommandError::refused(error.to_string(), ""))?;
+    Ok((target, access))
 }
 
 /// Chooses alternating users for two accounts. For one account, prefers overlapping values if the target supports them.

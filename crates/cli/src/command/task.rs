@@ -75,13 +75,13 @@ pub struct StartTaskArgs {
     identity: Option<String>,
     /// One of your own tasks, part of which this task delegates
     #[arg(long = "parent", alias = "part-of", value_name = "TASK", value_parser = non_empty(), requires = "identity")]
-    part_of: Option<String>,
+    parent: Option<String>,
     /// The person on whose behalf the task runs
     #[arg(long, value_name = "PERSON", value_parser = non_empty())]
     on_behalf_of: Option<String>,
     /// Maximum lifetime [default: 24h]
     #[arg(long = "ttl", alias = "lasts", value_name = "SPAN", value_parser = Span::parse_nonzero)]
-    lasts: Option<Span>,
+    ttl: Option<Span>,
 }
 
 #[derive(Debug, clap::Args)]
@@ -131,13 +131,14 @@ fn parse_claim(text: &str) -> anyhow::Result<(String, String)> {
 /// Parses `load=warehouse/writer,pg-main/readonly`.
 fn parse_step(text: &str) -> anyhow::Result<(String, Vec<(String, String)>)> {
     let (name, logins) = text.split_once('=').unwrap_or((text, ""));
-    let read = |login: &str| {
+    let parse_login = |login: &str| {
         let (target, role) =
             login.split_once('/').filter(|(target, role)| !target.is_empty() && !role.is_empty())?;
         Some((target.to_owned(), role.to_owned()))
     };
     let logins = logins.split(',').filter(|login| !login.is_empty()).map(|login| {
-        read(login).with_context(|| format!("`{login}` is not TARGET/ROLE, such as `pg-main/readonly`"))
+        parse_login(login)
+            .with_context(|| format!("`{login}` is not TARGET/ROLE, such as `pg-main/readonly`"))
     });
     let logins = logins.collect::<Result<Vec<_>, _>>()?;
     if name.is_empty() {
@@ -149,19 +150,20 @@ fn parse_step(text: &str) -> anyhow::Result<(String, Vec<(String, String)>)> {
 pub async fn run(app: &App, verb: TaskCommand) -> CommandResult {
     match verb {
         TaskCommand::Start(start) => {
-            let StartTaskArgs { name, steps, identity, part_of, on_behalf_of, lasts } = start;
-            let first = steps.first().map(|(name, _)| name.clone()).unwrap_or_default();
+            let StartTaskArgs { name, steps, identity, parent, on_behalf_of, ttl } = start;
+            let first_step = steps.first().map(|(name, _)| name.clone()).unwrap_or_default();
             let request = StartTaskRequest {
                 name: name.clone(),
                 identity: identity.unwrap_or_default(),
                 steps: steps_to_wire(steps),
-                parent: part_of.unwrap_or_default(),
+                parent: parent.unwrap_or_default(),
                 on_behalf_of: on_behalf_of.unwrap_or_default(),
-                lasts_ms: lasts.unwrap_or_default().0,
+                lasts_ms: ttl.unwrap_or_default().0,
             };
             app.client()?.start_task(request).await?;
-            app.output
-                .print_note(&format!("begun; get the first logins with `revolve task step {name} {first}`"));
+            app.output.print_note(&format!(
+                "begun; get the first logins with `revolve task step {name} {first_step}`"
+            ));
         }
         TaskCommand::Declare(args) => declare_task(app, args).await?,
         TaskCommand::Step { name, step, proof } => {
@@ -204,9 +206,9 @@ pub async fn run(app: &App, verb: TaskCommand) -> CommandResult {
 }
 
 async fn declare_task(app: &App, args: DeclareTaskArgs) -> Result<(), CommandError> {
-    let DeclareTaskArgs { name, identity, steps, claims: given, on_behalf_of, ttl, proof } = args;
+    let DeclareTaskArgs { name, identity, steps, claims: claim_flags, on_behalf_of, ttl, proof } = args;
     let mut claims = BTreeMap::new();
-    for (claim, value) in given {
+    for (claim, value) in claim_flags {
         if claims.insert(claim.clone(), value).is_some() {
             return Err(CommandError::usage(
                 format!("claim `{claim}` is given twice"),
@@ -214,8 +216,8 @@ async fn declare_task(app: &App, args: DeclareTaskArgs) -> Result<(), CommandErr
             ));
         }
     }
-    let first = steps.first().map(|(name, _)| name.as_str()).unwrap_or_default();
-    let next = format!("declared; `{identity}` begins with `revolve exec --task {name} --step {first}`");
+    let first_step = steps.first().map(|(name, _)| name.as_str()).unwrap_or_default();
+    let next = format!("declared; `{identity}` begins with `revolve exec --task {name} --step {first_step}`");
     let request = DeclareTaskRequest {
         name,
         identity,
@@ -246,8 +248,8 @@ mod tests {
         let both = vec![login("warehouse", "writer"), login("pg-main", "readonly")];
         assert_eq!(parse_step("load=warehouse/writer,pg-main/readonly").unwrap(), ("load".to_owned(), both));
         assert_eq!(parse_step("check").unwrap(), ("check".to_owned(), Vec::new()));
-        for wrong in ["=a/b", "load=a", "load=/b", "load=a/"] {
-            assert!(parse_step(wrong).is_err(), "{wrong}");
+        for invalid in ["=a/b", "load=a", "load=/b", "load=a/"] {
+            assert!(parse_step(invalid).is_err(), "{invalid}");
         }
     }
 }

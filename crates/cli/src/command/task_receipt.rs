@@ -74,7 +74,7 @@ pub async fn run_get(app: &App, args: GetReceiptArgs) -> CommandResult {
     let mut request = GetTaskReceiptRequest {
         task: args.name.clone(),
         identity: args.identity.unwrap_or_default(),
-        started_ms: args.started.map_or(0, |at| at.0.max(1)),
+        started_ms: args.started.map_or(0, |date| date.0.max(1)),
     };
     let fetch = async |request: GetTaskReceiptRequest| -> Result<_, CommandError> {
         let response = client.get_task_receipt(request).await?;
@@ -130,21 +130,25 @@ pub fn run(app: &App, verb: TaskReceiptCommand) -> CommandResult {
             next_step(&error),
         )
     })?;
-    let screens: Vec<String> = verified
+    let rendered: Vec<String> = verified
         .iter()
-        .map(|it| {
-            format!("{}\nThe signature is good, by key {}.\n", it.receipt.render_text(&app.output), it.key)
+        .map(|entry| {
+            format!(
+                "{}\nThe signature is good, by key {}.\n",
+                entry.receipt.render_text(&app.output),
+                entry.key
+            )
         })
         .collect();
-    app.output.print_text(&verified, &screens.join("\n"))?;
+    app.output.print_text(&verified, &rendered.join("\n"))?;
     if text.trim_start().starts_with('{') {
         app.output.print_note("only the receipts in this file are signed");
     }
-    Ok(exit_code_for(verified.iter().map(|it| &it.receipt)))
+    Ok(exit_code_for(verified.iter().map(|entry| &entry.receipt)))
 }
 
 fn exit_code_for<'a>(receipts: impl IntoIterator<Item = &'a TaskReceipt>) -> ExitKind {
-    if receipts.into_iter().all(|it| it.result == ReceiptResult::Ended) {
+    if receipts.into_iter().all(|receipt| receipt.result == ReceiptResult::Ended) {
         ExitKind::Done
     } else {
         ExitKind::Attention

@@ -88,8 +88,8 @@ pub async fn run(app: &App, verb: TokenCommand) -> CommandResult {
     match verb {
         TokenCommand::Issue(args) => issue_token(app, args).await,
         TokenCommand::List => {
-            let found = app.client()?.tokens(api::v1::ListTokensRequest::default()).await?.tokens;
-            app.output.print_list(&found.iter().map(Token::from).collect::<Vec<_>>())?;
+            let tokens = app.client()?.tokens(api::v1::ListTokensRequest::default()).await?.tokens;
+            app.output.print_list(&tokens.iter().map(Token::from).collect::<Vec<_>>())?;
             Ok(ExitKind::Done)
         }
         TokenCommand::Renew => {

@@ -11,8 +11,10 @@ use super::target::DemoSession;
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ConsumerAction {
     /// The consumer logged in with a version and acknowledged it.
+    #[deprecated(note = "Moved=>Switched")]
     Moved { version: u32 },
     /// The consumer acknowledged the revocation of a version.
+    #[deprecated(note = "Dropped=>AcknowledgedRevocation")]
     Dropped { version: u32 },
     /// The consumer failed to handle an event.
     Failed(String),

@@ -43,13 +43,13 @@ pub struct DemoScript {
 }
 
 impl DemoScript {
-    /// `kept` is whether the nodes' state persists after the run.
-    pub const fn new(nodes: DevCluster, target: DemoTarget, kept: bool) -> Self {
+    /// `is_persistent` is whether the nodes' state persists after the run.
+    pub const fn new(nodes: DevCluster, target: DemoTarget, is_persistent: bool) -> Self {
         Self {
             nodes: Some(nodes),
             target,
             gate: None,
-            is_persistent: kept,
+            is_persistent,
             printed_rotations: BTreeSet::new(),
             received_actions: BTreeSet::new(),
             leader: 0,
@@ -130,7 +130,7 @@ impl DemoScript {
         let reason = "the demo target of the last run has ended".to_owned();
         match admin.forget_old_servers(v1::ForgetOldServersRequest { name: "demo".into(), reason }).await {
             Ok(_) => {}
-            // Below feature level 4 no old server is remembered.
+            // The cluster tracks a target's old servers only from feature level 4.
             Err(client::Error::Refused(refused)) if refused.code == "unsupported" => {}
             Err(error) => return Err(error).context("failed to remove the previous run's demo target"),
         }
@@ -161,20 +161,22 @@ impl DemoScript {
         &mut self,
         admin: &Client,
         actions: &mut mpsc::Receiver<ConsumerAction>,
-        from: u32,
+        old_version: u32,
     ) -> anyhow::Result<()> {
         let secret = admin.get_secret(v1::GetSecretRequest { credential: CREDENTIAL.into() }).await?;
         let session =
             DemoSession::open(self.target.port(), &secret.username, &secret.password.into()).await?;
-        self.print_event(&format!("session opened    with v{from} at the demo target; it must be cut"))?;
-        let cut = tokio::spawn(session.wait_until_closed());
+        self.print_event(&format!(
+            "session opened    with v{old_version} at the demo target; it must be cut"
+        ))?;
+        let session_closed = tokio::spawn(session.wait_until_closed());
         let rotation = self.trigger_rotation(admin).await?;
         self.wait_until_settled(admin, &rotation, actions, true).await?;
-        cut.await.context("failed to wait for the old version's session to close")?;
+        session_closed.await.context("failed to wait for the old version's session to close")?;
         self.print_event(&format!(
-            "session ended     the one opened with v{from}: seen from the application's side"
+            "session ended     the one opened with v{old_version}: seen from the application's side"
         ))?;
-        self.print_when_revocation_acknowledged(actions, from).await
+        self.print_when_revocation_acknowledged(actions, old_version).await
     }
 
     async fn trigger_rotation(&self, admin: &Client) -> anyhow::Result<String> {
@@ -204,14 +206,14 @@ impl DemoScript {
         print_stages: bool,
     ) -> anyhow::Result<()> {
         let deadline = tokio::time::Instant::now() + SETTLE_TIMEOUT;
-        let (mut seen_entries, mut has_moved) = (0, false);
+        let (mut seen_entries, mut has_switched) = (0, false);
         loop {
             let request = v1::GetRotationRequest { id: id.to_owned() };
             if let Ok(response) = admin.get_rotation(request).await
                 && let Some(rotation) = response.rotation
             {
                 for entry in rotation.history.iter().skip(seen_entries).filter(|_| print_stages) {
-                    if entry.stage == "drain" && !std::mem::replace(&mut has_moved, true) {
+                    if entry.stage == "drain" && !std::mem::replace(&mut has_switched, true) {
                         self.print_when_switched(actions, rotation.to_version).await?;
                     }
                     if let Some(text) = stage_text(&rotation, entry) {
@@ -425,10 +427,12 @@ fn stage_text(rotation: &v1::Rotation, entry: &v1::Passage) -> Option<String> {
 }
 
 fn outcome_text(rotation: &v1::Rotation) -> String {
-    let took = rotation.ended_ms.saturating_sub(rotation.started_ms);
+    let duration_ms = rotation.ended_ms.saturating_sub(rotation.started_ms);
     let versions = format!("v{} → v{}", rotation.from_version, rotation.to_version);
     match rotation.stage.as_str() {
-        "settled" => format!("{:<17} {versions} settled in {took} ms ({})", rotation.id, rotation.cause),
+        "settled" => {
+            format!("{:<17} {versions} settled in {duration_ms} ms ({})", rotation.id, rotation.cause)
+        }
         stage => format!("{:<17} {versions} {stage}: {}", rotation.id, rotation.failure),
     }
 }

@@ -14,13 +14,13 @@ const ROLE: &str = "readonly";
 const TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Leases a login, uses it, ends its task and waits until the login is refused. Reports each step to `line`.
+/// Leases a login, uses it, ends its task and waits until the login is refused. Reports each step to `print_step`.
 pub async fn run_lease_demo(
     admin: &Client,
     port: u16,
     identity: &str,
     target: &str,
-    line: impl Fn(&str) -> anyhow::Result<()>,
+    print_step: impl Fn(&str) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
     let template = api_v1::LeaseTemplate {
         name: TEMPLATE.into(),
@@ -48,20 +48,20 @@ pub async fn run_lease_demo(
         ..Default::default()
     };
     let login = admin.issue_lease(request).await.context("cannot lease a login")?;
-    line(&format!("lease issued      {}, a login of its own for task {TASK}", login.id))?;
+    print_step(&format!("lease issued      {}, a login of its own for task {TASK}", login.id))?;
     let session = DemoSession::open(port, &login.username, &login.password.into()).await?;
-    line("lease used        it logs in")?;
+    print_step("lease used        it logs in")?;
     let end = v1::EndLeasesRequest { task: TASK.into(), reason: "done".into(), ..Default::default() };
     admin.end_leases(end).await.context("cannot end the task")?;
-    let ended = Instant::now();
+    let ended_at = Instant::now();
     session.wait_until_closed().await;
     while !is_refused(admin, &login.id).await? {
-        if ended.elapsed() > TIMEOUT {
+        if ended_at.elapsed() > TIMEOUT {
             bail!("the login of {} was not confirmed as revoked; run with --log to see why", login.id);
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
-    line("lease ended       with its task: its session was cut, and a login was refused (probe)")
+    print_step("lease ended       with its task: its session was cut, and a login was refused (probe)")
 }
 
 async fn is_refused(admin: &Client, id: &str) -> anyhow::Result<bool> {

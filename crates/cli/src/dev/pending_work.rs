@@ -142,11 +142,10 @@ fn consumer(url: String) -> v1::Consumer {
 }
 
 async fn consumer_exists(admin: &Client) -> anyhow::Result<bool> {
-    let all = v1::ListResourcesRequest { kind: v1::ResourceKind::Consumer.into(), ..Default::default() };
-    let all = admin.resources(all).await?.resources;
-    let is_demo_consumer =
-        |it: &v1::Resource| matches!(&it.kind, Some(v1::resource::Kind::Consumer(row)) if row.name == NAME);
-    Ok(all.iter().any(is_demo_consumer))
+    let request = v1::ListResourcesRequest { kind: v1::ResourceKind::Consumer.into(), ..Default::default() };
+    let consumers = admin.resources(request).await?.resources;
+    let is_demo_consumer = |resource: &v1::Resource| matches!(&resource.kind, Some(v1::resource::Kind::Consumer(consumer)) if consumer.name == NAME);
+    Ok(consumers.iter().any(is_demo_consumer))
 }
 
 async fn trigger_rotation(admin: &Client) -> anyhow::Result<()> {

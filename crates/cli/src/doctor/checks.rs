@@ -48,12 +48,12 @@ pub(super) struct CheckProblem {
 
 impl CheckProblem {
     pub(super) fn into_diagnosis(self, check: &'static str) -> Diagnosis {
-        let Self { severity, message: what, impact: why, next } = self;
+        let Self { severity, message, impact, next } = self;
         Diagnosis {
             severity,
             check,
-            what,
-            why,
+            what: message,
+            why: impact,
             next,
             kind: None,
             cause: None,
@@ -65,16 +65,16 @@ impl CheckProblem {
 
 fn problem(
     severity: Severity,
-    what: impl Into<String>,
-    why: &'static str,
+    message: impl Into<String>,
+    impact: &'static str,
     next: impl Into<String>,
 ) -> CheckProblem {
-    CheckProblem { severity, message: what.into(), impact: why, next: next.into() }
+    CheckProblem { severity, message: message.into(), impact, next: next.into() }
 }
 
-fn check_nodes(state: &ClusterObservation) -> Vec<CheckProblem> {
+fn check_nodes(observation: &ClusterObservation) -> Vec<CheckProblem> {
     let unreachable_nodes =
-        state.nodes.iter().filter_map(|node| Some((&node.address, node.response.as_ref().err()?)));
+        observation.nodes.iter().filter_map(|node| Some((&node.address, node.response.as_ref().err()?)));
     unreachable_nodes
         .map(|(address, error)| {
             problem(
@@ -87,10 +87,10 @@ fn check_nodes(state: &ClusterObservation) -> Vec<CheckProblem> {
         .collect()
 }
 
-fn check_leader(state: &ClusterObservation) -> Vec<CheckProblem> {
-    let leaders: BTreeSet<u64> = state.responses().map(|view| view.leader).collect();
+fn check_leader(observation: &ClusterObservation) -> Vec<CheckProblem> {
+    let leaders: BTreeSet<u64> = observation.responses().map(|view| view.leader).collect();
     let leader_count = leaders.iter().filter(|leader| **leader != 0).count();
-    match (state.responses().count(), leader_count) {
+    match (observation.responses().count(), leader_count) {
         (0, _) => vec![problem(
             Severity::Critical,
             "no node answers",
@@ -116,10 +116,10 @@ fn check_leader(state: &ClusterObservation) -> Vec<CheckProblem> {
     }
 }
 
-fn check_quorum(state: &ClusterObservation) -> Vec<CheckProblem> {
-    let voters: Vec<_> = state.members().iter().filter(|member| member.voter).collect();
-    let up = voters.iter().filter(|member| state.is_up(member)).count();
-    let down = voters.iter().filter(|member| !state.is_up(member)).map(|member| node_name(member.id));
+fn check_quorum(observation: &ClusterObservation) -> Vec<CheckProblem> {
+    let voters: Vec<_> = observation.members().iter().filter(|member| member.voter).collect();
+    let up = voters.iter().filter(|member| observation.is_up(member)).count();
+    let down = voters.iter().filter(|member| !observation.is_up(member)).map(|member| node_name(member.id));
     let down = join_truncated(down);
     if voters.is_empty() || up == voters.len() {
         return Vec::new();
@@ -148,9 +148,9 @@ fn check_quorum(state: &ClusterObservation) -> Vec<CheckProblem> {
     )]
 }
 
-fn check_learners(state: &ClusterObservation) -> Vec<CheckProblem> {
-    const WHY: &str = "it does not count for the quorum";
-    let learners = state.members().iter().filter(|member| !member.voter);
+fn check_learners(observation: &ClusterObservation) -> Vec<CheckProblem> {
+    const IMPACT: &str = "it does not count for the quorum";
+    let learners = observation.members().iter().filter(|member| !member.voter);
     learners
         .map(|member| {
             let name = node_name(member.id);
@@ -159,13 +159,13 @@ fn check_learners(state: &ClusterObservation) -> Vec<CheckProblem> {
                 return problem(
                     Severity::Warning,
                     format!("{name} has joined but never connected"),
-                    WHY,
+                    IMPACT,
                     next,
                 );
             }
-            if !state.is_up(member) {
-                let what = format!("{name} is a learner and does not answer");
-                return problem(Severity::Warning, what, WHY, "start it, or repair its network");
+            if !observation.is_up(member) {
+                let message = format!("{name} is a learner and does not answer");
+                return problem(Severity::Warning, message, IMPACT, "start it, or repair its network");
             }
             let next = if member.stays_learner {
                 format!("if it should vote, run `revolve cluster promote {name}`")
@@ -175,15 +175,16 @@ fn check_learners(state: &ClusterObservation) -> Vec<CheckProblem> {
             problem(
                 Severity::Notice,
                 format!("{name} is a learner: it follows the log and does not vote"),
-                WHY,
+                IMPACT,
                 next,
             )
         })
         .collect()
 }
 
-fn check_lag(state: &ClusterObservation) -> Vec<CheckProblem> {
-    let lagging = state.members().iter().filter(|member| member.lag.is_some_and(|lag| lag > MAX_LAG_ENTRIES));
+fn check_lag(observation: &ClusterObservation) -> Vec<CheckProblem> {
+    let lagging =
+        observation.members().iter().filter(|member| member.lag.is_some_and(|lag| lag > MAX_LAG_ENTRIES));
     lagging
         .map(|member| {
             problem(
@@ -196,12 +197,12 @@ fn check_lag(state: &ClusterObservation) -> Vec<CheckProblem> {
         .collect()
 }
 
-fn check_readiness(state: &ClusterObservation) -> Vec<CheckProblem> {
+fn check_readiness(observation: &ClusterObservation) -> Vec<CheckProblem> {
     let unready =
-        state.responses().flat_map(|view| view.unready.iter().map(move |reason| (view.node, reason)));
+        observation.responses().flat_map(|view| view.unready.iter().map(move |reason| (view.node, reason)));
     unready
         .map(|(id, reason)| {
-            let next = if state.leader().is_some() {
+            let next = if observation.leader().is_some() {
                 format!(
                     "read its log; if it waits for an operator: `revolve cluster rejoin {} --reason …`",
                     node_name(id)
@@ -219,8 +220,8 @@ fn check_readiness(state: &ClusterObservation) -> Vec<CheckProblem> {
         .collect()
 }
 
-fn check_disk(state: &ClusterObservation) -> Vec<CheckProblem> {
-    let full = state.responses().filter(|view| view.disk_full);
+fn check_disk(observation: &ClusterObservation) -> Vec<CheckProblem> {
+    let full = observation.responses().filter(|view| view.disk_full);
     full.map(|view| {
         problem(
             Severity::Critical,
@@ -232,8 +233,8 @@ fn check_disk(state: &ClusterObservation) -> Vec<CheckProblem> {
     .collect()
 }
 
-fn check_clock(state: &ClusterObservation) -> Vec<CheckProblem> {
-    let offsets = state.responses().filter_map(|view| Some((view.node, view.clock_off_ms?)));
+fn check_clock(observation: &ClusterObservation) -> Vec<CheckProblem> {
+    let offsets = observation.responses().filter_map(|view| Some((view.node, view.clock_off_ms?)));
     offsets.map(|(id, offset)| {
         let direction = if offset > 0 { "ahead" } else { "behind" };
         problem(
@@ -251,16 +252,16 @@ fn check_clock(state: &ClusterObservation) -> Vec<CheckProblem> {
 }
 
 /// Compares digests, which is only possible at the same log entry. The nodes also do this continuously.
-fn check_digest(state: &ClusterObservation) -> Vec<CheckProblem> {
+fn check_digest(observation: &ClusterObservation) -> Vec<CheckProblem> {
     let mut by_entry: BTreeMap<u64, BTreeSet<&str>> = BTreeMap::new();
-    for view in state.responses() {
+    for view in observation.responses() {
         by_entry.entry(view.applied).or_default().insert(&view.digest);
     }
     let differing = by_entry.into_iter().filter(|(_, digests)| digests.len() > 1);
     differing
         .map(|(entry, _)| {
             let nodes =
-                state.responses().filter(|view| view.applied == entry).map(|view| node_name(view.node));
+                observation.responses().filter(|view| view.applied == entry).map(|view| node_name(view.node));
             problem(
                 Severity::Critical,
                 format!("the states of {} differ at entry {entry}", join_truncated(nodes)),
@@ -271,9 +272,13 @@ fn check_digest(state: &ClusterObservation) -> Vec<CheckProblem> {
         .collect()
 }
 
-fn check_versions(state: &ClusterObservation) -> Vec<CheckProblem> {
-    let versions: BTreeSet<&str> =
-        state.members().iter().map(|member| member.version.as_str()).filter(|it| !it.is_empty()).collect();
+fn check_versions(observation: &ClusterObservation) -> Vec<CheckProblem> {
+    let versions: BTreeSet<&str> = observation
+        .members()
+        .iter()
+        .map(|member| member.version.as_str())
+        .filter(|version| !version.is_empty())
+        .collect();
     if versions.len() < 2 {
         return Vec::new();
     }
@@ -286,9 +291,9 @@ fn check_versions(state: &ClusterObservation) -> Vec<CheckProblem> {
 }
 
 /// Nodes renew their certificates automatically. An expiry of 0 means that the port has no certificate.
-fn check_certificates(state: &ClusterObservation) -> Vec<CheckProblem> {
-    let Some(status) = &state.status else { return Vec::new() };
-    let expiries = state.responses().flat_map(|view| {
+fn check_certificates(observation: &ClusterObservation) -> Vec<CheckProblem> {
+    let Some(status) = &observation.status else { return Vec::new() };
+    let expiries = observation.responses().flat_map(|view| {
         let expiries =
             [("peer", view.peer_certificate_expires_ms), ("client", view.client_certificate_expires_ms)];
         let quarter = Some(view.certificate_lifetime_ms / 4).filter(|quarter| *quarter > 0);
@@ -311,8 +316,8 @@ fn check_certificates(state: &ClusterObservation) -> Vec<CheckProblem> {
 }
 
 /// While two root keys are live, every node must obtain the newer one.
-fn check_root_key(state: &ClusterObservation) -> Vec<CheckProblem> {
-    let Some(keys) = &state.keys else { return Vec::new() };
+fn check_root_key(observation: &ClusterObservation) -> Vec<CheckProblem> {
+    let Some(keys) = &observation.keys else { return Vec::new() };
     let live: Vec<_> = keys.root_keys.iter().filter(|key| key.state != "retired").collect();
     if live.len() < 2 {
         return Vec::new();
@@ -320,12 +325,12 @@ fn check_root_key(state: &ClusterObservation) -> Vec<CheckProblem> {
     let newer = live.into_iter().filter(|key| key.state == "held" || key.state == "active");
     newer
         .filter_map(|key| {
-            let lacking = keys.nodes.iter().filter(|id| !key.holders.contains(id)).map(|id| node_name(*id));
-            let lacking = join_truncated(lacking);
-            (!lacking.is_empty()).then(|| {
+            let nodes_without_key = keys.nodes.iter().filter(|id| !key.holders.contains(id)).map(|id| node_name(*id));
+            let nodes_without_key = join_truncated(nodes_without_key);
+            (!nodes_without_key.is_empty()).then(|| {
                 problem(
                     Severity::Warning,
-                    format!("the root key is being replaced, and {lacking} lacks {}", key.id),
+                    format!("the root key is being replaced, and {nodes_without_key} lacks {}", key.id),
                     "the rotation cannot continue, and a node with only the old key stops when that key is retired",
                     "copy the key to each node's `next_root_key_file`; `revolve key status` shows which have it",
                 )
@@ -335,9 +340,9 @@ fn check_root_key(state: &ClusterObservation) -> Vec<CheckProblem> {
 }
 
 /// The cluster does not track certificates that were created directly from the root key, such as the first admin's.
-fn check_own_certificate(state: &ClusterObservation) -> Vec<CheckProblem> {
+fn check_own_certificate(observation: &ClusterObservation) -> Vec<CheckProblem> {
     let remaining =
-        state.own_certificate_remaining.filter(|remaining| *remaining <= caps::ACCESS_EXPIRY_WARNING);
+        observation.own_certificate_remaining.filter(|remaining| *remaining <= caps::ACCESS_EXPIRY_WARNING);
     let expiring = |remaining| {
         problem(
             Severity::Warning,
@@ -349,19 +354,24 @@ fn check_own_certificate(state: &ClusterObservation) -> Vec<CheckProblem> {
     remaining.map(expiring).into_iter().collect()
 }
 
-fn check_status_complete(state: &ClusterObservation) -> Vec<CheckProblem> {
-    if state.status.is_none() && state.leader().is_some() {
-        let why = "rotations, revocations and the other findings were not checked";
+fn check_status_complete(observation: &ClusterObservation) -> Vec<CheckProblem> {
+    if observation.status.is_none() && observation.leader().is_some() {
+        let impact = "rotations, revocations and the other findings were not checked";
         return vec![problem(
             Severity::Warning,
             "no node reported the cluster's status",
-            why,
+            impact,
             "revolve status",
         )];
     }
-    let older = state.status.iter().filter(|it| !it.has_all_findings && Status::from(*it).needs_attention());
-    let why = "Nodes of older versions do not list every finding.";
-    older.map(|_| problem(Severity::Warning, "the status needs attention", why, "revolve status")).collect()
+    let incomplete = observation
+        .status
+        .iter()
+        .filter(|status| !status.has_all_findings && Status::from(*status).needs_attention());
+    let impact = "Nodes of older versions do not list every finding.";
+    incomplete
+        .map(|_| problem(Severity::Warning, "the status needs attention", impact, "revolve status"))
+        .collect()
 }
 
 fn node_name(id: u64) -> String {
@@ -374,10 +384,10 @@ fn node_name_or_none(id: u64) -> String {
 
 /// Joins the first few items, followed by a count of the rest.
 fn join_truncated<T: ToString>(items: impl Iterator<Item = T>) -> String {
-    let all: Vec<String> = items.map(|item| item.to_string()).collect();
-    let mut text = all.iter().take(MAX_LISTED_ITEMS).cloned().collect::<Vec<_>>().join(", ");
-    if all.len() > MAX_LISTED_ITEMS {
-        text.push_str(&format!(" and {} more", all.len() - MAX_LISTED_ITEMS));
+    let texts: Vec<String> = items.map(|item| item.to_string()).collect();
+    let mut text = texts.iter().take(MAX_LISTED_ITEMS).cloned().collect::<Vec<_>>().join(", ");
+    if texts.len() > MAX_LISTED_ITEMS {
+        text.push_str(&format!(" and {} more", texts.len() - MAX_LISTED_ITEMS));
     }
     text
 }

@@ -64,21 +64,25 @@ impl ClusterObservation {
 }
 
 /// Runs all checks and sorts the worst first.
-pub fn run_checks(state: &ClusterObservation) -> Report {
+pub fn run_checks(observation: &ClusterObservation) -> Report {
     let mut findings: Vec<Diagnosis> = checks::CHECKS
         .iter()
-        .flat_map(|(name, check)| check(state).into_iter().map(|it| it.into_diagnosis(name)))
+        .flat_map(|(name, check)| check(observation).into_iter().map(|problem| problem.into_diagnosis(name)))
         .collect();
     findings.extend(
-        state.status.iter().flat_map(|status| &status.findings).map(|it| finding_to_diagnosis(&it.into())),
+        observation
+            .status
+            .iter()
+            .flat_map(|status| &status.findings)
+            .map(|finding| finding_to_diagnosis(&finding.into())),
     );
     let names: BTreeSet<_> =
         checks::CHECKS.iter().map(|(name, _)| *name).chain(Kind::ALL.map(check_name)).collect();
     findings.sort_by_key(|finding| finding.severity);
     Report {
-        answered: state.responses().count(),
-        asked: state.nodes.len(),
-        leader: state.leader(),
+        answered: observation.responses().count(),
+        asked: observation.nodes.len(),
+        leader: observation.leader(),
         checks: names.into_iter().collect(),
         findings,
     }

@@ -51,7 +51,9 @@ pub async fn run(app: &App, config: &GateConfig, offline: bool) -> CommandResult
         Some(name) => format!("The gate is authenticated as consumer `{name}`.\n"),
         None => "The cluster was not asked.\n".to_owned(),
     });
-    if consumer.is_some() && listeners().any(|it| matches!(it.callers, CallerAuth::Identities { .. })) {
+    if consumer.is_some()
+        && listeners().any(|listener| matches!(listener.callers, CallerAuth::Identities { .. }))
+    {
         text.push_str(
             "Not checked: `lease` and `identities` of the listeners. A mistake shows when a caller comes.\n",
         );
@@ -76,7 +78,8 @@ async fn check_with_cluster(app: &App, client: &Client, config: &GateConfig) -> 
         ..Default::default()
     };
     let review = client.review(request).await.map_err(super::explain_cluster_error)?;
-    if let Some(name) = credentials.iter().find(|name| review.credentials.iter().all(|it| it.name != **name))
+    if let Some(name) =
+        credentials.iter().find(|name| review.credentials.iter().all(|credential| credential.name != **name))
     {
         return Err(CommandError::refused(
             format!(
@@ -124,7 +127,7 @@ async fn verify_logins(
                 "check the server's address, its `pg_hba.conf` and the user's privileges; see `revolve help gate`",
             )
         })?;
-        databases.extend(verified.into_iter().map(|it| (it.listener, it.databases)));
+        databases.extend(verified.into_iter().map(|login| (login.listener, login.databases)));
     }
     Ok(databases)
 }

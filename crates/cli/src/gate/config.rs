@@ -45,13 +45,13 @@ struct RawMonitoringConfig {
 /// Reads the file and fills in the connection settings that `flags` lack. Paths are relative to the file.
 pub fn load(path: &Path, flags: &mut GlobalFlags) -> Result<GateConfig, CommandError> {
     let file_name = path.display().to_string();
-    let unreadable = |error| CommandError::usage(format!("failed to read `{file_name}`: {error}"), "");
-    let text = text::read(path).map_err(unreadable)?;
+    let read_error = |error| CommandError::usage(format!("failed to read `{file_name}`: {error}"), "");
+    let text = text::read(path).map_err(read_error)?;
     let hints = ErrorHints { manual_hint: MANUAL_HINT, variant_noun: "word" };
     let RawGateConfig { cluster, instance, state, keep, monitoring, drain_min, drain_max, listeners } =
         parse_one(&text, &file_name, &hints)?;
     // Make the path absolute, because MCP servers may be started in another working directory.
-    let path = std::path::absolute(path).map_err(unreadable)?;
+    let path = std::path::absolute(path).map_err(read_error)?;
     let dir = path.parent().unwrap_or(Path::new("/"));
     cluster.apply_defaults(flags, dir);
     let invalid = |problem: String| CommandError::usage(format!("{file_name}: {problem}"), MANUAL_HINT);
@@ -64,25 +64,18 @@ pub fn load(path: &Path, flags: &mut GlobalFlags) -> Result<GateConfig, CommandE
             "`instance` must be 1 to {INSTANCE_BYTES} ASCII characters, without spaces"
         )));
     }
-    let keep = keep.map_or(DEFAULT_RECORD_RETENTION, |span| Duration::from_millis(span.0));
-    if keep.is_zero() {
+    let record_retention = keep.map_or(DEFAULT_RECORD_RETENTION, |span| Duration::from_millis(span.0));
+    if record_retention.is_zero() {
         return Err(invalid("`keep` must not be zero; omit it, or set a duration such as `30d`".to_owned()));
     }
     let listeners =
         RawListener::check_all(listeners, dir, &read_secret).map_err(|error| invalid(error.to_string()))?;
     let monitoring = monitoring
-        .map(|it| parse_address("monitoring.listen", &it.listen))
+        .map(|monitoring| parse_address("monitoring.listen", &monitoring.listen))
         .transpose()
         .map_err(|error| invalid(error.to_string()))?;
     let drain = validate_drain(drain_min, drain_max).map_err(|error| invalid(error.to_string()))?;
-    Ok(GateConfig {
-        instance,
-        state_dir: dir.join(state),
-        record_retention: keep,
-        monitoring,
-        drain,
-        listeners,
-    })
+    Ok(GateConfig { instance, state_dir: dir.join(state), record_retention, monitoring, drain, listeners })
 }
 
 /// Returns the path of the first field without a value, such as a template produces for an unset variable. Such a
@@ -90,7 +83,7 @@ pub fn load(path: &Path, flags: &mut GlobalFlags) -> Result<GateConfig, CommandE
 fn find_empty_field(value: &Value, path: &str) -> Option<String> {
     // An MCP server may have empty arguments, variables and headers, and not every protocol has a user name.
     let may_be_empty_text =
-        [".command[", ".env.", ".headers.", ".password.username"].iter().any(|it| path.contains(it));
+        [".command[", ".env.", ".headers.", ".password.username"].iter().any(|marker| path.contains(marker));
     match value {
         Value::Null => (!path.ends_with(".postgres")).then(|| path.to_owned()),
         Value::String(text) => (text.trim().is_empty() && !may_be_empty_text).then(|| path.to_owned()),
@@ -165,10 +158,10 @@ listeners:
             fs::set_permissions(dir.path().join(name), fs::Permissions::from_mode(mode)).unwrap();
         };
         let pair = || rcgen::generate_simple_self_signed(["gate.example".to_owned()]).unwrap();
-        let (own, other) = (pair(), pair());
-        write("gate.pem", own.cert.pem().as_bytes(), 0o644);
-        write("gate.key", own.signing_key.serialize_pem().as_bytes(), 0o600);
-        write("other.key", other.signing_key.serialize_pem().as_bytes(), 0o600);
+        let (gate_pair, other_pair) = (pair(), pair());
+        write("gate.pem", gate_pair.cert.pem().as_bytes(), 0o644);
+        write("gate.key", gate_pair.signing_key.serialize_pem().as_bytes(), 0o600);
+        write("other.key", other_pair.signing_key.serialize_pem().as_bytes(), 0o600);
         write("old.password", "\u{feff}in the code\r\n".as_bytes(), 0o600);
         write("open.password", b"in the code", 0o644);
         write("gate.yaml", bytes.as_ref(), 0o644);

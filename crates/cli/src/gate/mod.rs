@@ -81,7 +81,7 @@ pub async fn run(flags: &GlobalFlags, args: GateArgs) -> CommandResult {
     let (config, app) = load_config_and_app(flags, &args.config.unwrap_or_default())?;
     // Create a client early, so that a bad token file keeps its own exit code.
     app.client()?;
-    let (app, state, stop) = (Arc::new(app), config.state_dir.clone(), CancellationToken::new());
+    let (app, state_dir, stop) = (Arc::new(app), config.state_dir.clone(), CancellationToken::new());
     let options = {
         let app = Arc::clone(&app);
         move || {
@@ -97,7 +97,7 @@ pub async fn run(flags: &GlobalFlags, args: GateArgs) -> CommandResult {
         }
         None => (Gate::bind(config, options).await.map_err(to_command_error)?, None),
     };
-    let drains = proof.is_none();
+    let should_drain = proof.is_none();
     let serving = async {
         match proof {
             Some(proof) => gate.run_stdio(proof, &args.task.unwrap_or_default(), stop.clone()).await,
@@ -110,10 +110,10 @@ pub async fn run(flags: &GlobalFlags, args: GateArgs) -> CommandResult {
             systemd::notify_ready("accepting connections");
         };
         tokio::join!(
-            signals.handle_signals(&gate, &stop, drains),
+            signals.handle_signals(&gate, &stop, should_drain),
             notify_ready,
             systemd::feed_watchdog(),
-            maintain_cluster_access(&*app, &state)
+            maintain_cluster_access(&*app, &state_dir)
         );
     };
     tokio::select! {
@@ -150,8 +150,8 @@ fn stdio_proof(
     listener: &str,
     file: Option<&Path>,
 ) -> Result<CallerProof, CommandError> {
-    let has_password = |(it, _): &(gate::config::ListenerConfig, _)| {
-        it.name == listener && matches!(it.callers, CallerAuth::Password { .. })
+    let has_password = |(candidate, _): &(gate::config::ListenerConfig, _)| {
+        candidate.name == listener && matches!(candidate.callers, CallerAuth::Password { .. })
     };
     if config.listeners.iter().any(has_password) {
         return Ok(CallerProof::Password);
@@ -218,13 +218,13 @@ impl GateSignals {
         })
     }
 
-    /// Handles signals until dropped. If `drains` is set, the gate keeps serving for its drain time after the first SIGTERM.
-    async fn handle_signals(mut self, gate: &Gate, stop: &CancellationToken, mut drains: bool) {
+    /// Handles signals until dropped. With `should_drain`, the gate drains after the first SIGTERM.
+    async fn handle_signals(mut self, gate: &Gate, stop: &CancellationToken, mut should_drain: bool) {
         let mut draining = pin!(Fuse::terminated());
         loop {
             tokio::select! {
                 _ = self.terminate.recv() => {
-                    if std::mem::take(&mut drains) {
+                    if std::mem::take(&mut should_drain) {
                         systemd::notify_stopping();
                         draining.set(gate.drain().fuse());
                         continue;

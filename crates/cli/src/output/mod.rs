@@ -67,7 +67,7 @@ pub trait TextView: Serialize {
 pub struct Output {
     format: OutputFormat,
     colour: bool,
-    live: bool,
+    can_animate: bool,
     now: Time,
 }
 
@@ -78,7 +78,7 @@ impl Output {
         Self {
             format,
             colour: !plain && io::stdout().is_terminal(),
-            live: !plain && io::stderr().is_terminal(),
+            can_animate: !plain && io::stderr().is_terminal(),
             now,
         }
     }
@@ -106,7 +106,7 @@ impl Output {
 
     /// Whether stderr can show an animation, such as a spinner.
     pub const fn can_animate(&self) -> bool {
-        self.live
+        self.can_animate
     }
 
     pub fn print_list<T: TableRow>(&self, items: &[T]) -> io::Result<()> {
@@ -278,10 +278,11 @@ pub struct LineFile {
 
 impl LineFile {
     pub fn read(path: &Path) -> io::Result<Self> {
-        let mut rest = fs::read(path)?;
-        let whole = rest.iter().rposition(|byte| *byte == b'\n').map_or(0, |index| index + 1);
-        rest.drain(..whole);
-        Ok(Self { path: path.to_owned(), complete_bytes: whole as u64, trailing_bytes: rest })
+        let mut trailing_bytes = fs::read(path)?;
+        let complete_bytes =
+            trailing_bytes.iter().rposition(|byte| *byte == b'\n').map_or(0, |index| index + 1);
+        trailing_bytes.drain(..complete_bytes);
+        Ok(Self { path: path.to_owned(), complete_bytes: complete_bytes as u64, trailing_bytes })
     }
 
     /// Truncates a torn last line. Fails if the line does not match `prefix`, because the file is then not ours.

@@ -14,7 +14,7 @@ const NOW: Time = Time(1_790_000_000_000);
 const HOUR: u64 = 3_600_000;
 
 fn output(format: OutputFormat) -> Output {
-    Output { format, colour: false, live: false, now: NOW }
+    Output { format, colour: false, can_animate: false, now: NOW }
 }
 
 fn rotation() -> Rotation {
@@ -43,7 +43,7 @@ fn schedule() -> Resource {
 }
 
 fn status() -> v1::GetRevocationResponse {
-    let row =
+    let receipt =
         v1::ReceiptStanding { revision: 12, required: true, deadline_ms: NOW.0 + HOUR, ..Default::default() };
     v1::GetRevocationResponse {
         revocation: Some(v1::Revocation {
@@ -57,11 +57,11 @@ fn status() -> v1::GetRevocationResponse {
             ..Default::default()
         }),
         receipts: vec![
-            v1::ReceiptStanding { consumer: "a".into(), enforced: true, received: true, ..row.clone() },
-            v1::ReceiptStanding { consumer: "b".into(), delivered: true, overdue: true, ..row.clone() },
-            v1::ReceiptStanding { consumer: "c".into(), failed: "no disk".into(), ..row.clone() },
-            v1::ReceiptStanding { consumer: "d".into(), waived: true, ..row.clone() },
-            v1::ReceiptStanding { consumer: "e".into(), ..row },
+            v1::ReceiptStanding { consumer: "a".into(), enforced: true, received: true, ..receipt.clone() },
+            v1::ReceiptStanding { consumer: "b".into(), delivered: true, overdue: true, ..receipt.clone() },
+            v1::ReceiptStanding { consumer: "c".into(), failed: "no disk".into(), ..receipt.clone() },
+            v1::ReceiptStanding { consumer: "d".into(), waived: true, ..receipt.clone() },
+            v1::ReceiptStanding { consumer: "e".into(), ..receipt },
         ],
         evidence: vec![v1::Evidence {
             subject: "orders-db@3".into(),
@@ -89,7 +89,7 @@ fn a_table_has_headers_two_spaces_between_columns_and_no_borders() {
 }
 
 #[test]
-fn colour_changes_nothing_but_colour() {
+fn escape_codes_appear_only_with_colour() {
     let plain = output(OutputFormat::Table).render_list(&[rotation()]).unwrap();
     let coloured = Output { colour: true, ..output(OutputFormat::Table) }.render_list(&[rotation()]).unwrap();
     assert!(!plain.contains('\u{1b}') && coloured.contains('\u{1b}'));
@@ -114,8 +114,8 @@ fn the_name_format_prints_one_name_per_line() {
 fn a_resource_is_shown_as_the_document_that_declares_it() {
     let yaml = output(OutputFormat::Yaml).render_item(&schedule()).unwrap();
     assert!(yaml.contains("every: 30d") && yaml.contains("phase: 1h 30m"), "{yaml}");
-    let read = crate::resource::document::parse(&yaml, "x").unwrap();
-    assert_eq!(read[0].name.value, "orders-db");
+    let documents = crate::resource::document::parse(&yaml, "x").unwrap();
+    assert_eq!(documents[0].name.value, "orders-db");
 }
 
 #[test]
@@ -126,8 +126,8 @@ fn the_table_format_adds_relative_times_to_a_document() {
 
 #[test]
 fn a_revocation_shows_each_consumer_and_the_evidence() {
-    let found = status();
-    let status = RevocationStatus::from(&found);
+    let response = status();
+    let status = RevocationStatus::from(&response);
     let text = status.render_text(&output(OutputFormat::Table));
     for line in ["ok", "overdue", "failed: no disk", "waived", "waiting", "acks outstanding"] {
         assert!(text.contains(line), "{line}: {text}");
@@ -144,7 +144,7 @@ fn a_revocation_shows_each_consumer_and_the_evidence() {
 }
 
 #[test]
-fn the_feed_in_json_is_one_object_a_line_with_its_type() {
+fn a_feed_event_is_one_json_line_with_a_type() {
     let event = client::Update::Event(v1::Event { revision: 4, grant: "bg-7".into(), ..Default::default() });
     let line = to_json_line(&to_feed_message(&event)).unwrap();
     assert!(line.starts_with(r#"{"type":"event","revision":4,"previousRevision":0,"#), "{line}");

@@ -12,14 +12,14 @@ pub fn format_with_relative(at_ms: u64, now: Time) -> String {
 }
 
 /// Formats a time as `2026-12-01T09:00:00Z`.
-pub fn format_utc(at: Time) -> String {
-    let text = at.to_string();
+pub fn format_utc(time: Time) -> String {
+    let text = time.to_string();
     text.split_once('.').map_or_else(|| text.clone(), |(whole, _)| format!("{whole}Z"))
 }
 
 /// Formats a time as `in 9d`, `2h ago` or `now`, using only the largest unit.
-pub fn format_relative(at: Time, now: Time) -> String {
-    let (ahead, behind) = (at.since(now), now.since(at));
+pub fn format_relative(time: Time, now: Time) -> String {
+    let (ahead, behind) = (time.since(now), now.since(time));
     let difference = if ahead > behind { ahead } else { behind };
     if difference < Span::seconds(1) {
         return "now".to_owned();

@@ -31,7 +31,7 @@ pub async fn collect_evidence(
     let identity = identity.as_ref().and_then(Resource::of).ok_or_else(query::unexpected_response)?;
     let mut credentials = query::fetch_all_resources(client, Kind::Credential).await?;
     credentials
-        .retain(|it| matches!(&it.kind, Some(v1::resource::Kind::Credential(it)) if it.identity == name));
+        .retain(|resource| matches!(&resource.kind, Some(v1::resource::Kind::Credential(credential)) if credential.identity == name));
     let mut rotations = Vec::new();
     for (_, credential) in credentials.iter().filter_map(v1::Resource::key) {
         let credential = credential.to_owned();
@@ -56,7 +56,9 @@ pub async fn collect_evidence(
     let request = v1::WatchAuditRequest { after_sequence: 0, last: 0, follow: false };
     let mut stream = client.watch_audit(request).await?;
     while let Some(response) = stream.message().await.map_err(|status| client::Error::of_stream(&status))? {
-        let record = response.record.filter(|it| evidence.covers(Time(it.at_ms), &it.actor, &it.object));
+        let record = response
+            .record
+            .filter(|record| evidence.covers(Time(record.at_ms), &record.actor, &record.object));
         evidence.records.extend(record.as_ref().map(AuditRecord::from));
     }
     Ok(evidence)
@@ -102,13 +104,17 @@ impl TextView for EvidenceReport {
         push_section(
             &mut text,
             "Credentials",
-            self.credentials.iter().map(|it| format!("{} ({})", it.metadata.name, it.summary.about)),
+            self.credentials
+                .iter()
+                .map(|credential| format!("{} ({})", credential.metadata.name, credential.summary.about)),
         );
         push_section(&mut text, "Legacy keys", self.legacy_keys.iter().cloned());
         push_section(
             &mut text,
             "May lease",
-            self.templates.iter().map(|it| format!("{}: {}", it.metadata.name, it.summary.about)),
+            self.templates
+                .iter()
+                .map(|template| format!("{}: {}", template.metadata.name, template.summary.about)),
         );
         for (heading, table) in [
             ("Rotations", output.render_table(&self.rotations)),
@@ -123,11 +129,11 @@ impl TextView for EvidenceReport {
                 if table.lines().count() > 1 { table } else { "none\n".to_owned() }
             ));
         }
-        if let Some(lost) = self.missing_receipts_warning() {
-            text.push_str(&format!("\n{lost}\n"));
+        if let Some(warning) = self.missing_receipts_warning() {
+            text.push_str(&format!("\n{warning}\n"));
         }
-        let state = self.chain.render_text(output);
-        text.push_str(&format!("\n{state}"));
+        let chain_status = self.chain.render_text(output);
+        text.push_str(&format!("\n{chain_status}"));
         text
     }
 }

@@ -17,11 +17,12 @@ const MAX_DESCRIBED_KEYS: usize = 20;
 
 /// The names of the credentials that have a schedule.
 pub(super) async fn scheduled_credentials(client: &Client) -> Result<BTreeSet<String>, CommandError> {
-    let credential = |it| if let Wire::Schedule(it) = it { Some(it.credential) } else { None };
+    let credential =
+        |kind| if let Wire::Schedule(schedule) = kind { Some(schedule.credential) } else { None };
     Ok(query::fetch_all_resources(client, Kind::Schedule)
         .await?
         .into_iter()
-        .filter_map(|it| credential(it.kind?))
+        .filter_map(|resource| credential(resource.kind?))
         .collect())
 }
 
@@ -30,7 +31,7 @@ pub(super) fn measure_legacy_keys(
     scheduled: &BTreeSet<String>,
     findings: &[v1::Finding],
 ) -> ComplianceMeasure {
-    let keys = credentials.iter().filter(|it| is_legacy(it, scheduled));
+    let keys = credentials.iter().filter(|credential| is_legacy(credential, scheduled));
     let mut keys: Vec<_> = keys.map(|key| describe_key(key, findings)).collect();
     keys.sort_by_key(|(is_compliant, _)| *is_compliant);
     let noncompliant = keys.iter().filter(|(is_compliant, _)| !is_compliant).count();

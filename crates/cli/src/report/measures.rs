@@ -20,6 +20,7 @@ const MONTH: Span = Span::days(30);
 pub struct ComplianceMeasure {
     /// Whether the measure passes.
     pub good: bool,
+    /// What was measured, as a sentence.
     pub found: String,
     /// The command that shows the underlying data.
     pub evidence: &'static str,
@@ -73,24 +74,24 @@ pub async fn collect_measures(
     now: Time,
 ) -> Result<BTreeMap<&'static str, ComplianceMeasure>, CommandError> {
     use v1::resource::Kind as Wire;
-    let listed = async |kind| {
+    let list_resources = async |kind| {
         Ok::<_, CommandError>(
-            query::fetch_all_resources(client, kind).await?.into_iter().filter_map(|it| it.kind),
+            query::fetch_all_resources(client, kind).await?.into_iter().filter_map(|resource| resource.kind),
         )
     };
-    let identity = |it| if let Wire::Identity(it) = it { Some(it) } else { None };
-    let credential = |it| if let Wire::Credential(it) = it { Some(it) } else { None };
-    let template = |it| if let Wire::LeaseTemplate(it) = it { Some(it) } else { None };
-    let consumer = |it| if let Wire::Consumer(it) = it { Some(it) } else { None };
+    let as_identity = |kind| if let Wire::Identity(identity) = kind { Some(identity) } else { None };
+    let as_credential = |kind| if let Wire::Credential(credential) = kind { Some(credential) } else { None };
+    let as_template = |kind| if let Wire::LeaseTemplate(template) = kind { Some(template) } else { None };
+    let as_consumer = |kind| if let Wire::Consumer(consumer) = kind { Some(consumer) } else { None };
     let grants = v1::ListGrantsRequest { limit: SCAN_LIMIT, ..Default::default() };
     let leases = v1::ListLeasesRequest { limit: SCAN_LIMIT, ..Default::default() };
     let inventory = Inventory {
-        identities: listed(Kind::Identity).await?.filter_map(identity).collect(),
-        credentials: listed(Kind::Credential).await?.filter_map(credential).collect(),
+        identities: list_resources(Kind::Identity).await?.filter_map(as_identity).collect(),
+        credentials: list_resources(Kind::Credential).await?.filter_map(as_credential).collect(),
         scheduled: legacy::scheduled_credentials(client).await?,
-        templates: listed(Kind::LeaseTemplate).await?.filter_map(template).collect(),
-        consumers: listed(Kind::Consumer).await?.filter_map(consumer).collect(),
-        policies: listed(Kind::Policy).await?.count(),
+        templates: list_resources(Kind::LeaseTemplate).await?.filter_map(as_template).collect(),
+        consumers: list_resources(Kind::Consumer).await?.filter_map(as_consumer).collect(),
+        policies: list_resources(Kind::Policy).await?.count(),
         findings: client.list_findings(v1::ListFindingsRequest::default()).await?.findings,
         grants: client.grants(grants).await?.grants,
         revocations: client
@@ -108,7 +109,7 @@ pub async fn collect_measures(
 
 impl Inventory {
     fn count_findings(&self, kinds: &[&str]) -> usize {
-        self.findings.iter().filter(|it| kinds.contains(&it.kind.as_str())).count()
+        self.findings.iter().filter(|finding| kinds.contains(&finding.kind.as_str())).count()
     }
 
     fn measures(&self) -> BTreeMap<&'static str, ComplianceMeasure> {
@@ -128,16 +129,17 @@ impl Inventory {
         let identities = self.identities.len();
         [
             ("owners", {
-                let gone = self.count_findings(&["owner-gone"]);
+                let ownerless = self.count_findings(&["owner-gone"]);
                 let found = format!(
-                    "{identities} identities with one owner and one purpose each, {gone} whose owner has left"
+                    "{identities} identities with one owner and one purpose each, {ownerless} whose owner has left"
                 );
-                measure(gone == 0, found, "revolve finding list --kind owner-gone")
+                measure(ownerless == 0, found, "revolve finding list --kind owner-gone")
             }),
             ("reviews", {
-                let late = self.count_findings(&["review-overdue"]);
-                let found = format!("{late} reviews are overdue; an identity past its review has no leases");
-                measure(late == 0, found, "revolve finding list --kind review-overdue")
+                let overdue = self.count_findings(&["review-overdue"]);
+                let found =
+                    format!("{overdue} reviews are overdue; an identity past its review has no leases");
+                measure(overdue == 0, found, "revolve finding list --kind review-overdue")
             }),
             ("unused", {
                 let unused = self.count_findings(&["identity-unused"]);
@@ -148,18 +150,22 @@ impl Inventory {
                 )
             }),
             ("proofs", {
-                let own = self.identities.iter().filter(|it| it.authentication.is_some()).count();
+                let with_proof =
+                    self.identities.iter().filter(|identity| identity.authentication.is_some()).count();
                 let found = format!(
-                    "{own} of {identities} identities show a proof of their own, and keep no secret for it"
+                    "{with_proof} of {identities} identities show a proof of their own, and keep no secret for it"
                 );
-                measure(own == identities, found, "revolve identity list -o json")
+                measure(with_proof == identities, found, "revolve identity list -o json")
             }),
             ("environments", {
                 let environments: BTreeSet<_> =
-                    self.identities.iter().map(|it| it.environment.to_lowercase()).collect();
+                    self.identities.iter().map(|identity| identity.environment.to_lowercase()).collect();
                 let mut by_workload: BTreeMap<&str, BTreeSet<String>> = BTreeMap::new();
-                for it in &self.identities {
-                    by_workload.entry(&it.workload).or_default().insert(it.environment.to_lowercase());
+                for identity in &self.identities {
+                    by_workload
+                        .entry(&identity.workload)
+                        .or_default()
+                        .insert(identity.environment.to_lowercase());
                 }
                 let spread = by_workload.values().filter(|environments| environments.len() > 1).count();
                 let mixed = self.count_findings(&["environments-mixed"]);
@@ -220,19 +226,21 @@ impl Inventory {
                 measure(standing == 0, found, "revolve finding list --kind standing-access")
             }),
             ("rotation", {
-                let (all, scheduled) = (self.credentials.len(), self.scheduled.len());
-                let stopped = self.count_findings(&["rotation-quarantined"]);
+                let (total, scheduled) = (self.credentials.len(), self.scheduled.len());
+                let quarantined = self.count_findings(&["rotation-quarantined"]);
                 let found = format!(
-                    "{scheduled} of {all} credentials rotate by schedule, {stopped} rotations have stopped"
+                    "{scheduled} of {total} credentials rotate by schedule, {quarantined} rotations have stopped"
                 );
-                measure(scheduled >= all && stopped == 0, found, "revolve schedule list")
+                measure(scheduled >= total && quarantined == 0, found, "revolve schedule list")
             }),
             ("sharing", {
-                let excused = self.credentials.iter().filter(|it| it.shared.is_some()).count();
-                let found_shared = self.count_findings(&["credential-shared"]);
-                let found =
-                    format!("{excused} credentials are shared by a dated exception, {found_shared} without");
-                measure(found_shared == 0, found, "revolve finding list --kind credential-shared")
+                let with_exception =
+                    self.credentials.iter().filter(|credential| credential.shared.is_some()).count();
+                let without_exception = self.count_findings(&["credential-shared"]);
+                let found = format!(
+                    "{with_exception} credentials are shared by a dated exception, {without_exception} without"
+                );
+                measure(without_exception == 0, found, "revolve finding list --kind credential-shared")
             }),
             ("consumers", {
                 let behind = self.count_findings(&["receipt-overdue", "consumer-silent"]);
@@ -241,13 +249,13 @@ impl Inventory {
                 measure(behind == 0, found, "revolve consumer list")
             }),
             ("revocations", {
-                let open = self.revocations.iter().filter(|it| !it.acked).count();
-                let alive = self.count_findings(&["end-outstanding", "secret-exposed"]);
+                let unacked = self.revocations.iter().filter(|revocation| !revocation.acked).count();
+                let still_live = self.count_findings(&["end-outstanding", "secret-exposed"]);
                 let found = format!(
-                    "{} revocations, {open} not enforced everywhere yet; {alive} logins should have ended and have not",
+                    "{} revocations, {unacked} not enforced everywhere yet; {still_live} logins should have ended and have not",
                     self.revocations.len()
                 );
-                measure(open + alive == 0, found, "revolve revocation list")
+                measure(unacked + still_live == 0, found, "revolve revocation list")
             }),
             ("audit", {
                 let found = format!(
@@ -261,15 +269,20 @@ impl Inventory {
     }
 
     fn breakglass_measure(&self) -> ComplianceMeasure {
-        let recent = self.grants.iter().filter(|it| it.requested_ms >= self.now.0.saturating_sub(MONTH.0));
-        let recent = recent.filter(|it| it.stage != "sealed");
-        let waiting = self.grants.iter().filter(|it| it.stage == "awaiting-review").count();
+        let recent =
+            self.grants.iter().filter(|grant| grant.requested_ms >= self.now.0.saturating_sub(MONTH.0));
+        let recent = recent.filter(|grant| grant.stage != "sealed");
+        let unreviewed = self.grants.iter().filter(|grant| grant.stage == "awaiting-review").count();
         let routine = self.count_findings(&["breakglass-routine"]);
         let found = format!(
-            "people asked for break-glass {} times in 30 days, {waiting} are not reviewed",
+            "people asked for break-glass {} times in 30 days, {unreviewed} are not reviewed",
             recent.count()
         );
-        ComplianceMeasure { good: waiting == 0 && routine == 0, found, evidence: "revolve breakglass list" }
+        ComplianceMeasure {
+            good: unreviewed == 0 && routine == 0,
+            found,
+            evidence: "revolve breakglass list",
+        }
     }
 }
 
@@ -279,18 +292,26 @@ mod tests {
 
     use super::*;
 
-    fn names(inventory: &Inventory, good: bool) -> Vec<&'static str> {
-        inventory.measures().into_iter().filter(|(_, it)| it.good == good).map(|(name, _)| name).collect()
+    fn measure_names(inventory: &Inventory, good: bool) -> Vec<&'static str> {
+        inventory
+            .measures()
+            .into_iter()
+            .filter(|(_, measure)| measure.good == good)
+            .map(|(name, _)| name)
+            .collect()
     }
 
     #[test]
     fn every_measure_can_pass_and_fail() {
         let audit = v1::VerifyAuditResponse { intact: true, ..Default::default() };
-        assert_eq!(names(&Inventory { policies: 1, leases: 1, audit, ..Inventory::default() }, true), NAMES);
+        assert_eq!(
+            measure_names(&Inventory { policies: 1, leases: 1, audit, ..Inventory::default() }, true),
+            NAMES
+        );
         let finding = |kind: finding::Kind| v1::Finding { kind: kind.to_string(), ..Default::default() };
         let findings = finding::Kind::ALL.map(finding).into();
         let (identities, credentials) = (vec![v1::Identity::default()], vec![v1::Credential::default()]);
         let bad = Inventory { findings, identities, credentials, ..Inventory::default() };
-        assert_eq!(names(&bad, false), NAMES);
+        assert_eq!(measure_names(&bad, false), NAMES);
     }
 }

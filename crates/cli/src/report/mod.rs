@@ -65,19 +65,22 @@ fn load_catalog() -> ControlCatalog {
 }
 
 impl ControlsReport {
-    /// Groups `measures` by control, for the framework `only` or for all.
-    pub fn new(only: Option<&str>, measures: &BTreeMap<&'static str, ComplianceMeasure>) -> Self {
-        let chosen = load_catalog().framework.into_iter().filter(|it| only.is_none_or(|only| only == it.id));
+    /// Groups `measures` by control, for one framework or for all.
+    pub fn new(framework_id: Option<&str>, measures: &BTreeMap<&'static str, ComplianceMeasure>) -> Self {
+        let selected = load_catalog()
+            .framework
+            .into_iter()
+            .filter(|framework| framework_id.is_none_or(|framework_id| framework_id == framework.id));
         let control = |control: Control| {
-            let found = control
+            let results = control
                 .measures
                 .iter()
                 .filter_map(|name| Some((name.clone(), measures.get(name.as_str())?.clone())));
-            let found: BTreeMap<String, ComplianceMeasure> = found.collect();
-            let good = found.values().all(|measure| measure.good);
-            MeasuredControl { id: control.id, title: control.title, good, measures: found }
+            let results: BTreeMap<String, ComplianceMeasure> = results.collect();
+            let good = results.values().all(|measure| measure.good);
+            MeasuredControl { id: control.id, title: control.title, good, measures: results }
         };
-        let frameworks = chosen.map(|framework| FrameworkResult {
+        let frameworks = selected.map(|framework| FrameworkResult {
             id: framework.id,
             name: framework.name,
             controls: framework.controls.into_iter().map(control).collect(),
@@ -111,7 +114,10 @@ mod tests {
     #[test]
     fn every_control_refers_to_known_measures() {
         let known = measures::NAMES;
-        assert_eq!(load_catalog().framework.iter().map(|it| it.id.clone()).collect::<Vec<_>>(), FRAMEWORKS);
+        assert_eq!(
+            load_catalog().framework.iter().map(|framework| framework.id.clone()).collect::<Vec<_>>(),
+            FRAMEWORKS
+        );
         for framework in load_catalog().framework {
             assert!(!framework.controls.is_empty());
             for control in framework.controls {

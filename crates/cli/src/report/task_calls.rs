@@ -78,10 +78,10 @@ impl TableRow for CallGroup {
     }
 }
 
-pub fn describe_outcome(word: &str, reason: Option<&str>, approved_by: Option<&str>) -> String {
+pub fn describe_outcome(outcome: &str, reason: Option<&str>, approved_by: Option<&str>) -> String {
     let approved = approved_by.map(|person| format!(", approved by {person}")).unwrap_or_default();
     let reason = reason.map(|reason| format!(": {reason}")).unwrap_or_default();
-    format!("{word}{approved}{reason}")
+    format!("{outcome}{approved}{reason}")
 }
 
 #[cfg(test)]
@@ -101,8 +101,8 @@ mod tests {
             requests: vec![group],
             ..Default::default()
         });
-        let screen = calls.render_text(&Output::new(OutputFormat::Table, Time(0)));
-        assert_eq!(screen.matches("a\\nb\\u{1b}[2K\\u{202e}").count(), 3, "{screen}");
-        assert!(screen.contains("3 refused") && screen.contains("and 2 more"), "{screen}");
+        let rendered = calls.render_text(&Output::new(OutputFormat::Table, Time(0)));
+        assert_eq!(rendered.matches("a\\nb\\u{1b}[2K\\u{202e}").count(), 3, "{rendered}");
+        assert!(rendered.contains("3 refused") && rendered.contains("and 2 more"), "{rendered}");
     }
 }

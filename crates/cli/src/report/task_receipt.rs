@@ -151,10 +151,10 @@ impl EscapedText {
                 |(at, reason)| format!("{}, {reason}", format_date(at)),
             ),
         );
-        let tried = login.tried.map(format_date).unwrap_or_default();
+        let probed_at = login.tried.map(format_date).unwrap_or_default();
         for place in &login.places {
             let note = place.note.as_ref().map(|note| format!(" ({note})")).unwrap_or_default();
-            self.push_field("place", &format!("{}: {} at {tried}{note}", place.place, place.found));
+            self.push_field("place", &format!("{}: {} at {probed_at}{note}", place.place, place.found));
         }
         login.notes.iter().for_each(|note| self.push_field("note", note));
         self.push_field("use", &describe_coverage(&login.usage));
@@ -191,25 +191,32 @@ fn right_usage_rows(granted: &[ReceiptRight], usage: &ReceiptUsage) -> Vec<Right
         ReceiptCoverage::Whole => "no",
     };
     let granted_rows = granted.iter().map(|right| {
-        let uses = usage.used.iter().filter(|it| covers(right, &it.right));
-        let count = uses.map(|it| it.count).reduce(u64::saturating_add);
+        let uses = usage.used.iter().filter(|used| covers(right, &used.right));
+        let count = uses.map(|used| used.count).reduce(u64::saturating_add);
         row(right, "yes", count.map_or_else(|| unused_text.to_owned(), format_times))
     });
-    let other_rows = usage.used.iter().filter(|it| !granted.contains(&it.right)).map(|it| {
-        let is_covered = granted.iter().any(|right| covers(right, &it.right));
-        row(&it.right, if is_covered { "as part of the above" } else { "not listed" }, format_times(it.count))
+    let other_rows = usage.used.iter().filter(|used| !granted.contains(&used.right)).map(|used| {
+        let is_covered = granted.iter().any(|right| covers(right, &used.right));
+        row(
+            &used.right,
+            if is_covered { "as part of the above" } else { "not listed" },
+            format_times(used.count),
+        )
     });
-    let refused = |it: &ReceiptCount| row(&it.right, "no", format!("refused {}", format_times(it.count)));
+    let refused = |refusal: &ReceiptCount| {
+        row(&refusal.right, "no", format!("refused {}", format_times(refusal.count)))
+    };
     granted_rows.chain(other_rows).chain(usage.refused.iter().map(refused)).collect()
 }
 
 fn covers(granted: &ReceiptRight, used: &ReceiptRight) -> bool {
-    let right = |it: &ReceiptRight| {
-        let action =
-            [AccessAction::Read, AccessAction::Write].into_iter().find(|action| action.as_str() == it.action);
-        AccessRight::new(action.unwrap_or(AccessAction::Other), it.object.as_str())
+    let parse = |right: &ReceiptRight| {
+        let action = [AccessAction::Read, AccessAction::Write]
+            .into_iter()
+            .find(|action| action.as_str() == right.action);
+        AccessRight::new(action.unwrap_or(AccessAction::Other), right.object.as_str())
     };
-    right(granted).covers(&right(used))
+    parse(granted).covers(&parse(used))
 }
 
 fn format_times(count: u64) -> String {
@@ -220,8 +227,8 @@ fn format_pairs(pairs: &std::collections::BTreeMap<String, String>) -> String {
     pairs.iter().map(|(name, value)| format!("{name}={value}")).collect::<Vec<_>>().join(", ")
 }
 
-fn format_date(at: Date) -> String {
-    time_format::format_utc(Time(at.0))
+fn format_date(date: Date) -> String {
+    time_format::format_utc(Time(date.0))
 }
 
 #[cfg(test)]
@@ -229,7 +236,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_right_is_called_unused_only_where_all_use_was_measured() {
+    fn a_right_is_shown_as_unused_only_with_full_coverage() {
         let right =
             |action: &str, object: &str| ReceiptRight { action: action.into(), object: object.into() };
         let granted = [right("read", "shop.items"), right("read", "shop.orders")];
@@ -243,7 +250,7 @@ mod tests {
                 &granted,
                 &ReceiptUsage { coverage, source: None, gap: None, used, refused },
             );
-            rows.iter().map(|it| format!("{}|{}|{}", it.right, it.granted, it.used)).collect::<Vec<_>>()
+            rows.iter().map(|row| format!("{}|{}|{}", row.right, row.granted, row.used)).collect::<Vec<_>>()
         };
         assert_eq!(
             shown(ReceiptCoverage::Whole),

@@ -28,25 +28,25 @@ pub fn refuse_blank_fields(text: &str, file: &str) -> Result<(), CommandError> {
 
 #[expect(clippy::wildcard_enum_match_arm, reason = "the library's enum is open")]
 fn first_blank_field(text: &str) -> Option<FieldLocation> {
-    let mut open: Vec<OpenCollection> = Vec::new();
+    let mut stack: Vec<OpenCollection> = Vec::new();
     for (event, span) in Parser::new_from_str(text).map_while(Result::ok) {
         match event {
-            Event::MappingStart(..) => open.push(OpenCollection::Map(None)),
-            Event::SequenceStart(..) => open.push(OpenCollection::List),
+            Event::MappingStart(..) => stack.push(OpenCollection::Map(None)),
+            Event::SequenceStart(..) => stack.push(OpenCollection::List),
             Event::MappingEnd | Event::SequenceEnd => {
-                open.pop();
-                end_value(&mut open);
+                stack.pop();
+                end_value(&mut stack);
             }
-            Event::Alias(_) => end_value(&mut open),
+            Event::Alias(_) => end_value(&mut stack),
             Event::Scalar(value, style, ..) => {
-                let Some(OpenCollection::Map(pending)) = open.last_mut() else { continue };
+                let Some(OpenCollection::Map(pending)) = stack.last_mut() else { continue };
                 let Some(field) = pending.take() else {
                     *pending = Some(FieldLocation { name: value.into_owned(), line: span.start.line() });
                     continue;
                 };
                 // The parser reports a missing value as `~`.
                 let is_blank = style == ScalarStyle::Plain && value == "~";
-                if is_blank && needs_value(&open, &field) {
+                if is_blank && needs_value(&stack, &field) {
                     return Some(field);
                 }
             }
@@ -56,14 +56,14 @@ fn first_blank_field(text: &str) -> Option<FieldLocation> {
     None
 }
 
-fn end_value(open: &mut [OpenCollection]) {
-    if let Some(OpenCollection::Map(pending)) = open.last_mut() {
+fn end_value(stack: &mut [OpenCollection]) {
+    if let Some(OpenCollection::Map(pending)) = stack.last_mut() {
         *pending = None;
     }
 }
 
-fn needs_value(open: &[OpenCollection], field: &FieldLocation) -> bool {
-    let top = if let Some(OpenCollection::Map(Some(top))) = open.first() { top } else { field };
+fn needs_value(stack: &[OpenCollection], field: &FieldLocation) -> bool {
+    let top = if let Some(OpenCollection::Map(Some(top))) = stack.first() { top } else { field };
     !UNCHECKED_FIELDS.contains(&top.name.as_str())
 }
 
@@ -81,7 +81,7 @@ mod tests {
             ("metadata:\n  labels:\nstatus:\n  next:\n---\nstatus:\n", None),
         ] {
             let found = first_blank_field(text);
-            assert_eq!(found.as_ref().map(|it| (it.name.as_str(), it.line)), expected, "{text}");
+            assert_eq!(found.as_ref().map(|field| (field.name.as_str(), field.line)), expected, "{text}");
         }
     }
 }

@@ -70,14 +70,14 @@ fn explain_yaml_error(
     use serde_saphyr::Error as E;
 
     let location = match error.location() {
-        Some(at) if at.line() > 0 => format!("{file}:{}:{}", at.line(), at.column()),
+        Some(position) if position.line() > 0 => format!("{file}:{}:{}", position.line(), position.column()),
         Some(_) | None => file.to_owned(),
     };
     let line = || text.lines().nth(usize::try_from(error.location()?.line()).ok()?.checked_sub(1)?);
     let field = || {
-        let (at, line) = (error.location()?, line()?);
+        let (position, line) = (error.location()?, line()?);
         let before: String =
-            line.chars().take(usize::try_from(at.column()).ok()?.saturating_sub(1)).collect();
+            line.chars().take(usize::try_from(position.column()).ok()?.saturating_sub(1)).collect();
         let field = before.trim_end().strip_suffix(':')?.rsplit([' ', '{', ',']).next()?;
         (!field.is_empty()).then(|| format!("`{field}`: "))
     };
@@ -85,7 +85,7 @@ fn explain_yaml_error(
     let unknown = |noun: &str, word: &str, known: &[&'static str]| {
         let next = similar::get_close_matches(word, known, 1, MIN_SIMILARITY).first().map_or_else(
             || format!("use one of {}", known.join(", ")),
-            |near| format!("did you mean `{near}`?"),
+            |suggestion| format!("did you mean `{suggestion}`?"),
         );
         CommandError::usage(format!("{location}: unknown {noun} `{word}`"), next)
     };
@@ -118,7 +118,7 @@ fn explain_yaml_error(
 
 /// YAML parses unquoted braces as a mapping.
 fn has_bare_placeholder(line: &str) -> bool {
-    line.match_indices("{{").any(|(at, _)| line[..at].matches(['"', '\'']).count().is_multiple_of(2))
+    line.match_indices("{{").any(|(index, _)| line[..index].matches(['"', '\'']).count().is_multiple_of(2))
 }
 
 /// Maps the YAML library's messages to plain ones.
@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn a_literal_secret_is_refused_and_never_repeated() {
+    fn a_literal_secret_is_refused_without_echoing_it() {
         for literal in ["hunter2", "'hunter2'", "12345", "true", "1.5"] {
             let message = error_text(&target(&format!("  provider: postgres\n  adminPassword: {literal}\n")));
             assert!(message.starts_with("f.yaml:6:"), "{message}");
@@ -185,16 +185,16 @@ mod tests {
     }
 
     #[test]
-    fn a_template_names_data_in_place_of_a_role() {
-        let text = |may: &str| {
-            let spec = format!("{{target: pg, maxTtl: 5m, identities: [job], may: {may}}}");
+    fn a_template_may_declare_permissions_instead_of_a_role() {
+        let text = |permissions: &str| {
+            let spec = format!("{{target: pg, maxTtl: 5m, identities: [job], may: {permissions}}}");
             format!("apiVersion: revolve/v1\nkind: LeaseTemplate\nmetadata: {{name: t}}\nspec: {spec}")
         };
-        let may = "{read: [s.t], columns: {s.t: [id]}, rows: {s.t: {tenant: 007}}}";
-        let documents = parse(&text(may), "f.yaml").unwrap();
-        let Spec::LeaseTemplate(spec) = &documents[0].spec else { panic!("no template") };
-        let may = spec.may.as_ref().unwrap();
-        assert_eq!((&*may.columns["s.t"][0], &*may.rows["s.t"]["tenant"]), ("id", "007"));
+        let permissions = "{read: [s.t], columns: {s.t: [id]}, rows: {s.t: {tenant: 007}}}";
+        let documents = parse(&text(permissions), "f.yaml").unwrap();
+        let Spec::LeaseTemplate(spec) = &documents[0].spec else { panic!("expected a template") };
+        let permissions = spec.may.as_ref().unwrap();
+        assert_eq!((&*permissions.columns["s.t"][0], &*permissions.rows["s.t"]["tenant"]), ("id", "007"));
         assert!(error_text(&text("{reed: [s.t]}")).contains("unknown field `reed`"));
     }
 
@@ -202,7 +202,7 @@ mod tests {
     fn an_empty_or_zero_setting_does_not_select_the_default() {
         let template = "target: pg, maxTtl: 5m, identities: [job]";
         let freeze = "owner: a, reason: b, dates: [{from: 2099-01-01}]";
-        for (kind, valid, wrong, expected) in [
+        for (kind, valid, invalid, expected) in [
             ("Consumer", "owner: a", "silence: {suspendAfter: 0s}", "`suspendAfter`: 0 has no meaning"),
             ("Consumer", "owner: a", "silence: {tellAfter: 0s}", "0 has no meaning"),
             ("Consumer", "owner: a", "silence: {revokedWithin: 0s}", "0 has no meaning"),
@@ -219,13 +219,13 @@ mod tests {
         ] {
             let head = format!("apiVersion: revolve/v1\nkind: {kind}\nmetadata: {{name: n}}\nspec:");
             parse(&format!("{head} {{{valid}}}"), "f.yaml").unwrap();
-            let message = error_text(&format!("{head} {{{valid}, {wrong}}}"));
-            assert!(message.starts_with("f.yaml:4:") && message.contains(expected), "{wrong}: {message}");
+            let message = error_text(&format!("{head} {{{valid}, {invalid}}}"));
+            assert!(message.starts_with("f.yaml:4:") && message.contains(expected), "{invalid}: {message}");
         }
     }
 
     #[test]
-    fn several_documents_in_one_file_keep_their_lines() {
+    fn an_error_in_a_later_document_reports_its_line_in_the_file() {
         let text = target("  provider: demo\n") + "---\napiVersion: revolve/v1\nkind: Taget\n";
         assert_eq!(error_text(&text), "f.yaml:8:7: unknown kind `Taget` | did you mean `Target`?");
     }
@@ -233,8 +233,8 @@ mod tests {
     #[test]
     fn accepts_many_documents_up_to_the_limit() {
         let lines: String = (0..40).map(|i| format!("    param_{i}: value\n")).collect();
-        let one = target(&format!("  provider: demo\n  params:\n{lines}---\n"));
-        assert_eq!(parse(&one.repeat(2_000), "f.yaml").unwrap().len(), 2_000);
+        let document = target(&format!("  provider: demo\n  params:\n{lines}---\n"));
+        assert_eq!(parse(&document.repeat(2_000), "f.yaml").unwrap().len(), 2_000);
         let short = target("  provider: demo\n---\n");
         assert_eq!(parse_at_most(50, &short.repeat(50), "f.yaml").unwrap().len(), 50);
         let failure = parse_at_most(50, &short.repeat(51), "f.yaml").unwrap_err();
@@ -264,7 +264,7 @@ mod tests {
         parse(include_str!("../../../../examples/aws-secrets-manager.yaml"), "aws.yaml").unwrap();
         let notifications = include_str!("../../../../examples/notifications.yaml");
         for document in parse(notifications, "notifications.yaml").unwrap() {
-            let Spec::Notification(spec) = document.spec else { panic!("another kind") };
+            let Spec::Notification(spec) = document.spec else { panic!("expected a notification") };
             let kind = provider_sdk::notify::find_notifier_kind(&spec.kind).unwrap();
             kind.check(&spec.params).unwrap();
             kind.description().check_access(spec.access.keys().map(String::as_str)).unwrap();

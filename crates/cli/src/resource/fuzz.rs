@@ -13,10 +13,10 @@ pub fn documents(text: &str) {
 /// Panics if a span or instant does not round-trip.
 pub fn scalars(text: &str) {
     if let Ok(span) = text.parse::<Span>() {
-        assert_eq!(span.to_string().parse::<Span>().map(|again| again.0), Ok(span.0), "{text}");
+        assert_eq!(span.to_string().parse::<Span>().map(|reparsed| reparsed.0), Ok(span.0), "{text}");
     }
     if let Ok(instant) = text.parse::<Date>() {
-        assert_eq!(instant.to_string().parse::<Date>().map(|again| again.0), Ok(instant.0), "{text}");
+        assert_eq!(instant.to_string().parse::<Date>().map(|reparsed| reparsed.0), Ok(instant.0), "{text}");
     }
 }
 
@@ -27,7 +27,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn documents_of_any_content_are_read_or_refused() {
+    fn parsing_arbitrary_documents_does_not_panic() {
         let seeds = [
             include_str!("../../../../examples/postgres.yaml"),
             include_str!("../../../../examples/notifications.yaml"),
@@ -39,7 +39,7 @@ mod tests {
     }
 
     #[test]
-    fn scalars_of_any_content_are_read_or_refused() {
+    fn arbitrary_scalars_round_trip_or_are_rejected() {
         let seeds =
             ["1d2h3m", "90s", "500ms", "2026-12-01", "2026-12-01T09:00:00Z", "9999-12-31T23:59:60+14:00"];
         survives_text(INPUTS, &seeds, scalars);

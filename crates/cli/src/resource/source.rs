@@ -27,20 +27,20 @@ pub struct LocatedResource {
 
 /// Reads all `paths` in dependency order; `-` is stdin. Fails if they declare nothing.
 pub fn read_all(paths: &[PathBuf]) -> Result<Vec<LocatedResource>, CommandError> {
-    let (mut declared, mut seen) = (Vec::new(), BTreeSet::new());
+    let (mut declared, mut seen_keys) = (Vec::new(), BTreeSet::new());
     for path in paths {
         for file in list_yaml_files(path)? {
-            read_documents(&file, &mut declared, &mut seen)?;
+            read_documents(&file, &mut declared, &mut seen_keys)?;
         }
     }
     if declared.is_empty() {
         return Err(CommandError::usage("the input declares no resources", "see `revolve help resources`"));
     }
-    declared.sort_by_key(|found| found.document.kind);
-    let read = declared.into_iter().map(|LocatedDocument { document, file, folder }| {
-        let place = format!("{file}:{}", document.name.referenced.line());
-        let secrets = |reference: &SecretRef| read_secret(reference, &folder);
-        Ok(LocatedResource { resource: document.into_message(|name| name.value, &secrets)?, location: place })
+    declared.sort_by_key(|located| located.document.kind);
+    let read = declared.into_iter().map(|LocatedDocument { document, file, dir }| {
+        let location = format!("{file}:{}", document.name.referenced.line());
+        let secrets = |reference: &SecretRef| read_secret(reference, &dir);
+        Ok(LocatedResource { resource: document.into_message(|name| name.value, &secrets)?, location })
     });
     read.collect()
 }
@@ -48,15 +48,15 @@ pub fn read_all(paths: &[PathBuf]) -> Result<Vec<LocatedResource>, CommandError>
 struct LocatedDocument {
     document: ResourceDocument,
     file: Rc<str>,
-    folder: Rc<Path>,
+    dir: Rc<Path>,
 }
 
 fn read_documents(
     file: &Path,
     declared: &mut Vec<LocatedDocument>,
-    seen: &mut BTreeSet<(Kind, String)>,
+    seen_keys: &mut BTreeSet<(Kind, String)>,
 ) -> Result<(), CommandError> {
-    let (text, file_name, folder) = if file == Path::new("-") {
+    let (text, file_name, dir) = if file == Path::new("-") {
         let mut bytes = Vec::new();
         let read = io::stdin().read_to_end(&mut bytes).and_then(|_| text::decode(bytes));
         (read.map_err(|error| read_error(file, &error))?, "<stdin>".to_owned(), PathBuf::from("."))
@@ -64,17 +64,17 @@ fn read_documents(
         let text = text::read(file).map_err(|error| read_error(file, &error))?;
         (text, file.display().to_string(), file.parent().unwrap_or(Path::new(".")).to_owned())
     };
-    let (name, folder): (Rc<str>, Rc<Path>) = (file_name.as_str().into(), folder.into());
+    let (name, dir): (Rc<str>, Rc<Path>) = (file_name.as_str().into(), dir.into());
     for document in document::parse(&text, &file_name)? {
         let (kind, resource) = (document.kind, &document.name.value);
-        if !seen.insert((kind, resource.clone())) {
+        if !seen_keys.insert((kind, resource.clone())) {
             let message = format!("{file_name}: {kind} `{resource}` is declared twice");
             return Err(CommandError::usage(message, "keep one of them"));
         }
         if declared.len() == MAX_DECLARED_RESOURCES {
             return Err(document::too_many_resources(&file_name, MAX_DECLARED_RESOURCES));
         }
-        declared.push(LocatedDocument { document, file: Rc::clone(&name), folder: Rc::clone(&folder) });
+        declared.push(LocatedDocument { document, file: Rc::clone(&name), dir: Rc::clone(&dir) });
     }
     Ok(())
 }
@@ -97,7 +97,7 @@ fn list_yaml_files(path: &Path) -> Result<Vec<PathBuf>, CommandError> {
     if path == Path::new("-") || !path.is_dir() {
         return Ok(vec![path.to_owned()]);
     }
-    let mut found = Vec::new();
+    let mut files = Vec::new();
     let mut dirs = vec![path.to_owned()];
     while let Some(dir) = dirs.pop() {
         for entry in fs::read_dir(&dir).map_err(|error| read_error(&dir, &error))? {
@@ -105,12 +105,12 @@ fn list_yaml_files(path: &Path) -> Result<Vec<PathBuf>, CommandError> {
             if entry.is_dir() {
                 dirs.push(entry);
             } else if entry.extension().is_some_and(|extension| extension == "yaml" || extension == "yml") {
-                found.push(entry);
+                files.push(entry);
             }
         }
     }
-    found.sort();
-    Ok(found)
+    files.sort();
+    Ok(files)
 }
 
 fn read_error(path: &Path, error: &io::Error) -> CommandError {

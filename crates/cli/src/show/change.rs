@@ -89,7 +89,7 @@ pub fn render_diff(change: &Change, now: Time) -> io::Result<String> {
 
 fn resource_yaml(resource: Option<&Resource>) -> io::Result<String> {
     let Some(mut resource) = resource.cloned() else { return Ok(String::new()) };
-    // It differs after every change, and is not part of the declaration.
+    // The generation differs after every change, and is not part of the declaration.
     resource.metadata.generation = None;
     output::to_yaml(&Resource { spec: resource.spec.without_deprecated_names(), ..resource })
 }

@@ -73,7 +73,7 @@ impl TextView for Report {
 
 /// Renders findings grouped by cause, for `status` and `doctor`.
 pub(super) fn render_findings_by_cause(findings: &[Diagnosis], now: Time) -> String {
-    const SHOWN: usize = 5;
+    const MAX_SHOWN: usize = 5;
     let mut text = String::new();
     for group in findings.chunk_by(|one, other| one.cause.is_some() && one.cause == other.cause) {
         let Diagnosis { severity, check, why, cause, what, kind, .. } = &group[0];
@@ -83,7 +83,7 @@ pub(super) fn render_findings_by_cause(findings: &[Diagnosis], now: Time) -> Str
             .filter(|_| group.len() > 1)
             .map_or_else(|| what.clone(), |cause| format!("{} {cause}", group.len()));
         text.push_str(&format!("\n{:<8}  {title} [{check}]\n    why   {why}\n", severity.label().0));
-        for finding in group.iter().take(SHOWN) {
+        for finding in group.iter().take(MAX_SHOWN) {
             if group.len() > 1 {
                 text.push_str(&format!("  - {}\n", finding.what));
             }
@@ -100,8 +100,8 @@ pub(super) fn render_findings_by_cause(findings: &[Diagnosis], now: Time) -> Str
             }
             text.push_str(&format!("    next  {}\n", finding.next));
         }
-        if group.len() > SHOWN {
-            text.push_str(&format!("  - and {} more: revolve finding list\n", group.len() - SHOWN));
+        if group.len() > MAX_SHOWN {
+            text.push_str(&format!("  - and {} more: revolve finding list\n", group.len() - MAX_SHOWN));
         }
     }
     text

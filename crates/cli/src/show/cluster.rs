@@ -45,12 +45,12 @@ impl TextView for Cluster {
         text.push_str(&format!("certs    of node-{} good until: peer port {peer}{client}\n", self.node));
         let backup = self.last_backup.as_ref().map_or_else(
             || "none yet: revolve cluster snapshot save FILE --reason …".to_owned(),
-            |it| {
+            |backup| {
                 format!(
                     "{} by {}, up to entry {}",
-                    time_format::format_with_relative(it.at.0, output.now()),
-                    it.by,
-                    it.applied
+                    time_format::format_with_relative(backup.at.0, output.now()),
+                    backup.by,
+                    backup.applied
                 )
             },
         );
@@ -71,12 +71,12 @@ fn render_feature_level(cluster: &Cluster) -> String {
     if newest <= cluster.level {
         return format!("level    {}\n", cluster.level);
     }
-    let lacks = |member: &&Member| member.known_level.is_none_or(|supported| supported < newest);
-    let lacking: Vec<String> = cluster.members.iter().filter(lacks).map(TableRow::name).collect();
-    let when = if lacking.is_empty() {
+    let is_outdated = |member: &&Member| member.known_level.is_none_or(|supported| supported < newest);
+    let outdated: Vec<String> = cluster.members.iter().filter(is_outdated).map(TableRow::name).collect();
+    let when = if outdated.is_empty() {
         "in a moment".to_owned()
     } else {
-        format!("when {} runs a program that knows it", lacking.join(" and "))
+        format!("when {} runs a program that knows it", outdated.join(" and "))
     };
     format!("level    {}, and {newest} {when}\n", cluster.level)
 }

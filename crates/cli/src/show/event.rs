@@ -70,7 +70,7 @@ mod tests {
 
     use super::*;
 
-    fn line(update: &Update) -> String {
+    fn json_line(update: &Update) -> String {
         serde_json::to_string(&to_feed_message(update)).unwrap()
     }
 
@@ -104,10 +104,10 @@ mod tests {
             Update::Snapshot(v1::Snapshot { revision: 9, versions: vec![version] }),
             Update::CaughtUp { revision: 11, at_ms: 1 },
         ];
-        let text = updates.iter().map(line).collect::<Vec<_>>().join("\n");
-        let seen = server::consumer_file::read_from(text.as_bytes()).unwrap();
-        assert_eq!((seen.revision(), seen.complete_up_to(6)), (11, 8));
-        let first = seen.events().next().unwrap();
+        let text = updates.iter().map(json_line).collect::<Vec<_>>().join("\n");
+        let parsed = server::consumer_file::read_from(text.as_bytes()).unwrap();
+        assert_eq!((parsed.revision(), parsed.complete_up_to(6)), (11, 8));
+        let first = parsed.events().next().unwrap();
         assert_eq!((first.kind, first.reason), (Kind::CredentialRevoked, ReasonCode::Hold));
         assert_eq!((first.at, first.deadline), (Time(1_790_000_000_123), Time(1_790_000_900_000)));
         assert_eq!(

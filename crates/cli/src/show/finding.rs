@@ -49,7 +49,8 @@ impl TableRow for Task {
 
     fn cells(&self, now: Time) -> Vec<TableCell> {
         let step = |step: &TaskStep| {
-            let logins: Vec<_> = step.logins.iter().map(|it| format!("{}/{}", it.target, it.role)).collect();
+            let logins: Vec<_> =
+                step.logins.iter().map(|login| format!("{}/{}", login.target, login.role)).collect();
             format!("{}={}", step.name, logins.join(","))
         };
         let steps: Vec<String> = self.steps.iter().map(step).collect();

@@ -40,24 +40,24 @@ fn next_steps(keys: &Keys) -> Vec<String> {
             keys.outdated_clients.join(", ")
         ));
     }
-    let root = |state: &str| keys.root_keys.iter().find(|key| key.state == state);
-    if let (Some(active), Some(leaving)) = (root("active"), root("leaving")) {
+    let root_key_in = |state: &str| keys.root_keys.iter().find(|key| key.state == state);
+    if let (Some(active), Some(leaving)) = (root_key_in("active"), root_key_in("leaving")) {
         let missing = nodes_without_key(keys, active);
         next.push(if missing.is_empty() {
             format!("revolve key finish root --reason …: this retires root key {}", leaving.id)
         } else {
             format!("bring root key {} to {missing}: it runs on the former one alone", active.id)
         });
-    } else if let Some(held) = root("held") {
-        let missing = nodes_without_key(keys, held);
+    } else if let Some(next_key) = root_key_in("held") {
+        let missing = nodes_without_key(keys, next_key);
         next.push(if missing.is_empty() {
             format!(
                 "every node holds root key {}: give clients the new ca.pem (`revolve help rotate-keys`), then \
                  revolve key rotate root --reason …",
-                held.id
+                next_key.id
             )
         } else {
-            format!("bring root key {} to {missing}, as its `next_root_key_file`", held.id)
+            format!("bring root key {} to {missing}, as its `next_root_key_file`", next_key.id)
         });
     }
     for retired in keys.root_keys.iter().filter(|key| key.state == "retired") {
@@ -80,7 +80,7 @@ fn join_node_names<'a>(nodes: impl Iterator<Item = &'a u64>) -> String {
     nodes.map(|node| format!("node-{node}")).collect::<Vec<_>>().join(", ")
 }
 
-fn state(text: &str) -> TableCell {
+fn state_cell(text: &str) -> TableCell {
     match text {
         "active" => TableCell::with_tone(text, Tone::Good),
         "retiring" | "leaving" => TableCell::with_tone(text, Tone::Warn),
@@ -99,7 +99,7 @@ impl TableRow for DataKey {
     fn cells(&self, now: Time) -> Vec<TableCell> {
         vec![
             self.name().into(),
-            state(&self.state),
+            state_cell(&self.state),
             self.values.to_string().into(),
             self.root_key.clone().unwrap_or_default().into(),
             time_format::format_with_relative(self.since.0, now).into(),
@@ -122,7 +122,7 @@ impl TableRow for RootKey {
     fn cells(&self, now: Time) -> Vec<TableCell> {
         vec![
             self.name().into(),
-            state(&self.state),
+            state_cell(&self.state),
             join_node_names(self.holders.iter()).into(),
             time_format::format_with_relative(self.since.0, now).into(),
         ]

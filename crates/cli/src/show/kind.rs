@@ -69,8 +69,8 @@ impl TableRow for ParamRow {
     }
 }
 
-const fn default_text(need: Requiredness) -> &'static str {
-    match need {
+const fn default_text(requiredness: Requiredness) -> &'static str {
+    match requiredness {
         Requiredness::Required => "required",
         Requiredness::Optional => "",
         Requiredness::Default(value) => value,

@@ -16,17 +16,17 @@ pub struct ResourceRow {
     resource: Resource,
     #[serde(skip)]
     owners: Vec<String>,
-    /// Creation times of its oldest version (`made`) and its newest one (`rotated`), or 0 if there is none.
+    /// Creation times of its oldest version and its newest one, or 0 if there is none.
     #[serde(skip)]
-    made: u64,
+    created_ms: u64,
     #[serde(skip)]
-    rotated: u64,
+    rotated_ms: u64,
 }
 
 impl ResourceRow {
-    /// `made` and `rotated` are the creation times of the oldest and newest version among its related credentials.
-    pub const fn new(resource: Resource, owners: Vec<String>, (made, rotated): (u64, u64)) -> Self {
-        Self { resource, owners, made, rotated }
+    /// The two times are those of the oldest and the newest version among its related credentials.
+    pub const fn new(resource: Resource, owners: Vec<String>, (created_ms, rotated_ms): (u64, u64)) -> Self {
+        Self { resource, owners, created_ms, rotated_ms }
     }
 }
 
@@ -44,14 +44,15 @@ impl TableRow for ResourceRow {
     }
 
     fn wide_cells(&self, now: Time) -> Vec<TableCell> {
-        let age = if self.made == 0 { String::new() } else { now.since(Time(self.made)).to_string() };
+        let age =
+            if self.created_ms == 0 { String::new() } else { now.since(Time(self.created_ms)).to_string() };
         let age = age.split(' ').next().unwrap_or_default();
-        let rotated = if self.rotated == 0 {
+        let last_rotation = if self.rotated_ms == 0 {
             String::new()
         } else {
-            time_format::format_with_relative(self.rotated, now)
+            time_format::format_with_relative(self.rotated_ms, now)
         };
-        vec![self.owners.join(", ").into(), age.into(), rotated.into()]
+        vec![self.owners.join(", ").into(), age.into(), last_rotation.into()]
     }
 }
 
@@ -80,6 +81,7 @@ impl TableRow for Resource {
     }
 }
 
+#[deprecated(note = "state=>state_text")]
 pub fn state(resource: &Resource, now: Time) -> String {
     format!("{} {}", resource.summary.state, time_cell(&resource.summary, now).text())
 }

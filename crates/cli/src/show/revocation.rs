@@ -73,15 +73,17 @@ impl TextView for RevocationStatus {
             text.push_str(&output.render_table(&self.receipts));
         }
         for evidence in &self.evidence {
-            let open = evidence.open_places();
+            let unproven_places = evidence.open_places();
             let probe_result = match evidence.refused.0 {
-                0 if open.is_empty() => "no login was seen to be refused yet".to_owned(),
+                0 if unproven_places.is_empty() => "no login was seen to be refused yet".to_owned(),
                 0 => "not seen to be refused everywhere".to_owned(),
-                at => format!("login refused {}", time_format::format_with_relative(at, output.now())),
+                refused_ms => {
+                    format!("login refused {}", time_format::format_with_relative(refused_ms, output.now()))
+                }
             };
             // Writing to a string does not fail.
             let _ = write!(text, "\nevidence  {}  {}  {probe_result}", evidence.subject, evidence.state);
-            for line in open.iter().map(String::as_str).chain(evidence.next_step()) {
+            for line in unproven_places.iter().map(String::as_str).chain(evidence.next_step()) {
                 let _ = write!(text, "\n          {}", escape_line(line));
             }
         }
@@ -94,25 +96,26 @@ impl TextView for RevocationStatus {
 
 /// Summarizes in one line the logins that no probe has yet seen refused.
 pub fn summarize_unproven(status: &RevocationStatus) -> String {
-    let open = status.evidence.iter().filter(|evidence| evidence.refused.0 == 0);
-    let open = open.map(|evidence| match evidence.open_places().join("; ") {
+    let unproven = status.evidence.iter().filter(|evidence| evidence.refused.0 == 0);
+    let unproven = unproven.map(|evidence| match evidence.open_places().join("; ") {
         places if places.is_empty() => evidence.subject.clone(),
         places => format!("{} at {}", evidence.subject, escape_line(&places)),
     });
-    let open: Vec<String> = open.collect();
-    format!("{}: no login was seen to be refused yet with {}", status.revocation.id, open.join(", "))
+    let unproven: Vec<String> = unproven.collect();
+    format!("{}: no login was seen to be refused yet with {}", status.revocation.id, unproven.join(", "))
 }
 
 /// Summarizes in one line the required consumers that have not acknowledged yet.
 pub fn summarize_acknowledgements(status: &RevocationStatus) -> String {
     let id = &status.revocation.id;
-    let open = |it: &&Receipt| it.required && !matches!(it.state, "ok" | "waived");
-    let brief = |it: &Receipt| format!("{} ({} {})", it.consumer, it.revision, it.state);
-    let open: Vec<_> = status.receipts.iter().filter(open).map(brief).collect();
-    if open.is_empty() {
+    let is_outstanding = |receipt: &&Receipt| receipt.required && !matches!(receipt.state, "ok" | "waived");
+    let describe =
+        |receipt: &Receipt| format!("{} ({} {})", receipt.consumer, receipt.revision, receipt.state);
+    let outstanding: Vec<_> = status.receipts.iter().filter(is_outstanding).map(describe).collect();
+    if outstanding.is_empty() {
         return format!("{id}: all required consumers have answered");
     }
-    format!("{id}: outstanding: {}", open.join(", "))
+    format!("{id}: outstanding: {}", outstanding.join(", "))
 }
 
 impl TableRow for Receipt {
@@ -124,7 +127,7 @@ impl TableRow for Receipt {
     }
 
     fn cells(&self, now: Time) -> Vec<TableCell> {
-        let yes = |yes: bool| TableCell::from(if yes { "yes" } else { "no" });
+        let yes_or_no = |value: bool| TableCell::from(if value { "yes" } else { "no" });
         let tone = match self.state {
             "ok" | "waived" => Tone::Good,
             "waiting" => Tone::Warn,
@@ -137,10 +140,10 @@ impl TableRow for Receipt {
         vec![
             self.consumer.clone().into(),
             self.revision.to_string().into(),
-            yes(self.required),
-            yes(self.delivered),
-            yes(self.received),
-            yes(self.enforced),
+            yes_or_no(self.required),
+            yes_or_no(self.delivered),
+            yes_or_no(self.received),
+            yes_or_no(self.enforced),
             TableCell::with_tone(state, tone),
             time_format::format_with_relative(self.deadline.0, now).into(),
         ]

@@ -50,8 +50,8 @@ pub fn summarize_progress(rotation: &Rotation) -> String {
     if let Some(until) = rotation.job_wait_until {
         line.push_str(&format!(", until {} at the latest", time_format::format_utc(Time(until.0))));
     }
-    if let Some(by_hand) = &rotation.by_hand {
-        line.push_str(&format!(", waiting for {by_hand}"));
+    if let Some(manual_step) = &rotation.by_hand {
+        line.push_str(&format!(", waiting for {manual_step}"));
     }
     if let Some(failure) = &rotation.failure {
         line.push_str(&format!(", {} failed: {failure}", rotation.failed_attempts));
@@ -64,8 +64,11 @@ fn waiting_for_text(rotation: &Rotation) -> String {
     let jobs = rotation.waiting_for_jobs.iter().map(|job| format!("job {} of {}", job.name, job.consumer));
     let consumers = rotation.waiting_for.iter().map(|consumer| {
         let prefix = format!("{consumer}/");
-        let instances: Vec<_> =
-            rotation.waiting_for_instances.iter().filter_map(|it| it.strip_prefix(&prefix)).collect();
+        let instances: Vec<_> = rotation
+            .waiting_for_instances
+            .iter()
+            .filter_map(|instance| instance.strip_prefix(&prefix))
+            .collect();
         if instances.is_empty() { consumer.clone() } else { format!("{consumer} ({})", instances.join(", ")) }
     });
     let window = rotation

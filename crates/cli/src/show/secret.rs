@@ -35,14 +35,14 @@ mod tests {
 
     #[test]
     fn values_are_quoted_for_the_shell() {
-        for (value, written) in [
+        for (value, quoted) in [
             ("s3cret", "s3cret"),
             ("", ""),
             ("a b", "'a b'"),
             ("#!$(id)`", "'#!$(id)`'"),
             ("it's", r"'it'\''s'"),
         ] {
-            assert_eq!(shell_quote(value), written);
+            assert_eq!(shell_quote(value), quoted);
         }
     }
 }

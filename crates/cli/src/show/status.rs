@@ -65,13 +65,10 @@ fn push_legacy_lists(text: &mut String, output: &Output, status: &Status) {
     push_names(text, "overdue reviews", &status.overdue_reviews);
 }
 
-fn render_unconfirmed_restore(observing: &UnconfirmedRestore) -> String {
-    let loss = observing
-        .accepted_loss
-        .as_ref()
-        .map(|reason| format!("\nLOSS ACCEPTED: {reason}"))
-        .unwrap_or_default();
-    let entries = match (observing.backup_entry.saturating_add(1), observing.ledger_entry) {
+fn render_unconfirmed_restore(restore: &UnconfirmedRestore) -> String {
+    let loss =
+        restore.accepted_loss.as_ref().map(|reason| format!("\nLOSS ACCEPTED: {reason}")).unwrap_or_default();
+    let entries = match (restore.backup_entry.saturating_add(1), restore.ledger_entry) {
         (first, last) if first > last => "no ledger entry carried out".to_owned(),
         (first, last) if first == last => format!("ledger entry {first} carried out"),
         (first, last) => format!("ledger entries {first} to {last} carried out"),
@@ -79,37 +76,37 @@ fn render_unconfirmed_restore(observing: &UnconfirmedRestore) -> String {
     format!(
         "\nOBSERVING: put back at {} from a backup of {}, {entries}. NOTHING FIRES.{loss}\n\
          {}next: look at it, then: revolve cluster snapshot confirm --reason …\n",
-        time_format::format_utc(Time(observing.at.0)),
-        time_format::format_utc(Time(observing.backup_at.0)),
-        render_probe_results(observing),
+        time_format::format_utc(Time(restore.at.0)),
+        time_format::format_utc(Time(restore.backup_at.0)),
+        render_probe_results(restore),
     )
 }
 
 /// Renders the results of probing the restored versions.
-fn render_probe_results(observing: &UnconfirmedRestore) -> String {
-    let probed = observing.log_in + observing.refused + observing.not_asked;
-    let remaining = match observing.to_look_at.saturating_sub(probed) {
+fn render_probe_results(restore: &UnconfirmedRestore) -> String {
+    let probed = restore.log_in + restore.refused + restore.not_asked;
+    let remaining = match restore.to_look_at.saturating_sub(probed) {
         0 => String::new(),
         remaining => format!(", {remaining} still to be tried"),
     };
     let mut text = format!(
         "logins    {} of {} versions log in, {} are refused, {} could not be asked{remaining}\n",
-        observing.log_in, observing.to_look_at, observing.refused, observing.not_asked
+        restore.log_in, restore.to_look_at, restore.refused, restore.not_asked
     );
-    for odd in &observing.odd {
-        text.push_str(&format!("  {}\n", render_unexpected_version(odd)));
+    for version in &restore.odd {
+        text.push_str(&format!("  {}\n", render_unexpected_version(version)));
     }
     text
 }
 
-fn render_unexpected_version(odd: &OddVersion) -> String {
-    let result = match odd.found.as_str() {
+fn render_unexpected_version(version: &OddVersion) -> String {
+    let result = match version.found.as_str() {
         "live" => "is over and still LOGS IN; it is ended once confirmed",
         "unknown" => "could not be asked",
         _ => "is in use and REFUSED",
     };
-    let note = if odd.note.is_empty() { String::new() } else { format!(": {}", odd.note) };
-    format!("{}@{} ({}) {result}{note}", odd.credential, odd.version, odd.state)
+    let note = if version.note.is_empty() { String::new() } else { format!(": {}", version.note) };
+    format!("{}@{} ({}) {result}{note}", version.credential, version.version, version.state)
 }
 
 fn push_names(text: &mut String, heading: &str, names: &[String]) {

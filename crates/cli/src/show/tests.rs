@@ -24,12 +24,14 @@ const NOW: u64 = 1_790_000_000_000;
 const HOUR: u64 = 3_600_000;
 
 /// Builds a message with every field set. Its fields are found by trial, because decoding drops unknown ones.
-fn filled<M: Message + Default>() -> M {
-    let keeps = |bytes: &[u8]| M::decode(bytes).is_ok_and(|message| message.encoded_len() == bytes.len());
-    M::decode(&*fields(&keeps)).unwrap()
+fn populated<M: Message + Default>() -> M {
+    let is_retained =
+        |bytes: &[u8]| M::decode(bytes).is_ok_and(|message| message.encoded_len() == bytes.len());
+    M::decode(&*fields(&is_retained)).unwrap()
 }
 
-fn fields(keeps: &dyn Fn(&[u8]) -> bool) -> Vec<u8> {
+/// Encodes one value for each field number that `is_retained` accepts.
+fn fields(is_retained: &dyn Fn(&[u8]) -> bool) -> Vec<u8> {
     let mut bytes = Vec::new();
     for tag in 1..=40 {
         let with = |field: &[u8]| [bytes.as_slice(), field].concat();
@@ -37,10 +39,10 @@ fn fields(keeps: &dyn Fn(&[u8]) -> bool) -> Vec<u8> {
         let nested =
             |value: &[u8]| [varint(tag << 3 | 2), varint(value.len() as u64), value.to_vec()].concat();
         let plain = [number(NOW - tag * HOUR), number(tag), nested(format!("text-{tag}").as_bytes())];
-        let field = plain.into_iter().find(|field| keeps(&with(field)));
+        let field = plain.into_iter().find(|field| is_retained(&with(field)));
         let field = field.or_else(|| {
-            let is_message = keeps(&with(&nested(&[])));
-            is_message.then(|| nested(&fields(&|value| keeps(&with(&nested(value))))))
+            let is_message = is_retained(&with(&nested(&[])));
+            is_message.then(|| nested(&fields(&|value| is_retained(&with(&nested(value))))))
         });
         bytes.extend(field.unwrap_or_default());
     }
@@ -57,117 +59,119 @@ fn varint(mut value: u64) -> Vec<u8> {
     bytes
 }
 
-struct Book {
+/// Collects the rendered views for comparison with the golden file.
+struct GoldenText {
     text: String,
     output: Output,
 }
 
-impl Book {
-    fn data(&mut self, head: &str, value: &impl Serialize) {
+impl GoldenText {
+    fn add_json(&mut self, title: &str, value: &impl Serialize) {
         let json = serde_json::to_string_pretty(value).unwrap();
-        writeln!(self.text, "==== {head}\n{json}").unwrap();
+        writeln!(self.text, "==== {title}\n{json}").unwrap();
     }
 
-    fn screen(&mut self, head: &str, value: &impl Serialize, screen: &str) {
-        self.data(head, value);
-        writeln!(self.text, "---\n{screen}").unwrap();
+    fn add_text(&mut self, title: &str, value: &impl Serialize, text: &str) {
+        self.add_json(title, value);
+        writeln!(self.text, "---\n{text}").unwrap();
     }
 
-    fn whole(&mut self, head: &str, value: &impl TextView) {
-        let screen = value.render_text(&self.output);
-        self.screen(head, value, &screen);
+    fn add_view(&mut self, title: &str, value: &impl TextView) {
+        let text = value.render_text(&self.output);
+        self.add_text(title, value, &text);
     }
 
-    fn row<T: TableRow>(&mut self, head: &str, value: &T) {
+    fn add_row<T: TableRow>(&mut self, title: &str, value: &T) {
         let table = self.output.render_table(std::slice::from_ref(value));
         let named = format!("{table}{}", value.name());
-        self.screen(head, value, &named);
+        self.add_text(title, value, &named);
     }
 }
 
-macro_rules! both {
-    ($book:ident.$add:ident $($view:ident($message:ident))*) => {$(
-        $book.$add(stringify!($view), &$view::from(&filled::<v1::$message>()));
-        $book.$add(concat!(stringify!($view), ", empty"), &$view::from(&v1::$message::default()));
+/// Adds each view twice: with all fields set, and with none.
+macro_rules! add_full_and_empty {
+    ($rendered:ident.$add:ident $($view:ident($message:ident))*) => {$(
+        $rendered.$add(stringify!($view), &$view::from(&populated::<v1::$message>()));
+        $rendered.$add(concat!(stringify!($view), ", empty"), &$view::from(&v1::$message::default()));
     )*};
 }
 
 macro_rules! resources {
-    ($book:ident $($kind:ident)*) => {$(
-        let resource = Resource::of(&filled::<v1::$kind>().into()).unwrap();
-        $book.row(stringify!($kind), &resource);
-        writeln!($book.text, "---\n{}", to_yaml(&resource).unwrap()).unwrap();
-        $book.row(concat!(stringify!($kind), ", empty"), &Resource::of(&v1::$kind::default().into()).unwrap());
+    ($rendered:ident $($kind:ident)*) => {$(
+        let resource = Resource::of(&populated::<v1::$kind>().into()).unwrap();
+        $rendered.add_row(stringify!($kind), &resource);
+        writeln!($rendered.text, "---\n{}", to_yaml(&resource).unwrap()).unwrap();
+        $rendered.add_row(concat!(stringify!($kind), ", empty"), &Resource::of(&v1::$kind::default().into()).unwrap());
     )*};
 }
 
 #[test]
 fn every_view_matches_the_golden_file() {
     let output = Output::new(OutputFormat::Wide, Time(NOW));
-    let mut book = Book { text: String::new(), output };
-    resources!(book Identity Target Store Credential Schedule Consumer Notification LeaseTemplate Policy SignIn Freeze);
-    both!(book.row Rotation(Rotation) Revocation(Revocation) Receipt(ReceiptStanding)
+    let mut rendered = GoldenText { text: String::new(), output };
+    resources!(rendered Identity Target Store Credential Schedule Consumer Notification LeaseTemplate Policy SignIn Freeze);
+    add_full_and_empty!(rendered.add_row Rotation(Rotation) Revocation(Revocation) Receipt(ReceiptStanding)
         Grant(Grant) Token(Token) JoinToken(JoinToken) Certificate(Certificate)
         AuditRecord(AuditRecord) Fire(FireTime) Lease(Lease) Task(Task) Finding(Finding));
-    for message in [filled(), v1::GetRevocationResponse::default()] {
+    for message in [populated(), v1::GetRevocationResponse::default()] {
         let status = RevocationStatus::from(&message);
-        let (standing, unproven) =
+        let (acknowledgements, unproven) =
             (revocation::summarize_acknowledgements(&status), revocation::summarize_unproven(&status));
-        let lines = format!("{}\n{standing}\n{unproven}", status.render_text(&book.output));
-        book.screen("RevocationStatus", &status, &lines);
+        let lines = format!("{}\n{acknowledgements}\n{unproven}", status.render_text(&rendered.output));
+        rendered.add_text("RevocationStatus", &status, &lines);
     }
-    both!(book.whole Cluster(GetClusterResponse) Status(GetStatusResponse));
-    changes(&mut book);
-    keys(&mut book);
-    both!(book.whole AuditChain(VerifyAuditResponse) Obstacle(Obstacle) NotificationTest(TestNotificationResponse)
+    add_full_and_empty!(rendered.add_view Cluster(GetClusterResponse) Status(GetStatusResponse));
+    add_changes(&mut rendered);
+    add_keys(&mut rendered);
+    add_full_and_empty!(rendered.add_view AuditChain(VerifyAuditResponse) Obstacle(Obstacle) NotificationTest(TestNotificationResponse)
         PolicySimulation(SimulatePoliciesResponse));
-    feed(&mut book);
-    issued(&mut book);
-    backups(&mut book);
+    add_feed(&mut rendered);
+    add_issued(&mut rendered);
+    add_backups(&mut rendered);
     let golden =
         snapbox::Data::read_from(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src/show/views.txt"), None);
-    snapbox::Assert::new().action_env("TRYCMD").eq(book.text, golden.raw());
+    snapbox::Assert::new().action_env("TRYCMD").eq(rendered.text, golden.raw());
 }
 
-fn changes(book: &mut Book) {
-    let resource = |name: &str| Some(v1::Target { name: name.into(), ..filled() }.into());
+fn add_changes(rendered: &mut GoldenText) {
+    let resource = |name: &str| Some(v1::Target { name: name.into(), ..populated() }.into());
     for (action, before) in [(1, None), (2, resource("before")), (3, resource("after"))] {
-        let message = v1::ResourceChange { action, before, after: resource("after"), ..filled() };
+        let message = v1::ResourceChange { action, before, after: resource("after"), ..populated() };
         let change = Change::from(&message);
-        let remarks = change::prefixed_notes(&change).collect::<String>();
-        book.screen(
+        let notes = change::prefixed_notes(&change).collect::<String>();
+        rendered.add_text(
             "Change",
             &change,
-            &format!("{}{remarks}", change::render_diff(&change, Time(NOW)).unwrap()),
+            &format!("{}{notes}", change::render_diff(&change, Time(NOW)).unwrap()),
         );
-        book.row("Change", &change);
+        rendered.add_row("Change", &change);
     }
 }
 
-fn keys(book: &mut Book) {
-    let mut keys = filled::<v1::GetKeyStatusResponse>();
+fn add_keys(rendered: &mut GoldenText) {
+    let mut keys = populated::<v1::GetKeyStatusResponse>();
     for state in ["active", "leaving", "held", "retired"] {
-        keys.root_keys.push(v1::RootKey { state: state.into(), id: state.into(), ..filled() });
-        keys.data_keys.push(v1::DataKey { state: "retiring".into(), ..filled() });
-        book.whole("Keys", &key::with_next_steps(Keys::from(&keys)));
+        keys.root_keys.push(v1::RootKey { state: state.into(), id: state.into(), ..populated() });
+        keys.data_keys.push(v1::DataKey { state: "retiring".into(), ..populated() });
+        rendered.add_view("Keys", &key::with_next_steps(Keys::from(&keys)));
     }
 }
 
-fn feed(book: &mut Book) {
+fn add_feed(rendered: &mut GoldenText) {
     for update in [
-        client::Update::Event(filled()),
+        client::Update::Event(populated()),
         client::Update::Event(v1::Event::default()),
-        client::Update::Snapshot(filled()),
+        client::Update::Snapshot(populated()),
         client::Update::CaughtUp { revision: 4, at_ms: NOW },
     ] {
         let message = event::to_feed_message(&update);
         let cells: Vec<_> = message.cells(Time(NOW)).iter().map(|cell| cell.text().to_owned()).collect();
-        book.screen("FeedMessage", &message, &cells.join("  "));
+        rendered.add_text("FeedMessage", &message, &cells.join("  "));
     }
 }
 
-fn issued(book: &mut Book) {
-    book.row("Revoked", &RevocationResult { id: "rev-1".into(), revisions: vec![1, 2] });
+fn add_issued(rendered: &mut GoldenText) {
+    rendered.add_row("Revoked", &RevocationResult { id: "rev-1".into(), revisions: vec![1, 2] });
     let login = Login {
         version: Some(1),
         username: "app".into(),
@@ -176,23 +180,23 @@ fn issued(book: &mut Book) {
         expires: Some(Timestamp(NOW)),
         connection: [("host".to_owned(), "db".to_owned())].into(),
     };
-    book.whole("Login", &login);
-    book.whole("Login", &Login { version: None, expires: None, ..login });
+    rendered.add_view("Login", &login);
+    rendered.add_view("Login", &Login { version: None, expires: None, ..login });
     let token = "t".to_owned().into();
-    book.data("IssuedToken", &IssuedToken { name: "ci".into(), token, expires: Timestamp(0) });
+    rendered.add_json("IssuedToken", &IssuedToken { name: "ci".into(), token, expires: Timestamp(0) });
     let (ca, certificate, key) = ("ca.pem".into(), "a.pem".into(), "a.key".into());
     let issued = IssuedCertificate { serial: "0a".into(), expires: Timestamp(NOW), ca, certificate, key };
-    book.whole("IssuedCertificate", &issued);
+    rendered.add_view("IssuedCertificate", &issued);
     for revision in [None, Some(7)] {
-        book.whole(
+        rendered.add_view(
             "LedgerHead",
             &LedgerHead { public_key: None, sequence: 3, hash: Hex(vec![1, 2]), revision },
         );
     }
 }
 
-fn backups(book: &mut Book) {
-    let about = BackupInfo {
+fn add_backups(rendered: &mut GoldenText) {
+    let backup_info = BackupInfo {
         cluster: "c1".into(),
         created_at: Time(NOW),
         applied: 5,
@@ -203,7 +207,7 @@ fn backups(book: &mut Book) {
         records: 11,
     };
     for opened in [true, false] {
-        book.whole("Backup", &backup::describe_backup(Path::new("b.bak"), &about, opened));
+        rendered.add_view("Backup", &backup::describe_backup(Path::new("b.bak"), &backup_info, opened));
     }
     let version = || vec![("orders-db".parse().unwrap(), 3)];
     let summary = model::ReplaySummary {
@@ -214,12 +218,12 @@ fn backups(book: &mut Book) {
         unproven: version(),
         temporary_users: vec!["bg_7".into()],
     };
-    let done = RestoreReport {
-        backup_info: about,
+    let report = RestoreReport {
+        backup_info,
         ledger: Some("ledger".into()),
         summary,
         loss_accepted: true,
         revision: 9,
     };
-    book.whole("Restored", &backup::describe_restore(&done, Path::new("data")));
+    rendered.add_view("Restored", &backup::describe_restore(&report, Path::new("data")));
 }

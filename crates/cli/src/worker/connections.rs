@@ -38,24 +38,24 @@ struct NodeConnections<'a> {
 pub(super) async fn maintain_connections(app: &App, tools: Arc<dyn StepTools>) -> client::Refused {
     let connections =
         NodeConnections { app, tools, nodes: RefCell::default(), connected: RefCell::default() };
-    let (mut dialled, mut failures) = (FuturesUnordered::new(), BTreeMap::new());
-    let (mut next, mut pause) = (Instant::now(), MIN_REDIAL_DELAY);
+    let (mut attempts, mut failures) = (FuturesUnordered::new(), BTreeMap::new());
+    let (mut next_dial, mut delay) = (Instant::now(), MIN_REDIAL_DELAY);
     loop {
         tokio::select! {
-            () = sleep_until(next) => {
+            () = sleep_until(next_dial) => {
                 if connections.all_connected() {
-                    pause = MIN_REDIAL_DELAY;
+                    delay = MIN_REDIAL_DELAY;
                     failures.clear();
                 } else {
-                    pause = (pause * 2).min(MAX_REDIAL_DELAY);
+                    delay = (delay * 2).min(MAX_REDIAL_DELAY);
                     for address in connections.addresses_to_dial() {
                         let connections = &connections;
-                        dialled.push(async move { (connections.serve(&address).await, address) });
+                        attempts.push(async move { (connections.serve(&address).await, address) });
                     }
                 }
-                next = Instant::now() + pause;
+                next_dial = Instant::now() + delay;
             }
-            Some((result, address)) = dialled.next() => {
+            Some((result, address)) = attempts.next() => {
                 let Err(error) = result else { continue };
                 if let CommandError::Client(client::Error::Unauthenticated(refusal)) = error {
                     return refusal;

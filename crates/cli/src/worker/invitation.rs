@@ -106,7 +106,7 @@ pub(super) async fn create_invitation(app: &App, invite: InviteWorkerArgs) -> Co
         if reusable { (REUSABLE_INVITATION_TTL, max_workers) } else { (INVITATION_TTL, 0) };
     let ttl_ms = ttl.map_or(default_ttl.0, |ttl| ttl.0);
     let request = InviteWorkerRequest { name: name.clone(), network, ttl_ms, reason, replace, max_workers };
-    let invited = client.invite_worker(request).await?;
+    let response = client.invite_worker(request).await?;
     let mut certificate = None;
     if app.settings.client_certificate_file().is_some() {
         let (request_pem, key) = generate_key_and_csr()?;
@@ -116,10 +116,10 @@ pub(super) async fn create_invitation(app: &App, invite: InviteWorkerArgs) -> Co
     let (worker, ca) = (Enrollment { name, addresses, invitation: None }, app.settings.read_ca()?);
     secret_file::write_if_changed(
         &out,
-        &to_secret_json(&WorkerInvitationFile { worker, token: invited.token, ca, certificate, reusable })?,
+        &to_secret_json(&WorkerInvitationFile { worker, token: response.token, ca, certificate, reusable })?,
         OWNER_ONLY,
     )?;
-    let until = time_format::format_utc(Time(invited.expires_ms));
+    let until = time_format::format_utc(Time(response.expires_ms));
     let admits =
         if reusable { format!("up to {max_workers} workers at a time") } else { "one worker".to_owned() };
     app.output
@@ -128,7 +128,7 @@ pub(super) async fn create_invitation(app: &App, invite: InviteWorkerArgs) -> Co
     Ok(ExitKind::Done)
 }
 
-/// An older node would ignore `max_workers`, and issue an invitation for one worker.
+/// Reusable invitations need feature level 4. An older node would ignore `max_workers` and admit only one worker.
 async fn check_reusable_supported(client: &Client) -> Result<(), CommandError> {
     let members = client.get_cluster(GetClusterRequest::default()).await?.members;
     if members
@@ -157,11 +157,11 @@ pub(super) fn read_secret_json<T: serde::de::DeserializeOwned>(
         return Ok(None);
     }
     // The parser's message may quote a secret.
-    let unreadable = |_| {
+    let parse_error = |_| {
         let message = format!("`{}` is damaged, or has the wrong format", path.display());
         CommandError::usage(message, "ask an admin for a new invitation: `revolve worker invite`")
     };
-    serde_json::from_str(read_secret(path)?.expose_secret()).map(Some).map_err(unreadable)
+    serde_json::from_str(read_secret(path)?.expose_secret()).map(Some).map_err(parse_error)
 }
 
 pub(super) fn to_secret_json(value: &impl Serialize) -> anyhow::Result<Zeroizing<String>> {

@@ -120,7 +120,7 @@ async fn serve(flags: GlobalFlags, args: &WorkerArgs, dir: &Path) -> Result<clie
     systemd::notify_ready("running");
     tokio::select! {
         refusal = connections::maintain_connections(&app, Arc::new(RealTools { node })) => Ok(refusal),
-        () = certificates::run_renewal_loop(&app, dir) => unreachable!("`keep_current` never returns"),
+        () = certificates::run_renewal_loop(&app, dir) => unreachable!("the renewal loop never returns"),
     }
 }
 

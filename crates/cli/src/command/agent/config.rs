@@ -156,7 +156,7 @@ fn validate_credential(raw: RawCredentialConfig, dir: &Path) -> Result<Credentia
         ("path", files.iter().any(|file| is_empty(&file.path))),
         ("exec", exec.iter().flatten().next().is_some_and(|program| is_blank(program))),
         ("check", check.first().is_some_and(|program| is_blank(program))),
-        ("unit", systemd.as_ref().is_some_and(|it| is_blank(&it.unit))),
+        ("unit", systemd.as_ref().is_some_and(|systemd| is_blank(&systemd.unit))),
     ])
     .map_err(|error| invalid(error.to_string()))?;
     if check_within == Some(Span(0)) {
@@ -164,7 +164,7 @@ fn validate_credential(raw: RawCredentialConfig, dir: &Path) -> Result<Credentia
     }
     let files: Vec<OutputFile> =
         files.into_iter().map(|file| validate_output_file(file, dir)).collect::<Result<_, _>>()?;
-    let tell = match (signal, exec, systemd) {
+    let notify = match (signal, exec, systemd) {
         (None, None, None) => NotifyMethod::None,
         (Some(signal), None, None) => {
             validate_signal(signal, dir).map_err(|error| invalid(error.to_string()))?
@@ -174,7 +174,7 @@ fn validate_credential(raw: RawCredentialConfig, dir: &Path) -> Result<Credentia
         (None, None, Some(RawUnitConfig { unit, action })) => NotifyMethod::Systemd { unit, action },
         (_, _, _) => return Err(invalid("set only one of `signal`, `exec` and `systemd`".into())),
     };
-    if files.is_empty() && matches!(tell, NotifyMethod::None) {
+    if files.is_empty() && matches!(notify, NotifyMethod::None) {
         return Err(invalid("add `files`, `signal`, `exec` or `systemd`".into()));
     }
     if grace.is_some() && !check.is_empty() {
@@ -182,9 +182,9 @@ fn validate_credential(raw: RawCredentialConfig, dir: &Path) -> Result<Credentia
             "set only one of `check` and `grace`: there is no grace period after a successful check".into(),
         ));
     }
-    let check_within = check_within.map_or(DEFAULT_CHECK_TIMEOUT, |span| Duration::from_millis(span.0));
+    let check_timeout = check_within.map_or(DEFAULT_CHECK_TIMEOUT, |span| Duration::from_millis(span.0));
     let grace = grace.map(|span| Duration::from_millis(span.0));
-    Ok(CredentialConfig { name, files, notify: tell, check, check_timeout: check_within, grace })
+    Ok(CredentialConfig { name, files, notify, check, check_timeout, grace })
 }
 
 /// Takes pairs of a field name and whether that field is empty. Fails on the first empty one.
@@ -220,8 +220,8 @@ fn validate_signal(raw: RawSignalConfig, dir: &Path) -> Result<NotifyMethod, Inv
 /// Accepts both `HUP` and `SIGHUP`.
 pub fn parse_signal(text: &str) -> Result<Signal, InvalidSettingError> {
     let name = text.trim().to_ascii_uppercase();
-    let full = if name.starts_with("SIG") { name } else { format!("SIG{name}") };
-    full.parse().map_err(|_| InvalidSettingError::UnknownSignal { name: text.to_owned() })
+    let full_name = if name.starts_with("SIG") { name } else { format!("SIG{name}") };
+    full_name.parse().map_err(|_| InvalidSettingError::UnknownSignal { name: text.to_owned() })
 }
 
 fn validate_output_file(raw: RawFileConfig, dir: &Path) -> Result<OutputFile, CommandError> {
@@ -295,7 +295,7 @@ credentials:
     checkWithin: 5s
 ";
 
-    fn load_text(text: &str) -> Result<(AgentConfig, GlobalFlags), CommandError> {
+    fn load_from_text(text: &str) -> Result<(AgentConfig, GlobalFlags), CommandError> {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("agent.yaml");
         fs::write(&path, text).unwrap();
@@ -305,7 +305,7 @@ credentials:
     }
 
     fn error_text(text: &str) -> String {
-        let CommandError::Local { message, next, .. } = load_text(text).unwrap_err() else {
+        let CommandError::Local { message, next, .. } = load_from_text(text).unwrap_err() else {
             panic!("unexpected error variant")
         };
         let (_, message) = message.split_once("agent.yaml").unwrap();
@@ -315,7 +315,7 @@ credentials:
     #[test]
     fn accepts_bom_and_crlf() {
         for text in [TEXT.to_owned(), format!("\u{feff}{}", TEXT.replace('\n', "\r\n"))] {
-            let (config, flags) = load_text(&text).unwrap();
+            let (config, flags) = load_from_text(&text).unwrap();
             assert_eq!(flags.addr, ["https://node-1:7800"]);
             assert!(flags.token_file.unwrap().ends_with("orders.token"));
             assert!(config.state_dir.is_absolute(), "the path is relative to the configuration file");
@@ -336,7 +336,7 @@ credentials:
         }
         let page = fs::read_to_string(root.join("docs/guides/applications.md")).unwrap();
         let example = page.split("```yaml\n").nth(1).and_then(|rest| rest.split("```").next()).unwrap();
-        let (config, _) = load_text(&example.replace("owner: orders, group: orders, ", "")).unwrap();
+        let (config, _) = load_from_text(&example.replace("owner: orders, group: orders, ", "")).unwrap();
         assert_eq!(config.credentials.len(), 1);
     }
 

@@ -27,24 +27,24 @@ pub struct InitClusterArgs {
     #[arg(long)]
     keep_root_key: bool,
     #[command(flatten)]
-    listening: ListenArgs,
+    listen_args: ListenArgs,
 }
 
 pub fn run(app: &App, args: &InitClusterArgs) -> CommandResult {
     let node = FirstNodeOptions {
-        client: args.listening.listen_client,
-        peer: args.listening.listen_peer,
-        advertise: args.listening.client_address(),
-        peer_address: args.listening.peer_address()?,
+        client: args.listen_args.listen_client,
+        peer: args.listen_args.listen_peer,
+        advertise: args.listen_args.client_address(),
+        peer_address: args.listen_args.peer_address()?,
         keep_root_key: args.keep_root_key,
     };
-    let created =
+    let created_files =
         init_first_node(&args.dir, &node).map_err(|error| CommandError::from(anyhow::Error::new(error)))?;
-    for path in created {
+    for path in created_files {
         output::write_stdout(&format!("{}\n", path.display()))?;
     }
     let (dir, configuration) = (args.dir.display(), args.dir.join("node-1.toml"));
-    args.listening.link_systemd_config(&configuration)?;
+    args.listen_args.link_systemd_config(&configuration)?;
     if args.keep_root_key {
         app.output.print_note(&format!(
             "next: revolve cluster snapshot restore FILE --config {} --ledger FILE",
@@ -54,7 +54,7 @@ pub fn run(app: &App, args: &InitClusterArgs) -> CommandResult {
     }
     let address = node.advertise.unwrap_or_else(|| node.client.to_string());
     app.output.print_note("keep root.key safe: without it nothing that the cluster holds can be opened");
-    app.output.print_note(&format!("next: {}", args.listening.start_command(&configuration)));
+    app.output.print_note(&format!("next: {}", args.listen_args.start_command(&configuration)));
     app.output.print_note("then, on a machine that has these files:");
     app.output
         .print_note(&format!("export REVOLVE_ADDR=https://{address} REVOLVE_TOKEN_FILE={dir}/admin.token"));

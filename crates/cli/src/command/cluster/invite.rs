@@ -19,7 +19,7 @@ pub struct InviteArgs {
     name: Option<String>,
     /// Lifetime, at most 24h
     #[arg(long = "ttl", alias = "expires", value_name = "SPAN", default_value = "1h", value_parser = Span::parse_nonzero)]
-    expires: Span,
+    ttl: Span,
     /// Reason, for the audit log
     #[arg(long, value_parser = non_empty())]
     reason: String,
@@ -41,7 +41,7 @@ pub struct RevokeInvitationArgs {
 pub async fn create_invitation(app: &App, args: InviteArgs) -> CommandResult {
     let request = CreateJoinTokenRequest {
         name: args.name.unwrap_or_default(),
-        ttl_ms: args.expires.0,
+        ttl_ms: args.ttl.0,
         reason: args.reason,
     };
     let response = app.client()?.create_join_token(request).await?;
@@ -61,8 +61,8 @@ pub async fn create_invitation(app: &App, args: InviteArgs) -> CommandResult {
 }
 
 pub async fn list_invitations(app: &App) -> CommandResult {
-    let found = app.client()?.list_join_tokens(ListJoinTokensRequest {}).await?.tokens;
-    app.output.print_list(&found.iter().map(JoinToken::from).collect::<Vec<_>>())?;
+    let tokens = app.client()?.list_join_tokens(ListJoinTokensRequest {}).await?.tokens;
+    app.output.print_list(&tokens.iter().map(JoinToken::from).collect::<Vec<_>>())?;
     Ok(ExitKind::Done)
 }
 

@@ -53,22 +53,22 @@ pub struct JoinArgs {
     #[arg(long)]
     learner: bool,
     #[command(flatten)]
-    listening: ListenArgs,
+    listen_args: ListenArgs,
 }
 
 pub async fn run(app: &App, args: &JoinArgs) -> CommandResult {
-    let root_key = args.root_key_file.clone().unwrap_or_else(|| args.dir.join(ROOT_KEY_FILE));
-    let root = RootKey::read_from(&root_key).map_err(anyhow::Error::new)?;
+    let root_key_path = args.root_key_file.clone().unwrap_or_else(|| args.dir.join(ROOT_KEY_FILE));
+    let root = RootKey::read_from(&root_key_path).map_err(anyhow::Error::new)?;
     let token = read_join_token(app)?;
     let token = JoinToken::parse(token.expose_secret().trim()).map_err(|error| {
         CommandError::usage(error.to_string(), "ask an admin to create one with `revolve cluster invite`")
     })?;
-    let peer_address = args.listening.peer_address()?;
+    let peer_address = args.listen_args.peer_address()?;
     let prepare_error =
         |error| CommandError::from(anyhow::Error::new(error).context("failed to prepare the directory"));
     create_for_owner(&args.dir, prepare_error, || ensure_unused_dir(&args.dir))?;
-    let data = args.listening.state().unwrap_or_else(|| args.dir.join(DATA_DIR_NAME));
-    let storage = create_for_owner(&data, prepare_error, || init_storage(&data))?;
+    let data_dir = args.listen_args.state().unwrap_or_else(|| args.dir.join(DATA_DIR_NAME));
+    let storage = create_for_owner(&data_dir, prepare_error, || init_storage(&data_dir))?;
     let request = SignedJoinRequest::new(&root, Some(&token), storage, &peer_address, args.learner)
         .map_err(join_request_error)?;
     let response =
@@ -77,18 +77,18 @@ pub async fn run(app: &App, args: &JoinArgs) -> CommandResult {
     let layout = JoinedNodeLayout {
         folder: args.dir.clone(),
         data: args
-            .listening
+            .listen_args
             .state()
-            .map_or_else(|| DATA_DIR_NAME.to_owned(), |state| state.display().to_string()),
+            .map_or_else(|| DATA_DIR_NAME.to_owned(), |dir| dir.display().to_string()),
         // The systemd unit provides the key under this name, next to the configuration.
-        root_key_file: if args.listening.systemd {
+        root_key_file: if args.listen_args.systemd {
             ROOT_KEY_FILE.into()
         } else {
-            fs::canonicalize(root_key)?
+            fs::canonicalize(root_key_path)?
         },
-        client: args.listening.listen_client,
-        peer: args.listening.listen_peer,
-        advertise: args.listening.client_address(),
+        client: args.listen_args.listen_client,
+        peer: args.listen_args.listen_peer,
+        advertise: args.listen_args.client_address(),
         peer_address,
     };
     let written = create_for_owner(&args.dir, |error| error, || write_configuration(&layout, &assignment));
@@ -100,10 +100,10 @@ pub async fn run(app: &App, args: &JoinArgs) -> CommandResult {
             "free disk space or fix the permissions, then repeat the command: the node keeps its id",
         )
     })?;
-    args.listening.link_systemd_config(&path)?;
+    args.listen_args.link_systemd_config(&path)?;
     output::write_stdout(&format!("{}\n", path.display()))?;
     app.output.print_note(&format!("this machine is {}", assignment.node));
-    app.output.print_note(&format!("next: {}", args.listening.start_command(&path)));
+    app.output.print_note(&format!("next: {}", args.listen_args.start_command(&path)));
     Ok(ExitKind::Done)
 }
 
@@ -160,8 +160,8 @@ fn ensure_unused_dir(dir: &Path) -> Result<(), CommandError> {
     Ok(())
 }
 
-fn init_storage(data: &Path) -> Result<[u8; 16], CommandError> {
-    fresh_storage(data).map_err(|error| {
+fn init_storage(data_dir: &Path) -> Result<[u8; 16], CommandError> {
+    fresh_storage(data_dir).map_err(|error| {
         CommandError::refused(format!("cannot use the data directory: {error}"), "choose an empty directory")
     })
 }

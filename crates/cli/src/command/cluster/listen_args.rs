@@ -44,6 +44,7 @@ pub struct ListenArgs {
 
 impl ListenArgs {
     /// Returns the node's data directory if `--systemd` is set.
+    #[deprecated(note = "state=>systemd_data_dir")]
     pub fn state(&self) -> Option<PathBuf> {
         self.systemd
             .then(|| env_variable("REVOLVE_DATA").unwrap_or_else(|| SYSTEMD_DATA_DIR.to_owned()).into())
@@ -95,7 +96,7 @@ fn with_port(host: &str, port: u16) -> String {
 mod tests {
     use super::*;
 
-    fn listening(peer: &str, advertise: Option<&str>) -> ListenArgs {
+    fn listen_args(peer: &str, advertise: Option<&str>) -> ListenArgs {
         ListenArgs {
             systemd: false,
             listen_client: "127.0.0.1:7800".parse().unwrap(),
@@ -106,12 +107,12 @@ mod tests {
 
     #[test]
     fn advertised_addresses_follow_from_the_flags() {
-        let address = |peer, advertise| listening(peer, advertise).peer_address().ok();
+        let address = |peer, advertise| listen_args(peer, advertise).peer_address().ok();
         assert_eq!(address("10.0.0.4:7801", None).unwrap(), "10.0.0.4:7801");
         assert_eq!(address("0.0.0.0:7801", Some("node-4.example")).unwrap(), "node-4.example:7801");
         assert_eq!(address("[::]:7801", Some("fd00::4")).unwrap(), "[fd00::4]:7801");
         assert_eq!(address("0.0.0.0:7801", None), None);
-        assert_eq!(listening("[::]:1", Some("a")).client_address().unwrap(), "a:7800");
-        assert_eq!(listening("[::]:1", None).client_address(), None);
+        assert_eq!(listen_args("[::]:1", Some("a")).client_address().unwrap(), "a:7800");
+        assert_eq!(listen_args("[::]:1", None).client_address(), None);
     }
 }

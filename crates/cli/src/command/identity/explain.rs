@@ -52,14 +52,15 @@ struct IdentityMatch {
     claims: Vec<ClaimComparison>,
 }
 
-pub async fn run(app: &App, token: &Path, only: Option<&str>) -> CommandResult {
+pub async fn run(app: &App, token: &Path, identity_name: Option<&str>) -> CommandResult {
     let claims = read_claims(app, token)?;
-    let all = query::fetch_all_resources(&app.client()?, Kind::Identity).await?.into_iter();
-    let identity =
-        |it: v1::Resource| if let Some(v1::resource::Kind::Identity(it)) = it.kind { Some(it) } else { None };
-    let mut identities: Vec<_> = all.filter_map(identity).filter(accepts_tokens).collect();
-    if let Some(name) = only {
-        identities.retain(|it| it.name == name);
+    let resources = query::fetch_all_resources(&app.client()?, Kind::Identity).await?.into_iter();
+    let as_identity = |resource: v1::Resource| {
+        if let Some(v1::resource::Kind::Identity(identity)) = resource.kind { Some(identity) } else { None }
+    };
+    let mut identities: Vec<_> = resources.filter_map(as_identity).filter(accepts_tokens).collect();
+    if let Some(name) = identity_name {
+        identities.retain(|identity| identity.name == name);
         if identities.is_empty() {
             let message = format!("there is no identity `{name}` with `authentication.issuer`");
             return Err(CommandError::refused(message, "see `revolve identity list`"));
@@ -108,20 +109,22 @@ fn explain_token(claims: &JwtClaims, identities: Vec<v1::Identity>, now: Time) -
         else {
             continue;
         };
-        let compared = claims.compare(&authentication);
-        let mismatches = compared.iter().filter(|it| !it.fits).count();
-        let is_foreign = !claims.matches_issuer(&authentication);
+        let comparisons = claims.compare(&authentication);
+        let mismatches = comparisons.iter().filter(|comparison| !comparison.fits).count();
+        let has_other_issuer = !claims.matches_issuer(&authentication);
         let candidate = IdentityMatch {
             name: identity.name,
             fits: mismatches == 0,
             locked: identity.locked,
-            claims: compared,
+            claims: comparisons,
         };
         // An identity with the right claims but a mistyped issuer ranks above one from another project.
-        ranked.push(((mismatches, !claims.matches_claims(&authentication), is_foreign), candidate));
+        ranked.push(((mismatches, !claims.matches_claims(&authentication), has_other_issuer), candidate));
     }
-    let is_issuer_known = ranked.iter().any(|((.., is_foreign), _)| !is_foreign);
-    ranked.retain(|((_, lacks_claims, is_foreign), _)| !(is_issuer_known && *lacks_claims && *is_foreign));
+    let is_issuer_known = ranked.iter().any(|((.., has_other_issuer), _)| !has_other_issuer);
+    ranked.retain(|((_, lacks_claims, has_other_issuer), _)| {
+        !(is_issuer_known && *lacks_claims && *has_other_issuer)
+    });
     ranked.sort_by_key(|(distance, _)| *distance);
     let matching = ranked.iter().filter(|(_, candidate)| candidate.fits).count();
     let limit = if matching == 0 { MAX_NEAREST_IDENTITIES } else { matching };
@@ -132,13 +135,17 @@ fn explain_token(claims: &JwtClaims, identities: Vec<v1::Identity>, now: Time) -
             Some("no identity has its issuer, which has to match to the letter".to_owned())
         }
         [nearest, ..] if !nearest.fits => {
-            let mismatches = nearest.claims.iter().filter(|it| !it.fits).map(|it| format!("`{}`", it.claim));
+            let mismatches = nearest
+                .claims
+                .iter()
+                .filter(|comparison| !comparison.fits)
+                .map(|comparison| format!("`{}`", comparison.claim));
             let mismatches = mismatches.collect::<Vec<_>>().join(", ");
             Some(format!("it fits no identity; the nearest, `{}`, differs in {mismatches}", nearest.name))
         }
-        [one] => one
+        [identity] => identity
             .locked
-            .then(|| format!("it fits `{}`, which is locked: see `revolve identity unlock`", one.name)),
+            .then(|| format!("it fits `{}`, which is locked: see `revolve identity unlock`", identity.name)),
         several => Some(format!("it fits {} identities: name one with `--identity`", several.len())),
     };
     let problems = validity_problem(claims.validity(now), now).into_iter().chain(identity_problem).collect();
@@ -163,12 +170,14 @@ fn validity_problem(validity: JwtValidity, now: Time) -> Option<String> {
 impl TextView for TokenExplanation {
     fn render_text(&self, output: &Output) -> String {
         let claims: Vec<_> = self.claims.iter().map(|(name, value)| ClaimRow(name, value)).collect();
-        let rows =
-            self.identities.iter().flat_map(|it| it.claims.iter().map(|one| ComparisonRow(&it.name, one)));
+        let rows = self
+            .identities
+            .iter()
+            .flat_map(|identity| identity.claims.iter().map(|claim| ComparisonRow(&identity.name, claim)));
         let rows: Vec<_> = rows.collect();
         let verdict = match (self.problems.as_slice(), self.identities.first()) {
-            ([], Some(one)) => {
-                format!("it fits `{}`; a node checks its signature when it is used\n", one.name)
+            ([], Some(identity)) => {
+                format!("it fits `{}`; a node checks its signature when it is used\n", identity.name)
             }
             (problems, _) => problems.iter().map(|problem| format!("{}\n", escape_line(problem))).collect(),
         };

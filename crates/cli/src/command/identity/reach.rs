@@ -46,7 +46,8 @@ fn render_access(access: &AccessUsage, output: &Output) -> String {
     let mut text = format!("\n{kind} {name} at {target}");
     if *runs > 0 {
         let unit = if kind == "template" { "tasks" } else { "looks" };
-        let by = access.source.as_ref().map(|it| format!(" by {}", escape_line(it))).unwrap_or_default();
+        let by =
+            access.source.as_ref().map(|source| format!(" by {}", escape_line(source))).unwrap_or_default();
         let since = time_format::format_with_relative(access.since.0, output.now());
         text.push_str(&format!(": {whole_runs} of {runs} {unit} wholly measured{by} since {since}"));
     }
@@ -132,16 +133,16 @@ mod tests {
             accesses: vec![access],
             unlisted: 0,
         };
-        let screen = Reach::from(&wire).render_text(&Output::new(OutputFormat::Table, Time(67_000)));
+        let text = Reach::from(&wire).render_text(&Output::new(OutputFormat::Table, Time(67_000)));
         let lines: Vec<String> =
-            screen.lines().map(|it| it.split_whitespace().collect::<Vec<_>>().join(" ")).collect();
+            text.lines().map(|line| line.split_whitespace().collect::<Vec<_>>().join(" ")).collect();
         assert_eq!(lines[0], "job: granted and used in the last 1d");
         assert!(
             lines[2].starts_with("template extract at db: 2 of 3 tasks wholly measured since 1970"),
-            "{screen}"
+            "{text}"
         );
-        assert!(lines[4].starts_with("read shop.orders ■ yes") && lines[4].contains("7 1m ago"), "{screen}");
-        assert!(lines[5].starts_with("read shop.\\nitems ■ yes ? unknown"), "{screen}");
+        assert!(lines[4].starts_with("read shop.orders ■ yes") && lines[4].contains("7 1m ago"), "{text}");
+        assert!(lines[5].starts_with("read shop.\\nitems ■ yes ? unknown"), "{text}");
         assert_eq!(lines[6], "not measured: no\\nanswer");
     }
 }

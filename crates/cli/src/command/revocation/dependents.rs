@@ -41,13 +41,16 @@ async fn fetch_dependents(
         query::fetch_all_resources(client, Kind::Credential),
         query::fetch_all_resources(client, Kind::Consumer)
     )?;
-    let consumers: Vec<_> = consumers
-        .into_iter()
-        .filter_map(|row| if let Some(Message::Consumer(it)) = row.kind { Some(it) } else { None })
-        .collect();
-    let credentials = credentials
-        .into_iter()
-        .filter_map(|row| if let Some(Message::Credential(it)) = row.kind { Some(it) } else { None });
+    let consumers: Vec<_> =
+        consumers
+            .into_iter()
+            .filter_map(|resource| {
+                if let Some(Message::Consumer(consumer)) = resource.kind { Some(consumer) } else { None }
+            })
+            .collect();
+    let credentials = credentials.into_iter().filter_map(|resource| {
+        if let Some(Message::Credential(credential)) = resource.kind { Some(credential) } else { None }
+    });
     Ok(credentials
         .filter(is_revoked)
         .map(|credential| describe_dependents(&credential, &consumers))
@@ -55,14 +58,22 @@ async fn fetch_dependents(
 }
 
 fn describe_dependents(credential: &v1::Credential, consumers: &[v1::Consumer]) -> String {
-    let reads = |it: &&v1::Consumer| credential.readers.contains(&it.name);
-    let with_owner = |it: &v1::Consumer| format!("{} ({})", it.name, it.owner);
-    let subscribers = consumers.iter().filter(|it| !reads(it) && it.concerns(credential));
+    let is_reader = |consumer: &&v1::Consumer| credential.readers.contains(&consumer.name);
+    let with_owner = |consumer: &v1::Consumer| format!("{} ({})", consumer.name, consumer.owner);
+    let subscribers =
+        consumers.iter().filter(|consumer| !is_reader(consumer) && consumer.concerns(credential));
     let parts: [(&str, Vec<String>); 4] = [
         ("workloads", credential.workloads.clone()),
-        ("read by", consumers.iter().filter(reads).map(with_owner).collect()),
+        ("read by", consumers.iter().filter(is_reader).map(with_owner).collect()),
         ("other subscribers", subscribers.map(with_owner).collect()),
-        ("stores", credential.stores.iter().map(|it| format!("{} in {}", it.path, it.store)).collect()),
+        (
+            "stores",
+            credential
+                .stores
+                .iter()
+                .map(|placement| format!("{} in {}", placement.path, placement.store))
+                .collect(),
+        ),
     ];
     let parts = parts.iter().filter(|(_, names)| !names.is_empty());
     let parts: Vec<String> = parts.map(|(label, names)| format!("{label}: {}", names.join(", "))).collect();

@@ -15,10 +15,10 @@ fn schema_violations(text: &str) -> Vec<String> {
     violations
 }
 
-fn check(root: &Value, schema: &Value, value: &Value, at: &str, violations: &mut Vec<String>) {
-    let fits = |schema: &Value| {
+fn check(root: &Value, schema: &Value, value: &Value, path: &str, violations: &mut Vec<String>) {
+    let is_valid_against = |schema: &Value| {
         let mut inner = Vec::new();
-        check(root, schema, value, at, &mut inner);
+        check(root, schema, value, path, &mut inner);
         inner.is_empty()
     };
     let Some(schema) = schema.as_object() else { return assert_eq!(schema, &Value::Bool(true)) };
@@ -27,24 +27,24 @@ fn check(root: &Value, schema: &Value, value: &Value, at: &str, violations: &mut
         let is_valid = match keyword.as_str() {
             "$ref" => {
                 let pointer = expected.as_str().unwrap().strip_prefix('#').unwrap();
-                check(root, root.pointer(pointer).unwrap(), value, at, violations);
+                check(root, root.pointer(pointer).unwrap(), value, path, violations);
                 true
             }
             "allOf" => {
-                list().for_each(|part| check(root, part, value, at, violations));
+                list().for_each(|part| check(root, part, value, path, violations));
                 true
             }
             "if" => {
-                if fits(expected) {
-                    check(root, &schema["then"], value, at, violations);
+                if is_valid_against(expected) {
+                    check(root, &schema["then"], value, path, violations);
                 }
                 true
             }
-            "anyOf" => list().any(fits),
-            "oneOf" => list().filter(|part| fits(part)).count() == 1,
+            "anyOf" => list().any(is_valid_against),
+            "oneOf" => list().filter(|part| is_valid_against(part)).count() == 1,
             "const" => value == expected,
-            "enum" => list().any(|one| one == value),
-            "type" if expected.is_array() => list().any(|one| is_of_type(value, one)),
+            "enum" => list().any(|option| option == value),
+            "type" if expected.is_array() => list().any(|option| is_of_type(value, option)),
             "type" => is_of_type(value, expected),
             "pattern" => value
                 .as_str()
@@ -56,26 +56,26 @@ fn check(root: &Value, schema: &Value, value: &Value, at: &str, violations: &mut
                 .is_none_or(|map| list().all(|name| map.contains_key(name.as_str().unwrap()))),
             "items" => {
                 let items = value.as_array().into_iter().flatten();
-                items.for_each(|item| check(root, expected, item, at, violations));
+                items.for_each(|item| check(root, expected, item, path, violations));
                 true
             }
             "properties" => {
-                value.as_object().is_none_or(|map| check_fields(root, schema, map, at, violations))
+                value.as_object().is_none_or(|map| check_fields(root, schema, map, path, violations))
             }
             "additionalProperties" if schema.contains_key("properties") => true,
             "additionalProperties" => {
                 let values = value.as_object().into_iter().flatten();
                 values.for_each(|(name, value)| {
-                    check(root, expected, value, &format!("{at}.{name}"), violations)
+                    check(root, expected, value, &format!("{path}.{name}"), violations)
                 });
                 true
             }
             "then" | "$schema" | "definitions" | "title" | "description" | "default" | "format"
             | "writeOnly" | "deprecated" | "x-replaced-by" => true,
-            unknown => panic!("the schema has a keyword that this test does not know: {unknown}"),
+            unknown => panic!("unsupported schema keyword: {unknown}"),
         };
         if !is_valid {
-            violations.push(format!("{at}: {keyword}"));
+            violations.push(format!("{path}: {keyword}"));
         }
     }
 }
@@ -85,16 +85,17 @@ fn check_fields(
     root: &Value,
     schema: &Map<String, Value>,
     map: &Map<String, Value>,
-    at: &str,
+    path: &str,
     violations: &mut Vec<String>,
 ) -> bool {
-    let (fields, is_open) = (&schema["properties"], schema.get("additionalProperties").is_none());
+    let (fields, allows_unknown_fields) =
+        (&schema["properties"], schema.get("additionalProperties").is_none());
     for (name, value) in map {
         if let Some(field) = fields.get(name) {
-            check(root, field, value, &format!("{at}.{name}"), violations);
+            check(root, field, value, &format!("{path}.{name}"), violations);
         }
     }
-    is_open || map.keys().all(|name| fields.get(name).is_some())
+    allows_unknown_fields || map.keys().all(|name| fields.get(name).is_some())
 }
 
 fn is_of_type(value: &Value, name: &Value) -> bool {
@@ -106,7 +107,7 @@ fn is_of_type(value: &Value, name: &Value) -> bool {
         "number" => value.is_number(),
         "integer" => value.is_i64() || value.is_u64(),
         "null" => value.is_null(),
-        unknown => panic!("there is no type {unknown}"),
+        unknown => panic!("unknown JSON type: {unknown}"),
     }
 }
 
@@ -114,7 +115,8 @@ fn is_of_type(value: &Value, name: &Value) -> bool {
 fn every_example_matches_the_schema() {
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../examples");
     let files = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
-    let examples: Vec<_> = files.filter(|path| path.extension().is_some_and(|end| end == "yaml")).collect();
+    let examples: Vec<_> =
+        files.filter(|path| path.extension().is_some_and(|extension| extension == "yaml")).collect();
     assert!(examples.len() > 2);
     for path in examples {
         assert_eq!(schema_violations(&fs::read_to_string(&path).unwrap()), [""; 0], "{}", path.display());

@@ -59,36 +59,38 @@ pub struct ConsumerMove {
 }
 
 /// Iterates over the resources of one kind, as pairs of the typed message and its enclosing resource.
-macro_rules! all {
-    ($declared:expr, $kind:ident) => {
-        $declared.resources.iter().filter_map(|resource| {
-            if let Some(Message::$kind(it)) = &resource.kind { Some((it, resource)) } else { None }
+macro_rules! resources_of_kind {
+    ($inputs:expr, $kind:ident) => {
+        $inputs.resources.iter().filter_map(|resource| {
+            if let Some(Message::$kind(message)) = &resource.kind { Some((message, resource)) } else { None }
         })
     };
 }
 
 impl SplitPlan {
-    pub fn new(declared: &SplitInputs) -> Result<Self, CommandError> {
-        let Some(Message::Credential(shared)) = &declared.shared.kind else {
+    pub fn new(inputs: &SplitInputs) -> Result<Self, CommandError> {
+        let Some(Message::Credential(shared)) = &inputs.shared.kind else {
             return Err(unexpected_response().into());
         };
         let (mut moves, mut unseen) = (Vec::new(), Vec::new());
-        for (consumer, _) in all!(declared, Consumer).filter(|(it, _)| !it.listen_only) {
-            let has_started = declared.existing_credential(shared, consumer).is_some();
+        for (consumer, _) in
+            resources_of_kind!(inputs, Consumer).filter(|(consumer, _)| !consumer.listen_only)
+        {
+            let has_started = inputs.existing_credential(shared, consumer).is_some();
             if has_started
                 || subscribes_by_name(consumer, &shared.name)
                 || shared.readers.contains(&consumer.name)
             {
-                moves.push(declared.plan_move(shared, consumer)?);
+                moves.push(inputs.plan_move(shared, consumer)?);
             } else if consumer.concerns(shared) {
                 unseen.push(consumer.name.clone());
             }
         }
-        declared.check(shared, &moves)?;
+        inputs.check(shared, &moves)?;
         Ok(Self {
             credential: shared.name.clone(),
             usernames: shared.usernames.clone(),
-            schedule: declared.find_schedule(&shared.name).map(|it| it.name.clone()),
+            schedule: inputs.find_schedule(&shared.name).map(|schedule| schedule.name.clone()),
             has_stores: !shared.stores.is_empty(),
             moves,
             unseen,
@@ -131,13 +133,16 @@ impl SplitInputs {
     fn check(&self, shared: &v1::Credential, moves: &[ConsumerMove]) -> Result<(), CommandError> {
         let name = &shared.name;
         let refuse = |message: String, next: &str| Err(CommandError::refused(message, next));
-        let signs = |it: &v1::Consumer| it.webhook.as_ref().is_some_and(|hook| hook.sign_with == *name);
-        if !shared.access_for.is_empty() || all!(self, Consumer).any(|(it, _)| signs(it)) {
+        let signs_webhooks =
+            |consumer: &v1::Consumer| consumer.webhook.as_ref().is_some_and(|hook| hook.sign_with == *name);
+        if !shared.access_for.is_empty()
+            || resources_of_kind!(self, Consumer).any(|(consumer, _)| signs_webhooks(consumer))
+        {
             let message = format!("Revolve itself uses `{name}`, to log in or to sign");
             return refuse(message, "give Revolve a credential of its own first");
         }
         if let Some(unknown) =
-            self.users.keys().find(|it| !moves.iter().any(|migration| migration.consumer == **it))
+            self.users.keys().find(|consumer| !moves.iter().any(|migration| migration.consumer == **consumer))
         {
             return refuse(format!("consumer `{unknown}` does not use `{name}`"), "correct --user");
         }
@@ -171,8 +176,8 @@ impl SplitInputs {
             && !consumer.unenforced.contains(&dedicated.name)
             && (!must_read || dedicated.readers.contains(&consumer.name));
         let is_declared = existing.is_some() && (has_moved || self.find_schedule(&dedicated.name).is_some());
-        let listeners =
-            all!(self, Consumer).filter(|(it, _)| it.listen_only && subscribes_by_name(it, &shared.name));
+        let listeners = resources_of_kind!(self, Consumer)
+            .filter(|(listener, _)| listener.listen_only && subscribes_by_name(listener, &shared.name));
         Ok(ConsumerMove {
             consumer: consumer.name.clone(),
             change: describe_required_change(shared, &dedicated, consumer, must_read),
@@ -181,7 +186,7 @@ impl SplitInputs {
             } else {
                 self.build_resources(shared, &dedicated, consumer)?
             },
-            listeners: listeners.map(|(it, _)| it.name.clone()).collect(),
+            listeners: listeners.map(|(listener, _)| listener.name.clone()).collect(),
             credential: dedicated.name,
             usernames: dedicated.usernames,
             has_moved,
@@ -196,13 +201,15 @@ impl SplitInputs {
         consumer: &v1::Consumer,
     ) -> Option<&v1::Credential> {
         let name = dedicated_name(shared, consumer);
-        all!(self, Credential)
-            .find(|(it, resource)| it.name == name && is_split_from(resource, shared))
-            .map(|(it, _)| it)
+        resources_of_kind!(self, Credential)
+            .find(|(credential, resource)| credential.name == name && is_split_from(resource, shared))
+            .map(|(credential, _)| credential)
     }
 
     fn find_schedule(&self, credential: &str) -> Option<&v1::Schedule> {
-        all!(self, Schedule).map(|(it, _)| it).find(|it| it.credential == credential)
+        resources_of_kind!(self, Schedule)
+            .map(|(schedule, _)| schedule)
+            .find(|schedule| schedule.credential == credential)
     }
 
     fn build_credential(&self, shared: &v1::Credential, consumer: &v1::Consumer) -> v1::Credential {
@@ -231,13 +238,16 @@ impl SplitInputs {
         consumer: &v1::Consumer,
     ) -> Result<Vec<v1::Resource>, CommandError> {
         let name = &dedicated.name;
-        let identities = all!(self, Identity).map(|(it, resource)| (&it.name, resource));
-        let credentials = all!(self, Credential).map(|(it, resource)| (&it.name, resource));
-        let schedules = all!(self, Schedule).map(|(it, resource)| (&it.name, resource));
+        let identities =
+            resources_of_kind!(self, Identity).map(|(identity, resource)| (&identity.name, resource));
+        let credentials =
+            resources_of_kind!(self, Credential).map(|(credential, resource)| (&credential.name, resource));
+        let schedules =
+            resources_of_kind!(self, Schedule).map(|(schedule, resource)| (&schedule.name, resource));
         if identities
             .chain(credentials)
             .chain(schedules)
-            .any(|(it, row)| it == name && !is_split_from(row, shared))
+            .any(|(existing, resource)| existing == name && !is_split_from(resource, shared))
         {
             let message = format!("an identity, credential or schedule named `{name}` already exists");
             return Err(CommandError::refused(
@@ -245,13 +255,13 @@ impl SplitInputs {
                 "remove it, or register the consumer under another name",
             ));
         }
-        let (old, old_resource) = all!(self, Identity)
-            .find(|(it, _)| it.name == shared.identity)
+        let (old, old_resource) = resources_of_kind!(self, Identity)
+            .find(|(identity, _)| identity.name == shared.identity)
             .ok_or_else(unexpected_response)?;
         if old.locked {
             let message =
                 format!("identity `{}` is locked, and a split would give its users new logins", old.name);
-            return Err(CommandError::refused(message, "unlock it first"));
+            return Err(CommandError::refused(message, "unlock the identity first"));
         }
         let identity = v1::Identity {
             name: name.clone(),
@@ -296,7 +306,11 @@ fn is_split_from(resource: &v1::Resource, shared: &v1::Credential) -> bool {
 }
 
 fn subscribes_by_name(consumer: &v1::Consumer, credential: &str) -> bool {
-    consumer.subscription.iter().flat_map(|it| &it.credentials).any(|name| name == credential)
+    consumer
+        .subscription
+        .iter()
+        .flat_map(|subscription| &subscription.credentials)
+        .any(|name| name == credential)
 }
 
 fn describe_required_change(
@@ -305,7 +319,7 @@ fn describe_required_change(
     consumer: &v1::Consumer,
     must_read: bool,
 ) -> String {
-    let how = if must_read {
+    let instruction = if must_read {
         let (old, new) =
             (env_variable_name(&shared.name, "password"), env_variable_name(&dedicated.name, "password"));
         format!(
@@ -313,17 +327,22 @@ fn describe_required_change(
             dedicated.name, shared.name
         )
     } else {
-        let paths: Vec<_> =
-            dedicated.stores.iter().map(|it| format!("`{}` in `{}`", it.path, it.store)).collect();
+        let paths: Vec<_> = dedicated
+            .stores
+            .iter()
+            .map(|placement| format!("`{}` in `{}`", placement.path, placement.store))
+            .collect();
         format!("read {}, and acknowledge its event", paths.join(" or "))
     };
-    let is_broad = |it: &v1::Subscription| it.all || !it.targets.is_empty() || !it.labels.is_empty();
-    let narrow = if consumer.subscription.iter().any(is_broad) {
+    let is_broad = |subscription: &v1::Subscription| {
+        subscription.all || !subscription.targets.is_empty() || !subscription.labels.is_empty()
+    };
+    let subscription_advice = if consumer.subscription.iter().any(is_broad) {
         ", and narrow its subscription, which may cover the others' credentials"
     } else {
         ""
     };
-    format!("when it is its turn, {} makes it {how}{narrow}", consumer.owner)
+    format!("when it is its turn, {} makes it {instruction}{subscription_advice}", consumer.owner)
 }
 
 #[cfg(test)]
@@ -332,8 +351,9 @@ mod tests {
 
     #[test]
     fn readers_and_named_subscribers_move_and_listeners_do_not() {
-        let plan = SplitPlan::new(&declared(shared())).unwrap();
-        let moves: Vec<_> = plan.moves.iter().map(|it| (&*it.credential, &*it.usernames[0])).collect();
+        let plan = SplitPlan::new(&inputs(shared())).unwrap();
+        let moves: Vec<_> =
+            plan.moves.iter().map(|migration| (&*migration.credential, &*migration.usernames[0])).collect();
         assert_eq!(moves, [("db-api", "app_api"), ("db-night-job", "app_night_job")]);
         assert_eq!(plan.moves[0].listeners, ["gate"]);
         assert_eq!(plan.unseen, ["partner"]);
@@ -341,20 +361,20 @@ mod tests {
     }
 
     #[test]
-    fn a_consumer_has_moved_when_it_has_read_and_enforced_its_own_and_left_the_shared_one() {
+    fn a_move_is_complete_after_read_acknowledgement_and_unsubscription() {
         let has_moved = |readers: &[&str], unenforced: &[&str], named: &[&str]| {
-            let mut declared = declared(shared());
-            declared.resources[0] =
-                v1::Consumer { unenforced: texts(unenforced), ..consumer("api", named) }.into();
-            let own = v1::Credential {
+            let mut inputs = inputs(shared());
+            inputs.resources[0] =
+                v1::Consumer { unenforced: strings(unenforced), ..consumer("api", named) }.into();
+            let dedicated = v1::Credential {
                 name: "db-api".into(),
                 current_version: 1,
-                readers: texts(readers),
+                readers: strings(readers),
                 ..Default::default()
             };
             let labels = [(SPLIT_FROM_LABEL.to_owned(), "db".to_owned())].into();
-            declared.resources.push(v1::Resource { labels, ..own.into() });
-            SplitPlan::new(&declared).unwrap().moves[0].has_moved
+            inputs.resources.push(v1::Resource { labels, ..dedicated.into() });
+            SplitPlan::new(&inputs).unwrap().moves[0].has_moved
         };
         assert!(has_moved(&["api"], &[], &["db-api"]));
         assert!(!has_moved(&[], &[], &["db-api"]));
@@ -363,41 +383,47 @@ mod tests {
     }
 
     #[test]
-    fn a_consumer_of_a_store_gets_a_secret_beside_the_shared_one() {
+    fn a_store_consumer_gets_a_store_path_of_its_own() {
         let stores =
             vec![v1::Placement { store: "aws".into(), path: "prod/db".into(), ..Default::default() }];
-        let text = SplitPlan::new(&declared(v1::Credential { stores, ..shared() })).unwrap().render_text();
+        let text = SplitPlan::new(&inputs(v1::Credential { stores, ..shared() })).unwrap().render_text();
         assert!(text.contains("`prod/db-api` in `aws`") && text.contains("left for you to revoke"), "{text}");
     }
 
     #[test]
     fn a_split_that_would_lock_out_a_workload_or_overwrite_a_resource_is_refused() {
-        let refused = |declared: SplitInputs, expected: &str| {
-            let message = SplitPlan::new(&declared).unwrap_err().to_string();
+        let assert_refused = |inputs: SplitInputs, expected: &str| {
+            let message = SplitPlan::new(&inputs).unwrap_err().to_string();
             assert!(message.contains(expected), "{message}");
         };
-        refused(declared(v1::Credential { workloads: texts(&["a", "b", "c"]), ..shared() }), "at least 3");
-        refused(declared(v1::Credential { readers: Vec::new(), ..shared() }), "it has 1");
-        refused(declared(v1::Credential { access_for: "target/pg".into(), ..shared() }), "Revolve itself");
-        refused(SplitInputs { every: None, ..declared(shared()) }, "no schedule");
-        let users = [("gate".to_owned(), texts(&["gate"]))].into();
-        refused(SplitInputs { users, ..declared(shared()) }, "`gate` does not use");
-        let mut taken = declared(shared());
+        assert_refused(
+            inputs(v1::Credential { workloads: strings(&["a", "b", "c"]), ..shared() }),
+            "at least 3",
+        );
+        assert_refused(inputs(v1::Credential { readers: Vec::new(), ..shared() }), "it has 1");
+        assert_refused(
+            inputs(v1::Credential { access_for: "target/pg".into(), ..shared() }),
+            "Revolve itself",
+        );
+        assert_refused(SplitInputs { every: None, ..inputs(shared()) }, "no schedule");
+        let users = [("gate".to_owned(), strings(&["gate"]))].into();
+        assert_refused(SplitInputs { users, ..inputs(shared()) }, "`gate` does not use");
+        let mut taken = inputs(shared());
         taken.resources.push(v1::Identity { name: "db-api".into(), ..Default::default() }.into());
-        refused(taken, "named `db-api` already");
+        assert_refused(taken, "named `db-api` already");
     }
 
     fn shared() -> v1::Credential {
         v1::Credential {
             name: "db".into(),
             identity: "app".into(),
-            usernames: texts(&["app"]),
-            readers: texts(&["night-job"]),
+            usernames: strings(&["app"]),
+            readers: strings(&["night-job"]),
             ..Default::default()
         }
     }
 
-    fn declared(shared: v1::Credential) -> SplitInputs {
+    fn inputs(shared: v1::Credential) -> SplitInputs {
         let all = Some(v1::Subscription { all: true, ..Default::default() });
         let resources = vec![
             consumer("api", &["db"]).into(),
@@ -415,11 +441,11 @@ mod tests {
     }
 
     fn consumer(name: &str, credentials: &[&str]) -> v1::Consumer {
-        let subscription = Some(v1::Subscription { credentials: texts(credentials), ..Default::default() });
+        let subscription = Some(v1::Subscription { credentials: strings(credentials), ..Default::default() });
         v1::Consumer { name: name.into(), subscription, ..Default::default() }
     }
 
-    fn texts(texts: &[&str]) -> Vec<String> {
-        texts.iter().map(|text| (*text).to_owned()).collect()
+    fn strings(strings: &[&str]) -> Vec<String> {
+        strings.iter().map(|text| (*text).to_owned()).collect()
     }
 }

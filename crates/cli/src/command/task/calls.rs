@@ -46,7 +46,8 @@ struct CallRow<'a> {
     took_us: u64,
     protocol: &'a str,
     database: Option<&'a str>,
-    what: &'a str,
+    #[serde(rename = "what")]
+    request: &'a str,
     literals: Option<&'a str>,
     outcome: &'static str,
     reason: Option<&'a str>,
@@ -67,7 +68,7 @@ pub async fn run(app: &App, args: TaskCallsArgs) -> CommandResult {
     let request = GetTaskCallsRequest {
         task: args.name,
         identity: args.identity.unwrap_or_default(),
-        started_ms: args.started.map_or(0, |at| at.0.max(1)),
+        started_ms: args.started.map_or(0, |date| date.0.max(1)),
     };
     let response = app.client()?.get_task_calls(request).await;
     let response =
@@ -136,7 +137,7 @@ impl<'a> From<&'a ListedCall<'_>> for CallRow<'a> {
             took_us: call.took_us,
             protocol: &call.protocol,
             database: optional(&call.database),
-            what: &call.what,
+            request: &call.what,
             literals: call.literals.as_deref(),
             outcome: call.outcome.as_str(),
             reason: optional(&call.reason),
@@ -155,7 +156,7 @@ impl TableRow for CallRow<'_> {
     const WIDE_HEADERS: &'static [&'static str] = &["bytes", "took", "from", "lease"];
 
     fn name(&self) -> String {
-        escape_line(self.what).into_owned()
+        escape_line(self.request).into_owned()
     }
 
     fn cells(&self, _: Time) -> Vec<TableCell> {
@@ -168,7 +169,7 @@ impl TableRow for CallRow<'_> {
             self.database.unwrap_or_default().into(),
             format!("{outcome}{times}").into(),
             format!("{} rows", self.rows).into(),
-            self.what.into(),
+            self.request.into(),
         ];
         cells.extend(self.literals.map(|literals| format!("with {literals}").into()));
         cells

@@ -5,13 +5,17 @@ use api::document::Severity;
 use super::{CheckProblem, join_truncated, problem};
 use crate::doctor::ClusterObservation;
 
-pub(super) fn check_logins(state: &ClusterObservation) -> Vec<CheckProblem> {
-    let unexpected =
-        state.status.iter().filter_map(|status| status.observing.as_ref()).flat_map(|it| &it.odd);
+pub(super) fn check_logins(observation: &ClusterObservation) -> Vec<CheckProblem> {
+    let unexpected = observation
+        .status
+        .iter()
+        .filter_map(|status| status.observing.as_ref())
+        .flat_map(|restore| &restore.odd);
     let with_result = |matches: fn(&str) -> bool| {
-        let versions =
-            unexpected.clone().filter(|it| it.look.as_ref().is_some_and(|probe| matches(&probe.found)));
-        versions.map(|it| format!("{}@{}", it.credential, it.version)).collect::<Vec<_>>()
+        let versions = unexpected
+            .clone()
+            .filter(|version| version.look.as_ref().is_some_and(|probe| matches(&probe.found)));
+        versions.map(|version| format!("{}@{}", version.credential, version.version)).collect::<Vec<_>>()
     };
     let refused = with_result(|result| result == "refused" || result == "absent");
     let live = with_result(|result| result == "live");

@@ -49,10 +49,10 @@ mod tests {
 
     use super::*;
 
-    /// Returns the advice of node 1 in a three-node cluster, when it can reach the nodes in `heard` (including itself).
-    fn advice(leader: u64, heard: &[u64], change: impl FnOnce(&mut v1::GetClusterResponse)) -> String {
+    /// Returns the advice of node 1 in a three-node cluster, when it can reach the nodes in `reachable` (including itself).
+    fn advice(leader: u64, reachable: &[u64], change: impl FnOnce(&mut v1::GetClusterResponse)) -> String {
         let member =
-            |id| v1::Member { id, voter: true, reachable: heard.contains(&id), ..Default::default() };
+            |id| v1::Member { id, voter: true, reachable: reachable.contains(&id), ..Default::default() };
         let members = (1..=3).map(member).collect();
         let mut response = v1::GetClusterResponse { node: 1, leader, members, ..Default::default() };
         change(&mut response);
@@ -81,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unreachable_node_is_to_be_started_and_replaced_only_if_lost() {
+    fn the_advice_for_an_unreachable_node_is_to_restart_it() {
         let advice = advice(1, &[1, 2], |response| response.members[2].silent_ms = Some(9_000));
         assert!(advice.starts_with("node-3 does not answer since 9s: start it"), "{advice}");
         assert!(
@@ -91,7 +91,7 @@ mod tests {
 
     #[test]
     fn a_node_that_never_connected_may_be_removed() {
-        let advice = advice(1, &[1, 2, 3], |answer| answer.members[2].awaited = true);
+        let advice = advice(1, &[1, 2, 3], |response| response.members[2].awaited = true);
         assert!(advice.contains("`revolve cluster remove node-3`"), "{advice}");
     }
 }
