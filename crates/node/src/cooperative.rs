@@ -27,6 +27,6 @@ impl YieldTimer {
 /// Runs a computation that cannot be split, and moves this thread's other tasks to another thread meanwhile.
 pub fn run_blocking<T>(work: impl FnOnce() -> T) -> T {
     let is_multi_thread =
-        Handle::try_current().is_ok_and(|it| it.runtime_flavor() == RuntimeFlavor::MultiThread);
+        Handle::try_current().is_ok_and(|handle| handle.runtime_flavor() == RuntimeFlavor::MultiThread);
     if is_multi_thread { tokio::task::block_in_place(work) } else { work() }
 }

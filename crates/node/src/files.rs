@@ -28,6 +28,6 @@ pub fn create_atomically(path: &Path, text: &str) -> io::Result<()> {
     // Unlike a rename, a link does not replace a file that exists.
     fs::hard_link(&temporary, path)?;
     fs::remove_file(&temporary)?;
-    let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty());
-    File::open(folder.unwrap_or(Path::new(".")))?.sync_all()
+    let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty());
+    File::open(dir.unwrap_or(Path::new(".")))?.sync_all()
 }

@@ -42,7 +42,7 @@ impl LogBuffer {
     }
 
     fn push(&self, line: &str) {
-        // Redacted first, because no pattern would match a secret that the cut has split.
+        // Redacted first, because no pattern would match a secret that truncation has split.
         let line = truncate_line(&redact_secrets(line)).to_owned();
         let mut buffer = self.buffer.lock().unwrap_or_else(PoisonError::into_inner);
         buffer.bytes += line.len();
@@ -102,8 +102,8 @@ static SECRET_PATTERNS: LazyLock<Vec<(Regex, String)>> = LazyLock::new(|| {
         (r"-----BEGIN [A-Z ]*PRIVATE KEY-----.*", ""),
         (r"\b(AKIA|ASIA)[0-9A-Z]{16}\b", ""),
     ];
-    let compiled = patterns.map(|(pattern, kept)| {
-        (Regex::new(pattern).expect("the pattern is valid"), format!("{kept}{REDACTED}"))
+    let compiled = patterns.map(|(pattern, prefix)| {
+        (Regex::new(pattern).expect("the pattern is valid"), format!("{prefix}{REDACTED}"))
     });
     compiled.into()
 });
@@ -119,7 +119,7 @@ fn looks_random(text: &str) -> bool {
 }
 
 fn truncate_line(line: &str) -> &str {
-    let end = (0..=MAX_LINE_BYTES.min(line.len())).rev().find(|at| line.is_char_boundary(*at));
+    let end = (0..=MAX_LINE_BYTES.min(line.len())).rev().find(|index| line.is_char_boundary(*index));
     &line[..end.unwrap_or_default()]
 }
 
@@ -158,20 +158,20 @@ mod tests {
 
     #[test]
     fn a_secret_at_the_end_of_a_long_line_is_redacted() {
-        let ring = LogBuffer { buffer: Mutex::new(BufferedLines { lines: VecDeque::new(), bytes: 0 }) };
+        let logs = LogBuffer { buffer: Mutex::new(BufferedLines { lines: VecDeque::new(), bytes: 0 }) };
         let padding = " ".repeat(MAX_LINE_BYTES - "postgres://app:sword".len());
-        ring.push(&format!("{padding}postgres://app:swordfish@db"));
-        assert!(!ring.lines()[0].contains("sword"));
+        logs.push(&format!("{padding}postgres://app:swordfish@db"));
+        assert!(!logs.lines()[0].contains("sword"));
     }
 
     #[test]
     fn the_newest_lines_are_kept_up_to_the_size_limit() {
-        let ring = LogBuffer { buffer: Mutex::new(BufferedLines { lines: VecDeque::new(), bytes: 0 }) };
+        let logs = LogBuffer { buffer: Mutex::new(BufferedLines { lines: VecDeque::new(), bytes: 0 }) };
         let long = "x".repeat(2 * MAX_LINE_BYTES);
         for n in 0..2 * MAX_BYTES / MAX_LINE_BYTES {
-            (&ring).write_all(format!("{n} {long}\n").as_bytes()).unwrap();
+            (&logs).write_all(format!("{n} {long}\n").as_bytes()).unwrap();
         }
-        let lines = ring.lines();
+        let lines = logs.lines();
         assert!(lines.iter().all(|line| line.len() <= MAX_LINE_BYTES));
         assert_eq!(lines.len(), MAX_BYTES / MAX_LINE_BYTES);
         assert!(lines[0].starts_with("256 "));

@@ -11,20 +11,20 @@ use crate::task::SecretCipher;
 pub async fn send_message(
     state: &State,
     secrets: &dyn SecretCipher,
-    row: &Notification,
+    notification: &Notification,
     message: &NotificationMessage,
     timeout: Duration,
 ) -> Result<String, Fault> {
-    let kind = notify::find_notifier_kind(&row.kind).map_err(|error| Fault::permanent(error.to_string()))?;
-    let access = match &row.access {
+    let kind = notify::find_notifier_kind(&notification.kind).map_err(|error| Fault::permanent(error.to_string()))?;
+    let access = match &notification.access {
         None => Material::default(),
         Some(sealed) => {
-            let opened = secrets.open(state, sealed, &associated::notification(&row.name));
+            let opened = secrets.open(state, sealed, &associated::notification(&notification.name));
             let open_failed = |error| Fault::retryable(format!("its secrets cannot be opened: {error}"));
             Material::from_text(opened.map_err(open_failed)?)
         }
     };
-    notify::send(kind, &row.params, &access, message, timeout).await
+    notify::send(kind, &notification.params, &access, message, timeout).await
 }
 
 /// Identifies the cluster by its creation time.

@@ -79,8 +79,8 @@ impl FakeCluster {
         self.proposed.lock().unwrap().clone()
     }
 
-    pub fn set_leaderless(&self, lost: bool) {
-        self.leaderless.store(lost, Ordering::SeqCst);
+    pub fn set_leaderless(&self, is_leaderless: bool) {
+        self.leaderless.store(is_leaderless, Ordering::SeqCst);
     }
 
     pub fn advance(&self, span: Span) {

@@ -121,19 +121,19 @@ mod tests {
 
     const TRACE: &str = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01";
 
-    fn headers(given: &[(&'static str, &str)]) -> HeaderMap {
-        given.iter().map(|(name, value)| (name.parse().unwrap(), value.parse().unwrap())).collect()
+    fn headers(pairs: &[(&'static str, &str)]) -> HeaderMap {
+        pairs.iter().map(|(name, value)| (name.parse().unwrap(), value.parse().unwrap())).collect()
     }
 
     #[test]
     fn only_a_valid_traceparent_is_adopted() {
         let read = |text: &str| TraceContext::from_headers(&headers(&[(TRACEPARENT, text)]));
         assert_eq!(read(TRACE).unwrap().to_traceparent(), TRACE);
-        for later in [
+        for newer_version in [
             "01-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01",
             "cc-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01-what-is-new",
         ] {
-            assert_eq!(read(later).unwrap().to_traceparent(), TRACE);
+            assert_eq!(read(newer_version).unwrap().to_traceparent(), TRACE);
         }
         for invalid in [
             "",
@@ -147,14 +147,14 @@ mod tests {
         ] {
             assert_eq!(read(invalid), None, "{invalid}");
         }
-        let own = TraceContext::new();
-        assert_eq!(read(&own.to_traceparent()), Some(own));
+        let generated = TraceContext::new();
+        assert_eq!(read(&generated.to_traceparent()), Some(generated));
     }
 
     #[test]
     fn the_callers_request_id_is_used_if_it_is_safe_to_print() {
-        let id_for = |given: &[(&'static str, &str)]| {
-            let headers = headers(given);
+        let id_for = |pairs: &[(&'static str, &str)]| {
+            let headers = headers(pairs);
             choose_request_id(&headers, TraceContext::from_headers(&headers).as_ref())
                 .to_str()
                 .unwrap()

@@ -62,8 +62,8 @@ async fn run_once(context: &ReconcileContext, cursor: &mut Option<SecretLocation
         *cursor = None;
         return POLL_INTERVAL;
     }
-    let done = propose(context, ResealValues { from: old.id, values }.into()).await;
-    done.unwrap_or_else(|| {
+    let pause = propose(context, ResealValues { from: old.id, values }.into()).await;
+    pause.unwrap_or_else(|| {
         *cursor = None;
         RETRY_PAUSE
     })
@@ -78,14 +78,14 @@ fn reseal_batch(
 ) -> Vec<ResealedValue> {
     let (mut values, mut bytes) = (Vec::new(), 0);
     let after = cursor.clone();
-    for (place, stored) in
+    for (location, stored) in
         state.sealed_values_after(after.as_ref()).filter(|(_, stored)| stored.data_key_id() == Some(key))
     {
-        if let Some(sealed) = context.executor.reseal(state, &place, stored) {
+        if let Some(sealed) = context.executor.reseal(state, &location, stored) {
             bytes += sealed.as_bytes().len();
-            values.push(ResealedValue { place: place.clone(), was: stored.digest(), sealed });
+            values.push(ResealedValue { place: location.clone(), was: stored.digest(), sealed });
         }
-        *cursor = Some(place);
+        *cursor = Some(location);
         if values.len() >= BATCH_VALUES || bytes >= BATCH_BYTES {
             break;
         }
@@ -125,7 +125,7 @@ mod tests {
     /// More than two batches.
     const TARGETS: usize = 150;
 
-    fn place(number: usize) -> SecretLocation {
+    fn location(number: usize) -> SecretLocation {
         SecretLocation::Target(format!("t-{number}").parse().unwrap())
     }
 
@@ -137,7 +137,7 @@ mod tests {
         cluster.apply("test", add()).unwrap();
         for number in 0..TARGETS {
             let secret = format!("secret-{number}").into();
-            let admin = Some(keys.seal(&cluster.local(), &secret, &place(number).associated_data()).unwrap());
+            let admin = Some(keys.seal(&cluster.local(), &secret, &location(number).associated_data()).unwrap());
             let target = PutTarget {
                 name: format!("t-{number}").parse().unwrap(),
                 provider: "postgres".into(),
@@ -183,8 +183,8 @@ mod tests {
         let state = cluster.local();
         assert_eq!((state.count_sealed_under(1), state.count_sealed_under(2)), (0, TARGETS as u64));
         for number in 0..TARGETS {
-            let sealed = state.sealed_value_at(&place(number)).unwrap();
-            let opened = keys.open(&state, sealed, &place(number).associated_data()).unwrap();
+            let sealed = state.sealed_value_at(&location(number)).unwrap();
+            let opened = keys.open(&state, sealed, &location(number).associated_data()).unwrap();
             assert_eq!(opened.expose_secret(), format!("secret-{number}"));
         }
         let sizes: Vec<usize> = cluster
@@ -198,7 +198,7 @@ mod tests {
         assert_eq!(sizes, [BATCH_VALUES, BATCH_VALUES, TARGETS - 2 * BATCH_VALUES]);
         let retired =
             state.data_keys().get(&1).unwrap().since.since(state.data_keys().get(&2).unwrap().created);
-        assert!(retired >= DESTROY_GRACE, "{retired} after the new one came");
+        assert!(retired >= DESTROY_GRACE, "{retired} between the new key's creation and the old key's destruction");
     }
 
     #[tokio::test]
@@ -208,9 +208,9 @@ mod tests {
         let first = context(&cluster, &keys);
         assert_eq!(run_once(&first, &mut cursor).await, Duration::ZERO);
         assert_eq!(cluster.local().count_sealed_under(1), (TARGETS - BATCH_VALUES) as u64);
-        let (second, mut fresh) = (context(&cluster, &keys), None);
+        let (second, mut new_cursor) = (context(&cluster, &keys), None);
         while cluster.local().count_sealed_under(1) > 0 {
-            run_once(&second, &mut fresh).await;
+            run_once(&second, &mut new_cursor).await;
         }
         // The former leader does no harm.
         run_once(&first, &mut cursor).await;
@@ -218,9 +218,9 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_value_that_cannot_be_opened_keeps_its_key_alive() {
+    async fn a_key_is_not_destroyed_while_one_of_its_values_cannot_be_resealed() {
         let (cluster, keys) = cluster_with_retiring_key();
-        let moved = cluster.local().sealed_value_at(&place(0)).unwrap().clone();
+        let moved = cluster.local().sealed_value_at(&location(0)).unwrap().clone();
         let state = cluster.local();
         let target = state.targets().get(&"t-1".parse().unwrap()).unwrap();
         let put = PutTarget {
@@ -240,7 +240,7 @@ mod tests {
             run_once(&context, &mut cursor).await;
         }
         let state = cluster.local();
-        assert_eq!(state.count_sealed_under(1), 1, "all but the one that was moved from its place");
+        assert_eq!(state.count_sealed_under(1), 1, "only the misplaced value remains under the old key");
         assert_eq!(state.data_keys().get(&1).unwrap().state, DataKeyState::Retiring);
     }
 }

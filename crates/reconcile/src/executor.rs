@@ -48,7 +48,7 @@ impl StepExecutor for NodeExecutor {
         let mut commands = Vec::new();
         if state.active_data_key().is_none() {
             match self.keys.new_data_key(state, FIRST_DATA_KEY_REASON.to_owned()) {
-                Ok(added) => commands.push(added.into()),
+                Ok(command) => commands.push(command.into()),
                 Err(error) => tracing::error!(%error, "failed to create the cluster's first data key"),
             }
         }
@@ -82,7 +82,7 @@ impl StepExecutor for NodeExecutor {
     ) -> BoxFuture<'a, (Liveness, String)> {
         Box::pin(async move {
             match task::build_login_probe(state, &*self.keys, credential, version) {
-                Ok(trial) => workers::try_login(trial, Arc::clone(&self.tools), timeout).await,
+                Ok(probe_request) => workers::try_login(probe_request, Arc::clone(&self.tools), timeout).await,
                 Err(error) => (Liveness::Unknown, error.to_string_with_causes()),
             }
         })
@@ -95,10 +95,10 @@ impl StepExecutor for NodeExecutor {
         timeout: Duration,
     ) -> BoxFuture<'a, StoreCheckReport> {
         Box::pin(async move {
-            let row = state.credentials().get(credential).filter(|row| !row.stores.is_empty());
-            match row.map(|row| task::build_publication(state, &*self.keys, row)) {
-                Some(Ok(published)) => {
-                    workers::check_stores(published, Arc::clone(&self.tools), timeout, RepairMode::WhereSafe)
+            let row = state.credentials().get(credential).filter(|stored| !stored.stores.is_empty());
+            match row.map(|stored| task::build_publication(state, &*self.keys, stored)) {
+                Some(Ok(publication)) => {
+                    workers::check_stores(publication, Arc::clone(&self.tools), timeout, RepairMode::WhereSafe)
                         .await
                 }
                 Some(Err(error)) => {
@@ -135,11 +135,11 @@ impl StepExecutor for NodeExecutor {
     fn notify<'a>(
         &'a self,
         state: &'a State,
-        row: &'a Notification,
+        notification: &'a Notification,
         changes: FindingChanges,
         now: Time,
     ) -> BoxFuture<'a, RecordNotificationDelivery> {
-        Box::pin(delivery::deliver_changes(state, &*self.keys, row, changes, now))
+        Box::pin(delivery::deliver_changes(state, &*self.keys, notification, changes, now))
     }
 
     fn perform<'a>(

@@ -46,7 +46,7 @@ pub(super) fn logins_to_invalidate(
             version,
             place: format!("{PLACE_PREFIX}{}", server.address),
             login: FormerLogin {
-                trial: build_trial(task, server, login),
+                trial: build_probe_request(task, server, login),
                 can_administer: server.has_same_access,
                 survivors: survivors.to_vec(),
                 temporary_role: role.cloned(),
@@ -57,8 +57,8 @@ pub(super) fn logins_to_invalidate(
         (StepSubject::Rotation(rotation), _, Step::ProveRefused) => {
             let name = &rotation.credential;
             let mut survivors = Vec::new();
-            for version in state.versions_of(name).filter(|it| it.state.is_live() && it.sealed.is_some()) {
-                survivors.extend(open_version(state, secrets, name, version.number)?.map(|it| it.login));
+            for version in state.versions_of(name).filter(|version| version.state.is_live() && version.sealed.is_some()) {
+                survivors.extend(open_version(state, secrets, name, version.number)?.map(|opened| opened.login));
             }
             for retiring in &rotation.retiring {
                 if let Some(version) = state.versions().get(&(name.clone(), retiring.number)) {
@@ -67,8 +67,8 @@ pub(super) fn logins_to_invalidate(
             }
         }
         (StepSubject::Grant(grant), Job::Grant(id), Step::ProveRefused) => {
-            if let (Some(login), Some(row)) = (&grant.login, state.grants().get(&id)) {
-                add(0, row.requested, login, &[], Some(&grant.role));
+            if let (Some(login), Some(stored_grant)) = (&grant.login, state.grants().get(&id)) {
+                add(0, stored_grant.requested, login, &[], Some(&grant.role));
             }
         }
         (StepSubject::Rotation(_) | StepSubject::Grant(_), _, _) => {}
@@ -76,7 +76,7 @@ pub(super) fn logins_to_invalidate(
     Ok(logins)
 }
 
-fn build_trial(task: &StepTask, server: &FormerServer, login: &Login) -> LoginProbeRequest {
+fn build_probe_request(task: &StepTask, server: &FormerServer, login: &Login) -> LoginProbeRequest {
     let target =
         Target { params: server.params.clone(), network: server.network.clone(), ..task.target.clone() };
     let placeholder = |access: &Material| {
@@ -92,11 +92,11 @@ fn build_trial(task: &StepTask, server: &FormerServer, login: &Login) -> LoginPr
 pub(super) fn is_only_for_former_servers(state: &State, work: &WorkItem) -> bool {
     let (Job::Rotation(id), Step::Retire | Step::Sever) = (work.job, work.step) else { return false };
     let Some(rotation) = state.rotations().get(&id) else { return false };
-    let is_retry = state.credentials().get(&rotation.credential).is_some_and(|row| row.owed == Some(id));
+    let is_retry = state.credentials().get(&rotation.credential).is_some_and(|credential| credential.owed == Some(id));
     let versions =
-        rotation.retiring.iter().filter_map(|it| state.versions().get(&(rotation.credential.clone(), *it)));
-    let mut unreached = versions.flat_map(|version| version.unreachable_places()).peekable();
-    is_retry && unreached.peek().is_some() && unreached.all(|at| at.place.starts_with(PLACE_PREFIX))
+        rotation.retiring.iter().filter_map(|number| state.versions().get(&(rotation.credential.clone(), *number)));
+    let mut unreachable_places = versions.flat_map(|version| version.unreachable_places()).peekable();
+    is_retry && unreachable_places.peek().is_some() && unreachable_places.all(|observation| observation.place.starts_with(PLACE_PREFIX))
 }
 
 /// Invalidates the logins, and merges the results into `outcome`, the result of the proof on the current server.
@@ -122,27 +122,27 @@ pub(super) async fn invalidate_logins(
         | StepOutcome::InUse { .. } => return outcome,
     };
     let results =
-        join_all(logins.iter().map(|it| end_at_former_server(it.login.clone(), Arc::clone(tools), timeout)));
+        join_all(logins.iter().map(|former| end_at_former_server(former.login.clone(), Arc::clone(tools), timeout)));
     for (former, result) in logins.iter().zip(results.await) {
-        let (found, detail) = match result {
+        let (status, detail) = match result {
             Ok(refusal) => (PlaceStatus::Refused, refusal),
             Err(fault) => (PlaceStatus::NotReached, with_advice(former, &fault)),
         };
-        if let (Job::Grant(_), PlaceStatus::NotReached) = (job, found) {
+        if let (Job::Grant(_), PlaceStatus::NotReached) = (job, status) {
             let failure = StepFailure {
                 class: FailureClass::Unreachable,
                 message: format!("{}: {detail}", former.place),
             };
             return StepOutcome::Failed { failure, retry_after: RETRY_AFTER };
         }
-        note.push_str(&format!("; at {}: {}, {detail}", former.place, found.as_str()));
+        note.push_str(&format!("; at {}: {}, {detail}", former.place, status.as_str()));
         places.push(VersionObservation {
             version: former.version,
-            at: PlaceObservation { place: former.place.clone(), found, note: detail },
+            at: PlaceObservation { place: former.place.clone(), found: status, note: detail },
         });
     }
     if let Job::Grant(_) = job {
-        places.retain(|sight| !sight.at.place.starts_with(PLACE_PREFIX));
+        places.retain(|observation| !observation.at.place.starts_with(PLACE_PREFIX));
     }
     if places.is_empty() { StepOutcome::Done { note } } else { StepOutcome::Seen { note, places } }
 }

@@ -49,6 +49,7 @@ fn due_commands(context: &ReconcileContext, view: &ClusterView) -> Vec<Command> 
     }
     commands.extend(reachability_report(view, &state));
     commands.extend(level_raise(view, &state));
+    // Time zone rules are replicated from feature level 2.
     if state.level() >= Level::SECOND {
         commands.extend(context.executor.newer_time_zones(&state).map(Command::from));
     }

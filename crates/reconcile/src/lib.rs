@@ -101,12 +101,12 @@ pub trait StepExecutor: Send + Sync + 'static {
     fn notify<'a>(
         &'a self,
         _state: &'a State,
-        row: &'a Notification,
+        notification: &'a Notification,
         _changes: FindingChanges,
         _now: Time,
     ) -> BoxFuture<'a, RecordNotificationDelivery> {
         let failure = Some(("this node cannot tell anybody".to_owned(), Span::minutes(1)));
-        let (name, since) = (row.name.clone(), row.since);
+        let (name, since) = (notification.name.clone(), notification.since);
         Box::pin(async move {
             RecordNotificationDelivery { failure, ..RecordNotificationDelivery::empty(name, since) }
         })

@@ -45,6 +45,7 @@ pub async fn run(context: ReconcileContext, shutdown: CancellationToken) {
     loop {
         let is_leader = changes.borrow_and_update().is_leader;
         let state = context.consensus.local();
+        // Daily checks need feature level 2.
         if is_leader && (state.is_observing() || state.level() >= Level::SECOND) {
             // Run on a timer rather than on changes: a pass scans all versions, and its own log entry would trigger
             // another.
@@ -83,9 +84,9 @@ async fn check_next_batch(
     let confirmed = state_for_store_checks(context, state, &due).await;
     let confirmed = confirmed.as_deref();
     let checks = stream::iter(due).map(|(credential, version)| async move {
-        let (found, note) = context.executor.probe_login(state, &credential, version, LOGIN_TIMEOUT).await;
+        let (liveness, note) = context.executor.probe_login(state, &credential, version, LOGIN_TIMEOUT).await;
         let stores = check_stores(context, confirmed, &credential, version).await;
-        (LoginCheckResult { credential, version, found, note }, stores)
+        (LoginCheckResult { credential, version, found: liveness, note }, stores)
     });
     let checks: Vec<_> = checks.buffer_unordered(concurrency).collect().await;
     let (login_checks, stores): (Vec<_>, Vec<_>) = checks.into_iter().unzip();
@@ -107,7 +108,8 @@ async fn state_for_store_checks(
     state: &State,
     due: &[(CredentialName, u32)],
 ) -> Option<Arc<State>> {
-    let has_stores = |name| state.credentials().get(name).is_some_and(|row| !row.stores.is_empty());
+    let has_stores = |name| state.credentials().get(name).is_some_and(|credential| !credential.stores.is_empty());
+    // Recording store checks needs feature level 3.
     if state.is_observing() || state.level() < Level::THIRD || !due.iter().any(|(name, _)| has_stores(name)) {
         return None;
     }
@@ -123,15 +125,15 @@ async fn check_stores(
 ) -> Option<StoreCheckResult> {
     let state = confirmed?;
     let is_current =
-        |row: &&Credential| row.current == Some(version) && row.rotation.is_none() && !row.stores.is_empty();
+        |stored: &&Credential| stored.current == Some(version) && stored.rotation.is_none() && !stored.stores.is_empty();
     state.credentials().get(credential).filter(is_current)?;
     let result = context.executor.check_stores(state, credential, STORES_TIMEOUT).await;
-    for mended in &result.repaired {
-        tracing::warn!(%credential, mended, "a store did not hold the version in use");
+    for repair in &result.repaired {
+        tracing::warn!(%credential, mended = repair, "a store did not hold the version in use");
     }
-    let (wrong, mended) = (result.summary(), result.repaired.join("; "));
-    let should_report = !wrong.is_empty() || !mended.is_empty();
-    should_report.then(|| StoreCheckResult { credential: credential.clone(), version, wrong, mended })
+    let (problems, repairs) = (result.summary(), result.repaired.join("; "));
+    let should_report = !problems.is_empty() || !repairs.is_empty();
+    should_report.then(|| StoreCheckResult { credential: credential.clone(), version, wrong: problems, mended: repairs })
 }
 
 #[cfg(test)]

@@ -18,6 +18,7 @@ pub async fn run(context: ReconcileContext, networks: Arc<WorkerRegistry>, shutd
 async fn report_workers(context: &ReconcileContext, networks: &WorkerRegistry) {
     context.runtime.sleep(REPORT_INTERVAL).await;
     let (state, workers) = (context.consensus.local(), networks.workers());
+    // Remote workers need feature level 3.
     if state.level() < Level::THIRD || state.workers_at(context.node) == workers {
         return;
     }

@@ -42,17 +42,17 @@ struct NotificationDispatcher {
 
 pub async fn run(context: ReconcileContext, shutdown: CancellationToken) {
     let mut changes = context.consensus.watch();
-    let (busy, sends) = (Mutex::default(), TaskTracker::new());
+    let (in_flight, sends) = (Mutex::default(), TaskTracker::new());
     let dispatcher =
-        Arc::new(NotificationDispatcher { context, in_flight: busy, sends, shutdown: shutdown.clone() });
-    let mut silent = BTreeMap::new();
+        Arc::new(NotificationDispatcher { context, in_flight, sends, shutdown: shutdown.clone() });
+    let mut unreachable_since = BTreeMap::new();
     loop {
         let is_leader = changes.borrow_and_update().is_leader;
         let mut max_wait = POLL_INTERVAL;
         if is_leader {
-            max_wait = dispatcher.send_due(&mut silent).await;
+            max_wait = dispatcher.send_due(&mut unreachable_since).await;
         } else {
-            silent.clear();
+            unreachable_since.clear();
         }
         if !dispatcher.context.wait_for_change(&mut changes, max_wait, &shutdown).await {
             break;
@@ -67,41 +67,41 @@ pub async fn run(context: ReconcileContext, shutdown: CancellationToken) {
 
 impl NotificationDispatcher {
     /// Starts sending the messages that are due, and returns how long to wait before checking again.
-    async fn send_due(self: &Arc<Self>, silent: &mut BTreeMap<NodeId, Time>) -> Duration {
+    async fn send_due(self: &Arc<Self>, unreachable_since: &mut BTreeMap<NodeId, Time>) -> Duration {
         let ReconcileContext { consensus, runtime, .. } = &self.context;
         let now = consensus.now();
-        track_unreachable(silent, &consensus.view(), now);
+        track_unreachable(unreachable_since, &consensus.view(), now);
         if consensus.local().notifications().is_empty() {
             return POLL_INTERVAL;
         }
         // Read before the state, so that the state includes every finished delivery.
-        let busy = self.lock_in_flight().clone();
+        let in_flight = self.lock_in_flight().clone();
         // The current state includes the previous leader's deliveries.
         let state = match consensus.read().await {
             Ok(state) if !state.is_observing() => state,
             Ok(_) | Err(_) => return POLL_INTERVAL,
         };
         let mut max_wait = POLL_INTERVAL;
-        for row in state.notifications().values().filter(|row| !busy.contains(&row.name)) {
-            if let Some(failure) = row.failure.as_ref().filter(|_| !row.is_ready(now)) {
+        for notification in state.notifications().values().filter(|notification| !in_flight.contains(&notification.name)) {
+            if let Some(failure) = notification.failure.as_ref().filter(|_| !notification.is_ready(now)) {
                 max_wait = max_wait.min(runtime.time_until(failure.not_before));
                 continue;
             }
             let changes =
-                row.pending_changes(run_blocking(|| state.findings_for_notification(row, now, silent)), now);
+                notification.pending_changes(run_blocking(|| state.findings_for_notification(notification, now, unreachable_since)), now);
             if !changes.is_empty() {
-                self.start_delivery(&state, row.clone(), changes);
+                self.start_delivery(&state, notification.clone(), changes);
             }
         }
         max_wait
     }
 
-    fn start_delivery(self: &Arc<Self>, state: &Arc<State>, row: Notification, changes: FindingChanges) {
-        self.lock_in_flight().insert(row.name.clone());
+    fn start_delivery(self: &Arc<Self>, state: &Arc<State>, notification: Notification, changes: FindingChanges) {
+        self.lock_in_flight().insert(notification.name.clone());
         let (dispatcher, state) = (Arc::clone(self), Arc::clone(state));
         self.context.runtime.spawn(Box::pin(self.sends.track_future(async move {
             let record =
-                dispatcher.context.executor.notify(&state, &row, changes, dispatcher.context.consensus.now());
+                dispatcher.context.executor.notify(&state, &notification, changes, dispatcher.context.consensus.now());
             let record = tokio::select! {
                 record = record => Some(record),
                 () = dispatcher.shutdown_deadline() => None,
@@ -109,7 +109,7 @@ impl NotificationDispatcher {
             for record in record.into_iter().flat_map(split_record) {
                 dispatcher.commit_delivery(record).await;
             }
-            dispatcher.lock_in_flight().remove(&row.name);
+            dispatcher.lock_in_flight().remove(&notification.name);
         })));
     }
 
@@ -119,8 +119,8 @@ impl NotificationDispatcher {
     }
 
     async fn commit_delivery(&self, record: RecordNotificationDelivery) {
-        if let Some((why, _)) = &record.failure {
-            tracing::warn!(notification = %record.name, why, "failed to send a notification");
+        if let Some((reason, _)) = &record.failure {
+            tracing::warn!(notification = %record.name, why = reason, "failed to send a notification");
         }
         let command = Command::from(record);
         for _ in 0..COMMIT_ATTEMPTS {
@@ -152,16 +152,16 @@ fn split_record(mut record: RecordNotificationDelivery) -> Vec<RecordNotificatio
 
 /// Tracks since when each node has been unreachable. A new leader starts from the node's last response that it knows
 /// of.
-fn track_unreachable(silent: &mut BTreeMap<NodeId, Time>, view: &ClusterView, now: Time) {
-    let unreachable = view.members.iter().filter(|it| it.id != view.node && !view.reachable.contains(&it.id));
+fn track_unreachable(unreachable_since: &mut BTreeMap<NodeId, Time>, view: &ClusterView, now: Time) {
+    let unreachable = view.members.iter().filter(|member| member.id != view.node && !view.reachable.contains(&member.id));
     let unreachable: BTreeMap<NodeId, Time> = unreachable
         .map(|member| {
             let silence = member.silent_for.map_or(0, |span| u64::try_from(span.as_millis()).unwrap_or(0));
             let since = Time(now.0.saturating_sub(Span(silence).0));
-            (member.id, silent.get(&member.id).copied().unwrap_or(since))
+            (member.id, unreachable_since.get(&member.id).copied().unwrap_or(since))
         })
         .collect();
-    *silent = unreachable;
+    *unreachable_since = unreachable;
 }
 
 #[cfg(test)]

@@ -39,7 +39,7 @@ struct StepWorker {
     slot_freed: Notify,
 }
 
-/// The slot and the `busy` entry of a running step. Both are released on drop, even after a panic.
+/// The slot and the `running_jobs` entry of a running step. Both are released on drop, even after a panic.
 struct StepGuard {
     worker: Arc<StepWorker>,
     job: Job,
@@ -58,12 +58,12 @@ impl Drop for StepGuard {
 /// Runs until `shutdown`, then waits for the running steps to finish.
 pub async fn run(context: ReconcileContext, shutdown: CancellationToken) {
     let slots = Arc::new(Semaphore::new(context.concurrent_steps));
-    let reserve = Arc::new(Semaphore::new(RESERVED_SLOTS));
+    let reserved_slots = Arc::new(Semaphore::new(RESERVED_SLOTS));
     let worker = Arc::new(StepWorker {
         context,
         running_jobs: Mutex::default(),
         slots,
-        reserved_slots: reserve,
+        reserved_slots,
         slot_freed: Notify::new(),
     });
     let mut changes = worker.context.consensus.watch();
@@ -146,8 +146,8 @@ impl StepWorker {
     /// Returns this node's attempts that this process is not running: they started before a restart, or the response to
     /// `Begin` was lost.
     fn orphaned_attempts(&self, state: &State) -> Vec<(Job, Attempt)> {
-        let busy = self.lock_running_jobs();
-        state.attempts_of(self.context.node).into_iter().filter(|(job, _)| !busy.contains_key(job)).collect()
+        let running_jobs = self.lock_running_jobs();
+        state.attempts_of(self.context.node).into_iter().filter(|(job, _)| !running_jobs.contains_key(job)).collect()
     }
 
     /// Finishes orphaned attempts with an unknown outcome. Needs a linearizable read, because the local state may still
@@ -472,7 +472,7 @@ mod tests {
     #[tokio::test]
     async fn a_lagging_node_does_not_keep_repeating_a_refused_proposal() {
         let clock = SleepClock::default();
-        let behind = Arc::new(LaggingConsensus {
+        let lagging = Arc::new(LaggingConsensus {
             state: state_with_pending_step(),
             progress: watch::Sender::default(),
             proposals: AtomicU64::default(),
@@ -480,14 +480,14 @@ mod tests {
         });
         let context = ReconcileContext {
             node: NodeId(1),
-            consensus: Arc::clone(&behind) as Arc<dyn Consensus>,
+            consensus: Arc::clone(&lagging) as Arc<dyn Consensus>,
             executor: Arc::new(NoExecutor),
             runtime: Arc::new(clock.clone()),
             concurrent_steps: 4,
         };
         let shutdown = CancellationToken::new();
         let running = tokio::spawn(run(context, shutdown.clone()));
-        let proposals = || behind.proposals.load(Ordering::SeqCst);
+        let proposals = || lagging.proposals.load(Ordering::SeqCst);
         while clock.waited() < 60_000 && proposals() < 1_000 {
             tokio::task::yield_now().await;
         }

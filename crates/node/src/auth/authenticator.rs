@@ -146,9 +146,9 @@ impl Authenticator {
     pub(crate) async fn renew_used_tokens(&self) -> Infallible {
         loop {
             tokio::time::sleep(RENEWAL_INTERVAL).await;
-            let used =
+            let used_tokens =
                 std::mem::take(&mut *self.pending_renewals.lock().unwrap_or_else(PoisonError::into_inner));
-            for name in used {
+            for name in used_tokens {
                 if let Err(error) =
                     self.consensus.propose("system".to_owned(), RenewToken { name }.into()).await
                 {
@@ -253,21 +253,21 @@ mod tests {
 
     #[test]
     fn exactly_one_bearer_token_is_accepted() {
-        let good = BearerToken::generate("ci".parse().unwrap()).to_text();
-        let good = secrecy::ExposeSecret::expose_secret(&good);
-        let with = |values: &[String]| {
+        let token = BearerToken::generate("ci".parse().unwrap()).to_text();
+        let token = secrecy::ExposeSecret::expose_secret(&token);
+        let is_accepted = |values: &[String]| {
             let mut metadata = MetadataMap::new();
             for value in values {
                 metadata.append("authorization", value.parse().unwrap());
             }
             parse_authorization(&metadata).is_ok()
         };
-        assert!(with(&[format!("Bearer {good}")]));
-        assert!(with(&[format!("bearer {good}")]));
-        assert!(!with(&[]));
-        assert!(!with(&[good.to_owned()]));
-        assert!(!with(&[format!("Basic {good}")]));
-        assert!(!with(&[format!("Bearer {good} {good}")]));
-        assert!(!with(&[format!("Bearer {good}"), format!("Bearer {good}")]));
+        assert!(is_accepted(&[format!("Bearer {token}")]));
+        assert!(is_accepted(&[format!("bearer {token}")]));
+        assert!(!is_accepted(&[]));
+        assert!(!is_accepted(&[token.to_owned()]));
+        assert!(!is_accepted(&[format!("Basic {token}")]));
+        assert!(!is_accepted(&[format!("Bearer {token} {token}")]));
+        assert!(!is_accepted(&[format!("Bearer {token}"), format!("Bearer {token}")]));
     }
 }

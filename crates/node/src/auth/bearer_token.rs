@@ -96,32 +96,32 @@ mod tests {
     }
 
     #[test]
-    fn a_token_is_read_back_as_written() {
+    fn a_token_round_trips_through_its_text() {
         for _ in 0..100 {
             let bearer = bearer();
             let text = bearer.to_text();
-            let read = BearerToken::parse(text.expose_secret()).unwrap();
-            assert_eq!(read.name().as_str(), "ci.deploy-1");
-            assert!(read.matches_hash(Some(&bearer.hash())));
+            let parsed = BearerToken::parse(text.expose_secret()).unwrap();
+            assert_eq!(parsed.name().as_str(), "ci.deploy-1");
+            assert!(parsed.matches_hash(Some(&bearer.hash())));
         }
     }
 
     #[test]
-    fn no_other_text_is_the_same_token() {
+    fn an_altered_token_never_parses_to_the_original() {
         let text = bearer().to_text();
         let text = text.expose_secret();
-        for at in 0..text.len() {
+        for index in 0..text.len() {
             for other in [b'A', b'_', b'.', b'=', b' ', 0x7f] {
                 let mut bytes = text.as_bytes().to_vec();
-                if std::mem::replace(&mut bytes[at], other) == other {
+                if std::mem::replace(&mut bytes[index], other) == other {
                     continue;
                 }
                 let changed = String::from_utf8(bytes).unwrap();
                 let same =
-                    BearerToken::parse(&changed).is_ok_and(|read| read.to_text().expose_secret() == text);
-                assert!(!same, "byte {at}");
+                    BearerToken::parse(&changed).is_ok_and(|parsed| parsed.to_text().expose_secret() == text);
+                assert!(!same, "byte {index}");
             }
-            assert!(BearerToken::parse(&text[..at]).is_err(), "cut at {at}");
+            assert!(BearerToken::parse(&text[..index]).is_err(), "truncated to {index} bytes");
         }
         for extra in ["A", "=", "\n", ".", " "] {
             assert!(BearerToken::parse(&format!("{text}{extra}")).is_err());
@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_is_never_printed() {
+    fn debug_output_hides_the_secret() {
         let bearer = bearer();
         let secret = bearer.to_text().expose_secret().rsplit_once('.').unwrap().1.to_owned();
         assert!(!format!("{bearer:?}").contains(&secret));

@@ -50,8 +50,8 @@ mod tests {
 
     #[test]
     fn a_missing_bootstrap_token_is_none_and_a_malformed_one_is_an_error() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("admin.token");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("admin.token");
         assert!(BootstrapToken::read(&path).unwrap().is_none());
         fs::write(&path, "\n").unwrap();
         assert!(BootstrapToken::read(&path).unwrap().is_none());

@@ -80,7 +80,7 @@ impl JwtClaims {
     pub fn matches_audience(&self, auth: &WorkloadAuthentication) -> bool {
         let audience = &self.0["aud"];
         *audience == auth.audience
-            || audience.as_array().is_some_and(|all| all.iter().any(|it| *it == auth.audience))
+            || audience.as_array().is_some_and(|entries| entries.iter().any(|entry| *entry == auth.audience))
     }
 
     /// Whether every declared claim has exactly the declared value.
@@ -113,7 +113,7 @@ impl JwtClaims {
     /// Flattens the claims, keyed by the name or JSON pointer that a declaration would use.
     #[must_use]
     pub fn flatten(&self) -> BTreeMap<String, Value> {
-        let mut found = BTreeMap::new();
+        let mut flattened = BTreeMap::new();
         let mut objects = vec![(String::new(), &self.0)];
         while let Some((path, object)) = objects.pop() {
             for (name, value) in object.as_object().into_iter().flatten() {
@@ -122,11 +122,11 @@ impl JwtClaims {
                     objects.push((pointer, value));
                 } else {
                     let is_plain = path.is_empty() && !name.starts_with('/');
-                    found.insert(if is_plain { name.clone() } else { pointer }, value.clone());
+                    flattened.insert(if is_plain { name.clone() } else { pointer }, value.clone());
                 }
             }
         }
-        found
+        flattened
     }
 
     /// Returns the claims that a task can be bound to: scalar values within the size limits. Claims that identify a run
@@ -202,16 +202,16 @@ mod tests {
             "groups": ["a"],
             "kubernetes.io": { "namespace": "shop" },
         }));
-        for (wanted, expected) in [
+        for (declared, expected) in [
             (vec![("sub", "repo:shop/orders:ref:refs/heads/main"), ("run", "7")], true),
             (vec![("/kubernetes.io/namespace", "shop")], true),
             (vec![("sub", "repo:shop/orders")], false),
             (vec![("run", "7"), ("missing", "")], false),
             (vec![("groups", "a")], false),
         ] {
-            let by = authentication("https://issuer.example", &wanted);
-            assert_eq!(claims.matches_claims(&by), expected, "{wanted:?}");
-            assert_eq!(claims.compare(&by).iter().all(|it| it.fits), expected, "{wanted:?}");
+            let auth = authentication("https://issuer.example", &declared);
+            assert_eq!(claims.matches_claims(&auth), expected, "{declared:?}");
+            assert_eq!(claims.compare(&auth).iter().all(|comparison| comparison.fits), expected, "{declared:?}");
         }
     }
 
@@ -233,39 +233,39 @@ mod tests {
     }
 
     #[test]
-    fn every_name_that_is_shown_can_be_declared() {
+    fn flattened_claim_names_can_be_looked_up() {
         let claims = JwtClaims(json!({ "a/b": "1", "/c": "2", "k.io": { "x/y~": { "uid": "3" } } }));
-        let shown = claims.flatten();
-        assert_eq!(shown.keys().collect::<Vec<_>>(), ["/k.io/x~1y~0/uid", "/~1c", "a/b"]);
-        assert!(shown.iter().all(|(name, value)| lookup_claim(&claims.0, name) == value));
+        let flattened = claims.flatten();
+        assert_eq!(flattened.keys().collect::<Vec<_>>(), ["/k.io/x~1y~0/uid", "/~1c", "a/b"]);
+        assert!(flattened.iter().all(|(name, value)| lookup_claim(&claims.0, name) == value));
     }
 
     #[test]
-    fn the_claims_of_a_run_are_kept_however_many_others_there_are() {
-        let mut all = json!({
+    fn run_claims_take_priority_at_the_size_limit() {
+        let mut claims = json!({
             "job_id": 7, "groups": ["a"], "long": "x".repeat(300), "line": "a\nb",
             "kubernetes.io": { "pod": { "uid": "5f0c" } },
         });
-        let wanted = [("/kubernetes.io/pod/uid", "5f0c"), ("job_id", "7")];
-        let wanted = wanted.map(|(name, value)| (name.to_owned(), value.to_owned()));
-        assert_eq!(JwtClaims(all.clone()).bindable_claims(), BTreeMap::from(wanted.clone()));
+        let run_claims = [("/kubernetes.io/pod/uid", "5f0c"), ("job_id", "7")];
+        let run_claims = run_claims.map(|(name, value)| (name.to_owned(), value.to_owned()));
+        assert_eq!(JwtClaims(claims.clone()).bindable_claims(), BTreeMap::from(run_claims.clone()));
         for number in 0..1_000 {
-            all[format!("a{number}")] = "b".into();
+            claims[format!("a{number}")] = "b".into();
         }
-        let kept = JwtClaims(all).bindable_claims();
-        assert!(wanted.iter().all(|(name, value)| kept.get(name) == Some(value)));
+        let bindable = JwtClaims(claims).bindable_claims();
+        assert!(run_claims.iter().all(|(name, value)| bindable.get(name) == Some(value)));
         assert!(
-            kept.iter().map(|(name, value)| name.len() + value.len()).sum::<usize>()
+            bindable.iter().map(|(name, value)| name.len() + value.len()).sum::<usize>()
                 <= caps::KEPT_CLAIMS_BYTES
         );
     }
 
     #[test]
     fn validity_is_checked_with_a_minute_of_leeway() {
-        let at = |claims: Value| JwtClaims(claims).validity(Time(1_000_000));
-        assert_eq!(at(json!({ "exp": 940, "nbf": 1_060 })), JwtValidity::Current);
-        assert_eq!(at(json!({ "exp": 939 })), JwtValidity::Expired(Time(939_000)));
-        assert_eq!(at(json!({ "exp": 2_000, "nbf": 1_061 })), JwtValidity::NotBefore(Time(1_061_000)));
-        assert_eq!(at(json!({ "exp": "soon" })), JwtValidity::NoExpiry);
+        let validity = |claims: Value| JwtClaims(claims).validity(Time(1_000_000));
+        assert_eq!(validity(json!({ "exp": 940, "nbf": 1_060 })), JwtValidity::Current);
+        assert_eq!(validity(json!({ "exp": 939 })), JwtValidity::Expired(Time(939_000)));
+        assert_eq!(validity(json!({ "exp": 2_000, "nbf": 1_061 })), JwtValidity::NotBefore(Time(1_061_000)));
+        assert_eq!(validity(json!({ "exp": "soon" })), JwtValidity::NoExpiry);
     }
 }

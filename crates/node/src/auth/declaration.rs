@@ -9,7 +9,7 @@ use provider_sdk::http::guard::AddressGuard;
 use super::claims::{is_trust_domain, trust_domain};
 
 /// Field paths in errors are relative to `authentication`.
-pub fn check_authentication(identity: &Identity, reach: &AddressGuard) -> Result<(), FieldError> {
+pub fn check_authentication(identity: &Identity, address_guard: &AddressGuard) -> Result<(), FieldError> {
     let Some(auth) = &identity.authentication else { return Ok(()) };
     let source = identity.keys_from.as_deref();
     let has_external_ca = !auth.certificate.is_empty() && (source.is_some() || !auth.authorities.is_empty());
@@ -19,19 +19,19 @@ pub fn check_authentication(identity: &Identity, reach: &AddressGuard) -> Result
         return Err(FieldError::new("certificate", problem));
     }
     match source {
-        Some(source) => check_key_source(auth, source, reach),
+        Some(source) => check_key_source(auth, source, address_guard),
         None if has_external_ca => tls::build_client_verifier([auth.authorities.as_str()])
             .map(drop)
             .map_err(|_| FieldError::new("authorities", "contains no PEM-encoded CA certificate")),
         None if !auth.certificate.is_empty() => Ok(()),
         None if is_trust_domain(&auth.issuer) && auth.keys.is_empty() => Err(missing_endpoint_error()),
-        None => check_issuer(&auth.issuer, &auth.keys, reach),
+        None => check_issuer(&auth.issuer, &auth.keys, address_guard),
     }
 }
 
-pub(crate) fn check_issuer(issuer: &str, keys: &str, reach: &AddressGuard) -> Result<(), FieldError> {
+pub(crate) fn check_issuer(issuer: &str, keys: &str, address_guard: &AddressGuard) -> Result<(), FieldError> {
     if keys.is_empty() {
-        return reach.check_url(issuer).map_err(|error| FieldError::new("issuer", error));
+        return address_guard.check_url(issuer).map_err(|error| FieldError::new("issuer", error));
     }
     let parsed = serde_json::from_str::<JwkSet>(keys);
     parsed.map(drop).map_err(|_| FieldError::new("keys", r#"is not a JWKS such as {"keys": [...]}"#))
@@ -40,7 +40,7 @@ pub(crate) fn check_issuer(issuer: &str, keys: &str, reach: &AddressGuard) -> Re
 fn check_key_source(
     auth: &WorkloadAuthentication,
     source: &KeySource,
-    reach: &AddressGuard,
+    address_guard: &AddressGuard,
 ) -> Result<(), FieldError> {
     let KeySource { url, ca_file, token_file, spiffe_id } = source;
     let is_spiffe = !auth.certificate.is_empty() || is_trust_domain(&auth.issuer);
@@ -74,9 +74,9 @@ fn check_key_source(
         return Err(FieldError::new(format!("keysFrom{field}"), problem));
     }
     if url.is_empty() {
-        return check_issuer(&auth.issuer, "", reach);
+        return check_issuer(&auth.issuer, "", address_guard);
     }
-    reach.check_url(url).map_err(|error| FieldError::new("keysFrom.url", error))
+    address_guard.check_url(url).map_err(|error| FieldError::new("keysFrom.url", error))
 }
 
 fn missing_endpoint_error() -> FieldError {
@@ -89,8 +89,8 @@ mod tests {
 
     use super::*;
 
-    fn wrong_field(issuer: &str, certificate: &str, keys: &str, from: [&str; 4]) -> Option<String> {
-        let [url, ca_file, token_file, spiffe_id] = from.map(str::to_owned);
+    fn invalid_field(issuer: &str, certificate: &str, keys: &str, key_source: [&str; 4]) -> Option<String> {
+        let [url, ca_file, token_file, spiffe_id] = key_source.map(str::to_owned);
         let authentication = Some(v1::Authentication {
             issuer: issuer.into(),
             certificate: certificate.into(),
@@ -105,9 +105,9 @@ mod tests {
     }
 
     #[test]
-    fn a_source_of_keys_that_cannot_work_is_refused() {
+    fn an_invalid_key_source_is_refused() {
         let (url, server) = ("https://keys.example", "spiffe://corp/server");
-        for (issuer, certificate, keys, from, expected) in [
+        for (issuer, certificate, keys, key_source, expected) in [
             ("kubernetes/serviceaccount", "", "", [url, "/ca", "/token", ""], None),
             (url, "", "", ["", "/ca", "", ""], None),
             ("spiffe://corp", "", "", [url, "/ca", "", server], None),
@@ -123,8 +123,8 @@ mod tests {
             ("spiffe://corp", "", "", [url, "", "", server], Some("keysFrom.caFile")),
             ("spiffe://corp", "", "", [url, "/ca", "", "server"], Some("keysFrom.spiffeId")),
         ] {
-            let found = wrong_field(issuer, certificate, keys, from);
-            assert_eq!(found.as_deref(), expected, "{issuer}{certificate} {from:?}");
+            let found = invalid_field(issuer, certificate, keys, key_source);
+            assert_eq!(found.as_deref(), expected, "{issuer}{certificate} {key_source:?}");
         }
     }
 }

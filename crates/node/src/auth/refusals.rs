@@ -39,8 +39,8 @@ pub struct RefusalBatcher {
 impl RefusalBatcher {
     /// Returns whether this is the first such refusal since the last commit.
     pub fn record(&self, actor: &str, action: &'static str, object: &str, code: &'static str) -> bool {
-        let kind = RefusalKey { actor: sanitize_actor(actor), action, object: sanitize_text(object), code };
-        let is_first = self.add_count(kind, 1);
+        let key = RefusalKey { actor: sanitize_actor(actor), action, object: sanitize_text(object), code };
+        let is_first = self.add_count(key, 1);
         self.wake.notify_one();
         is_first
     }
@@ -67,11 +67,11 @@ impl RefusalBatcher {
         if batch.is_empty() {
             return;
         }
-        let refusals = batch.iter().map(|(kind, count)| EdgeRefusal {
-            actor: kind.actor.clone(),
-            action: kind.action.to_owned(),
-            object: kind.object.clone(),
-            code: kind.code.to_owned(),
+        let refusals = batch.iter().map(|(key, count)| EdgeRefusal {
+            actor: key.actor.clone(),
+            action: key.action.to_owned(),
+            object: key.object.clone(),
+            code: key.code.to_owned(),
             count: *count,
         });
         let command = RecordRefusals { refusals: refusals.collect() }.into();
@@ -79,26 +79,26 @@ impl RefusalBatcher {
         if let Err(error) = consensus.propose(actor, command).await {
             // If the proposal was committed after all, they are counted twice, which is better than losing them.
             tracing::warn!(kinds = batch.len(), "failed to audit refusals, will retry: {error}");
-            for (kind, count) in batch {
-                self.add_count(kind, count);
+            for (key, count) in batch {
+                self.add_count(key, count);
             }
             self.wake.notify_one();
         }
     }
 
-    fn add_count(&self, kind: RefusalKey, count: u32) -> bool {
+    fn add_count(&self, key: RefusalKey, count: u32) -> bool {
         let mut pending = self.lock_pending();
-        let kind = if pending.len() < MAX_PENDING_KEYS || pending.contains_key(&kind) {
-            kind
+        let key = if pending.len() < MAX_PENDING_KEYS || pending.contains_key(&key) {
+            key
         } else {
             RefusalKey {
                 actor: "several".into(),
                 action: "access.refused",
                 object: String::new(),
-                code: kind.code,
+                code: key.code,
             }
         };
-        let total = pending.entry(kind).or_default();
+        let total = pending.entry(key).or_default();
         let is_first = *total == 0;
         *total = total.saturating_add(count);
         is_first
@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_flood_of_different_refusals_is_counted_and_not_kept() {
+    async fn refusals_beyond_the_key_limit_are_counted_together() {
         let consensus = FakeCluster::new();
         let refusals = RefusalBatcher::default();
         for n in 0..100_000 {
@@ -185,8 +185,8 @@ mod tests {
 
     #[test]
     fn sanitizing_an_actor_keeps_principal_and_token_separate() {
-        let acting = actor_with_token("ada", &"ada-staging".parse().unwrap());
-        assert_eq!(split_actor(&sanitize_actor(&acting)), ("ada", Some("ada-staging")));
+        let actor = actor_with_token("ada", &"ada-staging".parse().unwrap());
+        assert_eq!(split_actor(&sanitize_actor(&actor)), ("ada", Some("ada-staging")));
         assert_eq!(sanitize_actor("a\u{1b}da"), "ada");
     }
 

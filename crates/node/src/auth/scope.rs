@@ -49,11 +49,11 @@ impl TokenScope {
 
     /// Checks that this scope allows `action`. No scope allows reading a secret.
     pub fn check_allows(self, action: Action, request: &Extensions) -> Result<(), CallError> {
-        let manages = matches!(action, Action::ManageStream | Action::Acknowledge).then_some(Self::Manage);
-        let reads = (action == Action::ReadStatusList).then_some(Self::Read);
-        let remedy = match request.get::<Self>().copied().or(manages).or(reads) {
-            Some(needed) if needed <= self => return Ok(()),
-            Some(needed) => format!("request the scope `{}`", needed.as_str()),
+        let manage_scope = matches!(action, Action::ManageStream | Action::Acknowledge).then_some(Self::Manage);
+        let read_scope = (action == Action::ReadStatusList).then_some(Self::Read);
+        let remedy = match request.get::<Self>().copied().or(manage_scope).or(read_scope) {
+            Some(required) if required <= self => return Ok(()),
+            Some(required) => format!("request the scope `{}`", required.as_str()),
             None => "use the consumer's own token".to_owned(),
         };
         let message = format!("the token has only the scope `{}`; {remedy}", self.as_str());
@@ -100,12 +100,12 @@ mod tests {
         assert_eq!(ScopedToken::verify(&bearer, &hash, &root), Some(token));
         assert_eq!(ScopedToken::verify(&bearer, &[8; 32], &root), None);
         assert_eq!(ScopedToken::verify(&bearer, &hash, &RootKey::generate()), None);
-        for at in 0..32 {
+        for index in 0..32 {
             let mut secret = *bearer.secret();
             // In the first byte, this turns one scope into the other.
-            secret[at] ^= 3;
+            secret[index] ^= 3;
             let changed = BearerToken::with_secret(bearer.name().clone(), secret);
-            assert_eq!(ScopedToken::verify(&changed, &hash, &root), None, "byte {at}");
+            assert_eq!(ScopedToken::verify(&changed, &hash, &root), None, "byte {index}");
         }
     }
 }

@@ -24,8 +24,8 @@ pub enum ConfigError {
     Unreadable { path: PathBuf, source: io::Error },
     #[error("`{path}` is not a configuration: {error}")]
     Malformed { path: PathBuf, error: TomlError },
-    #[error("`{variable}` is not {wanted}")]
-    InvalidVariable { variable: &'static str, wanted: &'static str },
+    #[error("`{variable}` is not {expected}")]
+    InvalidVariable { variable: &'static str, expected: &'static str },
     #[error("`{0}` under `peers` is not a node number such as `1`")]
     InvalidPeerId(String),
     #[error(
@@ -41,13 +41,13 @@ pub enum ConfigError {
     UnusedCertificate,
     #[error("`certificates.lifetime_hours` is {0}: give at least 2 seconds (0.0006) and at most 10 years")]
     InvalidLifetime(f64),
-    #[error("`{setting}` is {value}: {wanted}")]
-    InvalidSetting { setting: &'static str, value: String, wanted: &'static str },
+    #[error("`{setting}` is {value}: {expected}")]
+    InvalidSetting { setting: &'static str, value: String, expected: &'static str },
     #[error("`{0}` is empty: give a value, or leave it out")]
     EmptySetting(&'static str),
     /// Never quotes the value, which may hold a password.
-    #[error("`{setting}` is refused: {why}")]
-    RejectedSetting { setting: &'static str, why: String },
+    #[error("`{setting}` is refused: {reason}")]
+    RejectedSetting { setting: &'static str, reason: String },
     #[error("no root key: set `root_key_file`, or REVOLVE_ROOT_KEY; `revolve server init` creates one")]
     NoRootKey,
 }
@@ -92,8 +92,8 @@ impl NodeConfig {
 
     /// Rejects values with which a node would not work, or would do nothing.
     fn check_values(&self) -> Result<(), ConfigError> {
-        let invalid = |setting, value: &dyn Display, wanted| {
-            Err(ConfigError::InvalidSetting { setting, value: value.to_string(), wanted })
+        let invalid = |setting, value: &dyn Display, expected| {
+            Err(ConfigError::InvalidSetting { setting, value: value.to_string(), expected })
         };
         let (limits, timing) = (&self.limits, &self.timing);
         if !(1..=MAX_CONCURRENT_STEPS).contains(&limits.concurrent_steps) {

@@ -29,8 +29,8 @@ impl NodeConfig {
         Ok(config)
     }
 
-    /// Rejects an empty path, which would resolve to `folder` itself, the directory that contains the root key.
-    fn resolve_paths(&mut self, folder: &Path) -> Result<(), ConfigError> {
+    /// Rejects an empty path, which would resolve to `dir` itself, the directory that contains the root key.
+    fn resolve_paths(&mut self, dir: &Path) -> Result<(), ConfigError> {
         let optional = [
             ("data", Some(&mut self.data)),
             ("root_key_file", self.root_key_file.as_mut()),
@@ -42,36 +42,36 @@ impl NodeConfig {
             ("join.token_file", self.join.token_file.as_mut()),
             ("join.ca_file", self.join.ca_file.as_mut()),
         ];
-        let given = optional.into_iter().filter_map(|(setting, path)| Some((setting, path?)));
+        let configured = optional.into_iter().filter_map(|(setting, path)| Some((setting, path?)));
         let tls = self.tls.iter_mut();
         let tls =
             tls.flat_map(|tls| [("tls.cert_file", &mut tls.cert_file), ("tls.key_file", &mut tls.key_file)]);
         let store_files = self.store_files.iter_mut().flatten().map(|path| ("store_files", path));
-        for (setting, path) in given.chain(tls).chain(store_files) {
+        for (setting, path) in configured.chain(tls).chain(store_files) {
             if path.as_os_str().is_empty() {
                 return Err(ConfigError::EmptySetting(setting));
             }
-            *path = folder.join(&path);
+            *path = dir.join(&path);
         }
         Ok(())
     }
 
     fn apply_environment(&mut self, environment: impl Fn(&str) -> Option<String>) -> Result<(), ConfigError> {
         if let Some(number) = environment("REVOLVE_NODE") {
-            let wanted = "a node number such as `1`";
+            let expected = "a node number such as `1`";
             self.node = number
                 .parse()
-                .map_err(|_| ConfigError::InvalidVariable { variable: "REVOLVE_NODE", wanted })?;
+                .map_err(|_| ConfigError::InvalidVariable { variable: "REVOLVE_NODE", expected })?;
             // A node that is not one of the founding peers gets its id from the cluster, regardless of its ordinal.
             if !self.join.servers.is_empty() && !self.peers.contains_key(&self.node.to_string()) {
                 (self.node, self.peers) = (0, BTreeMap::new());
             }
         }
-        if let Some(folder) = environment("REVOLVE_DATA") {
-            self.data = PathBuf::from(folder);
+        if let Some(dir) = environment("REVOLVE_DATA") {
+            self.data = PathBuf::from(dir);
             if !self.data.is_absolute() {
-                let wanted = "an absolute path";
-                return Err(ConfigError::InvalidVariable { variable: "REVOLVE_DATA", wanted });
+                let expected = "an absolute path";
+                return Err(ConfigError::InvalidVariable { variable: "REVOLVE_DATA", expected });
             }
         }
         if let Some(address) = environment("REVOLVE_ADVERTISE") {

@@ -46,8 +46,8 @@ impl NodeConfig {
         let Some(url) = &self.dashboard_url else {
             let (listen, client) = (&self.listen, self.listen.client);
             let scheme = if listen.client_tls == ClientTls::Off { "http" } else { "https" };
-            let own = (!client.ip().is_unspecified()).then(|| client.to_string());
-            return Ok(listen.advertise.clone().or(own).map(|address| format!("{scheme}://{address}/ui")));
+            let listen_address = (!client.ip().is_unspecified()).then(|| client.to_string());
+            return Ok(listen.advertise.clone().or(listen_address).map(|address| format!("{scheme}://{address}/ui")));
         };
         let is_plain = url.bytes().all(|byte| byte.is_ascii_graphic() && !b"?#".contains(&byte));
         if check_url(url).is_err() || !is_plain || url.len() > MAX_DASHBOARD_URL_BYTES {
@@ -80,7 +80,7 @@ impl OutboundConfig {
             return Ok(None);
         };
         if let Some(invalid) =
-            self.no_proxy.iter().find(|it| it.parse::<IpNetwork>().is_err() && !is_host(it))
+            self.no_proxy.iter().find(|entry| entry.parse::<IpNetwork>().is_err() && !is_host(entry))
         {
             return Err(rejected_setting(
                 "outbound.no_proxy",
@@ -97,6 +97,6 @@ impl OutboundConfig {
     }
 }
 
-fn rejected_setting(setting: &'static str, why: impl Into<String>) -> ConfigError {
-    ConfigError::RejectedSetting { setting, why: why.into() }
+fn rejected_setting(setting: &'static str, reason: impl Into<String>) -> ConfigError {
+    ConfigError::RejectedSetting { setting, reason: reason.into() }
 }

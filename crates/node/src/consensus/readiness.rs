@@ -54,12 +54,12 @@ mod tests {
             ["no leader is known"]
         );
         let voters = (1..=3).map(NodeId).collect();
-        let leads = ClusterNodeStatus { node: NodeId(2), is_leader: true, voters, ..status() };
-        assert_eq!(unready_reasons(&leads, false).len(), 1, "no peer is reachable");
+        let leader_status = ClusterNodeStatus { node: NodeId(2), is_leader: true, voters, ..status() };
+        assert_eq!(unready_reasons(&leader_status, false).len(), 1, "no peer is reachable");
         let peers = [(NodeId(3), PeerStatus { reachable: true, matched: None, silent_for: None })].into();
-        assert!(unready_reasons(&ClusterNodeStatus { peers, ..leads }, false).is_empty());
+        assert!(unready_reasons(&ClusterNodeStatus { peers, ..leader_status }, false).is_empty());
         let excluded = AdmissionStatus::Excluded(ExclusionReason::NotMember);
-        let causes = unready_reasons(&ClusterNodeStatus { admission: excluded, ..status() }, false);
-        assert_eq!(causes, [ExclusionReason::NotMember.to_string()]);
+        let reasons = unready_reasons(&ClusterNodeStatus { admission: excluded, ..status() }, false);
+        assert_eq!(reasons, [ExclusionReason::NotMember.to_string()]);
     }
 }

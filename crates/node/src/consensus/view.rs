@@ -58,7 +58,7 @@ impl ClusterView {
     pub fn can_reach(&self, state: &State, node: NodeId) -> bool {
         let is_silent =
             || self.members.iter().any(|member| member.id == node && member.reachable == Some(false));
-        let is_committed = || state.nodes().get(&node).is_some_and(|found| found.reachable);
+        let is_committed = || state.nodes().get(&node).is_some_and(|record| record.reachable);
         node == self.node || (self.leader.is_some() && is_committed() && !is_silent())
     }
 
@@ -119,14 +119,14 @@ mod tests {
             members: vec![member],
             ..ClusterView::default()
         };
-        let leads = Some(NodeId(1));
-        assert!(!view(leads, reachable(Some(true))).can_reach(&cluster.local(), other), "not committed yet");
+        let known_leader = Some(NodeId(1));
+        assert!(!view(known_leader, reachable(Some(true))).can_reach(&cluster.local(), other), "not committed yet");
         cluster.apply("test", ReportReachable { nodes: [NodeId(1), other].into() }.into()).unwrap();
         let state = cluster.local();
-        assert!(view(leads, reachable(Some(true))).can_reach(&state, other));
-        assert!(view(leads, reachable(None)).can_reach(&state, other), "the leader has not reported yet");
-        assert!(!view(leads, reachable(Some(false))).can_reach(&state, other), "committed, and silent since");
+        assert!(view(known_leader, reachable(Some(true))).can_reach(&state, other));
+        assert!(view(known_leader, reachable(None)).can_reach(&state, other), "the leader has not reported yet");
+        assert!(!view(known_leader, reachable(Some(false))).can_reach(&state, other), "unresponsive since the commit");
         assert!(!view(None, reachable(None)).can_reach(&state, other));
-        assert!(view(None, reachable(None)).can_reach(&state, NodeId(1)), "itself");
+        assert!(view(None, reachable(None)).can_reach(&state, NodeId(1)), "a node always reaches itself");
     }
 }

@@ -23,8 +23,8 @@ pub(super) fn describe_all(
 ) -> Vec<String> {
     let credentials = resources
         .iter()
-        .filter_map(|it| if let Some(Wire::Credential(it)) = &it.kind { Some(it) } else { None });
-    credentials.filter(|it| is_legacy(it, scheduled)).map(|key| describe_key(key, findings).1).collect()
+        .filter_map(|resource| if let Some(Wire::Credential(key)) = &resource.kind { Some(key) } else { None });
+    credentials.filter(|key| is_legacy(key, scheduled)).map(|key| describe_key(key, findings).1).collect()
 }
 
 #[must_use]
@@ -41,7 +41,7 @@ pub fn describe_key(key: &v1::Credential, findings: &[v1::Finding]) -> (bool, St
     };
     let objects = [format!("credential/{}", key.name), format!("credential/{}/use", key.name)];
     let has_finding =
-        |kind: &&str| findings.iter().any(|it| it.kind == *kind && objects.contains(&it.object));
+        |kind: &&str| findings.iter().any(|finding| finding.kind == *kind && objects.contains(&finding.object));
     let violations: Vec<&str> =
         VIOLATION_KINDS.map(finding::Kind::as_str).into_iter().filter(has_finding).collect();
     let controls = key.compensating_controls.clone().unwrap_or_default();

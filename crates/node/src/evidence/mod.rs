@@ -21,7 +21,9 @@ pub const DEFAULT_EVIDENCE_PERIOD: Span = Span::days(90);
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct EvidenceReport {
+    /// When the report was created
     pub made: Timestamp,
+    /// The start of the period that the audit records cover
     pub from: Timestamp,
     pub identity: Resource,
     pub credentials: Vec<Resource>,
@@ -68,29 +70,29 @@ impl EvidenceReport {
         let name = sources.identity.metadata.name.clone();
         sources
             .templates
-            .retain(|it| matches!(&it.kind, Some(Wire::LeaseTemplate(it)) if it.identities.contains(&name)));
-        sources.leases.retain(|it| it.identity == name);
-        let names: BTreeSet<&str> = sources.credentials.iter().filter_map(|it| Some(it.key()?.1)).collect();
-        let schedules = sources.schedules.iter().filter_map(|it| match &it.kind {
-            Some(Wire::Schedule(it)) if names.contains(it.credential.as_str()) => Some(it),
+            .retain(|resource| matches!(&resource.kind, Some(Wire::LeaseTemplate(template)) if template.identities.contains(&name)));
+        sources.leases.retain(|lease| lease.identity == name);
+        let names: BTreeSet<&str> = sources.credentials.iter().filter_map(|resource| Some(resource.key()?.1)).collect();
+        let schedules = sources.schedules.iter().filter_map(|resource| match &resource.kind {
+            Some(Wire::Schedule(schedule)) if names.contains(schedule.credential.as_str()) => Some(schedule),
             _ => None,
         });
-        let scheduled = schedules.clone().map(|it| it.credential.clone()).collect();
+        let scheduled = schedules.clone().map(|schedule| schedule.credential.clone()).collect();
 
         let mut objects = AuditObjectSet(BTreeSet::from([format!("identity/{name}")]));
         objects.add("credential", &names);
         objects.add("version", &names);
-        objects.add("schedule", schedules.map(|it| &it.name));
-        objects.add("rotation", sources.rotations.iter().map(|it| &it.id));
-        objects.add("template", sources.templates.iter().filter_map(|it| Some(it.key()?.1)));
-        objects.add("lease", sources.leases.iter().map(|it| &it.id));
-        objects.add("grant", sources.leases.iter().map(|it| &it.id));
-        objects.add("task", sources.leases.iter().map(|it| &it.task));
-        sources.revocations.retain(|it| objects.contains(&it.subject));
-        objects.add("revocation", sources.revocations.iter().map(|it| &it.id));
+        objects.add("schedule", schedules.map(|schedule| &schedule.name));
+        objects.add("rotation", sources.rotations.iter().map(|rotation| &rotation.id));
+        objects.add("template", sources.templates.iter().filter_map(|resource| Some(resource.key()?.1)));
+        objects.add("lease", sources.leases.iter().map(|lease| &lease.id));
+        objects.add("grant", sources.leases.iter().map(|lease| &lease.id));
+        objects.add("task", sources.leases.iter().map(|lease| &lease.task));
+        sources.revocations.retain(|revocation| objects.contains(&revocation.subject));
+        objects.add("revocation", sources.revocations.iter().map(|revocation| &revocation.id));
 
         let to_documents = |all: &[v1::Resource]| all.iter().filter_map(Resource::of).collect();
-        let findings = sources.findings.iter().filter(|it| objects.contains(&it.object));
+        let findings = sources.findings.iter().filter(|finding| objects.contains(&finding.object));
         Self {
             made: Timestamp(now.0),
             from: Timestamp(from.0),
@@ -116,8 +118,8 @@ impl EvidenceReport {
         let signed = SignedTaskReceipt::from_node(jws);
         let task = signed.parse_content()?;
         self.objects.add("task", [&task.task]);
-        self.objects.add("lease", task.logins.iter().map(|it| &it.lease));
-        self.objects.add("grant", task.logins.iter().map(|it| &it.lease));
+        self.objects.add("lease", task.logins.iter().map(|login| &login.lease));
+        self.objects.add("grant", task.logins.iter().map(|login| &login.lease));
         self.receipts.push(signed);
         self.tasks.push(task);
         Ok(())
@@ -152,7 +154,7 @@ impl AuditObjectSet {
             let mut names = list.split(' ').next().unwrap_or_default().split(',');
             return names.any(|name| self.0.contains(&format!("credential/{name}")));
         }
-        let mut prefixes = object.match_indices(['@', '/']).map(|(at, _)| &object[..at]);
+        let mut prefixes = object.match_indices(['@', '/']).map(|(index, _)| &object[..index]);
         self.0.contains(object) || prefixes.any(|prefix| self.0.contains(prefix))
     }
 }
@@ -164,8 +166,8 @@ mod tests {
     #[test]
     fn objects_match_parts_and_lists_but_not_longer_names() {
         let objects = AuditObjectSet(["credential/db", "version/db"].map(str::to_owned).into());
-        for own in ["credential/db", "credential/db/use", "version/db@3", "credentials/a,db and 2 more"] {
-            assert!(objects.contains(own), "{own}");
+        for matching in ["credential/db", "credential/db/use", "version/db@3", "credentials/a,db and 2 more"] {
+            assert!(objects.contains(matching), "{matching}");
         }
         for other in ["credential/db2", "target/db", "version/db2@3", "credentials/a,db2", ""] {
             assert!(!objects.contains(other), "{other}");

@@ -110,13 +110,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_join_token_is_read_back_as_written() {
+    fn a_join_token_round_trips_through_its_text() {
         for authority in [None, Some([7; SECRET_BYTES])] {
             let token = JoinToken::generate("rack.4".parse().unwrap(), authority);
             let text = token.to_text();
-            let read = JoinToken::parse(text.expose_secret()).unwrap();
+            let parsed = JoinToken::parse(text.expose_secret()).unwrap();
             assert_eq!(
-                (read.name(), read.hash(), read.authority_fingerprint()),
+                (parsed.name(), parsed.hash(), parsed.authority_fingerprint()),
                 (token.name(), token.hash(), authority)
             );
             assert!(!format!("{token:?}").contains(text.expose_secret().split('.').nth_back(1).unwrap()));
@@ -127,8 +127,8 @@ mod tests {
     fn malformed_join_tokens_are_rejected() {
         let token = JoinToken::generate("a".parse().unwrap(), Some([7; SECRET_BYTES])).to_text();
         let text = token.expose_secret();
-        for at in 0..text.len() {
-            assert!(JoinToken::parse(&text[..at]).is_err(), "cut at {at}");
+        for length in 0..text.len() {
+            assert!(JoinToken::parse(&text[..length]).is_err(), "truncated to {length} bytes");
         }
         for extra in ["A", "=", "\n", ".", ".-"] {
             assert!(JoinToken::parse(&format!("{text}{extra}")).is_err(), "{extra}");

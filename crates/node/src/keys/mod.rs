@@ -12,7 +12,7 @@ use std::{
 
 use model::{
     State,
-    cluster::key::{DataKey as Row, DataKeyState, RootKeyId, RootKeyState},
+    cluster::key::{DataKey as StoredDataKey, DataKeyState, RootKeyId, RootKeyState},
     command::{AddDataKey, RewrapDataKeys},
     name::NodeId,
     sealed::{Ciphertext, SecretLocation},
@@ -42,14 +42,14 @@ pub enum KeyError {
     #[error("the signing key is damaged")]
     DamagedSigningKey,
     #[error(
-        "data key {data_key} is wrapped by root key {}, and this node holds {held}",
-        wanted.map_or_else(|| "(of an older version, without an id)".to_owned(), |id| id.to_string())
+        "data key {data_key} is wrapped by root key {}, and this node holds {available}",
+        required.map_or_else(|| "(of an older version, without an id)".to_owned(), |id| id.to_string())
     )]
     WrongRootKey {
         data_key: u32,
         /// Unknown for keys that an older version has wrapped.
-        wanted: Option<RootKeyId>,
-        held: String,
+        required: Option<RootKeyId>,
+        available: String,
     },
     #[error(transparent)]
     Seal(#[from] SealError),
@@ -103,7 +103,7 @@ impl Keyring {
     /// The root keys that are not retired: the active one first, then the others in the order of the configuration.
     #[must_use]
     pub fn root_keys(&self, state: &State) -> Vec<Arc<RootKey>> {
-        let key_state = |root: &Arc<RootKey>| state.root_keys().get(&root.id()).map(|row| row.state);
+        let key_state = |root: &Arc<RootKey>| state.root_keys().get(&root.id()).map(|stored_key| stored_key.state);
         let mut roots = self.lock_roots().clone();
         roots.retain(|root| key_state(root) != Some(RootKeyState::Retired));
         roots.sort_by_key(|root| key_state(root) != Some(RootKeyState::Active));
@@ -115,7 +115,7 @@ impl Keyring {
     /// works.
     #[must_use]
     pub fn peer_root_keys(&self, state: &State) -> Vec<Arc<RootKey>> {
-        let leaving = state.leaving_root_key().map(|row| row.id);
+        let leaving = state.leaving_root_key().map(|key| key.id);
         let mut roots = self.root_keys(state);
         roots.sort_by_key(|root| Some(root.id()) != leaving);
         roots
@@ -155,21 +155,21 @@ impl Keyring {
         sealed: &Ciphertext,
         associated: &[u8],
     ) -> Result<SecretString, KeyError> {
-        let needed = DataKey::required_key_id(sealed)?;
-        let row = state.data_keys().values().find(|row| row.id == needed);
-        let row =
-            row.filter(|row| row.state != DataKeyState::Destroyed).ok_or(KeyError::DataKeyGone(needed))?;
-        Ok(self.cached_data_key(row)?.open(sealed, associated)?)
+        let key_id = DataKey::required_key_id(sealed)?;
+        let stored_key = state.data_keys().values().find(|stored_key| stored_key.id == key_id);
+        let stored_key =
+            stored_key.filter(|stored_key| stored_key.state != DataKeyState::Destroyed).ok_or(KeyError::DataKeyGone(key_id))?;
+        Ok(self.cached_data_key(stored_key)?.open(sealed, associated)?)
     }
 
-    /// Seals the secret at `place` again, under the active data key.
+    /// Seals the secret at `location` again, under the active data key.
     pub fn reseal(
         &self,
         state: &State,
-        place: &SecretLocation,
+        location: &SecretLocation,
         sealed: &Ciphertext,
     ) -> Result<Ciphertext, KeyError> {
-        let associated = place.associated_data();
+        let associated = location.associated_data();
         self.seal(state, &self.open(state, sealed, &associated)?, &associated)
     }
 
@@ -201,29 +201,29 @@ impl Keyring {
         let roots = self.lock_roots().clone();
         let active = state.active_data_key().ok_or(KeyError::NoDataKey)?;
         let from = unwrap_data_key(&roots, active)?.1.id();
-        let new = roots.iter().find(|root| root.id() == to).ok_or_else(|| KeyError::WrongRootKey {
+        let new_root = roots.iter().find(|root| root.id() == to).ok_or_else(|| KeyError::WrongRootKey {
             data_key: active.id,
-            wanted: Some(to),
-            held: format_ids(&roots),
+            required: Some(to),
+            available: format_ids(&roots),
         })?;
-        let live_keys = state.data_keys().values().filter(|row| row.state != DataKeyState::Destroyed);
-        let keys = live_keys.map(|row| Ok((row.id, unwrap_data_key(&roots, row)?.0.wrap(new))));
+        let live_keys = state.data_keys().values().filter(|key| key.state != DataKeyState::Destroyed);
+        let keys = live_keys.map(|key| Ok((key.id, unwrap_data_key(&roots, key)?.0.wrap(new_root))));
         Ok(RewrapDataKeys { from, to, keys: keys.collect::<Result<_, KeyError>>()?, nodes, reason })
     }
 
     /// Drops the data keys that are destroyed in `state`.
     pub fn evict_destroyed(&self, state: &State) {
-        let live_keys = state.data_keys().values().filter(|row| row.state != DataKeyState::Destroyed);
-        let live_keys: BTreeSet<u32> = live_keys.map(|row| row.id).collect();
+        let live_keys = state.data_keys().values().filter(|key| key.state != DataKeyState::Destroyed);
+        let live_keys: BTreeSet<u32> = live_keys.map(|key| key.id).collect();
         self.lock_data_keys().retain(|id, _| live_keys.contains(id));
     }
 
-    fn cached_data_key(&self, row: &Row) -> Result<Arc<DataKey>, KeyError> {
-        if let Some(key) = self.lock_data_keys().get(&row.id) {
+    fn cached_data_key(&self, stored_key: &StoredDataKey) -> Result<Arc<DataKey>, KeyError> {
+        if let Some(key) = self.lock_data_keys().get(&stored_key.id) {
             return Ok(Arc::clone(key));
         }
-        let key = Arc::new(unwrap_data_key(&self.lock_roots(), row)?.0);
-        self.lock_data_keys().insert(row.id, Arc::clone(&key));
+        let key = Arc::new(unwrap_data_key(&self.lock_roots(), stored_key)?.0);
+        self.lock_data_keys().insert(stored_key.id, Arc::clone(&key));
         Ok(key)
     }
 
@@ -237,22 +237,22 @@ impl Keyring {
 }
 
 fn check_unwrappable(roots: &[Arc<RootKey>], state: &State) -> Result<(), KeyError> {
-    let rows = state.data_keys();
-    let mut live_keys = rows.values().filter(|row| row.state != DataKeyState::Destroyed);
-    live_keys.try_for_each(|row| unwrap_data_key(roots, row).map(drop))
+    let data_keys = state.data_keys();
+    let mut live_keys = data_keys.values().filter(|key| key.state != DataKeyState::Destroyed);
+    live_keys.try_for_each(|key| unwrap_data_key(roots, key).map(drop))
 }
 
 /// Unwraps a data key, and also returns the root key that unwrapped it.
-fn unwrap_data_key(roots: &[Arc<RootKey>], row: &Row) -> Result<(DataKey, Arc<RootKey>), KeyError> {
-    let candidates = roots.iter().filter(|root| row.root.is_none_or(|wanted| root.id() == wanted));
-    let opened = candidates.map(|root| Ok((DataKey::unwrap(row.id, &row.wrapped, root)?, Arc::clone(root))));
+fn unwrap_data_key(roots: &[Arc<RootKey>], stored_key: &StoredDataKey) -> Result<(DataKey, Arc<RootKey>), KeyError> {
+    let candidates = roots.iter().filter(|root| stored_key.root.is_none_or(|required| root.id() == required));
+    let opened = candidates.map(|root| Ok((DataKey::unwrap(stored_key.id, &stored_key.wrapped, root)?, Arc::clone(root))));
     let wrong_root_key =
-        || KeyError::WrongRootKey { data_key: row.id, wanted: row.root, held: format_ids(roots) };
+        || KeyError::WrongRootKey { data_key: stored_key.id, required: stored_key.root, available: format_ids(roots) };
     let mut results = opened.collect::<Vec<Result<_, SealError>>>();
     match results.iter().position(Result::is_ok) {
         Some(index) => Ok(results.swap_remove(index)?),
         // The root key is the right one, so the data key was altered.
-        None if row.root.is_some() => {
+        None if stored_key.root.is_some() => {
             Err(results.into_iter().find_map(Result::err).map_or_else(wrong_root_key, Into::into))
         }
         None => Err(wrong_root_key()),

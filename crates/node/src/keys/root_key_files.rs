@@ -35,8 +35,8 @@ pub enum RootKeyFileError {
 
 impl RootKeyFiles {
     pub fn new(config: &NodeConfig) -> Self {
-        let with_next_suffix = |own: &PathBuf| {
-            let mut name = own.clone().into_os_string();
+        let with_next_suffix = |path: &PathBuf| {
+            let mut name = path.clone().into_os_string();
             name.push(".next");
             PathBuf::from(name)
         };
@@ -48,7 +48,7 @@ impl RootKeyFiles {
     /// Returns the current key, followed by the next one if there is one.
     pub fn read(&mut self) -> Result<Vec<RootKey>, RootKeyFileError> {
         self.last_read = self.stamps();
-        let own = match (&self.current, std::env::var(CURRENT_KEY_VARIABLE)) {
+        let current = match (&self.current, std::env::var(CURRENT_KEY_VARIABLE)) {
             (Some(path), _) => RootKey::read_from(path)?,
             (None, Ok(text)) => RootKey::from_text(&Zeroizing::new(text))?,
             (None, Err(_)) => return Err(ConfigError::NoRootKey.into()),
@@ -58,8 +58,8 @@ impl RootKeyFiles {
             (_, Ok(text)) => Some(RootKey::from_text(&Zeroizing::new(text))?),
             (_, Err(_)) => None,
         };
-        let next = next.filter(|next| next.id() != own.id());
-        Ok([own].into_iter().chain(next).collect())
+        let next = next.filter(|next| next.id() != current.id());
+        Ok([current].into_iter().chain(next).collect())
     }
 
     /// Whether a file was changed, replaced or removed since the last read.
@@ -86,43 +86,43 @@ fn file_stamp(path: &Path) -> Option<FileStamp> {
 mod tests {
     use super::*;
 
-    fn files(folder: &Path) -> RootKeyFiles {
-        let own = folder.join("root.key");
+    fn files(dir: &Path) -> RootKeyFiles {
+        let key_path = dir.join("root.key");
         let text = format!(
             "node = 1\ndata = \"data\"\nroot_key_file = \"{}\"\n[listen]\nclient = \"127.0.0.1:1\"\n\
              peer = \"127.0.0.1:2\"\n[peers]\n1 = \"127.0.0.1:2\"\n",
-            own.display()
+            key_path.display()
         );
         RootKeyFiles::new(&toml::from_str(&text).unwrap())
     }
 
     #[test]
     fn the_next_key_can_be_added_later_and_replace_the_current_one() {
-        let folder = tempfile::tempdir().unwrap();
-        let (own, next) = (folder.path().join("root.key"), folder.path().join("root.key.next"));
-        let mut files = files(folder.path());
+        let dir = tempfile::tempdir().unwrap();
+        let (current, next) = (dir.path().join("root.key"), dir.path().join("root.key.next"));
+        let mut files = files(dir.path());
         assert!(matches!(files.read(), Err(RootKeyFileError::RootKey(RootKeyError::Unreadable { .. }))));
-        let old = RootKey::generate_to(&own).unwrap().id();
+        let old = RootKey::generate_to(&current).unwrap().id();
         assert!(files.have_changed());
         assert_eq!(files.read().unwrap().iter().map(RootKey::id).collect::<Vec<_>>(), [old]);
         assert!(!files.have_changed());
         let new = RootKey::generate_to(&next).unwrap().id();
         assert!(files.have_changed());
         assert_eq!(files.read().unwrap().iter().map(RootKey::id).collect::<Vec<_>>(), [old, new]);
-        fs::rename(&next, &own).unwrap();
+        fs::rename(&next, &current).unwrap();
         assert!(files.have_changed());
         assert_eq!(files.read().unwrap().iter().map(RootKey::id).collect::<Vec<_>>(), [new]);
-        // The same key twice is one key.
-        fs::copy(&own, &next).unwrap();
+        // A next key that equals the current one is ignored.
+        fs::copy(&current, &next).unwrap();
         assert_eq!(files.read().unwrap().len(), 1);
     }
 
     #[test]
     fn an_unusable_next_key_is_an_error() {
-        let folder = tempfile::tempdir().unwrap();
-        RootKey::generate_to(&folder.path().join("root.key")).unwrap();
-        fs::create_dir(folder.path().join("root.key.next")).unwrap();
-        let read = files(folder.path()).read();
+        let dir = tempfile::tempdir().unwrap();
+        RootKey::generate_to(&dir.path().join("root.key")).unwrap();
+        fs::create_dir(dir.path().join("root.key.next")).unwrap();
+        let read = files(dir.path()).read();
         assert!(matches!(read, Err(RootKeyFileError::RootKey(RootKeyError::NotAFile(_)))), "{read:?}");
     }
 }

@@ -89,8 +89,8 @@ impl Keyring {
         let der = STANDARD.decode(text.expose_secret()).map(Zeroizing::new);
         let der = der.map_err(|_| KeyError::DamagedSigningKey)?;
         let pair = KeyPair::from_pkcs8(&der).map_err(|_| KeyError::DamagedSigningKey)?;
-        let derivation = hkdf::Salt::new(hkdf::HKDF_SHA256, &[]).extract(&der);
-        let opened = Arc::new(OpenedKey { sealed_digest: digest, pair, webhook_prk: derivation });
+        let webhook_prk = hkdf::Salt::new(hkdf::HKDF_SHA256, &[]).extract(&der);
+        let opened = Arc::new(OpenedKey { sealed_digest: digest, pair, webhook_prk });
         cache.retain(|number, _| state.signing_keys().get(number).is_some());
         cache.insert(number, Arc::clone(&opened));
         Ok(opened)
@@ -151,8 +151,8 @@ mod tests {
         let decoded = |part: &str| URL_SAFE_NO_PAD.decode(part).unwrap();
         let number = |name: &str| decoded(key[name].as_str().unwrap());
         let (message, signature) = signed.rsplit_once('.').unwrap();
-        let head: Value = serde_json::from_slice(&decoded(message.split_once('.').unwrap().0)).unwrap();
-        assert_eq!((&head["kid"], &head["alg"]), (&key["kid"], &"RS256".into()));
+        let header: Value = serde_json::from_slice(&decoded(message.split_once('.').unwrap().0)).unwrap();
+        assert_eq!((&header["kid"], &header["alg"]), (&key["kid"], &"RS256".into()));
         RsaPublicKeyComponents { n: number("n"), e: number("e") }
             .verify(&RSA_PKCS1_2048_8192_SHA256, message.as_bytes(), &decoded(signature))
             .unwrap();

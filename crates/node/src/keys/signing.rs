@@ -90,14 +90,14 @@ mod tests {
         let keys = Keyring::new(vec![RootKey::generate(), RootKey::generate()]);
         let state = State::default();
         let signed = keys.sign(&state, "test+jwt", &json!({ "revision": 7 })).unwrap();
-        let [head, claims, signature] = signed.split('.').collect::<Vec<_>>().try_into().unwrap();
+        let [header, claims, signature] = signed.split('.').collect::<Vec<_>>().try_into().unwrap();
         let decoded = |part: &str| URL_SAFE_NO_PAD.decode(part).unwrap();
-        let head: Value = serde_json::from_slice(&decoded(head)).unwrap();
+        let header: Value = serde_json::from_slice(&decoded(header)).unwrap();
         assert_eq!(decoded(claims), br#"{"revision":7}"#);
         let published = keys.verification_keys(&state);
         let published = published["keys"].as_array().unwrap();
         assert_eq!(published.len(), 2);
-        let key = published.iter().find(|key| key["kid"] == head["kid"]).unwrap();
+        let key = published.iter().find(|key| key["kid"] == header["kid"]).unwrap();
         let key = UnparsedPublicKey::new(&ED25519, decoded(key["x"].as_str().unwrap()));
         let message = signed.rsplit_once('.').unwrap().0;
         key.verify(message.as_bytes(), &decoded(signature)).unwrap();
@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn the_key_of_a_root_key_is_fixed() {
+    fn the_signing_key_is_derived_deterministically_from_the_root_key() {
         let root =
             RootKey::from_text("000102030405060708090a0b0c0d0e0f101112131415161718191a1b1c1d1e1f").unwrap();
         assert_eq!(key_thumbprint(&derive_key_pair(&root)), "ZIzCv9M5A902iCdJLjHqGce6ISyjfR7a8ASnonWBd0w");

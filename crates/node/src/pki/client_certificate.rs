@@ -73,19 +73,19 @@ pub enum PkiError {
     File { path: PathBuf, source: io::Error },
 }
 
-/// Writes `ca.pem`, `NAME.pem` and `NAME.key` into `folder`. An existing `ca.pem` is kept; the others must not exist.
+/// Writes `ca.pem`, `NAME.pem` and `NAME.key` into `dir`. An existing `ca.pem` is kept; the others must not exist.
 pub fn issue_files(
     root: &RootKey,
-    folder: &Path,
+    dir: &Path,
     name: &str,
     lifetime: Duration,
 ) -> Result<IssuedFiles, PkiError> {
     let authority = authority(root)?;
     let issued = issue_client_certificate(&authority, name, lifetime)?;
     let files = IssuedFiles {
-        ca: write_ca(&authority, folder)?,
-        certificate: folder.join(format!("{name}.pem")),
-        key: folder.join(format!("{name}.key")),
+        ca: write_ca(&authority, dir)?,
+        certificate: dir.join(format!("{name}.pem")),
+        key: dir.join(format!("{name}.key")),
         serial: parse_certificate(&issued.certificate)?.serial,
     };
     write_new_file(&files.key, 0o600, &issued.key_pem)?;
@@ -109,8 +109,8 @@ fn issue_client_certificate(
     authority.issue(&leaf, &clock)
 }
 
-fn write_ca(authority: &Authority, folder: &Path) -> Result<PathBuf, PkiError> {
-    let path = folder.join(CA_FILE);
+fn write_ca(authority: &Authority, dir: &Path) -> Result<PathBuf, PkiError> {
+    let path = dir.join(CA_FILE);
     if !path.exists() {
         write_new_file(&path, 0o644, authority.pem())?;
     }
@@ -129,17 +129,17 @@ mod tests {
 
     #[test]
     fn issued_files_match_are_private_and_are_not_overwritten() {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let root = RootKey::generate();
         let hour = Duration::from_secs(3_600);
-        let first = issue_files(&root, folder.path(), "admin", hour).unwrap();
+        let first = issue_files(&root, dir.path(), "admin", hour).unwrap();
         let mode = std::fs::metadata(&first.key).unwrap().permissions().mode();
         assert_eq!(mode & 0o777, 0o600);
         tls::CertificateFiles { certificate: first.certificate.clone(), key: first.key.clone() }
             .load()
             .unwrap();
-        assert!(matches!(issue_files(&root, folder.path(), "admin", hour), Err(PkiError::File { .. })));
-        let second = issue_files(&root, folder.path(), "ops", hour).unwrap();
+        assert!(matches!(issue_files(&root, dir.path(), "admin", hour), Err(PkiError::File { .. })));
+        let second = issue_files(&root, dir.path(), "ops", hour).unwrap();
         assert!(second.ca == first.ca && second.serial != first.serial);
     }
 

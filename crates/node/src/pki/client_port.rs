@@ -81,14 +81,14 @@ impl ClientPortTls {
             .tls
             .as_ref()
             .map(|tls| CertificateFiles { certificate: tls.cert_file.clone(), key: tls.key_file.clone() });
-        let own = match &files {
+        let server_certificate = match &files {
             Some(files) => files.load()?,
             None => issuing_authority(&authorities)?.issue(&leaf, &clock)?.to_certified_key()?,
         };
-        let own = CertificateResolver::new(own)?;
+        let server_certificate = CertificateResolver::new(server_certificate)?;
         let connections = ConnectionTracker::default();
         let trust = TrustStore::new(&authorities, connections.revocation_list().clone())?;
-        let server = |clients| server_config(own.clone(), clients, &clock, &[&TLS13, &TLS12], &ALPN);
+        let server = |clients| server_config(server_certificate.clone(), clients, &clock, &[&TLS13, &TLS12], &ALPN);
         let is_mutual = matches!(config.listen.client_tls, ClientTls::Mutual);
         let config = match config.listen.client_tls {
             ClientTls::Mutual => Some(server(Some(trust.clone()))?),
@@ -99,7 +99,7 @@ impl ClientPortTls {
             leaf,
             clock,
             authorities: Mutex::new(authorities),
-            server_certificate: own,
+            server_certificate,
             files,
             trust,
             connections,

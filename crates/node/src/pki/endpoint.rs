@@ -81,7 +81,7 @@ mod tests {
         assert_eq!(url("http://[::1]:7800", &TlsOptions::default()), open("http://[::1]:7800"));
         assert!(url("http://node-1.example:7800", &plain).unwrap_err().contains("only on loopback"));
         assert!(url("ftp://localhost:1", &plain).is_err() && url("a b", &plain).is_err());
-        let own = TlsOptions { allow_plaintext: false, ca: Some("theirs".into()) };
-        assert_eq!(client_endpoint(&root, "n:1", &own).unwrap().1.unwrap().ca, "theirs");
+        let custom_ca = TlsOptions { allow_plaintext: false, ca: Some("custom CA".into()) };
+        assert_eq!(client_endpoint(&root, "n:1", &custom_ca).unwrap().1.unwrap().ca, "custom CA");
     }
 }

@@ -58,17 +58,17 @@ async fn request_approval(
         let command = RequestApproval { gate: caller_gate(call, &state)?, call: gated.clone() };
         let now = call.now().max(state.now());
         command.check(&state, now).map_err(CallError::Refused)?;
-        let Some(row) = state.open_approval_for(&gated, now) else {
+        let Some(approval) = state.open_approval_for(&gated, now) else {
             call.propose(command).await?;
             continue;
         };
-        match row.stage {
-            ApprovalStage::Waiting => return Ok(approval_response(row, ApprovalAnswer::Waiting)),
+        match approval.stage {
+            ApprovalStage::Waiting => return Ok(approval_response(approval, ApprovalAnswer::Waiting)),
             ApprovalStage::Denied | ApprovalStage::Closed => {
-                return Ok(approval_response(row, ApprovalAnswer::Denied));
+                return Ok(approval_response(approval, ApprovalAnswer::Denied));
             }
-            ApprovalStage::Approved => match call.propose(UseApproval { id: row.id }).await {
-                Ok(_) => return Ok(approval_response(row, ApprovalAnswer::Granted)),
+            ApprovalStage::Approved => match call.propose(UseApproval { id: approval.id }).await {
+                Ok(_) => return Ok(approval_response(approval, ApprovalAnswer::Granted)),
                 // Another call consumed the approval first, or it has just expired.
                 Err(CallError::RefusedByModel(_)) => {}
                 Err(error) => return Err(error),
@@ -78,11 +78,11 @@ async fn request_approval(
     Err(CallError::refused(Code::Conflict, "the approval of this call keeps changing"))
 }
 
-fn approval_response(row: &Approval, answer: ApprovalAnswer) -> v1::AskApprovalResponse {
+fn approval_response(approval: &Approval, answer: ApprovalAnswer) -> v1::AskApprovalResponse {
     v1::AskApprovalResponse {
-        id: row.id.to_string(),
+        id: approval.id.to_string(),
         answer: answer.into(),
-        decided_by: row.decided_by.clone(),
-        reason: row.reason.clone(),
+        decided_by: approval.decided_by.clone(),
+        reason: approval.reason.clone(),
     }
 }

@@ -204,7 +204,7 @@ impl ApiCall {
     pub fn stream_permit(&self) -> Result<StreamPermit, CallError> {
         let state = self.context.consensus.local();
         let consumer = self.caller.consumer.as_ref().and_then(|name| state.consumers().get(name));
-        let instances = consumer.map_or(0, |row| row.instances as usize);
+        let instances = consumer.map_or(0, |consumer| consumer.instances as usize);
         self.context.stream_limit.acquire(&self.caller.token, instances)
     }
 

@@ -204,8 +204,8 @@ impl ServiceContext {
                 if self.refusals.record(actor, action, object, code) {
                     let (actor, _) = split_actor(actor);
                     // A pipeline's token is gone once its job ends, so this line is the only record of what was wrong.
-                    let why = (refusal.code == Code::InvalidProof).then_some(refusal.message.as_str());
-                    tracing::info!(request = request_id, actor, action, object, code, why, "refused");
+                    let detail = (refusal.code == Code::InvalidProof).then_some(refusal.message.as_str());
+                    tracing::info!(request = request_id, actor, action, object, code, why = detail, "refused");
                 }
             }
             CallError::Keys(_) | CallError::Internal(_) => {

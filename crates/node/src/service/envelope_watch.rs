@@ -55,13 +55,14 @@ pub async fn run(context: &ServiceContext) -> Infallible {
 
 /// Returns no envelopes while a restore is unconfirmed.
 fn sealed_envelope_ids(state: &State) -> Vec<GrantId> {
-    let sealed = state.open_envelopes().filter(|(row, _)| row.is_sealed() && !state.is_observing());
-    sealed.map(|(row, _)| row.id).collect()
+    let sealed = state.open_envelopes().filter(|(grant, _)| grant.is_sealed() && !state.is_observing());
+    sealed.map(|(grant, _)| grant.id).collect()
 }
 
 /// The keys of an envelope never change, so each envelope is inspected once.
 async fn inspect_new_keys(context: &ServiceContext, inspected: &mut BTreeSet<GrantId>) {
     let state = context.consensus.local();
+    // Recording an expiring key needs feature level 4.
     if state.level() < Level::FOURTH {
         return;
     }
@@ -82,8 +83,8 @@ async fn inspect_new_keys(context: &ServiceContext, inspected: &mut BTreeSet<Gra
 
 async fn record_expiring_key(context: &ServiceContext, state: &State, id: GrantId) -> Result<(), CallError> {
     let (grant, envelope) = state.sealed_envelope(id).map_err(CallError::Refused)?;
-    let Some(end) = grant.expires.filter(|_| grant.expiring_key.is_none()) else { return Ok(()) };
-    let keys = expiring_keys(&envelope.holders, end).await;
+    let Some(expires_at) = grant.expires.filter(|_| grant.expiring_key.is_none()) else { return Ok(()) };
+    let keys = expiring_keys(&envelope.holders, expires_at).await;
     let keys = keys.map_err(|error| CallError::Internal(error.to_string()))?;
     let Some(key) = keys.into_iter().next() else { return Ok(()) };
     let outcome =
@@ -98,10 +99,10 @@ pub(super) async fn check_for_opening(
     id: GrantId,
 ) -> Result<(), CallError> {
     let (grant, envelope) = state.sealed_envelope(id).map_err(CallError::Refused)?;
-    let (tried, tools) = (envelope.tried, Arc::clone(&context.tools));
+    let (last_tested_at, tools) = (envelope.tried, Arc::clone(&context.tools));
     let found = find_opening(
         envelope_login_trial(context, state, grant)?,
-        tried,
+        last_tested_at,
         context.consensus.now(),
         tools,
         TIMEOUT,
@@ -109,12 +110,13 @@ pub(super) async fn check_for_opening(
     .await;
     let found = found.map_err(|fault| CallError::refused(Code::TargetUnready, fault.message))?;
     let Some(evidence) = found else { return Ok(()) };
-    let command = RecordEnvelopeOpening { id, tried, evidence };
+    let command = RecordEnvelopeOpening { id, tried: last_tested_at, evidence };
     let outcome = context.consensus.propose("system".to_owned(), command.into()).await?;
     outcome.map(drop).map_err(CallError::RefusedByModel)
 }
 
 /// Returns an envelope's login together with its target and the admin access to that target.
+#[deprecated(note = "envelope_login_trial=>envelope_login_probe")]
 pub(super) fn envelope_login_trial(
     context: &ServiceContext,
     state: &State,

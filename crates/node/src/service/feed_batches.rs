@@ -81,14 +81,14 @@ impl FeedBatches {
     /// Waits until this stream may send events. The permit is released before sending, so that a slow reader does not
     /// delay other streams.
     pub(crate) async fn wait_for_send_permit(&self) {
-        let _turn = self.send_permits.acquire().await;
+        let _permit = self.send_permits.acquire().await;
         // Lets other ready tasks run first.
         tokio::task::yield_now().await;
     }
 
     /// Commits that `consumer` is about to be sent everything up to `upto`.
     pub async fn record_delivery(&self, consumer: &ConsumerName, upto: u64) -> Result<(), CallError> {
-        let delivered = self.consensus.local().consumers().get(consumer).map_or(0, |row| row.delivered);
+        let delivered = self.consensus.local().consumers().get(consumer).map_or(0, |consumer| consumer.delivered);
         if upto <= delivered {
             return Ok(());
         }
@@ -99,11 +99,11 @@ impl FeedBatches {
     }
 
     /// Commits an acknowledgement. Returns the revision up to which the consumer has enforced every event.
-    pub async fn acknowledge(&self, answer: ConsumerAck, instance: String) -> Result<u64, CallError> {
+    pub async fn acknowledge(&self, acknowledgement: ConsumerAck, instance: String) -> Result<u64, CallError> {
         let (done, result) = oneshot::channel();
         self.acknowledgements
             .sender
-            .send(PendingAcknowledgement { acknowledgement: answer, instance, done })
+            .send(PendingAcknowledgement { acknowledgement, instance, done })
             .await
             .map_err(|_| CallError::ShuttingDown)?;
         result.await.unwrap_or(Err(CallError::ShuttingDown))
@@ -184,9 +184,9 @@ impl FeedBatches {
             instances.clear();
         }
         let command = AcknowledgeEvents { answers, instances }.into();
-        let mut refused = match self.propose(command).await.map_err(CallError::Consensus) {
-            Ok(Ok(CommandEffect::Answered { refused })) => {
-                refused.into_iter().collect::<BTreeMap<u32, Refusal>>()
+        let mut refusals = match self.propose(command).await.map_err(CallError::Consensus) {
+            Ok(Ok(CommandEffect::Answered { refused: refusals })) => {
+                refusals.into_iter().collect::<BTreeMap<u32, Refusal>>()
             }
             Ok(Ok(other)) => return fail_all(batch, &CallError::unexpected_effect(&other)),
             Ok(Err(refusal)) => return fail_all(batch, &CallError::RefusedByModel(refusal)),
@@ -194,10 +194,10 @@ impl FeedBatches {
         };
         // A proposal returns after this node has applied it, so the cursors include these acknowledgements.
         let state = self.consensus.local();
-        for (index, PendingAcknowledgement { acknowledgement: answer, done, .. }) in (0..).zip(batch) {
-            let result = match refused.remove(&index) {
+        for (index, PendingAcknowledgement { acknowledgement, done, .. }) in (0..).zip(batch) {
+            let result = match refusals.remove(&index) {
                 Some(refusal) => Err(CallError::RefusedByModel(refusal)),
-                None => Ok(enforced_up_to(&state, &answer.consumer)),
+                None => Ok(enforced_up_to(&state, &acknowledgement.consumer)),
             };
             let _ = done.send(result);
         }
@@ -255,5 +255,5 @@ fn fail_all(batch: Vec<PendingAcknowledgement>, error: &CallError) {
 }
 
 fn enforced_up_to(state: &State, consumer: &ConsumerName) -> u64 {
-    state.consumers().get(consumer).map_or(0, |row| row.enforced.cursor())
+    state.consumers().get(consumer).map_or(0, |consumer| consumer.enforced.cursor())
 }

@@ -46,16 +46,16 @@ pub struct JoinHandler {
 }
 
 impl JoinHandler {
-    pub fn new(context: Arc<ServiceContext>, admit: AdmissionPolicy) -> Self {
+    pub fn new(context: Arc<ServiceContext>, admission_mode: AdmissionPolicy) -> Self {
         Self {
             context,
-            admission_mode: admit,
+            admission_mode,
             rate_limit: Mutex::new(JoinRateLimit { tokens: BURST, last_refill: Instant::now() }),
         }
     }
 
-    pub fn grpc_server(context: Arc<ServiceContext>, admit: AdmissionPolicy) -> JoinServiceServer<Self> {
-        JoinServiceServer::new(Self::new(context, admit)).max_decoding_message_size(MAX_REQUEST_BYTES)
+    pub fn grpc_server(context: Arc<ServiceContext>, admission_mode: AdmissionPolicy) -> JoinServiceServer<Self> {
+        JoinServiceServer::new(Self::new(context, admission_mode)).max_decoding_message_size(MAX_REQUEST_BYTES)
     }
 
     async fn admit_node(&self, request: &v1::JoinRequest) -> Result<v1::JoinResponse, CallError> {
@@ -66,7 +66,7 @@ impl JoinHandler {
         })?;
         let invitation = self.verify_join_token(request).await?;
         let actor =
-            invitation.as_ref().map_or_else(|| ROOT_KEY_ACTOR.to_owned(), |it| token_actor(&it.token));
+            invitation.as_ref().map_or_else(|| ROOT_KEY_ACTOR.to_owned(), |verified| token_actor(&verified.token));
         let command = AdmitNode {
             invitation,
             storage,
@@ -127,7 +127,7 @@ impl JoinHandler {
         }
         let token: JoinTokenName = api::parse("token", &request.token)?;
         let state = self.context.shared_read.read().await?.state;
-        let hash = state.join_tokens().get(&token).map(|row| row.hash);
+        let hash = state.join_tokens().get(&token).map(|token| token.hash);
         // Verify even if the token does not exist, so that both cases take the same time.
         let is_proven =
             JoinStatement::for_token(request).verify_proof(&hash.unwrap_or_default(), &request.token_proof);
@@ -228,9 +228,9 @@ impl JoinRateLimit {
             self.tokens = self.tokens.saturating_add(refill).min(BURST);
             self.last_refill = now;
         }
-        let is_taken = self.tokens > 0;
+        let is_acquired = self.tokens > 0;
         self.tokens = self.tokens.saturating_sub(1);
-        is_taken
+        is_acquired
     }
 }
 
@@ -261,7 +261,7 @@ mod tests {
         node.context.keys.root_keys(&node.context.consensus.local()).remove(0)
     }
 
-    async fn refused(service: &JoinHandler, request: v1::JoinRequest) -> String {
+    async fn refusal_code(service: &JoinHandler, request: v1::JoinRequest) -> String {
         let status = service.join(Request::new(request)).await.unwrap_err();
         status.get_details_error_info().unwrap().reason
     }
@@ -277,18 +277,18 @@ mod tests {
         };
 
         let wrong = signed(&other, Some(&token), 1).to_wire();
-        assert_eq!(refused(&service, wrong).await, "root_key_differs");
-        assert_eq!(refused(&service, signed(&root, None, 1).to_wire()).await, "join_token");
+        assert_eq!(refusal_code(&service, wrong).await, "root_key_differs");
+        assert_eq!(refusal_code(&service, signed(&root, None, 1).to_wire()).await, "join_token");
         let forged = JoinToken::generate("rack".parse().unwrap(), None);
-        assert_eq!(refused(&service, signed(&root, Some(&forged), 1).to_wire()).await, "join_token");
+        assert_eq!(refusal_code(&service, signed(&root, Some(&forged), 1).to_wire()).await, "join_token");
         let unknown = JoinToken::generate("unknown".parse().unwrap(), None);
-        assert_eq!(refused(&service, signed(&root, Some(&unknown), 1).to_wire()).await, "join_token");
+        assert_eq!(refusal_code(&service, signed(&root, Some(&unknown), 1).to_wire()).await, "join_token");
         let mut elsewhere = signed(&root, Some(&token), 1).to_wire();
         elsewhere.peer_address = "m:1".into();
-        assert_eq!(refused(&service, elsewhere).await, "root_key_differs", "the request was tampered with");
-        let mut odd = signed(&root, Some(&token), 1).to_wire();
-        odd.storage.pop();
-        assert_eq!(refused(&service, odd).await, "invalid_request");
+        assert_eq!(refusal_code(&service, elsewhere).await, "root_key_differs", "the request was tampered with");
+        let mut malformed = signed(&root, Some(&token), 1).to_wire();
+        malformed.storage.pop();
+        assert_eq!(refusal_code(&service, malformed).await, "invalid_request");
 
         let good = signed(&root, Some(&token), 1);
         let response = service.join(Request::new(good.to_wire())).await.unwrap().into_inner();
@@ -298,17 +298,17 @@ mod tests {
             Err(JoinRequestError::WrongCluster),
             "the response belongs to another request"
         );
-        assert_eq!(refused(&service, signed(&root, Some(&token), 2).to_wire()).await, "join_token");
+        assert_eq!(refusal_code(&service, signed(&root, Some(&token), 2).to_wire()).await, "join_token");
     }
 
     #[test]
     fn a_root_key_that_does_not_match_the_token_is_detected_before_sending() {
         let (root, other) = (RootKey::generate(), RootKey::generate());
-        let named = crate::pki::authority(&root).unwrap().fingerprint();
-        let token = JoinToken::generate("rack".parse().unwrap(), Some(named));
+        let fingerprint = crate::pki::authority(&root).unwrap().fingerprint();
+        let token = JoinToken::generate("rack".parse().unwrap(), Some(fingerprint));
         assert!(SignedJoinRequest::new(&root, Some(&token), [1; 16], "n:1", false).is_ok());
-        let refused = SignedJoinRequest::new(&other, Some(&token), [1; 16], "n:1", false).err();
-        assert_eq!(refused, Some(JoinRequestError::WrongRootKey));
+        let error = SignedJoinRequest::new(&other, Some(&token), [1; 16], "n:1", false).err();
+        assert_eq!(error, Some(JoinRequestError::WrongRootKey));
     }
 
     #[tokio::test]
@@ -326,7 +326,7 @@ mod tests {
             );
         }
         let foreign = SignedJoinRequest::new(&RootKey::generate(), None, [2; 16], "n:1", false).unwrap();
-        assert_eq!(refused(&service, foreign.to_wire()).await, "root_key_differs");
+        assert_eq!(refusal_code(&service, foreign.to_wire()).await, "root_key_differs");
     }
 
     #[tokio::test]
@@ -341,7 +341,7 @@ mod tests {
                 token: format!("t{number}"),
                 ..Default::default()
             };
-            rate_limited += u32::from(refused(&service, request).await == "overloaded");
+            rate_limited += u32::from(refusal_code(&service, request).await == "overloaded");
         }
         assert!(rate_limited > 0 && rate_limited <= REQUESTS - BURST, "{rate_limited}");
         let mut changes = node.cluster.watch();

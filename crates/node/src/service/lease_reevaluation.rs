@@ -80,9 +80,9 @@ fn check_template_allows(state: &State, id: GrantId, now: Time) -> Result<(), Re
 async fn reevaluate_leases(context: &ServiceContext, state: &State) {
     let now = context.consensus.now();
     let open: Vec<GrantId> = state.open_leases().map(|(id, _)| id).collect();
-    let mut pace = YieldTimer::new();
+    let mut yield_timer = YieldTimer::new();
     for id in open {
-        pace.yield_if_due().await;
+        yield_timer.yield_if_due().await;
         let Some(lease) = state.grants().get(&id) else { continue };
         if let Err(error) = context.policy_evaluator.check_active_lease(state, lease, now) {
             end_lease(context, id, error.to_string()).await;
@@ -137,17 +137,17 @@ mod tests {
         let (identity, task) = ("orders".into(), "mine".into());
         let request = v1::IssueLeaseRequest { identity, target, role, task, ..Default::default() };
         node.cluster.apply("test", IssueLease::try_from(request).unwrap().into()).unwrap();
-        let open = async || {
+        let open_lease_count = async || {
             reevaluate_leases(&node.context, &node.context.consensus.local()).await;
             node.context.consensus.local().open_leases().count()
         };
-        assert_eq!(open().await, 1);
+        assert_eq!(open_lease_count().await, 1);
 
         let old =
             node.context.consensus.local().identities().get(&"orders".parse().unwrap()).unwrap().clone();
         node.cluster
             .apply("test", PutIdentity { declared_tasks: Some(Box::default()), ..old }.into())
             .unwrap();
-        assert_eq!(open().await, 0);
+        assert_eq!(open_lease_count().await, 0);
     }
 }

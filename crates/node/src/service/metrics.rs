@@ -28,8 +28,8 @@ pub fn render_node_metrics(call: &ApiCall, status: &ClusterNodeStatus) -> String
     let context = &call.context;
     let (state, now, load) = (call.local_state(), call.now(), context.current_load());
     let tls = (context.tls.certificate_expiry(), context.tls.certificate_lifetime());
-    let found = finding::current_findings(call, &state, Kind::ALL);
-    run_blocking(|| render_metrics(status, context.shutdown.is_cancelled(), &state, now, &load, &found, tls))
+    let findings = finding::current_findings(call, &state, Kind::ALL);
+    run_blocking(|| render_metrics(status, context.shutdown.is_cancelled(), &state, now, &load, &findings, tls))
 }
 
 fn render_metrics(
@@ -38,7 +38,7 @@ fn render_metrics(
     state: &State,
     now: Time,
     load: &ServiceLoad,
-    found: &[api::v1::Finding],
+    findings: &[api::v1::Finding],
     (client_certificate_expires, certificate_lifetime): (Option<Time>, Span),
 ) -> String {
     let mut registry = Registry::default();
@@ -64,7 +64,7 @@ fn render_metrics(
     register_resources(&mut metrics, state, now);
     register_jobs(&mut metrics, state, now);
     register_consumers(&mut metrics, state, now);
-    register_findings(&mut metrics, found);
+    register_findings(&mut metrics, findings);
     register_keys(&mut metrics, state);
     let mut text = String::new();
     encode(&mut text, &registry).expect("writing to a string cannot fail");
@@ -116,8 +116,8 @@ impl GaugeRegistry<'_> {
     }
 }
 
-fn register_findings(metrics: &mut GaugeRegistry, found: &[api::v1::Finding]) {
-    let count = |kind: Kind| found.iter().filter(|it| it.kind == kind.as_str()).count();
+fn register_findings(metrics: &mut GaugeRegistry, findings: &[api::v1::Finding]) {
+    let count = |kind: Kind| findings.iter().filter(|finding| finding.kind == kind.as_str()).count();
     let help = "Findings about machine identities and break-glass; at most 51 per kind";
     metrics.set_labelled(
         "findings",
@@ -189,11 +189,11 @@ fn register_storage(metrics: &mut GaugeRegistry, status: &ClusterNodeStatus) {
     metrics.set("storage_free_bytes", "Free space on this node's disk", status.free_bytes);
     let help = "Whether this node could find its cluster again if its disk were replaced";
     metrics.set("members_kept", help, status.members_file_writable.into());
-    let off = Duration::from_millis(status.clock_offset_ms.unwrap_or_default().unsigned_abs()).as_secs_f64();
+    let clock_offset = Duration::from_millis(status.clock_offset_ms.unwrap_or_default().unsigned_abs()).as_secs_f64();
     metrics.set_float(
         "clock_off_seconds",
         "Offset of the wall clock while this node does not follow it",
-        off,
+        clock_offset,
     );
     let open = fs::read_dir("/proc/self/fd").map_or(0, Iterator::count);
     metrics.set("process_open_fds", "Open file descriptors of this process", to_u64(open));
@@ -248,8 +248,8 @@ fn register_jobs(metrics: &mut GaugeRegistry, state: &State, now: Time) {
     let mut grants = Vec::new();
     for job in state.open_jobs() {
         match job {
-            Job::Rotation(id) => rotations.extend(state.rotations().get(&id).map(|row| row.stage)),
-            Job::Grant(id) => grants.extend(state.grants().get(&id).filter(|row| !row.is_sealed())),
+            Job::Rotation(id) => rotations.extend(state.rotations().get(&id).map(|rotation| rotation.stage)),
+            Job::Grant(id) => grants.extend(state.grants().get(&id).filter(|grant| !grant.is_sealed())),
         }
     }
     let quarantined = rotations.iter().filter(|stage| **stage == RotationStage::Quarantined).count();
@@ -260,8 +260,8 @@ fn register_jobs(metrics: &mut GaugeRegistry, state: &State, now: Time) {
         (name.to_owned(), to_u64(rotations.iter().filter(|stage| stage.as_str() == name).count()))
     });
     metrics.set_labelled("rotations_in_stage", "Rotations that have not ended, by stage", "stage", by_stage);
-    let at = |expected: GrantStage| to_u64(grants.iter().filter(|grant| grant.stage == expected).count());
-    metrics.set("grants_active", "Active break-glass grants", at(GrantStage::Active));
+    let count_in_stage = |expected: GrantStage| to_u64(grants.iter().filter(|grant| grant.stage == expected).count());
+    metrics.set("grants_active", "Active break-glass grants", count_in_stage(GrantStage::Active));
     let past_end = grants
         .iter()
         .filter(|grant| status::may_have_user(grant) && grant.expires.is_some_and(|end| end < now));
@@ -273,7 +273,7 @@ fn register_jobs(metrics: &mut GaugeRegistry, state: &State, now: Time) {
     metrics.set(
         "grants_awaiting_review",
         "Break-glass grants that have ended and await review",
-        at(GrantStage::AwaitingReview),
+        count_in_stage(GrantStage::AwaitingReview),
     );
     let nodes = || state.nodes().values().map(|node| node.id);
     let waiting = nodes().map(|node| (node.to_string(), to_u64(state.collect_ready_work(node, now).len())));
@@ -314,14 +314,14 @@ fn register_consumers(metrics: &mut GaugeRegistry, state: &State, now: Time) {
     );
     let help = "Events that the consumer has not acknowledged by their deadline";
     metrics.set_labelled("consumer_overdue_events", help, "consumer", late);
-    let rows = || state.consumers().values();
+    let consumers = || state.consumers().values();
     let help = "Latency of the last event that the consumer received";
     let latencies =
-        rows().map(|row| (row.name.to_string(), Duration::from_millis(row.received_after.0).as_secs_f64()));
+        consumers().map(|consumer| (consumer.name.to_string(), Duration::from_millis(consumer.received_after.0).as_secs_f64()));
     metrics.set_labelled_floats("consumer_received_after_seconds", help, "consumer", latencies);
     let help = "Latency of the last event that the consumer enforced";
     let latencies =
-        rows().map(|row| (row.name.to_string(), Duration::from_millis(row.enforced_after.0).as_secs_f64()));
+        consumers().map(|consumer| (consumer.name.to_string(), Duration::from_millis(consumer.enforced_after.0).as_secs_f64()));
     metrics.set_labelled_floats("consumer_enforced_after_seconds", help, "consumer", latencies);
 }
 
@@ -369,7 +369,7 @@ mod tests {
         assert!(text.contains("\nrevolve_certificate_expiry_seconds{kind=\"client\"} 7.0\n"), "{text}");
         assert!(text.contains("revolve_build_info{version="), "{text}");
         // `promtool check metrics` wants base units, and only types that Prometheus' own text format has.
-        let off = render_metrics(
+        let with_offset = render_metrics(
             &ClusterNodeStatus { clock_offset_ms: Some(-1_500), ..ClusterNodeStatus::default() },
             false,
             &state,
@@ -379,8 +379,8 @@ mod tests {
             (None, Span::days(30)),
         );
         assert!(
-            off.contains("\nrevolve_clock_off_seconds 1.5\n") && off.contains("\nrevolve_ready 0.0\n"),
-            "{off}"
+            with_offset.contains("\nrevolve_clock_off_seconds 1.5\n") && with_offset.contains("\nrevolve_ready 0.0\n"),
+            "{with_offset}"
         );
         assert!(text.ends_with("# EOF\n"));
     }

@@ -65,6 +65,7 @@ impl PolicyEvaluator {
         command: &Command,
         now: Time,
     ) -> Option<PolicyDecision> {
+        // Policies exist from feature level 2.
         if state.level() < Level::SECOND {
             return None;
         }
@@ -97,9 +98,9 @@ impl PolicyEvaluator {
     ) -> Result<(), LeasePolicyError> {
         let policies = self.parsed_policies(state)?;
         let check = |action, ttl| match active_lease_request(state, action, lease, ttl, now)
-            .map(|it| policies.authorize(&it))
+            .map(|request| policies.authorize(&request))
         {
-            Some(DecisionVerdict::Denied { why }) => Err(LeasePolicyError::Denied { reason: why }),
+            Some(DecisionVerdict::Denied { why: reason }) => Err(LeasePolicyError::Denied { reason }),
             Some(DecisionVerdict::Allowed { .. }) | None => Ok(()),
         };
         let remaining = lease.expires.unwrap_or_default().since(now.max(state.now()));
@@ -123,7 +124,7 @@ impl PolicyEvaluator {
             if let Some(policies) = cached_policies(&cache, version) {
                 return Ok(policies);
             }
-            let texts = state.policies().values().map(|row| (row.name.as_str(), row.text.as_str()));
+            let texts = state.policies().values().map(|policy| (policy.name.as_str(), policy.text.as_str()));
             let policies = PolicyEngine::parse(texts).map(Arc::new)?;
             *cache = Some((version, Arc::clone(&policies)));
             Ok(policies)
@@ -137,36 +138,36 @@ fn policy_requests(state: &State, caller: &Caller, command: &Command, now: Time)
         return vec![request];
     }
     let person = || person_entity(state, caller);
-    let of_grant = |action, id: &GrantId| {
-        let row = state.grants().get(id)?;
+    let grant_request = |action, id: &GrantId| {
+        let grant = state.grants().get(id)?;
         let context = PolicyContext {
-            role: row.role.clone(),
-            lasts: row.duration.0,
-            by: row.requester.clone(),
+            role: grant.role.clone(),
+            lasts: grant.duration.0,
+            by: grant.requester.clone(),
             ..PolicyContext::default()
         };
         Some(PolicyRequest {
             context,
-            ..PolicyRequest::new(action, person(), target_entity(state, &row.target), now)
+            ..PolicyRequest::new(action, person(), target_entity(state, &grant.target), now)
         })
     };
-    if let Command::ApproveGrant(it) = command {
-        return of_grant(Action::Approve, &it.id).into_iter().collect();
+    if let Command::ApproveGrant(approval) = command {
+        return grant_request(Action::Approve, &approval.id).into_iter().collect();
     }
-    if let Command::RevealGrant(it) = command {
-        return of_grant(Action::Reveal, &it.id).into_iter().collect();
+    if let Command::RevealGrant(reveal) = command {
+        return grant_request(Action::Reveal, &reveal.id).into_iter().collect();
     }
-    if let Command::RecordSecretRead(it) = command {
-        let found = state.credentials().get(&it.credential);
-        return found
-            .map(|row| PolicyRequest::new(Action::Read, person(), credential_entity(state, row), now))
+    if let Command::RecordSecretRead(read) = command {
+        let credential = state.credentials().get(&read.credential);
+        return credential
+            .map(|credential| PolicyRequest::new(Action::Read, person(), credential_entity(state, credential), now))
             .into_iter()
             .collect();
     }
-    let (resources, reason_code) = if let Command::CreateRevocation(it) = command {
-        (revoked_entities(state, &it.subject), it.code.as_str())
-    } else if let Command::LockIdentity(it) = command {
-        (vec![identity_entity(state, &it.name)], "hold")
+    let (resources, reason_code) = if let Command::CreateRevocation(revocation) = command {
+        (revoked_entities(state, &revocation.subject), revocation.code.as_str())
+    } else if let Command::LockIdentity(lock) = command {
+        (vec![identity_entity(state, &lock.name)], "hold")
     } else {
         return Vec::new();
     };
@@ -186,36 +187,36 @@ fn lease_command_request(
 ) -> Option<PolicyRequest> {
     let by = caller.principal.clone();
     let proof = proof_kind(caller.token.as_str().starts_with(EXCHANGED_TOKEN_PREFIX));
-    if let Command::IssueLease(it) = command {
-        let login = TaskLogin { target: it.target.clone(), role: it.role.clone() };
-        let lasts = state.effective_lease_ttl(&it.identity, &login, &it.task, it.ttl, now).0;
+    if let Command::IssueLease(issue) = command {
+        let login = TaskLogin { target: issue.target.clone(), role: issue.role.clone() };
+        let ttl_ms = state.effective_lease_ttl(&issue.identity, &login, &issue.task, issue.ttl, now).0;
         let context = PolicyContext {
-            role: it.role.clone(),
-            task: it.task.clone(),
-            step: effective_step(state, it),
-            on_behalf_of: task_on_behalf_of(state, &it.task),
-            lasts,
+            role: issue.role.clone(),
+            task: issue.task.clone(),
+            step: effective_step(state, issue),
+            on_behalf_of: task_on_behalf_of(state, &issue.task),
+            lasts: ttl_ms,
             proof: proof.to_owned(),
             by,
-            gate: it.gate.as_ref().map(ToString::to_string).unwrap_or_default(),
+            gate: issue.gate.as_ref().map(ToString::to_string).unwrap_or_default(),
             ..PolicyContext::default()
         };
         let request = PolicyRequest::new(
             Action::Issue,
-            identity_entity(state, &it.identity),
-            target_entity(state, &it.target),
+            identity_entity(state, &issue.identity),
+            target_entity(state, &issue.target),
             now,
         );
-        return Some(PolicyRequest { context: with_declared_task(state, &it.identity, context), ..request });
+        return Some(PolicyRequest { context: with_declared_task(state, &issue.identity, context), ..request });
     }
-    let Command::RenewLease(it) = command else { return None };
-    let row = state.grants().get(&it.id)?;
+    let Command::RenewLease(renewal) = command else { return None };
+    let grant = state.grants().get(&renewal.id)?;
     let (lease, login) =
-        (row.lease.as_ref()?, TaskLogin { target: row.target.clone(), role: row.role.clone() });
-    let ttl = state.effective_lease_ttl(&lease.identity, &login, &lease.task, it.ttl, now);
-    let request = active_lease_request(state, Action::Renew, row, ttl, now)?;
+        (grant.lease.as_ref()?, TaskLogin { target: grant.target.clone(), role: grant.role.clone() });
+    let ttl = state.effective_lease_ttl(&lease.identity, &login, &lease.task, renewal.ttl, now);
+    let request = active_lease_request(state, Action::Renew, grant, ttl, now)?;
     // A gate renews on behalf of the workload that it admitted.
-    if state.gate_of(it.id).is_some() {
+    if state.gate_of(renewal.id).is_some() {
         return Some(request);
     }
     let context = PolicyContext { proof: proof.to_owned(), by, ..request.context };
@@ -225,28 +226,28 @@ fn lease_command_request(
 fn active_lease_request(
     state: &State,
     action: Action,
-    row: &Grant,
+    grant: &Grant,
     ttl: Span,
     now: Time,
 ) -> Option<PolicyRequest> {
-    let lease = row.lease.as_ref()?;
-    let gated = state.origin_of(row.id).filter(|origin| origin.gate.is_some());
+    let lease = grant.lease.as_ref()?;
+    let gated = state.origin_of(grant.id).filter(|origin| origin.gate.is_some());
     let context = PolicyContext {
-        gate: state.gate_of(row.id).map(ToString::to_string).unwrap_or_default(),
+        gate: state.gate_of(grant.id).map(ToString::to_string).unwrap_or_default(),
         proof: gated.map(|origin| proof_kind(origin.is_exchanged()).to_owned()).unwrap_or_default(),
-        role: row.role.clone(),
+        role: grant.role.clone(),
         task: lease.task.clone(),
         step: lease.step.clone(),
         on_behalf_of: task_on_behalf_of(state, &lease.task),
         lasts: ttl.0,
-        by: row.requester.clone(),
+        by: grant.requester.clone(),
         address: policy_address(state, &lease.issued_to),
         ..PolicyContext::default()
     };
     let request = PolicyRequest::new(
         action,
         identity_entity(state, &lease.identity),
-        target_entity(state, &row.target),
+        target_entity(state, &grant.target),
         now,
     );
     Some(PolicyRequest { context: with_declared_task(state, &lease.identity, context), ..request })
@@ -285,7 +286,7 @@ fn task_on_behalf_of(state: &State, task: &str) -> String {
 
 fn revoked_entities(state: &State, subject: &RevocationSubject) -> Vec<PolicyEntity> {
     let by_name =
-        |name: &CredentialName| state.credentials().get(name).map(|row| credential_entity(state, row));
+        |name: &CredentialName| state.credentials().get(name).map(|credential| credential_entity(state, credential));
     match subject {
         RevocationSubject::Credential(name) | RevocationSubject::Version(name, _) => {
             by_name(name).into_iter().collect()
@@ -293,7 +294,7 @@ fn revoked_entities(state: &State, subject: &RevocationSubject) -> Vec<PolicyEnt
         RevocationSubject::Credentials(names) => names.iter().filter_map(by_name).collect(),
         RevocationSubject::Identity(name) => vec![identity_entity(state, name)],
         RevocationSubject::Grant(id) => {
-            state.grants().get(id).map(|row| target_entity(state, &row.target)).into_iter().collect()
+            state.grants().get(id).map(|grant| target_entity(state, &grant.target)).into_iter().collect()
         }
     }
 }
@@ -301,25 +302,25 @@ fn revoked_entities(state: &State, subject: &RevocationSubject) -> Vec<PolicyEnt
 pub(crate) fn identity_entity(state: &State, name: &IdentityName) -> PolicyEntity {
     let entity =
         PolicyEntity::new(Kind::Identity, name).with("risk", state.identity_activity(name).risk.as_str());
-    let Some(row) = state.identities().get(name) else { return entity };
+    let Some(identity) = state.identities().get(name) else { return entity };
     entity
-        .with("owner", &row.owner)
-        .with("environment", &row.environment)
-        .with("workload", &row.workload)
-        .with("purpose", &row.purpose)
-        .with("autonomy", row.autonomy.as_str())
+        .with("owner", &identity.owner)
+        .with("environment", &identity.environment)
+        .with("workload", &identity.workload)
+        .with("purpose", &identity.purpose)
+        .with("autonomy", identity.autonomy.as_str())
 }
 
 fn target_entity(state: &State, name: &TargetName) -> PolicyEntity {
-    let provider = state.targets().get(name).map(|row| row.provider.as_str()).unwrap_or_default();
+    let provider = state.targets().get(name).map(|target| target.provider.as_str()).unwrap_or_default();
     PolicyEntity::new(Kind::Target, name).with("provider", provider)
 }
 
-fn credential_entity(state: &State, row: &Credential) -> PolicyEntity {
-    let entity = PolicyEntity::new(Kind::Credential, &row.name)
-        .with("identity", row.identity.as_str())
-        .with("target", row.target.as_str());
-    let Some(identity) = state.identities().get(&row.identity) else { return entity };
+fn credential_entity(state: &State, credential: &Credential) -> PolicyEntity {
+    let entity = PolicyEntity::new(Kind::Credential, &credential.name)
+        .with("identity", credential.identity.as_str())
+        .with("target", credential.target.as_str());
+    let Some(identity) = state.identities().get(&credential.identity) else { return entity };
     entity.with("owner", &identity.owner).with("environment", &identity.environment)
 }
 
@@ -331,8 +332,8 @@ fn rebuild_recorded_request(state: &State, recorded: &str, at: Time) -> Option<P
             Kind::Identity => entity.name.parse().ok().map(|name| identity_entity(state, &name)),
             Kind::Target => entity.name.parse().ok().map(|name| target_entity(state, &name)),
             Kind::Credential => {
-                let row = entity.name.parse().ok().and_then(|name| state.credentials().get(&name));
-                row.map(|row| credential_entity(state, row))
+                let credential = entity.name.parse().ok().and_then(|name| state.credentials().get(&name));
+                credential.map(|credential| credential_entity(state, credential))
             }
             Kind::Person => None,
         };
@@ -357,12 +358,12 @@ pub(crate) fn replay_recorded_requests(
 ) -> (u32, Vec<ChangedDecision>) {
     let cutoff = Time(now.0.saturating_sub(since.0));
     let (mut evaluated, mut changed) = (0, Vec::new());
-    for row in state.asked().values().filter(|row| row.at >= cutoff) {
-        let Some(question) = rebuild_recorded_request(state, &row.request, row.at) else { continue };
+    for recorded in state.asked().values().filter(|recorded| recorded.at >= cutoff) {
+        let Some(request) = rebuild_recorded_request(state, &recorded.request, recorded.at) else { continue };
         evaluated += 1;
-        let verdict = policies.authorize(&question);
-        if matches!(verdict, DecisionVerdict::Denied { .. }) != row.denied {
-            changed.push(ChangedDecision { at: row.at, request: question, verdict });
+        let verdict = policies.authorize(&request);
+        if matches!(verdict, DecisionVerdict::Denied { .. }) != recorded.denied {
+            changed.push(ChangedDecision { at: recorded.at, request, verdict });
         }
     }
     (evaluated, changed)

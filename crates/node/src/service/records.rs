@@ -57,9 +57,9 @@ impl RecordService for RecordHandler {
 
 async fn get_chain(call: &ApiCall, request: v1::GetChainRequest) -> Result<v1::GetChainResponse, CallError> {
     let state = call.current_state().await?;
-    let row = state.chains().get(&(caller_gate(call, &state)?, parse_hex("chain", &request.chain)?));
-    Ok(row
-        .map(|row| v1::GetChainResponse { number: row.number, hash: hex::encode(row.hash) })
+    let chain = state.chains().get(&(caller_gate(call, &state)?, parse_hex("chain", &request.chain)?));
+    Ok(chain
+        .map(|chain| v1::GetChainResponse { number: chain.number, hash: hex::encode(chain.hash) })
         .unwrap_or_default())
 }
 
@@ -83,7 +83,8 @@ async fn commit_segment(
     }
     // Skip summaries with an invalid identity. Refusing the segment would block the chain permanently.
     let (valid, invalid): (Vec<_>, Vec<_>) =
-        request.summaries.into_iter().partition(|it| it.identity.parse::<IdentityName>().is_ok());
+        request.summaries.into_iter().partition(|summary| summary.identity.parse::<IdentityName>().is_ok());
+    // Summaries include database names from feature level 4.
     let databases = if state.level() >= Level::FOURTH { databases_by_summary(&valid) } else { Vec::new() };
     let command = CommitSegment {
         gate,
@@ -97,7 +98,7 @@ async fn commit_segment(
         summaries: valid.into_iter().map(parse_summary).collect::<Result<_, _>>()?,
         databases,
     };
-    let mut foreign: Vec<String> = invalid.into_iter().map(|it| it.identity).collect();
+    let mut foreign: Vec<String> = invalid.into_iter().map(|summary| summary.identity).collect();
     foreign.extend(state.foreign_identities(&command).iter().map(ToString::to_string));
     call.propose(fit_into_log_entry(command)).await?;
     Ok(v1::CommitSegmentResponse { foreign })
@@ -118,11 +119,11 @@ fn fit_into_log_entry(mut segment: CommitSegment) -> CommitSegment {
 fn databases_by_summary(summaries: &[v1::CallSummary]) -> Vec<Vec<String>> {
     fn trimmed<T: Default + PartialEq>(items: impl Iterator<Item = T>) -> Vec<T> {
         let mut items: Vec<T> = items.collect();
-        items.truncate(items.iter().rposition(|it| *it != T::default()).map_or(0, |last| last + 1));
+        items.truncate(items.iter().rposition(|item| *item != T::default()).map_or(0, |last| last + 1));
         items
     }
     let of_summary =
-        |it: &v1::CallSummary| trimmed(it.requests.iter().map(|group| group.database.replace('\0', "")));
+        |summary: &v1::CallSummary| trimmed(summary.requests.iter().map(|group| group.database.replace('\0', "")));
     trimmed(summaries.iter().map(of_summary))
 }
 
@@ -156,7 +157,7 @@ fn parse_call_group(wire: v1::CallGroup) -> Result<CallGroup, FieldError> {
         bytes,
         database: _,
     } = wire;
-    let parsed = CallOutcome::ALL.into_iter().find(|it| it.as_str() == outcome);
+    let parsed = CallOutcome::ALL.into_iter().find(|known| known.as_str() == outcome);
     let outcome = parsed.ok_or_else(|| FieldError::new("outcome", "is not known to this node"))?;
     Ok(CallGroup { listener, protocol, what, outcome, reason, approved_by, count, rows, bytes })
 }

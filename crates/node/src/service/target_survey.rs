@@ -44,7 +44,7 @@ struct SurveySchedule {
 }
 
 pub async fn run(context: &ServiceContext) -> Infallible {
-    let every = context.limits.survey_interval;
+    let survey_interval = context.limits.survey_interval;
     let mut schedules: BTreeMap<TargetName, SurveySchedule> = BTreeMap::new();
     let mut running = FuturesUnordered::new();
     let mut ticks = interval(TICK);
@@ -66,7 +66,7 @@ pub async fn run(context: &ServiceContext) -> Infallible {
         for (name, _) in state.targets().iter() {
             let schedule = schedules
                 .entry(name.clone())
-                .or_insert(SurveySchedule { due: now + every, is_running: false });
+                .or_insert(SurveySchedule { due: now + survey_interval, is_running: false });
             let awaits_use = state.has_unused_break_glass_at(name);
             if !schedule.is_running && (awaits_use || schedule.due <= now) {
                 candidates.push((!awaits_use, schedule.due, name.clone()));
@@ -91,8 +91,8 @@ async fn run_scheduled_survey(
     if let Err(error) = survey_target(context, &name, depth, TIMEOUT).await {
         tracing::info!(target = %name, error = error.to_string(), "failed to survey sessions and rights");
     }
-    let rest = context.limits.survey_interval.max(started.elapsed() * BACKOFF_FACTOR);
-    (name, if depth == SurveyDepth::Everything { Instant::now() + rest } else { due })
+    let pause = context.limits.survey_interval.max(started.elapsed() * BACKOFF_FACTOR);
+    (name, if depth == SurveyDepth::Everything { Instant::now() + pause } else { due })
 }
 
 /// Surveys one target and commits the changes.
@@ -103,13 +103,14 @@ pub(super) async fn survey_target(
     timeout: Duration,
 ) -> Result<(), SurveyError> {
     let state = context.consensus.local();
+    // Recording survey results needs feature level 3.
     if state.level() < Level::THIRD || state.is_observing() {
         return Ok(());
     }
     let check = task::build_check(&state, &*context.keys, name, None)?;
-    let watched =
+    let watched_principals =
         (depth == SurveyDepth::Everything).then(|| run_blocking(|| state.watched_principals_at(name)));
-    let survey = workers::survey_target(check, watched, Arc::clone(&context.tools), timeout).await;
+    let survey = workers::survey_target(check, watched_principals, Arc::clone(&context.tools), timeout).await;
     let Some(survey) = survey? else { return Ok(()) };
     for command in run_blocking(|| state.account_changes(name, &survey, context.consensus.now())) {
         context.consensus.propose("system".to_owned(), command.into()).await??;

@@ -185,7 +185,7 @@ async fn issue_token(call: &ApiCall, invitation: &Token, name: TokenName) -> Res
     let bearer = BearerToken::generate(name.clone());
     call.propose(EnrollWorker { name, hash: bearer.hash() }).await?;
     // The command refers to the invitation by name, and a new invitation may have replaced it during this call.
-    if call.local_state().tokens().get(&invitation.name).is_none_or(|row| row.issued != invitation.issued) {
+    if call.local_state().tokens().get(&invitation.name).is_none_or(|token| token.issued != invitation.issued) {
         return Err(CallError::refused(
             Code::TokenDead,
             format!("invitation `{}` was replaced", invitation.name),
@@ -234,7 +234,7 @@ async fn caller_token(call: &ApiCall) -> Result<Token, CallError> {
 
 async fn forward_to_worker(
     call: &ApiCall,
-    mut waiting: mpsc::Receiver<ToWorker>,
+    mut queue: mpsc::Receiver<ToWorker>,
     sender: &StreamSender<v1::NodeMessage>,
 ) -> Result<(), StreamEnd> {
     let (mut checks, mut last_greeting) = (interval(GREETING_CHECK_INTERVAL), None);
@@ -255,7 +255,7 @@ async fn forward_to_worker(
                 }
                 node_message::Message::Greeting(greeting)
             }
-            message = waiting.recv() => match message {
+            message = queue.recv() => match message {
                 None => return Ok(()),
                 Some(ToWorker::HeartbeatAck { clock_ms }) => node_message::Message::HeardMs(clock_ms),
                 Some(ToWorker::Call { id, deadline_ms, payload }) => {
@@ -297,8 +297,8 @@ mod tests {
             v1::InviteWorkerRequest { name: "one".into(), network: "dmz".into(), ..Default::default() };
         node.cluster.apply("system", RaiseLevel { to: Level::THIRD }.into()).unwrap();
         service.invite(node.request("admin", request.clone())).await.unwrap();
-        let refused = service.invite(node.request("admin", request.clone())).await.unwrap_err();
-        assert!(refused.message().contains("needs feature level 4"), "{refused}");
+        let error_status = service.invite(node.request("admin", request.clone())).await.unwrap_err();
+        assert!(error_status.message().contains("needs feature level 4"), "{error_status}");
         node.cluster.apply("system", RaiseLevel { to: Level::FOURTH }.into()).unwrap();
         service.invite(node.request("admin", request)).await.unwrap();
     }

@@ -38,12 +38,12 @@ pub(crate) fn target_access(
 ) -> Result<Option<Material>, TaskError> {
     let declared = declared_access(state, secrets, target)?;
     match admin_credential(state, secrets, target)? {
-        Some(own) => access_with_version(
+        Some(admin_login) => access_with_version(
             state,
             secrets,
             declared,
-            own,
-            candidate_versions(state, own).first().copied(),
+            admin_login,
+            candidate_versions(state, admin_login).first().copied(),
         ),
         None => Ok(declared),
     }
@@ -57,15 +57,15 @@ fn admin_credential<'a>(
     secrets: &dyn SecretCipher,
     target: &'a Target,
 ) -> Result<Option<&'a Credential>, TaskError> {
-    let own_login = |it: &Target| state.access_credential(&ManagedSystem::Target(it.name.clone()));
-    if let Some(own) = own_login(target) {
-        return Ok(Some(own));
+    let credential_for = |target: &Target| state.access_credential(&ManagedSystem::Target(target.name.clone()));
+    if let Some(admin_login) = credential_for(target) {
+        return Ok(Some(admin_login));
     }
     for other in state.targets_with_same_admin(target) {
-        if let Some(own) = own_login(other)
+        if let Some(admin_login) = credential_for(other)
             && has_same_declared_secret(state, secrets, target, other)?
         {
-            return Ok(Some(own));
+            return Ok(Some(admin_login));
         }
     }
     Ok(None)
@@ -92,7 +92,7 @@ pub(crate) fn shared_admin_issues(
     secrets: &dyn SecretCipher,
     credential: &Credential,
 ) -> Vec<PreflightIssue> {
-    let Some(ManagedSystem::Target(name)) = credential.settings.access_for.as_ref().map(|it| &it.system)
+    let Some(ManagedSystem::Target(name)) = credential.settings.access_for.as_ref().map(|link| &link.system)
     else {
         return Vec::new();
     };
@@ -121,7 +121,7 @@ fn declared_access(
     target: &Target,
 ) -> Result<Option<Material>, TaskError> {
     let opened =
-        target.admin.as_ref().map(|it| open_secret(state, secrets, it, &associated::target(&target.name)));
+        target.admin.as_ref().map(|sealed| open_secret(state, secrets, sealed, &associated::target(&target.name)));
     Ok(opened.transpose()?.map(Material::from_text))
 }
 
@@ -132,9 +132,9 @@ pub(super) fn store_access(
     store: &Store,
 ) -> Result<Option<SecretString>, TaskError> {
     let declared =
-        store.access.as_ref().map(|it| open_secret(state, secrets, it, &associated::store(&store.name)));
+        store.access.as_ref().map(|sealed| open_secret(state, secrets, sealed, &associated::store(&store.name)));
     let declared = declared.transpose()?;
-    let Some(own) = state.access_credential(&ManagedSystem::Store(store.name.clone())) else {
+    let Some(admin_login) = state.access_credential(&ManagedSystem::Store(store.name.clone())) else {
         return Ok(declared);
     };
     let fields =
@@ -146,11 +146,11 @@ pub(super) fn store_access(
         state,
         secrets,
         fields.map(Material::new),
-        own,
-        candidate_versions(state, own).first().copied(),
+        admin_login,
+        candidate_versions(state, admin_login).first().copied(),
     )?;
     Ok(access.map(|access| {
-        let fields: BTreeMap<_, _> = access.iter().map(|(name, it)| (name, it.expose_secret())).collect();
+        let fields: BTreeMap<_, _> = access.iter().map(|(name, secret)| (name, secret.expose_secret())).collect();
         serde_json::to_string(&fields).expect("strings serialize to JSON").into()
     }))
 }
@@ -165,32 +165,32 @@ pub async fn perform_with_valid_access(
     timeout: Duration,
 ) -> Result<StepOutcome, TaskError> {
     let declared_target = task.target.clone();
-    let Some(own) = admin_credential(state, secrets, &declared_target)? else {
+    let Some(admin_login) = admin_credential(state, secrets, &declared_target)? else {
         return Ok(workers::perform_step(task, Arc::clone(tools), timeout).await);
     };
     if task.step == Step::Install
-        && matches!(&task.subject, StepSubject::Rotation(it) if it.credential == own.name)
-        && let Err(fault) = fail_if_blocking(&shared_admin_issues(state, secrets, own))
+        && matches!(&task.subject, StepSubject::Rotation(rotation) if rotation.credential == admin_login.name)
+        && let Err(fault) = fail_if_blocking(&shared_admin_issues(state, secrets, admin_login))
     {
         let failure = StepFailure { class: fault.class, message: fault.message };
         return Ok(StepOutcome::Failed { failure, retry_after: Span::minutes(1) });
     }
     let started = tokio::time::Instant::now();
-    let mut numbers = candidate_versions(state, own);
-    let is_own_step = matches!(&task.subject, StepSubject::Rotation(it) if it.credential == own.name)
-        && own.is_admin_of_own_target();
+    let mut numbers = candidate_versions(state, admin_login);
+    let is_own_step = matches!(&task.subject, StepSubject::Rotation(rotation) if rotation.credential == admin_login.name)
+        && admin_login.is_admin_of_own_target();
     if is_own_step || numbers.len() > 1 {
-        let candidate = own.rotation.and_then(|id| state.rotations().get(&id)?.to);
+        let candidate = admin_login.rotation.and_then(|id| state.rotations().get(&id)?.to);
         numbers.extend(candidate.filter(|number| !numbers.contains(number)));
         let declared = declared_access(state, secrets, &task.target)?;
         // Try the declared secret last. It lets an operator recover after the password was changed outside Revolve.
         for number in numbers.into_iter().map(Some).chain([None]) {
-            let access = access_with_version(state, secrets, declared.clone(), own, number)?;
-            let (Some(material), Some(link)) = (&access, &own.settings.access_for) else { continue };
+            let access = access_with_version(state, secrets, declared.clone(), admin_login, number)?;
+            let (Some(material), Some(link)) = (&access, &admin_login.settings.access_for) else { continue };
             let login =
-                Login::new(own.strategy.next_username(None), SecretString::from(material.get(&link.field)));
-            let trial = LoginProbeRequest { target: task.target.clone(), access: access.clone(), login };
-            if workers::try_login(trial, Arc::clone(tools), timeout / 6).await.0 == Liveness::Live {
+                Login::new(admin_login.strategy.next_username(None), SecretString::from(material.get(&link.field)));
+            let probe_request = LoginProbeRequest { target: task.target.clone(), access: access.clone(), login };
+            if workers::try_login(probe_request, Arc::clone(tools), timeout / 6).await.0 == Liveness::Live {
                 task.access = access;
                 break;
             }
@@ -209,12 +209,12 @@ pub async fn perform_with_valid_access(
 }
 
 /// Returns the versions that may be valid, most likely first.
-fn candidate_versions(state: &State, own: &Credential) -> Vec<u32> {
-    let rotation = own.rotation.and_then(|id| state.rotations().get(&id));
-    let order = match rotation.filter(|_| matches!(own.strategy, Strategy::SingleUser { .. })) {
-        Some(it) if it.passed.contains(RotationStage::Install) => [it.to, state.version_in_use(it)],
-        Some(it) => [own.current, it.to],
-        None => [own.current, None],
+fn candidate_versions(state: &State, admin_login: &Credential) -> Vec<u32> {
+    let rotation = admin_login.rotation.and_then(|id| state.rotations().get(&id));
+    let order = match rotation.filter(|_| matches!(admin_login.strategy, Strategy::SingleUser { .. })) {
+        Some(rotation) if rotation.passed.contains(RotationStage::Install) => [rotation.to, state.version_in_use(rotation)],
+        Some(rotation) => [admin_login.current, rotation.to],
+        None => [admin_login.current, None],
     };
     order.into_iter().flatten().collect()
 }
@@ -223,16 +223,16 @@ fn access_with_version(
     state: &State,
     secrets: &dyn SecretCipher,
     declared: Option<Material>,
-    own: &Credential,
+    admin_login: &Credential,
     number: Option<u32>,
 ) -> Result<Option<Material>, TaskError> {
-    let version = number.map(|number| open_version(state, secrets, &own.name, number)).transpose()?.flatten();
-    let login = version.map(|it| it.login).filter(|login| !login.material.is_empty());
-    let (Some(login), Some(access)) = (login, &own.settings.access_for) else { return Ok(declared) };
+    let version = number.map(|number| open_version(state, secrets, &admin_login.name, number)).transpose()?.flatten();
+    let login = version.map(|version| version.login).filter(|login| !login.material.is_empty());
+    let (Some(login), Some(access)) = (login, &admin_login.settings.access_for) else { return Ok(declared) };
     let mut fields: BTreeMap<_, _> =
-        declared.iter().flat_map(Material::iter).map(|(name, it)| (name.to_owned(), it.clone())).collect();
+        declared.iter().flat_map(Material::iter).map(|(name, secret)| (name.to_owned(), secret.clone())).collect();
     let value = [access.field.as_str(), PASSWORD].map(|name| login.material.get(name));
-    fields.extend(value.into_iter().find(|it| !it.is_empty()).map(|it| (access.field.clone(), it.into())));
+    fields.extend(value.into_iter().find(|secret| !secret.is_empty()).map(|secret| (access.field.clone(), secret.into())));
     // An AWS key changes its id with its secret.
     if access.field == "secret_access_key" {
         fields.insert("access_key_id".to_owned(), login.principal.into());

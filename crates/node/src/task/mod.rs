@@ -115,13 +115,13 @@ pub fn build_login_probe(
     name: &CredentialName,
     number: u32,
 ) -> Result<LoginProbeRequest, TaskError> {
-    let gone = |object: String| TaskError::NotFound(object);
-    let credential = state.credentials().get(name).ok_or_else(|| gone(format!("credential `{name}`")))?;
+    let not_found = |object: String| TaskError::NotFound(object);
+    let credential = state.credentials().get(name).ok_or_else(|| not_found(format!("credential `{name}`")))?;
     let target = credential_target(state, credential)?;
     let access = access::target_access(state, secrets, &target)?;
     let opened =
         open_version(state, secrets, name, number)?.filter(|opened| !opened.login.material.is_empty());
-    let opened = opened.ok_or_else(|| gone(format!("the secret of `{name}@{number}`")))?;
+    let opened = opened.ok_or_else(|| not_found(format!("the secret of `{name}@{number}`")))?;
     Ok(LoginProbeRequest { target, access, login: opened.login })
 }
 
@@ -134,13 +134,13 @@ fn rotation_subject(
     let name = &rotation.credential;
     let credential =
         state.credentials().get(name).ok_or_else(|| TaskError::NotFound(format!("credential `{name}`")))?;
-    let opened = |number: u32| open_version(state, secrets, name, number);
-    let candidate = rotation.to.map(opened).transpose()?.flatten();
+    let open = |number: u32| open_version(state, secrets, name, number);
+    let candidate = rotation.to.map(open).transpose()?.flatten();
     let installed = candidate.as_ref().filter(|_| rotation.passed.contains(RotationStage::Install)).cloned();
     let current = credential.current.filter(|current| !rotation.retiring.contains(current));
     let survivor = match installed {
         Some(installed) => Some(installed),
-        None => current.map(opened).transpose()?.flatten(),
+        None => current.map(open).transpose()?.flatten(),
     };
     let previous = rotation.from.and_then(|from| state.versions().get(&(name.clone(), from)));
     let subject = RotationContext {
@@ -151,11 +151,11 @@ fn rotation_subject(
         candidate,
         install: install_progress(rotation),
         is_reverting: rotation.reverting.is_some() && rotation.order == RotationOrder::OverlapFirst,
-        current: state.version_in_use(rotation).map(opened).transpose()?.flatten(),
+        current: state.version_in_use(rotation).map(open).transpose()?.flatten(),
         retiring: rotation
             .retiring
             .iter()
-            .filter_map(|number| opened(*number).transpose())
+            .filter_map(|number| open(*number).transpose())
             .filter(|version| version.as_ref().map_or(true, |version| !version.login.material.is_empty()))
             .collect::<Result<_, _>>()?,
         survivor,
@@ -184,17 +184,17 @@ fn install_progress(rotation: &rotation::Rotation) -> InstallProgress {
 
 /// Returns the principals of the versions whose secrets are still stored.
 fn stored_principals(state: &State, credential: &CredentialName) -> Vec<String> {
-    let kept = state.versions_of(credential).filter(|version| version.sealed.is_some());
-    kept.map(|version| version.principal.clone()).collect()
+    let stored = state.versions_of(credential).filter(|version| version.sealed.is_some());
+    stored.map(|version| version.principal.clone()).collect()
 }
 
 /// Like [`stored_principals`], but `None` if the target's values cannot be compared with the stored ones: a person issues them,
 /// or a rotation is issuing one now.
 pub(crate) fn stored_principals_for_check(state: &State, credential: &Credential) -> Option<Vec<String>> {
-    let is_manual = state.targets().get(&credential.target).is_some_and(|it| it.is_manual());
+    let is_manual = state.targets().get(&credential.target).is_some_and(|target| target.is_manual());
     let rotation = credential.rotation.and_then(|id| state.rotations().get(&id));
     let is_issuing =
-        rotation.is_some_and(|it| matches!(it.stage, RotationStage::Install | RotationStage::Uncertain));
+        rotation.is_some_and(|rotation| matches!(rotation.stage, RotationStage::Install | RotationStage::Uncertain));
     (!is_manual && !is_issuing).then(|| stored_principals(state, &credential.name))
 }
 
@@ -209,11 +209,11 @@ fn needed_until(state: &State, credential: &CredentialName) -> Time {
 fn watched_since(state: &State, rotation: &rotation::Rotation) -> Time {
     let target = state.target_of_job(Job::Rotation(rotation.id));
     let kind = target.and_then(|target| provider_sdk::target::find_target_kind(&target.provider).ok());
-    if let Some(used) = rotation
+    if let Some(last_used) = rotation
         .last_used
         .filter(|_| kind.is_some_and(provider_sdk::target::TargetKind::sees_session_activity))
     {
-        return used;
+        return last_used;
     }
     let publication_event = rotation.published_revision.and_then(|revision| state.events().get(&revision));
     publication_event.map_or(rotation.started, |event| event.at)
@@ -235,7 +235,7 @@ pub fn build_check(
     credential: Option<&Credential>,
 ) -> Result<TargetCheck, TaskError> {
     let mut target =
-        credential.map_or_else(|| find_target(state, target), |row| credential_target(state, row))?;
+        credential.map_or_else(|| find_target(state, target), |credential| credential_target(state, credential))?;
     let access = access::target_access(state, secrets, &target)?;
     let Some(credential) = credential else {
         return Ok(TargetCheck {
@@ -339,13 +339,13 @@ fn secret_claims(state: &State) -> SecretOwnership {
     let stores = state.stores().clone();
     SecretOwnership::new(move |name, path| {
         let Ok(name) = name.parse::<CredentialName>() else { return false };
-        let Some(row) = credentials.get(&name) else {
+        let Some(credential) = credentials.get(&name) else {
             let first = (name.clone(), 0);
             return versions.range(first..).next().is_none_or(|((other, _), _)| *other != name);
         };
-        row.stores.iter().any(|place| {
-            let kind = stores.get(&place.store).and_then(|store| store::find_store_kind(&store.kind).ok());
-            kind.is_some_and(|kind| kind.may_be_same_secret(&place.path, path))
+        credential.stores.iter().any(|placement| {
+            let kind = stores.get(&placement.store).and_then(|store| store::find_store_kind(&store.kind).ok());
+            kind.is_some_and(|kind| kind.may_be_same_secret(&placement.path, path))
         })
     })
 }
@@ -364,17 +364,17 @@ pub fn build_publication(
         let user = credential.strategy.next_username(None);
         OpenedVersion { number: state.next_version(name), login: Login::new(user, Material::default()) }
     });
-    let row = state.versions().get(&(name.clone(), version.number));
+    let stored = state.versions().get(&(name.clone(), version.number));
     let target = credential_target(state, credential)?;
-    let is_former = |row: &&Version| row.number < version.number && row.sealed.is_some();
+    let is_former = |stored: &&Version| stored.number < version.number && stored.sealed.is_some();
     let former = state.versions_of(name).filter(is_former);
     let former: Vec<_> =
-        former.map(|row| open_version(state, secrets, name, row.number)).collect::<Result<_, _>>()?;
+        former.map(|stored| open_version(state, secrets, name, stored.number)).collect::<Result<_, _>>()?;
     Ok(Publication {
         credential: name.clone(),
         access: access::target_access(state, secrets, &target)?,
         target,
-        is_written: row.is_some_and(|row| row.verified.is_some()),
+        is_written: stored.is_some_and(|stored| stored.verified.is_some()),
         version,
         users: credential.strategy.usernames().into_iter().map(str::to_owned).collect(),
         former_logins: former.into_iter().flatten().map(|version| version.login).collect(),
@@ -398,10 +398,10 @@ fn open_secret(
     state: &State,
     secrets: &dyn SecretCipher,
     sealed: &Ciphertext,
-    place: &[u8],
+    associated_data: &[u8],
 ) -> Result<SecretString, TaskError> {
-    secrets.open(state, sealed, place).map_err(|source| TaskError::CannotOpen {
-        place: String::from_utf8_lossy(place).into_owned(),
+    secrets.open(state, sealed, associated_data).map_err(|source| TaskError::CannotOpen {
+        place: String::from_utf8_lossy(associated_data).into_owned(),
         source,
     })
 }

@@ -259,39 +259,39 @@ mod tests {
 
     async fn pair() -> (TcpStream, TcpStream) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let calling = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
-        (listener.accept().await.unwrap().0, calling)
+        let client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        (listener.accept().await.unwrap().0, client)
     }
 
     #[tokio::test]
     async fn at_the_limit_the_oldest_unauthenticated_connection_is_closed() {
-        let table = ConnectionTracker::new(2);
+        let tracker = ConnectionTracker::new(2);
         let (mut connections, mut callers) = (Vec::new(), Vec::new());
         for _ in 0..2 {
-            let (here, there) = pair().await;
-            connections.push(table.accept(here).unwrap());
-            callers.push(there);
+            let (server_side, client_side) = pair().await;
+            connections.push(tracker.accept(server_side).unwrap());
+            callers.push(client_side);
         }
         connections[0].registration.state.is_authenticated.store(true, Ordering::Relaxed);
-        let (here, _there) = pair().await;
-        let late = table.accept(here).unwrap();
+        let (server_side, _client_side) = pair().await;
+        let late = tracker.accept(server_side).unwrap();
         assert_eq!(connections[1].read(&mut [0]).await.unwrap_err().kind(), io::ErrorKind::TimedOut);
         assert!(!connections[0].registration.state.close.is_cancelled());
         late.registration.state.is_authenticated.store(true, Ordering::Relaxed);
-        let (here, _there) = pair().await;
-        assert!(table.accept(here).is_none(), "both connections are authenticated");
+        let (server_side, _client_side) = pair().await;
+        assert!(tracker.accept(server_side).is_none(), "both connections are authenticated");
         drop(late);
-        let (here, _there) = pair().await;
-        assert!(table.accept(here).is_some());
+        let (server_side, _client_side) = pair().await;
+        assert!(tracker.accept(server_side).is_some());
     }
 
     #[tokio::test]
     async fn a_connection_that_makes_no_call_is_closed() {
-        let ((here, _there), (busy, _caller)) = (pair().await, pair().await);
-        let table = ConnectionTracker::new(8);
-        let (mut silent, busy) = (table.accept(here).unwrap(), table.accept(busy).unwrap());
+        let ((server_side, _client_side), (busy, _caller)) = (pair().await, pair().await);
+        let tracker = ConnectionTracker::new(8);
+        let (mut silent, busy) = (tracker.accept(server_side).unwrap(), tracker.accept(busy).unwrap());
         busy.registration.state.has_called.store(true, Ordering::Relaxed);
-        table.close_idle(Duration::ZERO);
+        tracker.close_idle(Duration::ZERO);
         assert_eq!(silent.read(&mut [0]).await.unwrap_err().kind(), io::ErrorKind::TimedOut);
         assert!(!busy.registration.state.close.is_cancelled());
     }

@@ -33,16 +33,16 @@ const CREDENTIALS: usize = 150;
 /// Returns fixed results and counts the calls.
 #[derive(Default)]
 struct FakeProber {
-    asked: Mutex<BTreeMap<String, usize>>,
+    probe_counts: Mutex<BTreeMap<String, usize>>,
     /// The credentials whose stores were checked.
     stores: Mutex<Vec<String>>,
-    at_once: AtomicUsize,
-    most: AtomicUsize,
+    in_flight: AtomicUsize,
+    max_in_flight: AtomicUsize,
 }
 
 impl FakeProber {
-    fn asked(&self, credential: &str) -> usize {
-        self.asked.lock().unwrap().get(credential).copied().unwrap_or_default()
+    fn probe_count(&self, credential: &str) -> usize {
+        self.probe_counts.lock().unwrap().get(credential).copied().unwrap_or_default()
     }
 }
 
@@ -59,11 +59,11 @@ impl StepExecutor for FakeProber {
         _: Duration,
     ) -> BoxFuture<'a, (Liveness, String)> {
         Box::pin(async move {
-            let now = self.at_once.fetch_add(1, Ordering::SeqCst) + 1;
-            self.most.fetch_max(now, Ordering::SeqCst);
+            let now = self.in_flight.fetch_add(1, Ordering::SeqCst) + 1;
+            self.max_in_flight.fetch_max(now, Ordering::SeqCst);
             tokio::task::yield_now().await;
-            self.at_once.fetch_sub(1, Ordering::SeqCst);
-            *self.asked.lock().unwrap().entry(credential.to_string()).or_default() += 1;
+            self.in_flight.fetch_sub(1, Ordering::SeqCst);
+            *self.probe_counts.lock().unwrap().entry(credential.to_string()).or_default() += 1;
             match credential.as_str() {
                 "c-1" => (Liveness::Refused, "wrong password".to_owned()),
                 "c-2" => (Liveness::Unknown, "no route to host".to_owned()),
@@ -79,8 +79,8 @@ impl StepExecutor for FakeProber {
         _: Duration,
     ) -> BoxFuture<'a, StoreCheckReport> {
         self.stores.lock().unwrap().push(credential.to_string());
-        let wrong = vec![PreflightIssue::refused("store `vault`: the token has ended")];
-        Box::pin(async { StoreCheckReport { issues: wrong, repaired: Vec::new() } })
+        let problems = vec![PreflightIssue::refused("store `vault`: the token has ended")];
+        Box::pin(async { StoreCheckReport { issues: problems, repaired: Vec::new() } })
     }
 
     fn perform<'a>(
@@ -117,11 +117,11 @@ fn context(cluster: &Arc<FakeCluster>, prober: &Arc<FakeProber>) -> ReconcileCon
 }
 
 fn batch_sizes(cluster: &FakeCluster) -> Vec<usize> {
-    let looks = |(_, command)| {
+    let batch_size = |(_, command)| {
         let Command::RecordLoginChecks(body) = command else { return None };
         Some(body.login_checks.len())
     };
-    cluster.proposed_commands().into_iter().filter_map(looks).collect()
+    cluster.proposed_commands().into_iter().filter_map(batch_size).collect()
 }
 
 #[tokio::test]
@@ -132,22 +132,22 @@ async fn each_version_is_checked_once_with_limited_concurrency_and_the_result_is
         check_next_batch(&context, &cluster.local(), &mut cursor).await;
     }
     assert_eq!(batch_sizes(&cluster), [BATCH_SIZE, BATCH_SIZE, CREDENTIALS - 2 * BATCH_SIZE]);
-    assert!((2..=OBSERVING_CONCURRENCY).contains(&prober.most.load(Ordering::SeqCst)));
-    assert!((0..CREDENTIALS).all(|number| prober.asked(&format!("c-{number}")) == 1));
+    assert!((2..=OBSERVING_CONCURRENCY).contains(&prober.max_in_flight.load(Ordering::SeqCst)));
+    assert!((0..CREDENTIALS).all(|number| prober.probe_count(&format!("c-{number}")) == 1));
     let state = cluster.local();
-    let found = |name: &str| state.login_checks().get(&(name.parse().unwrap(), 1)).unwrap().clone();
+    let check_of = |name: &str| state.login_checks().get(&(name.parse().unwrap(), 1)).unwrap().clone();
     assert_eq!(
-        (found("c-0").found, state.login_checks().len(), state.restore_check_count()),
+        (check_of("c-0").found, state.login_checks().len(), state.restore_check_count()),
         (Liveness::Live, 150, 150)
     );
-    assert_eq!((found("c-1").found, found("c-1").note.as_str()), (Liveness::Refused, "wrong password"));
+    assert_eq!((check_of("c-1").found, check_of("c-1").note.as_str()), (Liveness::Refused, "wrong password"));
 
     // Only the inconclusive check is repeated.
     cluster.advance(caps::LOGIN_RECHECK_DELAY);
     for _ in 0..3 {
         check_next_batch(&context, &cluster.local(), &mut cursor).await;
     }
-    assert_eq!((prober.asked("c-2"), prober.asked("c-1"), prober.asked("c-0")), (2, 1, 1));
+    assert_eq!((prober.probe_count("c-2"), prober.probe_count("c-1"), prober.probe_count("c-0")), (2, 1, 1));
 }
 
 #[tokio::test]
@@ -167,11 +167,11 @@ async fn the_loop_checks_all_versions_and_stops_at_shutdown() {
 async fn a_new_leader_resumes_the_work() {
     let (cluster, prober) = (restored_cluster(), Arc::new(FakeProber::default()));
     check_next_batch(&context(&cluster, &prober), &cluster.local(), &mut None).await;
-    let (second, mut fresh) = (context(&cluster, &prober), None);
+    let (second, mut new_cursor) = (context(&cluster, &prober), None);
     for _ in 0..3 {
-        check_next_batch(&second, &cluster.local(), &mut fresh).await;
+        check_next_batch(&second, &cluster.local(), &mut new_cursor).await;
     }
-    assert!((0..CREDENTIALS).all(|number| prober.asked(&format!("c-{number}")) == 1));
+    assert!((0..CREDENTIALS).all(|number| prober.probe_count(&format!("c-{number}")) == 1));
 }
 
 #[tokio::test]
@@ -185,7 +185,7 @@ async fn stores_are_checked_too_but_not_while_a_restored_cluster_observes() {
         };
         cluster.apply("test", store.into()).unwrap();
         let row = cluster.local().credentials().get(&"c-0".parse().unwrap()).unwrap().clone();
-        let place = SecretPlacement {
+        let placement = SecretPlacement {
             store: "vault".parse().unwrap(),
             path: "prod/app".into(),
             keys: Default::default(),
@@ -195,7 +195,7 @@ async fn stores_are_checked_too_but_not_while_a_restored_cluster_observes() {
             identity: row.identity,
             target: row.target,
             strategy: row.strategy,
-            stores: vec![place],
+            stores: vec![placement],
             workloads: vec![],
             shared: None,
             adopt: None,
@@ -213,8 +213,8 @@ async fn stores_are_checked_too_but_not_while_a_restored_cluster_observes() {
     check_next_batch(&context(&cluster, &prober), &cluster.local(), &mut None).await;
     assert_eq!(*prober.stores.lock().unwrap(), ["c-0"], "the others are in no store");
     let state = cluster.local();
-    let wrong: Vec<_> = state.failed_store_checks().map(|look| look.stores.as_str()).collect();
-    assert_eq!(wrong, ["store `vault`: the token has ended"]);
+    let problems: Vec<_> = state.failed_store_checks().map(|check| check.stores.as_str()).collect();
+    assert_eq!(problems, ["store `vault`: the token has ended"]);
 }
 
 #[tokio::test]
@@ -228,8 +228,8 @@ async fn confirming_the_restore_stops_the_checks_and_discards_their_results() {
     // A pass that was in progress at the confirmation is refused.
     check_next_batch(&context(&cluster, &prober), &observed, &mut cursor).await;
     assert!(cluster.local().login_checks().is_empty());
-    let asked = prober.asked.lock().unwrap().len();
+    let probe_count = prober.probe_counts.lock().unwrap().len();
     cluster.advance(Span::hours(1));
     check_next_batch(&context(&cluster, &prober), &cluster.local(), &mut None).await;
-    assert_eq!(prober.asked.lock().unwrap().len(), asked);
+    assert_eq!(prober.probe_counts.lock().unwrap().len(), probe_count);
 }

@@ -22,13 +22,13 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 pub(crate) async fn deliver_changes(
     state: &State,
     secrets: &dyn SecretCipher,
-    row: &Notification,
+    notification: &Notification,
     changes: FindingChanges,
     now: Time,
 ) -> RecordNotificationDelivery {
-    let mut round = DeliveryRound::new(row, changes, build_sender(state), now);
+    let mut round = DeliveryRound::new(notification, changes, build_sender(state), now);
     while let Some(message) = round.next_message() {
-        round.handle_result(send_message(state, secrets, row, &message, TIMEOUT).await.map(drop));
+        round.handle_result(send_message(state, secrets, notification, &message, TIMEOUT).await.map(drop));
     }
     round.into_record(rand::random())
 }
@@ -36,7 +36,7 @@ pub(crate) async fn deliver_changes(
 fn build_sender(state: &State) -> SenderInfo {
     // The wrapped data key is random and not secret. A restored cluster has the same one, but a different restore time.
     let key = state.active_data_key().map_or(&[][..], |key| &key.wrapped);
-    let restored = state.restoration().get(&0).map_or(0, |row| row.at.0);
+    let restored_at = state.restoration().get(&0).map_or(0, |restore| restore.at.0);
     let link = OutboundSettings::installed().dashboard_url.as_ref().map(|url| format!("{url}/findings"));
-    SenderInfo { cluster: cluster_id(state), unique_id: [key, &restored.to_be_bytes()].concat(), link }
+    SenderInfo { cluster: cluster_id(state), unique_id: [key, &restored_at.to_be_bytes()].concat(), link }
 }

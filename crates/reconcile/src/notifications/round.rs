@@ -24,7 +24,7 @@ const MAX_RESOLVED: usize = 10;
 const MAX_REJECTED_DELAY: Span = Span::minutes(1);
 
 pub(super) struct DeliveryRound<'a> {
-    row: &'a Notification,
+    notification: &'a Notification,
     kind: Option<&'static dyn NotifierKind>,
     sender: SenderInfo,
     now: Time,
@@ -43,25 +43,25 @@ enum MessagePart {
 
 impl<'a> DeliveryRound<'a> {
     pub(super) fn new(
-        row: &'a Notification,
+        notification: &'a Notification,
         mut changes: FindingChanges,
         sender: SenderInfo,
         now: Time,
     ) -> Self {
-        let kind = notify::find_notifier_kind(&row.kind).ok();
+        let kind = notify::find_notifier_kind(&notification.kind).ok();
         let is_reported =
-            |key: &String| kind.is_some_and(|it| it.reports_resolved()) && row.told.contains_key(key);
-        let (resolved, over): (Vec<_>, Vec<_>) = changes.cleared.into_iter().partition(is_reported);
+            |key: &String| kind.is_some_and(|notifier| notifier.reports_resolved()) && notification.told.contains_key(key);
+        let (resolved, cleared_keys): (Vec<_>, Vec<_>) = changes.cleared.into_iter().partition(is_reported);
         let mut parts: Vec<MessagePart> =
             resolved.into_iter().take(MAX_RESOLVED).map(MessagePart::Resolved).collect();
         NotificationMessage::sort(&mut changes.to_send);
         parts.extend((!changes.to_send.is_empty()).then_some(MessagePart::Findings(changes.to_send)));
         let record = RecordNotificationDelivery {
-            over,
+            over: cleared_keys,
             counted: changes.counted,
-            ..RecordNotificationDelivery::empty(row.name.clone(), row.since)
+            ..RecordNotificationDelivery::empty(notification.name.clone(), notification.since)
         };
-        Self { row, kind, sender, now, parts, message_count: 0, record, fault: None }
+        Self { notification, kind, sender, now, parts, message_count: 0, record, fault: None }
     }
 
     /// Returns the next message to send. Call [`DeliveryRound::handle_result`] with the result.
@@ -114,7 +114,7 @@ impl<'a> DeliveryRound<'a> {
     }
 
     fn build_message(&self, part: &MessagePart) -> NotificationMessage {
-        let new = |told, over| NotificationMessage::new(self.row, told, over, &self.sender, self.now);
+        let new = |to_send, cleared_keys| NotificationMessage::new(self.notification, to_send, cleared_keys, &self.sender, self.now);
         match part {
             MessagePart::Findings(findings) => new(findings, &[]),
             MessagePart::WithoutText(finding) => new(std::slice::from_ref(finding), &[]).without_details(),
@@ -127,7 +127,7 @@ impl<'a> DeliveryRound<'a> {
             let rest = findings.split_off(findings.len() / 2);
             return self.parts.extend([MessagePart::Findings(rest), MessagePart::Findings(findings)]);
         }
-        tracing::warn!(notification = %self.row.name, why = fault.message, "a finding was rejected: retrying without its text");
+        tracing::warn!(notification = %self.notification.name, why = fault.message, "a finding was rejected: retrying without its text");
         self.parts.extend(findings.pop().map(MessagePart::WithoutText));
     }
 
@@ -151,7 +151,7 @@ impl<'a> DeliveryRound<'a> {
     }
 
     fn failed_attempts(&self) -> u32 {
-        self.row.failure.as_ref().map_or(0, |failure| failure.attempts)
+        self.notification.failure.as_ref().map_or(0, |failure| failure.attempts)
     }
 }
 
@@ -165,12 +165,12 @@ mod tests {
     #[test]
     fn a_rejected_text_is_omitted_and_the_others_arrive_in_full() {
         for kind in ["slack", "pagerduty", "webhook"] {
-            let refuses =
-                |message: &NotificationMessage| refused(message.notes.iter().any(|it| it.text == "text 3"));
-            let (record, arrived) = run(&row(kind), news(9), refuses);
+            let service_result =
+                |message: &NotificationMessage| reject_if(message.notes.iter().any(|note| note.text == "text 3"));
+            let (record, delivered) = run(&notification_of_kind(kind), new_findings(9), service_result);
             assert_eq!((record.told.len(), record.failure), (9, None), "{kind}");
             let texts: Vec<&str> =
-                arrived.iter().flat_map(|it| &it.notes).map(|it| it.text.as_str()).collect();
+                delivered.iter().flat_map(|message| &message.notes).map(|note| note.text.as_str()).collect();
             assert_eq!(texts[3], "grant-waiting of grant/3; the details were refused");
             assert_eq!(texts.iter().filter(|text| text.starts_with("text ")).count(), 8, "{kind}");
         }
@@ -178,65 +178,65 @@ mod tests {
 
     #[test]
     fn permanently_rejected_findings_do_not_starve_the_others() {
-        let refuses =
-            |message: &NotificationMessage| refused(message.notes.iter().any(|it| it.object != "grant/29"));
+        let service_result =
+            |message: &NotificationMessage| reject_if(message.notes.iter().any(|note| note.object != "grant/29"));
         for kind in ["slack", "pagerduty"] {
-            let is_told = (0..30).any(|attempts| {
+            let is_delivered = (0..30).any(|attempts| {
                 let failure =
                     DeliveryFailure { attempts, at: Time(0), why: String::new(), not_before: Time(0) };
                 let (record, _) =
-                    run(&Notification { failure: Some(failure), ..row(kind) }, news(30), refuses);
+                    run(&Notification { failure: Some(failure), ..notification_of_kind(kind) }, new_findings(30), service_result);
                 assert!(record.failure.is_some_and(|(_, wait)| wait <= MAX_REJECTED_DELAY));
                 record.told == ["grant-waiting grant/29"]
             });
-            assert!(is_told, "{kind}");
+            assert!(is_delivered, "{kind}");
         }
     }
 
     #[test]
     fn an_outage_ends_the_round_and_delivered_findings_are_recorded() {
         let fails = |message: &NotificationMessage| match message.notes[0].object.as_str() {
-            "grant/2" => Err(Fault::unreachable("away")),
+            "grant/2" => Err(Fault::unreachable("unreachable")),
             _ => Ok(()),
         };
-        let (record, arrived) = run(&row("pagerduty"), news(9), fails);
-        assert_eq!((record.told.len(), arrived.len()), (2, 2));
-        assert_eq!(record.failure.unwrap().0, "away");
+        let (record, delivered) = run(&notification_of_kind("pagerduty"), new_findings(9), fails);
+        assert_eq!((record.told.len(), delivered.len()), (2, 2));
+        assert_eq!(record.failure.unwrap().0, "unreachable");
     }
 
     #[test]
     fn a_pager_gets_urgent_findings_first_and_resolutions_only_for_those_it_received() {
-        let mut row = row("pagerduty");
-        row.told.insert("sent".into(), Time(0));
-        let mut news = FindingChanges { cleared: vec!["sent".into(), "counted".into()], ..news(40) };
-        news.to_send[39].kind = Event::LoginRefused;
-        let (record, arrived) = run(&row, news, |_| Ok(()));
+        let mut notification = notification_of_kind("pagerduty");
+        notification.told.insert("sent".into(), Time(0));
+        let mut changes = FindingChanges { cleared: vec!["sent".into(), "counted".into()], ..new_findings(40) };
+        changes.to_send[39].kind = Event::LoginRefused;
+        let (record, delivered) = run(&notification, changes, |_| Ok(()));
         assert_eq!((record.told.len(), record.told[0].as_str()), (MAX_MESSAGES, "login-refused grant/39"));
-        assert_eq!(arrived.iter().flat_map(|it| &it.resolved).collect::<Vec<_>>(), ["sent"]);
+        assert_eq!(delivered.iter().flat_map(|message| &message.resolved).collect::<Vec<_>>(), ["sent"]);
         assert_eq!(record.over, ["counted", "sent"]);
     }
 
     /// Returns the record, and the messages that `service` has accepted.
     fn run(
-        row: &Notification,
-        news: FindingChanges,
+        notification: &Notification,
+        changes: FindingChanges,
         service: impl Fn(&NotificationMessage) -> Result<(), Fault>,
     ) -> (RecordNotificationDelivery, Vec<NotificationMessage>) {
-        let (mut round, mut arrived) =
-            (DeliveryRound::new(row, news, SenderInfo::default(), Time(1)), Vec::new());
+        let (mut round, mut delivered) =
+            (DeliveryRound::new(notification, changes, SenderInfo::default(), Time(1)), Vec::new());
         while let Some(message) = round.next_message() {
-            let answer = service(&message);
-            arrived.extend(answer.is_ok().then_some(message));
-            round.handle_result(answer);
+            let result = service(&message);
+            delivered.extend(result.is_ok().then_some(message));
+            round.handle_result(result);
         }
-        (round.into_record(0.5), arrived)
+        (round.into_record(0.5), delivered)
     }
 
-    fn refused(is_refused: bool) -> Result<(), Fault> {
+    fn reject_if(is_refused: bool) -> Result<(), Fault> {
         if is_refused { Err(Fault::rejected("HTTP 400")) } else { Ok(()) }
     }
 
-    fn news(count: usize) -> FindingChanges {
+    fn new_findings(count: usize) -> FindingChanges {
         let finding = |number| Finding {
             kind: Event::GrantWaiting,
             object: format!("grant/{number}"),
@@ -250,7 +250,7 @@ mod tests {
         FindingChanges { to_send: (0..count).map(finding).collect(), ..FindingChanges::default() }
     }
 
-    fn row(kind: &str) -> Notification {
+    fn notification_of_kind(kind: &str) -> Notification {
         Notification {
             name: "ops".parse().unwrap(),
             owner: "ann".into(),

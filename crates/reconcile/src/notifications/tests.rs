@@ -39,20 +39,20 @@ impl StepExecutor for FakeNotifier {
     fn notify<'a>(
         &'a self,
         _: &'a State,
-        row: &'a Notification,
-        news: FindingChanges,
+        notification: &'a Notification,
+        changes: FindingChanges,
         _: Time,
     ) -> BoxFuture<'a, RecordNotificationDelivery> {
         Box::pin(async move {
-            if row.name.as_str() == "dead" {
+            if notification.name.as_str() == "dead" {
                 return pending().await;
             }
-            let told: Vec<String> = news.to_send.iter().map(Finding::key).collect();
-            self.sent.lock().unwrap().extend(told.iter().map(|key| format!("{}: {key}", row.name)));
+            let sent_keys: Vec<String> = changes.to_send.iter().map(Finding::key).collect();
+            self.sent.lock().unwrap().extend(sent_keys.iter().map(|key| format!("{}: {key}", notification.name)));
             RecordNotificationDelivery {
-                told,
-                over: news.cleared,
-                ..RecordNotificationDelivery::empty(row.name.clone(), row.since)
+                told: sent_keys,
+                over: changes.cleared,
+                ..RecordNotificationDelivery::empty(notification.name.clone(), notification.since)
             }
         })
     }
@@ -110,8 +110,8 @@ async fn lead_until(cluster: &Arc<FakeCluster>, notifier: &Arc<FakeNotifier>, co
     let shutdown = CancellationToken::new();
     let running = tokio::spawn(run(context(cluster, notifier), shutdown.clone()));
     let mut changes = cluster.watch();
-    let told = || cluster.local().notifications().get(&"ops".parse().unwrap()).unwrap().told.len();
-    while told() < count {
+    let sent_count = || cluster.local().notifications().get(&"ops".parse().unwrap()).unwrap().told.len();
+    while sent_count() < count {
         changes.changed().await.unwrap();
     }
     shutdown.cancel();
@@ -124,8 +124,8 @@ async fn each_finding_is_sent_once_across_leaders_and_a_dead_server_blocks_no_ot
     lead_until(&cluster, &notifier, 1).await;
     request(&cluster);
     lead_until(&cluster, &notifier, 2).await;
-    let said = notifier.sent.lock().unwrap().clone();
-    assert_eq!(said, ["ops: grant-waiting grant/bg-1", "ops: grant-waiting grant/bg-2"]);
+    let sent_messages = notifier.sent.lock().unwrap().clone();
+    assert_eq!(sent_messages, ["ops: grant-waiting grant/bg-1", "ops: grant-waiting grant/bg-2"]);
     let dead = cluster.local().notifications().get(&"dead".parse().unwrap()).unwrap().clone();
     assert!(dead.told.is_empty(), "undelivered findings are not recorded");
 }
@@ -133,19 +133,19 @@ async fn each_finding_is_sent_once_across_leaders_and_a_dead_server_blocks_no_ot
 #[test]
 fn a_node_counts_as_unreachable_since_its_last_response() {
     let member = |silent_for| ClusterMemberView { id: NodeId(2), silent_for, ..ClusterMemberView::default() };
-    let view = |silent_for, heard: &[NodeId]| ClusterView {
+    let view = |silent_for, reachable: &[NodeId]| ClusterView {
         node: NodeId(1),
         members: vec![
             ClusterMemberView { id: NodeId(1), ..ClusterMemberView::default() },
             member(silent_for),
         ],
-        reachable: heard.iter().copied().collect(),
+        reachable: reachable.iter().copied().collect(),
         ..ClusterView::default()
     };
-    let mut silent = BTreeMap::new();
-    track_unreachable(&mut silent, &view(Some(Duration::from_secs(5)), &[]), Time(60_000));
-    track_unreachable(&mut silent, &view(Some(Duration::from_secs(9)), &[]), Time(64_000));
-    assert_eq!(silent, [(NodeId(2), Time(55_000))].into());
-    track_unreachable(&mut silent, &view(None, &[NodeId(2)]), Time(65_000));
-    assert!(silent.is_empty());
+    let mut unreachable_since = BTreeMap::new();
+    track_unreachable(&mut unreachable_since, &view(Some(Duration::from_secs(5)), &[]), Time(60_000));
+    track_unreachable(&mut unreachable_since, &view(Some(Duration::from_secs(9)), &[]), Time(64_000));
+    assert_eq!(unreachable_since, [(NodeId(2), Time(55_000))].into());
+    track_unreachable(&mut unreachable_since, &view(None, &[NodeId(2)]), Time(65_000));
+    assert!(unreachable_since.is_empty());
 }

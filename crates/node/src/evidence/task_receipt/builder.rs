@@ -42,9 +42,9 @@ pub fn build_receipt(state: &State, run: &TaskRun<'_>, now: Time) -> TaskReceipt
             task: subtask.task,
         });
     }
-    let unlisted = subtask_gaps.len().saturating_sub(MAX_SUBTASK_GAPS);
+    let omitted_count = subtask_gaps.len().saturating_sub(MAX_SUBTASK_GAPS);
     gaps.extend(subtask_gaps.into_iter().take(MAX_SUBTASK_GAPS));
-    gaps.extend((unlisted > 0).then(|| format!("the receipts of its subtasks have {unlisted} more gaps")));
+    gaps.extend((omitted_count > 0).then(|| format!("the receipts of its subtasks have {omitted_count} more gaps")));
     TaskReceipt {
         task: run.task.clone(),
         identity: run.identity.to_string(),
@@ -60,7 +60,7 @@ pub fn build_receipt(state: &State, run: &TaskRun<'_>, now: Time) -> TaskReceipt
         parent: declared.and_then(|task| task.parent.as_ref()).map(ToString::to_string),
         subtasks: run.subtasks.clone(),
         subtask_results,
-        logins: run.logins.iter().take(MAX_LOGINS).map(|it| to_receipt_login(it)).collect(),
+        logins: run.logins.iter().take(MAX_LOGINS).map(|login| to_receipt_login(login)).collect(),
         calls: (!run.calls.is_empty()).then(|| TaskCalls::from(calls::summarize_calls(state, run)).calls),
         forgotten_until: state.receipts_evicted_until(&run.identity).map(to_date),
     }
@@ -102,16 +102,16 @@ fn login_gaps(login: &LoginRecord) -> Vec<String> {
     if login.refused.is_none() || login.places.is_empty() {
         return vec![format!("it is not on record where {id} was tried")];
     }
-    let gap = |at: &PlaceObservation| {
-        let outcome = match at.found {
+    let gap_at_place = |observation: &PlaceObservation| {
+        let outcome = match observation.found {
             PlaceStatus::Refused => return None,
             PlaceStatus::Works => "was still accepted",
             PlaceStatus::NotReached | PlaceStatus::CannotBeAsked => "was not tried",
         };
-        let note_suffix = non_empty(&at.note).map(|note| format!(": {note}")).unwrap_or_default();
-        Some(format!("{id} {outcome} at {}{note_suffix}", place_name(login, at)))
+        let note_suffix = non_empty(&observation.note).map(|note| format!(": {note}")).unwrap_or_default();
+        Some(format!("{id} {outcome} at {}{note_suffix}", place_name(login, observation)))
     };
-    login.places.iter().filter_map(gap).collect()
+    login.places.iter().filter_map(gap_at_place).collect()
 }
 
 /// Returns the reasons why the run may have had logins that the receipt does not list.
@@ -120,20 +120,20 @@ fn missing_record_gaps(state: &State, run: &TaskRun<'_>) -> Vec<String> {
     if run.logins.len() > MAX_LOGINS {
         gaps.push(format!("{} more logins do not fit in a receipt", run.logins.len() - MAX_LOGINS));
     }
-    let forgotten = state.receipts_evicted_until(&run.identity);
-    if let Some(until) = forgotten.filter(|until| run.started.since(*until) <= run.time_margin()) {
+    let evicted_until = state.receipts_evicted_until(&run.identity);
+    if let Some(until) = evicted_until.filter(|until| run.started.since(*until) <= run.time_margin()) {
         let limit_mib = caps::RECEIPT_BYTES >> 20;
         gaps.push(format!(
             "logins issued until {until} may be missing: the cluster keeps {limit_mib} MiB of records"
         ));
     }
-    let restored = state.restoration().get(&0);
-    if let Some(row) =
-        restored.filter(|row| run.started <= row.at && row.backup_at.since(run.ends) <= run.time_margin())
+    let last_restore = state.restoration().get(&0);
+    if let Some(restore) =
+        last_restore.filter(|restore| run.started <= restore.at && restore.backup_at.since(run.ends) <= run.time_margin())
     {
         gaps.push(format!(
             "logins may be missing: the cluster was restored from a backup of {}",
-            row.backup_at
+            restore.backup_at
         ));
     }
     gaps
@@ -143,10 +143,10 @@ fn to_receipt_login(login: &LoginRecord) -> ReceiptLogin {
     let access = login.may.as_deref().cloned().unwrap_or_default();
     let granted: BTreeSet<ReceiptRight> =
         access.rights().iter().chain(&login.granted).map(to_receipt_right).collect();
-    let place = |at: &PlaceObservation| ReceiptPlace {
-        place: place_name(login, at),
-        found: at.found.as_str().to_owned(),
-        note: non_empty(&at.note),
+    let to_receipt_place = |observation: &PlaceObservation| ReceiptPlace {
+        place: place_name(login, observation),
+        found: observation.found.as_str().to_owned(),
+        note: non_empty(&observation.note),
     };
     let unmeasured_reason =
         if login.is_over { "nothing is on record" } else { "it is read when the login ends" };
@@ -175,14 +175,14 @@ fn to_receipt_login(login: &LoginRecord) -> ReceiptLogin {
             ObservedUsage::downgrade_legacy_coverage,
         )),
         tried: login.refused.filter(|_| login.username.is_some()).map(to_date),
-        places: login.places.iter().map(place).collect(),
+        places: login.places.iter().map(to_receipt_place).collect(),
         notes: login.notes.clone(),
     }
 }
 
 fn to_receipt_usage(usage: &ObservedUsage) -> ReceiptUsage {
     let counts = |all: &[(AccessRight, u64)]| -> Vec<ReceiptCount> {
-        all.iter().map(|(it, count)| ReceiptCount { right: to_receipt_right(it), count: *count }).collect()
+        all.iter().map(|(right, count)| ReceiptCount { right: to_receipt_right(right), count: *count }).collect()
     };
     ReceiptUsage {
         coverage: match usage.coverage {
@@ -211,8 +211,8 @@ fn to_receipt_right(right: &AccessRight) -> ReceiptRight {
 }
 
 /// If a target has only one place, that place is unnamed and the target's name is used.
-fn place_name(login: &LoginRecord, at: &PlaceObservation) -> String {
-    non_empty(&at.place).unwrap_or_else(|| login.target.to_string())
+fn place_name(login: &LoginRecord, observation: &PlaceObservation) -> String {
+    non_empty(&observation.place).unwrap_or_else(|| login.target.to_string())
 }
 
 fn non_empty(text: &str) -> Option<String> {

@@ -23,9 +23,9 @@ pub(super) struct CallGap {
 /// Summarizes the calls of `run`. The `runs` field of the response is left at 0.
 pub(crate) fn summarize_calls(state: &State, run: &TaskRun<'_>) -> v1::GetTaskCallsResponse {
     let (mut totals, mut requests, mut databases) = (CallTotals::default(), Vec::new(), Vec::new());
-    for row in &run.calls {
-        totals.add(&row.totals);
-        for (group, database) in with_databases(&row.requests, &row.databases) {
+    for call_summary in &run.calls {
+        totals.add(&call_summary.totals);
+        for (group, database) in with_databases(&call_summary.requests, &call_summary.databases) {
             group.merge_into(database, &mut requests, &mut databases);
         }
     }
@@ -48,16 +48,16 @@ pub(crate) fn summarize_calls(state: &State, run: &TaskRun<'_>) -> v1::GetTaskCa
 pub(super) fn find_gaps(state: &State, run: &TaskRun<'_>) -> Vec<CallGap> {
     let mut gaps = uncommitted_session_gaps(state, run);
     let mut add_permanent_gap = |text| gaps.push(CallGap { text, pending_until: Time(0) });
-    let all = run.calls.iter().map(|row| row.totals.calls()).fold(0, u64::saturating_add);
-    let headless = merged_heads(run).iter().fold(all, |rest, head| rest.saturating_sub(head.calls));
-    if headless > 0 {
+    let total_calls = run.calls.iter().map(|call_summary| call_summary.totals.calls()).fold(0, u64::saturating_add);
+    let calls_without_head = merged_heads(run).iter().fold(total_calls, |rest, head| rest.saturating_sub(head.calls));
+    if calls_without_head > 0 {
         add_permanent_gap(format!(
-            "{headless} calls have no head: a run keeps those of {} chains",
+            "{calls_without_head} calls have no head: a run keeps those of {} chains",
             caps::MAX_CHAIN_HEADS
         ));
     }
-    let forgotten = state.calls_pruned_until(&run.identity);
-    if let Some(until) = forgotten.filter(|until| run.started.since(*until) <= run.time_margin()) {
+    let pruned_until = state.calls_pruned_until(&run.identity);
+    if let Some(until) = pruned_until.filter(|until| run.started.since(*until) <= run.time_margin()) {
         let limit_mib = caps::CALL_BYTES >> 20;
         add_permanent_gap(format!(
             "calls may be missing: the cluster keeps {limit_mib} MiB of them, whole after {until}"
@@ -71,32 +71,32 @@ fn uncommitted_session_gaps(state: &State, run: &TaskRun<'_>) -> Vec<CallGap> {
     let (mut gaps, mut reported_gates) = (Vec::new(), Vec::new());
     for login in run.logins.iter().take(MAX_LOGINS).filter(|login| login.username.is_some()) {
         let Some(gate) = login.origin.as_ref().and_then(|origin| origin.gate.as_ref()) else { continue };
-        if run.calls.iter().all(|row| !row.closed.contains(&login.id)) {
+        if run.calls.iter().all(|call_summary| !call_summary.closed.contains(&login.id)) {
             let text =
                 format!("calls of {} may be outstanding: gate {gate} has not committed its end", login.id);
-            let awaited_until =
+            let pending_until =
                 login.ended.as_ref().map_or(Time::MAX, |(_, at)| at.plus(CALL_REPORT_TIMEOUT));
-            gaps.push(CallGap { text, pending_until: awaited_until });
+            gaps.push(CallGap { text, pending_until });
             reported_gates.push(gate.clone());
         }
     }
-    let awaited_until =
+    let pending_until =
         run.ends.plus(if run.has_fixed_end() { CALL_REPORT_TIMEOUT } else { RUN_IDLE_TIMEOUT });
     let is_past = |head: &RunChainHead| {
         let chain = state.chains().get(&(head.gate.clone(), head.chain));
         run.is_daily && chain.is_some_and(|chain| chain.sealed >= run.ends)
     };
-    let open =
+    let open_gates =
         merged_heads(run).into_iter().filter(|head| head.is_open && !is_past(head)).map(|head| head.gate);
-    let unreported = run.admissions.iter().filter(|it| {
-        let mut later = run.calls.iter().filter(|row| row.last >= it.last_admitted);
-        !later.any(|row| row.heads.iter().any(|head| head.gate == *it.gate))
+    let unreported = run.admissions.iter().filter(|admission| {
+        let mut later = run.calls.iter().filter(|call_summary| call_summary.last >= admission.last_admitted);
+        !later.any(|call_summary| call_summary.heads.iter().any(|head| head.gate == *admission.gate))
     });
-    for gate in open.chain(unreported.map(|it| it.gate.clone())) {
+    for gate in open_gates.chain(unreported.map(|admission| admission.gate.clone())) {
         if !reported_gates.contains(&gate) {
             let text =
                 format!("calls may be outstanding: gate {gate} has not committed the end of a session");
-            gaps.push(CallGap { text, pending_until: awaited_until });
+            gaps.push(CallGap { text, pending_until });
             reported_gates.push(gate);
         }
     }
@@ -105,11 +105,11 @@ fn uncommitted_session_gaps(state: &State, run: &TaskRun<'_>) -> Vec<CallGap> {
 
 /// Merges the run's heads into one per chain.
 fn merged_heads(run: &TaskRun<'_>) -> Vec<RunChainHead> {
-    let mut all: Vec<RunChainHead> = Vec::new();
-    for head in run.calls.iter().flat_map(|row| &row.heads) {
-        let Some(merged) = all.iter_mut().find(|it| it.chain == head.chain) else {
-            if all.len() < caps::MAX_CHAIN_HEADS {
-                all.push(head.clone());
+    let mut heads: Vec<RunChainHead> = Vec::new();
+    for head in run.calls.iter().flat_map(|call_summary| &call_summary.heads) {
+        let Some(merged) = heads.iter_mut().find(|existing| existing.chain == head.chain) else {
+            if heads.len() < caps::MAX_CHAIN_HEADS {
+                heads.push(head.clone());
             }
             continue;
         };
@@ -121,7 +121,7 @@ fn merged_heads(run: &TaskRun<'_>) -> Vec<RunChainHead> {
             ..if head.last >= merged.last { head.clone() } else { merged.clone() }
         };
     }
-    all
+    heads
 }
 
 fn group_to_wire(group: CallGroup, database: &str) -> v1::CallGroup {

@@ -197,8 +197,8 @@ impl TaskReceipt {
     /// Describes the result in a sentence.
     #[must_use]
     pub fn verdict(&self) -> &'static str {
-        let had_login = self.logins.iter().any(|it| it.username.is_some())
-            || self.subtask_results.iter().any(|it| it.logins > 0);
+        let had_login = self.logins.iter().any(|login| login.username.is_some())
+            || self.subtask_results.iter().any(|subtask| subtask.logins > 0);
         match self.result {
             ReceiptResult::Open => "it has not ended",
             ReceiptResult::Unproven => "it has ended, but that is not proven everywhere",

@@ -63,27 +63,27 @@ pub fn find_runs(state: &State, include: impl Fn(&IdentityName, &str) -> bool) -
     }
     for run in runs.values_mut() {
         let later =
-            subtasks.get(&run.task).into_iter().flat_map(|it| it.range((run.started, String::new())..));
+            subtasks.get(&run.task).into_iter().flat_map(|by_start| by_start.range((run.started, String::new())..));
         let during_run = later.take_while(|((started, _), _)| *started <= run.ends);
         run.subtasks = during_run.map(|(_, text)| text.clone()).collect();
     }
     // Process logins and gate activity in order of their start times, because each of them can extend a run.
-    let mut parts = gate_activity(state, &include).into_iter().peekable();
+    let mut activities = gate_activity(state, &include).into_iter().peekable();
     for login in state.login_records(|lease| include(&lease.identity, &lease.task)) {
-        while let Some((key, part)) = parts.next_if(|(key, _)| key.2 < login.issued) {
-            add_gate_activity(&mut runs, key, part);
+        while let Some((key, activity)) = activities.next_if(|(key, _)| key.2 < login.issued) {
+            add_gate_activity(&mut runs, key, activity);
         }
         let new_key = (login.lease.identity.clone(), login.lease.task.clone(), login.issued);
         let existing = runs.range(..=&new_key).next_back().filter(|(_, run)| run.accepts_login(&login));
         let key = existing.map(|(key, _)| key.clone()).unwrap_or(new_key);
         runs.entry(key.clone()).or_insert_with(|| TaskRun::empty(key)).add_login(login);
     }
-    parts.for_each(|(key, part)| add_gate_activity(&mut runs, key, part));
+    activities.for_each(|(key, activity)| add_gate_activity(&mut runs, key, activity));
     let days =
-        state.task_calls().iter().filter(|(key, row)| row.run == RunKind::Daily && include(&key.0, &key.1));
-    let days = days.map(|(key, row)| TaskRun {
+        state.task_calls().iter().filter(|(key, summary)| summary.run == RunKind::Daily && include(&key.0, &key.1));
+    let days = days.map(|(key, summary)| TaskRun {
         ends: TaskCalls::end_of_day(key.2),
-        calls: vec![row],
+        calls: vec![summary],
         is_daily: true,
         ..TaskRun::empty(key.clone())
     });
@@ -103,18 +103,18 @@ pub(super) fn subtask_runs<'a>(state: &'a State, run: &TaskRun<'_>) -> Vec<TaskR
             by_parent.entry(parent.to_string()).or_default().push(task);
         }
     }
-    let mut found: BTreeSet<RunKey> = BTreeSet::new();
+    let mut subtask_keys: BTreeSet<RunKey> = BTreeSet::new();
     let mut parents = vec![(run.task.clone(), run.started..=run.ends)];
     while let Some((parent, lifetime)) = parents.pop() {
-        for task in by_parent.get(&parent).into_iter().flatten().filter(|it| lifetime.contains(&it.started)) {
-            if found.insert((task.identity.clone(), task.name.to_string(), task.started)) {
+        for task in by_parent.get(&parent).into_iter().flatten().filter(|subtask| lifetime.contains(&subtask.started)) {
+            if subtask_keys.insert((task.identity.clone(), task.name.to_string(), task.started)) {
                 parents.push((task.name.to_string(), task.started..=task.ends));
             }
         }
     }
-    let names: BTreeSet<&str> = found.iter().map(|(_, name, _)| name.as_str()).collect();
+    let names: BTreeSet<&str> = subtask_keys.iter().map(|(_, name, _)| name.as_str()).collect();
     let named = find_runs(state, |_, name| names.contains(name)).into_iter().rev();
-    named.filter(|it| found.contains(&(it.identity.clone(), it.task.clone(), it.started))).collect()
+    named.filter(|subtask_run| subtask_keys.contains(&(subtask_run.identity.clone(), subtask_run.task.clone(), subtask_run.started))).collect()
 }
 
 /// Returns the calls and admissions at gates, oldest first. Each key includes the start time.
@@ -123,33 +123,33 @@ fn gate_activity(
     include: impl Fn(&IdentityName, &str) -> bool,
 ) -> Vec<(RunKey, GateActivity<'_>)> {
     let calls =
-        state.task_calls().iter().filter(|(key, row)| row.run != RunKind::Daily && include(&key.0, &key.1));
-    let mut parts: Vec<_> = calls.map(|(key, row)| (key.clone(), GateActivity::Calls(row))).collect();
+        state.task_calls().iter().filter(|(key, summary)| summary.run != RunKind::Daily && include(&key.0, &key.1));
+    let mut activities: Vec<_> = calls.map(|(key, summary)| (key.clone(), GateActivity::Calls(summary))).collect();
     for ((identity, task, gate), since, last) in
-        state.gate_admissions().filter(|(it, ..)| include(&it.0, &it.1))
+        state.gate_admissions().filter(|(run_key, ..)| include(&run_key.0, &run_key.1))
     {
         let started = if last.since(since) <= RUN_IDLE_TIMEOUT { since } else { last };
-        parts.push((
+        activities.push((
             (identity.clone(), task.clone(), started),
             GateActivity::Admission(GateAdmission { gate, last_admitted: last }),
         ));
     }
-    parts.sort_by_key(|(key, _)| key.2);
-    parts
+    activities.sort_by_key(|(key, _)| key.2);
+    activities
 }
 
-fn add_gate_activity<'a>(runs: &mut BTreeMap<RunKey, TaskRun<'a>>, new_key: RunKey, part: GateActivity<'a>) {
+fn add_gate_activity<'a>(runs: &mut BTreeMap<RunKey, TaskRun<'a>>, new_key: RunKey, activity: GateActivity<'a>) {
     let existing =
         runs.range(..=&new_key).next_back().filter(|(_, run)| run.covers(&new_key.0, &new_key.1, new_key.2));
     let key = existing.map(|(key, _)| key.clone()).unwrap_or(new_key);
     let run = runs.entry(key.clone()).or_insert_with(|| TaskRun::empty(key));
     let (GateActivity::Calls(&TaskCalls { last, .. })
-    | GateActivity::Admission(GateAdmission { last_admitted: last, .. })) = part;
+    | GateActivity::Admission(GateAdmission { last_admitted: last, .. })) = activity;
     if run.declared.is_none() {
         run.ends = run.ends.max(last);
     }
-    match part {
-        GateActivity::Calls(row) => run.calls.push(row),
+    match activity {
+        GateActivity::Calls(summary) => run.calls.push(summary),
         GateActivity::Admission(admission) => run.admissions.push(admission),
     }
 }

@@ -28,7 +28,7 @@ use crate::{
 const REFUSED: [(&str, PlaceStatus); 1] = [("", PlaceStatus::Refused)];
 
 #[tokio::test]
-async fn a_receipt_claims_the_end_only_when_it_was_seen_at_every_place() {
+async fn a_receipt_is_ended_only_when_every_place_refuses_the_login() {
     let node = node();
     start(&node, "nightly", None);
     apply(&node, EnterStep { task: "nightly".parse().unwrap(), step: "read".into() });
@@ -65,7 +65,7 @@ async fn a_receipt_claims_the_end_only_when_it_was_seen_at_every_place() {
 }
 
 #[tokio::test]
-async fn a_task_has_ended_only_when_the_logins_of_its_subtasks_at_every_depth_have() {
+async fn a_receipt_is_ended_only_when_all_nested_subtask_logins_have_ended() {
     let node = node();
     for (places, expected) in
         [(&[("pool", PlaceStatus::Works)], ReceiptResult::Unproven), (&REFUSED, ReceiptResult::Ended)]
@@ -84,22 +84,22 @@ async fn a_task_has_ended_only_when_the_logins_of_its_subtasks_at_every_depth_ha
         );
 
         remove(&node, id, places);
-        let over = receipt(&node, "job").await;
+        let finished = receipt(&node, "job").await;
         let subtasks: Vec<_> =
-            over.subtask_results.iter().map(|it| (&*it.task, it.result, it.logins)).collect();
+            finished.subtask_results.iter().map(|subtask| (&*subtask.task, subtask.result, subtask.logins)).collect();
         assert_eq!(subtasks.len(), 2, "an earlier run has subtasks of its own: {subtasks:?}");
         assert!(subtasks.contains(&("detail", expected, 1)), "{subtasks:?}");
-        assert_eq!((over.result, receipt(&node, "part").await.result), (expected, expected));
+        assert_eq!((finished.result, receipt(&node, "part").await.result), (expected, expected));
         node.cluster.advance(Span::seconds(1));
     }
     let ended = receipt(&node, "job").await;
     assert_eq!(ended.verdict(), "its logins have ended, and are refused at every known place");
-    let of_the_last_release = TaskReceipt { subtask_results: Vec::new(), ..ended };
-    assert!(of_the_last_release.verdict().contains("does not cover the logins of its subtasks"));
+    let older_format = TaskReceipt { subtask_results: Vec::new(), ..ended };
+    assert!(older_format.verdict().contains("does not cover the logins of its subtasks"));
 }
 
 #[tokio::test]
-async fn each_run_has_its_own_logins_and_subtasks_and_pages_hold_each_run_once() {
+async fn receipts_are_listed_once_per_run_with_its_logins_and_subtasks() {
     let node = node();
     for pause in [Span::minutes(5), Span::hours(23), Span(0)] {
         use_once(&node, "named", &REFUSED);
@@ -111,21 +111,21 @@ async fn each_run_has_its_own_logins_and_subtasks_and_pages_hold_each_run_once()
         start(&node, subtask, Some("declared"));
         use_once(&node, "declared", &REFUSED);
     }
-    let (mut all, mut page_token) = (Vec::new(), String::new());
+    let (mut receipts, mut page_token) = (Vec::new(), String::new());
     loop {
         let request =
             v1::ListTaskReceiptsRequest { identity: "orders".into(), from_ms: 0, limit: 4, page_token };
         let page =
             node.admin().list_task_receipts(node.request("auditor", request)).await.unwrap().into_inner();
-        all.extend(page.receipts.iter().map(|it| SignedTaskReceipt::from(it).parse_content().unwrap()));
+        receipts.extend(page.receipts.iter().map(|signed| SignedTaskReceipt::from(signed).parse_content().unwrap()));
         page_token = page.next_page_token;
         if page_token.is_empty() {
             break;
         }
     }
-    let line = |it: &TaskReceipt| {
-        let leases: Vec<&str> = it.logins.iter().map(|login| login.lease.as_str()).collect();
-        format!("{}: {}; {}", it.task, leases.join(" "), it.subtasks.join(" "))
+    let describe = |receipt: &TaskReceipt| {
+        let leases: Vec<&str> = receipt.logins.iter().map(|login| login.lease.as_str()).collect();
+        format!("{}: {}; {}", receipt.task, leases.join(" "), receipt.subtasks.join(" "))
     };
     let expected = [
         "second: ; ",
@@ -135,12 +135,12 @@ async fn each_run_has_its_own_logins_and_subtasks_and_pages_hold_each_run_once()
         "named: lease-3; ",
         "named: lease-1 lease-2; ",
     ];
-    assert_eq!(all.iter().map(line).collect::<Vec<_>>(), expected);
+    assert_eq!(receipts.iter().map(describe).collect::<Vec<_>>(), expected);
 
-    let earlier = jws(&node, "declared", all[3].started.0).await.unwrap();
-    assert_eq!(line(&SignedTaskReceipt::from_node(earlier).parse_content().unwrap()), expected[3]);
-    let missed = jws(&node, "declared", 1).await.unwrap_err();
-    assert!(missed.message().contains("the newest started at"), "{missed}");
+    let earlier = jws(&node, "declared", receipts[3].started.0).await.unwrap();
+    assert_eq!(describe(&SignedTaskReceipt::from_node(earlier).parse_content().unwrap()), expected[3]);
+    let error = jws(&node, "declared", 1).await.unwrap_err();
+    assert!(error.message().contains("the newest started at"), "{error}");
     assert!(jws(&node, "other", 0).await.unwrap_err().message().contains("no task `other` is on record"));
 }
 
@@ -149,16 +149,16 @@ async fn altered_receipts_and_foreign_keys_are_rejected() {
     let (node, other_cluster) = (node(), node());
     start(&node, "t", None);
     start(&other_cluster, "t", None);
-    let (own, keys) = (jws(&node, "t", 0).await.unwrap(), keys_of(&node));
-    assert_eq!(verify_receipts(&own, &keys).unwrap()[0].receipt.task, "t");
+    let (original, keys) = (jws(&node, "t", 0).await.unwrap(), keys_of(&node));
+    assert_eq!(verify_receipts(&original, &keys).unwrap()[0].receipt.task, "t");
     // Flipping the lowest bit also tries the unused bits of a part's last character.
-    for at in 0..own.len() {
-        let mut altered = own.clone().into_bytes();
-        altered[at] ^= 1;
-        assert!(verify_receipts(&String::from_utf8(altered).unwrap(), &keys).is_err(), "byte {at}");
+    for index in 0..original.len() {
+        let mut altered = original.clone().into_bytes();
+        altered[index] ^= 1;
+        assert!(verify_receipts(&String::from_utf8(altered).unwrap(), &keys).is_err(), "byte {index}");
     }
     for altered in
-        [format!("{own}A"), format!("{own}="), format!("{own}\n{own}"), own[..own.len() - 1].into()]
+        [format!("{original}A"), format!("{original}="), format!("{original}\n{original}"), original[..original.len() - 1].into()]
     {
         assert!(verify_receipts(&altered, &keys).is_err(), "{altered}");
     }
@@ -166,27 +166,27 @@ async fn altered_receipts_and_foreign_keys_are_rejected() {
         verify_receipts(&jws(&other_cluster, "t", 0).await.unwrap(), &keys).unwrap_err(),
         ReceiptError::Signature
     );
-    assert_eq!(verify_receipts(&own, &TrustedKeys::default()).unwrap_err(), ReceiptError::Signature);
+    assert_eq!(verify_receipts(&original, &TrustedKeys::default()).unwrap_err(), ReceiptError::Signature);
 
-    let claims = SignedTaskReceipt::from_node(own.clone()).receipt;
+    let claims = SignedTaskReceipt::from_node(original.clone()).receipt;
     let other = node.context.keys.sign(&node.cluster.local(), "revolve-list+jwt", &claims).unwrap();
     assert_eq!(verify_receipts(&other, &keys).unwrap_err(), ReceiptError::OtherType);
 
-    let public = URL_SAFE_NO_PAD.decode(&verify_receipts(&own, &keys).unwrap()[0].key).unwrap();
+    let public = URL_SAFE_NO_PAD.decode(&verify_receipts(&original, &keys).unwrap()[0].key).unwrap();
     let header = Header { typ: Some(RECEIPT_JWS_TYPE.into()), ..Header::new(Algorithm::HS256) };
-    let keyed = jsonwebtoken::encode(&header, &claims, &EncodingKey::from_secret(&public).unwrap()).unwrap();
-    assert_eq!(verify_receipts(&keyed, &keys).unwrap_err(), ReceiptError::Algorithm);
+    let hmac_signed = jsonwebtoken::encode(&header, &claims, &EncodingKey::from_secret(&public).unwrap()).unwrap();
+    assert_eq!(verify_receipts(&hmac_signed, &keys).unwrap_err(), ReceiptError::Algorithm);
     let none = URL_SAFE_NO_PAD.encode(json!({ "alg": "none", "typ": RECEIPT_JWS_TYPE }).to_string());
-    assert!(verify_receipts(&format!("{none}.{}.", own.split('.').nth(1).unwrap()), &keys).is_err());
+    assert!(verify_receipts(&format!("{none}.{}.", original.split('.').nth(1).unwrap()), &keys).is_err());
 }
 
 #[tokio::test]
 async fn saved_file_formats_are_accepted_and_the_readable_copy_must_match() {
     let node = node();
     start(&node, "t", None);
-    let (own, keys) = (jws(&node, "t", 0).await.unwrap(), keys_of(&node));
-    let lines: Vec<_> = own.as_bytes().chunks(64).map(String::from_utf8_lossy).collect();
-    let signed = serde_json::to_value(SignedTaskReceipt::from_node(own.clone())).unwrap();
+    let (original, keys) = (jws(&node, "t", 0).await.unwrap(), keys_of(&node));
+    let lines: Vec<_> = original.as_bytes().chunks(64).map(String::from_utf8_lossy).collect();
+    let signed = serde_json::to_value(SignedTaskReceipt::from_node(original.clone())).unwrap();
     let files = [
         (format!("\r\n  {}\r\n", lines.join("\r\n  ")), 1),
         (format!("{signed:#}").replace('\n', "\r\n"), 1),
@@ -199,13 +199,13 @@ async fn saved_file_formats_are_accepted_and_the_readable_copy_must_match() {
     let (mut forged, mut added) = (signed.clone(), signed.clone());
     forged["receipt"]["result"] = "ended".into();
     added["result"] = "ended".into();
-    let refused = |file: Value| verify_receipts(&file.to_string(), &keys).unwrap_err();
-    assert_eq!(refused(json!({ "receipts": [signed, forged] })), ReceiptError::CopyDiffers);
-    assert_eq!(refused(added), ReceiptError::Malformed);
-    assert_eq!(refused(json!({ "receipts": [] })), ReceiptError::Empty);
+    let error_for = |file: Value| verify_receipts(&file.to_string(), &keys).unwrap_err();
+    assert_eq!(error_for(json!({ "receipts": [signed, forged] })), ReceiptError::CopyDiffers);
+    assert_eq!(error_for(added), ReceiptError::Malformed);
+    assert_eq!(error_for(json!({ "receipts": [] })), ReceiptError::Empty);
     let hmac = r#"{"keys": [{"kty": "oct", "k": "AAAA"}]}"#;
     assert_eq!(TrustedKeys::default().add_jwk_set(hmac), Err(ReceiptError::KeySet));
-    fuzzing::survives_text(fuzzing::INPUTS, &[&own, &files[1].0, hmac], crate::fuzz::task_receipt);
+    fuzzing::survives_text(fuzzing::INPUTS, &[&original, &files[1].0, hmac], crate::fuzz::task_receipt);
 }
 
 fn node() -> TestNode {
@@ -277,14 +277,14 @@ fn end(node: &TestNode, task: &str) {
 }
 
 fn remove(node: &TestNode, id: GrantId, places: &[(&str, PlaceStatus)]) {
-    let sight = |(place, found): &(&str, PlaceStatus)| VersionObservation {
+    let observation = |(place, found): &(&str, PlaceStatus)| VersionObservation {
         version: 0,
         at: PlaceObservation { place: (*place).into(), found: *found, note: "why".into() },
     };
-    let seen = StepOutcome::Seen { note: String::new(), places: places.iter().map(sight).collect() };
+    let probe_outcome = StepOutcome::Seen { note: String::new(), places: places.iter().map(observation).collect() };
     attempt(node, id, Step::Retire, done());
     attempt(node, id, Step::Sever, done());
-    attempt(node, id, Step::ProveRefused, seen);
+    attempt(node, id, Step::ProveRefused, probe_outcome);
     attempt(node, id, Step::Remove, done());
 }
 

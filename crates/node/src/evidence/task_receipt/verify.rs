@@ -67,19 +67,19 @@ pub fn verify_receipts(text: &str, keys: &TrustedKeys) -> Result<Vec<VerifiedRec
     }
     let file: Value = serde_json::from_str(text).map_err(|_| ReceiptError::Malformed)?;
     let list = ["receipts", "items"].into_iter().find_map(|name| file[name].as_array());
-    let all = match (list, file.get("jws")) {
+    let entries = match (list, file.get("jws")) {
         (Some(list), None) => list.as_slice(),
         (None, Some(_)) => std::slice::from_ref(&file),
         (Some(_), Some(_)) | (None, None) => return Err(ReceiptError::Malformed),
     };
-    if all.is_empty() {
+    if entries.is_empty() {
         return Err(ReceiptError::Empty);
     }
-    let verify_entry = |it: &Value| match (it["jws"].as_str(), it.as_object().map(|fields| fields.len())) {
-        (Some(jws), Some(2)) => verify_jws(jws, Some(&it["receipt"]), keys),
+    let verify_entry = |entry: &Value| match (entry["jws"].as_str(), entry.as_object().map(|fields| fields.len())) {
+        (Some(jws), Some(2)) => verify_jws(jws, Some(&entry["receipt"]), keys),
         _ => Err(ReceiptError::Malformed),
     };
-    all.iter().map(verify_entry).collect()
+    entries.iter().map(verify_entry).collect()
 }
 
 fn verify_jws(jws: &str, copy: Option<&Value>, keys: &TrustedKeys) -> Result<VerifiedReceipt, ReceiptError> {

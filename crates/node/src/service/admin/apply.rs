@@ -99,13 +99,13 @@ impl ApplySimulation {
         self.outcomes
             .iter()
             .zip(&self.labels_changed)
-            .map(|(outcome, labelled)| effect_with_labels(outcome.clone(), *labelled))
+            .map(|(outcome, labels_changed)| effect_with_labels(outcome.clone(), *labels_changed))
     }
 }
 
 /// A change of labels alone counts as a change.
-fn effect_with_labels(outcome: CommandEffect, labelled: bool) -> CommandEffect {
-    if labelled && outcome == CommandEffect::Unchanged { CommandEffect::Changed } else { outcome }
+fn effect_with_labels(outcome: CommandEffect, labels_changed: bool) -> CommandEffect {
+    if labels_changed && outcome == CommandEffect::Unchanged { CommandEffect::Changed } else { outcome }
 }
 
 /// Applies the commands to a copy of the state, with the same code and refusals as a commit. The local state may be
@@ -117,7 +117,7 @@ async fn simulate_apply(
     is_current: bool,
 ) -> Result<(Arc<State>, ApplySimulation), CallError> {
     let simulation = simulate_on_state(call, &local, planned).await;
-    let changes_all = |it: &ApplySimulation| !it.outcomes.contains(&CommandEffect::Unchanged);
+    let changes_all = |simulation: &ApplySimulation| !simulation.outcomes.contains(&CommandEffect::Unchanged);
     if is_current || simulation.as_ref().is_ok_and(changes_all) {
         return Ok((local, simulation?));
     }
@@ -132,8 +132,8 @@ async fn simulate_on_state(
     planned: &[(PlannedChange, Command)],
 ) -> Result<ApplySimulation, CallError> {
     let (mut state, at) = (before.clone(), call.now());
-    let (mut outcomes, mut labelled) = (Vec::with_capacity(planned.len()), Vec::with_capacity(planned.len()));
-    let mut pace = YieldTimer::new();
+    let (mut outcomes, mut labels_changed) = (Vec::with_capacity(planned.len()), Vec::with_capacity(planned.len()));
+    let mut yield_timer = YieldTimer::new();
     for (change, command) in planned {
         let refused = |refusal| {
             call.record_object(change.kind.as_str(), &change.name);
@@ -147,10 +147,10 @@ async fn simulate_on_state(
             |command| state.apply(&StampedCommand { at, actor: actor.clone(), command }).map_err(refused);
         outcomes.push(apply(command.clone())?);
         let labels = change.labels.clone().map(|set| apply(set.into())).transpose()?;
-        labelled.push(labels.is_some_and(|outcome| outcome != CommandEffect::Unchanged));
-        pace.yield_if_due().await;
+        labels_changed.push(labels.is_some_and(|outcome| outcome != CommandEffect::Unchanged));
+        yield_timer.yield_if_due().await;
     }
-    Ok(ApplySimulation { after: Arc::new(state), outcomes, labels_changed: labelled })
+    Ok(ApplySimulation { after: Arc::new(state), outcomes, labels_changed })
 }
 
 async fn commit_plan(
@@ -159,14 +159,14 @@ async fn commit_plan(
     simulation: &ApplySimulation,
 ) -> Result<Vec<CommandEffect>, CallError> {
     let expected = simulation.outcomes.iter().zip(&simulation.labels_changed);
-    let all: Vec<_> = planned.iter().zip(expected).collect();
-    let mut effects: Vec<CommandEffect> = Vec::with_capacity(all.len());
-    for kind in all.chunk_by(|((change, _), _), ((other, _), _)| change.kind == other.kind) {
-        let first = effects.is_empty();
-        let is_only_command = first && kind.len() == 1;
-        let proposed = kind.iter().map(|((change, command), (expected, labelled))| {
+    let changes: Vec<_> = planned.iter().zip(expected).collect();
+    let mut effects: Vec<CommandEffect> = Vec::with_capacity(changes.len());
+    for same_kind in changes.chunk_by(|((change, _), _), ((other, _), _)| change.kind == other.kind) {
+        let is_first = effects.is_empty();
+        let is_only_command = is_first && same_kind.len() == 1;
+        let proposed = same_kind.iter().map(|((change, command), (expected, labels_changed))| {
             let command = (**expected != CommandEffect::Unchanged).then_some(command);
-            propose_change(call, change, command, **labelled, is_only_command)
+            propose_change(call, change, command, **labels_changed, is_only_command)
         });
         let proposed: Vec<_> = proposed.collect();
         let outcomes: Vec<CommandEffect> =
@@ -182,13 +182,13 @@ async fn propose_change(
     call: &ApiCall,
     planned: &PlannedChange,
     command: Option<&Command>,
-    labelled: bool,
+    labels_changed: bool,
     is_only_command: bool,
 ) -> Result<CommandEffect, CallError> {
     let mut effect = CommandEffect::Unchanged;
-    // It guards the first command, which then advances the generation.
+    // The precondition guards only the first command, which then advances the generation.
     let mut precondition = planned.precondition();
-    let labels = planned.labels.clone().filter(|_| labelled).map(Command::from);
+    let labels = planned.labels.clone().filter(|_| labels_changed).map(Command::from);
     for (command, is_only_command) in
         [(command.cloned(), is_only_command), (labels, is_only_command && command.is_none())]
     {
@@ -229,9 +229,9 @@ fn full_change(
     let (kind, name) = (planned.kind, planned.name.as_str());
     let after_state = after;
     let [before, after] = [before, after].map(|state| kind.get(state, name, now));
-    let next = planned.timing.as_ref().map(|timing| schedule::next_fire_times(after_state, timing, now));
-    let next = next.unwrap_or_default().into_iter().map(|fire| with_jitter(fire, planned.jitter)).collect();
-    Ok(v1::ResourceChange { before: before?, after: after?, next, ..brief_change(planned, effect) })
+    let fire_times = planned.timing.as_ref().map(|timing| schedule::next_fire_times(after_state, timing, now));
+    let fire_times = fire_times.unwrap_or_default().into_iter().map(|fire| with_jitter(fire, planned.jitter)).collect();
+    Ok(v1::ResourceChange { before: before?, after: after?, next: fire_times, ..brief_change(planned, effect) })
 }
 
 /// Adds the schedule's jitter.

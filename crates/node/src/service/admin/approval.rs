@@ -16,8 +16,8 @@ pub(super) async fn list_approvals(
         state.approvals(),
         request.limit,
         &request.page_token,
-        |row| row.is_open(now),
-        |row| approval::to_wire(&state, row),
+        |approval| approval.is_open(now),
+        |approval| approval::to_wire(&state, approval),
     )?;
     Ok(v1::ListApprovalsResponse { approvals: page.rows, next_page_token: page.next_token })
 }

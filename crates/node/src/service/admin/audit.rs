@@ -22,9 +22,9 @@ pub(super) async fn watch_audit(
     // After this read, the local state includes everything that was committed before the call.
     let head = call.current_state().await?.audit_head().sequence;
     let last = if request.last == 0 { 0 } else { head.saturating_sub(request.last.into()) };
-    let records_after = |sent: u64| {
+    let records_after = |last_sent: u64| {
         let state = call.local_state();
-        let records = state.audit().range(sent.saturating_add(1)..).take(BATCH_SIZE);
+        let records = state.audit().range(last_sent.saturating_add(1)..).take(BATCH_SIZE);
         let rows = records.map(|record| {
             let record = v1::AuditRecord::from(&record);
             (record.sequence, v1::WatchAuditResponse { record: Some(record) })
@@ -42,7 +42,7 @@ pub async fn verify_audit(
 ) -> Result<v1::VerifyAuditResponse, CallError> {
     let state = call.current_state().await?;
     // Hashing a long log takes a while, and must not delay other calls.
-    let checked = tokio::task::spawn_blocking(move || {
+    let verification = tokio::task::spawn_blocking(move || {
         let head = state.audit_head();
         let result = model::audit::verify_audit_chain(state.audit().values(), head);
         v1::VerifyAuditResponse {
@@ -52,5 +52,5 @@ pub async fn verify_audit(
             head: head.hash.to_vec(),
         }
     });
-    checked.await.map_err(|error| CallError::Internal(format!("failed to verify the audit log: {error}")))
+    verification.await.map_err(|error| CallError::Internal(format!("failed to verify the audit log: {error}")))
 }

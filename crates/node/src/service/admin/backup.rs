@@ -57,7 +57,7 @@ pub(super) async fn save_snapshot(
         records: state.count_records(),
     };
     let total = info.records;
-    let taken = RecordBackupCompleted {
+    let completion = RecordBackupCompleted {
         at: info.created_at,
         applied: info.applied,
         revision: info.revision,
@@ -78,21 +78,21 @@ pub(super) async fn save_snapshot(
             bytes += record.key.len() + record.value.as_ref().map_or(0, Vec::len);
             chunk.push(record);
         }
-        let last = records.peek().is_none();
+        let is_last = records.peek().is_none();
         let count = chunk.len() as u64;
-        let plain = postcard::to_stdvec(&chunk).map_err(|error| CallError::Internal(error.to_string()))?;
-        let data = writer.encrypt_chunk(Zeroizing::new(plain), last).map_err(backup_error)?;
+        let plaintext = postcard::to_stdvec(&chunk).map_err(|error| CallError::Internal(error.to_string()))?;
+        let data = writer.encrypt_chunk(Zeroizing::new(plaintext), is_last).map_err(backup_error)?;
         sender.send(v1::SaveSnapshotResponse { data, records: count, total }).await?;
-        if last {
-            record_backup(&call, taken).await;
+        if is_last {
+            record_backup(&call, completion).await;
             return Ok(());
         }
     }
 }
 
 /// The backup is complete even if this fails, but the previous backup is then reported as the latest.
-async fn record_backup(call: &ApiCall, taken: RecordBackupCompleted) {
-    if let Err(error) = call.propose(taken).await {
+async fn record_backup(call: &ApiCall, completion: RecordBackupCompleted) {
+    if let Err(error) = call.propose(completion).await {
         tracing::warn!(%error, "failed to record the completed backup");
     }
 }

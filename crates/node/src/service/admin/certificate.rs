@@ -47,10 +47,10 @@ pub(super) async fn renew_certificate(
     if !presented.0.is_issued_by(&cluster_cas, Duration::from_millis(call.now().0)) {
         return Err(refused("the certificate was not issued by this cluster; renew it with its issuer"));
     }
-    let facts = tls::parse_certificate(&presented.0.leaf).map_err(|error| refused(&error.to_string()))?;
-    call.record_object("certificate", &facts.name);
-    let lifetime = Span(u64::try_from((facts.not_after - facts.not_before).as_millis()).unwrap_or(u64::MAX));
-    sign_and_record(call, api::parse("name", &facts.name)?, &request.request_pem, lifetime.min(MAX_LIFETIME))
+    let info = tls::parse_certificate(&presented.0.leaf).map_err(|error| refused(&error.to_string()))?;
+    call.record_object("certificate", &info.name);
+    let lifetime = Span(u64::try_from((info.not_after - info.not_before).as_millis()).unwrap_or(u64::MAX));
+    sign_and_record(call, api::parse("name", &info.name)?, &request.request_pem, lifetime.min(MAX_LIFETIME))
         .await
 }
 
@@ -63,7 +63,7 @@ pub(super) async fn get_authorities(
     let active = authority(&root).map_err(|error| CallError::Internal(error.to_string()))?;
     let (ca_pem, now) = (call.context.tls.authorities_pem(), Duration::from_millis(call.now().0));
     let is_from =
-        |authorities: &str| call.certificate.as_ref().is_some_and(|it| it.0.is_issued_by(authorities, now));
+        |authorities: &str| call.certificate.as_ref().is_some_and(|presented| presented.0.is_issued_by(authorities, now));
     Ok(v1::GetAuthoritiesResponse { must_renew: is_from(&ca_pem) && !is_from(active.pem()), ca_pem })
 }
 
@@ -115,12 +115,12 @@ pub(super) async fn list_certificates(
     let (serial, node) = if token.starts_with("node-") { (None, token) } else { (Some(token), "") };
     let serial = serial.map(page::parse_page_token::<CertificateSerial>).transpose()?;
     let clients = serial.map(|after| state.certificates().range((after, Bound::Unbounded)));
-    let clients = clients.into_iter().flatten().map(|(serial, row)| {
-        let outdated = Some(row.recorded) < state.root_key_replaced_at();
-        (serial.to_string(), v1::Certificate { outdated, ..row.into() })
+    let clients = clients.into_iter().flatten().map(|(serial, certificate)| {
+        let outdated = Some(certificate.recorded) < state.root_key_replaced_at();
+        (serial.to_string(), v1::Certificate { outdated, ..certificate.into() })
     });
     let nodes = state.revoked_nodes().range((page::parse_page_token::<NodeId>(node)?, Bound::Unbounded));
-    let nodes = nodes.map(|(node, row)| (node.to_string(), v1::Certificate::from(row)));
+    let nodes = nodes.map(|(node, revoked)| (node.to_string(), v1::Certificate::from(revoked)));
     let page = page::page_or_all(clients.chain(nodes), request.page_size)?;
     Ok(v1::ListCertificatesResponse { certificates: page.rows, next_page_token: page.next_token })
 }
@@ -201,7 +201,7 @@ mod tests {
         v1::RevokeCertificateRequest { party: Some(party), reason_code, reason }
     }
 
-    async fn listed(node: &TestNode) -> Vec<v1::Certificate> {
+    async fn list_all(node: &TestNode) -> Vec<v1::Certificate> {
         let request: Request<_> = node.request("auditor", v1::ListCertificatesRequest::default());
         node.admin().list_certificates(request).await.unwrap().into_inner().certificates
     }
@@ -212,7 +212,7 @@ mod tests {
         let admin = node.admin();
         let issued =
             admin.issue_certificate(node.request("admin", issue_request("ci"))).await.unwrap().into_inner();
-        let row = listed(&node).await.remove(0);
+        let row = list_all(&node).await.remove(0);
         assert_eq!(
             (row.name.as_str(), &row.serial, row.expires_ms),
             ("ci", &issued.serial, issued.expires_ms)
@@ -221,7 +221,7 @@ mod tests {
 
         let known = revoke_request(WireParty::Serial(issued.serial));
         assert!(admin.revoke_certificate(node.request("admin", known)).await.unwrap().into_inner().recorded);
-        assert_eq!(listed(&node).await[0].reason_code, "key-compromise");
+        assert_eq!(list_all(&node).await[0].reason_code, "key-compromise");
         let foreign = revoke_request(WireParty::Serial("ab".into()));
         assert!(
             !admin.revoke_certificate(node.request("admin", foreign)).await.unwrap().into_inner().recorded
@@ -236,21 +236,21 @@ mod tests {
         assert_eq!(error.code(), Status::PermissionDenied);
         let long = v1::IssueCertificateRequest { ttl_ms: u64::MAX, ..issue_request("ci") };
         let blank = v1::IssueCertificateRequest { request_pem: "no request".into(), ..issue_request("ci") };
-        for wrong in [long, blank, issue_request("not a name")] {
-            let refused = admin.issue_certificate(node.request("admin", wrong)).await.unwrap_err();
-            assert_eq!(refused.code(), Status::InvalidArgument, "{refused}");
+        for invalid in [long, blank, issue_request("not a name")] {
+            let error = admin.issue_certificate(node.request("admin", invalid)).await.unwrap_err();
+            assert_eq!(error.code(), Status::InvalidArgument, "{error}");
         }
-        assert!(listed(&node).await.is_empty());
+        assert!(list_all(&node).await.is_empty());
     }
 
     #[tokio::test]
-    async fn a_node_without_which_the_cluster_would_stop_is_not_revoked() {
+    async fn revoking_a_voter_that_the_majority_needs_is_refused() {
         let node = TestNode::start();
         let announce = AnnounceNode { id: NodeId(1), client_address: "n:1".into(), version: "0".into() };
         node.cluster.apply("node-1", announce.into()).unwrap();
         let last = node.request("admin", revoke_request(WireParty::Node(1)));
-        let refused = node.admin().revoke_certificate(last).await.unwrap_err();
-        assert!(refused.message().contains("no majority"), "{refused}");
-        assert!(listed(&node).await.is_empty());
+        let error = node.admin().revoke_certificate(last).await.unwrap_err();
+        assert!(error.message().contains("no majority"), "{error}");
+        assert!(list_all(&node).await.is_empty());
     }
 }

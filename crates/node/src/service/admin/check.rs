@@ -51,9 +51,9 @@ pub(crate) async fn check(call: &ApiCall, request: v1::CheckRequest) -> Result<v
         }
         Kind::Credential => {
             let name = api::parse("name", name)?;
-            let row = state.credentials().get(&name);
-            let row = row.ok_or_else(|| resource::unknown_resource(kind, name.as_str()))?;
-            task::build_check(&state, keys, &row.target, Some(row))
+            let stored = state.credentials().get(&name);
+            let stored = stored.ok_or_else(|| resource::unknown_resource(kind, name.as_str()))?;
+            task::build_check(&state, keys, &stored.target, Some(stored))
         }
         _ => {
             return Err(FieldError::new("kind", "only targets and credentials are checked").into());
@@ -68,68 +68,68 @@ pub(crate) async fn check(call: &ApiCall, request: v1::CheckRequest) -> Result<v
         }
         workers::list_places(target_check.clone(), tools(), TIMEOUT).await.unwrap_or_default()
     };
-    let watch = async {
+    let survey = async {
         if kind != Kind::Target {
             return Ok(());
         }
         let name = &target_check.target.name;
         target_survey::survey_target(&call.context, name, SurveyDepth::Everything, TIMEOUT).await
     };
-    let (places, watched, template_issues, checked, store_report) = tokio::join!(
+    let (places, survey_result, template_issues, preflight_result, store_report) = tokio::join!(
         places,
-        watch,
+        survey,
         check_templates(call, &state, kind, &target_check),
         workers::check(target_check.clone(), tools(), TIMEOUT),
         inspect_stores(call, &state, kind, name)
     );
     let store_report = store_report?;
-    let mut obstacles: Vec<_> = match checked {
+    let mut wire_issues: Vec<_> = match preflight_result {
         Ok(issues) => {
             record_login_check(call, &state, kind, name, &issues, store_report.summary()).await?;
-            let watch_notice = watched.err().map(|error| {
+            let watch_notice = survey_result.err().map(|error| {
                 PreflightIssue::notice(format!("its sessions and rights are not watched: {error}"))
             });
-            let template_issues = template_issues.into_iter().filter(|(_, it)| !issues.contains(it));
-            let template_issues = template_issues.map(|(name, it)| v1::Obstacle {
-                what: format!("template `{name}`: {}", it.message),
-                ..issue_to_wire(&it)
+            let template_issues = template_issues.into_iter().filter(|(_, issue)| !issues.contains(issue));
+            let template_issues = template_issues.map(|(name, issue)| v1::Obstacle {
+                what: format!("template `{name}`: {}", issue.message),
+                ..issue_to_wire(&issue)
             });
             issues.iter().chain(&watch_notice).map(issue_to_wire).chain(template_issues).collect()
         }
         Err(fault) => vec![fault_to_wire(&fault)],
     };
     let credential = name.parse().ok().filter(|_| kind == Kind::Credential);
-    if let Some(row) = credential.and_then(|name| state.credentials().get(&name)) {
-        obstacles.extend(access::shared_admin_issues(&state, keys, row).iter().map(issue_to_wire));
+    if let Some(stored) = credential.and_then(|name| state.credentials().get(&name)) {
+        wire_issues.extend(access::shared_admin_issues(&state, keys, stored).iter().map(issue_to_wire));
     }
-    obstacles.extend(store_report.issues.iter().map(issue_to_wire));
-    Ok(v1::CheckResponse { obstacles, places: places.iter().map(place_to_wire).collect() })
+    wire_issues.extend(store_report.issues.iter().map(issue_to_wire));
+    Ok(v1::CheckResponse { obstacles: wire_issues, places: places.iter().map(place_to_wire).collect() })
 }
 
-/// Finds issues that prevent a target from granting leases their `may`, and roles that are too broad for autonomous
-/// identities.
+/// Finds issues that prevent a target from granting leases their permissions, and roles that are too broad for
+/// autonomous identities.
 async fn check_templates(
     call: &ApiCall,
     state: &State,
     kind: Kind,
     target_check: &TargetCheck,
 ) -> Vec<(TemplateName, PreflightIssue)> {
-    let until = Instant::now() + TIMEOUT;
+    let deadline = Instant::now() + TIMEOUT;
     let templates = state
         .templates()
         .values()
-        .filter(|row| kind == Kind::Target && row.target == target_check.target.name);
-    let all = templates.map(|row| (row.name.clone(), task::template_access(state, row)));
-    let checks = all.filter(|(_, it)| it.may.is_some() || it.is_confined).map(|(name, it)| async move {
-        let remaining = until.saturating_duration_since(Instant::now());
-        let check = TargetCheck { template: Some(it), ..target_check.clone() };
-        let found = match remaining.is_zero() {
+        .filter(|template| kind == Kind::Target && template.target == target_check.target.name);
+    let accesses = templates.map(|template| (template.name.clone(), task::template_access(state, template)));
+    let checks = accesses.filter(|(_, access)| access.may.is_some() || access.is_confined).map(|(name, access)| async move {
+        let remaining = deadline.saturating_duration_since(Instant::now());
+        let check = TargetCheck { template: Some(access), ..target_check.clone() };
+        let issues = match remaining.is_zero() {
             true => Err(Fault::unreachable("the check timed out")),
             false => workers::check(check, Arc::clone(&call.context.tools), remaining).await,
         };
-        let found =
-            found.unwrap_or_else(|it| vec![PreflightIssue::notice(format!("not checked: {}", it.message))]);
-        found.into_iter().map(|it| (name.clone(), it)).collect::<Vec<_>>()
+        let issues =
+            issues.unwrap_or_else(|fault| vec![PreflightIssue::notice(format!("not checked: {}", fault.message))]);
+        issues.into_iter().map(|issue| (name.clone(), issue)).collect::<Vec<_>>()
     });
     let checks: Vec<_> = checks.collect();
     stream::iter(checks).buffered(MAX_CONCURRENT_TEMPLATES).concat().await
@@ -142,14 +142,14 @@ async fn inspect_stores(
     kind: Kind,
     name: &str,
 ) -> Result<StoreCheckReport, CallError> {
-    let row = name.parse().ok().and_then(|name| state.credentials().get(&name));
-    let Some(row) = row.filter(|row| kind == Kind::Credential && !row.stores.is_empty()) else {
+    let credential = name.parse().ok().and_then(|name| state.credentials().get(&name));
+    let Some(credential) = credential.filter(|credential| kind == Kind::Credential && !credential.stores.is_empty()) else {
         return Ok(StoreCheckReport::default());
     };
-    let published = task::build_publication(state, &*call.context.keys, row);
-    let published = published.map_err(|error| CallError::Keys(error.to_string()))?;
+    let publication = task::build_publication(state, &*call.context.keys, credential);
+    let publication = publication.map_err(|error| CallError::Keys(error.to_string()))?;
     let tools = Arc::clone(&call.context.tools);
-    Ok(workers::check_stores(published, tools, TIMEOUT, RepairMode::Never).await)
+    Ok(workers::check_stores(publication, tools, TIMEOUT, RepairMode::Never).await)
 }
 
 /// Lists the logins at a target, each with the credential that manages it.
@@ -163,8 +163,8 @@ pub(super) async fn list_logins(
     state.targets().get(&target).ok_or_else(|| resource::unknown_resource(Kind::Target, &request.target))?;
     let target_check =
         task::build_check(&state, keys, &target, None).map_err(|error| CallError::Keys(error.to_string()))?;
-    let found = workers::list_logins(target_check, Arc::clone(&call.context.tools), TIMEOUT).await;
-    let found = found.map_err(listing_error)?;
+    let usernames = workers::list_logins(target_check, Arc::clone(&call.context.tools), TIMEOUT).await;
+    let usernames = usernames.map_err(listing_error)?;
     let managed: BTreeMap<&str, &CredentialName> = state
         .credentials()
         .values()
@@ -174,7 +174,7 @@ pub(super) async fn list_logins(
         })
         .collect();
     let credential = |login: &str| managed.get(login).map(ToString::to_string).unwrap_or_default();
-    let logins = found.into_iter().map(|name| v1::ExistingLogin { credential: credential(&name), name });
+    let logins = usernames.into_iter().map(|name| v1::ExistingLogin { credential: credential(&name), name });
     Ok(v1::ListLoginsResponse { logins: logins.collect() })
 }
 
@@ -194,53 +194,54 @@ async fn record_login_check(
     store_problems: String,
 ) -> Result<(), CallError> {
     let credential = name.parse().ok().and_then(|name| state.credentials().get(&name));
-    let Some((credential, version)) = credential.and_then(|row| Some((row.name.clone(), row.current?)))
+    let Some((credential, version)) = credential.and_then(|credential| Some((credential.name.clone(), credential.current?)))
     else {
         return Ok(());
     };
+    // Login checks are recorded from feature level 2, and store problems from level 3.
     if kind != Kind::Credential || state.level() < Level::SECOND || state.is_observing() {
         return Ok(());
     }
-    let refused = issues.iter().find(|it| it.severity == IssueSeverity::LockedOut);
-    let found = if refused.is_some() { Liveness::Refused } else { Liveness::Live };
+    let lockout = issues.iter().find(|issue| issue.severity == IssueSeverity::LockedOut);
+    let liveness = if lockout.is_some() { Liveness::Refused } else { Liveness::Live };
     let previous = state.login_checks().get(&(credential.clone(), version));
-    let wrong = if state.level() < Level::THIRD { String::new() } else { store_problems };
+    let store_problems = if state.level() < Level::THIRD { String::new() } else { store_problems };
     let is_unchanged = match previous {
-        Some(last) => last.found == found && last.stores.is_empty() == wrong.is_empty(),
-        None => found == Liveness::Live && wrong.is_empty(),
+        Some(last) => last.found == liveness && last.stores.is_empty() == store_problems.is_empty(),
+        None => liveness == Liveness::Live && store_problems.is_empty(),
     };
     if !is_unchanged {
-        let note = refused.map(|it| it.message.clone()).unwrap_or_default();
-        let stores = (!wrong.is_empty()).then(|| StoreCheckResult {
+        let note = lockout.map(|issue| issue.message.clone()).unwrap_or_default();
+        let stores = (!store_problems.is_empty()).then(|| StoreCheckResult {
             credential: credential.clone(),
             version,
-            wrong,
+            wrong: store_problems,
             mended: String::new(),
         });
-        let login_checks = vec![LoginCheckResult { credential, version, found, note }];
+        let login_checks = vec![LoginCheckResult { credential, version, found: liveness, note }];
         call.propose(RecordLoginChecks { login_checks, stores: stores.into_iter().collect() }).await?;
     }
     Ok(())
 }
 
 fn issue_to_wire(issue: &PreflightIssue) -> v1::Obstacle {
-    let weight = match issue.severity {
+    let severity = match issue.severity {
         IssueSeverity::Notice => IssueWeight::Notice,
         IssueSeverity::Missing => IssueWeight::Missing,
         IssueSeverity::Refused | IssueSeverity::LockedOut => IssueWeight::Refused,
     };
-    let mend = issue.fix.clone().unwrap_or_default();
-    v1::Obstacle { weight: weight.as_str().to_owned(), what: issue.message.clone(), mend }
+    let fix = issue.fix.clone().unwrap_or_default();
+    v1::Obstacle { weight: severity.as_str().to_owned(), what: issue.message.clone(), mend: fix }
 }
 
 fn place_to_wire(place: &TargetPlace) -> v1::Place {
-    let hindrance = place.hindrance.clone().unwrap_or_default();
+    let problem = place.hindrance.clone().unwrap_or_default();
     let kind = match place.kind {
         PlaceKind::Server => EndpointKind::Server,
         PlaceKind::Account => EndpointKind::Account,
         PlaceKind::ForConsumers => EndpointKind::ForConsumers,
     };
-    v1::Place { name: place.name.clone(), kind: kind.as_str().to_owned(), hindrance }
+    v1::Place { name: place.name.clone(), kind: kind.as_str().to_owned(), hindrance: problem }
 }
 
 fn fault_to_wire(fault: &Fault) -> v1::Obstacle {

@@ -21,10 +21,10 @@ pub(super) async fn get_cluster(
 ) -> Result<v1::GetClusterResponse, CallError> {
     let state = call.context.consensus.local();
     let view = call.context.consensus.view();
-    let awaited: Vec<v1::Member> = admitted_nodes(&state, &view).collect();
+    let pending_members: Vec<v1::Member> = admitted_nodes(&state, &view).collect();
     let last_log = view.last_log;
     let ids = view.members.iter().map(|member| member.id);
-    let reached: Vec<NodeId> = ids.filter(|id| view.can_reach(&state, *id)).collect();
+    let reachable_ids: Vec<NodeId> = ids.filter(|id| view.can_reach(&state, *id)).collect();
     let members = view.members.into_iter().map(|member| {
         let is_leader = view.leader == Some(member.id);
         let node = state.nodes().get(&member.id);
@@ -34,7 +34,7 @@ pub(super) async fn get_cluster(
             client_address: node.map(|node| node.client_address.clone()).unwrap_or_default(),
             voter: member.voter,
             leader: is_leader,
-            reachable: reached.contains(&member.id),
+            reachable: reachable_ids.contains(&member.id),
             version: node.map(|node| node.version.clone()).unwrap_or_default(),
             storage: member.storage,
             lag: if is_leader {
@@ -57,17 +57,17 @@ pub(super) async fn get_cluster(
         last_log: view.last_log,
         applied: view.applied,
         digest: view.digest.to_string(),
-        members: members.chain(awaited).collect(),
+        members: members.chain(pending_members).collect(),
         clock_off_ms: view.clock_offset_ms,
         peer_certificate_expires_ms: view.certificate_expires.0,
         client_certificate_expires_ms: call.context.tls.certificate_expiry().unwrap_or_default().0,
         certificate_lifetime_ms: call.context.tls.certificate_lifetime().0,
-        last_backup: state.last_backup().map(|row| v1::LastBackup {
-            at_ms: row.at.0,
-            by: row.by.clone(),
-            applied: row.applied,
-            revision: row.revision,
-            ledger_entry: row.ledger,
+        last_backup: state.last_backup().map(|backup| v1::LastBackup {
+            at_ms: backup.at.0,
+            by: backup.by.clone(),
+            applied: backup.applied,
+            revision: backup.revision,
+            ledger_entry: backup.ledger,
         }),
         founded_ms: state.founded_at().0,
         unready: view.unready_reasons,
@@ -81,11 +81,11 @@ pub(super) async fn get_cluster(
 /// Returns the nodes that were admitted but are not yet members.
 fn admitted_nodes<'a>(state: &'a State, view: &ClusterView) -> impl Iterator<Item = v1::Member> + use<'a> {
     let members: Vec<NodeId> = view.members.iter().map(|member| member.id).collect();
-    let rows = state.memberships().values().filter(move |row| !members.contains(&row.id));
+    let rows = state.memberships().values().filter(move |membership| !members.contains(&membership.id));
     // Members of the backed-up cluster never join the restored one.
-    let restored = state.restoration().get(&0).map(|row| row.at);
-    rows.filter_map(move |row| {
-        Some((row.id, state.admission_of(row.id).filter(|it| Some(it.at) > restored)?))
+    let restored_at = state.restoration().get(&0).map(|restore| restore.at);
+    rows.filter_map(move |membership| {
+        Some((membership.id, state.admission_of(membership.id).filter(|admitted| Some(admitted.at) > restored_at)?))
     })
     .map(|(id, admission)| v1::Member {
         id: id.0,
@@ -118,8 +118,8 @@ pub(super) async fn remove_node(
     call.propose(RemoveNode { node, reason: request.reason, highest }).await?;
     #[cfg(feature = "failpoints")]
     workers::crash::reached("remove.committed");
-    let done = call.context.operations.change_members(MemberChange::Remove(node)).await;
-    done.map_err(|error| CallError::from(error).after_partial_commit())?;
+    let result = call.context.operations.change_members(MemberChange::Remove(node)).await;
+    result.map_err(|error| CallError::from(error).after_partial_commit())?;
     Ok(v1::RemoveNodeResponse {})
 }
 

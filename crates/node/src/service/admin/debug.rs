@@ -84,12 +84,12 @@ fn bundle_metadata(is_audited: bool, now: Time) -> Value {
 }
 
 fn state_summary(state: &State, now: Time) -> Value {
-    let rotations = count_by(state.rotations().values().map(|row| row.stage.as_str()));
-    let versions = count_by(state.versions().values().map(|row| row.state.as_str()));
-    let grants = count_by(state.grants().values().map(|row| row.stage.as_str()));
+    let rotations = count_by(state.rotations().values().map(|rotation| rotation.stage.as_str()));
+    let versions = count_by(state.versions().values().map(|version| version.state.as_str()));
+    let grants = count_by(state.grants().values().map(|grant| grant.stage.as_str()));
     let open = state.open_jobs().count();
-    let oldest = state.rotations().values().filter(|row| row.ended.is_none()).map(|row| row.started).min();
-    let outstanding = state.consumers().values().map(|row| state.outstanding_events(row).count()).max();
+    let oldest = state.rotations().values().filter(|rotation| rotation.ended.is_none()).map(|rotation| rotation.started).min();
+    let outstanding = state.consumers().values().map(|consumer| state.outstanding_events(consumer).count()).max();
     json!({
         "digest": state.digest().to_string(),
         "revision": state.revision(),
@@ -146,7 +146,7 @@ mod tests {
         node
     }
 
-    async fn collected(
+    async fn collect_files(
         node: &TestNode,
         token: &str,
         reason: &str,
@@ -161,7 +161,7 @@ mod tests {
         Ok(files)
     }
 
-    fn recorded(node: &TestNode) -> Vec<String> {
+    fn audited_reasons(node: &TestNode) -> Vec<String> {
         let reason = |(_, command)| {
             if let Command::RecordDebugCollection(body) = command { Some(body.reason) } else { None }
         };
@@ -171,26 +171,26 @@ mod tests {
     #[tokio::test]
     async fn collection_is_audited_and_is_marked_unaudited_without_a_leader() {
         let node = node();
-        let files = collected(&node, "admin", "a slow disk").await.unwrap();
+        let files = collect_files(&node, "admin", "a slow disk").await.unwrap();
         assert!(files["about.json"].contains("\"audited\": true"), "{files:?}");
         assert!(files["summary.json"].contains("\"tokens\": 4"), "{files:?}");
         assert!(files.contains_key("log.txt"));
-        assert_eq!(recorded(&node), ["a slow disk"]);
+        assert_eq!(audited_reasons(&node), ["a slow disk"]);
 
         node.cluster.set_leaderless(true);
-        let files = collected(&node, "admin", "no leader").await.unwrap();
+        let files = collect_files(&node, "admin", "no leader").await.unwrap();
         assert!(files["about.json"].contains("\"audited\": false"), "{files:?}");
-        assert_eq!(recorded(&node), ["a slow disk"]);
+        assert_eq!(audited_reasons(&node), ["a slow disk"]);
     }
 
     #[tokio::test]
     async fn collection_requires_an_admin_and_a_reason() {
         let node = node();
         for role in ["operator", "approver", "auditor"] {
-            let error = collected(&node, role, "curious").await.unwrap_err();
+            let error = collect_files(&node, role, "curious").await.unwrap_err();
             assert_eq!(error.code(), Code::PermissionDenied, "{role}");
         }
-        let no_reason = collected(&node, "admin", "").await.unwrap_err();
+        let no_reason = collect_files(&node, "admin", "").await.unwrap_err();
         assert_eq!(no_reason.code(), Code::InvalidArgument, "{no_reason:?}");
     }
 }

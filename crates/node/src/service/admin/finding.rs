@@ -44,11 +44,11 @@ pub fn current_findings(
     state: &State,
     kinds: impl IntoIterator<Item = Kind>,
 ) -> Vec<v1::Finding> {
-    let silent = unreachable_nodes(&call.context.consensus.view(), call.now());
+    let unreachable = unreachable_nodes(&call.context.consensus.view(), call.now());
     // Several kinds scan every credential, which in a large cluster takes longer than the heartbeat timeout.
-    let found =
-        run_blocking(|| state.findings_of_kinds(kinds, &ResourceSelector::default(), call.now(), &silent));
-    found.into_iter().map(Into::into).collect()
+    let findings =
+        run_blocking(|| state.findings_of_kinds(kinds, &ResourceSelector::default(), call.now(), &unreachable));
+    findings.into_iter().map(Into::into).collect()
 }
 
 /// Returns the nodes that the leader cannot reach, with the time since when.

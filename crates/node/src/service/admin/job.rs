@@ -66,11 +66,11 @@ pub(super) async fn list_jobs(
         }
     };
     let state = call.current_state().await?;
-    let rows = state.consumer_jobs().range((after, Bound::Unbounded)).map(|(_, row)| row);
+    let rows = state.consumer_jobs().range((after, Bound::Unbounded)).map(|(_, job)| job);
     let rows = rows
-        .filter(|row| credential.as_ref().is_none_or(|name| *name == row.credential))
-        .filter(|row| call.caller.consumer.as_ref().is_none_or(|own| *own == row.consumer))
-        .map(|row| (format!("{}/{}", row.credential, row.name), consumer_job::to_wire(&state, row)));
+        .filter(|job| credential.as_ref().is_none_or(|name| *name == job.credential))
+        .filter(|job| call.caller.consumer.as_ref().is_none_or(|consumer_name| *consumer_name == job.consumer))
+        .map(|job| (format!("{}/{}", job.credential, job.name), consumer_job::to_wire(&state, job)));
     let page = page::paginate(rows, request.limit);
     Ok(v1::ListJobsResponse { jobs: page.rows, next_page_token: page.next_token })
 }
@@ -96,7 +96,7 @@ fn committed_job(
     name: &JobName,
 ) -> Result<v1::ConsumerJob, CallError> {
     let state = call.local_state();
-    let row = state.consumer_jobs().get(&(credential, name.to_string()));
+    let job = state.consumer_jobs().get(&(credential, name.to_string()));
     let ended = || CallError::refused(Code::UnknownJob, format!("job `{name}` has already ended"));
-    row.map(|row| consumer_job::to_wire(&state, row)).ok_or_else(ended)
+    job.map(|job| consumer_job::to_wire(&state, job)).ok_or_else(ended)
 }

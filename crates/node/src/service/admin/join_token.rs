@@ -23,7 +23,7 @@ pub(super) async fn create_join_token(
     let ttl = if request.ttl_ms == 0 { DEFAULT_TTL } else { Span(request.ttl_ms) };
     let command = CreateJoinToken { name: name.clone(), hash: token.hash(), ttl, reason: request.reason };
     call.propose(command).await?;
-    let expires = call.local_state().join_tokens().get(&name).map_or(0, |row| row.expires.0);
+    let expires = call.local_state().join_tokens().get(&name).map_or(0, |token| token.expires.0);
     Ok(v1::CreateJoinTokenResponse {
         name: name.to_string(),
         token: token.to_text().expose_secret().to_owned(),

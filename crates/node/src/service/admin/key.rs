@@ -18,26 +18,26 @@ pub(super) async fn get_key_status(
     _: v1::GetKeyStatusRequest,
 ) -> Result<v1::GetKeyStatusResponse, CallError> {
     let state = call.current_state().await?;
-    let data_keys = state.data_keys().values().map(|row| v1::DataKey {
-        id: row.id,
-        state: row.state.as_str().to_owned(),
-        values: state.count_sealed_under(row.id),
-        root_key: row.root.map(|root| root.to_string()).unwrap_or_default(),
-        created_ms: row.created.0,
-        since_ms: row.since.0,
+    let data_keys = state.data_keys().values().map(|key| v1::DataKey {
+        id: key.id,
+        state: key.state.as_str().to_owned(),
+        values: state.count_sealed_under(key.id),
+        root_key: key.root.map(|root| root.to_string()).unwrap_or_default(),
+        created_ms: key.created.0,
+        since_ms: key.since.0,
     });
     // The state of an older cluster does not record which root key is active.
-    let wrapping = call.context.keys.active_root_key(&state).ok();
-    let effective_state = |row: &RootKey| {
-        let wraps = row.state == RootKeyState::Held && wrapping == Some(row.id);
-        if wraps { RootKeyState::Active } else { row.state }
+    let wrapping_key_id = call.context.keys.active_root_key(&state).ok();
+    let effective_state = |key: &RootKey| {
+        let is_wrapping = key.state == RootKeyState::Held && wrapping_key_id == Some(key.id);
+        if is_wrapping { RootKeyState::Active } else { key.state }
     };
     let members = member_ids(call);
-    let root_keys = state.root_keys().values().map(|row| v1::RootKey {
-        id: row.id.to_string(),
-        state: effective_state(row).as_str().to_owned(),
-        holders: row.holders.intersection(&members).map(|node| node.0).collect(),
-        since_ms: row.since.0,
+    let root_keys = state.root_keys().values().map(|key| v1::RootKey {
+        id: key.id.to_string(),
+        state: effective_state(key).as_str().to_owned(),
+        holders: key.holders.intersection(&members).map(|node| node.0).collect(),
+        since_ms: key.since.0,
     });
     Ok(v1::GetKeyStatusResponse {
         data_keys: data_keys.collect(),
@@ -54,10 +54,10 @@ pub(super) async fn rotate_data_key(
 ) -> Result<v1::RotateDataKeyResponse, CallError> {
     let state = call.current_state().await?;
     let retiring = state.active_data_key().map_or(0, |key| key.id);
-    let added = call.context.keys.new_data_key(&state, request.reason)?;
-    let id = added.id;
+    let command = call.context.keys.new_data_key(&state, request.reason)?;
+    let id = command.id;
     call.record_object("data-key", &id.to_string());
-    call.propose(added).await?;
+    call.propose(command).await?;
     Ok(v1::RotateDataKeyResponse { id, retiring })
 }
 
@@ -68,9 +68,9 @@ pub(super) async fn rotate_root_key(
 ) -> Result<v1::RotateRootKeyResponse, CallError> {
     let state = call.current_state().await?;
     let nodes = member_ids(call);
-    let new = next_root_key(&state, call.context.keys.active_root_key(&state)?, &nodes)?;
-    call.record_object("root-key", &new.id.to_string());
-    let rewrap = call.context.keys.rewrap(&state, new.id, nodes, request.reason)?;
+    let next_key = next_root_key(&state, call.context.keys.active_root_key(&state)?, &nodes)?;
+    call.record_object("root-key", &next_key.id.to_string());
+    let rewrap = call.context.keys.rewrap(&state, next_key.id, nodes, request.reason)?;
     let (id, former) = (rewrap.to.to_string(), rewrap.from.to_string());
     call.propose(rewrap).await?;
     Ok(v1::RotateRootKeyResponse { id, former })
@@ -110,8 +110,8 @@ fn next_root_key<'a>(
         let message = format!("the replacement of root key {} is not finished", leaving.id);
         return Err(CallError::refused(Code::KeyRotationInFlight, message));
     }
-    let held = state.root_keys().values().filter(|row| row.state == RootKeyState::Held);
-    let next = held.filter(|row| row.id != active).max_by_key(|row| row.holders.len());
+    let standby_keys = state.root_keys().values().filter(|key| key.state == RootKeyState::Held);
+    let next = standby_keys.filter(|key| key.id != active).max_by_key(|key| key.holders.len());
     let Some(next) = next else {
         return Err(CallError::refused(
             Code::KeyNotHeld,

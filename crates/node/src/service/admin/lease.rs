@@ -84,6 +84,7 @@ pub(crate) async fn issue_and_reveal_lease(
     let state = call.local_state();
     let password = call.context.keys.open(&state, sealed, &associated::grant(id))?;
     // If this node dies before this commit, no caller receives the login and the leader ends the lease.
+    // Below feature level 3, nodes do not record that a login was delivered.
     if state.level() >= Level::THIRD {
         call.propose(RevealLease { id }).await?;
     }
@@ -120,7 +121,7 @@ pub(super) async fn end_leases(
     }
     let state = call.current_state().await?;
     let declared = state.declared_task(&request.task);
-    if let Some((task, _)) = declared.filter(|(_, it)| it.by.is_some() && it.by == call.caller.identity) {
+    if let Some((task, _)) = declared.filter(|(_, declaration)| declaration.by.is_some() && declaration.by == call.caller.identity) {
         // The author of a task may cancel it.
         request.identity = task.identity.to_string();
     } else if call.caller.role == Role::Workload {
@@ -147,24 +148,24 @@ fn check_selection_matches(state: &State, command: &EndLeases) -> Result<(), Cal
     let stored_task = task.parse().ok().and_then(|name| state.tasks().get(&name));
     let is_task = stored_task.is_some_and(|task| identity.as_ref().is_none_or(|name| *name == task.identity));
     let is_known = match id {
-        Some(id) => state.grants().get(id).and_then(|row| row.lease.as_ref()).is_some_and(is_selected),
+        Some(id) => state.grants().get(id).and_then(|grant| grant.lease.as_ref()).is_some_and(is_selected),
         None => is_task || state.has_matching_caller(command) || state.has_lease_matching(is_selected),
     };
     if is_known {
         return Ok(());
     }
     let id = id.map(|id| id.to_string()).unwrap_or_default();
-    let given = [
+    let selectors = [
         ("id", id.as_str()),
         ("task", task.as_str()),
         ("step", step),
-        ("identity", identity.as_ref().map_or("", |it| it.as_str())),
+        ("identity", identity.as_ref().map_or("", |name| name.as_str())),
     ];
-    let given: Vec<String> =
-        given.iter().filter(|(_, it)| !it.is_empty()).map(|(field, it)| format!("{field} `{it}`")).collect();
+    let selectors: Vec<String> =
+        selectors.iter().filter(|(_, value)| !value.is_empty()).map(|(field, value)| format!("{field} `{value}`")).collect();
     Err(CallError::refused(
         Code::UnknownLease,
-        format!("there is and was no lease of {}", given.join(" and ")),
+        format!("found no lease of {}", selectors.join(" and ")),
     ))
 }
 
@@ -178,8 +179,8 @@ pub(super) async fn list_leases(
         id => Bound::Excluded(api::parse::<GrantId>("page_token", id)?),
     };
     let leases = state.grants().range((Bound::Included(GrantId::FIRST_LEASE), before)).rev();
-    let selected = leases.filter(|(_, row)| !request.open_only || !row.stage.is_terminal());
-    let rows = selected.filter_map(|(id, row)| Some((*id, v1::Lease::of(row)?)));
+    let selected = leases.filter(|(_, grant)| !request.open_only || !grant.stage.is_terminal());
+    let rows = selected.filter_map(|(id, grant)| Some((*id, v1::Lease::of(grant)?)));
     let page = page::paginate(
         rows,
         if request.limit == 0 { page::DEFAULT_NEWEST_FIRST_ROWS } else { request.limit },
@@ -189,26 +190,26 @@ pub(super) async fn list_leases(
 
 /// A workload may act only for its own identity, which is also the default.
 pub(super) fn restrict_to_own_identity(call: &ApiCall, identity: &mut String) -> Result<(), CallError> {
-    let Some(own) = &call.caller.identity else { return Ok(()) };
+    let Some(caller_identity) = &call.caller.identity else { return Ok(()) };
     if identity.is_empty() {
-        own.as_str().clone_into(identity);
+        caller_identity.as_str().clone_into(identity);
     }
-    if identity == own.as_str() {
+    if identity == caller_identity.as_str() {
         return Ok(());
     }
-    let message = format!("the token is for identity `{own}`, not for `{identity}`");
+    let message = format!("the token is for identity `{caller_identity}`, not for `{identity}`");
     Err(CallError::refused(Code::PermissionDenied, message))
 }
 
 /// Refuses a workload's access to another identity's lease.
 async fn check_lease_owner(call: &ApiCall, id: GrantId) -> Result<(), CallError> {
-    let Some(own) = &call.caller.identity else { return Ok(()) };
+    let Some(caller_identity) = &call.caller.identity else { return Ok(()) };
     let state = call.current_state().await?;
-    let is_own = |row: &Grant| row.lease.as_ref().is_some_and(|lease| lease.identity == *own);
+    let is_own = |grant: &Grant| grant.lease.as_ref().is_some_and(|lease| lease.identity == *caller_identity);
     if state.grants().get(&id).is_some_and(is_own) {
         return Ok(());
     }
-    Err(CallError::refused(Code::UnknownLease, format!("identity `{own}` has no lease {id}")))
+    Err(CallError::refused(Code::UnknownLease, format!("identity `{caller_identity}` has no lease {id}")))
 }
 
 /// Waits until the lease's current terms are in effect at the target.

@@ -37,8 +37,8 @@ pub(super) async fn watch_ledger(
 ) -> Result<(), StreamEnd> {
     let head = call.current_state().await?.ledger_head().sequence;
     let operations = &call.context.operations;
-    let entries_after = async |sent: u64| {
-        let entries = operations.read_ledger(sent, BATCH_BYTES).await.map_err(|error| {
+    let entries_after = async |last_sent: u64| {
+        let entries = operations.read_ledger(last_sent, BATCH_BYTES).await.map_err(|error| {
             CallError::Internal(format!("failed to read this node's ledger; try another node: {error}"))
         })?;
         if entries.is_empty() {
@@ -54,11 +54,11 @@ pub(super) async fn watch_ledger(
         };
         Ok(entries.iter().map(message).collect())
     };
-    let sent = send_rows_after(&call, &sender, request.after, request.follow, entries_after).await?;
-    if sent >= head {
+    let last_sent = send_rows_after(&call, &sender, request.after, request.follow, entries_after).await?;
+    if last_sent >= head {
         return Ok(());
     }
     // The node has installed a snapshot and is still fetching the ledger.
-    let message = format!("this node has only {sent} of {head} ledger entries so far; try another node");
+    let message = format!("this node has only {last_sent} of {head} ledger entries so far; try another node");
     Err(CallError::Internal(message).into())
 }

@@ -18,16 +18,16 @@ pub(super) async fn test_notification(
 ) -> Result<v1::TestNotificationResponse, CallError> {
     call.record_object(Kind::Notification.as_str(), &request.name);
     let (state, keys) = (call.current_state().await?, &*call.context.keys);
-    let row = state.notifications().get(&api::parse("name", &request.name)?);
-    let row = row.ok_or_else(|| resource::unknown_resource(Kind::Notification, &request.name))?;
-    let message = NotificationMessage::test(&row.name, notification::cluster_id(&state), call.now());
-    let sent = notification::send_message(&state, keys, row, &message, TIMEOUT).await;
-    if sent.is_ok() && row.failure.is_some() {
-        let recovered = RecordNotificationDelivery::empty(row.name.clone(), row.since);
+    let notifier = state.notifications().get(&api::parse("name", &request.name)?);
+    let notifier = notifier.ok_or_else(|| resource::unknown_resource(Kind::Notification, &request.name))?;
+    let message = NotificationMessage::test(&notifier.name, notification::cluster_id(&state), call.now());
+    let result = notification::send_message(&state, keys, notifier, &message, TIMEOUT).await;
+    if result.is_ok() && notifier.failure.is_some() {
+        let recovered = RecordNotificationDelivery::empty(notifier.name.clone(), notifier.since);
         // Records that the notification works again. If this fails, the next delivery records it.
         drop(call.context.consensus.propose(call.audit_actor(&state), recovered.into()).await);
     }
-    Ok(match sent {
+    Ok(match result {
         Ok(answer) => v1::TestNotificationResponse { delivered: true, answer },
         Err(fault) => v1::TestNotificationResponse { delivered: false, answer: fault.message },
     })

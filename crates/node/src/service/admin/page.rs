@@ -18,7 +18,7 @@ const MAX_PAGE_BYTES: usize = 1 << 20;
 /// The size limit of an unpaginated list: 4 MiB, which every client accepts, minus room for the last row.
 const MAX_UNPAGINATED_BYTES: usize = (4 << 20) - (64 << 10);
 
-/// `next` is the token of the next page, and empty on the last one.
+/// `next_token` is the token of the next page, and empty on the last one.
 pub(super) struct ListPage<M> {
     pub(super) rows: Vec<M>,
     pub(super) next_token: String,

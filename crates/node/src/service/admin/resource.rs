@@ -94,11 +94,11 @@ pub(super) async fn watch_resources(
     let kind = Kind::named(request.kind).map_err(CallError::from)?;
     let send = |event| sender.send(v1::WatchResourcesResponse { event: Some(event) });
     let mut progress = call.context.consensus.watch();
-    let mut sent = call.current_state().await?;
-    require_generations(&sent)?;
+    let mut sent_state = call.current_state().await?;
+    require_generations(&sent_state)?;
     let mut page_token = String::new();
     loop {
-        let page = page::paginate(kind.list(&sent, &page_token, call.now()).map_err(CallError::from)?, 0);
+        let page = page::paginate(kind.list(&sent_state, &page_token, call.now()).map_err(CallError::from)?, 0);
         for resource in page.rows {
             send(Event::Resource(resource)).await?;
         }
@@ -112,13 +112,13 @@ pub(super) async fn watch_resources(
     loop {
         progress.borrow_and_update();
         let state = call.local_state();
-        let changed = state.resources_changed_since(&sent);
+        let changed = state.resources_changed_since(&sent_state);
         let names: Vec<_> = changed.filter_map(|id| id.strip_prefix(&prefix)).map(str::to_owned).collect();
         for name in names {
             let resource = kind.get(&state, &name, call.now()).map_err(CallError::from)?;
             send(resource.map_or(Event::Removed(name), Event::Resource)).await?;
         }
-        sent = state;
+        sent_state = state;
         progress.changed().await.map_err(|_| CallError::ShuttingDown)?;
     }
 }

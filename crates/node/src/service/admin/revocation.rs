@@ -44,7 +44,7 @@ pub(super) async fn list_revocations(
     request: v1::ListRevocationsRequest,
 ) -> Result<v1::ListRevocationsResponse, CallError> {
     let state = call.current_state().await?;
-    let to_wire = |row: &Revocation| api::document::revocation::to_wire(&state, row);
+    let to_wire = |revocation: &Revocation| api::document::revocation::to_wire(&state, revocation);
     let page = page::paginate_newest_first(
         state.revocations(),
         request.limit,
@@ -62,11 +62,11 @@ pub(super) async fn get_revocation(
     call.record_object("revocation", &request.id);
     let id: RevocationId = api::parse("id", &request.id)?;
     let state = call.current_state().await?;
-    let row = find_revocation(&state, id)?;
+    let revocation = find_revocation(&state, id)?;
     Ok(v1::GetRevocationResponse {
-        revocation: Some(api::document::revocation::to_wire(&state, row)),
-        receipts: api::document::revocation::receipts(&state, row, call.now()),
-        evidence: api::document::revocation::evidence(&state, row),
+        revocation: Some(api::document::revocation::to_wire(&state, revocation)),
+        receipts: api::document::revocation::receipts(&state, revocation, call.now()),
+        evidence: api::document::revocation::evidence(&state, revocation),
     })
 }
 

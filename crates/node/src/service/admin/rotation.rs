@@ -25,11 +25,11 @@ pub(super) async fn list_rotations(
         name => Some(api::parse("credential", name)?),
     };
     let state = call.current_state().await?;
-    let is_listed = |row: &Rotation| {
-        credential.as_ref().is_none_or(|name| row.credential == *name)
-            && (!request.open_only || !row.stage.is_terminal())
+    let is_listed = |rotation: &Rotation| {
+        credential.as_ref().is_none_or(|name| rotation.credential == *name)
+            && (!request.open_only || !rotation.stage.is_terminal())
     };
-    let to_wire = |row: &Rotation| api::document::rotation::to_wire(&state, row);
+    let to_wire = |rotation: &Rotation| api::document::rotation::to_wire(&state, rotation);
     let page = page::paginate_newest_first(
         state.rotations(),
         request.limit,
@@ -47,11 +47,11 @@ pub(super) async fn get_rotation(
     call.record_object("rotation", &request.id);
     let id: RotationId = api::parse("id", &request.id)?;
     let state = call.current_state().await?;
-    let row = state
+    let rotation = state
         .rotations()
         .get(&id)
         .ok_or_else(|| CallError::refused(Code::UnknownRotation, format!("there is no rotation `{id}`")))?;
-    Ok(v1::GetRotationResponse { rotation: Some(api::document::rotation::to_wire(&state, row)) })
+    Ok(v1::GetRotationResponse { rotation: Some(api::document::rotation::to_wire(&state, rotation)) })
 }
 
 pub(super) async fn abort_rotation(
@@ -82,7 +82,7 @@ pub(super) async fn confirm_rotation(
     let mut sealed = None;
     if !secret.expose_secret().is_empty() {
         let state = call.current_state().await?;
-        let candidate = state.rotations().get(&id).and_then(|row| Some((row.credential.clone(), row.to?)));
+        let candidate = state.rotations().get(&id).and_then(|rotation| Some((rotation.credential.clone(), rotation.to?)));
         let version = candidate.and_then(|candidate| state.versions().get(&candidate));
         let version = version.ok_or_else(|| {
             CallError::refused(Code::WrongStep, format!("`{id}` is not waiting for a new value"))
@@ -105,11 +105,11 @@ pub(super) async fn confirm_rotation(
 
 /// A webhook signing secret must have a valid format.
 fn check_signing_format(state: &State, candidate: &Version, secret: &SecretString) -> Result<(), CallError> {
-    let signs = |row: &Consumer| row.channel.signing_credential() == Some(&candidate.credential);
-    let Some(consumer) = state.consumers().values().find(|row| signs(row)) else { return Ok(()) };
+    let signs_with_candidate = |consumer: &Consumer| consumer.channel.signing_credential() == Some(&candidate.credential);
+    let Some(consumer) = state.consumers().values().find(|consumer| signs_with_candidate(consumer)) else { return Ok(()) };
     let parsed = SigningKey::read(secret.expose_secret()).map(drop);
     parsed.map_err(|error| {
-        let message = format!("it would sign for the webhook of consumer `{}`, and {error}", consumer.name);
+        let message = format!("the value would sign for the webhook of consumer `{}`, and {error}", consumer.name);
         CallError::refused(Code::InvalidRequest, message)
     })
 }
@@ -129,15 +129,15 @@ fn check_value_is_new(
         }
         let associated_data = associated::version(&version.credential, version.number);
         let opened =
-            version.sealed.as_ref().and_then(|it| call.context.keys.open(state, it, &associated_data).ok());
+            version.sealed.as_ref().and_then(|sealed| call.context.keys.open(state, sealed, &associated_data).ok());
         opened.is_some_and(|earlier| earlier.expose_secret() == secret.expose_secret())
     };
-    let others = state.versions_of(&candidate.credential).filter(|it| it.number != candidate.number);
+    let others = state.versions_of(&candidate.credential).filter(|version| version.number != candidate.number);
     match others.into_iter().find(|version| is_same(version)) {
         None => Ok(()),
         Some(version) => Err(CallError::refused(
             Code::InvalidRequest,
-            format!("that is the value of version {}, not a new one", version.number),
+            format!("the supplied secret is the value of version {}, not a new one", version.number),
         )),
     }
 }

@@ -68,12 +68,12 @@ pub(super) async fn preview_schedule(
         }
         call.record_object("schedule", &request.schedule);
         let (name, state) = (api::parse("schedule", &request.schedule)?, call.current_state().await?);
-        let row = state
+        let schedule = state
             .schedules()
             .get(&name)
             .ok_or_else(|| unknown_resource(Kind::Schedule, &request.schedule))?;
         let horizon = ForecastHorizon { from: after, until: Time::MAX, max_per_schedule: count as usize };
-        let next = deferrals::fire_times(&state, row, call.now(), horizon);
+        let next = deferrals::fire_times(&state, schedule, call.now(), horizon);
         return Ok(v1::PreviewScheduleResponse { next });
     }
     let wire = request.timing.ok_or_else(|| FieldError::missing("timing"))?;

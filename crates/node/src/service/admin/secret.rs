@@ -46,9 +46,10 @@ pub(crate) async fn read_secret_version(
     let sealed = version.sealed.as_ref().ok_or_else(no_secret)?;
     let associated_data = associated::version(name, version.number);
     let material = Material::from_text(call.context.keys.open(state, sealed, &associated_data)?);
+    // The audit record includes the consumer from feature level 2, and its address from level 3.
     let reader = call.caller.consumer.clone().filter(|_| state.level() >= Level::SECOND);
-    let is_watched = reader.is_some() && state.level() >= Level::THIRD;
-    let address = if is_watched { call.address.clone() } else { String::new() };
+    let records_address = reader.is_some() && state.level() >= Level::THIRD;
+    let address = if records_address { call.address.clone() } else { String::new() };
     call.propose(RecordSecretRead { credential: name.clone(), version: version.number, reader, address })
         .await?;
     let is_gate = call.caller.consumer.as_ref().is_some_and(|consumer| state.check_gate(consumer).is_ok());
@@ -121,8 +122,8 @@ pub(crate) fn find_readable_credential<'a>(
             return Err(CallError::refused(Code::ConsumerSuspended, message));
         }
         return credential
-            .filter(|row| row.settings.access_for.is_none())
-            .filter(|row| consumer.is_some_and(|c| c.subscription.covers_credential(name, &row.target)))
+            .filter(|credential| credential.settings.access_for.is_none())
+            .filter(|credential| consumer.is_some_and(|c| c.subscription.covers_credential(name, &credential.target)))
             .ok_or_else(|| {
                 let message = format!("credential `{name}` is not covered by the subscription");
                 CallError::refused(Code::PermissionDenied, message)

@@ -32,7 +32,7 @@ pub(super) async fn get_status(
 ) -> Result<v1::GetStatusResponse, CallError> {
     let read = tokio::time::timeout(READ_TIMEOUT, call.context.shared_read.read()).await;
     let state = match read {
-        Ok(Ok(complete)) => complete.state,
+        Ok(Ok(linearized)) => linearized.state,
         Ok(Err(_)) | Err(_) => call.context.consensus.local(),
     };
     let now = call.now();
@@ -52,13 +52,13 @@ pub(super) async fn get_status(
 }
 
 fn status_summary(state: &Arc<State>, now: Time) -> v1::GetStatusResponse {
-    let open: Vec<&Rotation> = state.open_jobs().filter_map(|job| rotation_of_job(state, job)).collect();
+    let open_rotations: Vec<&Rotation> = state.open_jobs().filter_map(|job| rotation_of_job(state, job)).collect();
     let grants: Vec<&Grant> = state.open_jobs().filter_map(|job| grant_of_job(state, job)).collect();
-    let to_wire = |row: &&Rotation| api::document::rotation::to_wire(state, row);
-    let quarantined = |row: &&&Rotation| matches!(row.stage, RotationStage::Quarantined);
-    let by_hand = |row: &&&Rotation| state.pending_manual_step(Job::Rotation(row.id)).is_some();
-    let failing =
-        |row: &&&Rotation| !matches!(row.stage, RotationStage::Quarantined) && row.progress.retry.count > 0;
+    let to_wire = |rotation: &&Rotation| api::document::rotation::to_wire(state, rotation);
+    let is_quarantined = |rotation: &&&Rotation| matches!(rotation.stage, RotationStage::Quarantined);
+    let is_manual = |rotation: &&&Rotation| state.pending_manual_step(Job::Rotation(rotation.id)).is_some();
+    let is_failing =
+        |rotation: &&&Rotation| !matches!(rotation.stage, RotationStage::Quarantined) && rotation.progress.retry.count > 0;
     let unacknowledged = state
         .consumers()
         .values()
@@ -67,34 +67,34 @@ fn status_summary(state: &Arc<State>, now: Time) -> v1::GetStatusResponse {
     v1::GetStatusResponse {
         revision: state.revision(),
         overdue_schedules: overdue_schedules(state, now),
-        failing: open.iter().filter(failing).map(to_wire).take(MAX_ROWS).collect(),
-        quarantined: open.iter().filter(quarantined).map(to_wire).take(MAX_ROWS).collect(),
-        by_hand: open.iter().filter(by_hand).map(to_wire).take(MAX_ROWS).collect(),
+        failing: open_rotations.iter().filter(is_failing).map(to_wire).take(MAX_ROWS).collect(),
+        quarantined: open_rotations.iter().filter(is_quarantined).map(to_wire).take(MAX_ROWS).collect(),
+        by_hand: open_rotations.iter().filter(is_manual).map(to_wire).take(MAX_ROWS).collect(),
         unacknowledged: unacknowledged.take(MAX_ROWS).collect(),
         live_grants: grants
             .iter()
-            .filter(|row| row.lease.is_none() && may_have_user(row) && !row.is_sealed())
+            .filter(|grant| grant.lease.is_none() && may_have_user(grant) && !grant.is_sealed())
             .take(MAX_ROWS)
-            .map(|row| (*row).into())
+            .map(|grant| (*grant).into())
             .collect(),
         awaiting_review: grants
             .iter()
-            .filter(|row| matches!(row.stage, GrantStage::AwaitingReview))
+            .filter(|grant| matches!(grant.stage, GrantStage::AwaitingReview))
             .take(MAX_ROWS)
-            .map(|row| (*row).into())
+            .map(|grant| (*grant).into())
             .collect(),
         waiting_grants: grants
             .iter()
-            .filter(|row| matches!(row.stage, GrantStage::Requested))
+            .filter(|grant| matches!(grant.stage, GrantStage::Requested))
             .take(MAX_ROWS)
-            .map(|row| (*row).into())
+            .map(|grant| (*grant).into())
             .collect(),
         overdue_reviews: overdue_reviews(state, now),
         now_ms: now.0,
         identities: to_u32(state.identities().len()),
         credentials: to_u32(state.credentials().len()),
         schedules: to_u32(state.schedules().len()),
-        open_rotations: to_u32(open.len()),
+        open_rotations: to_u32(open_rotations.len()),
         observing: restoration_status(state),
         refused_logins: state
             .refused_logins()
@@ -108,21 +108,21 @@ fn status_summary(state: &Arc<State>, now: Time) -> v1::GetStatusResponse {
             .collect(),
         failing_notifications: failing_notifications(state),
 
-        lost_secrets: state.lost().values().take(MAX_ROWS).map(|row| row.credential.to_string()).collect(),
+        lost_secrets: state.lost().values().take(MAX_ROWS).map(|lost| lost.credential.to_string()).collect(),
         ..Default::default()
     }
 }
 
 /// Returns `None` unless the cluster is observing after a restore.
 fn restoration_status(state: &State) -> Option<v1::Restoration> {
-    let row = state.restoration().get(&0).filter(|_| state.is_observing())?;
+    let restore = state.restoration().get(&0).filter(|_| state.is_observing())?;
     Some(v1::Restoration {
-        at_ms: row.at.0,
-        by: row.by.clone(),
-        backup_at_ms: row.backup_at.0,
-        backup_entry: row.backup.sequence,
-        ledger_entry: row.ledger.sequence,
-        accepted_loss: row.accepted_loss.clone(),
+        at_ms: restore.at.0,
+        by: restore.by.clone(),
+        backup_at_ms: restore.backup_at.0,
+        backup_entry: restore.backup.sequence,
+        ledger_entry: restore.ledger.sequence,
+        accepted_loss: restore.accepted_loss.clone(),
         ..login_check_summary(state)
     })
 }
@@ -132,7 +132,7 @@ fn login_check_summary(state: &State) -> v1::Restoration {
     let count = |found: &[Liveness]| {
         to_u32(state.login_checks().values().filter(|check| found.contains(&check.found)).count())
     };
-    let odd = state.login_checks().values().filter_map(|check| {
+    let unexpected = state.login_checks().values().filter_map(|check| {
         let version = state.versions().get(&(check.credential.clone(), check.version))?;
         let is_unexpected = match check.found {
             Liveness::Live => version.state == VersionState::Revoked,
@@ -151,7 +151,7 @@ fn login_check_summary(state: &State) -> v1::Restoration {
         log_in: count(&[Liveness::Live]),
         refused: count(&[Liveness::Refused, Liveness::Absent]),
         not_asked: count(&[Liveness::Unknown]),
-        odd: odd.take(MAX_ROWS).collect(),
+        odd: unexpected.take(MAX_ROWS).collect(),
         ..Default::default()
     }
 }
@@ -199,8 +199,8 @@ fn overdue_reviews(state: &State, now: Time) -> Vec<String> {
 }
 
 fn failing_notifications(state: &State) -> Vec<String> {
-    let failing = state.notifications().values().filter_map(|row| Some((row, row.failure.as_ref()?)));
-    failing.take(MAX_ROWS).map(|(row, failure)| format!("{}: {}", row.name, failure.why)).collect()
+    let failing = state.notifications().values().filter_map(|notification| Some((notification, notification.failure.as_ref()?)));
+    failing.take(MAX_ROWS).map(|(notification, failure)| format!("{}: {}", notification.name, failure.why)).collect()
 }
 
 fn to_u32(count: usize) -> u32 {

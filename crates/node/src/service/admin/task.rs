@@ -78,7 +78,7 @@ pub(super) async fn enter_step(
     call.record_object("task", &request.task);
     let command = EnterStep::try_from(request)?;
     check_task_owner(call, &*call.current_state().await?, &command.task)?;
-    let end = |reason: &str| EndLeases {
+    let end_step_leases = |reason: &str| EndLeases {
         id: None,
         task: command.task.to_string(),
         step: command.step.clone(),
@@ -87,7 +87,7 @@ pub(super) async fn enter_step(
     };
     if call.propose(command.clone()).await? == CommandEffect::Unchanged {
         // A caller that retries has not received the earlier logins.
-        call.propose(end("the step is entered again")).await?;
+        call.propose(end_step_leases("the step is entered again")).await?;
     }
     let state = call.local_state();
     let task = state.tasks().get(&command.task).ok_or_else(|| unknown_task(&command.task))?;
@@ -102,7 +102,7 @@ pub(super) async fn enter_step(
     match issued {
         Ok(logins) => Ok(v1::EnterStepResponse { logins }),
         Err(error) => {
-            call.propose(end("not all of its logins could be made")).await?;
+            call.propose(end_step_leases("not all of its logins could be made")).await?;
             Err(error)
         }
     }
@@ -134,9 +134,9 @@ pub(super) async fn list_tasks(
 /// Refuses a workload's access to another identity's task. If the identity requires declared tasks, the model refuses
 /// instead, because it also raises a finding.
 fn check_task_owner(call: &ApiCall, state: &State, name: &TaskName) -> Result<(), CallError> {
-    let own = call.caller.identity.as_ref();
-    let is_own = |task: &Task| own.is_none_or(|own| *own == task.identity);
-    if own.is_some_and(|own| state.needs_declared_tasks(own)) || state.tasks().get(name).is_some_and(is_own) {
+    let caller_identity = call.caller.identity.as_ref();
+    let is_own = |task: &Task| caller_identity.is_none_or(|identity| *identity == task.identity);
+    if caller_identity.is_some_and(|identity| state.needs_declared_tasks(identity)) || state.tasks().get(name).is_some_and(is_own) {
         Ok(())
     } else {
         Err(unknown_task(name))

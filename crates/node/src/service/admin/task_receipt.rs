@@ -51,11 +51,11 @@ pub(super) async fn list_task_receipts(
         Some((started, task)) => Some((Time(api::parse("page_token", started)?), task)),
     };
     let state = call.current_state().await?;
-    let all = find_runs(&state, |own, _| *own == identity);
-    if all.is_empty() && !state.identities().contains(&identity) {
+    let all_runs = find_runs(&state, |run_identity, _| *run_identity == identity);
+    if all_runs.is_empty() && !state.identities().contains(&identity) {
         return Err(CallError::refused(Code::UnknownIdentity, format!("there is no identity `{identity}`")));
     }
-    let selected = all.iter().filter(|run| {
+    let selected = all_runs.iter().filter(|run| {
         run.ends >= Time(request.from_ms)
             && after.is_none_or(|after| (run.started, run.task.as_str()) < after)
     });
@@ -92,8 +92,8 @@ fn find_run<'a>(
     let is_requested = |identity: &IdentityName, task: &str| {
         task == request.task && (request.identity.is_empty() || identity.as_str() == request.identity)
     };
-    let mut all = find_runs(state, is_requested);
-    let identities: BTreeSet<&str> = all.iter().map(|run| run.identity.as_str()).collect();
+    let mut all_runs = find_runs(state, is_requested);
+    let identities: BTreeSet<&str> = all_runs.iter().map(|run| run.identity.as_str()).collect();
     if identities.len() > 1 {
         let names = identities.into_iter().take(MAX_LISTED).collect::<Vec<_>>().join(", ");
         let message =
@@ -101,9 +101,9 @@ fn find_run<'a>(
         return Err(FieldError::new("identity", message).into());
     }
     let is_run = |run: &TaskRun<'_>| request.started_ms == 0 || run.has_started_at(Time(request.started_ms));
-    let index = all.iter().position(is_run).ok_or_else(|| unknown_run(state, request, &all))?;
-    let count = all.len() as u64;
-    Ok((all.swap_remove(index), count))
+    let index = all_runs.iter().position(is_run).ok_or_else(|| unknown_run(state, request, &all_runs))?;
+    let count = all_runs.len() as u64;
+    Ok((all_runs.swap_remove(index), count))
 }
 
 fn signed_receipt(call: &ApiCall, state: &State, run: &TaskRun<'_>) -> Result<v1::TaskReceipt, CallError> {
@@ -112,10 +112,10 @@ fn signed_receipt(call: &ApiCall, state: &State, run: &TaskRun<'_>) -> Result<v1
 
 fn unknown_run(state: &State, request: &v1::GetTaskReceiptRequest, others: &[TaskRun<'_>]) -> CallError {
     let v1::GetTaskReceiptRequest { task, identity, .. } = request;
-    let forgotten = |name: &IdentityName| state.receipts_evicted_until(name);
+    let evicted_until = |name: &IdentityName| state.receipts_evicted_until(name);
     let (of_identity, until) = match identity.parse::<IdentityName>() {
-        Ok(name) => (format!(" of `{name}`"), forgotten(&name)),
-        Err(_) => (String::new(), state.identities().values().filter_map(|row| forgotten(&row.name)).max()),
+        Ok(name) => (format!(" of `{name}`"), evicted_until(&name)),
+        Err(_) => (String::new(), state.identities().values().filter_map(|identity| evicted_until(&identity.name)).max()),
     };
     let mut message = if others.is_empty() {
         format!("no task `{task}`{of_identity} is on record")
@@ -135,6 +135,6 @@ fn unknown_run(state: &State, request: &v1::GetTaskReceiptRequest, others: &[Tas
 
 fn newest_with_calls(state: &State, identity: &str) -> Vec<String> {
     let mut seen = BTreeSet::new();
-    let own = find_runs(state, |own, _| own.as_str() == identity).into_iter().filter(TaskRun::has_calls);
-    own.map(|run| run.task).filter(|task| seen.insert(task.clone())).take(MAX_LISTED).collect()
+    let runs = find_runs(state, |name, _| name.as_str() == identity).into_iter().filter(TaskRun::has_calls);
+    runs.map(|run| run.task).filter(|task| seen.insert(task.clone())).take(MAX_LISTED).collect()
 }

@@ -100,7 +100,7 @@ fn actions(response: &v1::ApplyResponse) -> Vec<(Kind, v1::ChangeAction)> {
 }
 
 #[tokio::test]
-async fn a_file_is_applied_in_the_order_its_references_need_and_again_without_effect() {
+async fn apply_follows_dependency_order_and_is_idempotent() {
     let node = TestNode::start();
     let first = apply(&node, everything(), false).await.unwrap();
     let order = [Kind::Identity, Kind::Target, Kind::Credential, Kind::Consumer, Kind::Schedule];
@@ -110,9 +110,9 @@ async fn a_file_is_applied_in_the_order_its_references_need_and_again_without_ef
     let secrets: Vec<_> = first.changes.iter().map(|change| change.secret_changed).collect();
     assert_eq!(secrets, [false, true, true, false, false]);
 
-    let again = apply(&node, everything(), false).await.unwrap();
-    assert_eq!(actions(&again), order.map(|kind| (kind, v1::ChangeAction::Unchanged)));
-    assert!(again.changes.iter().all(|change| !change.secret_changed));
+    let reapplied = apply(&node, everything(), false).await.unwrap();
+    assert_eq!(actions(&reapplied), order.map(|kind| (kind, v1::ChangeAction::Unchanged)));
+    assert!(reapplied.changes.iter().all(|change| !change.secret_changed));
 
     let mut changed = target();
     changed.admin_password = "another".into();
@@ -122,7 +122,7 @@ async fn a_file_is_applied_in_the_order_its_references_need_and_again_without_ef
 }
 
 #[tokio::test]
-async fn the_resources_of_a_whole_repository_are_declared_at_once() {
+async fn one_request_applies_thousands_of_resources() {
     let node = TestNode::start();
     let named = |number: u32| {
         let Some(v1::resource::Kind::Identity(identity)) = identity().kind else { unreachable!() };
@@ -131,8 +131,8 @@ async fn the_resources_of_a_whole_repository_are_declared_at_once() {
     let all: Vec<v1::Resource> = (0..2_000).map(named).collect();
     let declared = apply(&node, all.clone(), false).await.unwrap();
     assert_eq!(declared.changes.len(), all.len());
-    let again = apply(&node, all, false).await.unwrap();
-    assert!(actions(&again).iter().all(|(_, action)| *action == v1::ChangeAction::Unchanged));
+    let reapplied = apply(&node, all, false).await.unwrap();
+    assert!(actions(&reapplied).iter().all(|(_, action)| *action == v1::ChangeAction::Unchanged));
 }
 
 #[tokio::test]
@@ -169,8 +169,8 @@ async fn a_dry_run_shows_what_would_change_and_changes_nothing() {
     assert_eq!(node.context.consensus.local().digest(), before);
     assert_eq!(node.cluster.proposed_commands().len(), proposed);
 
-    let refused = apply(&node, vec![credential().into()], true).await.unwrap_err();
-    assert_eq!((refused.code(), reason(&refused).as_str()), (Code::NotFound, "unknown_identity"));
+    let error = apply(&node, vec![credential().into()], true).await.unwrap_err();
+    assert_eq!((error.code(), reason(&error).as_str()), (Code::NotFound, "unknown_identity"));
 }
 
 #[tokio::test]
@@ -193,10 +193,10 @@ async fn one_malformed_resource_rejects_the_whole_file() {
         (v1::Resource::default(), "invalid_request"),
     ];
     for (resource, code) in bad {
-        let refused = apply(&node, vec![identity(), resource], false).await.unwrap_err();
-        assert_eq!((reason(&refused).as_str(), refused.code()), (code, Code::InvalidArgument), "{refused}");
-        assert!(refused.message().contains("resources[1]"), "{refused}");
-        assert!(!refused.message().contains(CANARY), "{refused}");
+        let error = apply(&node, vec![identity(), resource], false).await.unwrap_err();
+        assert_eq!((reason(&error).as_str(), error.code()), (code, Code::InvalidArgument), "{error}");
+        assert!(error.message().contains("resources[1]"), "{error}");
+        assert!(!error.message().contains(CANARY), "{error}");
     }
     assert!(node.context.consensus.local().identities().is_empty());
 }
@@ -239,7 +239,7 @@ fn assert_free_of_secrets(text: &str) {
 }
 
 #[tokio::test]
-async fn a_consumer_reads_what_its_subscription_covers_and_the_reading_is_recorded() {
+async fn a_consumer_reads_only_subscribed_secrets_and_reads_are_audited() {
     let node = TestNode::start();
     apply(&node, everything(), false).await.unwrap();
     let mut other = credential();
@@ -262,8 +262,8 @@ async fn a_consumer_reads_what_its_subscription_covers_and_the_reading_is_record
     for (token, name) in
         [("gate", "billing-db"), ("gate", "nothing"), ("operator", "orders-db"), ("auditor", "orders-db")]
     {
-        let refused = get(token, name).await.unwrap_err();
-        assert_eq!(refused.code(), Code::PermissionDenied, "{token} {name}");
+        let error = get(token, name).await.unwrap_err();
+        assert_eq!(error.code(), Code::PermissionDenied, "{token} {name}");
     }
     let subject = v1::revocation_subject::Subject::Credential("orders-db".into());
     let hold = v1::CreateRevocationRequest {
@@ -273,8 +273,8 @@ async fn a_consumer_reads_what_its_subscription_covers_and_the_reading_is_record
         ack_within_ms: 0,
     };
     node.admin().create_revocation(node.request("operator", hold)).await.unwrap();
-    let refused = get("gate", "orders-db").await.unwrap_err();
-    assert_eq!(reason(&refused), "no_secret");
+    let error = get("gate", "orders-db").await.unwrap_err();
+    assert_eq!(reason(&error), "no_secret");
 }
 
 #[tokio::test]
@@ -298,12 +298,12 @@ async fn a_revocation_shows_the_receipt_status_of_every_consumer() {
         let admin = node.admin();
         async move { admin.get_revocation(request).await.unwrap().into_inner() }
     };
-    let shown = get().await;
-    assert_eq!(shown.receipts.len(), created.revisions.len());
-    let standing = &shown.receipts[0];
-    assert_eq!((standing.consumer.as_str(), standing.delivered, standing.overdue), ("gate", false, false));
-    assert_eq!(shown.evidence[0].subject, "orders-db@1");
-    assert_eq!(shown.evidence[0].refused_ms, 0);
+    let revocation = get().await;
+    assert_eq!(revocation.receipts.len(), created.revisions.len());
+    let receipt = &revocation.receipts[0];
+    assert_eq!((receipt.consumer.as_str(), receipt.delivered, receipt.overdue), ("gate", false, false));
+    assert_eq!(revocation.evidence[0].subject, "orders-db@1");
+    assert_eq!(revocation.evidence[0].refused_ms, 0);
 
     node.cluster.advance(Span::minutes(2));
     assert!(get().await.receipts[0].overdue);
@@ -314,8 +314,8 @@ async fn a_revocation_shows_the_receipt_status_of_every_consumer() {
         lasts_ms: 0,
     };
     node.admin().waive_receipt(node.request("operator", waive)).await.unwrap();
-    let standing = get().await.receipts[0].clone();
-    assert!(standing.waived && !standing.overdue);
+    let receipt = get().await.receipts[0].clone();
+    assert!(receipt.waived && !receipt.overdue);
 }
 
 #[tokio::test]
@@ -378,8 +378,8 @@ async fn tokens_are_shown_once_and_stop_working_when_revoked_or_expired() {
 #[tokio::test]
 async fn calls_without_a_valid_token_are_refused_and_audited() {
     let node = TestNode::start();
-    let refused = node.admin().get_status(Request::new(v1::GetStatusRequest {})).await.unwrap_err();
-    assert_eq!((refused.code(), reason(&refused).as_str()), (Code::Unauthenticated, "unauthenticated"));
+    let error = node.admin().get_status(Request::new(v1::GetStatusRequest {})).await.unwrap_err();
+    assert_eq!((error.code(), reason(&error).as_str()), (Code::Unauthenticated, "unauthenticated"));
     let unknown = crate::auth::bearer_token::BearerToken::generate("admin".parse().unwrap()).to_text();
     let mut request = Request::new(v1::GetStatusRequest {});
     let text = format!("Bearer {}", secrecy::ExposeSecret::expose_secret(&unknown));
@@ -404,8 +404,8 @@ async fn status_works_without_a_leader_and_writes_do_not() {
         node.admin().get_status(node.request("auditor", v1::GetStatusRequest {})).await.unwrap().into_inner();
     assert_eq!((status.leader, status.voters), (0, 1));
     assert!(node.admin().get_cluster(node.request("auditor", v1::GetClusterRequest {})).await.is_ok());
-    let refused = apply(&node, vec![identity()], false).await.unwrap_err();
-    assert_eq!((refused.code(), reason(&refused).as_str()), (Code::Unavailable, "no_leader"));
+    let error = apply(&node, vec![identity()], false).await.unwrap_err();
+    assert_eq!((error.code(), reason(&error).as_str()), (Code::Unavailable, "no_leader"));
 }
 
 #[tokio::test]
@@ -416,7 +416,7 @@ async fn lists_continue_where_the_last_page_ended() {
         _ => unreachable!("an identity"),
     };
     apply(&node, (0..25).map(named).collect(), false).await.unwrap();
-    let (mut token, mut seen) = (String::new(), Vec::new());
+    let (mut token, mut names) = (String::new(), Vec::new());
     loop {
         let request = v1::ListResourcesRequest {
             kind: v1::ResourceKind::Identity.into(),
@@ -424,13 +424,13 @@ async fn lists_continue_where_the_last_page_ended() {
             page_token: token,
         };
         let page = node.admin().list_resources(node.request("auditor", request)).await.unwrap().into_inner();
-        seen.extend(page.resources.iter().map(|resource| resource.key().unwrap().1.to_owned()));
+        names.extend(page.resources.iter().map(|resource| resource.key().unwrap().1.to_owned()));
         token = page.next_page_token;
         if token.is_empty() {
             break;
         }
     }
-    assert_eq!(seen, (0..25).map(|n| format!("i{n:03}")).collect::<Vec<_>>());
+    assert_eq!(names, (0..25).map(|n| format!("i{n:03}")).collect::<Vec<_>>());
 }
 
 #[tokio::test]
@@ -459,12 +459,12 @@ async fn the_audit_log_is_followed_and_verified() {
 #[tokio::test]
 async fn calls_over_the_limit_are_refused_as_overloaded() {
     let node = TestNode::start_with(ServiceLimits { max_concurrent_calls: 0, ..ServiceLimits::default() });
-    let refused = apply(&node, vec![identity()], false).await.unwrap_err();
-    assert_eq!((refused.code(), reason(&refused).as_str()), (Code::ResourceExhausted, "overloaded"));
+    let error = apply(&node, vec![identity()], false).await.unwrap_err();
+    assert_eq!((error.code(), reason(&error).as_str()), (Code::ResourceExhausted, "overloaded"));
 }
 
 #[tokio::test]
-async fn over_the_wire_a_refusal_carries_its_code_and_what_to_do() {
+async fn a_grpc_refusal_carries_its_code_and_remedy() {
     use v1::admin_service_client::AdminServiceClient;
 
     let node = TestNode::start();
@@ -476,9 +476,9 @@ async fn over_the_wire_a_refusal_carries_its_code_and_what_to_do() {
     tokio::spawn(router.serve_with_incoming(incoming));
     let mut client = AdminServiceClient::connect(address).await.unwrap();
 
-    let refused = client.get_status(v1::GetStatusRequest {}).await.unwrap_err();
-    assert_eq!(refused.code(), Code::Unauthenticated);
-    let info = refused.get_details_error_info().unwrap();
+    let error = client.get_status(v1::GetStatusRequest {}).await.unwrap_err();
+    assert_eq!(error.code(), Code::Unauthenticated);
+    let info = error.get_details_error_info().unwrap();
     assert_eq!((info.reason.as_str(), info.domain.as_str()), ("unauthenticated", "revolve"));
     assert!(info.metadata["remedy"].contains("REVOLVE_TOKEN"));
 

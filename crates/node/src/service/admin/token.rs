@@ -67,11 +67,12 @@ pub(super) async fn issue_token(
 /// Returns a new token's lifetime. One above the maximum is shortened instead of refused, so that scripts that request
 /// it keep working.
 fn token_lifetime(level: Level, requested: Span, reason: &str) -> (Option<Span>, TokenTerms) {
-    let longest = if reason.trim().is_empty() { caps::TOKEN_MAX } else { caps::TOKEN_MAX_WITH_REASON };
+    let max_ttl = if reason.trim().is_empty() { caps::TOKEN_MAX } else { caps::TOKEN_MAX_WITH_REASON };
     match requested {
+        // Sliding expiry needs feature level 3. Below it, such a token never expires.
         Span(0) if level < Level::THIRD => (None, TokenTerms::Fixed),
         Span(0) => (Some(caps::TOKEN_IDLE_TIMEOUT), TokenTerms::Sliding),
-        requested => (Some(requested.min(longest)), TokenTerms::Fixed),
+        requested => (Some(requested.min(max_ttl)), TokenTerms::Fixed),
     }
 }
 
@@ -98,7 +99,7 @@ pub(super) async fn list_tokens(
     let state = call.current_state().await?;
     let rows =
         state.tokens().range((page::parse_page_token::<TokenName>(&request.page_token)?, Bound::Unbounded));
-    let page = page::page_or_all(rows.map(|(name, row)| (name, v1::Token::from(row))), request.page_size)?;
+    let page = page::page_or_all(rows.map(|(name, token)| (name, v1::Token::from(token))), request.page_size)?;
     Ok(v1::ListTokensResponse { tokens: page.rows, next_page_token: page.next_token })
 }
 

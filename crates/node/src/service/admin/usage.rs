@@ -76,7 +76,7 @@ fn access_usage_to_wire(
     from: Time,
 ) -> v1::AccessUsage {
     let (kind, name) = access.kind_and_name();
-    let named = v1::AccessUsage {
+    let base = v1::AccessUsage {
         kind: kind.to_owned(),
         name: name.to_owned(),
         target: target.to_string(),
@@ -87,15 +87,15 @@ fn access_usage_to_wire(
             AccessSource::Template(_) => "no lease has ended yet",
             AccessSource::Credential(_) => "its target does not report usage, or has not responded yet",
         };
-        return v1::AccessUsage { gap: gap.to_owned(), ..named };
+        return v1::AccessUsage { gap: gap.to_owned(), ..base };
     };
     let gap = match &sum.gap {
         Some((gap, at)) if *at >= from => gap.clone(),
         Some(_) | None if sum.at < from => "nothing was measured within the window".to_owned(),
         Some(_) | None => String::new(),
     };
-    let rights = sum.verdicts(from).map(|(right, it, verdict)| {
-        let RightUsage { granted, used, last_used, refused, .. } = *it;
+    let rights = sum.verdicts(from).map(|(right, usage, verdict)| {
+        let RightUsage { granted, used, last_used, refused, .. } = *usage;
         v1::RightUsage {
             action: right.action.as_str().to_owned(),
             object: right.object.clone(),
@@ -115,6 +115,6 @@ fn access_usage_to_wire(
         gap,
         rights: rights.collect(),
         unlisted: sum.unlisted,
-        ..named
+        ..base
     }
 }

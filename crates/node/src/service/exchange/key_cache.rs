@@ -44,7 +44,7 @@ impl Default for KeyCache {
 impl KeyCache {
     pub(super) fn cached_keys(&self) -> Option<Arc<KeySet>> {
         let status = self.status.borrow();
-        status.keys.as_ref().filter(|(at, _)| at.elapsed() < KEYS_TTL).map(|(_, keys)| Arc::clone(keys))
+        status.keys.as_ref().filter(|(fetched_at, _)| fetched_at.elapsed() < KEYS_TTL).map(|(_, keys)| Arc::clone(keys))
     }
 
     /// Returns the cached keys if they include `key_id`, and otherwise waits for the next fetch.
@@ -73,7 +73,7 @@ impl KeyCache {
         let status = self.status.borrow();
         let interval = status.keys.as_ref().map_or(RETRY_AFTER, |(_, keys)| keys.refresh_after);
         let pause = if status.failure.is_some() { interval.min(RETRY_AFTER) } else { interval };
-        !status.is_fetching && status.last_fetch_at.is_none_or(|at| at.elapsed() >= pause)
+        !status.is_fetching && status.last_fetch_at.is_none_or(|fetched_at| fetched_at.elapsed() >= pause)
     }
 
     /// Runs `fetch` in its own task, so that it outlives a caller that disconnects. Does nothing if a fetch is already
@@ -85,7 +85,7 @@ impl KeyCache {
         let mut start_at = None;
         self.status.send_if_modified(|status| {
             if !std::mem::replace(&mut status.is_fetching, true) {
-                start_at = Some(status.last_fetch_at.map_or_else(Instant::now, |at| at + MIN_FETCH_INTERVAL));
+                start_at = Some(status.last_fetch_at.map_or_else(Instant::now, |fetched_at| fetched_at + MIN_FETCH_INTERVAL));
             }
             // Wake waiting callers only when a fetch finishes.
             false
@@ -130,8 +130,8 @@ mod tests {
 
     fn advance_time(cache: &KeyCache, time: Duration) {
         cache.status.send_if_modified(|status| {
-            let times = status.keys.iter_mut().map(|(at, _)| at).chain(&mut status.last_fetch_at);
-            times.for_each(|at| *at -= time);
+            let times = status.keys.iter_mut().map(|(fetched_at, _)| fetched_at).chain(&mut status.last_fetch_at);
+            times.for_each(|fetched_at| *fetched_at -= time);
             false
         });
     }
@@ -173,13 +173,13 @@ mod tests {
 
     #[tokio::test]
     async fn cached_keys_survive_an_outage_until_their_ttl() {
-        let (cache, away) = (cache_with_key("one").await, || ready(Err(issuer_unavailable("away"))));
+        let (cache, outage) = (cache_with_key("one").await, || ready(Err(issuer_unavailable("unreachable"))));
         advance_time(&cache, KEYS_TTL - RETRY_AFTER * 6);
-        assert_eq!(cache.get_or_fetch(Some("two"), away()).await.unwrap_err(), issuer_unavailable("away"));
-        cache.get_or_fetch(Some("one"), away()).await.unwrap();
+        assert_eq!(cache.get_or_fetch(Some("two"), outage()).await.unwrap_err(), issuer_unavailable("unreachable"));
+        cache.get_or_fetch(Some("one"), outage()).await.unwrap();
         advance_time(&cache, RETRY_AFTER * 6);
         assert!(cache.is_refresh_due());
-        assert_eq!(cache.get_or_fetch(Some("one"), away()).await.unwrap_err(), issuer_unavailable("away"));
+        assert_eq!(cache.get_or_fetch(Some("one"), outage()).await.unwrap_err(), issuer_unavailable("unreachable"));
     }
 
     #[tokio::test]
@@ -187,9 +187,9 @@ mod tests {
         let cache = cache_with_key("one").await;
         advance_time(&cache, MIN_FETCH_INTERVAL - Duration::from_millis(100));
         let earliest = cache.status.borrow().last_fetch_at.unwrap() + MIN_FETCH_INTERVAL;
-        let read = cache.get_or_fetch(Some("two"), ready(keys("two"))).await.unwrap();
+        let fetched = cache.get_or_fetch(Some("two"), ready(keys("two"))).await.unwrap();
         assert!(Instant::now() >= earliest);
-        assert!(read.find(Some("two")).is_some() && cache.cached_keys().unwrap().find(Some("one")).is_none());
+        assert!(fetched.find(Some("two")).is_some() && cache.cached_keys().unwrap().find(Some("one")).is_none());
     }
 
     #[tokio::test]

@@ -57,13 +57,13 @@ impl IssuerKeySource {
     /// Returns `None` if the declaration contains the keys or CA certificates inline.
     pub(super) fn for_identity(identity: &Identity) -> Option<Self> {
         let auth = identity.authentication.as_ref()?;
-        let from = identity.keys_from.as_deref().cloned();
+        let location = identity.keys_from.as_deref().cloned();
         if auth.certificate.is_empty() {
             auth.keys
                 .is_empty()
-                .then(|| Self { issuer: auth.issuer.clone(), location: from.unwrap_or_default() })
+                .then(|| Self { issuer: auth.issuer.clone(), location: location.unwrap_or_default() })
         } else {
-            Some(Self { issuer: trust_domain(&auth.certificate)?.to_owned(), location: from? })
+            Some(Self { issuer: trust_domain(&auth.certificate)?.to_owned(), location: location? })
         }
     }
 
@@ -91,7 +91,7 @@ impl KeyFetchFiles {
 /// A single fetch of an issuer's keys. It owns its data, so that it can outlive the call that triggered it.
 pub(super) struct KeyReader {
     source: IssuerKeySource,
-    reach: AddressGuard,
+    address_guard: AddressGuard,
     files: Option<KeyFetchFiles>,
     cache: Arc<KeyCache>,
 }
@@ -100,7 +100,7 @@ impl KeyReader {
     pub(super) fn new(context: &ServiceContext, source: &IssuerKeySource) -> Self {
         let files = context.node.as_ref().map(|node| node.files.clone());
         let cache = context.issuers.key_cache(source);
-        Self { source: source.clone(), reach: context.limits.allowed_addresses.clone(), files, cache }
+        Self { source: source.clone(), address_guard: context.limits.allowed_addresses.clone(), files, cache }
     }
 
     pub(super) async fn read(self) -> Result<KeySet, CallError> {
@@ -120,12 +120,12 @@ impl KeyReader {
             Ok::<_, CallError>((http, reader.read_token_file()?, known_sequence, latest))
         })
         .await??;
-        let reply = if self.source.location.url.is_empty() {
+        let response = if self.source.location.url.is_empty() {
             self.get(&http, &self.discover_jwks_uri(&http).await?, None).await?
         } else {
-            self.get(&http, &self.source.location.url, token.as_deref().map(|it| it.trim())).await?
+            self.get(&http, &self.source.location.url, token.as_deref().map(|text| text.trim())).await?
         };
-        let keys = KeySet::parse(&reply.body)
+        let keys = KeySet::parse(&response.body)
             .ok_or_else(|| invalid_proof("the keys of its issuer are not a JWKS"))?;
         if let Some((served, known)) =
             keys.sequence.zip(known_sequence).filter(|(served, known)| served < known)
@@ -152,7 +152,7 @@ impl KeyReader {
         let url = format!("{}/.well-known/openid-configuration", self.source.issuer.trim_end_matches('/'));
         let metadata = self.get(http, &url, None).await?.json::<Metadata>();
         metadata
-            .map(|it| it.jwks_uri)
+            .map(|document| document.jwks_uri)
             .map_err(|_| invalid_proof("its issuer's discovery document has no `jwks_uri`"))
     }
 
@@ -163,23 +163,23 @@ impl KeyReader {
         token: Option<&str>,
     ) -> Result<ParsedResponse, CallError> {
         let mut url = url.to_owned();
-        let mut reply = self.send(http, &url, token).await?;
+        let mut response = self.send(http, &url, token).await?;
         // Only a bundle endpoint may redirect (SPIFFE Federation, section 5.2.1.4). Only the declared URL gets the
         // token.
         for _ in 0..MAX_REDIRECTS {
-            let Some(next) = reply.redirect_target(&url).filter(|_| is_trust_domain(&self.source.issuer))
+            let Some(next) = response.redirect_target(&url).filter(|_| is_trust_domain(&self.source.issuer))
             else {
                 break;
             };
             if !next.starts_with("https://") {
                 return Err(invalid_proof("its bundle endpoint redirects to a URL that is not `https`"));
             }
-            reply = self.send(http, &next, None).await?;
+            response = self.send(http, &next, None).await?;
             url = next;
         }
-        let reason = format!("its issuer responded with status {}", reply.status.as_u16());
-        match reply.status.as_u16() {
-            200..=299 => Ok(reply),
+        let reason = format!("its issuer responded with status {}", response.status.as_u16());
+        match response.status.as_u16() {
+            200..=299 => Ok(response),
             401 | 403 => Err(invalid_proof(&format!("{reason}: see `keysFrom.tokenFile` of the identity"))),
             408 | 429 | 500..=599 => Err(issuer_unavailable(&reason)),
             _ => Err(invalid_proof(&format!("{reason}: check `issuer` and `keysFrom.url` of the identity"))),
@@ -192,7 +192,7 @@ impl KeyReader {
         url: &str,
         token: Option<&str>,
     ) -> Result<ParsedResponse, CallError> {
-        self.reach
+        self.address_guard
             .check_url(url)
             .map_err(|error| invalid_proof(&format!("its issuer may not be contacted: {error}")))?;
         let request = http.request(Method::GET, url);
@@ -210,7 +210,7 @@ impl KeyReader {
         let internal = |fault: provider_sdk::Fault| CallError::Internal(fault.message);
         if ca_file.is_empty() {
             return Ok((
-                OutboundHttpClient::guarded(self.reach.clone(), FETCH_TIMEOUT).map_err(internal)?,
+                OutboundHttpClient::guarded(self.address_guard.clone(), FETCH_TIMEOUT).map_err(internal)?,
                 None,
             ));
         }
@@ -220,7 +220,7 @@ impl KeyReader {
         let stored = latest.as_ref().and_then(LatestBundle::read);
         let config = tls_config(stored.as_deref().unwrap_or(&declared), spiffe_id)?;
         Ok((
-            OutboundHttpClient::guarded_with_tls(config, self.reach.clone(), FETCH_TIMEOUT)
+            OutboundHttpClient::guarded_with_tls(config, self.address_guard.clone(), FETCH_TIMEOUT)
                 .map_err(internal)?,
             latest,
         ))
@@ -233,7 +233,7 @@ impl KeyReader {
         if file.is_empty() {
             return Ok(None);
         }
-        if self.files.as_ref().is_some_and(|it| it.settings.check_store_file(Path::new(file)).is_err()) {
+        if self.files.as_ref().is_some_and(|files| files.settings.check_store_file(Path::new(file)).is_err()) {
             return Err(invalid_proof("`keysFrom.tokenFile` is not among the `store_files` of the node"));
         }
         let token = Zeroizing::new(read_file("tokenFile", file)?);
@@ -290,11 +290,11 @@ impl LatestBundle {
     /// Prefix of the line before the certificates. PEM parsers skip that line.
     const SEQUENCE_PREFIX: &str = "spiffe_sequence ";
 
-    fn new(folder: &Path, source: &IssuerKeySource, declared: &str) -> Self {
+    fn new(dir: &Path, source: &IssuerKeySource, declared: &str) -> Self {
         let KeySource { url, ca_file, spiffe_id, .. } = &source.location;
         let name = hex::encode(Sha256::digest(format!("{spiffe_id}\n{url}\n{ca_file}")));
         Self {
-            path: folder.join(name + ".pem"),
+            path: dir.join(name + ".pem"),
             ca_file_digest: hex::encode(Sha256::digest(declared)) + "\n",
         }
     }
@@ -330,19 +330,19 @@ mod tests {
     const JWT: &str = "eyJhbGciOiJSUzI1NiJ9.e30.AAAA\n";
 
     #[test]
-    fn only_a_jwt_among_the_store_files_leaves_the_node() {
-        let folder = tempfile::tempdir().unwrap();
-        let allowed = folder.path().join("allowed");
+    fn a_token_file_is_sent_only_if_it_is_an_allowed_file_with_a_jwt() {
+        let dir = tempfile::tempdir().unwrap();
+        let allowed = dir.path().join("allowed");
         fs::create_dir(&allowed).unwrap();
         let token = |name: &str, text: Option<&str>| {
-            let file = folder.path().join(name);
+            let file = dir.path().join(name);
             text.into_iter().for_each(|text| fs::write(&file, text).unwrap());
-            let from = KeySource { token_file: file.display().to_string(), ..KeySource::default() };
+            let location = KeySource { token_file: file.display().to_string(), ..KeySource::default() };
             let settings =
                 NodeSettings { store_files: Some(vec![allowed.clone()]), ..NodeSettings::default() };
             let files = Some(KeyFetchFiles { settings, bundle_dir: PathBuf::new() });
-            let source = IssuerKeySource { issuer: String::new(), location: from };
-            let reader = KeyReader { source, reach: AddressGuard::default(), files, cache: Arc::default() };
+            let source = IssuerKeySource { issuer: String::new(), location };
+            let reader = KeyReader { source, address_guard: AddressGuard::default(), files, cache: Arc::default() };
             reader.read_token_file().map_err(|error| error.to_string())
         };
         assert_eq!(token("allowed/token", Some(JWT)).unwrap().unwrap().as_str(), JWT);
@@ -361,9 +361,9 @@ mod tests {
 
     #[test]
     fn the_latest_bundle_is_used_until_the_declared_file_changes() {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let latest = |declared| {
-            LatestBundle::new(folder.path(), &IssuerKeySource::by_discovery("spiffe://corp"), declared)
+            LatestBundle::new(dir.path(), &IssuerKeySource::by_discovery("spiffe://corp"), declared)
         };
         assert_eq!(latest("first").read(), None);
         latest("first").write("second", None).unwrap();

@@ -24,7 +24,7 @@ pub async fn run(context: Arc<ServiceContext>) {
         drop(state);
         // A TLS handshake cannot wait, so bundles are fetched eagerly. JWT keys are first fetched when a token needs
         // them.
-        let bundles: Vec<_> = declared.bundles.iter().map(|it| context.issuers.key_cache(it)).collect();
+        let bundles: Vec<_> = declared.bundles.iter().map(|source| context.issuers.key_cache(source)).collect();
         for (source, cache) in context.issuers.retain_declared(&declared.sources) {
             if cache.is_refresh_due() {
                 cache.start_fetch(KeyReader::new(&context, &source).read());
@@ -32,8 +32,8 @@ pub async fn run(context: Arc<ServiceContext>) {
         }
         let fetched = bundles.iter().filter_map(|cache| Some(cache.cached_keys()?.authorities.clone()));
         let authorities: BTreeSet<String> =
-            fetched.chain(declared.authorities.iter().cloned()).filter(|it| !it.is_empty()).collect();
-        workload_cas.update(authorities, |it| context.tls.set_external_authorities(it));
+            fetched.chain(declared.authorities.iter().cloned()).filter(|pem| !pem.is_empty()).collect();
+        workload_cas.update(authorities, |cas| context.tls.set_external_authorities(cas));
         if context.shutdown.run_until_cancelled(tokio::time::sleep(POLL_INTERVAL)).await.is_none() {
             return;
         }
@@ -85,13 +85,13 @@ struct DeclaredKeySources {
 impl DeclaredKeySources {
     fn from_state(state: &State) -> Self {
         let sources =
-            state.sign_ins().values().map(|row| IssuerKeySource::by_discovery(&row.issuer)).collect();
+            state.sign_ins().values().map(|sign_in| IssuerKeySource::by_discovery(&sign_in.issuer)).collect();
         let mut declared = Self { sources, ..Self::default() };
-        for row in state.identities().values() {
-            let Some(auth) = &row.authentication else { continue };
-            declared.sources.extend(IssuerKeySource::for_identity(row));
+        for identity in state.identities().values() {
+            let Some(auth) = &identity.authentication else { continue };
+            declared.sources.extend(IssuerKeySource::for_identity(identity));
             if !auth.certificate.is_empty() {
-                declared.bundles.extend(IssuerKeySource::for_identity(row));
+                declared.bundles.extend(IssuerKeySource::for_identity(identity));
                 declared.authorities.insert(auth.authorities.clone());
             }
         }

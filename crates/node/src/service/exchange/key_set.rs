@@ -36,9 +36,9 @@ impl KeySet {
             serde_json::from_slice(text).ok()?;
         let authorities =
             keys.iter().filter(|key| key["use"] == "x509-svid").filter_map(authority_pem).collect();
-        let signs = |key: &Value| matches!(key["use"].as_str(), None | Some("sig" | "jwt-svid"));
+        let is_signing_key = |key: &Value| matches!(key["use"].as_str(), None | Some("sig" | "jwt-svid"));
         let keys =
-            keys.into_iter().filter(signs).filter_map(|key| serde_json::from_value(key).ok()).collect();
+            keys.into_iter().filter(is_signing_key).filter_map(|key| serde_json::from_value(key).ok()).collect();
         let seconds = spiffe_refresh_hint.filter(|hint| (1..REFRESH_SECONDS).contains(hint));
         Some(Self {
             keys,
@@ -85,10 +85,10 @@ mod tests {
             json!(7),
         ];
         let text = json!({ "keys": keys, "spiffe_refresh_hint": 30 }).to_string();
-        let read = KeySet::parse(text.as_bytes()).unwrap();
-        assert_eq!(read.authorities.matches("BEGIN").count(), 1);
-        assert!(read.find(Some("jwt-svid")).is_some());
-        assert!(read.find(Some("x509-svid")).is_none() && read.find(Some("wit-svid")).is_none());
-        assert_eq!(read.refresh_after, Duration::from_secs(30));
+        let key_set = KeySet::parse(text.as_bytes()).unwrap();
+        assert_eq!(key_set.authorities.matches("BEGIN").count(), 1);
+        assert!(key_set.find(Some("jwt-svid")).is_some());
+        assert!(key_set.find(Some("x509-svid")).is_none() && key_set.find(Some("wit-svid")).is_none());
+        assert_eq!(key_set.refresh_after, Duration::from_secs(30));
     }
 }

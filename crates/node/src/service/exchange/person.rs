@@ -31,45 +31,45 @@ pub async fn sign_in(context: &ServiceContext, proof: &str) -> Option<Result<Exc
     let claims: Value = insecure_decode_claims(proof).ok()?;
     let issuer = claims["iss"].as_str()?;
     let state = match context.shared_read.read().await {
-        Ok(complete) => complete.state,
+        Ok(linearized) => linearized.state,
         Err(error) => return Some(Err(error.into())),
     };
-    let rows =
-        state.sign_ins().values().filter(|row| row.issuer == issuer && has_audience(&claims, &row.client_id));
+    let configs =
+        state.sign_ins().values().filter(|config| config.issuer == issuer && has_audience(&claims, &config.client_id));
     // For all other sign-ins, only the nodes ever receive ID tokens.
     let accepts_client_token =
-        |row: &SignIn| row.allows_flow(SignInFlow::Device) && row.client_secret.is_none();
-    let row = rows.min_by_key(|row| !accepts_client_token(row))?;
-    if !accepts_client_token(row) {
+        |config: &SignIn| config.allows_flow(SignInFlow::Device) && config.client_secret.is_none();
+    let config = configs.min_by_key(|config| !accepts_client_token(config))?;
+    if !accepts_client_token(config) {
         let reason =
-            format!("sign-in `{}` goes through the nodes: use `revolve login` or the dashboard", row.name);
-        return Some(Err(audit_refusal(context, row, invalid_proof(&reason))));
+            format!("sign-in `{}` goes through the nodes: use `revolve login` or the dashboard", config.name);
+        return Some(Err(audit_refusal(context, config, invalid_proof(&reason))));
     }
-    Some(sign_in_with(context, row, proof).await)
+    Some(sign_in_with(context, config, proof).await)
 }
 
-/// Like [`sign_in`], for an ID token of the sign-in `row`.
+/// Like [`sign_in`], for an ID token of the sign-in `config`.
 pub async fn sign_in_with(
     context: &ServiceContext,
-    row: &SignIn,
+    config: &SignIn,
     proof: &str,
 ) -> Result<ExchangedToken, CallError> {
     let signed_in = async {
         let Ok(_permit) = context.issuers.sign_in_permits.try_acquire() else {
             return Err(CallError::Overloaded("concurrent sign-ins"));
         };
-        let trusted = TrustedIssuer { issuer: &row.issuer, audience: &row.client_id, keys: &row.keys };
+        let trusted = TrustedIssuer { issuer: &config.issuer, audience: &config.client_id, keys: &config.keys };
         verify_jwt(context, proof, trusted).await?;
         let claims = insecure_decode_claims(proof).map_err(|_| invalid_proof("it is not a JWT"))?;
         let state = context.shared_read.read().await?.state;
-        let spec = person_token_spec(&state, row, &claims, describe_subject(proof))?;
-        issue_token(context, format!("sign-in/{}", row.name), spec).await
+        let spec = person_token_spec(&state, config, &claims, describe_subject(proof))?;
+        issue_token(context, format!("sign-in/{}", config.name), spec).await
     };
-    signed_in.await.map_err(|error| audit_refusal(context, row, error))
+    signed_in.await.map_err(|error| audit_refusal(context, config, error))
 }
 
-fn audit_refusal(context: &ServiceContext, row: &SignIn, error: CallError) -> CallError {
-    drop(context.error_status("", ANONYMOUS, Action::SignIn, &format!("sign-in/{}", row.name), &error));
+fn audit_refusal(context: &ServiceContext, config: &SignIn, error: CallError) -> CallError {
+    drop(context.error_status("", ANONYMOUS, Action::SignIn, &format!("sign-in/{}", config.name), &error));
     error
 }
 
@@ -83,29 +83,30 @@ fn has_audience(claims: &Value, client: &str) -> bool {
 
 fn person_token_spec(
     state: &State,
-    row: &SignIn,
+    config: &SignIn,
     claims: &Value,
     reason: String,
 ) -> Result<TokenSpec, CallError> {
-    let address = claims::read_address(row, claims)?;
-    let account = claims::read_account(row, claims, address);
-    let (principal, left_as) = match &account {
+    let address = claims::read_address(config, claims)?;
+    let account = claims::read_account(config, claims, address);
+    let (principal, departed_name) = match &account {
         Some(account) => (state.principal_of(account), state.departure_name_of(account)),
         None => (address.to_owned(), state.has_left(address).then(|| address.to_owned())),
     };
-    if let Some(name) = left_as {
+    if let Some(name) = departed_name {
         return Err(invalid_proof(&format!("`{name}` has left; `revolve owner return` reverses that")));
     }
-    let groups = claims::read_groups(row, claims, &principal)?;
-    let role = row.role_for_groups(groups.iter().copied()).ok_or_else(|| {
+    let groups = claims::read_groups(config, claims, &principal)?;
+    let role = config.role_for_groups(groups.iter().copied()).ok_or_else(|| {
         let message = format!(
             "none of the groups of `{principal}` has a role here: see `roles` of sign-in `{}`",
-            row.name
+            config.name
         );
         CallError::refused(Code::PermissionDenied, message)
     })?;
+    // Tokens store the account and groups from feature level 3.
     let terms = if state.level() >= Level::THIRD {
-        TokenTerms::SignedIn { account, groups: claims::groups_to_store(state, row, groups) }
+        TokenTerms::SignedIn { account, groups: claims::groups_to_store(state, config, groups) }
     } else {
         TokenTerms::Fixed
     };
@@ -114,7 +115,7 @@ fn person_token_spec(
         principal,
         role,
         identity: None,
-        ttl: row.lasts,
+        ttl: config.lasts,
         reason,
         terms,
     })

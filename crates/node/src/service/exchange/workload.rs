@@ -94,7 +94,7 @@ pub async fn exchange_jwt(
     context: &ServiceContext,
     proof: &str,
     requested: &[String],
-    from: Option<&ClientAddress>,
+    client_address: Option<&ClientAddress>,
 ) -> Result<ExchangedToken, CallError> {
     let _permit = context
         .issuers
@@ -113,7 +113,7 @@ pub async fn exchange_jwt(
     issue_token(
         context,
         identity.to_string(),
-        workload_token_spec(&identity, describe_subject(proof), jwt_terms(&state, proof, from)),
+        workload_token_spec(&identity, describe_subject(proof), jwt_terms(&state, proof, client_address)),
     )
     .await
 }
@@ -123,7 +123,7 @@ pub async fn exchange_certificate(
     context: &ServiceContext,
     chain: &CertificateChain,
     requested: Option<&str>,
-    from: Option<&ClientAddress>,
+    client_address: Option<&ClientAddress>,
 ) -> Result<ExchangedToken, CallError> {
     let state = context.shared_read.read().await?.state;
     let requested = requested.map(str::to_owned);
@@ -135,7 +135,7 @@ pub async fn exchange_certificate(
     );
     let identity = identity.inspect_err(|error| audit_refusal(context, error))?;
     let info = tls::parse_certificate(&chain.leaf).map_err(|error| invalid_proof(&error.to_string()))?;
-    let terms = exchange_terms(&state, &chain.leaf, BTreeMap::new(), from);
+    let terms = exchange_terms(&state, &chain.leaf, BTreeMap::new(), client_address);
     issue_token(
         context,
         identity.to_string(),
@@ -144,25 +144,26 @@ pub async fn exchange_certificate(
     .await
 }
 
-fn jwt_terms(state: &State, proof: &str, from: Option<&ClientAddress>) -> TokenTerms {
+fn jwt_terms(state: &State, proof: &str, client_address: Option<&ClientAddress>) -> TokenTerms {
     // Omit the signature, because an attacker can re-encode some signatures.
     let signed = proof.rsplit_once('.').map_or(proof, |(signed, _)| signed);
     let claims =
         JwtClaims::parse_unverified(proof).map(|claims| claims.bindable_claims()).unwrap_or_default();
-    exchange_terms(state, signed.as_bytes(), claims, from)
+    exchange_terms(state, signed.as_bytes(), claims, client_address)
 }
 
 fn exchange_terms(
     state: &State,
     proof: &[u8],
     claims: BTreeMap<String, String>,
-    from: Option<&ClientAddress>,
+    client_address: Option<&ClientAddress>,
 ) -> TokenTerms {
+    // Tokens store the proof's digest, address and claims from feature level 3.
     if state.level() < Level::THIRD {
         return TokenTerms::Fixed;
     }
-    let from = from.map(|ClientAddress(from)| from.to_string()).unwrap_or_default();
-    TokenTerms::Exchanged { proof: Sha256::digest(proof).into(), from, claims }
+    let client_address = client_address.map(|ClientAddress(ip)| ip.to_string()).unwrap_or_default();
+    TokenTerms::Exchanged { proof: Sha256::digest(proof).into(), from: client_address, claims }
 }
 
 /// Audits the refusal and discards the gRPC status, because the caller gets an OAuth error.
@@ -198,9 +199,9 @@ pub(super) async fn issue_token(
     actor: String,
     spec: TokenSpec,
 ) -> Result<ExchangedToken, CallError> {
-    let TokenSpec { name_prefix: beginning, principal, role, identity, ttl: lasts, reason, terms } = spec;
-    let expires = context.consensus.now().plus(lasts);
-    let name = format!("{beginning}{:013}.{:08x}", expires.0, rand::random::<u32>());
+    let TokenSpec { name_prefix, principal, role, identity, ttl, reason, terms } = spec;
+    let expires = context.consensus.now().plus(ttl);
+    let name = format!("{name_prefix}{:013}.{:08x}", expires.0, rand::random::<u32>());
     let bearer = BearerToken::generate(api::parse("name", &name)?);
     let command = IssueToken {
         name: bearer.name().clone(),
@@ -217,7 +218,7 @@ pub(super) async fn issue_token(
     };
     let outcome = context.consensus.propose(actor, command.into()).await?;
     outcome.map_err(CallError::RefusedByModel)?;
-    Ok(ExchangedToken { token: bearer.to_text(), lifetime: Duration::from_millis(lasts.0) })
+    Ok(ExchangedToken { token: bearer.to_text(), lifetime: Duration::from_millis(ttl.0) })
 }
 
 /// Returns the one identity that the client certificate authenticates.
@@ -225,40 +226,40 @@ fn identify_by_certificate(
     context: &ServiceContext,
     state: &State,
     chain: &CertificateChain,
-    among: IdentityFilter<'_>,
+    identity_filter: IdentityFilter<'_>,
 ) -> Result<IdentityName, CallError> {
     let info = tls::parse_certificate(&chain.leaf).map_err(|error| invalid_proof(&error.to_string()))?;
     let now = Duration::from_millis(context.consensus.now().0);
     let is_cluster_issued = chain.is_issued_by(&context.tls.authorities_pem(), now);
-    let matches_certificate = |row: &Identity, auth: &WorkloadAuthentication| {
+    let matches_certificate = |declared: &Identity, auth: &WorkloadAuthentication| {
         // A valid SVID has exactly one URI.
         let matches_svid = info.uris.as_slice() == [auth.certificate.as_str()];
-        let published = || context.issuers.key_cache(&IssuerKeySource::for_identity(row)?).cached_keys();
-        if row.keys_from.is_some() {
-            matches_svid && published().is_some_and(|it| chain.is_issued_by(&it.authorities, now))
+        let published = || context.issuers.key_cache(&IssuerKeySource::for_identity(declared)?).cached_keys();
+        if declared.keys_from.is_some() {
+            matches_svid && published().is_some_and(|keys| chain.is_issued_by(&keys.authorities, now))
         } else if auth.authorities.is_empty() {
             is_cluster_issued && auth.certificate == info.name
         } else {
             matches_svid && chain.is_issued_by(&auth.authorities, now)
         }
     };
-    let is_candidate = |row: &&Identity| {
-        among.allows(&row.name)
-            && row
+    let is_candidate = |declared: &&Identity| {
+        identity_filter.allows(&declared.name)
+            && declared
                 .authentication
                 .as_ref()
-                .is_some_and(|auth| !auth.certificate.is_empty() && matches_certificate(row, auth))
+                .is_some_and(|auth| !auth.certificate.is_empty() && matches_certificate(declared, auth))
     };
     let matched: Vec<_> =
-        state.identities().values().filter(is_candidate).map(|row| row.name.clone()).collect();
-    among.single_match(&matched).unwrap_or_else(|| {
-        let none = if matches!(among, IdentityFilter::Listener(_)) {
-            among.no_match_phrase()
+        state.identities().values().filter(is_candidate).map(|declared| declared.name.clone()).collect();
+    identity_filter.single_match(&matched).unwrap_or_else(|| {
+        let no_match = if matches!(identity_filter, IdentityFilter::Listener(_)) {
+            identity_filter.no_match_phrase()
         } else {
             "no identity".to_owned()
         };
         let name = sanitize_claim(info.uris.first().unwrap_or(&info.name));
-        Err(invalid_proof(&format!("{none} matches the client certificate `{name}` and its issuing CA")))
+        Err(invalid_proof(&format!("{no_match} matches the client certificate `{name}` and its issuing CA")))
     })
 }
 
@@ -267,27 +268,27 @@ async fn identify_by_jwt(
     context: &ServiceContext,
     state: &State,
     proof: &str,
-    among: IdentityFilter<'_>,
+    identity_filter: IdentityFilter<'_>,
 ) -> Result<IdentityName, CallError> {
     let mut matched = Vec::new();
     let mut failure = None;
-    for row in candidate_identities(state, proof, among)? {
-        let Some(WorkloadAuthentication { issuer, audience, keys, .. }) = &row.authentication else {
+    for declared in candidate_identities(state, proof, identity_filter)? {
+        let Some(WorkloadAuthentication { issuer, audience, keys, .. }) = &declared.authentication else {
             continue;
         };
         match verify_jwt_with_source(
             context,
             proof,
             TrustedIssuer { issuer, audience, keys },
-            IssuerKeySource::for_identity(row),
+            IssuerKeySource::for_identity(declared),
         )
         .await
         {
-            Ok(()) => matched.push(row.name.clone()),
+            Ok(()) => matched.push(declared.name.clone()),
             Err(error) => failure = Some(error),
         }
     }
-    among
+    identity_filter
         .single_match(&matched)
         .unwrap_or_else(|| Err(failure.unwrap_or_else(|| invalid_proof("it matches no identity"))))
 }
@@ -296,7 +297,7 @@ async fn identify_by_jwt(
 fn candidate_identities<'a>(
     state: &'a State,
     proof: &str,
-    among: IdentityFilter<'_>,
+    identity_filter: IdentityFilter<'_>,
 ) -> Result<Vec<&'a Identity>, CallError> {
     if BearerToken::parse(proof).is_ok() {
         return Err(invalid_proof(
@@ -304,30 +305,30 @@ fn candidate_identities<'a>(
         ));
     }
     let claims = JwtClaims::parse_unverified(proof).ok_or_else(|| invalid_proof("it is not a JWT"))?;
-    let is_candidate = |row: &&Identity| {
-        row.authentication
+    let is_candidate = |declared: &&Identity| {
+        declared.authentication
             .as_ref()
             .is_some_and(|auth| claims.matches_issuer(auth) && claims.matches_claims(auth))
-            && among.allows(&row.name)
+            && identity_filter.allows(&declared.name)
     };
-    let mut found: Vec<_> = state.identities().values().filter(is_candidate).collect();
+    let mut candidates: Vec<_> = state.identities().values().filter(is_candidate).collect();
     let matches_audience =
-        |row: &&Identity| row.authentication.as_ref().is_some_and(|auth| claims.matches_audience(auth));
+        |declared: &&Identity| declared.authentication.as_ref().is_some_and(|auth| claims.matches_audience(auth));
     // If no audience matches, keep all candidates, so that the refusal can name the declared audience.
-    if found.iter().any(matches_audience) {
-        found.retain(matches_audience);
+    if candidates.iter().any(matches_audience) {
+        candidates.retain(matches_audience);
     }
-    if found.is_empty() {
-        let none = among.no_match_phrase();
+    if candidates.is_empty() {
+        let no_match = identity_filter.no_match_phrase();
         let (subject, issuer) =
             (sanitize_claim(claims.string_claim("sub")), sanitize_claim(claims.string_claim("iss")));
         let issuer =
             if issuer.is_empty() { "it has no `iss`".into() } else { format!("its `iss` is `{issuer}`") };
         return Err(invalid_proof(&format!(
-            "{none} matches its issuer and claims; its `sub` is `{subject}`, and {issuer}; `revolve identity explain` compares them"
+            "{no_match} matches its issuer and claims; its `sub` is `{subject}`, and {issuer}; `revolve identity explain` compares them"
         )));
     }
-    Ok(found)
+    Ok(candidates)
 }
 
 fn sanitize_claim(text: &str) -> String {

@@ -65,15 +65,15 @@ pub fn cached_checkpoint(context: &ServiceContext, revision: u64, at: Time) -> R
 
 pub fn sign_checkpoint(
     keys: &Keyring,
-    complete: &LinearizedState,
+    linearized: &LinearizedState,
     revision: u64,
 ) -> Result<String, CallError> {
-    let hash = complete.state.ledger_head().hash;
+    let hash = linearized.state.ledger_head().hash;
     let hash = hex::encode(hash);
     Ok(keys.sign(
-        &complete.state,
+        &linearized.state,
         MEDIA_TYPE,
-        &CheckpointClaims { revision, hash, iat: complete.at.0 / 1_000 },
+        &CheckpointClaims { revision, hash, iat: linearized.at.0 / 1_000 },
     )?)
 }
 

@@ -214,18 +214,18 @@ async fn acknowledge_events(
         let problem = format!("has {} bytes; the maximum is {}", request.detail.len(), caps::TEXT_BYTES);
         return Err(FieldError::new("detail", problem).with_code(Code::TooLong).into());
     }
-    let answer = ConsumerAck {
+    let acknowledgement = ConsumerAck {
         consumer,
         receipt: api::document::consumer::receipt(request.stage, request.detail)?,
         ranges: request.ranges.iter().map(|range| (range.first, range.last)).collect(),
     };
-    let enforced_up_to = call.context.feed_batches.acknowledge(answer, instance).await?;
+    let enforced_up_to = call.context.feed_batches.acknowledge(acknowledgement, instance).await?;
     Ok(v1::AcknowledgeResponse { enforced_up_to })
 }
 
 fn is_own_feed(caller: &Caller, request: &v1::WatchRequest) -> bool {
-    let named = || caller.consumer.as_ref().is_some_and(|own| own.as_str() == request.consumer);
-    matches!(caller.role, Role::Consumer) && !request.all && (request.consumer.is_empty() || named())
+    let names_itself = || caller.consumer.as_ref().is_some_and(|consumer| consumer.as_str() == request.consumer);
+    matches!(caller.role, Role::Consumer) && !request.all && (request.consumer.is_empty() || names_itself())
 }
 
 fn requested_view(caller: &Caller, request: &v1::WatchRequest) -> Result<FeedView, CallError> {

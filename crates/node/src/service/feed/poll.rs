@@ -37,30 +37,30 @@ pub(super) async fn poll_events(
 ) -> Result<PollResult, CallError> {
     let context = &call.context;
     let _permit = call.stream_permit()?;
-    let (after, until) = (options.watch.after_revision, Instant::now() + options.wait);
+    let (after, deadline) = (options.watch.after_revision, Instant::now() + options.wait);
     let mut revisions = context.feed_batches.watch_revisions();
-    let mut complete = context.shared_read.read().await?;
-    check_cursor(after, &complete.state)?;
+    let mut linearized = context.shared_read.read().await?;
+    check_cursor(after, &linearized.state)?;
     loop {
         // Mark the revision as seen before reading the state, so that an event in between wakes the loop again.
         revisions.borrow_and_update();
-        let (events, up_to) = events_after(&complete.state, view, after, options.limit)?;
-        if !events.is_empty() || Instant::now() >= until {
+        let (events, up_to) = events_after(&linearized.state, view, after, options.limit)?;
+        if !events.is_empty() || Instant::now() >= deadline {
             call.caller.check_token_valid(&context.consensus.local(), call.now())?;
             if let (Some(consumer), false) = (view.delivery_consumer(), events.is_empty()) {
                 context.feed_batches.record_delivery(consumer, up_to).await?;
             }
-            let checkpoint = super::checkpoint::sign_checkpoint(&context.keys, &complete, up_to)?;
-            let subscription = subscription_digest(&view.visible_events(&complete.state)?.subscription());
-            return Ok(PollResult { events, up_to, at: complete.at, subscription, checkpoint });
+            let checkpoint = super::checkpoint::sign_checkpoint(&context.keys, &linearized, up_to)?;
+            let subscription = subscription_digest(&view.visible_events(&linearized.state)?.subscription());
+            return Ok(PollResult { events, up_to, at: linearized.at, subscription, checkpoint });
         }
         tokio::select! {
             changed = revisions.changed() => {
                 changed.map_err(|_| CallError::ShuttingDown)?;
                 let state = context.consensus.local();
-                complete = LinearizedState { at: state.now(), state };
+                linearized = LinearizedState { at: state.now(), state };
             }
-            () = tokio::time::sleep_until(until) => complete = context.shared_read.read().await?,
+            () = tokio::time::sleep_until(deadline) => linearized = context.shared_read.read().await?,
             () = context.shutdown.cancelled() => return Err(CallError::ShuttingDown),
         }
     }
@@ -92,10 +92,10 @@ pub(super) async fn get_checkpoint(
     call: &ApiCall,
     view: &FeedView,
 ) -> Result<v1::GetCheckpointResponse, CallError> {
-    let complete = call.context.shared_read.read().await?;
-    let state = &complete.state;
+    let linearized = call.context.shared_read.read().await?;
+    let state = &linearized.state;
     let revision = view.visible_events(state)?.last_revision_up_to(state, state.revision());
-    let checkpoint = super::checkpoint::sign_checkpoint(&call.context.keys, &complete, revision)?;
+    let checkpoint = super::checkpoint::sign_checkpoint(&call.context.keys, &linearized, revision)?;
     Ok(v1::GetCheckpointResponse { revision, checkpoint })
 }
 

@@ -18,11 +18,12 @@ pub(super) async fn create_or_rotate_key(
     state: &State,
 ) -> Result<(), CallError> {
     let command = match state.signing_keys().values().next_back() {
-        None if state.consumers().values().any(|row| row.channel.needs_signing_key()) => {
+        None if state.consumers().values().any(|consumer| consumer.channel.needs_signing_key()) => {
             AddSigningKey { sealed: keys.new_signing_key(state).await?.1 }.into()
         }
+        // Rotating the signing key needs feature level 3.
         Some(newest) if state.level() >= Level::THIRD => {
-            let is_restored = state.restoration().get(&0).is_some_and(|row| newest.created < row.at);
+            let is_restored = state.restoration().get(&0).is_some_and(|restore| newest.created < restore.at);
             if !is_restored && consensus.now() < newest.created.plus(caps::SIGNING_KEY_LIFETIME) {
                 return Ok(());
             }

@@ -8,14 +8,14 @@ use model::{
 
 /// Lists the subscribed versions that are valid or may become valid again. All other versions are invalid.
 pub fn build_snapshot(state: &State, subscription: &Subscription) -> v1::Snapshot {
-    let all = state.credentials();
+    let credentials = state.credentials();
     let covered: Vec<_> = if subscription.all || !subscription.targets.is_empty() {
-        all.values().filter(|row| subscription.covers_credential(&row.name, &row.target)).collect()
+        credentials.values().filter(|credential| subscription.covers_credential(&credential.name, &credential.target)).collect()
     } else {
-        subscription.credentials.iter().filter_map(|name| all.get(name)).collect()
+        subscription.credentials.iter().filter_map(|name| credentials.get(name)).collect()
     };
-    let versions = covered.into_iter().flat_map(|row| state.versions_of(&row.name)).filter_map(|version| {
-        let standing = match version.state {
+    let versions = covered.into_iter().flat_map(|credential| state.versions_of(&credential.name)).filter_map(|version| {
+        let status = match version.state {
             VersionState::Prepared | VersionState::Revoked | VersionState::Destroyed => return None,
             VersionState::Active | VersionState::Tainted
                 if state.is_held(&version.credential, version.number) =>
@@ -27,7 +27,7 @@ pub fn build_snapshot(state: &State, subscription: &Subscription) -> v1::Snapsho
         Some(v1::VersionStanding {
             credential: version.credential.to_string(),
             version: version.number,
-            state: standing.to_owned(),
+            state: status.to_owned(),
         })
     });
     v1::Snapshot { revision: state.revision(), versions: versions.collect() }

@@ -27,17 +27,17 @@ pub struct ReceivedRequest {
 
 pub struct TestReceiver {
     pub url: String,
-    posted: watch::Receiver<Vec<ReceivedRequest>>,
-    answers: Arc<Mutex<Vec<(u16, &'static str)>>>,
+    requests: watch::Receiver<Vec<ReceivedRequest>>,
+    responses: Arc<Mutex<Vec<(u16, &'static str)>>>,
 }
 
 impl TestReceiver {
     pub async fn start(status: u16, body: &'static str) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}/hook", listener.local_addr().unwrap());
-        let (note, posted) = watch::channel(Vec::new());
-        let answers = Arc::new(Mutex::new(vec![(status, body)]));
-        let script = Arc::clone(&answers);
+        let (recorder, requests) = watch::channel(Vec::new());
+        let responses = Arc::new(Mutex::new(vec![(status, body)]));
+        let script = Arc::clone(&responses);
         tokio::spawn(async move {
             while let Ok((mut stream, _)) = listener.accept().await {
                 let Some(request) = read_request(&mut stream).await else { continue };
@@ -45,35 +45,35 @@ impl TestReceiver {
                     let mut script = script.lock().unwrap();
                     if script.len() > 1 { script.remove(0) } else { script[0] }
                 };
-                note.send_modify(|all| all.push(request));
+                recorder.send_modify(|received| received.push(request));
                 let head =
                     format!("HTTP/1.1 {status} X\r\nConnection: close\r\nContent-Length: {}", body.len());
                 // An aborted sender has already disconnected.
                 let _ = stream.write_all(format!("{head}\r\n\r\n{body}").as_bytes()).await;
             }
         });
-        Self { url, posted, answers }
+        Self { url, requests, responses }
     }
 
     /// Sends these responses in order, then repeats the last one.
-    pub fn respond_with(&self, answers: &[(u16, &'static str)]) {
-        *self.answers.lock().unwrap() = answers.to_vec();
+    pub fn respond_with(&self, responses: &[(u16, &'static str)]) {
+        *self.responses.lock().unwrap() = responses.to_vec();
     }
 
     /// Waits for at least `count` requests, and returns all received so far.
     pub async fn wait_for_requests(&self, count: usize) -> Vec<ReceivedRequest> {
-        let mut posted = self.posted.clone();
-        let arrived = timeout(TIMEOUT, posted.wait_for(|all| all.len() >= count)).await.is_ok();
-        let all = self.posted.borrow().clone();
-        assert!(arrived, "expected {count} requests, got {all:?}");
-        all
+        let mut requests = self.requests.clone();
+        let arrived = timeout(TIMEOUT, requests.wait_for(|received| received.len() >= count)).await.is_ok();
+        let received = self.requests.borrow().clone();
+        assert!(arrived, "expected {count} requests, got {received:?}");
+        received
     }
 }
 
 /// A node that may post to localhost.
 pub fn posting_node() -> TestNode {
-    let reach = AddressGuard::new(vec!["127.0.0.0/8".parse().unwrap()]);
-    TestNode::start_with(ServiceLimits { allowed_addresses: reach, ..ServiceLimits::default() })
+    let address_guard = AddressGuard::new(vec!["127.0.0.0/8".parse().unwrap()]);
+    TestNode::start_with(ServiceLimits { allowed_addresses: address_guard, ..ServiceLimits::default() })
 }
 
 /// Waits until the state satisfies `condition`.
@@ -102,8 +102,8 @@ async fn read_request(stream: &mut TcpStream) -> Option<ReceivedRequest> {
     let mut bytes = Vec::new();
     loop {
         stream.read_buf(&mut bytes).await.ok().filter(|read| *read > 0)?;
-        let whole = String::from_utf8_lossy(&bytes).into_owned();
-        let Some((head, body)) = whole.split_once("\r\n\r\n") else { continue };
+        let text = String::from_utf8_lossy(&bytes).into_owned();
+        let Some((head, body)) = text.split_once("\r\n\r\n") else { continue };
         let headers = head.lines().filter_map(|line| line.split_once(": "));
         let headers: BTreeMap<_, _> =
             headers.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();

@@ -25,7 +25,7 @@ use v1::{
 use super::*;
 use crate::{service::limits::ServiceLimits, testing::TestNode};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A node with two credentials, a consumer `gate` of the first one, and a consumer `all` of both.
 fn node() -> TestNode {
@@ -61,9 +61,9 @@ fn node_with(limits: ServiceLimits) -> TestNode {
     }
     .into());
     for name in ["first", "second"] {
-        let place = model::sealed::associated::version(&name.parse().unwrap(), 1);
+        let associated_data = model::sealed::associated::version(&name.parse().unwrap(), 1);
         let sealed =
-            node.context.keys.seal(&node.context.consensus.local(), &"adopted".into(), &place).unwrap();
+            node.context.keys.seal(&node.context.consensus.local(), &"adopted".into(), &associated_data).unwrap();
         put(PutCredential {
             name: name.parse().unwrap(),
             identity: "orders".parse().unwrap(),
@@ -114,8 +114,8 @@ fn hold_and_lift(node: &TestNode, credential: &str) {
         reason: "drill".into(),
         ack_within: Span::minutes(1),
     };
-    let held = node.cluster.apply("test", revoke.into()).unwrap();
-    let model::outcome::CommandEffect::Revoked { id, .. } = held else { panic!("{held:?}") };
+    let effect = node.cluster.apply("test", revoke.into()).unwrap();
+    let model::outcome::CommandEffect::Revoked { id, .. } = effect else { panic!("{effect:?}") };
     let lift = model::command::LiftRevocation { id, reason: "over".into() };
     node.cluster.apply("test", lift.into()).unwrap();
 }
@@ -124,12 +124,12 @@ async fn watch(node: &TestNode, token: &str, request: v1::WatchRequest) -> Respo
     node.feed().watch(node.request(token, request)).await.unwrap().into_inner()
 }
 
-fn from(after_revision: u64) -> v1::WatchRequest {
+fn watch_after(after_revision: u64) -> v1::WatchRequest {
     v1::WatchRequest { after_revision, ..Default::default() }
 }
 
 async fn next(stream: &mut ResponseStream<v1::WatchResponse>) -> Result<Message, Status> {
-    let next = tokio::time::timeout(PATIENCE, stream.next()).await.expect("a message arrives in time");
+    let next = tokio::time::timeout(TIMEOUT, stream.next()).await.expect("a message arrives in time");
     next.expect("the stream is still open").map(|response| response.message.unwrap())
 }
 
@@ -143,7 +143,7 @@ async fn next_event(stream: &mut ResponseStream<v1::WatchResponse>) -> v1::Event
     }
 }
 
-async fn answer(
+async fn acknowledge(
     node: &TestNode,
     token: &str,
     stage: v1::ReceiptStage,
@@ -151,8 +151,8 @@ async fn answer(
 ) -> Result<u64, Status> {
     let ranges = ranges.iter().map(|&(first, last)| v1::RevisionRange { first, last }).collect();
     let request = v1::AcknowledgeRequest { stage: stage.into(), ranges, detail: String::new() };
-    let answered = node.feed().acknowledge(node.request(token, request)).await?;
-    Ok(answered.into_inner().enforced_up_to)
+    let response = node.feed().acknowledge(node.request(token, request)).await?;
+    Ok(response.into_inner().enforced_up_to)
 }
 
 fn reason(status: &Status) -> String {
@@ -160,12 +160,12 @@ fn reason(status: &Status) -> String {
 }
 
 #[tokio::test]
-async fn a_consumer_sees_its_own_events_in_order_and_each_names_the_one_before() {
+async fn events_arrive_in_order_with_the_previous_revision() {
     let node = node();
     hold_and_lift(&node, "first");
     hold_and_lift(&node, "second");
     hold_and_lift(&node, "first");
-    let mut stream = watch(&node, "gate", from(0)).await;
+    let mut stream = watch(&node, "gate", watch_after(0)).await;
     let mut seen = Vec::new();
     for _ in 0..4 {
         let event = next_event(&mut stream).await;
@@ -173,14 +173,14 @@ async fn a_consumer_sees_its_own_events_in_order_and_each_names_the_one_before()
         seen.push((event.previous_revision, event.revision));
     }
     assert_eq!(seen, [(0, 1), (1, 2), (2, 5), (5, 6)]);
-    let Message::Heartbeat(beat) = next(&mut stream).await.unwrap() else { panic!("caught up") };
-    assert_eq!(beat.revision, 6);
+    let Message::Heartbeat(heartbeat) = next(&mut stream).await.unwrap() else { panic!("expected a heartbeat") };
+    assert_eq!(heartbeat.revision, 6);
 
     hold_and_lift(&node, "second");
     hold_and_lift(&node, "first");
     let event = next_event(&mut stream).await;
     assert_eq!((event.previous_revision, event.revision), (6, 9));
-    let mut resumed = watch(&node, "gate", from(5)).await;
+    let mut resumed = watch(&node, "gate", watch_after(5)).await;
     let event = next_event(&mut resumed).await;
     assert_eq!((event.previous_revision, event.revision), (5, 6));
 }
@@ -189,12 +189,12 @@ async fn a_consumer_sees_its_own_events_in_order_and_each_names_the_one_before()
 async fn delivery_is_committed_before_an_event_is_sent() {
     let node = node();
     hold_and_lift(&node, "first");
-    let mut stream = watch(&node, "gate", from(0)).await;
+    let mut stream = watch(&node, "gate", watch_after(0)).await;
     let event = next_event(&mut stream).await;
     let delivered =
         node.context.consensus.local().consumers().get(&"gate".parse().unwrap()).unwrap().delivered;
     assert!(delivered >= event.revision);
-    assert_eq!(answer(&node, "gate", v1::ReceiptStage::Enforced, &[(1, 2)]).await.unwrap(), 2);
+    assert_eq!(acknowledge(&node, "gate", v1::ReceiptStage::Enforced, &[(1, 2)]).await.unwrap(), 2);
 }
 
 #[tokio::test]
@@ -204,22 +204,22 @@ async fn watching_another_consumer_needs_the_right_role_and_is_not_a_delivery() 
     let observed = v1::WatchRequest { consumer: "gate".into(), ..Default::default() };
     let mut stream = watch(&node, "auditor", observed.clone()).await;
     assert_eq!(next_event(&mut stream).await.revision, 1);
-    let whole = v1::WatchRequest { all: true, ..Default::default() };
-    let mut stream = watch(&node, "operator", whole.clone()).await;
+    let whole_feed = v1::WatchRequest { all: true, ..Default::default() };
+    let mut stream = watch(&node, "operator", whole_feed.clone()).await;
     assert_eq!(next_event(&mut stream).await.revision, 1);
     let row = node.context.consensus.local().consumers().get(&"gate".parse().unwrap()).unwrap().clone();
     assert_eq!(row.delivered, 0);
 
-    for (token, request) in [("all", observed), ("all", whole.clone()), ("approver", whole)] {
-        let refused = node.feed().watch(node.request(token, request)).await.err().unwrap();
-        assert_eq!(refused.code(), Code::PermissionDenied, "{token}");
+    for (token, request) in [("all", observed), ("all", whole_feed.clone()), ("approver", whole_feed)] {
+        let refusal = node.feed().watch(node.request(token, request)).await.err().unwrap();
+        assert_eq!(refusal.code(), Code::PermissionDenied, "{token}");
     }
-    let nobody = node.feed().watch(node.request("admin", from(0))).await.err().unwrap();
-    assert_eq!(reason(&nobody), "invalid_request");
+    let missing_consumer = node.feed().watch(node.request("admin", watch_after(0))).await.err().unwrap();
+    assert_eq!(reason(&missing_consumer), "invalid_request");
 }
 
 #[tokio::test]
-async fn a_consumer_behind_the_kept_history_is_given_a_snapshot_then_the_tail() {
+async fn a_consumer_behind_the_retained_history_gets_a_snapshot_and_then_new_events() {
     let node = node();
     hold_and_lift(&node, "first");
     for _ in 0..model::caps::MAX_FEED_EVENTS / 2 + 1 {
@@ -227,7 +227,7 @@ async fn a_consumer_behind_the_kept_history_is_given_a_snapshot_then_the_tail() 
     }
     assert!(node.context.consensus.local().history_starts_after() > 2);
     for after in [0, 1] {
-        let mut stream = watch(&node, "gate", from(after)).await;
+        let mut stream = watch(&node, "gate", watch_after(after)).await;
         let Message::Snapshot(snapshot) = next(&mut stream).await.unwrap() else {
             panic!("a snapshot comes first")
         };
@@ -244,7 +244,7 @@ async fn a_consumer_behind_the_kept_history_is_given_a_snapshot_then_the_tail() 
 #[tokio::test]
 async fn a_changed_subscription_triggers_a_snapshot() {
     let node = node();
-    let mut stream = watch(&node, "gate", from(0)).await;
+    let mut stream = watch(&node, "gate", watch_after(0)).await;
     assert!(matches!(next(&mut stream).await, Ok(Message::Heartbeat(_))));
     register(&node, "gate", Subscription { all: true, ..Default::default() });
     hold_and_lift(&node, "second");
@@ -259,9 +259,9 @@ async fn a_changed_subscription_triggers_a_snapshot() {
 #[tokio::test]
 async fn a_cursor_from_another_cluster_is_refused() {
     let node = node();
-    let mut stream = watch(&node, "gate", from(7)).await;
-    let refused = next(&mut stream).await.unwrap_err();
-    assert_eq!(reason(&refused), "unknown_revision");
+    let mut stream = watch(&node, "gate", watch_after(7)).await;
+    let refusal = next(&mut stream).await.unwrap_err();
+    assert_eq!(reason(&refusal), "unknown_revision");
 }
 
 #[tokio::test]
@@ -271,14 +271,14 @@ async fn a_stalled_reader_is_disconnected() {
     for _ in 0..100 {
         hold_and_lift(&node, "first");
     }
-    let stream = watch(&node, "gate", from(0)).await;
+    let stream = watch(&node, "gate", watch_after(0)).await;
     while node.context.stream_limit.open_count() > 0 {
         tokio::task::yield_now().await;
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
-    let taken: Vec<_> = stream.collect().await;
-    assert!(taken.len() < 100, "{} waited for the reader", taken.len());
-    let last = taken.last().unwrap().as_ref().unwrap_err();
+    let received: Vec<_> = stream.collect().await;
+    assert!(received.len() < 100, "{} messages were buffered", received.len());
+    let last = received.last().unwrap().as_ref().unwrap_err();
     assert_eq!(reason(last), "too_slow");
 }
 
@@ -295,24 +295,24 @@ async fn acknowledgements_share_one_log_entry_and_are_refused_individually() {
     for name in &names {
         node.context.feed_batches.record_delivery(&name.parse().unwrap(), 4).await.unwrap();
     }
-    let before = entries(&node);
-    let answers = names.iter().enumerate().map(|(n, name)| {
+    let before = acknowledgement_entry_count(&node);
+    let acknowledgements = names.iter().enumerate().map(|(n, name)| {
         let node = &node;
-        async move { answer(node, name, v1::ReceiptStage::Enforced, &[(3, if n == 7 { 9 } else { 4 })]).await }
+        async move { acknowledge(node, name, v1::ReceiptStage::Enforced, &[(3, if n == 7 { 9 } else { 4 })]).await }
     });
-    for (n, result) in futures::future::join_all(answers).await.into_iter().enumerate() {
+    for (n, result) in futures::future::join_all(acknowledgements).await.into_iter().enumerate() {
         match result {
             Ok(upto) => assert_eq!((upto, n != 7), (4, true)),
             Err(status) => assert_eq!((reason(&status).as_str(), n), ("unknown_revision", 7)),
         }
     }
-    assert_eq!(entries(&node) - before, 1);
-    let refused =
+    assert_eq!(acknowledgement_entry_count(&node) - before, 1);
+    let refusal =
         node.context.consensus.local().audit().values().rev().find_map(|record| record.refused.clone());
-    assert_eq!(refused.as_deref(), Some("unknown_revision"), "the refused acknowledgement is audited");
+    assert_eq!(refusal.as_deref(), Some("unknown_revision"), "the refused acknowledgement is audited");
 }
 
-fn entries(node: &TestNode) -> usize {
+fn acknowledgement_entry_count(node: &TestNode) -> usize {
     node.cluster
         .proposed_commands()
         .iter()
@@ -331,7 +331,7 @@ async fn deliveries_of_many_streams_go_into_few_entries() {
         register(&node, name, Subscription { all: true, ..Default::default() });
     }
     for name in &names {
-        streams.push(watch(&node, name, from(0)).await);
+        streams.push(watch(&node, name, watch_after(0)).await);
     }
     for stream in &mut streams {
         assert!(matches!(next(stream).await, Ok(Message::Heartbeat(_))));
@@ -353,14 +353,14 @@ async fn deliveries_of_many_streams_go_into_few_entries() {
 async fn a_forged_acknowledgement_is_refused_and_audited() {
     let node = node();
     hold_and_lift(&node, "first");
-    let never_sent = answer(&node, "gate", v1::ReceiptStage::Enforced, &[(1, 1)]).await.unwrap_err();
+    let never_sent = acknowledge(&node, "gate", v1::ReceiptStage::Enforced, &[(1, 1)]).await.unwrap_err();
     assert_eq!(reason(&never_sent), "never_delivered");
-    let not_a_consumer = answer(&node, "operator", v1::ReceiptStage::Enforced, &[(1, 1)]).await.unwrap_err();
+    let not_a_consumer = acknowledge(&node, "operator", v1::ReceiptStage::Enforced, &[(1, 1)]).await.unwrap_err();
     assert_eq!(not_a_consumer.code(), Code::PermissionDenied);
     let audited = || {
         let state = node.context.consensus.local();
-        let refused: Vec<_> = state.audit().values().filter_map(|record| record.refused.clone()).collect();
-        refused
+        let refusal: Vec<_> = state.audit().values().filter_map(|record| record.refused.clone()).collect();
+        refusal
     };
     while !audited().contains(&"permission_denied".to_owned()) {
         tokio::time::sleep(Duration::from_millis(10)).await;
@@ -369,9 +369,9 @@ async fn a_forged_acknowledgement_is_refused_and_audited() {
 }
 
 #[tokio::test]
-async fn a_stream_ends_with_its_token_and_with_the_node() {
+async fn a_stream_closes_on_token_revocation_expiry_and_shutdown() {
     let node = node();
-    let mut stream = watch(&node, "gate", from(0)).await;
+    let mut stream = watch(&node, "gate", watch_after(0)).await;
     assert!(next(&mut stream).await.is_ok());
     let revoke = model::command::RevokeToken { name: "gate".parse().unwrap(), reason: "lost".into() };
     node.cluster.apply("test", revoke.into()).unwrap();
@@ -379,12 +379,12 @@ async fn a_stream_ends_with_its_token_and_with_the_node() {
 
     let expires = Some(node.context.consensus.now().plus(Span::hours(1)));
     node.issue_token("late", Role::Consumer, Some("gate"), expires);
-    let mut stream = watch(&node, "late", from(0)).await;
+    let mut stream = watch(&node, "late", watch_after(0)).await;
     assert!(next(&mut stream).await.is_ok());
     node.cluster.advance(Span::hours(2));
     assert_eq!(reason(&next(&mut stream).await.unwrap_err()), "token_dead");
 
-    let mut stream = watch(&node, "all", from(0)).await;
+    let mut stream = watch(&node, "all", watch_after(0)).await;
     assert!(next(&mut stream).await.is_ok());
     node.shutdown.cancel();
     assert_eq!(reason(&next(&mut stream).await.unwrap_err()), "shutting_down");
@@ -396,10 +396,10 @@ async fn a_stream_ends_with_its_token_and_with_the_node() {
 #[tokio::test]
 async fn one_token_cannot_take_all_streams() {
     let node = node_with(ServiceLimits { streams_per_token: 2, ..ServiceLimits::default() });
-    let _open = [watch(&node, "gate", from(0)).await, watch(&node, "gate", from(0)).await];
-    let refused = node.feed().watch(node.request("gate", from(0))).await.err().unwrap();
-    assert_eq!((refused.code(), reason(&refused).as_str()), (Code::ResourceExhausted, "overloaded"));
-    assert!(node.feed().watch(node.request("all", from(0))).await.is_ok());
+    let _open = [watch(&node, "gate", watch_after(0)).await, watch(&node, "gate", watch_after(0)).await];
+    let refusal = node.feed().watch(node.request("gate", watch_after(0))).await.err().unwrap();
+    assert_eq!((refusal.code(), reason(&refusal).as_str()), (Code::ResourceExhausted, "overloaded"));
+    assert!(node.feed().watch(node.request("all", watch_after(0))).await.is_ok());
 }
 
 #[tokio::test]
@@ -407,14 +407,14 @@ async fn a_checkpoint_names_the_last_revision_of_the_readers_stream() {
     let node = node();
     hold_and_lift(&node, "first");
     hold_and_lift(&node, "second");
-    let ask = |token: &str, request: v1::GetCheckpointRequest| {
+    let get_checkpoint = |token: &str, request: v1::GetCheckpointRequest| {
         let request = node.request(token, request);
         async { node.feed().get_checkpoint(request).await.map(Response::into_inner) }
     };
-    let own = ask("gate", v1::GetCheckpointRequest::default()).await.unwrap();
-    assert_eq!(own.revision, 2);
-    assert_eq!(own.checkpoint.split('.').count(), 3);
+    let gate_checkpoint = get_checkpoint("gate", v1::GetCheckpointRequest::default()).await.unwrap();
+    assert_eq!(gate_checkpoint.revision, 2);
+    assert_eq!(gate_checkpoint.checkpoint.split('.').count(), 3);
     let all = v1::GetCheckpointRequest { all: true, ..Default::default() };
-    assert_eq!(ask("operator", all.clone()).await.unwrap().revision, 4);
-    assert_eq!(ask("gate", all).await.unwrap_err().code(), tonic::Code::PermissionDenied);
+    assert_eq!(get_checkpoint("operator", all.clone()).await.unwrap().revision, 4);
+    assert_eq!(get_checkpoint("gate", all).await.unwrap_err().code(), tonic::Code::PermissionDenied);
 }

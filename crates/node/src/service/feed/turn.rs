@@ -16,10 +16,10 @@ pub(super) async fn take_turn(
     let consumer = caller_consumer(&call.caller)?;
     call.record_object("consumer", consumer.as_str());
     let state = call.current_state().await?;
-    let Some(row) = state.consumers().get(&consumer) else {
+    let Some(stored_consumer) = state.consumers().get(&consumer) else {
         return Err(CallError::refused(Code::UnknownConsumer, format!("there is no consumer `{consumer}`")));
     };
-    let wait = match state.switch_permission(row, &instance, revision) {
+    let wait = match state.switch_permission(stored_consumer, &instance, revision) {
         SwitchPermission::Now => false,
         SwitchPermission::Later => true,
         // Older nodes do not support the command, so instances switch without taking turns.

@@ -37,13 +37,13 @@ pub async fn stream_feed(
     heartbeat: Duration,
     sender: Arc<WatchSender>,
 ) -> Result<(), StreamEnd> {
-    let mut follower = FeedWatcher {
+    let mut watcher = FeedWatcher {
         call: &call,
         cursor: FeedCursor::new(view, after),
         paused_until: Instant::now(),
         sender: &sender,
     };
-    follower.run(heartbeat).await.map(|never| match never {})
+    watcher.run(heartbeat).await.map(|never| match never {})
 }
 
 struct FeedWatcher<'a> {
@@ -60,12 +60,12 @@ impl FeedWatcher<'_> {
         let mut revisions = context.feed_batches.watch_revisions();
         // The cursor may come from a node that is ahead of this one, so check it against the current state. A cursor
         // beyond that state belongs to another cluster.
-        let mut complete = context.shared_read.read().await.map_err(CallError::from)?;
-        check_cursor(self.cursor.revision(), &complete.state)?;
+        let mut linearized = context.shared_read.read().await.map_err(CallError::from)?;
+        check_cursor(self.cursor.revision(), &linearized.state)?;
         // The first heartbeat tells the reader that it has caught up.
-        let mut due = Instant::now();
+        let mut heartbeat_due = Instant::now();
         loop {
-            match self.cursor.next_batch(&complete.state)? {
+            match self.cursor.next_batch(&linearized.state)? {
                 FeedBatch::Snapshot(snapshot) => {
                     self.send_snapshot(snapshot).await?;
                     continue;
@@ -75,17 +75,17 @@ impl FeedWatcher<'_> {
                     continue;
                 }
                 FeedBatch::Empty => {
-                    if Instant::now() >= due {
+                    if Instant::now() >= heartbeat_due {
                         self.send(Message::Heartbeat(v1::Heartbeat {
                             revision: self.cursor.revision(),
-                            at_ms: complete.at.0,
+                            at_ms: linearized.at.0,
                         }))
                         .await?;
-                        due = Instant::now() + heartbeat;
+                        heartbeat_due = Instant::now() + heartbeat;
                     }
                 }
             }
-            complete = self.wait_for_change(&mut revisions, due).await?;
+            linearized = self.wait_for_change(&mut revisions, heartbeat_due).await?;
         }
     }
 
@@ -93,7 +93,7 @@ impl FeedWatcher<'_> {
     async fn wait_for_change(
         &self,
         revisions: &mut tokio::sync::watch::Receiver<u64>,
-        due: Instant,
+        heartbeat_due: Instant,
     ) -> Result<LinearizedState, StreamEnd> {
         tokio::time::sleep_until(self.paused_until).await;
         let context = &self.call.context;
@@ -110,7 +110,7 @@ impl FeedWatcher<'_> {
                 Ok(()) => Ok(local()),
                 Err(_) => Err(CallError::ShuttingDown.into()),
             },
-            () = tokio::time::sleep_until(due) => {
+            () = tokio::time::sleep_until(heartbeat_due) => {
                 // Only the cluster can confirm that the state is current. A partitioned node repeats the last time that
                 // it could confirm.
                 let read = tokio::time::timeout(HEARTBEAT_READ_TIMEOUT, context.shared_read.read()).await;

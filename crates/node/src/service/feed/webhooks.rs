@@ -51,8 +51,8 @@ pub async fn run(context: &Arc<ServiceContext>) {
     loop {
         let is_leader = progress.borrow_and_update().is_leader;
         // Read the senders' progress before the state. The state then includes that progress, unless it was rewound.
-        senders.values_mut().for_each(|running: &mut SenderHandle| {
-            running.received = running.committed_revision.load(Ordering::SeqCst)
+        senders.values_mut().for_each(|handle: &mut SenderHandle| {
+            handle.received = handle.committed_revision.load(Ordering::SeqCst)
         });
         let state = context.consensus.local();
         // A restored cluster that is not yet confirmed may be a copy of a running one, so it sends nothing.
@@ -81,43 +81,43 @@ fn reconcile_senders(
     senders: &mut BTreeMap<ConsumerName, SenderHandle>,
 ) {
     senders.retain(|name, _| state.consumers().get(name).is_some_and(needs_push_delivery));
-    for (name, row) in state.consumers().iter().filter(|(_, row)| needs_push_delivery(row)) {
-        let can_sign = message::can_sign(state, &row.channel);
-        if let Some(running) = senders.get_mut(name)
-            && running.can_continue(row, can_sign)
-            && !running.is_retry_requested(row)
+    for (name, consumer) in state.consumers().iter().filter(|(_, consumer)| needs_push_delivery(consumer)) {
+        let can_sign = message::can_sign(state, &consumer.channel);
+        if let Some(handle) = senders.get_mut(name)
+            && handle.can_continue(consumer, can_sign)
+            && !handle.is_retry_requested(consumer)
         {
-            running.spawn_verifications(&row.channel);
+            handle.spawn_verifications(&consumer.channel);
             continue;
         }
-        let passed = Arc::new(AtomicU64::new(row.received.cursor()));
+        let committed_revision = Arc::new(AtomicU64::new(consumer.received.cursor()));
         let sender = Arc::new(PushSender {
             context: Arc::clone(context),
             client: Arc::clone(client),
             consumer: name.clone(),
             id_seed: message::message_id_seed(state, name),
-            committed_revision: Arc::clone(&passed),
+            committed_revision: Arc::clone(&committed_revision),
             stuck_at: AtomicU64::default(),
         });
-        let mut running = SenderHandle {
-            channel: row.channel.clone(),
-            subscription: row.subscription.clone(),
-            received: row.received.cursor(),
-            committed_revision: passed,
+        let mut handle = SenderHandle {
+            channel: consumer.channel.clone(),
+            subscription: consumer.subscription.clone(),
+            received: consumer.received.cursor(),
+            committed_revision,
             can_sign,
             _task: threads::spawn_on_webhook_runtime(Arc::clone(&sender).run()),
             verification_task: None,
             sender,
         };
-        running.spawn_verifications(&row.channel);
-        senders.insert(name.clone(), running);
+        handle.spawn_verifications(&consumer.channel);
+        senders.insert(name.clone(), handle);
     }
 }
 
-fn needs_push_delivery(row: &Consumer) -> bool {
-    match &row.channel {
+fn needs_push_delivery(consumer: &Consumer) -> bool {
+    match &consumer.channel {
         Channel::Feed => false,
-        Channel::Webhook(_) => !row.is_gone,
+        Channel::Webhook(_) => !consumer.is_gone,
         Channel::Signals(stream) => {
             stream.status == StreamStatus::Enabled
                 && matches!(stream.settings.delivery, StreamDelivery::Push { .. })
@@ -146,17 +146,17 @@ struct SenderHandle {
 
 impl SenderHandle {
     /// A sender must be restarted if its settings or keys have changed, or if events must be sent again.
-    fn can_continue(&self, row: &Consumer, can_sign: bool) -> bool {
-        has_same_delivery_settings(&self.channel, &row.channel)
-            && self.subscription == row.subscription
-            && self.received <= row.received.cursor()
+    fn can_continue(&self, consumer: &Consumer, can_sign: bool) -> bool {
+        has_same_delivery_settings(&self.channel, &consumer.channel)
+            && self.subscription == consumer.subscription
+            && self.received <= consumer.received.cursor()
             && self.can_sign == can_sign
     }
 
     /// Whether a user requested a retry during backoff, which clears the failure from the state.
-    fn is_retry_requested(&self, row: &Consumer) -> bool {
+    fn is_retry_requested(&self, consumer: &Consumer) -> bool {
         let stuck_at = self.sender.stuck_at.load(Ordering::SeqCst);
-        row.undelivered.is_empty() && stuck_at == row.received.cursor() + 1
+        consumer.undelivered.is_empty() && stuck_at == consumer.received.cursor() + 1
     }
 
     /// Sends verifications separately, so that they do not wait behind queued events.

@@ -48,11 +48,11 @@ pub(super) async fn admit_caller(
         check_not_suspended(&state, &admission.gate)?;
     }
     let proof = WorkloadProof::from_parts(request.token, request.certificates)?;
-    let proven =
+    let verified =
         gate_proof::verify_proof(call, &state, &proof, &admission.identities, admission.address).await?;
-    let workload = call.for_gate_caller(proven.caller.clone(), admission.address.to_string());
-    let lease = commit_admission(&workload, &admission, &proven.identity).await.map_err(as_proof_error)?;
-    Ok(admit_response(call, &admission, proven, lease))
+    let workload = call.for_gate_caller(verified.caller.clone(), admission.address.to_string());
+    let lease = commit_admission(&workload, &admission, &verified.identity).await.map_err(as_proof_error)?;
+    Ok(admit_response(call, &admission, verified, lease))
 }
 
 impl AdmissionRequest {
@@ -105,8 +105,8 @@ fn allowed_identities(
     let TaskLogin { target, role } = login;
     let templates = state.templates().values();
     let matching =
-        templates.filter(|row| row.target == *target && row.role == *role && row.gates.contains(gate));
-    let names = matching.flat_map(|row| &row.identities).map(ToString::to_string);
+        templates.filter(|template| template.target == *target && template.role == *role && template.gates.contains(gate));
+    let names = matching.flat_map(|template| &template.identities).map(ToString::to_string);
     let names: Vec<String> =
         names.filter(|name| listener_identities.is_empty() || listener_identities.contains(name)).collect();
     if names.is_empty() {
@@ -122,8 +122,8 @@ fn allowed_identities(
 
 /// Describes the logins that templates issue through the gate, for a refusal.
 fn describe_gate_logins(state: &State, gate: &ConsumerName) -> String {
-    let templates = state.templates().values().filter(|row| row.gates.contains(gate));
-    let logins: BTreeSet<String> = templates.map(|row| format!("`{}/{}`", row.target, row.role)).collect();
+    let templates = state.templates().values().filter(|template| template.gates.contains(gate));
+    let logins: BTreeSet<String> = templates.map(|template| format!("`{}/{}`", template.target, template.role)).collect();
     if logins.is_empty() {
         return "no template issues a login through this gate".to_owned();
     }
@@ -133,7 +133,7 @@ fn describe_gate_logins(state: &State, gate: &ConsumerName) -> String {
 }
 
 fn check_not_suspended(state: &State, gate: &ConsumerName) -> Result<(), CallError> {
-    let Some(event) = state.consumers().get(gate).and_then(|row| state.suspending_event(row, state.now()))
+    let Some(event) = state.consumers().get(gate).and_then(|consumer| state.suspending_event(consumer, state.now()))
     else {
         return Ok(());
     };
@@ -204,40 +204,40 @@ fn as_proof_error(error: CallError) -> CallError {
 fn admit_response(
     call: &ApiCall,
     admission: &AdmissionRequest,
-    proven: VerifiedWorkload,
+    verified: VerifiedWorkload,
     issued: Option<v1::IssueLeaseResponse>,
 ) -> v1::AdmitResponse {
     let state = call.local_state();
     let task = find_task(&state, &admission.task);
     let issued = issued.unwrap_or_default();
     let target = admission.login.as_ref().and_then(|login| state.targets().get(&login.target));
-    let root = state.declared_root(&proven.identity, &admission.task);
-    let used = state.limit_use(&proven.identity, &admission.task, call.now());
-    let (identity, limited_task, started) = state.limit_key(&proven.identity, &admission.task);
+    let root = state.declared_root(&verified.identity, &admission.task);
+    let usage = state.limit_use(&verified.identity, &admission.task, call.now());
+    let (identity, limited_task, started) = state.limit_key(&verified.identity, &admission.task);
     v1::AdmitResponse {
         session: Some(v1::GateSession {
             id: 0,
-            identity: proven.identity.to_string(),
+            identity: verified.identity.to_string(),
             task: admission.task.clone(),
             lease: issued.id,
-            token: proven.token,
-            certificate: proven.serial,
+            token: verified.token,
+            certificate: verified.serial,
             admitted_ms: state.now().0,
         }),
-        identity: Some(gate_identity(&state, &proven.identity)),
+        identity: Some(gate_identity(&state, &verified.identity)),
         step: root.or(task).map(Task::step_name).unwrap_or_default().to_owned(),
         root_task: root.map(|root| root.name.to_string()).unwrap_or_default(),
         on_behalf_of: task.map(|task| task.on_behalf_of.clone()).unwrap_or_default(),
-        proof: proof_kind(proven.caller.token.as_str().starts_with(EXCHANGED_TOKEN_PREFIX)).to_owned(),
+        proof: proof_kind(verified.caller.token.as_str().starts_with(EXCHANGED_TOKEN_PREFIX)).to_owned(),
         username: issued.username,
         password: issued.password,
         connection: target.map(crate::service::admin::secret::gate_connection_params).unwrap_or_default(),
         expires_ms: issued.expires_ms,
-        provider: target.map(|row| row.provider.clone()).unwrap_or_default(),
+        provider: target.map(|target| target.provider.clone()).unwrap_or_default(),
         limit_key: format!("{identity}/{}/{limited_task}", started.0),
-        used_rows: used.rows,
-        used_bytes: used.bytes,
-        used_requests: used.requests,
-        proof_expires_ms: proven.expires.map_or(0, |at| at.0),
+        used_rows: usage.rows,
+        used_bytes: usage.bytes,
+        used_requests: usage.requests,
+        proof_expires_ms: verified.expires.map_or(0, |at| at.0),
     }
 }

@@ -49,7 +49,7 @@ async fn find_gate_lease(call: &ApiCall, id: &str) -> Result<(GrantId, Lease), C
     let gate = caller_gate(call, &state)?;
     let id: GrantId = api::parse("lease", id)?;
     call.record_object("lease", &id.to_string());
-    let row = state.grants().get(&id).filter(|_| state.gate_of(id) == Some(&gate));
+    let grant = state.grants().get(&id).filter(|_| state.gate_of(id) == Some(&gate));
     let unknown = || CallError::refused(Code::UnknownLease, format!("gate `{gate}` has no lease {id}"));
-    Ok((id, row.and_then(|row| row.lease.clone()).ok_or_else(unknown)?))
+    Ok((id, grant.and_then(|grant| grant.lease.clone()).ok_or_else(unknown)?))
 }

@@ -50,14 +50,15 @@ impl GateReports {
 
     /// Commits the changes and returns the resulting state. The next review retries anything that fails.
     pub(super) async fn commit(&self, call: &ApiCall, state: Arc<State>) -> Arc<State> {
+        // Gate reports are stored from feature level 4.
         if self.is_dry_run || state.level() < Level::FOURTH {
             return state;
         }
         let now = call.now().max(state.now());
         let counters: Vec<_> =
-            self.limit_usage.counters.iter().filter(|it| it.is_due(&state, now)).cloned().collect();
+            self.limit_usage.counters.iter().filter(|report| report.is_due(&state, now)).cloned().collect();
         let mut commands: Vec<Command> =
-            self.passwords.iter().filter(|it| it.changes_state(&state)).map(|it| it.clone().into()).collect();
+            self.passwords.iter().filter(|report| report.changes_state(&state)).map(|report| report.clone().into()).collect();
         if !counters.is_empty() {
             commands.push(ReportLimitUse { gate: self.limit_usage.gate.clone(), counters }.into());
         }
@@ -104,10 +105,10 @@ fn parse_password_report(
         check_name("listener", &password.listener, caps::NAME_BYTES)?;
         let fingerprint = password.fingerprint.as_slice().try_into();
         let fingerprint = fingerprint.map_err(|_| FieldError::new("fingerprint", "must be 16 bytes long"))?;
-        passwords.extend(subscribed_credential(state, gate, &password.credential).map(|row| {
+        passwords.extend(subscribed_credential(state, gate, &password.credential).map(|credential| {
             ReportedPassword {
                 listener: password.listener.clone(),
-                credential: row.name.clone(),
+                credential: credential.name.clone(),
                 fingerprint,
                 is_refused: password.refused,
             }
@@ -122,7 +123,7 @@ fn parse_usage_report(state: &State, gate: &ConsumerName, wire: &v1::TaskUseRepo
     let is_own = state.was_admitted_by(gate, &identity, &session.task, session.lease.parse().ok());
     // The name may belong to a newer task by now.
     let is_replaced =
-        state.task_of(&identity, &session.task).is_some_and(|it| it.started.0 > session.admitted_ms);
+        state.task_of(&identity, &session.task).is_some_and(|task| task.started.0 > session.admitted_ms);
     let v1::LimitUse { rows, bytes, requests } = wire.used.unwrap_or_default();
     (is_own && !is_replaced).then(|| ReportedUse {
         task: state.limit_key(&identity, &session.task),

@@ -62,37 +62,38 @@ pub(super) async fn review_sessions(
     let state = reports.commit(call, state).await;
     let credentials: Vec<&Credential> =
         request.credentials.iter().filter_map(|name| subscribed_credential(&state, &gate, name)).collect();
-    let of_credentials = credentials.iter().map(|row| row.identity.clone()).collect();
+    let credential_identities = credentials.iter().map(|credential| credential.identity.clone()).collect();
     let review = SessionReview {
         state: &state,
         gate: &gate,
         now: call.now().max(state.now()),
-        credential_identities: of_credentials,
+        credential_identities,
     };
     let (mut identities, mut ended) = (review.credential_identities.clone(), BTreeMap::new());
-    let mut pace = YieldTimer::new();
+    let mut yield_timer = YieldTimer::new();
     for session in &request.sessions {
         match review.check_session(session) {
             Ok(identity) => drop(identities.insert(identity)),
             Err(error) => drop(ended.insert(session.id, error.to_string())),
         }
-        pace.yield_if_due().await;
+        yield_timer.yield_if_due().await;
     }
     // Use a digest of the policy texts, because a counter could repeat after a restore.
     let policy_version = state.policies().digest().to_string();
     let mut policies = BTreeMap::new();
     if policy_version != request.policy_version {
-        policies.extend(state.policies().values().map(|row| (row.name.to_string(), row.text.clone())));
+        policies.extend(state.policies().values().map(|policy| (policy.name.to_string(), policy.text.clone())));
     }
     Ok(v1::ReviewResponse {
         gate: gate.to_string(),
         policy_version,
         policies,
         identities: identities.iter().map(|name| gate_identity(&state, name)).collect(),
-        credentials: credentials.iter().map(|row| gate_credential(&state, row)).collect(),
+        credentials: credentials.iter().map(|credential| gate_credential(&state, credential)).collect(),
         ended,
         now_ms: review.now.0,
         ended_passwords: reports.ended_passwords(&state),
+        // Fixed passwords are tracked from feature level 4.
         tracks_passwords: state.level() >= Level::FOURTH,
         used_elsewhere: reports.used_elsewhere(&state, review.now),
     })
@@ -111,8 +112,8 @@ pub(super) fn subscribed_credential<'a>(
     gate: &ConsumerName,
     name: &str,
 ) -> Option<&'a Credential> {
-    let row = state.credentials().get(&name.parse().ok()?).filter(|row| row.settings.access_for.is_none())?;
-    state.consumers().get(gate)?.subscription.covers_credential(&row.name, &row.target).then_some(row)
+    let credential = state.credentials().get(&name.parse().ok()?).filter(|credential| credential.settings.access_for.is_none())?;
+    state.consumers().get(gate)?.subscription.covers_credential(&credential.name, &credential.target).then_some(credential)
 }
 
 impl SessionReview<'_> {
@@ -149,15 +150,15 @@ impl SessionReview<'_> {
     }
 
     fn check_lease(&self, identity: &IdentityName, id: GrantId) -> Result<(), SessionReviewError> {
-        let row = self.state.grants().get(&id).filter(|_| self.state.gate_of(id) == Some(self.gate));
-        let row = row.filter(|row| row.lease.as_ref().is_some_and(|lease| lease.identity == *identity));
-        let row = row.ok_or(SessionReviewError::UnknownSession)?;
-        match &row.ended {
+        let grant = self.state.grants().get(&id).filter(|_| self.state.gate_of(id) == Some(self.gate));
+        let grant = grant.filter(|grant| grant.lease.as_ref().is_some_and(|lease| lease.identity == *identity));
+        let grant = grant.ok_or(SessionReviewError::UnknownSession)?;
+        match &grant.ended {
             Some((GrantEnd::Revoked, _)) if self.state.is_locked(identity) => {
                 Err(SessionReviewError::IdentityLocked(identity.clone()))
             }
             Some((end, _)) => Err(SessionReviewError::LeaseEnded { id, reason: end_reason(end) }),
-            None if row.expires.is_some_and(|end| self.now < end) => Ok(()),
+            None if grant.expires.is_some_and(|end| self.now < end) => Ok(()),
             None => Err(SessionReviewError::LeaseEnded { id, reason: end_reason(&GrantEnd::Expired) }),
         }
     }
@@ -169,15 +170,15 @@ impl SessionReview<'_> {
     ) -> Result<(), SessionReviewError> {
         if !session.token.is_empty() {
             let token = session.token.parse().ok().and_then(|name| self.state.tokens().get(&name));
-            if !token.is_some_and(|row| row.identity.as_ref() == Some(identity) && row.is_live(self.now)) {
+            if !token.is_some_and(|token| token.identity.as_ref() == Some(identity) && token.is_live(self.now)) {
                 return Err(SessionReviewError::TokenInvalid);
             }
         }
         if !session.certificate.is_empty() {
-            let row =
+            let certificate =
                 session.certificate.parse().ok().and_then(|serial| self.state.certificates().get(&serial));
-            if let Some(row) = row.filter(|row| row.revoked.is_some()) {
-                return Err(SessionReviewError::CertificateRevoked(row.serial.clone()));
+            if let Some(certificate) = certificate.filter(|certificate| certificate.revoked.is_some()) {
+                return Err(SessionReviewError::CertificateRevoked(certificate.serial.clone()));
             }
         }
         Ok(())
@@ -193,16 +194,16 @@ pub(super) fn gate_identity(state: &State, name: &IdentityName) -> v1::GateIdent
     }
 }
 
-fn gate_credential(state: &State, row: &Credential) -> v1::GateCredential {
+fn gate_credential(state: &State, credential: &Credential) -> v1::GateCredential {
     v1::GateCredential {
-        name: row.name.to_string(),
-        identity: row.identity.to_string(),
-        target: row.target.to_string(),
-        provider: state.targets().get(&row.target).map(|target| target.provider.clone()).unwrap_or_default(),
-        strategy: row.strategy.as_str().to_owned(),
-        connection: credential_target(state, row)
+        name: credential.name.to_string(),
+        identity: credential.identity.to_string(),
+        target: credential.target.to_string(),
+        provider: state.targets().get(&credential.target).map(|target| target.provider.clone()).unwrap_or_default(),
+        strategy: credential.strategy.as_str().to_owned(),
+        connection: credential_target(state, credential)
             .map(|target| gate_connection_params(&target))
             .unwrap_or_default(),
-        overdue_versions: state.overdue_versions_of(row).to_vec(),
+        overdue_versions: state.overdue_versions_of(credential).to_vec(),
     }
 }

@@ -60,10 +60,10 @@ impl GateFixture {
         let node = TestNode::start_with(limits);
         let pair = Ed25519KeyPair::generate().unwrap();
         let key = EncodingKey::from_ed_der(pair.to_pkcs8v1().unwrap().as_ref());
-        let mut scene = Self { node, key, token: String::new() };
-        scene.apply(model::command::RaiseLevel { to: model::level::Level::NEWEST });
-        declare_credentials(&scene.node.cluster, &scene.node.context.keys, ["orders-db".to_owned()]);
-        scene.declare_identities(&URL_SAFE_NO_PAD.encode(pair.public_key()));
+        let mut fixture = Self { node, key, token: String::new() };
+        fixture.apply(model::command::RaiseLevel { to: model::level::Level::NEWEST });
+        declare_credentials(&fixture.node.cluster, &fixture.node.context.keys, ["orders-db".to_owned()]);
+        fixture.declare_identities(&URL_SAFE_NO_PAD.encode(pair.public_key()));
         for (name, gate) in [("gate-1", true), ("gate-2", true), ("plain", false)] {
             let credentials = if name == "gate-2" { Vec::new() } else { vec!["orders-db".into()] };
             let subscription = Some(v1::Subscription { credentials, ..Default::default() });
@@ -74,13 +74,13 @@ impl GateFixture {
                 subscription,
                 ..Default::default()
             };
-            scene.apply(PutConsumer::try_from(wire).unwrap());
-            scene.node.issue_token(name, Role::Consumer, Some(name), None);
+            fixture.apply(PutConsumer::try_from(wire).unwrap());
+            fixture.node.issue_token(name, Role::Consumer, Some(name), None);
         }
-        scene.apply(template(&["agent", "robot", "job"]));
-        scene.token = scene.issue("job", Role::Workload);
-        tokio::spawn(simulate_worker(Arc::clone(&scene.node.context)));
-        scene
+        fixture.apply(template(&["agent", "robot", "job"]));
+        fixture.token = fixture.issue("job", Role::Workload);
+        tokio::spawn(simulate_worker(Arc::clone(&fixture.node.context)));
+        fixture
     }
 
     fn declare_identities(&self, public_key: &str) {
@@ -249,7 +249,7 @@ async fn simulate_worker(context: Arc<ServiceContext>) {
     let mut changes = context.consensus.watch();
     loop {
         let state = context.consensus.local();
-        let leases: Vec<_> = state.grants().values().map(|row| (row.id, row.stage)).collect();
+        let leases: Vec<_> = state.grants().values().map(|grant| (grant.id, grant.stage)).collect();
         for (id, stage) in leases {
             let (step, outcome) = if stage == GrantStage::Prepare {
                 let sealed = context.keys.seal(&state, &"lent".into(), &associated::grant(id)).unwrap();

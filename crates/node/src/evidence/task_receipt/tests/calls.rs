@@ -26,8 +26,8 @@ async fn only_gates_can_commit_segments_and_only_with_a_valid_signature() {
         ),
         ("gate", segment(&node, 2, Vec::new()), "leaves a gap"),
     ] {
-        let refused = service(&node).commit_segment(node.request(token, request)).await.unwrap_err();
-        assert!(refused.message().contains(problem), "{refused}");
+        let error = service(&node).commit_segment(node.request(token, request)).await.unwrap_err();
+        assert!(error.message().contains(problem), "{error}");
     }
     let nameless = v1::CallSummary { identity: String::new(), ..summary(&node, "t") };
     assert_eq!(commit(&node, 1, vec![nameless, summary(&node, "t")]).await, ["", "orders"]);
@@ -95,8 +95,8 @@ async fn the_error_for_an_unknown_task_lists_the_tasks_that_have_calls() {
     for (identity, end) in [("orders", "with calls at gates are `listener`"), ("", "is on record")] {
         let request =
             v1::GetTaskCallsRequest { task: "lost".into(), identity: identity.into(), started_ms: 0 };
-        let refused = node.admin().get_task_calls(node.request("auditor", request)).await.unwrap_err();
-        assert!(refused.message().ends_with(end), "{refused}");
+        let error = node.admin().get_task_calls(node.request("auditor", request)).await.unwrap_err();
+        assert!(error.message().ends_with(end), "{error}");
     }
 }
 

@@ -18,31 +18,31 @@ pub fn check(
     planned: &[(PlannedChange, Command)],
     simulation: &ApplySimulation,
 ) -> Result<(), CallError> {
-    let may_read = Action::ReadSecret.roles().contains(&call.caller.role);
+    let can_read_secrets = Action::ReadSecret.roles().contains(&call.caller.role);
     let changed = planned
         .iter()
         .zip(simulation.effects_with_labels())
         .filter(|(_, outcome)| *outcome != CommandEffect::Unchanged);
     for ((change, command), _) in changed {
-        let note_object = || call.record_object(change.kind.as_str(), &change.name);
+        let record_object = || call.record_object(change.kind.as_str(), &change.name);
         // A resource may belong to another resource that the same request declares.
         for state in [before, &*simulation.after] {
-            call.check_token_scope(state, command).inspect_err(|_| note_object())?;
+            call.check_token_scope(state, command).inspect_err(|_| record_object())?;
         }
         if let Command::PutCredential(put) = command
             && let Some(reason) =
                 login_takeover_reason(call, before, change.verified_username.as_deref(), put)
         {
-            note_object();
+            record_object();
             return Err(CallError::refused(Code::PermissionDenied, reason));
         }
-        if !may_read && let Some(reason) = secret_exposure_reason(before, command) {
-            note_object();
+        if !can_read_secrets && let Some(reason) = secret_exposure_reason(before, command) {
+            record_object();
             let message = format!("{reason}: an admin has to declare it");
             return Err(CallError::refused(Code::PermissionDenied, message));
         }
     }
-    if !may_read && let Some(reason) = label_exposure_reason(before, &simulation.after) {
+    if !can_read_secrets && let Some(reason) = label_exposure_reason(before, &simulation.after) {
         let message = format!("{reason}: an admin has to declare it");
         return Err(CallError::refused(Code::PermissionDenied, message));
     }
@@ -53,13 +53,13 @@ pub fn check(
 fn login_takeover_reason(
     call: &ApiCall,
     before: &State,
-    logged_in: Option<&str>,
+    verified_username: Option<&str>,
     put: &PutCredential,
 ) -> Option<String> {
     let token = before.tokens().get(&call.caller.token)?;
     let old = before.credentials().get(&put.name).filter(|old| old.target == put.target);
     let is_owned = |user: &str| {
-        logged_in == Some(user) || old.is_some_and(|old| old.strategy.usernames().contains(&user))
+        verified_username == Some(user) || old.is_some_and(|old| old.strategy.usernames().contains(&user))
     };
     let user = put.strategy.usernames().into_iter().find(|user| !is_owned(user))?;
     (!before.is_target_in_scope(token, &put.target)).then(|| {
@@ -73,15 +73,15 @@ fn login_takeover_reason(
 
 /// Detects a consumer whose label selector would give it access to an additional credential.
 fn label_exposure_reason(before: &State, after: &State) -> Option<String> {
-    let by_label = after.consumers().values().filter(|row| !row.by_label.labels.is_empty());
-    by_label.filter(|row| has_live_token(before, &row.name)).find_map(|row| {
-        let old = &before.consumers().get(&row.name)?.subscription;
+    let by_label = after.consumers().values().filter(|consumer| !consumer.by_label.labels.is_empty());
+    by_label.filter(|consumer| has_live_token(before, &consumer.name)).find_map(|consumer| {
+        let old = &before.consumers().get(&consumer.name)?.subscription;
         let is_new = |name: &&CredentialName| {
             let existing = before.credentials().get(*name);
             existing.is_some_and(|existing| !old.covers_credential(name, &existing.target))
         };
-        let credential = row.subscription.credentials.iter().find(is_new)?;
-        Some(format!("consumer `{}` would read credential `{credential}` by its labels", row.name))
+        let credential = consumer.subscription.credentials.iter().find(is_new)?;
+        Some(format!("consumer `{}` would read credential `{credential}` by its labels", consumer.name))
     })
 }
 
@@ -100,7 +100,7 @@ fn secret_exposure_reason(before: &State, command: &Command) -> Option<String> {
         if before.identities().get(&put.name).is_some_and(|old| put.has_more_task_authors_than(old)) {
             return Some(format!("more authors could declare the tasks of identity `{}`", put.name));
         }
-        let old = before.identities().get(&put.name).map(|row| (&row.authentication, &row.keys_from));
+        let old = before.identities().get(&put.name).map(|identity| (&identity.authentication, &identity.keys_from));
         let changes_authentication =
             put.authentication.is_some() && old != Some((&put.authentication, &put.keys_from));
         return changes_authentication
@@ -120,11 +120,11 @@ fn secret_exposure_reason(before: &State, command: &Command) -> Option<String> {
 
 /// Detects a consumer that has a valid token and would be able to read more secrets.
 fn consumer_exposure_reason(before: &State, put: &PutConsumer) -> Option<String> {
-    let row = before.consumers().get(&put.name)?;
-    let (old, new) = (&row.subscription, &put.subscription);
-    let loses_restriction = (row.settings.listen_only && !put.settings.listen_only)
-        || (!row.settings.environment.is_empty() && row.settings.environment != put.settings.environment);
-    let target_of = |name| before.credentials().get(name).map(|row| &row.target);
+    let existing = before.consumers().get(&put.name)?;
+    let (old, new) = (&existing.subscription, &put.subscription);
+    let loses_restriction = (existing.settings.listen_only && !put.settings.listen_only)
+        || (!existing.settings.environment.is_empty() && existing.settings.environment != put.settings.environment);
+    let target_of = |name| before.credentials().get(name).map(|credential| &credential.target);
     let is_new = |name| !target_of(name).is_some_and(|target| old.covers_credential(name, target));
     let covers_more = !old.all
         && (new.all

@@ -85,12 +85,12 @@ pub(super) async fn plan_changes(
     }
     let mut ordered = BTreeMap::new();
     for (index, resource) in resources.into_iter().enumerate() {
-        let place = format!("resources[{index}]");
+        let position = format!("resources[{index}]");
         let Some((kind, name)) = resource.key() else {
-            return Err(FieldError::new(place, "has no kind").into());
+            return Err(FieldError::new(position, "has no kind").into());
         };
         let key = (kind, name.to_owned());
-        if ordered.insert(key, (place, resource)).is_some() {
+        if ordered.insert(key, (position, resource)).is_some() {
             return Err(
                 FieldError::new(format!("resources[{index}]"), "is declared twice in this request").into()
             );
@@ -104,37 +104,37 @@ pub(super) async fn plan_changes(
         credentials: BTreeMap::new(),
     };
     let mut planned = Vec::with_capacity(ordered.len());
-    let mut pace = YieldTimer::new();
-    for ((kind, name), (place, resource)) in ordered {
+    let mut yield_timer = YieldTimer::new();
+    for ((kind, name), (position, resource)) in ordered {
         call.record_object(kind.as_str(), &name);
-        let place = format!("{place} ({kind} `{name}`)");
+        let position = format!("{position} ({kind} `{name}`)");
         let labels = set_labels_command(state, kind, &name, &resource);
         let expected_generation = resource.expected_generation;
         if expected_generation.is_some() {
             crate::service::admin::resource::require_generations(state)?;
         }
-        let parsed = parser.parse_resource(resource).map_err(|error| with_position(error, &place));
+        let parsed = parser.parse_resource(resource).map_err(|error| with_position(error, &position));
         let (command, timing, secret) = parsed?;
-        let delay = if let Command::PutSchedule(put) = &command {
+        let schedule_jitter = if let Command::PutSchedule(put) = &command {
             jitter(put.name.as_str(), put.jitter)
         } else {
             Span(0)
         };
         let is_new = !kind.contains(state, &name)?;
         let change = PlannedChange {
-            position: place,
+            position,
             kind,
             name,
             labels,
             is_new,
             expected_generation,
             timing,
-            jitter: delay,
+            jitter: schedule_jitter,
             secret,
             verified_username: None,
         };
         planned.push((change, command));
-        pace.yield_if_due().await;
+        yield_timer.yield_if_due().await;
     }
     Ok(planned)
 }
@@ -229,7 +229,7 @@ impl ResourceParser<'_> {
         let names = access.iter().map(|(name, _)| name);
         kind.description().check_access(names).map_err(|error| FieldError::new("access", error))?;
         self.targets.insert(put.name.clone(), put.clone());
-        let stored = self.state.targets().get(&put.name).and_then(|row| row.admin.as_ref());
+        let stored = self.state.targets().get(&put.name).and_then(|target| target.admin.as_ref());
         let text = if access.is_empty() { SecretString::default() } else { access.to_text() };
         let (sealed, supplied) = self.seal_if_changed(&text, stored, &associated::target(&put.name))?;
         put.admin = sealed;
@@ -245,7 +245,7 @@ impl ResourceParser<'_> {
         if !access.expose_secret().is_empty() {
             kind.check_access(&access).map_err(|error| FieldError::new("access", error))?;
         }
-        let stored = self.state.stores().get(&put.name).and_then(|row| row.access.as_ref());
+        let stored = self.state.stores().get(&put.name).and_then(|store| store.access.as_ref());
         let (sealed, supplied) = self.seal_if_changed(&access, stored, &associated::store(&put.name))?;
         put.access = sealed;
         Ok((put.into(), None, supplied))
@@ -258,7 +258,7 @@ impl ResourceParser<'_> {
         let kind = notify::find_notifier_kind(&put.kind).map_err(|error| FieldError::new("kind", error))?;
         kind.check(&put.params).map_err(|error| FieldError::new("params", error))?;
         let old = self.state.notifications().get(&put.name);
-        let stored = old.and_then(|row| row.access.as_ref());
+        let stored = old.and_then(|notification| notification.access.as_ref());
         if stored.is_none() || !access.is_empty() {
             notify::check_access(kind, &access).map_err(|error| FieldError::new("access", error))?;
         }
@@ -299,7 +299,7 @@ impl ResourceParser<'_> {
                 let field = if address.host.is_empty() { "database" } else { "consumerHost" };
                 kind.check(&consumer_target).map_err(|error| FieldError::new(field, error))?;
             }
-            if put.settings.controls.as_ref().is_some_and(|it| it.has_verifiable_controls())
+            if put.settings.controls.as_ref().is_some_and(|controls| controls.has_verifiable_controls())
                 && !kind.can_list_sessions()
             {
                 let problem = format!(
@@ -310,8 +310,8 @@ impl ResourceParser<'_> {
             }
         }
         for placement in &put.stores {
-            let row = self.state.stores().get(&placement.store);
-            if let Some(kind) = row.and_then(|row| store::find_store_kind(&row.kind).ok()) {
+            let existing_store = self.state.stores().get(&placement.store);
+            if let Some(kind) = existing_store.and_then(|existing_store| store::find_store_kind(&existing_store.kind).ok()) {
                 kind.check_path(&placement.path).map_err(|error| FieldError::new("stores", error))?;
             }
         }
@@ -329,7 +329,7 @@ impl ResourceParser<'_> {
         let description = match &access.system {
             ManagedSystem::Target(name) => self
                 .find_target(name)
-                .and_then(|it| Some(target::find_target_kind(&it.provider).ok()?.description())),
+                .and_then(|target| Some(target::find_target_kind(&target.provider).ok()?.description())),
             ManagedSystem::Store(name) => {
                 let kind = self.store_kinds.get(name).or_else(|| Some(&self.state.stores().get(name)?.kind));
                 kind.and_then(|kind| Some(store::find_store_kind(kind).ok()?.description()))
@@ -341,11 +341,11 @@ impl ResourceParser<'_> {
             let problem = format!("name an access field after `#`, one of: {}", fields.join(", "));
             return Err(FieldError::new("accessFor", problem));
         }
-        let Some(target) = self.find_target(&put.target).filter(|it| access.is_target(&it.name)) else {
+        let Some(target) = self.find_target(&put.target).filter(|target| access.is_target(&target.name)) else {
             return Ok(());
         };
         let has_value = put.adopt.is_some()
-            || self.state.credentials().get(&put.name).is_some_and(|it| it.current.is_some());
+            || self.state.credentials().get(&put.name).is_some_and(|credential| credential.current.is_some());
         target::check_own_login(target, &put.strategy, has_value)
             .map_err(|error| FieldError::new("accessFor", error))
     }
@@ -353,8 +353,8 @@ impl ResourceParser<'_> {
     fn parse_consumer(&self, wire: v1::Consumer) -> Result<ParsedResource, CallError> {
         let put = PutConsumer::try_from(wire)?;
         if let Some(webhook) = put.channel.webhook() {
-            let reach = &self.call.context.limits.allowed_addresses;
-            reach.check_url(&webhook.url).map_err(|error| FieldError::new("webhook.url", error))?;
+            let address_guard = &self.call.context.limits.allowed_addresses;
+            address_guard.check_url(&webhook.url).map_err(|error| FieldError::new("webhook.url", error))?;
         }
         if let Some(name) = put.channel.signing_credential() {
             self.check_can_sign_webhooks(name)?;
@@ -367,7 +367,7 @@ impl ResourceParser<'_> {
         const FIELD: &str = "webhook.signWith";
         let in_request = self.credentials.get(name);
         let declared = self.state.credentials().get(name);
-        let Some(target) = in_request.map(|(target, _)| target).or(declared.map(|row| &row.target)) else {
+        let Some(target) = in_request.map(|(target, _)| target).or(declared.map(|credential| &credential.target)) else {
             // The model reports a missing credential.
             return Ok(());
         };
@@ -376,7 +376,7 @@ impl ResourceParser<'_> {
         if let Some((_, value)) = in_request.filter(|(_, value)| !value.expose_secret().is_empty()) {
             SigningKey::read(value.expose_secret()).map_err(cannot_sign)?;
         }
-        let current = declared.and_then(|row| self.state.versions().get(&(name.clone(), row.current?)));
+        let current = declared.and_then(|credential| self.state.versions().get(&(name.clone(), credential.current?)));
         let sealed = current.and_then(|version| Some((version.sealed.as_ref()?, version.number)));
         if let Some((sealed, number)) = sealed {
             let associated_data = associated::version(name, number);
@@ -386,9 +386,9 @@ impl ResourceParser<'_> {
             }
         }
         let Some(target) = self.find_target(target) else { return Ok(()) };
-        let generates = target::find_target_kind(&target.provider)
-            .is_ok_and(|it| it.capabilities(target).origin == ValueOrigin::Generated);
-        if generates && !SigningKey::accepts_policy(&target.secrets) {
+        let generates_values = target::find_target_kind(&target.provider)
+            .is_ok_and(|kind| kind.capabilities(target).origin == ValueOrigin::Generated);
+        if generates_values && !SigningKey::accepts_policy(&target.secrets) {
             let problem = format!(
                 "target `{}` generates values that cannot sign: use 32 to 84 alphanumeric characters, in multiples of four \
                  (`secrets.length`)",
@@ -435,14 +435,14 @@ impl ResourceParser<'_> {
             return Ok((None, SuppliedSecret::Absent));
         }
         let keys = &self.call.context.keys;
-        let same = |stored: &Ciphertext| {
+        let is_same = |stored: &Ciphertext| {
             keys.open(self.state, stored, associated_data).is_ok_and(|stored| {
                 let (stored, supplied) =
                     (stored.expose_secret().as_bytes(), supplied.expose_secret().as_bytes());
                 aws_lc_rs::constant_time::verify_slices_are_equal(stored, supplied).is_ok()
             })
         };
-        if stored.is_some_and(same) {
+        if stored.is_some_and(is_same) {
             return Ok((None, SuppliedSecret::Unchanged));
         }
         Ok((Some(keys.seal(self.state, supplied, associated_data)?), SuppliedSecret::Changed))

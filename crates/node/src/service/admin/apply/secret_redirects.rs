@@ -38,10 +38,10 @@ pub fn check(call: &ApiCall, before: &State, planned: &[(PlannedChange, Command)
         } else {
             None
         };
-        if let Some(SecretRedirect { proof_field: proof, cause: by }) = redirect {
+        if let Some(SecretRedirect { proof_field, cause }) = redirect {
             call.record_object(change.kind.as_str(), &change.name);
-            let problem = format!("{by}: provide the current secrets unchanged, or let an admin declare it");
-            return Err(FieldError::new(proof, problem).within(&change.position).into());
+            let problem = format!("{cause}: provide the current secrets unchanged, or let an admin declare it");
+            return Err(FieldError::new(proof_field, problem).within(&change.position).into());
         }
     }
     Ok(())
@@ -51,16 +51,16 @@ pub fn check(call: &ApiCall, before: &State, planned: &[(PlannedChange, Command)
 fn admin_only_redirect(before: &State, command: &Command) -> Option<FieldError> {
     if let Command::PutCredential(put) = command {
         let server = |address: Option<&ConsumerAddress>| {
-            address.map(|it| (it.host.clone(), it.port)).unwrap_or_default()
+            address.map(|address| (address.host.clone(), address.port)).unwrap_or_default()
         };
-        let old = before.credentials().get(&put.name).and_then(|row| row.settings.address.as_deref());
+        let old = before.credentials().get(&put.name).and_then(|credential| credential.settings.address.as_deref());
         let problem = "decides where the credential's secret is sent: let an admin declare it";
         return (server(old) != server(put.settings.address.as_deref()))
             .then(|| FieldError::new("consumerHost", problem));
     }
     let Command::PutTarget(put) = command else { return None };
     let has_own_login =
-        |it: &&PutTarget| before.access_credential(&ManagedSystem::Target(it.name.clone())).is_some();
+        |candidate: &&PutTarget| before.access_credential(&ManagedSystem::Target(candidate.name.clone())).is_some();
     let owner = before.targets_with_same_admin(put).find(has_own_login)?;
     let kind = target::find_target_kind(&put.provider).ok()?.description();
     let is_unchanged = before.targets().get(&put.name).is_some_and(|old| {
@@ -75,7 +75,7 @@ fn admin_only_redirect(before: &State, command: &Command) -> Option<FieldError> 
 
 fn target_redirect(before: &State, put: &PutTarget, knows_secret: bool) -> Option<SecretRedirect> {
     let kind = target::find_target_kind(&put.provider).ok()?.description();
-    let proof = if kind.needs_access() { "adminPassword" } else { "access" };
+    let proof_field = if kind.needs_access() { "adminPassword" } else { "access" };
     let old = before.targets().get(&put.name);
     let changed = old.map(|old| {
         let moved = (old.network != put.network).then_some("network");
@@ -86,18 +86,18 @@ fn target_redirect(before: &State, put: &PutTarget, knows_secret: bool) -> Optio
     });
     let has_access = put.admin.is_some() || old.is_some_and(|old| old.admin.is_some());
     if kind.uses_ambient_credentials(has_access) && changed.as_ref().is_none_or(Option::is_some) {
-        return Some(ambient_credentials_redirect(proof));
+        return Some(ambient_credentials_redirect(proof_field));
     }
-    let by = changed??;
+    let cause = changed??;
     // Knowing the declared secret proves nothing once Revolve has replaced it.
     if before.access_credential(&ManagedSystem::Target(put.name.clone())).is_some() {
-        return Some(SecretRedirect { proof_field: proof, cause: by });
+        return Some(SecretRedirect { proof_field, cause });
     }
     // Applications receive this address, and their logins are tested there.
-    let has_logins = before.credentials().values().any(|row| row.target == put.name);
+    let has_logins = before.credentials().values().any(|credential| credential.target == put.name);
     let reuses_access = old?.admin.is_some() && put.admin.is_none();
     ((has_logins || reuses_access) && !knows_secret)
-        .then_some(SecretRedirect { proof_field: proof, cause: by })
+        .then_some(SecretRedirect { proof_field, cause })
 }
 
 fn store_redirect(before: &State, put: &PutStore, knows_secret: bool) -> Option<SecretRedirect> {
@@ -114,7 +114,7 @@ fn store_redirect(before: &State, put: &PutStore, knows_secret: bool) -> Option<
     if kind.uses_ambient_credentials(put, has_access) && changed.as_ref().is_none_or(Option::is_some) {
         return Some(ambient_credentials_redirect("access"));
     }
-    let is_used = before.credentials().values().any(|row| row.stores.iter().any(|at| at.store == put.name));
+    let is_used = before.credentials().values().any(|credential| credential.stores.iter().any(|placement| placement.store == put.name));
     // Different access secrets may log in to a different account at the same address.
     if is_used && put.access.is_some() {
         return Some(SecretRedirect {
@@ -122,13 +122,13 @@ fn store_redirect(before: &State, put: &PutStore, knows_secret: bool) -> Option<
             cause: "it holds secrets, and its access would change".to_owned(),
         });
     }
-    let by = changed??;
+    let cause = changed??;
     if before.access_credential(&ManagedSystem::Store(put.name.clone())).is_some() {
-        return Some(SecretRedirect { proof_field: "access", cause: by });
+        return Some(SecretRedirect { proof_field: "access", cause });
     }
     let reuses_access = old?.access.is_some() && put.access.is_none();
     ((is_used || reuses_access) && !knows_secret)
-        .then_some(SecretRedirect { proof_field: "access", cause: by })
+        .then_some(SecretRedirect { proof_field: "access", cause })
 }
 
 fn notification_redirect(
@@ -138,10 +138,10 @@ fn notification_redirect(
 ) -> Option<SecretRedirect> {
     let kind = notify::find_notifier_kind(&put.kind).ok()?.description();
     let old = before.notifications().get(&put.name)?;
-    let by =
+    let cause =
         describe_redirecting_change(old.kind == put.kind, kind.redirecting_change(&old.params, &put.params))?;
     let reuses_access = old.access.is_some() && put.access.is_none();
-    (reuses_access && !knows_secret).then_some(SecretRedirect { proof_field: "access", cause: by })
+    (reuses_access && !knows_secret).then_some(SecretRedirect { proof_field: "access", cause })
 }
 
 fn describe_redirecting_change(is_same_kind: bool, param: Option<&str>) -> Option<String> {
@@ -149,8 +149,8 @@ fn describe_redirecting_change(is_same_kind: bool, param: Option<&str>) -> Optio
     Some(format!("{subject} has changed, which decides where secrets go"))
 }
 
-fn ambient_credentials_redirect(proof: &'static str) -> SecretRedirect {
-    SecretRedirect { proof_field: proof, cause: "it would log in with the node's own credentials".to_owned() }
+fn ambient_credentials_redirect(proof_field: &'static str) -> SecretRedirect {
+    SecretRedirect { proof_field, cause: "it would log in with the node's own credentials".to_owned() }
 }
 
 #[cfg(test)]
@@ -173,7 +173,7 @@ mod tests {
     }
 
     /// Changes each parameter of a declared resource without supplying its secret. Only harmless ones may pass.
-    fn try_each(
+    fn assert_redirects_are_refused(
         kind: &KindDescription,
         declared: Command,
         is_refused: impl Fn(&State, BTreeMap<String, String>, bool) -> bool,
@@ -211,8 +211,8 @@ mod tests {
                 network: None,
                 profile: None,
             };
-            try_each(kind, put([].into(), Some(sealed())).into(), |state, params, knows| {
-                target_redirect(state, &put(params, None), knows).is_some()
+            assert_redirects_are_refused(kind, put([].into(), Some(sealed())).into(), |state, params, knows_secret| {
+                target_redirect(state, &put(params, None), knows_secret).is_some()
             });
         }
         for kind in store::store_kinds().into_iter().map(store::StoreKind::description) {
@@ -222,8 +222,8 @@ mod tests {
                 params,
                 access,
             };
-            try_each(kind, put([].into(), Some(sealed())).into(), |state, params, knows| {
-                store_redirect(state, &put(params, None), knows).is_some()
+            assert_redirects_are_refused(kind, put([].into(), Some(sealed())).into(), |state, params, knows_secret| {
+                store_redirect(state, &put(params, None), knows_secret).is_some()
             });
         }
         for kind in notify::notifier_kinds().into_iter().map(notify::NotifierKind::description) {
@@ -236,8 +236,8 @@ mod tests {
                 access,
                 repeat_every: None,
             };
-            try_each(kind, put([].into(), Some(sealed())).into(), |state, params, knows| {
-                notification_redirect(state, &put(params, None), knows).is_some()
+            assert_redirects_are_refused(kind, put([].into(), Some(sealed())).into(), |state, params, knows_secret| {
+                notification_redirect(state, &put(params, None), knows_secret).is_some()
             });
         }
     }

@@ -39,16 +39,16 @@ pub(super) async fn check_stores(
         let is_credential =
             matches!(command, Command::PutCredential(_)) && *outcome != CommandEffect::Unchanged;
         let name = is_credential.then(|| change.name.parse::<CredentialName>().ok()).flatten();
-        name.and_then(|name| after.credentials().get(&name)).filter(|row| !row.stores.is_empty())
+        name.and_then(|name| after.credentials().get(&name)).filter(|credential| !credential.stores.is_empty())
     });
     let changed: Vec<Option<&Credential>> = changed.collect();
     check_no_shared_secrets(call, after, planned, &simulation.outcomes, &changed)?;
-    let until = Instant::now() + TIMEOUT;
+    let deadline = Instant::now() + TIMEOUT;
     let inspections: Vec<_> =
-        changed.into_iter().map(|row| inspect_stores(call, after, row, until)).collect();
+        changed.into_iter().map(|credential| inspect_stores(call, after, credential, deadline)).collect();
     let inspections: Vec<_> = stream::iter(inspections).buffered(MAX_CONCURRENT_CHECKS).collect().await;
     for (((change, _), inspection), notes) in planned.iter().zip(inspections).zip(notes) {
-        if let Some(refused) = inspection.issues.iter().find(|it| it.severity == IssueSeverity::Refused) {
+        if let Some(refused) = inspection.issues.iter().find(|issue| issue.severity == IssueSeverity::Refused) {
             call.record_object(change.kind.as_str(), &change.name);
             let problem = format!("credential `{}`: {}", change.name, refused.message);
             return Err(CallError::refused(Code::TakenByAnother, problem));
@@ -61,17 +61,17 @@ pub(super) async fn check_stores(
 async fn inspect_stores(
     call: &ApiCall,
     after: &State,
-    row: Option<&Credential>,
-    until: Instant,
+    credential: Option<&Credential>,
+    deadline: Instant,
 ) -> StoreCheckReport {
-    let Some(row) = row else { return StoreCheckReport::default() };
+    let Some(credential) = credential else { return StoreCheckReport::default() };
     // If this node cannot unseal the secrets, the node that rotates may be able to.
-    let Ok(published) = task::build_publication(after, &*call.context.keys, row) else {
+    let Ok(publication) = task::build_publication(after, &*call.context.keys, credential) else {
         return StoreCheckReport::default();
     };
     let tools = Arc::clone(&call.context.tools);
-    let inspection = workers::check_stores(published, tools, TIMEOUT, RepairMode::Never);
-    timeout_at(until, inspection).await.unwrap_or_default()
+    let inspection = workers::check_stores(publication, tools, TIMEOUT, RepairMode::Never);
+    timeout_at(deadline, inspection).await.unwrap_or_default()
 }
 
 /// Refuses two credentials that would share one secret. Two stores with different access can point to the same backend.
@@ -82,32 +82,32 @@ fn check_no_shared_secrets(
     outcomes: &[CommandEffect],
     changed: &[Option<&Credential>],
 ) -> Result<(), CallError> {
-    let moved = planned.iter().zip(outcomes).filter_map(|((_, command), outcome)| {
+    let changed_stores = planned.iter().zip(outcomes).filter_map(|((_, command), outcome)| {
         if let Command::PutStore(put) = command { Some(&put.name) } else { None }
             .filter(|_| *outcome != CommandEffect::Unchanged)
     });
-    let moved: BTreeSet<&StoreName> = moved.collect();
-    let changed: BTreeSet<&CredentialName> = changed.iter().flatten().map(|row| &row.name).collect();
-    if moved.is_empty() && changed.is_empty() {
+    let changed_stores: BTreeSet<&StoreName> = changed_stores.collect();
+    let changed: BTreeSet<&CredentialName> = changed.iter().flatten().map(|credential| &credential.name).collect();
+    if changed_stores.is_empty() && changed.is_empty() {
         return Ok(());
     }
     let mut owners: BTreeMap<String, (&CredentialName, &StoreName, bool)> = BTreeMap::new();
-    for row in after.credentials().values() {
-        for placement in &row.stores {
+    for credential in after.credentials().values() {
+        for placement in &credential.stores {
             let Some(store) = after.stores().get(&placement.store) else { continue };
             let location = store::find_store_kind(&store.kind)
                 .ok()
                 .and_then(|kind| kind.secret_location(store, &placement.path));
             let Some(location) = location else { continue };
-            let is_new = changed.contains(&row.name) || moved.contains(&store.name);
+            let is_new = changed.contains(&credential.name) || changed_stores.contains(&store.name);
             let location = format!("{} {location}", store.kind);
             let Some((other, other_store, was_new)) =
-                owners.insert(location, (&row.name, &store.name, is_new))
+                owners.insert(location, (&credential.name, &store.name, is_new))
             else {
                 continue;
             };
             if is_new || was_new {
-                let (name, secret) = (&row.name, &placement.path);
+                let (name, secret) = (&credential.name, &placement.path);
                 call.record_object("credential", name.as_str());
                 let problem = format!(
                     "credential `{name}`: stores `{}` and `{other_store}` point to the same backend, where credential `{other}` already uses the secret `{secret}`",

@@ -49,21 +49,21 @@ pub(super) async fn try_adopted_passwords(
     state: &State,
     planned: &mut [(PlannedChange, Command)],
 ) -> Result<NotesByCommand, CallError> {
-    let until = Instant::now() + TIMEOUT;
+    let deadline = Instant::now() + TIMEOUT;
     let (call, all_planned): (&ApiCall, &[_]) = (call, planned);
     let attempts = all_planned.iter().map(|(_, command)| -> BoxFuture<'_, Option<LoginResult>> {
         if let Command::PutCredential(put) = command
             && put.adopt.is_some()
         {
-            return Box::pin(async move { Some(try_password(call, state, all_planned, put, until).await) });
+            return Box::pin(async move { Some(try_password(call, state, all_planned, put, deadline).await) });
         }
         Box::pin(ready(None))
     });
     let attempts: Vec<_> = attempts.collect();
-    let tried: Vec<_> = stream::iter(attempts).buffered(MAX_CONCURRENT_CHECKS).collect().await;
+    let login_results: Vec<_> = stream::iter(attempts).buffered(MAX_CONCURRENT_CHECKS).collect().await;
     let mut notes = NotesByCommand::with_capacity(planned.len());
-    for ((change, command), tried) in planned.iter_mut().zip(tried) {
-        notes.push(match tried {
+    for ((change, command), login_result) in planned.iter_mut().zip(login_results) {
+        notes.push(match login_result {
             None => Vec::new(),
             Some(LoginResult::Accepted(username)) => {
                 if let Command::PutCredential(PutCredential { adopt: Some(adopt), .. }) = command {
@@ -124,7 +124,7 @@ async fn try_password(
     state: &State,
     planned: &[(PlannedChange, Command)],
     put: &PutCredential,
-    until: Instant,
+    deadline: Instant,
 ) -> LoginResult {
     let open =
         |sealed: &Ciphertext, associated_data: &[u8]| call.context.keys.open(state, sealed, associated_data);
@@ -142,8 +142,8 @@ async fn try_password(
     let mut principals: Vec<String> = put.strategy.usernames().into_iter().map(str::to_owned).collect();
     if is_issued {
         let login = Login::new(&adopt.username, password.clone());
-        let trial = LoginProbeRequest { target: target.clone(), access: access.clone(), login };
-        match only_issued_id(call, state, &trial, &principals).await {
+        let probe_request = LoginProbeRequest { target: target.clone(), access: access.clone(), login };
+        match only_issued_id(call, state, &probe_request, &principals).await {
             Ok(id) => principals = vec![id],
             Err(error) => return LoginResult::Unmatched(error.to_string()),
         }
@@ -151,9 +151,9 @@ async fn try_password(
     let mut refusals = Vec::new();
     for username in &principals {
         let login = Login::new(username, password.clone());
-        let trial = LoginProbeRequest { target: target.clone(), access: access.clone(), login };
+        let probe_request = LoginProbeRequest { target: target.clone(), access: access.clone(), login };
         let tools = Arc::clone(&call.context.tools);
-        let probe = timeout_at(until, workers::try_login(trial, tools, TIMEOUT)).await;
+        let probe = timeout_at(deadline, workers::try_login(probe_request, tools, TIMEOUT)).await;
         match probe.unwrap_or_else(|_| (Liveness::Unknown, "the target did not respond in time".to_owned())) {
             (Liveness::Live, _) => return LoginResult::Accepted(username.clone()),
             (Liveness::Refused | Liveness::Absent, reason) => refusals.push(reason),
@@ -169,18 +169,19 @@ async fn try_password(
 async fn only_issued_id(
     call: &ApiCall,
     state: &State,
-    trial: &LoginProbeRequest,
+    probe_request: &LoginProbeRequest,
     accounts: &[String],
 ) -> Result<String, IssuedIdError> {
     let mut ids = Vec::new();
     for account in accounts {
         let tools = Arc::clone(&call.context.tools);
-        let listed = workers::steps::list_issued(trial.clone(), account.clone(), tools, TIMEOUT).await;
+        let listed = workers::steps::list_issued(probe_request.clone(), account.clone(), tools, TIMEOUT).await;
         ids.extend(listed?);
     }
     let accounts = accounts.join("` or `");
     match &ids[..] {
-        [id] if state.level() < Level::FOURTH && *id != trial.login.principal => {
+        // Adopting a value under an id that differs from its username needs feature level 4.
+        [id] if state.level() < Level::FOURTH && *id != probe_request.login.principal => {
             Err(IssuedIdError::Unsupported)
         }
         [id] => Ok(id.clone()),
@@ -217,20 +218,20 @@ pub(super) async fn check_targets(
     planned: &[(PlannedChange, Command)],
     mut notes: NotesByCommand,
 ) -> Result<NotesByCommand, CallError> {
-    let until = Instant::now() + TIMEOUT;
+    let deadline = Instant::now() + TIMEOUT;
     let after = &simulation.after;
     let checks = planned.iter().zip(&simulation.outcomes).map(|((_, command), outcome)| {
         let is_new = *outcome != CommandEffect::Unchanged;
         is_new.then(|| preflight_check_for(call, before, after, command)).flatten()
     });
-    let checks: Vec<_> = checks.map(|check| run_check(call, check, until)).collect();
+    let checks: Vec<_> = checks.map(|check| run_check(call, check, deadline)).collect();
     let results: Vec<_> = stream::iter(checks).buffered(MAX_CONCURRENT_CHECKS).collect().await;
     for (((change, command), result), notes) in planned.iter().zip(results).zip(&mut notes) {
         match result {
             // The CLI matches the start of this note.
             Err(fault) => notes.push(format!("the target was not asked what it lacks: {fault}")),
             Ok(issues) => {
-                if let Some(refused) = issues.iter().find(|it| it.severity == IssueSeverity::Refused) {
+                if let Some(refused) = issues.iter().find(|issue| issue.severity == IssueSeverity::Refused) {
                     call.record_object(change.kind.as_str(), &change.name);
                     let problem = format!("{} `{}`: {}", change.kind, change.name, describe_issue(refused));
                     return Err(CallError::refused(Code::InvalidRequest, problem));
@@ -249,7 +250,7 @@ pub(super) async fn check_targets(
             let shared = after
                 .credentials()
                 .get(&put.name)
-                .map(|it| access::shared_admin_issues(after, &*call.context.keys, it));
+                .map(|credential| access::shared_admin_issues(after, &*call.context.keys, credential));
             notes.extend(shared.iter().flatten().map(describe_issue));
         }
         if let Command::PutConsumer(put) = command {
@@ -259,13 +260,13 @@ pub(super) async fn check_targets(
             notes.extend(no_expiry_warning(after, put));
         }
         if let Command::PutTarget(put) = command {
-            let own = before
+            let admin_credential = before
                 .access_credential(&ManagedSystem::Target(put.name.clone()))
                 .filter(|_| put.admin.is_some());
-            notes.extend(own.map(|it| {
+            notes.extend(admin_credential.map(|credential| {
                 format!(
                     "Revolve logs in with credential `{}`: rotate that next; see `revolve help own-logins`",
-                    it.name
+                    credential.name
                 )
             }));
             notes.extend(missing_admin_secret_warning(after, put));
@@ -279,10 +280,10 @@ pub(super) async fn check_targets(
 async fn run_check(
     call: &ApiCall,
     check: Option<TargetCheck>,
-    until: Instant,
+    deadline: Instant,
 ) -> Result<Vec<PreflightIssue>, Fault> {
     let Some(check) = check else { return Ok(Vec::new()) };
-    let result = timeout_at(until, workers::check(check, Arc::clone(&call.context.tools), TIMEOUT)).await;
+    let result = timeout_at(deadline, workers::check(check, Arc::clone(&call.context.tools), TIMEOUT)).await;
     result.unwrap_or_else(|_| Err(Fault::unreachable("the target did not respond in time")))
 }
 
@@ -334,7 +335,7 @@ fn preflight_check_for(
         target.break_glass_roles.clear();
     }
     // Some kinds validate their settings against the roles that they grant.
-    if let Some(template) = template.as_ref().filter(|it| it.may.is_none()) {
+    if let Some(template) = template.as_ref().filter(|template| template.may.is_none()) {
         target.break_glass_roles = vec![template.role.clone()];
     }
     let lifetime = rotated.and_then(|credential| task::required_lifetime(after, credential));
@@ -349,8 +350,8 @@ fn lacks_admin_secret(target: &Target) -> bool {
 
 /// Warns if the target has no admin secret, without which Revolve cannot act on it.
 fn missing_admin_secret_warning(after: &State, put: &PutTarget) -> Option<String> {
-    let is_closed = after.targets().get(&put.name).is_some_and(lacks_admin_secret);
-    is_closed.then(|| format!("nothing can be rotated at `{}` before it has its `adminPassword`", put.name))
+    let is_missing = after.targets().get(&put.name).is_some_and(lacks_admin_secret);
+    is_missing.then(|| format!("nothing can be rotated at `{}` before it has its `adminPassword`", put.name))
 }
 
 /// Warns about logins that were created at the target's previous address.
@@ -385,8 +386,8 @@ fn old_address_warning(state: &State, after: &State, put: &PutTarget) -> Option<
 /// Warns if the target cannot expire logins itself, so that only Revolve ends a lease.
 fn no_expiry_warning(state: &State, put: &PutLeaseTemplate) -> Option<String> {
     let target = state.targets().get(&put.target)?;
-    let ends_by_itself = find_target_kind(&target.provider).ok()?.capabilities(target).expires_users;
-    (!ends_by_itself).then(|| {
+    let can_expire_logins = find_target_kind(&target.provider).ok()?.capabilities(target).expires_users;
+    (!can_expire_logins).then(|| {
         format!(
             "`{}` cannot expire logins: a lease works until Revolve ends it, even past its expiry while no node is running",
             target.name
@@ -398,7 +399,7 @@ fn rotation_frequency_warning(state: &State, put: &PutSchedule) -> Option<String
     let Timing::Every { period, .. } = put.timing else { return None };
     let credential = state.credentials().get(&put.credential)?;
     let mut stores = credential.stores.iter().filter_map(|placement| state.stores().get(&placement.store));
-    stores.find_map(|row| store::find_store_kind(&row.kind).ok()?.frequency_warning(period))
+    stores.find_map(|store| store::find_store_kind(&store.kind).ok()?.frequency_warning(period))
 }
 
 /// Warns how long the old login keeps working after a rotation if no required consumer acknowledges the switch.
@@ -406,7 +407,7 @@ fn no_consumer_warning(state: &State, put: &PutSchedule) -> Option<String> {
     let credential = state.credentials().get(&put.credential)?;
     let has_required_consumer = |credential: &Credential| {
         let mut consumers = state.consumers().values().filter(|consumer| consumer.required);
-        consumers.any(|it| it.subscription.covers_credential(&credential.name, &credential.target))
+        consumers.any(|consumer| consumer.subscription.covers_credential(&credential.name, &credential.target))
     };
     if has_required_consumer(credential) || credential.settings.access_for.is_some() {
         return None;

@@ -31,7 +31,7 @@ async fn an_update_from_a_stale_generation_is_refused_and_changes_nothing() {
     for (owner, stale) in [("c", 0), ("c", 1), ("b", 1)] {
         assert_eq!(reason(&put(&node, owned_by(owner, Some(stale))).await.unwrap_err()), "conflict");
     }
-    assert_eq!(put(&node, owned_by("b", None)).await.unwrap(), 2, "it is unchanged");
+    assert_eq!(put(&node, owned_by("b", None)).await.unwrap(), 2, "an unchanged resource keeps its generation");
     let proposed = node.cluster.proposed_commands();
     assert_eq!(proposed.iter().filter(|(_, command)| matches!(command, Command::IfGeneration(_))).count(), 2);
 }
@@ -43,7 +43,7 @@ async fn a_precondition_is_refused_until_all_nodes_are_upgraded() {
 }
 
 #[tokio::test]
-async fn a_watch_sends_what_exists_and_then_each_change_of_its_kind() {
+async fn a_watch_sends_existing_resources_and_then_changes_of_its_kind() {
     let node = TestNode::start_upgraded();
     put(&node, owned_by("a", None)).await.unwrap();
     let kind = v1::ResourceKind::Identity.into();

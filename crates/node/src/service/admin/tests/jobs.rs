@@ -40,7 +40,7 @@ async fn names(node: &TestNode, token: &str) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn a_consumer_sees_its_own_jobs_and_people_see_all() {
+async fn a_consumer_lists_only_its_own_jobs_and_an_auditor_lists_all() {
     let node = with_jobs().await;
     assert_eq!(names(&node, "gate").await, ["a", "b"]);
     assert_eq!(names(&node, "auditor").await, ["a", "b", "c"]);
@@ -49,9 +49,9 @@ async fn a_consumer_sees_its_own_jobs_and_people_see_all() {
 #[tokio::test]
 async fn a_job_is_ended_by_its_consumer_or_by_an_operator_with_a_reason() {
     let node = with_jobs().await;
-    let end = async |token: &str, name: &str, why: &str| {
+    let end = async |token: &str, name: &str, reason_text: &str| {
         let request =
-            v1::EndJobRequest { credential: "orders-db".into(), name: name.into(), reason: why.into() };
+            v1::EndJobRequest { credential: "orders-db".into(), name: name.into(), reason: reason_text.into() };
         node.admin().end_job(node.request(token, request)).await.map(drop).map_err(|status| reason(&status))
     };
     assert_eq!(end("batch", "a", "").await.unwrap_err(), "unknown_job");

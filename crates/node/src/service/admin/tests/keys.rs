@@ -17,10 +17,10 @@ async fn a_data_key_is_replaced_by_an_admin_and_shows_in_the_status() {
     let request = || v1::RotateDataKeyRequest { reason: "yearly".into() };
     let error = node.admin().rotate_data_key(node.request("operator", request())).await.unwrap_err();
     assert_eq!(reason(&error), "permission_denied");
-    let done = node.admin().rotate_data_key(node.request("admin", request())).await.unwrap().into_inner();
-    assert_eq!((done.id, done.retiring), (2, 1));
-    let again = node.admin().rotate_data_key(node.request("admin", request())).await.unwrap_err();
-    assert_eq!(reason(&again), "key_rotation_in_flight");
+    let response = node.admin().rotate_data_key(node.request("admin", request())).await.unwrap().into_inner();
+    assert_eq!((response.id, response.retiring), (2, 1));
+    let second_error = node.admin().rotate_data_key(node.request("admin", request())).await.unwrap_err();
+    assert_eq!(reason(&second_error), "key_rotation_in_flight");
     let request = node.request("auditor", v1::GetKeyStatusRequest {});
     let status = node.admin().get_key_status(request).await.unwrap().into_inner();
     let states: Vec<_> = status.data_keys.iter().map(|key| (key.id, key.state.as_str())).collect();
@@ -46,16 +46,16 @@ async fn a_root_key_is_replaced_only_when_the_nodes_hold_another() {
     let announce = |held| {
         node.cluster.apply("node-1", AnnounceKeys { node: NodeId(1), held }.into()).unwrap();
     };
-    let refused = keys.replace_root_keys(new().into(), &node.cluster.local()).unwrap_err();
-    assert!(refused.to_string().contains("data key 1"), "{refused}");
-    // As if another node held it, and this one did not.
+    let key_error = keys.replace_root_keys(new().into(), &node.cluster.local()).unwrap_err();
+    assert!(key_error.to_string().contains("data key 1"), "{key_error}");
+    // Simulates a root key that only another node holds.
     let [other_key, _] = new();
     node.cluster
         .apply("node-2", AnnounceKeys { node: NodeId(2), held: [other_key.id()].into() }.into())
         .unwrap();
-    let lacking = rotate().await.unwrap_err();
-    assert_eq!(reason(&lacking), "key_not_held");
-    assert!(lacking.message().ends_with("not held by: node-1"), "{}", lacking.message());
+    let missing_key_error = rotate().await.unwrap_err();
+    assert_eq!(reason(&missing_key_error), "key_not_held");
+    assert!(missing_key_error.message().ends_with("not held by: node-1"), "{}", missing_key_error.message());
     announce(keys.root_key_ids());
     assert_eq!(reason(&rotate().await.unwrap_err()), "key_not_held");
 }

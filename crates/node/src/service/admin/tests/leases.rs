@@ -38,14 +38,14 @@ async fn on_behalf_of_is_verified_only_if_that_person_starts_the_task() {
 }
 
 #[tokio::test]
-async fn only_an_admin_lets_more_authors_write_the_tasks_of_an_identity() {
+async fn only_an_admin_can_add_task_authors_to_an_identity() {
     let node = TestNode::start_upgraded();
-    let declare = async |by: &str, tasks: &str, from: &[&str]| {
-        let Some(v1::resource::Kind::Identity(plain)) = identity().kind else { panic!("it is an identity") };
-        let tasks_from = from.iter().map(ToString::to_string).collect();
+    let declare = async |token: &str, tasks: &str, authors: &[&str]| {
+        let Some(v1::resource::Kind::Identity(plain)) = identity().kind else { panic!("expected an identity") };
+        let tasks_from = authors.iter().map(ToString::to_string).collect();
         let resources = vec![v1::Identity { tasks: tasks.into(), tasks_from, ..plain }.into()];
-        let request = node.request(by, v1::ApplyRequest { resources, ..Default::default() });
-        node.admin().apply(request).await.map(drop).map_err(|refused| reason(&refused))
+        let request = node.request(token, v1::ApplyRequest { resources, ..Default::default() });
+        node.admin().apply(request).await.map(drop).map_err(|error| reason(&error))
     };
     let (denied, invalid) = (Err("permission_denied".to_owned()), Err("invalid_request".to_owned()));
     assert_eq!(declare("operator", "", &[]).await, Ok(()));
@@ -69,8 +69,8 @@ async fn ending_an_unknown_lease_is_refused() {
             reason: "done".into(),
             ..Default::default()
         };
-        let refused = node.admin().end_leases(node.request("operator", request)).await.unwrap_err();
-        assert_eq!(reason(&refused), "unknown_lease");
-        assert!(refused.message().contains("`lease-7`"), "{refused:?}");
+        let error = node.admin().end_leases(node.request("operator", request)).await.unwrap_err();
+        assert_eq!(reason(&error), "unknown_lease");
+        assert!(error.message().contains("`lease-7`"), "{error:?}");
     }
 }

@@ -46,12 +46,12 @@ async fn revoked_nodes_are_listed_after_certificates() {
         put(RevokeCertificate { party, code, reason: "stolen".into() }.into());
     }
     for page_size in 0..=7 {
-        let (mut shown, mut page_token) = (Vec::new(), String::new());
+        let (mut entries, mut page_token) = (Vec::new(), String::new());
         loop {
             let request = node.request("auditor", v1::ListCertificatesRequest { page_size, page_token });
             let page = node.admin().list_certificates(request).await.unwrap().into_inner();
             assert!(page_size == 0 || page.certificates.len() <= page_size as usize);
-            shown.extend(page.certificates.into_iter().map(|row| (row.serial, row.node)));
+            entries.extend(page.certificates.into_iter().map(|certificate| (certificate.serial, certificate.node)));
             page_token = page.next_page_token;
             if page_token.is_empty() {
                 break;
@@ -59,7 +59,7 @@ async fn revoked_nodes_are_listed_after_certificates() {
         }
         let serials = ["01", "02", "03"].map(|serial| (serial.to_owned(), 0));
         let nodes = [1, 2, 3].map(|node| (String::new(), node));
-        assert_eq!(shown, [serials, nodes].concat(), "{page_size}");
+        assert_eq!(entries, [serials, nodes].concat(), "{page_size}");
     }
 }
 
@@ -68,10 +68,10 @@ async fn a_newest_first_list_returns_a_token_for_older_rows() {
     let node = TestNode::start();
     let state = node.context.consensus.local();
     let newest = |limit, token: &str| {
-        let is_wanted = |row: &model::access::token::Token| row.role != Role::Operator;
-        let show = |row: &model::access::token::Token| v1::Token::from(row);
-        let page = page::paginate_newest_first(state.tokens(), limit, token, is_wanted, show).unwrap();
-        (page.rows.into_iter().map(|row| row.name).collect::<Vec<_>>(), page.next_token)
+        let is_listed = |token: &model::access::token::Token| token.role != Role::Operator;
+        let to_wire = |token: &model::access::token::Token| v1::Token::from(token);
+        let page = page::paginate_newest_first(state.tokens(), limit, token, is_listed, to_wire).unwrap();
+        (page.rows.into_iter().map(|token| token.name).collect::<Vec<_>>(), page.next_token)
     };
     assert_eq!(newest(2, ""), (vec!["auditor".into(), "approver".into()], "approver".into()));
     assert_eq!(newest(2, "approver"), (vec!["admin".into()], String::new()));

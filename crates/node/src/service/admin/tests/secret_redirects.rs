@@ -2,7 +2,7 @@
 
 use super::*;
 
-fn with(params: &[(&str, &str)], password: &str) -> v1::Resource {
+fn target_with(params: &[(&str, &str)], password: &str) -> v1::Resource {
     let mut changed = target();
     changed.params.extend(params.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())));
     changed.admin_password = password.into();
@@ -31,14 +31,14 @@ async fn redirecting_a_password_requires_that_password_or_an_admin() {
     let node = TestNode::start();
     apply(&node, everything(), false).await.unwrap();
     for param in [("standbys", "127.0.0.1:1"), ("consumer_host", "127.0.0.2"), ("tls", "disable")] {
-        for unknown in ["", "guessed"] {
-            let refused = apply(&node, vec![with(&[param], unknown)], true).await.unwrap_err();
-            assert!(refused.message().contains(&format!("`{}` has changed", param.0)), "{refused:?}");
+        for wrong_password in ["", "guessed"] {
+            let error = apply(&node, vec![target_with(&[param], wrong_password)], true).await.unwrap_err();
+            assert!(error.message().contains(&format!("`{}` has changed", param.0)), "{error:?}");
         }
-        apply(&node, vec![with(&[param], CANARY)], true).await.unwrap();
+        apply(&node, vec![target_with(&[param], CANARY)], true).await.unwrap();
     }
-    apply(&node, vec![with(&[("connect_timeout", "1s")], "")], false).await.unwrap();
-    as_admin(&node, with(&[("standbys", "127.0.0.1:1")], "")).await.unwrap();
+    apply(&node, vec![target_with(&[("connect_timeout", "1s")], "")], false).await.unwrap();
+    as_admin(&node, target_with(&[("standbys", "127.0.0.1:1")], "")).await.unwrap();
 }
 
 #[tokio::test]
@@ -53,9 +53,9 @@ async fn moving_a_target_to_another_network_requires_its_password_or_an_admin() 
         })
     };
     for network in ["dmz", "office", ""] {
-        for unknown in ["", "guessed"] {
-            let refused = apply(&node, vec![moved(network, unknown)], true).await.unwrap_err();
-            assert!(refused.message().contains("`network` has changed"), "{refused:?}");
+        for wrong_password in ["", "guessed"] {
+            let error = apply(&node, vec![moved(network, wrong_password)], true).await.unwrap_err();
+            assert!(error.message().contains("`network` has changed"), "{error:?}");
         }
         apply(&node, vec![moved(network, CANARY)], true).await.unwrap();
         as_admin(&node, moved(network, "")).await.unwrap();
@@ -65,21 +65,21 @@ async fn moving_a_target_to_another_network_requires_its_password_or_an_admin() 
 #[tokio::test]
 async fn a_store_that_uses_the_nodes_own_credentials_requires_an_admin() {
     let node = TestNode::start();
-    let by_pod =
+    let kubernetes_auth =
         [("url", "http://127.0.0.1:1"), ("auth", "kubernetes"), ("role", "x"), ("jwt_file", "/root.key")];
     for token in ["", "s.given"] {
-        let refused = apply(&node, vec![store("mine", &by_pod, token)], false).await.unwrap_err();
-        assert!(refused.message().contains("the node's own credentials"), "{refused:?}");
+        let error = apply(&node, vec![store("mine", &kubernetes_auth, token)], false).await.unwrap_err();
+        assert!(error.message().contains("the node's own credentials"), "{error:?}");
     }
-    as_admin(&node, store("ours", &by_pod, "")).await.unwrap();
-    apply(&node, vec![store("ours", &by_pod, "")], false).await.unwrap();
+    as_admin(&node, store("ours", &kubernetes_auth, "")).await.unwrap();
+    apply(&node, vec![store("ours", &kubernetes_auth, "")], false).await.unwrap();
 
-    let here = [("url", "http://127.0.0.1:1")];
-    apply(&node, vec![store("kept", &here, CANARY)], false).await.unwrap();
-    let there = [("url", "http://127.0.0.1:2")];
-    let refused = apply(&node, vec![store("kept", &there, "")], false).await.unwrap_err();
-    assert!(refused.message().contains("`url` has changed"), "{refused:?}");
-    apply(&node, vec![store("kept", &there, CANARY)], false).await.unwrap();
+    let original_url = [("url", "http://127.0.0.1:1")];
+    apply(&node, vec![store("kept", &original_url, CANARY)], false).await.unwrap();
+    let other_url = [("url", "http://127.0.0.1:2")];
+    let error = apply(&node, vec![store("kept", &other_url, "")], false).await.unwrap_err();
+    assert!(error.message().contains("`url` has changed"), "{error:?}");
+    apply(&node, vec![store("kept", &other_url, CANARY)], false).await.unwrap();
 }
 
 #[tokio::test]
@@ -87,7 +87,7 @@ async fn a_limited_token_cannot_take_over_an_unowned_login() {
     let node = TestNode::start();
     apply(&node, everything(), false).await.unwrap();
     node.issue_token_for_environments("narrow", Role::Operator, None, None, &["staging"]);
-    let own = v1::Identity {
+    let staging_identity = v1::Identity {
         name: "staging".into(),
         owner: "team-orders".into(),
         purpose: "tries orders".into(),
@@ -96,7 +96,7 @@ async fn a_limited_token_cannot_take_over_an_unowned_login() {
         review_by_ms: REVIEW,
         ..Default::default()
     };
-    let taken = v1::Credential {
+    let takeover = v1::Credential {
         name: "mine".into(),
         identity: "staging".into(),
         target: "db".into(),
@@ -104,8 +104,8 @@ async fn a_limited_token_cannot_take_over_an_unowned_login() {
         usernames: vec!["billing".into()],
         ..Default::default()
     };
-    let request = v1::ApplyRequest { resources: vec![own.into(), taken.into()], ..Default::default() };
-    let refused = node.admin().apply(node.request("narrow", request.clone())).await.unwrap_err();
-    assert!(refused.message().contains("may belong to someone else"), "{refused:?}");
+    let request = v1::ApplyRequest { resources: vec![staging_identity.into(), takeover.into()], ..Default::default() };
+    let error = node.admin().apply(node.request("narrow", request.clone())).await.unwrap_err();
+    assert!(error.message().contains("may belong to someone else"), "{error:?}");
     node.admin().apply(node.request("operator", request)).await.unwrap();
 }

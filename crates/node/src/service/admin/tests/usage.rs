@@ -11,7 +11,7 @@ async fn reach_reports_usage_within_the_window_and_measurement_gaps() {
     apply(&node, everything(), false).await.unwrap();
     let reach = async |name: &str, window: Span| {
         let request = v1::GetReachRequest { name: name.into(), window_ms: window.0 };
-        node.admin().get_reach(node.request("auditor", request)).await.map(|it| it.into_inner().accesses)
+        node.admin().get_reach(node.request("auditor", request)).await.map(|response| response.into_inner().accesses)
     };
     assert!(reach("orders", Span(0)).await.unwrap()[0].gap.contains("has not responded yet"));
     let read = |object| AccessRight::new(usage::AccessAction::Read, object);
@@ -30,7 +30,7 @@ async fn reach_reports_usage_within_the_window_and_measurement_gaps() {
         (Span::minutes(1), ["unknown", "unknown"], "nothing was measured within the window"),
     ] {
         let found = reach("orders", window).await.unwrap().remove(0);
-        assert_eq!(found.rights.iter().map(|it| it.verdict.as_str()).collect::<Vec<_>>(), verdicts);
+        assert_eq!(found.rights.iter().map(|right| right.verdict.as_str()).collect::<Vec<_>>(), verdicts);
         assert_eq!((found.gap.as_str(), found.rights[0].uses), (gap, 4));
     }
     assert_eq!(reason(&reach("nobody", Span(0)).await.unwrap_err()), "unknown_identity");

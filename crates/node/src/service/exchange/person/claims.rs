@@ -6,11 +6,11 @@ use serde_json::Value;
 use crate::{auth::principal::check_principal, error::CallError, service::exchange::issuer::invalid_proof};
 
 /// Returns the person's name at the provider, from the claim that `nameClaim` selects.
-pub(super) fn read_address<'a>(row: &SignIn, claims: &'a Value) -> Result<&'a str, CallError> {
+pub(super) fn read_address<'a>(sign_in: &SignIn, claims: &'a Value) -> Result<&'a str, CallError> {
     let address =
-        claims.pointer(&to_json_pointer(&row.name_claim)).and_then(Value::as_str).unwrap_or_default();
+        claims.pointer(&to_json_pointer(&sign_in.name_claim)).and_then(Value::as_str).unwrap_or_default();
     if address.is_empty() {
-        let (claim, name) = (&row.name_claim, &row.name);
+        let (claim, name) = (&sign_in.name_claim, &sign_in.name);
         return Err(invalid_proof(&format!(
             "it has no claim `{claim}`, which names the person: check `scope` and `nameClaim` of sign-in `{name}`"
         )));
@@ -21,7 +21,7 @@ pub(super) fn read_address<'a>(row: &SignIn, claims: &'a Value) -> Result<&'a st
         Value::String(text) => text.eq_ignore_ascii_case("true"),
         Value::Bool(false) | Value::Number(_) | Value::Array(_) | Value::Object(_) => false,
     };
-    if !is_verified && [&row.name_claim, &row.groups_claim].iter().any(|it| to_json_pointer(it) == "/email") {
+    if !is_verified && [&sign_in.name_claim, &sign_in.groups_claim].iter().any(|claim_name| to_json_pointer(claim_name) == "/email") {
         return Err(invalid_proof("its provider has not verified the address"));
     }
     check_principal(address)?;
@@ -29,27 +29,27 @@ pub(super) fn read_address<'a>(row: &SignIn, claims: &'a Value) -> Result<&'a st
 }
 
 /// `None` if the token has no subject.
-pub(super) fn read_account(row: &SignIn, claims: &Value, address: &str) -> Option<ProviderAccount> {
+pub(super) fn read_account(sign_in: &SignIn, claims: &Value, address: &str) -> Option<ProviderAccount> {
     let text = |name: &str| claims[name].as_str().filter(|text| !text.is_empty());
     // At Entra `sub` differs between applications, and `oid` does not. Its issuer contains the tenant.
     let is_entra =
-        text("oid").and(text("tid")).is_some_and(|it| row.issuer.split('/').any(|part| part == it));
+        text("oid").and(text("tid")).is_some_and(|tenant| sign_in.issuer.split('/').any(|part| part == tenant));
     let claim = if is_entra { "oid" } else { "sub" };
     Some(ProviderAccount {
-        provider: format!("{claim} of {}", row.issuer),
+        provider: format!("{claim} of {}", sign_in.issuer),
         subject: text(claim)?.to_owned(),
         address: address.to_owned(),
     })
 }
 
 pub(super) fn read_groups<'a>(
-    row: &SignIn,
+    sign_in: &SignIn,
     claims: &'a Value,
     principal: &'a str,
 ) -> Result<Vec<&'a str>, CallError> {
-    let path = to_json_pointer(&row.groups_claim);
+    let path = to_json_pointer(&sign_in.groups_claim);
     // Use the principal, so that a role assigned by name does not pass to the next holder of the same address.
-    if path == to_json_pointer(&row.name_claim) {
+    if path == to_json_pointer(&sign_in.name_claim) {
         return Ok(vec![principal]);
     }
     let reason = match claims.pointer(&path) {
@@ -63,7 +63,7 @@ pub(super) fn read_groups<'a>(
         _ => format!(
             "their ID token lists no groups in `{}`: assign them one at the provider, or check `groupsClaim` of \
              sign-in `{}`",
-            row.groups_claim, row.name
+            sign_in.groups_claim, sign_in.name
         ),
     };
     Err(CallError::refused(Code::PermissionDenied, format!("`{principal}` has no role here: {reason}")))
@@ -71,18 +71,18 @@ pub(super) fn read_groups<'a>(
 
 /// Returns the groups that a token stores for policies. If they exceed the size limit, groups named by a role or policy
 /// take priority.
-pub(super) fn groups_to_store(state: &State, row: &SignIn, mut groups: Vec<&str>) -> Vec<String> {
+pub(super) fn groups_to_store(state: &State, sign_in: &SignIn, mut groups: Vec<&str>) -> Vec<String> {
     let bytes = |group: &&str| group.len() + 1;
     if groups.iter().map(bytes).sum::<usize>() > caps::GROUP_BYTES {
         groups.sort_by_cached_key(|group| {
             let quoted = format!("\"{group}\"");
-            !row.roles.contains_key(*group) && !state.policies().values().any(|it| it.text.contains(&quoted))
+            !sign_in.roles.contains_key(*group) && !state.policies().values().any(|policy| policy.text.contains(&quoted))
         });
     }
-    let mut used = 0;
+    let mut used_bytes = 0;
     let fits = |group: &&str| {
-        used += bytes(group);
-        used <= caps::GROUP_BYTES
+        used_bytes += bytes(group);
+        used_bytes <= caps::GROUP_BYTES
     };
     groups.into_iter().take_while(fits).map(str::to_owned).collect()
 }

@@ -38,18 +38,18 @@ fn with_groups_in(claim: &str) -> SignIn {
     SignIn { groups_claim: claim.into(), ..corp() }
 }
 
-fn token_spec(node: &TestNode, row: &SignIn, claims: &Value) -> Result<TokenSpec, String> {
-    person_token_spec(&node.context.consensus.local(), row, claims, String::new())
+fn token_spec(node: &TestNode, config: &SignIn, claims: &Value) -> Result<TokenSpec, String> {
+    person_token_spec(&node.context.consensus.local(), config, claims, String::new())
         .map_err(|error| error.to_string())
 }
 
 /// Signs in as if the claims had been verified, and returns the principal and the token.
 async fn sign_in_with_claims(
     node: &TestNode,
-    row: &SignIn,
+    config: &SignIn,
     claims: Value,
 ) -> Result<(String, ExchangedToken), String> {
-    let spec = token_spec(node, row, &claims)?;
+    let spec = token_spec(node, config, &claims)?;
     let principal = spec.principal.clone();
     Ok((principal, issue_token(&node.context, "sign-in/corp".to_owned(), spec).await.unwrap()))
 }
@@ -89,8 +89,8 @@ async fn a_refusal_names_its_cause() {
         (json!({ "email": "system", "groups": ["staff"] }), "reserved for the cluster"),
     ] {
         let as_paths = SignIn { name_claim: "/email".into(), ..with_groups_in("/groups") };
-        for row in [corp(), as_paths] {
-            let refusal = token_spec(&node, &row, &claims).err().unwrap();
+        for config in [corp(), as_paths] {
+            let refusal = token_spec(&node, &config, &claims).err().unwrap();
             assert!(refusal.replace("`/", "`").contains(expected), "{refusal}");
         }
     }
@@ -100,10 +100,10 @@ async fn a_refusal_names_its_cause() {
 }
 
 #[tokio::test]
-async fn a_role_that_is_given_by_address_stays_with_its_first_holder() {
-    let (node, row) = (TestNode::start_upgraded(), with_groups_in("email"));
-    assert_eq!(sign_in_with_claims(&node, &row, json!({ "sub": "1", "email": MAIL })).await.unwrap().0, MAIL);
-    let refusal = sign_in_with_claims(&node, &row, json!({ "sub": "2", "email": MAIL })).await.err().unwrap();
+async fn a_role_assigned_by_email_does_not_pass_to_another_account() {
+    let (node, config) = (TestNode::start_upgraded(), with_groups_in("email"));
+    assert_eq!(sign_in_with_claims(&node, &config, json!({ "sub": "1", "email": MAIL })).await.unwrap().0, MAIL);
+    let refusal = sign_in_with_claims(&node, &config, json!({ "sub": "2", "email": MAIL })).await.err().unwrap();
     assert!(refusal.contains("none of the groups of `ann@corp.example#2`"), "{refusal}");
 }
 
@@ -122,8 +122,8 @@ async fn a_departed_person_cannot_sign_in_with_a_new_address() {
     let node = TestNode::start_upgraded();
     let claims = |address| json!({ "sub": "1", "email": address, "groups": "staff" });
     sign_in_with_claims(&node, &corp(), claims(MAIL)).await.unwrap();
-    let leave = RecordDeparture { owner: MAIL.into(), has_left: true, reason: "left".into() };
-    node.cluster.apply("test", leave.into()).unwrap();
+    let departure = RecordDeparture { owner: MAIL.into(), has_left: true, reason: "left".into() };
+    node.cluster.apply("test", departure.into()).unwrap();
     let refusal = sign_in_with_claims(&node, &corp(), claims("new@corp.example")).await.err().unwrap();
     assert!(refusal.contains("`ann@corp.example` has left"), "{refusal}");
 }
@@ -134,11 +134,11 @@ async fn a_client_cannot_present_an_id_token_that_only_the_nodes_receive() {
     let key = jsonwebtoken::EncodingKey::from_secret(&[7; 32]).unwrap();
     let proof = jsonwebtoken::encode(&jsonwebtoken::Header::default(), &claims, &key).unwrap();
     let secret = Some(vec![7; 8].try_into().unwrap());
-    for row in
+    for config in
         [SignIn { flow: Some(SignInFlow::Browser), ..corp() }, SignIn { client_secret: secret, ..corp() }]
     {
         let node = TestNode::start_upgraded();
-        node.cluster.apply("test", row.into()).unwrap();
+        node.cluster.apply("test", config.into()).unwrap();
         let refusal = sign_in(&node.context, &proof).await.unwrap().err().unwrap();
         assert!(refusal.to_string().contains("goes through the nodes"), "{refusal}");
     }
@@ -159,7 +159,7 @@ async fn policies_see_the_groups_and_the_network_of_the_caller() {
         r#"forbid (principal is Person, action == Action::"read", resource)
            when { principal.groups.contains("contractors") && !context.address.isInRange(ip("10.0.0.0/8")) };"#,
     );
-    let row = SignIn { roles: [("sre".to_owned(), Role::Admin)].into(), ..corp() };
+    let config = SignIn { roles: [("sre".to_owned(), Role::Admin)].into(), ..corp() };
     let many: Vec<String> = (0..caps::GROUP_BYTES).map(|number| format!("team-{number}")).collect();
     for (group, from, is_allowed) in [
         ("contractors", "192.0.2.1", false),
@@ -169,7 +169,7 @@ async fn policies_see_the_groups_and_the_network_of_the_caller() {
     ] {
         let groups = [many.clone(), vec!["sre".to_owned(), group.to_owned()]].concat();
         let (_, issued) =
-            sign_in_with_claims(&node, &row, json!({ "sub": "1", "email": MAIL, "groups": groups }))
+            sign_in_with_claims(&node, &config, json!({ "sub": "1", "email": MAIL, "groups": groups }))
                 .await
                 .unwrap();
         let mut request = tonic::Request::new(v1::GetSecretRequest { credential: "orders-db".into() });

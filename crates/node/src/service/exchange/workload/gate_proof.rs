@@ -76,19 +76,19 @@ pub(crate) async fn verify_proof(
     identities: &[String],
     from: IpAddr,
 ) -> Result<VerifiedWorkload, CallError> {
-    let (context, among) = (&*call.context, IdentityFilter::Listener(identities));
+    let (context, identity_filter) = (&*call.context, IdentityFilter::Listener(identities));
     // A loopback client runs on the gate's host, and may present the same proof to the cluster from that address.
     let from = ClientAddress(call.address.parse().ok().filter(|_| from.is_loopback()).unwrap_or(from));
     match proof {
         WorkloadProof::Token(text) => {
             let text = text.expose_secret();
             if let Ok(bearer) = BearerToken::parse(text) {
-                return verify_cluster_token(call, state, &bearer, among);
+                return verify_cluster_token(call, state, &bearer, identity_filter);
             }
             if JwtClaims::parse_unverified(text).is_none() {
                 return Err(invalid_proof("it is neither a JWT nor a token of this cluster"));
             }
-            let identity = identify_by_jwt(context, state, text, among).await?;
+            let identity = identify_by_jwt(context, state, text, identity_filter).await?;
             let caller = exchange_for_caller(
                 call,
                 &identity,
@@ -105,13 +105,13 @@ pub(crate) async fn verify_proof(
             })
         }
         WorkloadProof::Certificate(chain) => {
-            let identity = identify_by_certificate(context, state, chain, among)?;
+            let identity = identify_by_certificate(context, state, chain, identity_filter)?;
             let info =
                 tls::parse_certificate(&chain.leaf).map_err(|error| invalid_proof(&error.to_string()))?;
             // On the client port the TLS handshake rejects revoked certificates. This one did not go through that
             // handshake.
-            let row = info.serial.parse().ok().and_then(|serial| state.certificates().get(&serial));
-            if row.is_some_and(|row| row.revoked.is_some()) {
+            let certificate = info.serial.parse().ok().and_then(|serial| state.certificates().get(&serial));
+            if certificate.is_some_and(|certificate| certificate.revoked.is_some()) {
                 return Err(invalid_proof(&format!("certificate {} was revoked", info.serial)));
             }
             let terms = exchange_terms(state, &chain.leaf, BTreeMap::new(), Some(&from));
@@ -135,7 +135,7 @@ fn verify_cluster_token(
     call: &ApiCall,
     state: &State,
     bearer: &BearerToken,
-    among: IdentityFilter<'_>,
+    identity_filter: IdentityFilter<'_>,
 ) -> Result<VerifiedWorkload, CallError> {
     let caller = match call.context.authenticator.find_caller_in(state, bearer) {
         Some((caller, true)) => caller,
@@ -152,7 +152,7 @@ fn verify_cluster_token(
             "a gate accepts only tokens with role `workload`, but this one has `{role}`"
         )));
     };
-    if !among.allows(&identity) {
+    if !identity_filter.allows(&identity) {
         return Err(invalid_proof(&format!(
             "this listener does not accept identity `{identity}`; see `identities` of the listener and of its template"
         )));

@@ -63,7 +63,7 @@ mod tests {
 
     #[test]
     fn a_revocation_is_sent_as_a_type_that_the_receiver_requested() {
-        let chosen = |requested: &[SignalEventType], kind: EventKind, reason: ReasonCode| {
+        let selected_type = |requested: &[SignalEventType], kind: EventKind, reason: ReasonCode| {
             let requested: Vec<String> = requested.iter().map(|kind| kind.uri().to_owned()).collect();
             let event =
                 v1::Event { kind: kind.into(), reason_code: reason.as_str().into(), ..Default::default() };
@@ -71,22 +71,22 @@ mod tests {
             (SignalEventType::for_event(&event, &enabled), SignalEventType::needs_companion(&event, &enabled))
         };
         use SignalEventType::{CredentialChange, CredentialCompromise, SessionRevoked};
-        let (revoked, leak, old) =
+        let (revoked, compromised, superseded) =
             (EventKind::CredentialRevoked, ReasonCode::KeyCompromise, ReasonCode::Superseded);
-        assert_eq!(chosen(&[], revoked, leak), (Some(CredentialChange), true));
+        assert_eq!(selected_type(&[], revoked, compromised), (Some(CredentialChange), true));
         assert_eq!(
-            chosen(&[SessionRevoked, CredentialCompromise], revoked, leak),
+            selected_type(&[SessionRevoked, CredentialCompromise], revoked, compromised),
             (Some(SessionRevoked), true)
         );
-        assert_eq!(chosen(&[CredentialChange], revoked, leak), (Some(CredentialChange), false));
-        assert_eq!(chosen(&[CredentialCompromise], revoked, leak), (Some(CredentialCompromise), false));
-        assert_eq!(chosen(&[], revoked, old), (Some(CredentialChange), false));
-        assert_eq!(chosen(&[SessionRevoked], revoked, old), (Some(SessionRevoked), false));
-        assert_eq!(chosen(&[CredentialCompromise], revoked, old), (None, false));
+        assert_eq!(selected_type(&[CredentialChange], revoked, compromised), (Some(CredentialChange), false));
+        assert_eq!(selected_type(&[CredentialCompromise], revoked, compromised), (Some(CredentialCompromise), false));
+        assert_eq!(selected_type(&[], revoked, superseded), (Some(CredentialChange), false));
+        assert_eq!(selected_type(&[SessionRevoked], revoked, superseded), (Some(SessionRevoked), false));
+        assert_eq!(selected_type(&[CredentialCompromise], revoked, superseded), (None, false));
         assert_eq!(
-            chosen(&[], EventKind::GrantEnded, ReasonCode::BreakGlassEnded),
+            selected_type(&[], EventKind::GrantEnded, ReasonCode::BreakGlassEnded),
             (Some(SessionRevoked), false)
         );
-        assert_eq!(chosen(&[SessionRevoked], EventKind::CredentialRotated, old), (None, false));
+        assert_eq!(selected_type(&[SessionRevoked], EventKind::CredentialRotated, superseded), (None, false));
     }
 }

@@ -14,34 +14,34 @@ use crate::keys::{KeyError, Keyring};
 pub(in super::super) async fn push_tokens(
     keys: &Keyring,
     http: &OutboundHttpClient,
-    to: SignalRecipient<'_>,
+    recipient: SignalRecipient<'_>,
     content: &SignalContent<'_>,
     checkpoint: String,
     responses: &mut BTreeMap<String, PushResponse>,
 ) -> Result<Receipt, DeliveryError> {
-    let StreamDelivery::Push { url, authorization } = &to.stream.settings.delivery else {
-        return Err(DeliveryError::new("its receiver asks by itself now".to_owned()));
+    let StreamDelivery::Push { url, authorization } = &recipient.stream.settings.delivery else {
+        return Err(DeliveryError::new("the receiver has switched to poll delivery".to_owned()));
     };
     let key_error = |error: KeyError| DeliveryError::new(error.to_string());
-    let (consumer, associated_data) = (&to.row.name, associated::stream(&to.row.name));
-    let secret = authorization.as_ref().map(|sealed| keys.open(to.state, sealed, &associated_data));
+    let (consumer, associated_data) = (&recipient.row.name, associated::stream(&recipient.row.name));
+    let secret = authorization.as_ref().map(|sealed| keys.open(recipient.state, sealed, &associated_data));
     let secret = secret.transpose().map_err(key_error)?;
-    for head in [content.primary_token(to), content.companion_token(to)].into_iter().flatten() {
-        if responses.contains_key(&head.jti) {
+    for token_id in [content.primary_token(recipient), content.companion_token(recipient)].into_iter().flatten() {
+        if responses.contains_key(&token_id.jti) {
             continue;
         }
-        let token = content.sign(&head, keys, to).map_err(key_error)?;
+        let token = content.sign(&token_id, keys, recipient).map_err(key_error)?;
         let response = set::post(http, url, secret.as_ref(), token, checkpoint.clone()).await?;
         match &response {
             PushResponse::Accepted(status) if status.as_u16() == 202 => {}
             PushResponse::Accepted(status) => {
                 tracing::debug!(%consumer, status = status.as_u16(), "a receiver accepted an event with a status other than 202");
             }
-            PushResponse::Rejected(why) => {
-                tracing::warn!(%consumer, message = head.jti, why, "a receiver rejected an event");
+            PushResponse::Rejected(reason) => {
+                tracing::warn!(%consumer, message = token_id.jti, why = reason, "a receiver rejected an event");
             }
         }
-        responses.insert(head.jti, response);
+        responses.insert(token_id.jti, response);
     }
     let mut receipt = Receipt::Received;
     for response in responses.values() {

@@ -39,6 +39,7 @@ pub enum SignalContent<'a> {
 #[derive(Clone, Copy)]
 pub struct SignalRecipient<'a> {
     pub state: &'a State,
+    #[deprecated(note = "row=>consumer")]
     pub row: &'a Consumer,
     pub stream: &'a SignalsStream,
 }
@@ -69,8 +70,8 @@ impl SecurityEventId {
     /// Returns a unique id. It includes the random stream id and the time of the last restore, which may reuse numbers.
     /// Snapshots need more fields, because one revision can have several.
     pub fn jti(self, SignalRecipient { state, stream, .. }: SignalRecipient<'_>) -> String {
-        let restored = state.restoration().get(&0).map(|row| format!(".{}", row.at.0)).unwrap_or_default();
-        let origin = format!("{}{restored}", stream.id);
+        let restore_suffix = state.restoration().get(&0).map(|restore| format!(".{}", restore.at.0)).unwrap_or_default();
+        let origin = format!("{}{restore_suffix}", stream.id);
         match self {
             Self::Event(revision) => format!("event-{revision}.{origin}"),
             Self::Companion(revision) => format!("compromise-{revision}.{origin}"),
@@ -82,7 +83,7 @@ impl SecurityEventId {
     }
 
     /// Returns `None` for an id from another stream or from before a restore.
-    pub fn parse(jti: &str, to: SignalRecipient<'_>) -> Option<Self> {
+    pub fn parse(jti: &str, recipient: SignalRecipient<'_>) -> Option<Self> {
         let (kind, number) = jti.split_once('.')?.0.split_once('-')?;
         let number = number.parse().ok()?;
         let id = match kind {
@@ -95,7 +96,7 @@ impl SecurityEventId {
             }
             _ => return None,
         };
-        (id.jti(to) == jti).then_some(id)
+        (id.jti(recipient) == jti).then_some(id)
     }
 }
 
@@ -110,12 +111,12 @@ impl SignalContent<'_> {
     }
 
     /// The token whose acknowledgement completes the message; `None` if the stream delivers no matching event type.
-    pub fn primary_token(&self, to: SignalRecipient<'_>) -> Option<TokenIdentity> {
+    pub fn primary_token(&self, recipient: SignalRecipient<'_>) -> Option<TokenIdentity> {
         let (id, type_uri) = match self {
             Self::Snapshot(snapshot, at) => (
                 SecurityEventId::Snapshot {
                     revision: snapshot.revision,
-                    coverage: to.subscription_digest(),
+                    coverage: recipient.subscription_digest(),
                     at: *at,
                 },
                 STREAM_UPDATED,
@@ -123,19 +124,19 @@ impl SignalContent<'_> {
             Self::Verification(number, _) => (SecurityEventId::Verification(*number), VERIFICATION),
             Self::Event(event) => {
                 let kind =
-                    SignalEventType::for_event(event, &delivered_event_types(&to.stream.settings.events))?;
+                    SignalEventType::for_event(event, &delivered_event_types(&recipient.stream.settings.events))?;
                 (SecurityEventId::Event(event.revision), kind.uri())
             }
         };
-        Some(TokenIdentity { jti: id.jti(to), type_uri })
+        Some(TokenIdentity { jti: id.jti(recipient), type_uri })
     }
 
     /// The RISC token that accompanies the CAEP token of a key compromise.
-    pub fn companion_token(&self, to: SignalRecipient<'_>) -> Option<TokenIdentity> {
+    pub fn companion_token(&self, recipient: SignalRecipient<'_>) -> Option<TokenIdentity> {
         let Self::Event(event) = self else { return None };
-        SignalEventType::needs_companion(event, &delivered_event_types(&to.stream.settings.events)).then(
+        SignalEventType::needs_companion(event, &delivered_event_types(&recipient.stream.settings.events)).then(
             || TokenIdentity {
-                jti: SecurityEventId::Companion(event.revision).jti(to),
+                jti: SecurityEventId::Companion(event.revision).jti(recipient),
                 type_uri: SignalEventType::CredentialCompromise.uri(),
             },
         )
@@ -143,11 +144,11 @@ impl SignalContent<'_> {
 
     pub fn sign(
         &self,
-        head: &TokenIdentity,
+        token_id: &TokenIdentity,
         keys: &Keyring,
-        to: SignalRecipient<'_>,
+        recipient: SignalRecipient<'_>,
     ) -> Result<String, KeyError> {
-        let (SignalRecipient { state, row, stream }, type_uri) = (to, head.type_uri);
+        let (SignalRecipient { state, row: consumer, stream }, type_uri) = (recipient, token_id.type_uri);
         let issuer = &stream.settings.issuer;
         let (at, subject, payload) = match self {
             Self::Event(event) => {
@@ -172,9 +173,9 @@ impl SignalContent<'_> {
         };
         let claims = json!({
             "iss": issuer,
-            "aud": row.name,
+            "aud": consumer.name,
             "iat": at.0 / 1_000,
-            "jti": head.jti,
+            "jti": token_id.jti,
             "txn": transaction,
             "sub_id": subject,
             "events": { type_uri: payload },
@@ -200,10 +201,10 @@ fn event_subject(event: &v1::Event, issuer: &str) -> Value {
 fn event_payload(event: &v1::Event, type_uri: &str) -> Value {
     let document = Event::from(event);
     let reason = format!("{}: {}", document.kind, event.reason_code);
-    let by = if event.revocation.is_empty() { "policy" } else { "admin" };
+    let initiator = if event.revocation.is_empty() { "policy" } else { "admin" };
     let mut payload = json!({
         "event_timestamp": event.at_ms / 1_000,
-        "initiating_entity": by,
+        "initiating_entity": initiator,
         "reason_admin": { "en": reason },
         "revolve": document,
     });

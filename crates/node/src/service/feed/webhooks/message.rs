@@ -21,7 +21,7 @@ use crate::keys::{KeyError, Keyring};
 pub(super) enum WebhookKeyError {
     #[error(transparent)]
     ClusterKey(#[from] KeyError),
-    #[error("credential `{credential}`, which signs, has no value now")]
+    #[error("the signing credential `{credential}` has no usable version")]
     NoVersion { credential: CredentialName },
     #[error("version {version} of credential `{credential}`: its value is erased")]
     Erased { credential: CredentialName, version: u32 },
@@ -35,14 +35,14 @@ pub(super) enum WebhookKeyError {
 /// several and drops ids that it has already seen.
 pub(super) fn message_id_seed(state: &State, consumer: &ConsumerName) -> Vec<u8> {
     let cluster = state.audit().get(1).map(|record| record.hash).unwrap_or_default();
-    let restored = state.restoration().get(&0).map_or(0, |row| row.at.0);
-    [&cluster[..], &restored.to_be_bytes(), consumer.as_str().as_bytes()].concat()
+    let restored_at = state.restoration().get(&0).map_or(0, |restore| restore.at.0);
+    [&cluster[..], &restored_at.to_be_bytes(), consumer.as_str().as_bytes()].concat()
 }
 
 /// An event has the same id on every node. Each snapshot gets its own id, because one revision can have several.
 pub(super) fn build_message(
     signal: &SignalContent<'_>,
-    origin: &[u8],
+    id_seed: &[u8],
     checkpoint: String,
 ) -> serde_json::Result<WebhookMessage> {
     let (document, at_ms) = match signal {
@@ -55,7 +55,7 @@ pub(super) fn build_message(
     let body = serde_json::to_string(&document)?;
     // An event's deadline depends on the consumer's declaration, so its body may change and must not affect the id.
     let content = if matches!(signal, SignalContent::Event(_)) { "" } else { body.as_str() };
-    let id = message_id(&document.id(), &[origin, &at_ms.to_be_bytes(), content.as_bytes()]);
+    let id = message_id(&document.id(), &[id_seed, &at_ms.to_be_bytes(), content.as_bytes()]);
     Ok(WebhookMessage { id, body, checkpoint: Some(checkpoint) })
 }
 
@@ -79,12 +79,12 @@ impl SigningKeyCache {
         &mut self,
         state: &State,
         keyring: &Keyring,
-        row: &Consumer,
+        consumer: &Consumer,
     ) -> Result<&[SigningKey], WebhookKeyError> {
-        let sealed = sealed_keys(state, &row.channel);
+        let sealed = sealed_keys(state, &consumer.channel);
         let is_complete = !sealed.is_empty() && self.keys.len() == sealed.len();
         if !is_complete || !self.sealed.iter().eq(sealed.iter().copied()) {
-            self.keys = signing_keys(state, keyring, row)?;
+            self.keys = signing_keys(state, keyring, consumer)?;
             self.sealed = sealed.into_iter().cloned().collect();
         }
         Ok(&self.keys)
@@ -99,11 +99,11 @@ fn sealed_keys<'a>(state: &'a State, channel: &'a Channel) -> Vec<&'a Ciphertext
     published.map(|key| &key.sealed).collect()
 }
 
-fn signing_keys(state: &State, keys: &Keyring, row: &Consumer) -> Result<Vec<SigningKey>, WebhookKeyError> {
-    if let Some(credential) = row.channel.signing_credential() {
+fn signing_keys(state: &State, keys: &Keyring, consumer: &Consumer) -> Result<Vec<SigningKey>, WebhookKeyError> {
+    if let Some(credential) = consumer.channel.signing_credential() {
         return credential_signing_keys(state, keys, credential);
     }
-    let cluster_keys = keys.webhook_keys(state, &row.name)?;
+    let cluster_keys = keys.webhook_keys(state, &consumer.name)?;
     if cluster_keys.is_empty() {
         return Err(KeyError::NoSigningKey.into());
     }
@@ -115,11 +115,11 @@ fn signing_versions<'a>(
     state: &'a State,
     credential: &'a CredentialName,
 ) -> impl Iterator<Item = &'a Version> {
-    let signs = |version: &&Version| {
+    let is_usable = |version: &&Version| {
         matches!(version.state, VersionState::Active | VersionState::Tainted)
             && !state.is_held(credential, version.number)
     };
-    state.versions_of(credential).rev().filter(signs)
+    state.versions_of(credential).rev().filter(is_usable)
 }
 
 /// Unseals the signing versions of a credential. Fails only if none is usable.
@@ -139,9 +139,9 @@ fn credential_signing_keys(
     if usable.is_empty() { Err(last_error) } else { Ok(usable) }
 }
 
-fn open_version(state: &State, keys: &Keyring, row: &Version) -> Result<SigningKey, WebhookKeyError> {
-    let (credential, version) = (row.credential.clone(), row.number);
-    let Some(sealed) = &row.sealed else { return Err(WebhookKeyError::Erased { credential, version }) };
+fn open_version(state: &State, keys: &Keyring, stored: &Version) -> Result<SigningKey, WebhookKeyError> {
+    let (credential, version) = (stored.credential.clone(), stored.number);
+    let Some(sealed) = &stored.sealed else { return Err(WebhookKeyError::Erased { credential, version }) };
     let associated_data = associated::version(&credential, version);
     match keys.open(state, sealed, &associated_data) {
         Ok(opened) => SigningKey::from_material(&Material::from_text(opened))

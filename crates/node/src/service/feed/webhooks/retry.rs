@@ -49,7 +49,7 @@ impl PushSender {
         keys: &mut SigningKeyCache,
     ) -> Result<Receipt, CallError> {
         let (consensus, mut failures) = (&self.context.consensus, 0);
-        let (began, mut responses) = (consensus.now(), BTreeMap::new());
+        let (started_at, mut responses) = (consensus.now(), BTreeMap::new());
         loop {
             let (state, now) = (consensus.local(), consensus.now());
             let (checkpoint, seen_revision) =
@@ -76,7 +76,7 @@ impl PushSender {
             if let Err(error) = self.report_failure(&content.id(), error, failures).await {
                 tracing::debug!(consumer = %self.consumer, %error, "failed to record the delivery failure");
             }
-            let wait = wait.max(webhook::delay_in_outage(self.outage_duration(began), jitter));
+            let wait = wait.max(webhook::delay_in_outage(self.outage_duration(started_at), jitter));
             sleep(min_wait).await;
             if let Ok(woken) =
                 timeout(wait.saturating_sub(min_wait), self.wait_for_revocation(seen_revision)).await
@@ -97,23 +97,23 @@ impl PushSender {
     ) -> Result<Receipt, DeliveryError> {
         let http = self.client.http.as_ref().map_err(|fault| DeliveryError::new(fault.message.clone()))?;
         let slots = if failures == 0 { &self.client.first_attempt_slots } else { &self.client.retry_slots };
-        match state.consumers().get(&self.consumer).map(|row| (row, &row.channel)) {
-            Some((row, Channel::Webhook(webhook))) => {
+        match state.consumers().get(&self.consumer).map(|consumer| (consumer, &consumer.channel)) {
+            Some((consumer, Channel::Webhook(webhook))) => {
                 let keys = keys
-                    .current_keys(state, &self.context.keys, row)
+                    .current_keys(state, &self.context.keys, consumer)
                     .map_err(|error| DeliveryError::new(error.to_string()))?;
                 let message = message::build_message(content, &self.id_seed, checkpoint);
                 let message = message.map_err(|error| DeliveryError::new(error.to_string()))?;
                 let _slot = slots.acquire().await;
                 webhook::post(http, &webhook.url, &message, keys, self.context.consensus.now()).await
             }
-            Some((row, Channel::Signals(stream))) => {
+            Some((consumer, Channel::Signals(stream))) => {
                 let _slot = slots.acquire().await;
-                let to = signals::SignalRecipient { state, row, stream };
-                signals::push_tokens(&self.context.keys, http, to, content, checkpoint, responses).await
+                let recipient = signals::SignalRecipient { state, row: consumer, stream };
+                signals::push_tokens(&self.context.keys, http, recipient, content, checkpoint, responses).await
             }
             Some((_, Channel::Feed)) | None => {
-                Err(DeliveryError::new("it has no webhook any more".to_owned()))
+                Err(DeliveryError::new("the consumer no longer has a webhook".to_owned()))
             }
         }
     }
@@ -126,40 +126,41 @@ impl PushSender {
         failures: usize,
     ) -> Result<(), CallError> {
         let (state, consumer) = (self.context.consensus.local(), &self.consumer);
-        let Some(row) = state.consumers().get(consumer) else { return Ok(()) };
+        let Some(stored_consumer) = state.consumers().get(consumer) else { return Ok(()) };
+        // The state records outages and gone receivers from feature level 3.
         let tracks_outages = state.level() >= Level::THIRD;
-        let is_dead = message::can_sign(&state, &row.channel)
-            && row
+        let has_failed_too_long = message::can_sign(&state, &stored_consumer.channel)
+            && stored_consumer
                 .undelivered_since
                 .is_some_and(|since| since.plus(GIVE_UP_AFTER) <= self.context.consensus.now());
-        if tracks_outages && (error.is_gone || is_dead) {
+        if tracks_outages && (error.is_gone || has_failed_too_long) {
             let outage_detail =
                 || sanitize_text(&format!("it has failed for {GIVE_UP_AFTER}: {}", error.reason));
             let detail = if error.is_gone { GONE_DETAIL.to_owned() } else { outage_detail() };
             tracing::warn!(%consumer, message, why = detail, "stopped delivery to a receiver");
             self.record_receipt(Receipt::Gone { detail, said_so: error.is_gone }).await?;
-            self.stuck_at.store(row.received.cursor() + 1, Ordering::SeqCst);
+            self.stuck_at.store(stored_consumer.received.cursor() + 1, Ordering::SeqCst);
             // The delivery loop now aborts this sender, or replaces it if a user has resumed delivery meanwhile.
             return std::future::pending().await;
         }
-        if let Some(stream) = row.channel.stream().filter(|_| error.is_gone) {
+        if let Some(stream) = stored_consumer.channel.stream().filter(|_| error.is_gone) {
             tracing::warn!(%consumer, "{GONE_DETAIL}; its stream is disabled until the receiver enables it");
             return self.disable_stream(stream.id.clone()).await;
         }
-        if failures < REPORT_AFTER_FAILURES && row.undelivered.is_empty() {
+        if failures < REPORT_AFTER_FAILURES && stored_consumer.undelivered.is_empty() {
             return Ok(());
         }
-        if row.undelivered != error.reason || tracks_outages && row.undelivered_since.is_none() {
+        if stored_consumer.undelivered != error.reason || tracks_outages && stored_consumer.undelivered_since.is_none() {
             tracing::warn!(%consumer, message, why = error.reason, "webhook delivery fails; retrying");
             self.record_receipt(Receipt::Undelivered { detail: error.reason }).await?;
         }
-        self.stuck_at.store(row.received.cursor() + 1, Ordering::SeqCst);
+        self.stuck_at.store(stored_consumer.received.cursor() + 1, Ordering::SeqCst);
         Ok(())
     }
 
     async fn record_receipt(&self, receipt: Receipt) -> Result<(), CallError> {
-        let answer = ConsumerAck { consumer: self.consumer.clone(), receipt, ranges: Vec::new() };
-        self.context.feed_batches.acknowledge(answer, String::new()).await.map(drop)
+        let acknowledgement = ConsumerAck { consumer: self.consumer.clone(), receipt, ranges: Vec::new() };
+        self.context.feed_batches.acknowledge(acknowledgement, String::new()).await.map(drop)
     }
 
     /// The fallback below feature level 3, which cannot record a receiver as gone.
@@ -173,11 +174,11 @@ impl PushSender {
 
     /// Returns how long delivery has been failing. A new revocation resets this time, so that it starts with short
     /// retry delays.
-    fn outage_duration(&self, began: Time) -> Duration {
+    fn outage_duration(&self, started_at: Time) -> Duration {
         let state = self.context.consensus.local();
-        let Some(row) = state.consumers().get(&self.consumer) else { return Duration::ZERO };
-        let revoked = newest_revocation(&state, row, row.received.cursor()).map(|event| event.at);
-        let since = row.undelivered_since.unwrap_or(began).max(revoked.unwrap_or_default());
+        let Some(consumer) = state.consumers().get(&self.consumer) else { return Duration::ZERO };
+        let revoked_at = newest_revocation(&state, consumer, consumer.received.cursor()).map(|event| event.at);
+        let since = consumer.undelivered_since.unwrap_or(started_at).max(revoked_at.unwrap_or_default());
         Duration::from_millis(self.context.consensus.now().since(since).0)
     }
 
@@ -185,8 +186,8 @@ impl PushSender {
         let mut revisions = self.context.feed_batches.watch_revisions();
         loop {
             let state = self.context.consensus.local();
-            let row = state.consumers().get(&self.consumer);
-            if row.is_some_and(|row| newest_revocation(&state, row, revision).is_some()) {
+            let consumer = state.consumers().get(&self.consumer);
+            if consumer.is_some_and(|consumer| newest_revocation(&state, consumer, revision).is_some()) {
                 return Ok(());
             }
             revision = state.revision();
@@ -197,9 +198,9 @@ impl PushSender {
 }
 
 /// Returns the last event after `revision` that revokes a version or ends a grant for this consumer.
-fn newest_revocation<'a>(state: &'a State, row: &Consumer, revision: u64) -> Option<&'a Event> {
+fn newest_revocation<'a>(state: &'a State, consumer: &Consumer, revision: u64) -> Option<&'a Event> {
     let is_revocation =
         |event: &Event| matches!(event.kind, EventKind::CredentialRevoked | EventKind::GrantEnded);
     let mut events = state.events().range(revision + 1..).rev().map(|(_, event)| event);
-    events.find(|event| is_revocation(event) && row.is_recipient_of(event))
+    events.find(|event| is_revocation(event) && consumer.is_recipient_of(event))
 }

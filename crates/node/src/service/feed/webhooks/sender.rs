@@ -72,8 +72,8 @@ impl PushSender {
 
     pub(super) async fn send_verifications(self: Arc<Self>) {
         let state = self.context.consensus.local();
-        let row = state.consumers().get(&self.consumer);
-        let Some(stream) = row.and_then(|row| row.channel.stream()) else { return };
+        let consumer = state.consumers().get(&self.consumer);
+        let Some(stream) = consumer.and_then(|consumer| consumer.channel.stream()) else { return };
         if let Err(error) = self.post_verifications(stream).await {
             tracing::debug!(consumer = %self.consumer, %error, "failed to complete a verification; retrying");
             sleep(RESTART_DELAY).await;
@@ -84,7 +84,7 @@ impl PushSender {
         for (number, verification) in &stream.verifications {
             let consensus = &self.context.consensus;
             let received =
-                consensus.local().consumers().get(&self.consumer).map_or(0, |row| row.received.cursor());
+                consensus.local().consumers().get(&self.consumer).map_or(0, |consumer| consumer.received.cursor());
             self.post_with_retries(
                 SignalContent::Verification(*number, verification),
                 received,
@@ -103,7 +103,7 @@ impl PushSender {
         let (consensus, batches) = (&self.context.consensus, &self.context.feed_batches);
         let mut revisions = batches.watch_revisions();
         let received =
-            consensus.local().consumers().get(&self.consumer).map_or(0, |row| row.received.cursor());
+            consensus.local().consumers().get(&self.consumer).map_or(0, |consumer| consumer.received.cursor());
         let mut cursor = FeedCursor::new(FeedView::Pushed(self.consumer.clone()), received);
         let mut pending = None;
         loop {
@@ -168,8 +168,8 @@ impl PushSender {
 
     async fn commit_receipts(&self, pending: Option<PendingReceipts>) -> Result<(), CallError> {
         let Some(PendingReceipts { receipt, first, last, .. }) = pending else { return Ok(()) };
-        let answer = ConsumerAck { consumer: self.consumer.clone(), receipt, ranges: vec![(first, last)] };
-        self.context.feed_batches.acknowledge(answer, String::new()).await?;
+        let acknowledgement = ConsumerAck { consumer: self.consumer.clone(), receipt, ranges: vec![(first, last)] };
+        self.context.feed_batches.acknowledge(acknowledgement, String::new()).await?;
         self.committed_revision.store(last, Ordering::SeqCst);
         Ok(())
     }

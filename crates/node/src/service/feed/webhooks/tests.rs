@@ -31,37 +31,37 @@ use crate::testing::{TestNode, declare_credentials};
 async fn events_arrive_in_order_and_their_receipts_are_committed() {
     let (node, receiver) = (node(), TestReceiver::start(200, r#"{"stage": "enforced"}"#).await);
     hold_and_lift(&node);
-    put(&node, &receiver, everything());
+    put_consumer(&node, &receiver, everything());
     hold_and_lift(&node);
     hold_and_lift(&node);
     assert_eq!(names(&receiver, 4).await, ["event-3", "event-4", "event-5", "event-6"]);
-    let enforced = wait_for_consumer(&node, |row| row.enforced.cursor() == 6).await;
+    let enforced = wait_for_consumer(&node, |consumer| consumer.enforced.cursor() == 6).await;
     assert_eq!((enforced.delivered, enforced.received.cursor()), (6, 6));
     let first = body(&receiver.wait_for_requests(1).await[0]);
     assert_eq!((&first["type"], &first["data"]["revision"]), (&"credential-revoked".into(), &3.into()));
 
     replay(&node, 4);
     let ids = ids(&receiver, 6).await;
-    assert_eq!(ids[4..], ids[2..4], "under the same ids");
+    assert_eq!(ids[4..], ids[2..4], "replayed events keep their ids");
 }
 
 #[tokio::test]
 async fn a_changed_subscription_gets_a_snapshot_with_a_unique_id_first() {
     let (node, receiver) = (node(), TestReceiver::start(204, "").await);
-    put(&node, &receiver, everything());
+    put_consumer(&node, &receiver, everything());
     hold_and_lift(&node);
-    wait_for_consumer(&node, |row| row.received.cursor() == 2).await;
+    wait_for_consumer(&node, |consumer| consumer.received.cursor() == 2).await;
     let narrow = Subscription { credentials: ["other".parse().unwrap()].into(), ..Subscription::default() };
     for subscription in [narrow.clone(), everything(), narrow] {
-        put(&node, &receiver, subscription);
-        wait_for_consumer(&node, |row| !row.needs_snapshot).await;
+        put_consumer(&node, &receiver, subscription);
+        wait_for_consumer(&node, |consumer| !consumer.needs_snapshot).await;
     }
     hold_and_lift(&node);
-    wait_for_consumer(&node, |row| row.received.cursor() == 4).await;
-    let (posted, mut names) = (receiver.wait_for_requests(7).await, names(&receiver, 7).await);
-    assert_eq!(body(&posted[2])["data"]["versions"][0]["credential"], "other");
-    let ids: BTreeSet<&String> = posted.iter().map(|it| &it.headers["webhook-id"]).collect();
-    assert_eq!(ids.len(), posted.len());
+    wait_for_consumer(&node, |consumer| consumer.received.cursor() == 4).await;
+    let (received, mut names) = (receiver.wait_for_requests(7).await, names(&receiver, 7).await);
+    assert_eq!(body(&received[2])["data"]["versions"][0]["credential"], "other");
+    let ids: BTreeSet<&String> = received.iter().map(|request| &request.headers["webhook-id"]).collect();
+    assert_eq!(ids.len(), received.len());
     names.dedup();
     assert_eq!(names, ["event-1", "event-2", "snapshot-2", "event-3", "event-4"]);
 }
@@ -70,15 +70,15 @@ async fn a_changed_subscription_gets_a_snapshot_with_a_unique_id_first() {
 async fn message_ids_are_unique_across_clusters_declarations_and_restores() {
     let (one, other, receiver) = (node(), node(), TestReceiver::start(204, "").await);
     for node in [&one, &other] {
-        put(node, &receiver, everything());
+        put_consumer(node, &receiver, everything());
         hold_and_lift(node);
-        wait_for_consumer(node, |row| row.received.cursor() == 2).await;
+        wait_for_consumer(node, |consumer| consumer.received.cursor() == 2).await;
     }
     restore(&one);
     replay(&one, 0);
-    wait_for_consumer(&one, |row| row.received.cursor() == 2).await;
+    wait_for_consumer(&one, |consumer| consumer.received.cursor() == 2).await;
     apply(&other, RemoveConsumer { name: partner() });
-    put(&other, &receiver, everything());
+    put_consumer(&other, &receiver, everything());
     hold_and_lift(&other);
     assert_eq!(BTreeSet::from_iter(ids(&receiver, 8).await).len(), 8);
     let state = one.context.consensus.local();
@@ -91,9 +91,9 @@ async fn message_ids_are_unique_across_clusters_declarations_and_restores() {
 #[tokio::test]
 async fn a_delivery_failure_is_recorded_and_the_same_message_is_retried() {
     let (node, receiver) = (node(), TestReceiver::start(500, "").await);
-    put(&node, &receiver, everything());
+    put_consumer(&node, &receiver, everything());
     hold_and_lift(&node);
-    let failing = wait_for_consumer(&node, |row| !row.undelivered.is_empty()).await;
+    let failing = wait_for_consumer(&node, |consumer| !consumer.undelivered.is_empty()).await;
     assert_eq!((failing.undelivered.as_str(), failing.received.cursor()), ("HTTP 500", 0));
     assert_eq!(BTreeSet::from_iter(ids(&receiver, REPORT_AFTER_FAILURES).await).len(), 1);
 
@@ -105,9 +105,9 @@ async fn a_delivery_failure_is_recorded_and_the_same_message_is_retried() {
 
     // Fixing the webhook skips the backoff.
     let fixed = TestReceiver::start(200, "").await;
-    put(&node, &fixed, everything());
+    put_consumer(&node, &fixed, everything());
     assert_eq!(names(&fixed, 2).await, ["event-1", "event-2"]);
-    assert_eq!(wait_for_consumer(&node, |row| row.received.cursor() == 2).await.undelivered, "");
+    assert_eq!(wait_for_consumer(&node, |consumer| consumer.received.cursor() == 2).await.undelivered, "");
 }
 
 #[tokio::test]
@@ -115,22 +115,22 @@ async fn a_revocation_or_a_replay_skips_a_long_backoff() {
     let wakers: [fn(&TestNode); 2] = [hold_and_lift, |node| replay(node, 0)];
     for wake in wakers {
         let (node, receiver) = failing_for(Span::days(6), 503).await;
-        wait_for_consumer(&node, |row| row.undelivered == "HTTP 503").await;
+        wait_for_consumer(&node, |consumer| consumer.undelivered == "HTTP 503").await;
         assert_eq!(receiver.wait_for_requests(1).await.len(), 1);
         // Waking the sender resets the backoff.
         receiver.respond_with(&[(503, ""), (204, "")]);
         wake(&node);
-        let recovered = wait_for_consumer(&node, |row| row.received.cursor() >= 2).await;
+        let recovered = wait_for_consumer(&node, |consumer| consumer.received.cursor() >= 2).await;
         assert_eq!((recovered.undelivered_since, recovered.is_gone), (None, false));
     }
 }
 
 #[tokio::test]
-async fn a_receiver_that_is_gone_is_left_alone_until_a_replay_and_misses_nothing() {
-    for (days, status, why) in [(0, 410, "it is gone (HTTP 410)"), (7, 503, "failed for 7d: HTTP 503")] {
+async fn delivery_to_a_gone_receiver_stops_until_a_replay_and_loses_no_event() {
+    for (days, status, expected_detail) in [(0, 410, "it is gone (HTTP 410)"), (7, 503, "failed for 7d: HTTP 503")] {
         let (node, receiver) = failing_for(Span::days(days), status).await;
-        let gone = wait_for_consumer(&node, |row| row.is_gone).await;
-        assert!(gone.delivery_problem().ends_with(why) && !needs_push_delivery(&gone), "{gone:?}");
+        let gone = wait_for_consumer(&node, |consumer| consumer.is_gone).await;
+        assert!(gone.delivery_problem().ends_with(expected_detail) && !needs_push_delivery(&gone), "{gone:?}");
         hold_and_lift(&node);
         receiver.respond_with(&[(204, "")]);
         replay(&node, 0);
@@ -141,12 +141,12 @@ async fn a_receiver_that_is_gone_is_left_alone_until_a_replay_and_misses_nothing
 #[tokio::test]
 async fn nothing_is_sent_without_a_signature() {
     let (node, receiver) = (node(), TestReceiver::start(200, "").await);
-    put(&node, &receiver, everything());
+    put_consumer(&node, &receiver, everything());
     let subject = RevocationSubject::Credential("secret".parse().unwrap());
     let (code, reason) = (ReasonCode::Hold, "drill".to_owned());
     let hold = CreateRevocation { subject, code, reason, ack_within: Span::minutes(1) };
     let CommandEffect::Revoked { id, .. } = apply(&node, hold) else { panic!() };
-    let waiting = wait_for_consumer(&node, |row| !row.undelivered.is_empty()).await;
+    let waiting = wait_for_consumer(&node, |consumer| !consumer.undelivered.is_empty()).await;
     assert!(waiting.undelivered.contains("`secret`"), "{}", waiting.undelivered);
     assert_eq!(receiver.wait_for_requests(0).await.len(), 0);
     apply(&node, LiftRevocation { id, reason: "over".into() });
@@ -154,7 +154,7 @@ async fn nothing_is_sent_without_a_signature() {
 }
 
 #[tokio::test]
-async fn each_published_ed25519_key_signs_while_keys_are_replaced_on_schedule_on_demand_and_by_a_restore() {
+async fn every_published_key_signs_across_rotations_and_a_restore() {
     let (node, receiver) = (node(), TestReceiver::start(204, "").await);
     let webhook = Webhook { url: receiver.url.clone(), sign_with: None };
     apply(&node, PutConsumer { channel: Channel::Webhook(webhook), ..consumer(&receiver, everything()) });
@@ -163,12 +163,12 @@ async fn each_published_ed25519_key_signs_while_keys_are_replaced_on_schedule_on
         wait_for_state(&node, |state| state.next_signing_key() > newest).await;
         hold_and_lift(&node);
         let revision = node.context.consensus.local().revision();
-        wait_for_consumer(&node, |row| row.received.cursor() == revision).await;
-        let (keys, posted) =
+        wait_for_consumer(&node, |consumer| consumer.received.cursor() == revision).await;
+        let (keys, received) =
             (public_keys(&node, "partner"), receiver.wait_for_requests(1).await.pop().unwrap());
-        assert_eq!(posted.headers["webhook-signature"].split(' ').count(), keys.len());
-        assert!(keys.iter().all(|key| is_signed(&posted, key)), "{posted:?}");
-        assert!(!public_keys(&node, "another").iter().any(|key| is_signed(&posted, key)));
+        assert_eq!(received.headers["webhook-signature"].split(' ').count(), keys.len());
+        assert!(keys.iter().all(|key| is_signed(&received, key)), "{received:?}");
+        assert!(!public_keys(&node, "another").iter().any(|key| is_signed(&received, key)));
         keys
     };
     let first = signers(1).await;
@@ -188,7 +188,7 @@ async fn each_published_ed25519_key_signs_while_keys_are_replaced_on_schedule_on
 }
 
 #[tokio::test]
-async fn opened_keys_are_kept_only_while_they_sign() {
+async fn the_key_cache_drops_keys_that_no_longer_sign() {
     let (node, receiver) = (node(), TestReceiver::start(204, "").await);
     let mut opened = message::SigningKeyCache::default();
     let mut current = || {
@@ -201,12 +201,12 @@ async fn opened_keys_are_kept_only_while_they_sign() {
         let keys = opened.current_keys(&state, &node.context.keys, row)?;
         Ok::<_, message::WebhookKeyError>(keys.iter().map(public).collect::<Vec<_>>())
     };
-    put(&node, &receiver, everything());
+    put_consumer(&node, &receiver, everything());
     assert_eq!(current().unwrap().len(), 1);
     let subject = RevocationSubject::Credential("secret".parse().unwrap());
     let (code, reason) = (ReasonCode::Hold, "drill".to_owned());
     apply(&node, CreateRevocation { subject, code, reason, ack_within: Span::minutes(1) });
-    assert!(current().unwrap_err().to_string().contains("has no value now"));
+    assert!(current().unwrap_err().to_string().contains("has no usable version"));
 
     let webhook = Webhook { url: receiver.url.clone(), sign_with: None };
     apply(&node, PutConsumer { channel: Channel::Webhook(webhook), ..consumer(&receiver, everything()) });
@@ -231,7 +231,7 @@ fn node() -> TestNode {
 /// A node as a new leader finds it, with two events that the previous leader failed to deliver for `span`.
 async fn failing_for(span: Span, status: u16) -> (TestNode, TestReceiver) {
     let (receiver, node) = (TestReceiver::start(status, "").await, node());
-    put(&node, &receiver, everything());
+    put_consumer(&node, &receiver, everything());
     hold_and_lift(&node);
     let receipt = Receipt::Undelivered { detail: "no answer".into() };
     let answers = vec![ConsumerAck { consumer: partner(), receipt, ranges: Vec::new() }];
@@ -263,7 +263,7 @@ fn consumer(receiver: &TestReceiver, subscription: Subscription) -> PutConsumer 
     }
 }
 
-fn put(node: &TestNode, receiver: &TestReceiver, subscription: Subscription) {
+fn put_consumer(node: &TestNode, receiver: &TestReceiver, subscription: Subscription) {
     apply(node, consumer(receiver, subscription));
 }
 
@@ -275,8 +275,8 @@ fn everything() -> Subscription {
 fn hold_and_lift(node: &TestNode) {
     let subject = RevocationSubject::Version("other".parse().unwrap(), 1);
     let (code, reason) = (ReasonCode::Hold, "drill".to_owned());
-    let held = apply(node, CreateRevocation { subject, code, reason, ack_within: Span::minutes(1) });
-    let CommandEffect::Revoked { id, .. } = held else { panic!("{held:?}") };
+    let effect = apply(node, CreateRevocation { subject, code, reason, ack_within: Span::minutes(1) });
+    let CommandEffect::Revoked { id, .. } = effect else { panic!("{effect:?}") };
     apply(node, LiftRevocation { id, reason: "over".into() });
 }
 
@@ -291,7 +291,7 @@ fn restore(node: &TestNode) {
 }
 
 async fn ids(receiver: &TestReceiver, count: usize) -> Vec<String> {
-    receiver.wait_for_requests(count).await.iter().map(|it| it.headers["webhook-id"].clone()).collect()
+    receiver.wait_for_requests(count).await.iter().map(|request| request.headers["webhook-id"].clone()).collect()
 }
 
 /// The prefixes of the message ids.
@@ -299,8 +299,8 @@ async fn names(receiver: &TestReceiver, count: usize) -> Vec<String> {
     ids(receiver, count).await.iter().map(|id| id.split_once('_').unwrap().0.to_owned()).collect()
 }
 
-fn body(posted: &ReceivedRequest) -> Value {
-    serde_json::from_str(&posted.body).unwrap()
+fn body(received: &ReceivedRequest) -> Value {
+    serde_json::from_str(&received.body).unwrap()
 }
 
 fn public_keys(node: &TestNode, consumer: &str) -> Vec<Vec<u8>> {

@@ -37,9 +37,9 @@ mod tests {
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
     async fn a_task_runs_on_the_webhook_runtime_until_its_handle_is_dropped() {
         let (name_sender, name_receiver) = oneshot::channel();
-        let (held, dropped) = oneshot::channel::<()>();
+        let (drop_guard, dropped) = oneshot::channel::<()>();
         let task = spawn_on_webhook_runtime(async move {
-            let _held = held;
+            let _drop_guard = drop_guard;
             name_sender.send(std::thread::current().name().map(str::to_owned)).unwrap();
             std::future::pending::<()>().await;
         });

@@ -10,19 +10,19 @@ use super::*;
 
 #[tokio::test]
 async fn each_kind_of_proof_gets_a_lease_whose_origin_names_the_gate() {
-    let scene = GateFixture::start();
-    let certificate = v1::AdmitRequest { certificates: vec![scene.certificate()], ..with_lease("") };
+    let fixture = GateFixture::start();
+    let certificate = v1::AdmitRequest { certificates: vec![fixture.certificate()], ..with_lease("") };
     for (request, identity, proof, origin) in [
         (
-            with_lease(&scene.jwt("7")),
+            with_lease(&fixture.jwt("7")),
             "agent",
             "exchanged",
             "workload proof: agent of https://issuer.example",
         ),
         (certificate, "robot", "exchanged", "workload proof: certificate "),
-        (with_lease(&scene.token), "job", "token", "token job"),
+        (with_lease(&fixture.token), "job", "token", "token job"),
     ] {
-        let admitted = scene.admit(request).await.unwrap();
+        let admitted = fixture.admit(request).await.unwrap();
         let session = admitted.session.unwrap();
         assert_eq!((session.identity.as_str(), admitted.proof.as_str()), (identity, proof));
         assert_eq!((admitted.password.as_str(), admitted.provider.as_str()), ("lent", "postgres"));
@@ -30,55 +30,55 @@ async fn each_kind_of_proof_gets_a_lease_whose_origin_names_the_gate() {
         assert_eq!(session.token, if identity == "job" { "job" } else { "" });
         assert_eq!(session.certificate.is_empty(), identity != "robot");
         assert_eq!(admitted.proof_expires_ms > admitted.expires_ms, identity != "job");
-        let (state, id) = (scene.state(), session.lease.parse().unwrap());
-        let found = state.origin_of(id).unwrap();
-        assert!(found.proof.starts_with(origin) && found.proof.ends_with("through gate gate-1"), "{found:?}");
-        assert_eq!((found.by.as_str(), found.claims.contains_key("run_id")), (identity, identity == "agent"));
+        let (state, id) = (fixture.state(), session.lease.parse().unwrap());
+        let recorded_origin = state.origin_of(id).unwrap();
+        assert!(recorded_origin.proof.starts_with(origin) && recorded_origin.proof.ends_with("through gate gate-1"), "{recorded_origin:?}");
+        assert_eq!((recorded_origin.by.as_str(), recorded_origin.claims.contains_key("run_id")), (identity, identity == "agent"));
         assert_eq!(state.grants().get(&id).unwrap().lease.as_ref().unwrap().issued_to, "10.1.2.3");
     }
 }
 
 #[tokio::test]
 async fn a_caller_without_a_lease_is_audited_and_gets_no_login() {
-    let scene = GateFixture::start();
-    let admitted = scene.admit(without_lease(&scene.jwt("7"))).await.unwrap();
-    assert!(admitted.password.is_empty() && scene.state().grants().is_empty());
-    let record = scene.state().audit().values().next_back().unwrap();
+    let fixture = GateFixture::start();
+    let admitted = fixture.admit(without_lease(&fixture.jwt("7"))).await.unwrap();
+    assert!(admitted.password.is_empty() && fixture.state().grants().is_empty());
+    let record = fixture.state().audit().values().next_back().unwrap();
     assert_eq!((record.action.as_str(), record.object.as_str()), ("gate.admit", "identity/agent"));
     assert_eq!(record.detail, "listener orders for task nightly from 10.1.2.3, through gate gate-1");
-    scene.apply(LockIdentity { name: "agent".parse().unwrap(), reason: "odd".into() });
-    for request in [without_lease(&scene.jwt("7")), with_lease(&scene.jwt("7"))] {
-        assert_refused(scene.admit(request).await, "identity_locked", "`agent`");
+    fixture.apply(LockIdentity { name: "agent".parse().unwrap(), reason: "odd".into() });
+    for request in [without_lease(&fixture.jwt("7")), with_lease(&fixture.jwt("7"))] {
+        assert_refused(fixture.admit(request).await, "identity_locked", "`agent`");
     }
 }
 
 #[tokio::test]
 async fn admission_requires_a_valid_proof_of_an_identity_that_the_listener_accepts() {
-    let scene = GateFixture::start();
+    let fixture = GateFixture::start();
     let chain = |certificates| v1::AdmitRequest { certificates, ..with_lease("") };
     let only_job = |request| v1::AdmitRequest { identities: vec!["job".into()], ..request };
-    let revoked = scene.issue("robot", Role::Workload);
-    scene.apply(RevokeToken { name: "robot".parse().unwrap(), reason: "lost".into() });
+    let revoked = fixture.issue("robot", Role::Workload);
+    fixture.apply(RevokeToken { name: "robot".parse().unwrap(), reason: "lost".into() });
     let unknown = BearerToken::generate("job".parse().unwrap()).to_text();
     for (request, fragment) in [
         (with_lease(&GateFixture::start().jwt("7")), "signature"),
         (with_lease("hunter2"), "neither a JWT nor a token of this cluster"),
         (with_lease(unknown.expose_secret()), "not valid"),
         (with_lease(&revoked), "was revoked"),
-        (with_lease(&scene.issue("boss", Role::Admin)), "role `workload`"),
-        (without_lease(&scene.issue("orders", Role::Workload)), "does not accept identity `orders`"),
-        (only_job(with_lease(&scene.jwt("7"))), "no identity of this listener"),
-        (only_job(chain(vec![scene.certificate()])), "no identity of this listener"),
-        (chain(vec![scene.certificate_under(&workers::RootKey::generate())]), "and its issuing CA"),
+        (with_lease(&fixture.issue("boss", Role::Admin)), "role `workload`"),
+        (without_lease(&fixture.issue("orders", Role::Workload)), "does not accept identity `orders`"),
+        (only_job(with_lease(&fixture.jwt("7"))), "no identity of this listener"),
+        (only_job(chain(vec![fixture.certificate()])), "no identity of this listener"),
+        (chain(vec![fixture.certificate_under(&workers::RootKey::generate())]), "and its issuing CA"),
         (chain(vec![b"no certificate".to_vec()]), "refused"),
-        (chain(vec![scene.certificate(); 9]), "more than"),
+        (chain(vec![fixture.certificate(); 9]), "more than"),
         (with_lease(&"a".repeat(70_000)), "more than"),
         (with_lease(""), "either"),
-        (v1::AdmitRequest { token: scene.token.clone(), ..chain(vec![scene.certificate()]) }, "either"),
+        (v1::AdmitRequest { token: fixture.token.clone(), ..chain(vec![fixture.certificate()]) }, "either"),
     ] {
-        assert_refused(scene.admit(request).await, "invalid_proof", fragment);
+        assert_refused(fixture.admit(request).await, "invalid_proof", fragment);
     }
-    let good = || without_lease(&scene.token);
+    let good = || without_lease(&fixture.token);
     for (request, field) in [
         (v1::AdmitRequest { identities: Vec::new(), ..good() }, "identities"),
         (v1::AdmitRequest { task: "t".repeat(129), ..good() }, "task"),
@@ -86,84 +86,84 @@ async fn admission_requires_a_valid_proof_of_an_identity_that_the_listener_accep
         (v1::AdmitRequest { address: "here".into(), ..good() }, "address"),
         (v1::AdmitRequest { target: "db".into(), ..good() }, "role"),
     ] {
-        assert_refused(scene.admit(request).await, "invalid_request", field);
+        assert_refused(fixture.admit(request).await, "invalid_request", field);
     }
-    assert!(scene.state().grants().is_empty());
+    assert!(fixture.state().grants().is_empty());
 }
 
 #[tokio::test]
 async fn a_certificate_only_obtains_logins_that_templates_issue_through_the_gate() {
-    let scene = GateFixture::start();
-    scene.apply(template(&["agent", "job"]));
-    let tokens = scene.state().tokens().len();
-    let request = v1::AdmitRequest { certificates: vec![scene.certificate()], ..with_lease("") };
-    assert_refused(scene.admit(request.clone()).await, "invalid_proof", "no identity of this listener");
+    let fixture = GateFixture::start();
+    fixture.apply(template(&["agent", "job"]));
+    let tokens = fixture.state().tokens().len();
+    let request = v1::AdmitRequest { certificates: vec![fixture.certificate()], ..with_lease("") };
+    assert_refused(fixture.admit(request.clone()).await, "invalid_proof", "no identity of this listener");
     let named = v1::AdmitRequest { identities: vec!["robot".into()], ..request.clone() };
-    assert_refused(scene.admit(named).await, "not_leased", "to an identity of this listener");
-    scene.apply(template(&["robot"]));
+    assert_refused(fixture.admit(named).await, "not_leased", "to an identity of this listener");
+    fixture.apply(template(&["robot"]));
     assert_refused(
-        scene.admit_at("gate-2", request.clone()).await,
+        fixture.admit_at("gate-2", request.clone()).await,
         "not_leased",
         "`gates: [gate-2]`; no template issues a login through this gate",
     );
     let misnamed = v1::AdmitRequest { role: "read-shop".into(), ..request.clone() };
     let available = format!("this gate can use `{}/{}`", request.target, request.role);
-    assert_refused(scene.admit(misnamed).await, "not_leased", &available);
-    assert_refused(scene.admit_at("plain", request.clone()).await, "permission_denied", "`gate: true`");
-    assert_refused(scene.admit_at("admin", request).await, "permission_denied", "gate.run");
-    assert!(scene.state().tokens().len() == tokens && scene.state().grants().is_empty());
+    assert_refused(fixture.admit(misnamed).await, "not_leased", &available);
+    assert_refused(fixture.admit_at("plain", request.clone()).await, "permission_denied", "`gate: true`");
+    assert_refused(fixture.admit_at("admin", request).await, "permission_denied", "gate.run");
+    assert!(fixture.state().tokens().len() == tokens && fixture.state().grants().is_empty());
 }
 
 #[tokio::test]
 async fn policies_see_the_gate_and_the_caller_at_issue_and_renewal() {
-    let scene = GateFixture::start();
-    scene.policy(
+    let fixture = GateFixture::start();
+    fixture.policy(
         r#"forbid (principal, action, resource) unless {
             context.gate == "gate-1" && context.address.isInRange(ip("10.0.0.0/8"))
                 && context.proof == "exchanged" && context.by == "agent"
         };"#,
     );
-    let elsewhere = v1::AdmitRequest { address: "192.0.2.7".into(), ..with_lease(&scene.jwt("1")) };
-    assert_refused(scene.admit(elsewhere).await, "denied_by_policy", "guard");
-    assert_refused(scene.admit(with_lease(&scene.token)).await, "denied_by_policy", "guard");
-    let admitted = scene.admit(with_lease(&scene.jwt("2"))).await.unwrap();
+    let elsewhere = v1::AdmitRequest { address: "192.0.2.7".into(), ..with_lease(&fixture.jwt("1")) };
+    assert_refused(fixture.admit(elsewhere).await, "denied_by_policy", "guard");
+    assert_refused(fixture.admit(with_lease(&fixture.token)).await, "denied_by_policy", "guard");
+    let admitted = fixture.admit(with_lease(&fixture.jwt("2"))).await.unwrap();
     let lease = admitted.session.unwrap().lease;
     let extend = async |gate| {
         into_result(
-            scene.service().extend(scene.request(gate, v1::ExtendRequest { lease: lease.clone() })).await,
+            fixture.service().extend(fixture.request(gate, v1::ExtendRequest { lease: lease.clone() })).await,
         )
     };
-    scene.node.cluster.advance(Span::minutes(5));
+    fixture.node.cluster.advance(Span::minutes(5));
     assert_refused(extend("gate-2").await, "unknown_lease", "gate-2");
     assert!(extend("gate-1").await.unwrap().expires_ms >= admitted.expires_ms + 300_000);
-    let state = scene.state();
+    let state = fixture.state();
     let row = state.grants().get(&lease.parse().unwrap()).unwrap();
-    scene.node.context.policy_evaluator.check_active_lease(&state, row, state.now()).unwrap();
-    scene.policy("forbid (principal, action, resource);");
+    fixture.node.context.policy_evaluator.check_active_lease(&state, row, state.now()).unwrap();
+    fixture.policy("forbid (principal, action, resource);");
     assert_refused(extend("gate-1").await, "denied_by_policy", "guard");
 }
 
 #[tokio::test]
 async fn a_gate_can_only_end_its_own_leases() {
-    let scene = GateFixture::start();
-    let session = scene.session(with_lease(&scene.token)).await;
+    let fixture = GateFixture::start();
+    let session = fixture.session(with_lease(&fixture.token)).await;
     let leave = async |gate, reason: &str| {
         let request = v1::LeaveRequest { lease: session.lease.clone(), reason: reason.into() };
-        into_result(scene.service().leave(scene.request(gate, request)).await)
+        into_result(fixture.service().leave(fixture.request(gate, request)).await)
     };
     assert_refused(leave("gate-2", "mine").await, "unknown_lease", "gate-2");
-    assert_eq!(scene.close_reason(&session).await, None);
+    assert_eq!(fixture.close_reason(&session).await, None);
     for reason in ["\0é".repeat(1_000), String::new()] {
         leave("gate-1", &reason).await.unwrap();
     }
-    assert!(scene.close_reason(&session).await.unwrap().contains("ended by gate-1"));
+    assert!(fixture.close_reason(&session).await.unwrap().contains("ended by gate-1"));
 }
 
 #[tokio::test]
 async fn a_declared_step_with_a_gated_login_works_and_shows_no_password() {
-    let scene = GateFixture::start();
-    scene.apply(PutIdentity { declared_tasks: Some(Box::default()), ..scene.identity("agent") });
-    assert_refused(scene.admit(with_lease(&scene.jwt("7"))).await, "outside_task", "nobody has declared");
+    let fixture = GateFixture::start();
+    fixture.apply(PutIdentity { declared_tasks: Some(Box::default()), ..fixture.identity("agent") });
+    assert_refused(fixture.admit(with_lease(&fixture.jwt("7"))).await, "outside_task", "nobody has declared");
     let login = TaskLogin { target: "db".parse().unwrap(), role: "readers".into() };
     let steps =
         ["first", "second"].map(|name| TaskStep { name: name.into(), logins: [login.clone()].into() });
@@ -175,16 +175,16 @@ async fn a_declared_step_with_a_gated_login_works_and_shows_no_password() {
         ttl: Span(0),
         claims: [("run_id".into(), "7".into())].into(),
     };
-    scene.apply(declared.clone());
-    for request in [with_lease(&scene.jwt("8")), without_lease(&scene.jwt("8"))] {
-        assert_refused(scene.admit(request).await, "outside_task", "bound to `run_id`");
+    fixture.apply(declared.clone());
+    for request in [with_lease(&fixture.jwt("8")), without_lease(&fixture.jwt("8"))] {
+        assert_refused(fixture.admit(request).await, "outside_task", "bound to `run_id`");
     }
-    let first = scene.admit(with_lease(&scene.jwt("7"))).await.unwrap();
+    let first = fixture.admit(with_lease(&fixture.jwt("7"))).await.unwrap();
     assert_eq!((first.step.as_str(), first.on_behalf_of.as_str()), ("first", "ann"));
 
-    scene.end_task("nightly").await.unwrap();
-    scene.apply(DeclareTask { claims: [].into(), ..declared });
-    let first = scene.session(with_lease(&scene.jwt("7"))).await;
+    fixture.end_task("nightly").await.unwrap();
+    fixture.apply(DeclareTask { claims: [].into(), ..declared });
+    let first = fixture.session(with_lease(&fixture.jwt("7"))).await;
     let direct = v1::IssueLeaseRequest {
         identity: "agent".into(),
         target: "db".into(),
@@ -193,56 +193,56 @@ async fn a_declared_step_with_a_gated_login_works_and_shows_no_password() {
         step: "second".into(),
         ..Default::default()
     };
-    let refused = into_result(scene.node.admin().issue_lease(scene.node.request("admin", direct)).await);
+    let refused = into_result(fixture.node.admin().issue_lease(fixture.node.request("admin", direct)).await);
     assert_refused(refused, "not_leased", "only through gate `gate-1`");
-    assert_eq!(scene.close_reason(&first).await, None, "the refused request has entered no step");
+    assert_eq!(fixture.close_reason(&first).await, None, "the refused request has entered no step");
     let enter = v1::EnterStepRequest { task: "nightly".into(), step: "second".into() };
     let entered =
-        into_result(scene.node.admin().enter_step(scene.node.request("admin", enter)).await).unwrap();
-    assert!(entered.logins.is_empty() && scene.close_reason(&first).await.is_some());
-    assert_eq!(scene.admit(with_lease(&scene.jwt("7"))).await.unwrap().step, "second");
+        into_result(fixture.node.admin().enter_step(fixture.node.request("admin", enter)).await).unwrap();
+    assert!(entered.logins.is_empty() && fixture.close_reason(&first).await.is_some());
+    assert_eq!(fixture.admit(with_lease(&fixture.jwt("7"))).await.unwrap().step, "second");
 }
 
 #[tokio::test]
 async fn misuse_detection_applies_at_a_gate() {
-    let scene = GateFixture::start();
-    let from = |address: &str| v1::AdmitRequest { address: address.into(), ..without_lease(&scene.jwt("7")) };
-    let is_reused = || scene.state().findings().values().any(|row| row.kind == Kind::CredentialReused);
+    let fixture = GateFixture::start();
+    let from = |address: &str| v1::AdmitRequest { address: address.into(), ..without_lease(&fixture.jwt("7")) };
+    let is_reused = || fixture.state().findings().values().any(|finding| finding.kind == Kind::CredentialReused);
     for same_host in ["127.0.0.1", "::ffff:127.0.0.1", "192.0.2.1"] {
-        scene.admit(from(same_host)).await.unwrap();
+        fixture.admit(from(same_host)).await.unwrap();
     }
     assert!(!is_reused());
-    scene.admit(from("10.9.9.9")).await.unwrap();
+    fixture.admit(from("10.9.9.9")).await.unwrap();
     assert!(is_reused());
 
-    scene.apply(PutLeaseTemplate { per_minute: 1, ..template(&["job"]) });
-    let session = scene.session(with_lease(&scene.token)).await;
-    assert_refused(scene.admit(with_lease(&scene.token)).await, "lease_burst", "in a minute");
-    assert!(scene.close_reason(&session).await.unwrap().contains("is locked"));
+    fixture.apply(PutLeaseTemplate { per_minute: 1, ..template(&["job"]) });
+    let session = fixture.session(with_lease(&fixture.token)).await;
+    assert_refused(fixture.admit(with_lease(&fixture.token)).await, "lease_burst", "in a minute");
+    assert!(fixture.close_reason(&session).await.unwrap().contains("is locked"));
 }
 
 #[tokio::test]
 async fn a_suspended_gate_gets_no_lease() {
-    let scene = GateFixture::start();
+    let fixture = GateFixture::start();
     let row = api::document::consumer::to_wire(
-        &scene.state(),
-        scene.state().consumers().get(&"gate-1".parse().unwrap()).unwrap(),
-        scene.state().now(),
+        &fixture.state(),
+        fixture.state().consumers().get(&"gate-1".parse().unwrap()).unwrap(),
+        fixture.state().now(),
     );
     let minute = Span::minutes(1);
     let silence = SilencePolicy { revoked_within: minute, suspend_after: minute, ..SilencePolicy::default() };
-    scene.apply(PutConsumer { silence, required: true, ..PutConsumer::try_from(row).unwrap() });
-    scene.apply(LockIdentity { name: "orders".parse().unwrap(), reason: "odd".into() });
-    scene.node.cluster.advance(Span::hours(1));
-    scene.apply(model::command::Tick {});
-    assert_refused(scene.admit(with_lease(&scene.token)).await, "consumer_suspended", "no lease");
+    fixture.apply(PutConsumer { silence, required: true, ..PutConsumer::try_from(row).unwrap() });
+    fixture.apply(LockIdentity { name: "orders".parse().unwrap(), reason: "odd".into() });
+    fixture.node.cluster.advance(Span::hours(1));
+    fixture.apply(model::command::Tick {});
+    assert_refused(fixture.admit(with_lease(&fixture.token)).await, "consumer_suspended", "no lease");
 }
 
 #[tokio::test]
 async fn only_an_admin_declares_a_gate_and_templates_only_name_gates() {
-    let scene = GateFixture::start();
+    let fixture = GateFixture::start();
     // Without an admin password, `apply` does not contact the target.
-    scene.apply(PutTarget {
+    fixture.apply(PutTarget {
         name: "db".parse().unwrap(),
         provider: "postgres".into(),
         params: [("host".into(), "localhost".into()), ("admin_user".into(), "admin".into())].into(),
@@ -252,9 +252,9 @@ async fn only_an_admin_declares_a_gate_and_templates_only_name_gates() {
         network: None,
         profile: None,
     });
-    let apply = async |by, resources| {
-        let request = scene.node.request(by, v1::ApplyRequest { resources, ..Default::default() });
-        into_result(scene.node.admin().apply(request).await).map(drop)
+    let apply = async |token, resources| {
+        let request = fixture.node.request(token, v1::ApplyRequest { resources, ..Default::default() });
+        into_result(fixture.node.admin().apply(request).await).map(drop)
     };
     let gate = |name: &str, owner: &str| {
         v1::Resource::from(v1::Consumer {
@@ -264,14 +264,14 @@ async fn only_an_admin_declares_a_gate_and_templates_only_name_gates() {
             ..Default::default()
         })
     };
-    let through = |gate: &str| {
+    let template_with_gate = |gate: &str| {
         v1::Resource::from(v1::LeaseTemplate { gates: vec![gate.into()], ..(&template(&["job"])).into() })
     };
     for name in ["gate-3", "plain"] {
         assert_refused(apply("operator", vec![gate(name, "ops")]).await, "permission_denied", "an admin");
     }
-    assert_refused(apply("admin", vec![through("plain")]).await, "invalid_request", "is no gate");
-    assert_refused(apply("admin", vec![through("gate-3")]).await, "unknown_consumer", "gate-3");
-    apply("admin", vec![through("gate-3"), gate("gate-3", "ops")]).await.unwrap();
+    assert_refused(apply("admin", vec![template_with_gate("plain")]).await, "invalid_request", "is no gate");
+    assert_refused(apply("admin", vec![template_with_gate("gate-3")]).await, "unknown_consumer", "gate-3");
+    apply("admin", vec![template_with_gate("gate-3"), gate("gate-3", "ops")]).await.unwrap();
     apply("operator", vec![gate("gate-3", "platform")]).await.unwrap();
 }

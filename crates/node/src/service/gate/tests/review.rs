@@ -10,19 +10,19 @@ use super::*;
 
 #[tokio::test]
 async fn a_lock_ends_every_kind_of_session_of_its_identity_and_no_other() {
-    let scene = GateFixture::start();
+    let fixture = GateFixture::start();
     let sessions = [
-        scene.session(with_lease(&scene.jwt("7"))).await,
-        scene.session(without_lease(&scene.token)).await,
+        fixture.session(with_lease(&fixture.jwt("7"))).await,
+        fixture.session(without_lease(&fixture.token)).await,
         fixed_password("orders"),
     ];
-    for (at, session) in sessions.iter().enumerate() {
-        for later in &sessions[at..] {
-            assert_eq!(scene.close_reason(later).await, None);
+    for (index, session) in sessions.iter().enumerate() {
+        for later in &sessions[index..] {
+            assert_eq!(fixture.close_reason(later).await, None);
         }
-        scene.apply(LockIdentity { name: session.identity.parse().unwrap(), reason: "odd".into() });
+        fixture.apply(LockIdentity { name: session.identity.parse().unwrap(), reason: "odd".into() });
         assert_eq!(
-            scene.close_reason(session).await,
+            fixture.close_reason(session).await,
             Some(format!("identity `{}` is locked", session.identity))
         );
     }
@@ -30,45 +30,45 @@ async fn a_lock_ends_every_kind_of_session_of_its_identity_and_no_other() {
 
 #[tokio::test]
 async fn a_session_ends_with_its_token_or_its_certificate() {
-    let scene = GateFixture::start();
-    let certificates = vec![scene.certificate()];
+    let fixture = GateFixture::start();
+    let certificates = vec![fixture.certificate()];
     let certified = v1::AdmitRequest { certificates, ..without_lease("") };
-    let by_certificate = scene.session(certified.clone()).await;
-    let by_token = scene.session(with_lease(&scene.token)).await;
-    scene.apply(RevokeToken { name: "job".parse().unwrap(), reason: "lost".into() });
-    assert!(scene.close_reason(&by_token).await.unwrap().contains("token"));
-    assert_eq!(scene.close_reason(&by_certificate).await, None);
+    let by_certificate = fixture.session(certified.clone()).await;
+    let by_token = fixture.session(with_lease(&fixture.token)).await;
+    fixture.apply(RevokeToken { name: "job".parse().unwrap(), reason: "lost".into() });
+    assert!(fixture.close_reason(&by_token).await.unwrap().contains("token"));
+    assert_eq!(fixture.close_reason(&by_certificate).await, None);
     let party = CertificateSubject::Certificate(by_certificate.certificate.parse().unwrap());
-    scene.apply(RevokeCertificate { party, code: ReasonCode::KeyCompromise, reason: "lost".into() });
-    assert!(scene.close_reason(&by_certificate).await.unwrap().contains("was revoked"));
-    assert_refused(scene.admit(certified).await, "invalid_proof", "was revoked");
+    fixture.apply(RevokeCertificate { party, code: ReasonCode::KeyCompromise, reason: "lost".into() });
+    assert!(fixture.close_reason(&by_certificate).await.unwrap().contains("was revoked"));
+    assert_refused(fixture.admit(certified).await, "invalid_proof", "was revoked");
 }
 
 #[tokio::test]
-async fn a_lease_that_expires_ends_its_session_and_the_exchanged_token_does_not() {
-    let scene = GateFixture::start();
-    let leased = scene.session(with_lease(&scene.jwt("7"))).await;
-    let unleased = scene.session(without_lease(&scene.jwt("7"))).await;
-    scene.node.cluster.advance(Span::hours(1));
-    assert!(scene.close_reason(&leased).await.unwrap().contains("expired"));
-    assert_eq!(scene.close_reason(&unleased).await, None);
+async fn a_session_ends_when_its_lease_expires_but_not_when_its_exchanged_token_does() {
+    let fixture = GateFixture::start();
+    let leased = fixture.session(with_lease(&fixture.jwt("7"))).await;
+    let unleased = fixture.session(without_lease(&fixture.jwt("7"))).await;
+    fixture.node.cluster.advance(Span::hours(1));
+    assert!(fixture.close_reason(&leased).await.unwrap().contains("expired"));
+    assert_eq!(fixture.close_reason(&unleased).await, None);
 }
 
 #[tokio::test]
 async fn the_end_of_a_task_ends_its_sessions_without_a_lease() {
-    let scene = GateFixture::start();
-    let session = scene.session(without_lease(&scene.token)).await;
-    assert_refused(scene.end_task("mistyped").await, "unknown_lease", "mistyped");
-    assert_eq!(scene.close_reason(&session).await, None);
-    scene.end_task("nightly").await.unwrap();
-    assert_eq!(scene.close_reason(&session).await.unwrap(), "task `nightly` was ended by operator");
+    let fixture = GateFixture::start();
+    let session = fixture.session(without_lease(&fixture.token)).await;
+    assert_refused(fixture.end_task("mistyped").await, "unknown_lease", "mistyped");
+    assert_eq!(fixture.close_reason(&session).await, None);
+    fixture.end_task("nightly").await.unwrap();
+    assert_eq!(fixture.close_reason(&session).await.unwrap(), "task `nightly` was ended by operator");
 }
 
 #[tokio::test]
 async fn a_gate_learns_only_of_its_own_callers_and_credentials() {
-    let scene = GateFixture::start();
-    let leased = scene.session(with_lease(&scene.jwt("7"))).await;
-    let unleased = scene.session(without_lease(&scene.token)).await;
+    let fixture = GateFixture::start();
+    let leased = fixture.session(with_lease(&fixture.jwt("7"))).await;
+    let unleased = fixture.session(without_lease(&fixture.token)).await;
     let claimed = |session: &v1::GateSession| v1::GateSession { identity: "robot".into(), ..session.clone() };
     let sessions = [
         claimed(&leased),
@@ -87,22 +87,22 @@ async fn a_gate_learns_only_of_its_own_callers_and_credentials() {
         credentials: vec!["orders-db".into(), "nothing".into()],
         ..Default::default()
     };
-    let own = scene.review_at("gate-1", request.clone()).await.unwrap();
-    assert_eq!(own.ended.keys().copied().collect::<Vec<_>>(), [0, 1, 2]);
+    let response = fixture.review_at("gate-1", request.clone()).await.unwrap();
+    assert_eq!(response.ended.keys().copied().collect::<Vec<_>>(), [0, 1, 2]);
     assert_eq!(
-        own.identities.iter().map(|it| it.name.as_str()).collect::<Vec<_>>(),
+        response.identities.iter().map(|identity| identity.name.as_str()).collect::<Vec<_>>(),
         ["agent", "job", "orders"]
     );
-    let [credential] = own.credentials.as_slice() else { panic!("{own:?}") };
+    let [credential] = response.credentials.as_slice() else { panic!("{response:?}") };
     assert_eq!((credential.identity.as_str(), credential.provider.as_str()), ("orders", "postgres"));
 
-    let foreign = scene.review_at("gate-2", request.clone()).await.unwrap();
+    let foreign = fixture.review_at("gate-2", request.clone()).await.unwrap();
     assert!(foreign.ended.len() == 6 && foreign.identities.is_empty() && foreign.credentials.is_empty());
     for name in ["agent", "job", "robot", "orders"] {
-        scene.apply(LockIdentity { name: name.parse().unwrap(), reason: "odd".into() });
+        fixture.apply(LockIdentity { name: name.parse().unwrap(), reason: "odd".into() });
     }
-    assert_eq!(scene.review_at("gate-2", request.clone()).await.unwrap().ended, foreign.ended);
-    assert_refused(scene.review_at("plain", request).await, "permission_denied", "is no gate");
+    assert_eq!(fixture.review_at("gate-2", request.clone()).await.unwrap().ended, foreign.ended);
+    assert_refused(fixture.review_at("plain", request).await, "permission_denied", "is no gate");
 }
 
 #[tokio::test]
@@ -123,32 +123,32 @@ async fn policies_are_sent_whenever_their_texts_differ() {
 
 #[tokio::test]
 async fn a_review_is_bounded_writes_nothing_and_needs_a_leader() {
-    let scene = GateFixture::start();
-    let session = scene.session(without_lease(&scene.token)).await;
-    let of = |count| v1::ReviewRequest { sessions: vec![session.clone(); count], ..Default::default() };
-    let proposed = scene.node.cluster.proposed_commands().len();
-    assert!(scene.review_at("gate-1", of(caps::MAX_GATE_SESSIONS)).await.unwrap().ended.is_empty());
-    assert_eq!(scene.node.cluster.proposed_commands().len(), proposed);
+    let fixture = GateFixture::start();
+    let session = fixture.session(without_lease(&fixture.token)).await;
+    let with_sessions = |count| v1::ReviewRequest { sessions: vec![session.clone(); count], ..Default::default() };
+    let proposed = fixture.node.cluster.proposed_commands().len();
+    assert!(fixture.review_at("gate-1", with_sessions(caps::MAX_GATE_SESSIONS)).await.unwrap().ended.is_empty());
+    assert_eq!(fixture.node.cluster.proposed_commands().len(), proposed);
     assert_refused(
-        scene.review_at("gate-1", of(caps::MAX_GATE_SESSIONS + 1)).await,
+        fixture.review_at("gate-1", with_sessions(caps::MAX_GATE_SESSIONS + 1)).await,
         "invalid_request",
         "sessions",
     );
-    scene.node.cluster.set_leaderless(true);
-    assert_refused(scene.review_at("gate-1", of(1)).await, "no_leader", "");
+    fixture.node.cluster.set_leaderless(true);
+    assert_refused(fixture.review_at("gate-1", with_sessions(1)).await, "no_leader", "");
 }
 
 #[tokio::test]
 async fn a_review_does_not_wait_for_calls_that_write() {
-    let scene = GateFixture::start_with(ServiceLimits {
+    let fixture = GateFixture::start_with(ServiceLimits {
         max_concurrent_calls: 1,
         max_waiting_calls: 0,
         ..ServiceLimits::default()
     });
-    let _under_way =
-        scene.node.context.authorize(&scene.request("gate-1", ()), Action::RunGate).await.unwrap();
-    assert_refused(scene.admit(without_lease(&scene.token)).await, "overloaded", "calls");
-    assert_eq!(scene.close_reason(&fixed_password("orders")).await, None);
+    let _in_progress =
+        fixture.node.context.authorize(&fixture.request("gate-1", ()), Action::RunGate).await.unwrap();
+    assert_refused(fixture.admit(without_lease(&fixture.token)).await, "overloaded", "calls");
+    assert_eq!(fixture.close_reason(&fixed_password("orders")).await, None);
 }
 
 fn fixed_password(identity: &str) -> v1::GateSession {

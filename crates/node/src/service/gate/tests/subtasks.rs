@@ -11,28 +11,28 @@ use super::*;
 
 #[tokio::test]
 async fn policies_see_the_declared_task_and_its_step_whatever_a_subtask_is_called() {
-    let scene = with_declared_task();
+    let fixture = with_declared_task();
     for (task, parent) in [("part", "nightly"), ("deeper", "part")] {
-        start_subtask(&scene, task, parent, "job");
-        for request in [with_lease(&scene.token), without_lease(&scene.token)] {
-            let admitted = scene.admit(for_task(task, request)).await.unwrap();
+        start_subtask(&fixture, task, parent, "job");
+        for request in [with_lease(&fixture.token), without_lease(&fixture.token)] {
+            let admitted = fixture.admit(for_task(task, request)).await.unwrap();
             assert_eq!((admitted.root_task.as_str(), admitted.step.as_str()), ("nightly", "extract"));
         }
     }
-    let session = scene.session(for_task("deeper", with_lease(&scene.token))).await;
+    let session = fixture.session(for_task("deeper", with_lease(&fixture.token))).await;
     let extend = async || {
         let request = v1::ExtendRequest { lease: session.lease.clone() };
-        into_result(scene.service().extend(scene.request("gate-1", request)).await)
+        into_result(fixture.service().extend(fixture.request("gate-1", request)).await)
     };
-    let only = |condition: &str| {
-        scene.policy(&format!("forbid (principal, action, resource) unless {{ {condition} }};"))
+    let allow_only = |condition: &str| {
+        fixture.policy(&format!("forbid (principal, action, resource) unless {{ {condition} }};"))
     };
-    only(r#"context.task == "nightly" && context.step == "extract""#);
-    scene.admit(for_task("deeper", with_lease(&scene.token))).await.unwrap();
+    allow_only(r#"context.task == "nightly" && context.step == "extract""#);
+    fixture.admit(for_task("deeper", with_lease(&fixture.token))).await.unwrap();
     extend().await.unwrap();
-    only(r#"context.task == "deeper" || context.step == "notify""#);
+    allow_only(r#"context.task == "deeper" || context.step == "notify""#);
     assert_refused(
-        scene.admit(for_task("deeper", with_lease(&scene.token))).await,
+        fixture.admit(for_task("deeper", with_lease(&fixture.token))).await,
         "denied_by_policy",
         "guard",
     );
@@ -40,63 +40,63 @@ async fn policies_see_the_declared_task_and_its_step_whatever_a_subtask_is_calle
 }
 
 #[tokio::test]
-async fn gates_share_what_a_declared_task_and_its_subtasks_have_used() {
-    let scene = with_declared_task();
-    start_subtask(&scene, "part", "nightly", "agent");
-    let root = scene.admit(with_lease(&scene.token)).await.unwrap();
-    let part = for_task("part", without_lease(&scene.jwt("7")));
-    let delegated = scene.admit_at("gate-2", part.clone()).await.unwrap();
+async fn limit_usage_is_shared_across_gates_and_subtasks() {
+    let fixture = with_declared_task();
+    start_subtask(&fixture, "part", "nightly", "agent");
+    let root = fixture.admit(with_lease(&fixture.token)).await.unwrap();
+    let part = for_task("part", without_lease(&fixture.jwt("7")));
+    let delegated = fixture.admit_at("gate-2", part.clone()).await.unwrap();
     assert_eq!(root.limit_key, delegated.limit_key);
     let report = async |gate: &str, admitted: &v1::AdmitResponse, counter: u64, rows: u64| {
         let used = Some(v1::LimitUse { rows, bytes: 0, requests: 1 });
         let uses = vec![v1::TaskUseReport { session: admitted.session.clone(), counter, used }];
-        let mut answer =
-            scene.review_at(gate, v1::ReviewRequest { uses, ..Default::default() }).await.unwrap();
-        answer.used_elsewhere.remove(&counter).map(|it| (it.rows, it.requests))
+        let mut response =
+            fixture.review_at(gate, v1::ReviewRequest { uses, ..Default::default() }).await.unwrap();
+        response.used_elsewhere.remove(&counter).map(|usage| (usage.rows, usage.requests))
     };
     assert_eq!(report("gate-1", &root, 1, 90).await, Some((0, 0)));
     assert_eq!(report("gate-2", &root, 3, 500).await, None, "another gate has admitted that session");
     assert_eq!(report("gate-2", &delegated, 2, 5).await, Some((90, 1)));
-    let proposed = scene.node.cluster.proposed_commands().len();
+    let proposed = fixture.node.cluster.proposed_commands().len();
     assert_eq!(report("gate-1", &root, 1, 90).await, Some((5, 1)));
-    assert_eq!(scene.node.cluster.proposed_commands().len(), proposed);
+    assert_eq!(fixture.node.cluster.proposed_commands().len(), proposed);
 
-    scene.node.cluster.advance(Span::minutes(2));
-    scene.end_task("part").await.unwrap();
-    start_subtask(&scene, "part", "nightly", "agent");
-    let again = scene.admit_at("gate-2", part.clone()).await.unwrap();
-    assert_eq!((again.used_rows, again.used_requests), (95, 0));
+    fixture.node.cluster.advance(Span::minutes(2));
+    fixture.end_task("part").await.unwrap();
+    start_subtask(&fixture, "part", "nightly", "agent");
+    let readmitted = fixture.admit_at("gate-2", part.clone()).await.unwrap();
+    assert_eq!((readmitted.used_rows, readmitted.used_requests), (95, 0));
 
-    scene.end_task("nightly").await.unwrap();
-    scene.node.cluster.advance(Span::seconds(1));
-    scene.apply(declaration());
-    let next_run = scene.admit(with_lease(&scene.token)).await.unwrap();
+    fixture.end_task("nightly").await.unwrap();
+    fixture.node.cluster.advance(Span::seconds(1));
+    fixture.apply(declaration());
+    let next_run = fixture.admit(with_lease(&fixture.token)).await.unwrap();
     assert!(next_run.used_rows == 0 && next_run.limit_key != root.limit_key);
 }
 
 #[tokio::test]
 async fn a_delegated_subtask_stops_when_the_author_of_the_declared_task_is_locked() {
-    let scene = GateFixture::start();
+    let fixture = GateFixture::start();
     let from = ["robot".parse().unwrap()].into();
-    scene.apply(PutIdentity {
+    fixture.apply(PutIdentity {
         declared_tasks: Some(Box::new(DeclaredTasks { from })),
-        ..scene.identity("job")
+        ..fixture.identity("job")
     });
-    scene.issue("robot", Role::Workload);
+    fixture.issue("robot", Role::Workload);
     let author = model::command::actor_with_token("robot", &"robot".parse().unwrap());
-    scene.node.cluster.apply(&author, declaration().into()).unwrap();
-    enter(&scene, "nightly", "extract");
-    start_subtask(&scene, "part", "nightly", "agent");
-    let session = scene.session(for_task("part", without_lease(&scene.jwt("7")))).await;
-    scene.apply(LockIdentity { name: "robot".parse().unwrap(), reason: "odd".into() });
-    assert!(scene.close_reason(&session).await.unwrap().contains("on hold"));
+    fixture.node.cluster.apply(&author, declaration().into()).unwrap();
+    enter(&fixture, "nightly", "extract");
+    start_subtask(&fixture, "part", "nightly", "agent");
+    let session = fixture.session(for_task("part", without_lease(&fixture.jwt("7")))).await;
+    fixture.apply(LockIdentity { name: "robot".parse().unwrap(), reason: "odd".into() });
+    assert!(fixture.close_reason(&session).await.unwrap().contains("on hold"));
 }
 
 #[tokio::test]
 async fn a_token_as_a_name_is_refused_before_anything_is_proposed() {
-    let scene = GateFixture::start();
-    let (admin, proposed) = (scene.node.admin(), scene.node.cluster.proposed_commands().len());
-    for token in [scene.token.clone(), scene.jwt("7")] {
+    let fixture = GateFixture::start();
+    let (admin, proposed) = (fixture.node.admin(), fixture.node.cluster.proposed_commands().len());
+    for token in [fixture.token.clone(), fixture.jwt("7")] {
         let lease = v1::IssueLeaseRequest {
             identity: "job".into(),
             target: "db".into(),
@@ -104,7 +104,7 @@ async fn a_token_as_a_name_is_refused_before_anything_is_proposed() {
             task: "nightly".into(),
             ..Default::default()
         };
-        let mut refusals = vec![scene.admit(for_task(&token, with_lease(&scene.token))).await.unwrap_err()];
+        let mut refusals = vec![fixture.admit(for_task(&token, with_lease(&fixture.token))).await.unwrap_err()];
         for request in [
             v1::IssueLeaseRequest { task: token.clone(), ..lease.clone() },
             v1::IssueLeaseRequest { step: token.clone(), ..lease.clone() },
@@ -112,7 +112,7 @@ async fn a_token_as_a_name_is_refused_before_anything_is_proposed() {
             v1::IssueLeaseRequest { identity: token.clone(), ..lease },
         ] {
             refusals.push(
-                into_result(admin.issue_lease(scene.node.request("admin", request)).await).unwrap_err(),
+                into_result(admin.issue_lease(fixture.node.request("admin", request)).await).unwrap_err(),
             );
         }
         let task =
@@ -124,21 +124,21 @@ async fn a_token_as_a_name_is_refused_before_anything_is_proposed() {
             v1::StartTaskRequest { steps, ..task },
         ] {
             refusals
-                .push(into_result(admin.start_task(scene.node.request("admin", request)).await).unwrap_err());
+                .push(into_result(admin.start_task(fixture.node.request("admin", request)).await).unwrap_err());
         }
         for (code, message) in refusals {
             assert!(code == "invalid_request" && !api::contains_token(&message), "{code}: {message}");
         }
     }
-    assert_eq!(scene.node.cluster.proposed_commands().len(), proposed);
+    assert_eq!(fixture.node.cluster.proposed_commands().len(), proposed);
 }
 
 /// `job` is in the step `extract` of `nightly`.
 fn with_declared_task() -> GateFixture {
-    let scene = GateFixture::start();
-    scene.apply(declaration());
-    enter(&scene, "nightly", "extract");
-    scene
+    let fixture = GateFixture::start();
+    fixture.apply(declaration());
+    enter(&fixture, "nightly", "extract");
+    fixture
 }
 
 fn declaration() -> DeclareTask {
@@ -153,8 +153,8 @@ fn declaration() -> DeclareTask {
 }
 
 /// Starts a subtask, and enters its step `notify`.
-fn start_subtask(scene: &GateFixture, name: &str, parent: &str, identity: &str) {
-    scene.apply(StartTask {
+fn start_subtask(fixture: &GateFixture, name: &str, parent: &str, identity: &str) {
+    fixture.apply(StartTask {
         name: name.parse().unwrap(),
         identity: identity.parse().unwrap(),
         steps: steps("notify"),
@@ -162,11 +162,11 @@ fn start_subtask(scene: &GateFixture, name: &str, parent: &str, identity: &str) 
         on_behalf_of: String::new(),
         lasts: Span(0),
     });
-    enter(scene, name, "notify");
+    enter(fixture, name, "notify");
 }
 
-fn enter(scene: &GateFixture, task: &str, step: &str) {
-    scene.apply(EnterStep { task: task.parse().unwrap(), step: step.into() });
+fn enter(fixture: &GateFixture, task: &str, step: &str) {
+    fixture.apply(EnterStep { task: task.parse().unwrap(), step: step.into() });
 }
 
 fn steps(name: &str) -> Vec<TaskStep> {
