@@ -54,7 +54,7 @@ impl AuditRecord {
             let encoded = stored::encode(&Self { hash: [0; 32], ..self.clone() }, Self::SINCE);
             return Sha256::new().chain_update(b"revolve audit 2").chain_update(encoded).finalize().into();
         }
-        let text = AuditFields {
+        let fields = AuditFields {
             sequence: self.sequence,
             at: self.at,
             actor: &self.actor,
@@ -63,7 +63,7 @@ impl AuditRecord {
             detail: &self.detail,
             refused: self.refused.as_deref(),
         };
-        text.hash([&self.before, &self.after, &self.previous])
+        fields.hash([&self.before, &self.after, &self.previous])
     }
 }
 
@@ -81,8 +81,8 @@ struct AuditFields<'a> {
 
 impl<'a> AuditFields<'a> {
     fn decode(encoded: &'a [u8]) -> Option<Self> {
-        let (text, rest) = postcard::take_from_bytes(encoded).ok()?;
-        rest.is_empty().then_some(text)
+        let (fields, rest) = postcard::take_from_bytes(encoded).ok()?;
+        rest.is_empty().then_some(fields)
     }
 
     fn hash(&self, hashes: [&[u8; 32]; 3]) -> [u8; 32] {
@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn a_changed_removed_or_reordered_record_is_found() {
+    fn verification_detects_changed_removed_and_reordered_records() {
         let (good, head) = chain(5);
 
         let mut changed = good.clone();

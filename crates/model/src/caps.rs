@@ -89,7 +89,7 @@ pub const LEASE_LIFETIME_MAX: Span = Span::hours(24);
 pub const MAX_TEMPLATES: usize = 10_000;
 /// Most objects that a template may read, or write.
 pub const MAX_PERMISSION_OBJECTS: usize = 64;
-/// Longest object, column or value in `may`.
+/// Longest object, column or value in a template's permissions (`may`).
 pub const PERMISSION_NAME_BYTES: usize = 255;
 /// Longest text form of a whole `may` block, in bytes. Each lease keeps a copy.
 pub const PERMISSIONS_BYTES: usize = 4 * 1_024;
@@ -210,7 +210,7 @@ pub const RETRY_MAX: Span = Span::hours(1);
 pub const LOST_ATTEMPT_BACKOFF: Span = Span(500);
 /// Longest wait before retiring a still-live version again.
 pub const RETIRE_BACKOFF_MAX: Span = Span::minutes(1);
-/// Most places with a recorded status per version.
+/// Most places (servers, accounts or consumer addresses where a login works) with a recorded status per version.
 pub const MAX_PLACES: usize = 64;
 /// Longest name of a place, and longest note about it, in bytes.
 pub const PLACE_BYTES: usize = 256;

@@ -335,8 +335,8 @@ mod tests {
     #[test]
     fn damaged_bytes_are_refused() {
         let bytes = stamped().encode();
-        for cut in 0..bytes.len() {
-            assert!(StampedCommand::decode(&bytes[..cut]).is_err());
+        for length in 0..bytes.len() {
+            assert!(StampedCommand::decode(&bytes[..length]).is_err());
         }
         assert_eq!(StampedCommand::decode(&[&bytes[..], b"x"].concat()), Err(DecodeError::Damaged));
     }

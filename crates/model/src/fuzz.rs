@@ -80,7 +80,7 @@ pub fn names(text: &str) {
 
 fn check_round_trip<N: FromStr + PartialEq + fmt::Display>(text: &str) {
     if let Ok(name) = text.parse::<N>() {
-        assert!(name.to_string().parse().is_ok_and(|again: N| again == name), "`{name}` is read again");
+        assert!(name.to_string().parse().is_ok_and(|parsed: N| parsed == name), "`{name}` is read again");
     }
 }
 
@@ -127,7 +127,7 @@ pub fn timing(text: &str) {
         Default::default(),
         crate::level::Level::NEWEST,
     );
-    assert!(period.ok().is_none_or(|it| it.start < it.end), "{text}");
+    assert!(period.ok().is_none_or(|period| period.start < period.end), "{text}");
     let every = Timing::every(Span(start.0 >> 20), Span(start.0 & 0xffff), PERIOD_FLOOR);
     for timing in [Some(unchecked), parsed.ok(), every.ok()].into_iter().flatten() {
         for begin in [Time(1_700_000_000_000), start] {

@@ -61,19 +61,19 @@ pub(crate) struct SecondaryIndex {
 }
 
 impl SecondaryIndex {
-    pub(crate) fn add_identity(&mut self, row: &Identity) {
-        self.reviews.insert((row.review_by, ReviewSubject::Identity(row.name.clone())));
+    pub(crate) fn add_identity(&mut self, identity: &Identity) {
+        self.reviews.insert((identity.review_by, ReviewSubject::Identity(identity.name.clone())));
     }
 
-    pub(crate) fn remove_identity(&mut self, row: &Identity) {
-        self.reviews.remove(&(row.review_by, ReviewSubject::Identity(row.name.clone())));
+    pub(crate) fn remove_identity(&mut self, identity: &Identity) {
+        self.reviews.remove(&(identity.review_by, ReviewSubject::Identity(identity.name.clone())));
     }
 
-    pub(crate) fn update_hold(&mut self, row: &Revocation) {
-        if row.code == ReasonCode::Hold && row.lifted.is_none() {
-            self.holds.insert(row.id);
+    pub(crate) fn update_hold(&mut self, revocation: &Revocation) {
+        if revocation.code == ReasonCode::Hold && revocation.lifted.is_none() {
+            self.holds.insert(revocation.id);
         } else {
-            self.holds.remove(&row.id);
+            self.holds.remove(&revocation.id);
         }
     }
 
@@ -81,49 +81,49 @@ impl SecondaryIndex {
         self.holds.iter().rev()
     }
 
-    pub(crate) fn add_target(&mut self, row: &Target) {
-        self.servers.insert((row.server_key(), row.name.clone()));
+    pub(crate) fn add_target(&mut self, target: &Target) {
+        self.servers.insert((target.server_key(), target.name.clone()));
     }
 
-    pub(crate) fn remove_target(&mut self, row: &Target) {
-        self.servers.remove(&(row.server_key(), row.name.clone()));
+    pub(crate) fn remove_target(&mut self, target: &Target) {
+        self.servers.remove(&(target.server_key(), target.name.clone()));
     }
 
-    /// The targets that point to the same server as `row`.
-    pub(crate) fn targets_on_same_server(&self, row: &Target) -> impl Iterator<Item = &TargetName> {
-        let server = row.server_key();
+    /// The targets that point to the same server as `target`.
+    pub(crate) fn targets_on_same_server(&self, target: &Target) -> impl Iterator<Item = &TargetName> {
+        let server = target.server_key();
         let first = (server.clone(), min_name());
         self.servers.range(first..).take_while(move |(other, _)| *other == server).map(|(_, name)| name)
     }
 
-    pub(crate) fn add_credential(&mut self, row: &Credential) {
-        self.credentials.insert((row.identity.clone(), row.name.clone()));
+    pub(crate) fn add_credential(&mut self, credential: &Credential) {
+        self.credentials.insert((credential.identity.clone(), credential.name.clone()));
         self.own_logins
-            .extend(row.settings.access_for.as_ref().map(|it| (it.system.clone(), row.name.clone())));
-        for user in row.strategy.usernames() {
-            self.users.insert((row.target.clone(), user.into()), row.name.clone());
+            .extend(credential.settings.access_for.as_ref().map(|access| (access.system.clone(), credential.name.clone())));
+        for user in credential.strategy.usernames() {
+            self.users.insert((credential.target.clone(), user.into()), credential.name.clone());
         }
-        for place in &row.stores {
-            self.store_paths.insert((place.store.clone(), place.path.as_str().into()), row.name.clone());
+        for placement in &credential.stores {
+            self.store_paths.insert((placement.store.clone(), placement.path.as_str().into()), credential.name.clone());
         }
-        if let Some(shared) = &row.shared {
-            self.reviews.insert((shared.ends, ReviewSubject::Credential(row.name.clone())));
+        if let Some(shared) = &credential.shared {
+            self.reviews.insert((shared.ends, ReviewSubject::Credential(credential.name.clone())));
         }
     }
 
-    pub(crate) fn remove_credential(&mut self, row: &Credential) {
-        self.credentials.remove(&(row.identity.clone(), row.name.clone()));
-        if let Some(access) = &row.settings.access_for {
+    pub(crate) fn remove_credential(&mut self, credential: &Credential) {
+        self.credentials.remove(&(credential.identity.clone(), credential.name.clone()));
+        if let Some(access) = &credential.settings.access_for {
             self.own_logins.remove(&access.system);
         }
-        for user in row.strategy.usernames() {
-            self.users.remove(&(row.target.clone(), user.into()));
+        for user in credential.strategy.usernames() {
+            self.users.remove(&(credential.target.clone(), user.into()));
         }
-        for place in &row.stores {
-            self.store_paths.remove(&(place.store.clone(), place.path.as_str().into()));
+        for placement in &credential.stores {
+            self.store_paths.remove(&(placement.store.clone(), placement.path.as_str().into()));
         }
-        if let Some(shared) = &row.shared {
-            self.reviews.remove(&(shared.ends, ReviewSubject::Credential(row.name.clone())));
+        if let Some(shared) = &credential.shared {
+            self.reviews.remove(&(shared.ends, ReviewSubject::Credential(credential.name.clone())));
         }
     }
 
@@ -131,20 +131,20 @@ impl SecondaryIndex {
         self.own_logins.get(system)
     }
 
-    pub(crate) fn add_schedule(&mut self, row: &Schedule) {
-        self.schedules.insert(row.credential.clone(), row.name.clone());
-        self.zones.extend(zones_of(row).map(|zone| (zone.into(), row.name.clone())));
+    pub(crate) fn add_schedule(&mut self, schedule: &Schedule) {
+        self.schedules.insert(schedule.credential.clone(), schedule.name.clone());
+        self.zones.extend(zones_of(schedule).map(|zone| (zone.into(), schedule.name.clone())));
     }
 
-    pub(crate) fn remove_schedule(&mut self, row: &Schedule) {
-        self.schedules.remove(&row.credential);
-        for zone in zones_of(row) {
-            self.zones.remove(&(zone.into(), row.name.clone()));
+    pub(crate) fn remove_schedule(&mut self, schedule: &Schedule) {
+        self.schedules.remove(&schedule.credential);
+        for zone in zones_of(schedule) {
+            self.zones.remove(&(zone.into(), schedule.name.clone()));
         }
     }
 
-    pub(crate) fn add_ended_rotation(&mut self, row: &Rotation) {
-        self.ended_rotations.insert((row.credential.clone(), row.id));
+    pub(crate) fn add_ended_rotation(&mut self, rotation: &Rotation) {
+        self.ended_rotations.insert((rotation.credential.clone(), rotation.id));
     }
 
     pub(crate) fn remove_ended_rotation(&mut self, credential: &CredentialName, id: RotationId) {
@@ -166,13 +166,13 @@ impl SecondaryIndex {
     /// The credentials at `target`. A credential appears once for each of its users.
     pub(crate) fn credentials_at(&self, target: &TargetName) -> impl Iterator<Item = &CredentialName> {
         let first = (target.clone(), Arc::from(""));
-        self.users.range(first..).take_while(move |((at, _), _)| at == target).map(|(_, name)| name)
+        self.users.range(first..).take_while(move |((other, _), _)| other == target).map(|(_, name)| name)
     }
 
     /// The credentials of `identity`, by name.
     pub(crate) fn credentials_of(&self, identity: &IdentityName) -> impl Iterator<Item = &CredentialName> {
         let first = (identity.clone(), min_name());
-        self.credentials.range(first..).take_while(move |(of, _)| of == identity).map(|(_, name)| name)
+        self.credentials.range(first..).take_while(move |(other, _)| other == identity).map(|(_, name)| name)
     }
 
     pub(crate) fn zones(&self) -> impl Iterator<Item = &str> {

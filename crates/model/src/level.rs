@@ -21,9 +21,12 @@ pub struct Level(pub u32);
 impl Level {
     /// The level of builds that predate feature levels.
     pub const FIRST: Self = Self(1);
-    /// docs/internals/storage.md describes the levels.
+    /// Release 0.2: leases, tasks, policies, sign-in, notifications and webhooks. docs/internals/storage.md has the
+    /// full list for each level.
     pub const SECOND: Self = Self(2);
+    /// Release 0.3: gates, remote workers, freezes, rolling restarts and usage measurement.
     pub const THIRD: Self = Self(3);
+    /// After release 0.3: the tagged encoding, generations, running instances and SCIM users.
     pub const FOURTH: Self = Self(4);
     /// The highest level that this build supports.
     pub const NEWEST: Self = Self::FOURTH;

@@ -89,20 +89,20 @@ mod tests {
     }
 
     fn load(parts: &[&[RowRecord]]) -> State {
-        let mut loading = StateLoader::default();
+        let mut loader = StateLoader::default();
         for records in parts {
-            loading.merge_part(part(records).unwrap());
+            loader.merge_part(part(records).unwrap());
         }
-        loading.finish()
+        loader.finish()
     }
 
     #[test]
     fn loading_in_parts_gives_the_same_state() {
         let records: Vec<_> = (0..50).map(|number| record(&format!("row-{number:02}"), number)).collect();
-        let whole = State::load::<LoadError>(records.iter().cloned().map(Ok)).unwrap();
+        let expected = State::load::<LoadError>(records.iter().cloned().map(Ok)).unwrap();
         for size in [1, 7, 50] {
             let loaded = load(&records.chunks(size).collect::<Vec<_>>());
-            assert_eq!(loaded.digest(), whole.digest());
+            assert_eq!(loaded.digest(), expected.digest());
             assert_eq!(loaded.count_records(), 50);
             loaded.assert_derived();
         }
@@ -120,7 +120,7 @@ mod tests {
     fn a_record_that_does_not_decode_is_an_error() {
         let unknown = RowRecord { table: 200, ..record("row", 1) };
         assert_eq!(part(&[unknown]).err(), Some(LoadError::UnknownTable(200)));
-        let cut = RowRecord { value: Some(vec![3]), ..record("row", 1) };
-        assert_eq!(part(&[cut]).err(), Some(LoadError::Undecodable { table: Identity::TAG }));
+        let truncated = RowRecord { value: Some(vec![3]), ..record("row", 1) };
+        assert_eq!(part(&[truncated]).err(), Some(LoadError::Undecodable { table: Identity::TAG }));
     }
 }

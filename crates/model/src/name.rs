@@ -98,7 +98,7 @@ crate::resource::names_with_resources! {
 const INTERN_CACHE_SIZE: usize = 64;
 
 thread_local! {
-    static READ_LAST: RefCell<[Option<Arc<str>>; INTERN_CACHE_SIZE]> = const { RefCell::new([const { None }; INTERN_CACHE_SIZE]) };
+    static INTERNED_NAMES: RefCell<[Option<Arc<str>>; INTERN_CACHE_SIZE]> = const { RefCell::new([const { None }; INTERN_CACHE_SIZE]) };
 }
 
 /// Interns recent names, because neighbouring rows repeat them.
@@ -107,7 +107,7 @@ fn intern(text: &str) -> Arc<str> {
     let hash = text.bytes().fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
         (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
     });
-    READ_LAST.with_borrow_mut(|names| {
+    INTERNED_NAMES.with_borrow_mut(|names| {
         let name = &mut names[usize::from(hash.to_le_bytes()[4]) % INTERN_CACHE_SIZE];
         if name.as_deref() != Some(text) {
             *name = None;
@@ -226,12 +226,12 @@ mod tests {
 
     #[test]
     fn repeated_names_share_one_allocation() {
-        let read = |text: &str| text.parse::<TargetName>().unwrap();
-        let (first, second) = (read("orders-db"), read("orders-db"));
+        let parse = |text: &str| text.parse::<TargetName>().unwrap();
+        let (first, second) = (parse("orders-db"), parse("orders-db"));
         assert!(Arc::ptr_eq(&first.0, &second.0));
-        let many: Vec<_> = (0..1_000).map(|number| read(&format!("db-{number}"))).collect();
+        let many: Vec<_> = (0..1_000).map(|number| parse(&format!("db-{number}"))).collect();
         assert!(many.iter().enumerate().all(|(number, name)| name.as_str() == format!("db-{number}")));
-        assert_eq!(read("orders-db"), first);
+        assert_eq!(parse("orders-db"), first);
     }
 
     #[test]

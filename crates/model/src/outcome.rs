@@ -15,7 +15,7 @@ pub enum CommandEffect {
     Unchanged,
     Started(RotationId),
     Begun {
-        /// The fencing number, which the caller must pass to `Finish`.
+        /// The fencing number, which the caller must pass to `FinishAttempt`.
         fence: u64,
     },
     /// A revocation was recorded, or the same one already existed.
@@ -26,6 +26,8 @@ pub enum CommandEffect {
     },
     Requested(GrantId),
     /// A batch of acknowledgements was processed.
+    #[serde(rename = "Answered")]
+    #[deprecated(note = "Answered=>Acknowledged")]
     Answered {
         /// The index and refusal of each rejected acknowledgement. All others were accepted.
         refused: Vec<(u32, Refusal)>,

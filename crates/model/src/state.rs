@@ -154,6 +154,7 @@ macro_rules! tables {
 }
 
 crate::resource::tables_with_resources! {
+    /// The counters, under key 0.
     meta: StateCounters;
     levels: FeatureLevel;
     /// Keyed by credential and version number.
@@ -183,12 +184,17 @@ crate::resource::tables_with_resources! {
     /// Results of test logins, keyed by credential and version.
     pub login_checks: LoginCheck;
     zones: ZoneRules;
+    /// The outcomes of commands that had an idempotency key.
     answered: IdempotencyRecord;
     labels: ResourceLabels;
     pub tasks: Task;
+    /// The places at which a login was tested, for task receipts.
     tried_places: crate::process::task_receipt::TestedPlaces;
+    /// Records of pruned tasks and leases, for task receipts.
     kept_records: crate::process::task_receipt::ArchivedRecord;
+    /// The storage that those records use.
     retentions: crate::process::task_receipt::ReceiptRetention;
+    /// The activity of each identity: last use, risk level, last review and readers.
     pub standings: IdentityActivity;
     /// Keyed by the owner's name in lower case.
     pub departures: Departure;
@@ -201,6 +207,7 @@ crate::resource::tables_with_resources! {
     pub signing_keys: SigningKey;
     /// The accounts observed at targets, keyed by target and account name.
     pub accounts: WatchedAccount;
+    /// The lease rate of each identity.
     habits: LeaseRate;
     networks: crate::access::worker::WorkerNetwork;
     control_watches: ControlWatch;

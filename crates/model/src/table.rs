@@ -237,9 +237,9 @@ impl<V: Row> Table<V> {
     pub(crate) fn put(&mut self, key: V::Key, value: V) {
         let key_bytes = encode(&key);
         let value_bytes = stored::encode(&value, V::SINCE);
-        let displaced = V::IN_LEDGER.then(|| key.clone());
+        let ledger_key = V::IN_LEDGER.then(|| key.clone());
         let old = self.insert_hashed(key, value, &key_bytes, &value_bytes);
-        self.previous_rows.extend(displaced.map(|key| (key, old)));
+        self.previous_rows.extend(ledger_key.map(|key| (key, old)));
         self.changes.push(RowRecord { table: V::TAG, key: key_bytes, value: Some(value_bytes) });
     }
 
@@ -276,12 +276,12 @@ impl<V: Row> Table<V> {
 
     /// Takes the keys that were written or removed since the last call, each once, with their previous rows.
     pub(crate) fn take_previous_rows(&mut self) -> Vec<PreviousRow<V>> {
-        let mut displaced = mem::take(&mut self.previous_rows);
-        if displaced.len() > 1 {
+        let mut previous_rows = mem::take(&mut self.previous_rows);
+        if previous_rows.len() > 1 {
             let mut seen = BTreeSet::new();
-            displaced.retain(|(key, _)| seen.insert(key.clone()));
+            previous_rows.retain(|(key, _)| seen.insert(key.clone()));
         }
-        displaced
+        previous_rows
     }
 
     /// All rows as records, in key order.
@@ -373,8 +373,8 @@ pub(crate) fn every_other_first<T>(items: impl Iterator<Item = T> + Clone) -> im
 const STACK_BUFFER_BYTES: usize = 1024;
 
 pub(crate) fn encode<T: Serialize>(value: &T) -> Vec<u8> {
-    let mut short = [0; STACK_BUFFER_BYTES];
-    if let Ok(encoded) = postcard::to_slice(value, &mut short) {
+    let mut buffer = [0; STACK_BUFFER_BYTES];
+    if let Ok(encoded) = postcard::to_slice(value, &mut buffer) {
         return encoded.to_vec();
     }
     postcard::to_stdvec(value).expect("rows are plain data, which postcard always encodes into memory")
@@ -441,6 +441,6 @@ mod tests {
         assert_eq!(b.get(&2), Some(&Note("y".into())));
         let mut none = Vec::new();
         b.drain_changes(&mut none);
-        assert!(none.is_empty(), "loading is not touching");
+        assert!(none.is_empty(), "loading must not record changes");
     }
 }

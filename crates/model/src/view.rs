@@ -96,11 +96,11 @@ impl State {
         &'a self,
         after: Option<&'a SecretLocation>,
     ) -> impl Iterator<Item = (SecretLocation, &'a Ciphertext)> + 'a {
-        let targets = self.targets.iter().filter_map(|(name, row)| {
-            row.admin.as_ref().map(|sealed| (SecretLocation::Target(name.clone()), sealed))
+        let targets = self.targets.iter().filter_map(|(name, target)| {
+            target.admin.as_ref().map(|sealed| (SecretLocation::Target(name.clone()), sealed))
         });
-        let stores = self.stores.iter().filter_map(|(name, row)| {
-            row.access.as_ref().map(|sealed| (SecretLocation::Store(name.clone()), sealed))
+        let stores = self.stores.iter().filter_map(|(name, store)| {
+            store.access.as_ref().map(|sealed| (SecretLocation::Store(name.clone()), sealed))
         });
         let past_versions = after.is_some_and(|after| *after >= SecretLocation::Grant(GrantId(0)));
         let versions = match after {
@@ -108,23 +108,23 @@ impl State {
             Some(_) | None => Bound::Unbounded,
         };
         let versions = self.versions.range((versions, Bound::Unbounded));
-        let versions = versions.take_while(move |_| !past_versions).filter_map(|((name, number), row)| {
-            row.sealed.as_ref().map(|sealed| (SecretLocation::Version(name.clone(), *number), sealed))
+        let versions = versions.take_while(move |_| !past_versions).filter_map(|((name, number), version)| {
+            version.sealed.as_ref().map(|sealed| (SecretLocation::Version(name.clone(), *number), sealed))
         });
         let grants = self
             .grants
             .iter()
-            .filter_map(|(id, row)| row.sealed.as_ref().map(|sealed| (SecretLocation::Grant(*id), sealed)));
-        let notifications = self.notifications.iter().filter_map(|(name, row)| {
-            row.access.as_ref().map(|sealed| (SecretLocation::Notification(name.clone()), sealed))
+            .filter_map(|(id, grant)| grant.sealed.as_ref().map(|sealed| (SecretLocation::Grant(*id), sealed)));
+        let notifications = self.notifications.iter().filter_map(|(name, notification)| {
+            notification.access.as_ref().map(|sealed| (SecretLocation::Notification(name.clone()), sealed))
         });
-        let streams = self.consumers.iter().filter_map(|(name, row)| {
-            row.channel.sealed().map(|sealed| (SecretLocation::Stream(name.clone()), sealed))
+        let streams = self.consumers.iter().filter_map(|(name, consumer)| {
+            consumer.channel.sealed().map(|sealed| (SecretLocation::Stream(name.clone()), sealed))
         });
         let signing =
-            self.signing_keys.iter().map(|(id, row)| (SecretLocation::SigningKey(*id), &row.sealed));
-        let sign_ins = self.sign_ins.iter().filter_map(|(name, row)| {
-            row.client_secret.as_ref().map(|sealed| (SecretLocation::SignIn(name.clone()), sealed))
+            self.signing_keys.iter().map(|(id, key)| (SecretLocation::SigningKey(*id), &key.sealed));
+        let sign_ins = self.sign_ins.iter().filter_map(|(name, sign_in)| {
+            sign_in.client_secret.as_ref().map(|sealed| (SecretLocation::SignIn(name.clone()), sealed))
         });
         targets
             .chain(stores)
@@ -134,12 +134,12 @@ impl State {
             .chain(streams)
             .chain(signing)
             .chain(sign_ins)
-            .filter(move |(place, _)| after.is_none_or(|after| place > after))
+            .filter(move |(location, _)| after.is_none_or(|after| location > after))
     }
 
     #[must_use]
-    pub fn sealed_value_at(&self, place: &SecretLocation) -> Option<&Ciphertext> {
-        match place {
+    pub fn sealed_value_at(&self, location: &SecretLocation) -> Option<&Ciphertext> {
+        match location {
             SecretLocation::Target(name) => self.targets.get(name)?.admin.as_ref(),
             SecretLocation::Store(name) => self.stores.get(name)?.access.as_ref(),
             SecretLocation::Version(name, number) => {
@@ -149,12 +149,12 @@ impl State {
             SecretLocation::Notification(name) => self.notifications.get(name)?.access.as_ref(),
             SecretLocation::Stream(consumer) => self.consumers.get(consumer)?.channel.sealed(),
             SecretLocation::SignIn(name) => self.sign_ins.get(name)?.client_secret.as_ref(),
-            SecretLocation::SigningKey(id) => self.signing_keys.get(id).map(|row| &row.sealed),
+            SecretLocation::SigningKey(id) => self.signing_keys.get(id).map(|key| &key.sealed),
         }
     }
 
     pub fn revoked_serials(&self) -> impl Iterator<Item = &CertificateSerial> {
-        self.certificates.values().filter(|row| row.revoked.is_some()).map(|row| &row.serial)
+        self.certificates.values().filter(|certificate| certificate.revoked.is_some()).map(|certificate| &certificate.serial)
     }
 
     /// The versions of a credential, oldest first.
@@ -219,7 +219,7 @@ impl State {
 
     /// The required consumers that must acknowledge `rotation`'s new version.
     pub fn required_consumers_of<'a>(&'a self, rotation: &'a Rotation) -> impl Iterator<Item = &'a Consumer> {
-        let target = self.credentials.get(&rotation.credential).map(|row| &row.target);
+        let target = self.credentials.get(&rotation.credential).map(|credential| &credential.target);
         let published = rotation.published_revision.zip(target);
         self.consumers.values().filter(move |consumer| {
             consumer.required
@@ -263,19 +263,19 @@ impl State {
         subject: &RevocationSubject,
         subscription: &Subscription,
     ) -> bool {
-        let covers = |row: &Credential| subscription.covers_credential(&row.name, &row.target);
+        let covers = |credential: &Credential| subscription.covers_credential(&credential.name, &credential.target);
         match subject {
             RevocationSubject::Credential(name) | RevocationSubject::Version(name, _) => {
                 self.credentials.get(name).is_some_and(covers)
             }
             RevocationSubject::Identity(name) => {
-                self.credentials.values().any(|row| &row.identity == name && covers(row))
+                self.credentials.values().any(|credential| &credential.identity == name && covers(credential))
             }
             RevocationSubject::Credentials(names) => {
                 names.iter().any(|name| self.credentials.get(name).is_some_and(covers))
             }
             RevocationSubject::Grant(id) => {
-                let target = self.grants.get(id).map(|row| &row.target);
+                let target = self.grants.get(id).map(|grant| &grant.target);
                 subscription.all || target.is_some_and(|target| subscription.targets.contains(target))
             }
         }
@@ -286,16 +286,16 @@ impl State {
     pub fn target_of(&self, about: &EventSubject) -> Option<&TargetName> {
         match about {
             EventSubject::Version { credential, .. } => {
-                self.credentials.get(credential).map(|row| &row.target)
+                self.credentials.get(credential).map(|credential| &credential.target)
             }
-            EventSubject::Grant(id) => self.grants.get(id).map(|row| &row.target),
+            EventSubject::Grant(id) => self.grants.get(id).map(|grant| &grant.target),
         }
     }
 
     /// Whether an active hold covers this version.
     #[must_use]
     pub fn is_held(&self, credential: &CredentialName, version: u32) -> bool {
-        let Some(identity) = self.credentials.get(credential).map(|row| &row.identity) else { return false };
+        let Some(identity) = self.credentials.get(credential).map(|credential| &credential.identity) else { return false };
         self.active_holds().any(|revocation| match &revocation.subject {
             RevocationSubject::Credential(name) => name == credential,
             RevocationSubject::Version(name, number) => name == credential && *number == version,

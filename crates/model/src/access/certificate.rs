@@ -162,14 +162,14 @@ impl Apply for RecordCertificate {
             return refuse(Code::AlreadyExists, format!("there is a certificate `{}` already", self.serial));
         }
         state.make_room_for_certificate()?;
-        let row = Certificate {
+        let certificate = Certificate {
             serial: self.serial.clone(),
             name: Some(self.name.clone()),
             recorded: state.now(),
             expires: Some(self.expires),
             revoked: None,
         };
-        state.certificates.put(self.serial.clone(), row);
+        state.certificates.put(self.serial.clone(), certificate);
         Ok(CommandEffect::Changed)
     }
 }
@@ -210,21 +210,21 @@ impl State {
     /// When the active root key replaced another. Older certificates and backups belong to a former key.
     #[must_use]
     pub fn root_key_replaced_at(&self) -> Option<Time> {
-        let find = |state| self.root_keys.values().find(|row| row.state == state);
+        let find = |state| self.root_keys.values().find(|key| key.state == state);
         find(RootKeyState::Leaving).or_else(|| find(RootKeyState::Retired))?;
-        find(RootKeyState::Active).map(|row| row.since)
+        find(RootKeyState::Active).map(|key| key.since)
     }
 
     /// Clients with a valid certificate from a former authority, and none from the active one.
     #[must_use]
     pub fn outdated_clients(&self, now: Time) -> BTreeSet<&CertificateName> {
-        let Some(replaced) = self.root_key_replaced_at() else { return BTreeSet::new() };
+        let Some(replaced_at) = self.root_key_replaced_at() else { return BTreeSet::new() };
         let names = |is_old: bool| -> BTreeSet<_> {
             let valid =
-                self.certificates.values().filter(|row| row.revoked.is_none() && row.expires > Some(now));
+                self.certificates.values().filter(|certificate| certificate.revoked.is_none() && certificate.expires > Some(now));
             valid
-                .filter(|row| (row.recorded < replaced) == is_old)
-                .filter_map(|row| row.name.as_ref())
+                .filter(|certificate| (certificate.recorded < replaced_at) == is_old)
+                .filter_map(|certificate| certificate.name.as_ref())
                 .collect()
         };
         &names(true) - &names(false)
@@ -233,20 +233,20 @@ impl State {
     /// An unrecorded certificate can be revoked too, because the holder of the root key can issue certificates offline.
     fn revoke_serial(&mut self, serial: &CertificateSerial, revoked: RevocationDetails) -> CommandOutcome {
         match self.certificates.get(serial) {
-            Some(row) if row.revoked.is_some() => return Ok(CommandEffect::Unchanged),
+            Some(certificate) if certificate.revoked.is_some() => return Ok(CommandEffect::Unchanged),
             Some(_) => {
-                self.certificates.update(serial, |row| row.revoked = Some(revoked));
+                self.certificates.update(serial, |certificate| certificate.revoked = Some(revoked));
             }
             None => {
                 self.make_room_for_certificate()?;
-                let row = Certificate {
+                let certificate = Certificate {
                     serial: serial.clone(),
                     name: None,
                     recorded: self.now(),
                     expires: None,
                     revoked: Some(revoked),
                 };
-                self.certificates.put(serial.clone(), row);
+                self.certificates.put(serial.clone(), certificate);
             }
         }
         Ok(CommandEffect::Changed)
@@ -258,11 +258,11 @@ impl State {
             return Ok(());
         }
         let now = self.now();
-        let is_expired = |row: &&Certificate| {
-            row.expires.is_some_and(|end| end.plus(caps::EXPIRED_CERTIFICATE_RETENTION) < now)
+        let is_expired = |certificate: &&Certificate| {
+            certificate.expires.is_some_and(|expires| expires.plus(caps::EXPIRED_CERTIFICATE_RETENTION) < now)
         };
         let expired: Vec<CertificateSerial> =
-            self.certificates.values().filter(is_expired).map(|row| row.serial.clone()).collect();
+            self.certificates.values().filter(is_expired).map(|certificate| certificate.serial.clone()).collect();
         for serial in &expired {
             self.certificates.remove(serial);
         }

@@ -34,6 +34,7 @@ pub enum DecisionVerdict {
         by: String,
     },
     Denied {
+        #[deprecated(note = "why=>reason")]
         why: String,
     },
 }
@@ -62,7 +63,7 @@ impl PolicyDecision {
     pub fn attach(&self, actor: &str) -> String {
         let (sign, text) = match &self.verdict {
             DecisionVerdict::Allowed { by } => ('+', by),
-            DecisionVerdict::Denied { why } => ('-', why),
+            DecisionVerdict::Denied { why: reason } => ('-', reason),
         };
         let text: String = text.chars().filter(|c| !c.is_control()).collect();
         format!(
@@ -76,13 +77,13 @@ impl PolicyDecision {
         let Some((actor, rest)) = actor.split_once(DECISION_SEPARATOR) else { return (actor, None) };
         let parse = || {
             let mut parts = rest.splitn(3, DECISION_SEPARATOR);
-            let policies = u64::from_str_radix(parts.next()?, 16).ok()?;
+            let policy_version = u64::from_str_radix(parts.next()?, 16).ok()?;
             let text = parts.next()?;
             let verdict = match text.split_at_checked(1)? {
                 ("+", by) => DecisionVerdict::Allowed { by: by.to_owned() },
-                (_, why) => DecisionVerdict::Denied { why: why.to_owned() },
+                (_, reason) => DecisionVerdict::Denied { why: reason.to_owned() },
             };
-            Some(Self { policy_version: policies, verdict, request: parts.next()?.to_owned() })
+            Some(Self { policy_version, verdict, request: parts.next()?.to_owned() })
         };
         (actor, parse())
     }
@@ -94,7 +95,7 @@ impl PolicyDecision {
         }
         match &self.verdict {
             DecisionVerdict::Allowed { .. } => Ok(()),
-            DecisionVerdict::Denied { why } => refuse(Code::DeniedByPolicy, why.clone()),
+            DecisionVerdict::Denied { why: reason } => refuse(Code::DeniedByPolicy, reason.clone()),
         }
     }
 
@@ -125,7 +126,7 @@ impl State {
         let hash: [u8; 32] = Sha256::digest(&decision.request).into();
         let key = (at.0 / HOUR_MS, leading_u64(&hash));
         let denied = matches!(decision.verdict, DecisionVerdict::Denied { .. });
-        if self.asked.get(&key).is_some_and(|row| row.denied == denied) {
+        if self.asked.get(&key).is_some_and(|recorded| recorded.denied == denied) {
             return;
         }
         self.asked.put(key, RecordedRequest { at, request: decision.request, denied });

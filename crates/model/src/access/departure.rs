@@ -93,6 +93,7 @@ impl Apply for RecordDeparture {
         if !self.has_left {
             return Ok(state.record_return(&leaver, |_| true));
         }
+        // The source of a departure is stored from level 4 on.
         let source = if state.level() >= Level::FOURTH {
             DepartureSource::Person
         } else {
@@ -130,15 +131,16 @@ impl State {
         departure: &Departure,
     ) -> CommandOutcome {
         let digest_before = self.content_digest();
-        let new_names: Vec<String> = leaver.names.iter().filter(|it| !self.has_left(it)).cloned().collect();
+        let new_names: Vec<String> = leaver.names.iter().filter(|name| !self.has_left(name)).cloned().collect();
         let is_new = !new_names.is_empty();
-        let is_fourth_level = self.level() >= Level::FOURTH;
+        let is_level_4 = self.level() >= Level::FOURTH;
         if is_new {
             let limit =
-                if is_fourth_level { caps::MAX_DEPARTURES } else { caps::MAX_DEPARTURES_BELOW_LEVEL_4 };
+                if is_level_4 { caps::MAX_DEPARTURES } else { caps::MAX_DEPARTURES_BELOW_LEVEL_4 };
             check::max_count("owners who have left", self.departures.len() + new_names.len(), limit)?;
         }
-        if is_fourth_level {
+        // Level 3 revokes access only under new names, and level 2 revokes nothing.
+        if is_level_4 {
             self.revoke_leaver_access(leaver, departure, is_new)?;
             self.replace_directory_departure(leaver, departure);
         } else if is_new && self.level() >= Level::THIRD {
@@ -176,30 +178,30 @@ impl State {
     /// A later departure replaces a directory's, so that the directory cannot lift what a person has confirmed.
     fn replace_directory_departure(&mut self, leaver: &DepartedPerson, departure: &Departure) {
         for name in &leaver.names {
-            let replaced = self.departure_of(name).filter(|it| it.is_from_directory());
-            if let Some(old) = replaced.filter(|it| it.source != departure.source) {
-                let row = Departure { owner: old.owner.clone(), at: old.at, ..departure.clone() };
-                self.departures.put(name.to_lowercase(), row);
+            let replaced = self.departure_of(name).filter(|departure| departure.is_from_directory());
+            if let Some(old) = replaced.filter(|old| old.source != departure.source) {
+                let updated = Departure { owner: old.owner.clone(), at: old.at, ..departure.clone() };
+                self.departures.put(name.to_lowercase(), updated);
             }
         }
     }
 
     /// Rewrites all departures so that they enter the ledger, which does not record them below level 4.
     pub(crate) fn enter_departures_in_ledger(&mut self) {
-        for (key, row) in self.departures.clone().iter() {
-            self.departures.put(key.clone(), row.clone());
+        for (key, departure) in self.departures.clone().iter() {
+            self.departures.put(key.clone(), departure.clone());
         }
     }
 
     fn rotate_exposed(&mut self) {
-        let exposed = self.credentials.values().filter(|row| self.exposing_departure(row).is_some());
+        let exposed = self.credentials.values().filter(|credential| self.exposing_departure(credential).is_some());
         // Leave a rotation for an earlier departure alone, so that it keeps its overlap.
-        let is_idle = |row: &&Credential| {
-            row.rotation
+        let is_idle = |credential: &&Credential| {
+            credential.rotation
                 .and_then(|id| self.rotations.get(&id))
-                .is_none_or(|it| it.cause != RotationCause::Departure)
+                .is_none_or(|rotation| rotation.cause != RotationCause::Departure)
         };
-        for name in exposed.filter(is_idle).map(|row| row.name.clone()).collect::<Vec<_>>() {
+        for name in exposed.filter(is_idle).map(|credential| credential.name.clone()).collect::<Vec<_>>() {
             self.rotate_if_exposed(&name);
         }
     }
@@ -215,15 +217,16 @@ impl State {
                 && token.acts_under_own_name()
                 && is_same_name(&token.principal, &departure.by)
         };
-        let (mut ending, mut kept) = (Vec::new(), Vec::new());
+        let (mut to_revoke, mut to_keep) = (Vec::new(), Vec::new());
         for token in leaver.live_tokens(self) {
+            // Below level 4, machine tokens are revoked too.
             if self.level() < Level::FOURTH || self.is_personal_token(token) && !is_directory_itself(token) {
-                ending.push(token.name.clone());
+                to_revoke.push(token.name.clone());
             } else if !token.is_exchanged_by_workload() {
-                kept.push(token.name.clone());
+                to_keep.push(token.name.clone());
             }
         }
-        (ending, kept)
+        (to_revoke, to_keep)
     }
 
     /// Revokes a person's tokens and ends the break-glass grants that they requested. A repeated departure records a
@@ -235,44 +238,44 @@ impl State {
         is_new: bool,
     ) -> Result<(), Refusal> {
         let (now, person) = (self.now(), &departure.owner);
-        let (ending, kept) = self.partition_leaver_tokens(leaver, departure);
-        let is_lasting = |row: &Token| row.is_non_expiring_admin(now);
-        let admin_remains = self.tokens.values().any(|row| is_lasting(row) && !ending.contains(&row.name));
-        if !admin_remains && self.tokens.values().any(is_lasting) {
+        let (to_revoke, to_keep) = self.partition_leaver_tokens(leaver, departure);
+        let is_permanent_admin = |token: &Token| token.is_non_expiring_admin(now);
+        let admin_remains = self.tokens.values().any(|token| is_permanent_admin(token) && !to_revoke.contains(&token.name));
+        if !admin_remains && self.tokens.values().any(is_permanent_admin) {
             let message = format!("`{person}` has the last admin token that does not expire");
             return refuse(Code::LastAdmin, message);
         }
-        for name in &ending {
+        for name in &to_revoke {
             self.tokens.update(name, |token| token.revoked = Some(now));
         }
         // The person who sealed an envelope has never seen its login.
-        let is_requested_by_leaver = |row: &&Grant| {
-            row.lease.is_none() && !row.is_sealed() && leaver.acted_as(self, &row.requester, row.requested)
+        let is_requested_by_leaver = |grant: &&Grant| {
+            grant.lease.is_none() && !grant.is_sealed() && leaver.acted_as(self, &grant.requester, grant.requested)
         };
         let grants: Vec<Grant> = self.grants.values().filter(is_requested_by_leaver).cloned().collect();
         let end = GrantEnd::Ended { by: departure.by.clone() };
         // Fails only if the grant has already ended.
-        let ended =
+        let ended_grants =
             grants.into_iter().filter_map(|grant| self.end_grant_early(grant, end.clone()).ok()).count();
         let is_issued_by_leaver =
-            |row: &&Token| row.is_live(now) && leaver.acted_as(self, &row.issued_by, row.issued);
-        let issued: Vec<&str> =
-            self.tokens.values().filter(is_issued_by_leaver).map(|row| row.name.as_str()).collect();
-        if ending.len() + ended > 0 || is_new && kept.len() + issued.len() > 0 {
+            |token: &&Token| token.is_live(now) && leaver.acted_as(self, &token.issued_by, token.issued);
+        let issued_tokens: Vec<&str> =
+            self.tokens.values().filter(is_issued_by_leaver).map(|token| token.name.as_str()).collect();
+        if to_revoke.len() + ended_grants > 0 || is_new && to_keep.len() + issued_tokens.len() > 0 {
             let mut text = format!(
-                "{person} has left; tokens ended: {}, break-glass grants ended: {ended}",
-                ending.len()
+                "{person} has left; tokens ended: {}, break-glass grants ended: {ended_grants}",
+                to_revoke.len()
             );
-            if !kept.is_empty() {
-                let kept = kept.iter().map(TokenName::as_str).collect::<Vec<_>>().join(", ");
+            if !to_keep.is_empty() {
+                let to_keep = to_keep.iter().map(TokenName::as_str).collect::<Vec<_>>().join(", ");
                 text = format!(
-                    "{text}; left alone as machine or spare tokens, revoke any that they hold: {kept}"
+                    "{text}; left alone as machine or spare tokens, revoke any that they hold: {to_keep}"
                 );
             }
-            if !issued.is_empty() {
+            if !issued_tokens.is_empty() {
                 text = format!(
                     "{text}; replace the tokens that they issued, which work on: {}",
-                    issued.join(", ")
+                    issued_tokens.join(", ")
                 );
             }
             self.record_finding(Kind::PersonLeft, format!("owner/{person}"), text, Vec::new());
@@ -282,48 +285,49 @@ impl State {
 
     /// Finds a leaver who knows a working value of this credential: they read it, or owned the login before its
     /// first rotation.
-    pub(crate) fn exposing_departure(&self, row: &Credential) -> Option<&Departure> {
+    pub(crate) fn exposing_departure(&self, credential: &Credential) -> Option<&Departure> {
+        // Exposed secrets are tracked from level 3 on.
         if self.departures.is_empty() || self.level() < Level::THIRD {
             return None;
         }
-        let version = |number: u32| self.versions.get(&(row.name.clone(), number));
-        let reads = self.standings.get(&row.identity).and_then(|it| it.read_by.get(&row.name));
+        let version = |number: u32| self.versions.get(&(credential.name.clone(), number));
+        let reads = self.standings.get(&credential.identity).and_then(|activity| activity.read_by.get(&credential.name));
         let live =
-            reads.into_iter().flatten().filter(|(_, it)| version(**it).is_some_and(|it| it.state.is_live()));
-        let reader = live.filter_map(|(person, _)| self.departures.get(person)).min_by_key(|it| it.at);
+            reads.into_iter().flatten().filter(|(_, number)| version(**number).is_some_and(|version| version.state.is_live()));
+        let reader = live.filter_map(|(person, _)| self.departures.get(person)).min_by_key(|departure| departure.at);
         reader.or_else(|| {
-            let owner = self.departures.get(&self.identities.get(&row.identity)?.owner.to_lowercase())?;
-            let is_adopted = self.versions_of(&row.name).any(|it| {
-                it.verified.is_none() && matches!(it.state, VersionState::Active | VersionState::Tainted)
+            let owner = self.departures.get(&self.identities.get(&credential.identity)?.owner.to_lowercase())?;
+            let is_adopted = self.versions_of(&credential.name).any(|version| {
+                version.verified.is_none() && matches!(version.state, VersionState::Active | VersionState::Tainted)
             });
             let is_untouched =
-                self.versions_of(&row.name).all(|it| it.verified.is_none() && it.revoked_revision.is_none());
-            (is_adopted || is_untouched || self.has_unrotated_user(row)).then_some(owner)
+                self.versions_of(&credential.name).all(|version| version.verified.is_none() && version.revoked_revision.is_none());
+            (is_adopted || is_untouched || self.has_unrotated_user(credential)).then_some(owner)
         })
     }
 
     /// Whether one of two alternating users still has its password from before Revolve managed it.
-    fn has_unrotated_user(&self, row: &Credential) -> bool {
+    fn has_unrotated_user(&self, credential: &Credential) -> bool {
         let was_rotated = |user: &str| {
-            self.versions_of(&row.name).any(|it| it.principal == user && Some(it.number) <= row.current)
+            self.versions_of(&credential.name).any(|version| version.principal == user && Some(version.number) <= credential.current)
         };
-        matches!(row.strategy.usernames()[..], [one, other] if was_rotated(one) != was_rotated(other))
+        matches!(credential.strategy.usernames()[..], [one, other] if was_rotated(one) != was_rotated(other))
     }
 
     /// Starts a rotation when a leaver knows the value. It does not override a pause, a hold or a rotation
     /// exception; the finding `secret-exposed` reports those cases.
     pub(crate) fn rotate_if_exposed(&mut self, name: &CredentialName) {
-        let Some(row) = self.credentials.get(name).filter(|row| self.exposing_departure(row).is_some())
+        let Some(credential) = self.credentials.get(name).filter(|credential| self.exposing_departure(credential).is_some())
         else {
             return;
         };
-        let is_held_back = self.schedule_of(name).is_some_and(|it| it.paused.is_some())
-            || row.unrotated.as_ref().is_some_and(|it| it.ends > self.now())
+        let is_blocked = self.schedule_of(name).is_some_and(|schedule| schedule.paused.is_some())
+            || credential.unrotated.as_ref().is_some_and(|exception| exception.ends > self.now())
             || self.is_held(name, self.next_version(name))
             || self.is_observing();
         match self.blocking_rotation(name) {
             Some(id) => self.resume_deferred_rotation(id),
-            None if is_held_back => {}
+            None if is_blocked => {}
             None => {
                 self.start_next_rotation(name, RotationCause::Departure, self.rotation_policy_of(name));
             }

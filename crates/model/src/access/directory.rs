@@ -58,16 +58,16 @@ impl DirectoryUser {
 
     /// The current name, followed by the earlier ones.
     pub fn names(&self) -> impl Iterator<Item = &str> {
-        std::iter::once(self.name.as_str()).chain(self.earlier_names.iter().map(|it| it.name.as_str()))
+        std::iter::once(self.name.as_str()).chain(self.earlier_names.iter().map(|earlier| earlier.name.as_str()))
     }
 
     #[must_use]
     pub fn has_had_name(&self, name: &str) -> bool {
-        self.names().any(|own| is_same_name(own, name))
+        self.names().any(|known| is_same_name(known, name))
     }
 
     pub(super) fn earlier_name(&self, name: &str) -> Option<&EarlierName> {
-        self.earlier_names.iter().find(|it| is_same_name(&it.name, name))
+        self.earlier_names.iter().find(|earlier| is_same_name(&earlier.name, name))
     }
 }
 
@@ -139,7 +139,7 @@ impl Apply for ChangeDirectoryUser {
     fn context(&self, state: &State) -> String {
         let departure = state.departure_of(self.changes.name.as_ref().unwrap_or(&self.name));
         let overruling = departure.filter(|_| self.changes.active == ActiveChange::Activate);
-        overruling.map(|it| format!("the departure that {} recorded stays", it.by)).unwrap_or_default()
+        overruling.map(|departure| format!("the departure that {} recorded stays", departure.by)).unwrap_or_default()
     }
 
     fn scopes<'a>(&'a self, _: &'a State) -> Vec<ChangeScope<'a>> {
@@ -204,8 +204,8 @@ impl ChangeDirectoryUser {
             state.check_name_is_free(&self.name)?;
         }
         match state.directory_users.get(&self.id) {
-            Some(row) if !is_created && row.deleted.is_none() => Ok(row.clone()),
-            None if is_created || !state.directory_users.values().any(|row| row.has_had_name(&self.name)) => {
+            Some(user) if !is_created && user.deleted.is_none() => Ok(user.clone()),
+            None if is_created || !state.directory_users.values().any(|user| user.has_had_name(&self.name)) => {
                 check::required_text("id", &self.id, Code::TextRequired)?;
                 check_name(&self.name)?;
                 Ok(DirectoryUser::new(self.id.clone(), self.name.clone()))
@@ -221,11 +221,11 @@ impl ChangeDirectoryUser {
             check_name(name)?;
             let earlier = std::mem::replace(&mut user.name, name.clone());
             user.earlier_names.push(EarlierName { name: earlier, until: state.now(), is_taken: false });
-            user.earlier_names.retain(|it| !is_same_name(&it.name, name));
+            user.earlier_names.retain(|earlier| !is_same_name(&earlier.name, name));
         }
         if user.earlier_names.len() > caps::MAX_EARLIER_NAMES {
             // Keep every name that has a valid token, or the token would outlive a departure.
-            let is_unused = |it: &EarlierName| state.live_tokens_of(&it.name).is_empty();
+            let is_unused = |earlier: &EarlierName| state.live_tokens_of(&earlier.name).is_empty();
             let Some(unused) = user.earlier_names.iter().position(is_unused) else {
                 let message = format!(
                     "`{}` has tokens under {} earlier names; revoke those of one name first",
@@ -257,7 +257,7 @@ impl ChangeDirectoryUser {
         if count < caps::MAX_DIRECTORY_USERS {
             return Ok(None);
         }
-        let deleted = state.directory_users.values().filter_map(|row| Some((row.deleted?, &row.id))).min();
+        let deleted = state.directory_users.values().filter_map(|user| Some((user.deleted?, &user.id))).min();
         if deleted.is_none() {
             let limit =
                 if self.is_leaving() { 2 * caps::MAX_DIRECTORY_USERS } else { caps::MAX_DIRECTORY_USERS };
@@ -277,9 +277,9 @@ impl ChangeDirectoryUser {
     ) -> Option<Departure> {
         let (owner, source) = (user.name.clone(), DepartureSource::Directory { user: user.id.clone() });
         match inherited {
-            Some(it) if !it.is_from_directory() => Some(Departure { owner, ..it }),
-            Some(it) if self.changes.active != ActiveChange::Activate => {
-                Some(Departure { owner, source, ..it })
+            Some(previous) if !previous.is_from_directory() => Some(Departure { owner, ..previous }),
+            Some(previous) if self.changes.active != ActiveChange::Activate => {
+                Some(Departure { owner, source, ..previous })
             }
             Some(_) | None => self.is_leaving().then(|| Departure {
                 owner,
@@ -310,31 +310,31 @@ fn check_name(name: &str) -> Result<(), Refusal> {
 
 impl State {
     pub(super) fn existing_directory_users(&self) -> impl Iterator<Item = &DirectoryUser> {
-        self.directory_users.values().filter(|row| row.deleted.is_none())
+        self.directory_users.values().filter(|user| user.deleted.is_none())
     }
 
     /// The user who has this name, or who had it earlier if it has not been reassigned.
     pub(super) fn directory_user_known_as(&self, name: &str) -> Option<&DirectoryUser> {
-        self.existing_directory_users().find(|row| {
-            is_same_name(&row.name, name)
-                || row.earlier_name(name).is_some_and(|it| !self.has_successor(row, it))
+        self.existing_directory_users().find(|user| {
+            is_same_name(&user.name, name)
+                || user.earlier_name(name).is_some_and(|earlier| !self.has_successor(user, earlier))
         })
     }
 
     fn check_name_is_free(&self, name: &str) -> Result<(), Refusal> {
-        if self.existing_directory_users().any(|row| is_same_name(&row.name, name)) {
+        if self.existing_directory_users().any(|user| is_same_name(&user.name, name)) {
             return refuse(Code::AlreadyExists, format!("a user named `{name}` exists"));
         }
         Ok(())
     }
 
     fn mark_name_taken(&mut self, successor: &DirectoryUser) {
-        let had_it = |row: &&DirectoryUser| row.earlier_name(&successor.name).is_some_and(|it| !it.is_taken);
+        let had_name = |user: &&DirectoryUser| user.earlier_name(&successor.name).is_some_and(|earlier| !earlier.is_taken);
         let ids: Vec<String> =
-            self.directory_users.values().filter(had_it).map(|row| row.id.clone()).collect();
+            self.directory_users.values().filter(had_name).map(|user| user.id.clone()).collect();
         for id in ids {
-            self.directory_users.update(&id, |row| {
-                for earlier in &mut row.earlier_names {
+            self.directory_users.update(&id, |user| {
+                for earlier in &mut user.earlier_names {
                     earlier.is_taken |= is_same_name(&earlier.name, &successor.name);
                 }
             });

@@ -23,17 +23,17 @@ impl DepartedPerson {
 
     /// Whether `name` belonged to the leaver at time `at`.
     pub(super) fn acted_as(&self, state: &State, name: &str, at: Time) -> bool {
-        match self.reassigned_names.iter().find(|(passed_on, _)| is_same_name(passed_on, name)) {
+        match self.reassigned_names.iter().find(|(reassigned, _)| is_same_name(reassigned, name)) {
             Some((_, until)) => at <= *until,
-            None => self.names.iter().any(|own| state.is_same_person(name, own)),
+            None => self.names.iter().any(|known| state.is_same_person(name, known)),
         }
     }
 
     pub(super) fn live_tokens<'a>(&self, state: &'a State) -> Vec<&'a Token> {
-        let is_theirs = |token: &&Token| {
+        let belongs_to_leaver = |token: &&Token| {
             token.is_live(state.now()) && self.acted_as(state, &token.principal, token.issued)
         };
-        state.tokens.values().filter(is_theirs).collect()
+        state.tokens.values().filter(belongs_to_leaver).collect()
     }
 }
 
@@ -48,37 +48,37 @@ impl State {
     }
 
     pub(super) fn live_tokens_of(&self, principal: &str) -> Vec<&Token> {
-        let is_theirs =
+        let belongs_to_principal =
             |token: &&Token| token.is_live(self.now()) && is_same_name(&token.principal, principal);
-        self.tokens.values().filter(is_theirs).collect()
+        self.tokens.values().filter(belongs_to_principal).collect()
     }
 
     /// Collects all names of the person called `name`, from their sign-ins and the renames of their directory user.
     pub(super) fn resolve_leaver(&self, name: &str, user: Option<&DirectoryUser>) -> DepartedPerson {
-        let mut own = vec![name];
-        let mut passed_on = Vec::new();
+        let mut current_names = vec![name];
+        let mut reassigned_names = Vec::new();
         if let Some(user) = user {
-            own.push(&user.name);
+            current_names.push(&user.name);
             for earlier in &user.earlier_names {
                 if self.has_successor(user, earlier) {
-                    passed_on.push((earlier.name.clone(), earlier.until));
+                    reassigned_names.push((earlier.name.clone(), earlier.until));
                 } else {
-                    own.push(&earlier.name);
+                    current_names.push(&earlier.name);
                 }
             }
             // Sign-ins link an address to all its holders, but the directory knows that an earlier holder is another
             // person.
-            let is_predecessor = |row: &&DirectoryUser| {
-                row.id != user.id && own.iter().any(|name| row.earlier_name(name).is_some())
+            let is_predecessor = |other: &&DirectoryUser| {
+                other.id != user.id && current_names.iter().any(|name| other.earlier_name(name).is_some())
             };
             let predecessors = self.existing_directory_users().filter(is_predecessor);
-            passed_on.extend(predecessors.flat_map(DirectoryUser::names).map(|it| (it.to_owned(), Time(0))));
-            passed_on.retain(|(other, _)| !own.iter().any(|name| is_same_name(name, other)));
+            reassigned_names.extend(predecessors.flat_map(DirectoryUser::names).map(|name| (name.to_owned(), Time(0))));
+            reassigned_names.retain(|(other, _)| !current_names.iter().any(|name| is_same_name(name, other)));
         }
-        let mut seen: BTreeSet<String> = passed_on.iter().map(|(name, _)| name.to_lowercase()).collect();
-        let mut names: Vec<String> = own.iter().flat_map(|name| self.names_of(name)).collect();
+        let mut seen: BTreeSet<String> = reassigned_names.iter().map(|(name, _)| name.to_lowercase()).collect();
+        let mut names: Vec<String> = current_names.iter().flat_map(|name| self.names_of(name)).collect();
         names.retain(|name| seen.insert(name.to_lowercase()));
-        DepartedPerson { names, reassigned_names: passed_on }
+        DepartedPerson { names, reassigned_names }
     }
 
     pub(super) fn has_successor(&self, user: &DirectoryUser, earlier: &EarlierName) -> bool {
@@ -96,13 +96,13 @@ impl State {
                 !token.acts_under_own_name()
                     || token.terms != TokenTerms::Fixed
                     || self.has_known_person(token)
-                    || self.identities.values().any(|row| is_same_name(&row.owner, principal))
+                    || self.identities.values().any(|identity| is_same_name(&identity.owner, principal))
             }
             Role::Consumer | Role::Workload | Role::Backup => {
                 let names_machine = token.acts_under_own_name()
                     || token.is_exchanged()
-                    || token.consumer.as_ref().is_some_and(|it| is_same_name(it.as_str(), principal))
-                    || token.identity.as_ref().is_some_and(|it| is_same_name(it.as_str(), principal));
+                    || token.consumer.as_ref().is_some_and(|consumer| is_same_name(consumer.as_str(), principal))
+                    || token.identity.as_ref().is_some_and(|identity| is_same_name(identity.as_str(), principal));
                 !names_machine && self.has_known_person(token)
             }
             Role::Worker => false,
@@ -120,7 +120,7 @@ impl State {
         principal.contains('@')
             || self.people.contains(&principal.to_lowercase())
             || self.tokens.values().any(is_their_other_token)
-            || self.grants.values().any(|row| row.lease.is_none() && is_same_name(&row.requester, principal))
+            || self.grants.values().any(|grant| grant.lease.is_none() && is_same_name(&grant.requester, principal))
     }
 }
 

@@ -46,7 +46,7 @@ pub struct RequestOrigin {
     pub gate: Option<ConsumerName>,
 }
 
-/// The prefix of [`RequestOrigin::describe_proof`] for a workload's JWT or certificate.
+/// The prefix of [`RequestOrigin::proof`] for a workload's JWT or certificate.
 const WORKLOAD_PROOF: &str = "workload proof";
 
 impl RequestOrigin {
@@ -112,9 +112,9 @@ impl<'a> Requester<'a> {
         claims.get(plain.unwrap_or(name))
     }
 
-    /// Builds the origin to record. `bound` names claims to keep in addition to [`RUN_CLAIMS`].
-    pub(crate) fn origin<'b>(&self, bound: impl IntoIterator<Item = &'b String>) -> RequestOrigin {
-        let names = RUN_CLAIMS.map(str::to_owned).into_iter().chain(bound.into_iter().cloned());
+    /// Builds the origin to record. `bound_claims` names claims to keep in addition to [`RUN_CLAIMS`].
+    pub(crate) fn origin<'b>(&self, bound_claims: impl IntoIterator<Item = &'b String>) -> RequestOrigin {
+        let names = RUN_CLAIMS.map(str::to_owned).into_iter().chain(bound_claims.into_iter().cloned());
         let claims = names.filter_map(|name| self.claim(&name).cloned().map(|value| (name, value)));
         RequestOrigin {
             by: self.principal.to_owned(),

@@ -72,8 +72,8 @@ impl State {
         // A successor's departure under an earlier address does not concern this person.
         let user = self.directory_user_known_as(&account.address);
         let is_reassigned =
-            |name: &str| user.and_then(|it| it.earlier_name(name)).is_some_and(|it| it.is_taken);
-        let names = self.people.values().filter(|row| row.has_account(account)).map(Person::name);
+            |name: &str| user.and_then(|user| user.earlier_name(name)).is_some_and(|earlier| earlier.is_taken);
+        let names = self.people.values().filter(|person| person.has_account(account)).map(Person::name);
         let names = names.filter(|name| !is_reassigned(name));
         names.chain([account.address.clone(), self.principal_of(account)]).find(|name| self.has_left(name))
     }
@@ -81,6 +81,7 @@ impl State {
     /// Whether both names belong to one person, ignoring case, whitespace and changes of address.
     #[must_use]
     pub fn is_same_person(&self, one: &str, other: &str) -> bool {
+        // Level 1 compares names exactly.
         if one == other || self.level() < Level::SECOND {
             return one == other;
         }
@@ -93,38 +94,38 @@ impl State {
     /// recreated.
     pub(crate) fn may_be_same_person(&self, one: &str, other: &str) -> bool {
         let covers =
-            |name, candidate| self.names_of(name).iter().any(|it| self.is_same_person(it, candidate));
+            |name, candidate| self.names_of(name).iter().any(|name| self.is_same_person(name, candidate));
         covers(one, other) || covers(other, one)
     }
 
     /// Returns `name`, followed by all other names of the people who have it as their name or address.
     pub(crate) fn names_of(&self, name: &str) -> Vec<String> {
         let key = normalize_name(name);
-        let is_match = |(own, row): &(&String, &Person)| **own == key || normalize_name(&row.address) == key;
-        let matching: Vec<&Person> = self.people.iter().filter(is_match).map(|(_, row)| row).collect();
+        let is_match = |(person_key, person): &(&String, &Person)| **person_key == key || normalize_name(&person.address) == key;
+        let matching: Vec<&Person> = self.people.iter().filter(is_match).map(|(_, person)| person).collect();
         let others = self
             .people
             .iter()
-            .filter(|(own, row)| **own != key && matching.iter().any(|one| one.shares_account_with(row)));
-        std::iter::once(name.to_owned()).chain(others.map(|(_, row)| row.name())).collect()
+            .filter(|(person_key, person)| **person_key != key && matching.iter().any(|one| one.shares_account_with(person)));
+        std::iter::once(name.to_owned()).chain(others.map(|(_, person)| person.name())).collect()
     }
 
     /// The addresses with which people have signed in.
     pub fn sign_in_addresses(&self) -> impl Iterator<Item = &str> {
-        self.people.values().map(|row| row.address.as_str())
+        self.people.values().map(|person| person.address.as_str())
     }
 
     /// Whether `address` was used after `since` by an account that is known not to be that of `person`.
     pub(super) fn has_other_account_signed_in(&self, address: &str, since: Time, person: &str) -> bool {
         let last_holder = |address: &str| {
-            let holders = self.people.values().filter(|row| is_same_name(&row.address, address));
-            holders.max_by_key(|row| row.holder)
+            let holders = self.people.values().filter(|person| is_same_name(&person.address, address));
+            holders.max_by_key(|person| person.holder)
         };
-        last_holder(address).filter(|row| row.seen > since).is_some_and(|row| match last_holder(person) {
-            Some(own) => {
-                !own.shares_account_with(row) && own.accounts.keys().any(|it| row.accounts.contains_key(it))
+        last_holder(address).filter(|holder| holder.seen > since).is_some_and(|holder| match last_holder(person) {
+            Some(known) => {
+                !known.shares_account_with(holder) && known.accounts.keys().any(|provider| holder.accounts.contains_key(provider))
             }
-            None => row.holder > 1,
+            None => holder.holder > 1,
         })
     }
 
@@ -141,14 +142,14 @@ impl State {
         }
         let key = normalize_name(principal);
         let mut names: BTreeSet<&String> =
-            self.people.iter().filter(|(_, row)| row.has_account(account)).map(|(name, _)| name).collect();
+            self.people.iter().filter(|(_, person)| person.has_account(account)).map(|(name, _)| name).collect();
         names.insert(&key);
         check::max_count("addresses of one account", names.len(), caps::MAX_ACCOUNT_ADDRESSES)?;
-        let mut accounts = self.people.get(&key).map(|row| row.accounts.clone()).unwrap_or_default();
+        let mut accounts = self.people.get(&key).map(|person| person.accounts.clone()).unwrap_or_default();
         accounts.insert(account.provider.clone(), account.subject.clone());
         self.people.put(key, Person { address: account.address.clone(), holder, accounts, seen: self.now() });
         if self.people.len() > caps::MAX_PEOPLE
-            && let Some(oldest) = self.people.iter().min_by_key(|(_, row)| row.seen).map(|it| it.0.clone())
+            && let Some(oldest) = self.people.iter().min_by_key(|(_, person)| person.seen).map(|entry| entry.0.clone())
         {
             self.people.remove(&oldest);
         }
@@ -157,11 +158,11 @@ impl State {
 
     fn address_holder_number(&self, account: &ProviderAccount) -> u32 {
         let address = normalize_name(&account.address);
-        let holders = || self.people.values().filter(|row| normalize_name(&row.address) == address);
-        if let Some(own) = holders().find(|row| row.has_account(account)) {
-            return own.holder;
+        let holders = || self.people.values().filter(|person| normalize_name(&person.address) == address);
+        if let Some(existing) = holders().find(|person| person.has_account(account)) {
+            return existing.holder;
         }
-        let mut holder = match holders().max_by_key(|row| row.holder) {
+        let mut holder = match holders().max_by_key(|person| person.holder) {
             // The same address at two providers is assumed to be one person.
             Some(last) if !last.accounts.contains_key(&account.provider) => return last.holder,
             Some(last) => last.holder + 1,

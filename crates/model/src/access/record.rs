@@ -49,7 +49,7 @@ impl Apply for RecordSecretRead {
 
     fn apply(&self, state: &mut State, actor: &str) -> CommandOutcome {
         let version = state.require_version(&self.credential, self.version)?;
-        if state.restoration.get(&0).is_some_and(|row| row.accepted_loss.is_some()) {
+        if state.restoration.get(&0).is_some_and(|restore| restore.accepted_loss.is_some()) {
             state.check_restore_confirmed("the secret may have been replaced by one that is lost")?;
         }
         if version.sealed.is_none() || !version.state.is_live() {
@@ -61,8 +61,8 @@ impl Apply for RecordSecretRead {
             state.check_read(&self.credential, reader)?;
             state.record_read_address(&self.credential, reader, &self.address);
         }
-        if let Some(row) = state.credentials.get(&self.credential) {
-            let identity = row.identity.clone();
+        if let Some(credential) = state.credentials.get(&self.credential) {
+            let identity = credential.identity.clone();
             state.record_identity_use(&identity);
         }
         match &self.reader {

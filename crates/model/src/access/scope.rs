@@ -37,14 +37,14 @@ impl Token {
         self.environments.is_empty() && self.owners.is_empty()
     }
 
-    fn covers_identity(&self, row: &Identity) -> bool {
-        matches_filter(&self.environments, &row.environment) && matches_filter(&self.owners, &row.owner)
+    fn covers_identity(&self, identity: &Identity) -> bool {
+        matches_filter(&self.environments, &identity.environment) && matches_filter(&self.owners, &identity.owner)
     }
 }
 
 /// Ignores case. An empty list matches everything.
 pub(crate) fn matches_filter(list: &[String], text: &str) -> bool {
-    list.is_empty() || list.iter().any(|one| one.to_lowercase() == text.to_lowercase())
+    list.is_empty() || list.iter().any(|entry| entry.to_lowercase() == text.to_lowercase())
 }
 
 impl State {
@@ -65,29 +65,29 @@ impl State {
     }
 
     fn describe_if_out_of_scope(&self, token: &Token, scope: &ChangeScope<'_>) -> Option<String> {
-        let is_outside = |row: &Identity| !token.covers_identity(row);
-        let ownership = |row: &Identity| format!("of {} in {}", row.owner, row.environment);
+        let is_outside = |identity: &Identity| !token.covers_identity(identity);
+        let ownership = |identity: &Identity| format!("of {} in {}", identity.owner, identity.environment);
         let identity_of = |name: &CredentialName| {
-            self.credentials.get(name).and_then(|row| self.identities.get(&row.identity))
+            self.credentials.get(name).and_then(|credential| self.identities.get(&credential.identity))
         };
         match scope {
             ChangeScope::Identity(name) => self
                 .identities
                 .get(name)
-                .filter(|row| is_outside(row))
-                .map(|row| format!("identity `{name}` {}", ownership(row))),
+                .filter(|identity| is_outside(identity))
+                .map(|identity| format!("identity `{name}` {}", ownership(identity))),
             ChangeScope::Credential(name) => identity_of(name)
-                .filter(|row| is_outside(row))
-                .map(|row| format!("credential `{name}` {}", ownership(row))),
+                .filter(|identity| is_outside(identity))
+                .map(|identity| format!("credential `{name}` {}", ownership(identity))),
             // A target is in scope only if everything at it is.
             ChangeScope::Target(name) => {
                 let mut identities = self.index.credentials_at(name).filter_map(identity_of).peekable();
-                let is_out = identities.peek().is_none() || identities.any(is_outside);
-                is_out.then(|| format!("target `{name}`, where others have credentials as well"))
+                let is_out_of_scope = identities.peek().is_none() || identities.any(is_outside);
+                is_out_of_scope.then(|| format!("target `{name}`, where others have credentials as well"))
             }
             ChangeScope::Shared(description) => Some((*description).to_owned()),
-            ChangeScope::Declared(row) => {
-                is_outside(row).then(|| format!("identity `{}` {}", row.name, ownership(row)))
+            ChangeScope::Declared(identity) => {
+                is_outside(identity).then(|| format!("identity `{}` {}", identity.name, ownership(identity)))
             }
             ChangeScope::Consumer(put) => (!matches_filter(&token.owners, &put.owner))
                 .then(|| format!("consumer `{}` of {}", put.name, put.owner)),
@@ -100,19 +100,19 @@ impl State {
     }
 
     pub(crate) fn scopes_of_schedule(&self, name: &ScheduleName) -> Vec<ChangeScope<'_>> {
-        self.schedules.get(name).map(|row| ChangeScope::Credential(&row.credential)).into_iter().collect()
+        self.schedules.get(name).map(|schedule| ChangeScope::Credential(&schedule.credential)).into_iter().collect()
     }
 
     pub(crate) fn scopes_of_rotation(&self, id: RotationId) -> Vec<ChangeScope<'_>> {
-        self.rotations.get(&id).map(|row| ChangeScope::Credential(&row.credential)).into_iter().collect()
+        self.rotations.get(&id).map(|rotation| ChangeScope::Credential(&rotation.credential)).into_iter().collect()
     }
 
     pub(crate) fn scopes_of_grant(&self, id: GrantId) -> Vec<ChangeScope<'_>> {
-        self.grants.get(&id).map(|row| ChangeScope::Target(&row.target)).into_iter().collect()
+        self.grants.get(&id).map(|grant| ChangeScope::Target(&grant.target)).into_iter().collect()
     }
 
     pub(crate) fn scopes_of_consumer(&self, name: &ConsumerName) -> Vec<ChangeScope<'_>> {
-        self.consumers.get(name).map_or_else(Vec::new, |row| scopes_of_subscription(&row.subscription))
+        self.consumers.get(name).map_or_else(Vec::new, |consumer| scopes_of_subscription(&consumer.subscription))
     }
 
     pub(crate) fn scopes_of_subject<'a>(&'a self, subject: &'a RevocationSubject) -> Vec<ChangeScope<'a>> {

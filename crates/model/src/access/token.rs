@@ -118,7 +118,7 @@ impl Row for Token {
 impl Token {
     #[must_use]
     pub fn is_live(&self, now: Time) -> bool {
-        self.revoked.is_none() && self.expires.is_none_or(|end| now < end)
+        self.revoked.is_none() && self.expires.is_none_or(|expires| now < expires)
     }
 
     /// The groups of a person who has signed in.
@@ -139,15 +139,15 @@ impl Token {
     #[must_use]
     pub fn renewed_expiry(&self, now: Time) -> Option<Time> {
         if self.terms.has_sliding_expiry() {
-            let (idle, record_interval) = match self.terms.invitation() {
+            let (idle_timeout, record_interval) = match self.terms.invitation() {
                 Some(_) => (REPLICA_IDLE_TIMEOUT, REPLICA_USE_RECORD_INTERVAL),
                 None => (caps::TOKEN_IDLE_TIMEOUT, caps::TOKEN_USE_RECORD_INTERVAL),
             };
-            let renewed = now.plus(idle).min(self.issued.plus(caps::TOKEN_MAX));
+            let renewed = now.plus(idle_timeout).min(self.issued.plus(caps::TOKEN_MAX));
             let is_due = now.since(self.renewed.unwrap_or(self.issued)) >= record_interval;
             return (is_due && self.is_live(now) && Some(renewed) > self.expires).then_some(renewed);
         }
-        let renewed_for = match self.role {
+        let renewal_window = match self.role {
             Role::Consumer => caps::TOKEN_RENEWAL_WINDOW,
             Role::Workload if self.is_exchanged() => caps::LEASE_LIFETIME_MAX,
             Role::Workload
@@ -162,7 +162,7 @@ impl Token {
         };
         let expiry = self.expires.filter(|_| self.is_live(now))?;
         let lifetime = expiry.since(self.renewed.unwrap_or(self.issued));
-        let latest_expiry = self.issued.plus(renewed_for);
+        let latest_expiry = self.issued.plus(renewal_window);
         let renewed = now.plus(lifetime).min(latest_expiry);
         (expiry.since(now).0 <= lifetime.0 / 3 && renewed > expiry).then_some(renewed)
     }
@@ -284,7 +284,8 @@ impl Apply for IssueToken {
             issued: state.now(),
             expires: self.expires,
             revoked: None,
-            issued_by: if state.level() >= Level(2) { actor.to_owned() } else { String::new() },
+            // The issuer is stored from level 2 on.
+            issued_by: if state.level() >= Level::SECOND { actor.to_owned() } else { String::new() },
             reason: self.reason.clone(),
             environments: self.environments.clone(),
             owners: self.owners.clone(),
@@ -365,8 +366,8 @@ impl State {
         };
         let before = self.tokens.range(..token.name.clone()).rev().take(caps::EXCHANGED_TOKEN_SCAN_LIMIT);
         let after = self.tokens.range(token.name.clone()..).take(caps::EXCHANGED_TOKEN_SCAN_LIMIT);
-        let other = before.chain(after).find_map(|(_, row)| match &row.terms {
-            TokenTerms::Exchanged { proof: same, from: other, .. } if same == proof && other != from => {
+        let other = before.chain(after).find_map(|(_, other_token)| match &other_token.terms {
+            TokenTerms::Exchanged { proof: other_proof, from: other, .. } if other_proof == proof && other != from => {
                 Some(other)
             }
             TokenTerms::Exchanged { .. }
@@ -392,16 +393,16 @@ impl State {
     /// Removes expired workload and sign-in tokens, because every exchange creates one.
     fn prune_exchanged_tokens(&mut self) {
         let now = self.now();
-        let first = |prefix: &str| {
+        let oldest_with_prefix = |prefix: &str| {
             let from: TokenName = prefix.parse().expect("the prefix is a valid name");
             self.tokens.range(from..).take(caps::EXCHANGED_TOKEN_SCAN_LIMIT)
         };
-        let ended: Vec<TokenName> = first(EXCHANGED_TOKEN_PREFIX)
-            .chain(first(SIGN_IN_TOKEN_PREFIX))
-            .filter(|(_, row)| row.is_exchanged() && !row.is_live(now))
+        let expired: Vec<TokenName> = oldest_with_prefix(EXCHANGED_TOKEN_PREFIX)
+            .chain(oldest_with_prefix(SIGN_IN_TOKEN_PREFIX))
+            .filter(|(_, token)| token.is_exchanged() && !token.is_live(now))
             .map(|(name, _)| name.clone())
             .collect();
-        for name in ended {
+        for name in expired {
             self.tokens.remove(&name);
         }
     }
@@ -430,7 +431,7 @@ impl Apply for RecoverAdmin {
 
     fn apply(&self, state: &mut State, actor: &str) -> CommandOutcome {
         check::required_text("reason", &self.reason, Code::TextRequired)?;
-        if state.tokens.get(&self.name).is_some_and(|row| row.hash == self.hash) {
+        if state.tokens.get(&self.name).is_some_and(|token| token.hash == self.hash) {
             return Ok(CommandEffect::Unchanged);
         }
         let Self { name, principal, hash, reason } = self.clone();
@@ -448,7 +449,7 @@ impl Apply for RecoverAdmin {
 }
 
 impl Apply for RenewToken {
-    const SINCE: Level = Level(2);
+    const SINCE: Level = Level::SECOND;
 
     fn object(&self) -> String {
         format!("token/{}", self.name)

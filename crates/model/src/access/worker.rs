@@ -138,14 +138,14 @@ impl Apply for ReportWorkers {
             state.networks.keys().chain(self.workers.keys()).cloned().collect();
         for name in names {
             let old = state.networks.get(&name).cloned();
-            let mut row = old.unwrap_or(WorkerNetwork { workers: BTreeMap::new(), changed: now });
-            let had_workers = row.workers.remove(&self.node).is_some();
+            let mut network = old.unwrap_or(WorkerNetwork { workers: BTreeMap::new(), changed: now });
+            let had_workers = network.workers.remove(&self.node).is_some();
             let reported = self.workers.get(&name).filter(|workers| !workers.is_empty());
-            row.workers.extend(reported.map(|workers| (self.node, workers.clone())));
+            network.workers.extend(reported.map(|workers| (self.node, workers.clone())));
             if had_workers != reported.is_some() {
-                row.changed = now;
+                network.changed = now;
             }
-            state.networks.put(name, row);
+            state.networks.put(name, network);
         }
         state.sync_networks(None);
         Ok(CommandEffect::Changed)
@@ -187,6 +187,7 @@ impl IssueToken {
 
     /// Whether this invites a worker under the name of an earlier worker. Other token names are never reused.
     pub(super) fn replaces_worker(&self, state: &State) -> bool {
+        // A worker's name can be reused from level 4 on.
         state.level() >= Level::FOURTH
             && self.role == Role::Worker
             && state.tokens.get(&self.name).is_some_and(|old| old.role == Role::Worker)
@@ -197,17 +198,17 @@ impl State {
     /// The workers that `node` last reported.
     #[must_use]
     pub fn workers_at(&self, node: NodeId) -> BTreeMap<NetworkName, BTreeSet<TokenName>> {
-        let rows = self.networks.iter();
-        rows.filter_map(|(name, row)| Some((name.clone(), row.workers.get(&node)?.clone()))).collect()
+        let networks = self.networks.iter();
+        networks.filter_map(|(name, network)| Some((name.clone(), network.workers.get(&node)?.clone()))).collect()
     }
 
     /// The nodes that a worker is connected to. Unreachable nodes are omitted, because their reports may be stale.
     pub fn nodes_of_worker<'a>(&'a self, token: &'a Token) -> impl Iterator<Item = NodeId> + 'a {
-        let row = token.terms.network().and_then(|name| self.networks.get(name));
-        let connected = row.into_iter().flat_map(|row| &row.workers);
+        let network = token.terms.network().and_then(|name| self.networks.get(name));
+        let connected = network.into_iter().flat_map(|network| &network.workers);
         connected
             .filter(|(node, workers)| {
-                workers.contains(&token.name) && self.nodes.get(node).is_some_and(|row| row.reachable)
+                workers.contains(&token.name) && self.nodes.get(node).is_some_and(|node| node.reachable)
             })
             .map(|(node, _)| *node)
     }
@@ -237,8 +238,8 @@ impl State {
     fn make_room_for_replica(&mut self, invitation: &Token) -> Result<(), Refusal> {
         let (now, name) = (self.now(), &invitation.name);
         let live: Vec<&Token> = self.replicas_of(name).filter(|token| token.is_live(now)).collect();
-        let max = invitation.terms.max_workers().unwrap_or_default();
-        if live.len() >= max as usize {
+        let max_workers = invitation.terms.max_workers().unwrap_or_default();
+        if live.len() >= max_workers as usize {
             let disconnected = live.into_iter().filter(|token| {
                 now.since(token.issued) >= REPLICA_CONNECT_TIMEOUT
                     && self.nodes_of_worker(token).next().is_none()
@@ -246,7 +247,7 @@ impl State {
             let Some(disconnected) =
                 disconnected.min_by_key(|token| token.expires).map(|token| token.name.clone())
             else {
-                let message = format!("invitation `{name}` has reached its limit of {max} workers at a time");
+                let message = format!("invitation `{name}` has reached its limit of {max_workers} workers at a time");
                 return refuse(Code::InUse, message);
             };
             self.revoke_worker(
@@ -256,22 +257,22 @@ impl State {
             )?;
         }
         // A backup cannot bring these back: they have expired there too, or the ledger has their revocation.
-        let dead =
+        let invalid =
             self.tokens.values().filter(|token| token.terms.invitation().is_some() && !token.is_live(now));
-        for name in dead.map(|token| token.name.clone()).collect::<Vec<_>>() {
+        for name in invalid.map(|token| token.name.clone()).collect::<Vec<_>>() {
             self.tokens.remove(&name);
         }
         Ok(())
     }
 
     /// Adds the network that a target refers to, and removes networks that have neither a target nor a worker.
-    pub(crate) fn sync_networks(&mut self, named: Option<&NetworkName>) {
-        if let Some(name) = named.filter(|name| !self.networks.contains(name)) {
+    pub(crate) fn sync_networks(&mut self, referenced: Option<&NetworkName>) {
+        if let Some(name) = referenced.filter(|name| !self.networks.contains(name)) {
             let changed = self.now();
             self.networks.put(name.clone(), WorkerNetwork { workers: BTreeMap::new(), changed });
         }
-        let is_named = |name| self.targets.values().any(|target| target.network.as_ref() == Some(name));
-        let unused = self.networks.iter().filter(|(name, row)| row.workers.is_empty() && !is_named(*name));
+        let is_referenced = |name| self.targets.values().any(|target| target.network.as_ref() == Some(name));
+        let unused = self.networks.iter().filter(|(name, network)| network.workers.is_empty() && !is_referenced(*name));
         for name in unused.map(|(name, _)| name.clone()).collect::<Vec<_>>() {
             self.networks.remove(&name);
         }

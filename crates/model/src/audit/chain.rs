@@ -41,7 +41,8 @@ struct CompactRecord<'a> {
     /// The gap in sequence numbers between the previous record and this one.
     skipped: u64,
     /// Flags for the stored hashes. The state after is always stored, unless the record is unabridged.
-    kept: u8,
+    #[serde(rename = "kept")]
+    flags: u8,
     #[serde(borrow, with = "serde_bytes")]
     text: &'a [u8],
 }
@@ -80,7 +81,7 @@ impl RecordHashes {
 pub(super) fn abridge<'a>(
     records: impl DoubleEndedIterator<Item = (&'a u64, &'a Vec<u8>)> + Clone,
 ) -> Vec<u8> {
-    let (mut kept_hashes, mut lines) = (Vec::new(), Vec::new());
+    let (mut stored_hashes, mut lines) = (Vec::new(), Vec::new());
     let mut last: Option<RecordHashes> = None;
     let mut expected = 0;
     let newest = records.clone().next_back().map(|(sequence, _)| sequence);
@@ -88,11 +89,11 @@ pub(super) fn abridge<'a>(
         let skipped = sequence.saturating_sub(expected);
         expected = sequence.saturating_add(1);
         let Some((text, hashes)) = RecordHashes::split_record(record) else {
-            lines.push(CompactRecord { skipped, kept: UNABRIDGED, text: record });
+            lines.push(CompactRecord { skipped, flags: UNABRIDGED, text: record });
             last = None;
             continue;
         };
-        let mut kept = 0;
+        let mut flags = 0;
         let keep = [
             (HAS_BEFORE_HASH, hashes.before, last.is_none_or(|last| last.after != hashes.before)),
             (0, hashes.after, true),
@@ -100,13 +101,13 @@ pub(super) fn abridge<'a>(
             (HAS_OWN_HASH, hashes.own, Some(sequence) == newest),
         ];
         for (bit, hash, _) in keep.into_iter().filter(|(_, _, keep)| *keep) {
-            kept |= bit;
-            kept_hashes.extend_from_slice(&hash);
+            flags |= bit;
+            stored_hashes.extend_from_slice(&hash);
         }
-        lines.push(CompactRecord { skipped, kept, text });
+        lines.push(CompactRecord { skipped, flags, text });
         last = Some(hashes);
     }
-    postcard::to_stdvec(&CompactRecords { hashes: &kept_hashes, lines })
+    postcard::to_stdvec(&CompactRecords { hashes: &stored_hashes, lines })
         .expect("plain data always encodes into memory")
 }
 
@@ -115,24 +116,24 @@ pub(super) fn expand_verified(abridged: &[u8]) -> Result<Vec<(u64, Vec<u8>)>, Lo
     expand(abridged, true)
 }
 
-/// Restores the full records, and verifies the last hash only if `checked`.
-pub(super) fn expand(abridged: &[u8], checked: bool) -> Result<Vec<(u64, Vec<u8>)>, LoadError> {
+/// Restores the full records, and verifies the last hash if `verify` is set.
+pub(super) fn expand(abridged: &[u8], verify: bool) -> Result<Vec<(u64, Vec<u8>)>, LoadError> {
     let CompactRecords { hashes, lines } = postcard::from_bytes(abridged).map_err(|_| UNDECODABLE)?;
     let (hashes, []) = hashes.as_chunks::<HASH_BYTES>() else { return Err(UNDECODABLE) };
-    let mut kept_hashes = hashes.iter().copied();
+    let mut stored_hashes = hashes.iter().copied();
     let mut records = Vec::with_capacity(lines.len());
     let mut last: Option<RecordHashes> = None;
     let mut expected = 0_u64;
-    for CompactRecord { skipped, kept, text } in lines {
+    for CompactRecord { skipped, flags, text } in lines {
         let sequence = expected.checked_add(skipped).ok_or(UNDECODABLE)?;
         expected = sequence.checked_add(1).ok_or(UNDECODABLE)?;
-        if kept == UNABRIDGED {
+        if flags == UNABRIDGED {
             records.push((sequence, text.to_vec()));
             last = None;
             continue;
         }
         let mut hash = |bit: u8, computed: Option<[u8; HASH_BYTES]>| {
-            let hash = if bit == 0 || kept & bit != 0 { kept_hashes.next() } else { computed };
+            let hash = if bit == 0 || flags & bit != 0 { stored_hashes.next() } else { computed };
             hash.ok_or(UNDECODABLE)
         };
         let before = hash(HAS_BEFORE_HASH, last.map(|last| last.after))?;
@@ -141,7 +142,7 @@ pub(super) fn expand(abridged: &[u8], checked: bool) -> Result<Vec<(u64, Vec<u8>
         let mut hashes = RecordHashes { before, after, previous, own: [0; HASH_BYTES] };
         let computed = hashes.compute_hash(text).ok_or(UNDECODABLE)?;
         hashes.own = hash(HAS_OWN_HASH, Some(computed))?;
-        if checked && hashes.own != computed {
+        if verify && hashes.own != computed {
             return Err(UNDECODABLE);
         }
         records.push((sequence, hashes.encode_record(text)));
@@ -166,31 +167,31 @@ pub(super) struct GroupOutline {
 pub(super) fn read_outline(bytes: &[u8]) -> Option<GroupOutline> {
     let (CompactRecords { hashes, lines }, rest) =
         postcard::take_from_bytes::<CompactRecords<'_>>(bytes).ok()?;
-    let (mut next, mut first, mut needed) = (0_u64, None, 0);
+    let (mut next, mut first, mut hash_count) = (0_u64, None, 0);
     let mut has_predecessor = false;
-    for CompactRecord { skipped, kept, text } in &lines {
+    for CompactRecord { skipped, flags, text } in &lines {
         let sequence = next.checked_add(*skipped)?;
         next = sequence.checked_add(1)?;
-        let at = if *kept == UNABRIDGED {
+        let at = if *flags == UNABRIDGED {
             crate::stored::decode::<AuditRecord>(text, AuditRecord::SINCE)?.at
         } else {
-            let kept_before = kept & (HAS_BEFORE_HASH | HAS_PREVIOUS_HASH);
-            if !has_predecessor && kept_before != HAS_BEFORE_HASH | HAS_PREVIOUS_HASH {
+            let link_flags = flags & (HAS_BEFORE_HASH | HAS_PREVIOUS_HASH);
+            if !has_predecessor && link_flags != HAS_BEFORE_HASH | HAS_PREVIOUS_HASH {
                 return None;
             }
-            needed += 1 + (kept & (HAS_BEFORE_HASH | HAS_PREVIOUS_HASH | HAS_OWN_HASH)).count_ones() as usize;
+            hash_count += 1 + (flags & (HAS_BEFORE_HASH | HAS_PREVIOUS_HASH | HAS_OWN_HASH)).count_ones() as usize;
             AuditFields::decode(text)?.at
         };
-        has_predecessor = *kept != UNABRIDGED;
+        has_predecessor = *flags != UNABRIDGED;
         first.get_or_insert((sequence, at));
     }
-    let (first, began) = first?;
+    let (first, first_timestamp) = first?;
     let bytes = bytes.len() - rest.len();
     let records = lines.len();
-    (hashes.len() == needed * HASH_BYTES).then_some(GroupOutline {
+    (hashes.len() == hash_count * HASH_BYTES).then_some(GroupOutline {
         sequences: first..=next - 1,
         records,
-        first_timestamp: began,
+        first_timestamp,
         bytes,
     })
 }
@@ -212,9 +213,9 @@ mod tests {
         let records = chain(200);
         let abridged = abridge(records.iter());
         assert_eq!(expand_verified(&abridged).unwrap(), records.clone().into_iter().collect::<Vec<_>>());
-        let whole: usize = records.values().map(Vec::len).sum();
+        let full_size: usize = records.values().map(Vec::len).sum();
         // Each record saves three hashes and adds a few bytes of flags.
-        assert!(abridged.len() < whole - 200 * 3 * HASH_BYTES + 200 * 4, "{} of {whole}", abridged.len());
+        assert!(abridged.len() < full_size - 200 * 3 * HASH_BYTES + 200 * 4, "{} of {full_size}", abridged.len());
     }
 
     #[test]
@@ -231,10 +232,10 @@ mod tests {
     }
 
     #[test]
-    fn a_changed_byte_is_noticed_without_the_records_that_follow() {
+    fn a_changed_byte_is_detected_without_later_records() {
         let records = chain(5);
         let abridged = abridge(records.iter());
-        let sound: Vec<_> = records.into_iter().collect();
+        let original: Vec<_> = records.into_iter().collect();
         for byte in 0..abridged.len() {
             let mut changed = abridged.clone();
             changed[byte] ^= 1;
@@ -242,7 +243,7 @@ mod tests {
                 Err(_) => {}
                 // The first sequence number is not covered here. It is a key, which the state digest covers.
                 Ok(records) => assert!(
-                    records.iter().zip(&sound).all(|(a, b)| a.1 == b.1) && records != sound,
+                    records.iter().zip(&original).all(|(a, b)| a.1 == b.1) && records != original,
                     "byte {byte}"
                 ),
             }

@@ -91,7 +91,7 @@ impl AuditGroup {
 pub struct AuditLog {
     /// All groups but the newest, by number.
     groups: OrdMap<u64, Arc<AuditGroup>>,
-    /// The summed digest of the closed groups. `grouped` counts their records.
+    /// The summed digest of the closed groups. `grouped_count` counts their records.
     digest: StateDigest,
     grouped_count: usize,
     newest: Table<AuditRecord>,
@@ -160,9 +160,9 @@ impl AuditLog {
             let sequences: Vec<_> = self.newest.range(sequences).map(|(sequence, _)| *sequence).collect();
             let (mut records, mut digest) = (BTreeMap::new(), StateDigest::default());
             for sequence in sequences {
-                let Some((record, row)) = self.newest.take_untracked(&sequence) else { continue };
+                let Some((record, row_digest)) = self.newest.take_untracked(&sequence) else { continue };
                 records.insert(sequence, stored::encode(&record, AuditRecord::SINCE));
-                digest.add(row);
+                digest.add(row_digest);
             }
             let group = AuditGroup::close(&records, digest).expect("a freshly encoded group is valid");
             self.insert_group(number, Arc::new(group));
@@ -295,10 +295,10 @@ mod tests {
 
     #[test]
     fn drained_changes_are_the_appended_records() {
-        let ((mut log, mut table), mut touched) = (log(), [Vec::new(), Vec::new()]);
-        log.drain_changes(&mut touched[0]);
-        table.drain_changes(&mut touched[1]);
-        assert_eq!(touched[0], touched[1]);
+        let ((mut log, mut table), mut changes) = (log(), [Vec::new(), Vec::new()]);
+        log.drain_changes(&mut changes[0]);
+        table.drain_changes(&mut changes[1]);
+        assert_eq!(changes[0], changes[1]);
     }
 
     #[test]
@@ -311,11 +311,11 @@ mod tests {
             }
             record
         });
-        for read in [load(log.records()), load(log.groups()), load(without_digest)] {
-            let read = read.unwrap();
-            assert_eq!((read.groups.len(), read.newest.len()), (3, 6));
-            assert_eq!((read.len(), read.digest()), (table.len(), table.digest()));
-            assert!(read.values().eq(table.values().cloned()));
+        for loaded in [load(log.records()), load(log.groups()), load(without_digest)] {
+            let loaded = loaded.unwrap();
+            assert_eq!((loaded.groups.len(), loaded.newest.len()), (3, 6));
+            assert_eq!((loaded.len(), loaded.digest()), (table.len(), table.digest()));
+            assert!(loaded.values().eq(table.values().cloned()));
         }
     }
 
@@ -326,11 +326,11 @@ mod tests {
             table.iter().map(|(sequence, record)| (*sequence, encode(record))).collect();
         let second = records.split_off(&(RECORDS_PER_GROUP + 20));
         assert_eq!([pack_audit_groups(&records).count(), pack_audit_groups(&second).count()], [2, 3]);
-        let mut whole = part(pack_audit_groups(&records)).unwrap();
-        assert!(whole.merge_rows(part(pack_audit_groups(&second)).unwrap()));
-        whole.close_full_groups();
-        assert_eq!(whole.digest(), table.digest());
-        assert!(whole.values().eq(table.values().cloned()));
+        let mut merged = part(pack_audit_groups(&records)).unwrap();
+        assert!(merged.merge_rows(part(pack_audit_groups(&second)).unwrap()));
+        merged.close_full_groups();
+        assert_eq!(merged.digest(), table.digest());
+        assert!(merged.values().eq(table.values().cloned()));
     }
 
     #[test]
@@ -343,20 +343,20 @@ mod tests {
     }
 
     #[test]
-    fn a_changed_group_is_refused_or_can_be_read() {
+    fn a_corrupted_group_never_panics_on_read() {
         let (log, _) = log();
         let group = log.groups().next().unwrap();
         for byte in 0..group.value.as_ref().unwrap().len() {
             let mut changed = group.clone();
             changed.value.as_mut().unwrap()[byte] ^= 1;
-            if let Ok(read) = load([changed]) {
-                assert_eq!(read.values().count(), read.len(), "byte {byte}");
+            if let Ok(loaded) = load([changed]) {
+                assert_eq!(loaded.values().count(), loaded.len(), "byte {byte}");
             }
         }
     }
 
     #[test]
-    fn a_record_with_an_added_field_is_hashed_with_it_and_survives_grouping() {
+    fn an_added_field_is_hashed_and_survives_grouping() {
         let (mut log, mut records, mut previous) = (AuditLog::default(), chain(LENGTH).0, [0; 32]);
         let without_field = records[2].hash;
         records[2].trial_field = 7;

@@ -72,7 +72,7 @@ impl Apply for CommitSegment {
     fn apply(&self, state: &mut State, actor: &str) -> CommandOutcome {
         state.require_consumer(&self.gate)?;
         let key = (self.gate.clone(), self.chain);
-        let (number, hash) = state.chains.get(&key).map_or((0, [0; 32]), |row| (row.number, row.hash));
+        let (number, hash) = state.chains.get(&key).map_or((0, [0; 32]), |chain| (chain.number, chain.hash));
         if number > 0 && (number, hash) == (self.number, self.hash) {
             return Ok(CommandEffect::Unchanged);
         }
@@ -119,24 +119,24 @@ impl CommitSegment {
     fn add_summaries(&self, state: &mut State) {
         let mut changed = BTreeMap::new();
         for (index, summary) in
-            self.summaries.iter().enumerate().filter(|(_, it)| state.gate_may_record(&self.gate, it))
+            self.summaries.iter().enumerate().filter(|(_, summary)| state.gate_may_record(&self.gate, summary))
         {
             let (key, run) = self.find_run(state, &changed, summary);
             let stored = state.task_calls.get(&key);
             // After a chain was pruned, the gate commits it again from the start. Do not count those calls twice.
             let is_counted = |head: &RunChainHead| head.chain == self.chain && head.last >= self.number;
             let is_idle = summary.is_daily && summary.totals.calls() == 0;
-            if stored.map_or(is_idle && !changed.contains_key(&key), |row| row.heads.iter().any(is_counted)) {
+            if stored.map_or(is_idle && !changed.contains_key(&key), |calls| calls.heads.iter().any(is_counted)) {
                 continue;
             }
             let last = self.to_cluster_time(state, summary.last);
-            let row = changed
+            let calls = changed
                 .entry(key)
                 .or_insert_with(|| stored.cloned().unwrap_or_else(|| empty_task_calls(run)));
-            row.last = row.last.max(last);
-            self.add_summary(summary, self.databases.get(index).map_or(&[], Vec::as_slice), row);
+            calls.last = calls.last.max(last);
+            self.add_summary(summary, self.databases.get(index).map_or(&[], Vec::as_slice), calls);
         }
-        changed.into_iter().for_each(|(key, row)| state.put_calls(key, row));
+        changed.into_iter().for_each(|(key, calls)| state.put_calls(key, calls));
         state.prune_calls(caps::CALL_BYTES);
     }
 
@@ -154,30 +154,30 @@ impl CommitSegment {
         }
         let grant = summary.lease.and_then(|id| state.grants.get(&id));
         let grant = grant
-            .filter(|it| it.lease.as_ref().is_some_and(|it| it.identity == *identity && it.task == task));
+            .filter(|grant| grant.lease.as_ref().is_some_and(|lease| lease.identity == *identity && lease.task == task));
         let at = grant.map_or_else(|| self.to_cluster_time(state, summary.first), |grant| grant.requested);
         if let Some(started) = state.declared_run_start(identity, task, at) {
             return (key(started), RunKind::Declared);
         }
         let stored = state.task_calls.range(run_key_range(identity, task));
-        let stored = stored.rev().find(|(key, row)| row.includes_time(key.2, at));
+        let stored = stored.rev().find(|(key, calls)| calls.includes_time(key.2, at));
         let new = changed
             .range(run_key_range(identity, task))
             .rev()
-            .find(|(key, row)| row.includes_time(key.2, at));
+            .find(|(key, calls)| calls.includes_time(key.2, at));
         (key(new.or(stored).map_or(at, |(key, _)| key.2)), RunKind::Named)
     }
 
-    fn add_summary(&self, summary: &CallSummary, databases: &[String], row: &mut TaskCalls) {
-        row.totals.add(&summary.totals);
+    fn add_summary(&self, summary: &CallSummary, databases: &[String], calls: &mut TaskCalls) {
+        calls.totals.add(&summary.totals);
         for (group, database) in with_databases(&summary.requests, databases) {
-            group.merge_into(database, &mut row.requests, &mut row.databases);
+            group.merge_into(database, &mut calls.requests, &mut calls.databases);
         }
-        if summary.has_ended && row.closed.len() < caps::MAX_CLOSED_LEASES {
-            row.closed.extend(summary.lease);
+        if summary.has_ended && calls.closed.len() < caps::MAX_CLOSED_LEASES {
+            calls.closed.extend(summary.lease);
         }
-        if row.heads.len() < caps::MAX_CHAIN_HEADS && row.heads.iter().all(|head| head.chain != self.chain) {
-            row.heads.push(RunChainHead {
+        if calls.heads.len() < caps::MAX_CHAIN_HEADS && calls.heads.iter().all(|head| head.chain != self.chain) {
+            calls.heads.push(RunChainHead {
                 gate: self.gate.clone(),
                 chain: self.chain,
                 first: self.number,
@@ -189,7 +189,7 @@ impl CommitSegment {
                 is_open: false,
             });
         }
-        let Some(head) = row.heads.iter_mut().find(|head| head.chain == self.chain) else { return };
+        let Some(head) = calls.heads.iter_mut().find(|head| head.chain == self.chain) else { return };
         (head.last, head.hash, head.is_open) = (self.number, self.hash, summary.is_open);
         if summary.totals.calls() > 0 {
             (head.from, head.until) = (head.from.min(summary.first), head.until.max(summary.last));
@@ -220,23 +220,23 @@ impl State {
         let newest = self.task_calls.range(run_key_range(identity, task)).next_back();
         let lease = summary.lease.filter(|id| self.gate_of(*id) == Some(gate));
         let lease = lease.and_then(|id| self.grants.get(&id)?.lease.as_ref());
-        let mut credentials = self.credentials.values().filter(|row| row.identity == *identity);
-        newest.is_some_and(|(_, row)| row.heads.iter().any(|head| head.gate == *gate && head.is_open))
+        let mut credentials = self.credentials.values().filter(|credential| credential.identity == *identity);
+        newest.is_some_and(|(_, calls)| calls.heads.iter().any(|head| head.gate == *gate && head.is_open))
             || lease.is_some_and(|lease| lease.identity == *identity)
             || self.gate_callers.contains(&(identity.clone(), task.clone(), gate.clone()))
             || self
                 .templates
                 .values()
-                .any(|row| row.gates.contains(gate) && row.identities.contains(identity))
+                .any(|template| template.gates.contains(gate) && template.identities.contains(identity))
             || summary.is_daily
-                && credentials.any(|row| consumer.subscription.covers_credential(&row.name, &row.target))
+                && credentials.any(|credential| consumer.subscription.covers_credential(&credential.name, &credential.target))
     }
 
     /// Makes room for a new chain of `gate`, and drops the chains of removed consumers.
     fn prune_chains(&mut self, gate: &ConsumerName) {
-        let own = || self.chains.iter().filter(|(key, _)| key.0 == *gate);
+        let gate_chains = || self.chains.iter().filter(|(key, _)| key.0 == *gate);
         let oldest =
-            own().min_by_key(|(_, row)| row.committed).filter(|_| own().count() >= caps::MAX_CHAINS_PER_GATE);
+            gate_chains().min_by_key(|(_, chain)| chain.committed).filter(|_| gate_chains().count() >= caps::MAX_CHAINS_PER_GATE);
         let orphaned = self.chains.keys().filter(|key| !self.consumers.contains(&key.0));
         for key in orphaned.chain(oldest.map(|(key, _)| key)).cloned().collect::<Vec<_>>() {
             self.chains.remove(&key);

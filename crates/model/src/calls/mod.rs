@@ -104,21 +104,21 @@ impl State {
     #[must_use]
     pub fn committed_gate_usage(&self, identity: &IdentityName, task: &str, now: Time) -> (u64, u64) {
         let now = now.max(self.now());
-        let row = match self.declared_run_start(identity, task, now) {
+        let run = match self.declared_run_start(identity, task, now) {
             Some(started) => self.task_calls.get(&(identity.clone(), task.to_owned(), started)),
             None => {
                 let newest = self.task_calls.range(run_key_range(identity, task)).next_back();
-                newest.filter(|(key, row)| row.includes_time(key.2, now)).map(|(_, row)| row)
+                newest.filter(|(key, calls)| calls.includes_time(key.2, now)).map(|(_, calls)| calls)
             }
         };
-        row.map_or((0, 0), |row| (row.totals.rows, row.totals.bytes))
+        run.map_or((0, 0), |calls| (calls.totals.rows, calls.totals.bytes))
     }
 
     /// The callers admitted without a lease: identity, task and gate, with the first and last time of admission.
     pub fn gate_admissions(
         &self,
     ) -> impl Iterator<Item = (&(IdentityName, String, ConsumerName), Time, Time)> {
-        self.gate_callers.iter().map(|(key, row)| (key, row.since, row.last))
+        self.gate_callers.iter().map(|(key, caller)| (key, caller.since, caller.last))
     }
 
     /// Calls of `identity` may have been pruned for runs that began up to the returned time.
@@ -127,32 +127,32 @@ impl State {
         self.call_retentions.get(identity)?.0.forgotten_until
     }
 
-    fn put_calls(&mut self, key: RunKey, row: TaskCalls) {
+    fn put_calls(&mut self, key: RunKey, calls: TaskCalls) {
         let mut retention = self.call_retentions.get(&key.0).cloned().unwrap_or_default();
-        let before = self.task_calls.get(&key).map_or(0, |old| encoded_size(&key, old));
-        retention.0.bytes = retention.0.bytes.saturating_sub(before) + encoded_size(&key, &row);
+        let old_size = self.task_calls.get(&key).map_or(0, |old| encoded_size(&key, old));
+        retention.0.bytes = retention.0.bytes.saturating_sub(old_size) + encoded_size(&key, &calls);
         self.call_retentions.put(key.0.clone(), retention);
-        self.task_calls.put(key, row);
+        self.task_calls.put(key, calls);
     }
 
     /// Prunes calls until they fit in `max_bytes`. Each pass drops the longest-idle tenth of the runs of the identity
     /// that uses the most storage.
     pub(crate) fn prune_calls(&mut self, max_bytes: u64) {
-        while self.call_retentions.values().map(|row| row.0.bytes).sum::<u64>() > max_bytes {
-            let Some((identity, row)) = self.call_retentions.iter().max_by_key(|(_, row)| row.0.bytes) else {
+        while self.call_retentions.values().map(|retention| retention.0.bytes).sum::<u64>() > max_bytes {
+            let Some((identity, largest)) = self.call_retentions.iter().max_by_key(|(_, retention)| retention.0.bytes) else {
                 return;
             };
-            let (identity, mut retention) = (identity.clone(), row.0.clone());
+            let (identity, mut retention) = (identity.clone(), largest.0.clone());
             let all = self.task_calls.range((identity.clone(), String::new(), Time(0))..);
-            let own = all.take_while(|(key, _)| key.0 == identity);
-            let mut runs: Vec<(Time, RunKey)> = own.map(|(key, row)| (row.last, key.clone())).collect();
+            let identity_runs = all.take_while(|(key, _)| key.0 == identity);
+            let mut runs: Vec<(Time, RunKey)> = identity_runs.map(|(key, calls)| (calls.last, key.clone())).collect();
             if runs.is_empty() {
                 return;
             }
             runs.sort();
             runs.truncate(runs.len().div_ceil(10));
             for (_, key) in runs {
-                let freed = self.task_calls.remove(&key).map_or(0, |row| encoded_size(&key, &row));
+                let freed = self.task_calls.remove(&key).map_or(0, |calls| encoded_size(&key, &calls));
                 retention.bytes = retention.bytes.saturating_sub(freed);
                 retention.forgotten_until = retention.forgotten_until.max(Some(key.2));
             }
@@ -182,6 +182,6 @@ fn run_key_range(identity: &IdentityName, task: &str) -> std::ops::RangeInclusiv
     (identity.clone(), task.to_owned(), Time(0))..=(identity.clone(), task.to_owned(), Time::MAX)
 }
 
-fn encoded_size(key: &RunKey, row: &TaskCalls) -> u64 {
-    (crate::table::encode(key).len() + stored::encode(row, TaskCalls::SINCE).len()) as u64
+fn encoded_size(key: &RunKey, calls: &TaskCalls) -> u64 {
+    (crate::table::encode(key).len() + stored::encode(calls, TaskCalls::SINCE).len()) as u64
 }

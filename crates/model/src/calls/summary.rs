@@ -11,8 +11,12 @@ pub enum CallOutcome {
     Failed,
     Refused,
     /// The call was stopped while in progress.
+    #[serde(rename = "Cut")]
+    #[deprecated(note = "Cut=>Interrupted")]
     Cut,
     /// The call was forwarded without authorization checks.
+    #[serde(rename = "Passed")]
+    #[deprecated(note = "Passed=>Unchecked")]
     Passed,
 }
 
@@ -22,7 +26,9 @@ pub struct CallTotals {
     pub done: u64,
     pub failed: u64,
     pub refused: u64,
+    /// Calls that were interrupted.
     pub cut: u64,
+    /// Calls that were forwarded without authorization checks.
     pub passed: u64,
     /// How many of these calls a person approved.
     pub approved: u64,
@@ -68,19 +74,19 @@ impl CallTotals {
         [self.done, self.failed, self.refused, self.cut, self.passed].into_iter().fold(0, u64::saturating_add)
     }
 
-    pub fn add(&mut self, more: &Self) {
+    pub fn add(&mut self, other: &Self) {
         let pairs = [
-            (&mut self.done, more.done),
-            (&mut self.failed, more.failed),
-            (&mut self.refused, more.refused),
-            (&mut self.cut, more.cut),
-            (&mut self.passed, more.passed),
-            (&mut self.approved, more.approved),
-            (&mut self.rows, more.rows),
-            (&mut self.bytes, more.bytes),
+            (&mut self.done, other.done),
+            (&mut self.failed, other.failed),
+            (&mut self.refused, other.refused),
+            (&mut self.cut, other.cut),
+            (&mut self.passed, other.passed),
+            (&mut self.approved, other.approved),
+            (&mut self.rows, other.rows),
+            (&mut self.bytes, other.bytes),
         ];
-        for (sum, more) in pairs {
-            *sum = sum.saturating_add(more);
+        for (sum, other) in pairs {
+            *sum = sum.saturating_add(other);
         }
     }
 }
@@ -91,16 +97,16 @@ impl CallGroup {
     /// `databases` runs parallel to `groups`, as in [`super::TaskCalls::databases`].
     pub fn merge_into(&self, database: &str, groups: &mut Vec<Self>, databases: &mut Vec<String>) {
         let (new, database) = (self.truncated(), truncate_str(database, caps::NAME_BYTES));
-        let same =
-            with_databases(groups, databases).position(|(it, of)| it.key() == new.key() && of == database);
-        if let Some(existing) = same.and_then(|at| groups.get_mut(at)) {
+        let position =
+            with_databases(groups, databases).position(|(group, group_database)| group.key() == new.key() && group_database == database);
+        if let Some(existing) = position.and_then(|index| groups.get_mut(index)) {
             existing.count = existing.count.saturating_add(new.count);
             existing.rows = existing.rows.saturating_add(new.rows);
             existing.bytes = existing.bytes.saturating_add(new.bytes);
             return;
         }
-        let same_category = || groups.iter().filter(|it| it.category() == new.category());
-        let same_rule = same_category().filter(|it| it.is_stopped() && it.reason == new.reason).count();
+        let same_category = || groups.iter().filter(|group| group.category() == new.category());
+        let same_rule = same_category().filter(|group| group.is_stopped() && group.reason == new.reason).count();
         if same_category().count() < caps::MAX_CALL_GROUPS && same_rule < caps::MAX_CALL_GROUPS_PER_RULE {
             if !database.is_empty() {
                 databases.resize(groups.len(), String::new());

@@ -145,6 +145,7 @@ impl Apply for ReportReachable {
             .filter(|node| node.reachable != self.nodes.contains(&node.id))
             .map(|node| node.id)
             .collect();
+        // `silent_since` is stored from level 3 on.
         let now = (state.level() >= Level::THIRD).then(|| state.now());
         for id in &changed {
             state.nodes.update(id, |node| {

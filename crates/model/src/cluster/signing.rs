@@ -38,7 +38,7 @@ pub struct AddSigningKey {
 }
 
 impl Apply for AddSigningKey {
-    const SINCE: Level = Level(2);
+    const SINCE: Level = Level::SECOND;
 
     fn object(&self) -> String {
         format!("signing-key/{FIRST_SIGNING_KEY_ID}")
@@ -50,8 +50,8 @@ impl Apply for AddSigningKey {
             return Ok(CommandEffect::Unchanged);
         }
         state.check_data_key_usable(Some(&self.sealed))?;
-        let row = SigningKey { sealed: self.sealed.clone(), created: state.now() };
-        state.signing_keys.put(FIRST_SIGNING_KEY_ID, row);
+        let key = SigningKey { sealed: self.sealed.clone(), created: state.now() };
+        state.signing_keys.put(FIRST_SIGNING_KEY_ID, key);
         Ok(CommandEffect::Changed)
     }
 }
@@ -82,8 +82,8 @@ impl Apply for RotateSigningKey {
         if self.id != state.next_signing_key() {
             return refuse(Code::Conflict, "the signing key was replaced meanwhile");
         }
-        let kept = state.active_signing_key().filter(|_| !self.immediately);
-        for id in state.signing_keys.keys().copied().filter(|id| Some(*id) != kept).collect::<Vec<_>>() {
+        let key_to_keep = state.active_signing_key().filter(|_| !self.immediately);
+        for id in state.signing_keys.keys().copied().filter(|id| Some(*id) != key_to_keep).collect::<Vec<_>>() {
             state.signing_keys.remove(&id);
         }
         state.signing_keys.put(self.id, SigningKey { sealed: self.sealed.clone(), created: state.now() });
@@ -108,7 +108,7 @@ impl State {
 
     #[must_use]
     pub fn signing_key_age(&self) -> Option<Span> {
-        self.signing_keys.values().next_back().map(|row| self.now().since(row.created))
+        self.signing_keys.values().next_back().map(|key| self.now().since(key.created))
     }
 
     /// Returns the old key, if the newest is younger than `overlap`, followed by the newest.

@@ -39,14 +39,15 @@ impl TimeZoneSource for State {
 impl State {
     /// The rules for evaluating schedules.
     #[must_use]
+    #[deprecated(note = "clock=>cron_rules")]
     pub fn clock(&self) -> CronRules<'_> {
         CronRules { zones: self, fires_in_repeated_hour: self.level() >= Level::SECOND }
     }
 
     /// The zones of schedules and freezes for which the cluster has no rules of `release` or a later one.
     pub fn outdated_zones<'a>(&'a self, release: &'a str) -> impl Iterator<Item = &'a str> {
-        let of_freezes = self.freezes.values().map(|row| row.zone.as_str()).filter(|zone| *zone != "UTC");
-        self.index.zones().chain(of_freezes).filter(move |zone| {
+        let freeze_zones = self.freezes.values().map(|freeze| freeze.zone.as_str()).filter(|zone| *zone != "UTC");
+        self.index.zones().chain(freeze_zones).filter(move |zone| {
             self.zones.get(&(*zone).to_owned()).is_none_or(|rules| rules.release.as_str() < release)
         })
     }
@@ -69,7 +70,7 @@ pub struct SetZones {
 }
 
 impl Apply for SetZones {
-    const SINCE: Level = Level(2);
+    const SINCE: Level = Level::SECOND;
 
     fn object(&self) -> String {
         "cluster".to_owned()
@@ -85,17 +86,17 @@ impl Apply for SetZones {
         let has_changed = |state: &State, zone: &String, data: &Vec<u8>| {
             state.zones.get(zone).is_none_or(|old| old.release < *release && old.data != *data)
         };
-        let mut moved = Vec::new();
+        let mut affected_schedules = Vec::new();
         for (zone, data) in &self.rules {
             if has_changed(state, zone, data) {
-                moved.extend(state.index.schedules_in(zone).cloned());
+                affected_schedules.extend(state.index.schedules_in(zone).cloned());
             }
             let rules = ZoneRules { name: zone.clone(), release: release.clone(), data: data.clone() };
             if state.zones.get(zone).is_none_or(|old| old.release < *release) {
                 state.zones.put(zone.clone(), rules);
             }
         }
-        for name in moved {
+        for name in affected_schedules {
             let Some(mut schedule) = state.schedules.get(&name).cloned() else { continue };
             if schedule.next.is_some_and(|next| next > now) {
                 schedule.next = schedule.next_nominal_time(state.clock(), now);

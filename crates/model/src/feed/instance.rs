@@ -81,7 +81,7 @@ impl Apply for ReportInstance {
             let running = state.running_instances(&self.consumer).count() + 1;
             check::max_count("instances", running, caps::MAX_INSTANCES)?;
             let departed = consumer.departed.min(consumer.vacancies(running));
-            state.consumers.update(&self.consumer, |row| row.departed = departed);
+            state.consumers.update(&self.consumer, |consumer| consumer.departed = departed);
         }
         state.refresh_instance(key, self.credentials.clone());
         Ok(CommandEffect::Changed)
@@ -138,8 +138,8 @@ impl State {
         consumer: &ConsumerName,
     ) -> impl Iterator<Item = &'a str> + use<'a> {
         let consumer = consumer.clone();
-        let rows = self.instances.range((consumer.clone(), String::new())..);
-        rows.take_while(move |((of, _), _)| *of == consumer).map(|((_, name), _)| name.as_str())
+        let instances = self.instances.range((consumer.clone(), String::new())..);
+        instances.take_while(move |((owner, _), _)| *owner == consumer).map(|((_, name), _)| name.as_str())
     }
 
     /// The number of instances that a consumer declares or runs, whichever is greater.
@@ -152,12 +152,13 @@ impl State {
     /// Whether a connected instance is due to be reported again.
     #[must_use]
     pub fn needs_instance_report(&self, report: &ReportInstance, now: Time) -> bool {
-        let row = self.instances.get(&(report.consumer.clone(), report.instance.clone()));
-        let is_due = |row: &RunningInstance| {
-            row.expires.plus(caps::INSTANCE_REPORT_INTERVAL) <= now.plus(caps::INSTANCE_TTL)
-                || row.credentials != report.credentials
+        let running = self.instances.get(&(report.consumer.clone(), report.instance.clone()));
+        let is_due = |instance: &RunningInstance| {
+            instance.expires.plus(caps::INSTANCE_REPORT_INTERVAL) <= now.plus(caps::INSTANCE_TTL)
+                || instance.credentials != report.credentials
         };
-        self.level() >= Level::FOURTH && row.is_none_or(is_due)
+        // Running instances are tracked from level 4 on.
+        self.level() >= Level::FOURTH && running.is_none_or(is_due)
     }
 
     #[must_use]
@@ -166,10 +167,10 @@ impl State {
             return AwaitedInstances::default();
         }
         let has_enforced =
-            |name: &str| consumer.instance_enforced.get(name).is_some_and(|it| it.contains(revision));
+            |name: &str| consumer.instance_enforced.get(name).is_some_and(|enforced| enforced.contains(revision));
         let is_awaited = |name: &&str| !has_enforced(name) && self.follows_event(consumer, name, revision);
         let running: Vec<&str> = self.running_instances(&consumer.name).filter(is_awaited).collect();
-        let enforced = consumer.instance_enforced.values().filter(|it| it.contains(revision)).count();
+        let enforced = consumer.instance_enforced.values().filter(|enforced| enforced.contains(revision)).count();
         let missing = consumer.expected_instances().saturating_sub(enforced + running.len());
         AwaitedInstances { running, missing }
     }
@@ -178,13 +179,13 @@ impl State {
     fn follows_event(&self, consumer: &Consumer, instance: &str, revision: u64) -> bool {
         let subject = self.events.get(&revision).map(|event| &event.about);
         let Some(EventSubject::Version { credential, .. }) = subject else { return true };
-        let row = self.instances.get(&(consumer.name.clone(), instance.to_owned()));
-        row.is_none_or(|row| row.credentials.is_empty() || row.credentials.contains(credential))
+        let running = self.instances.get(&(consumer.name.clone(), instance.to_owned()));
+        running.is_none_or(|instance| instance.credentials.is_empty() || instance.credentials.contains(credential))
     }
 
     /// Whether the receipt of `instance` alone settles an event for its consumer.
     pub(super) fn is_only_instance(&self, consumer: &Consumer, instance: &str) -> bool {
-        consumer.expected_instances() == 1 && self.running_instances(&consumer.name).all(|it| it == instance)
+        consumer.expected_instances() == 1 && self.running_instances(&consumer.name).all(|name| name == instance)
     }
 
     /// Marks each of `revisions` as enforced by the consumer if no instance is still awaited for it.
@@ -194,8 +195,9 @@ impl State {
         revisions: impl Iterator<Item = u64>,
     ) {
         for revision in revisions {
+            // Below level 4 running instances are unknown, so only the number of receipts counts.
             let is_complete = if self.level() < Level::FOURTH || consumer.waived.contains(&revision) {
-                let enforced = consumer.instance_enforced.values().filter(|it| it.contains(revision));
+                let enforced = consumer.instance_enforced.values().filter(|enforced| enforced.contains(revision));
                 enforced.count() >= consumer.expected_instances()
             } else {
                 self.awaited_instances(consumer, revision) == AwaitedInstances::default()
@@ -208,6 +210,7 @@ impl State {
 
     /// Stores a consumer that may now expect fewer instances, and resumes the rotations that were waiting for them.
     pub(crate) fn recount_instances(&mut self, mut consumer: Consumer) {
+        // Below level 4, only a new receipt can complete an event.
         if self.level() >= Level::FOURTH && !consumer.instance_enforced.is_empty() {
             let announced = self.awaited_announcements();
             let outstanding: Vec<u64> =
@@ -241,8 +244,8 @@ impl State {
     }
 
     fn refresh_instance(&mut self, key: InstanceKey, credentials: Vec<CredentialName>) {
-        let row = RunningInstance { expires: self.now().plus(caps::INSTANCE_TTL), credentials };
-        self.write_with_timer(Timer::Instance(key.clone()), |state| state.instances.put(key, row));
+        let instance = RunningInstance { expires: self.now().plus(caps::INSTANCE_TTL), credentials };
+        self.write_with_timer(Timer::Instance(key.clone()), |state| state.instances.put(key, instance));
     }
 
     fn drop_instance(&mut self, key: &InstanceKey) -> bool {

@@ -91,17 +91,17 @@ impl Apply for UnlockIdentity {
     fn apply(&self, state: &mut State, actor: &str) -> CommandOutcome {
         check::required_text("reason", &self.reason, Code::TextRequired)?;
         state.require_identity(&self.name)?;
-        let holds: Vec<RevocationId> = state.identity_holds(&self.name).map(|row| row.id).collect();
-        let Some(since) = state.identity_holds(&self.name).map(|row| row.at).min() else {
+        let holds: Vec<RevocationId> = state.identity_holds(&self.name).map(|hold| hold.id).collect();
+        let Some(locked_at) = state.identity_holds(&self.name).map(|hold| hold.at).min() else {
             return refuse(Code::NotLocked, format!("identity `{}` is not locked", self.name));
         };
         for id in holds {
             LiftRevocation { id, reason: self.reason.clone() }.apply(state, actor)?;
         }
-        let credentials = state.credentials.values().filter(|row| row.identity == self.name);
-        let credentials: Vec<CredentialName> = credentials.map(|row| row.name.clone()).collect();
+        let credentials = state.credentials.values().filter(|credential| credential.identity == self.name);
+        let credentials: Vec<CredentialName> = credentials.map(|credential| credential.name.clone()).collect();
         for credential in credentials {
-            state.rotate_after_unlock(&credential, since);
+            state.rotate_after_unlock(&credential, locked_at);
         }
         Ok(CommandEffect::Changed)
     }
@@ -116,24 +116,25 @@ impl State {
 
     /// The active holds that cover the whole identity.
     pub(crate) fn identity_holds(&self, identity: &IdentityName) -> impl Iterator<Item = &Revocation> {
-        let is_on = move |subject: &RevocationSubject| matches!(subject, RevocationSubject::Identity(name) if name == identity);
-        self.active_holds().filter(move |row| is_on(&row.subject))
+        let covers_identity = move |subject: &RevocationSubject| matches!(subject, RevocationSubject::Identity(name) if name == identity);
+        self.active_holds().filter(move |hold| covers_identity(&hold.subject))
     }
 
     /// The credential's identity, if the credential has no live version and the identity's lock prevents a new one.
     pub(crate) fn locked_identity_of(&self, credential: &CredentialName) -> Option<&IdentityName> {
         let has_live_version = self.versions_of(credential).any(|version| version.state.is_live());
         let identity = &self.credentials.get(credential)?.identity;
+        // Locks exist from level 2 on.
         (self.level() >= Level::SECOND && !has_live_version && self.is_locked(identity)).then_some(identity)
     }
 
     /// Starts a new version if the lock revoked the last one. A credential that was revoked before the lock stays
     /// revoked.
-    fn rotate_after_unlock(&mut self, credential: &CredentialName, since: Time) {
-        let rotation = self.credentials.get(credential).and_then(|row| row.rotation);
+    fn rotate_after_unlock(&mut self, credential: &CredentialName, locked_at: Time) {
+        let rotation = self.credentials.get(credential).and_then(|credential| credential.rotation);
         let revoked_at = self.versions_of(credential).next_back().and_then(|version| version.revoked);
         let has_live_version = self.versions_of(credential).any(|version| version.state.is_live());
-        if has_live_version || revoked_at.is_none_or(|at| at < since) {
+        if has_live_version || revoked_at.is_none_or(|at| at < locked_at) {
             return;
         }
         match rotation {

@@ -38,21 +38,21 @@ impl RevisionSet {
         if from > to || self.above.iter().any(|&(a, b)| a <= from && to <= b) {
             return false;
         }
-        let at = self.above.partition_point(|&(_, end)| end.saturating_add(1) < from);
+        let start = self.above.partition_point(|&(_, end)| end.saturating_add(1) < from);
         let mut merged = (from, to);
-        let mut end = at;
+        let mut end = start;
         while let Some(&(a, b)) = self.above.get(end).filter(|(a, _)| *a <= merged.1.saturating_add(1)) {
             merged = (merged.0.min(a), merged.1.max(b));
             end += 1;
         }
-        self.above.splice(at..end, [merged]);
+        self.above.splice(start..end, [merged]);
         self.advance_cursor(|next, _| Some(next));
         true
     }
 
     /// Advances the cursor over acknowledged revisions, and over gaps that contain no event for this consumer.
-    /// `first_owed(from, to)` returns the first revision in `from..to` that the consumer must acknowledge.
-    pub fn advance_cursor(&mut self, first_owed: impl Fn(u64, u64) -> Option<u64>) {
+    /// `first_required(from, to)` returns the first revision in `from..to` that the consumer must acknowledge.
+    pub fn advance_cursor(&mut self, first_required: impl Fn(u64, u64) -> Option<u64>) {
         while let Some(&(from, to)) = self.above.first() {
             let next = self.upto + 1;
             if from <= next {
@@ -60,10 +60,10 @@ impl RevisionSet {
                 self.above.remove(0);
                 continue;
             }
-            match first_owed(next, from) {
+            match first_required(next, from) {
                 None => self.upto = from - 1,
-                Some(owed) => {
-                    self.upto = self.upto.max(owed - 1);
+                Some(required) => {
+                    self.upto = self.upto.max(required - 1);
                     break;
                 }
             }
@@ -76,12 +76,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ranges_merge_and_the_cursor_moves_over_them() {
+    fn adjacent_ranges_merge_and_advance_the_cursor() {
         let mut receipts = RevisionSet::up_to(2);
         assert!(receipts.insert_range(5, 6));
         assert!(receipts.insert_range(8, 9));
-        assert!(!receipts.insert_range(5, 6), "a repeat is nothing new");
-        assert!(!receipts.insert_range(1, 2), "nor is what lies below the cursor");
+        assert!(!receipts.insert_range(5, 6), "a repeated range adds nothing");
+        assert!(!receipts.insert_range(1, 2), "a range below the cursor adds nothing");
         assert!(receipts.insert_range(7, 7));
         assert_eq!(receipts.ranges(), [(5, 9)]);
         assert!(receipts.contains(6) && !receipts.contains(3));
@@ -94,7 +94,7 @@ mod tests {
         let mut receipts = RevisionSet::up_to(0);
         receipts.insert_range(4, 4);
         receipts.advance_cursor(|_, _| Some(2));
-        assert_eq!(receipts.cursor(), 1, "2 is owed and open");
+        assert_eq!(receipts.cursor(), 1, "revision 2 is not acknowledged yet");
         receipts.insert_range(2, 2);
         receipts.advance_cursor(|_, _| None);
         assert_eq!(receipts.cursor(), 4);

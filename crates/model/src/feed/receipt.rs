@@ -30,6 +30,8 @@ pub struct RecordDelivery {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AcknowledgeEvents {
     /// The acknowledgements, in order of arrival.
+    #[serde(rename = "answers")]
+    #[deprecated(note = "answers=>acks")]
     pub answers: Vec<ConsumerAck>,
     /// The instance that sent each acknowledgement. Empty if none names an instance.
     pub instances: Vec<String>,
@@ -60,6 +62,8 @@ pub enum Receipt {
     Gone {
         detail: String,
         /// Whether the receiver itself reported that it is gone.
+        #[serde(rename = "said_so")]
+        #[deprecated(note = "said_so=>reported_by_receiver")]
         said_so: bool,
     },
 }
@@ -80,25 +84,25 @@ impl Apply for RecordDelivery {
                 return refuse(Code::UnknownRevision, format!("revision {upto} does not exist yet"));
             }
         }
-        let mut moved = false;
+        let mut has_changed = false;
         for (name, upto) in &self.upto {
-            if state.consumers.get(name).is_some_and(|row| row.delivered < *upto) {
-                state.consumers.update(name, |row| row.delivered = *upto);
-                moved = true;
+            if state.consumers.get(name).is_some_and(|consumer| consumer.delivered < *upto) {
+                state.consumers.update(name, |consumer| consumer.delivered = *upto);
+                has_changed = true;
             }
         }
-        Ok(if moved { CommandEffect::Changed } else { CommandEffect::Unchanged })
+        Ok(if has_changed { CommandEffect::Changed } else { CommandEffect::Unchanged })
     }
 }
 
 impl Apply for AcknowledgeEvents {
     fn level(&self) -> Level {
-        let needed = |answer: &ConsumerAck| match answer.receipt {
+        let required_level = |ack: &ConsumerAck| match ack.receipt {
             Receipt::Received | Receipt::Enforced | Receipt::Failed { .. } => Level::FIRST,
             Receipt::Undelivered { .. } => Level::SECOND,
             Receipt::Gone { .. } => Level::THIRD,
         };
-        self.answers.iter().map(needed).fold(Level::FIRST, Level::max)
+        self.answers.iter().map(required_level).fold(Level::FIRST, Level::max)
     }
 
     fn object(&self) -> String {
@@ -120,8 +124,8 @@ impl Apply for AcknowledgeEvents {
         let mut refused = Vec::new();
         let announced = state.awaited_announcements();
         let instances = self.instances.iter().map(String::as_str).chain(std::iter::repeat(""));
-        for ((index, answer), instance) in (0..).zip(&self.answers).zip(instances) {
-            if let Err(refusal) = state.apply_ack(answer, instance, &announced) {
+        for ((index, ack), instance) in (0..).zip(&self.answers).zip(instances) {
+            if let Err(refusal) = state.apply_ack(ack, instance, &announced) {
                 refused.push((index, refusal));
             }
         }
@@ -167,7 +171,7 @@ impl State {
     ) {
         for (index, refusal) in refused {
             let claimed = usize::try_from(*index).ok().and_then(|index| command.answers.get(index));
-            let object = claimed.map(|answer| format!("consumer/{}", answer.consumer)).unwrap_or_default();
+            let object = claimed.map(|ack| format!("consumer/{}", ack.consumer)).unwrap_or_default();
             let digest = self.content_digest();
             self.append_audit_record(
                 digest,
@@ -192,16 +196,16 @@ impl State {
 
     fn apply_ack(
         &mut self,
-        answer: &ConsumerAck,
+        ack: &ConsumerAck,
         instance: &str,
         announced: &[(u64, CredentialName, TargetName)],
     ) -> Result<(), Refusal> {
-        let consumer = self.require_consumer(&answer.consumer)?.clone();
-        match &answer.receipt {
+        let consumer = self.require_consumer(&ack.consumer)?.clone();
+        match &ack.receipt {
             Receipt::Undelivered { detail } => self.record_delivery_failure(consumer, detail),
-            Receipt::Gone { detail, said_so } => self.record_receiver_gone(consumer, detail, *said_so),
+            Receipt::Gone { detail, said_so: reported_by_receiver } => self.record_receiver_gone(consumer, detail, *reported_by_receiver),
             Receipt::Received | Receipt::Enforced | Receipt::Failed { .. } => {
-                self.apply_receipt(consumer, answer, instance, announced)
+                self.apply_receipt(consumer, ack, instance, announced)
             }
         }
     }
@@ -209,31 +213,31 @@ impl State {
     fn apply_receipt(
         &mut self,
         mut consumer: Consumer,
-        answer: &ConsumerAck,
+        ack: &ConsumerAck,
         instance: &str,
         announced: &[(u64, CredentialName, TargetName)],
     ) -> Result<(), Refusal> {
-        check::max_count("ranges", answer.ranges.len(), caps::MAX_ACK_RANGES)?;
-        check_instance(&consumer, instance, &answer.receipt)?;
-        if answer.ranges.is_empty() {
+        check::max_count("ranges", ack.ranges.len(), caps::MAX_ACK_RANGES)?;
+        check_instance(&consumer, instance, &ack.receipt)?;
+        if ack.ranges.is_empty() {
             return refuse(Code::InvalidRange, "no revision is named");
         }
-        for range in &answer.ranges {
+        for range in &ack.ranges {
             self.check_range(&consumer, *range)?;
         }
-        if let Receipt::Failed { detail } = &answer.receipt {
+        if let Receipt::Failed { detail } = &ack.receipt {
             check::optional_text("detail", detail)?;
         }
         self.update_rollout(
             &mut consumer,
-            answer,
+            ack,
             instance,
             announced.iter().map(|(revision, ..)| *revision),
         );
-        for &(first, last) in &answer.ranges {
-            self.record_ack_latency(&mut consumer, &answer.receipt, last);
+        for &(first, last) in &ack.ranges {
+            self.record_ack_latency(&mut consumer, &ack.receipt, last);
             consumer.received.insert_range(first, last);
-            match &answer.receipt {
+            match &ack.receipt {
                 Receipt::Received | Receipt::Undelivered { .. } | Receipt::Gone { .. } => {}
                 Receipt::Enforced if !self.is_only_instance(&consumer, instance) => {
                     let awaited = announced.iter().map(|(revision, ..)| *revision);
@@ -250,14 +254,14 @@ impl State {
                     consumer.enforced = RevisionSet::default();
                 }
                 Receipt::Failed { detail } => {
-                    let owed = self.events.range(first..=last).map(|(_, event)| event);
-                    let open: Vec<u64> = owed
+                    let events = self.events.range(first..=last).map(|(_, event)| event);
+                    let unsettled: Vec<u64> = events
                         .filter(|event| {
                             consumer.is_recipient_of(event) && !consumer.has_settled(event.revision)
                         })
                         .map(|event| event.revision)
                         .collect();
-                    for revision in open {
+                    for revision in unsettled {
                         consumer.record_failed_receipt(revision, detail.clone());
                     }
                 }
@@ -268,8 +272,8 @@ impl State {
         if !consumer.is_gone {
             consumer.end_outage();
         }
-        consumer.needs_snapshot &= answer.ranges.iter().all(|(first, _)| *first > 0);
-        self.consumers.put(answer.consumer.clone(), consumer);
+        consumer.needs_snapshot &= ack.ranges.iter().all(|(first, _)| *first > 0);
+        self.consumers.put(ack.consumer.clone(), consumer);
         Ok(())
     }
 
@@ -280,25 +284,26 @@ impl State {
         announced: &[(u64, CredentialName, TargetName)],
     ) {
         let snapshot = consumer.clone();
-        let first_owed = |from: u64, to: u64| {
+        let first_required = |from: u64, to: u64| {
             let retained = self
                 .events
                 .range(from..to)
                 .find(|(_, event)| snapshot.is_recipient_of(event))
-                .map(|(at, _)| *at);
+                .map(|(event_revision, _)| *event_revision);
             let awaited = announced.iter().filter(|(revision, credential, target)| {
                 (from..to).contains(revision) && snapshot.subscription.covers_credential(credential, target)
             });
             awaited.map(|(revision, ..)| *revision).chain(retained).min()
         };
-        consumer.received.advance_cursor(first_owed);
-        consumer.enforced.advance_cursor(first_owed);
+        consumer.received.advance_cursor(first_required);
+        consumer.enforced.advance_cursor(first_required);
         consumer.prune_instance_receipts();
         consumer.waived = consumer.waived.split_off(&(consumer.enforced.cursor() + 1));
     }
 
     /// Records how long the consumer took to acknowledge event `last`, unless it had already done so.
     fn record_ack_latency(&self, consumer: &mut Consumer, receipt: &Receipt, last: u64) {
+        // Latencies are stored from level 2 on.
         let Some(event) = self.events.get(&last).filter(|_| self.level() >= Level::SECOND) else { return };
         let latency = self.now().since(event.at);
         if !consumer.received.contains(last) {
@@ -323,9 +328,9 @@ impl State {
                 format!("event {last} was never sent to consumer `{}`", consumer.name),
             );
         }
-        let foreign =
+        let is_unsubscribed =
             first == last && self.events.get(&first).is_some_and(|event| !consumer.is_recipient_of(event));
-        if foreign {
+        if is_unsubscribed {
             return refuse(
                 Code::NotSubscribed,
                 format!("event {first} is not for consumer `{}`", consumer.name),
@@ -341,7 +346,7 @@ impl State {
             return;
         }
         let overdue: Vec<String> =
-            self.consumers_missing_receipt(revision).map(|row| row.name.to_string()).collect();
+            self.consumers_missing_receipt(revision).map(|consumer| consumer.name.to_string()).collect();
         let before = self.content_digest();
         self.write_with_timer(Timer::Event(revision), |state| {
             state.events.update(&revision, |event| event.escalated = true)
@@ -386,6 +391,6 @@ fn describe_acks(command: &crate::command::AcknowledgeEvents) -> String {
         command
             .answers
             .iter()
-            .map(|a| format!("{} {} {}", a.consumer, receipt(&a.receipt), ranges(&a.ranges))),
+            .map(|ack| format!("{} {} {}", ack.consumer, receipt(&ack.receipt), ranges(&ack.ranges))),
     )
 }

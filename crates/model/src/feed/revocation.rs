@@ -76,7 +76,7 @@ impl Apply for LiftRevocation {
     }
 
     fn scopes<'a>(&'a self, state: &'a State) -> Vec<ChangeScope<'a>> {
-        state.revocations.get(&self.id).map_or_else(Vec::new, |row| state.scopes_of_subject(&row.subject))
+        state.revocations.get(&self.id).map_or_else(Vec::new, |revocation| state.scopes_of_subject(&revocation.subject))
     }
 
     fn apply(&self, state: &mut State, actor: &str) -> CommandOutcome {
@@ -94,13 +94,13 @@ impl Apply for LiftRevocation {
         let now = state.now();
         state.lift_hold(self.id, now, actor);
         let first_event = revocation.revisions.first().and_then(|first| state.events.get(first));
-        let within =
+        let ack_within =
             first_event.map_or(RotationPolicy::default().ack_within, |event| event.deadline.since(event.at));
         // Versions revoked during the hold were already announced, and versions created during it were held too.
-        let held = state.live_versions(&revocation.subject).unwrap_or_default();
+        let held_versions = state.live_versions(&revocation.subject).unwrap_or_default();
         let mut revisions = Vec::new();
         for (credential, number) in
-            held.iter().flat_map(|(name, numbers)| numbers.iter().map(move |n| (name, *n)))
+            held_versions.iter().flat_map(|(name, numbers)| numbers.iter().map(move |n| (name, *n)))
         {
             if state.is_held(credential, number) {
                 continue;
@@ -111,7 +111,7 @@ impl Apply for LiftRevocation {
                 about,
                 ReasonCode::Hold,
                 Some(self.id),
-                within,
+                ack_within,
             ));
         }
         Ok(CommandEffect::Revoked { id: self.id, revisions })
@@ -133,8 +133,8 @@ impl CreateRevocation {
 }
 
 impl State {
-    /// Records and enforces a revocation. With `always`, records it even if nothing is live.
-    pub(super) fn revoke(&mut self, actor: &str, command: &CreateRevocation, always: bool) -> CommandOutcome {
+    /// Records and enforces a revocation. With `record_if_empty`, records it even if nothing is live.
+    pub(super) fn revoke(&mut self, actor: &str, command: &CreateRevocation, record_if_empty: bool) -> CommandOutcome {
         command.check_fields()?;
         if let RevocationSubject::Grant(id) = command.subject {
             return self.revoke_grant(id, actor, command);
@@ -158,10 +158,10 @@ impl State {
             (Vec::new(), Vec::new(), false)
         };
         let blocks_access = !leases.is_empty() || !callers.is_empty() || may_lease && existing.is_none();
-        let is_repeat = existing.as_ref().is_some_and(|row| row.code == command.code);
+        let is_repeat = existing.as_ref().is_some_and(|revocation| revocation.code == command.code);
         let blocks_access = blocks_access || !is_repeat && self.ends_fixed_password(command);
         let nothing_new =
-            versions.is_empty() && obsolete.is_empty() && !blocks_access && !(always && existing.is_none());
+            versions.is_empty() && obsolete.is_empty() && !blocks_access && !(record_if_empty && existing.is_none());
         let announced = match existing {
             Some(existing) if nothing_new || is_hold && leases.is_empty() => {
                 return Ok(CommandEffect::Revoked { id: existing.id, revisions: existing.revisions });
@@ -197,8 +197,8 @@ impl State {
 
     /// The newest hold, or the newest final revocation, of `subject` that has not been lifted.
     fn revocation_in_force(&self, subject: &RevocationSubject, is_hold: bool) -> Option<&Revocation> {
-        self.revocations.values().rev().find(|row| {
-            row.subject == *subject && row.lifted.is_none() && (row.code == ReasonCode::Hold) == is_hold
+        self.revocations.values().rev().find(|revocation| {
+            revocation.subject == *subject && revocation.lifted.is_none() && (revocation.code == ReasonCode::Hold) == is_hold
         })
     }
 
@@ -208,16 +208,16 @@ impl State {
         versions: &BTreeMap<CredentialName, Vec<u32>>,
     ) -> Result<(), Refusal> {
         let is_in_use = |(name, numbers): &(&CredentialName, &Vec<u32>)| {
-            let own = self.credentials.get(*name).filter(|row| row.is_admin_of_own_target());
-            own.is_some_and(|row| numbers.iter().any(|number| Some(*number) >= row.current))
+            let admin_login = self.credentials.get(*name).filter(|credential| credential.is_admin_of_own_target());
+            admin_login.is_some_and(|credential| numbers.iter().any(|number| Some(*number) >= credential.current))
         };
         let Some(name) = versions.iter().find(is_in_use).map(|(name, _)| name.clone()) else { return Ok(()) };
-        let next = format!(
+        let next_step = format!(
             "replace it with `revolve schedule trigger`, then end the old one with `revolve revocation create version {name}@N`"
         );
         refuse(
             Code::InUse,
-            format!("revoking credential `{name}` would lock Revolve out of its target: {next}"),
+            format!("revoking credential `{name}` would lock Revolve out of its target: {next_step}"),
         )
     }
 
@@ -279,15 +279,15 @@ impl State {
         self.write_revocation(revocation);
     }
 
-    pub(crate) fn write_revocation(&mut self, row: Revocation) {
-        self.index.update_hold(&row);
-        self.end_fixed_passwords(&row);
-        self.revocations.put(row.id, row);
+    pub(crate) fn write_revocation(&mut self, revocation: Revocation) {
+        self.index.update_hold(&revocation);
+        self.end_fixed_passwords(&revocation);
+        self.revocations.put(revocation.id, revocation);
     }
 
     pub(crate) fn lift_hold(&mut self, id: RevocationId, at: crate::time::Time, by: &str) {
-        if let Some(row) = self.revocations.get(&id).cloned() {
-            self.write_revocation(Revocation { lifted: Some((at, by.to_owned())), ..row });
+        if let Some(hold) = self.revocations.get(&id).cloned() {
+            self.write_revocation(Revocation { lifted: Some((at, by.to_owned())), ..hold });
         }
     }
 
@@ -298,9 +298,9 @@ impl State {
 
     /// Makes sure that a rotation removes `numbers` at the target before anything else.
     fn retire_now(&mut self, credential: &CredentialName, numbers: Vec<u32>, code: ReasonCode) {
-        let Some(row) = self.credentials.get(credential).cloned() else { return };
-        if row.current.is_some_and(|current| numbers.contains(&current)) {
-            self.credentials.update(credential, |row| row.current = None);
+        let Some(stored) = self.credentials.get(credential).cloned() else { return };
+        if stored.current.is_some_and(|current| numbers.contains(&current)) {
+            self.credentials.update(credential, |credential| credential.current = None);
         }
         let has_live_version = self.versions_of(credential).any(|version| version.state.is_live());
         let order = if code.needs_replacement() || has_live_version {
@@ -308,7 +308,7 @@ impl State {
         } else {
             RotationOrder::RevokeOnly
         };
-        match row.rotation {
+        match stored.rotation {
             Some(_) if is_mutated(Mutation::RevokedPromoted) => {}
             Some(id) => self.reorder_for_revocation(id, order, numbers),
             None => {
@@ -325,9 +325,9 @@ impl State {
     fn reorder_for_revocation(&mut self, id: RotationId, order: RotationOrder, numbers: Vec<u32>) {
         let Some(mut rotation) = self.rotations.get(&id).cloned() else { return };
         let cancelled = rotation.progress.attempt.take();
-        let mut passed = rotation.passed;
+        let mut completed_stages = rotation.passed;
         if cancelled.as_ref().is_some_and(|attempt| attempt.step == Step::Install) {
-            passed = passed.with(RotationStage::Uncertain);
+            completed_stages = completed_stages.with(RotationStage::Uncertain);
         }
         rotation.target_change = TargetChange::Possible;
         // An aborted rotation still ends as aborted only if the version that it restored is not revoked.
@@ -345,13 +345,13 @@ impl State {
                 RotationStage::Verify,
                 RotationStage::Publish,
             ] {
-                passed = passed.without(stage);
+                completed_stages = completed_stages.without(stage);
             }
         }
         for stage in [RotationStage::Retire, RotationStage::Sever, RotationStage::ProveRefused] {
-            passed = passed.without(stage);
+            completed_stages = completed_stages.without(stage);
         }
-        if passed.contains(RotationStage::Rollback) {
+        if completed_stages.contains(RotationStage::Rollback) {
             self.withdraw_candidate(&rotation);
         }
         if !stays_reverted {
@@ -366,21 +366,21 @@ impl State {
         let retiring: Vec<u32> = rotation.retiring.iter().chain(others).copied().filter(is_revoked).collect();
         rotation.retiring = retiring;
         rotation.order = order;
-        let Ok((stage, passed)) = transition(rotation.stage, RotationEvent::Reordered, order, passed) else {
+        let Ok((stage, completed_stages)) = transition(rotation.stage, RotationEvent::Reordered, order, completed_stages) else {
             return;
         };
         self.add_history_entry(&mut rotation, "turned around by a revocation".to_owned());
         rotation.progress.retry = rotation.progress.retry.after_cancelling(cancelled);
         rotation.refuted = 0;
         rotation.drain_until = None;
-        rotation.passed = passed;
+        rotation.passed = completed_stages;
         self.enter_rotation_stage(rotation, stage);
     }
 
     /// A rollback may have removed the candidate at the target, so withdraw it until it is published again.
     fn withdraw_candidate(&mut self, rotation: &Rotation) {
         let Some(to) = rotation.to else { return };
-        self.credentials.update(&rotation.credential, |row| row.current = row.current.filter(|it| *it != to));
+        self.credentials.update(&rotation.credential, |credential| credential.current = credential.current.filter(|current| *current != to));
         self.update_versions(rotation, Some(to), |version| {
             if version.state == VersionState::Active {
                 version.state = VersionState::Tainted;
@@ -393,9 +393,9 @@ impl State {
         if command.code == ReasonCode::Hold || command.code.needs_replacement() {
             return Vec::new();
         }
-        let repair = |row: &Credential| {
-            let rotation = self.rotations.get(&row.rotation?)?;
-            let has_live_version = self.versions_of(&row.name).any(|version| version.state.is_live());
+        let repair = |credential: &Credential| {
+            let rotation = self.rotations.get(&credential.rotation?)?;
+            let has_live_version = self.versions_of(&credential.name).any(|version| version.state.is_live());
             (rotation.order == RotationOrder::RevokeFirst && !has_live_version).then_some(rotation.id)
         };
         match &command.subject {
@@ -403,7 +403,7 @@ impl State {
                 self.credentials.get(name).and_then(repair).into_iter().collect()
             }
             RevocationSubject::Identity(name) => {
-                self.credentials.values().filter(|row| &row.identity == name).filter_map(repair).collect()
+                self.credentials.values().filter(|credential| &credential.identity == name).filter_map(repair).collect()
             }
             RevocationSubject::Credentials(names) => {
                 names.iter().filter_map(|name| self.credentials.get(name).and_then(repair)).collect()
@@ -415,7 +415,7 @@ impl State {
     /// Changes a rotation's order. It still retires the old versions, and `order` decides whether a new one follows.
     pub(super) fn change_rotation_order(&mut self, id: RotationId, order: RotationOrder, note: &str) {
         let Some(mut rotation) = self.rotations.get(&id).cloned() else { return };
-        let Ok((stage, passed)) =
+        let Ok((stage, completed_stages)) =
             transition(rotation.stage, RotationEvent::Reordered, order, rotation.passed)
         else {
             return;
@@ -424,7 +424,7 @@ impl State {
         if stage != rotation.stage {
             rotation.progress.cancel_attempt();
         }
-        (rotation.order, rotation.passed) = (order, passed);
+        (rotation.order, rotation.passed) = (order, completed_stages);
         self.enter_rotation_stage(rotation, stage);
     }
 
@@ -458,8 +458,8 @@ impl State {
             }
             RevocationSubject::Identity(name) => {
                 self.require_identity(name)?;
-                for row in self.credentials.values().filter(|row| &row.identity == name) {
-                    found.insert(row.name.clone(), live(&row.name));
+                for stored in self.credentials.values().filter(|credential| &credential.identity == name) {
+                    found.insert(stored.name.clone(), live(&stored.name));
                 }
             }
             RevocationSubject::Credentials(names) => {

@@ -51,13 +51,13 @@ impl Consumer {
     /// The time by which this consumer must have enforced `event`.
     #[must_use]
     pub const fn deadline(&self, event: &Event) -> Time {
-        let own = match event.kind {
+        let custom_timeout = match event.kind {
             EventKind::CredentialRevoked | EventKind::GrantEnded => self.silence.revoked_within,
             EventKind::CredentialRotated | EventKind::CredentialRestored | EventKind::HoldLifted => {
                 self.silence.rotated_within
             }
         };
-        if own.0 == 0 { event.deadline } else { event.at.plus(own) }
+        if custom_timeout.0 == 0 { event.deadline } else { event.at.plus(custom_timeout) }
     }
 }
 
@@ -77,10 +77,10 @@ impl Apply for WaiveReceipt {
     }
 
     fn detail(&self) -> String {
-        let lasts = if self.lasts.0 == 0 { String::new() } else { format!(" for {}", self.lasts) };
+        let duration = if self.lasts.0 == 0 { String::new() } else { format!(" for {}", self.lasts) };
         match self.revision {
-            0 => format!("all that is outstanding{lasts}: {}", self.reason),
-            revision => format!("revision {revision}{lasts}: {}", self.reason),
+            0 => format!("all that is outstanding{duration}: {}", self.reason),
+            revision => format!("revision {revision}{duration}: {}", self.reason),
         }
     }
 
@@ -98,28 +98,28 @@ impl Apply for WaiveReceipt {
         // A temporary waiver can be given a new expiry, or made permanent.
         let temporary =
             consumer.waived_until.keys().filter(|revision| !consumer.enforced.contains(**revision));
-        let excused: Vec<u64> = if self.revision == 0 && self.lasts.0 > 0 {
+        let to_waive: Vec<u64> = if self.revision == 0 && self.lasts.0 > 0 {
             state.outstanding_events(consumer).map(|event| event.revision).chain(temporary.copied()).collect()
         } else {
             state.check_event_is_for_consumer(consumer, self.revision)?;
             let is_open = |revision: &u64| {
                 !consumer.has_settled(*revision)
                     || consumer.has_failed_instance(*revision)
-                    || temporary.clone().any(|it| it == revision)
+                    || temporary.clone().any(|waived| waived == revision)
             };
             Some(self.revision).filter(is_open).into_iter().collect()
         };
-        if excused.is_empty() {
+        if to_waive.is_empty() {
             return Ok(CommandEffect::Unchanged);
         }
         let until = state.now().plus(self.lasts);
         state.write_with_timer(Timer::Waivers(self.consumer.clone()), |state| {
-            state.consumers.update(&self.consumer, |row| {
-                row.waived.extend(&excused);
-                row.instance_failures.retain(|_, failure| !excused.contains(&failure.revision));
-                row.waived_until.retain(|revision, _| !excused.contains(revision));
+            state.consumers.update(&self.consumer, |consumer| {
+                consumer.waived.extend(&to_waive);
+                consumer.instance_failures.retain(|_, failure| !to_waive.contains(&failure.revision));
+                consumer.waived_until.retain(|revision, _| !to_waive.contains(revision));
                 if self.lasts.0 > 0 {
-                    row.waived_until.extend(excused.iter().map(|revision| (*revision, until)));
+                    consumer.waived_until.extend(to_waive.iter().map(|revision| (*revision, until)));
                 }
             })
         });
@@ -162,12 +162,12 @@ impl State {
         let (before, now) = (self.content_digest(), self.now());
         let mut reopened = Vec::new();
         self.write_with_timer(Timer::Waivers(name.clone()), |state| {
-            state.consumers.update(name, |row| {
-                let expired = row.waived_until.iter().filter(|(_, until)| **until <= now);
+            state.consumers.update(name, |consumer| {
+                let expired = consumer.waived_until.iter().filter(|(_, until)| **until <= now);
                 let expired: Vec<u64> = expired.map(|(revision, _)| *revision).collect();
                 for revision in expired {
-                    row.waived_until.remove(&revision);
-                    if row.waived.remove(&revision) {
+                    consumer.waived_until.remove(&revision);
+                    if consumer.waived.remove(&revision) {
                         reopened.push(revision);
                     }
                 }

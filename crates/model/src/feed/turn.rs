@@ -109,7 +109,7 @@ impl Consumer {
     /// Clears one failed or stuck instance. An instance that switches without a turn has just started, so it replaces
     /// one that failed or died. Only turns for which `may_be_dead` returns true are released.
     fn replace_stuck_instance(&mut self, revision: u64, may_be_dead: impl Fn(&Turn) -> bool) {
-        let failed = self.instance_failures.iter().filter(|(_, it)| it.revision == revision);
+        let failed = self.instance_failures.iter().filter(|(_, failure)| failure.revision == revision);
         let switching = self.turns.iter().filter(|(_, turn)| turn.revision == revision && may_be_dead(turn));
         let stuck = failed.map(|(name, _)| name).chain(switching.map(|(name, _)| name)).next().cloned();
         if let Some(name) = stuck {
@@ -130,8 +130,9 @@ impl State {
         if !self.is_in_overlap(revision) || consumer.turns.get(instance).is_some_and(is_for_event) {
             return SwitchPermission::Now;
         }
+        // From level 4 on, an overdue turn halts the rollout too.
         let is_halted =
-            consumer.instance_failures.iter().any(|(name, it)| name != instance && it.revision == revision)
+            consumer.instance_failures.iter().any(|(name, failure)| name != instance && failure.revision == revision)
                 || self.level() >= Level::FOURTH
                     && consumer.turns.values().any(|turn| is_for_event(turn) && turn.is_overdue(self.now()));
         let is_other = |(name, turn): &(&String, &Turn)| *name != instance && self.is_turn_held(turn);
@@ -147,16 +148,17 @@ impl State {
         rotation: &'a Rotation,
         now: Time,
     ) -> impl Iterator<Item = HaltingInstance<'a>> {
+        // Rollouts halt from level 4 on.
         let announced =
-            rotation.published_revision.filter(|it| self.level() >= Level::FOURTH && self.is_in_overlap(*it));
+            rotation.published_revision.filter(|revision| self.level() >= Level::FOURTH && self.is_in_overlap(*revision));
         self.awaited_consumers(rotation).flat_map(move |consumer| {
             let failures =
-                consumer.instance_failures.iter().filter(move |(_, it)| Some(it.revision) == announced);
-            let failed = failures.map(move |(name, it)| HaltingInstance {
+                consumer.instance_failures.iter().filter(move |(_, failure)| Some(failure.revision) == announced);
+            let failed = failures.map(move |(name, failure)| HaltingInstance {
                 consumer,
                 name,
-                since: it.at,
-                failure: Some(&it.detail),
+                since: failure.at,
+                failure: Some(&failure.detail),
             });
             let turns = consumer.turns.iter().filter(move |(name, turn)| {
                 Some(turn.revision) == announced
@@ -176,21 +178,22 @@ impl State {
     pub(super) fn update_rollout(
         &self,
         consumer: &mut Consumer,
-        answer: &ConsumerAck,
+        ack: &ConsumerAck,
         instance: &str,
         announced: impl Iterator<Item = u64>,
     ) {
         let covers =
-            |revision: u64| answer.ranges.iter().any(|(first, last)| (*first..=*last).contains(&revision));
+            |revision: u64| ack.ranges.iter().any(|(first, last)| (*first..=*last).contains(&revision));
+        // Failed instances are tracked from level 4 on.
         let is_rolling_out = |revision: &u64| self.level() >= Level::FOURTH && self.is_in_overlap(*revision);
         consumer.instance_failures.retain(|_, failure| is_rolling_out(&failure.revision));
-        for revision in announced.filter(|it| covers(*it)).filter(is_rolling_out) {
+        for revision in announced.filter(|revision| covers(*revision)).filter(is_rolling_out) {
             let has_enforced =
-                consumer.instance_enforced.get(instance).is_some_and(|it| it.contains(revision));
+                consumer.instance_enforced.get(instance).is_some_and(|enforced| enforced.contains(revision));
             let is_known = has_enforced
                 || consumer.turns.contains_key(instance)
                 || consumer.instance_failures.contains_key(instance);
-            if let Receipt::Failed { detail } = &answer.receipt
+            if let Receipt::Failed { detail } = &ack.receipt
                 && consumer.instance_failures.len() < caps::MAX_INSTANCES
             {
                 let detail = truncate_str(detail, caps::PLACE_BYTES).to_owned();
@@ -198,16 +201,16 @@ impl State {
                 consumer
                     .instance_failures
                     .insert(instance.to_owned(), InstanceFailure { revision, at, detail });
-            } else if answer.receipt == Receipt::Enforced && !is_known {
+            } else if ack.receipt == Receipt::Enforced && !is_known {
                 // After an abort, the instances that never switched need no turn either.
-                let is_return =
-                    self.events.get(&revision).is_some_and(|it| it.kind == EventKind::CredentialRestored);
-                consumer.replace_stuck_instance(revision, |turn| !is_return || turn.is_overdue(self.now()));
+                let is_rollback =
+                    self.events.get(&revision).is_some_and(|event| event.kind == EventKind::CredentialRestored);
+                consumer.replace_stuck_instance(revision, |turn| !is_rollback || turn.is_overdue(self.now()));
             }
         }
-        if answer.receipt == Receipt::Enforced {
+        if ack.receipt == Receipt::Enforced {
             consumer.turns.retain(|name, turn| name != instance || !covers(turn.revision));
-            consumer.instance_failures.retain(|name, it| name != instance || !covers(it.revision));
+            consumer.instance_failures.retain(|name, failure| name != instance || !covers(failure.revision));
         }
     }
 
@@ -226,13 +229,14 @@ impl State {
         let Some(EventSubject::Version { credential, version }) = event.map(|event| &event.about) else {
             return false;
         };
-        let Some(row) = self.credentials.get(credential).filter(|row| row.strategy.has_overlap()) else {
+        let Some(stored) = self.credentials.get(credential).filter(|credential| credential.strategy.has_overlap()) else {
             return false;
         };
-        let rotation = row.rotation.and_then(|id| self.rotations.get(&id));
+        let rotation = stored.rotation.and_then(|id| self.rotations.get(&id));
         let is_rolling_back =
-            rotation.is_some_and(|it| it.stage == RotationStage::Rollback && it.to == Some(*version));
-        self.level() >= Level::FOURTH && (is_rolling_back || row.current.is_some_and(|it| it < *version))
+            rotation.is_some_and(|rotation| rotation.stage == RotationStage::Rollback && rotation.to == Some(*version));
+        // Below level 4, instances may still switch to such a version.
+        self.level() >= Level::FOURTH && (is_rolling_back || stored.current.is_some_and(|current| current < *version))
     }
 
     /// Whether the previous version still works while the event's version is rolled out.
@@ -241,7 +245,7 @@ impl State {
         let Some(rotation) = announced.find(|rotation| rotation.published_revision == Some(revision)) else {
             return false;
         };
-        self.credentials.get(&rotation.credential).is_some_and(|row| row.strategy.has_overlap())
+        self.credentials.get(&rotation.credential).is_some_and(|credential| credential.strategy.has_overlap())
             && matches!(rotation.stage, RotationStage::Drain | RotationStage::Quarantined)
     }
 }

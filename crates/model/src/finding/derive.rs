@@ -35,26 +35,26 @@ impl<'a> FindingSearch<'a> {
     #[expect(clippy::too_many_lines, reason = "it is a table")]
     pub(super) fn findings_of_kind(self, kind: Kind) -> Findings<'a> {
         match kind {
-            Kind::GrantWaiting => Box::new(self.open_grants().filter_map(move |row| self.grant_waiting(row))),
+            Kind::GrantWaiting => Box::new(self.open_grants().filter_map(move |grant| self.grant_waiting(grant))),
             Kind::ApprovalWaiting => Box::new(self.approvals_waiting()),
             Kind::ReceiptOverdue => {
-                Box::new(self.state.consumers.values().filter_map(move |row| self.receipt_overdue(row)))
+                Box::new(self.state.consumers.values().filter_map(move |consumer| self.receipt_overdue(consumer)))
             }
             Kind::ConsumerSilent => {
-                Box::new(self.state.consumers.values().filter_map(move |row| self.consumer_silent(row)))
+                Box::new(self.state.consumers.values().filter_map(move |consumer| self.consumer_silent(consumer)))
             }
             Kind::RotationQuarantined => {
-                Box::new(self.open_rotations().filter_map(move |row| self.rotation_quarantined(row)))
+                Box::new(self.open_rotations().filter_map(move |rotation| self.rotation_quarantined(rotation)))
             }
             Kind::RotationByHand => {
-                Box::new(self.open_rotations().filter_map(move |row| self.manual_step_waiting(row)))
+                Box::new(self.open_rotations().filter_map(move |rotation| self.manual_step_waiting(rotation)))
             }
             Kind::LoginRefused => Box::new(self.logins_refused()),
             Kind::AccessEnding => Box::new(self.tokens_expiring().chain(self.certificates_expiring())),
             Kind::WorkerMissing => Box::new(self.workers_missing()),
             Kind::NodeAway => Box::new(self.nodes_unreachable()),
             Kind::BackupOld | Kind::BackupMissing => {
-                Box::new(self.backup_finding().filter(|it| it.kind == kind).into_iter())
+                Box::new(self.backup_finding().filter(|finding| finding.kind == kind).into_iter())
             }
             Kind::ReviewOverdue => Box::new(self.reviews_overdue().chain(self.grant_reviews(kind))),
             Kind::PrivilegeGrown
@@ -88,26 +88,26 @@ impl<'a> FindingSearch<'a> {
                 Box::new(self.ends_outstanding().chain(self.revoked_gate_passwords(kind)))
             }
             Kind::OldLoginUsed => {
-                Box::new(self.open_rotations().filter_map(move |row| self.old_login_used(row)))
+                Box::new(self.open_rotations().filter_map(move |rotation| self.old_login_used(rotation)))
             }
             Kind::RolloutHalted => {
-                Box::new(self.open_rotations().filter_map(move |row| self.rollout_halted(row)))
+                Box::new(self.open_rotations().filter_map(move |rotation| self.rollout_halted(rotation)))
             }
             Kind::ReplacementMissing => {
-                let missing = self.open_rotations().filter_map(move |row| self.replacement_missing(row));
+                let missing = self.open_rotations().filter_map(move |rotation| self.replacement_missing(rotation));
                 Box::new(missing.chain(self.revoked_gate_passwords(kind)))
             }
             Kind::StoreOutdated => Box::new(self.stores_outdated()),
             Kind::EnvironmentsMixed => Box::new(self.environments_mixed()),
             Kind::BreakglassUsed => Box::new(
                 self.open_grants()
-                    .flat_map(move |row| self.breakglass_used(row))
+                    .flat_map(move |grant| self.breakglass_used(grant))
                     .chain(self.recorded_findings(kind)),
             ),
             Kind::SingleAdmin => Box::new(self.single_admin().into_iter()),
             Kind::CertificateOutdated => Box::new(self.certificates_outdated()),
             Kind::ReceiptPending | Kind::ReceiptLate => {
-                Box::new(self.receipts_pending().filter(move |it| it.kind == kind))
+                Box::new(self.receipts_pending().filter(move |finding| finding.kind == kind))
             }
             Kind::RotationFailing => Box::new(self.rotations_failing()),
             Kind::ScheduleOverdue => Box::new(self.schedules_overdue()),
@@ -124,38 +124,38 @@ impl<'a> FindingSearch<'a> {
             Kind::SecretExposed => Box::new(self.secrets_exposed()),
             Kind::ExceptionUnbounded => Box::new(self.exceptions_unbounded()),
             Kind::BreakglassQuiet => {
-                Box::new(self.open_grants().filter_map(move |row| self.breakglass_underreported(row)))
+                Box::new(self.open_grants().filter_map(move |grant| self.breakglass_underreported(grant)))
             }
         }
     }
 
-    fn grant_waiting(self, row: &Grant) -> Option<Finding> {
-        let owners = (row.stage == GrantStage::Requested).then(|| self.selected_owners_at(&row.target))??;
-        let Grant { id, target, role, duration, .. } = row;
-        let (requester, role) = (sanitize_line(&row.requester), sanitize_line(role));
-        let reason = format!("{} ({})", sanitize_line(&row.reason), sanitize_line(&row.ticket));
-        let holders = row
+    fn grant_waiting(self, grant: &Grant) -> Option<Finding> {
+        let owners = (grant.stage == GrantStage::Requested).then(|| self.selected_owners_at(&grant.target))??;
+        let Grant { id, target, role, duration, .. } = grant;
+        let (requester, role) = (sanitize_line(&grant.requester), sanitize_line(role));
+        let reason = format!("{} ({})", sanitize_line(&grant.reason), sanitize_line(&grant.ticket));
+        let holders = grant
             .envelope
             .as_ref()
-            .map(|it| format!(", in an envelope for {}", sanitize_line(&it.describe_quorum())));
+            .map(|envelope| format!(", in an envelope for {}", sanitize_line(&envelope.describe_quorum())));
         let holders = holders.unwrap_or_default();
         let text =
             format!("{requester} requests the role `{role}` at `{target}` for {duration}{holders}: {reason}");
-        let next = format!("revolve breakglass approve {id}");
+        let next_step = format!("revolve breakglass approve {id}");
         Some(
-            Finding::new(Kind::GrantWaiting, format!("grant/{id}"), row.requested, text, next)
+            Finding::new(Kind::GrantWaiting, format!("grant/{id}"), grant.requested, text, next_step)
                 .with_owners(owners),
         )
     }
 
-    pub(super) fn receipt_overdue(self, row: &Consumer) -> Option<Finding> {
-        if !row.required || !self.selector.matches_owner(&row.owner) {
+    pub(super) fn receipt_overdue(self, consumer: &Consumer) -> Option<Finding> {
+        if !consumer.required || !self.selector.matches_owner(&consumer.owner) {
             return None;
         }
-        let is_late = |event: &&Event| row.deadline(event) <= self.now && self.selects_event(event);
-        let mut late = self.state.outstanding_events(row).filter(is_late);
+        let is_late = |event: &&Event| consumer.deadline(event) <= self.now && self.selects_event(event);
+        let mut late = self.state.outstanding_events(consumer).filter(is_late);
         let first = late.next()?;
-        let (name, revision, count) = (&row.name, first.revision, 1 + late.count());
+        let (name, revision, count) = (&consumer.name, first.revision, 1 + late.count());
         let subject = match &first.about {
             EventSubject::Version { credential, .. } => format!("`{credential}`"),
             EventSubject::Grant(id) => id.to_string(),
@@ -163,43 +163,43 @@ impl<'a> FindingSearch<'a> {
         let text = format!(
             "consumer `{name}` has not acknowledged {count} events in time, the first is {revision} ({} of {subject}){}",
             first.kind.as_str(),
-            self.describe_awaited_instances(row, revision)
+            self.describe_awaited_instances(consumer, revision)
         );
-        let next = format!("revolve consumer get {name}");
+        let next_step = format!("revolve consumer get {name}");
         let object = format!("consumer/{name}");
-        let since = row.deadline(first);
+        let since = consumer.deadline(first);
         let finding =
-            Finding::new(Kind::ReceiptOverdue, object, since, text, next).with_owners([row.owner.clone()]);
-        Some(Finding { is_about_revocation: self.is_late_with_revocation(row), ..finding })
+            Finding::new(Kind::ReceiptOverdue, object, since, text, next_step).with_owners([consumer.owner.clone()]);
+        Some(Finding { is_about_revocation: self.is_late_with_revocation(consumer), ..finding })
     }
 
-    pub(super) fn is_late_with_revocation(self, row: &Consumer) -> bool {
+    pub(super) fn is_late_with_revocation(self, consumer: &Consumer) -> bool {
         self.state
-            .outstanding_events(row)
-            .any(|event| event.revocation.is_some() && row.deadline(event) <= self.now)
+            .outstanding_events(consumer)
+            .any(|event| event.revocation.is_some() && consumer.deadline(event) <= self.now)
     }
 
     /// The escalation that follows an overdue receipt.
-    fn consumer_silent(self, row: &Consumer) -> Option<Finding> {
-        let span = row.silence.tell_after;
+    fn consumer_silent(self, consumer: &Consumer) -> Option<Finding> {
+        let escalate_after = consumer.silence.tell_after;
         let event = self
             .state
-            .first_event_overdue_by(row, span, self.now)
+            .first_event_overdue_by(consumer, escalate_after, self.now)
             .filter(|event| self.selects_event(event))?;
-        if !self.selector.matches_owner(&row.owner) {
+        if !self.selector.matches_owner(&consumer.owner) {
             return None;
         }
-        let (name, since) = (&row.name, row.deadline(event).plus(span));
-        let contact = match sanitize_line(&row.silence.contact) {
+        let (name, since) = (&consumer.name, consumer.deadline(event).plus(escalate_after));
+        let contact = match sanitize_line(&consumer.silence.contact) {
             contact if contact.is_empty() => String::new(),
             contact => format!("; contact {contact}"),
         };
-        let suspension = match row.silence.suspend_after {
+        let suspension = match consumer.silence.suspend_after {
             Span(0) => String::new(),
             after => {
                 format!(
                     "; it cannot read other secrets from {}",
-                    format_to_second(row.deadline(event).plus(after))
+                    format_to_second(consumer.deadline(event).plus(after))
                 )
             }
         };
@@ -207,21 +207,21 @@ impl<'a> FindingSearch<'a> {
             "consumer `{name}` still has not enforced revision {}{contact}{suspension}",
             event.revision
         );
-        let next = format!("revolve consumer get {name}");
+        let next_step = format!("revolve consumer get {name}");
         let object = format!("consumer/{name}/silent");
-        Some(Finding::new(Kind::ConsumerSilent, object, since, text, next).with_owners([row.owner.clone()]))
+        Some(Finding::new(Kind::ConsumerSilent, object, since, text, next_step).with_owners([consumer.owner.clone()]))
     }
 
-    fn rotation_quarantined(self, row: &Rotation) -> Option<Finding> {
+    fn rotation_quarantined(self, rotation: &Rotation) -> Option<Finding> {
         let owner =
-            (row.stage == RotationStage::Quarantined).then(|| self.selected_owner_of(&row.credential))??;
-        let (id, credential) = (row.id, &row.credential);
-        let reason = match &row.progress.retry.last {
+            (rotation.stage == RotationStage::Quarantined).then(|| self.selected_owner_of(&rotation.credential))??;
+        let (id, credential) = (rotation.id, &rotation.credential);
+        let reason = match &rotation.progress.retry.last {
             Some(failure) => sanitize_line(&failure.message),
             None => {
-                let note = row.history.last().map(|last| sanitize_line(&last.note)).unwrap_or_default();
+                let note = rotation.history.last().map(|last| sanitize_line(&last.note)).unwrap_or_default();
                 // After the drain stage, the old login was already retired and was then seen to still work.
-                let old = row.from.filter(|_| !row.passed.contains(RotationStage::Drain));
+                let old = rotation.from.filter(|_| !rotation.passed.contains(RotationStage::Drain));
                 let old = old.map_or_else(String::new, |from| {
                     format!(
                         ". `revolve revocation create version {credential}@{from} --reason-code superseded` ends the old login, and \
@@ -231,24 +231,24 @@ impl<'a> FindingSearch<'a> {
                 format!("{note}{old}")
             }
         };
-        let has_login = self.state.credentials.get(credential).is_some_and(|it| it.current.is_some());
+        let has_login = self.state.credentials.get(credential).is_some_and(|credential| credential.current.is_some());
         let login = if has_login { "its login still works" } else { "it has no login" };
         let text = format!("the rotation of `{credential}` has stopped, and {login}: {reason}");
-        let next = format!("revolve rotation get {id}");
+        let next_step = format!("revolve rotation get {id}");
         let object = format!("rotation/{id}");
         Some(
             self.with_failure_cause(
-                row,
-                Finding::new(Kind::RotationQuarantined, object, row.stage_entered_at(), text, next)
+                rotation,
+                Finding::new(Kind::RotationQuarantined, object, rotation.stage_entered_at(), text, next_step)
                     .with_owners([owner]),
             ),
         )
     }
 
-    fn manual_step_waiting(self, row: &Rotation) -> Option<Finding> {
-        let job = Job::Rotation(row.id);
+    fn manual_step_waiting(self, rotation: &Rotation) -> Option<Finding> {
+        let job = Job::Rotation(rotation.id);
         let step = self.state.pending_manual_step(job)?;
-        let owner = self.selected_owner_of(&row.credential)?;
+        let owner = self.selected_owner_of(&rotation.credential)?;
         let (param, default_text, secret) = match step {
             Step::Install => ("install", "make a new value", " --secret-file FILE"),
             Step::Rollback => ("rollback", "see the old value work, and end the new one", ""),
@@ -264,23 +264,23 @@ impl<'a> FindingSearch<'a> {
         };
         let params = &self.state.target_of_job(job)?.params;
         let (id, instruction) =
-            (row.id, sanitize_line(params.get(param).map_or(default_text, String::as_str)));
+            (rotation.id, sanitize_line(params.get(param).map_or(default_text, String::as_str)));
         let assignee =
             params.get("assignee").map_or_else(|| "a person".to_owned(), |assignee| sanitize_line(assignee));
-        let until = self.state.manual_step_deadline(row);
+        let until = self.state.manual_step_deadline(rotation);
         let is_late = until.is_some_and(|until| until <= self.now);
         let deadline = until.map_or_else(String::new, |until| {
             let due = if is_late { "it was due" } else { "due" };
             format!("; {due} by {}", format_to_second(until))
         });
         let text =
-            format!("the rotation of `{}` waits for {assignee}: {instruction}{deadline}", row.credential);
-        let next = format!("revolve rotation confirm {id} --evidence TICKET{secret}");
+            format!("the rotation of `{}` waits for {assignee}: {instruction}{deadline}", rotation.credential);
+        let next_step = format!("revolve rotation confirm {id} --evidence TICKET{secret}");
         // The key includes the step and lateness, so each new wait and each missed deadline notifies again.
         let late = if is_late { "/late" } else { "" };
         let object = format!("rotation/{id}/{param}{late}");
         Some(
-            Finding::new(Kind::RotationByHand, object, row.stage_entered_at(), text, next)
+            Finding::new(Kind::RotationByHand, object, rotation.stage_entered_at(), text, next_step)
                 .with_owners([owner]),
         )
     }
@@ -290,8 +290,8 @@ impl<'a> FindingSearch<'a> {
             let (owner, name) = (self.selected_owner_of(&check.credential)?, &check.credential);
             let text =
                 format!("the current login of `{name}` no longer works: {}", sanitize_line(&check.note));
-            let (object, next) = (format!("credential/{name}"), format!("revolve credential check {name}"));
-            Some(Finding::new(Kind::LoginRefused, object, check.at, text, next).with_owners([owner]))
+            let (object, next_step) = (format!("credential/{name}"), format!("revolve credential check {name}"));
+            Some(Finding::new(Kind::LoginRefused, object, check.at, text, next_step).with_owners([owner]))
         })
     }
 
@@ -300,106 +300,106 @@ impl<'a> FindingSearch<'a> {
             let (owner, name) = (self.selected_owner_of(&check.credential)?, &check.credential);
             let text =
                 format!("a store of `{name}` is outdated or not writable: {}", sanitize_line(&check.stores));
-            let (object, next) = (format!("credential/{name}"), format!("revolve credential check {name}"));
-            Some(Finding::new(Kind::StoreOutdated, object, check.at, text, next).with_owners([owner]))
+            let (object, next_step) = (format!("credential/{name}"), format!("revolve credential check {name}"));
+            Some(Finding::new(Kind::StoreOutdated, object, check.at, text, next_step).with_owners([owner]))
         })
     }
 
     fn tokens_expiring(self) -> impl Iterator<Item = Finding> + 'a {
-        let live = || self.state.tokens.values().filter(|row| row.revoked.is_none() && !row.is_exchanged());
-        live().filter_map(move |row| {
-            let end = self.expires_soon(row.issued, row.expires).then_some(row.expires)??;
+        let live = || self.state.tokens.values().filter(|token| token.revoked.is_none() && !token.is_exchanged());
+        live().filter_map(move |token| {
+            let expires = self.expires_soon(token.issued, token.expires).then_some(token.expires)??;
             let is_successor = |other: &Token| {
-                let is_similar = other.principal == row.principal
-                    && other.role == row.role
+                let is_similar = other.principal == token.principal
+                    && other.role == token.role
                     && other.terms.invitation().is_none();
-                is_similar && other.consumer == row.consumer && other.expires.is_none_or(|it| it > end)
+                is_similar && other.consumer == token.consumer && other.expires.is_none_or(|other_expiry| other_expiry > expires)
             };
-            let needs_replacement = self.selects_person(&row.principal) && !live().any(is_successor);
-            let (name, principal) = (&row.name, sanitize_line(&row.principal));
+            let needs_replacement = self.selects_person(&token.principal) && !live().any(is_successor);
+            let (name, principal) = (&token.name, sanitize_line(&token.principal));
             needs_replacement.then(|| {
-                let text = format!("token `{name}` of {principal} expires at {}", format_to_second(end));
-                let next = super::lifetime::reissue_command(row);
+                let text = format!("token `{name}` of {principal} expires at {}", format_to_second(expires));
+                let next_step = super::lifetime::reissue_command(token);
                 let object = format!("token/{name}");
-                Finding::new(Kind::AccessEnding, object, expiry_warning_start(end), text, next)
-                    .with_owners([row.principal.clone()])
+                Finding::new(Kind::AccessEnding, object, expiry_warning_start(expires), text, next_step)
+                    .with_owners([token.principal.clone()])
             })
         })
     }
 
     fn certificates_expiring(self) -> impl Iterator<Item = Finding> + 'a {
         // If several certificates have the same name, use the one that expires last.
-        let mut last: BTreeMap<&CertificateName, &Certificate> = BTreeMap::new();
-        for row in self.state.certificates.values().filter(|row| row.revoked.is_none()) {
-            if let Some(name) = &row.name {
-                let latest = last.entry(name).or_insert(row);
-                if latest.expires < row.expires {
-                    *latest = row;
+        let mut latest_by_name: BTreeMap<&CertificateName, &Certificate> = BTreeMap::new();
+        for certificate in self.state.certificates.values().filter(|certificate| certificate.revoked.is_none()) {
+            if let Some(name) = &certificate.name {
+                let latest = latest_by_name.entry(name).or_insert(certificate);
+                if latest.expires < certificate.expires {
+                    *latest = certificate;
                 }
             }
         }
-        last.into_iter().filter_map(move |(name, row)| {
-            let end = self.expires_soon(row.recorded, row.expires).then_some(row.expires)??;
+        latest_by_name.into_iter().filter_map(move |(name, certificate)| {
+            let expires = self.expires_soon(certificate.recorded, certificate.expires).then_some(certificate.expires)??;
             self.selects_person(name.as_str()).then(|| {
-                let text = format!("the client certificate of `{name}` expires at {}", format_to_second(end));
-                let (object, next) =
-                    (format!("certificate/{}", row.serial), "revolve certificate renew".to_owned());
-                Finding::new(Kind::AccessEnding, object, expiry_warning_start(end), text, next)
+                let text = format!("the client certificate of `{name}` expires at {}", format_to_second(expires));
+                let (object, next_step) =
+                    (format!("certificate/{}", certificate.serial), "revolve certificate renew".to_owned());
+                Finding::new(Kind::AccessEnding, object, expiry_warning_start(expires), text, next_step)
                     .with_owners([name.to_string()])
             })
         })
     }
 
     fn nodes_unreachable(self) -> impl Iterator<Item = Finding> + 'a {
-        let silent = self.selector.is_empty().then_some(self.unreachable_nodes).into_iter().flatten();
-        silent.map(move |(node, noticed)| {
-            let since = self.state.nodes.get(node).and_then(|row| row.silent_since).unwrap_or(*noticed);
+        let unreachable = self.selector.is_empty().then_some(self.unreachable_nodes).into_iter().flatten();
+        unreachable.map(move |(node, noticed_at)| {
+            let since = self.state.nodes.get(node).and_then(|node| node.silent_since).unwrap_or(*noticed_at);
             let text = format!(
                 "{node} has not responded since {}: the cluster tolerates fewer failures",
                 format_to_second(since)
             );
-            let (object, next) = (format!("node/{node}"), "revolve help RevolveNodeDown".to_owned());
-            Finding::new(Kind::NodeAway, object, since, text, next)
+            let (object, next_step) = (format!("node/{node}"), "revolve help RevolveNodeDown".to_owned());
+            Finding::new(Kind::NodeAway, object, since, text, next_step)
         })
     }
 
     fn reviews_overdue(self) -> impl Iterator<Item = Finding> + 'a {
         self.state.reviews_due(self.now).filter_map(move |subject| match subject {
             ReviewSubject::Identity(name) => {
-                let row = self.state.identities.get(name)?;
-                let is_selected = self.selects_identity(row) && self.selector.targets.is_empty();
+                let identity = self.state.identities.get(name)?;
+                let is_selected = self.selects_identity(identity) && self.selector.targets.is_empty();
                 let text = format!("identity `{name}` is overdue for review");
-                let next = format!("revolve identity get {name}");
+                let next_step = format!("revolve identity get {name}");
                 let finding =
-                    Finding::new(Kind::ReviewOverdue, subject.to_string(), row.review_by, text, next);
-                is_selected.then(|| finding.with_owners([row.owner.clone()]))
+                    Finding::new(Kind::ReviewOverdue, subject.to_string(), identity.review_by, text, next_step);
+                is_selected.then(|| finding.with_owners([identity.owner.clone()]))
             }
             ReviewSubject::Credential(name) => {
                 let shared = self.state.credentials.get(name)?.shared.as_ref()?;
                 let _ = self.selected_owner_of(name)?;
                 let text = format!("the sharing exception of `{name}` has expired");
-                let next = format!("revolve credential get {name}");
-                let finding = Finding::new(Kind::ReviewOverdue, subject.to_string(), shared.ends, text, next);
+                let next_step = format!("revolve credential get {name}");
+                let finding = Finding::new(Kind::ReviewOverdue, subject.to_string(), shared.ends, text, next_step);
                 Some(finding.with_owners([shared.owner.clone()]))
             }
         })
     }
 
     fn grant_reviews(self, kind: Kind) -> impl Iterator<Item = Finding> + 'a {
-        self.open_grants().filter(|row| row.stage == GrantStage::AwaitingReview).filter_map(move |row| {
-            let (_, ended) = row.ended.as_ref()?;
-            let due = ended.plus(caps::GRANT_REVIEW_DEADLINE);
-            let (actual, since) =
-                if due <= self.now { (Kind::ReviewOverdue, due) } else { (Kind::GrantUnreviewed, *ended) };
-            let owners = (actual == kind).then(|| self.selected_owners_at(&row.target))??;
-            let (id, requester) = (row.id, sanitize_line(&row.requester));
+        self.open_grants().filter(|grant| grant.stage == GrantStage::AwaitingReview).filter_map(move |grant| {
+            let (_, ended_at) = grant.ended.as_ref()?;
+            let due = ended_at.plus(caps::GRANT_REVIEW_DEADLINE);
+            let (actual_kind, since) =
+                if due <= self.now { (Kind::ReviewOverdue, due) } else { (Kind::GrantUnreviewed, *ended_at) };
+            let owners = (actual_kind == kind).then(|| self.selected_owners_at(&grant.target))??;
+            let (id, requester) = (grant.id, sanitize_line(&grant.requester));
             let mut text =
-                format!("{id} of {requester} at `{}` has ended, and nobody has reviewed it", row.target);
-            if row.envelope.is_some() && row.opened_at().is_none() {
+                format!("{id} of {requester} at `{}` has ended, and nobody has reviewed it", grant.target);
+            if grant.envelope.is_some() && grant.opened_at().is_none() {
                 text.push_str("; its printed envelope no longer works, so seal another");
             }
-            let next = format!("revolve breakglass review {id} --note NOTE");
-            Some(Finding::new(kind, format!("grant/{id}"), since, text, next).with_owners(owners))
+            let next_step = format!("revolve breakglass review {id} --note NOTE");
+            Some(Finding::new(kind, format!("grant/{id}"), since, text, next_step).with_owners(owners))
         })
     }
 
@@ -418,15 +418,15 @@ impl<'a> FindingSearch<'a> {
         })
     }
 
-    pub(super) fn selects_identity(self, row: &Identity) -> bool {
-        self.selector.matches_environment(&row.environment) && self.selector.matches_owner(&row.owner)
+    pub(super) fn selects_identity(self, identity: &Identity) -> bool {
+        self.selector.matches_environment(&identity.environment) && self.selector.matches_owner(&identity.owner)
     }
 
     /// The owner of a credential, if it is selected.
-    pub(super) fn selected_owner_of(self, credential: &CredentialName) -> Option<String> {
-        let row = self.state.credentials.get(credential)?;
-        let identity = self.state.identities.get(&row.identity)?;
-        let is_selected = self.selector.matches_target(&row.target) && self.selects_identity(identity);
+    pub(super) fn selected_owner_of(self, name: &CredentialName) -> Option<String> {
+        let credential = self.state.credentials.get(name)?;
+        let identity = self.state.identities.get(&credential.identity)?;
+        let is_selected = self.selector.matches_target(&credential.target) && self.selects_identity(identity);
         is_selected.then(|| identity.owner.clone())
     }
 
@@ -436,7 +436,7 @@ impl<'a> FindingSearch<'a> {
         let identities = credentials
             .filter_map(|name| self.state.identities.get(&self.state.credentials.get(name)?.identity));
         let owners: Vec<String> =
-            identities.filter(|row| self.selects_identity(row)).map(|row| row.owner.clone()).collect();
+            identities.filter(|identity| self.selects_identity(identity)).map(|identity| identity.owner.clone()).collect();
         let is_for_all = self.selector.environments.is_empty() && self.selector.owners.is_empty();
         (self.selector.matches_target(target) && (is_for_all || !owners.is_empty())).then_some(owners)
     }
@@ -445,9 +445,9 @@ impl<'a> FindingSearch<'a> {
         let is_in_environment = self.selector.environments.is_empty()
             || match &event.about {
                 EventSubject::Version { credential, .. } => {
-                    let row = self.state.credentials.get(credential);
-                    let identity = row.and_then(|row| self.state.identities.get(&row.identity));
-                    identity.is_some_and(|row| self.selector.matches_environment(&row.environment))
+                    let stored = self.state.credentials.get(credential);
+                    let identity = stored.and_then(|credential| self.state.identities.get(&credential.identity));
+                    identity.is_some_and(|identity| self.selector.matches_environment(&identity.environment))
                 }
                 EventSubject::Grant(_) => self.selected_owners_at(&event.target).is_some(),
             };
@@ -461,10 +461,10 @@ impl<'a> FindingSearch<'a> {
     }
 
     /// Whether something long-lived expires soon. Ignores what expired long ago.
-    fn expires_soon(self, begun: Time, end: Option<Time>) -> bool {
-        let soon = caps::ACCESS_EXPIRY_WARNING;
+    fn expires_soon(self, issued_at: Time, end: Option<Time>) -> bool {
+        let warning_period = caps::ACCESS_EXPIRY_WARNING;
         end.is_some_and(|end| {
-            end.since(begun) > Span(2 * soon.0) && end.since(self.now) <= soon && self.now.since(end) <= soon
+            end.since(issued_at) > Span(2 * warning_period.0) && end.since(self.now) <= warning_period && self.now.since(end) <= warning_period
         })
     }
 }

@@ -23,67 +23,67 @@ const STILL_LIVE_ROUNDS: u32 = 3;
 impl<'a> FindingSearch<'a> {
     /// Logins that an attempt failed to disable.
     pub(super) fn ends_outstanding(self) -> impl Iterator<Item = Finding> + 'a {
-        let rotations = self.open_rotations().filter_map(move |row| self.version_still_live(row));
-        let grants = self.open_grants().filter_map(move |row| self.grant_still_live(row));
+        let rotations = self.open_rotations().filter_map(move |rotation| self.version_still_live(rotation));
+        let grants = self.open_grants().filter_map(move |grant| self.grant_still_live(grant));
         rotations.chain(grants).chain(self.recorded_findings(Kind::EndOutstanding))
     }
 
-    fn version_still_live(self, row: &Rotation) -> Option<Finding> {
+    fn version_still_live(self, rotation: &Rotation) -> Option<Finding> {
         let is_ending =
-            matches!(row.stage, RotationStage::Retire | RotationStage::Sever | RotationStage::ProveRefused);
-        let owner = is_ending.then(|| self.selected_owner_of(&row.credential))??;
-        let version = |number: &u32| self.state.versions.get(&(row.credential.clone(), *number));
-        let ending = || row.retiring.iter().filter_map(version);
-        let unreached: BTreeSet<String> =
-            ending().flat_map(Version::unreachable_places).map(describe_place).collect();
-        let reason = if unreached.is_empty() {
-            last_failure_message(&row.progress.retry).or_else(|| describe_still_live(row))?
+            matches!(rotation.stage, RotationStage::Retire | RotationStage::Sever | RotationStage::ProveRefused);
+        let owner = is_ending.then(|| self.selected_owner_of(&rotation.credential))??;
+        let version = |number: &u32| self.state.versions.get(&(rotation.credential.clone(), *number));
+        let retiring = || rotation.retiring.iter().filter_map(version);
+        let unreachable: BTreeSet<String> =
+            retiring().flat_map(Version::unreachable_places).map(describe_place).collect();
+        let reason = if unreachable.is_empty() {
+            last_failure_message(&rotation.progress.retry).or_else(|| describe_still_live(rotation))?
         } else {
-            let all: Vec<String> = unreached.into_iter().collect();
+            let all: Vec<String> = unreachable.into_iter().collect();
             format!(
                 "{}. Start the unreachable server, or remove it from the target if it no longer exists",
                 all.join("; ")
             )
         };
-        let since = ending().filter_map(|version| version.revoked).min().unwrap_or(row.started);
+        let since = retiring().filter_map(|version| version.revoked).min().unwrap_or(rotation.started);
         let versions: Vec<String> =
-            row.retiring.iter().map(|number| format!("`{}@{number}`", row.credential)).collect();
-        let has = if versions.len() == 1 { "has" } else { "have" };
+            rotation.retiring.iter().map(|number| format!("`{}@{number}`", rotation.credential)).collect();
+        let verb = if versions.len() == 1 { "has" } else { "have" };
         let text = format!(
-            "{} {has} not been disabled everywhere, and Revolve is retrying: {}{}",
+            "{} {verb} not been disabled everywhere, and Revolve is retrying: {}{}",
             versions.join(", "),
             sanitize_line(&reason),
             self.describe_open_sessions(
-                &self.state.credentials.get(&row.credential)?.target,
-                ending().map(|it| &it.principal)
+                &self.state.credentials.get(&rotation.credential)?.target,
+                retiring().map(|version| &version.principal)
             )
         );
-        let (id, next) = (row.id, format!("revolve rotation get {}", row.id));
+        let (id, next_step) = (rotation.id, format!("revolve rotation get {}", rotation.id));
         let object = format!("rotation/{id}/end");
-        Some(Finding::new(Kind::EndOutstanding, object, since, text, next).with_owners([owner]))
+        Some(Finding::new(Kind::EndOutstanding, object, since, text, next_step).with_owners([owner]))
     }
 
-    fn grant_still_live(self, row: &Grant) -> Option<Finding> {
+    fn grant_still_live(self, grant: &Grant) -> Option<Finding> {
         let is_ending =
-            matches!(row.stage, GrantStage::Retire | GrantStage::Sever | GrantStage::ProveRefused);
-        let still_live = || row.notes.iter().rfind(|note| note.starts_with(STILL_LIVE_PREFIX)).cloned();
-        let reason = is_ending.then(|| last_failure_message(&row.progress.retry).or_else(still_live))??;
-        let owners = self.selected_owners_at(&row.target)?;
-        let since = row.ended.as_ref().map_or(row.requested, |(_, at)| *at);
+            matches!(grant.stage, GrantStage::Retire | GrantStage::Sever | GrantStage::ProveRefused);
+        let still_live = || grant.notes.iter().rfind(|note| note.starts_with(STILL_LIVE_PREFIX)).cloned();
+        let reason = is_ending.then(|| last_failure_message(&grant.progress.retry).or_else(still_live))??;
+        let owners = self.selected_owners_at(&grant.target)?;
+        let since = grant.ended.as_ref().map_or(grant.requested, |(_, at)| *at);
         let text = format!(
             "the login of {} at `{}` has not been disabled, and Revolve is retrying: {}{}",
-            row.id,
-            row.target,
+            grant.id,
+            grant.target,
             sanitize_line(&reason),
-            self.describe_open_sessions(&row.target, &row.principal)
+            self.describe_open_sessions(&grant.target, &grant.principal)
         );
-        let next = if row.lease.is_some() {
-            format!("revolve target check {}", row.target)
+        let next_step = if grant.lease.is_some() {
+            format!("revolve target check {}", grant.target)
         } else {
-            format!("revolve breakglass get {}", row.id)
+            format!("revolve breakglass get {}", grant.id)
         };
-        let object = format!("grant/{}/end", row.id);
-        Some(Finding::new(Kind::EndOutstanding, object, since, text, next).with_owners(owners))
+        let object = format!("grant/{}/end", grant.id);
+        Some(Finding::new(Kind::EndOutstanding, object, since, text, next_step).with_owners(owners))
     }
 
     /// Returns a message suffix with the addresses that these users were connected from at the last check of the
@@ -93,65 +93,65 @@ impl<'a> FindingSearch<'a> {
         target: &TargetName,
         users: impl IntoIterator<Item = &'u String>,
     ) -> String {
-        let rows =
+        let accounts =
             users.into_iter().filter_map(|user| self.state.accounts.get(&(target.clone(), user.clone())));
-        let clients: BTreeSet<&str> = rows.flat_map(|row| &row.clients).map(String::as_str).collect();
+        let clients: BTreeSet<&str> = accounts.flat_map(|account| &account.clients).map(String::as_str).collect();
         if clients.is_empty() {
             return "; open sessions may continue".to_owned();
         }
         format!("; sessions from {} may continue", sanitize_line(&Vec::from_iter(clients).join(", ")))
     }
 
-    pub(super) fn old_login_used(self, row: &Rotation) -> Option<Finding> {
-        let is_used = row.stage == RotationStage::Drain && !row.used_by.is_empty();
-        let owner = is_used.then(|| self.selected_owner_of(&row.credential))??;
-        let action = match self.state.overlap_end_of(row) {
+    pub(super) fn old_login_used(self, rotation: &Rotation) -> Option<Finding> {
+        let is_used = rotation.stage == RotationStage::Drain && !rotation.used_by.is_empty();
+        let owner = is_used.then(|| self.selected_owner_of(&rotation.credential))??;
+        let action = match self.state.overlap_end_of(rotation) {
             OverlapEndAction::Retire => "it is retired",
             OverlapEndAction::Hold => "a person must decide",
             OverlapEndAction::Abort => "the rotation rolls back",
         };
-        let end = row
+        let end = rotation
             .drain_until
             .map_or_else(String::new, |end| format!("; {action} at {}", format_to_second(end)));
-        let end = match row.last_used {
+        let end = match rotation.last_used {
             Some(_) => format!(
                 "{end}, unless it is idle for {} before",
-                self.state.overlap_quiet_of(&row.credential)
+                self.state.overlap_quiet_of(&rotation.credential)
             ),
             None => end,
         };
         let text = format!(
             "every consumer of `{}` reports that it has switched, but the old login is still used{end}: {}",
-            row.credential,
-            sanitize_line(&row.used_by)
+            rotation.credential,
+            sanitize_line(&rotation.used_by)
         );
-        let next = format!("revolve rotation get {}", row.id);
-        let object = format!("rotation/{}/used", row.id);
+        let next_step = format!("revolve rotation get {}", rotation.id);
+        let object = format!("rotation/{}/used", rotation.id);
         Some(
-            Finding::new(Kind::OldLoginUsed, object, row.stage_entered_at(), text, next).with_owners([owner]),
+            Finding::new(Kind::OldLoginUsed, object, rotation.stage_entered_at(), text, next_step).with_owners([owner]),
         )
     }
 }
 
 /// Describes the evidence that a retired version can still log in. After an ordinary overlap a replica may lag briefly,
 /// so that case is reported only when it is seen repeatedly.
-fn describe_still_live(row: &Rotation) -> Option<String> {
-    let is_overlap_end = row.order == RotationOrder::OverlapFirst;
-    if row.refuted < if is_overlap_end { STILL_LIVE_ROUNDS } else { 1 } {
+fn describe_still_live(rotation: &Rotation) -> Option<String> {
+    let is_overlap_end = rotation.order == RotationOrder::OverlapFirst;
+    if rotation.refuted < if is_overlap_end { STILL_LIVE_ROUNDS } else { 1 } {
         return None;
     }
-    let seen = row.history.iter().rposition(|entry| entry.note.starts_with(STILL_LIVE_PREFIX))?;
-    let retired = row.history[..seen].iter().rfind(|entry| entry.stage == RotationStage::Retire);
+    let still_live_index = rotation.history.iter().rposition(|entry| entry.note.starts_with(STILL_LIVE_PREFIX))?;
+    let retired = rotation.history[..still_live_index].iter().rfind(|entry| entry.stage == RotationStage::Retire);
     let retired = retired.map_or_else(String::new, |entry| format!(" (`retire` was {})", entry.note));
     let blocked =
-        if row.order == RotationOrder::RevokeFirst { ". No new version is created until then" } else { "" };
-    Some(format!("{}{retired}. Disable it at the target{blocked}", row.history[seen].note))
+        if rotation.order == RotationOrder::RevokeFirst { ". No new version is created until then" } else { "" };
+    Some(format!("{}{retired}. Disable it at the target{blocked}", rotation.history[still_live_index].note))
 }
 
 fn last_failure_message(retry: &RetryState) -> Option<String> {
     retry.last.as_ref().map(|failure| failure.message.clone())
 }
 
-fn describe_place(at: &PlaceObservation) -> String {
-    format!("{}: {}", at.place, at.note)
+fn describe_place(observation: &PlaceObservation) -> String {
+    format!("{}: {}", observation.place, observation.note)
 }

@@ -14,18 +14,18 @@ use crate::{
 impl<'a> FindingSearch<'a> {
     /// Each finding stays open until the grant is reviewed.
     pub(super) fn envelopes_opened(self) -> impl Iterator<Item = Finding> + 'a {
-        self.state.open_envelopes().filter_map(move |(row, envelope)| {
-            let since = row.opened_at()?;
-            let mut owners = self.selected_owners_at(&row.target)?;
-            owners.extend(self.state.consumer_owners_at(&row.target));
-            owners.extend(envelope.holders.iter().map(|it| it.name.clone()));
-            let (id, evidence) = (row.id, sanitize_line(&row.notes[..row.notes.len().min(2)].join("; ")));
+        self.state.open_envelopes().filter_map(move |(grant, envelope)| {
+            let since = grant.opened_at()?;
+            let mut owners = self.selected_owners_at(&grant.target)?;
+            owners.extend(self.state.consumer_owners_at(&grant.target));
+            owners.extend(envelope.holders.iter().map(|holder| holder.name.clone()));
+            let (id, evidence) = (grant.id, sanitize_line(&grant.notes[..grant.notes.len().min(2)].join("; ")));
             let text = format!(
                 "{}, held by {}, was opened: {evidence}",
-                describe_envelope(row),
+                describe_envelope(grant),
                 sanitize_line(&envelope.describe_quorum())
             );
-            let (text, next) = match row.expires.filter(|_| row.ended.is_none()) {
+            let (text, next_step) = match grant.expires.filter(|_| grant.ended.is_none()) {
                 Some(end) => (
                     format!("{text}; its login works until {}", format_to_second(end)),
                     format!("revolve breakglass end {id} --reason REASON"),
@@ -33,61 +33,61 @@ impl<'a> FindingSearch<'a> {
                 None => (text, format!("revolve breakglass review {id} --note NOTE")),
             };
             Some(
-                Finding::new(Kind::EnvelopeOpened, format!("grant/{id}"), since, text, next)
+                Finding::new(Kind::EnvelopeOpened, format!("grant/{id}"), since, text, next_step)
                     .with_owners(owners),
             )
         })
     }
 
     pub(super) fn envelopes_due(self) -> impl Iterator<Item = Finding> + 'a {
-        self.state.open_envelopes().filter(|(row, _)| row.is_sealed()).filter_map(move |(row, envelope)| {
-            let mut owners = self.selected_owners_at(&row.target)?;
-            owners.extend(envelope.holders.iter().map(|it| it.name.clone()));
-            Some(self.envelope_due(row, envelope)?.with_owners(owners))
+        self.state.open_envelopes().filter(|(grant, _)| grant.is_sealed()).filter_map(move |(grant, envelope)| {
+            let mut owners = self.selected_owners_at(&grant.target)?;
+            owners.extend(envelope.holders.iter().map(|holder| holder.name.clone()));
+            Some(self.envelope_due(grant, envelope)?.with_owners(owners))
         })
     }
 
-    fn envelope_due(self, row: &Grant, envelope: &Envelope) -> Option<Finding> {
-        let id = row.id;
-        let due = |task: &str, since: Time, problem: String, next: String| {
+    fn envelope_due(self, grant: &Grant, envelope: &Envelope) -> Option<Finding> {
+        let id = grant.id;
+        let due_finding = |task: &str, since: Time, problem: String, next_step: String| {
             let (object, text) =
-                (format!("grant/{id}/{task}"), format!("{} {problem}", describe_envelope(row)));
-            Some(Finding::new(Kind::EnvelopeDue, object, since, text, next))
+                (format!("grant/{id}/{task}"), format!("{} {problem}", describe_envelope(grant)));
+            Some(Finding::new(Kind::EnvelopeDue, object, since, text, next_step))
         };
-        if let Some(flaw) = self.state.envelope_problem(&row.target, &row.role, envelope) {
-            let next = format!("revolve breakglass end {id} --reason REASON");
-            return due("replace", row.requested, format!("needs replacing: {}", sanitize_line(&flaw)), next);
+        if let Some(flaw) = self.state.envelope_problem(&grant.target, &grant.role, envelope) {
+            let next_step = format!("revolve breakglass end {id} --reason REASON");
+            return due_finding("replace", grant.requested, format!("needs replacing: {}", sanitize_line(&flaw)), next_step);
         }
         if let Some(key) =
-            row.expiring_key.as_ref().filter(|it| it.expires.since(self.now) <= caps::ENVELOPE_EXPIRY_WARNING)
+            grant.expiring_key.as_ref().filter(|key| key.expires.since(self.now) <= caps::ENVELOPE_EXPIRY_WARNING)
         {
             let since =
-                Time(key.expires.0.saturating_sub(caps::ENVELOPE_EXPIRY_WARNING.0)).max(row.requested);
+                Time(key.expires.0.saturating_sub(caps::ENVELOPE_EXPIRY_WARNING.0)).max(grant.requested);
             let (holder, expires) = (sanitize_line(&key.holder), format_to_second(key.expires));
             let problem = format!(
                 "cannot be printed after the key of `{holder}` expires at {expires}; printed copies still open: \
                  seal another with a renewed key"
             );
-            return due("key", since, problem, "revolve help envelopes".to_owned());
+            return due_finding("key", since, problem, "revolve help envelopes".to_owned());
         }
-        let Some(printed) = envelope.printed else {
-            let next = format!("revolve breakglass print {id}");
-            return due("print", row.requested, "has not been printed".to_owned(), next);
+        let Some(printed_at) = envelope.printed else {
+            let next_step = format!("revolve breakglass print {id}");
+            return due_finding("print", grant.requested, "has not been printed".to_owned(), next_step);
         };
-        let end = row.expires?;
-        if end.since(self.now) <= caps::ENVELOPE_EXPIRY_WARNING {
-            let since = Time(end.0.saturating_sub(caps::ENVELOPE_EXPIRY_WARNING.0)).max(printed);
-            let problem = format!("expires at {}: seal another", format_to_second(end));
-            return due("end", since, problem, "revolve help envelopes".to_owned());
+        let expires_at = grant.expires?;
+        if expires_at.since(self.now) <= caps::ENVELOPE_EXPIRY_WARNING {
+            let since = Time(expires_at.0.saturating_sub(caps::ENVELOPE_EXPIRY_WARNING.0)).max(printed_at);
+            let problem = format!("expires at {}: seal another", format_to_second(expires_at));
+            return due_finding("end", since, problem, "revolve help envelopes".to_owned());
         }
-        let last = envelope.drilled.unwrap_or(printed);
-        let since = last.plus(caps::ENVELOPE_DRILL_INTERVAL);
-        let problem = format!("has had no drill since {}", format_to_second(last));
-        due("drill", since, problem, "revolve breakglass drill FILE --holder NAME".to_owned())
+        let last_drill = envelope.drilled.unwrap_or(printed_at);
+        let since = last_drill.plus(caps::ENVELOPE_DRILL_INTERVAL);
+        let problem = format!("has had no drill since {}", format_to_second(last_drill));
+        due_finding("drill", since, problem, "revolve breakglass drill FILE --holder NAME".to_owned())
             .filter(|_| since <= self.now)
     }
 }
 
-fn describe_envelope(row: &Grant) -> String {
-    format!("envelope {} for `{}` at `{}`", row.id, sanitize_line(&row.role), row.target)
+fn describe_envelope(grant: &Grant) -> String {
+    format!("envelope {} for `{}` at `{}`", grant.id, sanitize_line(&grant.role), grant.target)
 }

@@ -11,30 +11,30 @@ impl<'a> FindingSearch<'a> {
     /// until the listener has a new one.
     pub(super) fn revoked_gate_passwords(self, kind: Kind) -> impl Iterator<Item = Finding> + 'a {
         self.state.passwords_of_gates().filter_map(move |(gate, password)| {
-            let PasswordStatus::Ended { by, refused, is_replaced: false } = password.status else { return None };
-            let (since, listener) = (self.state.revocations.get(&by)?.at, sanitize_line(&password.listener));
-            let (actual, text) = match refused {
+            let PasswordStatus::Ended { by: revocation, refused: refused_at, is_replaced: false } = password.status else { return None };
+            let (since, listener) = (self.state.revocations.get(&revocation)?.at, sanitize_line(&password.listener));
+            let (actual_kind, text) = match refused_at {
                 None if self.now.since(since) < CONFIRMATION_GRACE => return None,
                 None => (
                     Kind::EndOutstanding,
                     format!(
-                        "listener `{listener}` of gate `{gate}` may still accept the fixed password that {by} revoked. \
+                        "listener `{listener}` of gate `{gate}` may still accept the fixed password that {revocation} revoked. \
                          Restore the gate's connection to the cluster, or restart it"
                     ),
                 ),
                 Some(_) => (
                     Kind::ReplacementMissing,
                     format!(
-                        "listener `{listener}` of gate `{gate}` refuses its fixed password since {by}. Give the \
+                        "listener `{listener}` of gate `{gate}` refuses its fixed password since {revocation}. Give the \
                          application and the listener's `password.file` a new one, and restart the gate"
                     ),
                 ),
             };
-            let owner = (actual == kind).then(|| self.selected_owner_of(&password.credential))??;
+            let owner = (actual_kind == kind).then(|| self.selected_owner_of(&password.credential))??;
             let owners = [owner, self.state.consumers.get(gate)?.owner.clone()];
-            let (object, next) =
-                (format!("consumer/{gate}/listener/{listener}/{by}"), format!("revolve revocation status {by}"));
-            Some(Finding::new(kind, object, since, text, next).with_owners(owners))
+            let (object, next_step) =
+                (format!("consumer/{gate}/listener/{listener}/{revocation}"), format!("revolve revocation status {revocation}"));
+            Some(Finding::new(kind, object, since, text, next_step).with_owners(owners))
         })
     }
 }

@@ -19,31 +19,31 @@ impl State {
     /// for earlier releases lack the same things.
     #[must_use]
     pub fn legacy_warnings(&self, name: &CredentialName) -> Vec<String> {
-        let Some(row) = self.credentials.get(name).filter(|row| self.is_legacy(row)) else {
+        let Some(credential) = self.credentials.get(name).filter(|credential| self.is_legacy(credential)) else {
             return Vec::new();
         };
-        let Some(exception) = row.unrotated.as_deref() else {
+        let Some(exception) = credential.unrotated.as_deref() else {
             return vec![NO_SCHEDULE_WARNING.to_owned()];
         };
-        let (now, silent) = (self.now(), BTreeMap::new());
-        let is_paged = self.notifications.values().any(|it| {
-            (it.settings.events.is_empty() || it.settings.events.contains(&Kind::LegacyKeyOverdue))
+        let (now, unreachable_nodes) = (self.now(), BTreeMap::new());
+        let is_paged = self.notifications.values().any(|notification| {
+            (notification.settings.events.is_empty() || notification.settings.events.contains(&Kind::LegacyKeyOverdue))
                 && FindingSearch {
                     state: self,
-                    selector: &it.settings.selector,
+                    selector: &notification.settings.selector,
                     now,
-                    unreachable_nodes: &silent,
+                    unreachable_nodes: &unreachable_nodes,
                 }
-                .legacy_key(row)
+                .legacy_key(credential)
                 .is_some()
         });
         let warnings = [
             (
-                row.settings.controls.is_none(),
+                credential.settings.controls.is_none(),
                 "nothing makes up for the missing rotation: declare `compensatingControls`",
             ),
             (
-                row.settings.controls.as_ref().is_some_and(|it| !it.has_verifiable_controls()),
+                credential.settings.controls.as_ref().is_some_and(|controls| !controls.has_verifiable_controls()),
                 "Revolve sees none of its controls, and reports call them unverified",
             ),
             (exception.ends <= now, "its exit date has passed: replace the key"),
@@ -53,29 +53,29 @@ impl State {
     }
 
     /// Whether the credential has no schedule and is still in use. A key with no live version left has been phased out.
-    fn is_legacy(&self, row: &Credential) -> bool {
-        let versions = || self.versions_of(&row.name);
-        self.index.schedule_of(&row.name).is_none()
-            && (versions().next().is_none() || versions().any(|it| it.state.is_live()))
+    fn is_legacy(&self, credential: &Credential) -> bool {
+        let versions = || self.versions_of(&credential.name);
+        self.index.schedule_of(&credential.name).is_none()
+            && (versions().next().is_none() || versions().any(|version| version.state.is_live()))
     }
 }
 
 struct LegacyKey<'a> {
-    row: &'a Credential,
+    credential: &'a Credential,
     exception: &'a RuleException,
     /// The owners of the exception and of the identity.
     owners: [&'a String; 2],
 }
 
 impl LegacyKey<'_> {
-    fn finding(&self, kind: Kind, since: Time, problem: &str, next: String) -> Finding {
-        let name = &self.row.name;
+    fn finding(&self, kind: Kind, since: Time, problem: &str, next_step: String) -> Finding {
+        let name = &self.credential.name;
         Finding::new(
             kind,
             format!("credential/{name}"),
             since,
             format!("legacy key `{name}` {problem}"),
-            next,
+            next_step,
         )
         .with_owners(self.owners.map(String::clone))
     }
@@ -85,56 +85,56 @@ impl<'a> FindingSearch<'a> {
     /// Keys near their exit date, or past it.
     pub(super) fn legacy_keys_due(self, kind: Kind) -> impl Iterator<Item = Finding> + 'a {
         self.legacy_keys().filter_map(move |key| {
-            let (name, ends) = (&key.row.name, key.exception.ends);
-            let (actual, since, problem) = if ends <= self.now {
-                (Kind::LegacyKeyOverdue, ends, "is past its exit date")
+            let (name, exit_date) = (&key.credential.name, key.exception.ends);
+            let (actual_kind, since, problem) = if exit_date <= self.now {
+                (Kind::LegacyKeyOverdue, exit_date, "is past its exit date")
             } else {
-                let warned = Time(ends.0.saturating_sub(caps::EXIT_DATE_WARNING.0));
-                (Kind::LegacyKeyDue, warned, "is near its exit date")
+                let warning_start = Time(exit_date.0.saturating_sub(caps::EXIT_DATE_WARNING.0));
+                (Kind::LegacyKeyDue, warning_start, "is near its exit date")
             };
-            (actual == kind && since <= self.now).then(|| {
-                let next = format!(
+            (actual_kind == kind && since <= self.now).then(|| {
+                let next_step = format!(
                     "revolve revocation create credential {name} --reason-code cessation-of-operation --reason REASON"
                 );
-                let problem = format!("{problem}, {}: replace it, then revoke it", format_to_second(ends));
-                key.finding(kind, since, &problem, next)
+                let problem = format!("{problem}, {}: replace it, then revoke it", format_to_second(exit_date));
+                key.finding(kind, since, &problem, next_step)
             })
         })
     }
 
     pub(super) fn controls_missing(self) -> impl Iterator<Item = Finding> + 'a {
-        self.legacy_keys().filter(|key| key.row.settings.controls.is_none()).map(move |key| {
-            let first = self.state.versions_of(&key.row.name).next();
-            let since = first.map_or_else(|| self.state.founded_at(), |it| it.created);
-            let next = "declare `compensatingControls`".to_owned();
-            key.finding(Kind::ControlMissing, since, "has no compensating control", next)
+        self.legacy_keys().filter(|key| key.credential.settings.controls.is_none()).map(move |key| {
+            let first = self.state.versions_of(&key.credential.name).next();
+            let since = first.map_or_else(|| self.state.founded_at(), |version| version.created);
+            let next_step = "declare `compensatingControls`".to_owned();
+            key.finding(Kind::ControlMissing, since, "has no compensating control", next_step)
         })
     }
 
     /// A control counts only while the target reports on it. The absence of reports proves nothing.
     pub(super) fn controls_unmonitored(self) -> impl Iterator<Item = Finding> + 'a {
-        self.legacy_keys().filter(|key| key.row.watched_controls().is_some()).filter_map(move |key| {
-            let (watch, target) = (self.state.control_watches.get(&key.row.name), &key.row.target);
-            let (since, when) = match watch.and_then(|it| it.seen) {
-                Some(seen) => {
-                    (seen.plus(caps::CONTROL_UNSEEN_AFTER), format!("since {}", format_to_second(seen)))
+        self.legacy_keys().filter(|key| key.credential.watched_controls().is_some()).filter_map(move |key| {
+            let (watch, target) = (self.state.control_watches.get(&key.credential.name), &key.credential.target);
+            let (since, when) = match watch.and_then(|watch| watch.seen) {
+                Some(last_report) => {
+                    (last_report.plus(caps::CONTROL_UNSEEN_AFTER), format!("since {}", format_to_second(last_report)))
                 }
-                None => (watch.map_or_else(|| self.state.founded_at(), |it| it.since), "yet".to_owned()),
+                None => (watch.map_or_else(|| self.state.founded_at(), |watch| watch.since), "yet".to_owned()),
             };
             let problem =
                 format!("is not monitored: `{target}` has not reported its sessions and rights {when}");
-            let next = format!("revolve target check {target}");
-            (since <= self.now).then(|| key.finding(Kind::ControlUnseen, since, &problem, next))
+            let next_step = format!("revolve target check {target}");
+            (since <= self.now).then(|| key.finding(Kind::ControlUnseen, since, &problem, next_step))
         })
     }
 
     pub(super) fn privileges_exceeded(self) -> impl Iterator<Item = Finding> + 'a {
         self.legacy_keys().filter_map(move |key| {
-            let (rights, since) = self.state.control_watches.get(&key.row.name)?.excess.as_ref()?;
+            let (rights, since) = self.state.control_watches.get(&key.credential.name)?.excess.as_ref()?;
             let problem = format!("exceeds its declared privileges: {}", sanitize_line(rights));
-            let next =
+            let next_step =
                 "revoke them at the target, or add them to `compensatingControls.privileges`".to_owned();
-            Some(key.finding(Kind::ControlBreached, *since, &problem, next))
+            Some(key.finding(Kind::ControlBreached, *since, &problem, next_step))
         })
     }
 
@@ -152,17 +152,17 @@ impl<'a> FindingSearch<'a> {
     }
 
     fn legacy_keys(self) -> impl Iterator<Item = LegacyKey<'a>> + 'a {
-        self.state.credentials.values().filter_map(move |row| self.legacy_key(row))
+        self.state.credentials.values().filter_map(move |credential| self.legacy_key(credential))
     }
 
     /// The credential, if it is a legacy key and selected by either of its owners.
-    fn legacy_key(self, row: &'a Credential) -> Option<LegacyKey<'a>> {
-        let exception = row.unrotated.as_deref().filter(|_| self.state.is_legacy(row))?;
-        let identity = self.state.identities.get(&row.identity)?;
+    fn legacy_key(self, credential: &'a Credential) -> Option<LegacyKey<'a>> {
+        let exception = credential.unrotated.as_deref().filter(|_| self.state.is_legacy(credential))?;
+        let identity = self.state.identities.get(&credential.identity)?;
         let owners = [&exception.owner, &identity.owner];
-        let is_selected = self.selector.matches_target(&row.target)
+        let is_selected = self.selector.matches_target(&credential.target)
             && self.selector.matches_environment(&identity.environment)
             && owners.iter().any(|owner| self.selector.matches_owner(owner));
-        is_selected.then_some(LegacyKey { row, exception, owners })
+        is_selected.then_some(LegacyKey { credential, exception, owners })
     }
 }

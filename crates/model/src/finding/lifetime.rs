@@ -15,40 +15,40 @@ use crate::{
 impl<'a> FindingSearch<'a> {
     /// This includes a cluster's first token, which admins have a week to replace.
     pub(super) fn tokens_without_expiry(self) -> impl Iterator<Item = Finding> + 'a {
-        let live = self.state.tokens.values().filter(move |row| row.is_live(self.now));
-        live.filter_map(move |row| {
-            let grace = if row.role == Role::Workload { Span(0) } else { caps::NON_EXPIRING_TOKEN_GRACE };
-            let since = row.issued.plus(grace);
-            let is_endless = row.expires.is_none_or(|end| end.since(self.now) > caps::TOKEN_MAX_WITH_REASON);
-            if !is_endless || since > self.now || !self.selects_person(&row.principal) {
+        let live = self.state.tokens.values().filter(move |token| token.is_live(self.now));
+        live.filter_map(move |token| {
+            let grace = if token.role == Role::Workload { Span(0) } else { caps::NON_EXPIRING_TOKEN_GRACE };
+            let since = token.issued.plus(grace);
+            let is_endless = token.expires.is_none_or(|end| end.since(self.now) > caps::TOKEN_MAX_WITH_REASON);
+            if !is_endless || since > self.now || !self.selects_person(&token.principal) {
                 return None;
             }
-            let name = &row.name;
+            let name = &token.name;
             let text = format!(
                 "token `{name}` of {} expires too late or never: replace it, then revoke it",
-                sanitize_line(&row.principal)
+                sanitize_line(&token.principal)
             );
-            let next = reissue_command(row);
+            let next_step = reissue_command(token);
             Some(
-                Finding::new(Kind::TokenUnending, format!("token/{name}"), since, text, next)
-                    .with_owners([row.principal.clone()]),
+                Finding::new(Kind::TokenUnending, format!("token/{name}"), since, text, next_step)
+                    .with_owners([token.principal.clone()]),
             )
         })
     }
 
     pub(super) fn exceptions_unbounded(self) -> impl Iterator<Item = Finding> + 'a {
-        let credentials = self.state.credentials.values().flat_map(move |row| {
-            let both = [("shared", &row.shared), ("unrotated", &row.unrotated)];
-            both.into_iter().filter_map(move |(field, exception)| {
+        let credentials = self.state.credentials.values().flat_map(move |credential| {
+            let exceptions = [("shared", &credential.shared), ("unrotated", &credential.unrotated)];
+            exceptions.into_iter().filter_map(move |(field, exception)| {
                 let finding =
-                    self.exception_unbounded("credential", row.name.as_str(), field, exception.as_ref()?);
-                self.selected_owner_of(&row.name).and(finding)
+                    self.exception_unbounded("credential", credential.name.as_str(), field, exception.as_ref()?);
+                self.selected_owner_of(&credential.name).and(finding)
             })
         });
-        let templates = self.state.templates.values().filter_map(move |row| {
+        let templates = self.state.templates.values().filter_map(move |template| {
             let finding =
-                self.exception_unbounded("template", row.name.as_str(), "exception", row.exception.as_ref()?);
-            self.selected_owners_at(&row.target).and(finding)
+                self.exception_unbounded("template", template.name.as_str(), "exception", template.exception.as_ref()?);
+            self.selected_owners_at(&template.target).and(finding)
         });
         credentials.chain(templates).chain(self.reviews_postponed())
     }
@@ -66,44 +66,44 @@ impl<'a> FindingSearch<'a> {
             let field = if field == "unrotated" { "rotationException" } else { field };
             let text =
                 format!("`{field}` of {noun} `{name}` expires at {}", format_to_second(exception.ends));
-            let next = format!("declare `{field}.expires` within a year");
-            Finding::new(Kind::ExceptionUnbounded, object, self.state.founded_at(), text, next)
+            let next_step = format!("declare `{field}.expires` within a year");
+            Finding::new(Kind::ExceptionUnbounded, object, self.state.founded_at(), text, next_step)
                 .with_owners([exception.owner.clone()])
         })
     }
 
     /// Identities that have not been reviewed for a year, and whose `reviewBy` is more than a year away.
     fn reviews_postponed(self) -> impl Iterator<Item = Finding> + 'a {
-        self.state.standings.iter().filter_map(move |(name, standing)| {
+        self.state.standings.iter().filter_map(move |(name, activity)| {
             let since =
-                standing.review.as_ref().map_or(standing.since, |it| it.at).max(self.state.founded_at());
+                activity.review.as_ref().map_or(activity.since, |review| review.at).max(self.state.founded_at());
             let since = since.plus(caps::EXCEPTION_MAX);
-            let row = (since <= self.now).then(|| self.selected_identity(name))??;
-            (row.review_by.since(self.now) > caps::EXCEPTION_MAX).then(|| {
+            let identity = (since <= self.now).then(|| self.selected_identity(name))??;
+            (identity.review_by.since(self.now) > caps::EXCEPTION_MAX).then(|| {
                 let text = format!(
                     "nobody has reviewed identity `{name}` for a year, and `reviewBy` is {}",
-                    format_to_second(row.review_by)
+                    format_to_second(identity.review_by)
                 );
                 let object = format!("identity/{name}");
-                let next = format!(
+                let next_step = format!(
                     "revolve identity review {name} --next DATE --permissions TEXT --usage TEXT \
                      --expiry TEXT --owner OWNER --last-used TEXT"
                 );
-                Finding::new(Kind::ExceptionUnbounded, object, since, text, next)
-                    .with_owners([row.owner.clone()])
+                Finding::new(Kind::ExceptionUnbounded, object, since, text, next_step)
+                    .with_owners([identity.owner.clone()])
             })
         })
     }
 }
 
-pub(super) fn reissue_command(row: &Token) -> String {
-    if let Some(network) = row.terms.network() {
+pub(super) fn reissue_command(token: &Token) -> String {
+    if let Some(network) = token.terms.network() {
         return format!("revolve worker invite NEW-NAME --network {network} --out FILE --reason REASON");
     }
-    let binding = match (&row.identity, &row.consumer) {
+    let binding = match (&token.identity, &token.consumer) {
         (Some(identity), _) => format!("--identity {identity}"),
         (None, Some(consumer)) => format!("--consumer {consumer}"),
         (None, None) => "--principal NAME".to_owned(),
     };
-    format!("revolve token issue NEW-NAME --role {} {binding}", row.role.as_str())
+    format!("revolve token issue NEW-NAME --role {} {binding}", token.role.as_str())
 }

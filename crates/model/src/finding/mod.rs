@@ -54,7 +54,7 @@ pub struct Finding {
 }
 
 impl Finding {
-    fn new(kind: Kind, object: String, since: Time, text: String, next: String) -> Self {
+    fn new(kind: Kind, object: String, since: Time, text: String, next_step: String) -> Self {
         let cause = kind.plural().to_owned();
         Self {
             kind,
@@ -62,7 +62,7 @@ impl Finding {
             since,
             text,
             owners: Vec::new(),
-            next_step: next,
+            next_step,
             cause,
             is_about_revocation: false,
         }
@@ -82,20 +82,20 @@ impl Finding {
 }
 
 impl State {
-    /// The findings that `notification` selects at `now`, at most [`caps::MAX_FINDINGS_PER_KIND`] per kind. `silent` maps each
-    /// unreachable node to the time since which it has been unreachable.
+    /// The findings that `notification` selects at `now`, at most [`caps::MAX_FINDINGS_PER_KIND`] per kind.
+    /// `unreachable_nodes` maps each unreachable node to the time since which it has been unreachable.
     #[must_use]
     pub fn findings_for_notification(
         &self,
         notification: &Notification,
         now: Time,
-        silent: &BTreeMap<NodeId, Time>,
+        unreachable_nodes: &BTreeMap<NodeId, Time>,
     ) -> Vec<Finding> {
         let events = &notification.settings.events;
         let kinds = Kind::ALL
             .into_iter()
             .filter(|kind| events.is_empty() && kind.is_sent_by_default() || events.contains(kind));
-        self.findings_of_kinds(kinds, &notification.settings.selector, now, silent)
+        self.findings_of_kinds(kinds, &notification.settings.selector, now, unreachable_nodes)
     }
 
     /// Like [`Self::findings_for_notification`], for the given kinds and selector.
@@ -105,12 +105,12 @@ impl State {
         kinds: impl IntoIterator<Item = Kind>,
         selector: &ResourceSelector,
         now: Time,
-        silent: &BTreeMap<NodeId, Time>,
+        unreachable_nodes: &BTreeMap<NodeId, Time>,
     ) -> Vec<Finding> {
-        let search = derive::FindingSearch { state: self, selector, now, unreachable_nodes: silent };
+        let search = derive::FindingSearch { state: self, selector, now, unreachable_nodes };
         let mut findings: Vec<_> =
             kinds.into_iter().flat_map(|kind| limit_findings(kind, search.findings_of_kind(kind))).collect();
-        findings.sort_by_cached_key(|it| (it.kind.severity(), it.kind, it.cause.clone()));
+        findings.sort_by_cached_key(|finding| (finding.kind.severity(), finding.kind, finding.cause.clone()));
         findings
     }
 }

@@ -16,7 +16,7 @@ impl<'a> FindingSearch<'a> {
     pub(super) fn single_admin(self) -> Option<Finding> {
         let tokens = self.state.tokens.values();
         let mut admins =
-            tokens.filter(|row| row.role == Role::Admin && row.is_live(self.now) && !row.is_exchanged());
+            tokens.filter(|token| token.role == Role::Admin && token.is_live(self.now) && !token.is_exchanged());
         let only = admins.next().filter(|_| admins.next().is_none())?;
         let text = format!("`{}` is the only admin token", only.name);
         self.cluster_finding(
@@ -28,10 +28,10 @@ impl<'a> FindingSearch<'a> {
     }
 
     pub(super) fn backup_finding(self) -> Option<Finding> {
-        let (founded, replaced) = (self.state.founded_at(), self.state.root_key_replaced_at());
+        let (founded_at, key_replaced_at) = (self.state.founded_at(), self.state.root_key_replaced_at());
         let (kind, since, text) = match self.state.last_backup() {
-            Some(last) if Some(last.at) < replaced => {
-                (Kind::BackupOld, replaced?, "the last backup needs a former root key".to_owned())
+            Some(last) if Some(last.at) < key_replaced_at => {
+                (Kind::BackupOld, key_replaced_at?, "the last backup needs a former root key".to_owned())
             }
             Some(_) | None if self.state.credentials.is_empty() => return None,
             Some(last) => (
@@ -40,9 +40,9 @@ impl<'a> FindingSearch<'a> {
                 format!("the last backup dates from {}", format_to_second(last.at)),
             ),
             None => {
-                let due = founded.plus(caps::FIRST_BACKUP_WITHIN);
+                let due = founded_at.plus(caps::FIRST_BACKUP_WITHIN);
                 let (kind, since) =
-                    if due <= self.now { (Kind::BackupOld, due) } else { (Kind::BackupMissing, founded) };
+                    if due <= self.now { (Kind::BackupOld, due) } else { (Kind::BackupMissing, founded_at) };
                 (kind, since, "there is no backup yet".to_owned())
             }
         };
@@ -51,11 +51,11 @@ impl<'a> FindingSearch<'a> {
     }
 
     pub(super) fn restore_unconfirmed(self) -> Option<Finding> {
-        let row = self.state.restoration.get(&0).filter(|_| self.state.is_observing())?;
+        let restore = self.state.restoration.get(&0).filter(|_| self.state.is_observing())?;
         let text = "the cluster was restored from a backup, and nobody has confirmed it".to_owned();
         self.cluster_finding(
             Kind::RestoreUnconfirmed,
-            row.at,
+            restore.at,
             text,
             "revolve cluster snapshot confirm --reason REASON",
         )
@@ -65,10 +65,10 @@ impl<'a> FindingSearch<'a> {
         self.state.lost.keys().filter_map(move |name| {
             let since = self.state.restoration.get(&0)?.at;
             let text = format!("the secret of `{name}` is not in the backup");
-            let schedule = self.state.index.schedule_of(name).map_or("NAME", |it| it.as_str());
-            let next = format!("revolve schedule trigger {schedule}");
+            let schedule = self.state.index.schedule_of(name).map_or("NAME", |schedule| schedule.as_str());
+            let next_step = format!("revolve schedule trigger {schedule}");
             Some(
-                Finding::new(Kind::SecretLost, format!("credential/{name}"), since, text, next)
+                Finding::new(Kind::SecretLost, format!("credential/{name}"), since, text, next_step)
                     .with_owners([self.selected_owner_of(name)?]),
             )
         })
@@ -78,9 +78,9 @@ impl<'a> FindingSearch<'a> {
         self.state.outdated_clients(self.now).into_iter().filter_map(move |name| {
             let since = self.state.root_key_replaced_at().filter(|_| self.selects_person(name.as_str()))?;
             let text = format!("the certificate of `{name}` is from a former authority");
-            let next = format!("revolve certificate issue {name} --out DIR");
+            let next_step = format!("revolve certificate issue {name} --out DIR");
             Some(
-                Finding::new(Kind::CertificateOutdated, format!("certificate/{name}"), since, text, next)
+                Finding::new(Kind::CertificateOutdated, format!("certificate/{name}"), since, text, next_step)
                     .with_owners([name.to_string()]),
             )
         })
@@ -88,68 +88,68 @@ impl<'a> FindingSearch<'a> {
 
     pub(super) fn receipts_pending(self) -> impl Iterator<Item = Finding> + 'a {
         let consumers =
-            self.state.consumers.values().filter(move |row| self.selector.matches_owner(&row.owner));
-        consumers.filter(move |row| self.receipt_overdue(row).is_none()).filter_map(move |row| {
+            self.state.consumers.values().filter(move |consumer| self.selector.matches_owner(&consumer.owner));
+        consumers.filter(move |consumer| self.receipt_overdue(consumer).is_none()).filter_map(move |consumer| {
             let (name, first) =
-                (&row.name, self.state.outstanding_events(row).find(|event| self.selects_event(event))?);
+                (&consumer.name, self.state.outstanding_events(consumer).find(|event| self.selects_event(event))?);
             let (revision, instances) =
-                (first.revision, self.describe_awaited_instances(row, first.revision));
+                (first.revision, self.describe_awaited_instances(consumer, first.revision));
             let text =
                 format!("consumer `{name}` has unacknowledged events, from revision {revision}{instances}");
-            let is_late = self.state.outstanding_events(row).any(|event| row.deadline(event) <= self.now);
+            let is_late = self.state.outstanding_events(consumer).any(|event| consumer.deadline(event) <= self.now);
             let kind = if is_late { Kind::ReceiptLate } else { Kind::ReceiptPending };
-            let next = format!("revolve consumer get {name}");
-            let finding = Finding::new(kind, format!("consumer/{name}"), first.at, text, next)
-                .with_owners([row.owner.clone()]);
-            Some(Finding { is_about_revocation: self.is_late_with_revocation(row), ..finding })
+            let next_step = format!("revolve consumer get {name}");
+            let finding = Finding::new(kind, format!("consumer/{name}"), first.at, text, next_step)
+                .with_owners([consumer.owner.clone()]);
+            Some(Finding { is_about_revocation: self.is_late_with_revocation(consumer), ..finding })
         })
     }
 
     pub(super) fn consumers_gone(self) -> impl Iterator<Item = Finding> + 'a {
         let consumers =
-            self.state.consumers.values().filter(move |row| self.selector.matches_owner(&row.owner));
-        consumers.filter(|row| row.is_gone).filter_map(|row| {
-            let (name, since) = (&row.name, row.undelivered_since?);
+            self.state.consumers.values().filter(move |consumer| self.selector.matches_owner(&consumer.owner));
+        consumers.filter(|consumer| consumer.is_gone).filter_map(|consumer| {
+            let (name, since) = (&consumer.name, consumer.undelivered_since?);
             let text = format!(
                 "events are no longer posted to consumer `{name}`: {}",
-                sanitize_line(&row.undelivered)
+                sanitize_line(&consumer.undelivered)
             );
-            let next = format!("revolve consumer replay {name} --after {}", row.received.cursor());
+            let next_step = format!("revolve consumer replay {name} --after {}", consumer.received.cursor());
             let object = format!("consumer/{name}");
-            Some(Finding::new(Kind::ConsumerGone, object, since, text, next).with_owners([row.owner.clone()]))
+            Some(Finding::new(Kind::ConsumerGone, object, since, text, next_step).with_owners([consumer.owner.clone()]))
         })
     }
 
     pub(super) fn rotations_failing(self) -> impl Iterator<Item = Finding> + 'a {
         let failing = self
             .open_rotations()
-            .filter(|row| row.stage != RotationStage::Quarantined && row.progress.retry.count > 0);
-        failing.filter_map(move |row| {
-            let (id, retry, owner) = (row.id, &row.progress.retry, self.selected_owner_of(&row.credential)?);
+            .filter(|rotation| rotation.stage != RotationStage::Quarantined && rotation.progress.retry.count > 0);
+        failing.filter_map(move |rotation| {
+            let (id, retry, owner) = (rotation.id, &rotation.progress.retry, self.selected_owner_of(&rotation.credential)?);
             let reason =
-                retry.last.as_ref().map_or_else(|| "no response".to_owned(), |it| sanitize_line(&it.message));
+                retry.last.as_ref().map_or_else(|| "no response".to_owned(), |failure| sanitize_line(&failure.message));
             let times = if retry.count == 1 { "once".to_owned() } else { format!("{} times", retry.count) };
             let text = format!(
                 "the rotation of `{}` has failed {times} in `{}`: {reason}",
-                row.credential,
-                row.stage.as_str()
+                rotation.credential,
+                rotation.stage.as_str()
             );
-            let next = format!("revolve rotation get {id}");
+            let next_step = format!("revolve rotation get {id}");
             let finding = Finding::new(
                 Kind::RotationFailing,
                 format!("rotation/{id}"),
-                row.stage_entered_at(),
+                rotation.stage_entered_at(),
                 text,
-                next,
+                next_step,
             );
-            Some(self.with_failure_cause(row, finding.with_owners([owner])))
+            Some(self.with_failure_cause(rotation, finding.with_owners([owner])))
         })
     }
 
     /// Sets the finding's cause, so that rotations that fail in the same way at the same target are grouped.
-    pub(super) fn with_failure_cause(self, row: &Rotation, mut finding: Finding) -> Finding {
+    pub(super) fn with_failure_cause(self, rotation: &Rotation, mut finding: Finding) -> Finding {
         if let (Some(failure), Some(credential)) =
-            (&row.progress.retry.last, self.state.credentials.get(&row.credential))
+            (&rotation.progress.retry.last, self.state.credentials.get(&rotation.credential))
         {
             finding.cause =
                 format!("{} at `{}`: {}", finding.cause, credential.target, failure.class.as_str());
@@ -158,57 +158,57 @@ impl<'a> FindingSearch<'a> {
     }
 
     pub(super) fn schedules_overdue(self) -> impl Iterator<Item = Finding> + 'a {
-        let before = Time(self.now.0.saturating_sub(caps::SCHEDULE_OVERDUE_AFTER.0));
-        self.state.overdue_schedules(before).filter_map(move |name| {
-            let row = self.state.schedules.get(name)?;
-            let (text, next) = (
+        let cutoff = Time(self.now.0.saturating_sub(caps::SCHEDULE_OVERDUE_AFTER.0));
+        self.state.overdue_schedules(cutoff).filter_map(move |name| {
+            let schedule = self.state.schedules.get(name)?;
+            let (text, next_step) = (
                 format!("schedule `{name}` has not started its rotation"),
                 format!("revolve schedule get {name}"),
             );
             let finding =
-                Finding::new(Kind::ScheduleOverdue, format!("schedule/{name}"), row.next?, text, next);
-            Some(finding.with_owners([self.selected_owner_of(&row.credential)?]))
+                Finding::new(Kind::ScheduleOverdue, format!("schedule/{name}"), schedule.next?, text, next_step);
+            Some(finding.with_owners([self.selected_owner_of(&schedule.credential)?]))
         })
     }
 
     pub(super) fn notifications_failing(self) -> impl Iterator<Item = Finding> + 'a {
-        self.state.notifications.values().filter_map(move |row| {
-            let (name, failure) = (&row.name, row.failure.as_ref().filter(|_| self.selector.is_empty())?);
+        self.state.notifications.values().filter_map(move |notification| {
+            let (name, failure) = (&notification.name, notification.failure.as_ref().filter(|_| self.selector.is_empty())?);
             let text = format!(
                 "notification `{name}` fails to deliver its messages: {}",
                 sanitize_line(&failure.why)
             );
-            let next = format!("revolve notification test {name}");
+            let next_step = format!("revolve notification test {name}");
             Some(Finding::new(
                 Kind::NotificationFailing,
                 format!("notification/{name}"),
                 failure.at,
                 text,
-                next,
+                next_step,
             ))
         })
     }
 
     pub(super) fn grants_stuck(self) -> impl Iterator<Item = Finding> + 'a {
-        self.open_grants().filter(|row| row.progress.retry.count > 0).filter_map(move |row| {
-            let ((_, since), failure) = (row.ended.as_ref()?, row.progress.retry.last.as_ref()?);
-            let (id, target) = (row.id, &row.target);
+        self.open_grants().filter(|grant| grant.progress.retry.count > 0).filter_map(move |grant| {
+            let ((_, since), failure) = (grant.ended.as_ref()?, grant.progress.retry.last.as_ref()?);
+            let (id, target) = (grant.id, &grant.target);
             let text = format!(
                 "{id} has ended, and its login cannot be removed from `{target}`: {}",
                 sanitize_line(&failure.message)
             );
-            let next = format!("revolve target check {target}");
+            let next_step = format!("revolve target check {target}");
             Some(
-                Finding::new(Kind::GrantStuck, format!("grant/{id}"), *since, text, next)
+                Finding::new(Kind::GrantStuck, format!("grant/{id}"), *since, text, next_step)
                     .with_owners(self.selected_owners_at(target)?),
             )
         })
     }
 
     /// Creates a cluster-wide finding. It has no owner, so only an empty selector matches it.
-    fn cluster_finding(self, kind: Kind, since: Time, text: String, next: &str) -> Option<Finding> {
+    fn cluster_finding(self, kind: Kind, since: Time, text: String, next_step: &str) -> Option<Finding> {
         self.selector
             .is_empty()
-            .then(|| Finding::new(kind, "cluster".to_owned(), since, text, next.to_owned()))
+            .then(|| Finding::new(kind, "cluster".to_owned(), since, text, next_step.to_owned()))
     }
 }

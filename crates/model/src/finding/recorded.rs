@@ -66,12 +66,12 @@ impl Apply for CloseFinding {
 
 impl State {
     pub(crate) fn recorded_finding(&self, kind: Kind, object: &str) -> Option<&RecordedFinding> {
-        self.findings.values().find(|row| row.kind == kind && row.object == object)
+        self.findings.values().find(|finding| finding.kind == kind && finding.object == object)
     }
 
     /// Closes a finding whose cause is resolved.
     pub(crate) fn close_finding(&mut self, kind: Kind, object: &str) {
-        if let Some(id) = self.recorded_finding(kind, object).map(|row| row.id) {
+        if let Some(id) = self.recorded_finding(kind, object).map(|finding| finding.id) {
             self.findings.remove(&id);
         }
     }
@@ -89,30 +89,31 @@ impl State {
         let mut owners = self.owners_of(identity);
         if identity.is_none() {
             let credentials = self.index.credentials_at(target).filter_map(|name| self.credentials.get(name));
-            owners = [self.owners_of(credentials.map(|row| &row.identity)), self.consumer_owners_at(target)]
+            owners = [self.owners_of(credentials.map(|credential| &credential.identity)), self.consumer_owners_at(target)]
                 .concat();
             owners.sort();
             owners.dedup();
             owners.truncate(caps::MAX_LIST_ENTRIES);
         }
         self.record_finding(kind, object.to_owned(), text, owners);
-        if let Some(id) = self.recorded_finding(kind, object).map(|row| row.id) {
+        if let Some(id) = self.recorded_finding(kind, object).map(|finding| finding.id) {
             self.findings
-                .update(&id, |row| (row.target, row.identity) = (Some(target.clone()), identity.cloned()));
+                .update(&id, |finding| (finding.target, finding.identity) = (Some(target.clone()), identity.cloned()));
         }
     }
 
     /// The owners of the consumers that subscribe to a target or its credentials.
     pub(super) fn consumer_owners_at(&self, target: &TargetName) -> Vec<String> {
-        let reads = |it: &Subscription| {
-            it.targets.contains(target)
-                || self.index.credentials_at(target).any(|name| it.covers_credential(name, target))
+        let reads = |subscription: &Subscription| {
+            subscription.targets.contains(target)
+                || self.index.credentials_at(target).any(|name| subscription.covers_credential(name, target))
         };
-        self.consumers.values().filter(|it| reads(&it.subscription)).map(|it| it.owner.clone()).collect()
+        self.consumers.values().filter(|consumer| reads(&consumer.subscription)).map(|consumer| consumer.owner.clone()).collect()
     }
 
     /// Records a finding. Repeats with the same kind and object merge until it is closed.
     pub(crate) fn record_finding(&mut self, kind: Kind, object: String, text: String, owners: Vec<String>) {
+        // The table of recorded findings exists from level 2 on.
         if self.level() < Level::SECOND {
             return;
         }

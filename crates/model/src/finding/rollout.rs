@@ -12,9 +12,9 @@ use crate::{
 const MAX_NAMED_INSTANCES: usize = 8;
 
 impl FindingSearch<'_> {
-    pub(super) fn rollout_halted(self, row: &Rotation) -> Option<Finding> {
-        let halting = self.state.halting_instances(row, self.now).min_by_key(|it| it.since)?;
-        let (id, credential, consumer) = (row.id, &row.credential, &halting.consumer.name);
+    pub(super) fn rollout_halted(self, rotation: &Rotation) -> Option<Finding> {
+        let halting = self.state.halting_instances(rotation, self.now).min_by_key(|instance| instance.since)?;
+        let (id, credential, consumer) = (rotation.id, &rotation.credential, &halting.consumer.name);
         let instance = match halting.name {
             "" => format!("consumer `{consumer}`"),
             name => format!("instance `{}` of consumer `{consumer}`", sanitize_line(name)),
@@ -27,33 +27,33 @@ impl FindingSearch<'_> {
             "the rollout of `{credential}` has halted, and the old login keeps working: {instance} {cause}. It resumes when \
              that instance or its replacement acknowledges the new version"
         );
-        let next = match row.is_reverted() {
+        let next_step = match rotation.is_reverted() {
             true => format!("revolve rotation get {id}"),
             false => format!("revolve rotation abort {id} --reason REASON"),
         };
         let owners = [self.selected_owner_of(credential)?, halting.consumer.owner.clone()];
         Some(
-            Finding::new(Kind::RolloutHalted, format!("rotation/{id}/rollout"), halting.since, text, next)
+            Finding::new(Kind::RolloutHalted, format!("rotation/{id}/rollout"), halting.since, text, next_step)
                 .with_owners(owners),
         )
     }
 
     /// Reports that a revocation disabled the last login, and an attempt to create its replacement failed.
-    pub(super) fn replacement_missing(self, row: &Rotation) -> Option<Finding> {
+    pub(super) fn replacement_missing(self, rotation: &Rotation) -> Option<Finding> {
         let is_replacing =
-            row.order == RotationOrder::RevokeFirst && row.passed.contains(RotationStage::ProveRefused);
-        let failure = row.progress.retry.last.as_ref().filter(|_| is_replacing)?;
-        let credential = self.state.credentials.get(&row.credential).filter(|it| it.current.is_none())?;
+            rotation.order == RotationOrder::RevokeFirst && rotation.passed.contains(RotationStage::ProveRefused);
+        let failure = rotation.progress.retry.last.as_ref().filter(|_| is_replacing)?;
+        let credential = self.state.credentials.get(&rotation.credential).filter(|credential| credential.current.is_none())?;
         let text = format!(
             "`{}` was revoked, and its replacement fails in `{}`: {}",
             credential.name,
-            row.stage.as_str(),
+            rotation.stage.as_str(),
             sanitize_line(&failure.message)
         );
-        let (object, next) =
-            (format!("rotation/{}/replacement", row.id), format!("revolve rotation get {}", row.id));
-        let finding = Finding::new(Kind::ReplacementMissing, object, row.started, text, next);
-        Some(self.with_failure_cause(row, finding.with_owners([self.selected_owner_of(&row.credential)?])))
+        let (object, next_step) =
+            (format!("rotation/{}/replacement", rotation.id), format!("revolve rotation get {}", rotation.id));
+        let finding = Finding::new(Kind::ReplacementMissing, object, rotation.started, text, next_step);
+        Some(self.with_failure_cause(rotation, finding.with_owners([self.selected_owner_of(&rotation.credential)?])))
     }
 
     /// Returns a message suffix that names the instances that have yet to enforce an event.

@@ -11,9 +11,9 @@ impl<'a> FindingSearch<'a> {
             let mut unneeded = sum.rights.keys().filter(is_unneeded).peekable();
             unneeded.peek()?;
             self.state.usage_sum(identity, access)?;
-            let row = self.state.identities.get(identity).filter(|row| self.selects_identity(row))?;
+            let selected = self.state.identities.get(identity).filter(|identity| self.selects_identity(identity))?;
             let (noun, name) = access.kind_and_name();
-            let (unit, next) = match access {
+            let (unit, next_step) = match access {
                 AccessSource::Template(_) => ("tasks", format!("revolve template suggest {name}")),
                 AccessSource::Credential(_) => ("checks", format!("revolve identity reach {identity}")),
             };
@@ -22,8 +22,8 @@ impl<'a> FindingSearch<'a> {
                 sanitize_line(&format_short_list(unneeded))
             );
             let object = format!("identity/{identity}/{noun}/{name}");
-            let finding = Finding::new(Kind::RightsUnused, object, since.plus(UnusedThreshold::default().age), text, next);
-            self.selector.matches_target(&sum.target).then(|| finding.with_owners([row.owner.clone()]))
+            let finding = Finding::new(Kind::RightsUnused, object, since.plus(UnusedThreshold::default().age), text, next_step);
+            self.selector.matches_target(&sum.target).then(|| finding.with_owners([selected.owner.clone()]))
         })
     }
 }

@@ -81,15 +81,15 @@ impl State {
             }
         }
         self.collect_directory_facts(&mut facts);
-        // `cursors` handles consumers, because it records more than their removal.
+        // `collect_consumer_facts` handles consumers, because it records more than their removal.
         for kind in ResourceKind::ALL.into_iter().filter(|kind| *kind != ResourceKind::Consumer) {
             facts.extend(self.take_removals(kind).into_iter().map(|name| LedgerFact::Removed { kind, name }));
         }
         self.collect_consumer_facts(&mut facts);
         for (key, old) in self.restoration.take_previous_rows() {
-            if let Some(row) = self.restoration.get(&key).filter(|row| old.is_none_or(|old| old.at != row.at))
+            if let Some(restore) = self.restoration.get(&key).filter(|restore| old.is_none_or(|old| old.at != restore.at))
             {
-                facts.push(LedgerFact::Restored { backup: row.backup, next_revision: self.revision() + 1 });
+                facts.push(LedgerFact::Restored { backup: restore.backup, next_revision: self.revision() + 1 });
             }
         }
         facts
@@ -98,6 +98,7 @@ impl State {
     fn collect_directory_facts(&mut self, facts: &mut Vec<LedgerFact>) {
         let (owners, users) =
             (self.departures.take_previous_rows(), self.directory_users.take_previous_rows());
+        // Departures and directory users enter the ledger from level 4 on.
         if self.level() < Level::FOURTH {
             return;
         }

@@ -134,7 +134,7 @@ impl FeedRecord {
             .zip(later)
             .take_while(|(next, (recorded, _))| next == *recorded)
             .last()
-            .map_or(known, |(at, _)| at)
+            .map_or(known, |(revision, _)| revision)
     }
 
     pub(crate) fn event_at(&self, revision: u64) -> Option<&Event> {
@@ -148,8 +148,8 @@ impl FeedRecord {
     /// The revisions after `known` that have an event or a snapshot.
     pub(crate) fn revisions_after(&self, known: u64) -> std::collections::BTreeSet<u64> {
         let later = known.saturating_add(1)..;
-        let events = self.events.range(later.clone()).map(|(at, _)| *at);
-        events.chain(self.snapshots.range(later).map(|(at, _)| *at)).collect()
+        let events = self.events.range(later.clone()).map(|(revision, _)| *revision);
+        events.chain(self.snapshots.range(later).map(|(revision, _)| *revision)).collect()
     }
 
     pub(crate) const fn delivered(&self) -> &BTreeMap<ConsumerName, u64> {
@@ -212,7 +212,7 @@ mod tests {
         assert_eq!((record.complete_up_to(2), record.complete_up_to(1), record.complete_up_to(3)), (4, 1, 4));
         assert_eq!((record.revision(), record.complete_up_to(9)), (6, 9));
         record.merge(record_of([event(5, 9)])).unwrap();
-        assert_eq!(record.complete_up_to(2), 6, "records complete each other");
+        assert_eq!(record.complete_up_to(2), 6, "the merged record fills the gap");
     }
 
     #[test]
@@ -222,7 +222,7 @@ mod tests {
         assert_eq!(
             record.add_event(Event { at: Time(0), ..event(3, 1) }),
             Ok(()),
-            "the instant was left out"
+            "a missing time is not a conflict"
         );
         assert_eq!(record.add_event(event(3, 2)), Err(FeedRecordError::Contradiction(3)));
         assert_eq!(
@@ -247,7 +247,7 @@ mod tests {
                 .add_snapshot(1, [(("orders-db".parse().unwrap(), u32::MAX), RecordedState::Held)].into())
                 .is_err()
         );
-        assert_eq!(record, FeedRecord::default(), "nothing of it was taken in");
-        assert_eq!(record.raise_revision(0), Ok(()), "a feed without events has begun");
+        assert_eq!(record, FeedRecord::default(), "rejected input must leave the record unchanged");
+        assert_eq!(record.raise_revision(0), Ok(()), "revision 0 is valid for a feed without events");
     }
 }

@@ -127,7 +127,11 @@ pub struct LedgerStatement {
     pub actor: String,
     /// The command's action, such as `revocation.create`.
     pub action: String,
+    #[serde(rename = "why")]
+    #[deprecated(note = "why=>reason")]
     pub why: String,
+    #[serde(rename = "what")]
+    #[deprecated(note = "what=>fact")]
     pub what: LedgerFact,
 }
 

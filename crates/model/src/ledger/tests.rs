@@ -4,9 +4,9 @@ fn chain(length: u64) -> Vec<LedgerEntry> {
     let mut head = LedgerHead::default();
     (1..=length)
         .map(|number| {
-            let what = LedgerFact::TokenRevoked(format!("token-{number}").parse().unwrap());
+            let fact = LedgerFact::TokenRevoked(format!("token-{number}").parse().unwrap());
             let (actor, action) = ("alice".to_owned(), "token.revoke".to_owned());
-            let statement = LedgerStatement { at: Time(number), actor, action, why: "left".into(), what };
+            let statement = LedgerStatement { at: Time(number), actor, action, why: "left".into(), what: fact };
             let entry = LedgerEntry::new_after(head, &statement);
             head = entry.head();
             entry
@@ -42,9 +42,9 @@ fn every_flipped_bit_of_an_entry_is_detected() {
     for bit in 0..bytes.len() * 8 {
         let mut flipped = bytes.clone();
         flipped[bit / 8] ^= 1 << (bit % 8);
-        let read =
+        let decoded =
             postcard::take_from_bytes::<LedgerEntry>(&flipped).ok().filter(|(_, rest)| rest.is_empty());
-        let is_valid = read.is_some_and(|(read, _)| read.verify_after(LedgerHead::default()).is_ok());
+        let is_valid = decoded.is_some_and(|(decoded, _)| decoded.verify_after(LedgerHead::default()).is_ok());
         assert!(!is_valid, "bit {bit}");
     }
 }

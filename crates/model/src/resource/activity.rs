@@ -125,7 +125,7 @@ impl Apply for ReviewIdentity {
             return refuse(Code::ReviewDateRequired, "`next` is missing or lies in the past");
         }
         let review = CompletedReview { by: actor.to_owned(), at: state.now(), answers: self.answers.clone() };
-        state.update_activity(&self.name, |row| row.review = Some(review));
+        state.update_activity(&self.name, |activity| activity.review = Some(review));
         state.write_identity(Identity { review_by: self.next, ..identity });
         Ok(CommandEffect::Changed)
     }
@@ -150,7 +150,7 @@ impl Apply for SetRisk {
         state.require_identity(&self.name)?;
         check::required_text("reason", &self.reason, Code::TextRequired)?;
         let (risk, reason) = (self.risk, format!("{actor}: {}", self.reason));
-        state.update_activity(&self.name, |row| (row.risk, row.risk_reason) = (risk, reason));
+        state.update_activity(&self.name, |activity| (activity.risk, activity.risk_reason) = (risk, reason));
         Ok(CommandEffect::Changed)
     }
 }
@@ -165,11 +165,12 @@ impl State {
     #[must_use]
     pub fn needed_until(&self, identity: &Identity) -> Time {
         let departure = self.departures.get(&identity.owner.to_lowercase());
-        let orphaned = departure.map_or(Time::MAX, |row| row.at.plus(caps::ORPHANED_IDENTITY_GRACE));
-        identity.review_by.min(orphaned)
+        let grace_end = departure.map_or(Time::MAX, |departure| departure.at.plus(caps::ORPHANED_IDENTITY_GRACE));
+        identity.review_by.min(grace_end)
     }
 
     pub(crate) fn start_tracking_activity(&mut self, name: &IdentityName) {
+        // The activity table exists from level 2 on.
         if self.level() >= Level::SECOND {
             let since = self.now();
             self.standings.put(name.clone(), IdentityActivity { since, ..IdentityActivity::default() });
@@ -177,48 +178,49 @@ impl State {
     }
 
     fn update_activity(&mut self, name: &IdentityName, change: impl FnOnce(&mut IdentityActivity)) {
-        let mut row = self.identity_activity(name);
-        change(&mut row);
-        self.standings.put(name.clone(), row);
+        let mut activity = self.identity_activity(name);
+        change(&mut activity);
+        self.standings.put(name.clone(), activity);
     }
 
     /// Records that an identity was used, at most once a day.
     pub(crate) fn record_identity_use(&mut self, name: &IdentityName) {
         let now = self.now();
-        let is_stale = self.identity_activity(name).used.is_none_or(|used| now.since(used) >= Span::days(1));
+        let is_stale = self.identity_activity(name).used.is_none_or(|last_used| now.since(last_used) >= Span::days(1));
         if self.level() >= Level::SECOND && is_stale {
-            self.update_activity(name, |row| row.used = Some(now));
+            self.update_activity(name, |activity| activity.used = Some(now));
         }
     }
 
     /// Records that a person has read a version, so that this is known when they leave.
     pub(crate) fn record_read_by_person(&mut self, credential: &CredentialName, version: u32, person: &str) {
-        let Some(row) = self.credentials.get(credential).filter(|_| self.level() >= Level::THIRD) else {
+        // Reads by people are recorded from level 3 on.
+        let Some(stored) = self.credentials.get(credential).filter(|_| self.level() >= Level::THIRD) else {
             return;
         };
         let oldest =
-            self.versions_of(credential).find(|it| it.state.is_live()).map_or(version, |it| it.number);
-        self.update_activity(&row.identity.clone(), |row| {
-            let people = row.read_by.entry(credential.clone()).or_default();
-            people.retain(|_, seen| *seen >= oldest);
+            self.versions_of(credential).find(|version| version.state.is_live()).map_or(version, |version| version.number);
+        self.update_activity(&stored.identity.clone(), |activity| {
+            let people = activity.read_by.entry(credential.clone()).or_default();
+            people.retain(|_, read_version| *read_version >= oldest);
             people.insert(person.to_lowercase(), version);
         });
     }
 
     /// Records which consumer reads a credential. Raises a finding if a different consumer has read it before.
     pub(crate) fn record_read_by_consumer(&mut self, credential: &CredentialName, reader: &ConsumerName) {
-        let Some(row) = self.credentials.get(credential) else { return };
-        let (identity, is_shared) = (row.identity.clone(), row.shared.is_some());
-        let before = self.identity_activity(&identity).readers.get(credential).cloned();
-        if before.as_ref() == Some(reader) || is_shared {
+        let Some(stored) = self.credentials.get(credential) else { return };
+        let (identity, is_shared) = (stored.identity.clone(), stored.shared.is_some());
+        let previous_reader = self.identity_activity(&identity).readers.get(credential).cloned();
+        if previous_reader.as_ref() == Some(reader) || is_shared {
             return;
         }
-        if let Some(before) = before.filter(|before| self.consumers.contains(before)) {
-            let text = format!("credential `{credential}` is read by consumer `{before}` and by `{reader}`");
+        if let Some(previous_reader) = previous_reader.filter(|previous_reader| self.consumers.contains(previous_reader)) {
+            let text = format!("credential `{credential}` is read by consumer `{previous_reader}` and by `{reader}`");
             let owners = self.owners_of([&identity]);
             self.record_finding(Kind::CredentialShared, format!("credential/{credential}"), text, owners);
             return;
         }
-        self.update_activity(&identity, |row| drop(row.readers.insert(credential.clone(), reader.clone())));
+        self.update_activity(&identity, |activity| drop(activity.readers.insert(credential.clone(), reader.clone())));
     }
 }

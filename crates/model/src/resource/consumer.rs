@@ -52,6 +52,7 @@ pub struct Consumer {
     pub failed: BTreeMap<u64, String>,
     /// The events that were waived for it.
     pub waived: BTreeSet<u64>,
+    /// When it last sent an acknowledgement.
     pub last_answer: Option<Time>,
     /// How many instances must acknowledge an event before the consumer counts as having done so. 0 means 1.
     pub instances: u32,
@@ -272,6 +273,7 @@ impl PutConsumer {
 
 impl Apply for PutConsumer {
     fn level(&self) -> Level {
+        // Webhooks that the cluster signs with its own key need level 3.
         let has_own_key = self.channel.webhook().is_some_and(|webhook| webhook.sign_with.is_none());
         if has_own_key { Level::THIRD } else { Self::SINCE }
     }
@@ -300,8 +302,8 @@ impl Apply for PutConsumer {
         let (subscription, by_label) = state.resolve_subscription(&self.subscription, &self.labels);
         let old = state.consumers.get(&self.name);
         // The receiver owns its stream, so declaring the consumer again keeps the stream.
-        let kept = old.filter(|old| self.channel == Channel::Feed && old.channel.stream().is_some());
-        let channel = kept.map_or(&self.channel, |old| &old.channel).clone();
+        let with_stream = old.filter(|old| self.channel == Channel::Feed && old.channel.stream().is_some());
+        let channel = with_stream.map_or(&self.channel, |old| &old.channel).clone();
         let unchanged = old.is_some_and(|old| {
             old.owner == self.owner
                 && old.subscription == subscription
@@ -356,12 +358,13 @@ impl Apply for RemoveConsumer {
 
     fn apply(&self, state: &mut State, actor: &str) -> CommandOutcome {
         let is_gate = state.require_consumer(&self.name)?.settings.gate;
-        state.check_no_template_refers_to(|row| row.gates.contains(&self.name))?;
+        state.check_no_template_refers_to(|template| template.gates.contains(&self.name))?;
         let is_consumer_token = |token: &&crate::access::token::Token| {
             token.consumer.as_ref() == Some(&self.name) && token.is_live(state.now())
         };
         if let Some(token) = state.tokens.values().find(is_consumer_token) {
             let mut message = format!("token `{}` still speaks for consumer `{}`", token.name, self.name);
+            // Refusals are stored in the audit log, so lower levels keep the old text.
             if state.level() >= Level::THIRD {
                 message.push_str(&format!("; run `revolve token revoke {} --reason REASON`", token.name));
             }
@@ -379,7 +382,7 @@ impl Apply for RemoveConsumer {
 }
 
 impl Apply for ReplayConsumer {
-    const SINCE: Level = Level(2);
+    const SINCE: Level = Level::SECOND;
 
     fn object(&self) -> String {
         format!("consumer/{}", self.name)
@@ -448,16 +451,16 @@ impl State {
 
     /// Marks the consumers that have not received the pruned `event` as needing a snapshot.
     pub(crate) fn require_snapshots_for_pruned(&mut self, event: &Event) {
-        let misses = |row: &&Consumer| {
-            row.channel.has_server_cursor()
-                && !row.needs_snapshot
-                && row.is_recipient_of(event)
-                && !row.received.contains(event.revision)
+        let needs_snapshot = |consumer: &&Consumer| {
+            consumer.channel.has_server_cursor()
+                && !consumer.needs_snapshot
+                && consumer.is_recipient_of(event)
+                && !consumer.received.contains(event.revision)
         };
         let missing: Vec<ConsumerName> =
-            self.consumers.values().filter(misses).map(|row| row.name.clone()).collect();
+            self.consumers.values().filter(needs_snapshot).map(|consumer| consumer.name.clone()).collect();
         for name in missing {
-            self.consumers.update(&name, |row| row.needs_snapshot = true);
+            self.consumers.update(&name, |consumer| consumer.needs_snapshot = true);
         }
     }
 

@@ -128,6 +128,7 @@ pub struct ReleaseCredential {
 
 impl Apply for PutCredential {
     fn level(&self) -> Level {
+        // Custom store keys need level 3.
         let has_keys = self.stores.iter().any(|placement| stored::packed_path(placement).contains('\n'));
         if has_keys { Level::THIRD } else { Self::SINCE }
     }
@@ -178,13 +179,13 @@ impl Apply for PutCredential {
             state.index.remove_credential(old);
         }
         state.index.add_credential(&credential);
-        let applied = put_if_changed(&mut state.credentials, self.name.clone(), credential);
+        let effect = put_if_changed(&mut state.credentials, self.name.clone(), credential);
         state.reevaluate_selectors(&self.name);
         state.clear_unmanaged_findings(&self.target, &self.strategy);
         if controls_changed {
             state.restart_control_watch(&self.name);
         }
-        Ok(applied)
+        Ok(effect)
     }
 }
 
@@ -208,6 +209,7 @@ impl Apply for RemoveCredential {
         }
         if let Some(live) = state.versions_of(&self.name).find(|version| version.state.is_live()) {
             let (number, name) = (live.number, &self.name);
+            // `credential release` exists from level 2 on.
             let message = if state.level() < Level::SECOND {
                 format!("version {number} of credential `{name}` is still honoured; revoke it first")
             } else {
@@ -225,15 +227,15 @@ impl Apply for RemoveCredential {
         state.lost.remove(&self.name);
         state.control_watches.remove(&self.name);
         state.readers.remove(&self.name);
-        if let Some(row) = state.credentials.remove(&self.name) {
-            state.index.remove_credential(&row);
+        if let Some(removed) = state.credentials.remove(&self.name) {
+            state.index.remove_credential(&removed);
         }
         Ok(CommandEffect::Changed)
     }
 }
 
 impl Apply for ReleaseCredential {
-    const SINCE: Level = Level(2);
+    const SINCE: Level = Level::SECOND;
     const REMOVES: bool = true;
 
     fn object(&self) -> String {
@@ -283,8 +285,8 @@ impl Apply for ReleaseCredential {
         state.lost.remove(&self.name);
         state.control_watches.remove(&self.name);
         state.readers.remove(&self.name);
-        if let Some(row) = state.credentials.remove(&self.name) {
-            state.index.remove_credential(&row);
+        if let Some(removed) = state.credentials.remove(&self.name) {
+            state.index.remove_credential(&removed);
         }
         Ok(CommandEffect::Changed)
     }
@@ -301,8 +303,8 @@ impl State {
             check::required_text("path", &stored::packed_path(placement), Code::TextRequired)?;
         }
         command.strategy.check()?;
-        let stored = self.credentials.get(&command.name).and_then(|row| row.unrotated.as_deref());
-        if let Some(exception) = command.unrotated.as_ref().filter(|it| Some(*it) != stored) {
+        let stored = self.credentials.get(&command.name).and_then(|credential| credential.unrotated.as_deref());
+        if let Some(exception) = command.unrotated.as_ref().filter(|exception| Some(*exception) != stored) {
             exception.check("unrotated", Code::ExceptionRequired, self.now())?;
         }
         if let Some(controls) = &command.settings.controls {
@@ -369,6 +371,7 @@ impl State {
     /// Several targets may point to one server. Rotating a login through one target would lock out the same user of
     /// another.
     fn check_user_unique_on_server(&self, command: &PutCredential, user: &str) -> Result<(), Refusal> {
+        // Level 1 does not compare targets by server.
         if self.level() < Level::SECOND {
             return Ok(());
         }
@@ -393,6 +396,7 @@ impl State {
     /// target for the same server.
     fn check_immutable_fields(&self, old: &Credential, command: &PutCredential) -> Result<(), Refusal> {
         let server = |name| self.targets.get(name).map(Target::server_key);
+        // Changing the target needs level 2, and adding a second user needs level 4.
         let same_server = self.level() >= Level::SECOND && server(&old.target) == server(&command.target);
         let gains_user = self.level() >= Level::FOURTH && old.strategy.gains_second_user(&command.strategy);
         let changed = [
@@ -403,6 +407,7 @@ impl State {
         let name = &old.name;
         if let Some((field, _)) = changed.into_iter().find(|(_, differs)| *differs) {
             let mut message = format!("`{field}` of credential `{name}` cannot be changed");
+            // Refusals are stored in the audit log, so lower levels keep the old text.
             if self.level() >= Level::FOURTH {
                 message.push_str(&format!(
                     ": save its value with `revolve secret get {name}`, run `revolve credential release {name} --reason \
@@ -436,6 +441,7 @@ impl State {
                 format!("the value was sealed for version {}, which is taken", adopt.version),
             );
         }
+        // From level 4 on, `username` may also be the id of a value that the target issued.
         if self.level() >= Level::FOURTH {
             return check::required_text("username", &adopt.username, Code::TextRequired);
         }

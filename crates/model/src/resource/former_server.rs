@@ -90,7 +90,7 @@ impl State {
         target: &TargetName,
         created: Time,
     ) -> impl Iterator<Item = &'a FormerServer> + use<'a> {
-        let servers = self.former_servers.get(target).into_iter().flat_map(|row| &row.0);
+        let servers = self.former_servers.get(target).into_iter().flat_map(|servers| &servers.0);
         servers.filter(move |server| created <= server.until)
     }
 
@@ -98,21 +98,22 @@ impl State {
     #[must_use]
     pub fn oldest_login_at(&self, target: &TargetName) -> Option<Time> {
         let versions = self.index.credentials_at(target).flat_map(|name| self.versions_of(name));
-        let versions = versions.filter(|it| it.state != VersionState::Destroyed).map(|it| it.created);
-        let grants = self.grants.values().filter(|it| it.target == *target && it.sealed.is_some());
-        versions.chain(grants.map(|it| it.requested)).min()
+        let versions = versions.filter(|version| version.state != VersionState::Destroyed).map(|version| version.created);
+        let grants = self.grants.values().filter(|grant| grant.target == *target && grant.sealed.is_some());
+        versions.chain(grants.map(|grant| grant.requested)).min()
     }
 
     /// Records the server of `old` as a former server if `new` has a different address.
     pub(super) fn record_target_move(&mut self, old: &Target, new: &Target) -> Result<(), Refusal> {
         let (from, to) = (old.server_address(), new.server_address());
         let has_moved = from != to && !old.is_manual();
+        // Former servers are recorded from level 4 on.
         if self.level() < Level::FOURTH || !has_moved && !self.former_servers.contains(&old.name) {
             return Ok(());
         }
         let oldest = self.oldest_login_at(&old.name).unwrap_or(Time::MAX);
         let mut servers: Vec<FormerServer> =
-            self.former_servers_of(&old.name, oldest).filter(|it| it.address != to).cloned().collect();
+            self.former_servers_of(&old.name, oldest).filter(|server| server.address != to).cloned().collect();
         if has_moved && oldest <= self.now() {
             let (params, network) = (old.params.clone(), old.network.clone());
             servers.push(FormerServer {

@@ -72,9 +72,9 @@ impl Apply for PutFreeze {
     }
 
     fn detail(&self) -> String {
-        let dates = self.dates.iter().map(|it| match it.to.as_str() {
-            "" => it.from.clone(),
-            to => format!("{} to {to}", it.from),
+        let dates = self.dates.iter().map(|range| match range.to.as_str() {
+            "" => range.from.clone(),
+            to => format!("{} to {to}", range.from),
         });
         format!(
             "{}; of {}; {} in {}",
@@ -97,8 +97,8 @@ impl Apply for PutFreeze {
         let periods = resolve_periods(&self.dates, &self.zone, state)
             .map_err(|error| Refusal::new(Code::InvalidRequest, error.to_string()))?;
         let Self { name, owner, reason, dates, zone, selector, labels } = self.clone();
-        let row = Freeze { name, owner, reason, dates, zone, selector, labels, periods };
-        let effect = put_if_changed(&mut state.freezes, self.name.clone(), row);
+        let freeze = Freeze { name, owner, reason, dates, zone, selector, labels, periods };
+        let effect = put_if_changed(&mut state.freezes, self.name.clone(), freeze);
         if effect == CommandEffect::Changed {
             state.reevaluate_deferrals();
         }
@@ -150,9 +150,9 @@ impl State {
     /// Whether the selector of `freeze` matches a credential.
     #[must_use]
     pub fn freeze_applies_to(&self, freeze: &Freeze, credential: &CredentialName) -> bool {
-        let Some(row) = self.credentials.get(credential) else { return false };
-        let Some(identity) = self.identities.get(&row.identity) else { return false };
-        freeze.selector.matches_target(&row.target)
+        let Some(stored) = self.credentials.get(credential) else { return false };
+        let Some(identity) = self.identities.get(&stored.identity) else { return false };
+        freeze.selector.matches_target(&stored.target)
             && freeze.selector.matches_environment(&identity.environment)
             && freeze.selector.matches_owner(&identity.owner)
             && (freeze.labels.is_empty() || self.has_labels(credential, &freeze.labels))
@@ -160,16 +160,16 @@ impl State {
 
     /// Returns the freezes that select a credential and have not ended at `now`.
     pub(crate) fn freezes_of(&self, credential: &CredentialName, now: Time) -> Vec<&Freeze> {
-        let unexpired = self.freezes.values().filter(|row| row.periods_from(now).next().is_some());
-        unexpired.filter(|row| self.freeze_applies_to(row, credential)).collect()
+        let unexpired = self.freezes.values().filter(|freeze| freeze.periods_from(now).next().is_some());
+        unexpired.filter(|freeze| self.freeze_applies_to(freeze, credential)).collect()
     }
 
     /// Resolves the dates of all freezes again after the time zone rules have changed.
     pub(crate) fn recompute_freeze_periods(&mut self) {
-        for mut row in self.freezes.values().cloned().collect::<Vec<_>>() {
+        for mut freeze in self.freezes.values().cloned().collect::<Vec<_>>() {
             // Keep the old periods if the new rules would make one empty.
-            row.periods = resolve_periods(&row.dates, &row.zone, self).unwrap_or(row.periods);
-            put_if_changed(&mut self.freezes, row.name.clone(), row);
+            freeze.periods = resolve_periods(&freeze.dates, &freeze.zone, self).unwrap_or(freeze.periods);
+            put_if_changed(&mut self.freezes, freeze.name.clone(), freeze);
         }
         self.reevaluate_deferrals();
     }
@@ -182,7 +182,7 @@ fn resolve_periods(
 ) -> Result<Vec<TimePeriod>, DateRangeError> {
     let mut periods = dates
         .iter()
-        .map(|it| it.resolve(zone, state.clock(), state.level()))
+        .map(|range| range.resolve(zone, state.clock(), state.level()))
         .collect::<Result<Vec<_>, _>>()?;
     periods.sort();
     Ok(periods)

@@ -14,7 +14,7 @@ use crate::{
 
 /// The key of the highest generation of any removed resource. New resources start above it, so that a resource that
 /// is removed and created again never repeats a generation.
-const REMOVED: &str = "";
+const REMOVED_KEY: &str = "";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Generation {
@@ -65,7 +65,7 @@ impl State {
     /// The generation of `kind/name`. It is 0 if the resource does not exist, and below feature level 4.
     #[must_use]
     pub fn generation_of(&self, resource: &str) -> u64 {
-        self.generations.get(&resource.to_owned()).map_or(0, |row| row.number)
+        self.generations.get(&resource.to_owned()).map_or(0, |generation| generation.number)
     }
 
     /// Refuses with [`Code::Conflict`] unless the resource has the `expected` generation.
@@ -87,7 +87,7 @@ impl State {
 
     /// The resources, as `kind/name`, that were created, changed or removed since the `earlier` state.
     pub fn resources_changed_since<'a>(&'a self, earlier: &'a Self) -> impl Iterator<Item = &'a str> {
-        self.generations.changed_keys(&earlier.generations).map(String::as_str).filter(|key| *key != REMOVED)
+        self.generations.changed_keys(&earlier.generations).map(String::as_str).filter(|key| *key != REMOVED_KEY)
     }
 
     /// Gives every existing resource its first generation when the cluster reaches feature level 4.
@@ -100,15 +100,15 @@ impl State {
     pub(crate) fn advance_generation(&mut self, resource: String) {
         if self.level() >= Level::FOURTH {
             let previous =
-                self.generations.get(&resource).map_or(self.generation_of(REMOVED), |row| row.number);
+                self.generations.get(&resource).map_or(self.generation_of(REMOVED_KEY), |generation| generation.number);
             self.generations.put(resource, Generation { number: previous + 1 });
         }
     }
 
     pub(crate) fn remove_generation(&mut self, resource: &str) {
         let removed = self.generations.remove(&resource.to_owned());
-        if let Some(row) = removed.filter(|row| row.number > self.generation_of(REMOVED)) {
-            self.generations.put(REMOVED.to_owned(), row);
+        if let Some(generation) = removed.filter(|generation| generation.number > self.generation_of(REMOVED_KEY)) {
+            self.generations.put(REMOVED_KEY.to_owned(), generation);
         }
     }
 }
@@ -121,7 +121,7 @@ mod inner_command {
     use crate::command::Command;
 
     /// The number of [`super::IfGeneration`]. Nesting it would allow unbounded recursion.
-    const CONDITIONAL: u16 = 171;
+    const IF_GENERATION_TAG: u16 = 171;
 
     pub(super) fn serialize<S: Serializer>(command: &Command, to: S) -> Result<S::Ok, S::Error> {
         (command.tag(), ByteBuf::from(command.encode_body())).serialize(to)
@@ -129,7 +129,7 @@ mod inner_command {
 
     pub(super) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Box<Command>, D::Error> {
         match <(u16, ByteBuf)>::deserialize(from)? {
-            (CONDITIONAL, _) => Err(D::Error::custom("conditional commands cannot be nested")),
+            (IF_GENERATION_TAG, _) => Err(D::Error::custom("conditional commands cannot be nested")),
             (tag, body) => Command::decode_body(tag, &body).map(Box::new).map_err(D::Error::custom),
         }
     }
@@ -154,7 +154,7 @@ mod tests {
         PutStore { name: name.parse().unwrap(), kind: "demo".into(), params, access: None }
     }
 
-    fn at(generation: u64, command: impl Into<Command>) -> IfGeneration {
+    fn if_generation(generation: u64, command: impl Into<Command>) -> IfGeneration {
         IfGeneration { resource: "store/a".into(), generation, command: Box::new(command.into()) }
     }
 
@@ -185,19 +185,19 @@ mod tests {
     }
 
     #[test]
-    fn of_two_updates_from_one_generation_only_the_first_applies() {
+    fn an_update_with_a_stale_generation_is_refused() {
         let mut state = upgraded_with_store();
-        assert_eq!(apply(&mut state, at(1, store("a", "2"))), Ok(CommandEffect::Changed));
+        assert_eq!(apply(&mut state, if_generation(1, store("a", "2"))), Ok(CommandEffect::Changed));
         assert_eq!(state.audit().values().next_back().unwrap().action, "store.put");
         for stale in [0, 1] {
-            assert_eq!(apply(&mut state, at(stale, store("a", "3"))).unwrap_err().code, Code::Conflict);
+            assert_eq!(apply(&mut state, if_generation(stale, store("a", "3"))).unwrap_err().code, Code::Conflict);
         }
         assert_eq!(state.stores().get(&"a".parse().unwrap()), Some(&store("a", "2")));
     }
 
     #[test]
     fn nested_conditions_do_not_decode() {
-        let command = at(1, at(1, store("a", "2"))).into();
+        let command = if_generation(1, if_generation(1, store("a", "2"))).into();
         assert!(
             StampedCommand::decode(&StampedCommand { at: Time(1), actor: "ann".into(), command }.encode())
                 .is_err()
@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn changed_resources_are_found_among_many() {
+    fn resources_changed_since_lists_only_changed_resources() {
         let mut state = upgraded_with_store();
         for number in 0..300 {
             apply(&mut state, store(&format!("s-{number}"), "1")).unwrap();

@@ -120,7 +120,7 @@ impl Identity {
 
     /// Describes how this declaration widens access compared with `old`, if it does.
     fn describe_widening(&self, old: &Self, state: &State) -> Option<&'static str> {
-        let proof = |it: &Self| it.authentication.clone().map(|it| (it.issuer, it.claims, it.certificate));
+        let proof = |identity: &Self| identity.authentication.clone().map(|auth| (auth.issuer, auth.claims, auth.certificate));
         let changes = [
             (self.autonomy < old.autonomy, "longer leases, by a lower `autonomy`"),
             (proof(old).zip(proof(self)).is_some_and(|(old, new)| old != new), "another proof"),
@@ -129,11 +129,12 @@ impl Identity {
             (old.declared_tasks.is_some() && self.has_more_task_authors_than(old), "tasks from more authors"),
         ];
         let found = changes.into_iter().find_map(|(applies, description)| applies.then_some(description));
+        // Wider `authentication` is reported from level 4 on.
         found.or_else(|| self.describe_trust_widening(old, state).filter(|_| state.level() >= Level::FOURTH))
     }
 
     /// Describes which proofs are accepted that `old` did not accept. Changes of the issuer, claims or certificate are
-    /// left to `grows_from`.
+    /// left to [`Self::describe_widening`].
     fn describe_trust_widening(&self, old: &Self, state: &State) -> Option<&'static str> {
         let new = self.authentication.as_ref()?;
         let Some(old) = &old.authentication else {
@@ -190,7 +191,7 @@ impl Apply for PutIdentity {
         check::required_text("environment", &self.environment, Code::EnvironmentRequired)?;
         self.authentication.as_ref().map_or(Ok(()), WorkloadAuthentication::check)?;
         self.keys_from.as_deref().map_or(Ok(()), KeySource::check)?;
-        self.declared_tasks.as_ref().map_or(Ok(()), |it| it.check(&self.name))?;
+        self.declared_tasks.as_ref().map_or(Ok(()), |tasks| tasks.check(&self.name))?;
         let identity = self.clone();
         let old = state.identities.get(&self.name);
         if old == Some(&identity) {
@@ -201,12 +202,13 @@ impl Apply for PutIdentity {
         }
         match old.map(|old| self.describe_widening(old, state)) {
             None => state.start_tracking_activity(&self.name),
-            Some(Some(more)) if state.level() >= Level::THIRD => {
+            // Widened identities raise a finding from level 3 on.
+            Some(Some(widening)) if state.level() >= Level::THIRD => {
                 let lowered = old.filter(|old| self.autonomy < old.autonomy).map(|old| {
                     format!(" (before: {}; after: {})", old.autonomy.as_str(), self.autonomy.as_str())
                 });
                 let text =
-                    format!("{actor} gives identity `{}` {more}{}", self.name, lowered.unwrap_or_default());
+                    format!("{actor} gives identity `{}` {widening}{}", self.name, lowered.unwrap_or_default());
                 state.record_finding(
                     Kind::PrivilegeGrown,
                     self.object(),
@@ -248,9 +250,9 @@ impl WorkloadAuthentication {
 }
 
 impl DeclaredTasks {
-    fn check(&self, own: &IdentityName) -> Result<(), Refusal> {
-        if self.from.contains(own) {
-            return refuse(Code::InvalidRequest, format!("`tasksFrom` names `{own}` itself"));
+    fn check(&self, identity: &IdentityName) -> Result<(), Refusal> {
+        if self.from.contains(identity) {
+            return refuse(Code::InvalidRequest, format!("`tasksFrom` names `{identity}` itself"));
         }
         check::max_count("tasksFrom", self.from.len(), caps::MAX_LIST_ENTRIES)
     }
@@ -281,21 +283,21 @@ impl Apply for RemoveIdentity {
         if let Some(user) = state.index.credentials_of(&self.name).next() {
             return refuse(Code::InUse, format!("identity `{}` has the credential `{user}`", self.name));
         }
-        state.check_no_template_refers_to(|row| row.identities.contains(&self.name))?;
+        state.check_no_template_refers_to(|template| template.identities.contains(&self.name))?;
         if let Some(lease) = state.leases_of(&self.name).first() {
             return refuse(Code::InUse, format!("identity `{}` has {lease}", self.name));
         }
         // A later identity of this name would inherit the right.
         let lists_as_author =
-            |row: &&Identity| row.declared_tasks.as_ref().is_some_and(|it| it.from.contains(&self.name));
+            |identity: &&Identity| identity.declared_tasks.as_ref().is_some_and(|tasks| tasks.from.contains(&self.name));
         if let Some(other) = state.identities.values().find(lists_as_author) {
             return refuse(
                 Code::InUse,
                 format!("identity `{}` is in `tasksFrom` of `{}`", self.name, other.name),
             );
         }
-        if let Some(row) = state.identities.remove(&self.name) {
-            state.index.remove_identity(&row);
+        if let Some(removed) = state.identities.remove(&self.name) {
+            state.index.remove_identity(&removed);
         }
         state.standings.remove(&self.name);
         state.habits.remove(&self.name);
@@ -311,7 +313,7 @@ impl State {
         let old = self.identities.get(&identity.name);
         let has_moved =
             old.is_some_and(|old| old.owner != identity.owner || old.environment != identity.environment);
-        if old.map(|row| row.review_by) != Some(identity.review_by) {
+        if old.map(|old| old.review_by) != Some(identity.review_by) {
             if let Some(old) = old {
                 self.index.remove_identity(old);
             }
@@ -324,7 +326,7 @@ impl State {
     }
 
     pub(crate) fn owners_of<'a>(&self, names: impl IntoIterator<Item = &'a IdentityName>) -> Vec<String> {
-        let rows = names.into_iter().filter_map(|name| self.identities.get(name));
-        rows.map(|row| row.owner.clone()).collect()
+        let identities = names.into_iter().filter_map(|name| self.identities.get(name));
+        identities.map(|identity| identity.owner.clone()).collect()
     }
 }

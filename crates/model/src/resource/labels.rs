@@ -50,7 +50,7 @@ pub struct SetLabels {
 }
 
 impl Apply for SetLabels {
-    const SINCE: Level = Level(2);
+    const SINCE: Level = Level::SECOND;
     const CHANGES_DECLARATION: bool = true;
 
     fn object(&self) -> String {
@@ -87,9 +87,9 @@ pub(crate) fn check_labels(labels: &Labels) -> Result<(), Refusal> {
             text.len() <= caps::LABEL_BYTES && !text.chars().any(|c| c.is_control() || c == ',' || c == '=')
         };
         if key.trim().is_empty() || !is_plain(key) || !is_plain(value) {
-            let most = caps::LABEL_BYTES;
+            let max_bytes = caps::LABEL_BYTES;
             let message =
-                format!("label `{key}`: use up to {most} bytes without `,`, `=` and control characters");
+                format!("label `{key}`: use up to {max_bytes} bytes without `,`, `=` and control characters");
             return refuse(Code::InvalidRequest, message);
         }
     }
@@ -137,32 +137,32 @@ impl State {
     }
 
     pub(crate) fn has_labels(&self, credential: &CredentialName, labels: &Labels) -> bool {
-        let Some(row) = self.credentials.get(credential) else { return false };
-        let own = self.labels_of(&format!("credential/{credential}"));
-        let inherited = self.labels_of(&format!("identity/{}", row.identity));
-        labels.iter().all(|(key, value)| own.get(key).or_else(|| inherited.get(key)) == Some(value))
+        let Some(stored) = self.credentials.get(credential) else { return false };
+        let direct = self.labels_of(&format!("credential/{credential}"));
+        let inherited = self.labels_of(&format!("identity/{}", stored.identity));
+        labels.iter().all(|(key, value)| direct.get(key).or_else(|| inherited.get(key)) == Some(value))
     }
 
     /// Adds a credential to the subscriptions whose labels it matches, and removes it from the others. Also
     /// re-evaluates which freezes apply to it.
     pub(crate) fn reevaluate_selectors(&mut self, credential: &CredentialName) {
         self.reevaluate_deferral(credential);
-        let is_outdated = |row: &&Consumer| {
-            let LabelSubscription { labels, named } = &row.by_label;
+        let is_outdated = |consumer: &&Consumer| {
+            let LabelSubscription { labels, named } = &consumer.by_label;
             !labels.is_empty()
                 && !named.contains(credential)
-                && row.subscription.credentials.contains(credential) != self.has_labels(credential, labels)
+                && consumer.subscription.credentials.contains(credential) != self.has_labels(credential, labels)
         };
         let outdated: Vec<ConsumerName> =
-            self.consumers.values().filter(is_outdated).map(|row| row.name.clone()).collect();
+            self.consumers.values().filter(is_outdated).map(|consumer| consumer.name.clone()).collect();
         for name in &outdated {
-            let Some(mut row) = self.consumers.get(name).cloned() else { continue };
-            let mut subscription = row.subscription.clone();
+            let Some(mut consumer) = self.consumers.get(name).cloned() else { continue };
+            let mut subscription = consumer.subscription.clone();
             if !subscription.credentials.remove(credential) {
                 subscription.credentials.insert(credential.clone());
             }
-            self.resubscribe(&mut row, subscription);
-            self.consumers.put(name.clone(), row);
+            self.resubscribe(&mut consumer, subscription);
+            self.consumers.put(name.clone(), consumer);
         }
         if !outdated.is_empty() {
             self.check_drains();

@@ -109,24 +109,24 @@ impl State {
         let (kind, name) = resource.split_once('/')?;
         match ResourceKind::named(kind)? {
             ResourceKind::Identity => {
-                self.identities.get(&name.parse().ok()?).map(|row| vec![ChangeScope::Identity(&row.name)])
+                self.identities.get(&name.parse().ok()?).map(|identity| vec![ChangeScope::Identity(&identity.name)])
             }
             ResourceKind::Target => {
-                self.targets.get(&name.parse().ok()?).map(|row| vec![ChangeScope::Target(&row.name)])
+                self.targets.get(&name.parse().ok()?).map(|target| vec![ChangeScope::Target(&target.name)])
             }
             ResourceKind::Store => {
                 self.stores.get(&name.parse().ok()?).map(|_| vec![ChangeScope::Shared("a store")])
             }
             ResourceKind::Credential => {
-                self.credentials.get(&name.parse().ok()?).map(|row| vec![ChangeScope::Credential(&row.name)])
+                self.credentials.get(&name.parse().ok()?).map(|credential| vec![ChangeScope::Credential(&credential.name)])
             }
             ResourceKind::Schedule => self
                 .schedules
                 .get(&name.parse().ok()?)
-                .map(|row| vec![ChangeScope::Credential(&row.credential)]),
+                .map(|schedule| vec![ChangeScope::Credential(&schedule.credential)]),
             ResourceKind::Consumer => {
-                let row = self.consumers.get(&name.parse().ok()?)?;
-                Some(self.scopes_of_consumer(&row.name))
+                let consumer = self.consumers.get(&name.parse().ok()?)?;
+                Some(self.scopes_of_consumer(&consumer.name))
             }
             ResourceKind::Notification => self
                 .notifications
@@ -142,7 +142,7 @@ impl State {
                 self.freezes.get(&name.parse().ok()?).map(|_| vec![ChangeScope::Shared("a freeze")])
             }
             ResourceKind::Template => {
-                self.templates.get(&name.parse().ok()?).map(|row| Apply::scopes(row, self))
+                self.templates.get(&name.parse().ok()?).map(|template| Apply::scopes(template, self))
             }
         }
     }

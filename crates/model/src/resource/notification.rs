@@ -40,8 +40,12 @@ pub struct Notification {
     /// When the destination last changed.
     pub since: Time,
     /// When each open finding was last sent, by [`Finding::key`].
+    #[serde(rename = "told")]
+    #[deprecated(note = "told=>sent")]
     pub told: BTreeMap<String, Time>,
     /// When the last message was sent.
+    #[serde(rename = "last_told")]
+    #[deprecated(note = "last_told=>last_sent")]
     pub last_told: Option<Time>,
     /// Set while delivery fails.
     pub failure: Option<DeliveryFailure>,
@@ -73,6 +77,8 @@ pub struct DeliveryFailure {
     /// When the last attempt failed.
     pub at: Time,
     /// The error message. Bounded, and never contains a secret.
+    #[serde(rename = "why")]
+    #[deprecated(note = "why=>error")]
     pub why: String,
     /// The earliest time for the next attempt.
     pub not_before: Time,
@@ -134,10 +140,10 @@ impl Notification {
             None => finding.since.plus(finding.kind.notify_delay()) <= now,
             Some(at) => self.repeat_every.is_some_and(|every| at.plus(every) <= now),
         };
-        let counted = self.recurrences.iter().filter(|(_, it)| it.is_open).map(|(key, _)| key);
+        let counted = self.recurrences.iter().filter(|(_, recurrence)| recurrence.is_open).map(|(key, _)| key);
         let reported: BTreeSet<&String> = self.told.keys().chain(counted).collect();
-        let over = reported.into_iter().filter(|key| !current_keys.contains(*key)).cloned().collect();
-        let mut changes = FindingChanges { cleared: over, ..FindingChanges::default() };
+        let cleared = reported.into_iter().filter(|key| !current_keys.contains(*key)).cloned().collect();
+        let mut changes = FindingChanges { cleared, ..FindingChanges::default() };
         for finding in findings.into_iter().filter(is_due) {
             let key = finding.key();
             match self.recurrences.get(&key).filter(|recurrence| recurrence.is_recent(now)) {
@@ -185,8 +191,12 @@ pub struct RecordNotificationDelivery {
     /// The value of [`Notification::since`] when the message was built.
     pub since: Time,
     /// The sent findings, by [`Finding::key`].
+    #[serde(rename = "told")]
+    #[deprecated(note = "told=>sent")]
     pub told: Vec<String>,
     /// The cleared findings.
+    #[serde(rename = "over")]
+    #[deprecated(note = "over=>cleared")]
     pub over: Vec<String>,
     /// Why delivery failed, and how long to wait before the next attempt.
     pub failure: Option<(String, Span)>,
@@ -206,6 +216,7 @@ impl Apply for PutNotification {
     const SINCE: Level = Level::SECOND;
 
     fn level(&self) -> Level {
+        // Kinds are ordered by the level that added them, so the last one decides.
         match self.settings.events.last() {
             Some(newest) if *newest >= finding::Kind::RolloutHalted => Level::FOURTH,
             Some(newest) if *newest >= finding::Kind::EndOutstanding => Level::THIRD,
@@ -229,7 +240,7 @@ impl Apply for PutNotification {
         state.check_notification(self)?;
         let (now, old) = (state.now(), state.notifications.get(&self.name));
         // A new destination has received nothing yet.
-        let kept = old.filter(|old| old.params == self.params && self.access.is_none());
+        let same_destination = old.filter(|old| old.params == self.params && self.access.is_none());
         let notification = Notification {
             name: self.name.clone(),
             owner: self.owner.clone(),
@@ -238,11 +249,11 @@ impl Apply for PutNotification {
             params: self.params.clone(),
             access: self.access.clone().or_else(|| old.and_then(|old| old.access.clone())),
             repeat_every: self.repeat_every,
-            since: kept.map_or(now, |old| old.since),
-            told: kept.map(|old| old.told.clone()).unwrap_or_default(),
+            since: same_destination.map_or(now, |old| old.since),
+            told: same_destination.map(|old| old.told.clone()).unwrap_or_default(),
             last_told: old.and_then(|old| old.last_told),
-            failure: kept.and_then(|old| old.failure.clone()),
-            recurrences: kept.map(|old| old.recurrences.clone()).unwrap_or_default(),
+            failure: same_destination.and_then(|old| old.failure.clone()),
+            recurrences: same_destination.map(|old| old.recurrences.clone()).unwrap_or_default(),
         };
         if old == Some(&notification) {
             return Ok(CommandEffect::Unchanged);
@@ -280,7 +291,7 @@ impl Apply for RecordNotificationDelivery {
 
     fn detail(&self) -> String {
         match &self.failure {
-            Some((why, _)) => format!("not delivered: {why}"),
+            Some((error, _)) => format!("not delivered: {error}"),
             None => format!("told: {}", join_with_spaces(self.told.iter())),
         }
     }
@@ -296,26 +307,27 @@ impl Apply for RecordNotificationDelivery {
             let message = format!("notification `{}` leads elsewhere now", self.name);
             return refuse(Code::Conflict, message);
         }
-        let (now, mut row) = (state.now(), old.clone());
+        let (now, mut notification) = (state.now(), old.clone());
         for key in &self.over {
-            row.told.remove(key);
+            notification.told.remove(key);
         }
-        row.told.extend(self.told.iter().map(|key| (key.clone(), now)));
-        check::max_count("told", row.told.len(), caps::MAX_SENT_FINDINGS)?;
+        notification.told.extend(self.told.iter().map(|key| (key.clone(), now)));
+        check::max_count("told", notification.told.len(), caps::MAX_SENT_FINDINGS)?;
+        // Flapping findings are tracked from level 3 on.
         if state.level() >= Level::THIRD {
-            row.update_recurrences(self, now);
+            notification.update_recurrences(self, now);
         }
         if !self.told.is_empty() {
-            row.last_told = Some(now);
+            notification.last_told = Some(now);
         }
-        let attempts = row.failure.map_or(0, |failure| failure.attempts);
-        row.failure = self.failure.as_ref().map(|(error, wait)| DeliveryFailure {
+        let attempts = notification.failure.map_or(0, |failure| failure.attempts);
+        notification.failure = self.failure.as_ref().map(|(error, wait)| DeliveryFailure {
             attempts: attempts.saturating_add(1),
             at: now,
             why: truncate_str(error, caps::TEXT_BYTES).to_owned(),
             not_before: now.plus((*wait).min(caps::RETRY_MAX)),
         });
-        state.notifications.put(self.name.clone(), row);
+        state.notifications.put(self.name.clone(), notification);
         Ok(CommandEffect::Changed)
     }
 }

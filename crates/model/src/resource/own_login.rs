@@ -69,7 +69,7 @@ impl Credential {
     /// Whether this credential is the administrative login of its own target.
     #[must_use]
     pub fn is_admin_of_own_target(&self) -> bool {
-        self.settings.access_for.as_ref().is_some_and(|it| it.is_target(&self.target))
+        self.settings.access_for.as_ref().is_some_and(|access| access.is_target(&self.target))
     }
 }
 
@@ -81,7 +81,7 @@ impl State {
 
     /// Returns the other targets with the same server and the same administrative user.
     pub fn targets_with_same_admin<'a>(&'a self, target: &'a Target) -> impl Iterator<Item = &'a Target> {
-        let admin = |it: &'a Target| it.params.get("admin_user").map(|user| user.trim());
+        let admin = |target: &'a Target| target.params.get("admin_user").map(|user| user.trim());
         let others = self.index.targets_on_same_server(target).filter(move |name| **name != target.name);
         let others = others.filter_map(move |name| self.targets.get(name));
         others.filter(move |other| admin(target).is_some() && admin(other) == admin(target))
@@ -110,14 +110,14 @@ impl State {
     /// secret.
     pub(super) fn check_not_access_credential(&self, name: &CredentialName) -> Result<(), Refusal> {
         let Some(access) = &self.require_credential(name)?.settings.access_for else { return Ok(()) };
-        let next = "declare its value there, and remove `accessFor`";
-        refuse(Code::InUse, format!("Revolve logs in at `{access}` with credential `{name}`: {next}"))
+        let next_step = "declare its value there, and remove `accessFor`";
+        refuse(Code::InUse, format!("Revolve logs in at `{access}` with credential `{name}`: {next_step}"))
     }
 
     /// Refuses to remove a system that a credential names in `accessFor`: a new system with the same name would be
     /// sent the secret.
     pub(super) fn check_has_no_access_credential(&self, system: &ManagedSystem) -> Result<(), Refusal> {
-        let Some(row) = self.access_credential(system) else { return Ok(()) };
-        refuse(Code::InUse, format!("credential `{}` names it in `accessFor`", row.name))
+        let Some(credential) = self.access_credential(system) else { return Ok(()) };
+        refuse(Code::InUse, format!("credential `{}` names it in `accessFor`", credential.name))
     }
 }

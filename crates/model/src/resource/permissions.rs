@@ -64,8 +64,8 @@ impl LeasePermissions {
             ObjectNaming::KeyPatterns => naming.data_set(object).contains(WILDCARDS),
         };
         if let Some(object) = self.objects().find(has_wildcard) {
-            let place = if naming == ObjectNaming::Tables { "" } else { " before its first `:`" };
-            return Some(format!("has a wildcard in `{object}`{place}"));
+            let position = if naming == ObjectNaming::Tables { "" } else { " before its first `:`" };
+            return Some(format!("has a wildcard in `{object}`{position}"));
         }
         let mut sets = self.objects().map(|object| naming.data_set(object));
         let first = sets.next()?;
@@ -77,21 +77,21 @@ impl LeasePermissions {
     #[must_use]
     pub fn excess_over(&self, other: &Self) -> Vec<String> {
         let mut excess = Vec::new();
-        for (action, own, others) in [("read", &self.read, &other.read), ("write", &self.write, &other.write)]
+        for (action, listed, others) in [("read", &self.read, &other.read), ("write", &self.write, &other.write)]
         {
             let new =
-                own.iter().filter(|object| !others.iter().any(|pattern| pattern_covers(pattern, object)));
+                listed.iter().filter(|object| !others.iter().any(|pattern| pattern_covers(pattern, object)));
             excess.extend(new.map(|object| format!("{action} {object}")));
         }
-        let has = |table: &str| self.objects().any(|object| object == table);
-        for (table, allowed) in other.columns.iter().filter(|(table, _)| has(table)) {
-            if !self.columns.get(table).is_some_and(|own| own.is_subset(allowed)) {
+        let has_table = |table: &str| self.objects().any(|object| object == table);
+        for (table, allowed) in other.columns.iter().filter(|(table, _)| has_table(table)) {
+            if !self.columns.get(table).is_some_and(|listed| listed.is_subset(allowed)) {
                 excess.push(format!("more columns of {table}"));
             }
         }
-        for (table, needed) in other.rows.iter().filter(|(table, _)| has(table)) {
-            let own = self.rows.get(table);
-            if !needed.iter().all(|(column, value)| own.and_then(|own| own.get(column)) == Some(value)) {
+        for (table, needed) in other.rows.iter().filter(|(table, _)| has_table(table)) {
+            let listed = self.rows.get(table);
+            if !needed.iter().all(|(column, value)| listed.and_then(|listed| listed.get(column)) == Some(value)) {
                 excess.push(format!("other rows of {table}"));
             }
         }

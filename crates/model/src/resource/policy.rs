@@ -101,16 +101,18 @@ impl Policy {
         let added = self.text.trim().strip_prefix(before);
         // A Cedar string can also spell the action with escapes.
         let may_name_execute = |text: &str| {
+            // Permitting `execute` counts as widening from level 4 on.
             state.level() >= Level::FOURTH
                 && (text.contains("execute") || text.contains("\\u") || text.contains("\\x"))
         };
-        let has_permit = state.policies.values().any(|row| permits(&row.text));
+        let has_permit = state.policies.values().any(|policy| permits(&policy.text));
         added.is_none_or(|added| permits(added) && (has_permit || may_name_execute(added)))
     }
 }
 
 impl State {
     fn report_policy_change(&mut self, name: &PolicyName, actor: &str, before: &str, after: &str) {
+        // Policy changes raise a finding from level 3 on.
         if self.level() < Level::THIRD {
             return;
         }

@@ -84,13 +84,13 @@ impl Schedule {
     /// When the next rotation starts, unless it is deferred then. `None` while paused.
     #[must_use]
     pub fn fires_at(&self) -> Option<Time> {
-        self.due_at().map(|due| self.active_deferral().map_or(due, |it| it.until.max(due)))
+        self.due_at().map(|due| self.active_deferral().map_or(due, |deferral| deferral.until.max(due)))
     }
 
     /// Returns the deferral, if the next rotation is due and waiting.
     #[must_use]
     pub fn active_deferral(&self) -> Option<&Deferral> {
-        self.deferral.as_ref().filter(|it| Some(it.nominal) == self.next)
+        self.deferral.as_ref().filter(|deferral| Some(deferral.nominal) == self.next)
     }
 
     /// `maxDelay`, or its default.
@@ -113,17 +113,17 @@ impl Schedule {
     }
 
     /// Returns the nominal time of the first run that starts after `now`. Never returns a run that was already handled.
-    pub(crate) fn next_nominal_time(&self, clock: CronRules<'_>, now: Time) -> Option<Time> {
+    pub(crate) fn next_nominal_time(&self, rules: CronRules<'_>, now: Time) -> Option<Time> {
         let jitter = crate::timing::jitter(self.name.as_str(), self.jitter);
         let nominal = Time(now.0.saturating_sub(jitter.0));
-        self.timing.next_after_with_rules(clock, self.last.map_or(nominal, |last| nominal.max(last)))
+        self.timing.next_after_with_rules(rules, self.last.map_or(nominal, |last| nominal.max(last)))
     }
 
     /// Runs missed during a pause are dropped. A run that was deferred before the pause is still due.
-    fn next_after_pause(&self, clock: CronRules<'_>, end: Time) -> Option<Time> {
+    fn next_after_pause(&self, rules: CronRules<'_>, end: Time) -> Option<Time> {
         self.active_deferral()
-            .map(|it| it.nominal)
-            .or_else(|| self.next_nominal_time(clock, Time(end.0.saturating_sub(1))))
+            .map(|deferral| deferral.nominal)
+            .or_else(|| self.next_nominal_time(rules, Time(end.0.saturating_sub(1))))
     }
 }
 
@@ -326,9 +326,9 @@ impl Apply for RemoveSchedule {
         state.require_schedule(&self.name)?;
         let removed = state
             .write_with_timer(Timer::Schedule(self.name.clone()), |state| state.schedules.remove(&self.name));
-        if let Some(row) = removed {
-            state.index.remove_schedule(&row);
-            state.reevaluate_deferral(&row.credential);
+        if let Some(schedule) = removed {
+            state.index.remove_schedule(&schedule);
+            state.reevaluate_deferral(&schedule.credential);
         }
         Ok(CommandEffect::Changed)
     }
@@ -354,7 +354,7 @@ impl Apply for PauseSchedule {
             return Ok(CommandEffect::Unchanged);
         }
         let now = state.now();
-        if let Some(until) = self.until.filter(|it| *it <= now || it.since(now) > caps::DEFERRAL_SPAN_MAX) {
+        if let Some(until) = self.until.filter(|until| *until <= now || until.since(now) > caps::DEFERRAL_SPAN_MAX) {
             let message = format!("`until` is {until}: name an instant within the coming year");
             return refuse(Code::OutOfRange, message);
         }

@@ -33,6 +33,7 @@ pub struct SignIn {
     pub groups_claim: String,
     /// The role of each group. A member of several gets the first of admin, operator, approver and auditor.
     pub roles: BTreeMap<String, Role>,
+    /// The lifetime of a sign-in session.
     pub lasts: Span,
     /// The provider's keys (JWKS). If empty, they are fetched from the provider.
     pub keys: String,

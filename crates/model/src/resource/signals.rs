@@ -120,14 +120,14 @@ pub enum StreamChange {
 }
 
 impl Apply for ChangeStream {
-    const SINCE: Level = Level(2);
+    const SINCE: Level = Level::SECOND;
 
     fn object(&self) -> String {
         format!("consumer/{}", self.consumer)
     }
 
     fn detail(&self) -> String {
-        let what = match &self.change {
+        let change = match &self.change {
             StreamChange::Put(settings) => match &settings.delivery {
                 StreamDelivery::Poll => "is polled".to_owned(),
                 StreamDelivery::Push { .. } => "is pushed".to_owned(),
@@ -140,7 +140,7 @@ impl Apply for ChangeStream {
             StreamChange::Verify { .. } => "is to be verified".to_owned(),
             StreamChange::Verified { .. } => "is verified".to_owned(),
         };
-        format!("stream {} {what}", self.stream)
+        format!("stream {} {change}", self.stream)
     }
 
     fn scopes<'a>(&'a self, state: &'a State) -> Vec<ChangeScope<'a>> {
@@ -167,6 +167,7 @@ impl Apply for ChangeStream {
                     stream.status == StreamStatus::Disabled && *status != StreamStatus::Disabled;
                 (stream.status, stream.reason) = (*status, reason.clone());
                 consumer.needs_snapshot |= is_reenabled;
+                // From level 3 on, a status change also clears a delivery failure.
                 if state.level() >= Level::THIRD {
                     consumer.end_outage();
                 }

@@ -214,6 +214,7 @@ impl Target {
     /// Returns the break-glass roles that this declaration adds. A new target is compared with the other targets on
     /// the same server, if there are any.
     fn added_break_glass_roles(&self, state: &State) -> Vec<&str> {
+        // Targets on the same server are compared from level 4 on.
         let is_comparable = state.level() >= Level::FOURTH && self.params.contains_key("host");
         let before: Vec<&Self> = match state.targets.get(&self.name) {
             Some(old) => vec![old],
@@ -223,7 +224,7 @@ impl Target {
             None => Vec::new(),
         };
         let is_added = |role: &&String| {
-            !before.is_empty() && before.iter().all(|it| !it.break_glass_roles.contains(role))
+            !before.is_empty() && before.iter().all(|other| !other.break_glass_roles.contains(role))
         };
         self.break_glass_roles.iter().filter(is_added).map(String::as_str).collect()
     }
@@ -243,20 +244,20 @@ impl Apply for RemoveTarget {
     fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
         state.require_target(&self.name)?;
         state.check_has_no_access_credential(&ManagedSystem::Target(self.name.clone()))?;
-        if let Some(credential) = state.credentials.values().find(|row| row.target == self.name) {
+        if let Some(credential) = state.credentials.values().find(|credential| credential.target == self.name) {
             return refuse(
                 Code::InUse,
                 format!("credential `{}` is honoured at target `{}`", credential.name, self.name),
             );
         }
-        state.check_no_template_refers_to(|row| row.target == self.name)?;
+        state.check_no_template_refers_to(|template| template.target == self.name)?;
         if let Some(grant) =
-            state.grants.values().find(|row| row.target == self.name && !row.stage.is_terminal())
+            state.grants.values().find(|grant| grant.target == self.name && !grant.stage.is_terminal())
         {
             return refuse(Code::InUse, format!("grant `{}` is for target `{}`", grant.id, self.name));
         }
-        if let Some(row) = state.targets.remove(&self.name) {
-            state.index.remove_target(&row);
+        if let Some(removed) = state.targets.remove(&self.name) {
+            state.index.remove_target(&removed);
         }
         state.remove_accounts(&self.name);
         state.former_servers.remove(&self.name);

@@ -48,7 +48,7 @@ pub struct LeaseTemplate {
     pub autonomy: Autonomy,
     /// Allows a longer ttl than the identity's autonomy permits, and more than one action on one data set.
     pub exception: Option<RuleException>,
-    /// The exact permissions of a lease, instead of a role.
+    /// The exact permissions of a lease, instead of a role. Declarations call this block `may`.
     pub may: Option<LeasePermissions>,
     /// If not empty, leases are issued only through these gates, so that the workload never has the password.
     pub gates: BTreeSet<ConsumerName>,
@@ -79,12 +79,12 @@ impl LeaseTemplate {
     }
 
     /// Whether leases are issued at `now`.
-    pub(crate) fn is_in_window(&self, clock: CronRules<'_>, now: Time) -> bool {
-        self.window.as_ref().is_none_or(|window| window.matches_minute(clock, now))
+    pub(crate) fn is_in_window(&self, rules: CronRules<'_>, now: Time) -> bool {
+        self.window.as_ref().is_none_or(|window| window.matches_minute(rules, now))
     }
 
     fn has_valid_exception(&self, now: Time) -> bool {
-        self.exception.as_ref().is_some_and(|it| it.ends > now)
+        self.exception.as_ref().is_some_and(|exception| exception.ends > now)
     }
 
     /// Describes the role or the permissions that a lease gets.
@@ -93,9 +93,9 @@ impl LeaseTemplate {
     }
 
     fn check_autonomy(&self, identity: &Identity) -> Result<(), Refusal> {
-        let (name, kind) = (&identity.name, identity.autonomy);
-        if kind > self.autonomy {
-            let message = format!("identity `{name}` is {}, and the template is not for such", kind.as_str());
+        let (name, autonomy) = (&identity.name, identity.autonomy);
+        if autonomy > self.autonomy {
+            let message = format!("identity `{name}` is {}, and the template is not for such", autonomy.as_str());
             return refuse(Code::NotLeased, message);
         }
         Ok(())
@@ -103,15 +103,15 @@ impl LeaseTemplate {
 
     /// Tasks and policies identify a login by target and role, so that pair must mean the same for every identity.
     fn check_unambiguous(&self, state: &State) -> Result<(), Refusal> {
-        let conflicts = |row: &&Self| {
-            (&row.target, &row.role) == (&self.target, &self.role)
-                && row.name != self.name
-                && (row.may.is_some() || self.may.is_some())
+        let conflicts = |other: &&Self| {
+            (&other.target, &other.role) == (&self.target, &self.role)
+                && other.name != self.name
+                && (other.may.is_some() || self.may.is_some())
         };
-        state.templates.values().find(conflicts).map_or(Ok(()), |row| {
+        state.templates.values().find(conflicts).map_or(Ok(()), |template| {
             let message = format!(
                 "template `{}` is leased as `{}/{}` already: with `may`, each template needs a `role` name of its own",
-                row.name, row.target, row.role
+                template.name, template.target, template.role
             );
             refuse(Code::TakenByAnother, message)
         })
@@ -119,18 +119,19 @@ impl LeaseTemplate {
 
     /// Revokes the open leases for this target and role that have more access than the template now allows.
     fn revoke_broader_leases(&self, state: &mut State, actor: &str) {
-        let exceeds_template = |may: Option<&LeasePermissions>| match (may, &self.may) {
-            (Some(had), Some(allowed)) => !had.excess_over(allowed).is_empty(),
-            (had, allowed) => had.is_some() != allowed.is_some(),
+        let exceeds_template = |permissions: Option<&LeasePermissions>| match (permissions, &self.may) {
+            (Some(granted), Some(allowed)) => !granted.excess_over(allowed).is_empty(),
+            (granted, allowed) => granted.is_some() != allowed.is_some(),
         };
+        // From level 3 on, removing an exception also revokes the leases that needed it.
         let had_exception = state.level() >= Level::THIRD
             && state.templates.get(&self.name).is_some_and(|old| old.has_valid_exception(state.now()));
         let is_wider = |(id, lease): &(GrantId, &Lease)| {
-            let row = state.grants.get(id).filter(|row| row.target == self.target && row.role == self.role);
+            let matching = state.grants.get(id).filter(|grant| grant.target == self.target && grant.role == self.role);
             let loses_exception = had_exception
                 && lease.template == self.name
                 && state.requires_narrow_role(self, &lease.identity);
-            row.is_some_and(|row| loses_exception || exceeds_template(row.may.as_deref()))
+            matching.is_some_and(|grant| loses_exception || exceeds_template(grant.may.as_deref()))
         };
         let wider = state.open_leases().filter(is_wider).map(|(id, _)| id).collect();
         state.end_leases(wider, &GrantEnd::Ended { by: actor.to_owned() });
@@ -138,13 +139,13 @@ impl LeaseTemplate {
 
     fn check_identity(&self, state: &State, name: &IdentityName) -> Result<(), Refusal> {
         let identity = state.require_identity(name)?;
-        let kind = identity.autonomy;
+        let autonomy = identity.autonomy;
         self.check_autonomy(identity)?;
         if self.max_ttl_for(identity, state.now()) < self.max_ttl {
             let message = format!(
                 "identity `{name}` is {}, and has leases of {} at most; a longer `maxTtl` needs an `exception` with owner, reason and end",
-                kind.as_str(),
-                kind.max_lease_ttl()
+                autonomy.as_str(),
+                autonomy.max_lease_ttl()
             );
             return refuse(Code::LeaseTooLong, message);
         }
@@ -154,6 +155,7 @@ impl LeaseTemplate {
     /// Describes the access that a new template gives to established identities: those that have been used, are older
     /// than an hour, or already have a template.
     fn describe_new_access(&self, state: &State) -> Option<String> {
+        // Level 3 added this finding, and level 4 extended it to identities that already have a template.
         let is_established = |name: &&IdentityName| {
             let activity = state.identity_activity(name);
             activity.used.is_some()
@@ -184,7 +186,7 @@ impl LeaseTemplate {
             widenings.push(format!("also for {}", others.join(", ")));
         }
         let is_raised = |new: u32, old: u32| old > 0 && (new == 0 || new > old);
-        let exception_expiry = |it: &Self| it.exception.as_ref().map(|it| it.ends);
+        let exception_expiry = |template: &Self| template.exception.as_ref().map(|exception| exception.ends);
         let limits = [
             (is_raised(self.at_once, old.at_once), "more at once"),
             (is_raised(self.per_minute, old.per_minute), "more in a minute"),
@@ -192,6 +194,7 @@ impl LeaseTemplate {
             (self.autonomy > old.autonomy, "for more autonomous identities"),
             (exception_expiry(self) > exception_expiry(old), "by an exception that ends later"),
         ];
+        // Relaxed limits are reported from level 3 on.
         let lifted = limits.into_iter().filter(|(applies, _)| *applies && level >= Level::THIRD);
         widenings.extend(lifted.map(|(_, description)| description.to_owned()));
         (!widenings.is_empty()).then(|| widenings.join("; "))
@@ -205,7 +208,7 @@ impl LeaseTemplate {
             (None, Some(_)) | (Some(_), None) => "other rights".to_owned(),
         };
         let [gained, before, after] = [gained, old.describe_access(), self.describe_access()]
-            .map(|it| truncate_str(&it, caps::TEXT_BYTES / 4).to_owned());
+            .map(|text| truncate_str(&text, caps::TEXT_BYTES / 4).to_owned());
         (!gained.is_empty()).then(|| format!("{gained} (before: {before}; after: {after})"))
     }
 }
@@ -218,10 +221,10 @@ impl Apply for PutLeaseTemplate {
     }
 
     fn detail(&self) -> String {
-        let may = self.may.as_ref().map(|may| format!(": {may}")).unwrap_or_default();
+        let permissions = self.may.as_ref().map(|permissions| format!(": {permissions}")).unwrap_or_default();
         let gates =
             if self.gates.is_empty() { String::new() } else { format!(" through {}", self.describe_gates()) };
-        format!("role {} at {} for at most {}{gates}{may}", self.role, self.target, self.max_ttl)
+        format!("role {} at {} for at most {}{gates}{permissions}", self.role, self.target, self.max_ttl)
     }
 
     fn scopes<'a>(&'a self, _: &'a State) -> Vec<ChangeScope<'a>> {
@@ -231,7 +234,7 @@ impl Apply for PutLeaseTemplate {
 
     fn apply(&self, state: &mut State, actor: &str) -> CommandOutcome {
         let naming = state.require_target(&self.target)?.profile().naming;
-        self.may.as_ref().map_or(Ok(()), |may| may.check(naming))?;
+        self.may.as_ref().map_or(Ok(()), |permissions| permissions.check(naming))?;
         check::required_text("role", &self.role, Code::TextRequired)?;
         check::span_in_range("maxTtl", self.max_ttl, caps::GRANT_MIN, caps::LEASE_MAX)?;
         if self.identities.is_empty() {
@@ -256,9 +259,9 @@ impl Apply for PutLeaseTemplate {
             || self.describe_new_access(state),
             |old| self.describe_widening(old, state.level()),
         );
-        if let Some(more) = widening {
+        if let Some(description) = widening {
             let text =
-                format!("{actor} lets template `{}` lease more at `{}`: {more}", self.name, self.target);
+                format!("{actor} lets template `{}` lease more at `{}`: {description}", self.name, self.target);
             state.record_finding(
                 Kind::PrivilegeGrown,
                 self.object(),
@@ -281,7 +284,7 @@ impl Apply for RemoveLeaseTemplate {
     }
 
     fn scopes<'a>(&'a self, state: &'a State) -> Vec<ChangeScope<'a>> {
-        state.templates.get(&self.name).map_or_else(Vec::new, |row| row.scopes(state))
+        state.templates.get(&self.name).map_or_else(Vec::new, |template| template.scopes(state))
     }
 
     /// The template's leases are revoked when the leader next evaluates them.
@@ -299,8 +302,8 @@ impl State {
         &self,
         refers_to: impl Fn(&LeaseTemplate) -> bool,
     ) -> Result<(), Refusal> {
-        match self.templates.values().find(|row| refers_to(row)) {
-            Some(row) => refuse(Code::InUse, format!("template `{}` speaks of it", row.name)),
+        match self.templates.values().find(|template| refers_to(template)) {
+            Some(template) => refuse(Code::InUse, format!("template `{}` speaks of it", template.name)),
             None => Ok(()),
         }
     }

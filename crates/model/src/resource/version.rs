@@ -30,7 +30,8 @@ pub struct Version {
     pub refused: Option<Time>,
     /// The event that announced its revocation.
     pub revoked_revision: Option<u64>,
-    /// Its status at each place of the target, if the target has several.
+    /// Its status at each place of the target, if the target has several. A place is a server, an account or a
+    /// consumer address where a login works.
     pub places: Vec<PlaceObservation>,
 }
 
@@ -47,7 +48,7 @@ impl Row for Version {
 impl Version {
     /// Returns the places that may still accept this version because they were unreachable.
     pub fn unreachable_places(&self) -> impl Iterator<Item = &PlaceObservation> {
-        self.places.iter().filter(|at| at.found == PlaceStatus::NotReached)
+        self.places.iter().filter(|observation| observation.found == PlaceStatus::NotReached)
     }
 
     /// Whether this version is revoked but still has to be retired at an unreachable place.

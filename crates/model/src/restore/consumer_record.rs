@@ -42,7 +42,7 @@ impl State {
         }
         self.advance_revision_to(record.revision().saturating_add(1));
         for (consumer, upto) in record.delivered() {
-            self.consumers.update(consumer, |row| row.delivered = row.delivered.max(*upto));
+            self.consumers.update(consumer, |consumer| consumer.delivered = consumer.delivered.max(*upto));
         }
         replayed
     }
@@ -96,12 +96,12 @@ impl State {
         let named: BTreeSet<&CredentialName> = snapshot.keys().map(|(credential, _)| credential).collect();
         for credential in named {
             affected.credentials.insert(credential.clone());
-            let is_unlisted = |row: &&Version| {
-                matches!(row.state, VersionState::Active | VersionState::Tainted)
-                    && !snapshot.contains_key(&(credential.clone(), row.number))
+            let is_unlisted = |version: &&Version| {
+                matches!(version.state, VersionState::Active | VersionState::Tainted)
+                    && !snapshot.contains_key(&(credential.clone(), version.number))
             };
             let unlisted: Vec<u32> =
-                self.versions_of(credential).filter(is_unlisted).map(|row| row.number).collect();
+                self.versions_of(credential).filter(is_unlisted).map(|version| version.number).collect();
             for number in unlisted {
                 self.replay_revocation(&(credential.clone(), number), None);
             }
@@ -124,14 +124,14 @@ impl State {
         }
         let others: Vec<u32> = self
             .versions_of(credential)
-            .filter(|row| row.number != *number && row.state == VersionState::Active)
-            .map(|row| row.number)
+            .filter(|version| version.number != *number && version.state == VersionState::Active)
+            .map(|version| version.number)
             .collect();
         for other in others {
-            self.versions.update(&(credential.clone(), other), |row| row.state = VersionState::Tainted);
+            self.versions.update(&(credential.clone(), other), |version| version.state = VersionState::Tainted);
         }
-        self.versions.update(key, |row| row.state = VersionState::Active);
-        self.credentials.update(credential, |row| row.current = Some(*number));
+        self.versions.update(key, |version| version.state = VersionState::Active);
+        self.credentials.update(credential, |credential| credential.current = Some(*number));
     }
 
     fn replay_revocation(&mut self, key: &VersionKey, revision: Option<u64>) {
@@ -139,12 +139,12 @@ impl State {
             return;
         }
         let now = self.now();
-        self.versions.update(key, |row| {
-            row.state = VersionState::Revoked;
-            row.revoked = Some(now);
-            row.revoked_revision = revision;
+        self.versions.update(key, |version| {
+            version.state = VersionState::Revoked;
+            version.revoked = Some(now);
+            version.revoked_revision = revision;
         });
-        self.credentials.update(&key.0, |row| row.current = row.current.filter(|current| *current != key.1));
+        self.credentials.update(&key.0, |credential| credential.current = credential.current.filter(|current| *current != key.1));
     }
 
     fn replay_hold(&mut self, key: VersionKey, event: &Event, holds: &mut RecordedHolds) {
@@ -180,29 +180,29 @@ impl State {
     fn replay_grant_end(&mut self, id: GrantId, event: &Event) {
         self.counters.reserve_grant_id(id);
         let now = self.now();
-        let Some(grant) = self.grants.get(&id).filter(|row| row.ended.is_none()) else { return };
+        let Some(grant) = self.grants.get(&id).filter(|grant| grant.ended.is_none()) else { return };
         let Ok(stage) = transition(grant.stage, GrantEvent::Ended) else { return };
-        self.grants.update(&id, |row| {
-            row.stage = stage;
-            row.progress.cancel_attempt();
-            row.ended = Some((GrantEnd::Ended { by: RESTORE_ACTOR.to_owned() }, now));
-            row.ended_revision = Some(event.revision);
+        self.grants.update(&id, |grant| {
+            grant.stage = stage;
+            grant.progress.cancel_attempt();
+            grant.ended = Some((GrantEnd::Ended { by: RESTORE_ACTOR.to_owned() }, now));
+            grant.ended_revision = Some(event.revision);
         });
     }
 
     /// Returns the version, or a placeholder that reserves its number.
     fn ensure_version_row(&mut self, key: &VersionKey) -> Version {
-        if let Some(row) = self.versions.get(key) {
-            return row.clone();
+        if let Some(version) = self.versions.get(key) {
+            return version.clone();
         }
         let (credential, number) = key;
-        let before = self.versions_of(credential).next_back().map(|row| row.principal.clone());
-        let strategy = self.credentials.get(credential).map(|row| &row.strategy);
-        let row = Version {
+        let previous_user = self.versions_of(credential).next_back().map(|version| version.principal.clone());
+        let strategy = self.credentials.get(credential).map(|credential| &credential.strategy);
+        let version = Version {
             credential: credential.clone(),
             number: *number,
             state: VersionState::Tainted,
-            principal: strategy.map(|it| it.next_username(before.as_deref()).to_owned()).unwrap_or_default(),
+            principal: strategy.map(|strategy| strategy.next_username(previous_user.as_deref()).to_owned()).unwrap_or_default(),
             sealed: None,
             created: self.now(),
             verified: None,
@@ -211,7 +211,7 @@ impl State {
             revoked_revision: None,
             places: Vec::new(),
         };
-        self.versions.put(key.clone(), row.clone());
-        row
+        self.versions.put(key.clone(), version.clone());
+        version
     }
 }

@@ -56,8 +56,12 @@ pub struct StoreCheckResult {
     pub credential: CredentialName,
     pub version: u32,
     /// The remaining problems, or empty if there are none. Truncated like a note.
+    #[serde(rename = "wrong")]
+    #[deprecated(note = "wrong=>problems")]
     pub wrong: String,
     /// What was repaired.
+    #[serde(rename = "mended")]
+    #[deprecated(note = "mended=>repairs")]
     pub mended: String,
 }
 
@@ -92,7 +96,7 @@ impl Apply for RecordBackupCompleted {
         if state.backups.get(&0).is_some_and(|last| last.at >= self.at) {
             return Ok(CommandEffect::Unchanged);
         }
-        let taken = LastBackup {
+        let backup = LastBackup {
             at: self.at,
             by: actor.to_owned(),
             reason: self.reason.clone(),
@@ -100,7 +104,7 @@ impl Apply for RecordBackupCompleted {
             revision: self.revision,
             ledger: self.ledger,
         };
-        state.backups.put(0, taken);
+        state.backups.put(0, backup);
         Ok(CommandEffect::Changed)
     }
 }
@@ -124,6 +128,7 @@ impl Apply for RecordLoginChecks {
     fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
         check::max_count("looks", self.login_checks.len(), caps::MAX_LOGIN_CHECKS)?;
         check::max_count("stores", self.stores.len(), caps::MAX_LOGIN_CHECKS)?;
+        // Level 1 checks logins only after a restore. Periodic checks need level 2.
         if !state.is_observing() && state.level() < Level::SECOND {
             return refuse(
                 Code::NotObserving,
@@ -140,9 +145,9 @@ impl Apply for RecordLoginChecks {
                 continue;
             }
             let truncate = |text: &str| truncate_str(text, caps::LOGIN_CHECK_NOTE_BYTES).to_owned();
-            let is_same_version = |it: &&StoreCheckResult| (&it.credential, it.version) == (&key.0, key.1);
+            let is_same_version = |check: &&StoreCheckResult| (&check.credential, check.version) == (&key.0, key.1);
             let stores =
-                self.stores.iter().find(is_same_version).map(|it| truncate(&it.wrong)).unwrap_or_default();
+                self.stores.iter().find(is_same_version).map(|result| truncate(&result.wrong)).unwrap_or_default();
             let (credential, version) = key.clone();
             let (found, note) = (result.found, truncate(&result.note));
             state.login_checks.put(key, LoginCheck { credential, version, at: now, found, note, stores });
@@ -166,30 +171,31 @@ impl State {
             Some(key) => (std::ops::Bound::Excluded(key.clone()), std::ops::Bound::Unbounded),
             None => (std::ops::Bound::Unbounded, std::ops::Bound::Unbounded),
         };
+        // Periodic checks need level 2.
         let is_enabled = self.is_observing() || self.level() >= Level::SECOND;
         let versions = is_enabled.then(|| self.versions.range(range));
-        versions.into_iter().flatten().map(|(_, row)| row).filter(move |row| {
+        versions.into_iter().flatten().map(|(_, version)| version).filter(move |version| {
             if self.is_observing() {
-                self.is_restore_check_due(row, now)
+                self.is_restore_check_due(version, now)
             } else {
-                self.is_periodic_check_due(row, now)
+                self.is_periodic_check_due(version, now)
             }
         })
     }
 
     /// Whether an active version is due for another check. It may have been changed outside Revolve.
-    fn is_periodic_check_due(&self, row: &Version, now: Time) -> bool {
-        let rotates = |row: &Credential| row.rotation.is_some();
-        let is_used = row.state == VersionState::Active && row.sealed.is_some();
-        if !is_used || self.credentials.get(&row.credential).is_none_or(rotates) {
+    fn is_periodic_check_due(&self, version: &Version, now: Time) -> bool {
+        let is_rotating = |credential: &Credential| credential.rotation.is_some();
+        let is_used = version.state == VersionState::Active && version.sealed.is_some();
+        if !is_used || self.credentials.get(&version.credential).is_none_or(is_rotating) {
             return false;
         }
-        let due = match self.login_checks.get(&(row.credential.clone(), row.number)) {
+        let due = match self.login_checks.get(&(version.credential.clone(), version.number)) {
             Some(result) if result.found == Liveness::Live && result.stores.is_empty() => {
                 Some(result.at.plus(caps::LOGIN_CHECK_INTERVAL))
             }
             Some(result) => Some(result.at.plus(caps::REFUSED_LOGIN_CHECK_INTERVAL)),
-            None => row.verified.map(|at| at.plus(caps::LOGIN_CHECK_INTERVAL)),
+            None => version.verified.map(|at| at.plus(caps::LOGIN_CHECK_INTERVAL)),
         };
         due.is_none_or(|due| due <= now)
     }
@@ -198,24 +204,24 @@ impl State {
     pub fn refused_logins(&self) -> impl Iterator<Item = &LoginCheck> {
         let is_active = |result: &&LoginCheck| {
             let version = self.versions.get(&(result.credential.clone(), result.version));
-            version.is_some_and(|row| row.state == VersionState::Active)
+            version.is_some_and(|version| version.state == VersionState::Active)
         };
-        let refused = |result: &&LoginCheck| matches!(result.found, Liveness::Refused | Liveness::Absent);
-        self.login_checks.values().filter(refused).filter(is_active).filter(|_| !self.is_observing())
+        let is_refused = |result: &&LoginCheck| matches!(result.found, Liveness::Refused | Liveness::Absent);
+        self.login_checks.values().filter(is_refused).filter(is_active).filter(|_| !self.is_observing())
     }
 
     /// The checks of active versions that are missing from a store, or whose stores are not writable.
     pub fn failed_store_checks(&self) -> impl Iterator<Item = &LoginCheck> {
         let is_active = |result: &&LoginCheck| {
             let version = self.versions.get(&(result.credential.clone(), result.version));
-            version.is_some_and(|row| row.state == VersionState::Active)
+            version.is_some_and(|version| version.state == VersionState::Active)
         };
         self.login_checks.values().filter(|result| !result.stores.is_empty()).filter(is_active)
     }
 
     fn remove_inactive_login_checks(&mut self) {
         let is_active = |key: &(CredentialName, u32)| {
-            self.versions.get(key).is_some_and(|row| row.state == VersionState::Active)
+            self.versions.get(key).is_some_and(|version| version.state == VersionState::Active)
         };
         let inactive: Vec<_> =
             self.login_checks.iter().map(|(key, _)| key).filter(|key| !is_active(key)).cloned().collect();
@@ -224,9 +230,9 @@ impl State {
         }
     }
 
-    fn is_restore_check_due(&self, row: &Version, now: Time) -> bool {
-        needs_restore_check(row)
-            && match self.login_checks.get(&(row.credential.clone(), row.number)) {
+    fn is_restore_check_due(&self, version: &Version, now: Time) -> bool {
+        needs_restore_check(version)
+            && match self.login_checks.get(&(version.credential.clone(), version.number)) {
                 None => true,
                 Some(result) => {
                     result.found == Liveness::Unknown && result.at.plus(caps::LOGIN_RECHECK_DELAY) <= now
@@ -237,7 +243,7 @@ impl State {
     /// How many versions a restored cluster checks in total.
     #[must_use]
     pub fn restore_check_count(&self) -> usize {
-        self.versions.values().filter(|row| needs_restore_check(row)).count()
+        self.versions.values().filter(|version| needs_restore_check(version)).count()
     }
 
     pub(crate) fn clear_login_checks(&mut self) {
@@ -249,7 +255,7 @@ impl State {
 }
 
 /// Whether a restored cluster checks this version. A candidate that no target accepts yet is skipped.
-fn needs_restore_check(row: &Version) -> bool {
-    let state = matches!(row.state, VersionState::Active | VersionState::Tainted | VersionState::Revoked);
-    state && row.sealed.is_some()
+fn needs_restore_check(version: &Version) -> bool {
+    let may_be_accepted = matches!(version.state, VersionState::Active | VersionState::Tainted | VersionState::Revoked);
+    may_be_accepted && version.sealed.is_some()
 }

@@ -141,12 +141,12 @@ impl Apply for ConfirmRestore {
         }
         let now = state.now();
         let confirmed = Some((now, actor.to_owned(), self.reason.clone()));
-        state.restoration.update(&0, |row| row.confirmed = confirmed);
+        state.restoration.update(&0, |restore| restore.confirmed = confirmed);
         state.clear_login_checks();
         let missed: Vec<_> = state
             .schedules
             .values()
-            .filter(|row| row.fires_at().is_some_and(|at| at <= now))
+            .filter(|schedule| schedule.fires_at().is_some_and(|at| at <= now))
             .cloned()
             .collect();
         for mut schedule in missed {
@@ -210,16 +210,16 @@ impl State {
             ledger: head,
             accepted_loss: options.accepted_loss.clone(),
         };
-        let marked =
+        let outcome =
             self.apply(&StampedCommand { at: now, actor: options.by.clone(), command: command.into() });
-        debug_assert!(marked.is_ok(), "a mark is never refused: {marked:?}");
+        debug_assert!(outcome.is_ok(), "a mark is never refused: {outcome:?}");
         Ok(summary)
     }
 
     /// Whether this state is from an unconfirmed restore. Probes run, but nothing is changed at targets or stores.
     #[must_use]
     pub fn is_observing(&self) -> bool {
-        self.restoration.get(&0).is_some_and(|row| row.confirmed.is_none())
+        self.restoration.get(&0).is_some_and(|restore| restore.confirmed.is_none())
     }
 
     fn replay_fact(&mut self, fact: LedgerFact, affected: &mut AffectedRows) {
@@ -233,7 +233,7 @@ impl State {
                 self.versions.put(key, Version { sealed, ..version });
             }
             LedgerFact::Current { credential, version } => {
-                self.credentials.update(&credential, |row| row.current = version);
+                self.credentials.update(&credential, |credential| credential.current = version);
                 affected.credentials.insert(credential);
             }
             LedgerFact::Revocation(revocation) => {
@@ -254,9 +254,9 @@ impl State {
             LedgerFact::Removed { kind, name } => self.replay_removal(kind, &name, affected),
             LedgerFact::Cursors(cursors) => cursors.iter().for_each(|cursor| self.replay_cursor(cursor)),
             LedgerFact::Restored { next_revision, .. } => self.advance_revision_to(next_revision),
-            LedgerFact::Departure(row) => self.departures.put(row.owner.to_lowercase(), row),
+            LedgerFact::Departure(departure) => self.departures.put(departure.owner.to_lowercase(), departure),
             LedgerFact::Returned { owner } => drop(self.departures.remove(&owner)),
-            LedgerFact::DirectoryUser(row) => self.directory_users.put(row.id.clone(), row),
+            LedgerFact::DirectoryUser(user) => self.directory_users.put(user.id.clone(), user),
         }
     }
 
@@ -296,13 +296,13 @@ impl State {
     }
 
     fn replay_cursor(&mut self, cursor: &ConsumerCursor) {
-        self.consumers.update(&cursor.consumer, |row| {
-            row.delivered = row.delivered.max(cursor.delivered);
-            row.received.insert_range(1, cursor.received);
-            row.enforced.insert_range(1, cursor.enforced);
-            let enforced = row.enforced.cursor();
-            row.waived.retain(|revision| *revision > enforced);
-            row.failed.retain(|revision, _| *revision > enforced);
+        self.consumers.update(&cursor.consumer, |consumer| {
+            consumer.delivered = consumer.delivered.max(cursor.delivered);
+            consumer.received.insert_range(1, cursor.received);
+            consumer.enforced.insert_range(1, cursor.enforced);
+            let enforced = consumer.enforced.cursor();
+            consumer.waived.retain(|revision| *revision > enforced);
+            consumer.failed.retain(|revision, _| *revision > enforced);
         });
     }
 
@@ -311,7 +311,7 @@ impl State {
     fn reconcile_restored_credential(&mut self, credential: &CredentialName, summary: &mut ReplaySummary) {
         self.abort_open_rotations(credential);
         let now = self.now();
-        let current = self.credentials.get(credential).and_then(|row| row.current);
+        let current = self.credentials.get(credential).and_then(|credential| credential.current);
         let mut retiring = Vec::new();
         let versions: Vec<Version> = self.versions_of(credential).cloned().collect();
         for version in versions {
@@ -330,22 +330,22 @@ impl State {
                     VersionState::Destroyed
                 }
             };
-            self.versions.update(&(credential.clone(), number), |row| {
-                row.state = state;
-                row.revoked.get_or_insert(now);
+            self.versions.update(&(credential.clone(), number), |version| {
+                version.state = state;
+                version.revoked.get_or_insert(now);
             });
             if is_current && live {
-                self.credentials.update(credential, |row| row.current = None);
+                self.credentials.update(credential, |credential| credential.current = None);
                 let lost = LostSecret { credential: credential.clone(), version: number, since: now };
                 self.lost.put(credential.clone(), lost);
             }
         }
         let is_active = |number: u32| {
-            let row = self.versions.get(&(credential.clone(), number));
-            row.is_some_and(|row| row.state == VersionState::Active)
+            let version = self.versions.get(&(credential.clone(), number));
+            version.is_some_and(|version| version.state == VersionState::Active)
         };
         if current.is_some_and(|number| !is_active(number)) {
-            self.credentials.update(credential, |row| row.current = None);
+            self.credentials.update(credential, |credential| credential.current = None);
         }
         summary.to_retire.extend(retiring.iter().map(|number| (credential.clone(), *number)));
         self.restart_retirement(credential, retiring);
@@ -356,7 +356,7 @@ impl State {
         let open: Vec<_> = self
             .rotations
             .values()
-            .filter(|row| row.credential == *credential && !row.stage.is_terminal())
+            .filter(|rotation| rotation.credential == *credential && !rotation.stage.is_terminal())
             .cloned()
             .collect();
         for mut rotation in open {
@@ -369,15 +369,15 @@ impl State {
             (rotation.job_wait_until, rotation.deferred_until) = (None, None);
             self.rotations.put(rotation.id, rotation);
         }
-        self.credentials.update(credential, |row| (row.rotation, row.owed) = (None, None));
+        self.credentials.update(credential, |credential| (credential.rotation, credential.owed) = (None, None));
     }
 
     fn restart_retirement(&mut self, credential: &CredentialName, retiring: Vec<u32>) {
-        let Some(row) = self.credentials.get(credential).filter(|_| !retiring.is_empty()) else { return };
+        let Some(stored) = self.credentials.get(credential).filter(|_| !retiring.is_empty()) else { return };
         let needs_repair = |number: &u32| self.revocation_reason_of(credential, *number).needs_replacement();
-        let repair =
-            row.current.is_none() && (self.lost.contains(credential) || retiring.iter().any(needs_repair));
-        let order = if repair { RotationOrder::RevokeFirst } else { RotationOrder::RevokeOnly };
+        let needs_new_version =
+            stored.current.is_none() && (self.lost.contains(credential) || retiring.iter().any(needs_repair));
+        let order = if needs_new_version { RotationOrder::RevokeFirst } else { RotationOrder::RevokeOnly };
         let policy = self.rotation_policy_of(credential);
         let id = self.start_rotation(credential, RotationCause::Revoked, order, policy);
         self.rotations.update(&id, |rotation| rotation.retiring = retiring);
@@ -385,9 +385,9 @@ impl State {
 
     /// The reason code from the feed.
     fn revocation_reason_of(&self, credential: &CredentialName, version: u32) -> ReasonCode {
-        let revoked_at =
-            self.versions.get(&(credential.clone(), version)).and_then(|row| row.revoked_revision);
-        revoked_at
+        let revoked_revision =
+            self.versions.get(&(credential.clone(), version)).and_then(|version| version.revoked_revision);
+        revoked_revision
             .and_then(|revision| self.events.get(&revision))
             .map_or(ReasonCode::Superseded, |event| event.reason)
     }
@@ -395,7 +395,7 @@ impl State {
     /// Ends a grant named in the ledger if its secret is not in the backup.
     fn reconcile_restored_grant(&mut self, id: crate::name::GrantId, summary: &mut ReplaySummary) {
         let now = self.now();
-        let Some(grant) = self.grants.get(&id).filter(|row| row.refused.is_none()).cloned() else { return };
+        let Some(grant) = self.grants.get(&id).filter(|grant| grant.refused.is_none()).cloned() else { return };
         let may_have_login = match grant.stage {
             GrantStage::Install
             | GrantStage::Uncertain
@@ -415,9 +415,9 @@ impl State {
             return;
         }
         summary.temporary_users.extend(grant.principal.clone());
-        self.grants.update(&id, |row| {
-            row.stage = GrantStage::Retire;
-            row.ended.get_or_insert((GrantEnd::Ended { by: "restore".into() }, now));
+        self.grants.update(&id, |grant| {
+            grant.stage = GrantStage::Retire;
+            grant.ended.get_or_insert((GrantEnd::Ended { by: "restore".into() }, now));
         });
     }
 
@@ -427,12 +427,12 @@ impl State {
         self.rebuild_derived();
     }
 
-    /// Refuses the action `what` while a restore is unconfirmed.
-    pub(crate) fn check_restore_confirmed(&self, what: &str) -> CommandOutcome {
+    /// Refuses `action` while a restore is unconfirmed.
+    pub(crate) fn check_restore_confirmed(&self, action: &str) -> CommandOutcome {
         if self.is_observing() {
             return refuse(
                 Code::Observing,
-                format!("{what}: the state was put back from a backup, and nobody has confirmed it yet"),
+                format!("{action}: the state was put back from a backup, and nobody has confirmed it yet"),
             );
         }
         Ok(CommandEffect::Unchanged)

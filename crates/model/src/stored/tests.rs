@@ -44,7 +44,7 @@ fn a_nested_struct_gains_fields_and_reports_the_level_that_they_need() {
 }
 
 #[test]
-fn unused_fields_leave_the_bytes_of_earlier_builds() {
+fn unused_fields_do_not_change_the_encoding() {
     let level_3 = Outer { inner: vec![AtLevel3 { name: "a".into() }], size: 7 };
     assert_eq!(encode(&newest("", None), Level::FIRST), postcard::to_stdvec(&level_3).unwrap());
     let level_4 = Outer { inner: vec![AtLevel4 { name: "a".into(), owner: "b".into() }], size: 7 };
@@ -85,13 +85,13 @@ fn truncated_values_are_refused() {
 
 #[test]
 fn appended_positional_fields_are_omitted_until_they_are_used() {
-    let mut meta = StateCounters::default();
-    let original_len = encode(&meta, Level::FIRST).len();
+    let mut counters = StateCounters::default();
+    let original_len = encode(&counters, Level::FIRST).len();
     for (leases, findings, added_bytes, level) in [(0, 0, 0, 1), (1, 0, 1, 2), (0, 1, 2, 2)] {
-        (meta.leases, meta.findings) = (leases, findings);
-        let bytes = encode(&meta, Level::FIRST);
-        assert_eq!((bytes.len() - original_len, required_level(&meta)), (added_bytes, Level(level)));
-        assert_eq!(decode(&bytes, Level::FIRST), Some(meta.clone()));
+        (counters.leases, counters.findings) = (leases, findings);
+        let bytes = encode(&counters, Level::FIRST);
+        assert_eq!((bytes.len() - original_len, required_level(&counters)), (added_bytes, Level(level)));
+        assert_eq!(decode(&bytes, Level::FIRST), Some(counters.clone()));
         assert_eq!(decode::<StateCounters>(&bytes[..original_len - 1], Level::FIRST), None);
     }
 }

@@ -24,8 +24,8 @@ impl<'a> LocalTimeFormatter<'a> {
     /// Returns a time such as `2026-12-01 09:00:00 CET`. Uses UTC if the zone is unknown.
     #[must_use]
     pub fn format(&self, zone: &str, at: Time) -> String {
-        let read = || ResolvedZone::parse(zone, self.clock.zones).unwrap_or(ResolvedZone::UTC);
-        self.zones.borrow_mut().entry(zone.to_owned()).or_insert_with(read).format(at)
+        let resolve = || ResolvedZone::parse(zone, self.clock.zones).unwrap_or(ResolvedZone::UTC);
+        self.zones.borrow_mut().entry(zone.to_owned()).or_insert_with(resolve).format(at)
     }
 }
 
@@ -117,8 +117,8 @@ impl ZonedCrontab {
     /// Returns the next run, including the second pass of a repeated hour even if the hour field is not a wildcard.
     fn next_including_repeated(&self, after: Time) -> Option<Time> {
         let first = self.next_after(after).map(|(at, _)| at);
-        let again = self.next_repeated(after, self.zone.local_time(after)?, first);
-        first.into_iter().chain(again).min()
+        let repeated = self.next_repeated(after, self.zone.local_time(after)?, first);
+        first.into_iter().chain(repeated).min()
     }
 }
 
@@ -170,7 +170,7 @@ mod tests {
                 for at in minutes(utc(start)).take(1_440).step_by(17) {
                     assert_eq!(
                         cached.next_opening(at),
-                        open.iter().copied().find(|it| *it >= at),
+                        open.iter().copied().find(|opening| *opening >= at),
                         "{zone} {at}"
                     );
                     assert_eq!(cached.next_after(at), timing.next_after(at), "{zone} {at}");

@@ -130,15 +130,15 @@ impl Crontab {
         let [minute, hour, day_of_month, month, day_of_week] = fields[..] else {
             return Err(field_count_error(&fields));
         };
-        let leaves_the_hour_open = hour.starts_with('*');
+        let has_wildcard_hour = hour.starts_with('*');
         let minute = MINUTE.normalize(minute)?;
         let hour = HOUR.normalize(hour)?;
-        let either = !day_of_month.starts_with('*') && !day_of_week.starts_with('*');
+        let matches_either_day = !day_of_month.starts_with('*') && !day_of_week.starts_with('*');
         let day_of_month = DAY_OF_MONTH.normalize(day_of_month)?;
         let month = MONTH.normalize(month)?;
         let day_of_week = DAY_OF_WEEK.normalize(day_of_week)?;
 
-        let days = if either {
+        let days = if matches_either_day {
             vec![(day_of_month.as_str(), "*"), ("*", day_of_week.as_str())]
         } else {
             vec![(day_of_month.as_str(), day_of_week.as_str())]
@@ -148,7 +148,7 @@ impl Crontab {
             Schedule::from_str(&schedule)
                 .map_err(|error| CronSyntaxError::Evaluator { reason: error.to_string() })
         });
-        Ok(Self { schedules: schedules.collect::<Result<_, _>>()?, has_wildcard_hour: leaves_the_hour_open })
+        Ok(Self { schedules: schedules.collect::<Result<_, _>>()?, has_wildcard_hour })
     }
 
     /// Whether the hour field starts with `*`.

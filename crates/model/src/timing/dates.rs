@@ -42,10 +42,10 @@ impl DateRange {
     pub fn resolve(
         &self,
         zone: &str,
-        clock: CronRules<'_>,
+        rules: CronRules<'_>,
         level: Level,
     ) -> Result<TimePeriod, DateRangeError> {
-        let zone = ResolvedZone::parse(zone, clock.zones)?;
+        let zone = ResolvedZone::parse(zone, rules.zones)?;
         let from = ParsedDate::parse(&self.from, level)?;
         let to = if self.to.is_empty() {
             ParsedDate { time: None, ..from }
@@ -62,7 +62,7 @@ impl DateRange {
             }
         };
         let period =
-            start.zip(end).map(|(start, end)| TimePeriod { start, end }).filter(|it| it.start < it.end);
+            start.zip(end).map(|(start, end)| TimePeriod { start, end }).filter(|period| period.start < period.end);
         period.ok_or_else(|| DateRangeError::Empty {
             from: escape_for_error(&self.from),
             to: escape_for_error(&self.to),
@@ -80,6 +80,7 @@ struct ParsedDate {
 
 impl ParsedDate {
     fn parse(text: &str, level: Level) -> Result<Self, DateRangeError> {
+        // A space before the time, and a UTC offset, are accepted from level 4 on.
         let parsed = if level < Level::FOURTH {
             Self::parse_local(text)
         } else {
@@ -87,13 +88,13 @@ impl ParsedDate {
             Self::parse_local(&joined).or_else(|| Self::parse_with_offset(&joined))
         };
         parsed
-            .filter(|it| (1971..=2100).contains(&it.day.year()))
+            .filter(|date| (1971..=2100).contains(&date.day.year()))
             .ok_or_else(|| DateRangeError::Syntax(escape_for_error(text)))
     }
 
     fn parse_local(text: &str) -> Option<Self> {
         let with_time =
-            |form| NaiveDateTime::parse_from_str(text, form).map(|it| (it.date(), Some(it.time())));
+            |form| NaiveDateTime::parse_from_str(text, form).map(|parsed| (parsed.date(), Some(parsed.time())));
         let parsed = NaiveDate::parse_from_str(text, "%Y-%m-%d")
             .map(|day| (day, None))
             .or_else(|_| with_time("%Y-%m-%dT%H:%M"))
@@ -114,7 +115,7 @@ impl ParsedDate {
     /// Returns the first and the last instant at which `local` occurs, at this date's offset or else in `zone`.
     fn instants(self, zone: &ResolvedZone, local: NaiveDateTime) -> Option<(Time, Time)> {
         let Some(offset) = self.offset else {
-            return zone.instants_of(local).map(|it| (it.first, it.second.unwrap_or(it.first)));
+            return zone.instants_of(local).map(|instants| (instants.first, instants.second.unwrap_or(instants.first)));
         };
         let at = Time(local.and_local_timezone(offset).single()?.timestamp_millis().try_into().ok()?);
         Some((at, at))
@@ -122,7 +123,7 @@ impl ParsedDate {
 }
 
 fn is_short_printable_ascii(text: &str, longest: &str) -> bool {
-    text.len() <= longest.len() && text.bytes().all(|it| it.is_ascii_graphic())
+    text.len() <= longest.len() && text.bytes().all(|byte| byte.is_ascii_graphic())
 }
 
 #[cfg(test)]
@@ -139,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn dates_are_whole_days_of_their_zone_also_when_its_clock_changes() {
+    fn dates_resolve_in_their_zone_across_clock_changes() {
         for (from, to, start, end) in [
             ("2027-11-26", "2027-11-29", "2027-11-25T23:00", "2027-11-29T23:00"),
             ("2027-03-28", "", "2027-03-27T23:00", "2027-03-28T22:00"),
@@ -169,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn spaces_and_offsets_are_refused_while_older_nodes_may_apply_the_command() {
+    fn spaces_and_offsets_are_refused_below_level_4() {
         for from in ["2027-11-25 18:00", "2027-11-25T18:00:00Z"] {
             let dates = DateRange { from: from.into(), to: String::new() };
             assert!(matches!(

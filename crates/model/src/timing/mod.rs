@@ -160,9 +160,9 @@ impl TimingError {
 
 impl Timing {
     /// Whether it fires at the start of the minute that contains `at`.
-    pub(crate) fn matches_minute(&self, clock: CronRules<'_>, at: Time) -> bool {
+    pub(crate) fn matches_minute(&self, rules: CronRules<'_>, at: Time) -> bool {
         let minute = Time(at.0 - at.0 % 60_000);
-        self.next_after_with_rules(clock, Time(minute.0.saturating_sub(1))) == Some(minute)
+        self.next_after_with_rules(rules, Time(minute.0.saturating_sub(1))) == Some(minute)
     }
 
     /// Returns the name of the time zone in which it is evaluated.
@@ -227,13 +227,13 @@ impl Timing {
         self.next_after_with_rules(CronRules::default(), after)
     }
 
-    /// Like [`Self::next_after`], using the rules in `clock`.
+    /// Like [`Self::next_after`], with the given `rules`.
     #[must_use]
-    pub fn next_after_with_rules(&self, clock: CronRules<'_>, after: Time) -> Option<Time> {
+    pub fn next_after_with_rules(&self, rules: CronRules<'_>, after: Time) -> Option<Time> {
         match self {
             Self::Every { period, phase } => next_multiple(*period, *phase, after),
             Self::Cron { expression, zone } => {
-                Some(ZonedCrontab::parse(expression, zone, clock)?.next_after(after)?.0)
+                Some(ZonedCrontab::parse(expression, zone, rules)?.next_after(after)?.0)
             }
         }
     }
@@ -245,14 +245,14 @@ impl Timing {
         self.preview_with_rules(CronRules::default(), after, count)
     }
 
-    /// Like [`Self::preview`], using the rules in `clock`.
+    /// Like [`Self::preview`], with the given `rules`.
     #[must_use]
-    pub fn preview_with_rules(&self, clock: CronRules<'_>, after: Time, count: usize) -> Vec<PreviewedRun> {
+    pub fn preview_with_rules(&self, rules: CronRules<'_>, after: Time, count: usize) -> Vec<PreviewedRun> {
         let mut after = after;
         let mut fires = Vec::new();
         let calendar = match self {
             Self::Every { .. } => None,
-            Self::Cron { expression, zone } => ZonedCrontab::parse(expression, zone, clock),
+            Self::Cron { expression, zone } => ZonedCrontab::parse(expression, zone, rules),
         };
         while fires.len() < count.min(PREVIEW_MAX) {
             let next = match self {
@@ -261,9 +261,9 @@ impl Timing {
                 }
                 Self::Cron { .. } => calendar.as_ref().and_then(|calendar| calendar.next_after(after)),
             };
-            let Some((at, reading)) = next else { break };
+            let Some((at, kind)) = next else { break };
             let zone = calendar.as_ref().map_or(&ResolvedZone::UTC, |calendar| &calendar.zone);
-            fires.push(PreviewedRun { at, local: zone.format(at), note: reading.note() });
+            fires.push(PreviewedRun { at, local: zone.format(at), note: kind.note() });
             after = at;
         }
         fires
@@ -313,12 +313,12 @@ const REPEATED_MINUTES_MAX: usize = 24 * 60;
 
 impl ZonedCrontab {
     /// Returns `None` for input that [`Timing::cron`] would have refused.
-    fn parse(expression: &str, zone: &str, clock: CronRules<'_>) -> Option<Self> {
+    fn parse(expression: &str, zone: &str, rules: CronRules<'_>) -> Option<Self> {
         let crontab = Crontab::parse(expression).ok()?;
         Some(Self {
             crontab,
-            zone: ResolvedZone::parse(zone, clock.zones).ok()?,
-            fires_in_repeated_hour: clock.fires_in_repeated_hour,
+            zone: ResolvedZone::parse(zone, rules.zones).ok()?,
+            fires_in_repeated_hour: rules.fires_in_repeated_hour,
         })
     }
 
@@ -339,8 +339,8 @@ impl ZonedCrontab {
         if !self.fires_in_repeated_hour || !self.crontab.has_wildcard_hour() {
             return first;
         }
-        let again = self.next_repeated(after, local, first.map(|(at, _)| at));
-        [first, again.map(|at| (at, LocalTimeKind::SecondOfTwo))]
+        let repeated = self.next_repeated(after, local, first.map(|(at, _)| at));
+        [first, repeated.map(|at| (at, LocalTimeKind::SecondOfTwo))]
             .into_iter()
             .flatten()
             .min_by_key(|(at, _)| *at)
@@ -352,10 +352,10 @@ impl ZonedCrontab {
     fn next_repeated(&self, after: Time, local: NaiveDateTime, first: Option<Time>) -> Option<Time> {
         let soon = after.plus(Span::minutes(REPEATED_MINUTES_MAX as u64));
         let until = first.map_or(soon, |first| first.min(soon));
-        let passed = TimeDelta::milliseconds(i64::try_from(until.since(after).0).ok()?);
-        let back = (passed - (self.zone.local_time(until)? - local)).max(TimeDelta::zero());
+        let elapsed = TimeDelta::milliseconds(i64::try_from(until.since(after).0).ok()?);
+        let set_back_by = (elapsed - (self.zone.local_time(until)? - local)).max(TimeDelta::zero());
         let from =
-            if back.is_zero() { local } else { local.checked_sub_signed(back + TimeDelta::minutes(1))? };
+            if set_back_by.is_zero() { local } else { local.checked_sub_signed(set_back_by + TimeDelta::minutes(1))? };
         self.crontab
             .times_after(from)
             .take(REPEATED_MINUTES_MAX + 1)
@@ -365,6 +365,6 @@ impl ZonedCrontab {
                     .filter(|instants| instants.first < until || instants.second.is_some())
             })
             .filter_map(|instants| instants.second)
-            .find(|again| *again > after && *again < until)
+            .find(|repeated| *repeated > after && *repeated < until)
     }
 }

@@ -18,14 +18,14 @@ const DAY: u64 = 24 * 60 * MINUTE;
 const REPEATED_MAX: u64 = 6 * 60 * MINUTE;
 
 #[test]
-fn every_zone_agrees_with_its_own_clock_at_every_change_of_two_years() {
+fn cron_agrees_with_a_scan_at_clock_changes_in_every_zone() {
     for zone in TZ_VARIANTS {
         let calendar = ZonedCrontab::parse("*/10 * * * *", zone.name(), CronRules::default()).unwrap();
         let mut after = utc("2025-01-01T00:00");
         while let Some(change) = change_after(zone, after).filter(|change| *change < utc("2027-01-01T00:00"))
         {
             let window = (Time(change.0 - 4 * 60 * MINUTE), Time(change.0 + 4 * 60 * MINUTE));
-            let expected = walk(|clock| clock.minute() % 10 == 0, true, zone, window);
+            let expected = scan_minutes(|clock| clock.minute() % 10 == 0, true, zone, window);
             assert_eq!(all_fires(&calendar, window), expected, "{} at {change}", zone.name());
             after = change;
         }
@@ -37,26 +37,26 @@ proptest! {
 
     #[test]
     fn cron_agrees_with_a_minute_by_minute_scan(
-        plan in plans(), zone in zones(), from in instants(), lead in 0..21 * DAY,
+        spec in cron_specs(), zone in zones(), from in instants(), lead in 0..21 * DAY,
     ) {
         // Three weeks around a clock change, if the zone still has any.
         let around = change_after(zone, from).unwrap_or(from);
         let start = Time((around.0 - lead) / MINUTE * MINUTE);
         let window = (start, Time(start.0 + 21 * DAY));
-        let calendar = ZonedCrontab::parse(&plan.to_string(), zone.name(), CronRules::default()).unwrap();
+        let calendar = ZonedCrontab::parse(&spec.to_string(), zone.name(), CronRules::default()).unwrap();
         prop_assert_eq!(
             all_fires(&calendar, window),
-            walk(|clock| plan.matches(clock), plan.leaves_the_hour_open(), zone, window),
-            "`{}` in {} from {}", plan, zone.name(), start
+            scan_minutes(|clock| spec.matches(clock), spec.has_wildcard_hour(), zone, window),
+            "`{}` in {} from {}", spec, zone.name(), start
         );
     }
 
     #[test]
     fn resuming_at_any_instant_agrees_with_iterating(
-        plan in plans(), zone in zones(), from in instants(), cuts in prop::collection::vec(0..DAY / 2, 16),
+        spec in cron_specs(), zone in zones(), from in instants(), resume_offsets in prop::collection::vec(0..DAY / 2, 16),
     ) {
         let start = Time(change_after(zone, from).unwrap_or(from).0 - DAY / 4);
-        let timing = Timing::Cron { expression: plan.to_string(), zone: zone.name().to_owned() };
+        let timing = Timing::Cron { expression: spec.to_string(), zone: zone.name().to_owned() };
         let fires: Vec<Time> = timing.preview(start, PREVIEW_MAX).into_iter().map(|fire| fire.at).collect();
         prop_assert!(fires.is_sorted_by(|earlier, later| earlier < later), "{:?}", fires);
         for fire in fires.iter().step_by(31) {
@@ -65,10 +65,10 @@ proptest! {
         for (fire, next) in fires.iter().zip(fires.iter().skip(1)).step_by(31) {
             prop_assert_eq!(timing.next_after(*fire), Some(*next));
         }
-        for cut in cuts {
-            let cut = Time(start.0 + cut);
-            if let Some(next) = fires.iter().find(|fire| **fire > cut) {
-                prop_assert_eq!(timing.next_after(cut), Some(*next), "after {}", cut);
+        for resume_at in resume_offsets {
+            let resume_at = Time(start.0 + resume_at);
+            if let Some(next) = fires.iter().find(|fire| **fire > resume_at) {
+                prop_assert_eq!(timing.next_after(resume_at), Some(*next), "after {}", resume_at);
             }
         }
     }
@@ -118,7 +118,7 @@ proptest! {
 
 /// A structured crontab that is matched arithmetically, independently of the parser.
 #[derive(Clone, Debug)]
-struct Plan {
+struct CronSpec {
     fields: [Vec<Item>; 5],
 }
 
@@ -132,8 +132,8 @@ enum Item {
 /// For each field: the first value, the last value, and the number of distinct values.
 const FIELDS: [(u32, u32, u32); 5] = [(0, 59, 60), (0, 23, 24), (1, 31, 31), (1, 12, 12), (0, 7, 7)];
 
-impl Plan {
-    fn leaves_the_hour_open(&self) -> bool {
+impl CronSpec {
+    fn has_wildcard_hour(&self) -> bool {
         matches!(self.fields[1][0], Item::Star(_))
     }
 
@@ -166,7 +166,7 @@ impl Item {
     }
 }
 
-impl fmt::Display for Plan {
+impl fmt::Display for CronSpec {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let field = |items: &Vec<Item>| items.iter().map(Item::to_string).collect::<Vec<_>>().join(",");
         write!(f, "{}", self.fields.iter().map(field).collect::<Vec<_>>().join(" "))
@@ -185,7 +185,7 @@ impl fmt::Display for Item {
     }
 }
 
-fn plans() -> impl Strategy<Value = Plan> {
+fn cron_specs() -> impl Strategy<Value = CronSpec> {
     let field = |index: usize| {
         let (first, last, size) = FIELDS[index];
         let step = prop_oneof![2 => Just(1), 1 => 1..=size];
@@ -199,7 +199,7 @@ fn plans() -> impl Strategy<Value = Plan> {
             1 => prop::collection::vec(item, 1..4),
         ]
     };
-    [field(0), field(1), field(2), field(3), field(4)].prop_map(|fields| Plan { fields })
+    [field(0), field(1), field(2), field(3), field(4)].prop_map(|fields| CronSpec { fields })
 }
 
 fn zones() -> impl Strategy<Value = Tz> {
@@ -230,19 +230,20 @@ fn instants() -> impl Strategy<Value = Time> {
 }
 
 /// The reference implementation. It steps through the instants minute by minute. A time fires when the wall clock
-/// first shows it or has jumped past it. With `again`, it fires whenever the clock shows it.
-fn walk(
+/// first shows it or has jumped past it. With `fires_in_repeated_hour`, it fires whenever the clock
+/// shows it.
+fn scan_minutes(
     matches: impl Fn(NaiveDateTime) -> bool,
-    again: bool,
+    fires_in_repeated_hour: bool,
     zone: Tz,
     (after, until): (Time, Time),
 ) -> Vec<Time> {
     let start = after.0 - REPEATED_MAX;
-    let mut shown = wall(zone, Time(start));
+    let mut shown = wall_clock(zone, Time(start));
     let mut fires = Vec::new();
     for at in (start..=until.0).step_by(60_000).map(Time) {
-        let now = wall(zone, at);
-        let mut due = again && now <= shown && matches(now);
+        let now = wall_clock(zone, at);
+        let mut due = fires_in_repeated_hour && now <= shown && matches(now);
         while shown < now {
             shown += TimeDelta::minutes(1);
             due |= matches(shown);
@@ -261,13 +262,13 @@ fn all_fires(calendar: &ZonedCrontab, (after, until): (Time, Time)) -> Vec<Time>
 
 /// Returns the first minute after `after` at which the zone's offset changes, if that is within two years.
 fn change_after(zone: Tz, after: Time) -> Option<Time> {
-    let offset = |at: Time| wall(zone, at) - wall(Tz::UTC, at);
+    let offset = |at: Time| wall_clock(zone, at) - wall_clock(Tz::UTC, at);
     let changed = |at: &Time| offset(*at) != offset(after);
     let coarse = (1..1_460).map(|step| Time(after.0 + step * DAY / 2)).find(changed)?;
     (coarse.0 - DAY / 2..=coarse.0).step_by(60_000).map(Time).find(changed)
 }
 
-fn wall(zone: Tz, at: Time) -> NaiveDateTime {
+fn wall_clock(zone: Tz, at: Time) -> NaiveDateTime {
     let utc = DateTime::from_timestamp_millis(at.0.try_into().unwrap()).unwrap();
     zone.from_utc_datetime(&utc.naive_utc()).naive_local()
 }

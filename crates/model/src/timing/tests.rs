@@ -5,13 +5,13 @@ use chrono::{DateTime, Utc};
 use super::*;
 
 #[test]
-fn an_interval_fires_at_whole_multiples_of_itself_and_its_phase() {
+fn an_interval_fires_at_multiples_of_its_period_plus_its_phase() {
     let timing = Timing::every(Span::hours(6), Span::minutes(30), PERIOD_FLOOR).unwrap();
     let day = utc("2026-09-21T00:00");
     assert_eq!(timing.next_after(day), Some(utc("2026-09-21T00:30")));
     assert_eq!(timing.next_after(utc("2026-09-21T00:30")), Some(utc("2026-09-21T06:30")));
     assert_eq!(timing.next_after(Time(utc("2026-09-21T06:30").0 - 1)), Some(utc("2026-09-21T06:30")));
-    assert_eq!(timing.next_after(Time(0)), Some(Time(1_800_000)), "the first fire is the phase itself");
+    assert_eq!(timing.next_after(Time(0)), Some(Time(1_800_000)), "the first run is at the phase");
     assert_eq!(timing.next_after(Time::MAX), None);
 }
 
@@ -32,7 +32,7 @@ fn an_invalid_interval_is_refused() {
     let phase = Timing::every(Span::hours(1), Span::hours(1), PERIOD_FLOOR).unwrap_err();
     assert_eq!(phase.to_string(), "phase `1h` is out of range: write less than the interval `1h`");
     assert_eq!(phase.code(), "phase_out_of_range");
-    assert!(Timing::every(Span(50), Span(49), Span(50)).is_ok(), "the floor is the caller's");
+    assert!(Timing::every(Span(50), Span(49), Span(50)).is_ok(), "the caller sets the minimum interval");
 }
 
 #[test]
@@ -79,7 +79,7 @@ fn a_cron_expression_fires_as_specified_by_crontab_5() {
 }
 
 #[test]
-fn two_restricted_day_fields_match_either_way_and_a_star_makes_both_necessary() {
+fn either_day_field_may_match_unless_one_starts_with_a_star() {
     // September 2026 begins on a Tuesday.
     let table: [(&str, &[u32], &str); 5] = [
         ("0 0 13 9 FRI", &[4, 11, 13, 18, 25], "Fridays, and the 13th"),
@@ -88,12 +88,12 @@ fn two_restricted_day_fields_match_either_way_and_a_star_makes_both_necessary() 
         ("0 0 1-4 9 *", &[1, 2, 3, 4], "a bare star restricts nothing"),
         ("0 0 1-7 9 */7", &[6], "the first Sunday, thanks to the star"),
     ];
-    for (expression, days, why) in table {
+    for (expression, days, explanation) in table {
         let expected: Vec<String> = days.iter().map(|day| format!("2026-09-{day:02}T00:00")).collect();
         assert_eq!(
             fires(expression, "UTC", "2026-08-31T23:59", days.len()),
             expected,
-            "`{expression}`: {why}"
+            "`{expression}`: {explanation}"
         );
     }
     let mondays = cron("0 0 */2 9 MON", "UTC");
@@ -192,7 +192,7 @@ fn a_crontab_that_never_fires_is_refused() {
 }
 
 #[test]
-fn an_unknown_zone_is_refused_with_a_name_that_exists() {
+fn an_unknown_zone_is_refused_with_a_suggestion() {
     let refuse = |zone: &str| Timing::cron("0 9 * * *", zone, Time(0)).unwrap_err();
     assert_eq!(refuse("europe/prague").code(), "unknown_time_zone");
     let message =
@@ -204,7 +204,7 @@ fn an_unknown_zone_is_refused_with_a_name_that_exists() {
     let message = "time zone `+02:00` is unknown: write a name of the IANA database, such as `Europe/Prague`";
     assert_eq!(refuse("+02:00").to_string(), message);
     assert!(refuse(&"x".repeat(10_000)).to_string().len() < 200);
-    assert_eq!(cron("0 9 * * *", " UTC "), cron(" 0 9 * * * ", "UTC"), "kept without the space around it");
+    assert_eq!(cron("0 9 * * *", " UTC "), cron(" 0 9 * * * ", "UTC"), "surrounding whitespace is trimmed");
 }
 
 #[test]
@@ -217,7 +217,7 @@ fn a_time_that_the_clock_skips_fires_once_at_the_first_valid_instant() {
     assert_eq!(
         fires("0 * * * *", "Europe/Prague", "2026-03-28T23:30", 4),
         ["2026-03-29T00:00", "2026-03-29T01:00", "2026-03-29T02:00", "2026-03-29T03:00"],
-        "02:00 and 03:00 are one fire, an hour is an hour"
+        "02:00 and 03:00 merge, so the runs stay one hour apart"
     );
     assert_eq!(
         fires("*/20 * * * *", "Europe/Prague", "2026-03-29T00:20", 3),
@@ -236,7 +236,7 @@ fn a_time_that_the_clock_skips_fires_once_at_the_first_valid_instant() {
     assert_eq!(
         fires("*/15 * * * *", "Australia/Lord_Howe", "2026-10-03T15:10", 3),
         ["2026-10-03T15:15", "2026-10-03T15:30", "2026-10-03T15:45"],
-        "02:00, 02:15 and 02:30 are one fire"
+        "02:00, 02:15 and 02:30 merge into one run"
     );
     // São Paulo skipped midnight on 2018-11-04, at 03:00 UTC.
     assert_eq!(
@@ -277,16 +277,16 @@ fn a_restart_within_the_repeated_hour_does_not_fire_again() {
         assert_eq!(timing.next_after(utc(after)).map(minute).unwrap(), "2026-10-25T02:00", "after {after}");
     }
     assert_eq!(timing.next_after(utc("2026-10-25T00:29")).map(minute).unwrap(), "2026-10-25T00:30");
-    // Casey went back three hours at 15:00 UTC: nothing is due while all of them are shown again.
+    // Casey went back three hours at 15:00 UTC: nothing fires during the repeated hours.
     let minutes = cron("* 0-23 * * *", "Antarctica/Casey");
     for after in ["2010-03-04T14:59", "2010-03-04T15:00", "2010-03-04T17:59"] {
         assert_eq!(minutes.next_after(utc(after)).map(minute).unwrap(), "2010-03-04T18:00", "after {after}");
     }
-    let open = cron("* * * * *", "Antarctica/Casey");
-    assert_eq!(open.next_after(utc("2010-03-04T14:59")).map(minute).unwrap(), "2010-03-04T15:00");
-    let released = CronRules { fires_in_repeated_hour: false, ..CronRules::default() };
+    let wildcard_hour = cron("* * * * *", "Antarctica/Casey");
+    assert_eq!(wildcard_hour.next_after(utc("2010-03-04T14:59")).map(minute).unwrap(), "2010-03-04T15:00");
+    let first_release_rules = CronRules { fires_in_repeated_hour: false, ..CronRules::default() };
     assert_eq!(
-        open.next_after_with_rules(released, utc("2010-03-04T14:59")).map(minute).unwrap(),
+        wildcard_hour.next_after_with_rules(first_release_rules, utc("2010-03-04T14:59")).map(minute).unwrap(),
         "2010-03-04T18:00"
     );
 }
@@ -312,9 +312,9 @@ impl TimeZoneSource for AlwaysSummer {
 
 #[test]
 fn newer_zone_rules_override_the_built_in_ones() {
-    let clock = CronRules { zones: &AlwaysSummer, fires_in_repeated_hour: true };
+    let rules = CronRules { zones: &AlwaysSummer, fires_in_repeated_hour: true };
     let timing = cron("0 9 * * *", "Europe/Prague");
-    let fires = timing.preview_with_rules(clock, utc("2026-12-01T12:00"), 1);
+    let fires = timing.preview_with_rules(rules, utc("2026-12-01T12:00"), 1);
     assert_eq!(
         (minute(fires[0].at).as_str(), fires[0].local.as_str()),
         ("2026-12-02T07:00", "2026-12-02 09:00:00 CEST")
@@ -322,7 +322,7 @@ fn newer_zone_rules_override_the_built_in_ones() {
     assert_eq!(minute(timing.next_after(utc("2026-12-01T12:00")).unwrap()), "2026-12-02T08:00");
     let elsewhere = cron("0 9 * * *", "Europe/London");
     assert_eq!(
-        minute(elsewhere.next_after_with_rules(clock, utc("2026-12-01T12:00")).unwrap()),
+        minute(elsewhere.next_after_with_rules(rules, utc("2026-12-01T12:00")).unwrap()),
         "2026-12-02T09:00"
     );
 }
@@ -385,7 +385,7 @@ fn a_preview_shows_local_times_and_clock_changes() {
 }
 
 #[test]
-fn a_preview_ends_with_the_schedule_and_is_never_too_long() {
+fn a_preview_stops_at_the_last_run_or_at_the_limit() {
     assert_eq!(cron("0 0 1 1 *", "UTC").preview(utc("2098-06-01T00:00"), 10).len(), 2);
     assert_eq!(cron("* * * * *", "UTC").preview(Time(0), usize::MAX).len(), PREVIEW_MAX);
     assert!(cron("* * * * *", "UTC").preview(Time(0), 0).is_empty());
@@ -424,7 +424,7 @@ fn jitter_depends_on_the_id_alone_and_fills_its_range() {
     assert_eq!(
         jitter("schedule-1", Span::hours(1)),
         Span(637_590),
-        "pinned: it must not move between versions"
+        "jitter must not change between releases"
     );
     assert_eq!(jitter("anything", Span(0)), Span(0));
     let spread: Vec<u64> = (0..1_000).map(|id| jitter(&id.to_string(), Span(9)).0).collect();

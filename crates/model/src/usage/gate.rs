@@ -48,20 +48,20 @@ impl State {
                 && other
                     .lease
                     .as_ref()
-                    .is_some_and(|it| it.identity == lease.identity && it.task == lease.task)
+                    .is_some_and(|other_lease| other_lease.identity == lease.identity && other_lease.task == lease.task)
                 && other.ended.as_ref().is_none_or(|(_, at)| *at >= started)
                 && self.gate_of(other.id).is_some()
         };
         let is_shared = calls.closed.len() > 1 || self.grants.values().any(is_sibling);
         let forwarded = || {
             with_databases(&calls.requests, &calls.databases)
-                .filter(|(it, _)| it.outcome != CallOutcome::Refused && it.count > 0)
+                .filter(|(group, _)| group.outcome != CallOutcome::Refused && group.count > 0)
         };
-        let listed = forwarded().map(|(it, _)| it.count).fold(calls.totals.refused, u64::saturating_add);
-        let forgotten = self.calls_pruned_until(&lease.identity);
+        let listed = forwarded().map(|(group, _)| group.count).fold(calls.totals.refused, u64::saturating_add);
+        let pruned_until = self.calls_pruned_until(&lease.identity);
         let gap = if listed < calls.totals.calls() {
             Some(format!("the gate's summary lists only {} distinct requests", caps::MAX_CALL_GROUPS))
-        } else if forgotten.is_some_and(|until| started.since(until) <= caps::RUN_IDLE_TIMEOUT) {
+        } else if pruned_until.is_some_and(|until| started.since(until) <= caps::RUN_IDLE_TIMEOUT) {
             Some("the cluster may have dropped some of the gate's summaries".to_owned())
         } else {
             None
@@ -87,16 +87,16 @@ impl State {
         let lease = grant.lease.as_ref()?;
         let key = |started| (lease.identity.clone(), lease.task.clone(), started);
         let mut runs = self.task_calls.range(key(Time(0))..=key(Time::MAX)).rev();
-        runs.find(|(_, row)| row.closed.contains(&grant.id)).map(|(key, row)| (key.2, row))
+        runs.find(|(_, calls)| calls.closed.contains(&grant.id)).map(|(key, calls)| (key.2, calls))
     }
 }
 
 impl ForwardedRequest {
     fn new(group: &CallGroup, database: &str, is_shared: bool) -> Self {
         // The gate marks a text that it has shortened. The summary does not, and cuts at a character boundary.
-        let is_clipped =
+        let is_truncated =
             group.what.ends_with('…') || group.what.len() + char::MAX.len_utf8() > caps::CALL_TEXT_BYTES;
-        let was_read = group.outcome == CallOutcome::Done || !group.what.is_empty();
+        let was_parsed = group.outcome == CallOutcome::Done || !group.what.is_empty();
         let runs = match group.outcome {
             _ if is_shared => 0,
             CallOutcome::Done => group.count,
@@ -104,7 +104,7 @@ impl ForwardedRequest {
             CallOutcome::Failed | CallOutcome::Cut => u64::from(group.rows > 0),
             CallOutcome::Refused | CallOutcome::Passed => 0,
         };
-        let text = (was_read && !is_clipped).then(|| group.what.clone());
+        let text = (was_parsed && !is_truncated).then(|| group.what.clone());
         Self { protocol: group.protocol.clone(), database: database.to_owned(), text, runs }
     }
 }

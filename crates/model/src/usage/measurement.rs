@@ -31,7 +31,7 @@ impl UsageMeasurement {
             counts.into_iter().filter(|(right, _)| fits(right)).take(caps::MAX_MEASURED_RIGHTS).collect()
         };
         let all_used = sum_by_right(usage.used);
-        let used_in_all = all_used.len();
+        let used_total = all_used.len();
         let mut usage = ObservedUsage {
             coverage: usage.coverage,
             source: truncate_str(&usage.source, caps::PLACE_BYTES).to_owned(),
@@ -39,9 +39,9 @@ impl UsageMeasurement {
             used: truncate(all_used),
             refused: truncate(sum_by_right(usage.refused)),
         };
-        if usage.used.len() < used_in_all {
+        if usage.used.len() < used_total {
             usage.record_gap(&format!(
-                "only {} of the {used_in_all} rights used are listed",
+                "only {} of the {used_total} rights used are listed",
                 usage.used.len()
             ));
         }

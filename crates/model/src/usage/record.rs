@@ -73,10 +73,10 @@ impl Apply for RecordUsage {
 
     fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
         let name = &self.credential;
-        let Some(row) = state.credentials.get(name) else {
+        let Some(credential) = state.credentials.get(name) else {
             return refuse(Code::UnknownCredential, format!("there is no credential `{name}`"));
         };
-        let (identity, target) = (row.identity.clone(), row.target.clone());
+        let (identity, target) = (credential.identity.clone(), credential.target.clone());
         let access = AccessSource::Credential(name.clone());
         let mut run = self.measured.clone().truncated();
         if run.usage.coverage != UsageCoverage::Unmeasured {
@@ -120,19 +120,20 @@ impl State {
     #[must_use]
     pub fn lease_to_measure(&self, job: Job) -> Option<&Grant> {
         let Job::Grant(id) = job else { return None };
-        let grant = self.grants.get(&id).filter(|it| it.stage == GrantStage::Remove)?;
+        let grant = self.grants.get(&id).filter(|grant| grant.stage == GrantStage::Remove)?;
         let has_login = grant.lease.is_some() && grant.principal.is_some();
+        // Usage is measured from level 3 on.
         (has_login && self.level() >= Level::THIRD && !self.login_usages.contains(&id)).then_some(grant)
     }
 
     /// The templates and credentials of an identity, with their targets.
     #[must_use]
     pub fn accesses_of(&self, identity: &IdentityName) -> Vec<(AccessSource, &TargetName)> {
-        let leased = self.templates.values().filter(|row| row.identities.contains(identity));
-        let long_lived = self.credentials.values().filter(|row| row.identity == *identity);
-        let leased = leased.map(|row| (AccessSource::Template(row.name.clone()), &row.target));
+        let leased = self.templates.values().filter(|template| template.identities.contains(identity));
+        let long_lived = self.credentials.values().filter(|credential| credential.identity == *identity);
+        let leased = leased.map(|template| (AccessSource::Template(template.name.clone()), &template.target));
         leased
-            .chain(long_lived.map(|row| (AccessSource::Credential(row.name.clone()), &row.target)))
+            .chain(long_lived.map(|credential| (AccessSource::Credential(credential.name.clone()), &credential.target)))
             .collect()
     }
 
@@ -147,8 +148,8 @@ impl State {
     pub(crate) fn record_lease_usage(&mut self, id: GrantId, measured: &UsageMeasurement) {
         let Some(grant) = self.grants.get(&id).cloned() else { return };
         let mut run = measured.clone();
-        if let Some(may) = grant.may.as_ref().filter(|_| run.granted.is_empty()) {
-            run.granted = may.rights();
+        if let Some(permissions) = grant.may.as_ref().filter(|_| run.granted.is_empty()) {
+            run.granted = permissions.rights();
         }
         let run = run.truncated();
         // A login that was never revealed says nothing about what its task needs.
@@ -177,12 +178,12 @@ impl State {
 
     /// Removes the sums of templates and credentials that the identity no longer has.
     pub(crate) fn prune_usage_sums(&mut self, identity: &IdentityName) {
-        let own =
+        let sums =
             self.usage_sums.range((identity.clone(), None)..).take_while(|((owner, _), _)| owner == identity);
-        let accesses = own.filter_map(|((_, access), _)| access.clone());
-        let gone: Vec<AccessSource> =
+        let accesses = sums.filter_map(|((_, access), _)| access.clone());
+        let obsolete: Vec<AccessSource> =
             accesses.filter(|access| self.target_and_role_of(identity, access).is_none()).collect();
-        for access in gone {
+        for access in obsolete {
             if let AccessSource::Credential(name) = &access
                 && !self.credentials.contains(name)
             {
@@ -200,14 +201,14 @@ impl State {
     ) -> Option<(&TargetName, &str)> {
         match access {
             AccessSource::Template(name) => {
-                let row = self.templates.get(name).filter(|row| row.identities.contains(identity))?;
-                Some((&row.target, row.role.as_str()))
+                let template = self.templates.get(name).filter(|template| template.identities.contains(identity))?;
+                Some((&template.target, template.role.as_str()))
             }
             AccessSource::Credential(name) => self
                 .credentials
                 .get(name)
-                .filter(|row| row.identity == *identity)
-                .map(|row| (&row.target, "")),
+                .filter(|credential| credential.identity == *identity)
+                .map(|credential| (&credential.target, "")),
         }
     }
 
@@ -224,9 +225,9 @@ impl State {
         let mut sum = existing.unwrap_or_else(|| UsageSum::new(target.clone(), role, now));
         let volume = sum.run_volume(&access, &run.usage, now);
         let (noun, name) = access.kind_and_name();
-        for (kind, what) in sum.detect_anomalies(&access, &run.usage, volume) {
+        for (kind, description) in sum.detect_anomalies(&access, &run.usage, volume) {
             let (before, object) = (self.content_digest(), format!("identity/{identity}/{noun}/{name}"));
-            let text = format!("`{identity}` by {noun} `{name}` {what}");
+            let text = format!("`{identity}` by {noun} `{name}` {description}");
             let text = truncate_str(&text, caps::TEXT_BYTES).to_owned();
             self.record_finding_at(&target, Some(identity), kind, &object, text.clone());
             self.audit_system_change(before, "identity.usage", object, text);
@@ -261,9 +262,9 @@ impl UsageSum {
             AccessSource::Credential(_) => (format!("{} looks", self.runs), "an hour"),
         };
         let is_known =
-            |right: &&AccessRight| self.rights.get(*right).is_some_and(|it| it.last_used.is_some());
+            |right: &&AccessRight| self.rights.get(*right).is_some_and(|usage| usage.last_used.is_some());
         let new: Vec<&AccessRight> =
-            usage.used.iter().map(|(right, _)| right).filter(|it| !is_known(it)).collect();
+            usage.used.iter().map(|(right, _)| right).filter(|right| !is_known(right)).collect();
         if has_full_baseline && !new.is_empty() {
             let (new, usual) =
                 (format_short_list(new), format_short_list(self.rights.keys().filter(is_known)));
@@ -283,9 +284,9 @@ impl UsageSum {
 
 /// Joins the first few items for use in a message.
 pub(crate) fn format_short_list(items: impl IntoIterator<Item = impl ToString>) -> String {
-    const NAMED: usize = 3;
+    const MAX_LISTED: usize = 3;
     let mut items = items.into_iter();
-    let first: Vec<String> = items.by_ref().take(NAMED).map(|it| it.to_string()).collect();
+    let first: Vec<String> = items.by_ref().take(MAX_LISTED).map(|item| item.to_string()).collect();
     match items.count() {
         _ if first.is_empty() => "nothing".to_owned(),
         0 => first.join(", "),

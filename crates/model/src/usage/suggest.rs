@@ -45,11 +45,11 @@ impl State {
         threshold: UnusedThreshold,
         now: Time,
     ) -> Result<SuggestedTemplate, Refusal> {
-        let Some(row) = self.templates.get(name) else {
+        let Some(current) = self.templates.get(name) else {
             return refuse(Code::UnknownTemplate, format!("there is no template `{name}`"));
         };
         let sums =
-            row.identities.iter().map(|identity| self.require_enough_usage(identity, name, threshold, now));
+            current.identities.iter().map(|identity| self.require_enough_usage(identity, name, threshold, now));
         let sums: Vec<&UsageSum> = sums.collect::<Result<_, _>>()?;
         let is_unneeded = |right: &AccessRight| sums.iter().all(|sum| sum.is_unneeded(right, threshold, now));
         let gaps =
@@ -57,21 +57,21 @@ impl State {
         let mut notes = Vec::from_iter(gaps.max_by_key(|(_, at)| *at).map(|(gap, at)| {
             format!("tasks up to {at} are left out, and may have needed more, because one was not wholly measured: {gap}")
         }));
-        let (granted, kept) = match &row.may {
-            Some(may) => (may.rights(), may.rights().into_iter().filter(|it| !is_unneeded(it)).collect()),
-            None => narrow_role(row, &sums, is_unneeded, &mut notes)?,
+        let (granted, to_keep) = match &current.may {
+            Some(permissions) => (permissions.rights(), permissions.rights().into_iter().filter(|right| !is_unneeded(right)).collect()),
+            None => narrow_role(current, &sums, is_unneeded, &mut notes)?,
         };
-        if kept.is_empty() {
+        if to_keep.is_empty() {
             let message = format!("the leases of `{name}` use none of its rights: remove the template");
             return refuse(Code::NoSuggestion, message);
         }
-        let template = LeaseTemplate { may: Some(build_permissions(&kept, row.may.as_ref())), ..row.clone() };
+        let template = LeaseTemplate { may: Some(build_permissions(&to_keep, current.may.as_ref())), ..current.clone() };
         if let Err(refusal) = template.apply(&mut self.clone(), SYSTEM_ACTOR_NAME) {
             notes.push(format!("`apply` refuses it as it is: {}", refusal.message));
         }
         let runs =
             sums.iter().filter_map(|sum| sum.streak).map(|(runs, _)| runs).fold(0, u64::saturating_add);
-        Ok(SuggestedTemplate { template, dropped: &granted - &kept, runs, notes })
+        Ok(SuggestedTemplate { template, dropped: &granted - &to_keep, runs, notes })
     }
 
     /// Checks each identity separately, because one that rarely runs may need rights that the others do not.
@@ -106,31 +106,31 @@ impl State {
 
 /// Returns the rights of a role and the subset to keep. A pattern is replaced by the objects that were used through it.
 fn narrow_role(
-    row: &LeaseTemplate,
+    template: &LeaseTemplate,
     sums: &[&UsageSum],
     is_unneeded: impl Fn(&AccessRight) -> bool,
     notes: &mut Vec<String>,
 ) -> Result<(BTreeSet<AccessRight>, BTreeSet<AccessRight>), Refusal> {
     let (mut granted, mut used) = (BTreeSet::new(), BTreeSet::new());
     for sum in sums {
-        for (right, it) in &sum.rights {
-            granted.extend(it.granted.map(|_| right.clone()));
-            used.extend((it.last_used >= Some(sum.lookback_start())).then(|| right.clone()));
+        for (right, usage) in &sum.rights {
+            granted.extend(usage.granted.map(|_| right.clone()));
+            used.extend((usage.last_used >= Some(sum.lookback_start())).then(|| right.clone()));
         }
     }
-    let (role, target) = (&row.role, &row.target);
+    let (role, target) = (&template.role, &template.target);
     if granted.is_empty() {
         return refuse(
             Code::NoSuggestion,
             format!("`{target}` does not tell what `{role}` may do: write `may` by hand"),
         );
     }
-    let (mut kept, ungranted): (BTreeSet<AccessRight>, BTreeSet<AccessRight>) =
-        used.into_iter().partition(|right| granted.iter().any(|it| it.covers(right)));
-    kept.extend(granted.iter().filter(|it| !is_unneeded(it)).cloned());
-    let is_replaced = |pattern: &AccessRight| kept.iter().any(|it| it != pattern && pattern.covers(it));
-    let kept: BTreeSet<AccessRight> = kept.iter().filter(|it| !is_replaced(it)).cloned().collect();
-    let other: Vec<&AccessRight> = kept.iter().filter(|it| it.action == AccessAction::Other).collect();
+    let (mut to_keep, ungranted): (BTreeSet<AccessRight>, BTreeSet<AccessRight>) =
+        used.into_iter().partition(|right| granted.iter().any(|pattern| pattern.covers(right)));
+    to_keep.extend(granted.iter().filter(|right| !is_unneeded(right)).cloned());
+    let is_replaced = |pattern: &AccessRight| to_keep.iter().any(|right| right != pattern && pattern.covers(right));
+    let to_keep: BTreeSet<AccessRight> = to_keep.iter().filter(|right| !is_replaced(right)).cloned().collect();
+    let other: Vec<&AccessRight> = to_keep.iter().filter(|right| right.action == AccessAction::Other).collect();
     if !other.is_empty() {
         let message =
             format!("`may` cannot give {}: narrow the role `{role}` at `{target}`", format_short_list(other));
@@ -143,16 +143,16 @@ fn narrow_role(
             format_short_list(ungranted)
         ));
     }
-    Ok((granted, kept))
+    Ok((granted, to_keep))
 }
 
 /// Builds the permissions for `rights`, keeping the column and row restrictions of the remaining tables.
 fn build_permissions(rights: &BTreeSet<AccessRight>, before: Option<&LeasePermissions>) -> LeasePermissions {
     let objects =
-        |action| rights.iter().filter(|it| it.action == action).map(|it| it.object.clone()).collect();
-    let has = |object: &String| rights.iter().any(|it| it.object == *object);
+        |action| rights.iter().filter(|right| right.action == action).map(|right| right.object.clone()).collect();
+    let has_object = |object: &String| rights.iter().any(|right| right.object == *object);
     let LeasePermissions { mut columns, mut rows, .. } = before.cloned().unwrap_or_default();
-    columns.retain(|table, _| has(table));
-    rows.retain(|table, _| has(table));
+    columns.retain(|table, _| has_object(table));
+    rows.retain(|table, _| has_object(table));
     LeasePermissions { read: objects(AccessAction::Read), write: objects(AccessAction::Write), columns, rows }
 }

@@ -97,33 +97,33 @@ impl UsageVerdict {
 impl UsageSum {
     /// The verdict for each right since `from`. Rights that are neither granted nor attempted in that time are omitted.
     pub fn verdicts(&self, from: Time) -> impl Iterator<Item = (&AccessRight, &RightUsage, UsageVerdict)> {
-        let is_whole = self.at >= from && self.gap.as_ref().is_none_or(|(_, at)| *at < from);
-        self.rights.iter().filter_map(move |(right, it)| {
-            let verdict = if it.last_used >= Some(from) {
+        let is_fully_measured = self.at >= from && self.gap.as_ref().is_none_or(|(_, at)| *at < from);
+        self.rights.iter().filter_map(move |(right, usage)| {
+            let verdict = if usage.last_used >= Some(from) {
                 UsageVerdict::Used
-            } else if it.granted.is_none() {
-                (it.last_refused >= Some(from)).then_some(UsageVerdict::Refused)?
-            } else if is_whole {
+            } else if usage.granted.is_none() {
+                (usage.last_refused >= Some(from)).then_some(UsageVerdict::Refused)?
+            } else if is_fully_measured {
                 UsageVerdict::Unused
             } else {
                 UsageVerdict::Unknown
             };
-            Some((right, it, verdict))
+            Some((right, usage, verdict))
         })
     }
 
     /// Whether a granted pattern, such as `read shop.*`, includes `right`.
     #[must_use]
     pub fn is_granted_by_pattern(&self, right: &AccessRight) -> bool {
-        self.rights.iter().any(|(pattern, it)| it.granted.is_some() && pattern.covers(right))
+        self.rights.iter().any(|(pattern, usage)| usage.granted.is_some() && pattern.covers(right))
     }
 
     /// Whether the right is granted and has gone unused for long enough and in enough runs.
     pub(crate) fn is_unneeded(&self, right: &AccessRight, threshold: UnusedThreshold, now: Time) -> bool {
-        let (Some((_, whole_since)), Some(it)) = (self.streak, self.rights.get(right)) else { return false };
-        it.granted.is_some_and(|since| now.since(since.max(whole_since)) >= threshold.age)
-            && it.idle_runs >= threshold.runs.max(1)
-            && it.last_used < Some(self.lookback_start())
+        let (Some((_, streak_start)), Some(usage)) = (self.streak, self.rights.get(right)) else { return false };
+        usage.granted.is_some_and(|since| now.since(since.max(streak_start)) >= threshold.age)
+            && usage.idle_runs >= threshold.runs.max(1)
+            && usage.last_used < Some(self.lookback_start())
     }
 
     /// A right that was used at or after this time counts as needed.
@@ -175,7 +175,7 @@ impl UsageSum {
     /// Records a gap. Measurements up to `now` no longer count towards considering a right unused.
     pub(super) fn end_streak(&mut self, gap: String, now: Time) {
         (self.streak, self.gap) = (None, Some((gap, now)));
-        self.rights.values_mut().for_each(|it| it.idle_runs = 0);
+        self.rights.values_mut().for_each(|usage| usage.idle_runs = 0);
     }
 
     /// An empty list means that the target did not report rights. A truncated list does not show which were removed.
@@ -184,9 +184,9 @@ impl UsageSum {
             return;
         }
         self.unlisted = run.unlisted;
-        for (right, it) in &mut self.rights {
-            if !run.granted.contains(right) && (run.unlisted == 0 || it.last_used.is_none()) {
-                (it.granted, it.idle_runs) = (None, 0);
+        for (right, usage) in &mut self.rights {
+            if !run.granted.contains(right) && (run.unlisted == 0 || usage.last_used.is_none()) {
+                (usage.granted, usage.idle_runs) = (None, 0);
             }
         }
         for right in &run.granted {
@@ -196,21 +196,21 @@ impl UsageSum {
 
     fn update_uses(&mut self, usage: &ObservedUsage, now: Time) {
         for (right, count) in &usage.refused {
-            let it = self.rights.entry(right.clone()).or_default();
-            (it.refused, it.last_refused) = (it.refused.saturating_add(*count), Some(now));
+            let totals = self.rights.entry(right.clone()).or_default();
+            (totals.refused, totals.last_refused) = (totals.refused.saturating_add(*count), Some(now));
         }
         for (right, _) in &usage.used {
             self.rights.entry(right.clone()).or_default();
         }
-        for (right, it) in &mut self.rights {
-            let is_granted = it.granted.is_some();
+        for (right, totals) in &mut self.rights {
+            let is_granted = totals.granted.is_some();
             let uses =
                 usage.used.iter().filter(|(used, _)| right == used || is_granted && right.covers(used));
             match uses.map(|(_, count)| *count).reduce(u64::saturating_add) {
                 Some(count) => {
-                    (it.used, it.last_used, it.idle_runs) = (it.used.saturating_add(count), Some(now), 0)
+                    (totals.used, totals.last_used, totals.idle_runs) = (totals.used.saturating_add(count), Some(now), 0)
                 }
-                None => it.idle_runs = it.idle_runs.saturating_add(u64::from(is_granted)),
+                None => totals.idle_runs = totals.idle_runs.saturating_add(u64::from(is_granted)),
             }
         }
     }
@@ -218,12 +218,12 @@ impl UsageSum {
     /// Evicts old and excess rights, the used ones last. Returns whether all needed rights were kept.
     fn evict_rights(&mut self) -> bool {
         let from = Some(self.lookback_start());
-        self.rights.retain(|_, it| it.granted.is_some() || it.last_used.max(it.last_refused) >= from);
+        self.rights.retain(|_, usage| usage.granted.is_some() || usage.last_used.max(usage.last_refused) >= from);
         if self.rights.len() <= caps::MAX_ACCUMULATED_RIGHTS {
             return true;
         }
-        let rank = |it: &RightUsage| (it.last_used, it.granted.is_some(), it.last_refused);
-        let ranked: BTreeSet<_> = self.rights.iter().map(|(right, it)| (rank(it), right.clone())).collect();
+        let rank = |usage: &RightUsage| (usage.last_used, usage.granted.is_some(), usage.last_refused);
+        let ranked: BTreeSet<_> = self.rights.iter().map(|(right, usage)| (rank(usage), right.clone())).collect();
         let surplus = ranked.len() - caps::MAX_ACCUMULATED_RIGHTS;
         let mut had_room = true;
         for ((last_used, ..), right) in ranked.into_iter().take(surplus) {

@@ -40,6 +40,8 @@ impl Row for WatchedAccount {
 pub struct AccountReport {
     pub name: String,
     /// `None` if the account no longer exists.
+    #[serde(rename = "now")]
+    #[deprecated(note = "now=>account")]
     pub now: Option<WatchedAccount>,
     /// Describes the rights that the account has gained. May be empty.
     pub gained: String,
@@ -76,17 +78,17 @@ impl Apply for RecordAccounts {
         }
         for report in &self.reports {
             let key = (target.clone(), report.name.clone());
-            let Some(now) = &report.now else {
+            let Some(account) = &report.now else {
                 state.accounts.remove(&key);
                 continue;
             };
             let identity = state.login_owner(target, &report.name).and_then(LoginOwner::identity).cloned();
-            for (kind, object, text) in state.account_findings(target, report, now) {
+            for (kind, object, text) in state.account_findings(target, report, account) {
                 let before = state.content_digest();
                 state.record_finding_at(target, identity.as_ref(), kind, &object, text.clone());
                 state.audit_system_change(before, "target.watch", object, text);
             }
-            state.accounts.put(key, now.clone());
+            state.accounts.put(key, account.clone());
         }
         Ok(CommandEffect::Changed)
     }
@@ -101,8 +103,8 @@ pub(super) enum LoginOwner<'a> {
 impl<'a> LoginOwner<'a> {
     pub(super) fn identity(self) -> Option<&'a IdentityName> {
         match self {
-            Self::Credential(row) => Some(&row.identity),
-            Self::Grant(row) => row.lease.as_ref().map(|lease| &lease.identity),
+            Self::Credential(credential) => Some(&credential.identity),
+            Self::Grant(grant) => grant.lease.as_ref().map(|lease| &lease.identity),
         }
     }
 }
@@ -120,18 +122,18 @@ impl State {
         &self,
         target: &TargetName,
         report: &AccountReport,
-        now: &WatchedAccount,
+        account: &WatchedAccount,
     ) -> Vec<(Kind, String, String)> {
         let name = &report.name;
         let old = self.accounts.get(&(target.clone(), name.clone()));
         let owner = self.login_owner(target, name);
-        let from = now.clients.iter().map(String::as_str).collect::<Vec<_>>().join(", ");
+        let from = account.clients.iter().map(String::as_str).collect::<Vec<_>>().join(", ");
         let mut findings = Vec::new();
-        let mut note = |kind, what: String| {
-            findings.push((kind, account_object(target, name), format!("`{name}` at `{target}` {what}")))
+        let mut note = |kind, description: String| {
+            findings.push((kind, account_object(target, name), format!("`{name}` at `{target}` {description}")))
         };
         // Roles and temporary logins are reported with rights or sessions. A login that was only listed has neither.
-        let is_unknown_login = old.is_none() && owner.is_none() && *now == WatchedAccount::default();
+        let is_unknown_login = old.is_none() && owner.is_none() && *account == WatchedAccount::default();
         if is_unknown_login
             && self.has_listed_logins(target)
             && !self.is_managed_via_other_target(target, name)
@@ -143,21 +145,21 @@ impl State {
                 ),
             );
         }
-        if !report.gained.is_empty() && old.is_some_and(|old| old.rights != now.rights) {
+        if !report.gained.is_empty() && old.is_some_and(|old| old.rights != account.rights) {
             note(Kind::PrivilegeGrown, format!("has gained {}", report.gained));
         }
         if report.is_off_hours {
             note(Kind::UseOffHours, format!("was used outside the hours of its identity, from {from}"));
         }
         let previous_max = old.map_or(0, |old| old.most_clients);
-        if let Some(owner) = owner.filter(|_| now.most_clients > previous_max) {
+        if let Some(owner) = owner.filter(|_| account.most_clients > previous_max) {
             let expected = self.expected_client_count(owner);
-            if now.most_clients > expected {
+            if account.most_clients > expected {
                 note(
                     Kind::CredentialReused,
                     format!(
                         "is used from {} addresses at once, {expected} expected: {from}",
-                        now.most_clients
+                        account.most_clients
                     ),
                 );
             }
@@ -174,17 +176,17 @@ impl State {
     /// The number of addresses that a login may be used from: the instance count of its consumers, or the most that one
     /// of its users was seen with.
     fn expected_client_count(&self, owner: LoginOwner<'_>) -> u32 {
-        let LoginOwner::Credential(row) = owner else { return 1 };
+        let LoginOwner::Credential(credential) = owner else { return 1 };
         let readers =
-            self.consumers.values().filter(|it| it.subscription.covers_credential(&row.name, &row.target));
-        let declared = readers.map(|it| self.instance_count(it)).fold(0, u32::saturating_add);
-        let accounts = row
+            self.consumers.values().filter(|consumer| consumer.subscription.covers_credential(&credential.name, &credential.target));
+        let declared = readers.map(|consumer| self.instance_count(consumer)).fold(0, u32::saturating_add);
+        let accounts = credential
             .strategy
             .usernames()
             .into_iter()
-            .filter_map(|user| self.accounts.get(&(row.target.clone(), user.to_owned())));
-        let workloads = u32::try_from(row.workloads.len()).unwrap_or(u32::MAX);
-        accounts.map(|it| it.most_clients).fold(declared.max(workloads), u32::max)
+            .filter_map(|user| self.accounts.get(&(credential.target.clone(), user.to_owned())));
+        let workloads = u32::try_from(credential.workloads.len()).unwrap_or(u32::MAX);
+        accounts.map(|account| account.most_clients).fold(declared.max(workloads), u32::max)
     }
 
     pub(super) fn login_owner(&self, target: &TargetName, user: &str) -> Option<LoginOwner<'_>> {
@@ -192,7 +194,7 @@ impl State {
             self.index.credential_with_user(target, user).and_then(|name| self.credentials.get(name));
         credential.map(LoginOwner::Credential).or_else(|| {
             self.open_grants_at(target)
-                .find(|row| row.principal.as_deref() == Some(user))
+                .find(|grant| grant.principal.as_deref() == Some(user))
                 .map(LoginOwner::Grant)
         })
     }
@@ -200,16 +202,16 @@ impl State {
     pub(super) fn open_grants_at(&self, target: &TargetName) -> impl Iterator<Item = &Grant> + use<'_> {
         let target = target.clone();
         self.open.range(Job::Grant(GrantId(0))..).filter_map(move |job| match job {
-            Job::Grant(id) => self.grants.get(id).filter(|row| row.target == target),
+            Job::Grant(id) => self.grants.get(id).filter(|grant| grant.target == target),
             Job::Rotation(_) => None,
         })
     }
 
     /// Whether a credential manages the user through another target for the same server.
     fn is_managed_via_other_target(&self, target: &TargetName, user: &str) -> bool {
-        self.targets.get(target).is_some_and(|row| {
+        self.targets.get(target).is_some_and(|target| {
             self.index
-                .targets_on_same_server(row)
+                .targets_on_same_server(target)
                 .any(|other| self.index.credential_with_user(other, user).is_some())
         })
     }
@@ -219,8 +221,8 @@ impl State {
     }
 
     pub(super) fn accounts_at(&self, target: &TargetName) -> impl Iterator<Item = &String> {
-        let rows = self.accounts.range((target.clone(), String::new())..);
-        rows.take_while(move |((at, _), _)| at == target).map(|((_, name), _)| name)
+        let accounts = self.accounts.range((target.clone(), String::new())..);
+        accounts.take_while(move |((other, _), _)| other == target).map(|((_, name), _)| name)
     }
 
     pub(crate) fn remove_accounts(&mut self, target: &TargetName) {

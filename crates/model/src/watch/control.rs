@@ -54,22 +54,22 @@ impl State {
     ) -> Vec<ControlReport> {
         let credentials = self.index.credentials_at(target).collect::<BTreeSet<_>>();
         let report = |name: &CredentialName| {
-            let row = self.credentials.get(name)?;
-            let controls = row.watched_controls()?;
-            if self.is_being_tested(LoginOwner::Credential(row)) {
+            let credential = self.credentials.get(name)?;
+            let controls = credential.watched_controls()?;
+            if self.is_being_tested(LoginOwner::Credential(credential)) {
                 return None;
             }
             let watch = self.control_watches.get(name).cloned().unwrap_or_default();
-            let users = row.strategy.usernames();
-            let own = users.iter().filter_map(|user| sessions.get(&(*user).to_owned())).flatten();
-            let clients = own.map(|it| truncate_str(&it.client, caps::PLACE_BYTES)).collect();
+            let users = credential.strategy.usernames();
+            let user_sessions = users.iter().filter_map(|user| sessions.get(&(*user).to_owned())).flatten();
+            let clients = user_sessions.map(|session| truncate_str(&session.client, caps::PLACE_BYTES)).collect();
             let clients = self.clients_to_report(name, controls, &watch, clients);
             let needs_sessions = !controls.networks.is_empty() || controls.report_use;
-            let accounts = accounts.filter(|it| !(needs_sessions && it.are_sessions_hidden));
+            let accounts = accounts.filter(|accounts| !(needs_sessions && accounts.are_sessions_hidden));
             let excess = accounts.map(|accounts| excess_rights(controls, &users, accounts));
             let recorded = watch.excess.as_ref().map_or("", |(rights, _)| rights);
-            let is_stale = watch.seen.is_none_or(|seen| now.since(seen) >= caps::CONTROL_RECORD_INTERVAL);
-            let is_new = !clients.is_empty() || excess.as_ref().is_some_and(|it| is_stale || it != recorded);
+            let is_stale = watch.seen.is_none_or(|last_report| now.since(last_report) >= caps::CONTROL_RECORD_INTERVAL);
+            let is_new = !clients.is_empty() || excess.as_ref().is_some_and(|excess| is_stale || excess != recorded);
             is_new.then(|| ControlReport { credential: name.clone(), clients, excess })
         };
         credentials.into_iter().filter_map(report).collect()
@@ -89,34 +89,34 @@ impl State {
         let has_room = watch.clients.len() < caps::MAX_CONTROL_ENTRIES;
         let is_unknown = |client: &str| !watch.clients.contains(client);
         let (inside, outside): (Vec<_>, Vec<_>) =
-            clients.into_iter().partition(|it| controls.allows_client(it));
-        let outside = outside.into_iter().filter(|it| !is_breach_open || (has_room && is_unknown(it)));
+            clients.into_iter().partition(|client| controls.allows_client(client));
+        let outside = outside.into_iter().filter(|client| !is_breach_open || (has_room && is_unknown(client)));
         let inside = inside
             .into_iter()
-            .filter(|it| controls.report_use && is_unknown(it) && (has_room || !is_use_open));
+            .filter(|client| controls.report_use && is_unknown(client) && (has_room || !is_use_open));
         outside.chain(inside).take(caps::MAX_ACCOUNT_CLIENTS).map(str::to_owned).collect()
     }
 
     pub(super) fn record_controls(&mut self, target: &TargetName, report: &ControlReport) {
         let (name, now) = (&report.credential, self.now());
-        let Some(row) = self.credentials.get(name).filter(|row| row.target == *target).cloned() else {
+        let Some(credential) = self.credentials.get(name).filter(|credential| credential.target == *target).cloned() else {
             return;
         };
-        let Some(controls) = row.watched_controls() else { return };
+        let Some(controls) = credential.watched_controls() else { return };
         let mut watch = self.control_watches.get(name).cloned().unwrap_or_default();
         let room = caps::MAX_CONTROL_ENTRIES.saturating_sub(watch.clients.len());
         watch.clients.extend(report.clients.iter().take(room).cloned());
         let (inside, outside): (Vec<_>, Vec<_>) =
-            report.clients.iter().map(String::as_str).partition(|it| controls.allows_client(it));
-        for (kind, clients, how) in [
+            report.clients.iter().map(String::as_str).partition(|client| controls.allows_client(client));
+        for (kind, clients, origin) in [
             (Kind::ControlBreached, outside, "from outside its networks"),
             (Kind::LegacyKeyUsed, inside, "from a new address"),
         ] {
             if !clients.is_empty() {
                 self.raise_key_use_finding(
-                    &row,
+                    &credential,
                     kind,
-                    format!("`{name}` at `{target}` is used {how}: {}", clients.join(", ")),
+                    format!("`{name}` at `{target}` is used {origin}: {}", clients.join(", ")),
                 );
             }
         }
@@ -128,13 +128,13 @@ impl State {
         self.control_watches.put(name.clone(), watch);
     }
 
-    fn raise_key_use_finding(&mut self, row: &Credential, kind: Kind, text: String) {
-        let (before, object) = (self.content_digest(), key_use_object(&row.name));
-        self.record_finding_at(&row.target, Some(&row.identity), kind, &object, text.clone());
-        if let Some(id) = self.recorded_finding(kind, &object).map(|it| it.id) {
-            let mut owners = self.owners_of([&row.identity]);
-            owners.extend(row.unrotated.as_ref().map(|it| it.owner.clone()));
-            self.findings.update(&id, |it| it.owners = owners);
+    fn raise_key_use_finding(&mut self, credential: &Credential, kind: Kind, text: String) {
+        let (before, object) = (self.content_digest(), key_use_object(&credential.name));
+        self.record_finding_at(&credential.target, Some(&credential.identity), kind, &object, text.clone());
+        if let Some(id) = self.recorded_finding(kind, &object).map(|finding| finding.id) {
+            let mut owners = self.owners_of([&credential.identity]);
+            owners.extend(credential.unrotated.as_ref().map(|exception| exception.owner.clone()));
+            self.findings.update(&id, |finding| finding.owners = owners);
         }
         self.audit_system_change(before, "target.watch", object, text);
     }
@@ -152,14 +152,14 @@ impl State {
 
 impl Credential {
     pub(crate) fn watched_controls(&self) -> Option<&CompensatingControls> {
-        self.settings.controls.as_deref().filter(|it| it.has_verifiable_controls())
+        self.settings.controls.as_deref().filter(|controls| controls.has_verifiable_controls())
     }
 }
 
 fn excess_rights(controls: &CompensatingControls, users: &[&str], accounts: &TargetAccounts) -> String {
     let rights = users.iter().filter_map(|user| accounts.rights.get(*user)).flatten();
     let beyond: BTreeSet<&str> =
-        rights.map(String::as_str).filter(|it| !controls.allows_privilege(it)).collect();
+        rights.map(String::as_str).filter(|right| !controls.allows_privilege(right)).collect();
     truncate_str(&Vec::from_iter(beyond).join("; "), caps::TEXT_BYTES).to_owned()
 }
 

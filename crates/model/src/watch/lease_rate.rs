@@ -15,7 +15,8 @@ use crate::{
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeaseRate {
     /// The start of the current minute, and its number of leases so far.
-    present: (Time, u32),
+    #[serde(rename = "present")]
+    current_minute: (Time, u32),
     /// The start of the busiest earlier minute, and its number of leases.
     busiest: (Time, u32),
 }
@@ -28,20 +29,21 @@ impl Row for LeaseRate {
 impl State {
     /// Counts a lease, and raises a finding if its time or the rate is unusual.
     pub(crate) fn track_lease_rate(&mut self, identity: &IdentityName, target: &TargetName) {
+        // Lease rates are tracked from level 3 on.
         if self.level() < Level::THIRD {
             return;
         }
         let (now, object) = (self.now(), format!("identity/{identity}"));
-        let LeaseRate { mut present, mut busiest } = self.habits.get(identity).cloned().unwrap_or_default();
-        if now.since(present.0) >= Span::minutes(1) {
-            if present.1 >= busiest.1 || now.since(busiest.0) > caps::BASELINE_RETENTION {
-                busiest = present;
+        let LeaseRate { mut current_minute, mut busiest } = self.habits.get(identity).cloned().unwrap_or_default();
+        if now.since(current_minute.0) >= Span::minutes(1) {
+            if current_minute.1 >= busiest.1 || now.since(busiest.0) > caps::BASELINE_RETENTION {
+                busiest = current_minute;
             }
-            present = (now, 0);
+            current_minute = (now, 0);
         }
-        present.1 = present.1.saturating_add(1);
-        self.habits.put(identity.clone(), LeaseRate { present, busiest });
-        let (count, usual) = (present.1, busiest.1);
+        current_minute.1 = current_minute.1.saturating_add(1);
+        self.habits.put(identity.clone(), LeaseRate { current_minute, busiest });
+        let (count, usual) = (current_minute.1, busiest.1);
         if count == usual.saturating_mul(caps::UNUSUAL_FACTOR).max(caps::UNUSUAL_MIN_COUNT) {
             let text = format!(
                 "identity `{identity}` had {count} leases within a minute; its busiest minute before had {usual}"
@@ -55,7 +57,7 @@ impl State {
     }
 
     pub(crate) fn is_off_hours(&self, identity: &IdentityName, at: Time) -> bool {
-        let hours = self.identities.get(identity).and_then(|row| row.hours.as_ref());
+        let hours = self.identities.get(identity).and_then(|identity| identity.hours.as_ref());
         hours.is_some_and(|hours| !hours.matches_minute(self.clock(), at))
     }
 }

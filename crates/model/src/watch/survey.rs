@@ -54,23 +54,23 @@ impl State {
     #[must_use]
     pub fn watched_principals_at(&self, target: &TargetName) -> BTreeSet<String> {
         let credentials = self.index.credentials_at(target).filter_map(|name| self.credentials.get(name));
-        let users = credentials.flat_map(|row| row.strategy.usernames()).map(str::to_owned);
-        let templates = self.templates.values().filter(|row| row.target == *target && row.may.is_none());
+        let users = credentials.flat_map(|credential| credential.strategy.usernames()).map(str::to_owned);
+        let templates = self.templates.values().filter(|template| template.target == *target && template.may.is_none());
         let active_leases =
-            self.open_grants_at(target).filter(|row| row.may.is_some() && row.stage == GrantStage::Active);
+            self.open_grants_at(target).filter(|grant| grant.may.is_some() && grant.stage == GrantStage::Active);
         let leased =
-            templates.map(|row| &row.role).chain(active_leases.filter_map(|row| row.principal.as_ref()));
-        let break_glass = self.targets.get(target).into_iter().flat_map(|row| &row.break_glass_roles);
+            templates.map(|template| &template.role).chain(active_leases.filter_map(|grant| grant.principal.as_ref()));
+        let break_glass = self.targets.get(target).into_iter().flat_map(|target| &target.break_glass_roles);
         users.chain(leased.chain(break_glass).cloned()).collect()
     }
 
     /// Whether a break-glass login at the target was revealed and has not been seen in use yet.
     #[must_use]
     pub fn has_unused_break_glass_at(&self, target: &TargetName) -> bool {
-        let non_leases = self.open_grants_at(target).take_while(|row| row.lease.is_none());
+        let non_leases = self.open_grants_at(target).take_while(|grant| grant.lease.is_none());
         let mut users = non_leases
-            .filter(|row| row.stage == GrantStage::Active && row.revealed.is_some())
-            .filter_map(|row| row.principal.clone());
+            .filter(|grant| grant.stage == GrantStage::Active && grant.revealed.is_some())
+            .filter_map(|grant| grant.principal.clone());
         users.any(|user| !self.accounts.contains(&(target.clone(), user)))
     }
 
@@ -86,11 +86,11 @@ impl State {
         for session in &survey.sessions {
             sessions.entry(&session.user).or_default().push(session);
         }
-        sessions.retain(|user, _| self.login_owner(target, user).is_some_and(|it| !self.is_being_tested(it)));
+        sessions.retain(|user, _| self.login_owner(target, user).is_some_and(|owner| !self.is_being_tested(owner)));
         let mut names: BTreeSet<&String> = sessions.keys().copied().collect();
-        names.extend(survey.accounts.iter().flat_map(|it| it.logins.iter().chain(it.rights.keys())));
+        names.extend(survey.accounts.iter().flat_map(|accounts| accounts.logins.iter().chain(accounts.rights.keys())));
         let changed = names.iter().filter(|name| **name != LISTED_MARKER).filter_map(|name| {
-            let rights = survey.accounts.as_ref().and_then(|it| it.rights.get(*name));
+            let rights = survey.accounts.as_ref().and_then(|accounts| accounts.rights.get(*name));
             self.account_change(target, name, rights, sessions.get(name).map_or(&[], Vec::as_slice), now)
         });
         let mut reports: Vec<AccountReport> = changed.collect();
@@ -114,8 +114,8 @@ impl State {
             reports: reports.to_vec(),
             controls: controls.to_vec(),
         };
-        let of_accounts = reports.chunks(caps::MAX_REPORTED_ACCOUNTS).map(|part| record(part, &[]));
-        of_accounts
+        let account_commands = reports.chunks(caps::MAX_REPORTED_ACCOUNTS).map(|part| record(part, &[]));
+        account_commands
             .chain(controls.chunks(caps::MAX_REPORTED_ACCOUNTS).map(|part| record(&[], part)))
             .collect()
     }
@@ -123,12 +123,12 @@ impl State {
     /// Whether a worker may be testing the login. Such a login does not count as use.
     pub(super) fn is_being_tested(&self, owner: LoginOwner<'_>) -> bool {
         match owner {
-            LoginOwner::Credential(row) => row
+            LoginOwner::Credential(credential) => credential
                 .rotation
                 .and_then(|id| self.rotations.get(&id))
-                .is_some_and(|it| it.stage.step().is_some()),
+                .is_some_and(|rotation| rotation.stage.step().is_some()),
             // Envelopes are monitored separately, by a check that accounts for drills.
-            LoginOwner::Grant(row) => row.stage != GrantStage::Active || row.is_sealed(),
+            LoginOwner::Grant(grant) => grant.stage != GrantStage::Active || grant.is_sealed(),
         }
     }
 
@@ -144,7 +144,7 @@ impl State {
         let mut new = old.cloned().unwrap_or_default();
         let gained = rights.map(|rights| new.replace_rights(rights)).unwrap_or_default();
         let clients: BTreeSet<&str> =
-            sessions.iter().map(|it| truncate_str(&it.client, caps::PLACE_BYTES)).collect();
+            sessions.iter().map(|session| truncate_str(&session.client, caps::PLACE_BYTES)).collect();
         let mut is_off_hours = false;
         if !clients.is_empty() {
             new.most_clients = new.most_clients.max(saturating_u32(clients.len()));
@@ -152,8 +152,8 @@ impl State {
             let identity = self.login_owner(target, name).and_then(LoginOwner::identity);
             let mut active = sessions
                 .iter()
-                .filter(|it| it.idle <= ACTIVE_WITHIN)
-                .map(|it| Time(now.0.saturating_sub(it.idle.0)));
+                .filter(|session| session.idle <= ACTIVE_WITHIN)
+                .map(|session| Time(now.0.saturating_sub(session.idle.0)));
             is_off_hours = identity.is_some_and(|identity| active.any(|at| self.is_off_hours(identity, at)))
                 && self.recorded_finding(Kind::UseOffHours, &account_object(target, name)).is_none();
         }
@@ -172,18 +172,18 @@ impl WatchedAccount {
         let fingerprints = rights
             .iter()
             .filter(|_| rights.len() <= caps::MAX_ACCOUNT_RIGHTS)
-            .map(|it| right_fingerprint(it));
-        let has = saturating_u32(rights.len());
-        match self.rights.replace((has, fingerprints.collect())) {
-            Some((had, previous)) if had <= saturating_u32(caps::MAX_ACCOUNT_RIGHTS) => {
+            .map(|right| right_fingerprint(right));
+        let count = saturating_u32(rights.len());
+        match self.rights.replace((count, fingerprints.collect())) {
+            Some((previous_count, previous)) if previous_count <= saturating_u32(caps::MAX_ACCOUNT_RIGHTS) => {
                 let new: Vec<&str> = rights
                     .iter()
                     .map(String::as_str)
-                    .filter(|it| !previous.contains(&right_fingerprint(it)))
+                    .filter(|right| !previous.contains(&right_fingerprint(right)))
                     .collect();
                 truncate_str(&new.join("; "), caps::TEXT_BYTES).to_owned()
             }
-            Some((had, _)) if has > had => format!("rights: {has} instead of {had}"),
+            Some((previous_count, _)) if count > previous_count => format!("rights: {count} instead of {previous_count}"),
             Some(_) | None => String::new(),
         }
     }

@@ -39,8 +39,12 @@ pub struct ResealValues {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ResealedValue {
+    #[serde(rename = "place")]
+    #[deprecated(note = "place=>location")]
     pub place: SecretLocation,
     /// The digest of the ciphertext that was read.
+    #[serde(rename = "was")]
+    #[deprecated(note = "was=>old_digest")]
     pub was: [u8; 32],
     /// The same value, sealed under the active key for the same location.
     pub sealed: Ciphertext,
@@ -102,11 +106,11 @@ impl Apply for AddDataKey {
         state.check_active_root_key(self.root)?;
         let (now, fence) = (state.now(), state.counters.fence);
         if let Some(old) = state.active_data_key().map(|key| key.id) {
-            state.data_keys.update(&old, |row| {
-                (row.state, row.since, row.fence) = (DataKeyState::Retiring, now, fence);
+            state.data_keys.update(&old, |key| {
+                (key.state, key.since, key.fence) = (DataKeyState::Retiring, now, fence);
             });
         }
-        let row = DataKey {
+        let data_key = DataKey {
             id: self.id,
             wrapped: self.wrapped.clone(),
             root: Some(self.root),
@@ -115,7 +119,7 @@ impl Apply for AddDataKey {
             since: now,
             fence: 0,
         };
-        state.data_keys.put(self.id, row);
+        state.data_keys.put(self.id, data_key);
         state.set_root_key_state(self.root, RootKeyState::Active);
         Ok(CommandEffect::Changed)
     }
@@ -123,16 +127,17 @@ impl Apply for AddDataKey {
 
 impl Apply for ResealValues {
     fn level(&self) -> Level {
+        // A value needs the level that introduced its kind of location.
         if self.values.iter().any(|value| matches!(value.place, SecretLocation::SignIn(_))) {
             return Level::THIRD;
         }
-        let is_new = |value: &ResealedValue| {
+        let needs_level_2 = |value: &ResealedValue| {
             matches!(
                 value.place,
                 SecretLocation::Notification(_) | SecretLocation::Stream(_) | SecretLocation::SigningKey(_)
             )
         };
-        if self.values.iter().any(is_new) { Level::SECOND } else { Level::FIRST }
+        if self.values.iter().any(needs_level_2) { Level::SECOND } else { Level::FIRST }
     }
 
     fn object(&self) -> String {
@@ -189,9 +194,9 @@ impl Apply for DestroyDataKey {
             return refuse(Code::InUse, format!("an attempt under way may seal under data key {id}"));
         }
         let now = state.now();
-        state.data_keys.update(&id, |row| {
-            row.wrapped.clear();
-            (row.state, row.since) = (DataKeyState::Destroyed, now);
+        state.data_keys.update(&id, |key| {
+            key.wrapped.clear();
+            (key.state, key.since) = (DataKeyState::Destroyed, now);
         });
         Ok(CommandEffect::Changed)
     }
@@ -226,9 +231,9 @@ impl Apply for RewrapDataKeys {
         }
         state.check_root_key_held(self.to, &self.nodes)?;
         for (id, wrapped) in &self.keys {
-            state.data_keys.update(id, |row| {
-                row.wrapped.clone_from(wrapped);
-                row.root = Some(self.to);
+            state.data_keys.update(id, |key| {
+                key.wrapped.clone_from(wrapped);
+                key.root = Some(self.to);
             });
         }
         state.set_root_key_state(self.from, RootKeyState::Leaving);
@@ -252,22 +257,21 @@ impl Apply for AnnounceKeys {
         let mut effect = CommandEffect::Unchanged;
         for id in stored.union(&self.held) {
             let holds = self.held.contains(id);
-            let row = state.root_key_or_default(*id);
-            if row.holders.contains(&self.node) == holds {
+            let mut root_key = state.root_key_or_default(*id);
+            if root_key.holders.contains(&self.node) == holds {
                 continue;
             }
             effect = CommandEffect::Changed;
-            let mut row = row;
             if holds {
-                row.holders.insert(self.node);
+                root_key.holders.insert(self.node);
             } else {
-                row.holders.remove(&self.node);
+                root_key.holders.remove(&self.node);
             }
             // Drop a key that wraps nothing and that no node holds.
-            if row.state == RootKeyState::Held && row.holders.is_empty() {
+            if root_key.state == RootKeyState::Held && root_key.holders.is_empty() {
                 state.root_keys.remove(id);
             } else {
-                state.root_keys.put(*id, row);
+                state.root_keys.put(*id, root_key);
             }
         }
         Ok(effect)
@@ -327,19 +331,19 @@ impl State {
         let resealed = &value.sealed;
         let sealed = Some(resealed.clone());
         match &value.place {
-            SecretLocation::Target(name) => self.targets.update(name, |row| row.admin = sealed),
-            SecretLocation::Store(name) => self.stores.update(name, |row| row.access = sealed),
+            SecretLocation::Target(name) => self.targets.update(name, |target| target.admin = sealed),
+            SecretLocation::Store(name) => self.stores.update(name, |store| store.access = sealed),
             SecretLocation::Version(name, number) => {
-                self.versions.update(&(name.clone(), *number), |row| row.sealed = sealed)
+                self.versions.update(&(name.clone(), *number), |version| version.sealed = sealed)
             }
-            SecretLocation::Grant(id) => self.grants.update(id, |row| row.sealed = sealed),
-            SecretLocation::Notification(name) => self.notifications.update(name, |row| row.access = sealed),
+            SecretLocation::Grant(id) => self.grants.update(id, |grant| grant.sealed = sealed),
+            SecretLocation::Notification(name) => self.notifications.update(name, |notification| notification.access = sealed),
             SecretLocation::Stream(consumer) => {
-                self.consumers.update(consumer, |row| row.channel.replace_sealed(resealed))
+                self.consumers.update(consumer, |consumer| consumer.channel.replace_sealed(resealed))
             }
-            SecretLocation::SignIn(name) => self.sign_ins.update(name, |row| row.client_secret = sealed),
+            SecretLocation::SignIn(name) => self.sign_ins.update(name, |sign_in| sign_in.client_secret = sealed),
             SecretLocation::SigningKey(id) => {
-                self.signing_keys.update(id, |row| row.sealed = resealed.clone())
+                self.signing_keys.update(id, |key| key.sealed = resealed.clone())
             }
         }
         .is_some()
@@ -381,9 +385,9 @@ impl State {
     }
 
     fn set_root_key_state(&mut self, id: RootKeyId, state: RootKeyState) {
-        let row = self.root_key_or_default(id);
-        if row.state != state {
-            self.root_keys.put(id, RootKey { state, since: self.now(), ..row });
+        let root_key = self.root_key_or_default(id);
+        if root_key.state != state {
+            self.root_keys.put(id, RootKey { state, since: self.now(), ..root_key });
         }
     }
 }

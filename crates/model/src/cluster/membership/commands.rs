@@ -77,11 +77,11 @@ impl Apply for AdmitNode {
     /// A node that retries because it missed the response gets the same id.
     fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
         check::required_text("peerAddress", &self.peer_address, Code::InvalidRequest)?;
-        let has_same_storage = |row: &&Membership| {
-            row.admission.as_ref().is_some_and(|admission| admission.storage == self.storage)
+        let has_same_storage = |membership: &&Membership| {
+            membership.admission.as_ref().is_some_and(|admission| admission.storage == self.storage)
         };
         let existing =
-            state.memberships.values().find(has_same_storage).map(|row| (row.id, row.removal.is_some()));
+            state.memberships.values().find(has_same_storage).map(|membership| (membership.id, membership.removal.is_some()));
         if let Some(existing) = existing {
             return state.readmit_node(existing, self);
         }
@@ -123,13 +123,13 @@ impl Apply for RemoveNode {
         if id == NodeId(0) || id > state.highest_node_id(self.highest) {
             return refuse(Code::UnknownNode, format!("there is no `{id}`"));
         }
-        let row = state.memberships.get(&id).cloned();
-        let mut row = row.unwrap_or(Membership { id, admission: None, removal: None });
-        if row.removal.is_some() {
+        let membership = state.memberships.get(&id).cloned();
+        let mut membership = membership.unwrap_or(Membership { id, admission: None, removal: None });
+        if membership.removal.is_some() {
             return Ok(CommandEffect::Unchanged);
         }
-        row.removal = Some(NodeRemoval { at: state.now(), reason: self.reason.clone() });
-        state.memberships.put(id, row);
+        membership.removal = Some(NodeRemoval { at: state.now(), reason: self.reason.clone() });
+        state.memberships.put(id, membership);
         state.nodes.remove(&id);
         Ok(CommandEffect::Changed)
     }
@@ -200,8 +200,8 @@ impl State {
             return Ok(());
         }
         let now = self.now();
-        let dead = self.join_tokens.values().filter(|token| !token.is_live(now));
-        let Some(oldest) = dead.min_by_key(|token| token.issued).map(|token| token.name.clone()) else {
+        let invalid = self.join_tokens.values().filter(|token| !token.is_live(now));
+        let Some(oldest) = invalid.min_by_key(|token| token.issued).map(|token| token.name.clone()) else {
             return refuse(Code::TooLong, format!("{} join tokens are open already", caps::MAX_JOIN_TOKENS));
         };
         self.join_tokens.remove(&oldest);
@@ -214,14 +214,14 @@ impl State {
             return refuse(Code::NodeRemoved, message);
         }
         if let Some(Invitation { token, hash }) = &command.invitation {
-            let is_used_by_node = |row: &JoinToken| row.hash == *hash && row.used_by == Some(id);
+            let is_used_by_node = |token: &JoinToken| token.hash == *hash && token.used_by == Some(id);
             if !self.join_tokens.get(token).is_some_and(is_used_by_node) {
                 self.check_invitation(&Invitation { token: token.clone(), hash: *hash })?;
             }
         }
         if self.admission_of(id).is_some_and(|admission| admission.peer_address != command.peer_address) {
-            self.memberships.update(&id, |row| {
-                if let Some(admission) = row.admission.as_mut() {
+            self.memberships.update(&id, |membership| {
+                if let Some(admission) = membership.admission.as_mut() {
                     admission.peer_address.clone_from(&command.peer_address);
                 }
             });
@@ -232,7 +232,7 @@ impl State {
     fn check_invitation(&self, invitation: &Invitation) -> Result<(), Refusal> {
         let reject =
             |reason: String| refuse(Code::JoinToken, format!("join token `{}` {reason}", invitation.token));
-        let Some(token) = self.join_tokens.get(&invitation.token).filter(|row| row.hash == invitation.hash)
+        let Some(token) = self.join_tokens.get(&invitation.token).filter(|token| token.hash == invitation.hash)
         else {
             return refuse(Code::JoinToken, unknown_join_token(&invitation.token));
         };
@@ -247,8 +247,8 @@ impl State {
     /// The highest node id ever used, including removed nodes and `member`, the highest id in Raft's membership.
     fn highest_node_id(&self, member: NodeId) -> NodeId {
         let announced = self.nodes.iter().next_back().map(|(id, _)| *id);
-        let decided = self.memberships.iter().next_back().map(|(id, _)| *id);
-        member.max(announced.unwrap_or_default()).max(decided.unwrap_or_default())
+        let admitted_or_removed = self.memberships.iter().next_back().map(|(id, _)| *id);
+        member.max(announced.unwrap_or_default()).max(admitted_or_removed.unwrap_or_default())
     }
 
     /// Clears the learner flag, because an operator has promoted the node.
@@ -256,8 +256,8 @@ impl State {
         if !self.admission_of(node).is_some_and(|admission| admission.learner) {
             return CommandEffect::Unchanged;
         }
-        self.memberships.update(&node, |row| {
-            if let Some(admission) = row.admission.as_mut() {
+        self.memberships.update(&node, |membership| {
+            if let Some(admission) = membership.admission.as_mut() {
                 admission.learner = false;
             }
         });

@@ -76,7 +76,7 @@ impl JoinToken {
 impl State {
     /// Removal is permanent, and the ids are never reused.
     pub fn removed_nodes(&self) -> impl Iterator<Item = (NodeId, &NodeRemoval)> {
-        self.memberships.values().filter_map(|row| Some((row.id, row.removal.as_ref()?)))
+        self.memberships.values().filter_map(|membership| Some((membership.id, membership.removal.as_ref()?)))
     }
 
     #[must_use]
@@ -87,7 +87,7 @@ impl State {
     /// `None` for founding and removed nodes.
     #[must_use]
     pub fn admission_of(&self, node: NodeId) -> Option<&NodeAdmission> {
-        let row = self.memberships.get(&node)?;
-        row.admission.as_ref().filter(|_| row.removal.is_none())
+        let membership = self.memberships.get(&node)?;
+        membership.admission.as_ref().filter(|_| membership.removal.is_none())
     }
 }

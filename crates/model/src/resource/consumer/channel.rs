@@ -110,14 +110,14 @@ impl State {
 
     /// Refuses to release or remove a credential that signs a consumer's webhook requests.
     pub(crate) fn check_not_webhook_signer(&self, credential: &CredentialName) -> Result<(), Refusal> {
-        let signs = |row: &&Consumer| row.channel.signing_credential() == Some(credential);
-        match self.consumers.values().find(signs) {
+        let is_signed_by_credential = |consumer: &&Consumer| consumer.channel.signing_credential() == Some(credential);
+        match self.consumers.values().find(is_signed_by_credential) {
             None => Ok(()),
-            Some(row) => refuse(
+            Some(consumer) => refuse(
                 Code::InUse,
                 format!(
                     "credential `{credential}` signs what the webhook of consumer `{}` is sent",
-                    row.name
+                    consumer.name
                 ),
             ),
         }

@@ -45,6 +45,7 @@ impl State {
         detail: &str,
     ) -> Result<(), Refusal> {
         check::required_text("detail", detail, Code::TextRequired)?;
+        // The start of an outage is stored from level 3 on.
         let since = consumer.undelivered_since.or((self.level() >= Level::THIRD).then(|| self.now()));
         let has_changed = consumer.undelivered != detail || consumer.undelivered_since != since;
         if consumer.channel.has_server_cursor() && !consumer.is_gone && has_changed {

@@ -51,17 +51,17 @@ impl State {
     /// Returns the consumers that have read a credential and are still allowed to.
     #[must_use]
     pub fn readers_of(&self, credential: &Credential) -> BTreeSet<&ConsumerName> {
-        let first = self.standings.get(&credential.identity).and_then(|it| it.readers.get(&credential.name));
-        let all = self.readers.get(&credential.name).into_iter().flat_map(|row| row.consumers.keys());
-        let still_may =
-            |name: &&ConsumerName| self.consumers.get(name).is_some_and(|it| it.may_read(credential));
-        all.chain(first).filter(still_may).collect()
+        let first_reader = self.standings.get(&credential.identity).and_then(|activity| activity.readers.get(&credential.name));
+        let all = self.readers.get(&credential.name).into_iter().flat_map(|readers| readers.consumers.keys());
+        let is_still_allowed =
+            |name: &&ConsumerName| self.consumers.get(name).is_some_and(|consumer| consumer.may_read(credential));
+        all.chain(first_reader).filter(is_still_allowed).collect()
     }
 
     /// The credentials that some consumer has read.
     pub(crate) fn credentials_with_readers(&self) -> impl Iterator<Item = &Credential> {
-        let first = self.standings.values().flat_map(|row| row.readers.keys());
-        let names: BTreeSet<&CredentialName> = self.readers.keys().chain(first).collect();
+        let with_first_reader = self.standings.values().flat_map(|activity| activity.readers.keys());
+        let names: BTreeSet<&CredentialName> = self.readers.keys().chain(with_first_reader).collect();
         names.into_iter().filter_map(|name| self.credentials.get(name))
     }
 
@@ -70,7 +70,7 @@ impl State {
     #[must_use]
     pub fn unenforced_credentials<'a>(&'a self, consumer: &'a Consumer) -> BTreeSet<&'a CredentialName> {
         let waived = consumer.waived.iter().filter(|revision| !consumer.enforced.contains(**revision));
-        let events = self.outstanding_events(consumer).chain(waived.filter_map(|it| self.events.get(it)));
+        let events = self.outstanding_events(consumer).chain(waived.filter_map(|revision| self.events.get(revision)));
         let credentials = events.filter_map(|event| match &event.about {
             super::EventSubject::Version { credential, .. } => Some(credential),
             super::EventSubject::Grant(_) => None,
@@ -82,9 +82,9 @@ impl State {
     #[must_use]
     pub fn sharing_warning(&self, put: &PutConsumer) -> Option<String> {
         let named = put.subscription.credentials.iter().filter_map(|name| self.credentials.get(name));
-        named.filter(|row| !put.settings.listen_only && !self.has_sharing_exception(row)).find_map(|row| {
-            let other = self.readers_of(row).into_iter().find(|name| **name != put.name)?;
-            Some(sharing_message(row, other, &put.name))
+        named.filter(|credential| !put.settings.listen_only && !self.has_sharing_exception(credential)).find_map(|credential| {
+            let other = self.readers_of(credential).into_iter().find(|name| **name != put.name)?;
+            Some(sharing_message(credential, other, &put.name))
         })
     }
 
@@ -148,22 +148,23 @@ impl State {
         reader: &ConsumerName,
         address: &str,
     ) {
+        // Readers' addresses are recorded from level 3 on.
         let Some(consumer) = self.consumers.get(reader).filter(|_| self.level() >= Level::THIRD) else {
             return;
         };
-        let (owner, declared) = (consumer.owner.clone(), self.instance_count(consumer).max(1));
-        let mut row = self.readers.get(name).cloned().unwrap_or_default();
-        row.consumers.retain(|consumer, _| self.consumers.contains(consumer));
-        if row.consumers.len() >= caps::MAX_LIST_ENTRIES && !row.consumers.contains_key(reader) {
+        let (owner, instances) = (consumer.owner.clone(), self.instance_count(consumer).max(1));
+        let mut readers = self.readers.get(name).cloned().unwrap_or_default();
+        readers.consumers.retain(|consumer, _| self.consumers.contains(consumer));
+        if readers.consumers.len() >= caps::MAX_LIST_ENTRIES && !readers.consumers.contains_key(reader) {
             return;
         }
-        let addresses = row.consumers.entry(reader.clone()).or_default();
+        let addresses = readers.consumers.entry(reader.clone()).or_default();
         let in_use =
             if address.is_empty() { Vec::new() } else { record_address(addresses, address, self.now()) };
-        self.readers.put(name.clone(), row);
-        if in_use.len() > usize::try_from(declared).unwrap_or(usize::MAX) {
+        self.readers.put(name.clone(), readers);
+        if in_use.len() > usize::try_from(instances).unwrap_or(usize::MAX) {
             let text = format!(
-                "consumer `{reader}` has `instances: {declared}`, and reads `{name}` from {} addresses: {}",
+                "consumer `{reader}` has `instances: {instances}`, and reads `{name}` from {} addresses: {}",
                 in_use.len(),
                 in_use.join(", ")
             );
@@ -174,10 +175,10 @@ impl State {
 
     /// Removes a consumer's reads, so that a later consumer with the same name does not inherit them.
     pub(super) fn remove_reader(&mut self, reader: &ConsumerName) {
-        let read = self.readers.iter().filter(|(_, row)| row.consumers.contains_key(reader));
-        let read: Vec<CredentialName> = read.map(|(name, _)| name.clone()).collect();
-        for name in read {
-            self.readers.update(&name, |row| row.consumers.remove(reader));
+        let credentials = self.readers.iter().filter(|(_, readers)| readers.consumers.contains_key(reader));
+        let credentials: Vec<CredentialName> = credentials.map(|(name, _)| name.clone()).collect();
+        for name in credentials {
+            self.readers.update(&name, |readers| readers.consumers.remove(reader));
         }
     }
 
@@ -188,12 +189,12 @@ impl State {
         credential: &Credential,
         code: Code,
     ) -> Result<(), Refusal> {
-        let theirs = &self.require_identity(&credential.identity)?.environment;
-        if environment.is_empty() || environment.to_lowercase() == theirs.to_lowercase() {
+        let credential_environment = &self.require_identity(&credential.identity)?.environment;
+        if environment.is_empty() || environment.to_lowercase() == credential_environment.to_lowercase() {
             return Ok(());
         }
         let message = format!(
-            "consumer `{consumer}` runs in `{environment}`, and credential `{}` belongs to `{theirs}`: register a consumer for each \
+            "consumer `{consumer}` runs in `{environment}`, and credential `{}` belongs to `{credential_environment}`: register a consumer for each \
              environment",
             credential.name
         );
@@ -212,8 +213,8 @@ impl State {
     ) -> impl Iterator<Item = &'a Consumer> {
         let readers = self.readers_of(credential);
         let others =
-            self.consumers.values().filter(move |row| row.name != *consumer && !row.settings.listen_only);
-        others.filter(move |row| row.lists_credential(&credential.name) || readers.contains(&row.name))
+            self.consumers.values().filter(move |other| other.name != *consumer && !other.settings.listen_only);
+        others.filter(move |other| other.lists_credential(&credential.name) || readers.contains(&other.name))
     }
 }
 

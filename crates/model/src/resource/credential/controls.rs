@@ -35,7 +35,7 @@ impl CompensatingControls {
     /// A client that the target reports by host name matches no network, because the client's owner chooses that name.
     pub(crate) fn allows_client(&self, client: &str) -> bool {
         let is_within = |address: IpAddr| {
-            self.networks.iter().filter_map(|text| parse_network(text)).any(|it| it.contains(&address))
+            self.networks.iter().filter_map(|text| parse_network(text)).any(|network| network.contains(&address))
         };
         self.networks.is_empty() || parse_client_address(client).is_some_and(is_within)
     }
@@ -66,7 +66,7 @@ impl CompensatingControls {
         for text in &self.networks {
             let problem = match parse_network(text) {
                 None => "is not an address or a network such as `10.2.0.0/16`",
-                Some(it) if it.prefix_len() == 0 => "holds every address: name a smaller network",
+                Some(network) if network.prefix_len() == 0 => "holds every address: name a smaller network",
                 Some(_) => continue,
             };
             return refuse(
@@ -88,7 +88,7 @@ fn parse_client_address(client: &str) -> Option<IpAddr> {
     if matches!(client, "localhost" | "its own machine") || client.starts_with('/') {
         return Some(Ipv4Addr::LOCALHOST.into());
     }
-    client.trim_matches(['[', ']']).parse().ok().map(|it: IpAddr| it.to_canonical())
+    client.trim_matches(['[', ']']).parse().ok().map(|address: IpAddr| address.to_canonical())
 }
 
 #[cfg(test)]

@@ -61,10 +61,10 @@ impl Recurrence {
 
 impl Notification {
     pub(super) fn update_recurrences(&mut self, delivery: &RecordNotificationDelivery, now: Time) {
-        self.recurrences.retain(|_, it| it.is_recent(now));
+        self.recurrences.retain(|_, recurrence| recurrence.is_recent(now));
         for key in &delivery.over {
-            if let Some(it) = self.recurrences.get_mut(key) {
-                (it.is_open, it.changed) = (false, now);
+            if let Some(cleared) = self.recurrences.get_mut(key) {
+                (cleared.is_open, cleared.changed) = (false, now);
             }
         }
         let sent = delivery.told.iter().map(|key| (key, true));
@@ -72,7 +72,7 @@ impl Notification {
             let kind = key.split(' ').next();
             let has_room =
                 self.recurrences.len() < caps::MAX_SENT_FINDINGS || self.recurrences.contains_key(key);
-            if !has_room || !SUPPRESSIBLE_KINDS.iter().any(|it| Some(it.as_str()) == kind) {
+            if !has_room || !SUPPRESSIBLE_KINDS.iter().any(|suppressible| Some(suppressible.as_str()) == kind) {
                 continue;
             }
             let first = Recurrence { since: now, times: 0, is_open: false, changed: now, announced: None };

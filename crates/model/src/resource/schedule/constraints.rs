@@ -46,27 +46,27 @@ pub(super) struct StartConstraints<'a> {
 
 impl<'a> StartConstraints<'a> {
     /// The result is valid for times at or after `from`.
-    pub(super) fn new(state: &'a State, cache: &mut TimingCache<'a>, row: &'a Schedule, from: Time) -> Self {
-        let window = row.settings.window.as_ref().map(|window| cache.get(window));
-        Self { window, freezes: state.freezes_of(&row.credential, from) }
+    pub(super) fn new(state: &'a State, cache: &mut TimingCache<'a>, schedule: &'a Schedule, from: Time) -> Self {
+        let window = schedule.settings.window.as_ref().map(|window| cache.get(window));
+        Self { window, freezes: state.freezes_of(&schedule.credential, from) }
     }
 
     /// Returns the first time at or after `at` when a rotation may start, and the reason for any delay.
     /// [`Time::MAX`] means never.
     pub(super) fn earliest_start(&self, mut at: Time) -> (Time, Option<DeferredBy>) {
-        let mut by = None;
+        let mut deferred_by = None;
         // Terminates because each iteration moves past the end of a freeze period.
         loop {
-            let open = self.window.as_ref().map_or(at, |window| window.next_opening(at).unwrap_or(Time::MAX));
-            if open > at {
-                by = by.or(Some(DeferredBy::Window));
+            let opens_at = self.window.as_ref().map_or(at, |window| window.next_opening(at).unwrap_or(Time::MAX));
+            if opens_at > at {
+                deferred_by = deferred_by.or(Some(DeferredBy::Window));
             }
             let frozen = self.freezes.iter().find_map(|freeze| {
-                let period = freeze.periods.iter().find(|it| it.start <= open && open < it.end)?;
+                let period = freeze.periods.iter().find(|period| period.start <= opens_at && opens_at < period.end)?;
                 Some((&freeze.name, period.end))
             });
-            let Some((name, end)) = frozen else { return (open, by) };
-            (at, by) = (end, Some(DeferredBy::Freeze(name.clone())));
+            let Some((name, end)) = frozen else { return (opens_at, deferred_by) };
+            (at, deferred_by) = (end, Some(DeferredBy::Freeze(name.clone())));
         }
     }
 }
@@ -79,15 +79,15 @@ impl RecentStarts {
     /// Collects the start times that can still defer one of `schedules`. A rotation that has been running for longer
     /// than the shortest gap counts as starting now.
     pub(super) fn for_target(state: &State, target: &TargetName, schedules: &[&Schedule], now: Time) -> Self {
-        let gaps = || schedules.iter().filter_map(|row| Some(row.settings.stagger?.gap));
+        let gaps = || schedules.iter().filter_map(|schedule| Some(schedule.settings.stagger?.gap));
         let (Some(shortest), Some(longest)) = (gaps().min(), gaps().max()) else { return Self::default() };
         let mut starts = Vec::new();
         for name in state.credentials_at(target) {
-            let open = state.credentials.get(name).and_then(|row| state.rotations.get(&row.rotation?));
-            starts.extend(open.map(|row| {
-                let is_running = row.stage.step().is_some() && row.deferred_until.is_none();
-                let is_slow = is_running && row.started.plus(shortest) <= now;
-                if is_slow { now } else { row.started }
+            let open = state.credentials.get(name).and_then(|credential| state.rotations.get(&credential.rotation?));
+            starts.extend(open.map(|rotation| {
+                let is_running = rotation.stage.step().is_some() && rotation.deferred_until.is_none();
+                let is_slow = is_running && rotation.started.plus(shortest) <= now;
+                if is_slow { now } else { rotation.started }
             }));
             let ended =
                 state.index.ended_rotations_of(name).filter_map(|id| Some(state.rotations.get(&id)?.started));
@@ -103,28 +103,28 @@ impl RecentStarts {
 
     /// Returns the earliest time at which `stagger` allows another rotation.
     pub(super) fn next_slot(&self, stagger: Stagger) -> Time {
-        let before = usize::try_from(stagger.at_once.saturating_sub(1)).unwrap_or(usize::MAX);
-        self.0.iter().nth_back(before).map_or(Time(0), |start| start.plus(stagger.gap))
+        let skip = usize::try_from(stagger.at_once.saturating_sub(1)).unwrap_or(usize::MAX);
+        self.0.iter().nth_back(skip).map_or(Time(0), |start| start.plus(stagger.gap))
     }
 }
 
 impl State {
     /// Whether a window, a stagger or a freeze may defer the schedule's rotations from `now` on.
     #[must_use]
-    pub fn may_defer(&self, row: &Schedule, now: Time) -> bool {
-        row.settings.window.is_some()
-            || row.settings.stagger.is_some()
-            || !self.freezes_of(&row.credential, now).is_empty()
+    pub fn may_defer(&self, schedule: &Schedule, now: Time) -> bool {
+        schedule.settings.window.is_some()
+            || schedule.settings.stagger.is_some()
+            || !self.freezes_of(&schedule.credential, now).is_empty()
     }
 
     /// Returns the expected start of the schedule's next rotation, and the reason for any delay. A stagger counts only
     /// once the rotation is due.
     #[must_use]
-    pub fn next_start(&self, row: &Schedule, now: Time) -> Option<(Time, Option<DeferredBy>)> {
-        let fires_at = row.fires_at()?;
-        let gate = StartConstraints::new(self, &mut TimingCache::new(self.clock()), row, now);
-        match gate.earliest_start(fires_at.max(now)) {
-            (_, None) => Some((fires_at, row.active_deferral().map(|it| it.by.clone()))),
+    pub fn next_start(&self, schedule: &Schedule, now: Time) -> Option<(Time, Option<DeferredBy>)> {
+        let fires_at = schedule.fires_at()?;
+        let constraints = StartConstraints::new(self, &mut TimingCache::new(self.clock()), schedule, now);
+        match constraints.earliest_start(fires_at.max(now)) {
+            (_, None) => Some((fires_at, schedule.active_deferral().map(|deferral| deferral.by.clone()))),
             (Time::MAX, _) => None,
             later => Some(later),
         }

@@ -30,7 +30,7 @@ impl State {
     pub(crate) fn fire_schedule(&mut self, name: &ScheduleName) {
         let now = self.now();
         // Firing another schedule at the same target may have moved this one's timer.
-        let timer_expired = |row: &&Schedule| row.timer_deadline().is_some_and(|at| at <= now);
+        let timer_expired = |schedule: &&Schedule| schedule.timer_deadline().is_some_and(|at| at <= now);
         let Some(schedule) = self.schedules.get(name).filter(timer_expired) else { return };
         if schedule.paused.is_some() {
             self.end_pause(schedule.clone());
@@ -52,24 +52,24 @@ impl State {
         let (now, mut cache) = (self.now(), TimingCache::new(self.clock()));
         let target =
             schedule.settings.stagger.and_then(|_| Some(&self.credentials.get(&schedule.credential)?.target));
-        let mut rows = target.map_or_else(Vec::new, |target| self.schedules_at(target));
-        rows.retain(|row| row.name != schedule.name);
-        rows.push(schedule);
+        let mut candidates = target.map_or_else(Vec::new, |target| self.schedules_at(target));
+        candidates.retain(|other| other.name != schedule.name);
+        candidates.push(schedule);
         let mut starts = target
-            .map_or_else(RecentStarts::default, |target| RecentStarts::for_target(self, target, &rows, now));
+            .map_or_else(RecentStarts::default, |target| RecentStarts::for_target(self, target, &candidates, now));
         let mut due: Vec<(Time, &Schedule)> =
-            rows.into_iter().filter_map(|row| Some((row.due_at().filter(|at| *at <= now)?, row))).collect();
-        due.sort_by_key(|&(at, row)| (row.settings.stagger.is_some(), at, &row.name));
+            candidates.into_iter().filter_map(|schedule| Some((schedule.due_at().filter(|at| *at <= now)?, schedule))).collect();
+        due.sort_by_key(|&(at, schedule)| (schedule.settings.stagger.is_some(), at, &schedule.name));
 
         let (mut actions, mut earliest) = (Vec::new(), now);
-        for (due, row) in due {
-            let gate = StartConstraints::new(self, &mut cache, row, due);
-            let mut action = decide_due_action(row, &gate, due, now);
-            if matches!(action, DueAction::Start) && self.skip_reason(&row.credential).is_none() {
-                if let Some(stagger) = row.settings.stagger {
+        for (due, candidate) in due {
+            let constraints = StartConstraints::new(self, &mut cache, candidate, due);
+            let mut action = decide_due_action(candidate, &constraints, due, now);
+            if matches!(action, DueAction::Start) && self.skip_reason(&candidate.credential).is_none() {
+                if let Some(stagger) = candidate.settings.stagger {
                     earliest = earliest.max(starts.next_slot(stagger));
                 }
-                let (at, by) = gate.earliest_start(earliest);
+                let (at, by) = constraints.earliest_start(earliest);
                 if at == earliest {
                     starts.add(at);
                 }
@@ -78,15 +78,15 @@ impl State {
                 }
             }
             // Update a waiting schedule only if its timer would otherwise fire too late.
-            let wakes_in_time = |until: Time| row.fires_at().is_some_and(|at| now < at && at <= until);
+            let wakes_in_time = |until: Time| candidate.fires_at().is_some_and(|at| now < at && at <= until);
             if !matches!(action, DueAction::Defer(until, _) if wakes_in_time(until)) {
-                actions.push((row.clone(), action));
+                actions.push((candidate.clone(), action));
             }
         }
         actions
     }
 
-    fn start_or_skip_run(&mut self, mut schedule: Schedule, skips: bool) {
+    fn start_or_skip_run(&mut self, mut schedule: Schedule, is_missed: bool) {
         let Some(nominal) = schedule.next else { return };
         let (before, now) = (self.content_digest(), self.now());
         schedule.last = Some(nominal);
@@ -97,8 +97,8 @@ impl State {
         self.write_schedule(schedule);
 
         let effect = match self.skip_reason(&credential) {
-            Some(why) => format!("due {nominal}: left out, {why}"),
-            None if skips => format!("due {nominal}: missed, left out by policy"),
+            Some(reason) => format!("due {nominal}: left out, {reason}"),
+            None if is_missed => format!("due {nominal}: missed, left out by policy"),
             None => {
                 let cause = RotationCause::Due { schedule: name.clone(), at: nominal };
                 let rotation = self.start_next_rotation(&credential, cause, policy);
@@ -143,8 +143,8 @@ impl State {
 
     /// Makes the next tick re-evaluate every deferred schedule, because the cause of the deferral may have changed.
     pub(crate) fn reevaluate_deferrals(&mut self) {
-        let deferred = self.schedules.values().filter(|row| row.active_deferral().is_some());
-        for credential in deferred.map(|row| row.credential.clone()).collect::<Vec<_>>() {
+        let deferred = self.schedules.values().filter(|schedule| schedule.active_deferral().is_some());
+        for credential in deferred.map(|schedule| schedule.credential.clone()).collect::<Vec<_>>() {
             self.reevaluate_deferral(&credential);
         }
         for job in self.open_jobs().collect::<Vec<_>>() {
@@ -156,24 +156,24 @@ impl State {
 
     /// Like [`Self::reevaluate_deferrals`], for the schedule of one credential.
     pub(crate) fn reevaluate_deferral(&mut self, credential: &CredentialName) {
-        if let Some(id) = self.credentials.get(credential).and_then(|row| row.rotation) {
+        if let Some(id) = self.credentials.get(credential).and_then(|credential| credential.rotation) {
             self.resume_deferred_rotation(id);
         }
         let now = self.now();
-        let is_waiting = |row: &&Schedule| row.active_deferral().is_some_and(|it| it.until > now);
+        let is_waiting = |schedule: &&Schedule| schedule.active_deferral().is_some_and(|deferral| deferral.until > now);
         let Some(mut schedule) = self.schedule_of(credential).filter(is_waiting).cloned() else { return };
-        schedule.deferral = schedule.deferral.map(|it| Deferral { until: now, ..it });
+        schedule.deferral = schedule.deferral.map(|deferral| Deferral { until: now, ..deferral });
         self.write_schedule(schedule);
     }
 }
 
 /// A run counts as missed only if its rotation could have started when it was due.
-fn decide_due_action(row: &Schedule, gate: &StartConstraints<'_>, due: Time, now: Time) -> DueAction {
-    let is_late = now.since(due) > caps::MISFIRE_GRACE && row.active_deferral().is_none();
-    if row.misfire == MisfirePolicy::Skip && is_late && gate.earliest_start(due).0 == due {
+fn decide_due_action(schedule: &Schedule, constraints: &StartConstraints<'_>, due: Time, now: Time) -> DueAction {
+    let is_late = now.since(due) > caps::MISFIRE_GRACE && schedule.active_deferral().is_none();
+    if schedule.misfire == MisfirePolicy::Skip && is_late && constraints.earliest_start(due).0 == due {
         return DueAction::Skip;
     }
-    match gate.earliest_start(now) {
+    match constraints.earliest_start(now) {
         (until, Some(by)) => DueAction::Defer(until, by),
         (_, None) => DueAction::Start,
     }

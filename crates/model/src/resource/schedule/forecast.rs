@@ -51,42 +51,42 @@ impl State {
     #[must_use]
     pub fn forecast<'a>(
         &'a self,
-        clock: CronRules<'_>,
+        rules: CronRules<'_>,
         now: Time,
         horizon: ForecastHorizon,
         schedules: impl IntoIterator<Item = &'a Schedule>,
     ) -> Vec<PlannedRotation<'a>> {
         let mut targets: BTreeMap<&TargetName, Vec<&Schedule>> = BTreeMap::new();
-        for row in schedules {
-            if let Some(credential) = self.credentials.get(&row.credential) {
-                targets.entry(&credential.target).or_default().push(row);
+        for schedule in schedules {
+            if let Some(credential) = self.credentials.get(&schedule.credential) {
+                targets.entry(&credential.target).or_default().push(schedule);
             }
         }
-        let (mut cache, mut planned) = (TimingCache::new(clock), Vec::new());
+        let (mut cache, mut planned) = (TimingCache::new(rules), Vec::new());
         for (target, schedules) in targets {
-            let names: BTreeSet<_> = schedules.iter().map(|row| &row.name).collect();
-            let is_staggered = schedules.iter().any(|row| row.settings.stagger.is_some());
-            let mut rows = if is_staggered { self.schedules_at(target) } else { schedules };
-            rows.sort_by_key(|&row| &row.name);
+            let names: BTreeSet<_> = schedules.iter().map(|schedule| &schedule.name).collect();
+            let is_staggered = schedules.iter().any(|schedule| schedule.settings.stagger.is_some());
+            let mut simulated = if is_staggered { self.schedules_at(target) } else { schedules };
+            simulated.sort_by_key(|&schedule| &schedule.name);
             let mut simulation = TargetSimulation {
-                starts: RecentStarts::for_target(self, target, &rows, now),
+                starts: RecentStarts::for_target(self, target, &simulated, now),
                 ..TargetSimulation::default()
             };
-            for row in rows {
+            for schedule in simulated {
                 let from = horizon.from.max(now);
-                let Some((nominal, ready)) = first_due(row, clock, now, from) else { continue };
-                let jitter = jitter(row.name.as_str(), row.jitter);
+                let Some((nominal, ready)) = first_due(schedule, rules, now, from) else { continue };
+                let jitter = jitter(schedule.name.as_str(), schedule.jitter);
                 simulation.cursors.push(ScheduleCursor {
-                    schedule: row,
-                    is_requested: names.contains(&row.name),
-                    timing: cache.get(&row.timing),
-                    constraints: StartConstraints::new(self, &mut cache, row, now),
+                    schedule,
+                    is_requested: names.contains(&schedule.name),
+                    timing: cache.get(&schedule.timing),
+                    constraints: StartConstraints::new(self, &mut cache, schedule, now),
                     jitter,
                     due: nominal.plus(jitter),
-                    deferred_by: row
+                    deferred_by: schedule
                         .active_deferral()
-                        .filter(|it| it.nominal == nominal)
-                        .map(|it| it.by.clone()),
+                        .filter(|deferral| deferral.nominal == nominal)
+                        .map(|deferral| deferral.by.clone()),
                     queued_at: now,
                     remaining: horizon.max_per_schedule,
                 });
@@ -101,19 +101,19 @@ impl State {
     pub(crate) fn late_rotations(&self, now: Time) -> impl Iterator<Item = PlannedRotation<'_>> {
         let horizon =
             ForecastHorizon { from: now, until: now.plus(caps::DELAY_FORECAST_HORIZON), max_per_schedule: 1 };
-        let soon = self.schedules.values().filter(|row| row.next.is_some_and(|next| next < horizon.until));
-        let planned = self.forecast(self.clock(), now, horizon, soon.filter(|row| self.may_defer(row, now)));
+        let soon = self.schedules.values().filter(|schedule| schedule.next.is_some_and(|next| next < horizon.until));
+        let planned = self.forecast(self.clock(), now, horizon, soon.filter(|schedule| self.may_defer(schedule, now)));
         planned.into_iter().filter(PlannedRotation::is_late)
     }
 }
 
 /// Returns the nominal time of the first run in the forecast, and the time from which the schedule is active.
-fn first_due(row: &Schedule, clock: CronRules<'_>, now: Time, from: Time) -> Option<(Time, Time)> {
-    let (next, ready) = match (&row.paused, row.paused_until) {
-        (None, _) => (row.next?, from),
-        (Some(_), end) => (row.next_after_pause(clock, end?)?, end?.max(from)),
+fn first_due(schedule: &Schedule, rules: CronRules<'_>, now: Time, from: Time) -> Option<(Time, Time)> {
+    let (next, ready) = match (&schedule.paused, schedule.paused_until) {
+        (None, _) => (schedule.next?, from),
+        (Some(_), end) => (schedule.next_after_pause(rules, end?)?, end?.max(from)),
     };
-    let next = if from > now { next.max(row.next_nominal_time(clock, from)?) } else { next };
+    let next = if from > now { next.max(schedule.next_nominal_time(rules, from)?) } else { next };
     Some((next, ready))
 }
 
@@ -219,8 +219,8 @@ impl<'a> TargetSimulation<'a, '_> {
     }
 
     fn set_due_timer(&mut self, index: usize, from: Time, until: Time) {
-        let ScheduleCursor { due, remaining: left, .. } = self.cursors[index];
-        if due < until && left > 0 {
+        let ScheduleCursor { due, remaining, .. } = self.cursors[index];
+        if due < until && remaining > 0 {
             self.timers.push(Reverse((due.max(from), index)));
         }
     }

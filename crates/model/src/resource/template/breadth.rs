@@ -21,11 +21,11 @@ impl LeaseTemplate {
         let reason = self
             .may
             .as_ref()
-            .and_then(|may| may.too_broad_reason(naming))
+            .and_then(|permissions| permissions.too_broad_reason(naming))
             .filter(|_| self.exception.is_none());
-        reason.map_or(Ok(()), |why| {
+        reason.map_or(Ok(()), |reason| {
             let message = format!(
-                "`may` {why}: declare a template for each action on one data set, or an `exception` with owner, reason and end"
+                "`may` {reason}: declare a template for each action on one data set, or an `exception` with owner, reason and end"
             );
             refuse(Code::ExceptionRequired, message)
         })
@@ -44,8 +44,8 @@ impl State {
     #[must_use]
     pub fn lease_requires_narrow_role(&self, grant: &Grant) -> bool {
         grant.lease.as_ref().is_some_and(|lease| {
-            let template = self.templates.get(&lease.template).filter(|row| row.role == grant.role);
-            let has_exception = template.is_some_and(|row| row.has_valid_exception(self.now()));
+            let template = self.templates.get(&lease.template).filter(|template| template.role == grant.role);
+            let has_exception = template.is_some_and(|template| template.has_valid_exception(self.now()));
             grant.may.is_none() && !has_exception && self.is_autonomous(&lease.identity)
         })
     }
@@ -56,17 +56,18 @@ impl State {
         template: &LeaseTemplate,
         identity: &Identity,
     ) -> Result<Time, Refusal> {
+        // Breadth and autonomy limit each lease from level 3 on.
         if self.level() < Level::THIRD {
             return Ok(Time::MAX);
         }
         // The identity may have become more autonomous since the template was declared.
         template.check_autonomy(identity)?;
         let naming = self.require_target(&template.target)?.profile().naming;
-        let expiry = template.exception.as_ref().map(|it| it.ends).filter(|ends| *ends > self.now());
-        match (template.may.as_ref().map(|may| may.too_broad_reason(naming)), expiry) {
-            (Some(Some(why)), None) => {
+        let expiry = template.exception.as_ref().map(|exception| exception.ends).filter(|ends| *ends > self.now());
+        match (template.may.as_ref().map(|permissions| permissions.too_broad_reason(naming)), expiry) {
+            (Some(Some(reason)), None) => {
                 let message = format!(
-                    "the exception of template `{}` has ended, and its `may` {why}: narrow it, or declare another `exception`",
+                    "the exception of template `{}` has ended, and its `may` {reason}: narrow it, or declare another `exception`",
                     template.name
                 );
                 refuse(Code::NotLeased, message)
@@ -78,6 +79,6 @@ impl State {
     }
 
     fn is_autonomous(&self, identity: &IdentityName) -> bool {
-        self.identities.get(identity).is_some_and(|row| row.autonomy == Autonomy::Autonomous)
+        self.identities.get(identity).is_some_and(|identity| identity.autonomy == Autonomy::Autonomous)
     }
 }

@@ -21,11 +21,11 @@ impl LeaseTemplate {
         if self.allows_gate(gate) {
             return gate.map_or(Ok(()), |gate| state.check_gate(gate));
         }
-        let (name, ways) = (&self.name, self.describe_gates());
+        let (name, gates) = (&self.name, self.describe_gates());
         let message = match gate {
             Some(gate) => format!("template `{name}` does not name `{gate}` in `gates`"),
             None => {
-                format!("template `{name}` lends only through {ways}: connect there with your own proof")
+                format!("template `{name}` lends only through {gates}: connect there with your own proof")
             }
         };
         refuse(Code::NotLeased, message)
@@ -40,17 +40,17 @@ impl LeaseTemplate {
     pub(super) fn check_gates(&self, state: &State) -> Result<(), Refusal> {
         check::max_count("gates", self.gates.len(), caps::MAX_LIST_ENTRIES)?;
         self.gates.iter().try_for_each(|gate| state.check_gate(gate))?;
-        let conflicting = state.templates.values().filter(|row| {
-            row.gates != self.gates
-                && row.name != self.name
-                && (&row.target, &row.role) == (&self.target, &self.role)
+        let conflicting = state.templates.values().filter(|other| {
+            other.gates != self.gates
+                && other.name != self.name
+                && (&other.target, &other.role) == (&self.target, &self.role)
         });
         let mut shared =
-            conflicting.filter_map(|row| Some((row, row.identities.intersection(&self.identities).next()?)));
-        shared.next().map_or(Ok(()), |(row, identity)| {
+            conflicting.filter_map(|other| Some((other, other.identities.intersection(&self.identities).next()?)));
+        shared.next().map_or(Ok(()), |(conflicting, identity)| {
             let message = format!(
                 "template `{}` lends `{}/{}` to `{identity}` already, with other `gates`: name the identity in one of them",
-                row.name, row.target, row.role
+                conflicting.name, conflicting.target, conflicting.role
             );
             refuse(Code::TakenByAnother, message)
         })
@@ -72,7 +72,7 @@ impl LeaseTemplate {
         let is_disallowed = |(id, lease): &(GrantId, &Lease)| {
             !self.allows_gate(state.gate_of(*id))
                 && self.identities.contains(&lease.identity)
-                && state.grants.get(id).is_some_and(|row| row.target == self.target && row.role == self.role)
+                && state.grants.get(id).is_some_and(|grant| grant.target == self.target && grant.role == self.role)
         };
         let disallowed = state.open_leases().filter(is_disallowed).map(|(id, _)| id).collect();
         state.end_leases(disallowed, &GrantEnd::Ended { by: actor.to_owned() });
