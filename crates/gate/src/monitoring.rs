@@ -93,8 +93,8 @@ impl MonitoringServer {
         if self.draining.is_cancelled() || self.gate.stopping.is_cancelled() {
             return vec!["the gate is shutting down".to_owned()];
         }
-        let reason = |entrance: &ListenerHandle| {
-            Some(format!("listener `{}`: {}", entrance.listener().name, entrance.check_ready().err()?))
+        let reason = |listener_handle: &ListenerHandle| {
+            Some(format!("listener `{}`: {}", listener_handle.listener().name, listener_handle.check_ready().err()?))
         };
         self.listeners.iter().filter_map(reason).collect()
     }
@@ -128,8 +128,8 @@ impl MonitoringServer {
             registry.register(name, help, family.clone());
             family
         });
-        for entrance in &self.listeners {
-            let (labels, stats) = ([("listener", entrance.listener().name.clone())], entrance.stats());
+        for listener_handle in &self.listeners {
+            let (labels, stats) = ([("listener", listener_handle.listener().name.clone())], listener_handle.stats());
             open.get_or_create(&labels).set(stats.open as u64);
             accepted.get_or_create(&labels).inc_by(stats.accepted);
             refused.get_or_create(&labels).inc_by(stats.refused);

@@ -91,9 +91,9 @@ impl Gate {
         let (mut listeners, mut sockets) = (Vec::new(), BoundSockets::default());
         for (mut listener, protocol) in config.listeners {
             let Some(address) = listener.listen else { continue };
-            let failed = |source| GateError::Listen { listener: listener.name.clone(), address, source };
-            let socket = TcpListener::bind(address).await.map_err(failed)?;
-            let address = socket.local_addr().map_err(failed)?;
+            let listen_error = |source| GateError::Listen { listener: listener.name.clone(), address, source };
+            let socket = TcpListener::bind(address).await.map_err(listen_error)?;
+            let address = socket.local_addr().map_err(listen_error)?;
             tracing::info!("`{}` listens on {address} for {}", listener.name, protocol.name());
             listener.listen = Some(address);
             sockets.listeners.push(socket);
@@ -103,11 +103,11 @@ impl Gate {
             return Err(GateError::Config("no listener has `listen`: add it, or use `--stdio`".to_owned()));
         }
         if let Some(address) = config.monitoring {
-            let failed = |source| GateError::Listen { listener: "monitoring".to_owned(), address, source };
-            let socket = TcpListener::bind(address).await.map_err(failed)?;
+            let listen_error = |source| GateError::Listen { listener: "monitoring".to_owned(), address, source };
+            let socket = TcpListener::bind(address).await.map_err(listen_error)?;
             tracing::info!(
                 "`monitoring` listens on {} for health checks and metrics",
-                socket.local_addr().map_err(failed)?
+                socket.local_addr().map_err(listen_error)?
             );
             sockets.monitoring = Some(socket);
         }
@@ -123,11 +123,11 @@ impl Gate {
     ) -> Result<Self, GateError> {
         config
             .listeners
-            .retain(|(it, protocol)| it.name == listener && matches!(protocol, ProtocolSettings::Mcp(_)));
-        let Some((only, _)) = config.listeners.first_mut() else {
+            .retain(|(config, protocol)| config.name == listener && matches!(protocol, ProtocolSettings::Mcp(_)));
+        let Some((stdio_listener, _)) = config.listeners.first_mut() else {
             return Err(GateError::Config(format!("no listener with `mcp` is named `{listener}`")));
         };
-        (only.listen, only.tls) = (None, None);
+        (stdio_listener.listen, stdio_listener.tls) = (None, None);
         Self::new(config, ClusterLink::new(options)?, false, BoundSockets::default())
     }
 
@@ -139,8 +139,8 @@ impl Gate {
     /// Returns the address to which a listener is bound.
     #[must_use]
     pub fn listener_address(&self, listener: &str) -> Option<SocketAddr> {
-        let mut all = self.0.listeners.iter().map(|(entrance, _)| entrance.listener());
-        all.find(|it| it.name == listener)?.listen
+        let mut configs = self.0.listeners.iter().map(|(listener_handle, _)| listener_handle.listener());
+        configs.find(|config| config.name == listener)?.listen
     }
 
     /// Resolves once a running gate has reached the cluster and requested its credentials.
@@ -150,7 +150,7 @@ impl Gate {
 
     /// Reloads the listeners' certificates, and the token and certificates for connecting to the cluster.
     pub fn reload(&self) {
-        self.0.listeners.iter().for_each(|(entrance, _)| entrance.reload_certificate());
+        self.0.listeners.iter().for_each(|(listener_handle, _)| listener_handle.reload_certificate());
         self.0.shared.link.reconnect();
     }
 
@@ -162,7 +162,7 @@ impl Gate {
         tracing::info!("draining: serving for {min_s}s, and for up to {max_s}s while callers are connected");
         let drained = async {
             sleep(min).await;
-            while self.0.listeners.iter().any(|(entrance, _)| entrance.stats().open > 0) {
+            while self.0.listeners.iter().any(|(listener_handle, _)| listener_handle.stats().open > 0) {
                 sleep(DRAIN_POLL_INTERVAL).await;
             }
         };
@@ -177,20 +177,20 @@ impl Gate {
         let sockets = std::mem::take(&mut *self.0.sockets.lock().expect("nothing panics under this lock"));
         let monitor = MonitoringServer {
             gate: Arc::clone(&self.0.shared),
-            listeners: self.0.listeners.iter().map(|(entrance, _)| entrance.clone()).collect(),
+            listeners: self.0.listeners.iter().map(|(listener_handle, _)| listener_handle.clone()).collect(),
             draining: self.0.draining.clone(),
         };
         let _monitoring =
             sockets.monitoring.map(|socket| AbortOnDropHandle::new(tokio::spawn(monitor.serve(socket))));
-        for ((entrance, protocol), socket) in self.0.listeners.iter().cloned().zip(sockets.listeners) {
-            let databases = self.0.verifier.databases_of(&entrance.listener().name);
+        for ((listener_handle, protocol), socket) in self.0.listeners.iter().cloned().zip(sockets.listeners) {
+            let databases = self.0.verifier.databases_of(&listener_handle.listener().name);
             serving.spawn(async move {
                 match protocol {
                     ProtocolSettings::Postgres(settings) => {
-                        postgres::serve(entrance, *settings, databases, socket).await
+                        postgres::serve(listener_handle, *settings, databases, socket).await
                     }
-                    ProtocolSettings::Http(settings) => http::serve(entrance, *settings, socket).await,
-                    ProtocolSettings::Mcp(settings) => mcp::serve(entrance, *settings, socket).await,
+                    ProtocolSettings::Http(settings) => http::serve(listener_handle, *settings, socket).await,
+                    ProtocolSettings::Mcp(settings) => mcp::serve(listener_handle, *settings, socket).await,
                 }
                 Err(GateError::ComponentStopped("a listener".to_owned()))
             });
@@ -205,14 +205,14 @@ impl Gate {
         task: &str,
         stop: CancellationToken,
     ) -> Result<(), GateError> {
-        let Some((entrance, ProtocolSettings::Mcp(settings))) = self.0.listeners.first().cloned() else {
+        let Some((listener_handle, ProtocolSettings::Mcp(settings))) = self.0.listeners.first().cloned() else {
             return Err(GateError::Config("only a listener with `mcp` serves standard input".to_owned()));
         };
         let (mut serving, task) = (JoinSet::new(), task.to_owned());
         serving.spawn(async move {
             let address = std::net::Ipv4Addr::LOCALHOST.into();
-            let session = entrance.admit(proof, &task, address, Duration::ZERO).await?;
-            Ok(mcp::serve_stdio(entrance, *settings, session).await?)
+            let session = listener_handle.admit(proof, &task, address, Duration::ZERO).await?;
+            Ok(mcp::serve_stdio(listener_handle, *settings, session).await?)
         });
         self.supervise(serving, stop).await
     }
@@ -232,15 +232,15 @@ impl Gate {
         let GateConfig { instance, drain, listeners, .. } = config;
         let credentials = listeners.iter().filter_map(|(listener, _)| listener.credential());
         let shared = GateContext::new(link, recorder, acknowledges.then_some(instance), credentials);
-        let mut entrances = Vec::new();
+        let mut handles = Vec::new();
         for (listener, protocol) in listeners {
             let alpn =
                 if matches!(protocol, ProtocolSettings::Postgres(_)) { "postgresql" } else { "http/1.1" };
-            entrances.push((ListenerHandle::new(&shared, listener, alpn).map_err(config_error)?, protocol));
+            handles.push((ListenerHandle::new(&shared, listener, alpn).map_err(config_error)?, protocol));
         }
         Ok(Self(Arc::new(GateInner {
             shared,
-            listeners: entrances,
+            listeners: handles,
             verifier,
             drain,
             draining: CancellationToken::new(),
@@ -254,23 +254,23 @@ impl Gate {
         mut serving: JoinSet<Result<(), GateError>>,
         stop: CancellationToken,
     ) -> Result<(), GateError> {
-        let (shared, seal) = (&self.0.shared, CancellationToken::new());
+        let (shared, stop_recorder) = (&self.0.shared, CancellationToken::new());
         let mut background = JoinSet::new();
         background.spawn(session::run_reviews(Arc::clone(shared)).map(GateError::Cluster));
         background
             .spawn(session::follow_feed(Arc::clone(shared), self.verify_login()).map(|never| match never {}));
         let mut recording = AbortOnDropHandle::new(tokio::spawn({
-            let (shared, seal) = (Arc::clone(shared), seal.clone());
-            async move { shared.recorder.run(|| Some(shared.link.client()), seal).await }
+            let (shared, stop_recorder) = (Arc::clone(shared), stop_recorder.clone());
+            async move { shared.recorder.run(|| Some(shared.link.client()), stop_recorder).await }
         }));
-        let broken = |error: tokio::task::JoinError| GateError::ComponentStopped(error.to_string());
+        let stopped_error = |error: tokio::task::JoinError| GateError::ComponentStopped(error.to_string());
         let (mut is_ready, mut is_recording) = (false, true);
         let outcome = loop {
             tokio::select! {
                 biased;
                 () = stop.cancelled() => break Ok(()),
-                Some(ended) = background.join_next() => break Err(ended.unwrap_or_else(broken)),
-                Some(ended) = serving.join_next() => break ended.map_err(broken).and_then(|outcome| outcome),
+                Some(ended) = background.join_next() => break Err(ended.unwrap_or_else(stopped_error)),
+                Some(ended) = serving.join_next() => break ended.map_err(stopped_error).and_then(|outcome| outcome),
                 _ = &mut recording => {
                     is_recording = false;
                     break Err(GateError::ComponentStopped("the recorder".to_owned()));
@@ -282,7 +282,7 @@ impl Gate {
             }
         };
         self.close_listeners(serving, if outcome.is_ok() { FINISH_TIMEOUT } else { Duration::ZERO }).await;
-        seal.cancel();
+        stop_recorder.cancel();
         let committed = async { !is_recording || timeout(CLEANUP_TIMEOUT, recording).await.is_ok() };
         let (ended, committed) =
             tokio::join!(timeout(CLEANUP_TIMEOUT, shared.wait_for_lease_tasks()), committed);

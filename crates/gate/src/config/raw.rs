@@ -103,7 +103,7 @@ impl RawListener {
                 if other.name == name {
                     return Err(invalid(ListenerConfigError::DuplicateName));
                 }
-                if listener.listen.is_some_and(|own| own.port() != 0 && other.listen == Some(own)) {
+                if listener.listen.is_some_and(|address| address.port() != 0 && other.listen == Some(address)) {
                     return Err(invalid(ListenerConfigError::DuplicateAddress { other: other.name.clone() }));
                 }
             }
@@ -289,11 +289,11 @@ mod tests {
         for (protocol, settings) in
             [("http", json!({"upstream": "http://127.0.0.1:1"})), ("mcp", json!({"command": ["sh"]}))]
         {
-            let written = json!({
+            let raw = json!({
                 "name": "a", "listen": "127.0.0.1:0", "identities": ["b"], "limits": {"rows": 5}, protocol: settings,
             });
-            let written: RawListener = serde_json::from_value(written).unwrap();
-            let problem = written.check(Path::new(""), &|_| Err("unused".into())).unwrap_err().to_string();
+            let raw: RawListener = serde_json::from_value(raw).unwrap();
+            let problem = raw.check(Path::new(""), &|_| Err("unused".into())).unwrap_err().to_string();
             assert!(problem.contains("write `limits.bytes`"), "{problem}");
         }
     }

@@ -180,11 +180,11 @@ impl CallerSettings {
     }
 
     fn is_allowed_host(&self, host: &str) -> bool {
-        let public = || self.oauth.as_ref()?.resource.parse::<Uri>().ok();
+        let public_url = || self.oauth.as_ref()?.resource.parse::<Uri>().ok();
         parse_ip_host(host).is_some()
             || host.eq_ignore_ascii_case("localhost")
             || self.hosts.iter().any(|name| name.eq_ignore_ascii_case(host))
-            || public().is_some_and(|url| url.host().is_some_and(|name| name.eq_ignore_ascii_case(host)))
+            || public_url().is_some_and(|url| url.host().is_some_and(|name| name.eq_ignore_ascii_case(host)))
     }
 }
 
@@ -213,7 +213,7 @@ impl OAuthSettings {
     /// Splits the resource URL where the well-known path is inserted (RFC 9728, section 3.1).
     fn origin_and_path(&self) -> (&str, &str) {
         let third_slash = self.resource.match_indices('/').nth(2);
-        let (origin, path) = self.resource.split_at(third_slash.map_or(self.resource.len(), |(at, _)| at));
+        let (origin, path) = self.resource.split_at(third_slash.map_or(self.resource.len(), |(index, _)| index));
         (origin, if path == "/" { "" } else { path })
     }
 }
@@ -242,12 +242,12 @@ mod tests {
 
     #[test]
     fn unknown_hosts_and_other_origins_are_refused() {
-        let named = front(json!({"hosts": ["gate.example"], "origins": ["https://app.example"]}));
-        let cause = |front: &CallerSettings, over_tls, headers: &[(&str, &str)]| {
+        let named = parse_settings(json!({"hosts": ["gate.example"], "origins": ["https://app.example"]}));
+        let cause = |settings: &CallerSettings, over_tls, headers: &[(&str, &str)]| {
             let request = headers
                 .iter()
                 .fold(Request::get("/"), |request, (name, value)| request.header(*name, *value));
-            front
+            settings
                 .check_host_and_origin(&request.body(()).unwrap(), over_tls)
                 .err()
                 .map(|refusal| refusal.cause)
@@ -284,12 +284,12 @@ mod tests {
     #[test]
     fn the_challenge_names_where_the_metadata_is_served() {
         for (resource, path) in [("https://gate.example/mcp", "/mcp"), ("https://gate.example/", "")] {
-            let front = front(json!({"oauth": {"resource": resource, "issuers": ["https://id.example"]}}));
-            let challenge = front.auth_challenge(&CallerAuth::Identities { identities: Vec::new() }, None);
+            let settings = parse_settings(json!({"oauth": {"resource": resource, "issuers": ["https://id.example"]}}));
+            let challenge = settings.auth_challenge(&CallerAuth::Identities { identities: Vec::new() }, None);
             let named = format!("resource_metadata=\"https://gate.example{METADATA_PATH}{path}\"");
             assert!(challenge.to_str().unwrap().ends_with(&named), "{challenge:?}");
             let served = |path: &str| {
-                front.metadata_response(&Request::get(format!("{METADATA_PATH}{path}")).body(()).unwrap())
+                settings.metadata_response(&Request::get(format!("{METADATA_PATH}{path}")).body(()).unwrap())
             };
             assert!(served(path).is_some() && served("/other").is_none());
         }
@@ -298,8 +298,8 @@ mod tests {
     #[test]
     fn a_jwt_needs_the_resource_as_its_audience_and_every_scope() {
         let resource = "https://gate.example/mcp";
-        let front =
-            front(json!({"oauth": {"resource": resource, "issuers": [], "scopes": ["tools", "read"]}}));
+        let settings =
+            parse_settings(json!({"oauth": {"resource": resource, "issuers": [], "scopes": ["tools", "read"]}}));
         for (claims, expected) in [
             (json!({"aud": resource, "scope": "read more tools"}), None),
             (json!({"aud": ["revolve", "https://gate.example/mcp/"], "scp": ["tools", "read"]}), None),
@@ -309,12 +309,12 @@ mod tests {
             (json!({"aud": resource}), Some(INSUFFICIENT_SCOPE)),
         ] {
             let token = format!("header.{}.signature", URL_SAFE_NO_PAD.encode(claims.to_string()));
-            assert_eq!(front.check_token(&token).err().map(|(_, error)| error), expected, "{claims}");
+            assert_eq!(settings.check_token(&token).err().map(|(_, error)| error), expected, "{claims}");
         }
-        assert!(front.check_token("rvlt_agent.7.secret").is_ok());
+        assert!(settings.check_token("rvlt_agent.7.secret").is_ok());
     }
 
-    fn front(settings: Value) -> CallerSettings {
+    fn parse_settings(settings: Value) -> CallerSettings {
         serde_json::from_value(settings).unwrap()
     }
 }

@@ -66,21 +66,21 @@ impl RequestInfo {
 /// `Origin`, authenticates the caller, strips its credentials and `Revolve-Task`, and calls `handle`. Returns when the
 /// gate is stopping and all connections have finished.
 pub async fn serve_callers<H, F>(
-    entrance: ListenerHandle,
-    front: CallerSettings,
+    listener_handle: ListenerHandle,
+    caller_settings: CallerSettings,
     socket: TcpListener,
     handle: H,
 ) where
     H: Fn(CallerSession, Request<Incoming>) -> F + Clone + Send + Sync + 'static,
     F: Future<Output = Response<HttpBody>> + Send + 'static,
 {
-    let (front, connections) = (Arc::new(front), TaskTracker::new());
-    let logged = Arc::new(tls::LogThrottle::default());
-    while let Some((stream, from, permit)) = entrance.accept(&socket).await {
+    let (caller_settings, connections) = (Arc::new(caller_settings), TaskTracker::new());
+    let log_throttle = Arc::new(tls::LogThrottle::default());
+    while let Some((stream, from, permit)) = listener_handle.accept(&socket).await {
         let connection = HttpConnection {
-            entrance: entrance.clone(),
-            front: Arc::clone(&front),
-            log_throttle: Arc::clone(&logged),
+            listener_handle: listener_handle.clone(),
+            caller_settings: Arc::clone(&caller_settings),
+            log_throttle: Arc::clone(&log_throttle),
             peer_address: from.ip(),
             over_tls: false,
             client_certificates: Vec::new(),
@@ -100,8 +100,8 @@ pub async fn serve_callers<H, F>(
 }
 
 struct HttpConnection {
-    entrance: ListenerHandle,
-    front: Arc<CallerSettings>,
+    listener_handle: ListenerHandle,
+    caller_settings: Arc<CallerSettings>,
     log_throttle: Arc<tls::LogThrottle>,
     peer_address: IpAddr,
     over_tls: bool,
@@ -116,8 +116,8 @@ impl HttpConnection {
         F: Future<Output = Response<HttpBody>> + Send + 'static,
     {
         let deadline = Instant::now() + FIRST_REQUEST_TIMEOUT;
-        let stream = WriteTimeout { stream, stalled: None };
-        let Some(acceptor) = self.entrance.tls_acceptor() else {
+        let stream = WriteTimeout { stream, stall_timer: None };
+        let Some(acceptor) = self.listener_handle.tls_acceptor() else {
             return self.serve_http(stream, deadline, handle).await;
         };
         let stream = timeout_at(deadline, acceptor.accept(stream)).await??;
@@ -161,14 +161,14 @@ impl HttpConnection {
         tokio::select! {
             result = serving.as_mut() => return result.map_err(io::Error::other),
             () = first_request_timeout => return Err(io::ErrorKind::TimedOut.into()),
-            () = this.entrance.shutdown_token().cancelled() => serving.as_mut().graceful_shutdown(),
+            () = this.listener_handle.shutdown_token().cancelled() => serving.as_mut().graceful_shutdown(),
         }
         timeout(SHUTDOWN_TIMEOUT, serving).await?.map_err(io::Error::other)
     }
 
     /// Returns the caller's session, or the response to send instead: a refusal or the OAuth metadata.
     async fn admit(&self, request: &mut Request<Incoming>) -> Result<CallerSession, Box<Response<HttpBody>>> {
-        let listener = self.entrance.listener();
+        let listener = self.listener_handle.listener();
         // [`ListenerHandle::admit`] logs its own refusals.
         let log = |refusal: &Refusal| {
             if self.log_throttle.should_log(Some(self.peer_address), "refused") {
@@ -183,24 +183,24 @@ impl HttpConnection {
             log(&refusal);
             self.refusal_response(&refusal, Some(error))
         };
-        self.front.check_host_and_origin(request, self.over_tls).map_err(refuse)?;
-        if let Some(metadata) = self.front.metadata_response(request) {
+        self.caller_settings.check_host_and_origin(request, self.over_tls).map_err(refuse)?;
+        if let Some(metadata) = self.caller_settings.metadata_response(request) {
             return Err(Box::new(metadata));
         }
         let extracted = proof::extract_proof(
             request.headers_mut(),
-            self.front.password_header(),
+            self.caller_settings.password_header(),
             &listener.callers,
             &self.client_certificates,
         );
         let (proof, task) = extracted.map_err(refuse)?;
         let had_token = matches!(proof, CallerProof::Token(_));
         if let CallerProof::Token(token) = &proof {
-            self.front.check_token(token.expose_secret()).map_err(refuse_token)?;
+            self.caller_settings.check_token(token.expose_secret()).map_err(refuse_token)?;
         }
-        let arrival = RequestInfo { origin: self.origin(request.headers()), names_task: !task.is_empty() };
-        request.extensions_mut().insert(arrival);
-        let admitted = self.entrance.admit(proof, &task, self.peer_address, SESSION_LINGER).await;
+        let request_info = RequestInfo { origin: self.origin(request.headers()), names_task: !task.is_empty() };
+        request.extensions_mut().insert(request_info);
+        let admitted = self.listener_handle.admit(proof, &task, self.peer_address, SESSION_LINGER).await;
         admitted.map_err(|refusal| {
             self.refusal_response(
                 &refusal,
@@ -221,7 +221,7 @@ impl HttpConnection {
     fn refusal_response(&self, refusal: &Refusal, token_error: Option<&str>) -> Box<Response<HttpBody>> {
         let mut response = refusal_response(refusal);
         if refusal.cause == RefusalCause::Unauthenticated || token_error.is_some() {
-            let challenge = self.front.auth_challenge(&self.entrance.listener().callers, token_error);
+            let challenge = self.caller_settings.auth_challenge(&self.listener_handle.listener().callers, token_error);
             response.headers_mut().insert(header::WWW_AUTHENTICATE, challenge);
         }
         Box::new(response)
@@ -231,7 +231,7 @@ impl HttpConnection {
 /// Fails a write when the caller stops reading. hyper has no setting for this.
 struct WriteTimeout {
     stream: TcpStream,
-    stalled: Option<Pin<Box<Sleep>>>,
+    stall_timer: Option<Pin<Box<Sleep>>>,
 }
 
 impl AsyncRead for WriteTimeout {
@@ -247,10 +247,10 @@ impl AsyncRead for WriteTimeout {
 impl AsyncWrite for WriteTimeout {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         if let Poll::Ready(written) = Pin::new(&mut self.stream).poll_write(cx, bytes) {
-            self.stalled = None;
+            self.stall_timer = None;
             return Poll::Ready(written);
         }
-        ready!(self.stalled.get_or_insert_with(|| Box::pin(sleep(CALLER_STALL_TIMEOUT))).as_mut().poll(cx));
+        ready!(self.stall_timer.get_or_insert_with(|| Box::pin(sleep(CALLER_STALL_TIMEOUT))).as_mut().poll(cx));
         Poll::Ready(Err(io::ErrorKind::TimedOut.into()))
     }
 

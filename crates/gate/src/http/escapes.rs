@@ -43,25 +43,25 @@ impl<'a> EscapeLayers<'a> {
 impl DecodedLayer {
     /// Returns `None` for a text without escapes.
     fn decode(source: &[u8]) -> Option<Self> {
-        let (mut text, mut escape_ends, mut copied) = (Vec::new(), Vec::new(), 0);
+        let (mut text, mut escape_ends, mut copied_until) = (Vec::new(), Vec::new(), 0);
         for start in memchr::memchr3_iter(b'\\', b'%', b'&', source) {
-            let Some((code, length)) = decode_escape(&source[start..]).filter(|_| start >= copied) else {
+            let Some((code, length)) = decode_escape(&source[start..]).filter(|_| start >= copied_until) else {
                 continue;
             };
-            text.extend_from_slice(&source[copied..start]);
+            text.extend_from_slice(&source[copied_until..start]);
             match code {
                 DecodedEscape::Byte(byte) => text.push(byte),
                 DecodedEscape::Char(letter) => {
                     text.extend_from_slice(letter.encode_utf8(&mut [0; 4]).as_bytes())
                 }
             }
-            copied = start + length;
-            escape_ends.push((text.len(), copied));
+            copied_until = start + length;
+            escape_ends.push((text.len(), copied_until));
         }
         if escape_ends.is_empty() {
             return None;
         }
-        text.extend_from_slice(&source[copied..]);
+        text.extend_from_slice(&source[copied_until..]);
         Some(Self { text, escape_ends })
     }
 }
@@ -78,7 +78,7 @@ fn decode_escape(text: &[u8]) -> Option<(DecodedEscape, usize)> {
         [b'\\', b'x', digits @ ..] => Some((DecodedEscape::Byte(hex_bytes::<1>(digits)?[0]), 4)),
         [b'\\', b'u', ..] => {
             let unit =
-                |at: usize| Some(u16::from_be_bytes(hex_bytes(text.get(at..)?.strip_prefix(b"\\u")?)?));
+                |offset: usize| Some(u16::from_be_bytes(hex_bytes(text.get(offset..)?.strip_prefix(b"\\u")?)?));
             let letter = char::decode_utf16([unit(0)?].into_iter().chain(unit(6))).next()?.ok()?;
             Some((DecodedEscape::Char(letter), 6 * letter.len_utf16()))
         }

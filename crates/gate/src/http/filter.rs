@@ -118,10 +118,10 @@ impl BodyFilter {
                 let message = "the upstream's compressed response contains the secret";
                 Err(Refusal::new(RefusalCause::Unavailable, message, "request it without compression"))
             }
-            FilterOutput::Original(waiting) => {
-                waiting.push_back((chunk, self.decoded_bytes));
-                let passed = waiting.partition_point(|(_, end)| *end <= self.passed_bytes);
-                Ok(waiting.drain(..passed).map(|(piece, _)| piece).fold(Bytes::new(), concat_bytes))
+            FilterOutput::Original(held_chunks) => {
+                held_chunks.push_back((chunk, self.decoded_bytes));
+                let releasable = held_chunks.partition_point(|(_, end)| *end <= self.passed_bytes);
+                Ok(held_chunks.drain(..releasable).map(|(piece, _)| piece).fold(Bytes::new(), concat_bytes))
             }
         }
     }
@@ -160,7 +160,7 @@ mod tests {
         let chunks = body.chunks(size).map(|chunk| (body.slice_ref(chunk), AfterChunk::More));
         for (chunk, next) in chunks.chain([(Bytes::new(), AfterChunk::End)]) {
             match filter.push(chunk, next).await {
-                Ok(passed) => output.extend(passed),
+                Ok(filtered) => output.extend(filtered),
                 Err(_) => return (output.into(), false),
             }
         }

@@ -75,19 +75,19 @@ fn refuse(message: &str, remedy: &str) -> Result<(), Refusal> {
     Err(Refusal::new(RefusalCause::Malformed, message, remedy))
 }
 
-/// Returns the caller's headers to forward to the upstream. Drops those that the gate sets itself, which are in `own`.
-pub(super) fn headers_for_upstream(headers: &HeaderMap, own: &HeaderTemplates) -> HeaderMap {
-    let own: Vec<String> = own.names().map(normalize_name).collect();
-    let mut passed = HeaderMap::new();
+/// Returns the caller's headers to forward to the upstream. Drops those that the gate sets itself, which are in `configured`.
+pub(super) fn headers_for_upstream(headers: &HeaderMap, configured: &HeaderTemplates) -> HeaderMap {
+    let configured: Vec<String> = configured.names().map(normalize_name).collect();
+    let mut forwarded = HeaderMap::new();
     for (name, value) in end_to_end_headers(headers) {
         let normalized = normalize_name(name);
-        if !own.contains(&normalized)
+        if !configured.contains(&normalized)
             && !PROXY_HEADER_PREFIXES.iter().any(|start| normalized.starts_with(start))
         {
-            passed.append(name, value.clone());
+            forwarded.append(name, value.clone());
         }
     }
-    passed
+    forwarded
 }
 
 /// Returns the upstream's headers to forward to the caller.
@@ -102,17 +102,17 @@ pub(super) fn headers_for_caller(headers: &HeaderMap, mask: &SecretMask) -> Resu
     }
     let length =
         headers.get(header::CONTENT_LENGTH).filter(|_| !headers.contains_key(header::TRANSFER_ENCODING));
-    let mut passed = HeaderMap::new();
-    passed.extend(length.map(|length| (header::CONTENT_LENGTH, length.clone())));
+    let mut forwarded = HeaderMap::new();
+    forwarded.extend(length.map(|length| (header::CONTENT_LENGTH, length.clone())));
     for (name, value) in end_to_end_headers(headers) {
         if name != header::ALT_SVC
             && !mask.matches_ignoring_case(name.as_str())
             && let Ok(value) = HeaderValue::from_bytes(&mask.apply(value.as_bytes()))
         {
-            passed.append(name, value);
+            forwarded.append(name, value);
         }
     }
-    Ok(passed)
+    Ok(forwarded)
 }
 
 /// Iterates over the headers, skipping credentials and hop-by-hop headers (RFC 9110, section 7.6.1).
@@ -161,25 +161,25 @@ mod tests {
 
     #[test]
     fn method_and_path_overrides_are_refused() {
-        let passes = |method: &str, query: &str, pairs: &[(&str, &str)]| {
+        let is_accepted = |method: &str, query: &str, pairs: &[(&str, &str)]| {
             let (method, headers) = (method.parse().unwrap(), headers(pairs));
             check_supported(&method, &headers).and(check_unambiguous(&method, query, &headers)).is_ok()
         };
-        assert!(passes("PROPFIND", "method=card&a=_method", &[("transfer-encoding", "chunked")]));
+        assert!(is_accepted("PROPFIND", "method=card&a=_method", &[("transfer-encoding", "chunked")]));
         for method in ["delete", "CONNECT", "TRACE"] {
-            assert!(!passes(method, "", &[]), "{method}");
+            assert!(!is_accepted(method, "", &[]), "{method}");
         }
         for query in ["_method=DELETE", "a=1;%5Fmethod=DELETE", ".method=PUT", "$httpMethod=PUT"] {
-            assert!(!passes("POST", query, &[]), "{query}");
+            assert!(!is_accepted("POST", query, &[]), "{query}");
         }
         for name in ["X-HTTP-Method-Override", "x_http_method", "destination", "transfer-encoding"] {
-            assert!(!passes("POST", "", &[(name, "DELETE")]), "{name}");
+            assert!(!is_accepted("POST", "", &[(name, "DELETE")]), "{name}");
         }
     }
 
     #[test]
     fn credentials_and_hop_by_hop_and_proxy_headers_are_not_forwarded() {
-        let own =
+        let configured =
             HeaderTemplates::try_from(BTreeMap::from([("X-Api-Key".to_owned(), "{{password}}".to_owned())]))
                 .unwrap();
         let mut sent =
@@ -187,11 +187,11 @@ mod tests {
         let dropped = "x-hop upgrade host cookie x_api_key x-original-url x_forwarded_prefix";
         sent.extend(dropped.split(' ').map(|name| (name, "dropped")));
         let expected = headers(&[("accept", "a"), ("accept", "b"), ("range", "bytes=1-")]);
-        assert_eq!(headers_for_upstream(&headers(&sent), &own), expected);
+        assert_eq!(headers_for_upstream(&headers(&sent), &configured), expected);
     }
 
     #[test]
-    fn the_caller_gets_neither_the_secret_nor_a_response_that_could_hide_it() {
+    fn response_headers_are_masked_and_unknown_transfer_encodings_are_refused() {
         let mut mask = SecretMask::default();
         mask.add("Secret");
         let received =

@@ -26,11 +26,11 @@ pub fn http_request(data: &[u8]) {
     };
     let headers: HeaderMap = lines.take(100).filter_map(header).collect();
     if forwarded::check_unambiguous(&Method::POST, query, &headers).is_ok() {
-        let passed = forwarded::headers_for_upstream(&headers, &HeaderTemplates::default());
+        let forwarded_headers = forwarded::headers_for_upstream(&headers, &HeaderTemplates::default());
         for name in ["authorization", "connection", "host", "transfer-encoding", "x-http-method-override"] {
             assert!(
-                passed.keys().all(|passed| passed.as_str().replace('_', "-") != name),
-                "{name} is passed on"
+                forwarded_headers.keys().all(|key| key.as_str().replace('_', "-") != name),
+                "{name} was forwarded"
             );
         }
     }
@@ -65,9 +65,9 @@ fn assert_secret_is_masked(headers: &HeaderMap, body: &[u8]) {
     let contains_secret = |bytes: &[u8]| memchr::memmem::find(bytes, SECRET.as_bytes()).is_some();
     let mut mask = SecretMask::default();
     mask.add(SECRET);
-    if let Ok(passed) = forwarded::headers_for_caller(headers, &mask) {
+    if let Ok(forwarded_headers) = forwarded::headers_for_caller(headers, &mask) {
         assert!(
-            passed
+            forwarded_headers
                 .iter()
                 .all(|(name, value)| name == header::CONTENT_LENGTH || !contains_secret(value.as_bytes()))
         );

@@ -68,7 +68,7 @@ impl JsonLinkRewriter {
     pub(super) fn push(&mut self, chunk: &[u8], is_last: bool) -> Bytes {
         let mut text = std::mem::take(&mut self.pending);
         text.extend_from_slice(chunk);
-        let (mut rewritten, mut copied, mut end) = (Vec::with_capacity(text.len()), 0, text.len());
+        let (mut rewritten, mut copied_until, mut end) = (Vec::with_capacity(text.len()), 0, text.len());
         for quote in memchr::memchr_iter(b'"', &text) {
             let rest = &text[quote..];
             let is_escaped = text[..quote].last().map_or(self.follows_backslash, |byte| *byte == b'\\');
@@ -78,16 +78,16 @@ impl JsonLinkRewriter {
             if let Some((from, to)) =
                 self.replacements.iter().find(|(from, _)| rest.starts_with(from.as_bytes()))
             {
-                rewritten.extend_from_slice(&text[copied..quote]);
+                rewritten.extend_from_slice(&text[copied_until..quote]);
                 rewritten.extend_from_slice(to.as_bytes());
-                (copied, self.has_rewritten) = (quote + from.len(), true);
+                (copied_until, self.has_rewritten) = (quote + from.len(), true);
             } else if !is_last && self.replacements.iter().any(|(from, _)| from.as_bytes().starts_with(rest))
             {
                 end = quote;
                 break;
             }
         }
-        rewritten.extend_from_slice(&text[copied..end]);
+        rewritten.extend_from_slice(&text[copied_until..end]);
         self.follows_backslash = rewritten.last().map_or(self.follows_backslash, |byte| *byte == b'\\');
         self.pending = text[end..].to_vec();
         rewritten.into()
@@ -109,7 +109,7 @@ mod tests {
     #[test]
     fn links_in_headers_point_at_the_gate() {
         let links = LinkRewriter { upstream: &["https://api.example".into()], gate: "http://gate:81" };
-        for (name, written, expected) in [
+        for (name, original, expected) in [
             (
                 "link",
                 "<https://api.example/a?p=2>; rel=next, <https://api.example.org/>, <https://API.example?p=9>",
@@ -121,7 +121,7 @@ mod tests {
             ("operation-location", "https://api.example/jobs/1", "http://gate:81/jobs/1"),
         ] {
             let mut headers = HeaderMap::new();
-            headers.insert(name, written.parse().unwrap());
+            headers.insert(name, original.parse().unwrap());
             links.rewrite_headers(&mut headers);
             assert_eq!(headers[name], expected);
         }

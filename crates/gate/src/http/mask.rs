@@ -41,13 +41,13 @@ impl SecretMask {
         login: &UpstreamLogin,
         templates: impl IntoIterator<Item = &'a str>,
     ) -> Result<Self, Refusal> {
-        let named =
+        let referenced_fields =
             templates.into_iter().flat_map(|text| template::template_fields(text).unwrap_or_default());
         let secret = |field: &str| {
-            login.field(field).filter(|value| login.secrets().any(|it| it.expose_secret() == *value))
+            login.field(field).filter(|value| login.secrets().any(|secret| secret.expose_secret() == *value))
         };
         let mut mask = Self::default();
-        named.filter_map(|field| secret(&field)).for_each(|value| mask.add(value));
+        referenced_fields.filter_map(|field| secret(&field)).for_each(|value| mask.add(value));
         if let Some(password) = secret("password") {
             mask.add(password);
             mask.add_pattern(login.fill_template("{{basic}}")?.expose_secret().trim_end_matches('='));
@@ -112,7 +112,7 @@ impl SecretMask {
                 let mut from = 0;
                 while let Some(start) = memmem::find(&text[from..], pattern).map(|found| from + found) {
                     let [first, end] =
-                        [start, start + pattern.len()].map(|at| layers.original_offset(depth, at));
+                        [start, start + pattern.len()].map(|offset| layers.original_offset(depth, offset));
                     masked[first..end].fill(b'*');
                     (from, is_found) = (start + 1, true);
                 }
@@ -154,11 +154,11 @@ impl StreamMask {
         self.has_masked |= self.mask.overwrite(&self.tail, &mut self.masked);
         let window = self.tail.len().saturating_sub(longest * MAX_ESCAPE_BYTES);
         let separator = self.tail[window..].iter().rposition(|byte| self.mask.is_separator(*byte));
-        let done = window + separator.map_or(0, |at| at + 1);
-        let released = self.release(done);
-        self.tail.drain(..done);
-        self.masked.drain(..done);
-        self.released -= done;
+        let complete_bytes = window + separator.map_or(0, |offset| offset + 1);
+        let released = self.release(complete_bytes);
+        self.tail.drain(..complete_bytes);
+        self.masked.drain(..complete_bytes);
+        self.released -= complete_bytes;
         released
     }
 
@@ -190,7 +190,7 @@ mod tests {
 
     #[test]
     fn an_escaped_secret_is_hidden_wherever_the_chunks_end() {
-        for (secret, written) in [
+        for (secret, encoded) in [
             (KEY, KEY),
             (KEY, r"Zm9y\u002BQml\/Tm\u003d\u003d"),
             (KEY, "Zm9y%2bQml/Tm%3D="),
@@ -205,20 +205,20 @@ mod tests {
             ("kéy-😀", "k%C3%A9y-&#128512;"),
         ] {
             let around = |text: &str| format!(r#"{{"100%":"a\n&amp;{text}\u00e9"}} Zm9y"#);
-            let (text, expected) = (around(written), around(&"*".repeat(written.len())));
-            assert_eq!(mask(secret).apply(text.as_bytes()), expected.as_bytes(), "{written}");
+            let (text, expected) = (around(encoded), around(&"*".repeat(encoded.len())));
+            assert_eq!(mask(secret).apply(text.as_bytes()), expected.as_bytes(), "{encoded}");
             for size in 1..text.len() {
                 let mut stream = mask(secret).into_stream();
                 let chunks = text.as_bytes().chunks(size).map(Bytes::copy_from_slice);
                 let mut masked: Vec<u8> = chunks.flat_map(|chunk| stream.push(chunk)).collect();
                 masked.extend(stream.finish());
-                assert_eq!(masked, expected.as_bytes(), "{written} in chunks of {size}");
+                assert_eq!(masked, expected.as_bytes(), "{encoded} in chunks of {size}");
             }
         }
     }
 
     #[test]
-    fn a_pause_releases_everything_but_a_secret_that_has_begun() {
+    fn flush_releases_everything_except_a_partial_secret() {
         let mut stream = mask(KEY).into_stream();
         assert_eq!(stream.push("data: 1\n\ntick".into()), "data: 1\n\n");
         assert_eq!(stream.flush(), "tick");
@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_held_back_does_not_confirm_a_guess() {
+    fn withheld_bytes_do_not_reveal_whether_a_guess_is_correct() {
         let released = |guess: &'static str| {
             let mut stream = mask(KEY).into_stream();
             (stream.push(guess.into()), stream.flush())

@@ -80,16 +80,16 @@ impl HttpSettings {
 }
 
 /// Serves an HTTP listener. Returns when the gate is stopping and all connections have finished.
-pub async fn serve(entrance: ListenerHandle, settings: HttpSettings, socket: TcpListener) {
+pub async fn serve(listener_handle: ListenerHandle, settings: HttpSettings, socket: TcpListener) {
     let proxy = match upstream::HttpUpstream::new(&settings) {
-        Ok(upstream) => proxy::HttpProxy::new(upstream, &settings, entrance.listener()),
+        Ok(upstream) => proxy::HttpProxy::new(upstream, &settings, listener_handle.listener()),
         Err(error) => {
-            let (listener, problem) = (&entrance.listener().name, error.to_string());
+            let (listener, problem) = (&listener_handle.listener().name, error.to_string());
             return tracing::error!(listener, problem, "failed to start the listener");
         }
     };
     let proxy = Arc::new(proxy);
-    serve_callers(entrance, settings.callers, socket, move |session, request| {
+    serve_callers(listener_handle, settings.callers, socket, move |session, request| {
         Arc::clone(&proxy).handle_request(session, request)
     })
     .await;

@@ -11,14 +11,14 @@ const UNESCAPED_PUNCTUATION: &[u8] = b"-._~!$&'()*+,=:@";
 /// Resolves dot segments, merges repeated slashes, and percent-encodes only what must be encoded, in uppercase hex.
 pub(super) fn normalise(path: &str, allow_encoded_slashes: bool) -> Result<String, Refusal> {
     let segments = path.strip_prefix('/').ok_or_else(|| ambiguous_path("does not begin with a slash"))?;
-    let mut kept: Vec<String> = Vec::new();
+    let mut normalized_segments: Vec<String> = Vec::new();
     let mut ends_in_slash = false;
     for segment in segments.split('/') {
         let text = decode(segment)?;
         ends_in_slash = matches!(text.as_str(), "" | "." | "..");
         match text.as_str() {
             "" | "." => {}
-            ".." => drop(kept.pop().ok_or_else(|| ambiguous_path("leads above the root"))?),
+            ".." => drop(normalized_segments.pop().ok_or_else(|| ambiguous_path("leads above the root"))?),
             _ if text.contains('/') && !allow_encoded_slashes => {
                 let remedy = "if the upstream treats it as part of a name, set the listener's `http.allowEncodedSlashes`";
                 return Err(Refusal::new(
@@ -29,12 +29,12 @@ pub(super) fn normalise(path: &str, allow_encoded_slashes: bool) -> Result<Strin
             }
             _ => {
                 text.split('/').filter(|part| !part.is_empty()).try_for_each(check_segment)?;
-                kept.push(encode(&text));
+                normalized_segments.push(encode(&text));
             }
         }
     }
-    let slash = if ends_in_slash && !kept.is_empty() { "/" } else { "" };
-    let path = format!("/{}{slash}", kept.join("/"));
+    let slash = if ends_in_slash && !normalized_segments.is_empty() { "/" } else { "" };
+    let path = format!("/{}{slash}", normalized_segments.join("/"));
     if path.len() > MAX_BYTES {
         return Err(Refusal::new(
             RefusalCause::Malformed,
@@ -110,7 +110,7 @@ mod tests {
 
     #[test]
     fn equivalent_paths_have_one_normal_form() {
-        for (written, normal) in [
+        for (raw_path, normal) in [
             ("/", "/"),
             ("//admin///users", "/admin/users"),
             ("/public/../admin/./users/", "/admin/users/"),
@@ -122,22 +122,22 @@ mod tests {
             ("/100%25", "/100%25"),
             ("/zones/example.com.", "/zones/example.com."),
         ] {
-            assert_eq!(normalise(written, false).as_deref(), Ok(normal), "{written}");
+            assert_eq!(normalise(raw_path, false).as_deref(), Ok(normal), "{raw_path}");
         }
     }
 
     #[test]
     fn an_allowed_encoded_slash_stays_encoded_and_hides_no_dot_segment() {
         assert_eq!(normalise("/queues/%2f/group%2fapp", true).as_deref(), Ok("/queues/%2F/group%2Fapp"));
-        for written in ["/a/..%2Fb", "/a%2F%2e%2e", "/a%2F.%2Fb", "/a%252Fb"] {
-            assert!(normalise(written, true).is_err(), "{written}");
+        for raw_path in ["/a/..%2Fb", "/a%2F%2e%2e", "/a%2F.%2Fb", "/a%252Fb"] {
+            assert!(normalise(raw_path, true).is_err(), "{raw_path}");
         }
     }
 
     #[test]
     fn an_ambiguous_path_is_refused() {
         let long = "/a".repeat(MAX_BYTES);
-        for written in [
+        for raw_path in [
             "*",
             "",
             "/..",
@@ -163,9 +163,9 @@ mod tests {
             &long,
         ] {
             assert_eq!(
-                normalise(written, false).map_err(|refusal| refusal.cause),
+                normalise(raw_path, false).map_err(|refusal| refusal.cause),
                 Err(RefusalCause::Malformed),
-                "{written}"
+                "{raw_path}"
             );
         }
     }

@@ -92,7 +92,7 @@ mod tests {
     fn a_fixed_password_is_accepted_in_three_forms_and_removed() {
         let callers = CallerAuth::Password { username: "app".into(), password: "o:ld".to_owned().into() };
         let basic = |pair: &str| format!("Basic {}", STANDARD.encode(pair));
-        for (name, value, is_right) in [
+        for (name, value, is_valid) in [
             (AUTHORIZATION, basic("app:o:ld"), true),
             (AUTHORIZATION, "bearer o:ld".into(), true),
             ("x-api-key", "o:ld".into(), true),
@@ -105,8 +105,8 @@ mod tests {
         ] {
             let mut headers = HeaderMap::new();
             headers.insert(name, value.parse().unwrap());
-            let taken = extract_proof(&mut headers, Some("X-Api-Key"), &callers, &[]);
-            assert_eq!((taken.is_ok(), headers.is_empty()), (is_right, is_right), "{name}: {value}");
+            let result = extract_proof(&mut headers, Some("X-Api-Key"), &callers, &[]);
+            assert_eq!((result.is_ok(), headers.is_empty()), (is_valid, is_valid), "{name}: {value}");
         }
     }
 }

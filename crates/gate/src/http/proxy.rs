@@ -136,13 +136,13 @@ impl HttpProxy {
     ) -> Result<(Response<ResponsePayload>, Option<UpstreamLogin>), ForwardError> {
         let head = self.authorize(exchange, parts, body.size_hint().exact())?;
         let (response, login) = self.send_with_retry(exchange, &head, body).await?;
-        let (session, arrival) = (&exchange.session, RequestInfo::from_parts(parts));
+        let (session, request_info) = (&exchange.session, RequestInfo::from_parts(parts));
         let rules = ResponseRules {
             mask: self.headers.mask(login.as_ref())?,
             must_be_masked: self.must_be_masked,
             has_byte_limit: session.remaining_limits().bytes.is_some(),
             range: head.range,
-            links: LinkRewriter { upstream: &self.upstream_origins, gate: &arrival.origin },
+            links: LinkRewriter { upstream: &self.upstream_origins, gate: &request_info.origin },
         };
         let (mut response, transfer) = rules.apply(response).map_err(ForwardError::Upstream)?.into_parts();
         let payload = match transfer {
@@ -162,10 +162,10 @@ impl HttpProxy {
                 let length = response
                     .headers
                     .get(header::CONTENT_LENGTH)
-                    .and_then(|it| it.to_str().ok()?.parse().ok());
-                if let (Some(length), Some(left)) =
+                    .and_then(|value| value.to_str().ok()?.parse().ok());
+                if let (Some(length), Some(remaining_bytes)) =
                     (length.or(body.size_hint().exact()), session.remaining_limits().bytes)
-                    && length > left
+                    && length > remaining_bytes
                 {
                     session.charge_usage(0, length).map_err(ForwardError::Aborted)?;
                 }
@@ -263,7 +263,7 @@ impl HttpProxy {
         (*request.method_mut(), *request.uri_mut()) = (head.method.clone(), head.url.clone());
         *request.headers_mut() = head.headers.clone();
         request.headers_mut().extend(self.headers.fill(login)?);
-        let failed = |message: &str| {
+        let upstream_error = |message: &str| {
             ForwardError::Upstream(Refusal::new(RefusalCause::Unavailable, message, "check the upstream"))
         };
         let sending =
@@ -271,10 +271,10 @@ impl HttpProxy {
         let sent = exchange.run_while_allowed(login, sending).await;
         let response = sent
             .map_err(ForwardError::Aborted)?
-            .ok_or_else(|| failed("the upstream did not respond in time"))?;
+            .ok_or_else(|| upstream_error("the upstream did not respond in time"))?;
         let response = response.map_err(ForwardError::Upstream)?;
         if response.status().is_informational() {
-            return Err(failed("the upstream switched to another protocol"));
+            return Err(upstream_error("the upstream switched to another protocol"));
         }
         Ok(response)
     }

@@ -148,7 +148,7 @@ mod tests {
 
     #[test]
     fn the_caller_gets_its_range_out_of_a_wider_one() {
-        for (range, wider, sent, passed, excerpt) in [
+        for (range, wider, content_range, forwarded, excerpt) in [
             ("0-3", "0-8195", "0-99/100", "0-3/100", Some((0, 4))),
             ("9000-9009", "808-17201", "808-17201/*", "9000-9009/*", Some((8192, 10))),
             ("90-", "0-", "0-99/100", "90-99/100", Some((90, 10))),
@@ -157,14 +157,14 @@ mod tests {
             ("100-", "0-", "0-99/100", "*/100", None),
         ] {
             let excerpt = excerpt.map(|(skip, length)| RangeExcerpt { skip, length });
-            assert_eq!(exchange(range, sent), (wider.to_owned(), Ok((passed.to_owned(), excerpt))));
+            assert_eq!(exchange(range, content_range), (wider.to_owned(), Ok((forwarded.to_owned(), excerpt))));
         }
     }
 
     #[test]
     fn a_partial_response_without_margins_is_refused() {
-        for sent in ["9000-20000/50000", "808-9009/50000", "0-3/50000", "garbage"] {
-            assert_eq!(exchange("9000-9009", sent).1, Err(unmaskable_range_refusal()), "{sent}");
+        for content_range in ["9000-20000/50000", "808-9009/50000", "0-3/50000", "garbage"] {
+            assert_eq!(exchange("9000-9009", content_range).1, Err(unmaskable_range_refusal()), "{content_range}");
         }
         for (range, is_kept) in [("bytes=0-3,4-7", false), ("Bytes = 0-3", false), ("items=0-9", true)] {
             let mut headers = HeaderMap::new();

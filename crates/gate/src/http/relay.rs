@@ -62,14 +62,14 @@ impl HttpExchange {
     pub(super) fn begin(
         session: CallerSession,
         request: &Parts,
-        literals: bool,
+        record_literals: bool,
         allow_encoded_slashes: bool,
     ) -> Self {
         let Parts { method, uri, headers, .. } = request;
         Self {
             method: method.to_string(),
             path: uri.path().to_owned(),
-            query: uri.query().filter(|_| literals).map(str::to_owned),
+            query: uri.query().filter(|_| record_literals).map(str::to_owned),
             ambiguity: forwarded::check_unambiguous(method, uri.query().unwrap_or_default(), headers).err(),
             allow_encoded_slashes,
             outcome: None,
@@ -139,7 +139,7 @@ impl HttpExchange {
             refusal = self.session.ended() => Err(refusal),
             refusal = login_ended => Err(refusal),
             refusal = forbidden => Err(refusal),
-            done = work => Ok(done),
+            output = work => Ok(output),
         }
     }
 
@@ -147,12 +147,12 @@ impl HttpExchange {
     /// body never looks complete.
     pub(super) fn stream_request_body(&self, body: Incoming) -> HttpBody {
         let state = (body, self.finished.clone(), Arc::clone(&self.upload_progress));
-        let chunks = stream::try_unfold(state, |(mut body, over, progress)| async move {
-            let chunk = over.run_until_cancelled(timeout(CALLER_STALL_TIMEOUT, next_chunk(&mut body))).await;
+        let chunks = stream::try_unfold(state, |(mut body, finished, progress)| async move {
+            let chunk = finished.run_until_cancelled(timeout(CALLER_STALL_TIMEOUT, next_chunk(&mut body))).await;
             let chunk =
                 chunk.ok_or("the request was aborted")?.map_err(|_| "the caller's body has stalled")??;
             progress.notify_one();
-            Ok::<_, BodyError>(chunk.map(|chunk| (Frame::data(chunk), (body, over, progress))))
+            Ok::<_, BodyError>(chunk.map(|chunk| (Frame::data(chunk), (body, finished, progress))))
         });
         StreamBody::new(chunks).boxed_unsync()
     }
@@ -176,7 +176,7 @@ impl HttpExchange {
                 )
                 .await;
             self.finish(
-                result.flatten().map_or_else(|cut| RequestOutcome::Cut(cut.message), |()| outcome),
+                result.flatten().map_or_else(|refusal| RequestOutcome::Cut(refusal.message), |()| outcome),
                 bytes,
             );
         });
@@ -192,12 +192,12 @@ impl HttpExchange {
 impl Drop for HttpExchange {
     fn drop(&mut self) {
         self.finished.cancel();
-        let mut what = format!("{} {}", self.method, self.path);
-        what.truncate(what.floor_char_boundary(MAX_RECORDED_BYTES));
+        let mut text = format!("{} {}", self.method, self.path);
+        text.truncate(text.floor_char_boundary(MAX_RECORDED_BYTES));
         self.session.record(GateCall {
             started_at: self.started_at,
             protocol: "http",
-            text: what.into(),
+            text: text.into(),
             literals: self.query.take(),
             outcome: self.outcome.take().unwrap_or_else(|| RequestOutcome::Cut(CALLER_LEFT.into())),
             rows: 0,
@@ -216,7 +216,7 @@ pub(super) async fn with_idle_timeout<T>(
     let silence = async { while timeout(limit, progress.notified()).await.is_ok() {} };
     tokio::select! {
         biased;
-        done = work => Some(done),
+        output = work => Some(output),
         () = silence => None,
     }
 }
@@ -231,28 +231,28 @@ async fn copy_response_body(
     mut body: Incoming,
     mut filter: BodyFilter,
     caller: &mpsc::Sender<BodyChunk>,
-    spent: &mut u64,
+    charged_bytes: &mut u64,
 ) -> Result<(), Refusal> {
-    let broken = |message: &str| Refusal::new(RefusalCause::Unavailable, message, "");
+    let unavailable = |message: &str| Refusal::new(RefusalCause::Unavailable, message, "");
     let (mut pause_at, mut is_flushed) = (tokio::time::Instant::now(), true);
     loop {
         let (chunk, next) = tokio::select! {
             biased;
-            () = caller.closed() => return Err(broken(CALLER_LEFT)),
+            () = caller.closed() => return Err(unavailable(CALLER_LEFT)),
             () = sleep_until(pause_at), if !is_flushed => (Bytes::new(), AfterChunk::Pause),
             chunk = timeout(UPSTREAM_IDLE_TIMEOUT, next_chunk(&mut body)) => {
-                let chunk = chunk.map_err(|_| broken("the upstream stopped sending data"))?;
-                let chunk = chunk.map_err(|_| broken("the upstream's response was interrupted"))?;
+                let chunk = chunk.map_err(|_| unavailable("the upstream stopped sending data"))?;
+                let chunk = chunk.map_err(|_| unavailable("the upstream's response was interrupted"))?;
                 let next = if chunk.is_none() || body.is_end_stream() { AfterChunk::End } else { AfterChunk::More };
                 (chunk.unwrap_or_default(), next)
             }
         };
         let bytes = filter.push(chunk, next).await?;
-        session.charge_usage(0, filter.passed_bytes() - *spent)?;
-        *spent = filter.passed_bytes();
+        session.charge_usage(0, filter.passed_bytes() - *charged_bytes)?;
+        *charged_bytes = filter.passed_bytes();
         let (is_last, has_output) = (next == AfterChunk::End || filter.is_complete(), !bytes.is_empty());
         if has_output || is_last {
-            caller.send(BodyChunk { bytes, is_last }).await.map_err(|_| broken(CALLER_LEFT))?;
+            caller.send(BodyChunk { bytes, is_last }).await.map_err(|_| unavailable(CALLER_LEFT))?;
         }
         if is_last {
             return Ok(());

@@ -52,7 +52,7 @@ impl ResponseRules<'_> {
         }
         // A part of a compressed body cannot be decompressed.
         let coding = ContentCoding::from_response_headers(&head.headers)
-            .filter(|it| !is_partial || *it == ContentCoding::Identity);
+            .filter(|coding| !is_partial || *coding == ContentCoding::Identity);
         let has_links = !is_partial && is_json(&headers) && !is_file(&headers);
         let is_inspected = has_links || self.has_byte_limit || !self.mask.is_empty();
         let transfer = match coding.filter(|_| is_inspected) {

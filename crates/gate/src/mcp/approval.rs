@@ -122,16 +122,16 @@ mod tests {
     }
 
     #[test]
-    fn only_a_grant_lets_a_call_pass() {
-        let settled = |answer: i32| {
+    fn only_a_granted_approval_allows_the_call() {
+        let result_for = |answer: i32| {
             let (id, decided_by, reason) = ("call-7".into(), "ann".into(), "too much".into());
             approver_from_response(AskApprovalResponse { id, answer, decided_by, reason }, "the rule")
         };
-        assert_eq!(settled(ApprovalAnswer::Granted.into()), Ok("ann".to_owned()));
-        let denied = settled(ApprovalAnswer::Denied.into()).unwrap_err();
+        assert_eq!(result_for(ApprovalAnswer::Granted.into()), Ok("ann".to_owned()));
+        let denied = result_for(ApprovalAnswer::Denied.into()).unwrap_err();
         assert_eq!(denied.message_with_remedy(), "the rule, and ann has denied call-7: too much");
         for answer in [ApprovalAnswer::Waiting.into(), 0, 99] {
-            assert!(settled(answer).unwrap_err().remedy.contains("`revolve approval approve call-7`"));
+            assert!(result_for(answer).unwrap_err().remedy.contains("`revolve approval approve call-7`"));
         }
     }
 }

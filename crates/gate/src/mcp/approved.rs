@@ -18,8 +18,8 @@ pub struct CallApproval {
 }
 
 impl CallApproval {
-    pub const fn new(by: String) -> Self {
-        Self { approver: by, rounds: 0 }
+    pub const fn new(approver: String) -> Self {
+        Self { approver, rounds: 0 }
     }
 
     /// Extends the approval after the server has requested input with `state`. Returns the digest of the expected
@@ -35,11 +35,11 @@ impl CallApproval {
     }
 }
 
-/// Returns the parameters as the caller wrote them. Omits the keys in `without`, and `_meta`, which differs between
+/// Returns the parameters as the caller wrote them. Omits the keys in `omitted_keys`, and `_meta`, which differs between
 /// attempts.
-pub fn params_text(request: &Invocation, without: &[&str]) -> String {
+pub fn params_text(request: &Invocation, omitted_keys: &[&str]) -> String {
     let (mut params, mut text) = (request.params.clone().unwrap_or_default(), String::new());
-    params.retain(|key, _| key != "_meta" && !without.contains(&key.as_str()));
+    params.retain(|key, _| key != "_meta" && !omitted_keys.contains(&key.as_str()));
     request.original.write_object(&mut text, &params);
     text
 }
@@ -52,8 +52,8 @@ pub fn call_text(request: &Invocation, gate: &str) -> String {
 }
 
 /// Formats the request's method and parameters, plus one extra member, as indented JSON.
-fn describe_call(request: &Invocation, (key, value): (&str, &Value), without: &[&str]) -> String {
-    let (method, params) = (json!(request.method), params_text(request, without));
+fn describe_call(request: &Invocation, (key, value): (&str, &Value), omitted_keys: &[&str]) -> String {
+    let (method, params) = (json!(request.method), params_text(request, omitted_keys));
     let text = format!(r#"{{"{key}":{value},"method":{method},"params":{params}}}"#);
     VerbatimJson::parse(text.as_bytes()).map_or_else(|_| text.clone(), |json| json.to_pretty_string())
 }
@@ -82,30 +82,30 @@ mod tests {
 
     #[test]
     fn a_server_that_keeps_requesting_input_does_not_keep_an_approval_alive() {
-        let passes = |state: fn(usize) -> Option<Value>| {
+        let rounds_until_expiry = |state: fn(usize) -> Option<Value>| {
             let (mut request, mut approval) =
                 (Invocation::new("m", json!({})), CallApproval::new("ann".into()));
             (1..100).find(|round| {
                 let state = state(*round);
                 let Some((digest, next)) = approval.next_round(&request, state.as_ref()) else { return true };
                 request =
-                    Invocation::new("m", state.map_or_else(|| json!({}), |it| json!({"requestState": it})));
+                    Invocation::new("m", state.map_or_else(|| json!({}), |state| json!({"requestState": state})));
                 assert_eq!(digest, continuation_digest(&request, request.param("requestState")));
                 approval = next;
                 false
             })
         };
-        assert_eq!(passes(|_| None), Some(2));
-        assert_eq!(passes(|_| Some("same".into())), Some(2));
-        assert_eq!(passes(|round| Some(round.into())), Some(5));
+        assert_eq!(rounds_until_expiry(|_| None), Some(2));
+        assert_eq!(rounds_until_expiry(|_| Some("same".into())), Some(2));
+        assert_eq!(rounds_until_expiry(|round| Some(round.into())), Some(5));
     }
 
     #[test]
     fn an_approval_covers_only_the_values_that_the_approver_saw() {
         let request = |arguments: &str| {
             let params = format!(r#"{{"arguments":{arguments}}}"#);
-            let written = VerbatimJson::parse(params.as_bytes()).unwrap();
-            Invocation { original: written.to_original(), ..Invocation::new("m", written.to_value()) }
+            let verbatim = VerbatimJson::parse(params.as_bytes()).unwrap();
+            Invocation { original: verbatim.to_original(), ..Invocation::new("m", verbatim.to_value()) }
         };
         let values = r#"1 "1" 123456789012345678901234567890 "123456789012345678901234567890" "\ud83d" "\ud83e" "\ufffd""#;
         let mut digests = std::collections::BTreeSet::new();

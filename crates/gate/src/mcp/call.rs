@@ -55,7 +55,8 @@ const REAUTHORIZE_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a caller may take to accept the response.
 const RESPONSE_SEND_TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_STATEMENTS: usize = 100;
-/// After an identity is locked, the target may sever a lease's login before the gate learns of it in its next review.
+/// After an identity is locked, the target may close a lease's sessions before the gate learns of it in its next review.
+/// A failed call waits this long for that review, so that it can report the real cause.
 const SESSION_END_WAIT: Duration = Duration::from_millis(500);
 
 struct McpCall<'a> {
@@ -88,8 +89,8 @@ pub async fn run(
     caller: mpsc::Sender<McpMessage>,
     cancelled: oneshot::Receiver<Option<Value>>,
 ) {
-    let (is_stateless, listens) = (request.stateless_version().is_some(), request.method == LISTEN);
-    let limit = conversation.server.settings.timeout;
+    let (is_stateless, is_subscription) = (request.stateless_version().is_some(), request.method == LISTEN);
+    let call_timeout = conversation.server.settings.timeout;
     let mut call = McpCall {
         conversation,
         id,
@@ -111,8 +112,8 @@ pub async fn run(
         Ok(reason) = cancelled => Err(McpCallError::Cancelled(reason)),
         // Within a session, a lost connection does not cancel the call.
         () = caller.closed(), if is_stateless => Err(McpCallError::Cancelled(None)),
-        () = sleep(limit), if !listens => {
-            let message = format!("the server did not respond within {} s", limit.as_secs_f32());
+        () = sleep(call_timeout), if !is_subscription => {
+            let message = format!("the server did not respond within {} s", call_timeout.as_secs_f32());
             Err(McpCallError::Aborted(Refusal::new(RefusalCause::LimitExceeded, message, "request less data, or have an admin raise the gate's `timeout`")))
         }
     };
@@ -326,10 +327,10 @@ impl McpCall<'_> {
                     subscription.clone_from(&self.id.value);
                 }
                 if notification.method == PROGRESS
-                    && let (Some(token), Some(own)) =
+                    && let (Some(token), Some(caller_token)) =
                         (notification.param_mut(PROGRESS_TOKEN), self.request.meta(PROGRESS_TOKEN))
                 {
-                    token.clone_from(own);
+                    token.clone_from(caller_token);
                 }
             }
             McpMessage::Response(response) => {
@@ -364,14 +365,14 @@ impl McpCall<'_> {
     /// Records the call, and returns the response for the caller. Dropping `self` cancels the call at the server if the
     /// server has not responded.
     fn finish(mut self, result: Result<McpMessage, McpCallError>) -> Option<McpMessage> {
-        let refused = |refusal: &Refusal| Some(self.request.refusal_response(self.id.clone(), refusal));
+        let refusal_response = |refusal: &Refusal| Some(self.request.refusal_response(self.id.clone(), refusal));
         let (outcome, response) = match result {
             Ok(response) => (self.outcome_of(&response), Some(response)),
             Err(McpCallError::Refused(refusal)) => {
-                (RequestOutcome::Refused(refusal.message.clone()), refused(&refusal))
+                (RequestOutcome::Refused(refusal.message.clone()), refusal_response(&refusal))
             }
             Err(McpCallError::Failed(refusal)) => {
-                (RequestOutcome::Failed(refusal.message.clone()), refused(&refusal))
+                (RequestOutcome::Failed(refusal.message.clone()), refusal_response(&refusal))
             }
             Err(McpCallError::Aborted(mut refusal)) => {
                 let outcome = RequestOutcome::Cut(refusal.message.clone());
@@ -380,16 +381,16 @@ impl McpCall<'_> {
                         .message
                         .insert_str(0, "the call was cut, and the server may have carried it out: ");
                 }
-                (outcome, refused(&refusal))
+                (outcome, refusal_response(&refusal))
             }
             Err(McpCallError::Cancelled(reason)) => {
                 if let Some(exchange) = &mut self.exchange {
                     exchange.cancel_reason = reason;
                 }
                 // Cancellation is the normal way to end a `subscriptions/listen` request.
-                let listens = self.request.method == LISTEN;
+                let is_subscription = self.request.method == LISTEN;
                 (
-                    if listens {
+                    if is_subscription {
                         RequestOutcome::Done
                     } else {
                         RequestOutcome::Cut("the caller has cancelled it".into())
@@ -398,12 +399,12 @@ impl McpCall<'_> {
                 )
             }
         };
-        let described = build_record(self.conversation, &self.request, &self.statements, outcome);
+        let base_record = build_record(self.conversation, &self.request, &self.statements, outcome);
         let call = record::GateCall {
             started_at: self.started_at,
             bytes: self.bytes,
             approved_by: self.approval.take().map(|approval| approval.approver),
-            ..described
+            ..base_record
         };
         self.conversation.session.record_with_database(self.database.take(), call);
         response

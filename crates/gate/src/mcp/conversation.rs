@@ -63,7 +63,7 @@ struct ConversationActivity {
 
 struct OpenCall {
     id: RequestId,
-    listens: bool,
+    is_subscription: bool,
     cancel: Option<oneshot::Sender<Option<Value>>>,
 }
 
@@ -77,7 +77,7 @@ pub struct UnsolicitedReceiver {
 impl Conversation {
     pub fn start(server: &Arc<McpListener>, session: CallerSession) -> Arc<Self> {
         let (router, unsolicited) = MessageRouter::new(&server.entrance.listener().name);
-        let open = ConversationActivity {
+        let activity = ConversationActivity {
             calls: BTreeMap::new(),
             next_call: 0,
             has_listener: false,
@@ -89,7 +89,7 @@ impl Conversation {
             session,
             router,
             unsolicited: Arc::new(tokio::sync::Mutex::new(unsolicited)),
-            activity: watch::Sender::new(open),
+            activity: watch::Sender::new(activity),
             tool_pages: Mutex::default(),
             server_tasks: Mutex::default(),
             pending_server_requests: Mutex::default(),
@@ -110,11 +110,11 @@ impl Conversation {
         caller: mpsc::Sender<McpMessage>,
     ) -> Result<JoinHandle<()>, Box<McpMessage>> {
         let (cancel, cancelled) = oneshot::channel();
-        let call = OpenCall { id: id.clone(), listens: request.method == LISTEN, cancel: Some(cancel) };
+        let call = OpenCall { id: id.clone(), is_subscription: request.method == LISTEN, cancel: Some(cancel) };
         let mut key = 0;
-        let has_room = self.activity.send_if_modified(|open| {
-            (key, open.next_call) = (open.next_call, open.next_call + 1);
-            open.calls.len() < MAX_OPEN_CALLS && open.calls.insert(key, call).is_none()
+        let has_room = self.activity.send_if_modified(|activity| {
+            (key, activity.next_call) = (activity.next_call, activity.next_call + 1);
+            activity.calls.len() < MAX_OPEN_CALLS && activity.calls.insert(key, call).is_none()
         });
         if !has_room {
             let message = format!("{MAX_OPEN_CALLS} calls are open already");
@@ -125,7 +125,7 @@ impl Conversation {
         let this = Arc::clone(self);
         Ok(self.server.tasks.spawn(async move {
             call::run(&this, &sender, id, request, caller, cancelled).await;
-            this.update_activity(|open| drop(open.calls.remove(&key)));
+            this.update_activity(|activity| drop(activity.calls.remove(&key)));
         }))
     }
 
@@ -223,8 +223,8 @@ impl Conversation {
 
     /// Returns `None` while a call or stream is open.
     pub fn idle_since(&self) -> Option<Instant> {
-        let open = self.activity.borrow();
-        (open.calls.is_empty() && !open.has_listener).then_some(open.last_used)
+        let activity = self.activity.borrow();
+        (activity.calls.is_empty() && !activity.has_listener).then_some(activity.last_used)
     }
 
     /// Resolves once no call or stream has been open for `duration`.
@@ -236,7 +236,7 @@ impl Conversation {
     /// Waits a limited time for open calls to finish, then ends the conversation.
     pub async fn finish(&self, reason: &str) {
         let mut changes = self.activity.subscribe();
-        let finished = changes.wait_for(|open| open.calls.values().all(|call| call.listens)).map(drop);
+        let finished = changes.wait_for(|activity| activity.calls.values().all(|call| call.is_subscription)).map(drop);
         if timeout(FINISH_TIMEOUT, finished).await.is_err() {
             tracing::debug!("aborting open calls: {reason}");
         }
@@ -273,8 +273,8 @@ impl Conversation {
     fn cancel(&self, cancellation: &Invocation) {
         let reason = cancellation.param("reason").filter(|reason| reason.is_string()).cloned();
         let id = cancellation.param("requestId");
-        self.update_activity(|open| {
-            let mut matching = open.calls.values_mut().filter(|call| id == Some(&call.id.value));
+        self.update_activity(|activity| {
+            let mut matching = activity.calls.values_mut().filter(|call| id == Some(&call.id.value));
             if let Some(cancel) = matching.find_map(|call| call.cancel.take()) {
                 // The call may have ended just now.
                 drop(cancel.send(reason));
@@ -308,13 +308,13 @@ impl Conversation {
 
     fn set_listening(&self, listening: bool) {
         self.router.listening.store(listening, Ordering::Relaxed);
-        self.update_activity(|open| open.has_listener = listening);
+        self.update_activity(|activity| activity.has_listener = listening);
     }
 
     fn update_activity(&self, change: impl FnOnce(&mut ConversationActivity)) {
-        self.activity.send_modify(|open| {
-            change(open);
-            open.last_used = Instant::now();
+        self.activity.send_modify(|activity| {
+            change(activity);
+            activity.last_used = Instant::now();
         });
     }
 }

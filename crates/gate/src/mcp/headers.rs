@@ -48,9 +48,9 @@ impl RoutingHeaders {
     }
 
     /// Returns the first header that is missing or does not match the message.
-    pub fn find_mismatch(&self, message: &Invocation, given: &HeaderMap) -> Option<HeaderName> {
+    pub fn find_mismatch(&self, message: &Invocation, headers: &HeaderMap) -> Option<HeaderName> {
         let differs = |(name, text): &(HeaderName, String)| {
-            given.get_all(name).iter().count() != 1 || given.get(name).and_then(decode).as_ref() != Some(text)
+            headers.get_all(name).iter().count() != 1 || headers.get(name).and_then(decode).as_ref() != Some(text)
         };
         self.expected_values(message).into_iter().find(differs).map(|(name, _)| name)
     }
@@ -72,7 +72,7 @@ impl RoutingHeaders {
         };
         let by_tool = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         for (keys, header) in by_tool.get(tool).into_iter().flatten() {
-            match keys.iter().try_fold(arguments, |at, key| at.get(key)) {
+            match keys.iter().try_fold(arguments, |parent, key| parent.get(key)) {
                 Some(Value::String(text)) => values.push((header.clone(), text.clone())),
                 Some(other @ (Value::Bool(_) | Value::Number(_))) => {
                     values.push((header.clone(), other.to_string()))

@@ -184,9 +184,9 @@ pub fn find_member<'a>(text: &'a str, name: &str) -> Option<&'a str> {
     None
 }
 
-fn write_value(out: &mut String, value: &Value, written: Option<&VerbatimJson<'_>>) {
-    match (value, written) {
-        (Value::Object(fields), _) => write_object(out, fields, written),
+fn write_value(out: &mut String, value: &Value, verbatim: Option<&VerbatimJson<'_>>) {
+    match (value, verbatim) {
+        (Value::Object(fields), _) => write_object(out, fields, verbatim),
         // The gate removes and appends items, but changes none.
         (Value::Array(items), Some(VerbatimJson::Array(originals))) => {
             let mut originals = originals.as_slice();
@@ -205,8 +205,8 @@ fn write_value(out: &mut String, value: &Value, written: Option<&VerbatimJson<'_
     }
 }
 
-fn write_object(out: &mut String, fields: &Map<String, Value>, written: Option<&VerbatimJson<'_>>) {
-    let members = if let Some(VerbatimJson::Object(members)) = written { members.as_slice() } else { &[] };
+fn write_object(out: &mut String, fields: &Map<String, Value>, verbatim: Option<&VerbatimJson<'_>>) {
+    let members = if let Some(VerbatimJson::Object(members)) = verbatim { members.as_slice() } else { &[] };
     let members: HashMap<String, _> = members.iter().map(|member| (unquote(&member.0), member)).collect();
     write_list(out, ['{', '}'], fields, |out, (name, value)| {
         let member = members.get(name);
@@ -215,7 +215,7 @@ fn write_object(out: &mut String, fields: &Map<String, Value>, written: Option<&
             None => write_value(out, &name.as_str().into(), None),
         }
         out.push(':');
-        write_value(out, value, member.map(|(_, written)| written));
+        write_value(out, value, member.map(|(_, verbatim)| verbatim));
     });
 }
 
@@ -314,10 +314,10 @@ mod tests {
     use super::*;
 
     fn rewritten(text: &str, change: impl FnOnce(&mut Value)) -> String {
-        let written = VerbatimJson::parse(text.as_bytes()).unwrap();
-        let (mut value, mut out) = (written.to_value(), String::new());
+        let verbatim = VerbatimJson::parse(text.as_bytes()).unwrap();
+        let (mut value, mut out) = (verbatim.to_value(), String::new());
         change(&mut value);
-        written.to_original().write(&mut out, &value);
+        verbatim.to_original().write(&mut out, &value);
         out
     }
 
@@ -332,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_leaves_the_rest_as_it_was() {
+    fn changing_one_value_preserves_the_text_of_the_others() {
         let changed = rewritten(r#"{"a":1.0,"list":[{"n":1e1},{"n":2e1}],"z":1.0}"#, |value| {
             value["a"] = "new".into();
             value["list"] = json!([value["list"][1], {"n": 3}]);

@@ -28,15 +28,15 @@ pub struct RuleWatcher {
 impl RuleWatcher {
     pub fn new(session: &CallerSession) -> Self {
         let mut rules = session.watch_rules();
-        let seen = Arc::clone(&rules.borrow_and_update());
-        Self { rules, current: seen, identity: session.caller().identity.clone() }
+        let current = Arc::clone(&rules.borrow_and_update());
+        Self { rules, current, identity: session.caller().identity.clone() }
     }
 
     pub async fn changed(&mut self) {
         while self.rules.changed().await.is_ok() {
-            let before = std::mem::replace(&mut self.current, Arc::clone(&self.rules.borrow_and_update()));
-            if !Arc::ptr_eq(before.policies(), self.current.policies())
-                || before.identities().get(&self.identity) != self.current.identities().get(&self.identity)
+            let previous = std::mem::replace(&mut self.current, Arc::clone(&self.rules.borrow_and_update()));
+            if !Arc::ptr_eq(previous.policies(), self.current.policies())
+                || previous.identities().get(&self.identity) != self.current.identities().get(&self.identity)
             {
                 return;
             }
@@ -108,11 +108,11 @@ pub fn adapt_result(conversation: &Conversation, request: &Invocation, result: &
 fn advertise_list_changes(result: &mut Value) -> Vec<&'static str> {
     let Some(Value::Object(capabilities)) = result.get_mut("capabilities") else { return Vec::new() };
     capabilities.entry("tools").or_insert_with(|| json!({}));
-    let promised = LISTS.into_iter().filter(|list| {
+    let advertised = LISTS.into_iter().filter(|list| {
         let capability = capabilities.get_mut(*list).and_then(Value::as_object_mut);
         capability.map(|capability| capability.insert("listChanged".into(), true.into())).is_some()
     });
-    promised.collect()
+    advertised.collect()
 }
 
 fn filter_list(session: &CallerSession, result: &mut Value, list: &str, key: &str, method: &str) {

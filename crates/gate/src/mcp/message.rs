@@ -112,9 +112,9 @@ impl RequestId {
         self.value.as_i64().or_else(|| self.value.as_str()?.parse().ok())
     }
 
-    fn from_json(written: &VerbatimJson<'_>) -> Option<Self> {
-        let value = written.to_value();
-        (value.is_number() || value.is_string()).then(|| Self { value, original: written.to_original() })
+    fn from_json(verbatim: &VerbatimJson<'_>) -> Option<Self> {
+        let value = verbatim.to_value();
+        (value.is_number() || value.is_string()).then(|| Self { value, original: verbatim.to_original() })
     }
 }
 
@@ -157,7 +157,7 @@ impl Invocation {
 
     /// Looks up an argument by its dotted path.
     pub fn argument(&self, path: &str) -> Option<&Value> {
-        path.split('.').try_fold(self.param("arguments")?, |at, key| at.get(key))
+        path.split('.').try_fold(self.param("arguments")?, |parent, key| parent.get(key))
     }
 
     pub fn meta(&self, key: &str) -> Option<&Value> {
@@ -206,7 +206,7 @@ impl Invocation {
     }
 }
 
-/// Parses a message. The gate forwards the output of [`write()`] instead of the input, so no key is ever repeated.
+/// Parses a message. The gate forwards the output of [`serialize`] instead of the input, so no key is ever repeated.
 pub fn parse(bytes: &[u8]) -> Result<McpMessage, Box<InvalidMessageError>> {
     parse_masked(bytes, |_| {})
 }
@@ -241,31 +241,31 @@ fn from_envelope(mut envelope: VerbatimJson<'_>, mask: impl Fn(&mut VerbatimJson
     });
     match (method, result, error) {
         (Some(method), None, None) => {
-            let (params, spelling) = params.unwrap_or_default();
+            let (params, original) = params.unwrap_or_default();
             if !params.is_object() && !params.is_null() {
                 return None;
             }
             let invocation =
-                Invocation { original: spelling, ..Invocation::new(method.to_value().as_str()?, params) };
+                Invocation { original, ..Invocation::new(method.to_value().as_str()?, params) };
             Some(match id {
                 Some(id) => McpMessage::request(invocation, RequestId::from_json(&id)?),
                 None => McpMessage::Notification(invocation),
             })
         }
-        (None, Some((result, spelling)), None | Some((Value::Null, _))) => {
+        (None, Some((result, original)), None | Some((Value::Null, _))) => {
             Some(McpMessage::Response(McpResponse {
                 id: RequestId::from_json(&id?)?,
                 result,
-                original: spelling,
+                original,
             }))
         }
-        (None, None | Some((Value::Null, _)), Some((error, spelling))) => {
+        (None, None | Some((Value::Null, _)), Some((error, original))) => {
             let code = ErrorCode(error["code"].as_i64()?.try_into().ok()?);
             Some(McpMessage::Error(ErrorResponse {
                 id: id.as_ref().and_then(RequestId::from_json),
                 code,
                 error,
-                original: spelling,
+                original,
             }))
         }
         _ => None,
@@ -334,19 +334,19 @@ mod tests {
     #[test]
     fn unknown_parameters_pass_and_ambiguous_messages_do_not() {
         let sent = br#"{"jsonrpc":"2.0","id":1,"method":"m","Method":"n","params":{"name":"a","new":[1],"name":"b"}}"#;
-        let passed: Value = serde_json::from_str(&serialize(&parse(sent).unwrap())).unwrap();
+        let forwarded: Value = serde_json::from_str(&serialize(&parse(sent).unwrap())).unwrap();
         assert_eq!(
-            passed,
+            forwarded,
             json!({"jsonrpc": "2.0", "id": 1, "method": "m", "params": {"name": "b", "new": [1]}})
         );
-        for refused in [
+        for invalid in [
             r#" [{"jsonrpc":"2.0","id":1,"method":"m"}]"#,
             r#"{"jsonrpc":"2.0","id":null,"method":"tools/call"}"#,
             r#"{"jsonrpc":"2.0","id":1,"method":"tools/call","result":{}}"#,
             r#"{"jsonrpc":"2.0","id":1,"method":"tools/call","params":["name"]}"#,
             r#"{"jsonrpc":"2.0","id":1,"method":"ping"} {}"#,
         ] {
-            assert!(parse(refused.as_bytes()).is_err(), "{refused}");
+            assert!(parse(invalid.as_bytes()).is_err(), "{invalid}");
         }
     }
 }

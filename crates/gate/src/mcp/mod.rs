@@ -51,22 +51,22 @@ const MAX_CALLER_MESSAGE_BYTES: usize = 4 << 20;
 const MAX_SERVER_MESSAGE_BYTES: usize = 16 << 20;
 
 /// Serves an MCP listener. Returns when the gate is stopping and all connections and processes have finished.
-pub async fn serve(entrance: ListenerHandle, settings: McpSettings, socket: TcpListener) {
-    let front = settings.callers.clone();
-    let server = McpListener::new(entrance.clone(), settings);
+pub async fn serve(listener_handle: ListenerHandle, settings: McpSettings, socket: TcpListener) {
+    let caller_settings = settings.callers.clone();
+    let server = McpListener::new(listener_handle.clone(), settings);
     let registry = Arc::new(registry::ConversationRegistry::new(Arc::clone(&server)));
     let handle = move |session, request| over_http::handle_request(Arc::clone(&registry), session, request);
-    serve_callers(entrance, front, socket, handle).await;
+    serve_callers(listener_handle, caller_settings, socket, handle).await;
     server.wait_for_tasks().await;
 }
 
 /// Serves one caller on stdin and stdout. Fails if the caller loses access or the server exits.
 pub async fn serve_stdio(
-    entrance: ListenerHandle,
+    listener_handle: ListenerHandle,
     settings: McpSettings,
     session: CallerSession,
 ) -> Result<(), Refusal> {
-    let server = McpListener::new(entrance, settings);
+    let server = McpListener::new(listener_handle, settings);
     let outcome = over_stdio::serve(&server, session).await;
     server.wait_for_tasks().await;
     outcome
@@ -74,6 +74,7 @@ pub async fn serve_stdio(
 
 /// The state that all conversations of a listener share.
 struct McpListener {
+    #[deprecated(note = "entrance=>handle")]
     entrance: ListenerHandle,
     settings: McpSettings,
     sql: sql::SqlAnalyzer,
@@ -86,10 +87,10 @@ struct McpListener {
 }
 
 impl McpListener {
-    fn new(entrance: ListenerHandle, settings: McpSettings) -> Arc<Self> {
+    fn new(listener_handle: ListenerHandle, settings: McpSettings) -> Arc<Self> {
         Arc::new(Self {
             process_slots: Arc::new(Semaphore::new(settings.max_processes.into())),
-            entrance,
+            entrance: listener_handle,
             settings,
             sql: sql::SqlAnalyzer::default(),
             catalogs: crate::postgres::CatalogConnections::default(),
@@ -120,8 +121,8 @@ async fn login_superseded(login: Option<&UpstreamLogin>) {
 }
 
 fn has_media_type(headers: &HeaderMap, expected: &str) -> bool {
-    let given = headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok()?.split(';').next());
-    given.is_some_and(|given| given.trim().eq_ignore_ascii_case(expected))
+    let media_type = headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok()?.split(';').next());
+    media_type.is_some_and(|media_type| media_type.trim().eq_ignore_ascii_case(expected))
 }
 
 fn unavailable(message: impl Into<String>) -> Refusal {

@@ -45,7 +45,7 @@ pub async fn handle_request(
     let result = match head.method {
         Method::POST => handle_post(&registry, &sender, &head.headers, body).await,
         Method::GET if has_session => {
-            find_conversation(&registry, &sender, &head.headers).and_then(|found| listen(&found, &sender))
+            find_conversation(&registry, &sender, &head.headers).and_then(|conversation| listen(&conversation, &sender))
         }
         Method::DELETE if has_session => {
             find_conversation(&registry, &sender, &head.headers).map(|conversation| {
@@ -73,12 +73,12 @@ async fn handle_post(
 ) -> HandlerResult {
     let message = read_message(headers, body).await?;
     let version = headers.get(headers::VERSION).and_then(|version| version.to_str().ok());
-    let says_stateless = version.is_some_and(|version| version >= ProtocolVersion::NO_INITIALIZE.as_str());
+    let has_stateless_header = version.is_some_and(|version| version >= ProtocolVersion::NO_INITIALIZE.as_str());
     let start =
         |id: &str| registry.find_or_start(sender, id).map_err(|refusal| Box::new(refusal_response(&refusal)));
     let McpMessage::Request(request) = message else {
         let conversation =
-            if says_stateless { start("")? } else { find_conversation(registry, sender, headers)? };
+            if has_stateless_header { start("")? } else { find_conversation(registry, sender, headers)? };
         conversation
             .forward_to_server(message)
             .await
@@ -87,7 +87,7 @@ async fn handle_post(
     };
     let (id, request) = (request.id, request.invocation);
     let needs_session = [INITIALIZE, SUBSCRIBE].contains(&request.method.as_str());
-    if needs_session && says_stateless && request.meta(message::VERSION).is_some() {
+    if needs_session && has_stateless_header && request.meta(message::VERSION).is_some() {
         let error =
             message::error_response(Some(id), ErrorCode::METHOD_NOT_FOUND, "this version has no such method");
         return Ok(json_response(StatusCode::NOT_FOUND, &error));
@@ -96,7 +96,7 @@ async fn handle_post(
         let session_id = hex::encode(rand::random::<[u8; 16]>());
         return Ok(initialize(start(&session_id)?, sender, &session_id, id, request).await);
     }
-    if request.stateless_version().is_none() && !says_stateless {
+    if request.stateless_version().is_none() && !has_stateless_header {
         let conversation = find_conversation(registry, sender, headers)?;
         return Ok(event_stream_response(ReceiverStream::new(start_call(
             &conversation,
@@ -105,20 +105,20 @@ async fn handle_post(
             request,
         )?)));
     }
-    let rejected = |code, text: String| {
+    let bad_request = |code, text: String| {
         Box::new(json_response(
             StatusCode::BAD_REQUEST,
             &message::error_response(Some(id.clone()), code, text),
         ))
     };
     if request.stateless_version().is_none() {
-        return Err(rejected(
+        return Err(bad_request(
             ErrorCode::INVALID_PARAMS,
             format!("`_meta` is missing `{}`", message::VERSION),
         ));
     }
     if let Some(name) = registry.server.routing.find_mismatch(&request, headers) {
-        return Err(rejected(
+        return Err(bad_request(
             ErrorCode::HEADER_MISMATCH,
             format!("header `{name}` does not match the message"),
         ));
@@ -144,7 +144,7 @@ async fn read_message(headers: &HeaderMap, body: Incoming) -> Result<McpMessage,
         }
     };
     message::parse(&body)
-        .map_err(|unreadable| Box::new(json_response(StatusCode::BAD_REQUEST, &unreadable.into_response())))
+        .map_err(|parse_error| Box::new(json_response(StatusCode::BAD_REQUEST, &parse_error.into_response())))
 }
 
 fn find_conversation(
@@ -156,15 +156,15 @@ fn find_conversation(
     let id = id.ok_or_else(|| {
         invalid_request(StatusCode::BAD_REQUEST, "`Mcp-Session-Id` is missing: send `initialize` first")
     })?;
-    let found = registry.find(sender, id);
-    let found = found.ok_or_else(|| {
+    let conversation = registry.find(sender, id);
+    let conversation = conversation.ok_or_else(|| {
         invalid_request(StatusCode::NOT_FOUND, "session not found: send `initialize` again")
     })?;
     let is_known = |version: &HeaderValue| {
         let known = ProtocolVersion::KNOWN_VERSIONS.iter().filter(|known| known.has_initialize());
         known
             .map(ProtocolVersion::as_str)
-            .chain(found.router.version.get().map(String::as_str))
+            .chain(conversation.router.version.get().map(String::as_str))
             .any(|known| version == known)
     };
     if !headers.get(headers::VERSION).is_none_or(is_known) {
@@ -173,7 +173,7 @@ fn find_conversation(
             "`MCP-Protocol-Version` does not match the session",
         ));
     }
-    Ok(found)
+    Ok(conversation)
 }
 
 /// Forwards `initialize`. The caller gets a session id only if the server accepts the request.

@@ -55,7 +55,7 @@ async fn handle_messages(conversation: &Arc<Conversation>, caller: &mpsc::Sender
     while let Some(line) = lines.recv().await {
         let response = match line.as_deref().map(message::parse) {
             Some(Ok(message)) => handle_message(conversation, message, caller).await,
-            Some(Err(unreadable)) => Some(unreadable.into_response()),
+            Some(Err(parse_error)) => Some(parse_error.into_response()),
             None => {
                 let text = format!("a message may be at most {} MiB", MAX_CALLER_MESSAGE_BYTES >> 20);
                 Some(message::error_response(None, ErrorCode::INVALID_REQUEST, text))

@@ -35,7 +35,7 @@ pub async fn describe_permissions(
 ) -> Result<Value, Refusal> {
     let session = &conversation.session;
     session.count_request()?;
-    let (caller, left) = (session.caller(), session.remaining_limits());
+    let (caller, remaining) = (session.caller(), session.remaining_limits());
     let mut summary = json!({
         "identity": caller.identity,
         "task": caller.task,
@@ -44,7 +44,7 @@ pub async fn describe_permissions(
         "needsApproval": [],
         "dependsOnArguments": [],
         "refused": [],
-        "left": {"bytes": or_unlimited(left.bytes), "requestsThisMinute": or_unlimited(left.requests_per_minute)},
+        "left": {"bytes": or_unlimited(remaining.bytes), "requestsThisMinute": or_unlimited(remaining.requests_per_minute)},
         "howApprovalWorks": APPROVAL_HELP,
         "howToAskForMore": MORE_ACCESS_HELP,
     });
@@ -95,6 +95,6 @@ async fn list_tool_names(conversation: &Conversation, request: &Invocation) -> R
     Ok(names)
 }
 
-fn or_unlimited(left: Option<u64>) -> Value {
-    left.map_or_else(|| "no limit".into(), Value::from)
+fn or_unlimited(remaining: Option<u64>) -> Value {
+    remaining.map_or_else(|| "no limit".into(), Value::from)
 }

@@ -85,24 +85,24 @@ impl ServerProcess {
         })?;
         let (input, lines) = mpsc::channel(INPUT_QUEUE);
         let state = watch::Sender::new(ProcessState { open_calls: 1, end: None });
-        let running = ProcessSupervisor {
+        let supervisor = ProcessSupervisor {
             listener: server.entrance.listener().name.clone(),
             router: Arc::clone(router),
             state: state.clone(),
             login,
             _permit: permit,
         };
-        server.tasks.spawn(running.run(child, lines));
+        server.tasks.spawn(supervisor.run(child, lines));
         Ok((Self { input, state: state.clone() }, InUseGuard(state)))
     }
 
     /// Marks the process as in use. Returns `None` if it has ended.
     pub fn try_use(&self) -> Option<InUseGuard> {
-        let entered = self.state.send_if_modified(|state| {
+        let is_running = self.state.send_if_modified(|state| {
             state.open_calls += usize::from(state.end.is_none());
             state.end.is_none()
         });
-        entered.then(|| InUseGuard(self.state.clone()))
+        is_running.then(|| InUseGuard(self.state.clone()))
     }
 
     /// Discards the message if the process has ended. [`Self::ended`] reports that.
@@ -234,7 +234,7 @@ async fn write_stdin(mut stdin: ChildStdin, mut lines: mpsc::Receiver<String>) -
 /// secret.
 async fn log_stderr(listener: &str, router: &MessageRouter, stderr: ChildStderr) {
     let (mut stderr, mut bytes) = (BufReader::new(stderr), Vec::new());
-    let (mut since, mut logged, mut is_too_long) = (Instant::now(), 0, false);
+    let (mut window_start, mut logged_lines, mut is_too_long) = (Instant::now(), 0, false);
     while let Ok(length @ 1..) =
         (&mut stderr).take(MAX_LOG_LINE_BYTES as u64).read_until(b'\n', &mut bytes).await
     {
@@ -246,11 +246,11 @@ async fn log_stderr(listener: &str, router: &MessageRouter, stderr: ChildStderr)
         if std::mem::take(&mut is_too_long) {
             line = format!("(a line of more than {MAX_LOG_LINE_BYTES} bytes)");
         }
-        if since.elapsed() > Duration::from_secs(60) {
-            (since, logged) = (Instant::now(), 0);
+        if window_start.elapsed() > Duration::from_secs(60) {
+            (window_start, logged_lines) = (Instant::now(), 0);
         }
-        if logged < MAX_LOG_LINES_PER_MINUTE {
-            logged += 1;
+        if logged_lines < MAX_LOG_LINES_PER_MINUTE {
+            logged_lines += 1;
             let line = router.secrets.mask_text(&line).unwrap_or(line);
             tracing::info!(listener, line = ?line.trim_end(), "the server logs");
         }

@@ -53,11 +53,11 @@ fn subject_names(request: &Invocation) -> String {
 
 /// Lists the kinds and tables of all statements. This goes first, because a summary keeps only the start of the text.
 fn summarize_effects(sql: &[Arc<AnalyzedStatement>]) -> String {
-    let mut kinds: BTreeSet<&str> = sql.iter().flat_map(|it| it.kinds.iter().copied()).collect();
-    kinds.extend(sql.iter().any(|it| it.opaque.is_some()).then_some("opaque"));
-    let parsed = || sql.iter().filter(|it| !it.may_be_unparsed());
-    let writes: BTreeSet<&str> = parsed().flat_map(|it| &it.writes).map(String::as_str).collect();
-    let tables = parsed().flat_map(|it| &it.tables).map(String::as_str);
+    let mut kinds: BTreeSet<&str> = sql.iter().flat_map(|statement| statement.kinds.iter().copied()).collect();
+    kinds.extend(sql.iter().any(|statement| statement.opaque.is_some()).then_some("opaque"));
+    let parsed = || sql.iter().filter(|statement| !statement.may_be_unparsed());
+    let writes: BTreeSet<&str> = parsed().flat_map(|statement| &statement.writes).map(String::as_str).collect();
+    let tables = parsed().flat_map(|statement| &statement.tables).map(String::as_str);
     let reads: BTreeSet<&str> = tables.filter(|table| !writes.contains(table)).collect();
     let mut effects = join_names(kinds);
     for (verb, tables) in [("writes", writes), ("reads", reads)] {
@@ -68,18 +68,18 @@ fn summarize_effects(sql: &[Arc<AnalyzedStatement>]) -> String {
     effects
 }
 
-/// Truncates statements to fit into `room` bytes. Short statements stay whole, and long ones share the remaining space.
-fn truncate_evenly(texts: &str, mut room: usize) -> String {
-    let statements: Vec<&str> = texts.split(';').take(room).collect();
+/// Truncates statements to fit into `remaining_bytes` bytes. Short statements stay whole, and long ones share the remaining space.
+fn truncate_evenly(texts: &str, mut remaining_bytes: usize) -> String {
+    let statements: Vec<&str> = texts.split(';').take(remaining_bytes).collect();
     let mut lengths: Vec<usize> = statements.iter().map(|text| text.len() + 1).collect();
     lengths.sort_unstable();
-    let mut share = room;
-    for (done, length) in lengths.iter().enumerate() {
-        share = room / (lengths.len() - done);
+    let mut share = remaining_bytes;
+    for (index, length) in lengths.iter().enumerate() {
+        share = remaining_bytes / (lengths.len() - index);
         if *length > share {
             break;
         }
-        room -= length;
+        remaining_bytes -= length;
     }
     let share = share.saturating_sub(1).max(STATEMENT_BYTES);
     statements.iter().map(|text| truncate(text, share)).collect::<Vec<_>>().join(";")
@@ -89,11 +89,11 @@ fn join_names<'a>(names: impl IntoIterator<Item = &'a str>) -> String {
     names.into_iter().collect::<Vec<_>>().join(", ")
 }
 
-pub fn truncate(text: &str, bytes: usize) -> String {
-    if text.len() <= bytes {
+pub fn truncate(text: &str, max_bytes: usize) -> String {
+    if text.len() <= max_bytes {
         return text.to_owned();
     }
-    format!("{}…", text.split_at(text.floor_char_boundary(bytes - '…'.len_utf8())).0)
+    format!("{}…", text.split_at(text.floor_char_boundary(max_bytes - '…'.len_utf8())).0)
 }
 
 #[cfg(test)]
@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn neither_long_names_nor_a_long_statement_hide_what_follows() {
+    fn each_part_of_a_record_is_truncated_separately() {
         let long = "é".repeat(MAX_BYTES);
         let call = Invocation::new(CALL_TOOL, json!({"name": "query", "arguments": {&long: 1, "sql": ""}}));
         let sql = |text: &str| {

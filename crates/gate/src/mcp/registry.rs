@@ -95,13 +95,13 @@ fn find(entries: &[ConversationEntry], sender: &RequestSender, id: &str) -> Opti
 
 /// At the limit, closes the caller's conversation that has been idle longest. Fails if none is idle.
 fn make_room(entries: &[ConversationEntry], session: &CallerSession) -> Result<(), Refusal> {
-    let all = entries.iter().map(|entry| &entry.conversation);
-    let own: Vec<_> = all.filter(|it| it.session.id() == session.id() && !it.router.has_ended()).collect();
-    if own.len() < MAX_PER_CALLER && entries.len() < MAX_PER_LISTENER {
+    let conversations = entries.iter().map(|entry| &entry.conversation);
+    let caller_conversations: Vec<_> = conversations.filter(|conversation| conversation.session.id() == session.id() && !conversation.router.has_ended()).collect();
+    if caller_conversations.len() < MAX_PER_CALLER && entries.len() < MAX_PER_LISTENER {
         return Ok(());
     }
     let oldest =
-        own.into_iter().filter_map(|own| Some((own.idle_since()?, own))).min_by_key(|(since, _)| *since);
+        caller_conversations.into_iter().filter_map(|conversation| Some((conversation.idle_since()?, conversation))).min_by_key(|(since, _)| *since);
     let Some((_, oldest)) = oldest else {
         let message = format!(
             "too many sessions: the limit is {MAX_PER_CALLER} per caller and {MAX_PER_LISTENER} per listener"

@@ -65,9 +65,9 @@ impl RemoteServer {
         Self { server, session, router, session_id: OnceLock::new(), last_headers: Mutex::default() }
     }
 
-    /// Sends a request and routes the server's messages until no more can arrive. If the request `listens`, it is also
+    /// Sends a request and routes the server's messages until no more can arrive. If `is_subscription` is set, it is also
     /// interrupted when a newer login is available.
-    pub async fn call(&self, id: i64, request: McpMessage, listens: bool) -> Interruption {
+    pub async fn call(&self, id: i64, request: McpMessage, is_subscription: bool) -> Interruption {
         let (response, login) = match self.send(Method::POST, Some(&request), None).await {
             Ok(sent) => sent,
             Err(refusal) => return Interruption::Failed(refusal),
@@ -81,7 +81,7 @@ impl RemoteServer {
         tokio::select! {
             refusal = self.read_response(id, response) => Interruption::Failed(refusal),
             refusal = login_ended(login.as_ref()) => Interruption::Failed(refusal),
-            () = login_superseded(login.as_ref()), if listens => Interruption::Replaced,
+            () = login_superseded(login.as_ref()), if is_subscription => Interruption::Replaced,
         }
     }
 
@@ -106,7 +106,7 @@ impl RemoteServer {
 
     /// Keeps the stream of unsolicited server messages open. Returns if the server does not offer one.
     pub async fn listen(&self) {
-        let (mut position, mut pause) = (StreamPosition::default(), DEFAULT_RETRY);
+        let (mut position, mut retry_delay) = (StreamPosition::default(), DEFAULT_RETRY);
         loop {
             match self.send(Method::GET, None, position.event_id.as_deref()).await {
                 Ok((response, login)) if is_event_stream(&response) => {
@@ -115,12 +115,12 @@ impl RemoteServer {
                         _ = login_ended(login.as_ref()) => {}
                         () = login_superseded(login.as_ref()) => position.retry = Some(MIN_RETRY),
                     }
-                    pause = position.retry.take().unwrap_or(DEFAULT_RETRY);
+                    retry_delay = position.retry.take().unwrap_or(DEFAULT_RETRY);
                 }
                 Ok((response, _)) if response.status() == StatusCode::METHOD_NOT_ALLOWED => return,
-                Ok(_) | Err(_) => (position, pause) = (StreamPosition::default(), MAX_RETRY.min(pause * 2)),
+                Ok(_) | Err(_) => (position, retry_delay) = (StreamPosition::default(), MAX_RETRY.min(retry_delay * 2)),
             }
-            sleep(pause).await;
+            sleep(retry_delay).await;
         }
     }
 
@@ -159,10 +159,10 @@ impl RemoteServer {
         source: MessageSource,
         position: &mut StreamPosition,
     ) -> Result<bool, Refusal> {
-        let unread = &AtomicUsize::new(0);
+        let event_bytes = &AtomicUsize::new(0);
         let chunks = reqwest::Body::from(response).into_data_stream().map(|chunk| {
             let chunk = chunk.map_err(io::Error::other)?;
-            if unread.fetch_add(chunk.len(), Ordering::Relaxed) + chunk.len() > MAX_SERVER_MESSAGE_BYTES {
+            if event_bytes.fetch_add(chunk.len(), Ordering::Relaxed) + chunk.len() > MAX_SERVER_MESSAGE_BYTES {
                 return Err(io::Error::from(io::ErrorKind::FileTooLarge));
             }
             Ok(chunk)
@@ -170,7 +170,7 @@ impl RemoteServer {
         let mut events = Box::pin(SseStream::from_bytes_stream(chunks.boxed()));
         let mut has_response = false;
         while let Some(Ok(event)) = events.next().await {
-            unread.store(0, Ordering::Relaxed);
+            event_bytes.store(0, Ordering::Relaxed);
             position.event_id = event.id.or(position.event_id.take());
             position.retry = event
                 .retry
@@ -178,7 +178,7 @@ impl RemoteServer {
                 .or(position.retry);
             has_response |= self.router.receive(event.data.unwrap_or_default().as_bytes(), source).await;
         }
-        if unread.load(Ordering::Relaxed) > MAX_SERVER_MESSAGE_BYTES {
+        if event_bytes.load(Ordering::Relaxed) > MAX_SERVER_MESSAGE_BYTES {
             Err(message_too_large())
         } else {
             Ok(has_response)
@@ -203,13 +203,13 @@ impl RemoteServer {
                 response = request.send() => response.map_err(|error| self.connection_refusal(error))?,
                 refusal = login_ended(login.as_ref()) => return Err(refusal),
             };
-            let refused = || unavailable("the server rejected the gate's login");
+            let login_rejected = || unavailable("the server rejected the gate's login");
             match (response.status(), &login) {
                 (StatusCode::UNAUTHORIZED, Some(old)) if !is_retry => {
-                    login = Some(self.session.wait_for_newer_login(old).await.map_err(|_| refused())?);
+                    login = Some(self.session.wait_for_newer_login(old).await.map_err(|_| login_rejected())?);
                     is_retry = true;
                 }
-                (StatusCode::UNAUTHORIZED, _) => return Err(refused()),
+                (StatusCode::UNAUTHORIZED, _) => return Err(login_rejected()),
                 (StatusCode::NOT_FOUND, _) if method == Method::POST && self.session_id.get().is_some() => {
                     let refusal = unavailable("the server has ended the session");
                     self.router.end(refusal.clone());

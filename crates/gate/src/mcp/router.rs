@@ -82,7 +82,7 @@ impl MessageRouter {
     pub fn register_call(
         self: &Arc<Self>,
         mut request: Invocation,
-        takes_strays: bool,
+        accepts_unaddressed: bool,
     ) -> (CallMailbox, McpMessage) {
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
         // Without sessions, several clients share a conversation, and their progress tokens would collide.
@@ -93,7 +93,7 @@ impl MessageRouter {
         }
         let (sender, messages) = mpsc::channel(CALL_QUEUE);
         let progress_token = request.meta(PROGRESS_TOKEN).cloned();
-        self.routes().insert(id, CallRoute { sender, progress_token, accepts_unaddressed: takes_strays });
+        self.routes().insert(id, CallRoute { sender, progress_token, accepts_unaddressed });
         (CallMailbox { id, messages, router: Arc::clone(self) }, McpMessage::request(request, id.into()))
     }
 
@@ -108,11 +108,11 @@ impl MessageRouter {
         });
         let message = match parsed {
             Ok(message) => message,
-            Err(unreadable) => {
+            Err(parse_error) => {
                 let problem =
-                    format!("the gate cannot read what the server has sent: {}", unreadable.error.message);
+                    format!("the gate cannot read what the server has sent: {}", parse_error.error.message);
                 self.warn_dropped("unreadable", &problem);
-                let Some(id) = unreadable.id.filter(|_| !unreadable.has_method) else { return false };
+                let Some(id) = parse_error.id.filter(|_| !parse_error.has_method) else { return false };
                 message::error_response(Some(id), ErrorCode::INTERNAL_ERROR, problem)
             }
         };
@@ -137,7 +137,7 @@ impl MessageRouter {
                 None => {
                     self.warn_dropped(
                         "no id",
-                        "it is an error that names no request, so no call receives it",
+                        "the error names no request, so no call receives it",
                     );
                     return self.send_unsolicited(message).await;
                 }
@@ -150,7 +150,7 @@ impl MessageRouter {
             // The call may have ended in the meantime.
             Some(call) => drop(call.send(message).await),
             None if message::is_response(&message) => {
-                self.warn_dropped("not open", "it responds to a call that was cancelled, or never sent");
+                self.warn_dropped("not open", "the response is for a call that was cancelled or never sent");
             }
             None => self.send_unsolicited(message).await,
         }
@@ -160,7 +160,7 @@ impl MessageRouter {
     pub async fn send_unsolicited(&self, message: McpMessage) {
         let wait = if self.listening.load(Ordering::Relaxed) { UNSOLICITED_WAIT } else { Duration::ZERO };
         if self.unsolicited.send_timeout(message, wait).await.is_err() {
-            self.warn_dropped("not read", "it belongs to no call, and the caller does not read its stream");
+            self.warn_dropped("not read", "the message belongs to no call, and the caller does not read its stream");
         }
     }
 

@@ -33,18 +33,18 @@ impl LoginMasks {
         let start = Sha256::new().chain_update(login.username());
         let digest = login.secrets().fold(start, |hash, secret| hash.chain_update(secret.expose_secret()));
         let digest = digest.finalize().to_vec();
-        let mut known = lock(&self.0);
-        if known.iter().all(|known| known.digest != digest) {
-            known.push_front(Arc::new(MaskedLogin { digest, mask: mask(login)? }));
-            known.truncate(MAX_LOGINS);
+        let mut logins = lock(&self.0);
+        if logins.iter().all(|masked| masked.digest != digest) {
+            logins.push_front(Arc::new(MaskedLogin { digest, mask: mask(login)? }));
+            logins.truncate(MAX_LOGINS);
         }
         Ok(())
     }
 
     /// Returns `None` for a text without a secret.
     pub fn mask_text(&self, text: &str) -> Option<String> {
-        let known = lock(&self.0).clone();
-        let masked = known.iter().fold(text.as_bytes().to_vec(), |text, known| known.mask.apply(&text));
+        let logins = lock(&self.0).clone();
+        let masked = logins.iter().fold(text.as_bytes().to_vec(), |text, login| login.mask.apply(&text));
         (masked != text.as_bytes()).then(|| String::from_utf8_lossy(&masked).into_owned())
     }
 }

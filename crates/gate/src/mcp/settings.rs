@@ -46,6 +46,7 @@ pub struct McpSettings {
     pub(super) callers: CallerSettings,
     /// The working directory of the command.
     #[serde(skip)]
+    #[deprecated(note = "folder=>working_dir")]
     pub(super) folder: PathBuf,
     #[serde(skip)]
     pub(super) endpoint: Option<(Client, Url)>,
@@ -119,7 +120,7 @@ impl McpSettings {
     pub fn check_executable(&self) -> Result<(), McpSettingsError> {
         let Some(program) = self.command.first() else { return Ok(()) };
         let is_executable = |file: &Path| {
-            file.metadata().is_ok_and(|it| it.is_file() && it.permissions().mode() & 0o111 != 0)
+            file.metadata().is_ok_and(|metadata| metadata.is_file() && metadata.permissions().mode() & 0o111 != 0)
         };
         if program.contains('/') {
             let error = || McpSettingsError::NotExecutable(program.clone());
@@ -244,8 +245,8 @@ mod tests {
 
     #[test]
     fn the_executable_is_looked_up_on_the_path_of_the_command() {
-        let find = |written: Value| {
-            serde_json::from_value::<McpSettings>(written)
+        let find = |settings: Value| {
+            serde_json::from_value::<McpSettings>(settings)
                 .unwrap()
                 .check_executable()
                 .map_err(|error| error.to_string())
@@ -258,17 +259,17 @@ mod tests {
 
     #[test]
     fn settings_that_would_expose_a_secret_or_leave_sql_unchecked_are_refused() {
-        let check = |login, written: Value| {
+        let check = |login, settings: Value| {
             let listener =
                 ListenerConfig::new("tools", login, CallerAuth::Identities { identities: Vec::new() });
-            serde_json::from_value::<McpSettings>(written).unwrap().check(&listener, Path::new(""))
+            serde_json::from_value::<McpSettings>(settings).unwrap().check(&listener, Path::new(""))
         };
         let credential = || LoginSource::Credential("key".into());
         check(credential(), json!({"command": ["./serve"], "env": {"KEY": "{{password}}"}, "timeout": "1m"}))
             .unwrap();
         check(credential(), json!({"url": "http://localhost:1/mcp", "headers": {"X-Key": "{{password}}"}}))
             .unwrap();
-        for (login, written, problem) in [
+        for (login, settings, problem) in [
             (credential(), json!({}), "either `command` or `url`"),
             (credential(), json!({"command": ["serve", "--key={{password}}"]}), "every user can read"),
             (credential(), json!({"url": "https://example.com/{{password}}"}), "URLs get into logs"),
@@ -277,8 +278,8 @@ mod tests {
             (LoginSource::None, json!({"command": ["serve"], "env": {"KEY": "{{password}}"}}), "placeholder"),
             (LoginSource::None, json!({"command": ["serve"], "sql": {"query": "sql"}}), "catalog"),
         ] {
-            let refused = check(login, written).unwrap_err().to_string();
-            assert!(refused.contains(problem), "{refused}");
+            let message = check(login, settings).unwrap_err().to_string();
+            assert!(message.contains(problem), "{message}");
         }
     }
 }

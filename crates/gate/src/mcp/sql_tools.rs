@@ -102,13 +102,13 @@ pub async fn analyze_sql(
 ) -> Result<(Arc<AnalyzedStatement>, Arc<str>), Refusal> {
     let database: Arc<str> =
         default_database(&session.login().await?.expect("`sql` is refused without a login")).into();
-    let (reader, needs_catalog) = (&server.sql, session.needs_sql_catalog());
-    let cached = if needs_catalog { reader.cached_analysis(text) } else { reader.cached_parse(text) };
+    let (analyzer, needs_catalog) = (&server.sql, session.needs_sql_catalog());
+    let cached = if needs_catalog { analyzer.cached_analysis(text) } else { analyzer.cached_parse(text) };
     let load = |query| server.catalogs.load(&server.settings.postgres, session, &database, query);
     let statement = match cached {
         Some(statement) => statement,
-        None if needs_catalog => reader.analyze(text, load).await?,
-        None => reader.parse(text).await?,
+        None if needs_catalog => analyzer.analyze(text, load).await?,
+        None => analyzer.parse(text).await?,
     };
     Ok((statement, database))
 }

@@ -72,8 +72,8 @@ impl PolicySubject {
     }
 
     fn parse(request: &Invocation) -> Result<Vec<Self>, Refusal> {
-        let none = JsonObject::new();
-        let (method, params) = (request.method.as_str(), request.params.as_ref().unwrap_or(&none));
+        let no_params = JsonObject::new();
+        let (method, params) = (request.method.as_str(), request.params.as_ref().unwrap_or(&no_params));
         if method.len() > MAX_PATH_BYTES || !method.bytes().all(|byte| byte.is_ascii_graphic()) {
             return Err(malformed("the method is too long, or contains invalid characters"));
         }
@@ -173,7 +173,7 @@ fn subscription_subjects(params: &JsonObject) -> Result<Vec<PolicySubject>, Refu
     match filter.get("resourceSubscriptions") {
         None | Some(Value::Null) => Ok(Vec::new()),
         Some(Value::Array(uris)) if uris.len() <= MAX_SUBSCRIPTIONS => {
-            uris.iter().map(|one| Ok(PolicySubject::new(SUBSCRIBE, parse_uri(Some(one))?))).collect()
+            uris.iter().map(|uri| Ok(PolicySubject::new(SUBSCRIBE, parse_uri(Some(uri))?))).collect()
         }
         Some(_) => Err(malformed(format!(
             "`resourceSubscriptions` must be a list of at most {MAX_SUBSCRIPTIONS} URIs"
@@ -201,10 +201,10 @@ fn object_param<'a>(params: &'a JsonObject, key: &str) -> Result<Option<&'a Json
 }
 
 fn parse_name(value: Option<&Value>) -> Result<&str, Refusal> {
-    let plain = |text: &&str| {
+    let is_plain = |text: &&str| {
         text.len() <= MAX_NAME_BYTES && text.trim() == *text && !text.chars().any(char::is_control)
     };
-    value.and_then(Value::as_str).filter(plain).ok_or_else(|| {
+    value.and_then(Value::as_str).filter(is_plain).ok_or_else(|| {
         malformed(format!(
             "a name or URI must be a string of at most {MAX_NAME_BYTES} bytes, without control characters or surrounding spaces"
         ))
@@ -267,7 +267,7 @@ mod tests {
 
     use super::*;
 
-    fn of(method: &str, params: Value) -> Vec<PolicySubject> {
+    fn subjects_of(method: &str, params: Value) -> Vec<PolicySubject> {
         PolicySubject::from_request(&Invocation::new(method, params))
     }
 
@@ -276,7 +276,7 @@ mod tests {
         let arguments = json!({
             "a": {"b": "nested"}, "a.b": "dotted", "list": ["x", {"y": [true]}], "list[0]": null, "n": 1e2, "none": {},
         });
-        let subjects = of(CALL_TOOL, json!({"name": "t", "arguments": arguments}));
+        let subjects = subjects_of(CALL_TOOL, json!({"name": "t", "arguments": arguments}));
         let expected = json!({
             "a.b": "nested", "a\\.b": "dotted", "list": r#"["x",{"y":[true]}]"#, "list[0]": "x", "list[1].y[0]": "true",
             "list\\[0]": "null", "n": "100", "none": "{}",
@@ -287,7 +287,7 @@ mod tests {
     #[test]
     fn everything_but_the_handshake_and_lists_is_authorized() {
         let named = |method, params| -> Vec<String> {
-            of(method, params).iter().map(|one| format!("{} {}", one.method, one.name)).collect()
+            subjects_of(method, params).iter().map(|subject| format!("{} {}", subject.method, subject.name)).collect()
         };
         assert!(named(LIST_TOOLS, Value::Null).is_empty());
         assert_eq!(named("Tools/List", Value::Null), ["Tools/List "]);
@@ -325,7 +325,7 @@ mod tests {
             } else {
                 AmbiguousPart::Request
             };
-            let ambiguity = of(method, params.clone()).remove(0).ambiguity;
+            let ambiguity = subjects_of(method, params.clone()).remove(0).ambiguity;
             assert_eq!(ambiguity.map(|ambiguity| ambiguity.part), Some(expected), "{params}");
         }
     }

@@ -94,8 +94,8 @@ impl McpUpstream {
     }
 
     pub async fn call(&self, request: Invocation) -> Result<McpExchange, Refusal> {
-        let takes_strays = request.method != LISTEN;
-        self.start_exchange(request, takes_strays).await
+        let accepts_unaddressed = request.method != LISTEN;
+        self.start_exchange(request, accepts_unaddressed).await
     }
 
     /// Sends a request on the gate's own behalf, and waits for the response.
@@ -175,23 +175,23 @@ impl McpUpstream {
         }
     }
 
-    async fn start_exchange(&self, request: Invocation, takes_strays: bool) -> Result<McpExchange, Refusal> {
-        let listens = request.method == LISTEN;
+    async fn start_exchange(&self, request: Invocation, accepts_unaddressed: bool) -> Result<McpExchange, Refusal> {
+        let is_subscription = request.method == LISTEN;
         let Some(remote) = self.remote.clone() else {
             let (process, in_use) = self.get_or_start_process().await?;
             return Ok(self.start_process_exchange(
                 process,
                 request,
-                takes_strays,
-                (!listens).then_some(in_use),
+                accepts_unaddressed,
+                (!is_subscription).then_some(in_use),
             ));
         };
         let is_stateless = self.router.version.get().is_none();
         let cancel =
             if is_stateless { CancelMethod::ByClosing } else { CancelMethod::Remote(Arc::clone(&remote)) };
-        let (mailbox, request) = self.router.register_call(request, takes_strays);
+        let (mailbox, request) = self.router.register_call(request, accepts_unaddressed);
         let id = mailbox.id;
-        let transfer = async move { remote.call(id, request, listens).await };
+        let transfer = async move { remote.call(id, request, is_subscription).await };
         Ok(McpExchange::new(&self.server, mailbox, transfer.boxed(), cancel))
     }
 
@@ -199,10 +199,10 @@ impl McpUpstream {
         &self,
         process: ServerProcess,
         request: Invocation,
-        takes_strays: bool,
+        accepts_unaddressed: bool,
         in_use: Option<InUseGuard>,
     ) -> McpExchange {
-        let (mailbox, request) = self.router.register_call(request, takes_strays);
+        let (mailbox, request) = self.router.register_call(request, accepts_unaddressed);
         let cancel = CancelMethod::Process(process.clone());
         let transfer = async move {
             let _in_use = in_use;
@@ -327,7 +327,7 @@ impl Drop for McpExchange {
         }
         let cancellation = McpMessage::Notification(Invocation::new(CANCELLED, params));
         let transfer = std::mem::replace(&mut self.transfer, Err(Interruption::Replaced));
-        let rest =
+        let cleanup =
             match (self.has_response, std::mem::replace(&mut self.cancel, CancelMethod::ByClosing), transfer)
             {
                 (true, CancelMethod::ByClosing | CancelMethod::Remote(_), Ok(transfer)) => {
@@ -342,7 +342,7 @@ impl Drop for McpExchange {
                 (true, _, _) | (false, CancelMethod::ByClosing, _) => return,
             };
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
-            self.server.tasks.spawn_on(timeout(LINGER, rest), &runtime);
+            self.server.tasks.spawn_on(timeout(LINGER, cleanup), &runtime);
         }
     }
 }

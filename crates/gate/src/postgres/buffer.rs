@@ -163,7 +163,7 @@ impl BufferedPeer {
 }
 
 impl From<ProtocolError> for io::Error {
-    fn from(violation: ProtocolError) -> Self {
-        Self::new(io::ErrorKind::InvalidData, violation)
+    fn from(error: ProtocolError) -> Self {
+        Self::new(io::ErrorKind::InvalidData, error)
     }
 }

@@ -35,18 +35,18 @@ impl DatabaseSession {
         database: Arc<str>,
         login: &UpstreamLogin,
     ) -> Self {
-        let (reader, is_default_database) =
+        let (analyzer, is_default_database) =
             (shared.analyzer_for(&database), *database == *default_database(login));
         let limits = shared.handle.listener().limits;
-        let counts_answers =
+        let counts_usage =
             shared.fixed_password.is_none() || limits.rows.is_some() || limits.bytes.is_some();
         Self {
             shared: Arc::clone(shared),
             session,
             database,
             is_default_database,
-            counts_usage: counts_answers,
-            analyzer: reader,
+            counts_usage,
+            analyzer,
         }
     }
 
@@ -68,11 +68,11 @@ impl DatabaseSession {
 
     /// Analyzes a text for a policy check. Loads a catalog only if a policy on `query` applies to the caller.
     pub async fn analyze(&self, text: &str) -> Result<Arc<AnalyzedStatement>, Refusal> {
-        let Self { shared, session, database, analyzer: reader, .. } = self;
+        let Self { shared, session, database, analyzer, .. } = self;
         if !session.needs_sql_catalog() {
-            return reader.parse(text).await;
+            return analyzer.parse(text).await;
         }
-        reader.analyze(text, |query| shared.catalogs.load(&shared.settings, session, database, query)).await
+        analyzer.analyze(text, |query| shared.catalogs.load(&shared.settings, session, database, query)).await
     }
 
     fn policy_request<'a>(&'a self, statement: &'a Arc<AnalyzedStatement>) -> GateRequest<'a> {
@@ -112,7 +112,7 @@ impl RelayGuard for DatabaseSession {
 
     fn find_connection(&self, process_id: i32) -> Option<CancelKey> {
         let backends = lock(&self.shared.backends);
-        let mut found = backends.iter().filter(|(_, it)| it.is_known_as(process_id, self.session.caller()));
+        let mut found = backends.iter().filter(|(_, backend)| backend.is_known_as(process_id, self.session.caller()));
         found.next().filter(|_| found.next().is_none())?.0.first_chunk().copied()
     }
 

@@ -41,8 +41,8 @@ pub(crate) struct UsedDatabases {
 }
 
 impl UsedDatabases {
-    pub(super) fn load(state: &Path, listener: &str) -> Result<Self, LoadDatabasesError> {
-        let path = state.join(format!("databases-{listener}.json"));
+    pub(super) fn load(state_dir: &Path, listener: &str) -> Result<Self, LoadDatabasesError> {
+        let path = state_dir.join(format!("databases-{listener}.json"));
         let used = match fs::read(&path).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?)) {
             Ok(used) => used,
             Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
@@ -104,20 +104,20 @@ mod tests {
 
     #[tokio::test]
     async fn databases_survive_a_restart_and_the_least_recently_used_is_forgotten_first() {
-        let state = tempfile::tempdir().unwrap();
-        let databases = UsedDatabases::load(state.path(), "orders").unwrap();
+        let state_dir = tempfile::tempdir().unwrap();
+        let databases = UsedDatabases::load(state_dir.path(), "orders").unwrap();
         assert!((0..MAX_DATABASES).all(|number| databases.mark_used(destination(number))));
         databases.remember(destination(0)).await;
-        assert!(!databases.path.exists(), "a known database costs no write");
+        assert!(!databases.path.exists(), "a known database must not cause a write");
         databases.remember(destination(MAX_DATABASES)).await;
 
-        let loaded = UsedDatabases::load(state.path(), "orders").unwrap().all();
+        let loaded = UsedDatabases::load(state_dir.path(), "orders").unwrap().all();
         assert_eq!(loaded.len(), MAX_DATABASES);
-        assert_eq!([0, 1, MAX_DATABASES].map(|it| loaded.contains(&destination(it))), [true, false, true]);
+        assert_eq!([0, 1, MAX_DATABASES].map(|number| loaded.contains(&destination(number))), [true, false, true]);
 
         fs::write(&databases.path, "[{").unwrap();
         assert!(
-            UsedDatabases::load(state.path(), "orders")
+            UsedDatabases::load(state_dir.path(), "orders")
                 .err()
                 .unwrap()
                 .to_string()

@@ -35,22 +35,22 @@ enum ServerRole {
     Standby,
 }
 
-/// Logs in at the only server, or at the primary among several. `own` is the listener that the connection must not loop
+/// Logs in at the only server, or at the primary among several. `listener` is the listener that the connection must not loop
 /// back to.
 pub(super) async fn connect_to_primary(
     settings: &PostgresSettings,
-    salted: &ScramKeyCache,
-    own: Option<&ListenerConfig>,
+    scram_keys: &ScramKeyCache,
+    listener: Option<&ListenerConfig>,
     login: &UpstreamLogin,
     database: &str,
     parameters: &[(String, String)],
 ) -> Result<UpstreamConnection, UpstreamError> {
     let mut routes = settings.routes(login).map_err(io::Error::other)?;
-    if own.is_some_and(|own| routes.iter().any(|route| own.listens_on(&route.host, route.port))) {
-        return Err(io::Error::other("its address is the gate's own; set `postgres.upstream`").into());
+    if listener.is_some_and(|listener| routes.iter().any(|route| listener.listens_on(&route.host, route.port))) {
+        return Err(io::Error::other("the upstream address is the gate's own; set `postgres.upstream`").into());
     }
     if routes.len() == 1 {
-        return UpstreamConnection::connect(routes.remove(0), salted, login, database, parameters).await;
+        return UpstreamConnection::connect(routes.remove(0), scram_keys, login, database, parameters).await;
     }
     let last = lock(&settings.last_primary.0).clone();
     routes.sort_by_key(|route| last.as_ref().is_none_or(|last| last.address != route.address()));
@@ -59,7 +59,7 @@ pub(super) async fn connect_to_primary(
         let address = route.address();
         let attempt = async {
             let mut upstream =
-                UpstreamConnection::connect(route, salted, login, database, parameters).await?;
+                UpstreamConnection::connect(route, scram_keys, login, database, parameters).await?;
             Ok::<_, UpstreamError>((detect_role(&mut upstream).await?, upstream))
         };
         match attempt.await {

@@ -30,8 +30,8 @@ pub fn postgres_startup(data: &[u8]) {
         drop(startup.as_statements());
     }
     for binding in [ScramBinding::Unsupported, ScramBinding::Unused, ScramBinding::Certificate(b"hash")] {
-        let firsts = [data, b"n,,n=,r=x", b"p=tls-server-end-point,,n=,r=x"];
-        for server in firsts.into_iter().flat_map(|first| ScramServer::new(&KEYS, binding, first)) {
+        let client_firsts = [data, b"n,,n=,r=x", b"p=tls-server-end-point,,n=,r=x"];
+        for server in client_firsts.into_iter().flat_map(|first| ScramServer::new(&KEYS, binding, first)) {
             assert_eq!(server.finish(&KEYS, data), None);
         }
     }
@@ -189,8 +189,8 @@ mod tests {
     #[test]
     fn no_conversation_gets_a_forbidden_statement_through() {
         let conversation = |turns: &[&str]| {
-            let turn = |(text, who): (&&str, u8)| {
-                [vec![who | encode_messages(text).len() as u8], encode_messages(text)].concat()
+            let turn = |(text, sender_bit): (&&str, u8)| {
+                [vec![sender_bit | encode_messages(text).len() as u8], encode_messages(text)].concat()
             };
             turns.iter().zip([0, 0x80].into_iter().cycle()).flat_map(turn).collect()
         };

@@ -73,9 +73,9 @@ pub(super) async fn run_handshake(
     };
     let error = match authenticated {
         Ok((startup, proof)) => match admit_and_connect(shared, &startup, proof, from).await {
-            Ok((visit, login, upstream)) => {
+            Ok((db_session, login, upstream)) => {
                 peer.output.put_message(b'R', &[&[0; 4]]);
-                return Some(ProxyConnection::new(visit, startup.parameters, peer, login, upstream));
+                return Some(ProxyConnection::new(db_session, startup.parameters, peer, login, upstream));
             }
             Err(error) => error,
         },
@@ -141,8 +141,8 @@ async fn handle_startup_packet(
 ) -> Option<IncomingCaller> {
     let startup = match packet {
         Ok(StartupPacket::Cancel(key)) => {
-            let canceller = lock(&shared.backends).get(&key).cloned()?;
-            canceller.cancel().await;
+            let backend = lock(&shared.backends).get(&key).cloned()?;
+            backend.cancel().await;
             return None;
         }
         Ok(StartupPacket::Startup(startup)) => Ok(startup),
@@ -178,10 +178,10 @@ async fn authenticate_caller(
         Some((username, keys)) => {
             // A listener with a certificate only accepts TLS connections.
             let binding = shared.handle.channel_binding();
-            let last = run_scram(peer, keys, binding.as_deref().map(Vec::as_slice))
+            let server_final = run_scram(peer, keys, binding.as_deref().map(Vec::as_slice))
                 .await?
                 .filter(|_| *username == startup.user);
-            last.map(|last| peer.output.put_message(b'R', &[&12_u32.to_be_bytes(), last.as_bytes()]))
+            server_final.map(|server_final| peer.output.put_message(b'R', &[&12_u32.to_be_bytes(), server_final.as_bytes()]))
                 .map(|()| CallerProof::Password)
         }
         None if !certificates.is_empty() => Some(CallerProof::Certificate(certificates)),
@@ -211,9 +211,9 @@ async fn run_scram(
     let plus = certificate_hash.map(|_| [scram::MECHANISM_PLUS, &[0]].concat()).unwrap_or_default();
     let initial = request_auth(peer, 10, &[&plus, scram::MECHANISM, &[0, 0]].concat()).await?;
     let mut fields = FieldReader(&initial);
-    let chosen = fields.read_cstr()?;
-    let binding = ScramBinding::new(certificate_hash, chosen == scram::MECHANISM_PLUS);
-    if chosen != binding.mechanism() {
+    let mechanism = fields.read_cstr()?;
+    let binding = ScramBinding::new(certificate_hash, mechanism == scram::MECHANISM_PLUS);
+    if mechanism != binding.mechanism() {
         return Ok(None);
     }
     let server = scram::ScramServer::new(keys, binding, fields.read_value()?.unwrap_or_default())?;
@@ -236,9 +236,9 @@ async fn admit_and_connect(
     from: IpAddr,
 ) -> Result<(DatabaseSession, UpstreamLogin, UpstreamConnection), SqlError> {
     check_no_token(startup, &proof)?;
-    let is_fixed = shared.fixed_password.is_some();
+    let has_fixed_password = shared.fixed_password.is_some();
     let (task, linger) =
-        if is_fixed { ("", FIXED_PASSWORD_LINGER) } else { (startup.user.as_str(), Duration::ZERO) };
+        if has_fixed_password { ("", FIXED_PASSWORD_LINGER) } else { (startup.user.as_str(), Duration::ZERO) };
     let session = shared.handle.admit(proof, task, from, linger).await?;
     let needs_verdict = shared.settings.judge && session.needs_sql_verdict();
     if needs_verdict && startup.replication().is_some() {
@@ -247,25 +247,25 @@ async fn admit_and_connect(
         let remedy = "use a listener with a fixed password and `postgres: {judge: false}`";
         return Err(Refusal::new(RefusalCause::Forbidden, message, remedy).into());
     }
-    let first = require_login(&session).await?;
+    let first_login = require_login(&session).await?;
     // Drivers default the database to the user name. Here that is a task name, so use the login's database instead.
     let database = match startup.database.as_str() {
-        "" if is_fixed => &startup.user,
-        name if name.is_empty() || name == task => default_database(&first),
+        "" if has_fixed_password => &startup.user,
+        name if name.is_empty() || name == task => default_database(&first_login),
         name => name,
     };
     let database = Arc::<str>::from(database);
-    let (login, upstream) = connect_upstream(shared, &session, first, &database, startup).await?;
+    let (login, upstream) = connect_upstream(shared, &session, first_login, &database, startup).await?;
     if let Some(databases) = &shared.databases {
         let replication = startup.replication().map(str::to_owned);
         databases.remember(DatabaseDestination { database: database.to_string(), replication }).await;
     }
-    let visit = DatabaseSession::new(shared, session, database, &login);
-    if needs_verdict && let Err(error) = authorize_parameters(&visit, startup).await {
+    let db_session = DatabaseSession::new(shared, session, database, &login);
+    if needs_verdict && let Err(error) = authorize_parameters(&db_session, startup).await {
         upstream.close().await;
         return Err(error);
     }
-    Ok((visit, login, upstream))
+    Ok((db_session, login, upstream))
 }
 
 /// Refuses a startup packet that contains a token, because records and the server's log keep its content. A setting may
@@ -294,9 +294,9 @@ async fn connect_upstream(
         };
         let mut remedy = "see the gate's log".to_owned();
         // Wait for a newer login after a rejected password, but not when `pg_hba.conf` rejects the connection.
-        let is_not_admitted =
+        let is_hba_rejection =
             matches!(&error, UpstreamError::Sql(error) if error.message.contains("pg_hba.conf"));
-        if (error.is_authentication_failure() && !is_not_admitted || login.is_superseded())
+        if (error.is_authentication_failure() && !is_hba_rejection || login.is_superseded())
             && retries.next().is_some()
         {
             match session.wait_for_newer_login(&login).await {
@@ -318,11 +318,11 @@ async fn connect_upstream(
     }
 }
 
-async fn authorize_parameters(visit: &DatabaseSession, startup: &StartupMessage) -> Result<(), SqlError> {
+async fn authorize_parameters(db_session: &DatabaseSession, startup: &StartupMessage) -> Result<(), SqlError> {
     for set in startup.as_statements()? {
-        let statement = visit.analyze(&set).await?;
-        if let Err(mut refusal) = visit.authorize(&statement) {
-            visit.record(instant_call(
+        let statement = db_session.analyze(&set).await?;
+        if let Err(mut refusal) = db_session.authorize(&statement) {
+            db_session.record(instant_call(
                 Arc::clone(&statement.text),
                 RequestOutcome::Refused(refusal.message.clone()),
             ));

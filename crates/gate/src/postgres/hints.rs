@@ -65,34 +65,34 @@ impl SqlHints {
         setting_parameters: 0,
     };
 
-    pub fn scan(text: &[u8], custom: &mut CustomSettings) -> Self {
-        let (mut hints, mut at) = (Self::default(), 0);
+    pub fn scan(text: &[u8], custom_settings: &mut CustomSettings) -> Self {
+        let (mut hints, mut offset) = (Self::default(), 0);
         for word in text.split(|byte| !is_word_byte(*byte)) {
-            at += word.len();
-            let (is, rest) = (|keyword: &str| word.eq_ignore_ascii_case(keyword.as_bytes()), &text[at..]);
-            at += 1;
-            if is("set") {
+            offset += word.len();
+            let (is_keyword, rest) = (|keyword: &str| word.eq_ignore_ascii_case(keyword.as_bytes()), &text[offset..]);
+            offset += 1;
+            if is_keyword("set") {
                 let (first, rest) = split_name(rest);
                 let set = if first.eq_ignore_ascii_case(b"session") { split_name(rest).0 } else { first };
                 hints.may_change_lexing |= set.eq_ignore_ascii_case(b"names");
                 if set.contains(&b'.') {
-                    custom.track(&set.iter().copied().filter(|byte| *byte != b'"').collect::<Vec<_>>());
+                    custom_settings.track(&set.iter().copied().filter(|byte| *byte != b'"').collect::<Vec<_>>());
                 }
-            } else if is("set_config") || is("current_setting") {
-                hints.track_setting_argument(rest, custom);
-            } else if is("copy") || is("discard") || is("deallocate") {
+            } else if is_keyword("set_config") || is_keyword("current_setting") {
+                hints.track_setting_argument(rest, custom_settings);
+            } else if is_keyword("copy") || is_keyword("discard") || is_keyword("deallocate") {
                 hints.is_barrier = true;
-            } else if is("declare") || is("prepare") || is("execute") {
+            } else if is_keyword("declare") || is_keyword("prepare") || is_keyword("execute") {
                 hints.may_reassign_name = true;
-                hints.may_create_name |= !is("execute");
-                hints.may_commit |= is("prepare");
-            } else if is("commit") || is("end") {
+                hints.may_create_name |= !is_keyword("execute");
+                hints.may_commit |= is_keyword("prepare");
+            } else if is_keyword("commit") || is_keyword("end") {
                 hints.may_commit = true;
-            } else if is("client_encoding") || is("standard_conforming_strings") || is("reset") {
+            } else if is_keyword("client_encoding") || is_keyword("standard_conforming_strings") || is_keyword("reset") {
                 hints.may_change_lexing = true;
-            } else if is("pg_cancel_backend") || is("pg_terminate_backend") {
+            } else if is_keyword("pg_cancel_backend") || is_keyword("pg_terminate_backend") {
                 hints.may_signal = true;
-            } else if is("currval") || is("lastval") {
+            } else if is_keyword("currval") || is_keyword("lastval") {
                 hints.reads_sequence = true;
             }
         }
@@ -105,7 +105,7 @@ impl SqlHints {
         hints
     }
 
-    fn track_setting_argument(&mut self, rest: &[u8], custom: &mut CustomSettings) {
+    fn track_setting_argument(&mut self, rest: &[u8], custom_settings: &mut CustomSettings) {
         let start = rest.iter().take_while(|byte| b"\"(' \t\r\n".contains(byte)).count();
         match split_name(&rest[start..]).0 {
             [b'$', number @ ..] => {
@@ -113,7 +113,7 @@ impl SqlHints {
                 self.setting_parameters |=
                     number.and_then(|number| 1_u64.checked_shl(number.checked_sub(1)?)).unwrap_or(0);
             }
-            setting => custom.track(setting),
+            setting => custom_settings.track(setting),
         }
     }
 }
@@ -135,11 +135,11 @@ fn declared_name(text: &[u8]) -> Option<PreparedName> {
     let text = text.trim_ascii();
     let text = text.strip_suffix(b";").unwrap_or(text);
     let mut words =
-        text.split(|byte| byte.is_ascii_whitespace() || *byte == b'(').filter(|it| !it.is_empty());
+        text.split(|byte| byte.is_ascii_whitespace() || *byte == b'(').filter(|word| !word.is_empty());
     let (verb, name) = (words.next()?, words.next()?);
     let is_plain = name.is_ascii() && name.iter().all(|byte| is_word_byte(*byte) || b"\"$".contains(byte));
-    let takes = verb.eq_ignore_ascii_case(b"declare") || verb.eq_ignore_ascii_case(b"prepare");
-    parse_identifier(name).filter(|_| takes && is_plain && !text.contains(&b';'))
+    let creates_name = verb.eq_ignore_ascii_case(b"declare") || verb.eq_ignore_ascii_case(b"prepare");
+    parse_identifier(name).filter(|_| creates_name && is_plain && !text.contains(&b';'))
 }
 
 /// Returns the one statement in `source` that prepares `statement`, or `None` if that is ambiguous.
@@ -172,7 +172,7 @@ pub(super) fn is_fetch_or_execute(text: &[u8]) -> bool {
     // A quoted name may follow without a space.
     let first = split_tokens(text)
         .find(|token| *token != b";")
-        .and_then(|it| it.split(|byte| !is_word_byte(*byte)).next());
+        .and_then(|token| token.split(|byte| !is_word_byte(*byte)).next());
     first.is_some_and(|word| word.eq_ignore_ascii_case(b"fetch") || word.eq_ignore_ascii_case(b"execute"))
 }
 
@@ -188,17 +188,17 @@ fn next_token(text: &[u8]) -> Option<(&[u8], &[u8])> {
 
 /// Splits a text without backslashes at its semicolons.
 fn split_statements(text: &[u8]) -> Vec<&[u8]> {
-    let (mut statements, mut start, mut at) = (Vec::new(), 0, 0);
-    while at < text.len() {
-        let rest = &text[at..];
+    let (mut statements, mut start, mut offset) = (Vec::new(), 0, 0);
+    while offset < text.len() {
+        let rest = &text[offset..];
         let quoted = |quote: &[u8]| {
             memchr::memmem::find(&rest[quote.len()..], quote).map_or(rest.len(), |end| end + 2 * quote.len())
         };
         let word = |from: usize| from + rest[from..].iter().take_while(|byte| is_word_byte(**byte)).count();
-        at += match rest[0] {
+        offset += match rest[0] {
             b';' => {
-                statements.push(&text[start..at]);
-                start = at + 1;
+                statements.push(&text[start..offset]);
+                start = offset + 1;
                 1
             }
             b'\'' | b'"' => quoted(&rest[..1]),
@@ -218,11 +218,11 @@ fn split_name(text: &[u8]) -> (&[u8], &[u8]) {
     // Bounded, because this is called at many positions of one text.
     let text = skip_space(text, 64);
     let mut is_quoted = false;
-    let belongs = |byte: &&u8| {
+    let is_name_byte = |byte: &&u8| {
         is_quoted ^= **byte == b'"';
         is_quoted || is_word_byte(**byte) || b".\"$".contains(byte)
     };
-    text.split_at(text.iter().take(2 * MAX_SETTING_NAME_BYTES).take_while(belongs).count())
+    text.split_at(text.iter().take(2 * MAX_SETTING_NAME_BYTES).take_while(is_name_byte).count())
 }
 
 fn parse_identifier(name: &[u8]) -> Option<PreparedName> {
@@ -235,20 +235,20 @@ fn parse_identifier(name: &[u8]) -> Option<PreparedName> {
 
 /// Skips white space and comments, for about `limit` bytes at most.
 fn skip_space(text: &[u8], limit: usize) -> &[u8] {
-    let (mut at, mut depth, mut is_line) = (0, 0_usize, false);
-    while at < limit {
-        match &text[at..] {
+    let (mut offset, mut depth, mut is_line) = (0, 0_usize, false);
+    while offset < limit {
+        match &text[offset..] {
             [] => break,
             [byte, ..] if is_line => is_line = !b"\r\n".contains(byte),
-            [b'/', b'*', ..] => (at, depth) = (at + 1, depth + 1),
-            [b'*', b'/', ..] if depth > 0 => (at, depth) = (at + 1, depth - 1),
+            [b'/', b'*', ..] => (offset, depth) = (offset + 1, depth + 1),
+            [b'*', b'/', ..] if depth > 0 => (offset, depth) = (offset + 1, depth - 1),
             [b'-', b'-', ..] if depth == 0 => is_line = true,
             [byte, ..] if depth > 0 || byte.is_ascii_whitespace() || *byte == 0x0b => {}
             _ => break,
         }
-        at += 1;
+        offset += 1;
     }
-    &text[at..]
+    &text[offset..]
 }
 
 pub(super) fn is_word_byte(byte: u8) -> bool {
@@ -261,16 +261,16 @@ mod tests {
 
     #[test]
     fn custom_settings_are_found_and_data_is_not() {
-        let mut custom = CustomSettings::default();
+        let mut custom_settings = CustomSettings::default();
         let text = r#"SET a.b = 1; set SESSION /* x */ "c"."d" TO 2; SELECT set_config( 'e.f', 'g.h', false),
             set_config($3, $1, false); UPDATE t SET mail = 'i.j'; SET LOCAL k.l = 1; SELECT set_config(
                         'm.n', current_setting('o.p'), false)"#;
-        assert_eq!(SqlHints::scan(text.as_bytes(), &mut custom).setting_parameters, 0b100);
-        assert_eq!(Vec::from_iter(custom.names), [b"a.b", b"c.d", b"e.f", b"m.n", b"o.p"]);
+        assert_eq!(SqlHints::scan(text.as_bytes(), &mut custom_settings).setting_parameters, 0b100);
+        assert_eq!(Vec::from_iter(custom_settings.names), [b"a.b", b"c.d", b"e.f", b"m.n", b"o.p"]);
     }
 
     #[test]
-    fn a_removed_statement_is_named_only_when_that_is_certain() {
+    fn a_deallocated_name_is_reported_only_when_unambiguous() {
         let hints = |text: &str| SqlHints::scan(text.as_bytes(), &mut CustomSettings::default());
         assert_eq!(hints("DEALLOCATE _PG3_0").subject, Some(PreparedName::new(b"_pg3_0")));
         assert_eq!(hints(r#"deallocate prepare "S 1";"#).subject, Some(PreparedName::new(b"S 1")));
@@ -302,7 +302,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_first_word_makes_a_fetch() {
+    fn fetch_and_execute_are_detected_by_the_first_word() {
         for text in ["FETCH 1 FROM c", r#"; /* a */ fetch"c""#, "execute p(1)"] {
             assert!(is_fetch_or_execute(text.as_bytes()), "{text}");
         }
@@ -310,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn of_several_statements_only_the_prepare_is_repeated() {
+    fn find_prepare_extracts_the_one_matching_statement() {
         let source = b"insert into t values ('; prepare p as x', $a$;$a$); -- ;\nPREPARE P(int) AS select $1; drop table t";
         assert_eq!(find_prepare(source, b"p"), Some(&b" -- ;\nPREPARE P(int) AS select $1"[..]));
         assert_eq!(find_prepare(b"prepare p as select 1; deallocate p; prepare p as select 2", b"p"), None);

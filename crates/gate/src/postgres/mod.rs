@@ -55,13 +55,13 @@ const MAX_CACHED_DATABASES: usize = 64;
 
 /// Serves a listener. Returns once the gate is stopping and the listener's connections have finished.
 pub(crate) async fn serve(
-    entrance: ListenerHandle,
+    listener_handle: ListenerHandle,
     settings: PostgresSettings,
     databases: Option<Arc<UsedDatabases>>,
     socket: TcpListener,
 ) {
     let (shared, connections) =
-        (Arc::new(PostgresListener::new(entrance, settings, databases)), TaskTracker::new());
+        (Arc::new(PostgresListener::new(listener_handle, settings, databases)), TaskTracker::new());
     while let Some((stream, from, permit)) = shared.handle.accept(&socket).await {
         let shared = Arc::clone(&shared);
         connections.spawn(async move {
@@ -95,28 +95,28 @@ struct PostgresListener {
 
 impl PostgresListener {
     fn new(
-        entrance: ListenerHandle,
+        listener_handle: ListenerHandle,
         settings: PostgresSettings,
         databases: Option<Arc<UsedDatabases>>,
     ) -> Self {
-        let fixed = match &entrance.listener().callers {
+        let fixed_password = match &listener_handle.listener().callers {
             CallerAuth::Password { username, password } => {
                 Some((username.clone(), ScramKeys::new(password, ScramSalt::random())))
             }
             CallerAuth::Identities { .. } => None,
         };
-        let (salted, readers, catalogs, cancellers, logged) = Default::default();
+        let (scram_keys, analyzers, catalogs, backends, log_throttle) = Default::default();
         Self {
-            handle: entrance,
+            handle: listener_handle,
             settings,
-            fixed_password: fixed,
-            scram_keys: salted,
+            fixed_password,
+            scram_keys,
             databases,
-            analyzers: readers,
+            analyzers,
             catalogs,
-            backends: cancellers,
+            backends,
             move_permits: Semaphore::new(MAX_CONCURRENT_MOVES),
-            log_throttle: logged,
+            log_throttle,
         }
     }
 
@@ -126,11 +126,11 @@ impl PostgresListener {
         database: &str,
         parameters: &[(String, String)],
     ) -> Result<UpstreamConnection, UpstreamError> {
-        let own = Some(self.handle.listener());
+        let listener = Some(self.handle.listener());
         let connected = Box::pin(failover::connect_to_primary(
             &self.settings,
             &self.scram_keys,
-            own,
+            listener,
             login,
             database,
             parameters,
@@ -140,12 +140,12 @@ impl PostgresListener {
     }
 
     fn analyzer_for(&self, database: &str) -> Arc<SqlAnalyzer> {
-        let mut readers = lock(&self.analyzers);
-        if readers.len() >= MAX_CACHED_DATABASES {
-            readers.retain(|_, reader| Arc::strong_count(reader) > 1);
+        let mut analyzers = lock(&self.analyzers);
+        if analyzers.len() >= MAX_CACHED_DATABASES {
+            analyzers.retain(|_, analyzer| Arc::strong_count(analyzer) > 1);
         }
         Arc::clone(
-            readers
+            analyzers
                 .entry(database.to_owned())
                 .or_insert_with(|| Arc::new(SqlAnalyzer::for_tracked_connections())),
         )

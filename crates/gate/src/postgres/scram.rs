@@ -130,8 +130,8 @@ impl ScramServer {
             .into_iter()
             .find_map(|claimed| Some((claimed, client_first.strip_prefix(claimed.header())?)))
             .ok_or(ProtocolError("SCRAM channel binding negotiation has failed"))?;
-        let [_, theirs] = parse_attributes(bare, ["n=", "r="])?;
-        let nonce = format!("{theirs}{}", random_nonce());
+        let [_, client_nonce] = parse_attributes(bare, ["n=", "r="])?;
+        let nonce = format!("{client_nonce}{}", random_nonce());
         let ScramSalt { bytes, iterations } = &keys.salt;
         Ok(Self {
             expected: format!("{},r={nonce}", claimed.attribute()),
@@ -142,10 +142,10 @@ impl ScramServer {
 
     /// The server's final message, if the caller knows the password.
     pub fn finish(&self, keys: &ScramKeys, client_final: &[u8]) -> Option<String> {
-        let (start, proof) = parse_utf8(client_final).ok()?.rsplit_once(",p=")?;
-        let exchange = format!("{},{},{start}", self.client_first, self.server_first);
+        let (final_without_proof, proof) = parse_utf8(client_final).ok()?.rsplit_once(",p=")?;
+        let exchange = format!("{},{},{final_without_proof}", self.client_first, self.server_first);
         verify_slices_are_equal(&STANDARD.decode(proof).ok()?, &keys.client_proof(&exchange)).ok()?;
-        (start == self.expected).then(|| keys.server_final(&exchange))
+        (final_without_proof == self.expected).then(|| keys.server_final(&exchange))
     }
 }
 
@@ -157,7 +157,7 @@ pub(super) struct ScramClient<'a> {
 
 pub(super) struct ScramChallenge {
     pub salt: ScramSalt,
-    start: String,
+    final_without_proof: String,
     exchange: String,
 }
 
@@ -178,9 +178,9 @@ impl<'a> ScramClient<'a> {
         if !nonce.starts_with(&self.nonce) || iterations.get() > MAX_ITERATIONS {
             return Err(MALFORMED);
         }
-        let start = format!("{},r={nonce}", self.binding.attribute());
-        let exchange = format!("n=,r={},{server_first},{start}", self.nonce);
-        Ok(ScramChallenge { salt: ScramSalt { bytes, iterations }, start, exchange })
+        let final_without_proof = format!("{},r={nonce}", self.binding.attribute());
+        let exchange = format!("n=,r={},{server_first},{final_without_proof}", self.nonce);
+        Ok(ScramChallenge { salt: ScramSalt { bytes, iterations }, final_without_proof, exchange })
     }
 }
 
@@ -188,7 +188,7 @@ impl ScramChallenge {
     /// Returns the client's final message, and the final message expected from the server.
     pub fn final_messages(&self, keys: &ScramKeys) -> (String, String) {
         let proof = STANDARD.encode(keys.client_proof(&self.exchange));
-        (format!("{},p={proof}", self.start), keys.server_final(&self.exchange))
+        (format!("{},p={proof}", self.final_without_proof), keys.server_final(&self.exchange))
     }
 }
 
@@ -223,26 +223,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn another_implementation_needs_the_right_password_and_cannot_replay() {
+    fn the_server_rejects_a_wrong_password_and_a_replayed_proof() {
         // The soft hyphen is one of the characters that SASLprep takes out.
         let keys = ScramKeys::new(&"pen\u{ad}cil".into(), ScramSalt::random());
-        for (password, is_right) in [("pencil", true), ("pen", false)] {
+        for (password, is_valid) in [("pencil", true), ("pen", false)] {
             let mut client = ScramSha256::new(password.as_bytes(), ChannelBinding::unrequested());
             let [server, other] = [(); 2]
                 .map(|()| ScramServer::new(&keys, ScramBinding::Unsupported, client.message()).unwrap());
             client.update(server.server_first.as_bytes()).unwrap();
             assert_eq!(other.finish(&keys, client.message()), None);
             let last = server.finish(&keys, client.message());
-            assert_eq!(last.is_some_and(|last| client.finish(last.as_bytes()).is_ok()), is_right);
+            assert_eq!(last.is_some_and(|last| client.finish(last.as_bytes()).is_ok()), is_valid);
         }
     }
 
     #[test]
     fn channel_binding_needs_the_same_certificate_and_cannot_be_stripped() {
         let keys = ScramKeys::new(&"pencil".into(), ScramSalt::random());
-        let authenticates = |theirs: ChannelBinding, ours: ScramBinding<'_>| {
-            let mut client = ScramSha256::new(b"pencil", theirs);
-            let Ok(server) = ScramServer::new(&keys, ours, client.message()) else { return false };
+        let authenticates = |client_binding: ChannelBinding, server_binding: ScramBinding<'_>| {
+            let mut client = ScramSha256::new(b"pencil", client_binding);
+            let Ok(server) = ScramServer::new(&keys, server_binding, client.message()) else { return false };
             client.update(server.server_first.as_bytes()).unwrap();
             server.finish(&keys, client.message()).is_some()
         };
@@ -256,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn an_upstream_can_neither_choose_the_nonce_nor_keep_the_gate_hashing() {
+    fn the_client_rejects_a_foreign_nonce_and_too_many_iterations() {
         let client = ScramClient::new(ScramBinding::Unsupported);
         let challenge = |nonce: &str, count: u32| {
             client.parse_challenge(format!("r={nonce}x,s=AAAA,i={count}").as_bytes())

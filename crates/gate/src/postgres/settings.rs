@@ -30,6 +30,7 @@ pub struct PostgresSettings {
     /// By default `disable` for a loopback address without `cacert`, and otherwise `verify-full`.
     pub sslmode: Option<SslMode>,
     pub cacert: Option<PathBuf>,
+    /// Whether statements are checked against the policies and recorded. If false, they are only counted.
     pub judge: bool,
     #[serde(skip)]
     tls: OnceLock<Arc<ClientConfig>>,
@@ -99,7 +100,7 @@ impl Default for PostgresSettings {
 }
 
 impl PostgresSettings {
-    /// Validates the settings, and resolves relative paths against `folder`.
+    /// Validates the settings, and resolves relative paths against `directory`.
     ///
     /// # Errors
     ///
@@ -107,7 +108,7 @@ impl PostgresSettings {
     pub fn validate(
         &mut self,
         listener: &ListenerConfig,
-        folder: &Path,
+        directory: &Path,
     ) -> Result<(), PostgresSettingsError> {
         if matches!(listener.login, LoginSource::None) {
             return Err(PostgresSettingsError::MissingLogin);
@@ -122,7 +123,7 @@ impl PostgresSettings {
             if self.sslmode.is_some_and(|mode| mode != SslMode::VerifyFull) {
                 return Err(PostgresSettingsError::UnusedCacert);
             }
-            *cacert = folder.join(&*cacert);
+            *cacert = directory.join(&*cacert);
             self.tls_config().map_err(PostgresSettingsError::InvalidCacert)?;
         }
         Ok(())

@@ -193,15 +193,15 @@ fn parse_options(text: &str) -> Result<Vec<(String, String)>, ProtocolError> {
 mod tests {
     use super::*;
 
-    fn read(minor: u8, pairs: &str) -> Result<StartupMessage, ProtocolError> {
+    fn parse_startup(minor: u8, pairs: &str) -> Result<StartupMessage, ProtocolError> {
         let body = [&[0, 3, 0, minor], pairs.replace('|', "\0").as_bytes(), &[0, 0]].concat();
-        let StartupPacket::Startup(startup) = StartupPacket::parse(&body)? else { panic!("another packet") };
+        let StartupPacket::Startup(startup) = StartupPacket::parse(&body)? else { panic!("expected a startup message") };
         Ok(startup)
     }
 
     #[test]
     fn only_versions_beyond_3_2_and_extensions_are_negotiated() {
-        let negotiation = |minor, pairs| read(minor, pairs).unwrap().negotiation_message();
+        let negotiation = |minor, pairs| parse_startup(minor, pairs).unwrap().negotiation_message();
         assert_eq!(negotiation(2, "user|task"), None);
         assert_eq!(negotiation(3, "user|task").unwrap(), [0, 3, 0, 2, 0, 0, 0, 0]);
         assert_eq!(negotiation(0, "user|task|_pq_.x|1").unwrap(), b"\0\x03\0\0\0\0\0\x01_pq_.x\0");
@@ -217,20 +217,20 @@ mod tests {
     }
 
     #[test]
-    fn replication_is_passed_on_only_when_it_is_on() {
-        let startup = read(0, "user|task|_pq_.x|1|replication|OFF|application_name|psql").unwrap();
+    fn the_replication_parameter_is_forwarded_only_if_enabled() {
+        let startup = parse_startup(0, "user|task|_pq_.x|1|replication|OFF|application_name|psql").unwrap();
         assert_eq!(startup.parameters, [("application_name".to_owned(), "psql".to_owned())]);
-        assert_eq!(read(0, "user|task|replication|database").unwrap().replication(), Some("database"));
-        assert!(read(0, "database|shop").is_err());
+        assert_eq!(parse_startup(0, "user|task|replication|database").unwrap().replication(), Some("database"));
+        assert!(parse_startup(0, "database|shop").is_err());
     }
 
     #[test]
     fn parameters_and_options_are_converted_to_set_statements() {
         let pairs = r"user|u|DateStyle|ISO|Role|o'wner|options|-c search_path=a,\ b --work-mem=1 -cgeqo=on";
         assert_eq!(
-            read(0, pairs).unwrap().as_statements().unwrap(),
+            parse_startup(0, pairs).unwrap().as_statements().unwrap(),
             [r#"SET "role" = 'o''wner'"#, r#"SET "search_path" = 'a, b'"#, r#"SET "work_mem" = '1'"#]
         );
-        assert!(read(0, "user|u|options|-ecrole=owner").unwrap().as_statements().is_err());
+        assert!(parse_startup(0, "user|u|options|-ecrole=owner").unwrap().as_statements().is_err());
     }
 }

@@ -60,8 +60,8 @@ impl UpstreamError {
 }
 
 impl From<ProtocolError> for UpstreamError {
-    fn from(violation: ProtocolError) -> Self {
-        Self::Io(violation.into())
+    fn from(error: ProtocolError) -> Self {
+        Self::Io(error.into())
     }
 }
 
@@ -78,7 +78,7 @@ pub(super) struct UpstreamConnection {
 impl UpstreamConnection {
     pub async fn connect(
         route: UpstreamRoute,
-        salted: &ScramKeyCache,
+        scram_keys: &ScramKeyCache,
         login: &UpstreamLogin,
         database: &str,
         parameters: &[(String, String)],
@@ -91,7 +91,7 @@ impl UpstreamConnection {
         let connect = async {
             let (mut peer, binding) = dial(&route).await?;
             peer.output.put_packet(&[&packet, &[0]]);
-            authenticate(&mut peer, salted, login, route.is_trusted, binding.as_deref()).await?;
+            authenticate(&mut peer, scram_keys, login, route.is_trusted, binding.as_deref()).await?;
             let canceller = QueryCanceller { route, key: Vec::new() };
             let mut upstream = Self { peer, canceller, deferred: MessageBuffer::default() };
             upstream.read_until_ready().await?;
@@ -227,7 +227,7 @@ async fn dial(route: &UpstreamRoute) -> io::Result<(BufferedPeer, Option<Vec<u8>
     stream.write_all(&[8_u32.to_be_bytes(), startup::SSL_REQUEST_CODE].concat()).await?;
     if stream.read_u8().await? != b'S' {
         return Err(io::Error::other(
-            "it offers no TLS; enable TLS on the server, or set `postgres.sslmode`",
+            "the server offers no TLS; enable TLS on the server, or set `postgres.sslmode`",
         ));
     }
     let name = ServerName::try_from(route.host.clone()).map_err(io::Error::other)?;
@@ -238,7 +238,7 @@ async fn dial(route: &UpstreamRoute) -> io::Result<(BufferedPeer, Option<Vec<u8>
 
 async fn authenticate(
     peer: &mut BufferedPeer,
-    salted: &ScramKeyCache,
+    scram_keys: &ScramKeyCache,
     login: &UpstreamLogin,
     is_trusted: bool,
     binding: Option<&[u8]>,
@@ -248,7 +248,7 @@ async fn authenticate(
         (0, _) => return Ok(()),
         (3 | 5, _) if !is_trusted => {
             return Err(ProtocolError(
-                "it asks for the password without SCRAM, which needs `sslmode: verify-full`",
+                "the server asks for the password without SCRAM, which needs `sslmode: verify-full`",
             )
             .into());
         }
@@ -261,20 +261,20 @@ async fn authenticate(
             let offers_binding = offered.split(|byte| *byte == 0).any(|name| name == scram::MECHANISM_PLUS);
             let binding = ScramBinding::new(binding, offers_binding);
             let client = scram::ScramClient::new(binding);
-            let first = client.first_message();
-            let length = (first.len() as u32).to_be_bytes();
-            peer.output.put_message(b'p', &[binding.mechanism(), &[0], &length, first.as_bytes()]);
+            let client_first = client.first_message();
+            let length = (client_first.len() as u32).to_be_bytes();
+            peer.output.put_message(b'p', &[binding.mechanism(), &[0], &length, client_first.as_bytes()]);
             let challenge = client.parse_challenge(&expect_auth_request(peer, 11).await?)?;
-            let (last, proof) =
-                challenge.final_messages(&*salted.get_or_derive(login.password(), &challenge.salt).await?);
-            peer.output.put_message(b'p', &[last.as_bytes()]);
-            if expect_auth_request(peer, 12).await? != proof.as_bytes() {
-                return Err(ProtocolError("it cannot prove that it knows the password").into());
+            let (client_final, server_final) =
+                challenge.final_messages(&*scram_keys.get_or_derive(login.password(), &challenge.salt).await?);
+            peer.output.put_message(b'p', &[client_final.as_bytes()]);
+            if expect_auth_request(peer, 12).await? != server_final.as_bytes() {
+                return Err(ProtocolError("the server cannot prove that it knows the password").into());
             }
         }
         _ => {
             return Err(ProtocolError(
-                "it requests an authentication method other than SCRAM-SHA-256, md5 or password",
+                "the server requests an authentication method other than SCRAM-SHA-256, md5 or password",
             )
             .into());
         }
@@ -285,7 +285,7 @@ async fn authenticate(
 async fn expect_auth_request(peer: &mut BufferedPeer, step: u32) -> Result<Vec<u8>, UpstreamError> {
     match read_auth_request(peer).await? {
         (found, data) if found == step => Ok(data),
-        _ => Err(ProtocolError("it skipped an authentication step").into()),
+        _ => Err(ProtocolError("the server skipped an authentication step").into()),
     }
 }
 
@@ -297,6 +297,6 @@ async fn read_auth_request(peer: &mut BufferedPeer) -> Result<(u32, Vec<u8>), Up
             Ok((u32::from_be_bytes(fields.read_array()?), fields.0.to_vec()))
         }
         (b'E', body) => Err(SqlError::parse(&body).into()),
-        _ => Err(ProtocolError("it does not respond like a PostgreSQL server").into()),
+        _ => Err(ProtocolError("the upstream does not respond like a PostgreSQL server").into()),
     }
 }

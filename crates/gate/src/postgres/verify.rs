@@ -35,7 +35,7 @@ impl LoginVerifier {
     /// Reads the callers' databases from the state directory.
     pub(crate) fn for_listeners<'a>(
         listeners: impl Iterator<Item = (&'a ListenerConfig, &'a PostgresSettings)>,
-        state: &Path,
+        state_dir: &Path,
     ) -> Result<Self, LoadDatabasesError> {
         let mut verifiers = Vec::new();
         for (listener, settings) in listeners {
@@ -43,7 +43,7 @@ impl LoginVerifier {
                 verifiers.push(ListenerVerifier {
                     listener: listener.clone(),
                     settings: settings.clone(),
-                    databases: Arc::new(UsedDatabases::load(state, &listener.name)?),
+                    databases: Arc::new(UsedDatabases::load(state_dir, &listener.name)?),
                     scram_keys: ScramKeyCache::default(),
                 });
             }
@@ -69,7 +69,7 @@ impl LoginVerifier {
                 verified.push(VerifiedListener { listener: verifier.listener.name.clone(), databases });
             }
         }
-        let works_elsewhere = verified.iter().any(|it| !it.databases.is_empty());
+        let works_elsewhere = verified.iter().any(|listener| !listener.databases.is_empty());
         match problems.into_iter().next() {
             Some(message) => Err(VerifyLoginError { message, works_elsewhere }),
             None => Ok(verified),
@@ -77,7 +77,7 @@ impl LoginVerifier {
     }
 
     pub(crate) fn databases_of(&self, listener: &str) -> Option<Arc<UsedDatabases>> {
-        self.0.iter().find(|it| it.listener.name == listener).map(|it| Arc::clone(&it.databases))
+        self.0.iter().find(|verifier| verifier.listener.name == listener).map(|verifier| Arc::clone(&verifier.databases))
     }
 }
 
@@ -95,8 +95,8 @@ impl ListenerVerifier {
             !is_dropped
         });
         if outcomes.is_empty() {
-            let own = DatabaseDestination { database: default_database(login).to_owned(), replication: None };
-            outcomes.push(self.log_in(login, own).await);
+            let default_destination = DatabaseDestination { database: default_database(login).to_owned(), replication: None };
+            outcomes.push(self.log_in(login, default_destination).await);
         }
         let mut working = Vec::new();
         for (DatabaseDestination { database, replication }, outcome) in outcomes {
@@ -121,11 +121,11 @@ impl ListenerVerifier {
         let mut parameters = vec![("application_name".to_owned(), "revolve gate".to_owned())];
         parameters.extend(destination.replication.clone().map(|mode| ("replication".to_owned(), mode)));
         let attempt = async {
-            let (own, database) = (Some(&self.listener), &destination.database);
+            let (listener, database) = (Some(&self.listener), &destination.database);
             let mut upstream = failover::connect_to_primary(
                 &self.settings,
                 &self.scram_keys,
-                own,
+                listener,
                 login,
                 database,
                 &parameters,

@@ -195,8 +195,8 @@ impl From<Refusal> for SqlError {
 }
 
 impl From<ProtocolError> for SqlError {
-    fn from(violation: ProtocolError) -> Self {
-        Self::fatal("08P01", violation.0, "")
+    fn from(error: ProtocolError) -> Self {
+        Self::fatal("08P01", error.0, "")
     }
 }
 

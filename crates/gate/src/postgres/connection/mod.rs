@@ -64,6 +64,7 @@ enum CloseReason {
     /// The caller sent Terminate or disconnected.
     CallerLeft,
     UpstreamLost(UpstreamError),
+    #[deprecated(note = "Cut=>Aborted")]
     Cut(SqlError),
 }
 
@@ -84,13 +85,13 @@ pub(super) struct ProxyConnection {
 
 impl ProxyConnection {
     pub fn new(
-        visit: DatabaseSession,
+        db_session: DatabaseSession,
         parameters: Vec<(String, String)>,
         caller: BufferedPeer,
         login: UpstreamLogin,
         upstream: UpstreamConnection,
     ) -> Self {
-        let (session, stopping) = (visit.session.clone(), visit.shared.handle.shutdown_token().clone());
+        let (session, stopping) = (db_session.session.clone(), db_session.shared.handle.shutdown_token().clone());
         let backend = Arc::new(BackendHandle::new(Arc::clone(session.caller()), upstream.canceller.clone()));
         // Subscribe to rule changes before choosing the mode, so that no change is missed.
         let events = PendingEvents::from_iter([
@@ -103,9 +104,9 @@ impl ProxyConnection {
             stopping.cancelled_owned().map(|()| ConnectionEvent::Stopping).boxed(),
             delayed_event(COUNT_INTERVAL, ConnectionEvent::CountDue(Instant::now())),
         ]);
-        let (mode, literals) = (visit.relay_mode(), visit.shared.handle.listener().record_literals);
+        let (mode, record_literals) = (db_session.relay_mode(), db_session.shared.handle.listener().record_literals);
         Self {
-            relay: ProtocolRelay::new(visit, mode, literals),
+            relay: ProtocolRelay::new(db_session, mode, record_literals),
             parameters,
             caller,
             is_caller_gone: false,
@@ -120,18 +121,18 @@ impl ProxyConnection {
     }
 
     pub async fn run(mut self) {
-        let mut counted = Instant::now();
+        let mut counted_at = Instant::now();
         let mut outcome = Box::pin(self.complete_startup()).await;
-        let end = loop {
-            if let Err(end) = outcome {
-                break end;
+        let close_reason = loop {
+            if let Err(close_reason) = outcome {
+                break close_reason;
             }
             outcome = Ok(());
             match poll_fn(|context| self.poll(context)).await {
-                ConnectionEvent::Ended(end @ CloseReason::UpstreamLost(_)) => {
-                    outcome = Box::pin(self.reconnect(end)).await
+                ConnectionEvent::Ended(close_reason @ CloseReason::UpstreamLost(_)) => {
+                    outcome = Box::pin(self.reconnect(close_reason)).await
                 }
-                ConnectionEvent::Ended(end) => break end,
+                ConnectionEvent::Ended(close_reason) => break close_reason,
                 ConnectionEvent::RelayStopped(StopReason::CallerLeft) => break CloseReason::CallerLeft,
                 ConnectionEvent::RelayStopped(StopReason::Paused)
                     if self.relay.pause == PauseRequest::ToStop =>
@@ -142,9 +143,9 @@ impl ProxyConnection {
                     outcome = Box::pin(self.try_to_move()).await
                 }
                 ConnectionEvent::RelayStopped(StopReason::NeedsAnalysis(text)) => {
-                    let visit = self.relay.guard.clone();
+                    let db_session = self.relay.guard.clone();
                     self.events
-                        .push(async move { ConnectionEvent::Analyzed(visit.analyze(&text).await) }.boxed());
+                        .push(async move { ConnectionEvent::Analyzed(db_session.analyze(&text).await) }.boxed());
                 }
                 ConnectionEvent::RelayStopped(StopReason::NeedsInput(_) | StopReason::Waiting) => {}
                 ConnectionEvent::Analyzed(statement) => self.relay.set_analysis(statement),
@@ -160,8 +161,8 @@ impl ProxyConnection {
                 }
                 ConnectionEvent::CountDue(since) => {
                     self.relay.record_count(since);
-                    counted = Instant::now();
-                    self.events.push(delayed_event(COUNT_INTERVAL, ConnectionEvent::CountDue(counted)));
+                    counted_at = Instant::now();
+                    self.events.push(delayed_event(COUNT_INTERVAL, ConnectionEvent::CountDue(counted_at)));
                 }
                 ConnectionEvent::AggregationStarted => {
                     self.is_aggregating = true;
@@ -178,9 +179,9 @@ impl ProxyConnection {
                 ConnectionEvent::CheckMoveProgress => self.check_move_progress(),
             }
         };
-        self.relay.record_count(counted);
-        let end = Box::pin(self.resolve_close_reason(end)).await;
-        Box::pin(self.close(end)).await;
+        self.relay.record_count(counted_at);
+        let close_reason = Box::pin(self.resolve_close_reason(close_reason)).await;
+        Box::pin(self.close(close_reason)).await;
     }
 
     /// Completes the caller's startup, up to the first ReadyForQuery.
@@ -208,8 +209,8 @@ impl ProxyConnection {
 
     /// Applies changed rules. Nothing is relayed in either direction while earlier statements are analyzed again.
     async fn apply_rules(&mut self) -> Result<(), Refusal> {
-        let visit = self.relay.guard.clone();
-        match visit.relay_mode() {
+        let db_session = self.relay.guard.clone();
+        match db_session.relay_mode() {
             RelayMode::Counted => return Ok(()),
             RelayMode::Recorded => {
                 self.relay.stop_checking_policies();
@@ -222,15 +223,15 @@ impl ProxyConnection {
             }
             RelayMode::Checked => {}
         }
-        let mut read = Vec::new();
+        let mut analyses = Vec::new();
         for (statement, text) in self.relay.statements_to_analyze() {
             tokio::select! {
-                analyzed = visit.analyze(&text) => read.push((statement, analyzed?)),
-                reason = visit.session.ended() => return Err(reason),
+                analyzed = db_session.analyze(&text) => analyses.push((statement, analyzed?)),
+                reason = db_session.session.ended() => return Err(reason),
                 reason = self.login.ended() => return Err(reason),
             }
         }
-        self.relay.reauthorize(read)
+        self.relay.reauthorize(analyses)
     }
 
     /// Runs before the caller gets its response, so a signal cannot hit a statement that is sent after that response.
@@ -247,12 +248,12 @@ impl ProxyConnection {
 
     /// Replaces an upstream error with its cause, if a lock or revocation reached the upstream before the gate was
     /// notified.
-    async fn resolve_close_reason(&mut self, end: CloseReason) -> CloseReason {
-        let CloseReason::UpstreamLost(error) = end else { return end };
+    async fn resolve_close_reason(&mut self, close_reason: CloseReason) -> CloseReason {
+        let CloseReason::UpstreamLost(error) = close_reason else { return close_reason };
         // If a rotation is the likely cause, do not wait, so that the caller can reconnect immediately.
         let is_rotated = self.moves.is_single_user || self.login.is_superseded();
-        let within = if is_rotated { Duration::ZERO } else { DISCONNECT_CAUSE_TIMEOUT };
-        let cause = self.relay.guard.session.disconnect_cause(&self.login, within).await;
+        let max_wait = if is_rotated { Duration::ZERO } else { DISCONNECT_CAUSE_TIMEOUT };
+        let cause = self.relay.guard.session.disconnect_cause(&self.login, max_wait).await;
         CloseReason::UpstreamLost(cause.map_or(error, |reason| UpstreamError::Sql(reason.into())))
     }
 
@@ -273,13 +274,13 @@ impl ProxyConnection {
     /// forever.
     fn pump(&mut self, context: &mut Context<'_>) -> Poll<Result<ConnectionEvent, CloseReason>> {
         let (caller, upstream, relay) = (&mut self.caller, &mut self.upstream.peer, &mut self.relay);
-        let lost = |error: io::Error| CloseReason::UpstreamLost(error.into());
+        let upstream_lost = |error: io::Error| CloseReason::UpstreamLost(error.into());
         // An upstream that returned `Pending` will wake the task, so it is not polled again.
         let mut may_read = true;
         loop {
-            let (is_blocked, mut needed) = (caller.output.len() >= BATCH_BYTES, BATCH_BYTES);
+            let (is_blocked, mut needed_bytes) = (caller.output.len() >= BATCH_BYTES, BATCH_BYTES);
             if may_read && !is_blocked {
-                may_read = upstream.poll_read(context).map_err(lost)?.is_ready();
+                may_read = upstream.poll_read(context).map_err(upstream_lost)?.is_ready();
             }
             let mut can_progress = may_read && !is_blocked;
             relay.relay_responses(&mut upstream.input, &mut caller.output).map_err(close_reason_for)?;
@@ -307,7 +308,7 @@ impl ProxyConnection {
                     StopReason::NeedsInput(_) if self.is_caller_gone => {
                         return Poll::Ready(Err(CloseReason::CallerLeft));
                     }
-                    StopReason::NeedsInput(bytes) => needed = needed.max(bytes),
+                    StopReason::NeedsInput(bytes) => needed_bytes = needed_bytes.max(bytes),
                     StopReason::Waiting => {}
                     stop @ (StopReason::NeedsAnalysis(_) | StopReason::Paused | StopReason::CallerLeft) => {
                         return Poll::Ready(Ok(ConnectionEvent::RelayStopped(stop)));
@@ -321,10 +322,10 @@ impl ProxyConnection {
                 return Poll::Ready(Err(CloseReason::CallerLeft));
             }
             if !self.is_caller_gone
-                && caller.input.len() < needed
-                && let Poll::Ready(read) = caller.poll_read(context)
+                && caller.input.len() < needed_bytes
+                && let Poll::Ready(analyses) = caller.poll_read(context)
             {
-                self.is_caller_gone = read.is_err();
+                self.is_caller_gone = analyses.is_err();
                 can_progress = true;
             }
             if !can_progress {
@@ -340,12 +341,12 @@ impl ProxyConnection {
             .map_err(CloseReason::Cut)
     }
 
-    async fn close(self, end: CloseReason) {
+    async fn close(self, close_reason: CloseReason) {
         let Self { mut relay, mut caller, login, upstream, events, login_events, .. } = self;
         drop((events, login_events));
         lock(&relay.guard.shared.backends).remove(&relay.cancel_key[..]);
-        let is_running = relay.is_running() && !matches!(end, CloseReason::UpstreamLost(_));
-        let error = match end {
+        let is_running = relay.is_running() && !matches!(close_reason, CloseReason::UpstreamLost(_));
+        let error = match close_reason {
             CloseReason::CallerLeft => None,
             CloseReason::Cut(error) | CloseReason::UpstreamLost(UpstreamError::Sql(error)) => Some(error),
             CloseReason::UpstreamLost(UpstreamError::Io(error)) => Some(SqlError::fatal(
@@ -354,9 +355,9 @@ impl ProxyConnection {
                 "connect again",
             )),
         };
-        let why = error.as_ref().map_or("the caller has left", |error| &error.message);
-        tracing::debug!(task = relay.guard.session.caller().task, why, "closing a connection");
-        relay.record_cut(why);
+        let reason = error.as_ref().map_or("the caller has left", |error| &error.message);
+        tracing::debug!(task = relay.guard.session.caller().task, why = reason, "closing a connection");
+        relay.record_cut(reason);
         let error = error.filter(|_| relay.is_between_responses() && !relay.has_failed);
         let close = async {
             if is_running {
@@ -397,8 +398,8 @@ fn close_reason_for(error: SqlError) -> CloseReason {
     }
 }
 
-fn delayed_event(pause: Duration, event: ConnectionEvent) -> BoxFuture<'static, ConnectionEvent> {
-    sleep(pause).map(|()| event).boxed()
+fn delayed_event(delay: Duration, event: ConnectionEvent) -> BoxFuture<'static, ConnectionEvent> {
+    sleep(delay).map(|()| event).boxed()
 }
 
 fn cut_event(reason: Refusal) -> ConnectionEvent {

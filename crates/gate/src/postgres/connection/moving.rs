@@ -58,13 +58,13 @@ impl ProxyConnection {
         if self.is_replication() {
             return self.log_blocked_move("it is a replication connection");
         }
-        let before = self.moves.requests.replace(self.relay.request_count);
-        let is_silent = before == self.moves.requests;
-        self.moves.idle_intervals = if is_silent { self.moves.idle_intervals + 1 } else { 0 };
-        if is_silent {
+        let previous_count = self.moves.requests.replace(self.relay.request_count);
+        let is_idle = previous_count == self.moves.requests;
+        self.moves.idle_intervals = if is_idle { self.moves.idle_intervals + 1 } else { 0 };
+        if is_idle {
             self.relay.mark_idle();
         }
-        if before.is_some() && self.relay.pause == PauseRequest::ToMove {
+        if previous_count.is_some() && self.relay.pause == PauseRequest::ToMove {
             match self.relay.busy_reason() {
                 Some(reason) if self.moves.idle_intervals >= IDLE_INTERVALS_BEFORE_LOG => {
                     self.log_blocked_move(reason)
@@ -103,7 +103,7 @@ impl ProxyConnection {
     /// Reconnects if the upstream terminated a session that was unused since its move, and otherwise returns `loss`. A
     /// single-user rotation ends by terminating all of the user's sessions, including those that just moved.
     pub(super) async fn reconnect(&mut self, loss: CloseReason) -> Result<(), CloseReason> {
-        let state = self
+        let snapshot = self
             .moves
             .last_snapshot
             .take()
@@ -112,7 +112,7 @@ impl ProxyConnection {
         let session = self.relay.guard.session.clone();
         self.backend.begin_move();
         tokio::select! {
-            moved = self.replace_upstream(state) => moved?.map_err(CloseReason::UpstreamLost)?,
+            moved = self.replace_upstream(snapshot) => moved?.map_err(CloseReason::UpstreamLost)?,
             reason = session.ended() => return Err(CloseReason::Cut(reason.into())),
         }
         self.end_move();
@@ -139,17 +139,17 @@ impl ProxyConnection {
 
     /// Performs the move.
     async fn perform_move(&mut self) -> Result<MoveOutcome, CloseReason> {
-        let state = tokio::select! {
-            state = SessionSnapshot::capture(&mut self.upstream, self.login.username(), &self.relay) => state,
+        let snapshot = tokio::select! {
+            snapshot = SessionSnapshot::capture(&mut self.upstream, self.login.username(), &self.relay) => snapshot,
             reason = self.login.ended() => return Err(CloseReason::Cut(reason.into())),
         };
         self.forward_deferred()?;
-        let error = match state {
-            Ok(state) if !state.blockers.is_empty() => {
-                let reason = format!("it has {}", Vec::from_iter(state.blockers).join(", "));
+        let error = match snapshot {
+            Ok(snapshot) if !snapshot.blockers.is_empty() => {
+                let reason = format!("it has {}", Vec::from_iter(snapshot.blockers).join(", "));
                 return Ok(MoveOutcome::Postponed { reason, retry_after: BLOCKED_RETRY_DELAY });
             }
-            Ok(state) => match self.replace_upstream(state).await? {
+            Ok(snapshot) => match self.replace_upstream(snapshot).await? {
                 Ok(()) => return Ok(MoveOutcome::Moved),
                 Err(error) => error,
             },
@@ -168,35 +168,35 @@ impl ProxyConnection {
         Ok(MoveOutcome::Postponed { reason: format!("the move failed: {error}"), retry_after })
     }
 
-    /// Replaces the upstream with one that uses the current login and has `state`. If the inner result is an error,
+    /// Replaces the upstream with one that uses the current login and has `snapshot`. If the inner result is an error,
     /// nothing has changed.
     async fn replace_upstream(
         &mut self,
-        state: SessionSnapshot,
+        snapshot: SessionSnapshot,
     ) -> Result<Result<(), UpstreamError>, CloseReason> {
-        let visit @ DatabaseSession { shared, session, database, .. } = &self.relay.guard;
+        let db_session @ DatabaseSession { shared, session, database, .. } = &self.relay.guard;
         let prepare = timeout(MOVE_TIMEOUT, async {
             let login = require_login(session).await.map_err(io::Error::other)?;
-            let mut new = shared.connect(&login, database, &self.parameters).await?;
-            let restored = if visit.is_former_process_id(process_id_of(&new.canceller)) {
+            let mut new_upstream = shared.connect(&login, database, &self.parameters).await?;
+            let restored = if db_session.is_former_process_id(process_id_of(&new_upstream.canceller)) {
                 Err(io::Error::other("a caller still uses the new process id as its own").into())
             } else {
-                state.restore(&mut new).await
+                snapshot.restore(&mut new_upstream).await
             };
             match restored {
-                Ok(statements) => Ok((login, new, statements)),
+                Ok(statements) => Ok((login, new_upstream, statements)),
                 Err(error) => {
-                    new.close().await;
+                    new_upstream.close().await;
                     Err(error)
                 }
             }
         });
-        let (login, new, statements) =
+        let (login, new_upstream, statements) =
             match prepare.await.unwrap_or_else(|elapsed| Err(UpstreamError::Io(elapsed.into()))) {
                 Ok(prepared) => prepared,
                 Err(error) => return Ok(Err(error)),
             };
-        if state.is_listening() {
+        if snapshot.is_listening() {
             // Both upstreams are listening now. Drain the old one, so that a notification is duplicated rather than
             // lost.
             if !matches!(timeout(MOVE_TIMEOUT, self.upstream.sync()).await, Ok(Ok(_))) {
@@ -205,15 +205,15 @@ impl ProxyConnection {
             self.forward_deferred()?;
         }
         self.relay.replace_statements(statements);
-        self.backend.set_upstream(new.canceller.clone());
+        self.backend.set_upstream(new_upstream.canceller.clone());
         tracing::debug!(from = self.login.username(), to = login.username(), "a connection has moved");
-        std::mem::replace(&mut self.upstream, new).close().await;
+        std::mem::replace(&mut self.upstream, new_upstream).close().await;
         let is_single_user = login.username() == self.login.username();
         (self.login_events, self.login) = (subscribe_to_login(&login), login);
         // A session with `LISTEN` would miss notifications while reconnecting, so its caller must see the disconnect.
         self.relay.upstream_status =
-            if state.is_listening() { UpstreamStatus::Used } else { UpstreamStatus::UnusedSinceMove };
-        self.moves = MoveProgress { last_snapshot: Some(state), is_single_user, ..MoveProgress::default() };
+            if snapshot.is_listening() { UpstreamStatus::Used } else { UpstreamStatus::UnusedSinceMove };
+        self.moves = MoveProgress { last_snapshot: Some(snapshot), is_single_user, ..MoveProgress::default() };
         self.forward_startup_messages().map(Ok)
     }
 

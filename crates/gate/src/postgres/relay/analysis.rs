@@ -54,24 +54,24 @@ impl RecentTexts {
 /// Copies the text with `0` for each number, up to where a string or comment may begin. The rest is copied as it is.
 fn normalize_numbers(text: &[u8], key: &mut Vec<u8>) {
     key.clear();
-    let (mut copied, mut at, mut is_quoted) = (0, 0, false);
-    while let Some(byte) = text.get(at) {
+    let (mut copied_until, mut offset, mut is_quoted) = (0, 0, false);
+    while let Some(byte) = text.get(offset) {
         match byte {
             b'"' => is_quoted = !is_quoted,
             _ if is_quoted => {}
             b'\'' | b'$' | b'-' | b'/' => break,
-            b'0'..=b'9' if at > 0 && !is_word_byte(text[at - 1]) => {
-                key.extend_from_slice(&text[copied..at]);
+            b'0'..=b'9' if offset > 0 && !is_word_byte(text[offset - 1]) => {
+                key.extend_from_slice(&text[copied_until..offset]);
                 key.push(b'0');
-                at += text[at..].iter().take_while(|byte| byte.is_ascii_digit()).count();
-                copied = at;
+                offset += text[offset..].iter().take_while(|byte| byte.is_ascii_digit()).count();
+                copied_until = offset;
                 continue;
             }
             _ => {}
         }
-        at += 1;
+        offset += 1;
     }
-    key.extend_from_slice(&text[copied..]);
+    key.extend_from_slice(&text[copied_until..]);
 }
 
 /// Returns a truncated statement for a request of which only `beginning` is known.
@@ -126,8 +126,8 @@ impl<G: RelayGuard> ProtocolRelay<G> {
     fn strip_for_record(&self, text: &[u8], is_whole: bool) -> Arc<AnalyzedStatement> {
         let beginning = String::from_utf8_lossy(&text[..text.len().min(MAX_RECORDED_BYTES)]);
         let statement = self.guard.strip_only(&beginning);
-        let has_right_names = statement.text.is_ascii() || self.lexing.known_settings().is_utf8();
-        if is_whole && text.len() <= MAX_RECORDED_BYTES && has_right_names {
+        let has_reliable_names = statement.text.is_ascii() || self.lexing.known_settings().is_utf8();
+        if is_whole && text.len() <= MAX_RECORDED_BYTES && has_reliable_names {
             statement
         } else {
             truncated_statement(&statement.text)
@@ -187,7 +187,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_numbers_are_left_out_of_the_key_of_a_text() {
+    fn the_cache_key_normalizes_only_numbers() {
         for (text, expected) in [
             (r#"SELECT t1.a, 12.5 FROM "t 2" t1 LIMIT 30"#, r#"SELECT t1.a, 0.0 FROM "t 2" t1 LIMIT 0"#),
             (r#"SELECT 7, '"', "t 2", $1"#, r#"SELECT 0, '"', "t 2", $1"#),

@@ -36,13 +36,13 @@ impl TextSettings {
     pub fn is_utf8(&self) -> bool {
         // With `SQL_ASCII` the bytes reach the server as they are.
         self.is_server_encoding_safe
-            && [&b"UTF8\0"[..], b"SQL_ASCII\0"].iter().any(|it| self.client_encoding.starts_with(it))
+            && [&b"UTF8\0"[..], b"SQL_ASCII\0"].iter().any(|encoding| self.client_encoding.starts_with(encoding))
     }
 
     fn set(&mut self, name: &[u8], value: &[u8]) {
         match name {
             b"client_encoding" => {
-                self.client_encoding = std::array::from_fn(|at| value.get(at).copied().unwrap_or(0))
+                self.client_encoding = std::array::from_fn(|index| value.get(index).copied().unwrap_or(0))
             }
             // Conversion into these encodings may turn a character into a backslash.
             b"server_encoding" => {
@@ -74,11 +74,11 @@ impl LexingState {
 
     /// Applies a value from a ParameterStatus message.
     pub fn apply_parameter_status(&mut self, name: &[u8], value: &[u8]) {
-        let before = self.reported;
+        let previous = self.reported;
         self.reported.set(name, value);
         self.current.set(name, value);
         self.have_strings_changed |=
-            self.are_strings_known && before.has_standard_strings != self.reported.has_standard_strings;
+            self.are_strings_known && previous.has_standard_strings != self.reported.has_standard_strings;
         self.are_strings_known |= name == b"standard_conforming_strings";
     }
 

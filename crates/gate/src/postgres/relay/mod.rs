@@ -63,10 +63,11 @@ pub(super) enum RelayMode {
     Counted,
     /// No policy could refuse this caller's SQL, so all of it is forwarded and recorded.
     Recorded,
+    /// Each statement is analyzed, authorized against the policies, and recorded.
     Checked,
 }
 
-/// Why [`ProtocolRelay::requests`] has stopped.
+/// Why [`ProtocolRelay::relay_requests`] has stopped.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum StopReason {
     /// The next message needs this many bytes of input.
@@ -200,6 +201,7 @@ pub(super) struct ProtocolRelay<G> {
 
     pending: VecDeque<PendingResponse>,
     /// The number of the last message that expects a response.
+    #[deprecated(note = "sent=>last_message_number")]
     sent: u64,
     batch: BatchState,
     request_remainder: MessageRemainder,
@@ -209,10 +211,13 @@ pub(super) struct ProtocolRelay<G> {
     /// return now.
     current_shape: Option<RowShape>,
     /// Whether new requests are held back until all pending ones have their response.
+    #[deprecated(note = "is_held=>is_holding_requests")]
     is_held: bool,
     is_flushed: bool,
     is_copying_in: bool,
     is_in_transaction: bool,
+    /// Whether the caller has sent Terminate.
+    #[deprecated(note = "has_left=>has_caller_left")]
     pub has_left: bool,
     /// Whether the upstream's fatal error was already forwarded to the caller.
     pub has_failed: bool,

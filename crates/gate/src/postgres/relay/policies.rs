@@ -85,10 +85,10 @@ impl<G: RelayGuard> ProtocolRelay<G> {
         let pending = self.pending.iter().filter_map(PendingResponse::prepared);
         let portals = self.portals.iter().map(|(_, portal)| &portal.prepared);
         let prepared = self.statements.iter().map(|(_, prepared)| prepared).chain(portals).chain(pending);
-        let prepared = prepared.filter_map(|it| Some((it.statement.as_ref()?, it.standard_text()?)));
+        let prepared = prepared.filter_map(|prepared| Some((prepared.statement.as_ref()?, prepared.standard_text()?)));
         let sent =
             self.policy.uncommitted.statements_after(0).chain(self.policy.unresolved.statements_after(0));
-        let sent = sent.filter(|it| !it.text.ends_with('…')).map(|it| (it, &*it.text));
+        let sent = sent.filter(|statement| !statement.text.ends_with('…')).map(|statement| (statement, &*statement.text));
         let mut seen = HashSet::new();
         prepared
             .chain(sent)
@@ -108,21 +108,21 @@ impl<G: RelayGuard> ProtocolRelay<G> {
         self.mode = RelayMode::Checked;
         self.policy.reanalyzed =
             analyzed.into_iter().map(|pair| (Arc::as_ptr(&pair.0).addr(), pair)).collect();
-        let mut lasting = ResumableStatements::default();
-        let mut is_lost = self.has_untracked_names || self.policy.unresolved.dropped_until.is_some();
-        for statement in self.policy.unresolved.statements_after(0).map(|it| self.latest_analysis(it)) {
-            is_lost |= !self.guard.can_authorize(statement);
-            lasting.track(statement)?;
+        let mut resumable = ResumableStatements::default();
+        let mut has_lost_track = self.has_untracked_names || self.policy.unresolved.dropped_until.is_some();
+        for statement in self.policy.unresolved.statements_after(0).map(|statement| self.latest_analysis(statement)) {
+            has_lost_track |= !self.guard.can_authorize(statement);
+            resumable.track(statement)?;
         }
-        self.policy.unresolved_resumable = lasting;
-        let lost = if is_lost {
+        self.policy.unresolved_resumable = resumable;
+        let problem = if has_lost_track {
             "has lost track of this connection's prepared statements"
         } else if self.policy.uncommitted.dropped_until.is_some() {
             "cannot check a transaction with so many different statements again"
         } else {
             return self.authorize_uncommitted(0);
         };
-        let message = format!("the policies or the identity have changed, and the gate {lost}");
+        let message = format!("the policies or the identity have changed, and the gate {problem}");
         Err(Refusal::new(RefusalCause::Ended, message, "connect again"))
     }
 
@@ -160,9 +160,9 @@ impl<G: RelayGuard> ProtocolRelay<G> {
         if self.checks_policies() {
             self.authorize_statement(statement)?;
             let resolved = Arc::clone(self.latest_analysis(statement));
-            let PolicyState { resumable: lasting, unresolved_resumable: unresolved_lasting, .. } =
+            let PolicyState { resumable, unresolved_resumable, .. } =
                 &mut self.policy;
-            if statement.depth == SqlDepth::Resolved { lasting } else { unresolved_lasting }
+            if statement.depth == SqlDepth::Resolved { resumable } else { unresolved_resumable }
                 .track(&resolved)?;
         }
         if hints.may_create_name && statement.depth != SqlDepth::Resolved {
@@ -196,12 +196,12 @@ impl<G: RelayGuard> ProtocolRelay<G> {
         let statement = self.latest_analysis(statement);
         self.guard.authorize(statement)?;
         let portals = self.portals.iter().map(|(_, portal)| &portal.prepared);
-        let prepared = self.statements.named.values().chain(portals).filter_map(|it| it.statement.as_ref());
+        let prepared = self.statements.named.values().chain(portals).filter_map(|prepared| prepared.statement.as_ref());
         self.policy
             .resumable
-            .authorize(statement, prepared, |it| self.guard.authorize(self.latest_analysis(it)))?;
+            .authorize(statement, prepared, |statement| self.guard.authorize(self.latest_analysis(statement)))?;
         self.policy
             .unresolved_resumable
-            .authorize(statement, std::iter::empty(), |it| self.guard.authorize(it))
+            .authorize(statement, std::iter::empty(), |statement| self.guard.authorize(statement))
     }
 }

@@ -89,7 +89,7 @@ impl PreparedStatement {
 
     /// Returns the text, if the upstream parsed it with the settings that the gate assumes.
     pub(super) fn standard_text(&self) -> Option<&str> {
-        let is_standard = !self.parse.is_empty() && self.text_settings.is_none_or(|it| it.is_standard());
+        let is_standard = !self.parse.is_empty() && self.text_settings.is_none_or(|settings| settings.is_standard());
         str::from_utf8(self.text()).ok().filter(|_| is_standard)
     }
 
@@ -114,7 +114,7 @@ impl<G: RelayGuard> ProtocolRelay<G> {
 
     /// Whether the upstream would parse the statement now as it did the first time.
     pub fn can_repeat(&self, prepared: &PreparedStatement) -> bool {
-        !prepared.parse.is_empty() && prepared.text_settings.is_none_or(|then| self.lexing.matches(then))
+        !prepared.parse.is_empty() && prepared.text_settings.is_none_or(|settings| self.lexing.matches(settings))
     }
 
     /// Like [`Self::can_repeat`], for a `PREPARE` whose text comes from the upstream.
@@ -124,18 +124,18 @@ impl<G: RelayGuard> ProtocolRelay<G> {
     }
 
     pub(super) fn set_statement(&mut self, name: &PreparedName, prepared: Option<Arc<PreparedStatement>>) {
-        let is_lost =
+        let is_untracked =
             prepared.is_some() && !self.checks_policies() && self.check_statement_limit(name).is_err();
-        self.has_untracked_names |= is_lost;
-        let prepared = prepared.filter(|_| !is_lost);
+        self.has_untracked_names |= is_untracked;
+        let prepared = prepared.filter(|_| !is_untracked);
         self.statement_bytes += prepared.as_ref().map_or(0, |prepared| prepared.parse.len());
         self.statement_bytes -= self.statements.set(name, prepared).map_or(0, |old| old.parse.len());
     }
 
     pub(super) fn set_portal(&mut self, name: &PreparedName, portal: Option<Portal>) {
-        let is_lost = portal.is_some() && !self.checks_policies() && self.check_portal_limit(name).is_err();
-        self.has_untracked_names |= is_lost;
-        self.portals.set(name, portal.filter(|_| !is_lost));
+        let is_untracked = portal.is_some() && !self.checks_policies() && self.check_portal_limit(name).is_err();
+        self.has_untracked_names |= is_untracked;
+        self.portals.set(name, portal.filter(|_| !is_untracked));
     }
 
     pub(super) fn forget_named_statements(&mut self) {

@@ -22,7 +22,7 @@ const PROTOCOL: &str = "postgres";
 /// relaying the call.
 #[derive(Default)]
 pub(super) struct CallAggregates {
-    window_began: Option<Instant>,
+    window_started_at: Option<Instant>,
     single_calls: u8,
     entries: Vec<CallAggregate>,
 }
@@ -41,8 +41,8 @@ impl CallAggregates {
             return None;
         }
         let now = Instant::now();
-        if self.window_began.is_none_or(|began| now - began > AGGREGATION_WINDOW) {
-            (self.window_began, self.single_calls) = (Some(now), 0);
+        if self.window_started_at.is_none_or(|started_at| now - started_at > AGGREGATION_WINDOW) {
+            (self.window_started_at, self.single_calls) = (Some(now), 0);
         }
         self.single_calls += 1;
         Some(now)
@@ -50,8 +50,8 @@ impl CallAggregates {
 
     /// Adds a call to its statement's aggregate. Returns false if there is no room for another statement.
     fn add(&mut self, statement: &Arc<AnalyzedStatement>, rows: u64, bytes: u64) -> bool {
-        if let Some(sum) = self.entries.iter_mut().find(|sum| Arc::ptr_eq(&sum.statement, statement)) {
-            (sum.count, sum.rows, sum.bytes) = (sum.count + 1, sum.rows + rows, sum.bytes + bytes);
+        if let Some(aggregate) = self.entries.iter_mut().find(|aggregate| Arc::ptr_eq(&aggregate.statement, statement)) {
+            (aggregate.count, aggregate.rows, aggregate.bytes) = (aggregate.count + 1, aggregate.rows + rows, aggregate.bytes + bytes);
         } else if self.entries.len() < MAX_AGGREGATES {
             self.entries.push(CallAggregate { statement: Arc::clone(statement), count: 1, rows, bytes });
         } else {
@@ -68,16 +68,16 @@ impl<G: RelayGuard> ProtocolRelay<G> {
     }
 
     pub fn record_aggregates(&mut self) {
-        let began = self.aggregates.window_began.take().unwrap_or_else(Instant::now);
+        let started_at = self.aggregates.window_started_at.take().unwrap_or_else(Instant::now);
         self.aggregates.single_calls = 0;
         for CallAggregate { statement, count, rows, bytes } in self.aggregates.entries.drain(..) {
-            let sum = instant_call(Arc::clone(&statement.text), RequestOutcome::Summed(count));
-            self.guard.record(GateCall { started_at: began, rows, bytes, ..sum });
+            let call = instant_call(Arc::clone(&statement.text), RequestOutcome::Summed(count));
+            self.guard.record(GateCall { started_at, rows, bytes, ..call });
         }
     }
 
     /// Records one entry for the requests forwarded with `judge: false`, and for bytes that belong to no request.
-    pub fn record_count(&mut self, began: Instant) {
+    pub fn record_count(&mut self, started_at: Instant) {
         let count =
             self.request_count - std::mem::replace(&mut self.recorded_request_count, self.request_count);
         let count = if self.mode == RelayMode::Counted { count } else { 0 };
@@ -85,7 +85,7 @@ impl<G: RelayGuard> ProtocolRelay<G> {
             (std::mem::take(&mut self.unrecorded_rows), std::mem::take(&mut self.unrecorded_bytes));
         if count > 0 || bytes > 0 {
             self.guard.record(GateCall {
-                started_at: began,
+                started_at,
                 rows,
                 bytes,
                 ..instant_call(Arc::default(), RequestOutcome::Passed(count))
@@ -100,11 +100,11 @@ impl<G: RelayGuard> ProtocolRelay<G> {
             self.guard.record(instant_call(Arc::default(), RequestOutcome::Cut(reason.to_owned())));
         }
         while let Some(pending) = self.pending.pop_front() {
-            if let PendingResponse::Execute(run)
-            | PendingResponse::Query(run)
-            | PendingResponse::Function(run) = pending
+            if let PendingResponse::Execute(request)
+            | PendingResponse::Query(request)
+            | PendingResponse::Function(request) = pending
             {
-                self.record_request(run, RequestOutcome::Cut(reason.to_owned()));
+                self.record_request(request, RequestOutcome::Cut(reason.to_owned()));
             }
         }
     }
@@ -118,18 +118,18 @@ impl<G: RelayGuard> ProtocolRelay<G> {
         }
     }
 
-    pub(super) fn record_request(&mut self, run: InFlightRequest, outcome: RequestOutcome) {
-        let InFlightRequest { statement: Some(statement), started_at: began, literals, rows, bytes, .. } =
-            run
+    pub(super) fn record_request(&mut self, request: InFlightRequest, outcome: RequestOutcome) {
+        let InFlightRequest { statement: Some(statement), started_at, literals, rows, bytes, .. } =
+            request
         else {
             return;
         };
-        if began.is_none() && outcome == RequestOutcome::Done && self.aggregates.add(&statement, rows, bytes)
+        if started_at.is_none() && outcome == RequestOutcome::Done && self.aggregates.add(&statement, rows, bytes)
         {
             return;
         }
         self.guard.record(GateCall {
-            started_at: began.unwrap_or_else(Instant::now),
+            started_at: started_at.unwrap_or_else(Instant::now),
             protocol: PROTOCOL,
             text: Arc::clone(&self.latest_analysis(&statement).text),
             literals,
@@ -142,12 +142,12 @@ impl<G: RelayGuard> ProtocolRelay<G> {
 }
 
 /// Builds the record of a request that ended immediately.
-pub fn instant_call(what: Arc<str>, outcome: RequestOutcome) -> GateCall {
-    let began = Instant::now();
+pub fn instant_call(text: Arc<str>, outcome: RequestOutcome) -> GateCall {
+    let started_at = Instant::now();
     GateCall {
-        started_at: began,
+        started_at,
         protocol: PROTOCOL,
-        text: what,
+        text,
         literals: None,
         outcome,
         rows: 0,

@@ -42,6 +42,7 @@ pub(super) enum UnsentMessage {
     /// The message fails with this error, and the connection stays open.
     Refused(Box<(SqlError, GateCall)>),
     /// The connection ends, which rolls its transaction back.
+    #[deprecated(note = "Cut=>CloseConnection")]
     Cut(Box<SqlError>),
 }
 
@@ -66,8 +67,8 @@ impl UnsentMessage {
 }
 
 impl From<ProtocolError> for UnsentMessage {
-    fn from(violation: ProtocolError) -> Self {
-        Self::Cut(Box::new(violation.into()))
+    fn from(error: ProtocolError) -> Self {
+        Self::Cut(Box::new(error.into()))
     }
 }
 
@@ -90,11 +91,11 @@ impl<G: RelayGuard> ProtocolRelay<G> {
             };
             let is_whole =
                 length <= if matches!(tag, b'Q' | b'P') { MAX_TEXT_BYTES } else { INSPECTED_BYTES };
-            let needed = if is_whole { length } else { INSPECTED_BYTES };
-            let Some(body) = input.bytes().get(HEADER_BYTES..needed) else {
-                return Ok(StopReason::NeedsInput(needed));
+            let needed_bytes = if is_whole { length } else { INSPECTED_BYTES };
+            let Some(body) = input.bytes().get(HEADER_BYTES..needed_bytes) else {
+                return Ok(StopReason::NeedsInput(needed_bytes));
             };
-            let is_passed = match self.handle_request(tag, FieldReader(body), is_whole, output) {
+            let is_forwarded = match self.handle_request(tag, FieldReader(body), is_whole, output) {
                 Ok(()) => true,
                 Err(UnsentMessage::Dropped) => false,
                 Err(UnsentMessage::Deferred) => {
@@ -114,7 +115,7 @@ impl<G: RelayGuard> ProtocolRelay<G> {
                 Err(UnsentMessage::Cut(error)) => return Err(*error),
             };
             (self.analysis, self.current_shape) = (AnalysisState::Idle, None);
-            self.request_remainder = MessageRemainder { bytes: length, is_forwarded: is_passed };
+            self.request_remainder = MessageRemainder { bytes: length, is_forwarded };
         }
     }
 
@@ -226,8 +227,8 @@ impl<G: RelayGuard> ProtocolRelay<G> {
         let signal = call.as_ref().and_then(|call| self.resolve_signal(call, None));
         // A Query also ends the implicit transaction of the messages before it.
         self.check_commit(None)?;
-        let run = self.start_request(statement, &hints, literals, signal)?;
-        self.expect_response(PendingResponse::Query(run), BatchState::Closed);
+        let request = self.start_request(statement, &hints, literals, signal)?;
+        self.expect_response(PendingResponse::Query(request), BatchState::Closed);
         let Some(call) = call.filter(|_| signal.is_some()) else { return Ok(()) };
         output.put_message(b'Q', &[&call.substitute(), &[0]]);
         Err(UnsentMessage::Dropped)
@@ -245,9 +246,9 @@ impl<G: RelayGuard> ProtocolRelay<G> {
                 None,
             ));
         }
-        let run =
+        let request =
             self.start_unknown_request(&format!("FunctionCall {}", u32::from_be_bytes(body.read_array()?)))?;
-        self.expect_response(PendingResponse::Function(run), BatchState::Closed);
+        self.expect_response(PendingResponse::Function(request), BatchState::Closed);
         Ok(())
     }
 
@@ -304,11 +305,11 @@ impl<G: RelayGuard> ProtocolRelay<G> {
         if hints.reads_sequence {
             self.sequences.inserts_remaining = SequenceTracker::INSERTS_AFTER_READ;
         }
-        let (began, subject) = (self.begin_call(), hints.subject.map(Box::new));
+        let (started_at, subject) = (self.begin_call(), hints.subject.map(Box::new));
         Ok(InFlightRequest {
             number,
             statement,
-            started_at: began,
+            started_at,
             literals,
             subject,
             signal,
@@ -322,12 +323,12 @@ impl<G: RelayGuard> ProtocolRelay<G> {
     /// transaction.
     fn check_commit(&self, request: Option<(&AnalyzedStatement, &SqlHints)>) -> Result<(), UnsentMessage> {
         self.authorize_commit(request)
-            .map_err(|refusal| self.cut_connection(refusal.into(), request.map(|(it, _)| it)))
+            .map_err(|refusal| self.cut_connection(refusal.into(), request.map(|(statement, _)| statement)))
     }
 
     fn cut_connection(&self, error: SqlError, statement: Option<&AnalyzedStatement>) -> UnsentMessage {
-        let what = statement.map(|statement| Arc::clone(&statement.text)).unwrap_or_default();
-        self.guard.record(instant_call(what, RequestOutcome::Cut(error.message.clone())));
+        let text = statement.map(|statement| Arc::clone(&statement.text)).unwrap_or_default();
+        self.guard.record(instant_call(text, RequestOutcome::Cut(error.message.clone())));
         UnsentMessage::Cut(Box::new(error))
     }
 
@@ -372,8 +373,8 @@ impl<G: RelayGuard> ProtocolRelay<G> {
 
 /// Returns the string at the start of `fields`. For a truncated message, returns the part that is available.
 fn read_sql_text(mut fields: FieldReader<'_>, is_whole: bool) -> Result<&[u8], ProtocolError> {
-    let all = fields.0;
-    fields.read_cstr().or_else(|short| if is_whole { Err(short) } else { Ok(all) })
+    let available = fields.0;
+    fields.read_cstr().or_else(|error| if is_whole { Err(error) } else { Ok(available) })
 }
 
 fn statement_text(statement: Option<&Arc<AnalyzedStatement>>) -> Arc<str> {

@@ -57,8 +57,8 @@ impl<G: RelayGuard> ProtocolRelay<G> {
             if matches!(tag, b'S' | b'Z') && !self.unreported_parameters.is_empty() {
                 self.report_parameters(output);
             }
-            let is_passed = self.handle_response(tag, body, output)?;
-            self.response_remainder = MessageRemainder { bytes: length, is_forwarded: is_passed };
+            let is_forwarded = self.handle_response(tag, body, output)?;
+            self.response_remainder = MessageRemainder { bytes: length, is_forwarded };
         }
         Ok(())
     }
@@ -105,8 +105,8 @@ impl<G: RelayGuard> ProtocolRelay<G> {
     ) -> Result<bool, ProtocolError> {
         let is_last = self.pending.len() == 1;
         match (tag, self.pending.front_mut()) {
-            (b'D', Some(PendingResponse::Execute(run) | PendingResponse::Query(run))) => {
-                if let Some(signal) = run.signal.take() {
+            (b'D', Some(PendingResponse::Execute(request) | PendingResponse::Query(request))) => {
+                if let Some(signal) = request.signal.take() {
                     self.signals.push(signal);
                 }
             }
@@ -120,8 +120,8 @@ impl<G: RelayGuard> ProtocolRelay<G> {
             (b'G' | b'W', Some(PendingResponse::Execute(_) | PendingResponse::Query(_))) if is_last => {
                 self.is_copying_in = true
             }
-            (b'C', Some(PendingResponse::Query(run))) => {
-                let (number, subject) = (run.number, run.subject.clone());
+            (b'C', Some(PendingResponse::Query(request))) => {
+                let (number, subject) = (request.number, request.subject.clone());
                 self.handle_command_tag(body, number, subject.as_deref());
             }
             (b'S', _) => self.handle_parameter_status(FieldReader(body))?,
@@ -159,16 +159,16 @@ impl<G: RelayGuard> ProtocolRelay<G> {
                 self.current_shape = Some(RowShape::from_description(body));
                 return Ok(false);
             }
-            (b'C' | b'I' | b's', PendingResponse::Execute(run)) => {
-                self.handle_command_tag(body, run.number, run.subject.as_deref());
-                self.record_request(run, RequestOutcome::Done);
+            (b'C' | b'I' | b's', PendingResponse::Execute(request)) => {
+                self.handle_command_tag(body, request.number, request.subject.as_deref());
+                self.record_request(request, RequestOutcome::Done);
             }
             (b'1' | b'2' | b'3' | b'C', PendingResponse::Injected(_)) => return Ok(false),
             (b'Z', PendingResponse::Sync(number)) => self.handle_ready_for_query(body, number),
-            (b'Z', PendingResponse::Function(run)) => self.finish_batch(body, run),
-            (b'Z', PendingResponse::Query(run)) => {
+            (b'Z', PendingResponse::Function(request)) => self.finish_batch(body, request),
+            (b'Z', PendingResponse::Query(request)) => {
                 self.set_statement(&PreparedName::UNNAMED, None);
-                self.finish_batch(body, run);
+                self.finish_batch(body, request);
             }
             (b'Z', PendingResponse::Refused { is_query: true, .. }) => {
                 self.set_statement(&PreparedName::UNNAMED, None);
@@ -183,10 +183,10 @@ impl<G: RelayGuard> ProtocolRelay<G> {
     }
 
     /// Finishes a request that forms its own batch: a Query or a FunctionCall.
-    fn finish_batch(&mut self, status: &[u8], mut run: InFlightRequest) {
-        self.handle_ready_for_query(status, run.number);
-        let outcome = run.failure.take().map_or(RequestOutcome::Done, RequestOutcome::Failed);
-        self.record_request(run, outcome);
+    fn finish_batch(&mut self, status: &[u8], mut request: InFlightRequest) {
+        self.handle_ready_for_query(status, request.number);
+        let outcome = request.failure.take().map_or(RequestOutcome::Done, RequestOutcome::Failed);
+        self.record_request(request, outcome);
     }
 
     /// Handles an ErrorResponse. Returns whether to forward it, which is not the case when a refusal replaces it.
@@ -197,12 +197,12 @@ impl<G: RelayGuard> ProtocolRelay<G> {
         }
         self.is_copying_in = false;
         self.has_failed = error.is_fatal;
-        let mut is_passed = true;
+        let mut is_forwarded = true;
         match self.pending.front_mut() {
             _ if error.is_fatal => return true,
             None | Some(PendingResponse::Sync(_)) => return true,
-            Some(PendingResponse::Query(run) | PendingResponse::Function(run)) => {
-                run.failure = Some(error.code);
+            Some(PendingResponse::Query(request) | PendingResponse::Function(request)) => {
+                request.failure = Some(error.code);
                 return true;
             }
             Some(PendingResponse::Refused { error, is_query }) => {
@@ -210,7 +210,7 @@ impl<G: RelayGuard> ProtocolRelay<G> {
                 if *is_query {
                     return false;
                 }
-                is_passed = false;
+                is_forwarded = false;
             }
             Some(pending) => {
                 if let Some(statement) = pending.prepared().and_then(|prepared| prepared.statement.as_ref()) {
@@ -222,8 +222,8 @@ impl<G: RelayGuard> ProtocolRelay<G> {
             }
         }
         match self.pending.pop_front() {
-            Some(PendingResponse::Execute(run)) => {
-                self.record_request(run, RequestOutcome::Failed(error.code))
+            Some(PendingResponse::Execute(request)) => {
+                self.record_request(request, RequestOutcome::Failed(error.code))
             }
             Some(PendingResponse::Parse { name: PreparedName::UNNAMED, is_own: false, .. }) => {
                 self.set_statement(&PreparedName::UNNAMED, None)
@@ -238,7 +238,7 @@ impl<G: RelayGuard> ProtocolRelay<G> {
                 self.batch = BatchState::Failed;
             }
         }
-        is_passed
+        is_forwarded
     }
 
     /// Updates the tracked transaction, prepared statements, portals and sequences from a command tag.
@@ -297,8 +297,8 @@ impl<G: RelayGuard> ProtocolRelay<G> {
         self.guard.charge_usage(rows, bytes)?;
         let (all_rows, all_bytes) = match self.pending.front_mut() {
             Some(
-                PendingResponse::Execute(run) | PendingResponse::Query(run) | PendingResponse::Function(run),
-            ) if run.statement.is_some() => (&mut run.rows, &mut run.bytes),
+                PendingResponse::Execute(request) | PendingResponse::Query(request) | PendingResponse::Function(request),
+            ) if request.statement.is_some() => (&mut request.rows, &mut request.bytes),
             _ => (&mut self.unrecorded_rows, &mut self.unrecorded_bytes),
         };
         *all_rows += rows;

@@ -42,14 +42,14 @@ pub(super) enum ProcessArgument {
 
 impl<'a> SignalCall<'a> {
     pub fn parse(text: &'a [u8]) -> Option<Self> {
-        let all: Vec<&[u8]> = split_tokens(text).take(MAX_TOKENS).collect();
-        let all = all.strip_suffix(&[&b";"[..]]).unwrap_or(&all);
-        let is = |token: &[u8], word: &str| token.eq_ignore_ascii_case(word.as_bytes());
-        let [select, function, b"(", rest @ ..] = all else { return None };
+        let tokens: Vec<&[u8]> = split_tokens(text).take(MAX_TOKENS).collect();
+        let tokens = tokens.strip_suffix(&[&b";"[..]]).unwrap_or(&tokens);
+        let is_keyword = |token: &[u8], word: &str| token.eq_ignore_ascii_case(word.as_bytes());
+        let [select, function, b"(", rest @ ..] = tokens else { return None };
         let (kind, function) = match unqualified(function) {
-            _ if !is(select, "select") || all.len() >= MAX_TOKENS - 1 => return None,
-            name if is(name, "pg_cancel_backend") => (SignalKind::Cancel, name),
-            name if is(name, "pg_terminate_backend") => (SignalKind::Terminate, name),
+            _ if !is_keyword(select, "select") || tokens.len() >= MAX_TOKENS - 1 => return None,
+            name if is_keyword(name, "pg_cancel_backend") => (SignalKind::Cancel, name),
+            name if is_keyword(name, "pg_terminate_backend") => (SignalKind::Terminate, name),
             _ => return None,
         };
         let mut depth = 1;
@@ -59,14 +59,14 @@ impl<'a> SignalCall<'a> {
         })?;
         let column = match &rest[end + 1..] {
             [] => function,
-            [word, alias] if is(word, "as") => *alias,
+            [word, alias] if is_keyword(word, "as") => *alias,
             _ => return None,
         };
         // Drivers add brackets, quotes and casts to a value.
         let is_decoration = |token: &[u8]| {
             ["(", ")", "'", ":", "cast", "as", "int", "int2", "int4", "integer"]
                 .iter()
-                .any(|word| is(token, word))
+                .any(|word| is_keyword(token, word))
         };
         let arguments: Vec<&[u8]> =
             rest[..end].iter().copied().filter(|token| !is_decoration(token)).collect();
@@ -79,7 +79,7 @@ impl<'a> SignalCall<'a> {
         };
         let process = match process {
             b"$1" => ProcessArgument::FirstParameter,
-            name if is(unqualified(name), "pg_backend_pid") => ProcessArgument::Own,
+            name if is_keyword(unqualified(name), "pg_backend_pid") => ProcessArgument::Own,
             digits => ProcessArgument::Id(parse_number(digits)?),
         };
         Some(Self { kind, process, column })

@@ -2,7 +2,7 @@ use super::*;
 use crate::postgres::fuzz::{KeywordGuard, encode_messages, fake_analysis, relay_available_requests};
 use crate::postgres::wire::{self, HEADER_BYTES};
 
-const RUN: &str = "B||||||||, E|||||";
+const BIND_EXECUTE: &str = "B||||||||, E|||||";
 
 /// A relay whose two peers are simulated. Each step returns the tags of the messages that reach the other side.
 struct SimulatedPeers {
@@ -34,7 +34,7 @@ impl SimulatedPeers {
     }
 
     /// Returns the error that ends the connection, and asserts that nothing reached the upstream.
-    fn cut_by(&mut self, text: &str) -> SqlError {
+    fn expect_close(&mut self, text: &str) -> SqlError {
         let mut sent = MessageBuffer::default();
         self.requests.put(&encode_messages(text));
         let error = relay_available_requests(&mut self.relay, &mut self.requests, &mut sent).unwrap_err();
@@ -43,12 +43,12 @@ impl SimulatedPeers {
     }
 
     fn apply_rules(&mut self) -> Result<(), Refusal> {
-        let read = self
+        let analyses = self
             .relay
             .statements_to_analyze()
             .into_iter()
             .map(|(statement, text)| (statement, fake_analysis(&text)));
-        self.relay.reauthorize(read.collect())
+        self.relay.reauthorize(analyses.collect())
     }
 
     fn outcomes(&self) -> Vec<String> {
@@ -75,7 +75,7 @@ fn tags(mut buffer: MessageBuffer) -> String {
 fn a_refusal_keeps_its_position_in_a_pipeline_and_fails_the_batch_upstream() {
     let mut peers = SimulatedPeers::new(RelayMode::Checked);
     assert_eq!(
-        peers.caller(&format!("P|a|||, {RUN}, P|secret|||, {RUN}, P|b|||, {RUN}, S, Qc|")),
+        peers.caller(&format!("P|a|||, {BIND_EXECUTE}, P|secret|||, {BIND_EXECUTE}, P|b|||, {BIND_EXECUTE}, S, Qc|")),
         "PBECCDSQ"
     );
     assert_eq!(peers.upstream("1, 2, CINSERT 0 1|, 3, 3, EC34000||, ZI, CSET|, ZI"), "12CE42501ZCZ");
@@ -83,15 +83,15 @@ fn a_refusal_keeps_its_position_in_a_pipeline_and_fails_the_batch_upstream() {
 }
 
 #[test]
-fn an_earlier_error_of_the_batch_is_the_one_that_the_caller_gets() {
+fn an_earlier_error_in_the_batch_takes_precedence_over_a_refusal() {
     let mut peers = SimulatedPeers::new(RelayMode::Checked);
-    assert_eq!(peers.caller(&format!("P|a|||, {RUN}, Qsecret|, S")), "PBE!S");
+    assert_eq!(peers.caller(&format!("P|a|||, {BIND_EXECUTE}, Qsecret|, S")), "PBE!S");
     assert_eq!(peers.upstream("1, 2, EC22012||, ZI"), "12E22012Z");
     assert!(!peers.relay.is_running());
 }
 
 #[test]
-fn a_statement_that_failed_to_replace_another_does_not_stand_in_for_it() {
+fn after_a_failed_parse_the_existing_statement_is_authorized() {
     let mut peers = SimulatedPeers::new(RelayMode::Checked);
     peers.caller("Ps|old|||, S");
     peers.upstream("1, ZI");
@@ -124,19 +124,19 @@ fn new_rules_apply_to_running_statements() {
     assert_eq!(peers.apply_rules(), Ok(()));
     peers.relay.guard.word = "long";
     assert!(peers.apply_rules().is_err());
-    peers.relay.record_cut("why");
-    assert_eq!(peers.outcomes(), ["long Cut(\"why\")"]);
+    peers.relay.record_cut("closed");
+    assert_eq!(peers.outcomes(), ["long Aborted(\"closed\")"]);
 }
 
 #[test]
 fn a_backslash_waits_until_the_upstream_reports_its_string_settings() {
     let show =
         |value: &str| format!("3, 1, 2, D|\x01|||{}{value}, CSHOW|, 3, 3", char::from(value.len() as u8));
-    for (strings, then) in [("on", "PS"), ("off", "CCDS")] {
+    for (strings, expected) in [("on", "PS"), ("off", "CCDS")] {
         let mut peers = SimulatedPeers::new(RelayMode::Checked);
-        assert_eq!(peers.caller(&format!(r"P|a|||, {RUN}, P|'\'|||, S")), "PBECPBECCCPBECCH");
+        assert_eq!(peers.caller(&format!(r"P|a|||, {BIND_EXECUTE}, P|'\'|||, S")), "PBECPBECCCPBECCH");
         assert_eq!(peers.upstream(&format!("1, 2, CSET|, {}, {}", show("UTF8"), show(strings))), "12C");
-        assert_eq!(peers.caller(""), then);
+        assert_eq!(peers.caller(""), expected);
     }
     let mut peers = SimulatedPeers::new(RelayMode::Checked);
     assert_eq!(peers.caller("Qa|, Qé|, Qb|"), "Q");
@@ -147,7 +147,7 @@ fn a_backslash_waits_until_the_upstream_reports_its_string_settings() {
 #[test]
 fn a_show_skipped_by_an_error_leaves_the_settings_unknown() {
     let mut peers = SimulatedPeers::new(RelayMode::Checked);
-    peers.caller(&format!(r"P|a|||, {RUN}, P|'\'|||, S, Q'\'|"));
+    peers.caller(&format!(r"P|a|||, {BIND_EXECUTE}, P|'\'|||, S, Q'\'|"));
     peers.upstream("1, 2, EC22012||");
     assert_eq!(peers.caller(""), "S");
     peers.upstream("Sstandard_conforming_strings|off|, ZI");
@@ -155,10 +155,10 @@ fn a_show_skipped_by_an_error_leaves_the_settings_unknown() {
 }
 
 #[test]
-fn the_sync_that_a_copy_ignores_is_not_waited_for() {
+fn a_sync_sent_during_copy_expects_no_response() {
     for mode in [RelayMode::Checked, RelayMode::Recorded, RelayMode::Counted] {
         let mut peers = SimulatedPeers::new(mode);
-        assert_eq!(peers.caller(&format!("P|copy t from stdin|||, {RUN}, S")), "PBEH");
+        assert_eq!(peers.caller(&format!("P|copy t from stdin|||, {BIND_EXECUTE}, S")), "PBEH");
         assert_eq!(peers.upstream("1, 2, G|||"), "12G");
         assert_eq!(peers.caller("dx, c, S"), "dcH");
         peers.upstream("CCOPY 1|");
@@ -169,7 +169,7 @@ fn the_sync_that_a_copy_ignores_is_not_waited_for() {
 }
 
 #[test]
-fn a_pause_comes_between_transactions_also_of_a_caller_that_never_waits() {
+fn a_pipelining_caller_is_paused_between_transactions() {
     let mut peers = SimulatedPeers::new(RelayMode::Recorded);
     peers.caller("Qbegin|");
     peers.relay.pause = PauseRequest::ToMove;
@@ -181,7 +181,7 @@ fn a_pause_comes_between_transactions_also_of_a_caller_that_never_waits() {
 }
 
 #[test]
-fn no_move_comes_between_an_insert_and_the_query_for_its_id() {
+fn a_connection_does_not_move_between_an_insert_and_lastval() {
     let mut peers = SimulatedPeers::new(RelayMode::Recorded);
     peers.caller("Qinsert|");
     peers.upstream("CINSERT 0 1|, ZI");
@@ -194,15 +194,15 @@ fn no_move_comes_between_an_insert_and_the_query_for_its_id() {
 }
 
 #[test]
-fn the_end_of_a_session_is_hidden_only_while_its_state_is_known() {
-    for (request, end) in [("", None), ("Qa|", Some(ADMIN_SHUTDOWN))] {
+fn upstream_termination_is_hidden_only_if_unused_since_a_move() {
+    for (request, expected_code) in [("", None), ("Qa|", Some(ADMIN_SHUTDOWN))] {
         let mut peers = SimulatedPeers::new(RelayMode::Recorded);
         peers.relay.upstream_status = UpstreamStatus::UnusedSinceMove;
         peers.caller(request);
         let [mut responses, mut received] = <[MessageBuffer; 2]>::default();
         responses.put(&encode_messages("EVFATAL|C57P01||"));
         let error = peers.relay.relay_responses(&mut responses, &mut received).err();
-        assert_eq!(error.map(|error| error.code).as_deref(), end);
+        assert_eq!(error.map(|error| error.code).as_deref(), expected_code);
         assert!(received.is_empty());
     }
 }
@@ -231,8 +231,8 @@ fn an_unexpected_response_ends_the_connection() {
 }
 
 #[test]
-fn a_portal_whose_name_sql_has_taken_is_not_run_as_the_old_one() {
-    for (text, then) in [
+fn a_portal_is_refused_after_declare_reuses_its_name() {
+    for (text, expected) in [
         ("close p; declare p cursor", "CDS"),
         ("declare P cursor", "CDS"),
         ("execute declaring", "CDS"),
@@ -241,13 +241,13 @@ fn a_portal_whose_name_sql_has_taken_is_not_run_as_the_old_one() {
         let mut peers = SimulatedPeers::new(RelayMode::Checked);
         assert_eq!(peers.caller(&format!("P|a|||, Bp||||||||, Q{text}|, Ep|||||, S")), "PBQ");
         peers.upstream("1, 2, CDECLARE CURSOR|, ZT");
-        assert_eq!(peers.caller(""), then, "{text}");
+        assert_eq!(peers.caller(""), expected, "{text}");
     }
 }
 
 #[test]
-fn a_statement_whose_name_sql_has_taken_is_not_run_as_the_old_one() {
-    for (text, tags, then) in [
+fn a_statement_is_refused_after_prepare_reuses_its_name() {
+    for (text, tags, expected) in [
         ("deallocate s; prepare s as b", "CDEALLOCATE|, CPREPARE|", "CDS"),
         ("prepare s as b", "CPREPARE|", "CDS"),
         ("select 1; prepare other as b", "CSELECT 1|, CPREPARE|", "BES"),
@@ -255,21 +255,21 @@ fn a_statement_whose_name_sql_has_taken_is_not_run_as_the_old_one() {
         let mut peers = SimulatedPeers::new(RelayMode::Checked);
         assert_eq!(peers.caller(&format!("Ps|a|||, Q{text}|, B|s|||||||, E|||||, S")), "PQ");
         peers.upstream(&format!("1, {tags}, ZI"));
-        assert_eq!(peers.caller(""), then, "{text}");
+        assert_eq!(peers.caller(""), expected, "{text}");
     }
 }
 
 #[test]
 fn a_cursor_is_declared_and_described_by_the_extended_protocol() {
     let mut peers = SimulatedPeers::new(RelayMode::Checked);
-    assert_eq!(peers.caller(&format!("P|declare c cursor|||, {RUN}, S, DPc|, S, Qfetch c|")), "PBEH");
+    assert_eq!(peers.caller(&format!("P|declare c cursor|||, {BIND_EXECUTE}, S, DPc|, S, Qfetch c|")), "PBEH");
     peers.upstream("1, 2, CDECLARE CURSOR|");
     assert_eq!(peers.caller(""), "SDSQ");
     assert_eq!(peers.upstream("ZT, T||, ZT, T||, CFETCH 0|, ZT"), "ZTZTCZ");
 }
 
 #[test]
-fn a_caller_that_no_longer_queries_ids_moves() {
+fn a_connection_moves_after_enough_inserts_without_lastval() {
     let mut peers = SimulatedPeers::new(RelayMode::Recorded);
     peers.caller("Qselect lastval()|, Qinsert|");
     peers.upstream("CSELECT 1|, ZI, CINSERT 0 1|, ZI");
@@ -284,10 +284,10 @@ fn a_caller_that_no_longer_queries_ids_moves() {
 #[test]
 fn new_rules_apply_to_an_open_transaction_but_not_to_a_finished_one() {
     for mode in [RelayMode::Checked, RelayMode::Recorded] {
-        for (requests, responses, is_cut) in [
+        for (requests, responses, is_refused) in [
             ("Qbegin|, Qdelete|, Qother|".to_owned(), "ZT, ZT, ZT", true),
-            (format!("P|delete|||, {RUN}, H"), "1, 2, CDELETE 1|", true),
-            (format!("P|delete|||, {RUN}, S"), "1, 2, CDELETE 1|, ZI", false),
+            (format!("P|delete|||, {BIND_EXECUTE}, H"), "1, 2, CDELETE 1|", true),
+            (format!("P|delete|||, {BIND_EXECUTE}, S"), "1, 2, CDELETE 1|, ZI", false),
             ("Qbegin|, Qdelete|, Qcommit and chain|".to_owned(), "ZT, ZT, CCOMMIT|, ZT", false),
             ("Qdelete|, Qbegin|".to_owned(), "ZI", false),
         ] {
@@ -295,7 +295,7 @@ fn new_rules_apply_to_an_open_transaction_but_not_to_a_finished_one() {
             peers.caller(&requests);
             peers.upstream(responses);
             peers.relay.guard.word = "delete";
-            assert_eq!(peers.apply_rules().is_err(), is_cut, "{requests}");
+            assert_eq!(peers.apply_rules().is_err(), is_refused, "{requests}");
         }
     }
 }
@@ -305,14 +305,14 @@ fn a_transaction_is_authorized_again_before_anything_that_commits_it() {
     for (requests, responses, commit) in [
         ("Qbegin|, Qdelete|".to_owned(), "ZT, ZT", "Qcommit|"),
         ("Qbegin|, Qdelete|".to_owned(), "ZT, ZT", "Qprepare transaction|"),
-        (format!("P|delete|||, {RUN}, H"), "1, 2, CDELETE 1|", "S"),
-        (format!("P|delete|||, {RUN}, H"), "1, 2, CDELETE 1|", "Qother|"),
+        (format!("P|delete|||, {BIND_EXECUTE}, H"), "1, 2, CDELETE 1|", "S"),
+        (format!("P|delete|||, {BIND_EXECUTE}, H"), "1, 2, CDELETE 1|", "Qother|"),
     ] {
         let mut peers = SimulatedPeers::new(RelayMode::Checked);
         peers.caller(&requests);
         peers.upstream(responses);
         peers.relay.guard.word = "delete";
-        assert_eq!(peers.cut_by(commit).message, "forbidden, which this connection has begun");
+        assert_eq!(peers.expect_close(commit).message, "forbidden, which this connection has begun");
     }
 }
 
@@ -336,16 +336,16 @@ fn a_transaction_with_an_uncheckable_request_is_cut_by_the_first_policy() {
 
 #[test]
 fn a_connection_that_has_only_prepared_moves_without_a_sync() {
-    for (requests, responses, moves) in [
+    for (requests, responses, can_move) in [
         ("Ps|a|||, DSs|, H".to_owned(), "1, t||, n", true),
-        (format!("P|a|||, {RUN}, Ps|b|||, H"), "1, 2, CDELETE 1|, 1", false),
+        (format!("P|a|||, {BIND_EXECUTE}, Ps|b|||, H"), "1, 2, CDELETE 1|, 1", false),
     ] {
         let mut peers = SimulatedPeers::new(RelayMode::Recorded);
         peers.caller(&requests);
         peers.upstream(responses);
         peers.relay.pause = PauseRequest::ToMove;
         peers.caller("");
-        assert_eq!((peers.stop == StopReason::Paused, peers.relay.busy_reason().is_none()), (moves, moves));
+        assert_eq!((peers.stop == StopReason::Paused, peers.relay.busy_reason().is_none()), (can_move, can_move));
     }
 }
 
@@ -382,7 +382,7 @@ fn a_signal_for_another_connection_is_delivered_when_its_statement_has_run() {
     assert_eq!(peers.caller(&call.replace('7', "8")), "PBES");
     peers.upstream("1, 2, D||, CSELECT 1|, ZI");
     assert_eq!(peers.relay.signals.len(), 1);
-    assert_eq!(peers.cut_by("Qselect pg_terminate_backend(pg_backend_pid())|"), terminated_error());
+    assert_eq!(peers.expect_close("Qselect pg_terminate_backend(pg_backend_pid())|"), terminated_error());
 }
 
 #[test]
@@ -406,16 +406,16 @@ fn replication_streams_in_both_directions() {
 #[test]
 fn a_busy_connection_aggregates_its_successful_calls_and_loses_none() {
     let mut peers = SimulatedPeers::new(RelayMode::Recorded);
-    let mut singles = 0;
+    let mut individual_calls = 0;
     while !peers.relay.is_aggregating() {
         peers.caller("Qselect 1|");
         peers.upstream("ZI");
-        singles += 1;
+        individual_calls += 1;
     }
-    assert_eq!(peers.outcomes().len(), singles);
+    assert_eq!(peers.outcomes().len(), individual_calls);
     peers.caller("Qselect 2|, Qselect 3|, Qselect 4|");
     peers.upstream("ZI, EC22012||, ZI, ZI");
     peers.relay.record_aggregates();
-    assert_eq!(peers.outcomes(), ["select 1 Failed(\"22012\")", "select 1 Summed(2)"]);
+    assert_eq!(peers.outcomes(), ["select 1 Failed(\"22012\")", "select 1 Aggregated(2)"]);
     assert!(!peers.relay.is_aggregating());
 }

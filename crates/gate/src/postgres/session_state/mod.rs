@@ -83,20 +83,20 @@ pub(super) struct SessionSnapshot {
 impl SessionSnapshot {
     /// Reads the state from a connection that is between transactions and logged in as `username`.
     pub async fn capture<G: RelayGuard>(
-        old: &mut UpstreamConnection,
+        old_upstream: &mut UpstreamConnection,
         username: &str,
         relay: &ProtocolRelay<G>,
     ) -> Result<Self, UpstreamError> {
         let custom = Vec::from_iter(relay.custom_settings.names.iter().map(Vec::as_slice)).join(&b',');
-        old.peer.output.put_own_statement(SESSION_STATE_SQL.as_bytes(), &[PLACEHOLDER_SQL]);
+        old_upstream.peer.output.put_own_statement(SESSION_STATE_SQL.as_bytes(), &[PLACEHOLDER_SQL]);
         // Set this after the state query, which would otherwise mistake the timeout for the caller's own setting.
-        old.peer.output.put_own_statement(SET_LOCK_TIMEOUT_SQL, &[]);
-        old.peer.output.put_own_statement(CUSTOM_SETTINGS_SQL.as_bytes(), &[&custom]);
-        let mut state = Self::from_rows(old.sync().await?, username, relay);
-        if state.blockers.is_empty() && !state.statements.describe(old).await? {
-            state.add_blocker("a PREPARE that no longer matches the schema");
+        old_upstream.peer.output.put_own_statement(SET_LOCK_TIMEOUT_SQL, &[]);
+        old_upstream.peer.output.put_own_statement(CUSTOM_SETTINGS_SQL.as_bytes(), &[&custom]);
+        let mut snapshot = Self::from_rows(old_upstream.sync().await?, username, relay);
+        if snapshot.blockers.is_empty() && !snapshot.statements.describe(old_upstream).await? {
+            snapshot.add_blocker("a PREPARE that no longer matches the schema");
         }
-        Ok(state)
+        Ok(snapshot)
     }
 
     pub const fn is_listening(&self) -> bool {
@@ -110,12 +110,12 @@ impl SessionSnapshot {
     ) -> Result<Vec<(PreparedName, PreparedStatement)>, UpstreamError> {
         new.peer.output.put_own_statement(ROLE_DEFAULTS_SQL, &[]);
         let defaults = new.sync().await?;
-        let mut all: Vec<[&[u8]; 2]> = Vec::new();
-        all.extend(self.settings.iter().map(|(name, value)| [name.as_slice(), value.as_slice()]));
+        let mut all_settings: Vec<[&[u8]; 2]> = Vec::new();
+        all_settings.extend(self.settings.iter().map(|(name, value)| [name.as_slice(), value.as_slice()]));
         for name in defaults.iter().flatten() {
-            all.extend(self.inherited.get(name).map(|value| [name.as_slice(), value.as_slice()]));
+            all_settings.extend(self.inherited.get(name).map(|value| [name.as_slice(), value.as_slice()]));
         }
-        for settings in all.chunks(STATEMENTS_PER_BATCH) {
+        for settings in all_settings.chunks(STATEMENTS_PER_BATCH) {
             settings.iter().for_each(|setting| new.peer.output.put_own_statement(SET_CONFIG_SQL, setting));
             new.sync().await?;
         }
@@ -129,32 +129,32 @@ impl SessionSnapshot {
     }
 
     fn from_rows<G: RelayGuard>(rows: Vec<ResultRow>, username: &str, relay: &ProtocolRelay<G>) -> Self {
-        let (mut state, mut roles, mut listed) = (Self::default(), Vec::new(), ListedStatements::default());
+        let (mut snapshot, mut roles, mut listed) = (Self::default(), Vec::new(), ListedStatements::default());
         for [kind, name, value] in rows.into_iter().filter_map(|row| <[Vec<u8>; 3]>::try_from(row).ok()) {
             match kind.as_slice() {
                 // The other values are in this encoding.
-                b"setting" if name == b"client_encoding" => state.settings.insert(0, (name, value)),
-                b"setting" => state.settings.push((name, value)),
-                b"inherited" => drop(state.inherited.insert(name, value)),
+                b"setting" if name == b"client_encoding" => snapshot.settings.insert(0, (name, value)),
+                b"setting" => snapshot.settings.push((name, value)),
+                b"inherited" => drop(snapshot.inherited.insert(name, value)),
                 b"role" if value == b"none" || value == username.as_bytes() => {}
                 b"role" => roles.push((name, value)),
-                b"listen" => state.channels.push(name),
+                b"listen" => snapshot.channels.push(name),
                 b"sql" => listed.sql.entry(name).or_default().0 = value,
                 b"types" => listed.sql.entry(name).or_default().1 = value,
                 b"protocol" if name == OWN_NAME => {}
                 b"protocol" | b"placeholder" => drop(listed.protocol.insert(name, kind == b"placeholder")),
-                _ => state.add_blocker(&String::from_utf8_lossy(&name)),
+                _ => snapshot.add_blocker(&String::from_utf8_lossy(&name)),
             }
         }
         // Set `session_authorization` first, because it resets `role`. Both come last, because they may remove the
         // privilege to change other settings.
         roles.sort_by(|one, other| other.cmp(one));
-        state.settings.extend(roles);
-        state.add_statements(listed, relay);
+        snapshot.settings.extend(roles);
+        snapshot.add_statements(listed, relay);
         if relay.custom_settings.is_incomplete {
-            state.add_blocker("more custom settings than the gate keeps");
+            snapshot.add_blocker("more custom settings than the gate keeps");
         }
-        state
+        snapshot
     }
 
     fn add_statements<G: RelayGuard>(&mut self, mut listed: ListedStatements, relay: &ProtocolRelay<G>) {

@@ -45,7 +45,7 @@ pub(super) enum StatementSource {
 
 #[derive(Default)]
 pub(super) struct CapturedStatements {
-    all: Vec<CapturedStatement>,
+    statements: Vec<CapturedStatement>,
     /// The OIDs of the user-defined parameter types, followed by their names. On another server the same OIDs may be
     /// different types.
     user_types: String,
@@ -70,15 +70,15 @@ struct StatementDescription {
 
 impl CapturedStatements {
     pub fn add(&mut self, name: PreparedName, source: StatementSource) {
-        self.all.push(CapturedStatement { name, source, types: None, shape: None });
+        self.statements.push(CapturedStatement { name, source, types: None, shape: None });
     }
 
     /// Describes the statements in the old session. Returns whether all of them can be transferred.
     pub async fn describe(&mut self, old: &mut UpstreamConnection) -> Result<bool, UpstreamError> {
         let (deferred, described): (Vec<_>, Vec<_>) =
-            self.all.drain(..).partition(CapturedStatement::is_deferred);
+            self.statements.drain(..).partition(CapturedStatement::is_deferred);
         let descriptions = describe_all(old, &Vec::from_iter(&described), |_, _| {}).await?;
-        self.all = deferred;
+        self.statements = deferred;
         for (mut statement, StatementDescription { types, shape }) in described.into_iter().zip(descriptions)
         {
             statement.shape = match (&statement.source, shape) {
@@ -95,9 +95,9 @@ impl CapturedStatements {
                     None
                 }
             };
-            self.all.push(CapturedStatement { types, ..statement });
+            self.statements.push(CapturedStatement { types, ..statement });
         }
-        let types = self.all.iter().filter_map(|it| it.types.as_ref()?.get(2..));
+        let types = self.statements.iter().filter_map(|statement| statement.types.as_ref()?.get(2..));
         let ids = types.flat_map(|ids| ids.as_chunks::<4>().0).map(|id| u32::from_be_bytes(*id));
         let ids: BTreeSet<u32> = ids.filter(|id| *id >= FIRST_USER_OID).collect();
         self.user_types = ids.iter().map(u32::to_string).collect::<Vec<_>>().join(",");
@@ -117,10 +117,10 @@ impl CapturedStatements {
             )
             .into());
         }
-        let (tried, mut missing): (Vec<_>, Vec<_>) = self.all.iter().partition(|it| it.shape.is_some());
-        let descriptions = describe_all(new, &tried, CapturedStatement::prepare).await?;
+        let (with_shape, mut missing): (Vec<_>, Vec<_>) = self.statements.iter().partition(|statement| statement.shape.is_some());
+        let descriptions = describe_all(new, &with_shape, CapturedStatement::prepare).await?;
         let mut restored = Vec::new();
-        for (statement, StatementDescription { types, shape }) in tried.into_iter().zip(descriptions) {
+        for (statement, StatementDescription { types, shape }) in with_shape.into_iter().zip(descriptions) {
             if types == statement.types && shape.ok() == statement.shape {
                 restored.extend(statement.to_prepared(false).map(|prepared| (statement.name, prepared)));
             } else if matches!(statement.source, StatementSource::Parse(_)) {
@@ -132,7 +132,7 @@ impl CapturedStatements {
         for description in describe_all(new, &missing, CapturedStatement::prepare_placeholder).await? {
             description.shape?;
         }
-        restored.extend(missing.iter().filter_map(|it| Some((it.name, it.to_prepared(true)?))));
+        restored.extend(missing.iter().filter_map(|statement| Some((statement.name, statement.to_prepared(true)?))));
         Ok(restored)
     }
 
@@ -183,19 +183,19 @@ impl CapturedStatement {
     }
 }
 
-/// Describes each statement. `before` can write messages ahead of each Describe.
+/// Describes each statement. `write_before` can write messages ahead of each Describe.
 async fn describe_all(
     upstream: &mut UpstreamConnection,
     statements: &[&CapturedStatement],
-    before: impl Fn(&CapturedStatement, &mut MessageBuffer),
+    write_before: impl Fn(&CapturedStatement, &mut MessageBuffer),
 ) -> Result<Vec<StatementDescription>, UpstreamError> {
     let mut descriptions = Vec::new();
     // After an error the upstream skips the rest of a batch, which is then sent again.
     while descriptions.len() < statements.len() {
-        let (output, done) = (&mut upstream.peer.output, descriptions.len());
+        let (output, described_count) = (&mut upstream.peer.output, descriptions.len());
         output.put_own_statement(SET_LOCK_TIMEOUT_SQL, &[]);
-        for statement in &statements[done..] {
-            before(statement, output);
+        for statement in &statements[described_count..] {
+            write_before(statement, output);
             output.put_message(b'D', &[b"S", statement.name.as_bytes(), &[0]]);
             if output.len() >= BATCH_BYTES {
                 break;
@@ -203,7 +203,7 @@ async fn describe_all(
         }
         output.put_message(b'S', &[]);
         read_descriptions(upstream, &mut descriptions).await?;
-        match descriptions[done..].last().map(|last| &last.shape) {
+        match descriptions[described_count..].last().map(|last| &last.shape) {
             None => return Err(ProtocolError("the upstream did not describe a statement").into()),
             Some(Err(error)) if TRANSIENT_ERRORS.iter().any(|class| error.code.starts_with(class)) => {
                 return Err(error.clone().into());

@@ -72,10 +72,10 @@ impl<G: RelayGuard> ProtocolRelay<G> {
         if self.checks_policies() {
             self.check_portal_limit(&name).map_err(|refusal| UnsentMessage::refused(refusal, None, None))?;
         }
-        let named = prepared.hints.setting_parameters;
-        if named != 0 {
+        let setting_bits = prepared.hints.setting_parameters;
+        if setting_bits != 0 {
             let names =
-                body.bind_parameters().take(64).enumerate().filter(|(index, _)| named >> index & 1 == 1);
+                body.bind_parameters().take(64).enumerate().filter(|(index, _)| setting_bits >> index & 1 == 1);
             names.for_each(|(_, name)| self.custom_settings.track(name.unwrap_or_default()));
         }
         let literals = self.keeps_literals.then(|| text_with_parameters(&prepared, body).into());
@@ -103,14 +103,14 @@ impl<G: RelayGuard> ProtocolRelay<G> {
 
     pub(super) fn handle_execute(&mut self, mut body: FieldReader<'_>) -> Result<(), UnsentMessage> {
         let name = self.read_name(&mut body)?;
-        let run = if let Some(Portal { prepared, literals, signal }) = self.use_portal(&name)? {
+        let request = if let Some(Portal { prepared, literals, signal }) = self.use_portal(&name)? {
             let literals = literals.as_deref().map(str::to_owned);
             self.start_request(prepared.statement.clone(), &prepared.hints, literals, signal)?
         } else {
             self.allow_unknown("portal", &name)?;
             self.start_unknown_request("Execute")?
         };
-        self.expect_response(PendingResponse::Execute(run), BatchState::Open);
+        self.expect_response(PendingResponse::Execute(request), BatchState::Open);
         Ok(())
     }
 
@@ -125,10 +125,10 @@ impl<G: RelayGuard> ProtocolRelay<G> {
         } else {
             // Some drivers describe only the portal, right after its Bind. They do not use the unnamed statement again.
             let portal = self.pending.back().and_then(|last| last.portal_update(&name)).flatten();
-            portal.map(|portal| &portal.prepared).filter(|it| !it.parse.starts_with(&[0])).cloned()
+            portal.map(|portal| &portal.prepared).filter(|prepared| !prepared.parse.starts_with(&[0])).cloned()
         };
         self.expect_response(
-            PendingResponse::Describe(described.filter(|it| it.shape.get().is_none())),
+            PendingResponse::Describe(described.filter(|prepared| prepared.shape.get().is_none())),
             BatchState::Preparing,
         );
         Ok(())
