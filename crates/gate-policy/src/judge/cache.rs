@@ -33,15 +33,15 @@ impl DecisionCache {
     ) -> Result<(), Refusal> {
         let shard = &self.0[usize::from((key.0 ^ key.1).to_le_bytes()[0]) % SHARDS];
         let lock = || shard.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(cached) = lock().get(&key).filter(|it| it.second == second) {
+        if let Some(cached) = lock().get(&key).filter(|cached| cached.second == second) {
             return cached.refusal.as_deref().cloned().map_or(Ok(()), Err);
         }
         let outcome = authorize();
-        let mut verdicts = lock();
-        if verdicts.len() >= MAX_ENTRIES_PER_SHARD {
-            verdicts.clear();
+        let mut decisions = lock();
+        if decisions.len() >= MAX_ENTRIES_PER_SHARD {
+            decisions.clear();
         }
-        verdicts.insert(key, CachedDecision { second, refusal: outcome.clone().err().map(Box::new) });
+        decisions.insert(key, CachedDecision { second, refusal: outcome.clone().err().map(Box::new) });
         outcome
     }
 }
@@ -72,19 +72,19 @@ mod tests {
 
     #[test]
     fn decisions_are_cached_by_session_statement_and_second_within_a_bound() {
-        let verdicts = DecisionCache::default();
+        let decisions = DecisionCache::default();
         let is_evaluated = |(session, statement), second| {
             let mut is_evaluated = false;
             let authorize = || {
                 is_evaluated = true;
                 Ok(())
             };
-            verdicts.get_or_authorize((session, statement, true), second, authorize).unwrap();
+            decisions.get_or_authorize((session, statement, true), second, authorize).unwrap();
             is_evaluated
         };
         let lookups = [((1, 2), 0), ((1, 2), 0), ((2, 1), 0), ((1, 3), 0), ((1, 2), 1)];
         assert_eq!(lookups.map(|(key, second)| is_evaluated(key, second)), [true, false, true, true, true]);
         assert!((0..50_000).all(|statement| is_evaluated((9, statement), 0)));
-        assert!(verdicts.0.iter().all(|shard| shard.lock().unwrap().len() <= MAX_ENTRIES_PER_SHARD));
+        assert!(decisions.0.iter().all(|shard| shard.lock().unwrap().len() <= MAX_ENTRIES_PER_SHARD));
     }
 }

@@ -1,4 +1,4 @@
-//! Authorizes requests against the cluster's policies. A request that cannot be evaluated is refused.
+//! Authorizes ("judges") requests against the cluster's policies. A request that cannot be evaluated is refused.
 
 mod cache;
 mod policy_check;
@@ -26,9 +26,9 @@ impl GatePolicies {
     /// Parses the policies. If one fails to parse, every request is refused, because that policy might forbid it.
     #[must_use]
     pub fn parse(texts: &BTreeMap<String, String>) -> Self {
-        let read =
+        let parsed =
             policy::PolicyEngine::parse(texts.iter().map(|(name, text)| (name.as_str(), text.as_str())));
-        match read.and_then(|policies| Ok((policies.depends_on_time()?, policies))) {
+        match parsed.and_then(|policies| Ok((policies.depends_on_time()?, policies))) {
             Ok((depend_on_time, policies)) => Self { parsed: Ok(policies), depend_on_time },
             Err(error) => {
                 tracing::error!(%error, "failed to parse the policies; refusing all requests");
@@ -140,9 +140,9 @@ impl AccessRules {
     ) -> bool {
         match self.policy_check(caller, false, 0) {
             Ok(policy_check) if policy_check.policies.governs(action) => {
-                let read =
+                let read_attributes =
                     self.attributes_read.get_or_compute(session, || policy_check.attributes_read(action));
-                read.is_none_or(|read| read.iter().any(|attribute| attributes.contains(attribute)))
+                read_attributes.is_none_or(|read_attributes| read_attributes.iter().any(|attribute| attributes.contains(attribute)))
             }
             // Every request is allowed, or every request is refused.
             Ok(_) | Err(_) => false,
@@ -153,7 +153,7 @@ impl AccessRules {
     #[must_use]
     pub fn may_list(&self, caller: &Caller, method: &str, name: &str, now_ms: u64) -> bool {
         let may_allow =
-            |approved| self.policy_check(caller, approved, now_ms).is_ok_and(|it| it.may_allow(method, name));
+            |approved| self.policy_check(caller, approved, now_ms).is_ok_and(|check| check.may_allow(method, name));
         may_allow(false) || may_allow(true)
     }
 
@@ -165,7 +165,7 @@ impl AccessRules {
             GateRequest::Mcp { sql, .. } => sql,
             GateRequest::Http { .. } => &[],
         };
-        if statements.iter().all(|it| it.depth >= self.sql_depth(session, caller)) {
+        if statements.iter().all(|statement| statement.depth >= self.sql_depth(session, caller)) {
             return Ok(());
         }
         let message = "a policy now applies to this caller, and the statement was sent before it did";
@@ -181,12 +181,12 @@ impl AccessRules {
         let policies = self.policies.parsed.as_ref().map_err(Clone::clone)?;
         let name = &caller.identity;
         let identity = self.identities.get(name);
-        if identity.is_some_and(|it| it.locked) {
+        if identity.is_some_and(|identity| identity.locked) {
             let remedy = "see why with `revolve revocation list`";
             return Err(Refusal::new(RefusalCause::Ended, format!("identity `{name}` is locked"), remedy));
         }
         let is_governed =
-            || [Action::Execute, Action::Request, Action::Call].into_iter().any(|it| policies.governs(it));
+            || [Action::Execute, Action::Request, Action::Call].into_iter().any(|action| policies.governs(action));
         if identity.is_none() && is_governed() {
             let message = format!("the gate has not yet received identity `{name}` from the cluster");
             return Err(Refusal::new(RefusalCause::Unavailable, message, "try again"));

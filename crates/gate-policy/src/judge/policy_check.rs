@@ -28,7 +28,7 @@ impl PolicyCheck<'_> {
             GateRequest::Query(statement, database) => self.authorize_sql(statement, database),
             GateRequest::Http { method, path } => {
                 let denial = self
-                    .find_denial(Action::Request, |it| (it.method, it.path) = (method.into(), path.into()))?;
+                    .find_denial(Action::Request, |context| (context.method, context.path) = (method.into(), path.into()))?;
                 let subject = || {
                     format!(
                         "this `{}` of {}",
@@ -39,8 +39,8 @@ impl PolicyCheck<'_> {
                 denial.map_or(Ok(()), |denial| Err(denial_to_refusal(Action::Request, &denial, &subject())))
             }
             GateRequest::Mcp { method, name, arguments, sql, database } => {
-                let denial = self.find_denial(Action::Call, |it| {
-                    (it.method, it.tool, it.arguments) = (method.into(), name.into(), arguments.clone());
+                let denial = self.find_denial(Action::Call, |context| {
+                    (context.method, context.tool, context.arguments) = (method.into(), name.into(), arguments.clone());
                 })?;
                 if let Some(denial) = denial {
                     return Err(denial_to_refusal(
@@ -60,7 +60,7 @@ impl PolicyCheck<'_> {
             return true;
         }
         let request =
-            self.policy_request(Action::Call, |it| (it.method, it.tool) = (method.into(), name.into()));
+            self.policy_request(Action::Call, |context| (context.method, context.tool) = (method.into(), name.into()));
         // If evaluation fails, the call is refused, and that refusal reports the error.
         self.policies.may_allow(&request).unwrap_or(false)
     }
@@ -92,14 +92,14 @@ impl PolicyCheck<'_> {
     ) -> Result<(), Refusal> {
         if let Some(reason) = &statement.opaque
             && let Some(denial) =
-                self.find_denial(Action::Execute, |it| database.name.clone_into(&mut it.database))?
+                self.find_denial(Action::Execute, |context| database.name.clone_into(&mut context.database))?
         {
             let mut refusal =
                 denial_to_refusal(Action::Execute, &denial, "SQL whose effect the gate cannot tell");
             refusal.remedy = format!("{}; {}", truncate_to_line(reason, MAX_NAME_BYTES), refusal.remedy);
             return Err(refusal);
         }
-        match self.find_denial(Action::Query, |it| fill_sql_context(it, statement, database))? {
+        match self.find_denial(Action::Query, |context| fill_sql_context(context, statement, database))? {
             Some(denial) if statement.opaque.is_none() || !denial.forbidden_by.is_empty() => {
                 let kinds = statement.kinds.iter().copied().collect::<Vec<_>>().join(", ");
                 let subject =
@@ -135,25 +135,25 @@ impl PolicyCheck<'_> {
     ) -> Vec<&'s str> {
         type Narrow = fn(&mut PolicyContext, Option<&str>);
         let filters: [(&BTreeSet<String>, Narrow); 3] = [
-            (&statement.functions, |it, only| it.functions.retain(|name| Some(name.as_str()) == only)),
-            (&statement.columns, |it, only| it.columns.retain(|name| Some(name.as_str()) == only)),
-            (&statement.tables, |it, only| {
-                it.tables.retain(|name| Some(name.as_str()) == only);
-                it.writes.retain(|name| Some(name.as_str()) == only);
-                it.columns.retain(|name| name.rsplit_once('.').map(|(table, _)| table) == only);
+            (&statement.functions, |context, only_name| context.functions.retain(|name| Some(name.as_str()) == only_name)),
+            (&statement.columns, |context, only_name| context.columns.retain(|name| Some(name.as_str()) == only_name)),
+            (&statement.tables, |context, only_name| {
+                context.tables.retain(|name| Some(name.as_str()) == only_name);
+                context.writes.retain(|name| Some(name.as_str()) == only_name);
+                context.columns.retain(|name| name.rsplit_once('.').map(|(table, _)| table) == only_name);
             }),
         ];
         for (names, narrow) in filters {
-            let passes = |only: Option<&str>| {
-                let narrowed = |it: &mut PolicyContext| {
-                    fill_sql_context(it, statement, database);
-                    narrow(it, only);
+            let is_allowed_with = |only_name: Option<&str>| {
+                let narrowed = |context: &mut PolicyContext| {
+                    fill_sql_context(context, statement, database);
+                    narrow(context, only_name);
                 };
                 self.find_denial(Action::Query, narrowed) == Ok(None)
             };
-            if !names.is_empty() && passes(None) {
-                let tried = names.iter().take(MAX_NAMES_TESTED).map(String::as_str);
-                let matching_names: Vec<&str> = tried.filter(|name| !passes(Some(name))).collect();
+            if !names.is_empty() && is_allowed_with(None) {
+                let candidates = names.iter().take(MAX_NAMES_TESTED).map(String::as_str);
+                let matching_names: Vec<&str> = candidates.filter(|name| !is_allowed_with(Some(name))).collect();
                 if !matching_names.is_empty() {
                     return matching_names;
                 }
@@ -261,8 +261,8 @@ fn denial_to_refusal(action: Action, denial: &PolicyDenial, subject: &str) -> Re
 }
 
 /// Truncates `text` and replaces control characters, because most of these texts come from the caller.
-fn truncate_to_line(text: &str, bytes: usize) -> String {
-    let (kept, rest) = text.split_at(text.floor_char_boundary(bytes));
-    let line = kept.replace(char::is_control, " ");
+fn truncate_to_line(text: &str, max_bytes: usize) -> String {
+    let (prefix, rest) = text.split_at(text.floor_char_boundary(max_bytes));
+    let line = prefix.replace(char::is_control, " ");
     if rest.is_empty() { line } else { format!("{line}…") }
 }

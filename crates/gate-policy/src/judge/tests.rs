@@ -17,23 +17,23 @@ fn a_refusal_names_the_rule_and_the_names_that_matched() {
     let mut join = select(&["shop.customers", "shop.orders"]);
     join.columns = ["shop.customers.card", "shop.orders.id"].map(String::from).into();
     join.functions = ["count", "pg_sleep"].map(String::from).into();
-    let line = |text: &str| query(&rules(&[text]), join.clone()).unwrap_err().message_with_remedy();
+    let refusal_text = |text: &str| query(&rules(&[text]), join.clone()).unwrap_err().message_with_remedy();
     assert_eq!(
-        line(&format!(r#"permit {QUERY} when {{ ["shop.orders"].containsAll(context.tables) }};"#)),
+        refusal_text(&format!(r#"permit {QUERY} when {{ ["shop.orders"].containsAll(context.tables) }};"#)),
         "no policy permits this `select` with shop.customers: ask an admin for a `permit` of the action `query`; \
          see `revolve policy schema`"
     );
     assert_eq!(
-        line(&format!(
+        refusal_text(&format!(
             r#"@remedy("leave it out") forbid {QUERY} when {{ context.columns.contains("shop.customers.card") }};"#
         )),
         "policy `p0` forbids this `select` with shop.customers.card: leave it out"
     );
     assert_eq!(
-        line(&format!(r#"forbid {QUERY} when {{ context.functions.contains("pg_sleep") }};"#)),
+        refusal_text(&format!(r#"forbid {QUERY} when {{ context.functions.contains("pg_sleep") }};"#)),
         "policy `p0` forbids this `select` with pg_sleep: an admin can read the rule with `revolve policy get p0`"
     );
-    assert!(line(&format!("forbid {QUERY};")).contains("`select` with shop.customers, shop.orders:"));
+    assert!(refusal_text(&format!("forbid {QUERY};")).contains("`select` with shop.customers, shop.orders:"));
 }
 
 #[test]
@@ -59,7 +59,7 @@ fn policies_see_the_caller_its_identity_and_the_request() {
 
 #[test]
 fn a_path_is_read_only_by_a_policy_that_can_apply_to_the_caller() {
-    let head = r#"(principal, action == Action::"request", resource)"#;
+    let scope = r#"(principal, action == Action::"request", resource)"#;
     for (effect, condition, expected) in [
         ("forbid", r#"unless { context.method == "GET" && context.path like "/a/*" }"#, true),
         ("permit", r#"when { context.listener == "shop" && context.path == "/a" }"#, true),
@@ -67,7 +67,7 @@ fn a_path_is_read_only_by_a_policy_that_can_apply_to_the_caller() {
         ("forbid", r#"when { context.listener == "other" && context.path == "/a" }"#, false),
         ("forbid", r#"when { context.method == "DELETE" }"#, false),
     ] {
-        let rules = rules(&[&format!("{effect} {head} {condition};")]);
+        let rules = rules(&[&format!("{effect} {scope} {condition};")]);
         assert_eq!(
             rules.reads_any_attribute(1, &caller(), Action::Request, &["path"]),
             expected,
@@ -101,12 +101,12 @@ fn a_cached_decision_is_valid_for_one_session_and_one_second() {
         r#"forbid {QUERY} when {{ context.task == "other" || context.now.toTime() >= duration("3h1s") }};"#
     );
     let (rules, statement) = (rules(&[&text]), Arc::new(select(&[])));
-    let passes = |session, caller: &Caller, now_ms| {
+    let is_allowed = |session, caller: &Caller, now_ms| {
         rules.authorize(session, caller, &GateRequest::Query(&statement, SHOP), false, now_ms).is_ok()
     };
-    assert!(passes(1, &caller(), NIGHT_MS + 999));
-    assert!(!passes(2, &Caller { task: "other".into(), ..caller() }, NIGHT_MS + 999));
-    assert!(!passes(1, &caller(), NIGHT_MS + 1_000));
+    assert!(is_allowed(1, &caller(), NIGHT_MS + 999));
+    assert!(!is_allowed(2, &Caller { task: "other".into(), ..caller() }, NIGHT_MS + 999));
+    assert!(!is_allowed(1, &caller(), NIGHT_MS + 1_000));
 }
 
 #[test]
@@ -127,13 +127,13 @@ fn a_call_needs_approval_only_if_approval_would_allow_it() {
             sql: &sql,
             database: "shop",
         };
-        rules.authorize(1, &caller(), &request, approved, NIGHT_MS).map_err(|it| (it.cause, it.message))
+        rules.authorize(1, &caller(), &request, approved, NIGHT_MS).map_err(|refusal| (refusal.cause, refusal.message))
     };
-    let needed = "policy `p0` forbids this `tools/call sql` unless a person approves it";
-    assert_eq!(call("sql", "shop.orders", false), Err((RefusalCause::NeedsApproval, needed.to_owned())));
+    let approval_message = "policy `p0` forbids this `tools/call sql` unless a person approves it";
+    assert_eq!(call("sql", "shop.orders", false), Err((RefusalCause::NeedsApproval, approval_message.to_owned())));
     assert_eq!(call("sql", "shop.orders", true), Ok(()));
-    let forbidden = "policy `p1` forbids this `select` with shop.customers";
-    assert_eq!(call("sql", "shop.customers", false), Err((RefusalCause::Forbidden, forbidden.to_owned())));
+    let forbidden_message = "policy `p1` forbids this `select` with shop.customers";
+    assert_eq!(call("sql", "shop.customers", false), Err((RefusalCause::Forbidden, forbidden_message.to_owned())));
     assert_eq!(call("other", "shop.refunds", false).unwrap_err().0, RefusalCause::NeedsApproval);
     assert_eq!(query(&rules, select(&["shop.refunds"])).unwrap_err().cause, RefusalCause::Forbidden);
 }
