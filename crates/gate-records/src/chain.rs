@@ -47,49 +47,49 @@ impl Drop for SegmentChain {
 
 impl SegmentChain {
     /// Claims an unlocked chain that has segments, or creates a new one.
-    pub(super) fn claim_or_create(records: &Path) -> io::Result<Self> {
-        DirBuilder::new().recursive(true).mode(0o700).create(records)?;
-        for folder in list_chain_dirs(records)? {
-            match Self::claim(&folder) {
+    pub(super) fn claim_or_create(records_dir: &Path) -> io::Result<Self> {
+        DirBuilder::new().recursive(true).mode(0o700).create(records_dir)?;
+        for dir in list_chain_dirs(records_dir)? {
+            match Self::claim(&dir) {
                 Ok(Some(chain)) if chain.last_number > 0 => return Ok(chain),
                 Ok(Some(unused)) => unused.remove()?,
                 Ok(None) => {}
                 Err(error) => {
                     tracing::warn!(
                         "failed to open the records in `{}`; skipping them: {error}",
-                        folder.display()
+                        dir.display()
                     )
                 }
             }
         }
-        Self::create(records)
+        Self::create(records_dir)
     }
 
-    pub(super) fn create(records: &Path) -> io::Result<Self> {
+    pub(super) fn create(records_dir: &Path) -> io::Result<Self> {
         let mut seed = [0; 32];
         aws_lc_rs::rand::fill(&mut seed).map_err(|_| io::Error::other("failed to generate a random key"))?;
         let (key, id) = key_from_seed(&seed)?;
         // Build the directory under a temporary name, so that other processes only see it with its key locked.
-        let folder = chain_dir(records, &id);
-        let unfinished = folder.with_extension("new");
-        DirBuilder::new().mode(0o700).create(&unfinished)?;
+        let dir = chain_dir(records_dir, &id);
+        let temp_dir = dir.with_extension("new");
+        DirBuilder::new().mode(0o700).create(&temp_dir)?;
         let mut lock =
-            File::options().write(true).create_new(true).mode(0o600).open(unfinished.join(KEY_FILE))?;
+            File::options().write(true).create_new(true).mode(0o600).open(temp_dir.join(KEY_FILE))?;
         lock.lock()?;
         lock.write_all(&seed)?;
         lock.sync_all()?;
-        sync_dir(&unfinished)?;
-        fs::rename(&unfinished, &folder)?;
-        sync_dir(records)?;
-        Ok(Self { dir: folder, key, id, last_number: 0, hash: NO_HASH.to_owned(), lock })
+        sync_dir(&temp_dir)?;
+        fs::rename(&temp_dir, &dir)?;
+        sync_dir(records_dir)?;
+        Ok(Self { dir, key, id, last_number: 0, hash: NO_HASH.to_owned(), lock })
     }
 
     /// Takes over a chain, and seals any segment that a killed process left open. Returns `None` if the chain is in use
     /// or retired.
-    pub(super) fn claim(folder: &Path) -> io::Result<Option<Self>> {
-        let Some(lock) = ignore_not_found(File::open(folder.join(KEY_FILE)))? else { return Ok(None) };
+    pub(super) fn claim(dir: &Path) -> io::Result<Option<Self>> {
+        let Some(lock) = ignore_not_found(File::open(dir.join(KEY_FILE)))? else { return Ok(None) };
         match lock.try_lock() {
-            Ok(()) if !is_retired(folder) => {}
+            Ok(()) if !is_retired(dir) => {}
             Ok(()) | Err(TryLockError::WouldBlock) => return Ok(None),
             Err(TryLockError::Error(error)) => return Err(error),
         }
@@ -97,14 +97,14 @@ impl SegmentChain {
         lock.read_exact_at(&mut seed, 0)?;
         let (key, id) = key_from_seed(&seed)?;
         let mut chain =
-            Self { dir: folder.to_owned(), key, id, last_number: 0, hash: NO_HASH.to_owned(), lock };
-        for number in segment_numbers(folder, OPEN_EXTENSION)? {
+            Self { dir: dir.to_owned(), key, id, last_number: 0, hash: NO_HASH.to_owned(), lock };
+        for number in segment_numbers(dir, OPEN_EXTENSION)? {
             chain.recover_segment(number)?;
         }
-        if let Some(&last) = sealed_numbers(folder)?.last() {
+        if let Some(&last) = sealed_numbers(dir)?.last() {
             // If this segment is damaged, the cluster rejects the next one, and a new chain is started.
             let hash =
-                VerifiedSegment::verify(&read_segment(folder, last)?, &chain.id, last).map(|it| it.seal.hash);
+                VerifiedSegment::verify(&read_segment(dir, last)?, &chain.id, last).map(|segment| segment.seal.hash);
             (chain.last_number, chain.hash) = (last, hash.unwrap_or_else(|_| NO_HASH.to_owned()));
         }
         Ok(Some(chain))
@@ -132,8 +132,8 @@ impl SegmentChain {
 
     pub(super) fn compute_seal(&self, header: &SegmentHeader, content: Sha256) -> SegmentSeal {
         let hash = hex::encode(content.finalize());
-        let signed = api::records::signed_text(&self.id, header.number, &header.previous, &hash);
-        SegmentSeal { signature: hex::encode(self.key.sign(signed.as_bytes())), hash }
+        let signed_text = api::records::signed_text(&self.id, header.number, &header.previous, &hash);
+        SegmentSeal { signature: hex::encode(self.key.sign(signed_text.as_bytes())), hash }
     }
 
     /// Writes and syncs bytes of an open segment. Safe to retry after a failure.
@@ -179,15 +179,15 @@ impl SegmentChain {
     fn recover_segment(&mut self, number: u64) -> io::Result<()> {
         let path = segment_path(&self.dir, number, OPEN_EXTENSION);
         let bytes = read_file(&path)?;
-        if let Ok(whole) = VerifiedSegment::verify(&bytes, &self.id, number) {
-            return self.close_segment(number, whole.seal.hash);
+        if let Ok(verified) = VerifiedSegment::verify(&bytes, &self.id, number) {
+            return self.close_segment(number, verified.seal.hash);
         }
         if !bytes.contains(&b'\n') {
             return fs::remove_file(&path);
         }
-        let own =
-            segment::parse_unsealed(&bytes).filter(|(it, _)| it.chain == self.id && it.number == number);
-        let Some((header, valid_len)) = own else {
+        let parsed =
+            segment::parse_unsealed(&bytes).filter(|(header, _)| header.chain == self.id && header.number == number);
+        let Some((header, valid_len)) = parsed else {
             tracing::warn!("`{}` has no valid header; renaming it to `.damaged`", path.display());
             return fs::rename(&path, path.with_extension("damaged"));
         };
@@ -203,45 +203,45 @@ impl SegmentChain {
     }
 }
 
-pub(super) fn chain_dir(records: &Path, chain: &str) -> PathBuf {
-    records.join(chain.chars().filter(char::is_ascii_hexdigit).take(NAME_DIGITS).collect::<String>())
+pub(super) fn chain_dir(records_dir: &Path, chain: &str) -> PathBuf {
+    records_dir.join(chain.chars().filter(char::is_ascii_hexdigit).take(NAME_DIGITS).collect::<String>())
 }
 
-pub(super) fn list_chain_dirs(records: &Path) -> io::Result<Vec<PathBuf>> {
-    let mut all = Vec::new();
-    for entry in fs::read_dir(records)? {
+pub(super) fn list_chain_dirs(records_dir: &Path) -> io::Result<Vec<PathBuf>> {
+    let mut dirs = Vec::new();
+    for entry in fs::read_dir(records_dir)? {
         let entry = entry?;
         let name = entry.file_name();
         if name.len() == NAME_DIGITS && name.as_encoded_bytes().iter().all(u8::is_ascii_hexdigit) {
-            all.push(entry.path());
+            dirs.push(entry.path());
         }
     }
-    all.sort();
-    Ok(all)
+    dirs.sort();
+    Ok(dirs)
 }
 
-pub(super) fn is_retired(folder: &Path) -> bool {
-    matches!(folder.join(KEY_FILE).try_exists(), Ok(false))
+pub(super) fn is_retired(dir: &Path) -> bool {
+    matches!(dir.join(KEY_FILE).try_exists(), Ok(false))
 }
 
-pub(super) fn sealed_path(folder: &Path, number: u64) -> PathBuf {
-    segment_path(folder, number, SEALED_EXTENSION)
+pub(super) fn sealed_path(dir: &Path, number: u64) -> PathBuf {
+    segment_path(dir, number, SEALED_EXTENSION)
 }
 
-pub(super) fn read_segment(folder: &Path, number: u64) -> io::Result<Vec<u8>> {
-    read_file(&sealed_path(folder, number))
+pub(super) fn read_segment(dir: &Path, number: u64) -> io::Result<Vec<u8>> {
+    read_file(&sealed_path(dir, number))
 }
 
-pub(super) fn sealed_numbers(folder: &Path) -> io::Result<Vec<u64>> {
-    segment_numbers(folder, SEALED_EXTENSION)
+pub(super) fn sealed_numbers(dir: &Path) -> io::Result<Vec<u64>> {
+    segment_numbers(dir, SEALED_EXTENSION)
 }
 
-/// Removes the segments up to `upto` that are older than `keep`. Returns whether no segment remains.
-pub(super) fn remove_expired(folder: &Path, upto: u64, keep: Duration) -> io::Result<bool> {
-    for number in sealed_numbers(folder)? {
-        let path = sealed_path(folder, number);
+/// Removes the segments up to `last_number` that are older than `retention`. Returns whether no segment remains.
+pub(super) fn remove_expired(dir: &Path, last_number: u64, retention: Duration) -> io::Result<bool> {
+    for number in sealed_numbers(dir)? {
+        let path = sealed_path(dir, number);
         let Some(metadata) = ignore_not_found(fs::metadata(&path))? else { continue };
-        if number > upto || metadata.modified()?.elapsed().unwrap_or_default() < keep {
+        if number > last_number || metadata.modified()?.elapsed().unwrap_or_default() < retention {
             return Ok(false);
         }
         ignore_not_found(fs::remove_file(path))?;
@@ -249,8 +249,8 @@ pub(super) fn remove_expired(folder: &Path, upto: u64, keep: Duration) -> io::Re
     Ok(true)
 }
 
-pub(super) fn remove_if_empty(folder: &Path) -> io::Result<()> {
-    match ignore_not_found(fs::remove_dir(folder)) {
+pub(super) fn remove_if_empty(dir: &Path) -> io::Result<()> {
+    match ignore_not_found(fs::remove_dir(dir)) {
         Err(error) if error.kind() != ErrorKind::DirectoryNotEmpty => Err(error),
         Ok(_) | Err(_) => Ok(()),
     }
@@ -264,19 +264,19 @@ pub(super) fn ignore_not_found<T>(outcome: io::Result<T>) -> io::Result<Option<T
     }
 }
 
-fn segment_numbers(folder: &Path, extension: &str) -> io::Result<Vec<u64>> {
-    let mut all = Vec::new();
-    for entry in ignore_not_found(fs::read_dir(folder))?.into_iter().flatten() {
+fn segment_numbers(dir: &Path, extension: &str) -> io::Result<Vec<u64>> {
+    let mut numbers = Vec::new();
+    for entry in ignore_not_found(fs::read_dir(dir))?.into_iter().flatten() {
         let name = entry?.file_name();
         let parts = name.to_str().and_then(|name| name.split_once('.')).filter(|parts| parts.1 == extension);
-        all.extend(parts.and_then(|(number, _)| number.parse::<u64>().ok()).filter(|it| *it < u64::MAX));
+        numbers.extend(parts.and_then(|(number, _)| number.parse::<u64>().ok()).filter(|number| *number < u64::MAX));
     }
-    all.sort_unstable();
-    Ok(all)
+    numbers.sort_unstable();
+    Ok(numbers)
 }
 
-fn segment_path(folder: &Path, number: u64, extension: &str) -> PathBuf {
-    folder.join(format!("{number:010}.{extension}"))
+fn segment_path(dir: &Path, number: u64, extension: &str) -> PathBuf {
+    dir.join(format!("{number:010}.{extension}"))
 }
 
 fn read_file(path: &Path) -> io::Result<Vec<u8>> {
@@ -294,6 +294,6 @@ fn key_from_seed(seed: &[u8; 32]) -> io::Result<(Ed25519KeyPair, String)> {
     Ok((key, id))
 }
 
-fn sync_dir(folder: &Path) -> io::Result<()> {
-    File::open(folder)?.sync_all()
+fn sync_dir(dir: &Path) -> io::Result<()> {
+    File::open(dir)?.sync_all()
 }

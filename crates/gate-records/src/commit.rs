@@ -73,10 +73,10 @@ pub(super) async fn run(
 ) {
     let mut committer = SegmentCommitter::new(shared);
     stop.run_until_cancelled(committer.commit_loop(&client)).await;
-    let last = async {
-        let writing = Arc::clone(shared);
+    let final_commit = async {
+        let recorder = Arc::clone(shared);
         run_blocking(move || {
-            writing.write_queued(Instant::now(), true);
+            recorder.write_queued(Instant::now(), true);
             Ok(())
         })
         .await?;
@@ -86,7 +86,7 @@ pub(super) async fn run(
             .unwrap_or(Err(CommitError::Timeout))
             .map(drop)
     };
-    if let Err::<(), CommitError>(error) = last.await {
+    if let Err::<(), CommitError>(error) = final_commit.await {
         tracing::warn!("failed to commit the last records; retrying at the next start: {error}");
     }
 }
@@ -103,8 +103,8 @@ impl<'a> SegmentCommitter<'a> {
                 sleep(RETRY_DELAY).await;
                 continue;
             };
-            let committed = match self.commit_own_chain(&client).await {
-                Ok(committed) => committed,
+            let committed_number = match self.commit_own_chain(&client).await {
+                Ok(committed_number) => committed_number,
                 Err(error) => {
                     if !std::mem::replace(&mut has_failed, true) {
                         tracing::warn!(
@@ -119,7 +119,7 @@ impl<'a> SegmentCommitter<'a> {
                 tracing::info!("records are committed again");
             }
             if sweep_at <= Instant::now() {
-                if let Err(error) = self.sweep(&client, committed).await {
+                if let Err(error) = self.sweep(&client, committed_number).await {
                     tracing::warn!(
                         "failed to clean up the records in `{}`: {error}",
                         self.shared.dir.display()
@@ -136,12 +136,12 @@ impl<'a> SegmentCommitter<'a> {
 
     /// Commits this process's chain, and returns the number of the last committed segment.
     pub(super) async fn commit_own_chain(&mut self, cluster: &impl CommitClient) -> Result<u64, CommitError> {
-        let mut own = self.snapshot_own_chain().await?;
-        match own.commit(cluster, &mut self.last_committed).await {
+        let mut own_chain = self.snapshot_own_chain().await?;
+        match own_chain.commit(cluster, &mut self.last_committed).await {
             Err(error @ CommitError::Forked) => {
                 tracing::error!(
                     "starting a new chain of records to replace `{}`: {error}",
-                    own.dir.display()
+                    own_chain.dir.display()
                 );
                 let (shared, last_committed) = (Arc::clone(self.shared), self.last_committed);
                 run_blocking(move || lock(&shared.writer).start_new_chain(&shared.dir, last_committed))
@@ -154,22 +154,22 @@ impl<'a> SegmentCommitter<'a> {
     }
 
     /// Removes old segments, and commits the segments that other processes left behind.
-    pub(super) async fn sweep(&self, cluster: &impl CommitClient, committed: u64) -> Result<(), CommitError> {
-        let (own, records, keep) =
+    pub(super) async fn sweep(&self, cluster: &impl CommitClient, committed_number: u64) -> Result<(), CommitError> {
+        let (own_dir, records_dir, retention) =
             (self.snapshot_own_chain().await?.dir, self.shared.dir.clone(), self.shared.retention);
         let mut outcome = Ok(());
-        for folder in run_blocking(move || chain::list_chain_dirs(&records)).await? {
-            let swept = if folder == own {
-                run_blocking(move || chain::remove_expired(&folder, committed, keep).map(drop))
+        for dir in run_blocking(move || chain::list_chain_dirs(&records_dir)).await? {
+            let sweep_result = if dir == own_dir {
+                run_blocking(move || chain::remove_expired(&dir, committed_number, retention).map(drop))
                     .await
                     .map_err(CommitError::from)
             } else {
-                sweep_other_chain(cluster, folder, keep).await
+                sweep_other_chain(cluster, dir, retention).await
             };
-            if matches!(swept, Err(CommitError::Cluster(_))) {
-                return swept;
+            if matches!(sweep_result, Err(CommitError::Cluster(_))) {
+                return sweep_result;
             }
-            outcome = outcome.and(swept);
+            outcome = outcome.and(sweep_result);
         }
         outcome
     }
@@ -189,18 +189,18 @@ impl<'a> SegmentCommitter<'a> {
 
 async fn sweep_other_chain(
     cluster: &impl CommitClient,
-    folder: PathBuf,
-    keep: Duration,
+    dir: PathBuf,
+    retention: Duration,
 ) -> Result<(), CommitError> {
     let claimed = run_blocking(move || {
-        if chain::is_retired(&folder) && chain::remove_expired(&folder, u64::MAX, keep)? {
-            chain::remove_if_empty(&folder)?;
+        if chain::is_retired(&dir) && chain::remove_expired(&dir, u64::MAX, retention)? {
+            chain::remove_if_empty(&dir)?;
         }
-        SegmentChain::claim(&folder)
+        SegmentChain::claim(&dir)
     });
     let Some(chain) = claimed.await? else { return Ok(()) };
-    let committed = match ChainSnapshot::from_chain(&chain).commit(cluster, &mut 0).await {
-        Ok(committed) => committed,
+    let committed_number = match ChainSnapshot::from_chain(&chain).commit(cluster, &mut 0).await {
+        Ok(committed_number) => committed_number,
         Err(error @ CommitError::Forked) => {
             if chain.last_number() > 0 {
                 tracing::error!("stopped committing the records in `{}`: {error}", chain.dir().display());
@@ -210,7 +210,7 @@ async fn sweep_other_chain(
         Err(error) => return Err(error),
     };
     Ok(run_blocking(move || {
-        if chain::remove_expired(chain.dir(), committed, keep)? { chain.remove() } else { Ok(()) }
+        if chain::remove_expired(chain.dir(), committed_number, retention)? { chain.remove() } else { Ok(()) }
     })
     .await?)
 }
@@ -234,23 +234,23 @@ impl ChainSnapshot {
         if number > self.last_number || number == self.last_number && hash != self.hash {
             return Err(CommitError::Forked);
         }
-        let folder = self.dir.clone();
+        let dir = self.dir.clone();
         let numbers = match self.last_number - number {
             0 => Vec::new(),
             1 => vec![self.last_number],
-            _ => run_blocking(move || chain::sealed_numbers(&folder)).await?,
+            _ => run_blocking(move || chain::sealed_numbers(&dir)).await?,
         };
         let uncommitted = number + 1..=self.last_number;
-        for next in numbers.into_iter().filter(|it| uncommitted.contains(it)) {
-            let (folder, id) = (self.dir.clone(), self.id.clone());
+        for next_number in numbers.into_iter().filter(|number| uncommitted.contains(number)) {
+            let (dir, id) = (self.dir.clone(), self.id.clone());
             let cached =
-                self.summaries.take_if(|_| next == self.last_number).map(|it| (self.hash.clone(), it));
+                self.summaries.take_if(|_| next_number == self.last_number).map(|summaries| (self.hash.clone(), summaries));
             let Some(mut request) =
-                run_blocking(move || build_commit_request(&folder, &id, next, cached)).await?
+                run_blocking(move || build_commit_request(&dir, &id, next_number, cached)).await?
             else {
                 continue;
             };
-            (request.after_loss, request.sent_ms) = (next > number + 1, now_ms());
+            (request.after_loss, request.sent_ms) = (next_number > number + 1, now_ms());
             if !request.after_loss && request.previous != hash {
                 return Err(CommitError::Forked);
             }
@@ -261,7 +261,7 @@ impl ChainSnapshot {
                     "the cluster does not know this caller at this gate, and ignores its calls"
                 );
             }
-            (number, *last_committed) = (next, next.max(*last_committed));
+            (number, *last_committed) = (next_number, next_number.max(*last_committed));
         }
         *last_committed = number.max(*last_committed);
         Ok(number)
@@ -271,15 +271,15 @@ impl ChainSnapshot {
 /// Builds the commit request, or returns `None` if the segment is missing or damaged. `cached` holds the summaries
 /// computed while writing, with the hash of their segment.
 fn build_commit_request(
-    folder: &Path,
+    dir: &Path,
     id: &str,
     number: u64,
     cached: Option<(String, Vec<v1::CallSummary>)>,
 ) -> io::Result<Option<v1::CommitSegmentRequest>> {
-    let path = chain::sealed_path(folder, number);
-    let Some(bytes) = chain::ignore_not_found(chain::read_segment(folder, number))? else { return Ok(None) };
-    let sealed = path.metadata()?.modified()?.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-    let read = || {
+    let path = chain::sealed_path(dir, number);
+    let Some(bytes) = chain::ignore_not_found(chain::read_segment(dir, number))? else { return Ok(None) };
+    let sealed_at = path.metadata()?.modified()?.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+    let build_request = || {
         let VerifiedSegment { header, seal, body } = VerifiedSegment::verify(&bytes, id, number)?;
         let cached = cached.filter(|(hash, _)| *hash == seal.hash);
         Ok::<_, SegmentError>(v1::CommitSegmentRequest {
@@ -288,12 +288,12 @@ fn build_commit_request(
             previous: header.previous,
             hash: seal.hash,
             signature: seal.signature,
-            sealed_ms: duration_ms(sealed),
+            sealed_ms: duration_ms(sealed_at),
             summaries: cached.map_or_else(|| summarize_segment(body), |(_, summaries)| Ok(summaries))?,
             ..Default::default()
         })
     };
-    Ok(read().inspect_err(|damage| tracing::error!("cannot commit `{}`: {damage}", path.display())).ok())
+    Ok(build_request().inspect_err(|error| tracing::error!("cannot commit `{}`: {error}", path.display())).ok())
 }
 
 async fn run_blocking<T: Send + 'static>(

@@ -65,10 +65,14 @@ pub enum RequestOutcome {
     Failed(String),
     /// Holds the refusal's message.
     Refused(String),
+    /// The request was interrupted after it had started. Holds the reason.
+    #[deprecated(note = "Cut=>Aborted")]
     Cut(String),
     /// This many requests were forwarded without a policy check.
+    #[deprecated(note = "Passed=>Unchecked")]
     Passed(u64),
     /// This many requests with the same text succeeded.
+    #[deprecated(note = "Summed=>Aggregated")]
     Summed(u64),
 }
 
@@ -104,8 +108,8 @@ struct RecorderState {
 
 impl CallRecorder {
     /// Continues a chain that no other process is writing to, or starts a new one.
-    pub fn open(state: &Path, keep: Duration) -> io::Result<Self> {
-        let recorder = Self::without_thread(state, keep)?;
+    pub fn open(state_dir: &Path, retention: Duration) -> io::Result<Self> {
+        let recorder = Self::without_thread(state_dir, retention)?;
         let shared = Arc::downgrade(&recorder.0);
         thread::Builder::new().name("records".to_owned()).spawn(move || run_writer(&shared))?;
         Ok(recorder)
@@ -142,7 +146,7 @@ impl CallRecorder {
         self.0.queue.push_end(caller);
     }
 
-    /// Has the calls written so far committed within a second.
+    /// Seals the open segment within a second, so that the calls written so far are committed.
     pub fn seal_soon(&self) {
         lock(&self.0.writer).seal_soon(Instant::now());
     }
@@ -156,17 +160,17 @@ impl CallRecorder {
         commit::run(&self.0, client, stop).await;
     }
 
-    fn without_thread(state: &Path, keep: Duration) -> io::Result<Self> {
-        let folder = state.join(RECORDS_DIR);
-        let chain = SegmentChain::claim_or_create(&folder)?;
-        let (inherited, writer) = (chain.last_number(), Mutex::new(SegmentWriter::new(chain)));
+    fn without_thread(state_dir: &Path, retention: Duration) -> io::Result<Self> {
+        let dir = state_dir.join(RECORDS_DIR);
+        let chain = SegmentChain::claim_or_create(&dir)?;
+        let (inherited_segments, writer) = (chain.last_number(), Mutex::new(SegmentWriter::new(chain)));
         let (queue, is_failing, sealed) = (CallQueue::default(), AtomicBool::new(false), Notify::new());
         Ok(Self(Arc::new(RecorderState {
-            dir: folder,
-            retention: keep,
+            dir,
+            retention,
             queue,
             writer,
-            inherited_segments: inherited,
+            inherited_segments,
             is_failing,
             sealed,
         })))
@@ -177,7 +181,7 @@ impl RecorderState {
     /// Writes the queued calls. With `is_last`, also ends all sessions and seals the segment.
     fn write_queued(&self, now: Instant, is_last: bool) {
         let mut writer = lock(&self.writer);
-        let before = writer.chain().last_number();
+        let previous_number = writer.chain().last_number();
         let outcome = writer.write(&self.queue, now, is_last);
         match (&outcome, self.is_failing.swap(outcome.is_err(), Ordering::Relaxed)) {
             (Err(error), false) => tracing::error!(
@@ -187,7 +191,7 @@ impl RecorderState {
             (Ok(()), true) => tracing::info!("records are written again"),
             (Err(_), true) | (Ok(()), false) => {}
         }
-        if writer.chain().last_number() != before {
+        if writer.chain().last_number() != previous_number {
             self.sealed.notify_one();
         }
     }
@@ -209,11 +213,11 @@ fn now_ms() -> u64 {
     duration_ms(SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default())
 }
 
-fn duration_ms(span: Duration) -> u64 {
-    u64::try_from(span.as_millis()).unwrap_or(u64::MAX)
+fn duration_ms(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// Returns the longest prefix of `text` that fits into `bytes`.
-fn truncate_to_bytes(text: &str, bytes: usize) -> &str {
-    text.get(..text.floor_char_boundary(bytes)).unwrap_or_default()
+/// Returns the longest prefix of `text` that fits into `max_bytes`.
+fn truncate_to_bytes(text: &str, max_bytes: usize) -> &str {
+    text.get(..text.floor_char_boundary(max_bytes)).unwrap_or_default()
 }

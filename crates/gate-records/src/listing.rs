@@ -40,31 +40,31 @@ pub enum ListingError {
     Unreadable { path: PathBuf, error: io::Error },
 }
 
-/// Passes the calls to `each`, in order. `folders` are gate state directories or their `records` subdirectories. If a
+/// Passes the calls to `on_call`, in order. `search_dirs` are gate state directories or their `records` subdirectories. If a
 /// segment is missing or modified, only the calls after it are listed, because only those can be verified.
 pub fn list_calls<E: From<ListingError>>(
-    folders: &[PathBuf],
+    search_dirs: &[PathBuf],
     query: &CallQuery<'_>,
-    mut each: impl FnMut(ListedCall<'_>) -> Result<(), E>,
+    mut on_call: impl FnMut(ListedCall<'_>) -> Result<(), E>,
 ) -> Result<(), E> {
-    let folder = find_chain_dir(folders, query.chain);
-    let (mut proven, mut hash, mut fault) = (Vec::new(), query.hash.to_owned(), None);
+    let dir = find_chain_dir(search_dirs, query.chain);
+    let (mut verified, mut hash, mut first_error) = (Vec::new(), query.hash.to_owned(), None);
     for number in query.segments.clone().rev() {
-        let previous = read_segment_file(&folder, number)
-            .and_then(|bytes| Ok(verify_segment(&bytes, &folder, query, number, &hash)?.header.previous));
+        let previous = read_segment_file(&dir, number)
+            .and_then(|bytes| Ok(verify_segment(&bytes, &dir, query, number, &hash)?.header.previous));
         match previous {
-            Ok(previous) => proven.push((number, std::mem::replace(&mut hash, previous))),
+            Ok(previous) => verified.push((number, std::mem::replace(&mut hash, previous))),
             Err(error) => {
-                fault = Some(error);
+                first_error = Some(error);
                 break;
             }
         }
     }
-    for (number, hash) in proven.into_iter().rev() {
-        let bytes = read_segment_file(&folder, number)?;
-        let mut entries = EntryReader::new(verify_segment(&bytes, &folder, query, number, &hash)?.body);
+    for (number, hash) in verified.into_iter().rev() {
+        let bytes = read_segment_file(&dir, number)?;
+        let mut entries = EntryReader::new(verify_segment(&bytes, &dir, query, number, &hash)?.body);
         while let Some(entry) =
-            entries.next_entry().map_err(|damage| changed_error(&folder, number, damage))?
+            entries.next_entry().map_err(|damage| changed_error(&dir, number, damage))?
         {
             let SegmentEntry::Call(call) = entry else { continue };
             let caller = &entries.callers[call.caller];
@@ -72,25 +72,25 @@ pub fn list_calls<E: From<ListingError>>(
                 && caller.task == query.task
                 && query.began_ms.contains(&call.at_ms)
             {
-                each(ListedCall { segment: number, caller, call })?;
+                on_call(ListedCall { segment: number, caller, call })?;
             }
         }
     }
-    fault.map_or(Ok(()), |error| Err(error.into()))
+    first_error.map_or(Ok(()), |error| Err(error.into()))
 }
 
 /// Returns the chain's directory, or its expected location if it does not exist.
-fn find_chain_dir(folders: &[PathBuf], id: &str) -> PathBuf {
-    let records = |given: &PathBuf| {
-        Some(given.join(RECORDS_DIR)).filter(|it| it.is_dir()).unwrap_or_else(|| given.clone())
+fn find_chain_dir(search_dirs: &[PathBuf], id: &str) -> PathBuf {
+    let records_dir = |search_dir: &PathBuf| {
+        Some(search_dir.join(RECORDS_DIR)).filter(|dir| dir.is_dir()).unwrap_or_else(|| search_dir.clone())
     };
-    let all = || folders.iter().map(|given| chain::chain_dir(&records(given), id));
-    all().find(|it| it.is_dir()).or_else(|| all().next()).unwrap_or_default()
+    let candidates = || search_dirs.iter().map(|search_dir| chain::chain_dir(&records_dir(search_dir), id));
+    candidates().find(|dir| dir.is_dir()).or_else(|| candidates().next()).unwrap_or_default()
 }
 
-fn read_segment_file(folder: &Path, number: u64) -> Result<Vec<u8>, ListingError> {
-    let path = chain::sealed_path(folder, number);
-    match chain::ignore_not_found(chain::read_segment(folder, number)) {
+fn read_segment_file(dir: &Path, number: u64) -> Result<Vec<u8>, ListingError> {
+    let path = chain::sealed_path(dir, number);
+    match chain::ignore_not_found(chain::read_segment(dir, number)) {
         Ok(bytes) => bytes.ok_or(ListingError::Missing(path)),
         Err(error) => Err(ListingError::Unreadable { path, error }),
     }
@@ -98,17 +98,17 @@ fn read_segment_file(folder: &Path, number: u64) -> Result<Vec<u8>, ListingError
 
 fn verify_segment<'a>(
     bytes: &'a [u8],
-    folder: &Path,
+    dir: &Path,
     query: &CallQuery<'_>,
     number: u64,
     hash: &str,
 ) -> Result<VerifiedSegment<'a>, ListingError> {
     let segment = VerifiedSegment::verify(bytes, query.chain, number);
     let committed =
-        segment.and_then(|it| if it.seal.hash == hash { Ok(it) } else { Err(SegmentError::NotCommitted) });
-    committed.map_err(|damage| changed_error(folder, number, damage))
+        segment.and_then(|segment| if segment.seal.hash == hash { Ok(segment) } else { Err(SegmentError::NotCommitted) });
+    committed.map_err(|damage| changed_error(dir, number, damage))
 }
 
-fn changed_error(folder: &Path, number: u64, damage: SegmentError) -> ListingError {
-    ListingError::Changed { path: chain::sealed_path(folder, number), damage }
+fn changed_error(dir: &Path, number: u64, damage: SegmentError) -> ListingError {
+    ListingError::Changed { path: chain::sealed_path(dir, number), damage }
 }

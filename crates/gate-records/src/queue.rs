@@ -45,7 +45,7 @@ pub(super) struct FinishedCall {
 
 impl CallQueue {
     pub(super) fn push(&self, caller: &Arc<Caller>, database: Option<Arc<str>>, call: GateCall) {
-        let (count, reason) = match &call.outcome {
+        let (count, reason_bytes) = match &call.outcome {
             RequestOutcome::Done => (1, 0),
             RequestOutcome::Failed(reason)
             | RequestOutcome::Refused(reason)
@@ -55,7 +55,7 @@ impl CallQueue {
         let bytes = size_of::<FinishedCall>()
             + call.text.len()
             + call.literals.as_ref().map_or(0, String::len)
-            + reason;
+            + reason_bytes;
         let finished =
             FinishedCall { caller: Arc::clone(caller), database, call, finished_at: Instant::now(), count };
         let mut batch = lock(&self.batch);
@@ -96,23 +96,23 @@ impl CallQueue {
 }
 
 impl QueuedBatch {
-    fn aggregate_overflow(&mut self, mut more: FinishedCall) {
-        let key = (Arc::as_ptr(&more.caller).addr(), mem::discriminant(&more.call.outcome));
+    fn aggregate_overflow(&mut self, mut finished: FinishedCall) {
+        let key = (Arc::as_ptr(&finished.caller).addr(), mem::discriminant(&finished.call.outcome));
         let index = *self.overflow_indexes.entry(key).or_insert(self.calls.len());
-        if let Some(sum) = self.calls.get_mut(index) {
-            sum.count = sum.count.saturating_add(more.count);
-            sum.call.rows = sum.call.rows.saturating_add(more.call.rows);
-            sum.call.bytes = sum.call.bytes.saturating_add(more.call.bytes);
+        if let Some(aggregate) = self.calls.get_mut(index) {
+            aggregate.count = aggregate.count.saturating_add(finished.count);
+            aggregate.call.rows = aggregate.call.rows.saturating_add(finished.call.rows);
+            aggregate.call.bytes = aggregate.call.bytes.saturating_add(finished.call.bytes);
             return;
         }
         if let RequestOutcome::Failed(reason)
         | RequestOutcome::Refused(reason)
-        | RequestOutcome::Cut(reason) = &mut more.call.outcome
+        | RequestOutcome::Cut(reason) = &mut finished.call.outcome
         {
             reason.clear();
         }
-        more.database = None;
-        more.call = GateCall { text: OVERFLOW_TEXT.into(), literals: None, approved_by: None, ..more.call };
-        self.calls.push(more);
+        finished.database = None;
+        finished.call = GateCall { text: OVERFLOW_TEXT.into(), literals: None, approved_by: None, ..finished.call };
+        self.calls.push(finished);
     }
 }

@@ -51,7 +51,7 @@ pub struct RecordedCaller {
 #[serde(rename_all = "camelCase")]
 pub struct RecordedCall<'a> {
     pub caller: usize,
-    /// When it began.
+    /// When the call started.
     pub at_ms: u64,
     pub took_us: u64,
     #[serde(borrow)]
@@ -68,7 +68,7 @@ pub struct RecordedCall<'a> {
     pub reason: Cow<'a, str>,
     #[serde(borrow, default, skip_serializing_if = "str::is_empty")]
     pub approved_by: Cow<'a, str>,
-    /// How many requests it stands for.
+    /// How many requests this entry represents.
     #[serde(default = "one", skip_serializing_if = "is_one")]
     pub count: u64,
     pub rows: u64,
@@ -81,7 +81,9 @@ pub enum CallOutcome {
     Done,
     Failed,
     Refused,
+    /// Interrupted after it had started.
     Cut,
+    /// Forwarded without a policy check.
     Passed,
 }
 
@@ -133,29 +135,29 @@ pub(super) enum SegmentEntry<'a> {
 
 impl<'a> VerifiedSegment<'a> {
     pub(super) fn verify(bytes: &'a [u8], chain: &str, number: u64) -> Result<Self, SegmentError> {
-        let whole = bytes.strip_suffix(b"\n").ok_or(SegmentError::Unsealed)?;
-        let ends = memchr::memchr(b'\n', whole).zip(memchr::memrchr(b'\n', whole));
-        let (first, last) = ends.ok_or(SegmentError::Unsealed)?;
+        let content = bytes.strip_suffix(b"\n").ok_or(SegmentError::Unsealed)?;
+        let newlines = memchr::memchr(b'\n', content).zip(memchr::memrchr(b'\n', content));
+        let (first_newline, last_newline) = newlines.ok_or(SegmentError::Unsealed)?;
         let (Some(SegmentLine::Segment(header)), Some(SegmentLine::Seal(seal))) =
-            (parse_line(&whole[..first]), parse_line(&whole[last + 1..]))
+            (parse_line(&content[..first_newline]), parse_line(&content[last_newline + 1..]))
         else {
             return Err(SegmentError::Unsealed);
         };
         // The hash does not cover the seal line, so only its canonical encoding is accepted.
-        if bytes[last + 1..] != seal.to_line() || hex::encode(Sha256::digest(&whole[..=last])) != seal.hash {
+        if bytes[last_newline + 1..] != seal.to_line() || hex::encode(Sha256::digest(&content[..=last_newline])) != seal.hash {
             return Err(SegmentError::Hash);
         }
         if header.chain != chain || header.number != number {
             return Err(SegmentError::Misplaced);
         }
-        let signed = api::records::signed_text(chain, number, &header.previous, &seal.hash);
+        let signed_text = api::records::signed_text(chain, number, &header.previous, &seal.hash);
         let is_signed =
-            hex::decode(chain).ok().zip(hex::decode(&seal.signature).ok()).is_some_and(|(key, it)| {
-                hex::encode(&it) == seal.signature
-                    && UnparsedPublicKey::new(&ED25519, key).verify(signed.as_bytes(), &it).is_ok()
+            hex::decode(chain).ok().zip(hex::decode(&seal.signature).ok()).is_some_and(|(key, signature)| {
+                hex::encode(&signature) == seal.signature
+                    && UnparsedPublicKey::new(&ED25519, key).verify(signed_text.as_bytes(), &signature).is_ok()
             });
         if is_signed {
-            Ok(Self { header, seal, body: &whole[first + 1..=last] })
+            Ok(Self { header, seal, body: &content[first_newline + 1..=last_newline] })
         } else {
             Err(SegmentError::Signature)
         }
@@ -178,9 +180,9 @@ impl<'a> EntryReader<'a> {
     pub(super) fn next_entry(&mut self) -> Result<Option<SegmentEntry<'a>>, SegmentError> {
         while !self.rest.is_empty() {
             self.line += 1;
-            let bad = SegmentError::Line(self.line);
-            let (line, rest) = self.rest.split_at(memchr::memchr(b'\n', self.rest).ok_or(bad)? + 1);
-            let entry = match parse_line(line).ok_or(bad)? {
+            let invalid_line = SegmentError::Line(self.line);
+            let (line, rest) = self.rest.split_at(memchr::memchr(b'\n', self.rest).ok_or(invalid_line)? + 1);
+            let entry = match parse_line(line).ok_or(invalid_line)? {
                 SegmentLine::Caller(caller) => {
                     self.callers.push(*caller);
                     None
@@ -190,7 +192,7 @@ impl<'a> EntryReader<'a> {
                 SegmentLine::Call(_)
                 | SegmentLine::End(_)
                 | SegmentLine::Segment(_)
-                | SegmentLine::Seal(_) => return Err(bad),
+                | SegmentLine::Seal(_) => return Err(invalid_line),
             };
             self.rest = rest;
             if entry.is_some() {
@@ -203,8 +205,8 @@ impl<'a> EntryReader<'a> {
 
 /// Returns the header of an unsealed segment, and its length up to the last valid line.
 pub(super) fn parse_unsealed(bytes: &[u8]) -> Option<(SegmentHeader, usize)> {
-    let (first, body) = bytes.split_at(memchr::memchr(b'\n', bytes)? + 1);
-    let SegmentLine::Segment(header) = parse_line(first)? else { return None };
+    let (first_line, body) = bytes.split_at(memchr::memchr(b'\n', bytes)? + 1);
+    let SegmentLine::Segment(header) = parse_line(first_line)? else { return None };
     let mut entries = EntryReader::new(body);
     while let Ok(Some(_)) = entries.next_entry() {}
     Some((header, bytes.len() - entries.rest.len()))
@@ -227,7 +229,7 @@ impl SegmentSeal {
 }
 
 impl RecordedCaller {
-    /// The task of such callers has one run each day.
+    /// Whether the caller used a fixed password. The task of such a caller has one run each day.
     pub(super) fn has_fixed_password(&self) -> bool {
         self.proof == "password"
     }

@@ -31,7 +31,7 @@ struct RequestKey {
 #[derive(Default)]
 pub(super) struct SegmentSummarizer {
     summaries: Vec<CallerSummary>,
-    /// Indexes into `all`, by caller and day.
+    /// Indexes into `summaries`, by caller and day.
     indexes: HashMap<(usize, u64), usize>,
     /// Reused, so that a repeated request needs no allocation.
     key: Option<RequestKey>,
@@ -44,35 +44,35 @@ struct CallerSummary {
     requests: Vec<v1::CallGroup>,
     indexes: HashMap<RequestKey, usize>,
     /// The position of its last entry in the segment.
-    latest: usize,
+    last_position: usize,
 }
 
 pub(super) fn summarize_segment(body: &[u8]) -> Result<Vec<v1::CallSummary>, SegmentError> {
-    let (mut entries, mut sums) = (EntryReader::new(body), SegmentSummarizer::default());
+    let (mut entries, mut summarizer) = (EntryReader::new(body), SegmentSummarizer::default());
     while let Some(entry) = entries.next_entry()? {
         match entry {
-            SegmentEntry::Call(call) => sums.add_call(&entries.callers, &call),
-            SegmentEntry::End(end) => sums.add_end(&entries.callers, &end),
+            SegmentEntry::Call(call) => summarizer.add_call(&entries.callers, &call),
+            SegmentEntry::End(end) => summarizer.add_end(&entries.callers, &end),
         }
     }
-    Ok(sums.finish())
+    Ok(summarizer.finish())
 }
 
 impl SegmentSummarizer {
     pub(super) fn add_call(&mut self, callers: &[RecordedCaller], call: &RecordedCall<'_>) {
-        let at = self.summary_index(callers, call.caller, call.at_ms);
+        let index = self.summary_index(callers, call.caller, call.at_ms);
         self.entries += 1;
-        let sum = &mut self.summaries[at];
-        sum.add(call, &mut self.key);
-        (sum.latest, sum.wire.open) = (self.entries, true);
+        let summary = &mut self.summaries[index];
+        summary.add(call, &mut self.key);
+        (summary.last_position, summary.wire.open) = (self.entries, true);
     }
 
     pub(super) fn add_end(&mut self, callers: &[RecordedCaller], end: &SessionEnd) {
-        let at = self.summary_index(callers, end.caller, end.at_ms);
+        let index = self.summary_index(callers, end.caller, end.at_ms);
         self.entries += 1;
-        let sum = &mut self.summaries[at];
-        (sum.latest, sum.wire.open, sum.wire.ended) = (self.entries, end.others, true);
-        sum.wire.last_ms = sum.wire.last_ms.max(end.at_ms);
+        let summary = &mut self.summaries[index];
+        (summary.last_position, summary.wire.open, summary.wire.ended) = (self.entries, end.others, true);
+        summary.wire.last_ms = summary.wire.last_ms.max(end.at_ms);
     }
 
     /// Returns the index of the caller's summary, creating it if needed. Callers with a fixed password share one per
@@ -81,11 +81,11 @@ impl SegmentSummarizer {
         let caller = &callers[number];
         let day = if caller.has_fixed_password() { at_ms / DAY_MS } else { 0 };
         *self.indexes.entry((number, day)).or_insert_with(|| {
-            let is_shared = |it: &CallerSummary| {
-                let v1::CallSummary { daily, identity, task, first_ms, .. } = &it.wire;
+            let is_shared = |summary: &CallerSummary| {
+                let v1::CallSummary { daily, identity, task, first_ms, .. } = &summary.wire;
                 *daily && first_ms / DAY_MS == day && *identity == caller.identity && *task == caller.task
             };
-            let shared = self.summaries.iter().position(|it| caller.has_fixed_password() && is_shared(it));
+            let shared = self.summaries.iter().position(|summary| caller.has_fixed_password() && is_shared(summary));
             shared.unwrap_or_else(|| {
                 self.summaries.push(CallerSummary::new(caller, at_ms));
                 self.summaries.len() - 1
@@ -96,29 +96,29 @@ impl SegmentSummarizer {
     /// Returns the summaries, dividing the size budget for requests evenly among them.
     pub(super) fn finish(mut self) -> Vec<v1::CallSummary> {
         // A task's last entry determines whether it still has an open session.
-        let mut latest = HashMap::new();
-        for CallerSummary { wire, latest: position, .. } in &self.summaries {
+        let mut last_by_task = HashMap::new();
+        for CallerSummary { wire, last_position: position, .. } in &self.summaries {
             let last =
-                latest.entry((wire.identity.clone(), wire.task.clone())).or_insert((*position, wire.open));
+                last_by_task.entry((wire.identity.clone(), wire.task.clone())).or_insert((*position, wire.open));
             *last = (*last).max((*position, wire.open));
         }
         let mut ranked = Vec::new();
-        for (at, sum) in self.summaries.iter_mut().enumerate() {
-            sum.wire.open = latest[&(sum.wire.identity.clone(), sum.wire.task.clone())].1;
-            let mut taken = 0;
-            for group in rank_requests(std::mem::take(&mut sum.requests)) {
-                taken += REQUEST_OVERHEAD_BYTES + api::wire_size(&group);
-                ranked.push((taken, at, group));
+        for (index, summary) in self.summaries.iter_mut().enumerate() {
+            summary.wire.open = last_by_task[&(summary.wire.identity.clone(), summary.wire.task.clone())].1;
+            let mut used_bytes = 0;
+            for group in rank_requests(std::mem::take(&mut summary.requests)) {
+                used_bytes += REQUEST_OVERHEAD_BYTES + api::wire_size(&group);
+                ranked.push((used_bytes, index, group));
             }
         }
-        ranked.sort_by_key(|(taken, ..)| *taken);
-        let mut room = REQUESTS_BUDGET_BYTES;
-        for (_, at, group) in ranked {
-            let Some(left) = room.checked_sub(REQUEST_OVERHEAD_BYTES + api::wire_size(&group)) else { break };
-            room = left;
-            self.summaries[at].wire.requests.push(group);
+        ranked.sort_by_key(|(used_bytes, ..)| *used_bytes);
+        let mut remaining_bytes = REQUESTS_BUDGET_BYTES;
+        for (_, index, group) in ranked {
+            let Some(rest_bytes) = remaining_bytes.checked_sub(REQUEST_OVERHEAD_BYTES + api::wire_size(&group)) else { break };
+            remaining_bytes = rest_bytes;
+            self.summaries[index].wire.requests.push(group);
         }
-        self.summaries.into_iter().map(|sum| sum.wire).collect()
+        self.summaries.into_iter().map(|summary| summary.wire).collect()
     }
 }
 
@@ -134,11 +134,11 @@ impl CallerSummary {
             ..Default::default()
         };
         let listener = truncate_to_bytes(&caller.listener, NAME_BYTES).to_owned();
-        Self { wire, listener, requests: Vec::new(), indexes: HashMap::new(), latest: 0 }
+        Self { wire, listener, requests: Vec::new(), indexes: HashMap::new(), last_position: 0 }
     }
 
     fn add(&mut self, call: &RecordedCall<'_>, key: &mut Option<RequestKey>) {
-        let add = |sum: &mut u64, more: u64| *sum = sum.saturating_add(more);
+        let add = |total: &mut u64, amount: u64| *total = total.saturating_add(amount);
         (self.wire.first_ms, self.wire.last_ms) =
             (self.wire.first_ms.min(call.at_ms), self.wire.last_ms.max(call.at_ms));
         let totals = self.wire.totals.get_or_insert_default();
@@ -186,25 +186,25 @@ impl CallerSummary {
 /// Orders requests round-robin by category (stopped, approved, other), and by reason within each category. A flood in
 /// one category, or against one rule, therefore cannot hide the others.
 fn rank_requests(requests: Vec<v1::CallGroup>) -> impl Iterator<Item = v1::CallGroup> {
-    let stopped = [CallOutcome::Refused, CallOutcome::Cut].map(CallOutcome::as_str);
-    let mut turns = HashMap::new();
-    let mut all = Vec::<(usize, usize, _)>::new();
+    let stopped_outcomes = [CallOutcome::Refused, CallOutcome::Cut].map(CallOutcome::as_str);
+    let mut counts_by_reason = HashMap::new();
+    let mut ranked = Vec::<(usize, usize, _)>::new();
     for group in requests {
-        let category = match (group.approved_by.is_empty(), stopped.contains(&group.outcome.as_str())) {
+        let category = match (group.approved_by.is_empty(), stopped_outcomes.contains(&group.outcome.as_str())) {
             (true, true) => 0,
             (false, _) => 1,
             (true, false) => 2,
         };
-        let turn = turns.entry((category, group.reason.clone())).or_insert(0_usize);
-        *turn += 1;
-        all.push((*turn, category, group));
+        let rank = counts_by_reason.entry((category, group.reason.clone())).or_insert(0_usize);
+        *rank += 1;
+        ranked.push((*rank, category, group));
     }
-    all.sort_by_key(|(turn, ..)| *turn);
+    ranked.sort_by_key(|(rank, ..)| *rank);
     let mut counts = [0; 3];
-    for (turn, category, _) in &mut all {
+    for (rank, category, _) in &mut ranked {
         counts[*category] += 1;
-        *turn = counts[*category];
+        *rank = counts[*category];
     }
-    all.sort_by_key(|(turn, category, _)| (*turn, *category));
-    all.into_iter().take_while(|(turn, ..)| *turn <= MAX_PER_CATEGORY).map(|(.., group)| group)
+    ranked.sort_by_key(|(rank, category, _)| (*rank, *category));
+    ranked.into_iter().take_while(|(rank, ..)| *rank <= MAX_PER_CATEGORY).map(|(.., group)| group)
 }

@@ -6,29 +6,29 @@ use tempfile::TempDir;
 use super::*;
 use crate::commit::{CommitClient, SegmentCommitter};
 
-const KEEP: Duration = Duration::from_secs(3_600);
+const RETENTION: Duration = Duration::from_secs(3_600);
 
 #[tokio::test]
-async fn calls_are_written_at_once_sealed_in_time_and_summed_up_without_literals() {
-    let (state, cluster) = (TempDir::new().unwrap(), FakeCommitClient::default());
-    let (recorder, app) = (open(&state), with_password());
+async fn calls_are_written_immediately_sealed_later_and_summarized_without_literals() {
+    let (state_dir, cluster) = (TempDir::new().unwrap(), FakeCommitClient::default());
+    let (recorder, app) = (open(&state_dir), password_caller());
     recorder.record(&app, GateCall { literals: Some("4711".into()), ..call("select ?") });
-    recorder.record(&with_password(), call("select ?"));
+    recorder.record(&password_caller(), call("select ?"));
     recorder.record(&app, GateCall { outcome: RequestOutcome::Passed(5), ..call("") });
-    let began = Instant::now();
-    recorder.0.write_queued(began, false);
-    let [open] = &files(&state, "open")[..] else { panic!("one is open") };
+    let started_at = Instant::now();
+    recorder.0.write_queued(started_at, false);
+    let [open] = &files(&state_dir, "open")[..] else { panic!("expected one open segment") };
     assert!(fs::read_to_string(open).unwrap().contains("4711"));
     for path in [open, &open.with_file_name("key")] {
         assert_eq!(fs::metadata(path).unwrap().permissions().mode() & 0o777, 0o600);
     }
-    recorder.0.write_queued(began + Duration::from_secs(29), false);
-    assert!(files(&state, "jsonl").is_empty());
-    recorder.0.write_queued(began + Duration::from_secs(30), false);
-    recorder.0.write_queued(began + Duration::from_secs(90), false);
+    recorder.0.write_queued(started_at + Duration::from_secs(29), false);
+    assert!(files(&state_dir, "jsonl").is_empty());
+    recorder.0.write_queued(started_at + Duration::from_secs(30), false);
+    recorder.0.write_queued(started_at + Duration::from_secs(90), false);
 
     commit(&recorder, &cluster).await;
-    let [segment] = &cluster.segments()[..] else { panic!("one is sealed") };
+    let [segment] = &cluster.segments()[..] else { panic!("expected one sealed segment") };
     let [summary] = &segment.summaries[..] else { panic!("{segment:?}") };
     assert_eq!(
         summary.totals,
@@ -45,8 +45,8 @@ async fn calls_are_written_at_once_sealed_in_time_and_summed_up_without_literals
 
 #[tokio::test]
 async fn the_end_of_a_session_is_sealed_soon_and_after_its_last_call() {
-    let (state, cluster) = (TempDir::new().unwrap(), FakeCommitClient::default());
-    let (recorder, first, silent) = (open(&state), agent("t"), agent("t"));
+    let (state_dir, cluster) = (TempDir::new().unwrap(), FakeCommitClient::default());
+    let (recorder, first, silent) = (open(&state_dir), agent("t"), agent("t"));
     let mut now = Instant::now();
     let mut a_second_later = async || {
         recorder.0.write_queued(now, false);
@@ -54,7 +54,7 @@ async fn the_end_of_a_session_is_sealed_soon_and_after_its_last_call() {
         recorder.0.write_queued(now, false);
         commit(&recorder, &cluster).await;
         let last = cluster.segments().pop().unwrap();
-        last.summaries.iter().map(|it| (it.requests.len(), it.ended, it.open)).collect::<Vec<_>>()
+        last.summaries.iter().map(|summary| (summary.requests.len(), summary.ended, summary.open)).collect::<Vec<_>>()
     };
     recorder.record(&first, call("a"));
     recorder.record_session_end(&first);
@@ -68,36 +68,36 @@ async fn the_end_of_a_session_is_sealed_soon_and_after_its_last_call() {
 
 #[tokio::test]
 async fn the_complete_calls_of_a_truncated_segment_are_committed_once() {
-    let state = TempDir::new().unwrap();
-    let recorder = open(&state);
+    let state_dir = TempDir::new().unwrap();
+    let recorder = open(&state_dir);
     record_and_seal(&recorder, &["a", "b"]);
     drop(recorder);
-    let path = files(&state, "jsonl").remove(0);
-    let whole = fs::read(&path).unwrap();
-    let ends = memchr::memchr_iter(b'\n', &whole).flat_map(|at| [at - 9, at, at + 1]);
+    let path = files(&state_dir, "jsonl").remove(0);
+    let original_bytes = fs::read(&path).unwrap();
+    let ends = memchr::memchr_iter(b'\n', &original_bytes).flat_map(|offset| [offset - 9, offset, offset + 1]);
     for length in ends.chain([0]) {
         chain::ignore_not_found(fs::remove_file(&path)).unwrap();
-        fs::write(path.with_extension("open"), &whole[..length]).unwrap();
-        let lines = whole[..length].split_inclusive(|byte| *byte == b'\n');
+        fs::write(path.with_extension("open"), &original_bytes[..length]).unwrap();
+        let lines = original_bytes[..length].split_inclusive(|byte| *byte == b'\n');
         let calls = lines.filter(|line| line.starts_with(b"{\"call\"") && line.ends_with(b"\n")).count();
         let last = SegmentChain::claim(path.parent().unwrap()).unwrap().unwrap().last_number();
-        assert!(files(&state, "open").is_empty());
+        assert!(files(&state_dir, "open").is_empty());
         if last > 0 {
-            let (recorder, cluster) = (open(&state), FakeCommitClient::default());
+            let (recorder, cluster) = (open(&state_dir), FakeCommitClient::default());
             commit(&recorder, &cluster).await;
             commit(&recorder, &cluster).await;
             assert_eq!(cluster.request_texts().len(), calls, "at {length}");
         } else {
-            assert!(!whole[..length].contains(&b'\n'));
+            assert!(!original_bytes[..length].contains(&b'\n'));
         }
     }
 }
 
 #[tokio::test]
 async fn a_lost_response_and_a_restored_cluster_leave_each_segment_committed_once() {
-    let (state, cluster) = (TempDir::new().unwrap(), FakeCommitClient::default());
-    let recorder = open(&state);
-    ["a", "b", "c"].into_iter().for_each(|what| record_and_seal(&recorder, &[what]));
+    let (state_dir, cluster) = (TempDir::new().unwrap(), FakeCommitClient::default());
+    let recorder = open(&state_dir);
+    ["a", "b", "c"].into_iter().for_each(|text| record_and_seal(&recorder, &[text]));
     cluster.loses_response.store(true, Ordering::Relaxed);
     assert!(SegmentCommitter::new(&recorder.0).commit_own_chain(&cluster).await.is_err());
     commit(&recorder, &cluster).await;
@@ -107,64 +107,64 @@ async fn a_lost_response_and_a_restored_cluster_leave_each_segment_committed_onc
     assert_eq!(cluster.request_texts(), ["a", "b", "c"]);
 
     lock(&cluster.segments).clear();
-    fs::remove_file(&files(&state, "jsonl")[0]).unwrap();
+    fs::remove_file(&files(&state_dir, "jsonl")[0]).unwrap();
     commit(&recorder, &cluster).await;
-    assert_eq!(cluster.segments().iter().map(|it| it.after_loss).collect::<Vec<_>>(), [true, false]);
+    assert_eq!(cluster.segments().iter().map(|segment| segment.after_loss).collect::<Vec<_>>(), [true, false]);
 }
 
 #[tokio::test]
 async fn a_copied_state_directory_continues_in_a_new_chain() {
-    for (by_original, by_copy) in [(1, 1), (2, 1), (1, 2)] {
-        let (state, copy, cluster) =
+    for (original_segments, copy_segments) in [(1, 1), (2, 1), (1, 2)] {
+        let (state_dir, copy, cluster) =
             (TempDir::new().unwrap(), TempDir::new().unwrap(), FakeCommitClient::default());
-        let original = open(&state);
+        let original = open(&state_dir);
         record_and_seal(&original, &["shared"]);
         assert!(
             Command::new("cp")
                 .arg("-r")
-                .arg(state.path().join(RECORDS_DIR))
+                .arg(state_dir.path().join(RECORDS_DIR))
                 .arg(copy.path())
                 .status()
                 .unwrap()
                 .success()
         );
         let copied = open(&copy);
-        (0..by_original).for_each(|_| record_and_seal(&original, &["original"]));
-        (0..by_copy).for_each(|_| record_and_seal(&copied, &["copy"]));
+        (0..original_segments).for_each(|_| record_and_seal(&original, &["original"]));
+        (0..copy_segments).for_each(|_| record_and_seal(&copied, &["copy"]));
         commit(&original, &cluster).await;
         commit(&copied, &cluster).await;
         assert_eq!(
             cluster.request_texts(),
-            [vec!["shared"], vec!["original"; by_original], vec!["copy"; by_copy]].concat()
+            [vec!["shared"], vec!["original"; original_segments], vec!["copy"; copy_segments]].concat()
         );
     }
 }
 
 #[tokio::test]
 async fn processes_share_a_directory_and_only_committed_segments_expire() {
-    let (state, cluster) = (TempDir::new().unwrap(), FakeCommitClient::default());
-    let (gone, busy) = (open(&state), open(&state));
-    let hasty = CallRecorder::without_thread(state.path(), Duration::ZERO).unwrap();
+    let (state_dir, cluster) = (TempDir::new().unwrap(), FakeCommitClient::default());
+    let (exited, busy) = (open(&state_dir), open(&state_dir));
+    let no_retention = CallRecorder::without_thread(state_dir.path(), Duration::ZERO).unwrap();
     record_and_seal(&busy, &["busy"]);
-    record_and_seal(&hasty, &["own"]);
-    gone.record(&agent("t"), call("left"));
-    gone.0.write_queued(Instant::now(), false);
-    drop(gone);
+    record_and_seal(&no_retention, &["own"]);
+    exited.record(&agent("t"), call("left"));
+    exited.0.write_queued(Instant::now(), false);
+    drop(exited);
     SegmentCommitter::new(&busy.0).sweep(&cluster, 0).await.unwrap();
-    assert_eq!((cluster.request_texts(), files(&state, "jsonl").len()), (vec!["left".to_owned()], 3));
-    SegmentCommitter::new(&hasty.0).sweep(&cluster, 0).await.unwrap();
-    assert_eq!((files(&state, "key").len(), files(&state, "jsonl").len()), (2, 2));
-    let mut committer = SegmentCommitter::new(&hasty.0);
+    assert_eq!((cluster.request_texts(), files(&state_dir, "jsonl").len()), (vec!["left".to_owned()], 3));
+    SegmentCommitter::new(&no_retention.0).sweep(&cluster, 0).await.unwrap();
+    assert_eq!((files(&state_dir, "key").len(), files(&state_dir, "jsonl").len()), (2, 2));
+    let mut committer = SegmentCommitter::new(&no_retention.0);
     let committed = committer.commit_own_chain(&cluster).await.unwrap();
     committer.sweep(&cluster, committed).await.unwrap();
-    assert_eq!((cluster.request_texts().len(), files(&state, "jsonl").len()), (2, 1));
+    assert_eq!((cluster.request_texts().len(), files(&state_dir, "jsonl").len()), (2, 1));
 }
 
 #[tokio::test]
 async fn while_the_disk_is_full_requests_are_refused_and_no_call_is_lost() {
-    let (state, cluster) = (TempDir::new().unwrap(), FakeCommitClient::default());
-    let recorder = open(&state);
-    let full = files(&state, "key")[0].with_file_name("0000000001.open");
+    let (state_dir, cluster) = (TempDir::new().unwrap(), FakeCommitClient::default());
+    let recorder = open(&state_dir);
+    let full = files(&state_dir, "key")[0].with_file_name("0000000001.open");
     std::os::unix::fs::symlink("/dev/full", &full).unwrap();
     record_and_seal(&recorder, &["a"]);
     assert_eq!(recorder.check_ready().unwrap_err().message, "the gate cannot write its records");
@@ -178,23 +178,23 @@ async fn while_the_disk_is_full_requests_are_refused_and_no_call_is_lost() {
 
 #[test]
 fn a_disk_that_stalls_refuses_requests_and_bounds_the_queue() {
-    let state = TempDir::new().unwrap();
-    let (recorder, caller, large) = (open(&state), agent("t"), Arc::<str>::from("x".repeat(1 << 20)));
+    let state_dir = TempDir::new().unwrap();
+    let (recorder, caller, large) = (open(&state_dir), agent("t"), Arc::<str>::from("x".repeat(1 << 20)));
     for _ in 0..1_000 {
         recorder.record(&caller, GateCall { text: Arc::clone(&large), ..call("") });
     }
     assert!(recorder.check_ready().unwrap_err().message.contains("does not keep up"));
     let calls = recorder.0.queue.take_batch().calls;
-    assert_eq!((calls.len(), calls.iter().map(|it| it.count).sum::<u64>()), (65, 1_000));
+    assert_eq!((calls.len(), calls.iter().map(|call| call.count).sum::<u64>()), (65, 1_000));
     assert_eq!(recorder.check_ready(), Ok(()));
 }
 
 #[tokio::test]
-async fn floods_hide_no_refusal_and_commits_stay_small() {
-    let (state, cluster) = (TempDir::new().unwrap(), FakeCommitClient::default());
-    let (recorder, noisy) = (open(&state), agent("noisy"));
+async fn a_flood_of_calls_does_not_hide_refusals_or_exceed_the_commit_size() {
+    let (state_dir, cluster) = (TempDir::new().unwrap(), FakeCommitClient::default());
+    let (recorder, noisy) = (open(&state_dir), agent("noisy"));
     let refused =
-        |what: &str, rule: &str| GateCall { outcome: RequestOutcome::Refused(rule.into()), ..call(what) };
+        |text: &str, rule: &str| GateCall { outcome: RequestOutcome::Refused(rule.into()), ..call(text) };
     for number in 0..300 {
         recorder.record(&noisy, call(&format!("select {number}")));
         recorder.record(&noisy, refused(&format!("select {number}"), "noise"));
@@ -208,59 +208,59 @@ async fn floods_hide_no_refusal_and_commits_stay_small() {
     recorder.0.write_queued(Instant::now(), true);
     commit(&recorder, &cluster).await;
     let segments = cluster.segments();
-    assert!(segments.iter().all(|it| api::wire_size(it) < 700 << 10));
-    assert!(segments[0].summaries[0].requests.iter().any(|it| it.what == "select pay"));
-    let totals = segments.iter().flat_map(|it| &it.summaries).filter_map(|it| it.totals.as_ref());
-    assert_eq!(totals.map(|it| it.refused).sum::<u64>(), 2_701);
+    assert!(segments.iter().all(|segment| api::wire_size(segment) < 700 << 10));
+    assert!(segments[0].summaries[0].requests.iter().any(|group| group.what == "select pay"));
+    let totals = segments.iter().flat_map(|segment| &segment.summaries).filter_map(|summary| summary.totals.as_ref());
+    assert_eq!(totals.map(|totals| totals.refused).sum::<u64>(), 2_701);
 }
 
 #[tokio::test]
 async fn a_changed_missing_or_newly_signed_segment_is_reported() {
-    let (state, cluster) = (TempDir::new().unwrap(), FakeCommitClient::default());
-    let recorder = open(&state);
+    let (state_dir, cluster) = (TempDir::new().unwrap(), FakeCommitClient::default());
+    let recorder = open(&state_dir);
     recorder.record(&agent("other"), call("not its own"));
-    ["a", "b", "c"].into_iter().for_each(|what| record_and_seal(&recorder, &[what]));
+    ["a", "b", "c"].into_iter().for_each(|text| record_and_seal(&recorder, &[text]));
     commit(&recorder, &cluster).await;
     let head = cluster.segments().pop().unwrap();
-    let listed = || {
-        let (chain, hash, mut whats) = (head.chain.as_str(), head.hash.as_str(), String::new());
+    let list_texts = || {
+        let (chain, hash, mut texts) = (head.chain.as_str(), head.hash.as_str(), String::new());
         let query =
             CallQuery { identity: "agent", task: "t", chain, segments: 1..=3, hash, began_ms: 0..=u64::MAX };
-        let outcome = list_calls::<ListingError>(&[state.path().to_owned()], &query, |it| {
-            whats.push_str(&it.call.what);
+        let outcome = list_calls::<ListingError>(&[state_dir.path().to_owned()], &query, |entry| {
+            texts.push_str(&entry.call.what);
             Ok(())
         });
-        (whats, outcome.err().map(|error| error.to_string()).unwrap_or_default())
+        (texts, outcome.err().map(|error| error.to_string()).unwrap_or_default())
     };
-    assert_eq!(listed(), ("abc".to_owned(), String::new()));
-    let path = files(&state, "jsonl").remove(1);
-    let (whole, changed) = (fs::read(&path).unwrap(), format!("segment `{}` was changed: ", path.display()));
-    for at in 0..whole.len() {
-        let mut altered = whole.clone();
-        altered[at] ^= 0x20;
-        assert!(segment::VerifiedSegment::verify(&altered, &head.chain, 2).is_err(), "byte {at}");
+    assert_eq!(list_texts(), ("abc".to_owned(), String::new()));
+    let path = files(&state_dir, "jsonl").remove(1);
+    let (original_bytes, changed) = (fs::read(&path).unwrap(), format!("segment `{}` was changed: ", path.display()));
+    for offset in 0..original_bytes.len() {
+        let mut altered = original_bytes.clone();
+        altered[offset] ^= 0x20;
+        assert!(segment::VerifiedSegment::verify(&altered, &head.chain, 2).is_err(), "byte {offset}");
     }
-    let forged = String::from_utf8(whole).unwrap().replace("\"b\"", "\"x\"");
+    let forged = String::from_utf8(original_bytes).unwrap().replace("\"b\"", "\"x\"");
     fs::write(&path, &forged).unwrap();
-    assert_eq!(listed(), ("c".to_owned(), format!("{changed}{}", SegmentError::Hash)));
+    assert_eq!(list_texts(), ("c".to_owned(), format!("{changed}{}", SegmentError::Hash)));
 
     // Anyone with access to the directory has the signing key.
     let (header, valid_len) = segment::parse_unsealed(forged.as_bytes()).unwrap();
     let content = &forged.as_bytes()[..valid_len];
     let seal = lock(&recorder.0.writer).chain().compute_seal(&header, sha2::Digest::new_with_prefix(content));
     fs::write(&path, [content, &seal.to_line()].concat()).unwrap();
-    assert_eq!(listed().1, format!("{changed}{}", SegmentError::NotCommitted));
+    assert_eq!(list_texts().1, format!("{changed}{}", SegmentError::NotCommitted));
     fs::remove_file(&path).unwrap();
-    assert_eq!(listed().1, format!("segment `{}` is missing", path.display()));
+    assert_eq!(list_texts().1, format!("segment `{}` is missing", path.display()));
 }
 
 #[test]
-fn the_reader_survives_any_segment() {
-    let state = TempDir::new().unwrap();
-    let recorder = open(&state);
-    recorder.record(&with_password(), GateCall { outcome: RequestOutcome::Passed(u64::MAX), ..call("é\n") });
+fn arbitrary_segments_do_not_panic_the_reader() {
+    let state_dir = TempDir::new().unwrap();
+    let recorder = open(&state_dir);
+    recorder.record(&password_caller(), GateCall { outcome: RequestOutcome::Passed(u64::MAX), ..call("é\n") });
     record_and_seal(&recorder, &["a"]);
-    fuzzing::survives(fuzzing::INPUTS, vec![fs::read(&files(&state, "jsonl")[0]).unwrap()], fuzz::segment);
+    fuzzing::survives(fuzzing::INPUTS, vec![fs::read(&files(&state_dir, "jsonl")[0]).unwrap()], fuzz::segment);
 }
 
 /// A fake cluster that accepts segments by the same rules as the model.
@@ -278,9 +278,9 @@ impl FakeCommitClient {
     fn request_texts(&self) -> Vec<String> {
         self.segments()
             .into_iter()
-            .flat_map(|it| it.summaries)
-            .flat_map(|it| it.requests)
-            .map(|it| it.what)
+            .flat_map(|segment| segment.summaries)
+            .flat_map(|summary| summary.requests)
+            .map(|group| group.what)
             .collect()
     }
 }
@@ -288,7 +288,7 @@ impl FakeCommitClient {
 impl CommitClient for FakeCommitClient {
     async fn chain_head(&self, chain: &str) -> Result<v1::GetChainResponse, client::Error> {
         let mut heads: BTreeMap<_, _> =
-            self.segments().into_iter().map(|it| (it.chain, (it.number, it.hash))).collect();
+            self.segments().into_iter().map(|segment| (segment.chain, (segment.number, segment.hash))).collect();
         let (number, hash) = heads.remove(chain).unwrap_or_default();
         Ok(v1::GetChainResponse { number, hash })
     }
@@ -309,13 +309,13 @@ impl CommitClient for FakeCommitClient {
     }
 }
 
-fn open(state: &TempDir) -> CallRecorder {
-    CallRecorder::without_thread(state.path(), KEEP).unwrap()
+fn open(state_dir: &TempDir) -> CallRecorder {
+    CallRecorder::without_thread(state_dir.path(), RETENTION).unwrap()
 }
 
-fn record_and_seal(recorder: &CallRecorder, whats: &[&str]) {
+fn record_and_seal(recorder: &CallRecorder, texts: &[&str]) {
     let caller = agent("t");
-    whats.iter().for_each(|what| recorder.record(&caller, call(what)));
+    texts.iter().for_each(|text| recorder.record(&caller, call(text)));
     recorder.0.write_queued(Instant::now(), true);
 }
 
@@ -323,11 +323,11 @@ async fn commit(recorder: &CallRecorder, cluster: &FakeCommitClient) {
     SegmentCommitter::new(&recorder.0).commit_own_chain(cluster).await.unwrap();
 }
 
-fn files(state: &TempDir, ending: &str) -> Vec<PathBuf> {
-    let folders = chain::list_chain_dirs(&state.path().join(RECORDS_DIR)).unwrap();
-    let all =
-        folders.iter().flat_map(|folder| fs::read_dir(folder).unwrap()).map(|entry| entry.unwrap().path());
-    let mut found: Vec<_> = all.filter(|path| path.to_str().unwrap().ends_with(ending)).collect();
+fn files(state_dir: &TempDir, suffix: &str) -> Vec<PathBuf> {
+    let dirs = chain::list_chain_dirs(&state_dir.path().join(RECORDS_DIR)).unwrap();
+    let paths =
+        dirs.iter().flat_map(|dir| fs::read_dir(dir).unwrap()).map(|entry| entry.unwrap().path());
+    let mut found: Vec<_> = paths.filter(|path| path.to_str().unwrap().ends_with(suffix)).collect();
     found.sort();
     found
 }
@@ -350,15 +350,15 @@ fn agent(task: &str) -> Arc<Caller> {
     })
 }
 
-fn with_password() -> Arc<Caller> {
+fn password_caller() -> Arc<Caller> {
     Arc::new(Caller { proof: "password".into(), ..(*agent("orders")).clone() })
 }
 
-fn call(what: &str) -> GateCall {
+fn call(text: &str) -> GateCall {
     GateCall {
         started_at: Instant::now(),
         protocol: "postgres",
-        text: what.into(),
+        text: text.into(),
         literals: None,
         outcome: RequestOutcome::Done,
         rows: 2,

@@ -52,16 +52,16 @@ pub(super) struct SegmentWriter {
 
 struct OpenSession {
     /// Prevents reuse of the memory address, and shows when no more calls can arrive.
-    alive: Weak<Caller>,
+    weak_caller: Weak<Caller>,
     caller: RecordedCaller,
-    ends_by: Option<Instant>,
+    end_deadline: Option<Instant>,
     /// The caller's number in the current draft.
     number: Option<usize>,
 }
 
 struct DraftSegment {
     header: SegmentHeader,
-    written: u64,
+    written_bytes: u64,
     unwritten: Vec<u8>,
     /// The running hash of the bytes written so far.
     content: Sha256,
@@ -104,14 +104,14 @@ impl SegmentWriter {
             self.add_call(&finished, now, clock);
         }
         for caller in batch.ended {
-            self.track_session(&caller, now).ends_by.get_or_insert(now + SESSION_END_GRACE);
+            self.track_session(&caller, now).end_deadline.get_or_insert(now + SESSION_END_GRACE);
         }
-        let is_over = |it: &OpenSession| {
-            is_last || it.alive.strong_count() == 0 || it.ends_by.is_some_and(|at| at <= now)
+        let has_ended = |session: &OpenSession| {
+            is_last || session.weak_caller.strong_count() == 0 || session.end_deadline.is_some_and(|deadline| deadline <= now)
         };
-        let over: Vec<usize> =
-            self.sessions.iter().filter(|(_, it)| is_over(it)).map(|(key, _)| *key).collect();
-        for key in over {
+        let ended_keys: Vec<usize> =
+            self.sessions.iter().filter(|(_, session)| has_ended(session)).map(|(key, _)| *key).collect();
+        for key in ended_keys {
             self.add_end(key, now, clock.1);
         }
         if self.current_draft().is_some_and(|draft| is_last || draft.seal_at <= now) {
@@ -121,36 +121,36 @@ impl SegmentWriter {
     }
 
     /// Starts a new chain when ours has diverged from the cluster's, and copies the segments after `committed` into it.
-    pub(super) fn start_new_chain(&mut self, records: &Path, committed: u64) -> io::Result<()> {
+    pub(super) fn start_new_chain(&mut self, records_dir: &Path, committed: u64) -> io::Result<()> {
         self.seal();
         self.flush()?;
-        let mut new = SegmentChain::create(records)?;
-        let old = &self.chain;
-        let copied = (committed + 1..=old.last_number()).try_for_each(|number| {
-            let bytes = chain::ignore_not_found(chain::read_segment(old.dir(), number))?.unwrap_or_default();
-            match VerifiedSegment::verify(&bytes, old.id(), number) {
-                Ok(segment) => new.append_segment(segment.body),
-                Err(damage) => {
+        let mut new_chain = SegmentChain::create(records_dir)?;
+        let old_chain = &self.chain;
+        let copy_result = (committed + 1..=old_chain.last_number()).try_for_each(|number| {
+            let bytes = chain::ignore_not_found(chain::read_segment(old_chain.dir(), number))?.unwrap_or_default();
+            match VerifiedSegment::verify(&bytes, old_chain.id(), number) {
+                Ok(segment) => new_chain.append_segment(segment.body),
+                Err(verify_error) => {
                     tracing::error!(
-                        "failed to copy `{}` to the new chain: {damage}",
-                        chain::sealed_path(old.dir(), number).display()
+                        "failed to copy `{}` to the new chain: {verify_error}",
+                        chain::sealed_path(old_chain.dir(), number).display()
                     );
                     Ok(())
                 }
             }
         });
         // Exactly one of the two chains may be committed.
-        if let Err(error) = copied.and_then(|()| old.retire()) {
-            new.retire()?;
-            chain::remove_expired(new.dir(), u64::MAX, Duration::ZERO)?;
+        if let Err(error) = copy_result.and_then(|()| old_chain.retire()) {
+            new_chain.retire()?;
+            chain::remove_expired(new_chain.dir(), u64::MAX, Duration::ZERO)?;
             return Err(error);
         }
-        self.chain = new;
+        self.chain = new_chain;
         Ok(())
     }
 
     fn add_call(&mut self, finished: &FinishedCall, now: Instant, clock: (Instant, u64)) {
-        let FinishedCall { caller, database, call, finished_at: at, count } = finished;
+        let FinishedCall { caller, database, call, finished_at, count } = finished;
         let existing = self.track_session(caller, now).number;
         let number = existing.unwrap_or_else(|| self.add_caller(Arc::as_ptr(caller).addr(), now));
         let (outcome, reason) = match &call.outcome {
@@ -163,7 +163,7 @@ impl SegmentWriter {
         let line = SegmentLine::Call(RecordedCall {
             caller: number,
             at_ms: clock.1.saturating_sub(duration_ms(clock.0.saturating_duration_since(call.started_at))),
-            took_us: u64::try_from(at.saturating_duration_since(call.started_at).as_micros())
+            took_us: u64::try_from(finished_at.saturating_duration_since(call.started_at).as_micros())
                 .unwrap_or(u64::MAX),
             protocol: call.protocol.into(),
             database: truncate_with_note(database.as_deref().unwrap_or_default(), MAX_REASON_BYTES),
@@ -201,9 +201,9 @@ impl SegmentWriter {
         let key = Arc::as_ptr(caller).addr();
         if !self.sessions.contains_key(&key) {
             let session = OpenSession {
-                alive: Arc::downgrade(caller),
+                weak_caller: Arc::downgrade(caller),
                 caller: (&**caller).into(),
-                ends_by: None,
+                end_deadline: None,
                 number: None,
             };
             let count = self.tasks.entry((caller.identity.clone(), caller.task.clone())).or_default();
@@ -220,7 +220,7 @@ impl SegmentWriter {
     fn add_caller(&mut self, key: usize, now: Instant) -> usize {
         let caller = self.sessions[&key].caller.clone();
         let draft = self.ensure_draft(now);
-        let existing = draft.callers.iter().position(|it| caller.has_fixed_password() && *it == caller);
+        let existing = draft.callers.iter().position(|known| caller.has_fixed_password() && *known == caller);
         let number = existing.unwrap_or_else(|| {
             draft.callers_bytes += CALLER_OVERHEAD_BYTES + caller.task.len();
             SegmentLine::Caller(Box::new(caller.clone())).append_to(&mut draft.unwritten);
@@ -239,7 +239,7 @@ impl SegmentWriter {
             SegmentLine::End(end) => draft.summarizer.add_end(&draft.callers, end),
             SegmentLine::Segment(_) | SegmentLine::Caller(_) | SegmentLine::Seal(_) => {}
         }
-        if draft.written + draft.unwritten.len() as u64 >= MAX_SEGMENT_BYTES
+        if draft.written_bytes + draft.unwritten.len() as u64 >= MAX_SEGMENT_BYTES
             || draft.callers_bytes >= CALLERS_BUDGET_BYTES
         {
             self.seal();
@@ -264,14 +264,14 @@ impl SegmentWriter {
     fn ensure_draft(&mut self, now: Instant) -> &mut DraftSegment {
         if self.current_draft().is_none() {
             let mut header = self.chain.next_header();
-            if let Some(DraftSegment { header: before, hash: Some(hash), .. }) = self.drafts.back() {
-                (header.number, header.previous) = (before.number + 1, hash.clone());
+            if let Some(DraftSegment { header: previous_header, hash: Some(hash), .. }) = self.drafts.back() {
+                (header.number, header.previous) = (previous_header.number + 1, hash.clone());
             }
             let mut unwritten = Vec::new();
             SegmentLine::Segment(header.clone()).append_to(&mut unwritten);
             self.drafts.push_back(DraftSegment {
                 header,
-                written: 0,
+                written_bytes: 0,
                 unwritten,
                 content: Sha256::new(),
                 hash: None,
@@ -298,8 +298,8 @@ impl SegmentWriter {
     fn flush(&mut self) -> io::Result<()> {
         while let Some(draft) = self.drafts.front_mut() {
             if !draft.unwritten.is_empty() {
-                self.chain.write_open_segment(draft.header.number, draft.written, &draft.unwritten)?;
-                draft.written += draft.unwritten.len() as u64;
+                self.chain.write_open_segment(draft.header.number, draft.written_bytes, &draft.unwritten)?;
+                draft.written_bytes += draft.unwritten.len() as u64;
                 draft.content.update(&draft.unwritten);
                 draft.unwritten.clear();
             }
@@ -311,11 +311,11 @@ impl SegmentWriter {
     }
 }
 
-fn truncate_with_note(text: &str, bytes: usize) -> Cow<'_, str> {
-    let kept = truncate_to_bytes(text, bytes);
-    if kept.len() == text.len() {
+fn truncate_with_note(text: &str, max_bytes: usize) -> Cow<'_, str> {
+    let prefix = truncate_to_bytes(text, max_bytes);
+    if prefix.len() == text.len() {
         text.into()
     } else {
-        format!("{kept}… ({} more bytes)", text.len() - kept.len()).into()
+        format!("{prefix}… ({} more bytes)", text.len() - prefix.len()).into()
     }
 }
