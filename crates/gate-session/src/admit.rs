@@ -120,9 +120,9 @@ impl PendingAdmission {
             CallerAuth::Identities { identities } => self.admit_through_cluster(&proof, identities).await?,
         };
         let (identity, expires_ms) = (response.identity.take(), response.expires_ms);
-        let proof_ttl = Some(response.proof_expires_ms).filter(|expires| *expires > 0);
+        let proof_ttl = Some(response.proof_expires_ms).filter(|expires_at_ms| *expires_at_ms > 0);
         let proof_ttl =
-            proof_ttl.map(|at| Duration::from_millis(at.saturating_sub(gate.now_ms())).max(MIN_PROOF_TTL));
+            proof_ttl.map(|expires_at_ms| Duration::from_millis(expires_at_ms.saturating_sub(gate.now_ms())).max(MIN_PROOF_TTL));
         let admitted = Arc::new(self.build_session(response, consumer, credential));
         gate.sessions().insert(key.clone(), &admitted, *linger, proof_ttl);
         let session = CallerSession::from_registered(Arc::clone(&admitted), gate);
@@ -149,21 +149,21 @@ impl PendingAdmission {
 
     /// Returns the gate's consumer name and the listener's credential, as of the last review.
     fn consumer_and_credential(&self) -> Result<(String, v1::GateCredential), Refusal> {
-        let standing = self.gate.last_review.borrow();
-        let standing = standing.as_ref().ok_or_else(stopping_refusal)?;
+        let last_review = self.gate.last_review.borrow();
+        let last_review = last_review.as_ref().ok_or_else(stopping_refusal)?;
         let credential = match self.listener.credential() {
             Some(name) => {
-                let found = standing.credentials.iter().find(|it| it.name == name);
+                let found = last_review.credentials.iter().find(|credential| credential.name == name);
                 found.cloned().ok_or_else(|| crate::credential::not_subscribed_refusal(name))?
             }
             None => v1::GateCredential { target: self.listener.name.clone(), ..Default::default() },
         };
-        Ok((standing.gate.clone(), credential))
+        Ok((last_review.gate.clone(), credential))
     }
 
     /// Admits a caller locally, so fixed passwords keep working while the cluster is unreachable.
     fn admit_by_password(&self, identity: &str) -> Result<v1::AdmitResponse, Refusal> {
-        if self.gate.rules().identities().get(identity).is_none_or(|it| it.locked) {
+        if self.gate.rules().identities().get(identity).is_none_or(|identity| identity.locked) {
             let remedy = format!("see `revolve identity get {identity}`");
             return Err(Refusal::new(
                 RefusalCause::Forbidden,
@@ -185,9 +185,9 @@ impl PendingAdmission {
         identities: &[String],
     ) -> Result<v1::AdmitResponse, Refusal> {
         let Self { gate, listener, key, .. } = self;
-        let wait = lock(&gate.throttle).reserve_slot(key, Instant::now())?;
-        if !wait.is_zero() {
-            sleep(wait).await;
+        let delay = lock(&gate.throttle).reserve_slot(key, Instant::now())?;
+        if !delay.is_zero() {
+            sleep(delay).await;
         }
         let busy = || {
             Refusal::new(RefusalCause::Unavailable, "the gate is busy admitting other callers", "try again")
@@ -207,7 +207,7 @@ impl PendingAdmission {
             CallerProof::Password => {}
             CallerProof::Token(token) => token.expose_secret().clone_into(&mut request.token),
             CallerProof::Certificate(chain) => {
-                request.certificates = chain.iter().map(|it| it.to_vec()).collect()
+                request.certificates = chain.iter().map(|certificate| certificate.to_vec()).collect()
             }
         }
         if let LoginSource::Lease { target, role } = &listener.login {
@@ -231,9 +231,9 @@ impl PendingAdmission {
     /// Converts a cluster error into a refusal. Cluster addresses and internal failures are logged, never shown to the
     /// caller.
     fn refusal_for_error(&self, error: &Error) -> Refusal {
-        let is_unproven = error.refused().is_some_and(|refused| refused.code == "invalid_proof");
+        let is_invalid_proof = error.refused().is_some_and(|refused| refused.code == "invalid_proof");
         let is_gate_failure =
-            error.is_transient() || (matches!(error, Error::Unauthenticated(_)) && !is_unproven);
+            error.is_transient() || (matches!(error, Error::Unauthenticated(_)) && !is_invalid_proof);
         if let Some(refused) = error.refused().filter(|_| !is_gate_failure) {
             // This error can be returned before the proof is checked, and it names the gate's other leases.
             if refused.code == "not_leased" {
@@ -243,7 +243,7 @@ impl PendingAdmission {
                 let message = "no template allows the caller to lease this listener's login";
                 return Refusal::new(RefusalCause::Forbidden, message, "see the gate's log");
             }
-            let cause = if is_unproven { RefusalCause::Unauthenticated } else { RefusalCause::Forbidden };
+            let cause = if is_invalid_proof { RefusalCause::Unauthenticated } else { RefusalCause::Forbidden };
             return Refusal::new(cause, &refused.message, &refused.remedy);
         }
         if self.gate.log_throttle.should_log(None, "admit") {
@@ -265,7 +265,7 @@ impl PendingAdmission {
         let Self { gate, listener, key, .. } = self;
         let wire = v1::GateSession { id: gate.next_session_id(), ..response.session.unwrap_or_default() };
         // There is no limit key for a fixed password, or from a node that runs version 0.3.
-        let limit_key = Some(response.limit_key.clone()).filter(|it| !it.is_empty());
+        let limit_key = Some(response.limit_key.clone()).filter(|key| !key.is_empty());
         let limit_key = limit_key.unwrap_or_else(|| format!("{}/0/{}", wire.identity, key.task));
         let usage = lock(&gate.tasks).get_or_create(limit_key, Instant::now());
         usage.reset_on_new_day(listener, gate.now_ms());
@@ -298,7 +298,7 @@ impl PendingAdmission {
         let caller = Arc::new(Caller {
             identity: wire.identity.clone(),
             task: key.task.clone(),
-            root_task: Some(response.root_task).filter(|it| !it.is_empty()),
+            root_task: Some(response.root_task).filter(|task| !task.is_empty()),
             step: response.step,
             on_behalf_of: response.on_behalf_of,
             proof: response.proof,

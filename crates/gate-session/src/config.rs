@@ -80,12 +80,12 @@ impl ListenerConfig {
     /// Whether a connection to this host and port would reach this listener, as far as can be told without DNS.
     #[must_use]
     pub fn listens_on(&self, host: &str, port: u16) -> bool {
-        let Some(own) = self.listen.filter(|own| own.port() == port) else { return false };
-        let is_wildcard = own.ip().is_unspecified();
+        let Some(address) = self.listen.filter(|address| address.port() == port) else { return false };
+        let is_wildcard = address.ip().is_unspecified();
         match host.trim_matches(['[', ']']).parse::<std::net::IpAddr>() {
-            Ok(ip) if ip.is_unspecified() => is_wildcard || own.ip().is_loopback(),
-            Ok(ip) => ip.to_canonical() == own.ip() || (is_wildcard && ip.is_loopback()),
-            Err(_) => host.eq_ignore_ascii_case("localhost") && (is_wildcard || own.ip().is_loopback()),
+            Ok(ip) if ip.is_unspecified() => is_wildcard || address.ip().is_loopback(),
+            Ok(ip) => ip.to_canonical() == address.ip() || (is_wildcard && ip.is_loopback()),
+            Err(_) => host.eq_ignore_ascii_case("localhost") && (is_wildcard || address.ip().is_loopback()),
         }
     }
 }

@@ -28,7 +28,7 @@ pub(super) struct TrackedCredential {
 struct CredentialVersions {
     current: Option<Arc<LoginVersion>>,
     /// Superseded or ended versions, kept until their last holder is dropped.
-    earlier: Vec<Arc<LoginVersion>>,
+    earlier_versions: Vec<Arc<LoginVersion>>,
     /// Incremented on each invalidation. A response to a request from an earlier generation is stale.
     generation: u64,
     /// Whether `current` was fetched from the cluster after the last invalidation.
@@ -73,15 +73,15 @@ impl TrackedCredential {
         Self { name: name.to_owned(), state: watch::Sender::default(), progress: Arc::clone(progress) }
     }
 
-    /// Returns a login of the current version. Waits up to `within` if there is none, or if it is the `refused` one.
+    /// Returns a login of the current version. Waits up to `max_wait` if there is none, or if it is the `rejected_login` one.
     pub async fn acquire_login(
         &self,
         caller: &Arc<Caller>,
-        refused: Option<&UpstreamLogin>,
-        within: Duration,
+        rejected_login: Option<&UpstreamLogin>,
+        max_wait: Duration,
     ) -> Result<UpstreamLogin, Refusal> {
         let is_usable =
-            |version: &&Arc<LoginVersion>| refused.is_none_or(|refused| !refused.has_version(version));
+            |version: &&Arc<LoginVersion>| rejected_login.is_none_or(|rejected_login| !rejected_login.has_version(version));
         // The login is acquired under the lock, so a version cannot gain a holder after it was replaced.
         let try_acquire = |state: &CredentialVersions| {
             state.current.as_ref().filter(is_usable).map(|version| version.acquire_login(caller))
@@ -93,7 +93,7 @@ impl TrackedCredential {
                 login = try_acquire(state);
                 login.is_some()
             });
-            drop(timeout(within, acquired).await);
+            drop(timeout(max_wait, acquired).await);
         }
         login.ok_or_else(|| {
             let (name, state) = (&self.name, self.state.borrow());
@@ -133,7 +133,7 @@ impl TrackedCredential {
         let (name, number) = (&self.name, event.version);
         let mut condition = EnforcementCondition::MovedTo(0);
         self.update_state(|state| {
-            let is_current = state.current.as_ref().is_some_and(|it| it.number == number);
+            let is_current = state.current.as_ref().is_some_and(|current| current.number == number);
             match event.kind() {
                 EventKind::CredentialRevoked => {
                     let status = match (event.revocation.as_str(), event.reason_code.as_str()) {
@@ -166,9 +166,10 @@ impl TrackedCredential {
 
     /// Ends the versions that a snapshot does not list as valid.
     pub fn apply_snapshot(&self, snapshot: &v1::Snapshot) -> EnforcementCondition {
-        let own = || snapshot.versions.iter().filter(|row| row.credential == self.name);
+        let listed_versions = || snapshot.versions.iter().filter(|listed| listed.credential == self.name);
+        // A tainted version is being phased out, but still works.
         let is_valid =
-            |number| own().any(|row| row.version == number && ["active", "tainted"].contains(&&*row.state));
+            |number| listed_versions().any(|listed| listed.version == number && ["active", "tainted"].contains(&&*listed.state));
         let reason = self.ended_refusal(format!("the login of `{}` is not valid any more", self.name));
         self.update_state(|state| {
             state.end_versions(|number| !is_valid(number), &reason);
@@ -194,12 +195,12 @@ impl TrackedCredential {
     pub fn is_verified(&self, secret: &v1::GetSecretResponse) -> bool {
         let (state, fields) = (self.state.borrow(), UpstreamLoginFields::from(secret.clone()));
         state.failure.is_none()
-            && state.current.as_ref().is_some_and(|it| it.matches(secret.version, &fields))
+            && state.current.as_ref().is_some_and(|current| current.matches(secret.version, &fields))
     }
 
     /// Whether the current version can stay in use if this one does not work.
     pub fn has_fallback_for(&self, secret: &v1::GetSecretResponse) -> bool {
-        self.state.borrow().current.as_ref().is_some_and(|it| it.is_fallback_for(&secret.clone().into()))
+        self.state.borrow().current.as_ref().is_some_and(|current| current.is_fallback_for(&secret.clone().into()))
     }
 
     /// Switches to a verified version, unless `generation` is stale.
@@ -246,7 +247,7 @@ impl TrackedCredential {
             state.current.replace(LoginVersion::new(number, fields, Arc::clone(&self.progress)))
         {
             old.superseded.cancel();
-            state.earlier.push(old);
+            state.earlier_versions.push(old);
         }
     }
 
@@ -272,7 +273,7 @@ impl TrackedCredential {
     pub fn describe_blocker(&self, condition: EnforcementCondition) -> Option<String> {
         let state = self.state.borrow();
         let is_replaced =
-            |version: &LoginVersion| state.current.as_ref().is_none_or(|it| it.number != version.number);
+            |version: &LoginVersion| state.current.as_ref().is_none_or(|current| current.number != version.number);
         let is_blocking = |version: &&Arc<LoginVersion>| match condition {
             EnforcementCondition::MovedTo(number) => version.number < number && is_replaced(version),
             EnforcementCondition::ReturnedTo(number) => version.number > number && is_replaced(version),
@@ -282,14 +283,14 @@ impl TrackedCredential {
         };
         if condition.needs_newest_version() {
             if !state.is_up_to_date {
-                let unread = || "the newest version cannot be read yet".to_owned();
-                return Some(state.failure.as_ref().map_or_else(unread, ToString::to_string));
+                let not_fetched = || "the newest version cannot be read yet".to_owned();
+                return Some(state.failure.as_ref().map_or_else(not_fetched, ToString::to_string));
             }
-            if state.closed_at.is_some_and(|at| at.elapsed() < CLOSE_GRACE) {
+            if state.closed_at.is_some_and(|closed_at| closed_at.elapsed() < CLOSE_GRACE) {
                 return Some("connections with the old login are closing".to_owned());
             }
         }
-        state.earlier.iter().filter(is_blocking).find_map(|version| {
+        state.earlier_versions.iter().filter(is_blocking).find_map(|version| {
             let (count, oldest) = version.holder_summary()?;
             let Caller { listener, task, address, .. } = &*oldest;
             Some(format!(
@@ -304,8 +305,8 @@ impl TrackedCredential {
     /// replace stays valid.
     pub fn end_overdue(&self, numbers: &[u32]) {
         self.state.send_if_modified(|state| {
-            let is_current = |number| state.current.as_ref().is_some_and(|it| it.number == number);
-            for version in &state.earlier {
+            let is_current = |number| state.current.as_ref().is_some_and(|current| current.number == number);
+            for version in &state.earlier_versions {
                 let (name, number) = (&self.name, version.number);
                 let is_overdue = numbers.contains(&number) && !is_current(number);
                 let Some((count, _)) = version.holder_summary().filter(|_| is_overdue) else { continue };
@@ -339,9 +340,9 @@ impl TrackedCredential {
             version: state.current.as_ref().map_or(0, |version| version.number),
             is_failing: state.failure.is_some(),
             old_login_holders: state
-                .earlier
+                .earlier_versions
                 .iter()
-                .filter_map(|it| it.holder_summary())
+                .filter_map(|version| version.holder_summary())
                 .map(|(count, _)| count)
                 .sum(),
         }
@@ -350,7 +351,7 @@ impl TrackedCredential {
     /// Drops the earlier versions that have no holder, which erases their secrets.
     pub fn drop_unused_versions(&self) {
         self.state.send_if_modified(|state| {
-            state.earlier.retain(|version| version.holder_summary().is_some());
+            state.earlier_versions.retain(|version| version.holder_summary().is_some());
             false
         });
     }
@@ -380,13 +381,13 @@ impl CredentialVersions {
         (self.generation, self.is_up_to_date) = (self.generation + 1, false);
     }
 
-    fn end_versions(&mut self, is_over: impl Fn(u32) -> bool, reason: &Refusal) {
-        if let Some(current) = self.current.take_if(|current| is_over(current.number)) {
+    fn end_versions(&mut self, should_end: impl Fn(u32) -> bool, reason: &Refusal) {
+        if let Some(current) = self.current.take_if(|current| should_end(current.number)) {
             tracing::warn!("{reason}: closing the connections and requests that use it");
             self.unavailable_reason = Some(Refusal { cause: RefusalCause::Unavailable, ..reason.clone() });
-            self.earlier.push(current);
+            self.earlier_versions.push(current);
         }
-        for version in self.earlier.iter().filter(|version| is_over(version.number)) {
+        for version in self.earlier_versions.iter().filter(|version| should_end(version.number)) {
             version.end.set(reason.clone());
         }
     }

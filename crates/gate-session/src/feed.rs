@@ -80,16 +80,16 @@ struct PendingRevisions {
 
 impl GateFeedFollower<'_> {
     async fn run_subscription(&self) -> Infallible {
-        let (mut route, mut after, mut wait) = (self.gate.link.watch_route(), 0, RETRY_BACKOFF[0]);
+        let (mut route, mut position, mut retry_delay) = (self.gate.link.watch_route(), 0, RETRY_BACKOFF[0]);
         loop {
-            let (client, before) = (route.borrow_and_update().client(), after);
+            let (client, start_position) = (route.borrow_and_update().client(), position);
             let error = tokio::select! {
-                error = self.read_updates(&client, &mut after) => error,
+                error = self.read_updates(&client, &mut position) => error,
                 _ = route.changed() => continue,
             };
-            if after > 0 && error.refused().is_some_and(|refused| refused.code == "unknown_revision") {
+            if position > 0 && error.refused().is_some_and(|refused| refused.code == "unknown_revision") {
                 tracing::warn!("the cluster was restored or replaced: checking all logins again");
-                after = 0;
+                position = 0;
                 *lock(&self.pending) = PendingAcks::default();
                 self.is_caught_up.send_replace(false);
                 self.gate.credentials.values().for_each(TrackedCredential::invalidate);
@@ -98,34 +98,34 @@ impl GateFeedFollower<'_> {
             if self.gate.log_throttle.should_log(None, "feed") {
                 tracing::error!(%error, "failed to follow the feed");
             }
-            wait = if after == before { (wait * 2).min(RETRY_BACKOFF[1]) } else { RETRY_BACKOFF[0] };
+            retry_delay = if position == start_position { (retry_delay * 2).min(RETRY_BACKOFF[1]) } else { RETRY_BACKOFF[0] };
             // A route change ends the wait early.
-            drop(timeout(wait, route.changed()).await);
+            drop(timeout(retry_delay, route.changed()).await);
         }
     }
 
-    async fn read_updates(&self, client: &Client, after: &mut u64) -> Error {
-        let options = SubscribeOptions { after: *after, heartbeat: HEARTBEAT, ..SubscribeOptions::default() };
+    async fn read_updates(&self, client: &Client, position: &mut u64) -> Error {
+        let options = SubscribeOptions { after: *position, heartbeat: HEARTBEAT, ..SubscribeOptions::default() };
         let mut feed = client.subscribe(options);
         loop {
             match feed.next().await {
                 Ok(Update::CaughtUp { .. }) => {
-                    self.is_caught_up.send_if_modified(|is| !std::mem::replace(is, true));
+                    self.is_caught_up.send_if_modified(|is_caught_up| !std::mem::replace(is_caught_up, true));
                 }
                 Ok(Update::Event(event)) => lock(&self.pending).apply_event(self.gate, &event),
                 Ok(Update::Snapshot(snapshot)) => lock(&self.pending).apply_snapshot(self.gate, &snapshot),
                 Err(error) => return error,
             }
-            *after = feed.progress().position();
+            *position = feed.progress().position();
             *lock(&self.gate.feed_updated_at) = Instant::now();
         }
     }
 
     async fn run_fetch_loop(&self, credential: &TrackedCredential, verify: &VerifyLogin) -> Infallible {
-        let (mut wait, mut last_logged) = (RETRY_BACKOFF[0], String::new());
+        let (mut retry_delay, mut last_logged) = (RETRY_BACKOFF[0], String::new());
         loop {
             credential.wait_until_stale().await;
-            drop(self.is_caught_up.subscribe().wait_for(|is| *is).await);
+            drop(self.is_caught_up.subscribe().wait_for(|is_caught_up| *is_caught_up).await);
             let (generation, mut route) = (credential.wait_until_stale().await, self.gate.link.watch_route());
             let request = || v1::GetSecretRequest { credential: credential.name.clone() };
             let fetching = self.gate.link.call(|client| async move { client.get_secret(request()).await });
@@ -136,7 +136,7 @@ impl GateFeedFollower<'_> {
                         () = credential.wait_for_invalidation(generation) => {}
                         () = switch::switch_when_verified(self.gate, credential, verify, generation, secret) => {}
                     }
-                    (wait, last_logged) = (RETRY_BACKOFF[0], String::new());
+                    (retry_delay, last_logged) = (RETRY_BACKOFF[0], String::new());
                     continue;
                 }
                 Err(error) => error,
@@ -153,9 +153,9 @@ impl GateFeedFollower<'_> {
                 last_logged = reason.to_owned();
             }
             tokio::select! {
-                () = credential.wait_for_invalidation(generation) => wait = RETRY_BACKOFF[0],
+                () = credential.wait_for_invalidation(generation) => retry_delay = RETRY_BACKOFF[0],
                 _ = route.changed() => {}
-                () = sleep(wait) => wait = (wait * 2).min(RETRY_BACKOFF[1]),
+                () = sleep(retry_delay) => retry_delay = (retry_delay * 2).min(RETRY_BACKOFF[1]),
             }
             // A value can appear without an event.
             if !credential.has_login() {
@@ -231,13 +231,13 @@ impl PendingAcks {
         let credential = gate.credentials.get(&event.credential);
         self.add(
             event.revision,
-            credential.map(|it| (it.name.clone(), it.apply_event(event))).into_iter().collect(),
+            credential.map(|credential| (credential.name.clone(), credential.apply_event(event))).into_iter().collect(),
         );
         gate.progress.notify_one();
     }
 
     pub fn apply_snapshot(&mut self, gate: &GateContext, snapshot: &v1::Snapshot) {
-        let conditions = gate.credentials.values().map(|it| (it.name.clone(), it.apply_snapshot(snapshot)));
+        let conditions = gate.credentials.values().map(|credential| (credential.name.clone(), credential.apply_snapshot(snapshot)));
         self.add(snapshot.revision, conditions.collect());
         gate.progress.notify_one();
     }

@@ -27,7 +27,7 @@ pub(super) async fn maintain_lease(
     let (lease, request) = (lease.clone(), v1::LeaveRequest { lease: lease.clone(), reason: reason.message });
     // Do not keep the lease's password in memory while the cluster is unreachable.
     drop(admitted);
-    let mut wait = END_LEASE_BACKOFF[0];
+    let mut retry_delay = END_LEASE_BACKOFF[0];
     while gate.now_ms() < expires_ms {
         let permit = gate.lease_permits.acquire().await;
         let request = &request;
@@ -42,8 +42,8 @@ pub(super) async fn maintain_lease(
                 return tracing::warn!(lease, %error, "failed to end the lease; it will expire");
             }
         }
-        sleep(wait).await;
-        wait = (wait * 2).min(END_LEASE_BACKOFF[1]);
+        sleep(retry_delay).await;
+        retry_delay = (retry_delay * 2).min(END_LEASE_BACKOFF[1]);
     }
 }
 

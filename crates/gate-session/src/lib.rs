@@ -84,10 +84,10 @@ impl CallerSession {
     }
 
     /// Waits for a newer login than one that the upstream has refused.
-    pub async fn wait_for_newer_login(&self, refused: &UpstreamLogin) -> Result<UpstreamLogin, Refusal> {
+    pub async fn wait_for_newer_login(&self, rejected_login: &UpstreamLogin) -> Result<UpstreamLogin, Refusal> {
         self.check_open()?;
         match self.0.state.listener.credential() {
-            Some(credential) => self.acquire_login(credential, Some(refused)).await,
+            Some(credential) => self.acquire_login(credential, Some(rejected_login)).await,
             None => Err(Refusal::new(
                 RefusalCause::Unavailable,
                 format!("the upstream refuses the login of {}", self.caller().lease),
@@ -101,14 +101,14 @@ impl CallerSession {
         self.0.state.end.wait().await
     }
 
-    /// Waits up to `within` for the cluster to explain why the upstream closed a connection. A lock can take effect at
+    /// Waits up to `max_wait` for the cluster to explain why the upstream closed a connection. A lock can take effect at
     /// the upstream before the gate is notified.
-    pub async fn disconnect_cause(&self, login: &UpstreamLogin, within: Duration) -> Option<Refusal> {
+    pub async fn disconnect_cause(&self, login: &UpstreamLogin, max_wait: Duration) -> Option<Refusal> {
         tokio::select! {
             biased;
             reason = self.ended() => Some(reason),
             reason = login.ended() => Some(reason),
-            () = tokio::time::sleep(within) => None,
+            () = tokio::time::sleep(max_wait) => None,
         }
     }
 
@@ -156,11 +156,11 @@ impl CallerSession {
             (Arc::clone(rules.policies()), rules.identities().get(&self.caller().identity).cloned())
         };
         async move {
-            let differ = |rules: &Arc<AccessRules>| {
+            let have_changed = |rules: &Arc<AccessRules>| {
                 !Arc::ptr_eq(rules.policies(), &policies)
                     || rules.identities().get(&session.caller().identity) != identity.as_ref()
             };
-            drop(rules.wait_for(differ).await.expect("the session keeps the sender"));
+            drop(rules.wait_for(have_changed).await.expect("the session keeps the sender"));
         }
     }
 
@@ -208,12 +208,12 @@ impl CallerSession {
     async fn acquire_login(
         &self,
         credential: &str,
-        refused: Option<&UpstreamLogin>,
+        rejected_login: Option<&UpstreamLogin>,
     ) -> Result<UpstreamLogin, Refusal> {
         let credential = self.0.gate.credential(credential);
         tokio::select! {
             biased;
-            login = credential.acquire_login(self.caller(), refused, LOGIN_TIMEOUT) => login,
+            login = credential.acquire_login(self.caller(), rejected_login, LOGIN_TIMEOUT) => login,
             reason = self.ended() => Err(reason),
         }
     }
@@ -227,8 +227,8 @@ impl fmt::Debug for CallerSession {
 
 impl Drop for SessionHandle {
     fn drop(&mut self) {
-        let is_over = self.gate.sessions().release(self.state.wire.id);
-        if is_over {
+        let was_removed = self.gate.sessions().release(self.state.wire.id);
+        if was_removed {
             self.gate.finish_session(&self.state, registry::caller_left_reason());
         }
     }

@@ -88,7 +88,7 @@ impl UpstreamLogin {
     /// Returns the password and the additional secrets, which must not reach a caller.
     pub fn secrets(&self) -> impl Iterator<Item = &SecretString> {
         let UpstreamLoginFields { password, secrets, .. } = &self.0.version.fields;
-        std::iter::once(password).chain(secrets.values()).filter(|it| !it.expose_secret().is_empty())
+        std::iter::once(password).chain(secrets.values()).filter(|secret| !secret.expose_secret().is_empty())
     }
 
     /// Whether both are the same version, or the same lease.

@@ -53,7 +53,7 @@ impl FixedPasswords {
 
     /// Refuses if the listener's password was ended.
     pub(super) fn check_not_revoked(&self, listener: &ListenerConfig) -> Result<(), Refusal> {
-        lock(&self.0).get(&listener.name).and_then(|it| it.refusal.clone()).map_or(Ok(()), Err)
+        lock(&self.0).get(&listener.name).and_then(|password| password.refusal.clone()).map_or(Ok(()), Err)
     }
 
     /// Returns the fingerprints to send to the cluster.
@@ -71,7 +71,7 @@ impl FixedPasswords {
     /// Refuses the listener's password for as long as the process runs, even if the cluster is restored from a backup.
     pub(super) fn revoke(&self, listener: &str, revocation: &str) {
         let mut passwords = lock(&self.0);
-        let Some(password) = passwords.get_mut(listener).filter(|it| it.refusal.is_none()) else { return };
+        let Some(password) = passwords.get_mut(listener).filter(|password| password.refusal.is_none()) else { return };
         let refusal = Refusal::new(
             RefusalCause::Unauthenticated,
             format!("the fixed password of listener `{listener}` was revoked as compromised ({revocation})"),
@@ -93,21 +93,21 @@ mod tests {
     };
 
     #[tokio::test]
-    async fn an_ended_password_is_cut_refused_and_reported_even_if_the_cluster_forgets_it() {
-        let scene = TestGate::ready(listener()).await;
-        let reported =
-            || ReviewLoop::new(&scene.gate).build_request(0).1.fixed_passwords.unwrap().passwords.remove(0);
-        let session = scene.admit().await.unwrap();
-        assert!(!reported().refused);
-        assert_eq!(hex::encode(reported().fingerprint), "8febfaec1f62f9f1e103ab1aa6b662ea");
+    async fn a_revoked_password_stays_refused_even_if_the_cluster_forgets_it() {
+        let fixture = TestGate::ready(listener()).await;
+        let reported_password =
+            || ReviewLoop::new(&fixture.gate).build_request(0).1.fixed_passwords.unwrap().passwords.remove(0);
+        let session = fixture.admit().await.unwrap();
+        assert!(!reported_password().refused);
+        assert_eq!(hex::encode(reported_password().fingerprint), "8febfaec1f62f9f1e103ab1aa6b662ea");
 
         let ended_passwords = [("orders".to_owned(), "rev-3".to_owned())].into();
-        scene.apply_review(v1::ReviewResponse { ended_passwords, ..review() }).await;
+        fixture.apply_review(v1::ReviewResponse { ended_passwords, ..review() }).await;
         assert!(session.ended().now_or_never().unwrap().message.contains("rev-3"));
-        assert!(reported().refused);
-        scene.apply_review(review()).await;
-        assert!(scene.listener.check_ready().is_err());
-        let refusal = scene.admit().await.unwrap_err();
+        assert!(reported_password().refused);
+        fixture.apply_review(review()).await;
+        assert!(fixture.listener.check_ready().is_err());
+        let refusal = fixture.admit().await.unwrap_err();
         assert!(
             refusal.cause == RefusalCause::Unauthenticated && refusal.remedy.contains("`password.file`"),
             "{refusal}"

@@ -98,15 +98,15 @@ mod tests {
     fn a_name_must_not_contain_a_token_or_the_callers_secret() {
         let secret = "q83vEjRWeJA_q83vEjRWeJA-q83vEjRWeJAq83vEjRW";
         let token = format!("rvlt_agent.{secret}");
-        let (own, swapped) =
+        let (matching_proof, other_proof) =
             (CallerProof::Token(token.as_str().into()), CallerProof::Token("nightly".into()));
         for (proof, name) in
-            [(&own, &*token), (&own, secret), (&swapped, &token), (&CallerProof::Certificate(vec![]), &token)]
+            [(&matching_proof, &*token), (&matching_proof, secret), (&other_proof, &token), (&CallerProof::Certificate(vec![]), &token)]
         {
             let refusal = proof.check_name("the name", name).unwrap_err();
             assert!(!refusal.message_with_remedy().contains(secret), "{refusal}");
         }
-        for proof in [own, swapped] {
+        for proof in [matching_proof, other_proof] {
             proof.check_name("the name", "nightly").unwrap();
         }
     }

@@ -26,7 +26,7 @@ const TASK_SWEEP_INTERVAL: Duration = Duration::from_secs(60);
 /// Runs the review loop. Returns only if the cluster rejects the gate at startup.
 pub async fn run_reviews(gate: Arc<GateContext>) -> Error {
     let mut reviewer = ReviewLoop::new(&gate);
-    let (mut ticks, mut forget) = (interval(REVIEW_INTERVAL), interval(TASK_SWEEP_INTERVAL));
+    let (mut ticks, mut task_sweep_ticks) = (interval(REVIEW_INTERVAL), interval(TASK_SWEEP_INTERVAL));
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut in_flight = FuturesUnordered::new();
     let route = gate.link.watch_route();
@@ -55,7 +55,7 @@ pub async fn run_reviews(gate: Arc<GateContext>) -> Error {
                     in_flight.push(send_review(route.clients[node].clone(), attempt, request));
                 }
             }
-            _ = forget.tick() => lock(&gate.tasks).sweep(Instant::now()),
+            _ = task_sweep_ticks.tick() => lock(&gate.tasks).sweep(Instant::now()),
         }
     }
 }
@@ -151,22 +151,22 @@ impl<'a> ReviewLoop<'a> {
         let has_texts = response.policy_version != attempt.policy_version || self.policy_version.is_none();
         let mut policies = None;
         if has_texts && self.policy_version.as_ref() != Some(&response.policy_version) {
-            let reading = tokio::task::spawn_blocking(move || GatePolicies::parse(&response.policies));
+            let parsing = tokio::task::spawn_blocking(move || GatePolicies::parse(&response.policies));
             // Without the new rules the response is discarded, so the gate's state becomes stale.
-            let Ok(read) = reading.await else { return };
+            let Ok(parsed) = parsing.await else { return };
             if self.policy_version.replace(response.policy_version).is_some() {
                 tracing::info!("the policies have changed");
             }
-            policies = Some(Arc::new(read));
+            policies = Some(Arc::new(parsed));
         }
         gate.update_rules(policies, response.identities);
-        let standing = LastReview {
+        let last_review = LastReview {
             sent_at: attempt.sent_at,
             gate: response.gate,
             credentials: response.credentials,
             rejection: None,
         };
-        self.store_last_review(standing);
+        self.store_last_review(last_review);
         let preferred = gate.link.watch_route().borrow().preferred;
         // Switching nodes restarts all calls, so keep the preferred node unless another one overtakes it.
         let is_overtaken = self.busy_nodes.get(&preferred).is_some_and(|sent_at| *sent_at < attempt.sent_at);
@@ -193,13 +193,13 @@ impl<'a> ReviewLoop<'a> {
             return Err(error);
         }
         // The file may contain a newer token, so a denial only counts after the token was reloaded.
-        if is_denied && self.reconnected_at.is_some_and(|at| attempt.sent_at >= at) {
+        if is_denied && self.reconnected_at.is_some_and(|reconnected_at| attempt.sent_at >= reconnected_at) {
             self.handle_rejection(&error);
         }
         // Also reconnect after a timeout, in case the network dropped the connection silently.
         let has_timed_out = now - attempt.sent_at >= REVIEW_TIMEOUT;
         if (is_access_error || has_timed_out)
-            && self.reconnected_at.is_none_or(|at| now - at >= RECONNECT_INTERVAL)
+            && self.reconnected_at.is_none_or(|reconnected_at| now - reconnected_at >= RECONNECT_INTERVAL)
         {
             link.reconnect();
             self.reconnected_at = Some(Instant::now());
@@ -217,23 +217,23 @@ impl<'a> ReviewLoop<'a> {
 
     /// Stores the review's result. Ends the logins and sessions of any credential that the gate no longer subscribes
     /// to, and the sessions of one whose identity or target has changed.
-    fn store_last_review(&self, standing: LastReview) {
+    fn store_last_review(&self, last_review: LastReview) {
         let gate = self.gate;
-        let current = standing.credentials.clone();
-        let before = gate.last_review.send_replace(Some(standing));
-        let Some(before) = before.filter(|it| it.credentials != current || it.rejection.is_some()) else {
+        let current_credentials = last_review.credentials.clone();
+        let previous_review = gate.last_review.send_replace(Some(last_review));
+        let Some(previous_review) = previous_review.filter(|review| review.credentials != current_credentials || review.rejection.is_some()) else {
             return;
         };
         for (name, credential) in &gate.credentials {
-            if current.iter().any(|it| it.name == *name) {
+            if current_credentials.iter().any(|credential| credential.name == *name) {
                 credential.invalidate();
-            } else if before.credentials.iter().any(|it| it.name == *name) {
+            } else if previous_review.credentials.iter().any(|credential| credential.name == *name) {
                 credential.end_all_versions(&not_subscribed_refusal(name));
             }
         }
         gate.cut_where(|admitted| {
             let name = admitted.listener.credential()?;
-            let Some(credential) = current.iter().find(|it| it.name == name) else {
+            let Some(credential) = current_credentials.iter().find(|credential| credential.name == name) else {
                 return Some(not_subscribed_refusal(name));
             };
             let has_password = matches!(admitted.listener.callers, CallerAuth::Password { .. });
@@ -252,8 +252,8 @@ impl<'a> ReviewLoop<'a> {
             "the cluster no longer accepts this gate",
             "see the gate's log",
         );
-        let is_first = self.gate.last_review.send_if_modified(|standing| {
-            standing.as_mut().is_some_and(|standing| standing.rejection.replace(reason.clone()).is_none())
+        let is_first = self.gate.last_review.send_if_modified(|last_review| {
+            last_review.as_mut().is_some_and(|last_review| last_review.rejection.replace(reason.clone()).is_none())
         });
         if is_first {
             tracing::error!(%error, "{reason}: cutting all sessions; fix its consumer, or replace its token file");
@@ -270,8 +270,8 @@ mod tests {
 
     #[tokio::test]
     async fn another_node_is_preferred_only_when_it_overtakes_or_after_a_failure() {
-        let scene = TestGate::new(testing::listener());
-        let (mut reviewer, mut route) = (ReviewLoop::new(&scene.gate), scene.gate.link.watch_route());
+        let fixture = TestGate::new(testing::listener());
+        let (mut reviewer, mut route) = (ReviewLoop::new(&fixture.gate), fixture.gate.link.watch_route());
         let failure = || Error::Unknown { message: "down".into() };
         reviewer.handle_error(&reviewer.build_request(1).0, failure()).unwrap();
         let (slow, _) = reviewer.build_request(1);

@@ -65,8 +65,8 @@ pub struct GateContext {
     rules: watch::Sender<Arc<AccessRules>>,
     /// A lock-free copy of `rules`, which is read for every request.
     current_rules: ArcSwap<AccessRules>,
-    started: Instant,
-    /// The cluster's clock at `started`.
+    started_at: Instant,
+    /// The cluster's clock at `started_at`.
     started_ms: AtomicU64,
 }
 
@@ -112,7 +112,7 @@ impl GateContext {
             next_session: AtomicU64::new(1),
             current_rules: ArcSwap::new(Arc::clone(&rules)),
             rules: watch::Sender::new(rules),
-            started: Instant::now(),
+            started_at: Instant::now(),
             started_ms: AtomicU64::new(0),
         })
     }
@@ -126,7 +126,7 @@ impl GateContext {
 
     /// Returns the time since the last successful review was sent.
     pub fn review_age(&self) -> Option<Duration> {
-        self.last_review.borrow().as_ref().map(|standing| standing.sent_at.elapsed())
+        self.last_review.borrow().as_ref().map(|last_review| last_review.sent_at.elapsed())
     }
 
     pub fn credential_stats(&self) -> impl Iterator<Item = (&str, CredentialStats)> {
@@ -173,19 +173,19 @@ impl GateContext {
         identities: Vec<v1::GateIdentity>,
     ) {
         self.rules.send_if_modified(|rules| {
-            if policies.is_none() && identities.iter().all(|it| rules.identities().get(&it.name) == Some(it))
+            if policies.is_none() && identities.iter().all(|identity| rules.identities().get(&identity.name) == Some(identity))
             {
                 return false;
             }
-            let mut used: BTreeSet<String> =
-                self.sessions().open_sessions().iter().map(|it| it.wire.identity.clone()).collect();
-            let standing = self.last_review.borrow();
-            used.extend(standing.iter().flat_map(|it| &it.credentials).map(|it| it.identity.clone()));
-            let mut all = rules.identities().clone();
-            all.retain(|name, _| used.contains(name));
-            all.extend(identities.into_iter().map(|it| (it.name.clone(), it)));
+            let mut used_identities: BTreeSet<String> =
+                self.sessions().open_sessions().iter().map(|session| session.wire.identity.clone()).collect();
+            let last_review = self.last_review.borrow();
+            used_identities.extend(last_review.iter().flat_map(|review| &review.credentials).map(|credential| credential.identity.clone()));
+            let mut merged = rules.identities().clone();
+            merged.retain(|name, _| used_identities.contains(name));
+            merged.extend(identities.into_iter().map(|identity| (identity.name.clone(), identity)));
             *rules =
-                Arc::new(AccessRules::new(policies.unwrap_or_else(|| Arc::clone(rules.policies())), all));
+                Arc::new(AccessRules::new(policies.unwrap_or_else(|| Arc::clone(rules.policies())), merged));
             self.current_rules.store(Arc::clone(rules));
             true
         });
@@ -207,7 +207,7 @@ impl GateContext {
         let mut age = match &*self.last_review.borrow() {
             None => return unavailable("the gate has not reached its cluster yet".to_owned()),
             Some(LastReview { rejection: Some(reason), .. }) => return Err(reason.clone()),
-            Some(standing) => standing.sent_at.elapsed(),
+            Some(last_review) => last_review.sent_at.elapsed(),
         };
         if listener.credential().is_some() {
             age = age.max(lock(&self.feed_updated_at).elapsed().saturating_sub(FEED_SLACK));
@@ -227,10 +227,10 @@ impl GateContext {
         let idle = self.sessions().remove_idle();
         idle.iter().for_each(|admitted| self.finish_session(admitted, registry::caller_left_reason()));
         self.cut_where(|admitted| self.check_cluster_contact(&admitted.listener).err());
-        let (all, now_ms) = (self.sessions().open_sessions(), self.now_ms());
-        all.iter().for_each(|admitted| admitted.usage.reset_on_new_day(&admitted.listener, now_ms));
+        let (sessions, now_ms) = (self.sessions().open_sessions(), self.now_ms());
+        sessions.iter().for_each(|admitted| admitted.usage.reset_on_new_day(&admitted.listener, now_ms));
         lock(&self.throttle).sweep(Instant::now());
-        for reviewed in self.last_review.borrow().iter().flat_map(|standing| &standing.credentials) {
+        for reviewed in self.last_review.borrow().iter().flat_map(|last_review| &last_review.credentials) {
             if let Some(credential) = self.credentials.get(&reviewed.name) {
                 credential.end_overdue(&reviewed.overdue_versions);
             }
@@ -238,8 +238,8 @@ impl GateContext {
     }
 
     pub(super) fn cut_where(&self, reason_for: impl Fn(&AdmittedSession) -> Option<Refusal>) {
-        let all = self.sessions().open_sessions();
-        for admitted in all {
+        let sessions = self.sessions().open_sessions();
+        for admitted in sessions {
             if let Some(reason) = reason_for(&admitted) {
                 self.cut_session(admitted.wire.id, reason);
             }
@@ -263,6 +263,6 @@ impl GateContext {
     }
 
     fn uptime_ms(&self) -> u64 {
-        u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX)
+        u64::try_from(self.started_at.elapsed().as_millis()).unwrap_or(u64::MAX)
     }
 }

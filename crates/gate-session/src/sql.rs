@@ -22,7 +22,7 @@ impl CallerSession {
     }
 
     /// Returns false for a statement that was analyzed under earlier rules, less deeply than the current rules require.
-    /// [`Self::authorize`] refuses such a statement, so analyze its original text again. Do not use `Statement::text`,
+    /// [`Self::authorize`] refuses such a statement, so analyze its original text again. Do not use `AnalyzedStatement::text`,
     /// which may be truncated.
     #[must_use]
     pub fn can_authorize(&self, statement: &AnalyzedStatement) -> bool {
@@ -33,12 +33,12 @@ impl CallerSession {
     /// no database.
     #[must_use]
     pub fn is_default_database(&self, database: &str) -> Option<bool> {
-        let (name, standing) = (self.0.state.listener.credential()?, self.0.gate.last_review.borrow());
-        let credential = standing.as_ref()?.credentials.iter().find(|it| it.name == name)?;
+        let (name, last_review) = (self.0.state.listener.credential()?, self.0.gate.last_review.borrow());
+        let credential = last_review.as_ref()?.credentials.iter().find(|credential| credential.name == name)?;
         credential.connection.get("dbname").map(|default| default == database)
     }
 
-    /// Records a call of the PostgreSQL protocol, whose `what` is the text of a [`AnalyzedStatement`].
+    /// Records a call of the PostgreSQL protocol, whose `text` is that of an [`AnalyzedStatement`].
     pub fn record_sql(&self, database: &Arc<str>, mut call: GateCall) {
         // If a verdict was needed, the gate's own parser has already truncated the text where necessary.
         if call.is_syntax_error() || !call.was_parsed_upstream() && !self.needs_sql_verdict() {

@@ -28,7 +28,7 @@ pub(super) async fn switch_when_verified(
     let name = credential.name.as_str();
     let try_login =
         |secret: &v1::GetSecretResponse| verify(name, UpstreamLogin::for_verification(secret.clone()));
-    let (mut wait, mut previous) = (VERIFY_BACKOFF[0], None);
+    let (mut retry_delay, mut previous) = (VERIFY_BACKOFF[0], None);
     while !credential.is_verified(&newest)
         && let Err(mut failure) = try_login(&newest).await
     {
@@ -38,7 +38,7 @@ pub(super) async fn switch_when_verified(
             if previous.is_none() {
                 previous = fetch_previous_version(gate, name, &newest).await;
             }
-            let previous = previous.as_ref().filter(|it| it.version != 0);
+            let previous = previous.as_ref().filter(|secret| secret.version != 0);
             if let Some(previous) = previous {
                 has_fallback = try_login(previous).await.is_ok();
             }
@@ -55,8 +55,8 @@ pub(super) async fn switch_when_verified(
         }
         failure.works_elsewhere |= has_fallback;
         credential.reject_version(generation, failure, fallback);
-        sleep(wait).await;
-        wait = (wait * 2).min(VERIFY_BACKOFF[1]);
+        sleep(retry_delay).await;
+        retry_delay = (retry_delay * 2).min(VERIFY_BACKOFF[1]);
     }
     credential.accept_version(generation, newest);
 }
@@ -99,9 +99,9 @@ mod tests {
     };
 
     #[tokio::test]
-    async fn a_login_that_fails_is_reported_once_and_neither_used_nor_acknowledged_until_it_works() {
-        let (scene, mut pending) = (TestGate::ready(listener()).await, PendingAcks::default());
-        let (session, credential) = (scene.admit().await.unwrap(), scene.gate.credential(CREDENTIAL));
+    async fn a_failing_login_is_reported_once_and_not_used_until_it_works() {
+        let (fixture, mut pending) = (TestGate::ready(listener()).await, PendingAcks::default());
+        let (session, credential) = (fixture.admit().await.unwrap(), fixture.gate.credential(CREDENTIAL));
         let works = Arc::new(AtomicBool::new(false));
         let verify: VerifyLogin = Box::new({
             let works = Arc::clone(&works);
@@ -110,56 +110,56 @@ mod tests {
                 std::future::ready(works.load(Ordering::Relaxed).then_some(()).ok_or(failure)).boxed()
             }
         });
-        pending.apply_event(&scene.gate, &event(1, CredentialRotated, 2));
+        pending.apply_event(&fixture.gate, &event(1, CredentialRotated, 2));
         let generation = credential.wait_until_stale().await;
         let mut switching =
-            Box::pin(switch_when_verified(&scene.gate, credential, &verify, generation, secret(2)));
+            Box::pin(switch_when_verified(&fixture.gate, credential, &verify, generation, secret(2)));
         assert!((&mut switching).now_or_never().is_none());
         assert_eq!(session.login().await.unwrap().unwrap().username(), "app_1");
-        assert_eq!((pending.next_enforced_range(&scene.gate), scene.listener.check_ready()), (None, Ok(())));
+        assert_eq!((pending.next_enforced_range(&fixture.gate), fixture.listener.check_ready()), (None, Ok(())));
 
         let later = Instant::now() + Duration::from_secs(1);
-        let (revisions, detail) = pending.unreported_failure(&scene.gate, later).unwrap();
+        let (revisions, detail) = pending.unreported_failure(&fixture.gate, later).unwrap();
         assert_eq!(detail, "no entry");
         pending.mark_reported(&revisions, detail);
-        assert_eq!(pending.unreported_failure(&scene.gate, later), None);
+        assert_eq!(pending.unreported_failure(&fixture.gate, later), None);
 
         works.store(true, Ordering::Relaxed);
         switching.await;
         assert_eq!(session.login().await.unwrap().unwrap().username(), "app_2");
-        assert_eq!(pending.next_enforced_range(&scene.gate), Some(1..=1));
+        assert_eq!(pending.next_enforced_range(&fixture.gate), Some(1..=1));
     }
 
     #[tokio::test]
     async fn only_a_replaced_login_ends_at_overlap_max() {
-        let scene = TestGate::ready(listener()).await;
-        let session = scene.admit().await.unwrap();
+        let fixture = TestGate::ready(listener()).await;
+        let session = fixture.admit().await.unwrap();
         let old = session.login().await.unwrap().unwrap();
         let mut overdue = review();
         overdue.credentials[0].overdue_versions = vec![1];
-        scene.apply_review(overdue).await;
-        scene.gate.sweep();
-        assert!(old.ended().now_or_never().is_none(), "the gate has no other");
+        fixture.apply_review(overdue).await;
+        fixture.gate.sweep();
+        assert!(old.ended().now_or_never().is_none(), "the only login must stay valid");
 
-        scene.complete_fetch(2).await;
+        fixture.complete_fetch(2).await;
         let new = session.login().await.unwrap().unwrap();
-        scene.gate.sweep();
+        fixture.gate.sweep();
         assert!(old.ended().now_or_never().unwrap().message.contains("`overlapMax` has passed"));
         assert!(new.ended().now_or_never().is_none());
     }
 
     #[tokio::test]
     async fn an_abort_is_acknowledged_once_the_aborted_version_is_unused() {
-        let (scene, mut pending) = (TestGate::ready(listener()).await, PendingAcks::default());
-        let session = scene.admit().await.unwrap();
+        let (fixture, mut pending) = (TestGate::ready(listener()).await, PendingAcks::default());
+        let session = fixture.admit().await.unwrap();
         let _unmoved = session.login().await.unwrap();
-        pending.apply_event(&scene.gate, &event(1, CredentialRotated, 2));
-        scene.complete_fetch(2).await;
+        pending.apply_event(&fixture.gate, &event(1, CredentialRotated, 2));
+        fixture.complete_fetch(2).await;
         let aborted = session.login().await.unwrap();
-        pending.apply_event(&scene.gate, &event(2, CredentialRestored, 1));
-        scene.complete_fetch(1).await;
-        assert_eq!(pending.next_enforced_range(&scene.gate), Some(1..=1));
+        pending.apply_event(&fixture.gate, &event(2, CredentialRestored, 1));
+        fixture.complete_fetch(1).await;
+        assert_eq!(pending.next_enforced_range(&fixture.gate), Some(1..=1));
         drop(aborted);
-        assert_eq!(pending.next_enforced_range(&scene.gate), Some(1..=2));
+        assert_eq!(pending.next_enforced_range(&fixture.gate), Some(1..=2));
     }
 }

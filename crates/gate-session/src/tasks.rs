@@ -44,9 +44,9 @@ struct SharedUsage {
 impl UsageTracker {
     pub fn get_or_create(&mut self, limit_key: String, now: Instant) -> Arc<TaskUsage> {
         if self.by_limit_key.len() >= MAX_TASKS {
-            let mut seen: Vec<Instant> = self.by_limit_key.values().map(|(_, seen)| *seen).collect();
-            let (_, &mut median, _) = seen.select_nth_unstable(MAX_TASKS / 2);
-            self.evict_idle(now, |seen| seen <= median);
+            let mut seen_times: Vec<Instant> = self.by_limit_key.values().map(|(_, last_seen)| *last_seen).collect();
+            let (_, &mut median, _) = seen_times.select_nth_unstable(MAX_TASKS / 2);
+            self.evict_idle(now, |last_seen| last_seen <= median);
         }
         let entry = self.by_limit_key.entry(limit_key).or_insert_with(|| (Arc::default(), now));
         entry.1 = now;
@@ -62,13 +62,13 @@ impl UsageTracker {
             return;
         }
         let existing = self.shared.get(&usage.id);
-        if existing.is_none_or(|it| it.last_seen < now) {
-            let reported = existing.and_then(|it| it.last_reported);
+        if existing.is_none_or(|shared| shared.last_seen < now) {
+            let last_reported = existing.and_then(|shared| shared.last_reported);
             let shared = SharedUsage {
                 usage: Arc::clone(usage),
                 session: wire.clone(),
                 last_seen: now,
-                last_reported: reported,
+                last_reported,
             };
             self.shared.insert(usage.id, shared);
         }
@@ -77,20 +77,20 @@ impl UsageTracker {
     /// Builds the next review's usage reports, for the tasks of open and recently ended sessions.
     pub fn build_reports(&mut self, open: &[Arc<AdmittedSession>], now: Instant) -> Vec<v1::TaskUseReport> {
         open.iter().for_each(|admitted| self.track_for_reports(admitted, now));
-        self.shared.retain(|_, it| it.last_reported.is_none_or(|at| at - it.last_seen < REPORT_GRACE_PERIOD));
+        self.shared.retain(|_, shared| shared.last_reported.is_none_or(|reported_at| reported_at - shared.last_seen < REPORT_GRACE_PERIOD));
         let mut due: Vec<&mut SharedUsage> = self.shared.values_mut().collect();
-        due.sort_unstable_by_key(|it| it.last_reported);
-        let report = |it: &mut SharedUsage| {
-            it.last_reported = Some(now);
-            let used = it.usage.local_usage(now);
-            v1::TaskUseReport { session: Some(it.session.clone()), counter: it.usage.id, used: Some(used) }
+        due.sort_unstable_by_key(|shared| shared.last_reported);
+        let report = |shared: &mut SharedUsage| {
+            shared.last_reported = Some(now);
+            let used = shared.usage.local_usage(now);
+            v1::TaskUseReport { session: Some(shared.session.clone()), counter: shared.usage.id, used: Some(used) }
         };
         due.into_iter().take(MAX_REPORTED_TASKS).map(report).collect()
     }
 
     /// Applies the usage at other gates, from the cluster's response to a report.
-    pub fn apply_remote_usage(&self, elsewhere: &BTreeMap<u64, v1::LimitUse>, now: Instant) {
-        for (id, used) in elsewhere {
+    pub fn apply_remote_usage(&self, remote_usage: &BTreeMap<u64, v1::LimitUse>, now: Instant) {
+        for (id, used) in remote_usage {
             if let Some(shared) = self.shared.get(id) {
                 shared.usage.set_remote_usage(*used, now);
             }
@@ -98,16 +98,16 @@ impl UsageTracker {
     }
 
     pub fn sweep(&mut self, now: Instant) {
-        self.evict_idle(now, |seen| now - seen > USAGE_TTL);
+        self.evict_idle(now, |last_seen| now - last_seen > USAGE_TTL);
     }
 
     fn evict_idle(&mut self, now: Instant, is_old: impl Fn(Instant) -> bool) {
-        self.by_limit_key.retain(|_, (usage, seen)| {
+        self.by_limit_key.retain(|_, (usage, last_seen)| {
             let is_in_use = Arc::strong_count(usage) > 1;
             if is_in_use {
-                *seen = now;
+                *last_seen = now;
             }
-            is_in_use || !is_old(*seen)
+            is_in_use || !is_old(*last_seen)
         });
     }
 }
@@ -138,6 +138,6 @@ mod tests {
         assert_eq!(tasks.get_or_create("two".into(), now).remaining(listener.limits, now), listener.limits);
 
         tasks.sweep(now + USAGE_TTL * 2);
-        assert_eq!(tasks.by_limit_key.len(), 1, "only the one in use stays");
+        assert_eq!(tasks.by_limit_key.len(), 1, "only the task in use is kept");
     }
 }

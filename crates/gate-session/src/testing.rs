@@ -68,10 +68,10 @@ impl TestGate {
 
     /// Creates a gate that has been reviewed and holds version 1.
     pub async fn ready(listener: ListenerConfig) -> Self {
-        let scene = Self::new(listener);
-        scene.apply_review(review()).await;
-        scene.complete_fetch(1).await;
-        scene
+        let fixture = Self::new(listener);
+        fixture.apply_review(review()).await;
+        fixture.complete_fetch(1).await;
+        fixture
     }
 
     pub async fn apply_review(&self, response: v1::ReviewResponse) {

@@ -23,49 +23,49 @@ async fn login(session: &CallerSession) -> UpstreamLogin {
 }
 
 /// Acknowledges all enforced revisions, and returns their ranges.
-fn acknowledged(pending: &mut PendingAcks, scene: &TestGate) -> Vec<(u64, u64)> {
+fn acknowledge_all(pending: &mut PendingAcks, fixture: &TestGate) -> Vec<(u64, u64)> {
     let next =
-        || pending.next_enforced_range(&scene.gate).inspect(|revisions| pending.mark_acknowledged(revisions));
+        || pending.next_enforced_range(&fixture.gate).inspect(|revisions| pending.mark_acknowledged(revisions));
     std::iter::from_fn(next).map(|revisions| revisions.into_inner()).collect()
 }
 
 #[tokio::test]
 async fn a_rotation_is_acknowledged_once_the_last_old_login_is_dropped_and_blocks_no_other_event() {
-    let (scene, mut pending) = (TestGate::ready(listener()).await, PendingAcks::default());
-    let session = scene.admit().await.unwrap();
+    let (fixture, mut pending) = (TestGate::ready(listener()).await, PendingAcks::default());
+    let session = fixture.admit().await.unwrap();
     let old = login(&session).await;
     let other = |revision| v1::Event { credential: "other".into(), ..event(revision, CredentialRevoked, 1) };
     for event in [other(2), event(5, CredentialRotated, 2), other(6), other(9)] {
-        pending.apply_event(&scene.gate, &event);
+        pending.apply_event(&fixture.gate, &event);
     }
-    assert_eq!(acknowledged(&mut pending, &scene), [(1, 2), (6, 9)]);
-    assert!(!old.is_superseded(), "the newer one is not ready");
+    assert_eq!(acknowledge_all(&mut pending, &fixture), [(1, 2), (6, 9)]);
+    assert!(!old.is_superseded(), "the newer version has not been fetched yet");
 
-    scene.complete_fetch(2).await;
+    fixture.complete_fetch(2).await;
     let (new, clone) = (login(&session).await, old.clone());
     assert_eq!((old.is_superseded(), new.username()), (true, "app_2"));
     assert!(old.ended().now_or_never().is_none());
     drop(old);
-    assert_eq!(acknowledged(&mut pending, &scene), []);
+    assert_eq!(acknowledge_all(&mut pending, &fixture), []);
     drop(clone);
-    assert_eq!(acknowledged(&mut pending, &scene), [(3, 5)]);
+    assert_eq!(acknowledge_all(&mut pending, &fixture), [(3, 5)]);
 }
 
 #[tokio::test]
 async fn events_received_during_an_acknowledgement_stay_pending() {
-    let (scene, mut pending) = (TestGate::ready(listener()).await, PendingAcks::default());
-    pending.apply_event(&scene.gate, &event(1, CredentialRevoked, 7));
-    let sent = pending.next_enforced_range(&scene.gate).unwrap();
-    pending.apply_event(&scene.gate, &v1::Event { revision: 2, ..Default::default() });
+    let (fixture, mut pending) = (TestGate::ready(listener()).await, PendingAcks::default());
+    pending.apply_event(&fixture.gate, &event(1, CredentialRevoked, 7));
+    let sent = pending.next_enforced_range(&fixture.gate).unwrap();
+    pending.apply_event(&fixture.gate, &v1::Event { revision: 2, ..Default::default() });
     pending.mark_acknowledged(&sent);
-    assert_eq!(acknowledged(&mut pending, &scene), [(2, 2)]);
+    assert_eq!(acknowledge_all(&mut pending, &fixture), [(2, 2)]);
 }
 
 #[tokio::test]
 async fn a_hold_ends_logins_at_once_and_a_stale_fetch_does_not_restore_them() {
-    let (scene, mut pending) = (TestGate::ready(listener()).await, PendingAcks::default());
-    let (session, credential) = (scene.admit().await.unwrap(), scene.gate.credential(CREDENTIAL));
-    let held = login(&session).await;
+    let (fixture, mut pending) = (TestGate::ready(listener()).await, PendingAcks::default());
+    let (session, credential) = (fixture.admit().await.unwrap(), fixture.gate.credential(CREDENTIAL));
+    let held_login = login(&session).await;
     credential.invalidate();
     let generation = credential.wait_until_stale().await;
     let hold = v1::Event {
@@ -73,124 +73,124 @@ async fn a_hold_ends_logins_at_once_and_a_stale_fetch_does_not_restore_them() {
         reason_code: "hold".into(),
         ..event(1, CredentialRevoked, 1)
     };
-    pending.apply_event(&scene.gate, &hold);
-    assert_eq!(held.ended().now_or_never().unwrap().message, "version 1 of `orders-db` is on hold (rev-3)");
+    pending.apply_event(&fixture.gate, &hold);
+    assert_eq!(held_login.ended().now_or_never().unwrap().message, "version 1 of `orders-db` is on hold (rev-3)");
     credential.accept_version(generation, secret(1));
     let refusal = credential.acquire_login(session.caller(), None, Duration::ZERO).await.unwrap_err();
     assert!(refusal.message.contains("on hold"), "{refusal}");
-    assert_eq!(acknowledged(&mut pending, &scene), []);
-    drop(held);
-    assert_eq!(acknowledged(&mut pending, &scene), [(1, 1)]);
+    assert_eq!(acknowledge_all(&mut pending, &fixture), []);
+    drop(held_login);
+    assert_eq!(acknowledge_all(&mut pending, &fixture), [(1, 1)]);
 
-    pending.apply_event(&scene.gate, &event(2, HoldLifted, 1));
-    assert_eq!(acknowledged(&mut pending, &scene), []);
-    scene.complete_fetch(1).await;
+    pending.apply_event(&fixture.gate, &event(2, HoldLifted, 1));
+    assert_eq!(acknowledge_all(&mut pending, &fixture), []);
+    fixture.complete_fetch(1).await;
     assert!(login(&session).await.ended().now_or_never().is_none());
-    assert_eq!(acknowledged(&mut pending, &scene), [(2, 2)]);
+    assert_eq!(acknowledge_all(&mut pending, &fixture), [(2, 2)]);
 }
 
 #[tokio::test]
 async fn a_rotation_that_is_rolled_back_leaves_the_old_version_in_use() {
-    let (scene, mut pending) = (TestGate::ready(listener()).await, PendingAcks::default());
-    let session = scene.admit().await.unwrap();
+    let (fixture, mut pending) = (TestGate::ready(listener()).await, PendingAcks::default());
+    let session = fixture.admit().await.unwrap();
     let first = login(&session).await;
-    pending.apply_event(&scene.gate, &event(1, CredentialRotated, 2));
-    scene.complete_fetch(2).await;
+    pending.apply_event(&fixture.gate, &event(1, CredentialRotated, 2));
+    fixture.complete_fetch(2).await;
     let second = login(&session).await;
-    pending.apply_event(&scene.gate, &event(2, CredentialRevoked, 2));
-    pending.apply_event(&scene.gate, &event(3, CredentialRestored, 1));
-    scene.complete_fetch(1).await;
+    pending.apply_event(&fixture.gate, &event(2, CredentialRevoked, 2));
+    pending.apply_event(&fixture.gate, &event(3, CredentialRestored, 1));
+    fixture.complete_fetch(1).await;
     assert!(second.ended().now_or_never().is_some() && first.ended().now_or_never().is_none());
     assert_eq!(login(&session).await.username(), "app_1");
     drop((first, second));
-    assert_eq!(acknowledged(&mut pending, &scene), [(1, 3)]);
+    assert_eq!(acknowledge_all(&mut pending, &fixture), [(1, 3)]);
 }
 
 #[tokio::test]
 async fn a_snapshot_ends_unlisted_versions_and_is_acknowledged_once_all_have_moved() {
-    let (scene, mut pending) = (TestGate::ready(listener()).await, PendingAcks::default());
-    let session = scene.admit().await.unwrap();
+    let (fixture, mut pending) = (TestGate::ready(listener()).await, PendingAcks::default());
+    let session = fixture.admit().await.unwrap();
     let first = login(&session).await;
-    pending.apply_event(&scene.gate, &event(1, CredentialRotated, 2));
-    scene.complete_fetch(2).await;
+    pending.apply_event(&fixture.gate, &event(1, CredentialRotated, 2));
+    fixture.complete_fetch(2).await;
     let second = login(&session).await;
-    let row = |version, state: &str| v1::VersionStanding {
+    let listed_version = |version, state: &str| v1::VersionStanding {
         credential: CREDENTIAL.into(),
         version,
         state: state.into(),
     };
     pending.apply_snapshot(
-        &scene.gate,
-        &v1::Snapshot { revision: 90, versions: vec![row(2, "tainted"), row(3, "active")] },
+        &fixture.gate,
+        &v1::Snapshot { revision: 90, versions: vec![listed_version(2, "tainted"), listed_version(3, "active")] },
     );
     assert!(first.ended().now_or_never().is_some() && second.ended().now_or_never().is_none());
     drop(first);
-    scene.complete_fetch(3).await;
-    assert_eq!(acknowledged(&mut pending, &scene), [(1, 1)]);
+    fixture.complete_fetch(3).await;
+    assert_eq!(acknowledge_all(&mut pending, &fixture), [(1, 1)]);
     drop(second);
-    assert_eq!(acknowledged(&mut pending, &scene), [(2, 90)]);
+    assert_eq!(acknowledge_all(&mut pending, &fixture), [(2, 90)]);
 }
 
 #[tokio::test]
 async fn a_refused_login_is_followed_by_the_next_version_once_that_is_published() {
-    let scene = TestGate::ready(listener()).await;
-    let session = scene.admit().await.unwrap();
+    let fixture = TestGate::ready(listener()).await;
+    let session = fixture.admit().await.unwrap();
     let refused = login(&session).await;
     let mut next = Box::pin(session.wait_for_newer_login(&refused));
     assert!((&mut next).now_or_never().is_none());
-    PendingAcks::default().apply_event(&scene.gate, &event(1, CredentialRotated, 2));
-    scene.complete_fetch(2).await;
+    PendingAcks::default().apply_event(&fixture.gate, &event(1, CredentialRotated, 2));
+    fixture.complete_fetch(2).await;
     assert_eq!(next.await.unwrap().username(), "app_2");
 }
 
 #[tokio::test]
 async fn a_login_fills_templates_and_shows_no_secret() {
-    let scene = TestGate::ready(listener()).await;
-    let login = login(&scene.admit().await.unwrap()).await;
+    let fixture = TestGate::ready(listener()).await;
+    let login = login(&fixture.admit().await.unwrap()).await;
     let filled =
         login.fill_template("{{username}} {{password|url}} {{ password | json }} {{basic}}").unwrap();
     assert_eq!(filled.expose_secret(), r#"app_1 p%40ss%20%221%22 "p@ss \"1\"" YXBwXzE6cEBzcyAiMSI="#);
-    let wrong = login.fill_template("{{password}}{{pasword}}").unwrap_err();
-    assert!(wrong.message.ends_with("no field `pasword`; it has username, password"), "{wrong}");
+    let refusal = login.fill_template("{{password}}{{pasword}}").unwrap_err();
+    assert!(refusal.message.ends_with("no field `pasword`; it has username, password"), "{refusal}");
     assert!(!format!("{login:?}").contains("p@ss"));
 }
 
 #[tokio::test]
 async fn no_caller_is_admitted_before_the_first_review() {
-    let scene = TestGate::new(listener());
-    let mut admission = Box::pin(scene.admit());
+    let fixture = TestGate::new(listener());
+    let mut admission = Box::pin(fixture.admit());
     assert!((&mut admission).now_or_never().is_none());
-    assert!(scene.gate.check_cluster_contact(&listener()).is_err());
-    scene.apply_review(review()).await;
+    assert!(fixture.gate.check_cluster_contact(&listener()).is_err());
+    fixture.apply_review(review()).await;
     let caller = admission.await.unwrap().caller().clone();
     assert_eq!((&*caller.identity, &*caller.task, &*caller.proof), (IDENTITY, "orders", "password"));
     let token =
-        scene.listener.admit(CallerProof::Token("old".into()), "", caller.address, Duration::ZERO).await;
+        fixture.listener.admit(CallerProof::Token("old".into()), "", caller.address, Duration::ZERO).await;
     assert_eq!(token.unwrap_err().cause, RefusalCause::Unauthenticated);
 }
 
 #[tokio::test]
 async fn callers_share_a_session_which_lingers_unless_it_is_closed() {
-    let scene = TestGate::ready(listener()).await;
+    let fixture = TestGate::ready(listener()).await;
     let lingering =
-        || scene.listener.admit(CallerProof::Password, "", [127, 0, 0, 1].into(), Duration::from_secs(600));
+        || fixture.listener.admit(CallerProof::Password, "", [127, 0, 0, 1].into(), Duration::from_secs(600));
     let (one, other) = tokio::join!(lingering(), lingering());
     let id = one.unwrap().id();
     assert_eq!(other.unwrap().id(), id);
-    scene.gate.sweep();
-    let again = lingering().await.unwrap();
-    assert_eq!(again.id(), id);
-    again.close();
-    drop(again);
+    fixture.gate.sweep();
+    let rejoined = lingering().await.unwrap();
+    assert_eq!(rejoined.id(), id);
+    rejoined.close();
+    drop(rejoined);
     assert_ne!(lingering().await.unwrap().id(), id);
 }
 
 #[tokio::test]
 async fn an_unchanged_or_stale_review_does_not_update_the_rules() {
-    let scene = TestGate::new(listener());
-    let mut reviewer = ReviewLoop::new(&scene.gate);
+    let fixture = TestGate::new(listener());
+    let mut reviewer = ReviewLoop::new(&fixture.gate);
     reviewer.handle_response(&reviewer.build_request(0).0, review()).await;
-    let session = scene.admit().await.unwrap();
+    let session = fixture.admit().await.unwrap();
     let rules = session.watch_rules();
     reviewer.handle_response(&reviewer.build_request(0).0, review()).await;
     assert!(!rules.has_changed().unwrap());
@@ -207,83 +207,83 @@ async fn an_unchanged_or_stale_review_does_not_update_the_rules() {
 }
 
 #[tokio::test]
-async fn a_lock_keeps_a_fixed_password_out_and_a_lost_subscription_ends_its_logins() {
-    let scene = TestGate::ready(listener()).await;
-    let session = scene.admit().await.unwrap();
-    let held = login(&session).await;
+async fn a_lock_refuses_a_fixed_password_and_unsubscribing_ends_its_logins() {
+    let fixture = TestGate::ready(listener()).await;
+    let session = fixture.admit().await.unwrap();
+    let held_login = login(&session).await;
     let mut locked = review();
     locked.identities[0].locked = true;
     locked.ended.insert(session.id(), "identity `orders-service` is locked".into());
-    scene.apply_review(locked).await;
+    fixture.apply_review(locked).await;
     assert_eq!(session.count_request().unwrap_err().cause, RefusalCause::Ended);
-    assert!(scene.admit().await.unwrap_err().message.contains("is locked"));
+    assert!(fixture.admit().await.unwrap_err().message.contains("is locked"));
 
-    scene.apply_review(review()).await;
-    let session = scene.admit().await.unwrap();
-    scene.apply_review(v1::ReviewResponse { credentials: Vec::new(), ..review() }).await;
-    assert!(held.ended().now_or_never().is_some() && session.ended().now_or_never().is_some());
-    assert!(scene.admit().await.unwrap_err().message.contains("does not subscribe"));
+    fixture.apply_review(review()).await;
+    let session = fixture.admit().await.unwrap();
+    fixture.apply_review(v1::ReviewResponse { credentials: Vec::new(), ..review() }).await;
+    assert!(held_login.ended().now_or_never().is_some() && session.ended().now_or_never().is_some());
+    assert!(fixture.admit().await.unwrap_err().message.contains("does not subscribe"));
 }
 
 #[tokio::test]
 async fn a_listener_past_its_max_stale_admits_no_caller() {
-    let scene =
+    let fixture =
         TestGate::ready(ListenerConfig { max_stale: Some(Duration::from_secs(30)), ..listener() }).await;
-    let session = scene.admit().await.unwrap();
-    scene.gate.last_review.send_modify(|it| it.as_mut().unwrap().sent_at -= Duration::from_secs(31));
-    scene.gate.sweep();
+    let session = fixture.admit().await.unwrap();
+    fixture.gate.last_review.send_modify(|review| review.as_mut().unwrap().sent_at -= Duration::from_secs(31));
+    fixture.gate.sweep();
     assert!(session.ended().now_or_never().unwrap().message.contains("for 30s (`maxStale`"));
-    assert_eq!(scene.admit().await.unwrap_err().cause, RefusalCause::Unavailable);
+    assert_eq!(fixture.admit().await.unwrap_err().cause, RefusalCause::Unavailable);
 
-    scene.apply_review(review()).await;
-    scene.admit().await.unwrap();
-    *crate::lock(&scene.gate.feed_updated_at) -= Duration::from_secs(41);
-    assert!(scene.admit().await.is_err(), "reviews do not report revoked versions");
+    fixture.apply_review(review()).await;
+    fixture.admit().await.unwrap();
+    *crate::lock(&fixture.gate.feed_updated_at) -= Duration::from_secs(41);
+    assert!(fixture.admit().await.is_err(), "reviews do not report revoked versions");
 }
 
 #[tokio::test]
 async fn the_limits_of_a_fixed_password_reset_each_day() {
     let limits = TaskLimits { rows: Some(10), ..TaskLimits::default() };
-    let scene = TestGate::ready(ListenerConfig { limits, ..listener() }).await;
+    let fixture = TestGate::ready(ListenerConfig { limits, ..listener() }).await;
     let review_at_hour =
-        |hour: u64| scene.apply_review(v1::ReviewResponse { now_ms: hour * 3_600_000, ..review() });
-    let session = scene.admit().await.unwrap();
+        |hour: u64| fixture.apply_review(v1::ReviewResponse { now_ms: hour * 3_600_000, ..review() });
+    let session = fixture.admit().await.unwrap();
     for (hour, is_reset) in [(1, true), (23, false), (24, true), (23, false), (25, false)] {
         review_at_hour(hour).await;
-        scene.gate.sweep();
+        fixture.gate.sweep();
         assert_eq!(session.charge_usage(10, 0).is_ok(), is_reset, "{hour}");
     }
     drop(session);
     review_at_hour(48).await;
-    scene.admit().await.unwrap().charge_usage(10, 0).unwrap();
+    fixture.admit().await.unwrap().charge_usage(10, 0).unwrap();
 }
 
 #[tokio::test]
 async fn a_change_to_another_identity_does_not_change_a_sessions_rules() {
-    let scene = TestGate::ready(listener()).await;
-    let session = scene.admit().await.unwrap();
+    let fixture = TestGate::ready(listener()).await;
+    let session = fixture.admit().await.unwrap();
     let mut changed = Box::pin(session.rules_changed());
     let identity =
         |name: &str| vec![v1::GateIdentity { name: name.into(), locked: true, ..Default::default() }];
-    scene.gate.update_rules(None, identity("another"));
+    fixture.gate.update_rules(None, identity("another"));
     assert!((&mut changed).now_or_never().is_none());
-    scene.gate.update_rules(None, identity(IDENTITY));
+    fixture.gate.update_rules(None, identity(IDENTITY));
     assert!(changed.now_or_never().is_some());
 
     let changed = session.rules_changed();
-    scene.gate.update_rules(Some(gate_policy::judge::GatePolicies::parse(&[].into()).into()), Vec::new());
+    fixture.gate.update_rules(Some(gate_policy::judge::GatePolicies::parse(&[].into()).into()), Vec::new());
     assert!(changed.now_or_never().is_some());
 }
 
 #[tokio::test]
 async fn a_lock_received_after_an_upstream_disconnect_is_reported_as_its_cause() {
-    let scene = TestGate::ready(listener()).await;
-    let session = scene.admit().await.unwrap();
-    let held = login(&session).await;
-    assert_eq!(session.disconnect_cause(&held, Duration::ZERO).await, None);
-    let mut cause = Box::pin(session.disconnect_cause(&held, Duration::from_secs(60)));
+    let fixture = TestGate::ready(listener()).await;
+    let session = fixture.admit().await.unwrap();
+    let held_login = login(&session).await;
+    assert_eq!(session.disconnect_cause(&held_login, Duration::ZERO).await, None);
+    let mut cause = Box::pin(session.disconnect_cause(&held_login, Duration::from_secs(60)));
     assert!((&mut cause).now_or_never().is_none());
-    scene
+    fixture
         .apply_review(v1::ReviewResponse { ended: [(session.id(), "locked".into())].into(), ..review() })
         .await;
     assert_eq!(cause.await.unwrap().message, "locked");

@@ -22,53 +22,53 @@ const MAX_ENTRIES: usize = 10_000;
 pub(super) struct AdmissionThrottle {
     /// When each address's budget is full again. Addresses that do not fit into the map share the key `None`.
     refilled_at: HashMap<Option<IpAddr>, Instant>,
-    refused: HashMap<SessionKey, (Instant, Refusal)>,
-    accepted: HashMap<ProofDigest, Instant>,
+    cached_refusals: HashMap<SessionKey, (Instant, Refusal)>,
+    accepted_proofs: HashMap<ProofDigest, Instant>,
 }
 
 impl AdmissionThrottle {
     /// Reserves a slot, and returns how long to wait before calling the cluster.
     pub fn reserve_slot(&mut self, key: &SessionKey, now: Instant) -> Result<Duration, Refusal> {
-        let wait = self.refilled_at_mut(key.from, now).saturating_duration_since(now + REFUSAL_BUDGET);
-        if wait.is_zero() || self.accepted.contains_key(&key.proof) {
+        let delay = self.refilled_at_mut(key.from, now).saturating_duration_since(now + REFUSAL_BUDGET);
+        if delay.is_zero() || self.accepted_proofs.contains_key(&key.proof) {
             return Ok(Duration::ZERO);
         }
-        if let Some((_, refusal)) = self.refused.get(key).filter(|(at, _)| now - *at < REFUSAL_CACHE_TTL) {
+        if let Some((_, refusal)) = self.cached_refusals.get(key).filter(|(recorded_at, _)| now - *recorded_at < REFUSAL_CACHE_TTL) {
             return Err(refusal.clone());
         }
-        if wait > MAX_WAIT {
+        if delay > MAX_WAIT {
             let message = format!("too many callers from {} were refused", key.from);
             return Err(Refusal::new(RefusalCause::LimitExceeded, message, "try again in a few seconds"));
         }
         *self.refilled_at_mut(key.from, now) += REFUSAL_COST;
-        Ok(wait)
+        Ok(delay)
     }
 
     pub fn record_accepted(&mut self, key: &SessionKey, now: Instant) {
-        if self.accepted.len() >= MAX_ENTRIES {
-            let mut seen: Vec<Instant> = self.accepted.values().copied().collect();
-            let (_, &mut median, _) = seen.select_nth_unstable(MAX_ENTRIES / 2);
-            self.accepted.retain(|_, at| *at > median);
+        if self.accepted_proofs.len() >= MAX_ENTRIES {
+            let mut accepted_times: Vec<Instant> = self.accepted_proofs.values().copied().collect();
+            let (_, &mut median, _) = accepted_times.select_nth_unstable(MAX_ENTRIES / 2);
+            self.accepted_proofs.retain(|_, recorded_at| *recorded_at > median);
         }
-        self.accepted.insert(key.proof, now);
-        self.refused.remove(key);
+        self.accepted_proofs.insert(key.proof, now);
+        self.cached_refusals.remove(key);
     }
 
     pub fn record_refused(&mut self, key: &SessionKey, refusal: &Refusal, now: Instant) {
-        self.accepted.remove(&key.proof);
+        self.accepted_proofs.remove(&key.proof);
         let refilled_at = self.refilled_at_mut(key.from, now);
         // Once the budget is used up, the cost was already charged when the slot was reserved.
         if *refilled_at <= now + REFUSAL_BUDGET {
             *refilled_at = (*refilled_at).max(now) + REFUSAL_COST;
         }
-        if self.refused.len() < MAX_ENTRIES {
-            self.refused.insert(key.clone(), (now, refusal.clone()));
+        if self.cached_refusals.len() < MAX_ENTRIES {
+            self.cached_refusals.insert(key.clone(), (now, refusal.clone()));
         }
     }
 
     pub fn sweep(&mut self, now: Instant) {
         self.refilled_at.retain(|_, refilled_at| *refilled_at > now);
-        self.refused.retain(|_, (at, _)| now - *at < REFUSAL_CACHE_TTL);
+        self.cached_refusals.retain(|_, (recorded_at, _)| now - *recorded_at < REFUSAL_CACHE_TTL);
     }
 
     fn refilled_at_mut(&mut self, from: IpAddr, now: Instant) -> &mut Instant {

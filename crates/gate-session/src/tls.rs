@@ -110,7 +110,7 @@ impl ListenerCertificate {
     pub fn load(tls: &ListenerTls, alpn: &str) -> Result<Self, TlsConfigError> {
         let certified = tls.files.load()?;
         let binding = ArcSwapOption::from_pointee(certified.cert.first().and_then(channel_binding));
-        let own = CertificateResolver::new(certified)?;
+        let resolver = CertificateResolver::new(certified)?;
         let provider = default_provider();
         let verifier = KeyPossessionVerifier(provider.signature_verification_algorithms);
         let builder = ServerConfig::builder_with_provider(Arc::new(provider));
@@ -120,12 +120,12 @@ impl ListenerCertificate {
         } else {
             builder.with_no_client_auth()
         };
-        let mut config = builder.with_cert_resolver(Arc::new(own.clone()));
+        let mut config = builder.with_cert_resolver(Arc::new(resolver.clone()));
         config.alpn_protocols = vec![alpn.into()];
         // Disable session resumption, so that every connection proves possession of its key.
         config.session_storage = Arc::new(NoServerSessionStorage {});
         config.send_tls13_tickets = 0;
-        Ok(Self { files: tls.files.clone(), resolver: own, acceptor: Arc::new(config).into(), binding })
+        Ok(Self { files: tls.files.clone(), resolver, acceptor: Arc::new(config).into(), binding })
     }
 
     pub fn acceptor(&self) -> TlsAcceptor {

@@ -32,8 +32,8 @@ struct TaskUsageCounters {
     requests: VecDeque<(Instant, u64)>,
     requests_in_window: u64,
     /// The usage at other gates and in earlier runs of this gate, and when the cluster last reported it.
-    elsewhere: v1::LimitUse,
-    elsewhere_at: Option<Instant>,
+    remote: v1::LimitUse,
+    remote_reported_at: Option<Instant>,
 }
 
 impl Default for TaskUsage {
@@ -49,20 +49,20 @@ impl TaskUsage {
     }
 
     /// Applies the usage at other gates.
-    pub fn set_remote_usage(&self, elsewhere: v1::LimitUse, now: Instant) {
-        lock(&self.counts).set_remote_usage(elsewhere, now);
+    pub fn set_remote_usage(&self, remote: v1::LimitUse, now: Instant) {
+        lock(&self.counts).set_remote_usage(remote, now);
     }
 
     /// Applies the cluster's total for all gates, including this one.
     pub fn apply_cluster_total(&self, total: v1::LimitUse, now: Instant) {
         let mut counts = lock(&self.counts);
-        let own = counts.local_usage(now);
-        let elsewhere = v1::LimitUse {
-            rows: total.rows.saturating_sub(own.rows),
-            bytes: total.bytes.saturating_sub(own.bytes),
-            requests: total.requests.saturating_sub(own.requests).max(counts.elsewhere.requests),
+        let local = counts.local_usage(now);
+        let remote = v1::LimitUse {
+            rows: total.rows.saturating_sub(local.rows),
+            bytes: total.bytes.saturating_sub(local.bytes),
+            requests: total.requests.saturating_sub(local.requests).max(counts.remote.requests),
         };
-        counts.set_remote_usage(elsewhere, now);
+        counts.set_remote_usage(remote, now);
     }
 
     /// The task of a fixed password never ends, so its row and byte counters reset each day, when its next run starts.
@@ -77,7 +77,7 @@ impl TaskUsage {
         let Some(limit) = listener.limits.requests_per_minute else { return Ok(()) };
         let mut counts = lock(&self.counts);
         counts.expire_requests(now);
-        if counts.requests_in_window.saturating_add(counts.elsewhere.requests) >= limit {
+        if counts.requests_in_window.saturating_add(counts.remote.requests) >= limit {
             let wait = counts.requests.front().map_or(MINUTE, |(expires_at, _)| *expires_at - now);
             let message = format!(
                 "the task has reached the limit of {limit} requests a minute (`limits.requestsPerMinute` of listener `{}`)",
@@ -99,8 +99,8 @@ impl TaskUsage {
 
     pub fn charge(&self, listener: &ListenerConfig, rows: u64, bytes: u64) -> Result<(), Refusal> {
         let mut counts = lock(&self.counts);
-        let within = |unit: &str, limit: Option<u64>, used: u64, elsewhere: u64, more: u64| match limit {
-            Some(limit) if more > limit.saturating_sub(used).saturating_sub(elsewhere) => Err(Refusal::new(
+        let add_within_limit = |unit: &str, limit: Option<u64>, used: u64, remote: u64, amount: u64| match limit {
+            Some(limit) if amount > limit.saturating_sub(used).saturating_sub(remote) => Err(Refusal::new(
                 RefusalCause::LimitExceeded,
                 format!(
                     "the task would exceed the limit of {limit} {unit} (`limits.{unit}` of listener `{}`)",
@@ -108,10 +108,10 @@ impl TaskUsage {
                 ),
                 "request less data, or have the limit raised",
             )),
-            Some(_) | None => Ok(used.saturating_add(more)),
+            Some(_) | None => Ok(used.saturating_add(amount)),
         };
-        let rows = within("rows", listener.limits.rows, counts.rows, counts.elsewhere.rows, rows)?;
-        let bytes = within("bytes", listener.limits.bytes, counts.bytes, counts.elsewhere.bytes, bytes)?;
+        let rows = add_within_limit("rows", listener.limits.rows, counts.rows, counts.remote.rows, rows)?;
+        let bytes = add_within_limit("bytes", listener.limits.bytes, counts.bytes, counts.remote.bytes, bytes)?;
         (counts.rows, counts.bytes) = (rows, bytes);
         Ok(())
     }
@@ -119,16 +119,16 @@ impl TaskUsage {
     pub fn remaining(&self, limits: TaskLimits, now: Instant) -> TaskLimits {
         let mut counts = lock(&self.counts);
         counts.expire_requests(now);
-        let remaining = |limit: Option<u64>, used, elsewhere| {
-            limit.map(|it| it.saturating_sub(used).saturating_sub(elsewhere))
+        let remaining = |limit: Option<u64>, used, remote| {
+            limit.map(|limit| limit.saturating_sub(used).saturating_sub(remote))
         };
         TaskLimits {
-            rows: remaining(limits.rows, counts.rows, counts.elsewhere.rows),
-            bytes: remaining(limits.bytes, counts.bytes, counts.elsewhere.bytes),
+            rows: remaining(limits.rows, counts.rows, counts.remote.rows),
+            bytes: remaining(limits.bytes, counts.bytes, counts.remote.bytes),
             requests_per_minute: remaining(
                 limits.requests_per_minute,
                 counts.requests_in_window,
-                counts.elsewhere.requests,
+                counts.remote.requests,
             ),
         }
     }
@@ -140,8 +140,8 @@ impl TaskUsageCounters {
             self.requests_in_window -= count;
             self.requests.pop_front();
         }
-        if self.elsewhere_at.is_some_and(|at| now - at >= MINUTE) {
-            self.elsewhere.requests = 0;
+        if self.remote_reported_at.is_some_and(|reported_at| now - reported_at >= MINUTE) {
+            self.remote.requests = 0;
         }
     }
 
@@ -150,10 +150,10 @@ impl TaskUsageCounters {
         v1::LimitUse { rows: self.rows, bytes: self.bytes, requests: self.requests_in_window }
     }
 
-    fn set_remote_usage(&mut self, elsewhere: v1::LimitUse, now: Instant) {
+    fn set_remote_usage(&mut self, remote: v1::LimitUse, now: Instant) {
         let (rows, bytes) =
-            (self.elsewhere.rows.max(elsewhere.rows), self.elsewhere.bytes.max(elsewhere.bytes));
-        (self.elsewhere, self.elsewhere_at) = (v1::LimitUse { rows, bytes, ..elsewhere }, Some(now));
+            (self.remote.rows.max(remote.rows), self.remote.bytes.max(remote.bytes));
+        (self.remote, self.remote_reported_at) = (v1::LimitUse { rows, bytes, ..remote }, Some(now));
     }
 }
 
@@ -169,20 +169,20 @@ mod tests {
     #[test]
     fn no_minute_has_more_requests_than_the_limit() {
         let listener = listener(TaskLimits { requests_per_minute: Some(10), ..TaskLimits::default() });
-        let (usage, mut passed, mut now) = (TaskUsage::default(), Vec::new(), Instant::now());
+        let (usage, mut allowed_at, mut now) = (TaskUsage::default(), Vec::new(), Instant::now());
         for _ in 0..1000 {
             if usage.count_request(&listener, now).is_ok() {
-                passed.push(now);
+                allowed_at.push(now);
             }
             now += Duration::from_millis(300);
         }
-        assert_eq!(passed.len(), 50);
-        assert!(passed.windows(11).all(|eleven| eleven[10] - eleven[0] >= MINUTE));
+        assert_eq!(allowed_at.len(), 50);
+        assert!(allowed_at.windows(11).all(|window| window[10] - window[0] >= MINUTE));
         assert!(usage.count_request(&listener, now).unwrap_err().message.contains("10 requests a minute"));
     }
 
     #[test]
-    fn use_at_other_gates_counts_and_their_requests_expire() {
+    fn usage_at_other_gates_counts_toward_the_limits() {
         let listener = listener(TaskLimits { rows: Some(10), bytes: None, requests_per_minute: Some(3) });
         let (usage, now) = (TaskUsage::default(), Instant::now());
         usage.charge(&listener, 2, 0).unwrap();
@@ -191,7 +191,7 @@ mod tests {
         usage.count_request(&listener, now).unwrap();
         assert!(usage.count_request(&listener, now).is_err());
         assert_eq!(lock(&usage.counts).local_usage(now), v1::LimitUse { rows: 2, bytes: 0, requests: 1 });
-        let left = usage.remaining(listener.limits, now + MINUTE * 2);
-        assert_eq!((left.rows, left.requests_per_minute), (Some(1), Some(3)));
+        let remaining = usage.remaining(listener.limits, now + MINUTE * 2);
+        assert_eq!((remaining.rows, remaining.requests_per_minute), (Some(1), Some(3)));
     }
 }
