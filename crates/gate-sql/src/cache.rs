@@ -56,10 +56,10 @@ impl StatementCache {
         if self.bytes + entry.bytes > MAX_BYTES {
             // Keep the entries used since the last eviction, up to half of the capacity.
             self.bytes = 0;
-            self.entries.retain(|_, it| {
-                let stays = std::mem::take(it.was_used.get_mut()) && self.bytes + it.bytes <= MAX_BYTES / 2;
-                self.bytes += if stays { it.bytes } else { 0 };
-                stays
+            self.entries.retain(|_, entry| {
+                let is_retained = std::mem::take(entry.was_used.get_mut()) && self.bytes + entry.bytes <= MAX_BYTES / 2;
+                self.bytes += if is_retained { entry.bytes } else { 0 };
+                is_retained
             });
         }
         self.bytes += entry.bytes;
@@ -70,7 +70,7 @@ impl StatementCache {
 impl CachedStatement {
     pub fn new(outline: Arc<SqlOutline>, statement: Arc<AnalyzedStatement>, validity: CacheValidity) -> Self {
         let sets = [&statement.tables, &statement.writes, &statement.columns, &statement.functions];
-        let names: usize = sets.into_iter().flatten().map(|it| it.len() + 64).sum();
+        let names: usize = sets.into_iter().flatten().map(|name| name.len() + 64).sum();
         let parts =
             outline.mentions.len() + outline.scopes.len() + outline.references.len() + outline.labels.len();
         let bytes = 2048 + names + 256 * parts;
@@ -83,7 +83,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_flood_of_texts_neither_grows_the_cache_nor_evicts_what_is_in_use() {
+    fn the_cache_stays_bounded_and_keeps_recently_used_entries() {
         let entry = || CachedStatement::new(Arc::default(), Arc::default(), CacheValidity::Always);
         let mut cache = StatementCache::default();
         cache.insert("often".into(), entry());
@@ -93,6 +93,6 @@ mod tests {
             assert!(cache.bytes <= MAX_BYTES);
         }
         assert!(cache.entries.len() < 2_000);
-        assert_eq!(cache.bytes, cache.entries.values().map(|it| it.bytes).sum::<usize>());
+        assert_eq!(cache.bytes, cache.entries.values().map(|entry| entry.bytes).sum::<usize>());
     }
 }

@@ -71,7 +71,7 @@ impl CatalogQuery {
     /// Loads just enough to resolve one text: the objects it names, and everything reachable from those tables.
     pub(super) fn for_outline(outline: &SqlOutline) -> Self {
         let names = serde_json::json!(outline.catalog_names()).to_string();
-        let cascades = outline.mentions.iter().any(|it| it.cascades);
+        let cascades = outline.mentions.iter().any(|mention| mention.cascades);
         let sql = concat!(include_str!("catalog_named.sql"), include_str!("catalog.sql"));
         Self { sql, parameters: vec![names, cascades.to_string()] }
     }
@@ -101,8 +101,8 @@ impl SqlCatalog {
             for parent in &table.parents {
                 catalog.children.entry(*parent).or_default().push(oid);
             }
-            for used in table.reads.iter().map(|it| &it.oid).chain(&table.referenced) {
-                catalog.dependents.entry(*used).or_default().push(oid);
+            for dependency in table.reads.iter().map(|read| &read.oid).chain(&table.referenced) {
+                catalog.dependents.entry(*dependency).or_default().push(oid);
             }
         }
         catalog
@@ -111,37 +111,37 @@ impl SqlCatalog {
     /// Returns the tables with this name. Without a schema, all schemas are searched.
     pub(super) fn find_tables(&self, schema: Option<&str>, name: &str) -> Vec<&CatalogTable> {
         let tables = self.by_name.get(name).into_iter().flatten().filter_map(|oid| self.tables.get(oid));
-        tables.filter(|it| schema.is_none_or(|schema| it.schema == schema)).collect()
+        tables.filter(|table| schema.is_none_or(|schema| table.schema == schema)).collect()
     }
 
     /// Returns the table and all tables that share rows with it through partitioning or inheritance.
     pub(super) fn inheritance_family(&self, oid: Oid) -> BTreeSet<Oid> {
-        let below = reachable([oid].into(), |it| self.children.get(&it));
-        reachable(below, |it| self.tables.get(&it).map(|table| &table.parents))
+        let descendants = reachable([oid].into(), |parent| self.children.get(&parent));
+        reachable(descendants, |child| self.tables.get(&child).map(|table| &table.parents))
     }
 
     /// Returns the tables that `CASCADE` may affect, starting from this one.
     pub(super) fn cascade_targets(&self, oid: Oid) -> BTreeSet<Oid> {
         let mut reached = self.inheritance_family(oid);
         loop {
-            let dependents = reachable(reached.clone(), |it| self.dependents.get(&it));
-            let wider = reachable(dependents, |it| self.children.get(&it));
-            if wider.len() == reached.len() {
+            let dependents = reachable(reached.clone(), |table_oid| self.dependents.get(&table_oid));
+            let expanded = reachable(dependents, |parent| self.children.get(&parent));
+            if expanded.len() == reached.len() {
                 return reached;
             }
-            reached = wider;
+            reached = expanded;
         }
     }
 
     pub(super) fn has_function(&self, name: &str) -> bool {
-        self.database.as_ref().is_some_and(|it| it.functions.contains(name))
+        self.database.as_ref().is_some_and(|database| database.functions.contains(name))
     }
 }
 
 fn reachable<'a>(mut found: BTreeSet<Oid>, next: impl Fn(Oid) -> Option<&'a Vec<Oid>>) -> BTreeSet<Oid> {
-    let mut rest: Vec<Oid> = found.iter().copied().collect();
-    while let Some(oid) = rest.pop() {
-        rest.extend(next(oid).into_iter().flatten().filter(|it| found.insert(**it)));
+    let mut unvisited: Vec<Oid> = found.iter().copied().collect();
+    while let Some(oid) = unvisited.pop() {
+        unvisited.extend(next(oid).into_iter().flatten().filter(|related| found.insert(**related)));
     }
     found
 }

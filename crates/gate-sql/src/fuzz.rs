@@ -16,20 +16,20 @@ use crate::{
 /// If one of these checks fails.
 pub fn sql(data: &[u8]) {
     let text = String::from_utf8_lossy(data);
-    let (mut stripped, mut cautious) = (String::new(), String::new());
+    let (mut stripped, mut stripped_untracked) = (String::new(), String::new());
     let outcome = strip_literals(&text, SettingsTracking::Tracked, &mut stripped);
-    if strip_literals(&text, SettingsTracking::Untracked, &mut cautious).is_ok() {
-        assert_eq!((outcome, &stripped), (Ok(()), &cautious));
+    if strip_literals(&text, SettingsTracking::Untracked, &mut stripped_untracked).is_ok() {
+        assert_eq!((outcome, &stripped), (Ok(()), &stripped_untracked));
     }
     assert!(stripped.starts_with(truncate_before_first_value(&stripped).trim_end_matches('…')));
     if outcome.is_err() {
         return;
     }
     assert_eq!(tokens(&text), tokens(&stripped), "{stripped}");
-    let read = move || {
+    let analyze = move || {
         resolve_outline(&SqlOutline::parse(&stripped, SettingsTracking::Tracked), Some(&catalog())).statement
     };
-    let thread = std::thread::Builder::new().stack_size(STACK_BYTES).spawn(read).expect("a thread starts");
+    let thread = std::thread::Builder::new().stack_size(STACK_BYTES).spawn(analyze).expect("a thread starts");
     let statement = thread.join().expect("reading does not panic");
     assert!(statement.writes.is_subset(&statement.tables));
     for column in &statement.columns {
@@ -41,7 +41,7 @@ fn tokens(text: &str) -> Vec<(SqlTokenKind, String)> {
     let mut lexer = SqlLexer::new(text, SettingsTracking::Tracked).expect("it was split before");
     let tokens = std::iter::from_fn(|| lexer.next_token().expect("it was split before"));
     let is_literal = |kind| matches!(kind, SqlTokenKind::String | SqlTokenKind::Number);
-    tokens.map(|it| (it.kind, if is_literal(it.kind) { String::new() } else { it.value() })).collect()
+    tokens.map(|token| (token.kind, if is_literal(token.kind) { String::new() } else { token.value() })).collect()
 }
 
 pub(super) fn catalog() -> SqlCatalog {
@@ -61,6 +61,6 @@ pub(super) fn rows() -> Vec<Vec<String>> {
             "reads": [{"oid": 2, "is_whole": false, "columns": ["d"]}]}"#,
     ];
     let database = ("database", r#"{"encoding": "UTF8", "functions": ["to_json", "upper"]}"#);
-    let rows = tables.into_iter().map(|it| ("table", it)).chain([database]);
+    let rows = tables.into_iter().map(|json| ("table", json)).chain([database]);
     rows.map(|(kind, json)| vec![kind.to_owned(), json.to_owned()]).collect()
 }

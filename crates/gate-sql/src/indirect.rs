@@ -38,18 +38,18 @@ const STATISTICS_TABLES: [&str; 5] =
 
 /// Returns why the statement may access more than its sets of tables and columns list.
 pub fn opaque_reason(statement: &AnalyzedStatement) -> Option<String> {
-    if let Some(function) = statement.functions.iter().find(|it| is_indirect(it)) {
+    if let Some(function) = statement.functions.iter().find(|function| is_indirect(function)) {
         return Some(format!("`{function}` runs SQL, or reads tables or files, that a value names"));
     }
-    if let Some(table) = statement.tables.iter().find(|it| exposes_other_tables(it)) {
+    if let Some(table) = statement.tables.iter().find(|table| exposes_other_tables(table)) {
         return Some(format!("`{table}` shows values of other tables"));
     }
-    let table = statement.writes.iter().find(|it| it.starts_with("pg_catalog."))?;
+    let table = statement.writes.iter().find(|table| table.starts_with("pg_catalog."))?;
     Some(format!("it changes `{table}`, and with it settings or the meaning of names"))
 }
 
 pub fn is_indirect(function: &str) -> bool {
-    INDIRECT_FUNCTION_PREFIXES.iter().any(|it| function.starts_with(it))
+    INDIRECT_FUNCTION_PREFIXES.iter().any(|prefix| function.starts_with(prefix))
 }
 
 /// Whether an unqualified name is assumed to be a `pg_catalog` table when no catalog is loaded.
@@ -59,5 +59,5 @@ pub fn is_system_table(name: &str) -> bool {
 
 fn exposes_other_tables(table: &str) -> bool {
     table.contains(".pg_toast_")
-        || table.strip_prefix("pg_catalog.").is_some_and(|it| STATISTICS_TABLES.contains(&it))
+        || table.strip_prefix("pg_catalog.").is_some_and(|name| STATISTICS_TABLES.contains(&name))
 }

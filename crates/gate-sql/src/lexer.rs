@@ -55,22 +55,22 @@ pub enum LexError {
 pub struct SqlLexer<'a> {
     text: &'a str,
     position: usize,
-    connection: SettingsTracking,
+    tracking: SettingsTracking,
 }
 
 impl<'a> SqlLexer<'a> {
-    pub fn new(text: &'a str, connection: SettingsTracking) -> Result<Self, LexError> {
+    pub fn new(text: &'a str, tracking: SettingsTracking) -> Result<Self, LexError> {
         // A driver written in C would truncate the text at a NUL byte.
         if memchr::memchr(0, text.as_bytes()).is_some() {
             return Err(LexError::InvalidCharacter);
         }
-        Ok(Self { text, position: 0, connection })
+        Ok(Self { text, position: 0, tracking })
     }
 
     pub fn next_token(&mut self) -> Result<Option<SqlToken<'a>>, LexError> {
         let before = self.position;
         self.skip_space()?;
-        let (start, is_spaced) = (self.position, self.position > before);
+        let (start, has_leading_space) = (self.position, self.position > before);
         let kind = match (self.peek(0), self.peek(1)) {
             (0, _) => return Ok(None),
             (b'\'', _) => self.lex_string(0, false)?,
@@ -84,17 +84,17 @@ impl<'a> SqlLexer<'a> {
             (b'u' | b'U', b'&') if self.peek(2) == b'"' => {
                 self.position += 2;
                 self.lex_quoted_name()?;
-                let inside = self.text[start + 3..self.position - 1].replace("\"\"", "\"");
+                let content = self.text[start + 3..self.position - 1].replace("\"\"", "\"");
                 let name =
-                    decode_unicode_escapes(&inside, self.escape_character()?).ok_or(LexError::InvalidName)?;
+                    decode_unicode_escapes(&content, self.escape_character()?).ok_or(LexError::InvalidName)?;
                 let text = format!("\"{}\"", name.replace('"', "\"\"")).into();
-                return Ok(Some(SqlToken { kind: SqlTokenKind::Quoted, text, has_leading_space: is_spaced }));
+                return Ok(Some(SqlToken { kind: SqlTokenKind::Quoted, text, has_leading_space }));
             }
             (b'"', _) => self.lex_quoted_name()?,
             (b'0'..=b'9', _) | (b'.', b'0'..=b'9') => self.lex_number()?,
             (b'$', b'0'..=b'9') => {
                 self.position += 1;
-                self.skip_while(|it| it.is_ascii_digit());
+                self.skip_while(|byte| byte.is_ascii_digit());
                 self.reject_trailing_junk(SqlTokenKind::Parameter)?
             }
             (b'$', b'?') => self.consume(NUMBER_PLACEHOLDER.len(), SqlTokenKind::Number),
@@ -113,7 +113,7 @@ impl<'a> SqlLexer<'a> {
         Ok(Some(SqlToken {
             kind,
             text: self.text[start..self.position].into(),
-            has_leading_space: is_spaced,
+            has_leading_space,
         }))
     }
 
@@ -148,7 +148,7 @@ impl<'a> SqlLexer<'a> {
             match self.peek(0) {
                 b' ' | b'\t' | 0x0b | 0x0c => self.position += 1,
                 b'\n' | b'\r' => (has_newline, self.position) = (true, self.position + 1),
-                b'-' if self.peek(1) == b'-' => self.skip_while(|it| !matches!(it, b'\n' | b'\r')),
+                b'-' if self.peek(1) == b'-' => self.skip_while(|byte| !matches!(byte, b'\n' | b'\r')),
                 _ => return has_newline,
             }
         }
@@ -157,10 +157,10 @@ impl<'a> SqlLexer<'a> {
     fn lex_string(&mut self, prefix: usize, has_escapes: bool) -> Result<SqlTokenKind, LexError> {
         let start = self.position + prefix;
         let end = self.end_of_string(start, has_escapes).ok_or(LexError::Unterminated)?;
-        let inside = &self.text.as_bytes()[start..end];
-        if self.connection == SettingsTracking::Untracked && memchr::memchr(b'\\', inside).is_some() {
+        let content = &self.text.as_bytes()[start..end];
+        if self.tracking == SettingsTracking::Untracked && memchr::memchr(b'\\', content).is_some() {
             // In encodings such as SJIS, a backslash may be the second half of a character.
-            let may_be_swallowed = inside.windows(2).any(|pair| !pair[0].is_ascii() && pair[1] == b'\\');
+            let may_be_swallowed = content.windows(2).any(|pair| !pair[0].is_ascii() && pair[1] == b'\\');
             if may_be_swallowed || self.end_of_string(start, true) != Some(end) {
                 return Err(LexError::Ambiguous);
             }
@@ -170,20 +170,20 @@ impl<'a> SqlLexer<'a> {
     }
 
     fn end_of_string(&self, quote: usize, has_escapes: bool) -> Option<usize> {
-        let mut ahead = Self { position: quote + 1, ..*self };
+        let mut lookahead = Self { position: quote + 1, ..*self };
         loop {
-            ahead.position += memchr::memchr2(b'\'', b'\\', self.text.as_bytes().get(ahead.position..)?)?;
-            match (ahead.peek(0), ahead.peek(1)) {
-                (b'\\', _) => ahead.position += 1 + usize::from(has_escapes),
-                (_, b'\'') => ahead.position += 2,
+            lookahead.position += memchr::memchr2(b'\'', b'\\', self.text.as_bytes().get(lookahead.position..)?)?;
+            match (lookahead.peek(0), lookahead.peek(1)) {
+                (b'\\', _) => lookahead.position += 1 + usize::from(has_escapes),
+                (_, b'\'') => lookahead.position += 2,
                 _ => {
-                    ahead.position += 1;
-                    let end = ahead.position;
+                    lookahead.position += 1;
+                    let end = lookahead.position;
                     // A string can continue on a later line, with the same kind of escapes.
-                    if !ahead.skip_blanks() || ahead.peek(0) != b'\'' {
+                    if !lookahead.skip_blanks() || lookahead.peek(0) != b'\'' {
                         return Some(end);
                     }
-                    ahead.position += 1;
+                    lookahead.position += 1;
                 }
             }
         }
@@ -191,23 +191,23 @@ impl<'a> SqlLexer<'a> {
 
     /// Consumes a following `UESCAPE '!'`, if any, and returns the escape character.
     fn escape_character(&mut self) -> Result<char, LexError> {
-        let mut ahead = Self { ..*self };
-        ahead.skip_space()?;
-        let start = ahead.position;
-        ahead.skip_while(continues_word);
-        if !self.text[start..ahead.position].eq_ignore_ascii_case("uescape") {
+        let mut lookahead = Self { ..*self };
+        lookahead.skip_space()?;
+        let start = lookahead.position;
+        lookahead.skip_while(continues_word);
+        if !self.text[start..lookahead.position].eq_ignore_ascii_case("uescape") {
             return Ok('\\');
         }
-        ahead.skip_space()?;
-        let (start, escape) = (ahead.position, ahead.peek(1));
+        lookahead.skip_space()?;
+        let (start, escape) = (lookahead.position, lookahead.peek(1));
         let is_allowed =
             escape.is_ascii_graphic() && !escape.is_ascii_hexdigit() && !b"+'\"".contains(&escape);
-        if ahead.peek(0) != b'\'' || !is_allowed {
+        if lookahead.peek(0) != b'\'' || !is_allowed {
             return Err(LexError::InvalidName);
         }
-        ahead.lex_string(0, false)?;
-        self.position = ahead.position;
-        if ahead.position == start + 3 { Ok(char::from(escape)) } else { Err(LexError::InvalidName) }
+        lookahead.lex_string(0, false)?;
+        self.position = lookahead.position;
+        if lookahead.position == start + 3 { Ok(char::from(escape)) } else { Err(LexError::InvalidName) }
     }
 
     fn lex_quoted_name(&mut self) -> Result<SqlTokenKind, LexError> {
@@ -222,13 +222,13 @@ impl<'a> SqlLexer<'a> {
     fn lex_dollar_string(&mut self) -> Result<SqlTokenKind, LexError> {
         let start = self.position;
         self.position += 1;
-        self.skip_while(|it| it != b'$' && continues_word(it));
+        self.skip_while(|byte| byte != b'$' && continues_word(byte));
         if self.peek(0) != b'$' {
             return Err(LexError::InvalidCharacter);
         }
         let (tag, rest) = self.text.as_bytes()[start..].split_at(self.position + 1 - start);
-        let inside = memchr::memmem::find(rest, tag).ok_or(LexError::Unterminated)?;
-        Ok(self.consume(1 + inside + tag.len(), SqlTokenKind::String))
+        let content_len = memchr::memmem::find(rest, tag).ok_or(LexError::Unterminated)?;
+        Ok(self.consume(1 + content_len + tag.len(), SqlTokenKind::String))
     }
 
     fn lex_number(&mut self) -> Result<SqlTokenKind, LexError> {
@@ -307,12 +307,12 @@ impl<'a> SqlLexer<'a> {
 
     fn skip_while(&mut self, predicate: impl Fn(u8) -> bool) {
         let rest = &self.text.as_bytes()[self.position..];
-        self.position += rest.iter().position(|it| !predicate(*it)).unwrap_or(rest.len());
+        self.position += rest.iter().position(|byte| !predicate(*byte)).unwrap_or(rest.len());
     }
 
     /// Returns 0 past the end of the text.
-    fn peek(&self, ahead: usize) -> u8 {
-        self.text.as_bytes().get(self.position + ahead).copied().unwrap_or(0)
+    fn peek(&self, lookahead: usize) -> u8 {
+        self.text.as_bytes().get(self.position + lookahead).copied().unwrap_or(0)
     }
 }
 
@@ -353,7 +353,7 @@ fn decode_unicode_escapes(mut rest: &str, escape: char) -> Option<String> {
         }
         let digits;
         (digits, rest) =
-            after.strip_prefix('+').map_or(after.split_at_checked(4), |it| it.split_at_checked(6))?;
+            after.strip_prefix('+').map_or(after.split_at_checked(4), |long_form| long_form.split_at_checked(6))?;
         let point = digits.chars().try_fold(0, |point, digit| Some(point * 16 + digit.to_digit(16)?))?;
         match u16::try_from(point) {
             Ok(0) => return None,

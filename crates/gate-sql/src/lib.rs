@@ -1,7 +1,7 @@
 //! Analyzes what a SQL text does: `strip` removes the literals, `outline` parses the rest, and `resolve` looks up its
 //! names.
 //!
-//! The sets of a [`AnalyzedStatement`] may contain too much, but never too little. Where that cannot be guaranteed, the
+//! The sets of an [`AnalyzedStatement`] may contain too much, but never too little. Where that cannot be guaranteed, the
 //! statement is opaque. Implicit work of the database is not analyzed: function bodies, triggers, defaults and foreign
 //! key actions.
 
@@ -62,7 +62,7 @@ thread_local!(static STRIPPED: RefCell<String> = const { RefCell::new(String::ne
 /// Analyzes and caches the SQL of one database. By default it assumes nothing about the connection that runs the SQL.
 #[derive(Default)]
 pub struct SqlAnalyzer {
-    connection: SettingsTracking,
+    tracking: SettingsTracking,
     state: RwLock<AnalyzerState>,
     /// Held while the whole catalog is loaded.
     loading: Mutex<()>,
@@ -70,7 +70,7 @@ pub struct SqlAnalyzer {
 
 #[derive(Default)]
 struct AnalyzerState {
-    /// The results of [`SqlAnalyzer::read`].
+    /// The results of [`SqlAnalyzer::analyze`].
     resolved: StatementCache,
     /// The results of [`SqlAnalyzer::parse`].
     parsed: StatementCache,
@@ -92,11 +92,11 @@ impl SqlAnalyzer {
     /// the two settings, `EXECUTE` and `FETCH` are not opaque. See [`ResumableStatements`].
     #[must_use]
     pub fn for_tracked_connections() -> Self {
-        Self { connection: SettingsTracking::Tracked, ..Self::default() }
+        Self { tracking: SettingsTracking::Tracked, ..Self::default() }
     }
 
     /// Only strips the literals, for records that need no verdict. Sets only `text`, never fails and takes no lock. The
-    /// text is not parsed, so record it with `Session::record_sql`, which truncates what the server
+    /// text is not parsed, so record it with `CallerSession::record_sql`, which truncates what the server
     /// could not parse.
     #[must_use]
     pub fn strip_only(&self, text: &str) -> Arc<AnalyzedStatement> {
@@ -181,11 +181,11 @@ impl SqlAnalyzer {
         }
         STRIPPED.with_borrow_mut(|stripped| {
             stripped.clear();
-            strip::strip_literals(text, self.connection, stripped).ok()?;
+            strip::strip_literals(text, self.tracking, stripped).ok()?;
             let state = self.state();
             let entry = cache(&state).get(stripped)?;
-            let is_current = |it: &LoadedCatalog| {
-                entry.validity == CacheValidity::Catalog(it.version) && Instant::now() < it.refresh_at
+            let is_current = |loaded: &LoadedCatalog| {
+                entry.validity == CacheValidity::Catalog(loaded.version) && Instant::now() < loaded.refresh_at
             };
             let is_valid =
                 entry.validity == CacheValidity::Always || state.loaded.as_ref().is_some_and(is_current);
@@ -198,7 +198,7 @@ impl SqlAnalyzer {
         &self,
         text: &str,
     ) -> Result<Result<(Arc<str>, Arc<SqlOutline>), Arc<AnalyzedStatement>>, Refusal> {
-        let connection = self.connection;
+        let tracking = self.tracking;
         if text.len() > MAX_TEXT_BYTES {
             let message = format!("the SQL text is longer than {} MiB", MAX_TEXT_BYTES >> 20);
             return Err(Refusal::new(
@@ -209,20 +209,20 @@ impl SqlAnalyzer {
         }
         let stripped = if text.len() > SHORT_TEXT_BYTES {
             let text = text.to_owned();
-            run_on_parser_thread(move || strip_or_opaque(&text, connection)).await?
+            run_on_parser_thread(move || strip_or_opaque(&text, tracking)).await?
         } else {
-            strip_or_opaque(text, connection)
+            strip_or_opaque(text, tracking)
         };
         let stripped = match stripped {
             Ok(stripped) => stripped,
             Err(opaque) => return Ok(Err(opaque)),
         };
-        let cached = self.state().resolved.get(&stripped).map(|it| Arc::clone(&it.outline));
+        let cached = self.state().resolved.get(&stripped).map(|entry| Arc::clone(&entry.outline));
         let outline = match cached {
             Some(outline) => outline,
             None => {
                 let stripped = Arc::clone(&stripped);
-                run_on_parser_thread(move || Arc::new(SqlOutline::parse(&stripped, connection))).await?
+                run_on_parser_thread(move || Arc::new(SqlOutline::parse(&stripped, tracking))).await?
             }
         };
         Ok(Ok((stripped, outline)))
@@ -233,7 +233,7 @@ impl SqlAnalyzer {
         load: &impl Fn(CatalogQuery) -> F,
     ) -> Result<LoadedCatalog, Refusal> {
         let now = Instant::now();
-        let old = self.state().loaded.clone().filter(|it| now < it.requested_at + CATALOG_MAX_AGE);
+        let old = self.state().loaded.clone().filter(|loaded| now < loaded.requested_at + CATALOG_MAX_AGE);
         let Some(old) = old else {
             let _loading = self.loading.lock().await;
             return self.load_catalog(now.checked_sub(CATALOG_TTL).unwrap_or(now), load).await;
@@ -259,17 +259,17 @@ impl SqlAnalyzer {
         load: &impl Fn(CatalogQuery) -> F,
     ) -> Result<LoadedCatalog, Refusal> {
         let old = self.state().loaded.clone();
-        if let Some(old) = old.as_ref().filter(|it| it.requested_at >= since) {
+        if let Some(old) = old.as_ref().filter(|loaded| loaded.requested_at >= since) {
             return Ok(old.clone());
         }
-        let began = Instant::now();
+        let requested_at = Instant::now();
         let catalog = load(CatalogQuery::full()).await?;
         let (catalog, version) = match old {
             Some(old) if *old.catalog == catalog => (old.catalog, old.version),
             Some(old) => (Arc::new(catalog), old.version + 1),
             None => (Arc::new(catalog), 0),
         };
-        let loaded = LoadedCatalog { catalog, version, requested_at: began, refresh_at: began + CATALOG_TTL };
+        let loaded = LoadedCatalog { catalog, version, requested_at, refresh_at: requested_at + CATALOG_TTL };
         self.state_mut().loaded = Some(loaded.clone());
         Ok(loaded)
     }
@@ -281,7 +281,7 @@ impl SqlAnalyzer {
         loaded: Option<&LoadedCatalog>,
     ) -> Result<(Arc<AnalyzedStatement>, CacheValidity), Refusal> {
         let validity = validity_with(loaded);
-        if let Some(entry) = self.state().resolved.get(stripped).filter(|it| it.validity == validity) {
+        if let Some(entry) = self.state().resolved.get(stripped).filter(|entry| entry.validity == validity) {
             return Ok((Arc::clone(&entry.statement), validity));
         }
         let entry = resolve_entry(stripped, outline, loaded).await?;
@@ -306,10 +306,10 @@ async fn resolve_entry(
     outline: &Arc<SqlOutline>,
     loaded: Option<&LoadedCatalog>,
 ) -> Result<CachedStatement, Refusal> {
-    let (catalog, shared) = (loaded.map(|it| Arc::clone(&it.catalog)), Arc::clone(outline));
+    let (catalog, shared) = (loaded.map(|loaded| Arc::clone(&loaded.catalog)), Arc::clone(outline));
     // Other encodings case-fold and truncate non-ASCII names differently.
-    let database = catalog.as_ref().and_then(|it| it.database.as_ref());
-    let has_encoding_mismatch = !stripped.is_ascii() && database.is_some_and(|it| it.encoding != "UTF8");
+    let database = catalog.as_ref().and_then(|catalog| catalog.database.as_ref());
+    let has_encoding_mismatch = !stripped.is_ascii() && database.is_some_and(|database| database.encoding != "UTF8");
     let mut resolved =
         run_on_parser_thread(move || resolve::resolve_outline(&shared, catalog.as_deref())).await?;
     if has_encoding_mismatch {
@@ -327,13 +327,13 @@ async fn resolve_entry(
 }
 
 fn validity_with(loaded: Option<&LoadedCatalog>) -> CacheValidity {
-    loaded.map_or(CacheValidity::Always, |it| CacheValidity::Catalog(it.version))
+    loaded.map_or(CacheValidity::Always, |loaded| CacheValidity::Catalog(loaded.version))
 }
 
 /// Strips a text, or returns an opaque statement if it cannot be tokenized.
-fn strip_or_opaque(text: &str, connection: SettingsTracking) -> Result<Arc<str>, Arc<AnalyzedStatement>> {
+fn strip_or_opaque(text: &str, tracking: SettingsTracking) -> Result<Arc<str>, Arc<AnalyzedStatement>> {
     let mut stripped = String::new();
-    match strip::strip_literals(text, connection, &mut stripped) {
+    match strip::strip_literals(text, tracking, &mut stripped) {
         Ok(()) => Ok(stripped.into()),
         Err(error) => {
             let opaque =
@@ -355,14 +355,14 @@ fn finish_statement(statement: AnalyzedStatement, text: Arc<str>) -> Arc<Analyze
 async fn run_on_parser_thread<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, Refusal> {
-    let failed = |reason: String| {
+    let to_refusal = |reason: String| {
         Refusal::new(
             RefusalCause::Unavailable,
             format!("the gate failed to analyze the SQL: {reason}"),
             "see its log",
         )
     };
-    let permit = PARSER_PERMITS.acquire().await.map_err(|error| failed(error.to_string()))?;
+    let permit = PARSER_PERMITS.acquire().await.map_err(|error| to_refusal(error.to_string()))?;
     let (sender, receiver) = oneshot::channel();
     let thread =
         std::thread::Builder::new().name("sql".to_owned()).stack_size(STACK_BYTES).spawn(move || {
@@ -370,6 +370,6 @@ async fn run_on_parser_thread<T: Send + 'static>(
             drop(sender.send(work()));
             drop(permit);
         });
-    thread.map_err(|error| failed(error.to_string()))?;
-    receiver.await.map_err(|_| failed("the parser has panicked".to_owned()))
+    thread.map_err(|error| to_refusal(error.to_string()))?;
+    receiver.await.map_err(|_| to_refusal("the parser has panicked".to_owned()))
 }

@@ -79,40 +79,40 @@ pub struct ColumnReference {
 
 struct OutlineBuilder {
     outline: SqlOutline,
-    connection: SettingsTracking,
+    tracking: SettingsTracking,
     /// The names of the `WITH` queries that shadow tables at this point.
     cte_names: Vec<String>,
 }
 
 impl SqlOutline {
     /// Parses a stripped text. Needs a large stack.
-    pub fn parse(stripped: &str, connection: SettingsTracking) -> Self {
-        let mut walker = OutlineBuilder { outline: Self::default(), connection, cte_names: Vec::new() };
+    pub fn parse(stripped: &str, tracking: SettingsTracking) -> Self {
+        let mut builder = OutlineBuilder { outline: Self::default(), tracking, cte_names: Vec::new() };
         match shorten::distinct_statements(stripped) {
             Ok(statements) => {
                 for tokens in statements {
                     match SyntaxNode::parse(&tokens) {
-                        Some(root) => walker.visit_root(&root),
-                        None => walker.mark_unparsed("the grammar of PostgreSQL 17 does not accept it"),
+                        Some(root) => builder.visit_root(&root),
+                        None => builder.mark_unparsed("the grammar of PostgreSQL 17 does not accept it"),
                     }
                 }
             }
-            Err(error) => walker.mark_unparsed(&error.to_string()),
+            Err(error) => builder.mark_unparsed(&error.to_string()),
         }
-        walker.outline
+        builder.outline
     }
 
     pub fn needs_catalog(&self) -> bool {
         !self.mentions.is_empty()
             || !self.fields.is_empty()
-            || self.references.iter().any(|it| it.source.is_some())
+            || self.references.iter().any(|reference| reference.source.is_some())
     }
 
     /// Returns the table names, and the names that may be function calls of the form `value.name`.
     pub fn catalog_names(&self) -> BTreeSet<&str> {
-        let qualified = self.references.iter().filter(|it| it.source.is_some());
-        let functions = qualified.filter_map(|it| it.column.as_ref()).chain(&self.fields);
-        self.mentions.iter().map(|it| &it.name).chain(functions).map(String::as_str).collect()
+        let qualified = self.references.iter().filter(|reference| reference.source.is_some());
+        let functions = qualified.filter_map(|reference| reference.column.as_ref()).chain(&self.fields);
+        self.mentions.iter().map(|mention| &mention.name).chain(functions).map(String::as_str).collect()
     }
 }
 
@@ -128,7 +128,7 @@ impl OutlineBuilder {
 
     /// Marks the statement opaque, unless the relay tracks the connection and handles this case itself.
     fn mark_opaque_if_untracked(&mut self, reason: &str) {
-        if self.connection == SettingsTracking::Untracked {
+        if self.tracking == SettingsTracking::Untracked {
             self.mark_opaque(reason);
         }
     }
@@ -147,14 +147,14 @@ impl OutlineBuilder {
         let mut parts = name.iter().rev();
         let name = parts.next().copied().unwrap_or_default().to_owned();
         let schema =
-            parts.next().map(|it| if it.starts_with("pg_temp_") { TEMP_SCHEMA } else { it }.to_owned());
+            parts.next().map(|schema| if schema.starts_with("pg_temp_") { TEMP_SCHEMA } else { schema }.to_owned());
         self.outline.mentions.push(TableMention { schema, name, ..TableMention::default() });
         self.outline.mentions.last_mut().expect("one was just added")
     }
 
-    /// Makes the mentions from index `first` onward available in `scope` under `name`.
-    fn add_source(&mut self, scope: usize, name: &str, first: usize) {
-        let source = RowSource { name: name.to_owned(), mentions: first..self.outline.mentions.len() };
+    /// Makes the mentions from index `first_mention` onward available in `scope` under `name`.
+    fn add_source(&mut self, scope: usize, name: &str, first_mention: usize) {
+        let source = RowSource { name: name.to_owned(), mentions: first_mention..self.outline.mentions.len() };
         self.outline.scopes[scope].sources.push(source);
     }
 
@@ -163,7 +163,7 @@ impl OutlineBuilder {
         self.outline.references.insert(ColumnReference { scope, source, column });
     }
 
-    fn mentions_from(&mut self, first: usize) -> impl Iterator<Item = &mut TableMention> {
-        self.outline.mentions[first..].iter_mut()
+    fn mentions_from(&mut self, first_mention: usize) -> impl Iterator<Item = &mut TableMention> {
+        self.outline.mentions[first_mention..].iter_mut()
     }
 }

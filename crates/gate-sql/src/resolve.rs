@@ -89,22 +89,22 @@ impl<'a> NameResolver<'a> {
         for field in &outline.fields {
             self.add_possible_call(field);
         }
-        for (at, mention) in outline.mentions.iter().enumerate() {
-            let is_elsewhere = mention.existence == TableExistence::Created && mention.schema.is_none();
-            if self.candidates[at].is_empty() || is_elsewhere {
+        for (index, mention) in outline.mentions.iter().enumerate() {
+            let has_unknown_schema = mention.existence == TableExistence::Created && mention.schema.is_none();
+            if self.candidates[index].is_empty() || has_unknown_schema {
                 let is_system =
                     self.statement.depth == SqlDepth::Parsed && indirect::is_system_table(&mention.name);
-                let assumed = if is_system { "pg_catalog" } else { UNKNOWN_SCHEMA };
-                let schema = mention.schema.as_deref().map_or(assumed.into(), quote_if_ambiguous);
-                let used = std::mem::take(&mut self.unknown[at]);
-                self.add_table(&format!("{schema}.{}", quote_if_ambiguous(&mention.name)), &used, &[])?;
+                let assumed_schema = if is_system { "pg_catalog" } else { UNKNOWN_SCHEMA };
+                let schema = mention.schema.as_deref().map_or(assumed_schema.into(), quote_if_ambiguous);
+                let usage = std::mem::take(&mut self.unknown[index]);
+                self.add_table(&format!("{schema}.{}", quote_if_ambiguous(&mention.name)), &usage, &[])?;
             }
         }
-        for (oid, used) in self.expand_related_tables()? {
+        for (oid, usage) in self.expand_related_tables()? {
             if let Some(table) = self.catalog.tables.get(&oid) {
                 self.add_table(
                     &format!("{}.{}", quote_if_ambiguous(&table.schema), quote_if_ambiguous(&table.name)),
-                    &used,
+                    &usage,
                     &table.columns,
                 )?;
             }
@@ -115,44 +115,44 @@ impl<'a> NameResolver<'a> {
     fn resolve_mention(&mut self, mention: &'a TableMention) -> Option<()> {
         let tables = self.catalog.find_tables(mention.schema.as_deref(), &mention.name);
         let names = 1 + mention.assigned_columns.len() + mention.renamed_columns;
-        self.charge_steps(tables.iter().map(|it| names * lookup_cost(it)).sum())?;
+        self.charge_steps(tables.iter().map(|table| names * lookup_cost(table)).sum())?;
         let lacks_table = tables.is_empty() && mention.existence == TableExistence::Expected;
         let lacks_column =
-            mention.assigned_columns.iter().any(|column| !tables.iter().any(|it| has_column(it, column)));
+            mention.assigned_columns.iter().any(|column| !tables.iter().any(|table| has_column(table, column)));
         self.lacks_name |= lacks_table || lacks_column;
         let columns = mention.assigned_columns.iter().map(String::as_str).collect();
-        let used =
+        let usage =
             TableUse { is_written: mention.is_written, uses_all_columns: mention.uses_all_columns, columns };
         let candidates = tables.into_iter().map(|table| {
-            let mut used = used.clone();
-            used.columns.extend(table.columns.iter().take(mention.renamed_columns).map(String::as_str));
-            (table, used)
+            let mut usage = usage.clone();
+            usage.columns.extend(table.columns.iter().take(mention.renamed_columns).map(String::as_str));
+            (table, usage)
         });
         self.candidates.push(candidates.collect());
-        self.unknown.push(used);
+        self.unknown.push(usage);
         Some(())
     }
 
     fn resolve_reference(&mut self, reference: &'a ColumnReference) -> Option<()> {
         let outline = self.outline;
-        let scopes = std::iter::successors(Some(&outline.scopes[reference.scope]), |it| {
-            Some(&outline.scopes[it.parent?])
+        let scopes = std::iter::successors(Some(&outline.scopes[reference.scope]), |scope| {
+            Some(&outline.scopes[scope.parent?])
         });
         let is_star = reference.source.is_none() && reference.column.is_none();
         let mut sources: Vec<&RowSource> =
-            scopes.take(if is_star { 1 } else { usize::MAX }).flat_map(|it| &it.sources).collect();
-        let tables = sources.iter().flat_map(|it| &self.candidates[it.mentions.clone()]);
-        let steps = tables.map(|it| 1 + it.iter().map(|(table, _)| lookup_cost(table)).sum::<usize>());
+            scopes.take(if is_star { 1 } else { usize::MAX }).flat_map(|scope| &scope.sources).collect();
+        let tables = sources.iter().flat_map(|source| &self.candidates[source.mentions.clone()]);
+        let steps = tables.map(|candidates| 1 + candidates.iter().map(|(table, _)| lookup_cost(table)).sum::<usize>());
         self.charge_steps(sources.len() + steps.sum::<usize>())?;
         if let (Some(name), column) = (&reference.source, &reference.column) {
             // A function in `FROM` without an alias is referenced by its own name.
-            if let Some(column) = column.as_ref().filter(|_| sources.iter().any(|it| it.name.is_empty())) {
+            if let Some(column) = column.as_ref().filter(|_| sources.iter().any(|source| source.name.is_empty())) {
                 self.add_possible_call(column);
             }
-            sources.retain(|it| it.name == *name);
+            sources.retain(|source| source.name == *name);
         }
         match (&reference.source, &reference.column) {
-            (_, None) => sources.iter().for_each(|it| self.use_all_columns(it)),
+            (_, None) => sources.iter().for_each(|source| self.use_all_columns(source)),
             (Some(_), Some(column)) => self.resolve_qualified(&sources, column),
             (None, Some(name)) => self.resolve_unqualified(&sources, name),
         }
@@ -164,16 +164,16 @@ impl<'a> NameResolver<'a> {
         let mut may_be_call = false;
         for source in sources {
             let mut is_found = false;
-            for at in source.mentions.clone() {
-                self.unknown[at].columns.insert(column);
+            for index in source.mentions.clone() {
+                self.unknown[index].columns.insert(column);
                 let may_be_renamed =
-                    self.outline.mentions[at].renamed_columns > 0 && self.catalog.has_function(column);
-                for (table, used) in &mut self.candidates[at] {
+                    self.outline.mentions[index].renamed_columns > 0 && self.catalog.has_function(column);
+                for (table, usage) in &mut self.candidates[index] {
                     if has_column(table, column) && !may_be_renamed {
-                        used.columns.insert(column);
+                        usage.columns.insert(column);
                         is_found = true;
                     } else {
-                        (used.uses_all_columns, may_be_call) = (true, true);
+                        (usage.uses_all_columns, may_be_call) = (true, true);
                     }
                 }
             }
@@ -194,28 +194,28 @@ impl<'a> NameResolver<'a> {
                 self.use_all_columns(source);
             }
             is_explained |= source.name == name || source.mentions.is_empty();
-            for at in source.mentions.clone() {
-                self.unknown[at].columns.insert(name);
-                for (_, used) in self.candidates[at].iter_mut().filter(|(table, _)| has_column(table, name)) {
-                    used.columns.insert(name);
+            for index in source.mentions.clone() {
+                self.unknown[index].columns.insert(name);
+                for (_, usage) in self.candidates[index].iter_mut().filter(|(table, _)| has_column(table, name)) {
+                    usage.columns.insert(name);
                     is_explained = true;
                 }
             }
         }
         if !is_explained {
-            for at in sources.iter().flat_map(|it| it.mentions.clone()) {
+            for index in sources.iter().flat_map(|source| source.mentions.clone()) {
                 self.lacks_name = true;
-                for (_, used) in &mut self.candidates[at] {
-                    used.columns.insert(name);
+                for (_, usage) in &mut self.candidates[index] {
+                    usage.columns.insert(name);
                 }
             }
         }
     }
 
     fn use_all_columns(&mut self, source: &RowSource) {
-        for at in source.mentions.clone() {
-            self.unknown[at].uses_all_columns = true;
-            self.candidates[at].iter_mut().for_each(|(_, used)| used.uses_all_columns = true);
+        for index in source.mentions.clone() {
+            self.unknown[index].uses_all_columns = true;
+            self.candidates[index].iter_mut().for_each(|(_, usage)| usage.uses_all_columns = true);
         }
     }
 
@@ -228,34 +228,34 @@ impl<'a> NameResolver<'a> {
     /// Adds partitions, parents, the tables behind views, and the tables that `CASCADE` affects.
     fn expand_related_tables(&mut self) -> Option<BTreeMap<Oid, TableUse<'a>>> {
         let (outline, catalog) = (self.outline, self.catalog);
-        let mut rest = Vec::new();
+        let mut unvisited = Vec::new();
         for (mention, candidates) in outline.mentions.iter().zip(std::mem::take(&mut self.candidates)) {
-            for (table, used) in candidates {
+            for (table, usage) in candidates {
                 if mention.cascades {
                     let reached = catalog.cascade_targets(table.oid);
                     self.charge_steps(reached.len())?;
-                    rest.extend(reached.into_iter().map(|oid| (oid, used.clone())));
+                    unvisited.extend(reached.into_iter().map(|oid| (oid, usage.clone())));
                 }
-                rest.push((table.oid, used));
+                unvisited.push((table.oid, usage));
             }
         }
-        let (mut all, mut expanded) = (BTreeMap::<Oid, TableUse<'a>>::new(), BTreeSet::new());
-        while let Some((oid, used)) = rest.pop() {
-            for table in catalog.inheritance_family(oid).iter().filter_map(|it| catalog.tables.get(it)) {
-                self.charge_steps(1 + used.columns.len() * lookup_cost(table))?;
-                let sum = all.entry(table.oid).or_default();
-                sum.is_written |= used.is_written;
-                sum.uses_all_columns |= used.uses_all_columns;
-                sum.columns
-                    .extend(used.columns.iter().filter(|it| table.oid == oid || has_column(table, it)));
-                if expanded.insert((table.oid, used.is_written)) {
+        let (mut usage_by_table, mut expanded) = (BTreeMap::<Oid, TableUse<'a>>::new(), BTreeSet::new());
+        while let Some((oid, usage)) = unvisited.pop() {
+            for table in catalog.inheritance_family(oid).iter().filter_map(|member| catalog.tables.get(member)) {
+                self.charge_steps(1 + usage.columns.len() * lookup_cost(table))?;
+                let merged = usage_by_table.entry(table.oid).or_default();
+                merged.is_written |= usage.is_written;
+                merged.uses_all_columns |= usage.uses_all_columns;
+                merged.columns
+                    .extend(usage.columns.iter().filter(|column| table.oid == oid || has_column(table, column)));
+                if expanded.insert((table.oid, usage.is_written)) {
                     self.statement.functions.extend(table.calls.iter().cloned());
-                    rest.extend(table.reads.iter().map(|read| {
+                    unvisited.extend(table.reads.iter().map(|read| {
                         let columns = read.columns.iter().map(String::as_str).collect();
                         (
                             read.oid,
                             TableUse {
-                                is_written: used.is_written,
+                                is_written: usage.is_written,
                                 uses_all_columns: read.is_whole,
                                 columns,
                             },
@@ -264,20 +264,20 @@ impl<'a> NameResolver<'a> {
                 }
             }
         }
-        Some(all)
+        Some(usage_by_table)
     }
 
-    fn add_table(&mut self, table: &str, used: &TableUse<'_>, columns: &[String]) -> Option<()> {
+    fn add_table(&mut self, table: &str, usage: &TableUse<'_>, columns: &[String]) -> Option<()> {
         let AnalyzedStatement { tables, writes, columns: reported, .. } = &mut self.statement;
         tables.insert(table.to_owned());
-        if used.is_written {
+        if usage.is_written {
             writes.insert(table.to_owned());
         }
-        if used.uses_all_columns {
+        if usage.uses_all_columns {
             reported.insert(format!("{table}.*"));
-            reported.extend(columns.iter().map(|it| format!("{table}.{}", quote_if_ambiguous(it))));
+            reported.extend(columns.iter().map(|column| format!("{table}.{}", quote_if_ambiguous(column))));
         }
-        reported.extend(used.columns.iter().map(|it| format!("{table}.{}", quote_if_ambiguous(it))));
+        reported.extend(usage.columns.iter().map(|column| format!("{table}.{}", quote_if_ambiguous(column))));
         (tables.len() + reported.len() <= MAX_NAMES).then_some(())
     }
 
@@ -288,7 +288,7 @@ impl<'a> NameResolver<'a> {
 }
 
 fn has_column(table: &CatalogTable, column: &str) -> bool {
-    table.columns.iter().any(|it| it == column) || SYSTEM_COLUMNS.contains(&column)
+    table.columns.iter().any(|name| name == column) || SYSTEM_COLUMNS.contains(&column)
 }
 
 /// The cost of [`has_column`], in steps.

@@ -18,9 +18,9 @@ impl ResumableStatements {
     /// # Errors
     ///
     /// If the connection has too many such statements.
-    pub fn track(&mut self, new: &Arc<AnalyzedStatement>) -> Result<(), Refusal> {
-        if !may_contain_keyword(new, &["prepare", "declare"])
-            || self.0.iter().any(|old| has_same_effects(old, new))
+    pub fn track(&mut self, statement: &Arc<AnalyzedStatement>) -> Result<(), Refusal> {
+        if !may_contain_keyword(statement, &["prepare", "declare"])
+            || self.0.iter().any(|tracked| has_same_effects(tracked, statement))
         {
             return Ok(());
         }
@@ -30,7 +30,7 @@ impl ResumableStatements {
             );
             return Err(Refusal::new(RefusalCause::LimitExceeded, message, "connect again"));
         }
-        self.0.push(Arc::clone(new));
+        self.0.push(Arc::clone(statement));
         Ok(())
     }
 
@@ -59,10 +59,10 @@ impl ResumableStatements {
 
 /// Errs toward true: the word may be an identifier, and the end of a truncated text is unknown.
 fn may_contain_keyword(statement: &AnalyzedStatement, keywords: &[&str]) -> bool {
-    let mut words = statement.text.split(|it: char| !it.is_ascii_alphabetic());
+    let mut words = statement.text.split(|letter: char| !letter.is_ascii_alphabetic());
     statement.kinds.contains("session")
         && (statement.text.ends_with('…')
-            || words.any(|word| keywords.iter().any(|it| it.eq_ignore_ascii_case(word))))
+            || words.any(|word| keywords.iter().any(|keyword| keyword.eq_ignore_ascii_case(word))))
 }
 
 fn has_same_effects(one: &AnalyzedStatement, other: &AnalyzedStatement) -> bool {

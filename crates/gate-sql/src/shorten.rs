@@ -25,7 +25,7 @@ pub enum ShortenError {
 #[derive(Default)]
 struct BracketLevel {
     /// Where the item after the last comma begins.
-    item: Option<usize>,
+    item_start: Option<usize>,
     /// The rows seen since the last item that was not a row.
     rows: HashSet<String>,
 }
@@ -33,15 +33,15 @@ struct BracketLevel {
 /// Returns the distinct statements of a text, shortened.
 pub fn distinct_statements(stripped: &str) -> Result<Vec<Vec<SqlToken<'_>>>, ShortenError> {
     let mut lexer = SqlLexer::new(stripped, SettingsTracking::Tracked)?;
-    let (mut statements, mut seen, mut kept) = (Vec::new(), HashSet::new(), 0);
-    let (mut tokens, mut level, mut outer) = (Vec::new(), BracketLevel::default(), Vec::new());
+    let (mut statements, mut seen_statements, mut token_count) = (Vec::new(), HashSet::new(), 0);
+    let (mut tokens, mut level, mut outer_levels) = (Vec::new(), BracketLevel::default(), Vec::new());
     loop {
         let token = lexer.next_token()?;
         let is_last = token.is_none();
-        let Some(token) = token.filter(|it| it.text != ";" || !outer.is_empty()) else {
+        let Some(token) = token.filter(|token| token.text != ";" || !outer_levels.is_empty()) else {
             let statement = std::mem::take(&mut tokens);
-            if !statement.is_empty() && seen.insert(dedup_key(&statement)) {
-                kept += statement.len();
+            if !statement.is_empty() && seen_statements.insert(dedup_key(&statement)) {
+                token_count += statement.len();
                 statements.push(statement);
             }
             if is_last {
@@ -51,20 +51,20 @@ pub fn distinct_statements(stripped: &str) -> Result<Vec<Vec<SqlToken<'_>>>, Sho
             continue;
         };
         match &*token.text {
-            "(" | "[" if outer.len() == MAX_DEPTH => return Err(ShortenError::TooDeep),
-            "(" | "[" => outer.push(std::mem::take(&mut level)),
-            ")" | "]" => level = outer.pop().unwrap_or_default(),
-            "," if outer.len() <= SHORTENED_DEPTH => {
-                if let Some(start) = level.item.filter(|start| level.is_redundant(&tokens[*start..])) {
+            "(" | "[" if outer_levels.len() == MAX_DEPTH => return Err(ShortenError::TooDeep),
+            "(" | "[" => outer_levels.push(std::mem::take(&mut level)),
+            ")" | "]" => level = outer_levels.pop().unwrap_or_default(),
+            "," if outer_levels.len() <= SHORTENED_DEPTH => {
+                if let Some(start) = level.item_start.filter(|start| level.is_redundant(&tokens[*start..])) {
                     tokens.truncate(start);
                     continue;
                 }
-                level.item = Some(tokens.len() + 1);
+                level.item_start = Some(tokens.len() + 1);
             }
             _ => {}
         }
         tokens.push(token);
-        if kept + tokens.len() > MAX_TOKENS {
+        if token_count + tokens.len() > MAX_TOKENS {
             return Err(ShortenError::TooManyTokens);
         }
     }
@@ -97,7 +97,7 @@ fn is_constant(item: &[SqlToken<'_>]) -> bool {
         [_, cast, name] => cast.text == "::" && name.kind == SqlTokenKind::Word && is_constant(&item[..1]),
         [only] => {
             matches!(only.kind, SqlTokenKind::String | SqlTokenKind::Number | SqlTokenKind::Parameter)
-                || ["null", "true", "false", "default"].iter().any(|it| it.eq_ignore_ascii_case(&only.text))
+                || ["null", "true", "false", "default"].iter().any(|word| word.eq_ignore_ascii_case(&only.text))
         }
         _ => false,
     }
@@ -107,6 +107,6 @@ fn is_constant(item: &[SqlToken<'_>]) -> bool {
 fn dedup_key(tokens: &[SqlToken<'_>]) -> String {
     tokens
         .iter()
-        .flat_map(|it| [if it.kind == SqlTokenKind::Parameter { "$1" } else { &*it.text }, " "])
+        .flat_map(|token| [if token.kind == SqlTokenKind::Parameter { "$1" } else { &*token.text }, " "])
         .collect()
 }

@@ -11,31 +11,31 @@ pub const LEXICAL_SETTINGS: [(&str, &[&str]); 2] =
 /// Appends the stripped text to `stripped`. On error, `stripped` contains the part before the error.
 pub fn strip_literals(
     text: &str,
-    connection: SettingsTracking,
+    tracking: SettingsTracking,
     stripped: &mut String,
 ) -> Result<(), LexError> {
-    strip_up_to(usize::MAX, text, connection, stripped)
+    strip_up_to(usize::MAX, text, tracking, stripped)
 }
 
-/// Stops as soon as `stripped` is longer than `bytes`.
+/// Stops as soon as `stripped` is longer than `max_bytes`.
 pub fn strip_up_to(
-    bytes: usize,
+    max_bytes: usize,
     text: &str,
-    connection: SettingsTracking,
+    tracking: SettingsTracking,
     stripped: &mut String,
 ) -> Result<(), LexError> {
-    let mut lexer = SqlLexer::new(text, connection)?;
-    let mut last = SqlTokenKind::Symbol;
-    while stripped.len() <= bytes
+    let mut lexer = SqlLexer::new(text, tracking)?;
+    let mut last_kind = SqlTokenKind::Symbol;
+    while stripped.len() <= max_bytes
         && let Some(token) = lexer.next_token()?
     {
         // Adjacent tokens must not merge into one, as `u&` and a string would.
         let would_join =
-            token.kind != SqlTokenKind::Symbol && (last != SqlTokenKind::Symbol || stripped.ends_with('&'));
+            token.kind != SqlTokenKind::Symbol && (last_kind != SqlTokenKind::Symbol || stripped.ends_with('&'));
         if (token.has_leading_space || would_join) && !stripped.is_empty() {
             stripped.push(' ');
         }
-        let shown = match token.kind {
+        let replacement = match token.kind {
             SqlTokenKind::String if !is_setting_literal(stripped, &token.text) => STRING_PLACEHOLDER,
             SqlTokenKind::Number => NUMBER_PLACEHOLDER,
             SqlTokenKind::String
@@ -44,21 +44,21 @@ pub fn strip_up_to(
             | SqlTokenKind::Parameter
             | SqlTokenKind::Symbol => &token.text,
         };
-        stripped.push_str(shown);
-        last = token.kind;
+        stripped.push_str(replacement);
+        last_kind = token.kind;
     }
     Ok(())
 }
 
 /// Whether a string is kept: the name in `set_config('name', …)`, or the value in `SET client_encoding TO 'UTF8'`.
 fn is_setting_literal(before: &str, string: &str) -> bool {
-    let Some(inside) = string.strip_prefix('\'').and_then(|it| it.strip_suffix('\'')) else { return false };
+    let Some(content) = string.strip_prefix('\'').and_then(|rest| rest.strip_suffix('\'')) else { return false };
     if let Some(before) = strip_suffix_ignore_case(before, "(") {
         return strip_suffix_ignore_case(before, "set_config").is_some()
-            && inside.bytes().all(|it| it.is_ascii_alphanumeric() || matches!(it, b'_' | b'.'));
+            && content.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'.'));
     }
     LEXICAL_SETTINGS.iter().any(|(setting, values)| {
-        values.iter().any(|it| it.eq_ignore_ascii_case(inside))
+        values.iter().any(|value| value.eq_ignore_ascii_case(content))
             && match strip_suffix_ignore_case(before, "=").or_else(|| strip_suffix_ignore_case(before, "to"))
             {
                 Some(before) => strip_suffix_ignore_case(before, setting).is_some(),
@@ -103,7 +103,7 @@ pub mod tests {
     ];
 
     #[test]
-    fn literals_and_comments_are_taken_out() {
+    fn literals_and_comments_are_removed() {
         for (text, expected) in CASES {
             assert_eq!(stripped(text, SettingsTracking::Tracked).as_deref(), Ok(expected), "{text}");
         }
@@ -141,8 +141,8 @@ pub mod tests {
         }
     }
 
-    fn stripped(text: &str, connection: SettingsTracking) -> Result<String, LexError> {
+    fn stripped(text: &str, tracking: SettingsTracking) -> Result<String, LexError> {
         let mut stripped = String::new();
-        strip_literals(text, connection, &mut stripped).map(|()| stripped)
+        strip_literals(text, tracking, &mut stripped).map(|()| stripped)
     }
 }

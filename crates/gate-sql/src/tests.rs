@@ -101,24 +101,24 @@ const OPAQUE: [(&str, &str); 34] = [
 
 #[tokio::test]
 async fn a_statement_lists_its_kinds_tables_columns_and_functions() {
-    let reader = SqlAnalyzer::for_tracked_connections();
+    let analyzer = SqlAnalyzer::for_tracked_connections();
     for (text, expected) in CASES {
-        let statement = read(&reader, text).await;
+        let statement = analyze(&analyzer, text).await;
         assert_eq!((summary(&statement).as_str(), &statement.opaque), (expected, &None), "{text}");
     }
 }
 
 #[tokio::test]
 async fn an_opaque_statement_is_not_confused_with_a_similar_cached_one() {
-    let reader = SqlAnalyzer::default();
+    let analyzer = SqlAnalyzer::default();
     let harmless = "SET client_encoding TO 'UTF8'; SET standard_conforming_strings = on; SET NAMES 'utf8'";
     for text in harmless.split("; ").chain(["SELECT set_config('app.user', $1, true)"]) {
-        assert_eq!(read(&reader, text).await.opaque, None, "{text}");
+        assert_eq!(analyze(&analyzer, text).await.opaque, None, "{text}");
     }
     for (text, reason) in OPAQUE {
-        assert_eq!(reader.cached_analysis(text), None, "{text}");
-        let statement = read(&reader, text).await;
-        assert!(statement.opaque.as_ref().is_some_and(|it| it.contains(reason)), "{text}: {statement:?}");
+        assert_eq!(analyzer.cached_analysis(text), None, "{text}");
+        let statement = analyze(&analyzer, text).await;
+        assert!(statement.opaque.as_ref().is_some_and(|message| message.contains(reason)), "{text}: {statement:?}");
         assert!(!statement.text.contains("secret"));
     }
 }
@@ -128,40 +128,40 @@ async fn statements_that_depend_on_the_connection_are_opaque_unless_it_is_tracke
     for text in
         [r"SELECT a LIKE b ESCAPE '\' FROM t", "EXECUTE q", "FETCH c", "SELECT set_config($1, $2, true)"]
     {
-        assert!(read(&SqlAnalyzer::default(), text).await.opaque.is_some(), "{text}");
-        assert_eq!(read(&SqlAnalyzer::for_tracked_connections(), text).await.opaque, None, "{text}");
+        assert!(analyze(&SqlAnalyzer::default(), text).await.opaque.is_some(), "{text}");
+        assert_eq!(analyze(&SqlAnalyzer::for_tracked_connections(), text).await.opaque, None, "{text}");
     }
 }
 
 #[tokio::test]
 async fn execute_and_fetch_are_refused_if_a_statement_they_may_run_is_refused() {
-    let reader = SqlAnalyzer::for_tracked_connections();
-    let no_t = |it: &Arc<AnalyzedStatement>| {
-        if it.tables.contains("s.t") {
+    let analyzer = SqlAnalyzer::for_tracked_connections();
+    let forbid_table_t = |statement: &Arc<AnalyzedStatement>| {
+        if statement.tables.contains("s.t") {
             Err(Refusal::new(RefusalCause::Forbidden, "no `t`", ""))
         } else {
             Ok(())
         }
     };
-    let (execute, other) = (read(&reader, "execute q").await, read(&reader, "SET a = 1").await);
-    let (plain, fetch) = (read(&reader, "TABLE t").await, read(&reader, "FETCH c").await);
+    let (execute, other) = (analyze(&analyzer, "execute q").await, analyze(&analyzer, "SET a = 1").await);
+    let (plain, fetch) = (analyze(&analyzer, "TABLE t").await, analyze(&analyzer, "FETCH c").await);
     for text in ["SELECT 1; prepare q AS TABLE t", "DECLARE c CURSOR FOR TABLE t"] {
-        let mut lasting = ResumableStatements::default();
-        lasting.track(&plain).unwrap();
-        lasting.track(&read(&reader, "PREPARE r AS TABLE u").await).unwrap();
-        assert_eq!(lasting.authorize(&execute, [].iter(), no_t), Ok(()));
-        assert!(lasting.authorize(&execute, [&plain].into_iter(), no_t).is_err());
-        let statement = read(&reader, text).await;
-        (0..2_000).try_for_each(|_| lasting.track(&statement)).unwrap();
-        assert!(lasting.authorize(&fetch, [].iter(), no_t).unwrap_err().message.ends_with("no `t`"));
-        assert_eq!(lasting.authorize(&other, [].iter(), no_t), Ok(()));
+        let mut resumable = ResumableStatements::default();
+        resumable.track(&plain).unwrap();
+        resumable.track(&analyze(&analyzer, "PREPARE r AS TABLE u").await).unwrap();
+        assert_eq!(resumable.authorize(&execute, [].iter(), forbid_table_t), Ok(()));
+        assert!(resumable.authorize(&execute, [&plain].into_iter(), forbid_table_t).is_err());
+        let statement = analyze(&analyzer, text).await;
+        (0..2_000).try_for_each(|_| resumable.track(&statement)).unwrap();
+        assert!(resumable.authorize(&fetch, [].iter(), forbid_table_t).unwrap_err().message.ends_with("no `t`"));
+        assert_eq!(resumable.authorize(&other, [].iter(), forbid_table_t), Ok(()));
     }
 }
 
 #[tokio::test]
 async fn a_catalog_that_cannot_be_trusted_makes_tables_opaque() {
     let latin =
-        fuzz::rows().into_iter().map(|row| row.iter().map(|it| it.replace("UTF8", "LATIN1")).collect());
+        fuzz::rows().into_iter().map(|row| row.iter().map(|value| value.replace("UTF8", "LATIN1")).collect());
     for (rows, text) in [(vec![vec!["what".to_owned()]], "TABLE t"), (latin.collect(), "SELECT É FROM t")] {
         let statement = SqlAnalyzer::default()
             .analyze(text, |_| ready(Ok(SqlCatalog::from_rows(rows.clone()))))
@@ -173,109 +173,109 @@ async fn a_catalog_that_cannot_be_trusted_makes_tables_opaque() {
 
 #[tokio::test]
 async fn the_whole_catalog_is_loaded_when_it_is_missing_or_old_and_single_names_are_looked_up() {
-    let (reader, loads, lookups) = (SqlAnalyzer::default(), Cell::new(0), RefCell::new(Vec::new()));
+    let (analyzer, loads, lookups) = (SqlAnalyzer::default(), Cell::new(0), RefCell::new(Vec::new()));
     let load = |query: CatalogQuery| {
         loads.set(loads.get() + usize::from(query.parameters.is_empty()));
         lookups.borrow_mut().extend(query.parameters.first().cloned());
         ready(Ok(fuzz::catalog()))
     };
-    reader.analyze("SELECT 1", load).await.unwrap();
+    analyzer.analyze("SELECT 1", load).await.unwrap();
     assert_eq!(loads.get(), 0);
-    let first = reader.analyze("SELECT a FROM t WHERE b = 1", load).await.unwrap();
+    let first = analyzer.analyze("SELECT a FROM t WHERE b = 1", load).await.unwrap();
     assert_eq!(&*first.text, "SELECT a FROM t WHERE b = $?");
-    assert_eq!(reader.cached_analysis("SELECT a FROM t /* again */ WHERE b = 2.5"), Some(Arc::clone(&first)));
-    reader.analyze("TABLE u", load).await.unwrap();
+    assert_eq!(analyzer.cached_analysis("SELECT a FROM t /* again */ WHERE b = 2.5"), Some(Arc::clone(&first)));
+    analyzer.analyze("TABLE u", load).await.unwrap();
     assert_eq!(loads.get(), 1);
     for text in ["TABLE n", "TABLE n", "SELECT t.n FROM t", "UPDATE t SET n = 1"] {
-        assert_eq!(reader.cached_analysis(text), None);
-        reader.analyze(text, load).await.unwrap();
+        assert_eq!(analyzer.cached_analysis(text), None);
+        analyzer.analyze(text, load).await.unwrap();
     }
     assert_eq!(lookups.take(), [r#"["n"]"#, r#"["n"]"#, r#"["n","t"]"#, r#"["t"]"#]);
     assert_eq!(loads.get(), 1);
 
-    age(&reader, CATALOG_TTL);
-    assert_eq!(reader.cached_analysis("SELECT a FROM t WHERE b = 1"), None);
-    assert_eq!(reader.analyze("SELECT a FROM t WHERE b = 1", load).await.unwrap().id, first.id);
+    age_catalog(&analyzer, CATALOG_TTL);
+    assert_eq!(analyzer.cached_analysis("SELECT a FROM t WHERE b = 1"), None);
+    assert_eq!(analyzer.analyze("SELECT a FROM t WHERE b = 1", load).await.unwrap().id, first.id);
     assert_eq!(loads.get(), 2);
 
-    age(&reader, CATALOG_TTL);
+    age_catalog(&analyzer, CATALOG_TTL);
     let mut rows = fuzz::rows();
     rows.push(vec!["table".into(), r#"{"oid": 9, "schema": "z", "name": "t"}"#.into()]);
-    reader.analyze("TABLE u", |_| ready(Ok(SqlCatalog::from_rows(rows.clone())))).await.unwrap();
-    assert_eq!(reader.cached_analysis("SELECT a FROM t WHERE b = 1"), None);
-    assert!(reader.analyze("SELECT a FROM t WHERE b = 1", load).await.unwrap().tables.contains("z.t"));
+    analyzer.analyze("TABLE u", |_| ready(Ok(SqlCatalog::from_rows(rows.clone())))).await.unwrap();
+    assert_eq!(analyzer.cached_analysis("SELECT a FROM t WHERE b = 1"), None);
+    assert!(analyzer.analyze("SELECT a FROM t WHERE b = 1", load).await.unwrap().tables.contains("z.t"));
 }
 
 #[tokio::test]
-async fn an_old_catalog_serves_for_a_while_when_no_new_one_can_be_loaded() {
-    let (reader, unavailable) = (SqlAnalyzer::default(), Refusal::new(RefusalCause::Unavailable, "away", ""));
+async fn a_stale_catalog_is_used_up_to_its_max_age_if_loading_fails() {
+    let (analyzer, unavailable) = (SqlAnalyzer::default(), Refusal::new(RefusalCause::Unavailable, "away", ""));
     let fail = |_: CatalogQuery| ready(Err(unavailable.clone()));
-    assert_eq!(reader.analyze("TABLE t", fail).await, Err(unavailable.clone()));
-    read(&reader, "TABLE t").await;
-    assert_eq!(reader.analyze("TABLE n", fail).await, Err(unavailable.clone()));
-    age(&reader, CATALOG_TTL);
-    assert!(reader.analyze("TABLE t", fail).await.is_ok());
-    age(&reader, CATALOG_MAX_AGE - CATALOG_TTL);
-    assert_eq!(reader.cached_analysis("TABLE t"), None);
-    assert_eq!(reader.analyze("TABLE t", fail).await, Err(unavailable.clone()));
+    assert_eq!(analyzer.analyze("TABLE t", fail).await, Err(unavailable.clone()));
+    analyze(&analyzer, "TABLE t").await;
+    assert_eq!(analyzer.analyze("TABLE n", fail).await, Err(unavailable.clone()));
+    age_catalog(&analyzer, CATALOG_TTL);
+    assert!(analyzer.analyze("TABLE t", fail).await.is_ok());
+    age_catalog(&analyzer, CATALOG_MAX_AGE - CATALOG_TTL);
+    assert_eq!(analyzer.cached_analysis("TABLE t"), None);
+    assert_eq!(analyzer.analyze("TABLE t", fail).await, Err(unavailable.clone()));
 }
 
 #[tokio::test]
-async fn long_lists_are_read_to_their_end() {
+async fn long_lists_are_analyzed_completely() {
     let rows: String =
-        (0..MAX_TOKENS).map(|at| format!("({at}, ${at}, -1, 'a'::text, NULL, now()),")).collect();
+        (0..MAX_TOKENS).map(|number| format!("({number}, ${number}, -1, 'a'::text, NULL, now()),")).collect();
     let text = format!(
         "INSERT INTO u (a) VALUES {rows} ((SELECT b FROM t WHERE c IN ({}1))), (1)",
         "1,".repeat(MAX_TOKENS)
     );
-    let statement = read(&SqlAnalyzer::default(), &text).await;
+    let statement = analyze(&SqlAnalyzer::default(), &text).await;
     assert_eq!(
         (summary(&statement).as_str(), &statement.opaque),
         ("insert select|t u!|t.b t.c u.a|now", &None)
     );
     assert!(statement.text.len() <= SHORT_TEXT_BYTES + '…'.len_utf8());
     let statement =
-        read(&SqlAnalyzer::default(), &format!("{}DELETE FROM t", "SELECT 1;".repeat(MAX_TOKENS))).await;
+        analyze(&SqlAnalyzer::default(), &format!("{}DELETE FROM t", "SELECT 1;".repeat(MAX_TOKENS))).await;
     assert_eq!((summary(&statement).as_str(), &statement.opaque), ("delete select|t!||", &None));
 }
 
 #[tokio::test]
-async fn the_deepest_trees_are_read_and_deeper_ones_are_not() {
-    let reader = SqlAnalyzer::default();
+async fn statements_beyond_the_depth_or_token_limit_are_opaque() {
+    let analyzer = SqlAnalyzer::default();
     let nested = |depth, inside: &str| format!("{}{inside}{}", "SELECT (".repeat(depth), ")".repeat(depth));
     let signs = "- ".repeat(MAX_TOKENS - 3 * MAX_DEPTH - 3);
-    let statement = read(&reader, &nested(MAX_DEPTH, &format!("{signs}f"))).await;
+    let statement = analyze(&analyzer, &nested(MAX_DEPTH, &format!("{signs}f"))).await;
     assert_eq!(statement.opaque, None);
     for (text, reason) in [(nested(MAX_DEPTH + 1, "1"), "nested"), ("- ".repeat(MAX_TOKENS + 1), "tokens")] {
-        assert!(read(&reader, &text).await.opaque.as_ref().is_some_and(|it| it.contains(reason)), "{reason}");
+        assert!(analyze(&analyzer, &text).await.opaque.as_ref().is_some_and(|message| message.contains(reason)), "{reason}");
     }
     let refusal =
-        reader.analyze(&" ".repeat(MAX_TEXT_BYTES + 1), |_| ready(Ok(fuzz::catalog()))).await.unwrap_err();
+        analyzer.analyze(&" ".repeat(MAX_TEXT_BYTES + 1), |_| ready(Ok(fuzz::catalog()))).await.unwrap_err();
     assert_eq!(refusal.message, "the SQL text is longer than 16 MiB");
 }
 
 #[tokio::test]
 async fn without_a_catalog_the_same_texts_are_opaque() {
-    let reader = SqlAnalyzer::for_tracked_connections();
+    let analyzer = SqlAnalyzer::for_tracked_connections();
     for (text, _) in CASES {
-        assert_eq!(reader.parse(text).await.unwrap().opaque, None, "{text}");
+        assert_eq!(analyzer.parse(text).await.unwrap().opaque, None, "{text}");
     }
-    let reader = SqlAnalyzer::default();
+    let analyzer = SqlAnalyzer::default();
     for (text, reason) in OPAQUE
         .into_iter()
         .chain([("TABLE pg_stats", "other tables"), ("UPDATE pg_authid SET a = 1", "changes")])
     {
-        let statement = reader.parse(text).await.unwrap();
-        assert!(statement.opaque.as_ref().is_some_and(|it| it.contains(reason)), "{text}: {statement:?}");
+        let statement = analyzer.parse(text).await.unwrap();
+        assert!(statement.opaque.as_ref().is_some_and(|message| message.contains(reason)), "{text}: {statement:?}");
     }
-    let shallow = reader.parse("TABLE v").await.unwrap();
-    assert_eq!((shallow.depth, reader.cached_analysis("TABLE v")), (SqlDepth::Parsed, None));
-    assert_eq!(reader.cached_parse("TABLE v"), Some(shallow));
+    let shallow = analyzer.parse("TABLE v").await.unwrap();
+    assert_eq!((shallow.depth, analyzer.cached_analysis("TABLE v")), (SqlDepth::Parsed, None));
+    assert_eq!(analyzer.cached_parse("TABLE v"), Some(shallow));
 }
 
 #[tokio::test]
-async fn a_text_that_does_not_parse_keeps_no_value() {
-    let reader = SqlAnalyzer::for_tracked_connections();
+async fn unparsable_sql_is_truncated_before_its_first_value() {
+    let analyzer = SqlAnalyzer::for_tracked_connections();
     let long = format!("SELECT 'O'secret {}'s'", "- ".repeat(2 * SHORT_TEXT_BYTES));
     for (text, expected) in [
         ("INSERT INTO t (a, b) VALUES ('O'Brien', 'secret')", "INSERT INTO t (…"),
@@ -291,17 +291,17 @@ async fn a_text_that_does_not_parse_keeps_no_value() {
         ("COPY t FROM stdin;\nsecret\tsecret\n", "COPY t FROM stdin…"),
         (&long, "SELECT…"),
     ] {
-        for statement in [read(&reader, text).await, reader.parse(text).await.unwrap()] {
+        for statement in [analyze(&analyzer, text).await, analyzer.parse(text).await.unwrap()] {
             assert_eq!(&*statement.text, expected);
-            assert!(statement.opaque.as_ref().is_some_and(|it| !it.contains("secret")), "{statement:?}");
+            assert!(statement.opaque.as_ref().is_some_and(|message| !message.contains("secret")), "{statement:?}");
         }
         // This is what is recorded when the server reports the syntax error.
-        assert_eq!(&*truncate_before_first_value(&reader.strip_only(text).text), expected);
+        assert_eq!(&*truncate_before_first_value(&analyzer.strip_only(text).text), expected);
     }
 }
 
 #[test]
-fn a_text_that_is_only_stripped_keeps_no_value_whatever_the_connections_settings() {
+fn strip_only_removes_values_under_any_connection_settings() {
     let text = |text: &str| Arc::clone(&SqlAnalyzer::for_tracked_connections().strip_only(text).text);
     assert_eq!(&*text("SELECT a FROM t WHERE b IN (1, 'x') -- c"), "SELECT a FROM t WHERE b IN ($?, '?')");
     assert_eq!(&*text(r"SELECT 'O\'Brien', 'secret', 'D\'Arcy'"), "SELECT…");
@@ -315,24 +315,24 @@ fn arbitrary_text_does_not_panic() {
     fuzzing::survives(fuzzing::INPUTS, seeds.collect(), fuzz::sql);
 }
 
-async fn read(reader: &SqlAnalyzer, text: &str) -> Arc<AnalyzedStatement> {
-    reader.analyze(text, |_| ready(Ok(fuzz::catalog()))).await.unwrap()
+async fn analyze(analyzer: &SqlAnalyzer, text: &str) -> Arc<AnalyzedStatement> {
+    analyzer.analyze(text, |_| ready(Ok(fuzz::catalog()))).await.unwrap()
 }
 
-fn age(reader: &SqlAnalyzer, by: Duration) {
-    let mut state = reader.state_mut();
+fn age_catalog(analyzer: &SqlAnalyzer, by: Duration) {
+    let mut state = analyzer.state_mut();
     let loaded = state.loaded.as_mut().unwrap();
     (loaded.requested_at, loaded.refresh_at) = (loaded.requested_at - by, loaded.refresh_at - by);
 }
 
 fn summary(statement: &AnalyzedStatement) -> String {
     let list = |names: &mut dyn Iterator<Item = String>| {
-        let names: BTreeSet<_> = names.map(|it| it.strip_prefix("s.").unwrap_or(&it).to_owned()).collect();
+        let names: BTreeSet<_> = names.map(|name| name.strip_prefix("s.").unwrap_or(&name).to_owned()).collect();
         Vec::from_iter(names).join(" ")
     };
     let mark = |table: &String| format!("{table}{}", if statement.writes.contains(table) { "!" } else { "" });
     [
-        list(&mut statement.kinds.iter().map(|it| (*it).to_owned())),
+        list(&mut statement.kinds.iter().map(|kind| (*kind).to_owned())),
         list(&mut statement.tables.iter().map(mark)),
         list(&mut statement.columns.iter().cloned()),
         list(&mut statement.functions.iter().cloned()),

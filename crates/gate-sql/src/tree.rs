@@ -34,18 +34,18 @@ impl SyntaxNode {
                 NodeOrToken::Node(child) => children.push(Self::copy_tree(child, tokens)?),
                 NodeOrToken::Token(child) if child.kind() == SyntaxKind::Whitespace => {}
                 NodeOrToken::Token(child) => {
-                    let value = tokens.next().filter(|it| simplify_token(it) == child.text())?.value();
+                    let value = tokens.next().filter(|token| simplify_token(token) == child.text())?.value();
                     children.push(Self { kind: child.kind(), value, children: Vec::new() });
                 }
             }
         }
         // A rule that matched nothing between two tokens may span the space between them.
-        children.retain(|it| !it.children.is_empty() || !it.value.is_empty());
+        children.retain(|child| !child.children.is_empty() || !child.value.is_empty());
         Some(Self { kind: node.kind(), value: String::new(), children })
     }
 
     pub fn child(&self, kind: SyntaxKind) -> Option<&Self> {
-        self.children.iter().find(|it| it.kind == kind)
+        self.children.iter().find(|child| child.kind == kind)
     }
 
     pub fn has_child(&self, kind: SyntaxKind) -> bool {
@@ -54,25 +54,25 @@ impl SyntaxNode {
 
     /// The outermost nodes of that kind, from left to right.
     pub fn find_all(&self, kind: SyntaxKind) -> Vec<&Self> {
-        self.find_outermost(|it| it.kind == kind).collect()
+        self.find_outermost(|node| node.kind == kind).collect()
     }
 
     pub fn contains(&self, kind: SyntaxKind) -> bool {
-        self.find_outermost(|it| it.kind == kind).next().is_some()
+        self.find_outermost(|node| node.kind == kind).next().is_some()
     }
 
     pub fn tokens(&self) -> impl Iterator<Item = &Self> {
-        self.find_outermost(|it| it.children.is_empty())
+        self.find_outermost(|node| node.children.is_empty())
     }
 
     /// The value of its first token.
     pub fn first_word(&self) -> &str {
-        self.tokens().next().map_or("", |it| &it.value)
+        self.tokens().next().map_or("", |token| &token.value)
     }
 
     /// The parts of a dotted name, or of a list of names.
     pub fn name_parts(&self) -> Vec<&str> {
-        self.tokens().step_by(2).map(|it| it.value.as_str()).collect()
+        self.tokens().step_by(2).map(|token| token.value.as_str()).collect()
     }
 
     fn find_outermost(&self, predicate: impl Fn(&Self) -> bool) -> impl Iterator<Item = &Self> {
@@ -92,14 +92,14 @@ impl SyntaxNode {
 /// Returns the simplest token that the grammar treats the same way. The library's lexer panics on some other tokens.
 fn simplify_token<'a>(token: &'a SqlToken<'_>) -> &'a str {
     match token.kind {
-        SqlTokenKind::Word if token.text.bytes().all(|it| it.is_ascii_alphanumeric() || it == b'_') => {
+        SqlTokenKind::Word if token.text.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_') => {
             &token.text
         }
         SqlTokenKind::Word | SqlTokenKind::Quoted => "name0",
         SqlTokenKind::String => "''",
         SqlTokenKind::Number => "0",
         SqlTokenKind::Parameter => "$1",
-        SqlTokenKind::Symbol if GRAMMAR_SYMBOLS.split(' ').any(|it| it == token.text) => &token.text,
+        SqlTokenKind::Symbol if GRAMMAR_SYMBOLS.split(' ').any(|symbol| symbol == token.text) => &token.text,
         SqlTokenKind::Symbol => "~",
     }
 }

@@ -39,7 +39,7 @@ impl OutlineBuilder {
             K::ExecuteStmt | K::FetchStmt => self.visit_execute_or_fetch(node, scope),
             K::ExplainStmt => {
                 self.add_kind("explain");
-                for statement in node.child(K::ExplainableStmt).into_iter().flat_map(|it| &it.children) {
+                for statement in node.child(K::ExplainableStmt).into_iter().flat_map(|explained| &explained.children) {
                     self.visit_statement(statement, scope);
                 }
             }
@@ -54,13 +54,13 @@ impl OutlineBuilder {
                 let only_reads = node
                     .find_all(K::lock_type)
                     .iter()
-                    .any(|it| it.has_child(K::ACCESS) && it.has_child(K::SHARE));
+                    .any(|lock_type| lock_type.has_child(K::ACCESS) && lock_type.has_child(K::SHARE));
                 for table in node.find_all(K::qualified_name) {
                     self.add_mention(&table.name_parts()).is_written = !only_reads;
                 }
             }
             K::GrantStmt | K::RevokeStmt
-                if !node.find_all(K::privilege_target).iter().any(|it| it.has_child(K::ALL)) =>
+                if !node.find_all(K::privilege_target).iter().any(|target| target.has_child(K::ALL)) =>
             {
                 self.add_kind("grant");
                 self.visit(node, scope);
@@ -90,7 +90,7 @@ impl OutlineBuilder {
 
     fn visit_ddl(&mut self, node: &SyntaxNode, scope: usize) {
         self.add_kind("ddl");
-        let first = self.outline.mentions.len();
+        let first_mention = self.outline.mentions.len();
         match node.kind {
             K::CreateStmt | K::CreateAsStmt | K::CreateMatViewStmt | K::CreateSeqStmt => {
                 self.visit_create(node, scope)
@@ -98,7 +98,7 @@ impl OutlineBuilder {
             K::ViewStmt => {
                 self.visit_create(node, scope);
                 // The view can be written to before any catalog shows its underlying tables.
-                self.mentions_from(first).for_each(|it| it.is_written = true);
+                self.mentions_from(first_mention).for_each(|mention| mention.is_written = true);
             }
             K::AlterTableStmt if node.contains(K::alter_generic_options) => {
                 self.mark_opaque("it changes what a foreign table reads");
@@ -125,7 +125,7 @@ impl OutlineBuilder {
                 rest.find_all(kind)
                     .into_iter()
                     .flat_map(SyntaxNode::tokens)
-                    .filter(|it| it.kind != K::DEFAULT)
+                    .filter(|token| token.kind != K::DEFAULT)
             };
             let setting = if rest.has_child(K::NAMES) { "client_encoding" } else { rest.first_word() };
             for value in words(K::var_list).chain(words(K::opt_encoding)) {
@@ -135,7 +135,7 @@ impl OutlineBuilder {
     }
 
     /// Handles `EXECUTE` and `FETCH`. What they run was authorized with its `PREPARE` or `DECLARE`; see
-    /// [`crate::Lasting`].
+    /// [`crate::ResumableStatements`].
     fn visit_execute_or_fetch(&mut self, node: &SyntaxNode, scope: usize) {
         self.add_kind("session");
         self.mark_opaque_if_untracked(
@@ -152,21 +152,21 @@ impl OutlineBuilder {
     fn visit_copy(&mut self, node: &SyntaxNode, scope: usize) {
         self.add_kind("copy");
         if node.has_child(K::opt_program)
-            || node.child(K::copy_file_name).is_some_and(|it| it.has_child(K::Sconst))
+            || node.child(K::copy_file_name).is_some_and(|file| file.has_child(K::Sconst))
         {
             self.mark_opaque("it uses a file or a program of the server");
         }
         let Some(name) = node.child(K::qualified_name).map(SyntaxNode::name_parts) else {
             return self.visit(node, scope);
         };
-        let is_written = node.child(K::copy_from).is_some_and(|it| it.has_child(K::FROM));
+        let is_written = node.child(K::copy_from).is_some_and(|direction| direction.has_child(K::FROM));
         self.add_kind(if is_written { "insert" } else { "select" });
-        let columns = node.child(K::opt_column_list).map(|it| it.find_all(K::columnElem)).unwrap_or_default();
-        let first = self.outline.mentions.len();
+        let columns = node.child(K::opt_column_list).map(|list| list.find_all(K::columnElem)).unwrap_or_default();
+        let first_mention = self.outline.mentions.len();
         let table = self.add_mention(&name);
         (table.is_written, table.uses_all_columns) = (is_written, columns.is_empty());
-        table.assigned_columns.extend(columns.iter().map(|it| it.first_word().to_owned()));
-        self.add_source(scope, name.last().unwrap_or(&""), first);
+        table.assigned_columns.extend(columns.iter().map(|column| column.first_word().to_owned()));
+        self.add_source(scope, name.last().unwrap_or(&""), first_mention);
         if let Some(condition) = node.child(K::where_clause) {
             self.visit(condition, scope);
         }
@@ -202,13 +202,13 @@ impl OutlineBuilder {
     /// Handles a statement that modifies every table it names, or all tables if it names none.
     fn visit_table_change(&mut self, kind: &'static str, node: &SyntaxNode, scope: usize) {
         self.add_kind(kind);
-        let first = self.outline.mentions.len();
+        let first_mention = self.outline.mentions.len();
         self.visit(node, scope);
-        if self.outline.mentions.len() == first {
+        if self.outline.mentions.len() == first_mention {
             self.mark_opaque(UNNAMED_TABLES);
         }
-        let cascades = node.find_all(K::opt_drop_behavior).iter().any(|it| it.has_child(K::CASCADE));
-        self.mentions_from(first).for_each(|it| it.cascades = cascades);
+        let cascades = node.find_all(K::opt_drop_behavior).iter().any(|behavior| behavior.has_child(K::CASCADE));
+        self.mentions_from(first_mention).for_each(|mention| mention.cascades = cascades);
         self.visit_sequence_options(node);
     }
 
@@ -225,32 +225,32 @@ impl OutlineBuilder {
 
     fn visit_rename(&mut self, node: &SyntaxNode, scope: usize) {
         let mut name = first_table_name(node);
-        let Some(old) = name.pop() else { return self.mark_opaque(UNKNOWN_STATEMENT) };
+        let Some(old_name) = name.pop() else { return self.mark_opaque(UNKNOWN_STATEMENT) };
         self.visit(node, scope);
-        let new = node.children.last().map_or("", SyntaxNode::first_word);
-        let renames_table = node.children.iter().filter(|it| it.kind == K::name).count() == 1;
+        let new_name = node.children.last().map_or("", SyntaxNode::first_word);
+        let renames_table = node.children.iter().filter(|child| child.kind == K::name).count() == 1;
         if node.kind == K::AlterObjectSchemaStmt {
-            self.add_created_name(&[new, old]);
+            self.add_created_name(&[new_name, old_name]);
         } else if renames_table {
-            name.push(new);
+            name.push(new_name);
             self.add_created_name(&name);
         }
     }
 
     fn visit_drop_or_comment(&mut self, node: &SyntaxNode) {
-        let cascades = node.child(K::opt_drop_behavior).is_some_and(|it| it.has_child(K::CASCADE));
+        let cascades = node.child(K::opt_drop_behavior).is_some_and(|behavior| behavior.has_child(K::CASCADE));
         let affects_table = match node.child(K::object_type_any_name) {
             Some(object_type) => {
-                [K::TABLE, K::VIEW, K::SEQUENCE, K::INDEX].into_iter().any(|it| object_type.has_child(it))
+                [K::TABLE, K::VIEW, K::SEQUENCE, K::INDEX].into_iter().any(|kind| object_type.has_child(kind))
             }
             None if node.has_child(K::DOMAIN_P) => false,
             None => [K::INDEX, K::COLUMN, K::CONSTRAINT, K::object_type_name_on_any_name]
                 .into_iter()
-                .any(|it| node.has_child(it)),
+                .any(|kind| node.has_child(kind)),
         };
         if !affects_table {
             // Dropping an extension also drops its tables.
-            if cascades || node.child(K::drop_type_name).is_some_and(|it| !it.has_child(K::SCHEMA)) {
+            if cascades || node.child(K::drop_type_name).is_some_and(|type_name| !type_name.has_child(K::SCHEMA)) {
                 self.mark_opaque(UNNAMED_TABLES);
             }
             return;

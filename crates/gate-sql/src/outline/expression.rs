@@ -39,13 +39,13 @@ impl OutlineBuilder {
             K::target_el if node.has_child(K::Star) => self.add_reference(scope, None, None),
             K::target_el => {
                 let label = node.child(K::ColLabel).or_else(|| node.child(K::BareColLabel));
-                self.outline.labels.extend(label.map(|it| it.first_word().to_owned()));
+                self.outline.labels.extend(label.map(|label| label.first_word().to_owned()));
             }
             K::index_elem if node.has_child(K::ColId) => {
                 self.add_reference(scope, None, Some(node.first_word()))
             }
             K::indirection_el => {
-                self.outline.fields.extend(node.child(K::attr_name).map(|it| it.first_word().to_owned()))
+                self.outline.fields.extend(node.child(K::attr_name).map(|name| name.first_word().to_owned()))
             }
             K::func_application => self.visit_call(node),
             K::func_expr_common_subexpr | K::json_aggregate_func
@@ -65,7 +65,7 @@ impl OutlineBuilder {
     fn visit_column(&mut self, node: &SyntaxNode, scope: usize) {
         let (mut names, mut is_star) = (vec![node.first_word()], false);
         let steps = node.find_all(K::indirection_el);
-        let dotted = steps.iter().take_while(|it| it.has_child(K::Dot)).count();
+        let dotted = steps.iter().take_while(|step| step.has_child(K::Dot)).count();
         for step in &steps[..dotted] {
             is_star |= step.has_child(K::Star);
             names.extend(step.child(K::attr_name).map(SyntaxNode::first_word));
@@ -78,15 +78,15 @@ impl OutlineBuilder {
     }
 
     fn visit_call(&mut self, node: &SyntaxNode) {
-        let name = node.child(K::func_name).and_then(|it| it.name_parts().pop()).unwrap_or_default();
+        let name = node.child(K::func_name).and_then(|func_name| func_name.name_parts().pop()).unwrap_or_default();
         self.outline.functions.insert(name.to_owned());
         if name != "set_config" {
             return;
         }
         self.add_kind("session");
-        let mut arguments = node.tokens().skip_while(|it| it.kind != K::LParen).skip(1);
-        let setting = arguments.next().filter(|it| it.kind == K::SCONST && it.value != STRING_PLACEHOLDER);
-        match setting.filter(|_| arguments.next().is_some_and(|it| it.kind == K::Comma)) {
+        let mut arguments = node.tokens().skip_while(|token| token.kind != K::LParen).skip(1);
+        let setting = arguments.next().filter(|token| token.kind == K::SCONST && token.value != STRING_PLACEHOLDER);
+        match setting.filter(|_| arguments.next().is_some_and(|token| token.kind == K::Comma)) {
             Some(setting) => self.check_setting(setting.value.trim_matches('\''), None),
             None => self.mark_opaque_if_untracked(
                 "it calls `set_config` without a plain string for the name of the setting",
@@ -98,7 +98,7 @@ impl OutlineBuilder {
     pub(super) fn check_setting(&mut self, setting: &str, value: Option<&str>) {
         let value = value.unwrap_or_default().trim_matches('\'');
         for (name, values) in LEXICAL_SETTINGS {
-            if name.eq_ignore_ascii_case(setting) && !values.iter().any(|it| it.eq_ignore_ascii_case(value)) {
+            if name.eq_ignore_ascii_case(setting) && !values.iter().any(|allowed| allowed.eq_ignore_ascii_case(value)) {
                 self.mark_opaque_if_untracked(&format!(
                     "it may change `{name}`, and with it how later texts are read"
                 ));

@@ -11,25 +11,25 @@ impl OutlineBuilder {
         if node.kind == K::simple_select && !node.has_child(K::select_clause) {
             return self.visit_simple_select(node, outer);
         }
-        let visible = self.cte_names.len();
-        let (mut inner, mut first) = (None, (0, 0));
+        let outer_cte_count = self.cte_names.len();
+        let (mut inner, mut first_mention, mut first_scope) = (None, 0, 0);
         for child in &node.children {
             match child.kind {
                 K::with_clause => self.visit_with(child, outer),
                 K::select_no_parens | K::select_with_parens | K::select_clause | K::simple_select => {
-                    first = (self.outline.mentions.len(), self.outline.scopes.len());
+                    (first_mention, first_scope) = (self.outline.mentions.len(), self.outline.scopes.len());
                     let scope = self.visit_select(child, outer);
                     inner.get_or_insert(scope);
                 }
                 K::for_locking_clause | K::opt_for_locking_clause => {
                     for item in child.find_all(K::for_locking_item) {
-                        self.visit_locking_item(item, first.0, first.1);
+                        self.visit_locking_item(item, first_mention, first_scope);
                     }
                 }
                 _ => self.visit(child, inner.unwrap_or(outer)),
             }
         }
-        self.cte_names.truncate(visible);
+        self.cte_names.truncate(outer_cte_count);
         inner.unwrap_or(outer)
     }
 
@@ -57,7 +57,7 @@ impl OutlineBuilder {
     fn visit_with(&mut self, node: &SyntaxNode, outer: usize) {
         let queries = node.find_all(K::common_table_expr);
         if node.has_child(K::RECURSIVE) {
-            self.cte_names.extend(queries.iter().map(|it| it.first_word().to_owned()));
+            self.cte_names.extend(queries.iter().map(|query| query.first_word().to_owned()));
         }
         for query in queries {
             self.visit(query, outer);
@@ -69,13 +69,13 @@ impl OutlineBuilder {
     fn visit_locking_item(&mut self, item: &SyntaxNode, first_mention: usize, first_scope: usize) {
         let names: Vec<&str> =
             item.find_all(K::qualified_name).into_iter().map(SyntaxNode::first_word).collect();
-        let sources = self.outline.scopes[first_scope..].iter().flat_map(|it| &it.sources);
-        let named: Vec<_> =
-            sources.filter(|it| names.contains(&it.name.as_str())).map(|it| it.mentions.clone()).collect();
-        if named.is_empty() || named.iter().any(std::ops::Range::is_empty) {
-            self.mentions_from(first_mention).for_each(|it| it.is_written = true);
+        let sources = self.outline.scopes[first_scope..].iter().flat_map(|scope| &scope.sources);
+        let locked_mentions: Vec<_> =
+            sources.filter(|source| names.contains(&source.name.as_str())).map(|source| source.mentions.clone()).collect();
+        if locked_mentions.is_empty() || locked_mentions.iter().any(std::ops::Range::is_empty) {
+            self.mentions_from(first_mention).for_each(|mention| mention.is_written = true);
         }
-        for mention in named.into_iter().flatten() {
+        for mention in locked_mentions.into_iter().flatten() {
             self.outline.mentions[mention].is_written = true;
         }
     }
@@ -87,26 +87,26 @@ impl OutlineBuilder {
     }
 
     fn visit_from_item(&mut self, node: &SyntaxNode, scope: usize) {
-        let first = self.outline.mentions.len();
-        let is_alias = |it: &&SyntaxNode| {
-            matches!(it.kind, K::alias_clause | K::opt_alias_clause | K::func_alias_clause)
+        let first_mention = self.outline.mentions.len();
+        let is_alias = |child: &&SyntaxNode| {
+            matches!(child.kind, K::alias_clause | K::opt_alias_clause | K::func_alias_clause)
         };
-        let alias = node.children.iter().find(is_alias).map(|it| it.child(K::alias_clause).unwrap_or(it));
-        let name = alias.and_then(|it| it.child(K::ColId)).map(SyntaxNode::first_word);
-        let renamed =
-            alias.and_then(|it| it.child(K::name_list)).map(SyntaxNode::name_parts).unwrap_or_default();
-        self.outline.labels.extend(renamed.iter().map(|it| (*it).to_owned()));
+        let alias = node.children.iter().find(is_alias).map(|clause| clause.child(K::alias_clause).unwrap_or(clause));
+        let name = alias.and_then(|alias| alias.child(K::ColId)).map(SyntaxNode::first_word);
+        let column_aliases =
+            alias.and_then(|alias| alias.child(K::name_list)).map(SyntaxNode::name_parts).unwrap_or_default();
+        self.outline.labels.extend(column_aliases.iter().map(|column| (*column).to_owned()));
         for child in &node.children {
             match child.kind {
                 K::relation_expr => {
                     self.visit_table(child, name, scope);
-                    self.mentions_from(first).for_each(|it| it.renamed_columns = renamed.len());
+                    self.mentions_from(first_mention).for_each(|mention| mention.renamed_columns = column_aliases.len());
                 }
                 K::joined_table => {
                     self.visit_join(child, scope);
                     if let Some(name) = name {
-                        self.add_source(scope, name, first);
-                        self.mentions_from(first).for_each(|it| it.uses_all_columns |= !renamed.is_empty());
+                        self.add_source(scope, name, first_mention);
+                        self.mentions_from(first_mention).for_each(|mention| mention.uses_all_columns |= !column_aliases.is_empty());
                     }
                 }
                 K::select_with_parens | K::func_table | K::xmltable | K::json_table => {
@@ -121,7 +121,7 @@ impl OutlineBuilder {
     }
 
     fn visit_join(&mut self, node: &SyntaxNode, scope: usize) {
-        let first = self.outline.mentions.len();
+        let first_mention = self.outline.mentions.len();
         for child in &node.children {
             match child.kind {
                 K::table_ref => self.visit_from_item(child, scope),
@@ -139,16 +139,16 @@ impl OutlineBuilder {
             }
         }
         if node.has_child(K::NATURAL) {
-            self.mentions_from(first).for_each(|it| it.uses_all_columns = true);
+            self.mentions_from(first_mention).for_each(|mention| mention.uses_all_columns = true);
         }
     }
 
     fn visit_table(&mut self, node: &SyntaxNode, alias: Option<&str>, scope: usize) {
-        let (first, name) = (self.outline.mentions.len(), first_table_name(node));
-        if !matches!(name[..], [only] if self.cte_names.iter().any(|it| it == only)) {
+        let (first_mention, name) = (self.outline.mentions.len(), first_table_name(node));
+        if !matches!(name[..], [only] if self.cte_names.iter().any(|cte| cte == only)) {
             self.add_mention(&name);
         }
-        self.add_source(scope, alias.or(name.last().copied()).unwrap_or_default(), first);
+        self.add_source(scope, alias.or(name.last().copied()).unwrap_or_default(), first_mention);
     }
 
     pub(super) fn visit_dml(&mut self, node: &SyntaxNode, outer: usize) {
@@ -158,7 +158,7 @@ impl OutlineBuilder {
             K::DeleteStmt => "delete",
             _ => "merge",
         });
-        let (visible, scope) = (self.cte_names.len(), self.add_scope(Some(outer)));
+        let (outer_cte_count, scope) = (self.cte_names.len(), self.add_scope(Some(outer)));
         let mut target = 0;
         for child in &node.children {
             match child.kind {
@@ -186,7 +186,7 @@ impl OutlineBuilder {
                 K::set_clause_list => self.visit_assignments(child, target, scope),
                 K::opt_on_conflict => {
                     let names_constraint =
-                        child.child(K::opt_conf_expr).is_some_and(|it| it.has_child(K::CONSTRAINT));
+                        child.child(K::opt_conf_expr).is_some_and(|target| target.has_child(K::CONSTRAINT));
                     self.outline.mentions[target].uses_all_columns |= names_constraint;
                     self.visit_action(child, target, scope);
                 }
@@ -198,7 +198,7 @@ impl OutlineBuilder {
                 _ => self.visit(child, scope),
             }
         }
-        self.cte_names.truncate(visible);
+        self.cte_names.truncate(outer_cte_count);
     }
 
     /// Handles `ON CONFLICT`, or a `WHEN` clause of `MERGE`.
@@ -217,16 +217,16 @@ impl OutlineBuilder {
         self.add_kind("insert");
         let columns = node
             .child(K::insert_column_list)
-            .map(|it| it.find_all(K::insert_column_item))
+            .map(|list| list.find_all(K::insert_column_item))
             .unwrap_or_default();
         self.outline.mentions[target].uses_all_columns |= columns.is_empty();
         self.outline.mentions[target]
             .assigned_columns
-            .extend(columns.iter().map(|it| it.first_word().to_owned()));
+            .extend(columns.iter().map(|column| column.first_word().to_owned()));
         for child in &node.children {
-            let simple = child.child(K::select_no_parens).and_then(|it| it.child(K::simple_select));
+            let simple = child.child(K::select_no_parens).and_then(|select| select.child(K::simple_select));
             // Plain `VALUES` do not make it a `select`.
-            self.visit(simple.and_then(|it| it.child(K::values_clause)).unwrap_or(child), scope);
+            self.visit(simple.and_then(|select| select.child(K::values_clause)).unwrap_or(child), scope);
         }
     }
 
@@ -234,10 +234,10 @@ impl OutlineBuilder {
         self.add_kind("update");
         for clause in node.find_all(K::set_clause) {
             let columns = clause.child(K::set_target_list).or_else(|| clause.child(K::set_target));
-            let columns = columns.map(|it| it.find_all(K::set_target)).unwrap_or_default();
+            let columns = columns.map(|targets| targets.find_all(K::set_target)).unwrap_or_default();
             self.outline.mentions[target]
                 .assigned_columns
-                .extend(columns.iter().map(|it| it.first_word().to_owned()));
+                .extend(columns.iter().map(|column| column.first_word().to_owned()));
             self.visit(clause, scope);
         }
     }
@@ -245,9 +245,9 @@ impl OutlineBuilder {
 
 /// Returns the parts of the first table name in a node.
 pub(super) fn first_table_name(node: &SyntaxNode) -> Vec<&str> {
-    node.find_all(K::qualified_name).first().map(|it| it.name_parts()).unwrap_or_default()
+    node.find_all(K::qualified_name).first().map(|name| name.name_parts()).unwrap_or_default()
 }
 
 pub(super) fn is_temporary(node: Option<&SyntaxNode>) -> bool {
-    node.is_some_and(|it| it.has_child(K::TEMP) || it.has_child(K::TEMPORARY))
+    node.is_some_and(|node| node.has_child(K::TEMP) || node.has_child(K::TEMPORARY))
 }
