@@ -60,11 +60,11 @@ impl PolicyDenial {
     pub(crate) fn message(&self, action: Action) -> String {
         let verb =
             if self.forbidden_by.is_empty() { format!("to {} ", action.as_str()) } else { String::new() };
-        let lacking = self.missing_argument.as_ref().map(|name| format!(" without the argument `{name}`"));
+        let missing_argument = self.missing_argument.as_ref().map(|name| format!(" without the argument `{name}`"));
         let remedy =
             if self.is_for_other_database { Some(OTHER_DATABASE_REMEDY) } else { self.remedy.as_deref() };
         let remedy = remedy.map(|remedy| format!(": {remedy}"));
-        format!("{} {verb}it{}{}", self.summary(), lacking.unwrap_or_default(), remedy.unwrap_or_default())
+        format!("{} {verb}it{}{}", self.summary(), missing_argument.unwrap_or_default(), remedy.unwrap_or_default())
     }
 }
 
@@ -75,30 +75,30 @@ impl PolicyEngine {
             return self.decide(request, self.matching_statements(&self.set, request)?);
         }
         let views = &self.analysis()?.by_view;
-        let mut all = MatchedStatements::default();
+        let mut matches = MatchedStatements::default();
         for (view, set) in views {
             let MatchedStatements { permits, forbids, .. } =
                 self.matching_statements(set, &view.without_catalogs(request))?;
-            all.permits.extend(permits);
-            all.forbids.extend(forbids);
+            matches.permits.extend(permits);
+            matches.forbids.extend(forbids);
         }
-        if request.context.other_database && self.is_allowed(request, &all)? {
+        if request.context.other_database && self.is_allowed(request, &matches)? {
             // A statement must allow the tables under both their plain and their qualified names. A `permit` then does
             // not open up other databases, while a `forbid` still covers all of them.
             let qualified = with_qualified_names(request);
             for (_, set) in views.iter().filter(|(view, _)| !view.reads_database) {
                 let MatchedStatements { permits, forbids, .. } = self.matching_statements(set, &qualified)?;
-                all.permits.retain(|id| set.policy(id).is_none() || permits.contains(id));
-                all.forbids.extend(forbids);
+                matches.permits.retain(|id| set.policy(id).is_none() || permits.contains(id));
+                matches.forbids.extend(forbids);
             }
-            if !self.is_allowed(request, &all)? {
+            if !self.is_allowed(request, &matches)? {
                 return Ok(PolicyOutcome::Denied(PolicyDenial {
                     is_for_other_database: true,
-                    ..self.build_denial(all)
+                    ..self.build_denial(matches)
                 }));
             }
         }
-        self.decide(request, all)
+        self.decide(request, matches)
     }
 
     /// For `query` and `execute`: returns false only if this caller may run any SQL, in any database and at any time.
@@ -145,7 +145,7 @@ impl PolicyEngine {
             let AuthorizationError::PolicyEvaluationError(failed) = error;
             let argument = missing_argument_name(failed.inner()).ok_or_else(|| PolicyError::new(error))?;
             let id = failed.policy_id();
-            let is_permit = set.policy(id).is_some_and(|it| it.effect() == Effect::Permit);
+            let is_permit = set.policy(id).is_some_and(|policy| policy.effect() == Effect::Permit);
             if !is_permit {
                 matches.forbids.insert(id.clone());
             }
@@ -169,7 +169,7 @@ impl PolicyEngine {
     fn is_allowed(&self, request: &PolicyRequest, matches: &MatchedStatements) -> Result<bool, PolicyError> {
         let MatchedStatements { permits, forbids, .. } = matches;
         let is_permitted = if request.action == Action::Execute && self.needs_execute_permit(request)? {
-            permits.iter().any(|id| self.set.policy(id).is_some_and(|it| names_action(it, Action::Execute)))
+            permits.iter().any(|id| self.set.policy(id).is_some_and(|policy| names_action(policy, Action::Execute)))
         } else {
             !permits.is_empty() || !self.permitted.contains(&request.action)
         };
@@ -186,13 +186,13 @@ impl PolicyEngine {
 
     fn build_denial(
         &self,
-        MatchedStatements { forbids, missing_arguments: lacking, .. }: MatchedStatements,
+        MatchedStatements { forbids, missing_arguments, .. }: MatchedStatements,
     ) -> PolicyDenial {
-        let lacking = lacking.into_iter().filter(|(is_permit, _)| *is_permit == forbids.is_empty());
+        let missing_arguments = missing_arguments.into_iter().filter(|(is_permit, _)| *is_permit == forbids.is_empty());
         PolicyDenial {
             forbidden_by: id_strings(&forbids),
             remedy: forbids.iter().find_map(|id| self.set.annotation(id, "remedy")).map(str::to_owned),
-            missing_argument: lacking.map(|(_, argument)| argument).min(),
+            missing_argument: missing_arguments.map(|(_, argument)| argument).min(),
             is_for_other_database: false,
         }
     }

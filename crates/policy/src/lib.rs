@@ -53,12 +53,12 @@ impl PolicyError {
     fn with_position<E: Diagnostic + std::error::Error>(text: &str, error: &E) -> Self {
         let Self(problem) = Self::new(error);
         let prefix =
-            error.labels().and_then(|mut labels| labels.next()).and_then(|it| text.get(..it.offset()));
+            error.labels().and_then(|mut labels| labels.next()).and_then(|label| text.get(..label.offset()));
         Self(prefix.map_or_else(
             || problem.clone(),
-            |before| {
-                let line = before.matches('\n').count() + 1;
-                let column = before.rsplit('\n').next().unwrap_or_default().chars().count() + 1;
+            |preceding| {
+                let line = preceding.matches('\n').count() + 1;
+                let column = preceding.rsplit('\n').next().unwrap_or_default().chars().count() + 1;
                 format!("line {line}, column {column}: {problem}")
             },
         ))
@@ -98,7 +98,7 @@ impl PolicyEngine {
         Ok(policies)
     }
 
-    /// Like `read`, but also refuses names that can never match. Stored policies are exempt from this check.
+    /// Like [`Self::parse`], but also refuses names that can never match. Stored policies are exempt from this check.
     pub fn parse_strict<'a>(
         texts: impl IntoIterator<Item = (&'a str, &'a str)>,
     ) -> Result<Self, PolicyError> {
@@ -146,7 +146,7 @@ impl PolicyEngine {
         // accepted, and denies at a gate if its evaluation fails.
         let errors = result
             .validation_errors()
-            .filter(|it| !self.set.policy(it.policy_id()).is_some_and(is_valid_at_level_2));
+            .filter(|error| !self.set.policy(error.policy_id()).is_some_and(is_valid_at_level_2));
         let problems: Vec<String> = errors.take(MAX_REPORTED_PROBLEMS).map(ToString::to_string).collect();
         if problems.is_empty() { Ok(()) } else { Err(PolicyError(problems.join("; "))) }
     }
@@ -160,11 +160,12 @@ impl PolicyEngine {
     /// denies everything.
     #[must_use]
     pub fn required_level(&self) -> Level {
+        // Level 4 added `context.database`. Level 3 added the actions at gates, groups and addresses.
         if self.set.policies().any(syntax::uses_fourth_level) {
             return Level::FOURTH;
         }
-        let is_new = |policy: &Policy| !is_valid_at_level_2(policy) || syntax::uses_third_level(policy);
-        if self.set.policies().any(is_new) { Level::THIRD } else { Level::SECOND }
+        let needs_level_3 = |policy: &Policy| !is_valid_at_level_2(policy) || syntax::uses_third_level(policy);
+        if self.set.policies().any(needs_level_3) { Level::THIRD } else { Level::SECOND }
     }
 
     #[must_use]
@@ -180,7 +181,7 @@ impl PolicyEngine {
         }
     }
 
-    /// Like `judge`, but fails if the request does not fit the schema or cannot be evaluated.
+    /// Like [`Self::authorize`], but fails if the request does not fit the schema or cannot be evaluated.
     pub fn try_authorize(&self, request: &PolicyRequest) -> Result<DecisionVerdict, PolicyError> {
         Ok(match self.evaluate_request(request)? {
             PolicyOutcome::Allowed { by } => DecisionVerdict::Allowed { by },
@@ -217,8 +218,8 @@ fn is_valid_at_level_2(policy: &Policy) -> bool {
     static PARSED: OnceLock<Option<Validator>> = OnceLock::new();
     let parse =
         || Schema::from_cedarschema_str(LEVEL_2_SCHEMA).ok().map(|(schema, _)| Validator::new(schema));
-    let both = PARSED.get_or_init(parse).as_ref().zip(PolicySet::from_policies([policy.clone()]).ok());
-    both.is_some_and(|(validator, set)| validator.validate(&set, ValidationMode::Strict).validation_passed())
+    let validator_and_set = PARSED.get_or_init(parse).as_ref().zip(PolicySet::from_policies([policy.clone()]).ok());
+    validator_and_set.is_some_and(|(validator, set)| validator.validate(&set, ValidationMode::Strict).validation_passed())
 }
 
 fn applies_to_action(policy: &Policy, action: Action) -> bool {

@@ -46,7 +46,7 @@ fn suggest_fix(field: &str, name: &str, is_http: bool) -> Option<String> {
     }
 }
 
-/// Returns each string literal that is compared with one of `FIELDS`, as `(field, literal)`.
+/// Returns each string literal that is compared with one of [`CHECKED_FIELDS`], as `(field, literal)`.
 fn compared_literals(node: &Value) -> Vec<(&'static str, &str)> {
     let mut found = Vec::new();
     for operands in COMPARISONS.into_iter().filter_map(|operator| node.get(operator)) {

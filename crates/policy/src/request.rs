@@ -117,7 +117,7 @@ pub struct PolicyContext {
     pub step: String,
     #[serde(skip_serializing_if = "String::is_empty")]
     pub on_behalf_of: String,
-    /// In milliseconds.
+    /// The requested TTL, in milliseconds.
     #[serde(skip_serializing_if = "is_zero")]
     pub lasts: u64,
     #[serde(skip_serializing_if = "String::is_empty")]
@@ -241,7 +241,7 @@ impl PolicyRequest {
 }
 
 fn merge_defaults(defaults: Value, overrides: &Attributes) -> Value {
-    let mut all: Map<String, Value> = if let Value::Object(all) = defaults { all } else { Map::new() };
-    all.extend(overrides.iter().map(|(name, value)| (name.clone(), value.clone())));
-    Value::Object(all)
+    let mut merged: Map<String, Value> = if let Value::Object(merged) = defaults { merged } else { Map::new() };
+    merged.extend(overrides.iter().map(|(name, value)| (name.clone(), value.clone())));
+    Value::Object(merged)
 }

@@ -64,23 +64,23 @@ pub(crate) struct SqlView {
 impl SqlView {
     pub(crate) fn new(strings: &[&str], reads_database: bool) -> Self {
         let tables = strings.iter().map(|name| name.splitn(3, '.').take(2).collect::<Vec<_>>().join("."));
-        Self { named_catalogs: tables.filter(|it| is_schema_catalog(it)).collect(), reads_database }
+        Self { named_catalogs: tables.filter(|table| is_schema_catalog(table)).collect(), reads_database }
     }
 
     /// Whether different statements may see this request differently.
     pub(crate) fn can_differ_for(context: &PolicyContext) -> bool {
-        context.other_database || context.tables.iter().any(|it| is_schema_catalog(it))
+        context.other_database || context.tables.iter().any(|table| is_schema_catalog(table))
     }
 
     pub(crate) fn without_catalogs(&self, request: &PolicyRequest) -> PolicyRequest {
         let (context, mut filtered) = (&request.context, request.clone());
-        for table in context.tables.iter().filter(|it| is_schema_catalog(it)) {
+        for table in context.tables.iter().filter(|table| is_schema_catalog(table)) {
             let prefix = format!("{table}.");
             let is_sensitive =
-                SENSITIVE_COLUMNS.iter().any(|it| it.starts_with(&prefix) && context.columns.contains(*it));
+                SENSITIVE_COLUMNS.iter().any(|column| column.starts_with(&prefix) && context.columns.contains(*column));
             if !is_sensitive && !context.writes.contains(table) && !self.named_catalogs.contains(table) {
                 filtered.context.tables.remove(table);
-                filtered.context.columns.retain(|it| !it.starts_with(&prefix));
+                filtered.context.columns.retain(|column| !column.starts_with(&prefix));
             }
         }
         filtered

@@ -34,7 +34,7 @@ pub(crate) struct PolicyAnalysis {
 
 impl PolicyAnalysis {
     pub(crate) fn new(set: &PolicySet) -> Result<Self, PolicyError> {
-        let mut outline = Self {
+        let mut analysis = Self {
             reads_time: false,
             reads_sql: false,
             best_case_calls: PolicySet::new(),
@@ -50,20 +50,20 @@ impl PolicyAnalysis {
             let json = to_json(policy)?;
             let is_at_gate = [Action::Query, Action::Execute, Action::Request, Action::Call];
             let is_at_gate = is_at_gate.into_iter().any(|action| applies_to_action(policy, action));
-            outline.reads_time |= is_at_gate && reads_any_attribute(&json, &["now", "weekday"]);
-            outline.reads_sql |=
+            analysis.reads_time |= is_at_gate && reads_any_attribute(&json, &["now", "weekday"]);
+            analysis.reads_sql |=
                 reads_any_attribute(&json, &SQL_ATTRIBUTES) || policy.entity_literals().iter().any(is_query);
             if applies_to_action(policy, Action::Query) {
                 let view = SqlView::new(
                     &collect_strings(&json["conditions"]),
                     reads_any_attribute(&json, &["database"]),
                 );
-                add(outline.by_view.entry(view).or_default(), policy.clone())?;
+                add(analysis.by_view.entry(view).or_default(), policy.clone())?;
             }
             let is_permit = policy.effect() == Effect::Permit;
             if applies_to_action(policy, Action::Query) || applies_to_action(policy, Action::Execute) {
                 add(
-                    &mut outline.worst_case_sql,
+                    &mut analysis.worst_case_sql,
                     without_attributes(policy, json.clone(), &varying, !is_permit)?,
                 )?;
             }
@@ -75,18 +75,18 @@ impl PolicyAnalysis {
                     (json.clone(), [HTTP_AND_MCP_ATTRIBUTES, PER_REQUEST_ATTRIBUTES].concat());
                 permit["effect"] = "permit".into();
                 add(
-                    outline.by_attribute.entry(attribute).or_default(),
+                    analysis.by_attribute.entry(attribute).or_default(),
                     without_attributes(policy, permit, &unknown, true)?,
                 )?;
             }
             if applies_to_action(policy, Action::Call) {
                 add(
-                    &mut outline.best_case_calls,
+                    &mut analysis.best_case_calls,
                     without_attributes(policy, json, &["arguments"], is_permit)?,
                 )?;
             }
         }
-        Ok(outline)
+        Ok(analysis)
     }
 }
 
@@ -101,6 +101,7 @@ pub(crate) fn uses_third_level(policy: &Policy) -> bool {
     })
 }
 
+/// Whether the statement reads `context.database`, which feature level 4 added.
 pub(crate) fn uses_fourth_level(policy: &Policy) -> bool {
     policy.to_json().is_ok_and(|json| reads_any_attribute(&json, &["database"]))
 }
@@ -158,7 +159,7 @@ fn eliminate_attributes(condition: &Value, unknown: &[&str], outcome: bool) -> V
     if let Some(operands) = condition.get("!") {
         return json!({ "!": { "arg": eliminate_attributes(&operands["arg"], unknown, !outcome) } });
     }
-    if let Some((operator, operands)) = ["&&", "||"].into_iter().find_map(|it| Some((it, condition.get(it)?)))
+    if let Some((operator, operands)) = ["&&", "||"].into_iter().find_map(|operator| Some((operator, condition.get(operator)?)))
     {
         return join(operator, &operands["left"], &operands["right"]);
     }
@@ -175,7 +176,7 @@ fn reads_any_attribute(json: &Value, attributes: &[&str]) -> bool {
     let is_listed = |name: &Value| name.as_str().is_some_and(|name| attributes.contains(&name));
     let is_read = |node: &Value| {
         node.get("attr")
-            .is_some_and(|it| is_listed(it) || it.as_array().is_some_and(|path| path.iter().any(is_listed)))
+            .is_some_and(|attr| is_listed(attr) || attr.as_array().is_some_and(|path| path.iter().any(is_listed)))
     };
     any_node(json, &is_read)
 }
@@ -191,8 +192,8 @@ fn collect_strings(node: &Value) -> Vec<&str> {
 
 fn any_node(node: &Value, predicate: &dyn Fn(&Value) -> bool) -> bool {
     match node {
-        Value::Object(fields) => predicate(node) || fields.values().any(|it| any_node(it, predicate)),
-        Value::Array(items) => items.iter().any(|it| any_node(it, predicate)),
+        Value::Object(fields) => predicate(node) || fields.values().any(|child| any_node(child, predicate)),
+        Value::Array(items) => items.iter().any(|child| any_node(child, predicate)),
         Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => false,
     }
 }

@@ -36,7 +36,7 @@ fn without_a_policy_the_role_decides() {
 }
 
 #[test]
-fn a_guardrail_denies_with_its_remedy() {
+fn a_forbid_policy_denies_with_its_remedy() {
     let night = r#"@remedy("ask after 06:00 UTC")
         forbid (principal is Identity, action == Action::"issue", resource)
         when { principal.environment == "production" && context.now.toTime() < duration("6h") };"#;
@@ -77,8 +77,8 @@ fn policies_on_groups_and_networks_need_feature_level_3() {
         request.context.address = address.parse().ok();
         assert_eq!(office.try_authorize(&request).unwrap() == allowed(""), is_inside, "{address}");
     }
-    let released = forbid(r#"context.role == "groups" || context.task == "address""#);
-    assert_eq!([dba, office, released].map(|it| it.required_level().0), [3, 3, 2]);
+    let level_2_policy = forbid(r#"context.role == "groups" || context.task == "address""#);
+    assert_eq!([dba, office, level_2_policy].map(|policies| policies.required_level().0), [3, 3, 2]);
 }
 
 #[test]
@@ -88,7 +88,7 @@ fn an_action_with_a_permit_is_denied_unless_a_permit_matches() {
     let policies = read(&[("readers", readers)]);
     assert_eq!(policies.authorize(&issue("production", "reader")), allowed("policy `readers`"));
     assert_eq!(policies.authorize(&issue("production", "writer")), denied("no policy permits to issue it"));
-    assert_eq!(policies.authorize(&approve()), allowed(""), "on others the role decides");
+    assert_eq!(policies.authorize(&approve()), allowed(""), "the role alone decides other actions");
 }
 
 #[test]

@@ -28,7 +28,7 @@ fn a_level_2_policy_that_is_invalid_at_gates_still_works_elsewhere_and_denies_at
     assert_eq!(policies.authorize(&issue("production", "reader")), allowed(""));
     assert_eq!(policies.authorize(&approve()), denied("policy `old` forbids it"));
     let verdict = policies.authorize(&at_gate(Action::Query, json!({})));
-    assert!(matches!(&verdict, DecisionVerdict::Denied { why } if why.contains("old")), "{verdict:?}");
+    assert!(matches!(&verdict, DecisionVerdict::Denied { why: message } if message.contains("old")), "{verdict:?}");
 }
 
 #[test]
@@ -58,50 +58,50 @@ fn gate_actions_and_attributes_need_feature_level_3() {
 #[test]
 fn opaque_sql_needs_a_permit_of_its_own_once_a_policy_reads_sql() {
     let opaque = at_gate(Action::Execute, json!({ "proof": "password" }));
-    let all = ("all", "permit (principal, action, resource);");
-    assert_eq!(read(&[all]).authorize(&opaque), allowed("policy `all`"));
+    let permit_all = ("all", "permit (principal, action, resource);");
+    assert_eq!(read(&[permit_all]).authorize(&opaque), allowed("policy `all`"));
     for text in [
         r#"forbid (principal, action == Action::"query", resource) when { context.tables.contains("a.b") };"#,
         r#"forbid (principal, action, resource) when { action == Action::"query" };"#,
         r#"forbid (principal, action, resource) when { context has writes && !context.writes.isEmpty() };"#,
     ] {
-        for texts in [&[("sql", text)][..], &[("sql", text), all]] {
+        for texts in [&[("sql", text)][..], &[("sql", text), permit_all]] {
             assert!(read(texts).governs(Action::Execute));
             assert_eq!(read(texts).authorize(&opaque), denied("no policy permits to execute it"), "{text}");
         }
-        let own = ("own", r#"permit (principal, action == Action::"execute", resource);"#);
-        assert_eq!(read(&[("sql", text), own]).authorize(&opaque), allowed("policy `own`"));
+        let execute_permit = ("own", r#"permit (principal, action == Action::"execute", resource);"#);
+        assert_eq!(read(&[("sql", text), execute_permit]).authorize(&opaque), allowed("policy `own`"));
     }
 }
 
 #[test]
 fn omitting_an_argument_does_not_bypass_a_policy() {
-    let with = |country: &str| call("search", json!({ "country": country }));
-    let without = call("search", json!({}));
+    let with_country = |country: &str| call("search", json!({ "country": country }));
+    let without_country = call("search", json!({}));
 
     let forbid = on_calls(&[("forbid", r#"when { context.arguments.getTag("country") == "US" }"#)]);
-    assert_eq!(forbid.authorize(&with("DE")), allowed(""));
-    assert_eq!(forbid.authorize(&with("US")), denied("policy `it` forbids it"));
-    assert_eq!(forbid.authorize(&without), denied("policy `it` forbids it without the argument `country`"));
+    assert_eq!(forbid.authorize(&with_country("DE")), allowed(""));
+    assert_eq!(forbid.authorize(&with_country("US")), denied("policy `it` forbids it"));
+    assert_eq!(forbid.authorize(&without_country), denied("policy `it` forbids it without the argument `country`"));
 
     let permits = on_calls(&[
         ("permit", r#"when { context.arguments.getTag("country") != "US" }"#),
         ("permit", r#"when { context.server == "shop" && context.tool == "help" }"#),
     ]);
-    assert_eq!(permits.authorize(&with("DE")), allowed("policy `it#1`"));
+    assert_eq!(permits.authorize(&with_country("DE")), allowed("policy `it#1`"));
     assert_eq!(
-        permits.authorize(&without),
+        permits.authorize(&without_country),
         denied("no policy permits to call it without the argument `country`")
     );
     assert_eq!(permits.authorize(&call("help", json!({}))), allowed("policy `it#2`"));
 
     let both =
         on_calls(&[("permit", ""), ("forbid", r#"unless { context.arguments.getTag("country") == "DE" }"#)]);
-    assert_eq!(both.authorize(&without), denied("policy `it#2` forbids it without the argument `country`"));
+    assert_eq!(both.authorize(&without_country), denied("policy `it#2` forbids it without the argument `country`"));
 
     let optional =
         r#"when { context.arguments.hasTag("country") && context.arguments.getTag("country") == "US" }"#;
-    assert_eq!(on_calls(&[("forbid", optional)]).authorize(&without), allowed(""));
+    assert_eq!(on_calls(&[("forbid", optional)]).authorize(&without_country), allowed(""));
 }
 
 #[test]
@@ -119,7 +119,7 @@ fn policies_that_read_arguments_are_still_validated() {
 }
 
 #[test]
-fn a_call_may_be_allowed_unless_no_arguments_could_help() {
+fn may_allow_is_false_only_if_all_arguments_are_denied() {
     let is_a = r#"context.arguments.getTag("x") == "a""#;
     for (effect, rest, expected) in [
         ("permit", "when { context.tool == \"search\" && A }", [true, false]),
@@ -221,8 +221,8 @@ fn a_table_is_allowed_in_the_targets_database_and_forbidden_in_all() {
     }
     let elsewhere = json!({ "database": "globex", "otherDatabase": true, "tables": ["shop.orders"] });
     let policies = on_queries(&[("forbid", &format!("unless {{ {listed} }}"))]);
-    let why = format!("policy `it` forbids it: {OTHER_DATABASE_REMEDY}");
-    assert_eq!(policies.authorize(&at_gate(Action::Query, elsewhere)), denied(&why));
+    let message = format!("policy `it` forbids it: {OTHER_DATABASE_REMEDY}");
+    assert_eq!(policies.authorize(&at_gate(Action::Query, elsewhere)), denied(&message));
 }
 
 #[test]
