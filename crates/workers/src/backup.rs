@@ -63,7 +63,8 @@ pub struct BackupInfo {
 
 #[derive(Serialize, Deserialize)]
 struct BackupHeader {
-    about: BackupInfo,
+    #[serde(rename = "about")]
+    info: BackupInfo,
     prefix: [u8; PREFIX_BYTES],
     wrapped_key: Vec<u8>,
 }
@@ -97,13 +98,13 @@ pub struct BackupWriter {
     key: LessSafeKey,
     prefix: [u8; PREFIX_BYTES],
     header_digest: [u8; DIGEST_BYTES],
-    number: u32,
+    chunk_number: u32,
     digest: Sha256,
 }
 
 impl BackupWriter {
     /// Starts a backup. Returns the writer and the first bytes of the file.
-    pub fn begin(about: BackupInfo, root_key: &RootKey) -> Result<(Self, Vec<u8>), BackupError> {
+    pub fn begin(info: BackupInfo, root_key: &RootKey) -> Result<(Self, Vec<u8>), BackupError> {
         let mut bytes = Zeroizing::new([0; KEY_BYTES]);
         let mut prefix = [0; PREFIX_BYTES];
         aws_lc_rs::rand::fill(bytes.as_mut()).expect("the system's random generator answers");
@@ -111,16 +112,16 @@ impl BackupWriter {
         let wrapped_key =
             seal::encrypt(&root_key.derive(WRAPPING_LABEL), 0, bytes.as_ref(), KEY_ASSOCIATED_DATA)
                 .map_err(|_| BackupError::Header)?;
-        let header = postcard::to_stdvec(&(BackupHeader { about, prefix, wrapped_key }, root_key.id()))
+        let header = postcard::to_stdvec(&(BackupHeader { info, prefix, wrapped_key }, root_key.id()))
             .expect("plain data always encodes into memory");
-        let mut begin = MAGIC.to_vec();
-        begin.extend_from_slice(&FORMAT.to_le_bytes());
-        begin.extend_from_slice(&u32::try_from(header.len()).map_err(|_| BackupError::Header)?.to_le_bytes());
-        begin.extend_from_slice(&header);
+        let mut preamble = MAGIC.to_vec();
+        preamble.extend_from_slice(&FORMAT.to_le_bytes());
+        preamble.extend_from_slice(&u32::try_from(header.len()).map_err(|_| BackupError::Header)?.to_le_bytes());
+        preamble.extend_from_slice(&header);
         let mut digest = Sha256::new();
-        digest.update(&begin);
-        let header_digest = Sha256::digest(&begin).into();
-        Ok((Self { key: cipher(&bytes), prefix, header_digest, number: 0, digest }, begin))
+        digest.update(&preamble);
+        let header_digest = Sha256::digest(&preamble).into();
+        Ok((Self { key: cipher(&bytes), prefix, header_digest, chunk_number: 0, digest }, preamble))
     }
 
     /// Encrypts a chunk and returns the bytes to write. The last chunk is followed by the checksum. Fails beyond 2^32
@@ -133,12 +134,12 @@ impl BackupWriter {
         let mut body = plaintext;
         self.key
             .seal_in_place_append_tag(
-                nonce(&self.prefix, self.number, last),
+                nonce(&self.prefix, self.chunk_number, last),
                 Aad::from(self.header_digest),
                 &mut *body,
             )
-            .map_err(|_| BackupError::Chunk(self.number))?;
-        self.number = self.number.checked_add(1).ok_or(BackupError::Chunk(u32::MAX))?;
+            .map_err(|_| BackupError::Chunk(self.chunk_number))?;
+        self.chunk_number = self.chunk_number.checked_add(1).ok_or(BackupError::Chunk(u32::MAX))?;
         let mut bytes = Vec::with_capacity(body.len() + 4 + DIGEST_BYTES);
         bytes.extend_from_slice(&u32::try_from(body.len()).map_err(io::Error::other)?.to_le_bytes());
         bytes.extend_from_slice(&body);
@@ -156,8 +157,8 @@ pub struct BackupReader {
     root_key: Option<RootKeyId>,
     header_digest: [u8; DIGEST_BYTES],
     /// The file offsets between which the chunks lie.
-    begin: u64,
-    end: u64,
+    chunks_start: u64,
+    chunks_end: u64,
 }
 
 impl BackupReader {
@@ -180,28 +181,28 @@ impl BackupReader {
         }
         let mut header = vec![0; length];
         file.read_exact(&mut header).map_err(|_| BackupError::Header)?;
-        let whole = [&start[..], &header].concat();
-        let begin = whole.len() as u64;
-        let end =
-            size.checked_sub(DIGEST_BYTES as u64).filter(|end| *end >= begin).ok_or(BackupError::Checksum)?;
+        let preamble = [&start[..], &header].concat();
+        let chunks_start = preamble.len() as u64;
+        let chunks_end =
+            size.checked_sub(DIGEST_BYTES as u64).filter(|chunks_end| *chunks_end >= chunks_start).ok_or(BackupError::Checksum)?;
         let (header, rest) =
             postcard::take_from_bytes::<BackupHeader>(&header).map_err(|_| BackupError::Header)?;
         let root_key = postcard::from_bytes(rest).ok();
         let mut digest = Sha256::new();
-        digest.update(&whole);
-        io::copy(&mut (&mut file).take(end - begin), &mut DigestWriter(&mut digest))?;
-        let mut written = [0; DIGEST_BYTES];
-        file.read_exact(&mut written)?;
+        digest.update(&preamble);
+        io::copy(&mut (&mut file).take(chunks_end - chunks_start), &mut DigestWriter(&mut digest))?;
+        let mut stored_checksum = [0; DIGEST_BYTES];
+        file.read_exact(&mut stored_checksum)?;
         if written != <[u8; DIGEST_BYTES]>::from(digest.finalize()) {
             return Err(BackupError::Checksum);
         }
-        file.seek(SeekFrom::Start(begin))?;
-        Ok(Self { file, header, root_key, header_digest: Sha256::digest(&whole).into(), begin, end })
+        file.seek(SeekFrom::Start(chunks_start))?;
+        Ok(Self { file, header, root_key, header_digest: Sha256::digest(&preamble).into(), chunks_start, chunks_end })
     }
 
     #[must_use]
     pub const fn info(&self) -> &BackupInfo {
-        &self.header.about
+        &self.header.info
     }
 
     /// The id of the root key that opens it. Older backups have none.
@@ -222,7 +223,7 @@ impl BackupReader {
             | SealError::WrongRootKey(_) => BackupError::Header,
         })?;
         let bytes: &[u8; KEY_BYTES] = opened.as_slice().try_into().map_err(|_| BackupError::Header)?;
-        Ok(BackupChunks { key: cipher(bytes), offset: self.begin, number: 0, ended: false, reader: self })
+        Ok(BackupChunks { key: cipher(bytes), offset: self.chunks_start, chunk_number: 0, is_finished: false, reader: self })
     }
 }
 
@@ -230,32 +231,32 @@ pub struct BackupChunks {
     reader: BackupReader,
     key: LessSafeKey,
     offset: u64,
-    number: u32,
-    ended: bool,
+    chunk_number: u32,
+    is_finished: bool,
 }
 
 impl BackupChunks {
     fn read(&mut self) -> Result<Zeroizing<Vec<u8>>, BackupError> {
-        let damaged = BackupError::Chunk(self.number);
+        let damaged = BackupError::Chunk(self.chunk_number);
         let mut length = [0; 4];
-        if self.offset + 4 > self.reader.end {
+        if self.offset + 4 > self.reader.chunks_end {
             return Err(damaged);
         }
         self.reader.file.read_exact(&mut length)?;
         let length = u32::from_le_bytes(length) as usize;
         self.offset += 4 + length as u64;
-        if length > CHUNK_BYTES_MAX || self.offset > self.reader.end {
+        if length > CHUNK_BYTES_MAX || self.offset > self.reader.chunks_end {
             return Err(damaged);
         }
         let mut body = Zeroizing::new(vec![0; length]);
         self.reader.file.read_exact(&mut body)?;
-        let last = self.offset == self.reader.end;
-        let nonce = nonce(&self.reader.header.prefix, self.number, last);
+        let last = self.offset == self.reader.chunks_end;
+        let nonce = nonce(&self.reader.header.prefix, self.chunk_number, last);
         let plain = self.key.open_in_place(nonce, Aad::from(self.reader.header_digest), &mut body);
         let plain = plain.map_err(|_| damaged)?.len();
         body.truncate(plain);
-        self.number += 1;
-        self.ended = last;
+        self.chunk_number += 1;
+        self.is_finished = last;
         Ok(body)
     }
 }
@@ -264,11 +265,11 @@ impl Iterator for BackupChunks {
     type Item = Result<Zeroizing<Vec<u8>>, BackupError>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        if self.ended {
+        if self.is_finished {
             return None;
         }
         let chunk = self.read();
-        self.ended |= chunk.is_err();
+        self.is_finished |= chunk.is_err();
         Some(chunk)
     }
 }
@@ -286,10 +287,10 @@ impl io::Write for DigestWriter<'_> {
     }
 }
 
-fn nonce(prefix: &[u8; PREFIX_BYTES], number: u32, last: bool) -> Nonce {
+fn nonce(prefix: &[u8; PREFIX_BYTES], chunk_number: u32, last: bool) -> Nonce {
     let mut bytes = [0; NONCE_LEN];
     bytes[..PREFIX_BYTES].copy_from_slice(prefix);
-    bytes[PREFIX_BYTES..NONCE_LEN - 1].copy_from_slice(&number.to_be_bytes());
+    bytes[PREFIX_BYTES..NONCE_LEN - 1].copy_from_slice(&chunk_number.to_be_bytes());
     bytes[NONCE_LEN - 1] = u8::from(last);
     Nonce::assume_unique_for_key(bytes)
 }
@@ -304,7 +305,7 @@ mod tests {
 
     use super::*;
 
-    fn about() -> BackupInfo {
+    fn info() -> BackupInfo {
         BackupInfo {
             cluster: "c".into(),
             created_at: Time(1),
@@ -317,18 +318,18 @@ mod tests {
         }
     }
 
-    fn written(root: &RootKey) -> Vec<u8> {
-        let (mut writer, mut bytes) = BackupWriter::begin(about(), root).unwrap();
-        for (number, last) in [(1_u8, false), (2, false), (3, true)] {
-            bytes.extend(writer.encrypt_chunk(Zeroizing::new(vec![number; 100]), last).unwrap());
+    fn encrypted_backup(root: &RootKey) -> Vec<u8> {
+        let (mut writer, mut bytes) = BackupWriter::begin(info(), root).unwrap();
+        for (chunk_number, last) in [(1_u8, false), (2, false), (3, true)] {
+            bytes.extend(writer.encrypt_chunk(Zeroizing::new(vec![chunk_number; 100]), last).unwrap());
         }
         bytes
     }
 
     /// Reads a backup with these bytes. Returns `None` on any error.
     fn read(bytes: &[u8], root: &RootKey) -> Option<Vec<Vec<u8>>> {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("backup");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("backup");
         fs::write(&path, bytes).unwrap();
         let chunks = BackupReader::open(&path).ok()?.chunks(root).ok()?;
         chunks.map(|chunk| chunk.ok().map(|chunk| chunk.to_vec())).collect()
@@ -343,29 +344,29 @@ mod tests {
     }
 
     #[test]
-    fn a_backup_is_read_back_with_its_root_key_alone() {
+    fn a_backup_can_only_be_read_with_its_root_key() {
         let root = RootKey::generate();
-        let bytes = written(&root);
+        let bytes = encrypted_backup(&root);
         assert_eq!(read(&bytes, &root).unwrap(), [vec![1; 100], vec![2; 100], vec![3; 100]]);
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("backup");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("backup");
         fs::write(&path, &bytes).unwrap();
-        assert_eq!(*BackupReader::open(&path).unwrap().info(), about());
+        assert_eq!(*BackupReader::open(&path).unwrap().info(), info());
         let other = BackupReader::open(&path).unwrap().chunks(&RootKey::generate());
         assert!(matches!(other, Err(BackupError::WrongRootKey)));
-        assert!(!bytes.windows(20).any(|window| window == [2; 20]), "nothing of the content is in the clear");
+        assert!(!bytes.windows(20).any(|window| window == [2; 20]), "the file contains no plaintext");
     }
 
     #[test]
     fn every_flipped_bit_is_detected_even_with_a_valid_checksum() {
         let root = RootKey::generate();
-        let bytes = written(&root);
-        for place in 0..bytes.len() {
+        let bytes = encrypted_backup(&root);
+        for offset in 0..bytes.len() {
             let mut changed = bytes.clone();
-            changed[place] ^= 1 << (place % 8);
-            assert!(read(&changed, &root).is_none(), "byte {place}");
-            if place < bytes.len() - DIGEST_BYTES {
-                assert!(read(&with_checksum(changed), &root).is_none(), "byte {place}, checksum made anew");
+            changed[offset] ^= 1 << (offset % 8);
+            assert!(read(&changed, &root).is_none(), "byte {offset}");
+            if offset < bytes.len() - DIGEST_BYTES {
+                assert!(read(&with_checksum(changed), &root).is_none(), "byte {offset}, recomputed checksum");
             }
         }
     }
@@ -373,7 +374,7 @@ mod tests {
     #[test]
     fn truncation_and_reordered_or_missing_chunks_are_detected() {
         let root = RootKey::generate();
-        let bytes = written(&root);
+        let bytes = encrypted_backup(&root);
         let chunk = 4 + 100 + AES_256_GCM.tag_len();
         let begin = bytes.len() - DIGEST_BYTES - 3 * chunk;
         for length in (0..bytes.len()).step_by(3) {
@@ -388,7 +389,7 @@ mod tests {
             let changed = [&[head], order, &[digest]].concat().concat();
             assert!(read(&with_checksum(changed), &root).is_none());
         }
-        let other = written(&root);
+        let other = encrypted_backup(&root);
         let moved = [head, one, &other[begin + chunk..]].concat();
         assert!(read(&with_checksum(moved), &root).is_none(), "chunks of another backup");
     }

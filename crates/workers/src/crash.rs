@@ -34,8 +34,8 @@ pub(crate) use crash_point;
 /// Aborts, without unwinding or running destructors, when `name` is the point asked for.
 #[cfg(feature = "failpoints")]
 pub fn reached(name: &str) {
-    let here = std::env::var("REVOLVE_CRASH_AT").is_ok_and(|wanted| wanted == name);
-    if (here && first_time()) || is_requested(name) {
+    let is_selected = std::env::var("REVOLVE_CRASH_AT").is_ok_and(|wanted| wanted == name);
+    if (is_selected && first_time()) || is_requested(name) {
         std::process::abort();
     }
 }

@@ -27,11 +27,11 @@ const ROOT: &str = "000102030405060708090a0b0c0d0e0f101112131415161718191a1b1c1d
 pub fn sealed(blob: &[u8]) {
     let root = RootKey::from_text(ROOT).expect("32 bytes in hexadecimal");
     for id in [0, 1] {
-        assert!(DataKey::unwrap(id, blob, &root).is_err(), "a blob that was never wrapped is unwrapped");
+        assert!(DataKey::unwrap(id, blob, &root).is_err(), "an arbitrary blob must not unwrap");
     }
     if let Ok(sealed) = Ciphertext::try_from(blob.to_vec()) {
         let opened = DataKey::generate(1).open(&sealed, b"place");
-        assert!(opened.is_err(), "a blob that was never sealed is opened");
+        assert!(opened.is_err(), "an arbitrary blob must not decrypt");
         let _ = DataKey::required_key_id(&sealed);
     }
 }
@@ -49,8 +49,8 @@ pub fn keys(text: &str) {
 pub fn envelope(text: &str) {
     use crate::envelope::{ParsedEnvelope, PublicKey, Share};
     let _ = PublicKey::parse(text);
-    if let (Ok(printing), Ok(share)) = (ParsedEnvelope::read(text), Share::read(text)) {
-        let _ = printing.recover_password(&[share]);
+    if let (Ok(envelope), Ok(share)) = (ParsedEnvelope::read(text), Share::read(text)) {
+        let _ = envelope.recover_password(&[share]);
     }
 }
 
@@ -89,7 +89,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn blobs_of_any_content_stay_closed() {
+    fn arbitrary_blobs_do_not_decrypt() {
         // Seeds use other keys, so that no mutation can make them valid.
         let wrapped = |id| DataKey::generate(id).wrap(&RootKey::generate());
         let secret = DataKey::generate(1).seal(&SecretString::from("a secret".to_owned()), b"place").unwrap();
@@ -97,13 +97,13 @@ mod tests {
     }
 
     #[test]
-    fn texts_of_keys_are_read_or_refused() {
+    fn arbitrary_keys_are_parsed_or_rejected() {
         let access = r#"{"access_key_id": "AKIA", "secret_access_key": "s", "session_token": "é"}"#;
         survives_text(INPUTS, &[ROOT, "AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=", access], keys);
     }
 
     #[test]
-    fn parameters_of_any_content_are_read_or_refused() {
+    fn arbitrary_parameters_are_parsed_or_rejected() {
         let seeds = [
             "host=db.example\nport=5432\ndatabase=app\nusername=revolve\ntls=verify-full\nca=-----BEGIN",
             "port=1\nusername=admin\nroles=reader,writer",

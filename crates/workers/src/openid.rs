@@ -66,14 +66,14 @@ impl OpenIdClient {
         client_secret: Option<SecretString>,
     ) -> Result<Self, OpenIdError> {
         let url = format!("{}{DISCOVERY}", issuer.trim_end_matches('/'));
-        let found = send_oauth_request(&http, http.request(Method::GET, &url), &url).await?;
-        let metadata = DiscoveryDocument::deserialize(found).map_err(|_| {
+        let document = send_oauth_request(&http, http.request(Method::GET, &url), &url).await?;
+        let metadata = DiscoveryDocument::deserialize(document).map_err(|_| {
             OpenIdError::Misconfigured(format!("`{url}` describes no OpenID provider: check `issuer`"))
         })?;
         if !metadata.issuer.is_empty() && metadata.issuer != issuer {
-            let own = printable(&metadata.issuer);
+            let actual_issuer = printable(&metadata.issuer);
             return Err(OpenIdError::Misconfigured(format!(
-                "the provider is `{own}`: declare that as `issuer`"
+                "the provider is `{actual_issuer}`: declare that as `issuer`"
             )));
         }
         Ok(Self { http, client_id: client_id.to_owned(), client_secret, metadata })
@@ -107,7 +107,7 @@ impl OpenIdClient {
         let secret = self.client_secret.as_ref().map(|secret| secret.expose_secret());
         let methods = &self.metadata.token_endpoint_auth_methods_supported;
         match secret {
-            Some(secret) if methods.iter().any(|it| it == "client_secret_post") => {
+            Some(secret) if methods.iter().any(|method| method == "client_secret_post") => {
                 form.push(("client_secret", secret));
             }
             // RFC 6749 section 2.3.1.
@@ -218,10 +218,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_device_endpoint_is_guessed_for_gitlab_alone() {
+    fn a_device_endpoint_is_inferred_only_for_gitlab() {
         let endpoint = |grant: &str| {
-            let said = json!({ "token_endpoint": "https://git.example/oauth/token", "grant_types_supported": [grant] });
-            DiscoveryDocument::deserialize(said).unwrap().device_endpoint()
+            let body = json!({ "token_endpoint": "https://git.example/oauth/token", "grant_types_supported": [grant] });
+            DiscoveryDocument::deserialize(body).unwrap().device_endpoint()
         };
         assert_eq!(endpoint("device_code").unwrap(), "https://git.example/oauth/authorize_device");
         assert_eq!(endpoint("authorization_code"), None);
@@ -229,14 +229,14 @@ mod tests {
 
     #[test]
     fn errors_are_sanitized_and_transient_ones_are_recognized() {
-        let said = json!({ "error": "invalid_client", "error_description": "no\r\n\u{1b}[2Jsuch client" });
-        assert_eq!(check_oauth_error(said).unwrap_err().to_string(), "no [2Jsuch client");
+        let body = json!({ "error": "invalid_client", "error_description": "no\r\n\u{1b}[2Jsuch client" });
+        assert_eq!(check_oauth_error(body).unwrap_err().to_string(), "no [2Jsuch client");
         let busy = check_oauth_error(json!({ "error": "temporarily_unavailable" }));
         assert!(matches!(busy, Err(OpenIdError::Unavailable(_))));
     }
 
     #[test]
-    fn a_secret_in_a_header_is_encoded_as_in_a_form() {
+    fn a_secret_in_a_header_is_form_encoded() {
         assert_eq!(form_encode("=a:b c+"), "%3Da%3Ab+c%2B");
     }
 }

@@ -37,10 +37,10 @@ impl SecretOwnership {
 
     /// Fails if the stored secret is marked as belonging to another credential.
     pub fn check(&self, path: &str, stored: &StoredSecret, bundle: &Bundle) -> Result<(), Fault> {
-        let (fields, own) = (parse_json_object(stored.data.as_ref()), bundle.credential.as_str());
+        let (fields, credential) = (parse_json_object(stored.data.as_ref()), bundle.credential.as_str());
         match fields.get("credential").and_then(Value::as_str) {
-            Some(owner) if owner != own && (self.0)(owner, path) => Err(Fault::rejected(format!(
-                "the secret is that of credential `{}`: name another `path`, or write `{own}` into its key `credential` to take it over",
+            Some(owner) if owner != credential && (self.0)(owner, path) => Err(Fault::rejected(format!(
+                "the secret is that of credential `{}`: name another `path`, or write `{credential}` into its key `credential` to take it over",
                 owner.escape_debug()
             ))),
             Some(_) | None => Ok(()),
@@ -93,9 +93,9 @@ impl Store for PlacementStore {
         self.store.stage(path, &self.with_declared_keys(bundle)?).await
     }
 
-    async fn check(&self, path: &str, like: &Bundle) -> Result<(), Fault> {
-        self.check_claim(path, like).await?;
-        self.store.check(path, &self.with_declared_keys(like)?).await
+    async fn check(&self, path: &str, sample: &Bundle) -> Result<(), Fault> {
+        self.check_claim(path, sample).await?;
+        self.store.check(path, &self.with_declared_keys(sample)?).await
     }
 
     async fn renew_access(&self) -> Result<Option<String>, Fault> {

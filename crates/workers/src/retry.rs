@@ -24,7 +24,7 @@ pub fn delay(count: u32, class: FailureClass, random: f64) -> Span {
 /// deterministic.
 #[must_use]
 pub fn exponential_delay(first: Duration, cap: Duration, count: u32) -> Duration {
-    let mut waits = ExponentialBackoffBuilder::new()
+    let mut schedule = ExponentialBackoffBuilder::new()
         .with_initial_interval(first)
         .with_max_interval(cap)
         .with_multiplier(2.0)
@@ -32,9 +32,9 @@ pub fn exponential_delay(first: Duration, cap: Duration, count: u32) -> Duration
         .with_max_elapsed_time(None)
         .build();
     (0..count.min(DOUBLINGS)).for_each(|_| {
-        waits.next_backoff();
+        schedule.next_backoff();
     });
-    waits.current_interval
+    schedule.current_interval
 }
 
 /// Returns the initial and the maximum delay.
@@ -55,12 +55,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn waits_double_within_the_jitter_and_stop_at_the_cap() {
-        let waits =
-            |chance| [0, 1, 2, 40, u32::MAX].map(|count| delay(count, FailureClass::Unreachable, chance).0);
-        assert_eq!(waits(0.5), [500, 1_000, 2_000, 60_000, 60_000]);
-        assert_eq!(waits(0.0), [375, 750, 1_500, 45_000, 45_000]);
-        assert_eq!(waits(1.0), [625, 1_250, 2_500, 60_000, 60_000]);
+    fn delays_double_within_the_jitter_and_stop_at_the_cap() {
+        let delays =
+            |random| [0, 1, 2, 40, u32::MAX].map(|count| delay(count, FailureClass::Unreachable, random).0);
+        assert_eq!(delays(0.5), [500, 1_000, 2_000, 60_000, 60_000]);
+        assert_eq!(delays(0.0), [375, 750, 1_500, 45_000, 45_000]);
+        assert_eq!(delays(1.0), [625, 1_250, 2_500, 60_000, 60_000]);
         assert!(delay(u32::MAX, FailureClass::Permanent, 1.0) <= model::caps::RETRY_MAX);
     }
 }

@@ -47,7 +47,7 @@ pub enum RootKeyError {
 /// Returns advice on restricting a secret file's permissions. In Kubernetes, the mode is set on the volume.
 #[must_use]
 pub fn permission_advice(path: &Path) -> String {
-    if path.parent().is_some_and(|folder| folder.join("..data").exists()) {
+    if path.parent().is_some_and(|dir| dir.join("..data").exists()) {
         "give the volume `defaultMode: 0440`, and the pod an `fsGroup`".to_owned()
     } else {
         format!("chmod 600 {}", path.display())
@@ -72,8 +72,8 @@ impl RootKey {
             file.write_all(text.as_bytes())?;
             file.sync_all()?;
             // Sync the directory entry too: losing the file loses everything sealed under the key.
-            let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty());
-            File::open(folder.unwrap_or(Path::new(".")))?.sync_all()
+            let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty());
+            File::open(dir.unwrap_or(Path::new(".")))?.sync_all()
         };
         write().map_err(|source| RootKeyError::NotCreated { path: path.into(), source })?;
         Ok(key)
@@ -169,8 +169,8 @@ mod tests {
 
     #[test]
     fn a_key_is_read_back_from_its_file_and_never_overwritten() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("root.key");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("root.key");
         let key = RootKey::generate_to(&path).unwrap();
         assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o7777, 0o600);
         assert_eq!(*RootKey::read_from(&path).unwrap().derive("x"), *key.derive("x"));
@@ -180,9 +180,9 @@ mod tests {
     }
 
     #[test]
-    fn a_key_that_others_may_read_is_refused_with_the_remedy() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("root.key");
+    fn a_key_readable_by_others_is_refused_with_advice() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("root.key");
         RootKey::generate_to(&path).unwrap();
         for mode in [0o640, 0o604, 0o660, 0o622] {
             fs::set_permissions(&path, fs::Permissions::from_mode(mode)).unwrap();
@@ -192,7 +192,7 @@ mod tests {
         fs::set_permissions(&path, fs::Permissions::from_mode(0o400)).unwrap();
         RootKey::read_from(&path).unwrap();
         // As Kubernetes mounts a secret.
-        fs::create_dir(folder.path().join("..data")).unwrap();
+        fs::create_dir(dir.path().join("..data")).unwrap();
         assert!(permission_advice(&path).contains("`defaultMode: 0440`"));
     }
 
@@ -209,9 +209,9 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_a_key_is_refused_without_being_shown() {
-        let folder = tempfile::tempdir().unwrap();
-        assert!(matches!(RootKey::read_from(folder.path()), Err(RootKeyError::NotAFile(_))));
+    fn an_invalid_key_or_key_file_is_rejected() {
+        let dir = tempfile::tempdir().unwrap();
+        assert!(matches!(RootKey::read_from(dir.path()), Err(RootKeyError::NotAFile(_))));
         assert!(matches!(RootKey::read_from(Path::new("/nowhere")), Err(RootKeyError::Unreadable { .. })));
         for text in ["", "hunter2", &"zz".repeat(32), &STANDARD.encode([1; 31]), &"a".repeat(300)] {
             assert!(matches!(RootKey::from_text(text), Err(RootKeyError::NotAKey)), "{text}");
@@ -219,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn the_id_of_a_key_is_fixed_and_tells_nothing_of_it() {
+    fn the_key_id_is_stable_and_not_part_of_the_key() {
         let hex = "000102030405060708090a0b0c0d0e0f101112131415161718191a1b1c1d1e1f";
         let key = RootKey::from_text(hex).unwrap();
         assert_eq!(key.id().to_string(), "f4f1cc44da3fd593");

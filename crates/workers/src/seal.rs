@@ -177,80 +177,80 @@ fn cipher(key: &[u8; KEY_BYTES]) -> RandomizedNonceKey {
 mod tests {
     use super::*;
 
-    const PLACE: &[u8] = b"credential/orders-db/version/1";
+    const ASSOCIATED_DATA: &[u8] = b"credential/orders-db/version/1";
 
     fn secret() -> SecretString {
         "correct-horse".into()
     }
 
     #[test]
-    fn what_is_sealed_is_opened_in_its_place() {
+    fn a_sealed_secret_opens_with_the_same_associated_data() {
         let key = DataKey::generate(7);
-        let sealed = key.seal(&secret(), PLACE).unwrap();
-        assert_eq!(key.open(&sealed, PLACE).unwrap().expose_secret(), "correct-horse");
+        let sealed = key.seal(&secret(), ASSOCIATED_DATA).unwrap();
+        assert_eq!(key.open(&sealed, ASSOCIATED_DATA).unwrap().expose_secret(), "correct-horse");
         assert_eq!(DataKey::required_key_id(&sealed), Ok(7));
-        assert_ne!(sealed, key.seal(&secret(), PLACE).unwrap(), "nonces differ");
+        assert_ne!(sealed, key.seal(&secret(), ASSOCIATED_DATA).unwrap(), "nonces differ");
     }
 
     #[test]
-    fn a_blob_that_was_moved_does_not_open() {
+    fn a_sealed_secret_does_not_open_with_other_associated_data() {
         let key = DataKey::generate(1);
-        let sealed = key.seal(&secret(), PLACE).unwrap();
+        let sealed = key.seal(&secret(), ASSOCIATED_DATA).unwrap();
         let elsewhere = key.open(&sealed, b"credential/orders-db/version/2");
         assert_eq!(elsewhere.map(drop), Err(SealError::Altered));
     }
 
     #[test]
-    fn every_flipped_bit_and_every_cut_is_found() {
+    fn every_flipped_bit_and_truncation_is_detected() {
         let key = DataKey::generate(1);
-        let whole = key.seal(&secret(), PLACE).unwrap().as_bytes().to_vec();
+        let whole = key.seal(&secret(), ASSOCIATED_DATA).unwrap().as_bytes().to_vec();
         for bit in 0..whole.len() * 8 {
             let mut altered = whole.clone();
             altered[bit / 8] ^= 1 << (bit % 8);
-            assert!(key.open(&Ciphertext::try_from(altered).unwrap(), PLACE).is_err(), "bit {bit}");
+            assert!(key.open(&Ciphertext::try_from(altered).unwrap(), ASSOCIATED_DATA).is_err(), "bit {bit}");
         }
         for length in 1..whole.len() {
-            let cut = Ciphertext::try_from(whole[..length].to_vec()).unwrap();
-            assert!(key.open(&cut, PLACE).is_err(), "{length} bytes");
+            let truncated = Ciphertext::try_from(whole[..length].to_vec()).unwrap();
+            assert!(key.open(&truncated, ASSOCIATED_DATA).is_err(), "{length} bytes");
         }
     }
 
     #[test]
-    fn another_key_is_named_or_refused() {
-        let sealed = DataKey::generate(1).seal(&secret(), PLACE).unwrap();
-        let named = DataKey::generate(2).open(&sealed, PLACE);
-        assert_eq!(named.map(drop), Err(SealError::OtherKey { needed: 1, given: 2 }));
-        let same_number = DataKey::generate(1).open(&sealed, PLACE);
-        assert_eq!(same_number.map(drop), Err(SealError::Altered));
+    fn opening_with_another_key_fails() {
+        let sealed = DataKey::generate(1).seal(&secret(), ASSOCIATED_DATA).unwrap();
+        let other_id = DataKey::generate(2).open(&sealed, ASSOCIATED_DATA);
+        assert_eq!(other_id.map(drop), Err(SealError::OtherKey { needed: 1, given: 2 }));
+        let same_id = DataKey::generate(1).open(&sealed, ASSOCIATED_DATA);
+        assert_eq!(same_id.map(drop), Err(SealError::Altered));
     }
 
     #[test]
-    fn a_data_key_comes_back_under_its_root_key_and_its_number_alone() {
+    fn a_data_key_unwraps_only_with_its_root_key_and_id() {
         let (root, key) = (RootKey::generate(), DataKey::generate(3));
         let wrapped = key.wrap(&root);
-        let sealed = key.seal(&secret(), PLACE).unwrap();
-        let again = DataKey::unwrap(3, &wrapped, &root).unwrap();
-        assert_eq!(again.open(&sealed, PLACE).unwrap().expose_secret(), "correct-horse");
+        let sealed = key.seal(&secret(), ASSOCIATED_DATA).unwrap();
+        let unwrapped = DataKey::unwrap(3, &wrapped, &root).unwrap();
+        assert_eq!(unwrapped.open(&sealed, ASSOCIATED_DATA).unwrap().expose_secret(), "correct-horse");
         assert_eq!(
             DataKey::unwrap(3, &wrapped, &RootKey::generate()).map(drop),
             Err(SealError::WrongRootKey(3))
         );
         assert!(DataKey::unwrap(4, &wrapped, &root).is_err());
         assert!(DataKey::unwrap(3, &[], &root).is_err());
-        assert!(!wrapped.windows(8).any(|part| key.bytes.expose_secret().windows(8).any(|own| own == part)));
+        assert!(!wrapped.windows(8).any(|part| key.bytes.expose_secret().windows(8).any(|key_part| key_part == part)));
     }
 
     #[test]
-    fn nothing_readable_is_left_in_a_blob_or_printed() {
+    fn blobs_and_debug_output_contain_no_plaintext() {
         let key = DataKey::generate(1);
-        let sealed = key.seal(&secret(), PLACE).unwrap();
+        let sealed = key.seal(&secret(), ASSOCIATED_DATA).unwrap();
         assert!(!sealed.as_bytes().windows(5).any(|part| part == b"horse"));
         assert_eq!(format!("{key:?}"), "DataKey(1, [REDACTED])");
     }
 
     #[test]
-    fn a_secret_longer_than_the_model_keeps_is_refused() {
+    fn a_secret_above_the_size_limit_is_refused() {
         let long = SecretString::from("x".repeat(model::caps::SEALED_BYTES));
-        assert_eq!(DataKey::generate(1).seal(&long, PLACE), Err(SealError::TooLong));
+        assert_eq!(DataKey::generate(1).seal(&long, ASSOCIATED_DATA), Err(SealError::TooLong));
     }
 }

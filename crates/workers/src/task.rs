@@ -28,20 +28,20 @@ pub struct StepTask {
 impl StepTask {
     /// The secrets to redact from messages.
     pub(crate) fn secrets(&self) -> Vec<Material> {
-        let held: Vec<&Login> = match &self.subject {
+        let logins: Vec<&Login> = match &self.subject {
             StepSubject::Rotation(rotation) => {
                 let single = [&rotation.candidate, &rotation.current, &rotation.survivor];
                 let versions = single.into_iter().flatten().chain(&rotation.retiring);
-                versions.map(|held| &held.login).collect()
+                versions.map(|version| &version.login).collect()
             }
             StepSubject::Grant(grant) => grant.login.iter().collect(),
         };
-        self.access.iter().chain(held.into_iter().map(|login| &login.material)).cloned().collect()
+        self.access.iter().chain(logins.into_iter().map(|login| &login.material)).cloned().collect()
     }
 
-    /// Encrypts a new value, with `place` as the associated data.
-    pub(crate) fn seal(&self, material: &Material, place: &[u8]) -> Result<Ciphertext, Fault> {
-        self.key.seal(&material.to_text(), place).map_err(|error| Fault::permanent(error.to_string()))
+    /// Encrypts a new value and binds it to `associated_data`.
+    pub(crate) fn seal(&self, material: &Material, associated_data: &[u8]) -> Result<Ciphertext, Fault> {
+        self.key.seal(&material.to_text(), associated_data).map_err(|error| Fault::permanent(error.to_string()))
     }
 }
 
@@ -114,19 +114,19 @@ impl RotationContext {
     /// be left alone, because the same user's next version may be in use there.
     #[must_use]
     pub fn pending_places(&self, version: u32) -> Option<Vec<String>> {
-        let at = |status| {
+        let with_status = |status| {
             let places = self.places.get(&version).into_iter().flatten();
-            places.filter(move |at| at.found == status).map(|at| at.place.clone())
+            places.filter(move |observation| observation.found == status).map(|observation| observation.place.clone())
         };
-        let pending: Vec<String> = at(PlaceStatus::NotReached).collect();
-        (!pending.is_empty() && at(PlaceStatus::Refused).next().is_some()).then_some(pending)
+        let pending: Vec<String> = with_status(PlaceStatus::NotReached).collect();
+        (!pending.is_empty() && with_status(PlaceStatus::Refused).next().is_some()).then_some(pending)
     }
 
     /// Whether the version in use was seen to work at a place.
     #[must_use]
     pub fn has_worked_at(&self, place: &str) -> bool {
         let known = self.current.as_ref().and_then(|current| self.places.get(&current.number));
-        known.into_iter().flatten().any(|at| at.place == place && at.found == PlaceStatus::Works)
+        known.into_iter().flatten().any(|observation| observation.place == place && observation.found == PlaceStatus::Works)
     }
 }
 
@@ -160,25 +160,26 @@ impl Publication {
     pub(crate) fn secrets(&self) -> Vec<Material> {
         let logins =
             [&self.version.login].into_iter().chain(&self.former_logins).map(|login| login.material.clone());
-        let stores = self.stores.iter().filter_map(|placed| placed.access.clone()).map(Material::from);
+        let stores = self.stores.iter().filter_map(|placement| placement.access.clone()).map(Material::from);
         self.access.clone().into_iter().chain(logins).chain(stores).collect()
     }
 
     /// Returns the bundle that this store should hold.
-    pub(crate) fn bundle(&self, placed: &StorePlacement) -> Result<Bundle, Fault> {
+    pub(crate) fn bundle(&self, placement: &StorePlacement) -> Result<Bundle, Fault> {
         let OpenedVersion { number, login } = &self.version;
         let bundle = Bundle::new(&self.credential, *number, &self.target, login)
             .map_err(|error| Fault::permanent(format!("target `{}`: {error}", self.target.name)))?;
-        bundle.with_keys(&placed.keys).map_err(Fault::rejected)
+        bundle.with_keys(&placement.keys).map_err(Fault::rejected)
     }
 }
 
 #[derive(Clone, Debug)]
 pub struct GrantContext {
     pub id: GrantId,
-    /// The role the temporary user becomes a member of, unless it has `may`.
+    /// The role the temporary user becomes a member of, unless it has `permissions`.
     pub role: String,
     /// Explicit permissions, instead of a role.
+    #[deprecated(note = "may=>permissions")]
     pub may: Option<LeasePermissions>,
     /// The grant is for an autonomous identity without an exception, so its role must not have access to all data.
     pub is_confined: bool,
@@ -219,6 +220,7 @@ pub struct TargetCheck {
 #[derive(Clone, Debug)]
 pub struct TemplateAccess {
     pub role: String,
+    #[deprecated(note = "may=>permissions")]
     pub may: Option<LeasePermissions>,
     pub is_confined: bool,
 }

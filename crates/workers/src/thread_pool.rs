@@ -57,18 +57,18 @@ mod tests {
         let name = run(Vec::new(), async { std::thread::current().name().map(str::to_owned) }).await;
         assert_eq!(name.unwrap().as_deref(), Some("targets"));
 
-        let (held, dropped) = tokio::sync::oneshot::channel::<()>();
+        let (sender, dropped) = tokio::sync::oneshot::channel::<()>();
         let waiting = run(Vec::new(), async move {
-            let _held = held;
+            let _sender = sender;
             std::future::pending::<()>().await;
         });
-        let given_up = tokio::time::timeout(std::time::Duration::from_millis(20), waiting).await;
-        assert!(given_up.is_err());
-        assert!(dropped.await.is_err(), "nobody goes on with it");
+        let result = tokio::time::timeout(std::time::Duration::from_millis(20), waiting).await;
+        assert!(result.is_err());
+        assert!(dropped.await.is_err(), "the work was cancelled");
     }
 
     #[tokio::test]
-    async fn a_panic_is_a_fault_that_tells_no_secret() {
+    async fn a_panic_becomes_a_fault_with_secrets_redacted() {
         let secrets = vec![Material::from(Password::from(secrecy::SecretString::from("hunter22")))];
         let fault = run(secrets, async { panic!("cannot encode hunter22") }).await.unwrap_err();
         assert_eq!(fault.effect, Effect::Unknown);

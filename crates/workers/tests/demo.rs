@@ -25,63 +25,63 @@ use workers::{
     task::{GrantContext, OpenedVersion, RotationContext, StepSubject},
 };
 
-const WITHIN: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[tokio::test]
 async fn a_rotation_overlaps_and_ends_with_the_old_password_refused_and_its_session_cut() {
-    let stage = Stage::new().await;
-    let first = stage.introduced(None, 1).await;
-    let mut session = Session::open(&stage, &first.login).await;
-    assert_eq!(session.ask("PING").await.as_deref(), Some("PONG"));
+    let fixture = Fixture::new().await;
+    let first = fixture.rotate_to(None, 1).await;
+    let mut session = Session::open(&fixture, &first.login).await;
+    assert_eq!(session.send("PING").await.as_deref(), Some("PONG"));
 
-    let second = stage.introduced(Some(&first), 2).await;
-    let mut other = Session::open(&stage, &second.login).await;
-    assert_eq!(session.ask("PING").await.as_deref(), Some("PONG"), "both live during the overlap");
+    let second = fixture.rotate_to(Some(&first), 2).await;
+    let mut other = Session::open(&fixture, &second.login).await;
+    assert_eq!(session.send("PING").await.as_deref(), Some("PONG"), "both passwords work during the overlap");
 
-    let mut ending = rotation(Some(&second), Some(&first));
-    ending.retiring = vec![first.clone()];
-    ending.survivor = Some(second.clone());
-    let live = stage.perform(Step::ProveRefused, &ending).await;
+    let mut retirement = rotation(Some(&second), Some(&first));
+    retirement.retiring = vec![first.clone()];
+    retirement.survivor = Some(second.clone());
+    let live = fixture.perform(Step::ProveRefused, &retirement).await;
     assert!(matches!(live, StepOutcome::StillLive { .. }), "{live:?}");
-    note(&stage.perform(Step::Retire, &ending).await);
-    assert_eq!(session.ask("PING").await.as_deref(), Some("PONG"), "retiring alone cuts nothing");
-    assert_eq!(note(&stage.perform(Step::Sever, &ending).await), "1 session cut");
-    assert_eq!(session.ask("PING").await, None);
-    note(&stage.perform(Step::ProveRefused, &ending).await);
+    expect_done(&fixture.perform(Step::Retire, &retirement).await);
+    assert_eq!(session.send("PING").await.as_deref(), Some("PONG"), "retiring does not close sessions");
+    assert_eq!(expect_done(&fixture.perform(Step::Sever, &retirement).await), "1 session cut");
+    assert_eq!(session.send("PING").await, None);
+    expect_done(&fixture.perform(Step::ProveRefused, &retirement).await);
 
-    assert_eq!(other.ask("PING").await.as_deref(), Some("PONG"), "the new session lives on");
-    assert_eq!(stage.service.session_count("app"), 1);
-    // Every step again does no harm.
+    assert_eq!(other.send("PING").await.as_deref(), Some("PONG"), "the new session stays open");
+    assert_eq!(fixture.service.session_count("app"), 1);
+    // Every step is idempotent.
     for step in [Step::Install, Step::Verify, Step::Publish, Step::Retire, Step::Sever, Step::ProveRefused] {
-        note(&stage.perform(step, &ending).await);
+        expect_done(&fixture.perform(step, &retirement).await);
     }
-    assert_eq!(other.ask("PING").await.as_deref(), Some("PONG"));
+    assert_eq!(other.send("PING").await.as_deref(), Some("PONG"));
 }
 
 #[tokio::test]
-async fn a_probe_tells_what_the_target_honours() {
-    let stage = Stage::new().await;
-    let first = stage.introduced(None, 1).await;
+async fn a_probe_reports_which_versions_the_target_accepts() {
+    let fixture = Fixture::new().await;
+    let first = fixture.rotate_to(None, 1).await;
     let unknown =
         OpenedVersion { number: 2, login: Login::new("app", SecretString::from("never installed")) };
-    let probed = stage.perform(Step::Probe, &rotation(Some(&unknown), Some(&first))).await;
-    assert_eq!(seen(&probed), (Liveness::Refused, Liveness::Live));
-    let probed = stage.perform(Step::Probe, &rotation(Some(&first), None)).await;
-    assert_eq!(seen(&probed), (Liveness::Live, Liveness::Absent));
-    let again =
-        task(&stage.target, &stage.key, Step::Probe, StepSubject::Rotation(rotation(Some(&first), None)));
-    drop(stage.service);
-    assert_eq!(seen(&perform(&again, WITHIN).await), (Liveness::Unknown, Liveness::Absent));
+    let probed = fixture.perform(Step::Probe, &rotation(Some(&unknown), Some(&first))).await;
+    assert_eq!(liveness(&probed), (Liveness::Refused, Liveness::Live));
+    let probed = fixture.perform(Step::Probe, &rotation(Some(&first), None)).await;
+    assert_eq!(liveness(&probed), (Liveness::Live, Liveness::Absent));
+    let probe_task =
+        task(&fixture.target, &fixture.key, Step::Probe, StepSubject::Rotation(rotation(Some(&first), None)));
+    drop(fixture.service);
+    assert_eq!(liveness(&perform(&probe_task, TIMEOUT).await), (Liveness::Unknown, Liveness::Absent));
 }
 
 #[tokio::test]
-async fn of_two_users_it_is_the_others_turn_also_when_the_version_before_is_destroyed() {
-    let stage = Stage::new().await;
+async fn users_alternate_even_if_the_previous_version_is_destroyed() {
+    let fixture = Fixture::new().await;
     let mut next = rotation(None, None);
     next.strategy = Strategy::AlternatingUsers { usernames: ["a".into(), "b".into()] };
     for (former, user) in [(None, "a"), (Some("a"), "b"), (Some("b"), "a")] {
         next.former_user = former.map(str::to_owned);
-        let outcome = stage.perform(Step::Prepare, &next).await;
+        let outcome = fixture.perform(Step::Prepare, &next).await;
         assert!(
             matches!(&outcome, StepOutcome::Prepared { principal, .. } if principal == user),
             "{outcome:?}"
@@ -90,67 +90,67 @@ async fn of_two_users_it_is_the_others_turn_also_when_the_version_before_is_dest
 }
 
 #[tokio::test]
-async fn a_rollback_leaves_the_version_before_and_nothing_of_the_candidate() {
-    let stage = Stage::new().await;
-    let first = stage.introduced(None, 1).await;
-    let mut session = Session::open(&stage, &first.login).await;
-    let second = stage.introduced(Some(&first), 2).await;
-    let back = rotation(Some(&second), Some(&first));
+async fn a_rollback_keeps_the_previous_version_and_removes_the_candidate() {
+    let fixture = Fixture::new().await;
+    let first = fixture.rotate_to(None, 1).await;
+    let mut session = Session::open(&fixture, &first.login).await;
+    let second = fixture.rotate_to(Some(&first), 2).await;
+    let rollback = rotation(Some(&second), Some(&first));
     for _ in 0..2 {
-        note(&stage.perform(Step::Rollback, &back).await);
-        let probed = stage.perform(Step::Probe, &back).await;
-        assert_eq!(seen(&probed), (Liveness::Refused, Liveness::Live));
+        expect_done(&fixture.perform(Step::Rollback, &rollback).await);
+        let probed = fixture.perform(Step::Probe, &rollback).await;
+        assert_eq!(liveness(&probed), (Liveness::Refused, Liveness::Live));
     }
-    assert_eq!(session.ask("PING").await.as_deref(), Some("PONG"));
+    assert_eq!(session.send("PING").await.as_deref(), Some("PONG"));
 }
 
 #[tokio::test]
 async fn a_rollback_removes_a_candidate_whose_install_was_never_confirmed() {
-    let stage = Stage::new().await;
-    let first = stage.introduced(None, 1).await;
-    let second = stage.introduced(Some(&first), 2).await;
-    let back = RotationContext {
+    let fixture = Fixture::new().await;
+    let first = fixture.rotate_to(None, 1).await;
+    let second = fixture.rotate_to(Some(&first), 2).await;
+    let rollback = RotationContext {
         install: workers::task::InstallProgress::Uncertain,
         ..rotation(Some(&second), Some(&first))
     };
-    note(&stage.perform(Step::Rollback, &back).await);
-    assert_eq!(seen(&stage.perform(Step::Probe, &back).await), (Liveness::Refused, Liveness::Live));
+    expect_done(&fixture.perform(Step::Rollback, &rollback).await);
+    assert_eq!(liveness(&fixture.perform(Step::Probe, &rollback).await), (Liveness::Refused, Liveness::Live));
 }
 
 #[tokio::test]
-async fn failures_are_classed_by_what_can_be_done_about_them() {
-    let stage = Stage::new().await;
-    let first = stage.introduced(None, 1).await;
+async fn failures_are_classified_by_their_cause() {
+    let fixture = Fixture::new().await;
+    let first = fixture.rotate_to(None, 1).await;
     let subject = StepSubject::Rotation(rotation(Some(&first), None));
 
-    let mut wrong = task(&stage.target, &stage.key, Step::Install, subject.clone());
+    let mut wrong = task(&fixture.target, &fixture.key, Step::Install, subject.clone());
     wrong.access = Some(SecretString::from("not the administrator's").into());
-    assert_eq!(class(&perform(&wrong, WITHIN).await), FailureClass::WrongCredential);
+    assert_eq!(failure_class(&perform(&wrong, TIMEOUT).await), FailureClass::WrongCredential);
     wrong.access = None;
-    assert_eq!(class(&perform(&wrong, WITHIN).await), FailureClass::WrongCredential);
+    assert_eq!(failure_class(&perform(&wrong, TIMEOUT).await), FailureClass::WrongCredential);
 
-    let mut nowhere = task(&stage.target, &stage.key, Step::Install, subject.clone());
+    let mut unreachable_task = task(&fixture.target, &fixture.key, Step::Install, subject.clone());
     let free = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
-    nowhere.target.params.insert("port".into(), free.port().to_string());
-    assert_eq!(class(&perform(&nowhere, WITHIN).await), FailureClass::Unreachable);
-    nowhere.target.params.insert("colour".into(), "blue".into());
-    assert_eq!(class(&perform(&nowhere, WITHIN).await), FailureClass::Permanent);
+    unreachable_task.target.params.insert("port".into(), free.port().to_string());
+    assert_eq!(failure_class(&perform(&unreachable_task, TIMEOUT).await), FailureClass::Unreachable);
+    unreachable_task.target.params.insert("colour".into(), "blue".into());
+    assert_eq!(failure_class(&perform(&unreachable_task, TIMEOUT).await), FailureClass::Permanent);
 
-    // A server that takes the connection and never answers.
+    // A server that accepts the connection and never responds.
     let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let mut hangs = task(&stage.target, &stage.key, Step::Install, subject);
-    hangs.target.params.insert("port".into(), silent.local_addr().unwrap().port().to_string());
-    let outcome = perform(&hangs, Duration::from_millis(100)).await;
+    let mut hanging = task(&fixture.target, &fixture.key, Step::Install, subject);
+    hanging.target.params.insert("port".into(), silent.local_addr().unwrap().port().to_string());
+    let outcome = perform(&hanging, Duration::from_millis(100)).await;
     assert!(matches!(outcome, StepOutcome::Unknown { .. }), "{outcome:?}");
-    hangs.step = Step::Retire;
-    let StepSubject::Rotation(ending) = &mut hangs.subject else { unreachable!() };
-    ending.retiring = vec![first];
-    assert_eq!(class(&perform(&hangs, Duration::from_millis(100)).await), FailureClass::Retryable);
+    hanging.step = Step::Retire;
+    let StepSubject::Rotation(retirement) = &mut hanging.subject else { unreachable!() };
+    retirement.retiring = vec![first];
+    assert_eq!(failure_class(&perform(&hanging, Duration::from_millis(100)).await), FailureClass::Retryable);
 }
 
 #[tokio::test]
-async fn a_grant_ends_by_the_targets_own_clock_and_leaves_nothing() {
-    let stage = Stage::new().await;
+async fn a_temporary_user_is_removed_and_expires_at_the_target() {
+    let fixture = Fixture::new().await;
     let mut grant = GrantContext {
         id: GrantId(7),
         role: "operators".into(),
@@ -160,36 +160,36 @@ async fn a_grant_ends_by_the_targets_own_clock_and_leaves_nothing() {
         valid_until: Time::MAX,
     };
     for step in [Step::Retire, Step::Sever, Step::ProveRefused, Step::Remove] {
-        note(&stage.grant(step, &grant).await);
+        expect_done(&fixture.grant(step, &grant).await);
     }
-    let StepOutcome::Prepared { principal, sealed } = stage.grant(Step::Prepare, &grant).await else {
+    let StepOutcome::Prepared { principal, sealed } = fixture.grant(Step::Prepare, &grant).await else {
         panic!("a grant is prepared")
     };
     assert!(principal.starts_with("revolve_bg_7_"), "{principal}");
-    let password = stage.key.open(&sealed, &associated::grant(GrantId(7))).unwrap();
+    let password = fixture.key.open(&sealed, &associated::grant(GrantId(7))).unwrap();
     let login = Login::new(principal, password);
     grant.login = Some(login.clone());
-    note(&stage.grant(Step::Install, &grant).await);
-    note(&stage.grant(Step::Install, &grant).await);
-    let mut session = Session::open(&stage, &login).await;
+    expect_done(&fixture.grant(Step::Install, &grant).await);
+    expect_done(&fixture.grant(Step::Install, &grant).await);
+    let mut session = Session::open(&fixture, &login).await;
     for step in [Step::Retire, Step::Sever, Step::ProveRefused, Step::Remove, Step::Remove] {
-        note(&stage.grant(step, &grant).await);
+        expect_done(&fixture.grant(step, &grant).await);
     }
-    assert_eq!(session.ask("PING").await, None);
+    assert_eq!(session.send("PING").await, None);
 
     grant.valid_until = Time(1);
-    let expired = stage.grant(Step::Install, &grant).await;
+    let expired = fixture.grant(Step::Install, &grant).await;
     assert!(matches!(expired, StepOutcome::Unknown { .. }), "{expired:?}");
-    note(&stage.grant(Step::ProveRefused, &grant).await);
+    expect_done(&fixture.grant(Step::ProveRefused, &grant).await);
 }
 
 #[tokio::test]
 async fn no_outcome_and_no_task_prints_a_password() {
-    let stage = Stage::new().await;
-    let first = stage.introduced(None, 1).await;
+    let fixture = Fixture::new().await;
+    let first = fixture.rotate_to(None, 1).await;
     let both = rotation(Some(&first), Some(&first));
     for step in [Step::Install, Step::Verify, Step::Probe, Step::ProveRefused, Step::Rollback] {
-        let printed = format!("{:?} {both:?}", stage.perform(step, &both).await);
+        let printed = format!("{:?} {both:?}", fixture.perform(step, &both).await);
         assert!(!printed.contains(first.login.password()), "{printed}");
         assert!(!printed.contains(ADMIN_PASSWORD), "{printed}");
     }
@@ -198,13 +198,13 @@ async fn no_outcome_and_no_task_prints_a_password() {
 const ADMIN_PASSWORD: &str = "the-administrator";
 
 /// A demo service and a declared target that leads to it.
-struct Stage {
+struct Fixture {
     service: provider_demo::DemoService,
     target: Target,
     key: Arc<DataKey>,
 }
 
-impl Stage {
+impl Fixture {
     async fn new() -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let admin = Login::new("admin", SecretString::from(ADMIN_PASSWORD));
@@ -225,26 +225,26 @@ impl Stage {
     }
 
     /// Prepares, installs, verifies and publishes one version.
-    async fn introduced(&self, current: Option<&OpenedVersion>, number: u32) -> OpenedVersion {
-        let mut run = rotation(None, current);
-        run.next_version = number;
-        let prepared = self.perform(Step::Prepare, &run).await;
+    async fn rotate_to(&self, current: Option<&OpenedVersion>, number: u32) -> OpenedVersion {
+        let mut context = rotation(None, current);
+        context.next_version = number;
+        let prepared = self.perform(Step::Prepare, &context).await;
         let StepOutcome::Prepared { principal, sealed } = prepared else { panic!("{prepared:?}") };
         let password = self.key.open(&sealed, &associated::version(&credential(), number)).unwrap();
-        let held = OpenedVersion { number, login: Login::new(principal, password) };
-        run.candidate = Some(held.clone());
+        let version = OpenedVersion { number, login: Login::new(principal, password) };
+        context.candidate = Some(version.clone());
         for step in [Step::Install, Step::Verify, Step::Publish] {
-            note(&self.perform(step, &run).await);
+            expect_done(&self.perform(step, &context).await);
         }
-        held
+        version
     }
 
     async fn perform(&self, step: Step, rotation: &RotationContext) -> StepOutcome {
-        perform(&task(&self.target, &self.key, step, StepSubject::Rotation(rotation.clone())), WITHIN).await
+        perform(&task(&self.target, &self.key, step, StepSubject::Rotation(rotation.clone())), TIMEOUT).await
     }
 
     async fn grant(&self, step: Step, grant: &GrantContext) -> StepOutcome {
-        perform(&task(&self.target, &self.key, step, StepSubject::Grant(grant.clone())), WITHIN).await
+        perform(&task(&self.target, &self.key, step, StepSubject::Grant(grant.clone())), TIMEOUT).await
     }
 }
 
@@ -252,7 +252,7 @@ fn rotation(candidate: Option<&OpenedVersion>, current: Option<&OpenedVersion>) 
     RotationContext {
         credential: credential(),
         strategy: Strategy::Overlapping { username: "app".into() },
-        former_user: current.map(|held| held.login.principal.clone()),
+        former_user: current.map(|version| version.login.principal.clone()),
         next_version: 1,
         candidate: candidate.cloned(),
         current: current.cloned(),
@@ -273,21 +273,21 @@ fn rotation(candidate: Option<&OpenedVersion>, current: Option<&OpenedVersion>) 
 }
 
 #[test]
-fn a_version_is_ended_everywhere_until_it_has_ended_somewhere() {
+fn pending_places_are_listed_only_once_a_version_is_refused_somewhere() {
     use PlaceStatus::{CannotBeAsked, NotReached, Refused, Works};
-    let owed = |found: &[PlaceStatus]| {
-        let at = |(number, found): (usize, &PlaceStatus)| PlaceObservation {
+    let pending_places = |found: &[PlaceStatus]| {
+        let observation = |(number, found): (usize, &PlaceStatus)| PlaceObservation {
             place: number.to_string(),
             found: *found,
             note: String::new(),
         };
-        let places = [(1, found.iter().enumerate().map(at).collect())].into();
+        let places = [(1, found.iter().enumerate().map(observation).collect())].into();
         RotationContext { places, ..rotation(None, None) }.pending_places(1)
     };
     for everywhere in [&[][..], &[Works, Works], &[NotReached, NotReached], &[Refused, CannotBeAsked]] {
-        assert_eq!(owed(everywhere), None, "{everywhere:?}");
+        assert_eq!(pending_places(everywhere), None, "{everywhere:?}");
     }
-    assert_eq!(owed(&[Refused, NotReached, CannotBeAsked]), Some(vec!["1".to_owned()]));
+    assert_eq!(pending_places(&[Refused, NotReached, CannotBeAsked]), Some(vec!["1".to_owned()]));
 }
 
 fn task(target: &Target, key: &Arc<DataKey>, step: Step, subject: StepSubject) -> StepTask {
@@ -303,19 +303,19 @@ fn credential() -> CredentialName {
     "demo-app".parse().unwrap()
 }
 
-fn note(outcome: &StepOutcome) -> &str {
+fn expect_done(outcome: &StepOutcome) -> &str {
     let (StepOutcome::Done { note } | StepOutcome::Seen { note, .. }) = outcome else {
         panic!("not done: {outcome:?}")
     };
     note
 }
 
-fn seen(outcome: &StepOutcome) -> (Liveness, Liveness) {
+fn liveness(outcome: &StepOutcome) -> (Liveness, Liveness) {
     let StepOutcome::Probed(probed) = outcome else { panic!("not probed: {outcome:?}") };
     (probed.candidate, probed.current)
 }
 
-fn class(outcome: &StepOutcome) -> FailureClass {
+fn failure_class(outcome: &StepOutcome) -> FailureClass {
     let StepOutcome::Failed { failure, retry_after } = outcome else { panic!("not failed: {outcome:?}") };
     assert!(*retry_after > Span(0));
     failure.class
@@ -325,18 +325,18 @@ fn class(outcome: &StepOutcome) -> FailureClass {
 struct Session(BufReader<TcpStream>);
 
 impl Session {
-    async fn open(stage: &Stage, login: &Login) -> Self {
-        let mut session = Self(BufReader::new(TcpStream::connect(stage.service.address()).await.unwrap()));
-        let answer = session.ask(&format!("LOGIN {} {}", login.principal, login.password())).await;
-        assert_eq!(answer.as_deref(), Some("OK"));
+    async fn open(fixture: &Fixture, login: &Login) -> Self {
+        let mut session = Self(BufReader::new(TcpStream::connect(fixture.service.address()).await.unwrap()));
+        let response = session.send(&format!("LOGIN {} {}", login.principal, login.password())).await;
+        assert_eq!(response.as_deref(), Some("OK"));
         session
     }
 
-    /// The answer to one line, or `None` when the session is over.
-    async fn ask(&mut self, line: &str) -> Option<String> {
+    /// Sends one line and returns the response, or `None` if the session is closed.
+    async fn send(&mut self, line: &str) -> Option<String> {
         self.0.get_mut().write_all(format!("{line}\n").as_bytes()).await.ok()?;
-        let mut answer = String::new();
-        self.0.read_line(&mut answer).await.ok()?;
-        answer.strip_suffix('\n').map(str::to_owned)
+        let mut response = String::new();
+        self.0.read_line(&mut response).await.ok()?;
+        response.strip_suffix('\n').map(str::to_owned)
     }
 }

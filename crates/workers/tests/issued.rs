@@ -1,4 +1,4 @@
-//! Values that the target issues: whatever is lost on the way, there is one for each version.
+//! Values that the target issues. Each version has exactly one, even if a response is lost.
 #![expect(clippy::unwrap_used, reason = "in the functions that tests share, as in the tests themselves")]
 
 use std::{fs, os::unix::fs::PermissionsExt as _, path::Path, sync::Arc, time::Duration};
@@ -27,26 +27,26 @@ const PROGRAMS: [(&str, &str); 4] = [
     ("retire", include_str!("../../../tests/programs/retire")),
 ];
 
-struct Stage {
-    folder: TempDir,
+struct Fixture {
+    dir: TempDir,
     key: Arc<DataKey>,
 }
 
-impl Stage {
+impl Fixture {
     fn new() -> Self {
-        let folder = tempfile::tempdir().unwrap();
-        let programs = folder.path().join("keys-of-it");
+        let dir = tempfile::tempdir().unwrap();
+        let programs = dir.path().join("keys-of-it");
         fs::create_dir_all(programs.join("keys")).unwrap();
         fs::set_permissions(&programs, fs::Permissions::from_mode(0o755)).unwrap();
         for (verb, script) in PROGRAMS {
             fs::write(programs.join(verb), script).unwrap();
             fs::set_permissions(programs.join(verb), fs::Permissions::from_mode(0o755)).unwrap();
         }
-        Self { folder, key: Arc::new(DataKey::generate(1)) }
+        Self { dir, key: Arc::new(DataKey::generate(1)) }
     }
 
-    fn at(&self, name: &str) -> std::path::PathBuf {
-        self.folder.path().join("keys-of-it").join(name)
+    fn program_file(&self, name: &str) -> std::path::PathBuf {
+        self.dir.path().join("keys-of-it").join(name)
     }
 
     fn keys(&self) -> Vec<String> {
@@ -56,7 +56,7 @@ impl Stage {
                 .map(|entry| entry.unwrap().file_name().into_string().unwrap())
                 .collect()
         };
-        let mut keys: Vec<String> = names(&self.at("keys"));
+        let mut keys: Vec<String> = names(&self.program_file("keys"));
         keys.sort();
         keys
     }
@@ -98,47 +98,47 @@ impl Stage {
         let (subject, key) = (StepSubject::Rotation(rotation), Arc::clone(&self.key) as Arc<_>);
         let task = StepTask { step, subject, target, access: None, key, failures: 0 };
         let node =
-            NodeSettings { exec_folder: Some(self.folder.path().to_owned()), ..NodeSettings::default() };
+            NodeSettings { exec_folder: Some(self.dir.path().to_owned()), ..NodeSettings::default() };
         workers::perform_step(task, Arc::new(RealTools { node }), Duration::from_secs(30)).await
     }
 }
 
 #[tokio::test]
-async fn a_value_whose_reply_was_lost_is_taken_back_before_another_is_issued() {
-    let stage = Stage::new();
-    let reserved = stage.perform(Step::Prepare, None, &[]).await;
+async fn a_value_whose_response_was_lost_is_removed_before_another_is_issued() {
+    let fixture = Fixture::new();
+    let reserved = fixture.perform(Step::Prepare, None, &[]).await;
     assert_eq!(reserved, StepOutcome::Reserved { principal: "erp".into() });
-    let awaited = Login::new("erp", Material::default());
+    let placeholder = Login::new("erp", Material::default());
 
-    fs::write(stage.at("dies"), "").unwrap();
-    let lost = stage.perform(Step::Install, Some(&awaited), &[]).await;
+    fs::write(fixture.program_file("dies"), "").unwrap();
+    let lost = fixture.perform(Step::Install, Some(&placeholder), &[]).await;
     assert!(matches!(lost, StepOutcome::Unknown { .. }), "{lost:?}");
-    assert_eq!(stage.keys(), ["key-1"]);
-    let StepOutcome::Probed(probed) = stage.perform(Step::Probe, Some(&awaited), &[]).await else { panic!() };
-    assert_eq!(probed.candidate, Liveness::Absent, "what is not recorded cannot be used");
+    assert_eq!(fixture.keys(), ["key-1"]);
+    let StepOutcome::Probed(probed) = fixture.perform(Step::Probe, Some(&placeholder), &[]).await else { panic!() };
+    assert_eq!(probed.candidate, Liveness::Absent, "an unrecorded value cannot be used");
 
-    let issued = stage.perform(Step::Install, Some(&awaited), &[]).await;
+    let issued = fixture.perform(Step::Install, Some(&placeholder), &[]).await;
     let StepOutcome::Issued { principal, sealed } = issued else { panic!("{issued:?}") };
-    assert_eq!(stage.keys(), [principal.as_str()], "the lost one is gone");
-    let place = associated::version(&"erp-key".parse().unwrap(), 2);
-    let login = Login::new(&principal, Material::from_text(stage.key.open(&sealed, &place).unwrap()));
-    let done = |outcome: StepOutcome| assert!(matches!(outcome, StepOutcome::Done { .. }), "{outcome:?}");
-    done(stage.perform(Step::Verify, Some(&login), &[&principal]).await);
+    assert_eq!(fixture.keys(), [principal.as_str()], "the lost value was removed");
+    let associated_data = associated::version(&"erp-key".parse().unwrap(), 2);
+    let login = Login::new(&principal, Material::from_text(fixture.key.open(&sealed, &associated_data).unwrap()));
+    let assert_done = |outcome: StepOutcome| assert!(matches!(outcome, StepOutcome::Done { .. }), "{outcome:?}");
+    assert_done(fixture.perform(Step::Verify, Some(&login), &[&principal]).await);
 
-    let next = stage.perform(Step::Prepare, None, &[&principal]).await;
+    let next = fixture.perform(Step::Prepare, None, &[&principal]).await;
     assert!(matches!(next, StepOutcome::Reserved { .. }), "{next:?}");
-    done(stage.perform(Step::Rollback, Some(&awaited), &[&principal]).await);
-    assert_eq!(stage.keys(), [principal.as_str()], "a recorded one stays");
-    done(stage.perform(Step::Retire, Some(&login), &[&principal]).await);
-    assert_eq!(stage.keys(), [""; 0]);
+    assert_done(fixture.perform(Step::Rollback, Some(&placeholder), &[&principal]).await);
+    assert_eq!(fixture.keys(), [principal.as_str()], "a recorded value is kept");
+    assert_done(fixture.perform(Step::Retire, Some(&login), &[&principal]).await);
+    assert_eq!(fixture.keys(), [""; 0]);
 }
 
 #[tokio::test]
-async fn a_value_that_nobody_recorded_is_named_before_anything_changes() {
-    let stage = Stage::new();
-    fs::write(stage.at("keys").join("key-9"), "by hand").unwrap();
-    let StepOutcome::Failed { failure, .. } = stage.perform(Step::Prepare, None, &[]).await else { panic!() };
+async fn an_unrecorded_value_is_reported_before_anything_changes() {
+    let fixture = Fixture::new();
+    fs::write(fixture.program_file("keys").join("key-9"), "by hand").unwrap();
+    let StepOutcome::Failed { failure, .. } = fixture.perform(Step::Prepare, None, &[]).await else { panic!() };
     assert_eq!(failure.class, FailureClass::RejectedByTarget);
     assert!(failure.message.contains("`key-9`"), "{}", failure.message);
-    assert_eq!(stage.keys(), ["key-9"]);
+    assert_eq!(fixture.keys(), ["key-9"]);
 }

@@ -42,9 +42,9 @@ impl SetError {
     /// Returns a one-line description.
     #[must_use]
     pub fn text(&self) -> String {
-        let words = [Some(&self.err), self.title.as_ref(), self.description.as_ref(), self.detail.as_ref()];
-        let words = words.into_iter().flatten().map(String::as_str).filter(|text| !text.is_empty());
-        sanitize_text(&words.collect::<Vec<_>>().join(": "))
+        let parts = [Some(&self.err), self.title.as_ref(), self.description.as_ref(), self.detail.as_ref()];
+        let parts = parts.into_iter().flatten().map(String::as_str).filter(|text| !text.is_empty());
+        sanitize_text(&parts.collect::<Vec<_>>().join(": "))
     }
 }
 
@@ -64,7 +64,7 @@ pub async fn post(
         .body(token);
     if let Some(text) = authorization {
         request = request
-            .header(AUTHORIZATION, sensitive_header(text).map_err(|why| DeliveryError::new(why.into()))?);
+            .header(AUTHORIZATION, sensitive_header(text).map_err(|reason| DeliveryError::new(reason.into()))?);
     }
     let reply =
         http.send(request).await.map_err(|fault| DeliveryError::new(sanitize_text(&fault.message)))?;
@@ -101,8 +101,8 @@ mod tests {
 
     use super::*;
 
-    /// Posts to a receiver that answers once in these words, and returns what it was sent as well.
-    async fn answered(answer: &str) -> (String, Result<PushResponse, DeliveryError>) {
+    /// Posts to a receiver that sends this response once. Also returns the request that it received.
+    async fn post_to_mock(response: &str) -> (String, Result<PushResponse, DeliveryError>) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}/events", listener.local_addr().unwrap());
         let http = OutboundHttpClient::guarded(AddressGuard::allow_all(), Duration::from_secs(15)).unwrap();
@@ -112,7 +112,7 @@ mod tests {
             while !request.ends_with(b"a.b.c") {
                 assert!(stream.read_buf(&mut request).await.unwrap() > 0);
             }
-            stream.write_all(answer.as_bytes()).await.unwrap();
+            stream.write_all(response.as_bytes()).await.unwrap();
             String::from_utf8(request).unwrap().to_lowercase()
         };
         let secret = SecretString::from("Bearer abc");
@@ -124,9 +124,9 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_receiver_decides_what_becomes_of_a_token() {
-        let (request, answer) = answered("HTTP/1.1 202 Accepted\r\nContent-Length: 0\r\n\r\n").await;
-        assert_eq!(answer, Ok(PushResponse::Accepted(StatusCode::ACCEPTED)));
+    async fn the_response_determines_whether_a_token_is_accepted_rejected_or_retried() {
+        let (request, response) = post_to_mock("HTTP/1.1 202 Accepted\r\nContent-Length: 0\r\n\r\n").await;
+        assert_eq!(response, Ok(PushResponse::Accepted(StatusCode::ACCEPTED)));
         for header in [
             "authorization: bearer abc",
             "content-type: application/secevent+jwt",
@@ -134,17 +134,17 @@ mod tests {
         ] {
             assert!(request.contains(&format!("\r\n{header}\r\n")), "{request}");
         }
-        let refused = |why: &str| Ok(PushResponse::Rejected(why.to_owned()));
+        let rejected = |reason: &str| Ok(PushResponse::Rejected(reason.to_owned()));
         let body = r#"{"err": "invalid_issuer", "description": "who\nis that"}"#;
-        assert_eq!(answered(&bad_request(body)).await.1, refused("HTTP 400: invalid_issuer: who is that"));
+        assert_eq!(post_to_mock(&bad_request(body)).await.1, rejected("HTTP 400: invalid_issuer: who is that"));
         for body in ["<html>nginx</html>", r#"{"title": "gateway"}"#, r#"{"err": "invalid_key"}"#] {
-            assert!(answered(&bad_request(body)).await.1.is_err(), "{body}");
+            assert!(post_to_mock(&bad_request(body)).await.1.is_err(), "{body}");
         }
-        let denied = answered(&bad_request(r#"{"err": "access_denied"}"#)).await.1.unwrap_err();
+        let denied = post_to_mock(&bad_request(r#"{"err": "access_denied"}"#)).await.1.unwrap_err();
         assert_eq!(denied.reason, "HTTP 400: access_denied");
         let busy = "HTTP/1.1 429 Busy\r\nRetry-After: 7\r\nContent-Length: 0\r\n\r\n";
-        assert_eq!(answered(busy).await.1.unwrap_err().retry_after, Some(Duration::from_secs(7)));
+        assert_eq!(post_to_mock(busy).await.1.unwrap_err().retry_after, Some(Duration::from_secs(7)));
         let gone = "HTTP/1.1 410 Gone\r\nContent-Length: 0\r\n\r\n";
-        assert!(answered(gone).await.1.unwrap_err().is_gone);
+        assert!(post_to_mock(gone).await.1.unwrap_err().is_gone);
     }
 }

@@ -88,8 +88,8 @@ struct ResponseBody {
 
 impl DeliveryError {
     #[must_use]
-    pub const fn new(why: String) -> Self {
-        Self { reason: why, retry_after: None, is_gone: false }
+    pub const fn new(reason: String) -> Self {
+        Self { reason, retry_after: None, is_gone: false }
     }
 
     /// Converts a response that is not 2xx.
@@ -117,9 +117,9 @@ impl SigningKey {
 
     /// Takes the secret from a credential version: its password, or else its first secret.
     pub fn from_material(material: &Material) -> Result<Self, SigningKeyError> {
-        let only = || material.iter().next().map_or("", |(_, secret)| secret.expose_secret());
+        let first_secret = || material.iter().next().map_or("", |(_, secret)| secret.expose_secret());
         let password = material.get(PASSWORD);
-        Self::read(if password.is_empty() { only() } else { password })
+        Self::read(if password.is_empty() { first_secret() } else { password })
     }
 
     /// Whether secrets generated with `policy` are valid signing keys.
@@ -239,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn the_signature_is_that_of_the_specification() {
+    fn the_signature_matches_the_specification() {
         let WebhookMessage { id, body, .. } = message();
         for secret in [SECRET, SECRET.strip_prefix(PREFIX).unwrap()] {
             let signature = SigningKey::read(secret).unwrap().sign(&id, 1_614_265_330, &body);
@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn only_base64_of_24_to_64_bytes_signs() {
+    fn a_signing_key_must_be_base64_of_24_to_64_bytes() {
         let read = |text: &str| SigningKey::read(text).map(drop);
         assert_eq!(read(&"a1B2".repeat(10)), Ok(()), "as it is generated for a credential");
         assert_eq!(read(generate_secret().expose_secret()), Ok(()));
@@ -258,10 +258,10 @@ mod tests {
         for wrong in ["correct horse battery staple 1234", &"a1B2-".repeat(8), &"a".repeat(41)] {
             assert_eq!(read(wrong), Err(SigningKeyError::Text), "{wrong}");
         }
-        let fits = |length, alphabet| SigningKey::accepts_policy(&SecretPolicy { length, alphabet });
-        assert!(SigningKey::accepts_policy(&SecretPolicy::default()) && !fits(40, Alphabet::UrlSafe));
+        let is_accepted = |length, alphabet| SigningKey::accepts_policy(&SecretPolicy { length, alphabet });
+        assert!(SigningKey::accepts_policy(&SecretPolicy::default()) && !is_accepted(40, Alphabet::UrlSafe));
         assert_eq!(
-            [28, 32, 42, 84, 88].map(|length| fits(length, Alphabet::Alphanumeric)),
+            [28, 32, 42, 84, 88].map(|length| is_accepted(length, Alphabet::Alphanumeric)),
             [false, true, false, true, false]
         );
         let named = Material::new([("secret".to_owned(), SecretString::from(SECRET))]);
@@ -273,18 +273,18 @@ mod tests {
 
     #[test]
     fn delays_follow_the_schedule_and_respect_retry_after() {
-        let waits =
-            |chance| [0, 1, 2, 3, 4, 5, usize::MAX].map(|count| delay(count, None, chance).as_millis());
-        assert_eq!(waits(0.0), [200, 1_000, 5_000, 15_000, 60_000, 60_000, 60_000]);
-        assert_eq!(waits(1.0), [250, 1_250, 6_250, 18_750, 75_000, 75_000, 75_000]);
-        let asked = |seconds| delay(1, Some(Duration::from_secs(seconds)), 0.0).as_secs();
-        assert_eq!([asked(0), asked(30), asked(1_000_000)], [1, 30, 600]);
+        let delays =
+            |random| [0, 1, 2, 3, 4, 5, usize::MAX].map(|count| delay(count, None, random).as_millis());
+        assert_eq!(delays(0.0), [200, 1_000, 5_000, 15_000, 60_000, 60_000, 60_000]);
+        assert_eq!(delays(1.0), [250, 1_250, 6_250, 18_750, 75_000, 75_000, 75_000]);
+        let with_retry_after = |seconds| delay(1, Some(Duration::from_secs(seconds)), 0.0).as_secs();
+        assert_eq!([with_retry_after(0), with_retry_after(30), with_retry_after(1_000_000)], [1, 30, 600]);
     }
 
     #[test]
-    fn waits_grow_with_the_outage_up_to_a_day() {
-        let minutes = |hours: u64, chance| {
-            delay_in_outage(Duration::from_secs(hours * 3_600), chance).as_secs_f64() / 60.0
+    fn delays_grow_with_the_outage_up_to_a_day() {
+        let minutes = |hours: u64, random| {
+            delay_in_outage(Duration::from_secs(hours * 3_600), random).as_secs_f64() / 60.0
         };
         assert_eq!(
             [0, 1, 24, 120, 1_000].map(|hours| minutes(hours, 0.0).round()),
@@ -311,7 +311,7 @@ mod tests {
     }
 
     /// Posts to a receiver that sends this response once. Also returns the request that it received.
-    async fn answered(answer: String) -> (String, Result<Receipt, DeliveryError>) {
+    async fn post_to_mock(response: String) -> (String, Result<Receipt, DeliveryError>) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}/hook", listener.local_addr().unwrap());
         let http = OutboundHttpClient::guarded(AddressGuard::allow_all(), REQUEST_TIMEOUT).unwrap();
@@ -323,7 +323,7 @@ mod tests {
                 assert!(stream.read_buf(&mut request).await.unwrap() > 0);
             }
             // A client that has read enough hangs up.
-            let _ = stream.write_all(answer.as_bytes()).await;
+            let _ = stream.write_all(response.as_bytes()).await;
             String::from_utf8(request).unwrap().to_lowercase()
         };
         let message = message();
@@ -331,8 +331,8 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_request_carries_both_signatures_and_any_2xx_takes_it() {
-        let (request, receipt) = answered("HTTP/1.1 204 No Content\r\n\r\n".into()).await;
+    async fn a_request_has_both_signatures_and_any_2xx_counts_as_delivered() {
+        let (request, receipt) = post_to_mock("HTTP/1.1 204 No Content\r\n\r\n".into()).await;
         assert_eq!(receipt, Ok(Receipt::Received));
         assert!(request.starts_with("post /hook http/1.1\r\n"), "{request}");
         for header in ["webhook-id: msg_p5jxn8aqm9lwm0d4lokwxjek", "webhook-timestamp: 1614265330"] {
@@ -342,7 +342,7 @@ mod tests {
         assert!(signatures.starts_with("v1,g0hm9sse") && signatures.contains(" v1,"), "{signatures}");
 
         let long = format!("HTTP/1.1 200 OK\r\nContent-Length: 1000000\r\n\r\n{}", "x".repeat(1_000_000));
-        assert_eq!(answered(long).await.1, Ok(Receipt::Received), "no more is read than is needed");
+        assert_eq!(post_to_mock(long).await.1, Ok(Receipt::Received), "a long body is not read in full");
     }
 
     #[tokio::test]
@@ -352,9 +352,9 @@ mod tests {
             retry_after: Some(Duration::from_secs(7)),
             ..DeliveryError::new("HTTP 503".into())
         };
-        assert_eq!(answered(busy.into()).await.1, Err(expected));
+        assert_eq!(post_to_mock(busy.into()).await.1, Err(expected));
         let moved = "HTTP/1.1 302 Found\r\nLocation: http://127.0.0.1:1/\r\nContent-Length: 0\r\n\r\n";
-        let refused = answered(moved.into()).await.1.unwrap_err();
-        assert!(refused.reason.contains("redirects are not followed"), "{refused:?}");
+        let error = post_to_mock(moved.into()).await.1.unwrap_err();
+        assert!(error.reason.contains("redirects are not followed"), "{error:?}");
     }
 }

@@ -13,7 +13,7 @@ use zeroize::Zeroizing;
 
 use super::{EnvelopeError, invalid};
 
-const PGP_BEGINS: &str = "-----BEGIN PGP PUBLIC KEY BLOCK-----";
+const PGP_ARMOR_HEADER: &str = "-----BEGIN PGP PUBLIC KEY BLOCK-----";
 const ENCRYPT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The maximum length of an error from `age` or `gpg` that is passed on.
 const MAX_ERROR_CHARS: usize = 400;
@@ -39,12 +39,12 @@ impl PublicKey {
             )));
         }
         let lines: Vec<&str> = text.trim_start_matches('\u{feff}').trim().lines().map(str::trim).collect();
-        if lines.first() == Some(&PGP_BEGINS) {
+        if lines.first() == Some(&PGP_ARMOR_HEADER) {
             return Ok(Self::Pgp(lines.join("\n") + "\n"));
         }
         // `age` takes the name of a plugin to run from the recipient, so that must not be a path.
         let is_plain =
-            |line: &str| line.bytes().all(|it| it.is_ascii_lowercase() || it.is_ascii_digit() || it == b'-');
+            |line: &str| line.bytes().all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-');
         let mut keys = lines.into_iter().filter(|line| !line.is_empty() && !line.starts_with('#'));
         match (keys.next(), keys.next()) {
             (Some(key), None) if key.starts_with("age1") && is_plain(key) => Ok(Self::Age(key.to_owned())),
@@ -69,12 +69,12 @@ impl PublicKey {
             Self::Age(recipient) => return Ok(recipient.chars().take(caps::PLACE_BYTES).collect()),
             Self::Pgp(key) => key,
         };
-        let listed = show_key(key).await?;
-        let keys = listed.lines().filter(|line| line.starts_with("pub:")).count();
+        let listing = show_key(key).await?;
+        let key_count = listing.lines().filter(|line| line.starts_with("pub:")).count();
         let first =
-            listed.lines().find(|line| line.starts_with("fpr:")).and_then(|line| line.split(':').nth(9));
-        let only = first.filter(|_| keys == 1).map(str::to_owned);
-        only.ok_or_else(|| invalid(format!("the file holds {keys} keys: export one")))
+            listing.lines().find(|line| line.starts_with("fpr:")).and_then(|line| line.split(':').nth(9));
+        let fingerprint = first.filter(|_| key_count == 1).map(str::to_owned);
+        fingerprint.ok_or_else(|| invalid(format!("the file holds {key_count} keys: export one")))
     }
 
     /// When `gpg` stops encrypting to it; `None` if it never does. Decryption works afterwards too.
@@ -105,7 +105,7 @@ pub(super) fn decrypt(
     let mut command = std::process::Command::new(program);
     match (is_pgp, secret_key) {
         (true, None) => command.arg("--quiet"),
-        (true, Some(folder)) => command.arg("--quiet").arg("--homedir").arg(folder),
+        (true, Some(home)) => command.arg("--quiet").arg("--homedir").arg(home),
         (false, Some(file)) => command.arg("--identity").arg(file),
         (false, None) => return Err(invalid("age needs the identity file: write `--holder NAME=FILE`")),
     };
@@ -123,9 +123,9 @@ async fn show_key(key: &str) -> Result<String, EnvelopeError> {
 }
 
 /// Returns the expiry of the primary key, or of the last valid encryption key if that is earlier.
-pub(super) fn encryption_expiry(listed: &str) -> Option<Time> {
+pub(super) fn encryption_expiry(listing: &str) -> Option<Time> {
     let (mut primary, mut encrypting) = (Time::MAX, None);
-    for line in listed.lines() {
+    for line in listing.lines() {
         let fields: Vec<&str> = line.split(':').collect();
         let [kind @ ("pub" | "sub"), validity, _, _, _, _, expires, _, _, _, _, capabilities, ..] =
             fields[..]
@@ -171,7 +171,7 @@ async fn run(
         // A subprocess that rejects the key exits without reading its input. Report its error, not the failed write.
         if output.status.success() { written.map(|()| output) } else { Ok(output) }
     };
-    let output = timeout(ENCRYPT_TIMEOUT, running).await.unwrap_or_else(|late| Err(late.into()));
+    let output = timeout(ENCRYPT_TIMEOUT, running).await.unwrap_or_else(|elapsed| Err(elapsed.into()));
     check_output(program, output)
 }
 

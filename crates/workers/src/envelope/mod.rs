@@ -114,7 +114,7 @@ pub async fn print(
         username: grant.principal.clone().unwrap_or_default(),
         expires: grant.expires.unwrap_or_default(),
         threshold: envelope.threshold,
-        holders: envelope.holders.iter().map(|it| it.name.clone()).collect(),
+        holders: envelope.holders.iter().map(|holder| holder.name.clone()).collect(),
         provider: target.provider.clone(),
         address: trace::printed_params(target)?,
     };
@@ -149,14 +149,14 @@ pub async fn expiring_keys(
     holders: &[EnvelopeKeyHolder],
     end: Time,
 ) -> Result<Vec<ExpiringKey>, EnvelopeError> {
-    let mut found = Vec::new();
+    let mut expiring = Vec::new();
     for EnvelopeKeyHolder { name, key, .. } in holders {
         let expiry = PublicKey::parse(key)?.expiry().await.map_err(|error| error.for_holder(name))?;
         let early = expiry.filter(|expires| *expires < end);
-        found.extend(early.map(|expires| ExpiringKey { holder: name.clone(), expires }));
+        expiring.extend(early.map(|expires| ExpiringKey { holder: name.clone(), expires }));
     }
-    found.sort_by_key(|key| key.expires);
-    Ok(found)
+    expiring.sort_by_key(|key| key.expires);
+    Ok(expiring)
 }
 
 /// Returns the proof that a successful drill yields. The password cannot be derived from it.
@@ -181,8 +181,8 @@ fn split(header: &EnvelopeHeader, password: &SecretString) -> Vec<Zeroizing<Vec<
 }
 
 fn digest(parts: &[&[u8]]) -> [u8; DIGEST_BYTES] {
-    let whole = parts.iter().fold(Sha256::new(), |hash, part| hash.chain_update(part)).finalize();
-    std::array::from_fn(|at| whole[at])
+    let hash_output = parts.iter().fold(Sha256::new(), |hash, part| hash.chain_update(part)).finalize();
+    std::array::from_fn(|index| hash_output[index])
 }
 
 fn invalid(message: impl Into<String>) -> EnvelopeError {
@@ -223,10 +223,10 @@ impl ParsedEnvelope {
     ) -> Result<Share, EnvelopeError> {
         let mut holders = (1..=u8::MAX).zip(&self.header.holders);
         let Some((number, _)) = holders.find(|(_, name)| name.eq_ignore_ascii_case(holder)) else {
-            let all = self.header.holders.join(", ");
+            let holder_names = self.header.holders.join(", ");
             return Err(invalid(format!(
                 "`{holder}` is not a holder; the holders are {}",
-                all.escape_debug()
+                holder_names.escape_debug()
             )));
         };
         let part = self.parts.get(&number).ok_or_else(|| EnvelopeError::Missing(paper::label(number, 1)))?;
@@ -256,8 +256,8 @@ impl ParsedEnvelope {
         }
         let EnvelopeHeader { id, threshold, holders, .. } = &self.header;
         if points.len() < usize::from(*threshold) {
-            let (all, given) = (holders.join(", "), points.len());
-            let message = format!("{id} needs {threshold} of {}, and has {given}", all.escape_debug());
+            let (holder_names, share_count) = (holders.join(", "), points.len());
+            let message = format!("{id} needs {threshold} of {}, and has {share_count}", holder_names.escape_debug());
             return Err(invalid(message));
         }
         Sharks(*threshold).recover(points.values()).map(Zeroizing::new).map_err(invalid)

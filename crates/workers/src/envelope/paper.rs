@@ -12,7 +12,7 @@ use super::{EnvelopeError, digest, invalid};
 /// With its checksum, a full line has ten groups.
 const LINE_BYTES: usize = 22;
 const CHECK_BYTES: usize = 3;
-const GROUP: usize = 4;
+const GROUP_CHARS: usize = 4;
 
 static BASE32: LazyLock<Encoding> = LazyLock::new(|| {
     let mut base32 = Specification::new();
@@ -36,8 +36,8 @@ pub(super) fn write(part: u8, value: &impl Serialize) -> String {
     for (number, bytes) in (1..).zip(encode(value).chunks(LINE_BYTES)) {
         text += &label(part, number);
         let symbols = BASE32.encode(&[bytes, &checksum(part, number, bytes)].concat());
-        for (at, symbol) in symbols.chars().enumerate() {
-            text.extend((at % GROUP == 0).then_some(' ').into_iter().chain([symbol]));
+        for (index, symbol) in symbols.chars().enumerate() {
+            text.extend((index % GROUP_CHARS == 0).then_some(' ').into_iter().chain([symbol]));
         }
         text.push('\n');
     }
@@ -49,8 +49,8 @@ pub(super) fn label(part: u8, number: u16) -> String {
 }
 
 fn checksum(part: u8, number: u16, bytes: &[u8]) -> [u8; CHECK_BYTES] {
-    let whole = digest(&[&[part], &number.to_be_bytes(), bytes]);
-    std::array::from_fn(|at| whole[at])
+    let hash = digest(&[&[part], &number.to_be_bytes(), bytes]);
+    std::array::from_fn(|index| hash[index])
 }
 
 impl Page {

@@ -80,9 +80,9 @@ fn changed_address(
 }
 
 fn connection_params(target: &Target) -> Result<BTreeMap<String, String>, Fault> {
-    let found = target::find_target_kind(&target.provider).and_then(|kind| kind.server_address(target));
+    let address = target::find_target_kind(&target.provider).and_then(|kind| kind.server_address(target));
     let TargetAddress { engine, host, port, database } =
-        found.map_err(|error| Fault::permanent(error.to_string()))?;
+        address.map_err(|error| Fault::permanent(error.to_string()))?;
     let port = port.map(|port| port.to_string());
     let parts = [("engine", Some(engine)), ("host", host), ("port", port), ("dbname", database)];
     Ok(parts.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?))).collect())
@@ -98,8 +98,8 @@ pub async fn open_at_target(
 ) -> Result<OpenedLogin, Fault> {
     let mut params = changed_address(&header.address, changes);
     if !is_marked(&header.provider) {
-        let unmarked = Some(format!("a user of `{}` cannot leave one", header.provider));
-        return Ok(OpenedLogin { password, connection: params, unmarked_reason: unmarked });
+        let unmarked_reason = Some(format!("a user of `{}` cannot leave one", header.provider));
+        return Ok(OpenedLogin { password, connection: params, unmarked_reason });
     }
     let name = &header.username;
     params.insert("admin_user".to_owned(), name.clone());
@@ -114,12 +114,12 @@ pub async fn open_at_target(
         profile: None,
     };
     let other_secrets = access.iter().map(|(name, secret)| (name.to_owned(), secret.clone()));
-    let own = Material::new(other_secrets.chain([(PASSWORD.to_owned(), password.clone())]));
-    let provider = target::connect(&target, Some(&own), &NodeSettings::default())?;
-    let (password, unmarked) = mark_opened(&*provider, name, password).await?;
+    let own_material = Material::new(other_secrets.chain([(PASSWORD.to_owned(), password.clone())]));
+    let provider = target::connect(&target, Some(&own_material), &NodeSettings::default())?;
+    let (password, unmarked_reason) = mark_opened(&*provider, name, password).await?;
     // By default PostgreSQL logs only failed logins, so log in as a nonexistent user to leave a log line.
     provider.probe(&Login::new(format!("{name}_envelope{OPENED_SUFFIX}"), SecretString::from("none"))).await;
-    Ok(OpenedLogin { password, connection: connection_params(&target)?, unmarked_reason: unmarked })
+    Ok(OpenedLogin { password, connection: connection_params(&target)?, unmarked_reason })
 }
 
 /// Returns the password that works, and why it could not be changed, if so.
@@ -149,34 +149,34 @@ fn opened_password(sealed: &str) -> SecretString {
     [sealed, OPENED_SUFFIX].concat().into()
 }
 
-/// Returns the target's evidence that the envelope was opened, if any. `tried` is the time of the cluster's last login.
+/// Returns the target's evidence that the envelope was opened, if any. `last_probed_at` is the time of the cluster's last login.
 pub async fn find_opening(
-    trial: LoginProbeRequest,
-    tried: Time,
+    request: LoginProbeRequest,
+    last_probed_at: Time,
     now: Time,
     tools: Arc<dyn StepTools>,
     within: Duration,
 ) -> Result<Option<String>, Fault> {
     let timed_out = move |_| Fault::unreachable(format!("no answer within {} ms", within.as_millis()));
-    let secrets = trial.access.iter().chain([&trial.login.material]).cloned().collect();
+    let secrets = request.access.iter().chain([&request.login.material]).cloned().collect();
     let search = async move {
-        let provider = tools.provider(&trial.target, trial.access.as_ref())?;
-        find_evidence(&*provider, &trial, tried, now).await
+        let provider = tools.provider(&request.target, request.access.as_ref())?;
+        find_evidence(&*provider, &request, last_probed_at, now).await
     };
     thread_pool::run(secrets, async move { timeout(within, search).await.map_err(timed_out)? }).await?
 }
 
 async fn find_evidence(
     provider: &dyn Provider,
-    trial: &LoginProbeRequest,
-    tried: Time,
+    request: &LoginProbeRequest,
+    last_probed_at: Time,
     now: Time,
 ) -> Result<Option<String>, Fault> {
-    let (login, name) = (&trial.login, &trial.login.principal);
+    let (login, name) = (&request.login, &request.login.principal);
     // At targets that are marked, the cluster's own logins are recognized by name. Elsewhere only their time identifies
     // them.
-    let is_marked = is_marked(&trial.target.provider);
-    let since = if is_marked { tried } else { tried.plus(OWN_LOGIN_WINDOW) };
+    let is_marked = is_marked(&request.target.provider);
+    let since = if is_marked { last_probed_at } else { last_probed_at.plus(OWN_LOGIN_WINDOW) };
     if now < since {
         return Ok(None);
     }
@@ -191,7 +191,7 @@ async fn find_evidence(
         return Ok(Some(format!("the sealed password of `{name}` was changed or removed")));
     }
     Ok(match provider.inspector().logins_since(login, since).await? {
-        LoginActivity::Active(by) => Some(format!("`{name}` was used: {by}")),
+        LoginActivity::Active(client) => Some(format!("`{name}` was used: {client}")),
         LoginActivity::Unsupported | LoginActivity::Idle => None,
     })
 }
@@ -201,7 +201,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_a_login_needs_is_printed() {
+    fn only_the_parameters_needed_to_log_in_are_printed() {
         let params =
             [("host", "db"), ("admin_user", "revolve"), ("consumer_host", "pool"), ("tls", "verify")];
         let mut target = Target {

@@ -33,7 +33,7 @@ pub(super) fn write(value: &impl Serialize) -> Payload {
 pub(super) fn decode_response<T: DeserializeOwned>(response: &Payload) -> Result<T, Fault> {
     serde_json::from_slice::<Result<T, Fault>>(&response.0).unwrap_or_else(|_| {
         Err(Fault::response_lost(
-            "the answer of the worker is not understood: run the same version as the nodes",
+            "failed to parse the worker's response: run the same version as the nodes",
         ))
     })
 }

@@ -36,12 +36,12 @@ const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
 /// Carries calls to the workers of a network. The simulation has its own.
 #[async_trait]
 pub trait Relay: Send + Sync {
-    /// Sends the call to one worker. A call that `changes` the target fails only once no worker can still be executing
+    /// Sends the call to one worker. A call that changes the target fails only once no worker can still be executing
     /// it.
-    async fn call(&self, network: &NetworkName, call: Payload, changes: bool) -> Result<Payload, Fault>;
+    async fn call(&self, network: &NetworkName, call: Payload, changes_target: bool) -> Result<Payload, Fault>;
 }
 
-/// A call or its answer, as JSON. It may hold secrets.
+/// A call or its response, as JSON. It may hold secrets.
 #[derive(Clone)]
 pub struct Payload(Zeroizing<Vec<u8>>);
 

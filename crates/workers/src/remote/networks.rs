@@ -1,4 +1,4 @@
-//! The workers that are connected to this node, and the calls that wait for their answers.
+//! The workers that are connected to this node, and the calls that wait for their responses.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -46,7 +46,7 @@ struct LinkState {
     clock_ms: u64,
     /// When that heartbeat arrived. This is after it was sent, so a deadline computed from both errs on the early side.
     last_heartbeat_at: Instant,
-    last_call: u64,
+    last_call_id: u64,
     /// `None` once the connection has ended.
     pending: Option<BTreeMap<u64, oneshot::Sender<Payload>>>,
 }
@@ -64,21 +64,21 @@ impl WorkerRegistry {
         let Ok(Some(ToNode::Heartbeat { clock_ms })) = timeout(SILENCE_TIMEOUT, incoming.next()).await else {
             return;
         };
-        let mut heard = Instant::now();
+        let mut last_heartbeat_at = Instant::now();
         let state = Mutex::new(LinkState {
             clock_ms,
-            last_heartbeat_at: heard,
-            last_call: 0,
+            last_heartbeat_at,
+            last_call_id: 0,
             pending: Some(BTreeMap::new()),
         });
         let link = Arc::new(WorkerLink { network, worker, outgoing, state });
-        let _attached = LinkGuard::new(self, &link);
-        while let Ok(Some(message)) = timeout_at(heard + SILENCE_TIMEOUT, incoming.next()).await {
+        let _link_guard = LinkGuard::new(self, &link);
+        while let Ok(Some(message)) = timeout_at(last_heartbeat_at + SILENCE_TIMEOUT, incoming.next()).await {
             match message {
                 ToNode::Heartbeat { clock_ms } => {
-                    heard = Instant::now();
+                    last_heartbeat_at = Instant::now();
                     let mut state = link.state();
-                    (state.clock_ms, state.last_heartbeat_at) = (clock_ms, heard);
+                    (state.clock_ms, state.last_heartbeat_at) = (clock_ms, last_heartbeat_at);
                     if link.outgoing.try_send(ToWorker::HeartbeatAck { clock_ms }).is_err() {
                         return;
                     }
@@ -122,16 +122,16 @@ impl WorkerRegistry {
 
 #[async_trait]
 impl Relay for WorkerRegistry {
-    async fn call(&self, network: &NetworkName, call: Payload, changes: bool) -> Result<Payload, Fault> {
+    async fn call(&self, network: &NetworkName, call: Payload, changes_target: bool) -> Result<Payload, Fault> {
         let deadline = deadline::current().unwrap_or_else(|| Instant::now() + DEFAULT_CALL_TIMEOUT);
         let link = self.choose(network)?;
-        if let Some(answer) = link.call(call.clone(), deadline).await? {
-            return Ok(answer);
+        if let Some(response) = link.call(call.clone(), deadline).await? {
+            return Ok(response);
         }
-        if changes {
+        if changes_target {
             // The worker may not have noticed yet that the connection has ended.
-            let heard = link.state().last_heartbeat_at;
-            sleep_until(heard + SILENCE_TIMEOUT + MARGIN).await;
+            let last_heartbeat_at = link.state().last_heartbeat_at;
+            sleep_until(last_heartbeat_at + SILENCE_TIMEOUT + MARGIN).await;
             return Err(link.lost_fault());
         }
         let other = self.choose(network)?;
@@ -140,28 +140,28 @@ impl Relay for WorkerRegistry {
 }
 
 impl WorkerLink {
-    /// `None` when the connection ends before the answer.
+    /// `None` when the connection ends before the response.
     async fn call(&self, payload: Payload, deadline: Instant) -> Result<Option<Payload>, Fault> {
         let (caller, response) = oneshot::channel();
         let busy = || {
             let Self { worker, network, .. } = self;
-            Fault::unreachable(format!("worker `{worker}` of network `{network}` takes no more calls"))
+            Fault::unreachable(format!("worker `{worker}` of network `{network}` cannot accept more calls"))
         };
         let id = {
             let mut state = self.state();
-            state.last_call += 1;
+            state.last_call_id += 1;
             let remaining_ms = millis(deadline.saturating_duration_since(state.last_heartbeat_at));
-            let (id, deadline_ms) = (state.last_call, state.clock_ms.saturating_add(remaining_ms));
-            let waiting = state
+            let (id, deadline_ms) = (state.last_call_id, state.clock_ms.saturating_add(remaining_ms));
+            let pending = state
                 .pending
                 .as_mut()
-                .filter(|waiting| waiting.len() < MAX_PENDING_CALLS)
+                .filter(|pending| pending.len() < MAX_PENDING_CALLS)
                 .ok_or_else(busy)?;
             self.outgoing.try_send(ToWorker::Call { id, deadline_ms, payload }).map_err(|_| busy())?;
-            waiting.insert(id, caller);
+            pending.insert(id, caller);
             id
         };
-        let _waiting = PendingCallGuard { link: self, id };
+        let _pending_guard = PendingCallGuard { link: self, id };
         Ok(response.await.ok())
     }
 
@@ -179,7 +179,7 @@ impl WorkerLink {
 
     fn lost_fault(&self) -> Fault {
         Fault::response_lost(format!(
-            "worker `{}` of network `{}` has gone without an answer",
+            "worker `{}` of network `{}` disconnected without responding",
             self.worker, self.network
         ))
     }
@@ -191,22 +191,22 @@ impl WorkerLink {
 
 /// Keeps a link registered. Dropping it fails the link's pending calls.
 struct LinkGuard<'a> {
-    networks: &'a WorkerRegistry,
+    registry: &'a WorkerRegistry,
     link: &'a Arc<WorkerLink>,
 }
 
 impl<'a> LinkGuard<'a> {
-    fn new(networks: &'a WorkerRegistry, link: &'a Arc<WorkerLink>) -> Self {
+    fn new(registry: &'a WorkerRegistry, link: &'a Arc<WorkerLink>) -> Self {
         tracing::info!(worker = %link.worker, network = %link.network, "a worker has connected");
-        networks.links().push(Arc::clone(link));
-        Self { networks, link }
+        registry.links().push(Arc::clone(link));
+        Self { registry, link }
     }
 }
 
 impl Drop for LinkGuard<'_> {
     fn drop(&mut self) {
         tracing::info!(worker = %self.link.worker, network = %self.link.network, "a worker has disconnected");
-        self.networks.links().retain(|other| !Arc::ptr_eq(other, self.link));
+        self.registry.links().retain(|other| !Arc::ptr_eq(other, self.link));
         self.link.state().pending = None;
     }
 }

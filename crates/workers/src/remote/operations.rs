@@ -101,8 +101,8 @@ macro_rules! operations {
 
 operations! {
     impl Provider via std::convert::identity => {
-        Reads check: Check(wanted: Requirements<'_> as SentRequirements) -> Result<Vec<PreflightIssue>, Fault>;
-        Reads preflight: Preflight(wanted: Requirements<'_> as SentRequirements) -> Result<(), Fault>;
+        Reads check: Check(requirements: Requirements<'_> as SentRequirements) -> Result<Vec<PreflightIssue>, Fault>;
+        Reads preflight: Preflight(requirements: Requirements<'_> as SentRequirements) -> Result<(), Fault>;
         Changes install: Install(request: &InstallRequest<'_> as SentInstall) -> Result<String, Fault>;
         Reads probe: Probe(login: &Login as SentLogin) -> Probe;
         Reads verify: Verify(login: &Login as SentLogin) -> Result<Verification, Fault>;
@@ -136,13 +136,13 @@ operations! {
     impl TemporaryUsers via Provider::temporary_users => {
         Changes install_user: InstallTemporary(user: &TemporaryUser as SentTemporary) -> Result<String, Fault>;
         Changes remove_user: Remove { principal: &str as String, role: &str as String } -> Result<String, Fault>;
-        Reads check_permissions: CheckPermissions(may: &LeasePermissions as Plain<LeasePermissions>)
+        Reads check_permissions: CheckPermissions(permissions: &LeasePermissions as Plain<LeasePermissions>)
             -> Result<Vec<PreflightIssue>, Fault>;
         Reads right_to_all_data: RightToAllData(role: &str as String) -> Result<Option<String>, Fault>;
     }
 
     impl AccountControl via Provider::accounts => {
-        Changes close_user: CloseUser(stand_in: &Login as SentLogin) -> Result<String, Fault>;
+        Changes close_user: CloseUser(placeholder: &Login as SentLogin) -> Result<String, Fault>;
         Reads clear_failures: ClearFailures(survivor: &Login as SentLogin) -> ();
     }
 
@@ -167,14 +167,14 @@ mod tests {
 
     /// The messages of release 0.3, one of each shape.
     #[test]
-    fn released_messages_keep_their_form_and_name_their_secrets() {
+    fn released_messages_keep_their_format_and_list_their_secrets() {
         let login = json!({ "principal": "app", "material": { "password": "p" } });
         let retire = json!({ "login": login, "survivor": login });
-        let wanted = json!({ "strategy": null, "roles": ["r"], "current": login, "lifetime": 5, "is_own_login": true });
+        let requirements = json!({ "strategy": null, "roles": ["r"], "current": login, "lifetime": 5, "is_own_login": true });
         let install = json!({ "login": login, "current": login, "needed_until": 7, "is_urgent": true, "overlaps": false });
         for (message, changes, secrets) in [
             (json!("Places"), false, 0),
-            (json!({ "Check": wanted }), false, 1),
+            (json!({ "Check": requirements }), false, 1),
             (json!({ "Rights": ["a", "b"] }), false, 0),
             (json!({ "Used": "app" }), false, 0),
             (json!({ "Probe": login }), false, 1),

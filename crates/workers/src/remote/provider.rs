@@ -41,8 +41,8 @@ impl StepTools for RemoteTools {
         self.local.capabilities(target)
     }
 
-    async fn store(&self, placed: &StorePlacement) -> Result<Box<dyn Store>, Fault> {
-        self.local.store(placed).await
+    async fn store(&self, placement: &StorePlacement) -> Result<Box<dyn Store>, Fault> {
+        self.local.store(placement).await
     }
 
     fn generate_password(&self, policy: &SecretPolicy) -> Password {
@@ -74,9 +74,9 @@ impl RemoteProvider {
     }
 
     pub(super) async fn call<T: DeserializeOwned>(&self, operation: Operation) -> Result<T, Fault> {
-        let changes = operation.changes();
+        let changes_target = operation.changes();
         let access = self.access.clone().map(SentMaterial);
         let call = write(&ProviderCall { target: self.target.clone(), access, operation });
-        decode_response(&self.relay.call(&self.network, call, changes).await?)
+        decode_response(&self.relay.call(&self.network, call, changes_target).await?)
     }
 }

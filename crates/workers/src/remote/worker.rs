@@ -24,8 +24,8 @@ pub async fn serve_node(
 ) {
     let (mut incoming, mut running) = (pin!(incoming), FuturesUnordered::new());
     let epoch = Instant::now();
-    let at = |clock_ms| epoch.checked_add(Duration::from_millis(clock_ms)).unwrap_or(epoch);
-    let (extend, trusted_until) = watch::channel(epoch + SILENCE_TIMEOUT);
+    let to_instant = |clock_ms| epoch.checked_add(Duration::from_millis(clock_ms)).unwrap_or(epoch);
+    let (trusted_until_sender, trusted_until) = watch::channel(epoch + SILENCE_TIMEOUT);
     let mut heartbeats = interval(HEARTBEAT_INTERVAL);
     heartbeats.set_missed_tick_behavior(MissedTickBehavior::Delay);
     while Instant::now() < *trusted_until.borrow() {
@@ -44,10 +44,10 @@ pub async fn serve_node(
             message = incoming.next() => match message {
                 None => return,
                 Some(ToWorker::HeartbeatAck { clock_ms }) => {
-                    extend.send_replace(at(clock_ms).min(Instant::now()) + SILENCE_TIMEOUT);
+                    trusted_until_sender.send_replace(to_instant(clock_ms).min(Instant::now()) + SILENCE_TIMEOUT);
                 }
                 Some(ToWorker::Call { id, deadline_ms, payload }) => {
-                    let result = execute_fenced(payload, Arc::clone(&tools), at(deadline_ms), trusted_until.clone());
+                    let result = execute_fenced(payload, Arc::clone(&tools), to_instant(deadline_ms), trusted_until.clone());
                     running.push(async move { (id, result.await.unwrap_or_else(encode_failure)) });
                 }
             },
@@ -62,15 +62,15 @@ async fn execute_fenced(
     trusted_until: watch::Receiver<Instant>,
 ) -> Result<Payload, Fault> {
     let call = ProviderCall::read(&call)?;
-    let late = || Fault::response_lost("the worker was not done in time, and has given up");
+    let deadline_fault = || Fault::response_lost("the worker was not done in time, and has given up");
     thread_pool::run(call.secrets(), async move {
         let mut work = pin!(call.execute(&*tools));
         // A suspended process resumes before its timers fire, so check the clock on every poll.
         let fenced = poll_fn(|context| {
             let is_late = Instant::now() >= deadline.min(*trusted_until.borrow());
-            if is_late { Poll::Ready(Err(late())) } else { work.as_mut().poll(context) }
+            if is_late { Poll::Ready(Err(deadline_fault())) } else { work.as_mut().poll(context) }
         });
-        timeout_at(deadline, fenced).await.unwrap_or_else(|_| Err(late()))
+        timeout_at(deadline, fenced).await.unwrap_or_else(|_| Err(deadline_fault()))
     })
     .await?
 }

@@ -39,24 +39,24 @@ pub async fn list_logins(
     let secrets = check.secrets();
     let list = async move {
         let provider = tools.provider(&check.target, check.access.as_ref())?;
-        let mut found = timeout(within, provider.inspector().list_logins()).await.map_err(timed_out)??;
-        found.retain(|name| !name.starts_with(TEMPORARY_PREFIX));
-        Ok(found)
+        let mut logins = timeout(within, provider.inspector().list_logins()).await.map_err(timed_out)??;
+        logins.retain(|name| !name.starts_with(TEMPORARY_PREFIX));
+        Ok(logins)
     };
     thread_pool::run(secrets, list).await?
 }
 
 /// Lists the ids of the values that a target has issued for `account`.
 pub async fn list_issued(
-    trial: LoginProbeRequest,
+    request: LoginProbeRequest,
     account: String,
     tools: Arc<dyn StepTools>,
     within: Duration,
 ) -> Result<Vec<String>, Fault> {
     let timed_out = move |_| Fault::unreachable(format!("no answer within {} ms", within.as_millis()));
-    let secrets = trial.access.iter().cloned().collect();
+    let secrets = request.access.iter().cloned().collect();
     let list = async move {
-        let provider = tools.provider(&trial.target, trial.access.as_ref())?;
+        let provider = tools.provider(&request.target, request.access.as_ref())?;
         timeout(within, provider.issuer().list_keys(&account)).await.map_err(timed_out)?
     };
     thread_pool::run(secrets, list).await?
@@ -138,8 +138,8 @@ async fn check_template(
     provider: &dyn Provider,
     template: &TemplateAccess,
 ) -> Result<Vec<PreflightIssue>, Fault> {
-    if let Some(may) = &template.may {
-        return provider.temporary_users().check_permissions(may).await;
+    if let Some(permissions) = &template.may {
+        return provider.temporary_users().check_permissions(permissions).await;
     }
     // The role must exist, as for break-glass.
     let roles = std::slice::from_ref(&template.role);
@@ -166,25 +166,25 @@ pub(super) async fn check_role_scope(
 
 /// Tries one login, with `within` as the timeout. Returns the result and an explanation.
 pub async fn try_login(
-    trial: LoginProbeRequest,
+    request: LoginProbeRequest,
     tools: Arc<dyn StepTools>,
     within: Duration,
 ) -> (Liveness, String) {
-    let secrets = trial.access.iter().chain([&trial.login.material]).cloned().collect();
-    let tried = thread_pool::run(secrets, async move { probe_login(&trial, &*tools, within).await });
-    tried.await.unwrap_or_else(|fault| (Liveness::Unknown, fault.message))
+    let secrets = request.access.iter().chain([&request.login.material]).cloned().collect();
+    let result = thread_pool::run(secrets, async move { probe_login(&request, &*tools, within).await });
+    result.await.unwrap_or_else(|fault| (Liveness::Unknown, fault.message))
 }
 
 async fn probe_login(
-    trial: &LoginProbeRequest,
+    request: &LoginProbeRequest,
     tools: &dyn StepTools,
     within: Duration,
 ) -> (Liveness, String) {
-    let provider = match tools.provider(&trial.target, trial.access.as_ref()) {
+    let provider = match tools.provider(&request.target, request.access.as_ref()) {
         Ok(provider) => provider,
         Err(fault) => return (Liveness::Unknown, fault.message),
     };
-    match timeout(within, provider.probe(&trial.login)).await {
+    match timeout(within, provider.probe(&request.login)).await {
         Ok(probe) => {
             let liveness = probe.liveness();
             match probe {

@@ -9,7 +9,7 @@ use crate::deadline::timeout;
 
 /// Kept short: ending a lease does not depend on the consumers' address, which this node may be unable to reach.
 const CONSUMER_PROBE_TIMEOUT: Duration = Duration::from_secs(3);
-const CONSUMERS: &str = "the consumers' address";
+const CONSUMER_PLACE: &str = "the consumers' address";
 
 /// `probes` are those of the target's own places. The address that the lease was given is tried as well.
 pub(super) async fn refusal_outcome(
@@ -19,11 +19,11 @@ pub(super) async fn refusal_outcome(
     provider: &dyn Provider,
 ) -> StepOutcome {
     match timeout(CONSUMER_PROBE_TIMEOUT, provider.probe_for_consumers(login)).await {
-        Ok(Some((place, probe))) if place.is_empty() => probes.push((CONSUMERS.to_owned(), probe)),
-        Ok(found) => probes.extend(found),
-        Err(_) => probes.push((CONSUMERS.to_owned(), Probe::Unasked("it did not answer in time".to_owned()))),
+        Ok(Some((place, probe))) if place.is_empty() => probes.push((CONSUMER_PLACE.to_owned(), probe)),
+        Ok(consumer_probe) => probes.extend(consumer_probe),
+        Err(_) => probes.push((CONSUMER_PLACE.to_owned(), Probe::Unasked("it did not answer in time".to_owned()))),
     }
-    let sight = |(place, probe): (String, Probe)| {
+    let to_observation = |(place, probe): (String, Probe)| {
         let (found, note) = match probe {
             Probe::Refused(reason) => (PlaceStatus::Refused, reason),
             Probe::Live => (PlaceStatus::Works, String::new()),
@@ -34,5 +34,5 @@ pub(super) async fn refusal_outcome(
         };
         VersionObservation { version: 0, at: PlaceObservation { place, found, note } }
     };
-    StepOutcome::Seen { note, places: probes.into_iter().map(sight).collect() }
+    StepOutcome::Seen { note, places: probes.into_iter().map(to_observation).collect() }
 }

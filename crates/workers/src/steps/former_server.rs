@@ -14,8 +14,9 @@ use crate::{deadline::timeout, task::LoginProbeRequest, thread_pool};
 #[derive(Clone, Debug)]
 pub struct FormerLogin {
     /// The login, and the target as it was declared for that server.
+    #[deprecated(note = "trial=>probe_request")]
     pub trial: LoginProbeRequest,
-    /// False if the access in `trial` is a placeholder: then the login is only tried, not ended.
+    /// False if the access in `probe_request` is a placeholder: then the login is only tried, not ended.
     pub can_administer: bool,
     /// The logins of the same credential that stay in use.
     pub survivors: Vec<Login>,
@@ -42,11 +43,11 @@ async fn retire_login(former: &FormerLogin, tools: &dyn StepTools) -> Result<Str
     let LoginProbeRequest { target, access, login } = &former.trial;
     let provider = tools.provider(target, access.as_ref())?;
     let provider = provider.as_ref();
-    let survivor = former.survivors.iter().find(|it| it.principal == login.principal);
-    let refused = probe_refusal(provider, login).await?;
-    let was_live = refused.is_none();
+    let survivor = former.survivors.iter().find(|survivor| survivor.principal == login.principal);
+    let initial_refusal = probe_refusal(provider, login).await?;
+    let was_live = initial_refusal.is_none();
     // If the user stays in use, a server that refuses the old password has the new one, so it is not a former server.
-    if let Some(refusal) = refused.filter(|_| survivor.is_some() || !former.can_administer) {
+    if let Some(refusal) = initial_refusal.filter(|_| survivor.is_some() || !former.can_administer) {
         return Ok(refusal);
     }
     if !former.can_administer {
@@ -55,17 +56,17 @@ async fn retire_login(former: &FormerLogin, tools: &dyn StepTools) -> Result<Str
             login.principal
         )));
     }
-    let kept = match survivor {
+    let working_survivor = match survivor {
         Some(survivor) if probe_refusal(provider, survivor).await?.is_none() => Some(survivor),
         Some(_) | None => None,
     };
-    let request = RetireRequest { login, survivor: kept };
+    let request = RetireRequest { login, survivor: working_survivor };
     // A replica refuses the change, and does not need it once it refuses the login.
     if let (Err(fault), true) = (provider.retire(&request).await, was_live) {
         return Err(fault);
     }
     if let Some((place, reason)) = provider.sever(&request).await?.missed.first() {
-        return Err(Fault::unreachable(format!("sessions may go on at {place}: {reason}")));
+        return Err(Fault::unreachable(format!("sessions may still be open at {place}: {reason}")));
     }
     let still_live = || Fault::retryable(format!("`{}` still logs in", login.principal));
     let refusal = probe_refusal(provider, login).await?.ok_or_else(still_live)?;
@@ -81,14 +82,14 @@ async fn retire_login(former: &FormerLogin, tools: &dyn StepTools) -> Result<Str
 /// Returns the server's reason for refusing a login, or `None` if any place accepts it.
 async fn probe_refusal(provider: &dyn Provider, login: &Login) -> Result<Option<String>, Fault> {
     let mut refusal = Err(Fault::permanent("the login cannot be tried from here"));
-    let mut unanswered = None;
+    let mut last_fault = None;
     for (_, probe) in provider.probe_everywhere(login).await {
         match probe {
             Probe::Live | Probe::Admitted(_) => return Ok(None),
-            Probe::Refused(why) => refusal = Ok(Some(why)),
-            Probe::Unknown(fault) => unanswered = Some(fault),
+            Probe::Refused(reason) => refusal = Ok(Some(reason)),
+            Probe::Unknown(fault) => last_fault = Some(fault),
             Probe::Unasked(_) => {}
         }
     }
-    unanswered.map_or(refusal, Err)
+    last_fault.map_or(refusal, Err)
 }

@@ -71,11 +71,11 @@ pub(super) async fn step(
 
 /// Closes sessions wherever possible. Fails if a place was unreachable, so that the step is retried.
 async fn sever(request: &RetireRequest<'_>, provider: &dyn Provider) -> Result<StepOutcome, Fault> {
-    let severed = provider.sever(request).await?;
-    if severed.missed.is_empty() {
-        Ok(done(describe_closed_sessions(&severed)))
+    let closed = provider.sever(request).await?;
+    if closed.missed.is_empty() {
+        Ok(done(describe_closed_sessions(&closed)))
     } else {
-        Err(Fault::unreachable(describe_closed_sessions(&severed)))
+        Err(Fault::unreachable(describe_closed_sessions(&closed)))
     }
 }
 
@@ -91,15 +91,15 @@ async fn prove_refused(
     let mut notes = Vec::new();
     let probes = provider.probe_everywhere(login).await;
     for (place, probe) in probes.clone() {
-        let at = if place.is_empty() { place } else { format!(" at {place}") };
+        let place_suffix = if place.is_empty() { place } else { format!(" at {place}") };
         let message = match probe {
             Probe::Refused(reason) | Probe::Unasked(reason) => {
-                notes.push(format!("`{name}`{at}: {reason}"));
+                notes.push(format!("`{name}`{place_suffix}: {reason}"));
                 continue;
             }
             Probe::Unknown(fault) => return Err(fault),
-            Probe::Live => format!("`{name}` still logs in{at}"),
-            Probe::Admitted(reason) => format!("the password of `{name}` is still accepted{at}: {reason}"),
+            Probe::Live => format!("`{name}` still logs in{place_suffix}"),
+            Probe::Admitted(reason) => format!("the password of `{name}` is still accepted{place_suffix}: {reason}"),
         };
         let retry_after = retry_delay(task, tools, FailureClass::Retryable);
         return Ok(StepOutcome::StillLive { message, retry_after });

@@ -24,8 +24,8 @@ pub(super) async fn retire_users(
         return Ok(outcome);
     }
     let (mut notes, mut places) = (Vec::new(), Vec::new());
-    if let StepOutcome::Seen { places: seen, .. } = &outcome {
-        places.clone_from(seen);
+    if let StepOutcome::Seen { places: observed, .. } = &outcome {
+        places.clone_from(observed);
     }
     if let StepOutcome::Seen { note, .. } | StepOutcome::Done { note } = outcome
         && !rotation.retiring.is_empty()
@@ -35,7 +35,7 @@ pub(super) async fn retire_users(
     let is_issued = tools.capabilities(&task.target)?.origin == ValueOrigin::Issued;
     for user in &rotation.inherited {
         let placeholder = Login::new(user, tools.generate_password(&task.target.secrets));
-        let ended = match (task.step == Step::Retire, is_issued) {
+        let result = match (task.step == Step::Retire, is_issued) {
             (true, true) => retire_unrecorded_keys(rotation, user, provider)
                 .await
                 .map(|()| format!("`{user}` has no value any more")),
@@ -43,7 +43,7 @@ pub(super) async fn retire_users(
             (false, true) => continue,
             (false, false) => sever(provider, &placeholder).await,
         };
-        match ended {
+        match result {
             Ok(note) => notes.push(note),
             Err(fault)
                 if fault.class == FailureClass::Unreachable
@@ -53,12 +53,12 @@ pub(super) async fn retire_users(
             }
             Err(fault) => {
                 notes.push(format!("`{user}` may still log in: {fault}"));
-                let at = PlaceObservation {
+                let observation = PlaceObservation {
                     place: user.clone(),
                     found: PlaceStatus::NotReached,
                     note: fault.message,
                 };
-                places.push(VersionObservation { version: INHERITED_VERSION, at });
+                places.push(VersionObservation { version: INHERITED_VERSION, at: observation });
             }
         }
     }
@@ -68,21 +68,22 @@ pub(super) async fn retire_users(
 
 async fn close(provider: &dyn Provider, placeholder: &Login) -> Result<String, Fault> {
     let note = provider.accounts().close_user(placeholder).await?;
-    let servers = provider.places().await?.into_iter().filter(|it| it.kind == PlaceKind::Server);
-    require_all_places(note, servers.filter_map(|it| Some((it.name, it.hindrance?))).collect())
+    let servers = provider.places().await?.into_iter().filter(|place| place.kind == PlaceKind::Server);
+    require_all_places(note, servers.filter_map(|place| Some((place.name, place.hindrance?))).collect())
 }
 
+/// Closes the user's open sessions.
 async fn sever(provider: &dyn Provider, placeholder: &Login) -> Result<String, Fault> {
-    let severed = provider.sever(&RetireRequest { login: placeholder, survivor: None }).await?;
+    let closed = provider.sever(&RetireRequest { login: placeholder, survivor: None }).await?;
     require_all_places(
-        format!("`{}`: {}", placeholder.principal, describe_closed_sessions(&severed)),
-        severed.missed,
+        format!("`{}`: {}", placeholder.principal, describe_closed_sessions(&closed)),
+        closed.missed,
     )
 }
 
 /// Fails permanently if a place was missed. A later retry is unsafe: by then the user may have a new password in use.
 fn require_all_places(note: String, missed: Vec<(String, String)>) -> Result<String, Fault> {
     let missed: Vec<String> =
-        missed.into_iter().map(|(place, why)| format!("{place} was not reached: {why}")).collect();
+        missed.into_iter().map(|(place, reason)| format!("{place} was not reached: {reason}")).collect();
     if missed.is_empty() { Ok(note) } else { Err(Fault::permanent(missed.join("; "))) }
 }

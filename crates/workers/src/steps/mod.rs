@@ -1,5 +1,7 @@
 //! The steps of rotations and grants. Each calls the target and the stores, and turns the responses into an outcome.
 //! The simulation runs the same code with simulated tools.
+//!
+//! A *place* is a server, account or consumer address where a login works. To *sever* a login is to close its sessions.
 
 mod check;
 mod ended_lease;
@@ -57,7 +59,7 @@ pub trait StepTools: Send + Sync {
 
     fn capabilities(&self, target: &Target) -> Result<Capabilities, Fault>;
 
-    async fn store(&self, placed: &StorePlacement) -> Result<Box<dyn Store>, Fault>;
+    async fn store(&self, placement: &StorePlacement) -> Result<Box<dyn Store>, Fault>;
 
     /// Generates a fresh password.
     fn generate_password(&self, policy: &SecretPolicy) -> Password;
@@ -87,8 +89,8 @@ impl StepTools for RealTools {
         Ok(kind.capabilities(target))
     }
 
-    async fn store(&self, placed: &StorePlacement) -> Result<Box<dyn Store>, Fault> {
-        placement::open(placed, &self.node).await
+    async fn store(&self, placement: &StorePlacement) -> Result<Box<dyn Store>, Fault> {
+        placement::open(placement, &self.node).await
     }
 
     fn generate_password(&self, policy: &SecretPolicy) -> Password {
@@ -108,11 +110,11 @@ impl StepTools for RealTools {
 pub async fn perform_step(task: StepTask, tools: Arc<dyn StepTools>, within: Duration) -> StepOutcome {
     let (task, pool_tools) = (Arc::new(task), Arc::clone(&tools));
     let pool_task = Arc::clone(&task);
-    let done = thread_pool::run(task.secrets(), async move {
+    let result = thread_pool::run(task.secrets(), async move {
         let outcome = timeout(within, step(&pool_task, &*pool_tools)).await;
         outcome.unwrap_or_else(|_| timeout_outcome(&pool_task, &*pool_tools, within))
     });
-    done.await.unwrap_or_else(|fault| failure_outcome(&task, &*tools, fault))
+    result.await.unwrap_or_else(|fault| failure_outcome(&task, &*tools, fault))
 }
 
 /// Runs one step without a timeout.
@@ -185,13 +187,13 @@ fn done(note: impl Into<String>) -> StepOutcome {
     StepOutcome::Done { note: note.into() }
 }
 
-fn describe_closed_sessions(severed: &ClosedSessions) -> String {
-    let mut text = match severed.count {
+fn describe_closed_sessions(closed: &ClosedSessions) -> String {
+    let mut text = match closed.count {
         1 => "1 session cut".to_owned(),
         count => format!("{count} sessions cut"),
     };
-    for (place, why) in &severed.missed {
-        text.push_str(&format!("; not at {place}: {why}"));
+    for (place, reason) in &closed.missed {
+        text.push_str(&format!("; not at {place}: {reason}"));
     }
     text
 }

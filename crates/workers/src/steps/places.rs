@@ -43,17 +43,17 @@ pub(super) async fn verify(
     rotation: &RotationContext,
     provider: &dyn Provider,
 ) -> Result<StepOutcome, Fault> {
-    let opened = candidate(rotation)?;
-    let verified = provider.verify(&opened.login).await?;
+    let version = candidate(rotation)?;
+    let verified = provider.verify(&version.login).await?;
     let mut notes = vec![verified.note];
     let mut places = verified.places;
     let lagging = places.iter().find(|(_, probe)| probe.is_lagging()).map(|(place, _)| place.clone());
     // Applications may read at any replica. Waiting for it costs nothing while the login in use still works.
     let has_overlap = rotation.current.is_some() && rotation.strategy.has_overlap();
     if let Some(replica) = lagging.as_ref().filter(|_| has_overlap) {
-        return Err(replica_lag_fault(replica, opened));
+        return Err(replica_lag_fault(replica, version));
     }
-    if let Some((place, probe)) = probe_for_consumers(&opened.login, provider).await {
+    if let Some((place, probe)) = probe_for_consumers(&version.login, provider).await {
         match &probe {
             Probe::Live | Probe::Admitted(_) => {
                 notes.push(format!("it logs in at {place}, where consumers connect"))
@@ -61,11 +61,11 @@ pub(super) async fn verify(
             Probe::Refused(reason) => {
                 // A pooler may look passwords up at the replica.
                 return match lagging {
-                    Some(replica) => Err(replica_lag_fault(&replica, opened)),
-                    None => Ok(refused_for_consumers(opened, &place, reason)),
+                    Some(replica) => Err(replica_lag_fault(&replica, version)),
+                    None => Ok(refused_for_consumers(version, &place, reason)),
                 };
             }
-            Probe::Unknown(_) if probe.is_lagging() => return Err(replica_lag_fault(&place, opened)),
+            Probe::Unknown(_) if probe.is_lagging() => return Err(replica_lag_fault(&place, version)),
             Probe::Unknown(fault) if place.is_empty() => return Err(fault.clone()),
             Probe::Unknown(fault) if rotation.has_worked_at(&place) => {
                 return Err(fault.clone().with_context(&format!("{place}, where consumers connect")));
@@ -81,14 +81,14 @@ pub(super) async fn verify(
         places.retain(|(known, _)| *known != place);
         places.push((place, probe));
     }
-    let sights = places.into_iter().map(|(place, probe)| to_observation(opened, place, probe)).collect();
-    Ok(outcome_with_places(join_notes(notes), sights))
+    let observations = places.into_iter().map(|(place, probe)| to_observation(version, place, probe)).collect();
+    Ok(outcome_with_places(join_notes(notes), observations))
 }
 
-fn replica_lag_fault(replica: &str, opened: &OpenedVersion) -> Fault {
+fn replica_lag_fault(replica: &str, version: &OpenedVersion) -> Fault {
     Fault::unreachable(format!(
         "waiting for {replica} to replay the password of `{}`",
-        opened.login.principal
+        version.login.principal
     ))
 }
 
@@ -104,11 +104,11 @@ pub(super) async fn probe_for_consumers(login: &Login, provider: &dyn Provider) 
     Some(last)
 }
 
-fn refused_for_consumers(opened: &OpenedVersion, place: &str, reason: &str) -> StepOutcome {
+fn refused_for_consumers(version: &OpenedVersion, place: &str, reason: &str) -> StepOutcome {
     let message = format!(
         "`{}` is refused at {place}, where consumers connect: {reason}; what stands there has to take passwords from the target, not from a \
          list of its own",
-        opened.login.principal
+        version.login.principal
     );
     let failure = StepFailure { class: FailureClass::RejectedByTarget, message };
     StepOutcome::Failed { failure, retry_after: REFUSAL_RETRY_DELAY }
@@ -116,28 +116,28 @@ fn refused_for_consumers(opened: &OpenedVersion, place: &str, reason: &str) -> S
 
 /// Returns a login's liveness, ignoring unreachable places as the install did. Used while there is no other login.
 pub(super) async fn liveness_at_reachable_places(login: &Login, provider: &dyn Provider) -> Liveness {
-    let seen = provider.probe_everywhere(login).await;
-    let seen: Vec<Liveness> = seen.iter().map(|(_, probe)| probe.liveness()).collect();
-    let first = [Liveness::Refused, Liveness::Live].into_iter().find(|one| seen.contains(one));
+    let probes = provider.probe_everywhere(login).await;
+    let results: Vec<Liveness> = probes.iter().map(|(_, probe)| probe.liveness()).collect();
+    let first = [Liveness::Refused, Liveness::Live].into_iter().find(|liveness| results.contains(liveness));
     first.unwrap_or(Liveness::Unknown)
 }
 
 /// Reports closed sessions. Each version stays pending wherever none could be closed.
 pub(super) fn sever_outcome(
     retiring: &[OpenedVersion],
-    severed: &ClosedSessions,
-    unseen: Option<String>,
+    closed: &ClosedSessions,
+    hidden_sessions_note: Option<String>,
 ) -> StepOutcome {
-    let mut notes = vec![describe_closed_sessions(severed)];
-    notes.extend(unseen);
-    let missed = |opened: &OpenedVersion| {
-        let version = opened.number;
-        let at = |(place, reason): &(String, String)| PlaceObservation {
+    let mut notes = vec![describe_closed_sessions(closed)];
+    notes.extend(hidden_sessions_note);
+    let missed = |version: &OpenedVersion| {
+        let number = version.number;
+        let not_reached = |(place, reason): &(String, String)| PlaceObservation {
             place: place.clone(),
             found: PlaceStatus::NotReached,
             note: format!("what was open may go on: {}", strip_place_prefix(reason, place)),
         };
-        severed.missed.iter().map(move |it| VersionObservation { version, at: at(it) }).collect::<Vec<_>>()
+        closed.missed.iter().map(move |missed_place| VersionObservation { version: number, at: not_reached(missed_place) }).collect::<Vec<_>>()
     };
     StepOutcome::Seen { note: notes.join("; "), places: retiring.iter().flat_map(missed).collect() }
 }
@@ -149,51 +149,51 @@ pub(super) async fn prove_refused(
     retiring: &[OpenedVersion],
     provider: &dyn Provider,
 ) -> Result<StepOutcome, Fault> {
-    let (mut notes, mut sights) = (Vec::new(), Vec::new());
-    for opened in retiring {
-        let seen = provider.probe_everywhere(&opened.login).await;
+    let (mut notes, mut observations) = (Vec::new(), Vec::new());
+    for version in retiring {
+        let probes = provider.probe_everywhere(&version.login).await;
         let is_unreachable = |(_, probe): &(String, Probe)| matches!(probe, Probe::Unknown(_));
-        if seen.iter().all(is_unreachable) {
-            let fault = seen.into_iter().find_map(|(_, probe)| match probe {
+        if probes.iter().all(is_unreachable) {
+            let fault = probes.into_iter().find_map(|(_, probe)| match probe {
                 Probe::Unknown(fault) => Some(fault),
                 Probe::Live | Probe::Admitted(_) | Probe::Refused(_) | Probe::Unasked(_) => None,
             });
             return Err(fault.unwrap_or_else(|| Fault::permanent("the target names no place to try")));
         }
-        for (place, probe) in seen {
-            let at = if place.is_empty() { String::new() } else { format!(" at {place}") };
-            let name = &opened.login.principal;
-            let live = match &probe {
-                Probe::Live => format!("`{name}` still logs in{at}"),
+        for (place, probe) in probes {
+            let place_suffix = if place.is_empty() { String::new() } else { format!(" at {place}") };
+            let name = &version.login.principal;
+            let message = match &probe {
+                Probe::Live => format!("`{name}` still logs in{place_suffix}"),
                 Probe::Admitted(reason) => {
-                    format!("the password of `{name}` is still accepted{at}: {reason}")
+                    format!("the password of `{name}` is still accepted{place_suffix}: {reason}")
                 }
                 Probe::Refused(reason) => {
-                    notes.push(format!("`{name}`{at}: {reason}"));
-                    sights.push(to_observation(opened, place, probe));
+                    notes.push(format!("`{name}`{place_suffix}: {reason}"));
+                    observations.push(to_observation(version, place, probe));
                     continue;
                 }
                 Probe::Unknown(_) | Probe::Unasked(_) => {
-                    let sight = to_observation(opened, place, probe);
-                    notes.push(format!("`{name}`{at}: {}, {}", sight.at.found.as_str(), sight.at.note));
-                    sights.push(sight);
+                    let observation = to_observation(version, place, probe);
+                    notes.push(format!("`{name}`{place_suffix}: {}, {}", observation.at.found.as_str(), observation.at.note));
+                    observations.push(observation);
                     continue;
                 }
             };
             let retry_after = retry_delay(task, tools, FailureClass::Retryable);
-            return Ok(StepOutcome::StillLive { message: live, retry_after });
+            return Ok(StepOutcome::StillLive { message, retry_after });
         }
     }
-    Ok(outcome_with_places(join_notes(notes), sights))
+    Ok(outcome_with_places(join_notes(notes), observations))
 }
 
 /// Builds the outcome. A target's only place has no name, and is not recorded separately.
 fn outcome_with_places(note: String, mut places: Vec<VersionObservation>) -> StepOutcome {
-    places.retain(|sight| !sight.at.place.is_empty());
+    places.retain(|observation| !observation.at.place.is_empty());
     if places.is_empty() { done(note) } else { StepOutcome::Seen { note, places } }
 }
 
-fn to_observation(opened: &OpenedVersion, place: String, probe: Probe) -> VersionObservation {
+fn to_observation(version: &OpenedVersion, place: String, probe: Probe) -> VersionObservation {
     let (found, note) = match probe {
         Probe::Live => (PlaceStatus::Works, String::new()),
         Probe::Admitted(reason) => (PlaceStatus::Works, reason),
@@ -202,5 +202,5 @@ fn to_observation(opened: &OpenedVersion, place: String, probe: Probe) -> Versio
         Probe::Unasked(reason) => (PlaceStatus::CannotBeAsked, reason),
     };
     let note = strip_place_prefix(&note, &place).to_owned();
-    VersionObservation { version: opened.number, at: PlaceObservation { place, found, note } }
+    VersionObservation { version: version.number, at: PlaceObservation { place, found, note } }
 }

@@ -50,12 +50,12 @@ pub(super) async fn verify(
             return Ok(Some(format!("{place}, where consumers connect, could not be tried: {reason}")));
         }
     };
-    let refused = format!("`{}` is refused at {place}, where consumers connect: {reason}", login.principal);
+    let message = format!("`{}` is refused at {place}, where consumers connect: {reason}", login.principal);
     if task.failures >= MAX_PROXY_ATTEMPTS {
-        return Err(Fault::rejected(refused)
+        return Err(Fault::rejected(message)
             .with_advice("check that the proxy reads this credential's secret in the store"));
     }
     // `Unreachable` would delay an abort until the attempt's deadline. But `Retryable` soon quarantines a first rotation.
     let class = if rotation.current.is_some() { FailureClass::Retryable } else { FailureClass::Unreachable };
-    Err(Fault::new(class, refused).with_advice("waiting for the proxy to read the store"))
+    Err(Fault::new(class, message).with_advice("waiting for the proxy to read the store"))
 }

@@ -27,15 +27,15 @@ pub(super) async fn publish(
         crash_point!("publish.staged");
         store.promote(&placement.path, &bundle).await.map_err(with_context)?;
     }
-    let flipped = match rotation.placements.len() {
+    let store_note = match rotation.placements.len() {
         0 => "no stores beside `builtin`".to_owned(),
         1 => "1 store flipped".to_owned(),
-        many => format!("{many} stores flipped"),
+        count => format!("{count} stores flipped"),
     };
     if proxy::reads_store(task, rotation)
-        && let Some(at_proxy) = proxy::verify(task, rotation, provider).await?
+        && let Some(proxy_note) = proxy::verify(task, rotation, provider).await?
     {
-        return Ok(done(format!("{flipped}; {at_proxy}")));
+        return Ok(done(format!("{store_note}; {proxy_note}")));
     }
-    Ok(done(flipped))
+    Ok(done(store_note))
 }

@@ -72,7 +72,7 @@ pub(super) async fn rollback(
             return Err(Fault::retryable(format!("`{}` still logs in", candidate.login.principal)));
         }
         Probe::Unknown(fault) => return Err(fault),
-        Probe::Unasked(why) => return Err(Fault::permanent(why)),
+        Probe::Unasked(reason) => return Err(Fault::permanent(reason)),
     }
     notes.push(match current {
         Some(version) => format!("version {} logs in", version.number),
@@ -139,16 +139,16 @@ async fn is_accepted(
     provider: &dyn Provider,
     login: &Login,
 ) -> Result<bool, Fault> {
-    let (mut is_live, mut unanswered) = (false, None);
+    let (mut is_live, mut last_fault) = (false, None);
     for (_, probe) in provider.probe_everywhere(login).await {
         match probe {
             Probe::Live | Probe::Admitted(_) => is_live = true,
-            Probe::Unknown(fault) => unanswered = Some(fault),
+            Probe::Unknown(fault) => last_fault = Some(fault),
             Probe::Refused(_) | Probe::Unasked(_) => {}
         }
     }
     if !is_live {
-        return unanswered.map_or(Ok(false), Err);
+        return last_fault.map_or(Ok(false), Err);
     }
     let wrong = Login::new(
         &login.principal,

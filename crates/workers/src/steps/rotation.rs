@@ -18,7 +18,7 @@ use crate::{
     task::{OpenedVersion, RotationContext, StepTask},
 };
 
-const PASSWORD_REDRAWS: usize = 8;
+const MAX_PASSWORD_RETRIES: usize = 8;
 
 pub(super) async fn step(
     task: &StepTask,
@@ -70,16 +70,16 @@ fn next_user(rotation: &RotationContext) -> &str {
 }
 
 fn prepare(task: &StepTask, rotation: &RotationContext, tools: &dyn StepTools) -> Result<StepOutcome, Fault> {
-    let place = associated::version(&rotation.credential, rotation.next_version);
+    let associated_data = associated::version(&rotation.credential, rotation.next_version);
     let user = next_user(rotation);
     let mut password = tools.generate_password(&task.target.secrets);
     // Active Directory rejects a password that contains a part of the user's name.
-    for _ in 0..PASSWORD_REDRAWS {
+    for _ in 0..MAX_PASSWORD_RETRIES {
         if contains_name_part(password.expose(), user) {
             password = tools.generate_password(&task.target.secrets);
         }
     }
-    Ok(StepOutcome::Prepared { principal: user.to_owned(), sealed: task.seal(&password.into(), &place)? })
+    Ok(StepOutcome::Prepared { principal: user.to_owned(), sealed: task.seal(&password.into(), &associated_data)? })
 }
 
 /// Ensures that every value at the target is recorded. An unrecorded one found later then comes from an attempt whose
@@ -98,14 +98,14 @@ pub(super) async fn check_unrecorded_keys(
     account: &str,
     provider: &dyn Provider,
 ) -> Result<Option<PreflightIssue>, Fault> {
-    let unknown = list_unrecorded_keys(recorded, account, provider).await?;
+    let unrecorded = list_unrecorded_keys(recorded, account, provider).await?;
     let removals: Vec<_> =
-        unknown.iter().filter_map(|one| provider.issuer().removal_command(account, one)).collect();
-    Ok((!unknown.is_empty()).then(|| PreflightIssue {
+        unrecorded.iter().filter_map(|principal| provider.issuer().removal_command(account, principal)).collect();
+    Ok((!unrecorded.is_empty()).then(|| PreflightIssue {
         severity: IssueSeverity::Missing,
         message: format!(
             "`{account}` has values that no version records: `{}`; remove them at the target",
-            unknown.join("`, `")
+            unrecorded.join("`, `")
         ),
         fix: (!removals.is_empty()).then(|| removals.join("; ")),
     }))
@@ -153,8 +153,8 @@ async fn issue(
     let key = format!("{}-{}", rotation.credential, reserved.number);
     let login = provider.issuer().issue_key(account, &key).await?;
     crash_point!("install.issued");
-    let place = associated::version(&rotation.credential, reserved.number);
-    let sealed = task.seal(&login.material, &place)?;
+    let associated_data = associated::version(&rotation.credential, reserved.number);
+    let sealed = task.seal(&login.material, &associated_data)?;
     Ok(StepOutcome::Issued { principal: login.principal, sealed })
 }
 
@@ -192,17 +192,17 @@ async fn probe(
     tools: &dyn StepTools,
     provider: &dyn Provider,
 ) -> StepOutcome {
-    let mut seen = [Liveness::Absent; 2];
-    for (seen, version) in seen.iter_mut().zip([&rotation.candidate, &rotation.current]) {
+    let mut results = [Liveness::Absent; 2];
+    for (liveness, version) in results.iter_mut().zip([&rotation.candidate, &rotation.current]) {
         // A value that was never recorded cannot be used. The next install removes it.
         if let Some(version) = version.as_ref().filter(|version| !version.login.material.is_empty()) {
-            *seen = match rotation.current {
+            *liveness = match rotation.current {
                 Some(_) => provider.probe(&version.login).await.liveness(),
                 None => places::liveness_at_reachable_places(&version.login, provider).await,
             };
         }
     }
-    let [candidate, current] = seen;
+    let [candidate, current] = results;
     let retry_after = retry_delay(task, tools, FailureClass::Unreachable);
     StepOutcome::Probed(ProbeResult { candidate, current, retry_after })
 }
@@ -214,20 +214,20 @@ async fn retire(
 ) -> Result<String, Fault> {
     let mut notes = Vec::new();
     for version in &rotation.retiring {
-        let ending = retire_request(rotation, version);
-        notes.push(match disables_admin(task, &ending) {
+        let request = retire_request(rotation, version);
+        notes.push(match disables_admin(task, &request) {
             true => spare_admin(&version.login, provider).await?,
-            false => provider.retire(&ending).await?,
+            false => provider.retire(&request).await?,
         });
     }
     Ok(join_notes(notes))
 }
 
 /// Whether ending a login would disable the user with which Revolve administers the target.
-pub(super) fn disables_admin(task: &StepTask, ending: &RetireRequest<'_>) -> bool {
-    let name = &ending.login.principal;
+pub(super) fn disables_admin(task: &StepTask, request: &RetireRequest<'_>) -> bool {
+    let name = &request.login.principal;
     task.target.params.get("admin_user").is_some_and(|admin| admin.trim() == name)
-        && ending.survivor.is_none_or(|survivor| survivor.principal != *name)
+        && request.survivor.is_none_or(|survivor| survivor.principal != *name)
 }
 
 /// Succeeds if the login does not work anyway, as with a candidate that was never installed.
@@ -249,31 +249,32 @@ pub(super) fn admin_not_disabled(name: &str) -> Fault {
     ))
 }
 
+/// Closes the open sessions of the retiring versions.
 async fn sever(
     task: &StepTask,
     rotation: &RotationContext,
     tools: &dyn StepTools,
     provider: &dyn Provider,
 ) -> Result<StepOutcome, Fault> {
-    let mut all = ClosedSessions::default();
+    let mut total = ClosedSessions::default();
     for version in &rotation.retiring {
         if rotation.is_reverting
             && !rollback::can_distinguish_sessions(task, tools, version, rotation.survivor.as_ref())?
         {
             continue;
         }
-        let ending = retire_request(rotation, version);
-        if disables_admin(task, &ending) {
+        let request = retire_request(rotation, version);
+        if disables_admin(task, &request) {
             continue;
         }
-        let cut = match rotation.pending_places(version.number) {
-            Some(places) => provider.sever_at(&ending, &places).await?,
-            None => provider.sever(&ending).await?,
+        let closed = match rotation.pending_places(version.number) {
+            Some(places) => provider.sever_at(&request, &places).await?,
+            None => provider.sever(&request).await?,
         };
-        all.count += cut.count;
-        all.missed.extend(cut.missed);
+        total.count += closed.count;
+        total.missed.extend(closed.missed);
     }
-    Ok(places::sever_outcome(&rotation.retiring, &all, provider.inspector().hidden_sessions().await?))
+    Ok(places::sever_outcome(&rotation.retiring, &total, provider.inspector().hidden_sessions().await?))
 }
 
 /// Finds clients that have used old versions since they were last seen in use, or else since the new version was published.
@@ -291,12 +292,12 @@ async fn watch(rotation: &RotationContext, provider: &dyn Provider) -> Result<St
             }
             LoginActivity::Unsupported => {}
             LoginActivity::Idle => is_reported = true,
-            LoginActivity::Active(by) => users.push(format!("`{name}`: {by}")),
+            LoginActivity::Active(client) => users.push(format!("`{name}`: {client}")),
         }
     }
     Ok(match (users.is_empty(), is_reported, rotation.last_used) {
         (false, _, _) => StepOutcome::InUse { by: users.join("; "), retry_after: caps::WATCH_INTERVAL },
-        (true, _, Some(used)) => done(format!("the old version has been idle since {used}")),
+        (true, _, Some(last_used)) => done(format!("the old version has been idle since {last_used}")),
         (true, true, None) => done("nobody was seen to use the old version since the new one was published"),
         (true, false, None) => done("the target does not tell who uses the old version"),
     })

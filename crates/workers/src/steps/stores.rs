@@ -29,13 +29,13 @@ impl StoreCheckReport {
     /// Returns the problems in one line, without notices.
     #[must_use]
     pub fn summary(&self) -> String {
-        let wrong: Vec<&str> = self
+        let problems: Vec<&str> = self
             .issues
             .iter()
-            .filter(|one| one.severity != IssueSeverity::Notice)
-            .map(|one| one.message.as_str())
+            .filter(|issue| issue.severity != IssueSeverity::Notice)
+            .map(|issue| issue.message.as_str())
             .collect();
-        wrong.join("; ")
+        problems.join("; ")
     }
 }
 
@@ -60,29 +60,29 @@ pub async fn check_stores(
         let mut report = StoreCheckReport::default();
         for placement in &published.stores {
             let mut notices = Vec::new();
-            let seen =
+            let status =
                 timeout(per_store, check_store(&published, placement, &*tools, repair_mode, &mut notices))
                     .await;
             let timed_out = |_| Fault::unreachable(format!("no answer within {} ms", per_store.as_millis()));
-            let place = format!("store `{}`, secret `{}`", placement.store.name, placement.path);
-            match seen.map_err(timed_out).flatten() {
+            let location = format!("store `{}`, secret `{}`", placement.store.name, placement.path);
+            match status.map_err(timed_out).flatten() {
                 Ok(StoreStatus::InSync) => {}
-                Ok(StoreStatus::Repaired(what)) => report.repaired.push(format!("{place}: {what}")),
-                Ok(StoreStatus::Problem(one)) => {
+                Ok(StoreStatus::Repaired(description)) => report.repaired.push(format!("{location}: {description}")),
+                Ok(StoreStatus::Problem(issue)) => {
                     report
                         .issues
-                        .push(PreflightIssue { message: format!("{place}: {}", one.message), ..one });
+                        .push(PreflightIssue { message: format!("{location}: {}", issue.message), ..issue });
                 }
-                Err(fault) => report.issues.push(missing(fault.with_context(&place).message)),
+                Err(fault) => report.issues.push(missing_issue(fault.with_context(&location).message)),
             }
             report
                 .issues
-                .extend(notices.iter().map(|notice| PreflightIssue::notice(format!("{place}: {notice}"))));
+                .extend(notices.iter().map(|notice| PreflightIssue::notice(format!("{location}: {notice}"))));
         }
         report
     });
     report.await.unwrap_or_else(|fault| StoreCheckReport {
-        issues: vec![missing(fault.message)],
+        issues: vec![missing_issue(fault.message)],
         repaired: Vec::new(),
     })
 }
@@ -93,8 +93,8 @@ enum StoreStatus {
     Problem(PreflightIssue),
 }
 
-fn missing(what: impl Into<String>) -> PreflightIssue {
-    PreflightIssue { severity: IssueSeverity::Missing, message: what.into(), fix: None }
+fn missing_issue(message: impl Into<String>) -> PreflightIssue {
+    PreflightIssue { severity: IssueSeverity::Missing, message: message.into(), fix: None }
 }
 
 async fn check_store(
@@ -117,57 +117,57 @@ async fn check_store(
     let expected = bundle.keeping_address_of(data)?;
     store.check(path, &bundle).await?;
     if let Some(expiry_warning) = store.renew_access().await? {
-        return Ok(StoreStatus::Problem(missing(expiry_warning)));
+        return Ok(StoreStatus::Problem(missing_issue(expiry_warning)));
     }
     let Some(stored) = stored.filter(|_| !bundle.login.material.is_empty()) else {
         return Ok(StoreStatus::InSync);
     };
     let stored_fields = parse_json_object(stored.data.as_ref());
     if let Some(key) = find_undeclared_key(&bundle, &bundle.login, &stored_fields) {
-        return Ok(StoreStatus::Problem(missing(format!(
+        return Ok(StoreStatus::Problem(missing_issue(format!(
             "`{key}` holds the password in use as well, and no rotation would write it: declare it under the store's `keys`, or remove it"
         ))));
     }
     if let Some(key) =
         published.former_logins.iter().find_map(|former| find_undeclared_key(&bundle, former, &stored_fields))
     {
-        return Ok(StoreStatus::Problem(missing(format!(
+        return Ok(StoreStatus::Problem(missing_issue(format!(
             "`{key}` still holds the password before, which ends: declare it under the store's `keys`, or remove it"
         ))));
     }
-    let Some(difference) = find_drift(published, &expected, &stored_fields) else {
+    let Some(drift) = find_drift(published, &expected, &stored_fields) else {
         return Ok(StoreStatus::InSync);
     };
     let provider = tools.provider(&published.target, published.access.as_ref())?;
-    if !difference.may_be_replaced(published, provider.as_ref()).await {
-        let what = difference.description;
-        return Ok(StoreStatus::Problem(missing(format!(
-            "consumers read {what} there, until the next rotation"
+    if !drift.may_be_replaced(published, provider.as_ref()).await {
+        let description = drift.description;
+        return Ok(StoreStatus::Problem(missing_issue(format!(
+            "consumers read {description} there, until the next rotation"
         ))));
     }
-    let (what, version) = (difference.description, published.version.number);
+    let (description, version) = (drift.description, published.version.number);
     if repair_mode == RepairMode::Never {
-        return Ok(StoreStatus::Problem(missing(format!(
-            "consumers read {what} there; version {version} is put back within a quarter of an hour, or after a rotation that is open"
+        return Ok(StoreStatus::Problem(missing_issue(format!(
+            "consumers read {description} there; version {version} is put back within a quarter of an hour, or after a rotation that is open"
         ))));
     }
     store.replace(path, &stored, &bundle).await?;
-    Ok(StoreStatus::Repaired(format!("it held {what}, and has version {version} again")))
+    Ok(StoreStatus::Repaired(format!("it held {description}, and has version {version} again")))
 }
 
 /// Finds a key that Revolve does not write, but that contains a secret of `login`.
 fn find_undeclared_key(bundle: &Bundle, login: &Login, stored_fields: &Map<String, Value>) -> Option<String> {
     let secrets = || login.material.iter().map(|(_, secret)| secret);
-    let holds = |text: &str| {
+    let contains_secret = |text: &str| {
         secrets().any(|secret| {
             let secret = secret.expose_secret();
-            let coded = percent_encode(secret);
+            let encoded = percent_encode(secret);
             text == secret
-                || (secret.len() >= MIN_SUBSTRING_BYTES && (text.contains(secret) || text.contains(&coded)))
+                || (secret.len() >= MIN_SUBSTRING_BYTES && (text.contains(secret) || text.contains(&encoded)))
         })
     };
     let found =
-        stored_fields.iter().find(|(key, value)| !bundle.owns_key(key) && value.as_str().is_some_and(holds));
+        stored_fields.iter().find(|(key, value)| !bundle.owns_key(key) && value.as_str().is_some_and(contains_secret));
     found.map(|(key, _)| key.escape_debug().to_string())
 }
 
@@ -180,7 +180,7 @@ struct StoreDrift {
 
 enum DriftKind {
     /// The login is missing, or one of our declared keys has another value.
-    Ours,
+    OwnedKeys,
     Login(Login),
     /// A version that is newer than ours: this node is behind.
     Newer,
@@ -197,25 +197,25 @@ fn find_drift(
     let names = bundle.login.material.iter().map(|(name, _)| name);
     let material = Material::new(names.map(|name| (name.to_owned(), text(name).into())));
     let user = text("username");
-    let is_whole = !user.is_empty() && material.iter().all(|(name, _)| !text(name).is_empty());
-    if !is_whole {
-        let what = "no login".to_owned();
-        return published.is_written.then_some(StoreDrift { description: what, kind: DriftKind::Ours });
+    let is_complete = !user.is_empty() && material.iter().all(|(name, _)| !text(name).is_empty());
+    if !is_complete {
+        let description = "no login".to_owned();
+        return published.is_written.then_some(StoreDrift { description, kind: DriftKind::OwnedKeys });
     }
     let login = Login::new(user, material);
     if is_same_login(&login, &bundle.login) {
         let other = bundle.extra_keys.iter().find(|(key, value)| text(key) != value.expose_secret());
-        let what = |(key, _)| format!("another value under `{key}`");
+        let describe = |(key, _)| format!("another value under `{key}`");
         return other
             .filter(|_| published.is_written)
-            .map(|key| StoreDrift { description: what(key), kind: DriftKind::Ours });
+            .map(|key| StoreDrift { description: describe(key), kind: DriftKind::OwnedKeys });
     }
     let version = stored_fields.get("version").and_then(Value::as_u64).unwrap_or_default();
     if text("credential") == bundle.credential.as_str() && version > u64::from(bundle.version) {
         return Some(StoreDrift { description: format!("version {version}"), kind: DriftKind::Newer });
     }
-    let what = format!("another login of `{}`", user.escape_debug());
-    Some(StoreDrift { description: what, kind: DriftKind::Login(login) })
+    let description = format!("another login of `{}`", user.escape_debug());
+    Some(StoreDrift { description, kind: DriftKind::Login(login) })
 }
 
 impl StoreDrift {
@@ -223,7 +223,7 @@ impl StoreDrift {
     async fn may_be_replaced(&self, published: &Publication, provider: &dyn Provider) -> bool {
         let login = match &self.kind {
             DriftKind::Newer => return false,
-            DriftKind::Ours => None,
+            DriftKind::OwnedKeys => None,
             DriftKind::Login(login) => Some(login),
         };
         if !published.is_written || !matches!(provider.probe(&published.version.login).await, Probe::Live) {
@@ -258,16 +258,16 @@ mod tests {
     use super::*;
     use crate::{RealTools, placement::SecretOwnership, task::OpenedVersion};
 
-    const WITHIN: Duration = Duration::from_secs(20);
+    const TIMEOUT: Duration = Duration::from_secs(20);
 
-    /// A store of one secret, beside real targets.
+    /// An in-memory store with one secret. Targets are real.
     #[derive(Clone, Default)]
-    struct Memory(Arc<Mutex<(u32, Value)>>);
+    struct MemoryStore(Arc<Mutex<(u32, Value)>>);
 
-    impl Memory {
+    impl MemoryStore {
         fn put(&self, value: Value) {
-            let mut held = self.0.lock().unwrap();
-            *held = (held.0 + 1, value);
+            let mut stored = self.0.lock().unwrap();
+            *stored = (stored.0 + 1, value);
         }
 
         fn get(&self, key: &str) -> Value {
@@ -276,34 +276,34 @@ mod tests {
     }
 
     #[async_trait]
-    impl Store for Memory {
+    impl Store for MemoryStore {
         async fn stage(&self, _: &str, _: &Bundle) -> Result<(), Fault> {
-            unreachable!("a look stages nothing")
+            unreachable!("a check never stages a secret")
         }
 
         async fn promote(&self, _: &str, _: &Bundle) -> Result<(), Fault> {
-            unreachable!("a look replaces what it has read, and nothing else")
+            unreachable!("a check never promotes a secret")
         }
 
         async fn restore(&self, _: &str, _: &Bundle, _: Option<&Bundle>) -> Result<(), Fault> {
-            unreachable!("nothing is taken back")
+            unreachable!("a check never restores a secret")
         }
 
         async fn read(&self, _: &str) -> Result<Option<StoredSecret>, Fault> {
-            let (mark, value) = self.0.lock().unwrap().clone();
-            Ok(Some(StoredSecret { data: Some(value.to_string().into()), revision: mark.to_string() }))
+            let (revision, value) = self.0.lock().unwrap().clone();
+            Ok(Some(StoredSecret { data: Some(value.to_string().into()), revision: revision.to_string() }))
         }
 
-        async fn replace(&self, _: &str, held: &StoredSecret, bundle: &Bundle) -> Result<(), Fault> {
-            assert_eq!(held.revision, self.0.lock().unwrap().0.to_string());
-            let text = bundle.to_json_merged(held.data.as_ref());
+        async fn replace(&self, _: &str, stored: &StoredSecret, bundle: &Bundle) -> Result<(), Fault> {
+            assert_eq!(stored.revision, self.0.lock().unwrap().0.to_string());
+            let text = bundle.to_json_merged(stored.data.as_ref());
             self.put(serde_json::from_str(text.expose_secret()).unwrap());
             Ok(())
         }
     }
 
     #[async_trait]
-    impl StepTools for Memory {
+    impl StepTools for MemoryStore {
         fn provider(&self, target: &Target, access: Option<&Material>) -> Result<Box<dyn Provider>, Fault> {
             provider_sdk::target::connect(target, access, &NodeSettings::default())
         }
@@ -321,7 +321,7 @@ mod tests {
         }
 
         fn random_suffix(&self) -> String {
-            unreachable!("no user is made")
+            unreachable!("a check never creates a user")
         }
 
         fn random_fraction(&self) -> f64 {
@@ -356,7 +356,7 @@ mod tests {
             params: BTreeMap::new(),
             access: None,
         };
-        let placed = StorePlacement {
+        let placement = StorePlacement {
             store,
             access: None,
             path: "prod/app".into(),
@@ -371,66 +371,66 @@ mod tests {
             is_written: true,
             users: vec!["app".into()],
             former_logins: Vec::new(),
-            stores: vec![placed],
+            stores: vec![placement],
         };
         (service, published)
     }
 
-    async fn look(published: &Publication, memory: &Memory, mend: RepairMode) -> StoreCheckReport {
-        check_stores(published.clone(), Arc::new(memory.clone()), WITHIN, mend).await
+    async fn run_check(published: &Publication, memory: &MemoryStore, repair_mode: RepairMode) -> StoreCheckReport {
+        check_stores(published.clone(), Arc::new(memory.clone()), TIMEOUT, repair_mode).await
     }
 
     #[tokio::test]
-    async fn a_dead_login_is_replaced_and_what_others_keep_beside_it_stays() {
+    async fn a_refused_login_is_replaced_and_other_keys_are_kept() {
         let (_service, published) = published().await;
-        let memory = Memory::default();
-        for dead in [
+        let memory = MemoryStore::default();
+        for outdated in [
             json!({ "username": "app", "password": "first-one", "sslmode": "on" }),
             json!({ "username": "app", "password": "first-one", "sslmode": "on", "credential": "orders-db", "version": 2 }),
             json!({ "sslmode": "on" }),
         ] {
-            memory.put(dead);
-            let found = look(&published, &memory, RepairMode::Never).await;
+            memory.put(outdated);
+            let report = run_check(&published, &memory, RepairMode::Never).await;
             assert!(
-                found.summary().contains("store `vault`, secret `prod/app`: consumers read"),
-                "{found:?}"
+                report.summary().contains("store `vault`, secret `prod/app`: consumers read"),
+                "{report:?}"
             );
             assert_ne!(memory.get("password"), "second-one");
-            let found = look(&published, &memory, RepairMode::WhereSafe).await;
-            assert!(found.issues.is_empty() && found.repaired.len() == 1, "{found:?}");
+            let report = run_check(&published, &memory, RepairMode::WhereSafe).await;
+            assert!(report.issues.is_empty() && report.repaired.len() == 1, "{report:?}");
             assert_eq!((memory.get("password"), memory.get("sslmode")), ("second-one".into(), "on".into()));
-            assert_eq!(look(&published, &memory, RepairMode::WhereSafe).await, StoreCheckReport::default());
+            assert_eq!(run_check(&published, &memory, RepairMode::WhereSafe).await, StoreCheckReport::default());
         }
     }
 
     #[tokio::test]
     async fn a_login_that_may_work_is_reported_and_not_replaced() {
         let (service, mut published) = published().await;
-        let memory = Memory::default();
+        let memory = MemoryStore::default();
         service.add_password(&login("app", "by-hand-1"));
-        for theirs in [
+        for foreign in [
             json!({ "username": "app", "password": "by-hand-1" }),
             json!({ "username": "other", "password": "unknown" }),
             json!({ "username": "app", "password": "third-one", "credential": "orders-db", "version": 3 }),
         ] {
-            memory.put(theirs.clone());
-            let found = look(&published, &memory, RepairMode::WhereSafe).await;
-            assert!(found.issues.len() == 1 && found.repaired.is_empty(), "{found:?}");
-            assert_eq!(memory.get("password"), theirs["password"]);
+            memory.put(foreign.clone());
+            let report = run_check(&published, &memory, RepairMode::WhereSafe).await;
+            assert!(report.issues.len() == 1 && report.repaired.is_empty(), "{report:?}");
+            assert_eq!(memory.get("password"), foreign["password"]);
         }
-        // The one before works until its time is over, and consumers have to move.
+        // The previous version still works, but is replaced because it is about to be retired.
         published.former_logins = vec![login("app", "by-hand-1")];
         memory.put(json!({ "username": "app", "password": "by-hand-1" }));
-        assert_eq!(look(&published, &memory, RepairMode::WhereSafe).await.repaired.len(), 1);
-        // A published login that does not work is no better than the one that is there.
+        assert_eq!(run_check(&published, &memory, RepairMode::WhereSafe).await.repaired.len(), 1);
+        // Nothing is replaced if the published login does not work.
         published.version.login = login("app", "refused-one");
-        assert_eq!(look(&published, &memory, RepairMode::WhereSafe).await.issues.len(), 1);
+        assert_eq!(run_check(&published, &memory, RepairMode::WhereSafe).await.issues.len(), 1);
         memory.put(json!({ "username": "x", "password": "y", "credential": "another" }));
-        let found = look(&published, &memory, RepairMode::WhereSafe).await;
+        let report = run_check(&published, &memory, RepairMode::WhereSafe).await;
         assert!(
-            found.issues[0].severity == IssueSeverity::Refused
-                && found.issues[0].message.contains("`another`"),
-            "{found:?}"
+            report.issues[0].severity == IssueSeverity::Refused
+                && report.issues[0].message.contains("`another`"),
+            "{report:?}"
         );
     }
 
@@ -438,31 +438,31 @@ mod tests {
     async fn a_kept_address_is_a_notice_and_not_outdated() {
         let (_service, mut published) = published().await;
         published.stores[0].keys.insert("URL".into(), "x://{{host}}".into());
-        let memory = Memory::default();
+        let memory = MemoryStore::default();
         memory.put(json!({
             "username": "app", "password": "second-one", "host": "pool", "URL": "x://pool",
             "credential": "orders-db", "version": 2, "revolve_keeps": "host",
         }));
-        let found = look(&published, &memory, RepairMode::WhereSafe).await;
-        assert!(found.summary().is_empty() && found.repaired.is_empty(), "{found:?}");
+        let report = run_check(&published, &memory, RepairMode::WhereSafe).await;
+        assert!(report.summary().is_empty() && report.repaired.is_empty(), "{report:?}");
         assert!(
-            found.issues[0].message.contains("keep its `host` `pool` (the target has `127.0.0.1`)"),
-            "{found:?}"
+            report.issues[0].message.contains("keep its `host` `pool` (the target has `127.0.0.1`)"),
+            "{report:?}"
         );
     }
 
     #[tokio::test]
-    async fn a_key_that_no_rotation_would_write_is_named_until_it_is_declared() {
+    async fn an_undeclared_key_with_the_password_is_reported_until_it_is_declared() {
         let (_service, mut published) = published().await;
         published.is_written = false;
-        let memory = Memory::default();
+        let memory = MemoryStore::default();
         memory.put(json!({ "URL": "x://app:second-one@db", "SSL": "on" }));
-        let found = look(&published, &memory, RepairMode::Never).await;
-        assert!(found.summary().contains("`URL` holds the password in use"), "{found:?}");
+        let report = run_check(&published, &memory, RepairMode::Never).await;
+        assert!(report.summary().contains("`URL` holds the password in use"), "{report:?}");
         published.stores[0].keys.insert("URL".into(), "x://{{username}}:{{password|url}}@db".into());
-        assert_eq!(look(&published, &memory, RepairMode::Never).await, StoreCheckReport::default());
+        assert_eq!(run_check(&published, &memory, RepairMode::Never).await, StoreCheckReport::default());
         published.stores[0].keys.insert("USER".into(), "user".into());
-        let found = look(&published, &memory, RepairMode::Never).await;
-        assert!(found.summary().contains("key `USER`: there is no field `user`"), "{found:?}");
+        let report = run_check(&published, &memory, RepairMode::Never).await;
+        assert!(report.summary().contains("key `USER`: there is no field `user`"), "{report:?}");
     }
 }
