@@ -53,13 +53,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tokens_of_any_content_are_read_or_refused() {
+    fn arbitrary_tokens_are_parsed_or_rejected() {
         let valid = BearerToken::generate("ci.deploy-1".parse().unwrap()).to_text();
         survives_text(INPUTS, &[valid.expose_secret(), "rvlt_a.", "rvlt_é.AAAA"], bearer);
     }
 
     #[test]
-    fn join_tokens_of_any_content_are_read_or_refused() {
+    fn arbitrary_join_tokens_are_parsed_or_rejected() {
         let pinned = JoinToken::generate("rack.7".parse().unwrap(), Some([7; 32])).to_text();
         let plain = JoinToken::generate("rack.7".parse().unwrap(), None).to_text();
         let valid = [pinned.expose_secret(), plain.expose_secret(), "rvj_a.", "rvj_é.AAAA.-"];
@@ -67,20 +67,20 @@ mod tests {
     }
 
     #[test]
-    fn scim_filters_of_any_content_are_read_or_refused() {
+    fn arbitrary_scim_filters_are_parsed_or_rejected() {
         let valid = r#"userName eq "é\"\u00e9" and active ne true or externalId pr"#;
         survives_text(INPUTS, &[valid], scim_filter);
     }
 
     #[test]
-    fn key_sets_of_any_content_are_read_or_refused() {
+    fn arbitrary_key_sets_are_parsed_or_rejected() {
         let valid = r#"{"spiffe_refresh_hint": 0, "keys": [{"use": "x509-svid", "kty": "EC", "x5c": ["MAA="]},
             {"use": "jwt-svid", "kty": "OKP", "crv": "Ed25519", "kid": "one", "x": "AA"}]}"#;
         survives_text(INPUTS, &[valid], key_set);
     }
 
     #[test]
-    fn configurations_of_any_content_are_read_or_refused() {
+    fn arbitrary_configurations_are_parsed_or_rejected() {
         let valid = r#"
             node = 1
             data = "data"
@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn records_of_consumers_of_any_content_are_read_or_refused() {
+    fn arbitrary_consumer_records_are_parsed_or_rejected() {
         let event = r#"{"type":"event","revision":1,"at":"2026-09-21T14:13:20.123Z","kind":"credential-revoked","credential":"orders-db","version":2,"target":"pg","reasonCode":"hold","revocation":"rev-4","deadline":null}"#;
         let grant = r#"{"type":"event","revision":2,"kind":"grant-ended","grant":"bg-3","target":"pg","reasonCode":"break-glass-ended"}"#;
         let snapshot = r#"{"type":"snapshot","revision":3,"versions":[{"credential":"orders-db","version":3,"state":"active"}]}"#;

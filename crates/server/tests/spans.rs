@@ -1,4 +1,4 @@
-//! The spans of a call nest from the edge to the commit, name who asked for what, and hold no secret.
+//! The spans of a call nest from the request to the commit, name the actor and the object, and contain no secret.
 #![expect(clippy::unwrap_used, reason = "in the functions that tests share, as in the tests themselves")]
 
 use std::{
@@ -30,17 +30,17 @@ use tracing_subscriber::{
 };
 
 const CANARY: &str = "the-canary-of-the-administrator";
-const WITHIN: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_spans_of_a_call_nest_from_the_edge_to_the_commit_and_hold_no_secret() {
-    let seen = Seen::default();
+async fn the_spans_of_a_call_nest_down_to_the_commit_and_contain_no_secret() {
+    let recorder = SpanRecorder::default();
     let layer =
-        seen.clone().with_filter(Targets::new().with_target(cluster::trace::TARGET, tracing::Level::DEBUG));
+        recorder.clone().with_filter(Targets::new().with_target(cluster::trace::TARGET, tracing::Level::DEBUG));
     tracing::subscriber::set_global_default(tracing_subscriber::registry().with(layer)).unwrap();
-    let folder = tempfile::tempdir().unwrap();
-    let (address, server) = node(folder.path()).await;
-    let token = std::fs::read_to_string(folder.path().join(ADMIN_TOKEN_FILE)).unwrap().trim().to_owned();
+    let dir = tempfile::tempdir().unwrap();
+    let (address, server) = start_node(dir.path()).await;
+    let token = std::fs::read_to_string(dir.path().join(ADMIN_TOKEN_FILE)).unwrap().trim().to_owned();
     let mut admin =
         AdminServiceClient::new(Channel::from_shared(format!("http://{address}")).unwrap().connect_lazy());
     let request = |token: &str, id: &'static str| {
@@ -51,13 +51,13 @@ async fn the_spans_of_a_call_nest_from_the_edge_to_the_commit_and_hold_no_secret
         request
     };
 
-    let deadline = tokio::time::Instant::now() + WITHIN;
-    let answer = loop {
+    let deadline = tokio::time::Instant::now() + TIMEOUT;
+    let response = loop {
         match admin.apply(request(&token, "job-17")).await {
             // An entry belongs to the first proposal in it, and the node has some of its own when it starts.
-            Ok(answer) => match without_an_entry(&seen.all()) {
+            Ok(response) => match find_missing_stage(&recorder.all()) {
                 Some(missing) => assert!(tokio::time::Instant::now() < deadline, "{missing}"),
-                None => break answer,
+                None => break response,
             },
             Err(status) => {
                 assert!(tokio::time::Instant::now() < deadline, "{status:?}");
@@ -66,12 +66,12 @@ async fn the_spans_of_a_call_nest_from_the_edge_to_the_commit_and_hold_no_secret
             }
         }
     };
-    assert_eq!(answer.metadata().get("x-request-id").unwrap(), "job-17");
-    let refused = admin.apply(request("rvlt_nobody.AAAA", "job-18")).await.unwrap_err();
-    let info = refused.get_details_error_info().unwrap();
+    assert_eq!(response.metadata().get("x-request-id").unwrap(), "job-17");
+    let error = admin.apply(request("rvlt_nobody.AAAA", "job-18")).await.unwrap_err();
+    let info = error.get_details_error_info().unwrap();
     assert_eq!(info.metadata["request_id"], "job-18");
 
-    let spans = seen.all();
+    let spans = recorder.all();
     let call = spans
         .values()
         .find(|span| span.fields.contains("request_id=job-17") && span.fields.contains("object="));
@@ -86,8 +86,8 @@ async fn the_spans_of_a_call_nest_from_the_edge_to_the_commit_and_hold_no_secret
     server.stop().await;
 }
 
-/// The first stage of an entry that no call has led to, and where there is one.
-fn without_an_entry(spans: &BTreeMap<u64, OpenSpan>) -> Option<String> {
+/// Returns the first stage of an entry that has no span under a call, with the span paths that it does have.
+fn find_missing_stage(spans: &BTreeMap<u64, OpenSpan>) -> Option<String> {
     ["append", "commit", "apply"].into_iter().find_map(|stage| {
         let expected = format!("call > propose > entry > {stage}");
         let paths = spans.values().filter(|span| span.name == stage).map(|leaf| path_of(spans, leaf));
@@ -106,9 +106,9 @@ fn target() -> v1::Target {
     }
 }
 
-/// A cluster of one, and where its client port is.
-async fn node(folder: &std::path::Path) -> (SocketAddr, Server) {
-    // Open from the beginning, so that nobody else is given the ports.
+/// Starts a single-node cluster, and also returns its client address.
+async fn start_node(dir: &std::path::Path) -> (SocketAddr, Server) {
+    // Bind the ports first, so that no other process takes them.
     let any = (Ipv4Addr::LOCALHOST, 0);
     let listeners = NodeListeners {
         client: reserve_port(any.into()).unwrap(),
@@ -116,8 +116,8 @@ async fn node(folder: &std::path::Path) -> (SocketAddr, Server) {
     };
     let address = listeners.client.local_addr().unwrap();
     let addresses = NodeAddresses { client: address, peer: listeners.peer.local_addr().unwrap() };
-    init(&InitPlan { folder: folder.to_owned(), nodes: vec![addresses] }).unwrap();
-    let config = NodeConfig::load(&folder.join("node-1.toml")).unwrap();
+    init(&InitPlan { folder: dir.to_owned(), nodes: vec![addresses] }).unwrap();
+    let config = NodeConfig::load(&dir.join("node-1.toml")).unwrap();
     (address, Server::start(config, listeners, CancellationToken::new()).await.unwrap())
 }
 
@@ -128,33 +128,33 @@ struct OpenSpan {
     fields: String,
 }
 
-/// Every span that was opened, by a number of its own: ids are used again.
+/// Records every span under a sequence number, because span ids are reused.
 #[derive(Clone, Default)]
-struct Seen(Arc<Mutex<BTreeMap<u64, OpenSpan>>>);
+struct SpanRecorder(Arc<Mutex<BTreeMap<u64, OpenSpan>>>);
 
-impl Seen {
+impl SpanRecorder {
     fn all(&self) -> BTreeMap<u64, OpenSpan> {
         self.0.lock().unwrap().clone()
     }
 }
 
-struct Number(u64);
+struct SpanNumber(u64);
 
-impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for Seen {
+impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for SpanRecorder {
     fn on_new_span(&self, attributes: &Attributes<'_>, id: &Id, context: Context<'_, S>) {
         let span = context.span(id).unwrap();
-        let parent = span.parent().and_then(|parent| Some(parent.extensions().get::<Number>()?.0));
+        let parent = span.parent().and_then(|parent| Some(parent.extensions().get::<SpanNumber>()?.0));
         let mut opened = OpenSpan { name: attributes.metadata().name(), parent, fields: String::new() };
         attributes.record(&mut Fields(&mut opened.fields));
         let mut all = self.0.lock().unwrap();
         let number = all.len() as u64;
-        span.extensions_mut().insert(Number(number));
+        span.extensions_mut().insert(SpanNumber(number));
         all.insert(number, opened);
     }
 
     fn on_record(&self, id: &Id, values: &Record<'_>, context: Context<'_, S>) {
         let span = context.span(id).unwrap();
-        let number = span.extensions().get::<Number>().map(|number| number.0);
+        let number = span.extensions().get::<SpanNumber>().map(|number| number.0);
         let mut all = self.0.lock().unwrap();
         if let Some(opened) = number.and_then(|number| all.get_mut(&number)) {
             values.record(&mut Fields(&mut opened.fields));

@@ -39,6 +39,7 @@ const PLAINTEXT_SETTING: &str = "# Plain text, allowed on loopback only: remove 
 #[derive(Clone, Debug)]
 pub struct InitPlan {
     /// Created if it does not exist.
+    #[deprecated(note = "folder=>dir")]
     pub folder: PathBuf,
     /// Node 1 first.
     pub nodes: Vec<NodeAddresses>,
@@ -54,10 +55,10 @@ impl NodeAddresses {
     /// Assigns two consecutive loopback ports to each of `count` nodes.
     #[must_use]
     pub fn loopback(count: u16, first_port: u16) -> Vec<Self> {
-        let at = |port: u16| SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), port);
+        let loopback_address = |port: u16| SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), port);
         (0..count)
             .map(|n| first_port.saturating_add(n.saturating_mul(2)))
-            .map(|port| Self { client: at(port), peer: at(port.saturating_add(1)) })
+            .map(|port| Self { client: loopback_address(port), peer: loopback_address(port.saturating_add(1)) })
             .collect()
     }
 }
@@ -74,15 +75,15 @@ pub enum InitError {
 
 /// Creates the files of a cluster and returns their paths. Files created before an error are left in place.
 pub fn init(plan: &InitPlan) -> Result<Vec<PathBuf>, InitError> {
-    let folder = &plan.folder;
-    create_for_owner(folder, |error| file_error(folder)(error), || create_cluster_files(plan))
+    let dir = &plan.folder;
+    create_for_owner(dir, |error| file_error(dir)(error), || create_cluster_files(plan))
 }
 
 fn create_cluster_files(plan: &InitPlan) -> Result<Vec<PathBuf>, InitError> {
-    let folder = &plan.folder;
-    let (_, mut created) = create_secrets(folder)?;
+    let dir = &plan.folder;
+    let (_, mut created) = create_secrets(dir)?;
     for number in 1..=plan.nodes.len() {
-        let path = folder.join(format!("node-{number}.toml"));
+        let path = dir.join(format!("node-{number}.toml"));
         write_private_file(&path, &loopback_configuration(number, &plan.nodes))?;
         created.push(path);
     }
@@ -104,25 +105,25 @@ pub struct FirstNodeOptions {
 
 /// Creates the files of the first node, including an admin certificate for its client port, and returns their paths.
 /// Files created before an error are left in place.
-pub fn init_first_node(folder: &Path, node: &FirstNodeOptions) -> Result<Vec<PathBuf>, InitError> {
-    create_for_owner(folder, |error| file_error(folder)(error), || create_first_node_files(folder, node))
+pub fn init_first_node(dir: &Path, node: &FirstNodeOptions) -> Result<Vec<PathBuf>, InitError> {
+    create_for_owner(dir, |error| file_error(dir)(error), || create_first_node_files(dir, node))
 }
 
-fn create_first_node_files(folder: &Path, node: &FirstNodeOptions) -> Result<Vec<PathBuf>, InitError> {
+fn create_first_node_files(dir: &Path, node: &FirstNodeOptions) -> Result<Vec<PathBuf>, InitError> {
     let (root, mut created) = if node.keep_root_key {
-        (RootKey::read_from(&folder.join(ROOT_KEY_FILE))?, Vec::new())
+        (RootKey::read_from(&dir.join(ROOT_KEY_FILE))?, Vec::new())
     } else {
-        create_secrets(folder)?
+        create_secrets(dir)?
     };
     let IssuedFiles { ca, certificate, key, .. } =
-        issue_files(&root, folder, ADMIN, ADMIN_CERTIFICATE_LIFETIME)?;
+        issue_files(&root, dir, ADMIN, ADMIN_CERTIFICATE_LIFETIME)?;
     created.extend([ca, certificate, key]);
-    let path = folder.join("node-1.toml");
-    let own = NodeAddresses { client: node.client, peer: node.peer };
+    let path = dir.join("node-1.toml");
+    let own_addresses = NodeAddresses { client: node.client, peer: node.peer };
     let advertise = node.advertise.as_ref();
     let advertise = advertise.map_or_else(String::new, |address| format!("advertise = \"{address}\"\n"));
     let peers = format!("1 = \"{}\"\n", node.peer_address);
-    write_private_file(&path, &configuration_text(1, own, &advertise, &peers))?;
+    write_private_file(&path, &configuration_text(1, own_addresses, &advertise, &peers))?;
     created.push(path);
     Ok(created)
 }
@@ -133,15 +134,15 @@ fn file_error(path: &Path) -> impl FnOnce(io::Error) -> InitError + use<> {
 }
 
 /// Creates the root key and the first admin token.
-fn create_secrets(folder: &Path) -> Result<(RootKey, Vec<PathBuf>), InitError> {
-    fs::DirBuilder::new().recursive(true).mode(0o700).create(folder).map_err(file_error(folder))?;
+fn create_secrets(dir: &Path) -> Result<(RootKey, Vec<PathBuf>), InitError> {
+    fs::DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(file_error(dir))?;
 
-    let root_key = folder.join(ROOT_KEY_FILE);
+    let root_key = dir.join(ROOT_KEY_FILE);
     let root = RootKey::generate_to(&root_key)?;
     let mut created = vec![root_key];
 
     let bearer = BearerToken::generate(ADMIN.parse::<TokenName>().expect("the name is well formed"));
-    let token = folder.join(ADMIN_TOKEN_FILE);
+    let token = dir.join(ADMIN_TOKEN_FILE);
     write_private_file(&token, bearer.to_text().expose_secret())?;
     created.push(token);
     Ok((root, created))
@@ -149,21 +150,21 @@ fn create_secrets(folder: &Path) -> Result<(RootKey, Vec<PathBuf>), InitError> {
 
 /// Writes a new root key to a file that only its owner can read.
 pub fn generate_root_key(path: &Path) -> Result<RootKeyId, InitError> {
-    let folder = path.parent().unwrap_or(path);
-    create_for_owner(folder, |error| file_error(path)(error), || Ok(RootKey::generate_to(path)?.id()))
+    let dir = path.parent().unwrap_or(path);
+    create_for_owner(dir, |error| file_error(path)(error), || Ok(RootKey::generate_to(path)?.id()))
 }
 
 fn loopback_configuration(number: usize, nodes: &[NodeAddresses]) -> String {
-    let own = nodes[number - 1];
+    let own_addresses = nodes[number - 1];
     let mut peers = String::new();
     for (peer, addresses) in (1..).zip(nodes) {
         writeln!(peers, "{peer} = \"{}\"", addresses.peer).expect("writing to a String cannot fail");
     }
-    configuration_text(number, own, PLAINTEXT_SETTING, &peers)
+    configuration_text(number, own_addresses, PLAINTEXT_SETTING, &peers)
 }
 
 /// `listen` and `peers` are extra lines for the sections with those names.
-fn configuration_text(number: usize, own: NodeAddresses, listen: &str, peers: &str) -> String {
+fn configuration_text(number: usize, own_addresses: NodeAddresses, listen: &str, peers: &str) -> String {
     format!(
         "# Node {number}. See `revolve help configuration` for every setting.\n\
          node = {number}\n\
@@ -177,7 +178,7 @@ fn configuration_text(number: usize, own: NodeAddresses, listen: &str, peers: &s
          {listen}\n\
          [peers]\n\
          {peers}",
-        own.client, own.peer
+        own_addresses.client, own_addresses.peer
     )
 }
 
@@ -189,8 +190,9 @@ fn write_private_file(path: &Path, text: &str) -> Result<(), InitError> {
 #[derive(Clone, Debug)]
 pub struct JoinedNodeLayout {
     /// The directory of the configuration file.
+    #[deprecated(note = "folder=>dir")]
     pub folder: PathBuf,
-    /// The data directory. A relative path is resolved against `folder`.
+    /// The data directory. A relative path is resolved against `dir`.
     pub data: String,
     pub root_key_file: PathBuf,
     pub client: SocketAddr,
@@ -234,14 +236,14 @@ mod tests {
 
     use super::*;
 
-    fn plan(folder: &Path) -> InitPlan {
-        InitPlan { folder: folder.join("cluster"), nodes: NodeAddresses::loopback(3, 7_800) }
+    fn plan(dir: &Path) -> InitPlan {
+        InitPlan { folder: dir.join("cluster"), nodes: NodeAddresses::loopback(3, 7_800) }
     }
 
     #[test]
     fn the_created_files_can_be_loaded_and_are_private() {
-        let folder = tempfile::tempdir().unwrap();
-        let created = init(&plan(folder.path())).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let created = init(&plan(dir.path())).unwrap();
         assert_eq!(created.len(), 5);
         for path in &created {
             assert_eq!(fs::metadata(path).unwrap().permissions().mode() & 0o077, 0, "{}", path.display());
@@ -255,7 +257,7 @@ mod tests {
 
     #[test]
     fn the_first_node_is_configured_with_its_advertised_addresses() {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let node = FirstNodeOptions {
             keep_root_key: false,
             client: "127.0.0.1:7800".parse().unwrap(),
@@ -263,7 +265,7 @@ mod tests {
             advertise: Some("one.example:7800".into()),
             peer_address: "one.example:7801".into(),
         };
-        let created = init_first_node(&folder.path().join("cluster"), &node).unwrap();
+        let created = init_first_node(&dir.path().join("cluster"), &node).unwrap();
         let config = NodeConfig::load(created.last().unwrap()).unwrap();
         assert_eq!((config.node, config.peers.len()), (1, 1));
         assert_eq!(config.listen.client_tls, ClientTls::Mutual);
@@ -272,13 +274,13 @@ mod tests {
         assert_eq!(names[2..5], ["ca.pem", "admin.pem", "admin.key"]);
         assert_eq!(config.peers["1"], "one.example:7801");
         assert_eq!(config.listen.advertise.as_deref(), Some("one.example:7800"));
-        assert!(init_first_node(&folder.path().join("cluster"), &node).is_err());
+        assert!(init_first_node(&dir.path().join("cluster"), &node).is_err());
     }
 
     #[test]
     fn nothing_is_overwritten() {
-        let folder = tempfile::tempdir().unwrap();
-        let plan = plan(folder.path());
+        let dir = tempfile::tempdir().unwrap();
+        let plan = plan(dir.path());
         let created = init(&plan).unwrap();
         let before = fs::read(&created[0]).unwrap();
         assert!(init(&plan).is_err());
@@ -287,9 +289,9 @@ mod tests {
 
     #[test]
     fn the_configuration_of_a_joined_node_loads_and_is_never_overwritten() {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let layout = JoinedNodeLayout {
-            folder: folder.path().to_owned(),
+            folder: dir.path().to_owned(),
             data: "data".into(),
             root_key_file: "/etc/revolve/root.key".into(),
             client: "127.0.0.1:7800".parse().unwrap(),
@@ -308,9 +310,9 @@ mod tests {
         assert_eq!(addresses[&NodeId(2)], "two:7801");
         assert!(write_configuration(&layout, &assignment).is_err());
         assert_eq!(
-            fs::read_dir(folder.path()).unwrap().count(),
+            fs::read_dir(dir.path()).unwrap().count(),
             2,
-            "one file, and the one before it is renamed"
+            "the configuration and the temporary file of the failed attempt"
         );
     }
 }

@@ -87,8 +87,8 @@ pub(super) async fn assign_node_id(
 
 /// Returns the members and this node, in the format of the `peers` setting.
 pub(super) fn peers_setting(assignment: &NodeAssignment, own_address: &str) -> BTreeMap<String, String> {
-    let own = (assignment.node, own_address.to_owned());
-    let all = assignment.peers.clone().into_iter().chain([own]);
+    let own_entry = (assignment.node, own_address.to_owned());
+    let all = assignment.peers.clone().into_iter().chain([own_entry]);
     all.map(|(node, address)| (node.0.to_string(), address)).collect()
 }
 
@@ -103,16 +103,16 @@ async fn join_until_admitted(
     request: &SignedJoinRequest,
     shutdown: &CancellationToken,
 ) -> Result<NodeAssignment, JoinError> {
-    let mut logged = None;
+    let mut last_logged = None;
     loop {
         for server in &config.join.servers {
             let problem = match try_join(config, root, server, request).await {
                 Ok(assignment) => return Ok(assignment),
                 Err(error) => error.to_string(),
             };
-            if logged.as_ref() != Some(&problem) {
+            if last_logged.as_ref() != Some(&problem) {
                 tracing::warn!(server, problem, "failed to join the cluster; retrying");
-                logged = Some(problem);
+                last_logged = Some(problem);
             }
         }
         if shutdown.run_until_cancelled(tokio::time::sleep(RETRY_PAUSE)).await.is_none() {

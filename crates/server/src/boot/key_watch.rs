@@ -20,15 +20,15 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Minimum time between two reads of the state.
 const MIN_PAUSE: Duration = Duration::from_millis(20);
 
-/// Runs until `shutdown`, or until it sets `unfit` to the reason why the node must stop.
+/// Runs until `shutdown`, or until it sets `key_failure` to the reason why the node must stop.
 pub(super) async fn run(
     node: Arc<NodeContext>,
     mut files: RootKeyFiles,
-    unfit: watch::Sender<Option<String>>,
+    key_failure: watch::Sender<Option<String>>,
     shutdown: CancellationToken,
 ) {
     let mut changes = node.cluster.watch();
-    let mut checked: Vec<DataKey> = Vec::new();
+    let mut checked_keys: Vec<DataKey> = Vec::new();
     let mut certificates = CertificateReissue::default();
     let mut next_check = Instant::now();
     loop {
@@ -42,13 +42,13 @@ pub(super) async fn run(
             }
         }
         let data_keys: Vec<DataKey> = state.data_keys().values().cloned().collect();
-        if data_keys != checked {
+        if data_keys != checked_keys {
             if let Err(error) = node.keys.check_data_keys(&state) {
-                unfit.send_replace(Some(error.to_string_with_remedy()));
+                key_failure.send_replace(Some(error.to_string_with_remedy()));
                 return;
             }
             node.keys.evict_destroyed(&state);
-            checked = data_keys;
+            checked_keys = data_keys;
         }
         let ids: Vec<RootKeyId> = node.keys.root_keys(&state).iter().map(|root| root.id()).collect();
         certificates.update(ids, is_due, || node.apply_root_keys(&state));
@@ -120,7 +120,7 @@ fn reload_root_keys(node: &NodeContext, files: &mut RootKeyFiles, state: &State)
 /// Reports the root keys that this node holds, unless the cluster already has that information.
 async fn announce_root_keys(node: &NodeContext, state: &State) {
     let (id, held) = (node.node, node.keys.root_key_ids());
-    let announced = state.root_keys().values().filter(|row| row.holders.contains(&id)).map(|row| row.id);
+    let announced = state.root_keys().values().filter(|root_key| root_key.holders.contains(&id)).map(|root_key| root_key.id);
     if state.active_data_key().is_none()
         || announced.collect::<BTreeSet<_>>() == held
         || !can_announce(node, state)

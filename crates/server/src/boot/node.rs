@@ -98,8 +98,8 @@ impl Server {
         let node = Arc::new(NodeContext { node: id, config, cluster, keys, client_tls, networks });
         let tasks = TaskTracker::new();
         spawn_reconcilers(&node, bootstrap_token.flatten(), &tasks, &shutdown);
-        let (set_unfit, unfit) = watch::channel(None);
-        tasks.spawn(key_watch::run(Arc::clone(&node), key_files, set_unfit, shutdown.clone()));
+        let (key_failure_sender, key_failure) = watch::channel(None);
+        tasks.spawn(key_watch::run(Arc::clone(&node), key_files, key_failure_sender, shutdown.clone()));
         tasks.spawn(announce_node(Arc::clone(&node), shutdown.clone()));
         let context = spawn_services(&node, &tasks, &shutdown);
 
@@ -113,7 +113,7 @@ impl Server {
         let serving = grpc::serve(router, listener, context, DRAIN_TIMEOUT, shutdown.clone());
         let client_port = tokio::spawn(async { serving.await.map_err(ServerError::Serve) });
         tasks.close();
-        Ok(Self { node, shutdown, tasks, key_failure: unfit, client_port })
+        Ok(Self { node, shutdown, tasks, key_failure, client_port })
     }
 
     #[must_use]
@@ -139,7 +139,7 @@ impl Server {
             () = self.shutdown.cancelled() => Ok(()),
             Ok(reason) = self.key_failure.wait_for(Option::is_some) => Err(ServerError::UnusableRootKeys(reason.clone().unwrap_or_default())),
             reason = self.node.cluster.wait_for_fatal_error() => Err(ServerError::Fatal(reason)),
-            done = &mut self.client_port => done.unwrap_or_else(|panic| Err(ServerError::Fatal(panic.to_string()))),
+            result = &mut self.client_port => result.unwrap_or_else(|panic| Err(ServerError::Fatal(panic.to_string()))),
         }
     }
 
@@ -208,12 +208,12 @@ fn spawn_services(
     let (cluster, tls) = (Arc::new(node.cluster.clone()), node.client_tls.clone());
     tasks.spawn(tls.clone().keep_renewed(shutdown.clone()));
     tasks.spawn(tls.clone().watch_revocations(cluster.clone(), shutdown.clone()));
-    let reach = AddressGuard::new(node.config.webhooks.allow.clone());
-    let watch_every = Duration::from_millis(node.config.limits.watch_every_ms);
+    let allowed_addresses = AddressGuard::new(node.config.webhooks.allow.clone());
+    let survey_interval = Duration::from_millis(node.config.limits.watch_every_ms);
     let limits = ServiceLimits {
         period_floor: node.config.schedule_floor(),
-        allowed_addresses: reach,
-        survey_interval: watch_every,
+        allowed_addresses,
+        survey_interval,
         ..ServiceLimits::default()
     };
     let (settings, files) = (node.config.without_secrets(), KeyFetchFiles::new(&node.config));
@@ -228,12 +228,12 @@ fn spawn_services(
 }
 
 async fn audit_peer_refusals(cluster: Cluster, refusals: Arc<RefusalBatcher>, shutdown: CancellationToken) {
-    let mut refused = cluster.subscribe_refusals();
-    while let Some(refused) = shutdown.run_until_cancelled(refused.recv()).await {
-        match refused {
-            Ok(refused) => {
-                let object = refused.address.map_or_else(String::new, |address| format!("address/{address}"));
-                refusals.record(ANONYMOUS, "peer.connect", &object, refused.code);
+    let mut receiver = cluster.subscribe_refusals();
+    while let Some(received) = shutdown.run_until_cancelled(receiver.recv()).await {
+        match received {
+            Ok(peer) => {
+                let object = peer.address.map_or_else(String::new, |address| format!("address/{address}"));
+                refusals.record(ANONYMOUS, "peer.connect", &object, peer.code);
             }
             Err(RecvError::Lagged(missed)) => {
                 tracing::warn!(missed, "some refusals on the peer port were dropped without being audited")

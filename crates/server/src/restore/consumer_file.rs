@@ -108,7 +108,9 @@ struct ListedVersion {
 #[serde(rename_all = "kebab-case")]
 enum ListedVersionState {
     Active,
+    /// Still accepted by the target, but consumers must switch to another version.
     Tainted,
+    /// Under a hold, which is a reversible revocation.
     Held,
 }
 
@@ -147,7 +149,7 @@ impl FeedLine {
                 })
             }
             Self::Snapshot { revision, versions } => {
-                let listed = versions.into_iter().map(|it| ((it.credential.0, it.version), it.state.into()));
+                let listed = versions.into_iter().map(|entry| ((entry.credential.0, entry.version), entry.state.into()));
                 record.add_snapshot(revision, listed.collect::<RecordedSnapshot>())
             }
             Self::Heartbeat { revision } => record.raise_revision(revision),
@@ -199,9 +201,9 @@ impl Default for FeedTimestamp {
 impl<'de> Deserialize<'de> for FeedTimestamp {
     fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let Some(text) = Option::<String>::deserialize(deserializer)? else { return Ok(Self::default()) };
-        let at = humantime::parse_rfc3339_weak(&text).map_err(serde::de::Error::custom)?;
-        let since = at.duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
-        Ok(Self(Time(u64::try_from(since.as_millis()).unwrap_or(u64::MAX))))
+        let time = humantime::parse_rfc3339_weak(&text).map_err(serde::de::Error::custom)?;
+        let since_epoch = time.duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
+        Ok(Self(Time(u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX))))
     }
 }
 
@@ -220,9 +222,9 @@ mod tests {
     fn a_record_is_parsed_from_the_feed_output() {
         let snapshot = r#"{"type":"snapshot","revision":9,"versions":[{"credential":"orders-db","version":3,"state":"active"}]}"#;
         let heartbeat = r#"{"type":"heartbeat","revision":12,"at":"2026-09-21T14:13:20.123Z"}"#;
-        let seen = read(&[EVENT, "", GRANT, snapshot, heartbeat].join("\n")).unwrap();
-        assert_eq!((seen.revision(), seen.complete_up_to(6)), (12, 8));
-        let events: Vec<_> = seen.events().collect();
+        let record = read(&[EVENT, "", GRANT, snapshot, heartbeat].join("\n")).unwrap();
+        assert_eq!((record.revision(), record.complete_up_to(6)), (12, 8));
+        let events: Vec<_> = record.events().collect();
         let about = EventSubject::Version { credential: "orders-db".parse().unwrap(), version: 2 };
         assert_eq!((&events[0].about, events[0].at), (&about, Time(1_790_000_000_123)));
         assert_eq!(events[0].revocation, Some(model::name::RevocationId(4)));
@@ -231,8 +233,8 @@ mod tests {
 
     #[test]
     fn a_truncated_last_line_is_ignored_and_other_damage_is_reported_with_its_line() {
-        let seen = read(&format!("{EVENT}\n{}", &GRANT[..40])).unwrap();
-        assert_eq!(seen.revision(), 7);
+        let record = read(&format!("{EVENT}\n{}", &GRANT[..40])).unwrap();
+        assert_eq!(record.revision(), 7);
         let torn = read(&format!("{}\n{EVENT}\n", &GRANT[..40])).unwrap_err();
         assert!(matches!(torn, ConsumerFileError::Malformed { line: 1, .. }), "{torn}");
         let garbage = read(&format!("{EVENT}\nnothing")).unwrap_err();

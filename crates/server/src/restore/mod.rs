@@ -70,11 +70,11 @@ pub enum RestoreError {
     Io(#[from] io::Error),
     #[error(transparent)]
     Ledger(#[from] LedgerChainError),
-    #[error("no ledger was found that continues from entry {head}, the last one in the backup{looked}")]
+    #[error("no ledger was found that continues from entry {head}, the last one in the backup{searched_paths}")]
     NoLedger {
         /// The last ledger entry in the backup.
         head: u64,
-        looked: String,
+        searched_paths: String,
     },
     /// A later revision was observed than the ledger contains.
     #[error("the newest ledger ends at revision {found}, and revision {seen} is known to have been seen")]
@@ -131,47 +131,47 @@ pub fn load_backup(backup: &Path, root: &RootKey) -> Result<(BackupInfo, State),
 
 /// Nothing is written before an error, except for [`RestoreError::CreateDataDir`].
 pub fn restore(plan: &RestorePlan<'_>) -> Result<RestoreReport, RestoreError> {
-    let (about, mut state) = load_backup(plan.backup, plan.root)?;
+    let (backup_info, mut state) = load_backup(plan.backup, plan.root)?;
     let head = state.ledger_head();
     let newest = newest_ledger(plan.ledgers, head)?;
     if newest.is_none() && plan.accept_loss.is_none() {
         return Err(RestoreError::NoLedger {
             head: head.sequence,
-            looked: describe_searched_paths(plan.ledgers),
+            searched_paths: describe_searched_paths(plan.ledgers),
         });
     }
     let records = ConsumerRecordSet::read(plan.consumers)?;
     records.check_consistent(&state, newest.as_ref())?;
     let last_known = match &newest {
-        Some(newest) => last_revision(newest, head)?.max(about.revision),
-        None => about.revision,
+        Some(newest) => last_revision(newest, head)?.max(backup_info.revision),
+        None => backup_info.revision,
     };
-    let options = check_loss(plan, &about, records.merged, last_known, newest.is_some())?;
+    let options = check_loss(plan, &backup_info, records.merged, last_known, newest.is_some())?;
     let entries: Box<dyn Iterator<Item = Result<LedgerEntry, RestoreError>>> = match &newest {
         Some(newest) => Box::new(newest.entries_after(head)?.map(|entry| entry.map_err(RestoreError::from))),
         None => Box::new(std::iter::empty()),
     };
     let summary = state.restore(entries, &options)?;
-    let failed = |source| RestoreError::CreateDataDir { folder: plan.data.clone(), source };
-    create_for_owner(&plan.data, failed, || write_data_dir(plan, &mut state, newest.as_ref()))?;
+    let create_error = |source| RestoreError::CreateDataDir { folder: plan.data.clone(), source };
+    create_for_owner(&plan.data, create_error, || write_data_dir(plan, &mut state, newest.as_ref()))?;
     let ledger = newest.map(|newest| newest.path);
     let loss_accepted = options.accepted_loss.is_some();
-    Ok(RestoreReport { backup_info: about, ledger, summary, loss_accepted, revision: state.revision() })
+    Ok(RestoreReport { backup_info, ledger, summary, loss_accepted, revision: state.revision() })
 }
 
 /// Checks for lost events by comparing the last known revision with the last one that was seen.
 fn check_loss(
     plan: &RestorePlan<'_>,
     info: &BackupInfo,
-    seen: FeedRecord,
+    consumer_records: FeedRecord,
     last_known: u64,
     has_ledger: bool,
 ) -> Result<RestoreParams, RestoreError> {
-    let complete = seen.complete_up_to(last_known);
-    let problem = if complete < seen.revision() {
-        Some(RestoreError::MissingEvents { found: last_known, seen: seen.revision(), missing: complete + 1 })
-    } else if complete < plan.seen_revision {
-        Some(RestoreError::LedgerTooOld { found: complete, seen: plan.seen_revision })
+    let complete_up_to = consumer_records.complete_up_to(last_known);
+    let problem = if complete_up_to < consumer_records.revision() {
+        Some(RestoreError::MissingEvents { found: last_known, seen: consumer_records.revision(), missing: complete_up_to + 1 })
+    } else if complete_up_to < plan.seen_revision {
+        Some(RestoreError::LedgerTooOld { found: complete_up_to, seen: plan.seen_revision })
     } else {
         None
     };
@@ -180,18 +180,18 @@ fn check_loss(
         Some(problem) if plan.accept_loss.is_none() => return Err(problem),
         Some(_) | None => {}
     }
-    let reached = last_known.max(seen.revision());
+    let highest_known = last_known.max(consumer_records.revision());
     Ok(RestoreParams {
         at: plan.at,
         by: plan.actor.clone(),
         backup_at: info.created_at,
         accepted_loss: plan.accept_loss.clone().filter(|_| is_lost),
         skipped_revisions: if is_lost {
-            REVISION_GAP.max(plan.seen_revision.saturating_sub(reached))
+            REVISION_GAP.max(plan.seen_revision.saturating_sub(highest_known))
         } else {
             0
         },
-        consumer_records: seen,
+        consumer_records,
     })
 }
 
@@ -203,14 +203,14 @@ fn write_data_dir(
     state.drain_changes();
     let new_entries = state.drain_ledger().into_iter().map(Ok);
     let first = RestoredNode { data_dir: plan.data.clone(), node: plan.node, address: plan.address.clone() };
-    let failed = |source| RestoreError::CreateDataDir { folder: plan.data.clone(), source };
+    let create_error = |source| RestoreError::CreateDataDir { folder: plan.data.clone(), source };
     match newest {
         Some(newest) => {
             // Copy the whole ledger, so that the chain can still be verified.
             let existing = newest.entries_after(LedgerHead::default())?;
-            cluster::create_restored_node(&first, state, existing.chain(new_entries)).map_err(failed)
+            cluster::create_restored_node(&first, state, existing.chain(new_entries)).map_err(create_error)
         }
-        None => cluster::create_restored_node(&first, state, new_entries).map_err(failed),
+        None => cluster::create_restored_node(&first, state, new_entries).map_err(create_error),
     }
 }
 
@@ -227,13 +227,13 @@ impl LedgerSource {
         head: LedgerHead,
     ) -> io::Result<impl Iterator<Item = io::Result<LedgerEntry>> + use<>> {
         let last = self.last.sequence;
-        let within =
+        let is_valid =
             move |entry: &io::Result<LedgerEntry>| entry.as_ref().is_ok_and(|entry| entry.sequence <= last);
-        let old = move |entry: &io::Result<LedgerEntry>| {
+        let is_in_backup = move |entry: &io::Result<LedgerEntry>| {
             entry.as_ref().is_ok_and(|entry| entry.sequence <= head.sequence)
         };
         // Ignore everything after the last valid entry, even if it is unreadable.
-        Ok(ledger_file::read(&self.path)?.take_while(within).skip_while(old))
+        Ok(ledger_file::read(&self.path)?.take_while(is_valid).skip_while(is_in_backup))
     }
 }
 

@@ -19,7 +19,7 @@ use super::*;
 
 /// A cluster with credentials, and a directory for backups and ledgers.
 struct RestoreFixture {
-    folder: tempfile::TempDir,
+    dir: tempfile::TempDir,
     root: RootKey,
     cluster: Arc<FakeCluster>,
     backup: PathBuf,
@@ -27,32 +27,32 @@ struct RestoreFixture {
 
 impl RestoreFixture {
     /// With a backup that holds the data key alone.
-    fn bare() -> Self {
-        let folder = tempfile::tempdir().unwrap();
-        let key = folder.path().join("root.key");
+    fn without_credentials() -> Self {
+        let dir = tempfile::tempdir().unwrap();
+        let key = dir.path().join("root.key");
         RootKey::generate_to(&key).unwrap();
-        let (root, alone) = (RootKey::read_from(&key).unwrap(), FakeCluster::new());
+        let (root, cluster) = (RootKey::read_from(&key).unwrap(), FakeCluster::new());
         let keys = Keyring::new(vec![RootKey::read_from(&key).unwrap()]);
-        let added = keys.new_data_key(&alone.local(), "test".to_owned()).unwrap();
-        alone.apply("node-1", added.into()).unwrap();
-        let scene = Self { backup: folder.path().join("backup"), folder, root, cluster: alone };
-        scene.save();
-        scene
+        let added = keys.new_data_key(&cluster.local(), "test".to_owned()).unwrap();
+        cluster.apply("node-1", added.into()).unwrap();
+        let fixture = Self { backup: dir.path().join("backup"), dir, root, cluster };
+        fixture.write_backup();
+        fixture
     }
 
     /// With a backup of four credentials. The first one was revoked after it.
     fn with_credentials() -> Self {
-        let mut scene = Self::bare();
-        let keys = Keyring::new(vec![RootKey::read_from(&scene.path("root.key")).unwrap()]);
-        declare_credentials(&scene.cluster, &keys, ["c-1", "c-2", "c-3", "c-4"].map(str::to_owned));
-        scene.backup = scene.path("backup-of-four");
-        scene.save();
-        scene.revoke("c-1");
-        scene
+        let mut fixture = Self::without_credentials();
+        let keys = Keyring::new(vec![RootKey::read_from(&fixture.path("root.key")).unwrap()]);
+        declare_credentials(&fixture.cluster, &keys, ["c-1", "c-2", "c-3", "c-4"].map(str::to_owned));
+        fixture.backup = fixture.path("backup-of-four");
+        fixture.write_backup();
+        fixture.revoke("c-1");
+        fixture
     }
 
     fn path(&self, name: &str) -> PathBuf {
-        self.folder.path().join(name)
+        self.dir.path().join(name)
     }
 
     fn revoke(&self, credential: &str) {
@@ -62,10 +62,10 @@ impl RestoreFixture {
         self.cluster.apply("test", CreateRevocation { subject, code, reason, ack_within }.into()).unwrap();
     }
 
-    fn save(&self) {
+    fn write_backup(&self) {
         let state = self.cluster.local();
         let records: Vec<RowRecord> = state.records().collect();
-        let about = BackupInfo {
+        let info = BackupInfo {
             cluster: "test".into(),
             created_at: state.now(),
             applied: 1,
@@ -75,7 +75,7 @@ impl RestoreFixture {
             digest: state.digest().to_bytes(),
             records: records.len() as u64,
         };
-        let (mut writer, mut file) = BackupWriter::begin(about, &self.root).unwrap();
+        let (mut writer, mut file) = BackupWriter::begin(info, &self.root).unwrap();
         let plain = Zeroizing::new(postcard::to_stdvec(&records).unwrap());
         file.extend(writer.encrypt_chunk(plain, true).unwrap());
         fs::write(&self.backup, file).unwrap();
@@ -116,7 +116,7 @@ impl RestoreFixture {
         consumers: &[ConsumerRecord],
         accept_loss: Option<&str>,
     ) -> Result<RestoreReport, RestoreError> {
-        let data = tempfile::tempdir_in(self.folder.path()).unwrap().keep();
+        let data = tempfile::tempdir_in(self.dir.path()).unwrap().keep();
         restore(&RestorePlan {
             backup: &self.backup,
             ledgers,
@@ -152,37 +152,37 @@ fn unchanged(_: &mut serde_json::Value) {}
 
 #[tokio::test]
 async fn an_empty_ledger_continues_a_backup_from_before_the_first_entry() {
-    let scene = RestoreFixture::bare();
-    assert_eq!(scene.cluster.local().ledger_head().sequence, 0);
-    let exported = scene.export("empty.ledger").await;
-    let done = scene.restore(std::slice::from_ref(&exported), &[], None).unwrap();
-    assert_eq!((done.ledger, done.summary.entries, done.loss_accepted), (Some(exported), 0, false));
+    let fixture = RestoreFixture::without_credentials();
+    assert_eq!(fixture.cluster.local().ledger_head().sequence, 0);
+    let exported = fixture.export("empty.ledger").await;
+    let report = fixture.restore(std::slice::from_ref(&exported), &[], None).unwrap();
+    assert_eq!((report.ledger, report.summary.entries, report.loss_accepted), (Some(exported), 0, false));
 
-    let node = scene.path("node-1");
+    let node = fixture.path("node-1");
     fs::create_dir_all(node.join("ledger")).unwrap();
-    assert!(scene.restore(&[node], &[], None).is_ok(), "the data folder of a node");
-    let (folder, garbage) = (scene.path("nothing"), scene.path("garbage"));
-    fs::create_dir(&folder).unwrap();
+    assert!(fixture.restore(&[node], &[], None).is_ok(), "a node's data directory is accepted");
+    let (dir, garbage) = (fixture.path("nothing"), fixture.path("garbage"));
+    fs::create_dir(&dir).unwrap();
     fs::write(&garbage, "no ledger\n").unwrap();
-    for no_ledger in [folder, garbage] {
-        let refused = scene.restore(&[no_ledger], &[], None).unwrap_err();
-        assert!(matches!(refused, RestoreError::NoLedger { head: 0, .. }), "{refused}");
+    for no_ledger in [dir, garbage] {
+        let error = fixture.restore(&[no_ledger], &[], None).unwrap_err();
+        assert!(matches!(error, RestoreError::NoLedger { head: 0, .. }), "{error}");
     }
 }
 
 #[tokio::test]
 async fn a_line_that_differs_from_its_chained_body_is_detected() {
-    let scene = RestoreFixture::with_credentials();
-    let exported = scene.export("exported.ledger").await;
+    let fixture = RestoreFixture::with_credentials();
+    let exported = fixture.export("exported.ledger").await;
     let read = |path: &Path| ledger_file::read(path).unwrap().collect::<Result<Vec<_>, _>>();
     let entries = read(&exported).unwrap();
     let text = fs::read_to_string(&exported).unwrap();
-    for (was, is) in [
+    for (original, changed) in [
         ("\"why\":\"key-compromise: leaked", "\"why\":\"a drill"),
         ("\"actor\":\"test", "\"actor\":\"mallory"),
     ] {
-        assert!(text.contains(was), "{text}");
-        fs::write(&exported, text.replacen(was, is, 1)).unwrap();
+        assert!(text.contains(original), "{text}");
+        fs::write(&exported, text.replacen(original, changed, 1)).unwrap();
         let error = read(&exported).unwrap_err().to_string();
         assert!(error.contains("the line was changed"), "{error}");
     }
@@ -196,106 +196,106 @@ async fn a_line_that_differs_from_its_chained_body_is_detected() {
 
 #[tokio::test]
 async fn an_empty_ledger_does_not_continue_a_backup_from_after_the_first_entry() {
-    let scene = RestoreFixture::with_credentials();
-    let empty = scene.path("empty");
+    let fixture = RestoreFixture::with_credentials();
+    let empty = fixture.path("empty");
     fs::write(&empty, "").unwrap();
-    let refused = scene.restore(&[empty], &[], None).unwrap_err();
-    assert!(matches!(refused, RestoreError::NoLedger { .. }), "{refused}");
+    let error = fixture.restore(&[empty], &[], None).unwrap_err();
+    assert!(matches!(error, RestoreError::NoLedger { .. }), "{error}");
 }
 
 #[tokio::test]
 async fn events_that_a_consumer_saw_after_the_ledgers_end_are_applied() {
-    let scene = RestoreFixture::with_credentials();
-    let ledger = [scene.export("early.ledger").await];
-    scene.revoke("c-2");
-    scene.revoke("c-3");
-    let alone = scene.restore(&ledger, &[], None).unwrap();
-    assert_eq!((alone.revision, alone.summary.from_consumers), (1, 0), "no record shows later events");
+    let fixture = RestoreFixture::with_credentials();
+    let ledger = [fixture.export("early.ledger").await];
+    fixture.revoke("c-2");
+    fixture.revoke("c-3");
+    let ledger_only = fixture.restore(&ledger, &[], None).unwrap();
+    assert_eq!((ledger_only.revision, ledger_only.summary.from_consumers), (1, 0), "no record shows later events");
 
-    let record = scene.record("edge.jsonl", &[2, 3], unchanged);
-    let done = scene.restore(&ledger, &[record], None).unwrap();
-    assert_eq!((done.revision, done.summary.from_consumers, done.loss_accepted), (3, 2, false));
-    let dead: Vec<String> = done.summary.to_retire.iter().map(|(name, _)| name.to_string()).collect();
-    assert_eq!(dead, ["c-1", "c-2", "c-3"], "they are retired once it is confirmed, and `c-4` lives");
+    let record = fixture.record("edge.jsonl", &[2, 3], unchanged);
+    let report = fixture.restore(&ledger, &[record], None).unwrap();
+    assert_eq!((report.revision, report.summary.from_consumers, report.loss_accepted), (3, 2, false));
+    let to_retire: Vec<String> = report.summary.to_retire.iter().map(|(name, _)| name.to_string()).collect();
+    assert_eq!(to_retire, ["c-1", "c-2", "c-3"], "`c-4` was not revoked");
 }
 
 #[tokio::test]
 async fn a_missing_revision_requires_accepting_the_loss() {
-    let scene = RestoreFixture::with_credentials();
-    let ledger = [scene.export("early.ledger").await];
+    let fixture = RestoreFixture::with_credentials();
+    let ledger = [fixture.export("early.ledger").await];
     for credential in ["c-2", "c-3", "c-4"] {
-        scene.revoke(credential);
+        fixture.revoke(credential);
     }
-    let (one, other) = (scene.record("one", &[2], unchanged), scene.record("other", &[4], unchanged));
+    let (one, other) = (fixture.record("one", &[2], unchanged), fixture.record("other", &[4], unchanged));
     let records = [one.clone(), other.clone()];
-    let refused = scene.restore(&ledger, &records, None).unwrap_err();
-    assert!(matches!(refused, RestoreError::MissingEvents { found: 1, seen: 4, missing: 3 }), "{refused}");
-    let done = scene.restore(&ledger, &records, Some("the disks are gone")).unwrap();
-    assert!(done.loss_accepted && done.revision > 4 && done.summary.from_consumers == 2, "{done:?}");
-    let dead: Vec<String> = done.summary.to_retire.iter().map(|(name, _)| name.to_string()).collect();
-    assert_eq!(dead, ["c-1", "c-2", "c-4"]);
+    let error = fixture.restore(&ledger, &records, None).unwrap_err();
+    assert!(matches!(error, RestoreError::MissingEvents { found: 1, seen: 4, missing: 3 }), "{error}");
+    let report = fixture.restore(&ledger, &records, Some("the disks are gone")).unwrap();
+    assert!(report.loss_accepted && report.revision > 4 && report.summary.from_consumers == 2, "{report:?}");
+    let to_retire: Vec<String> = report.summary.to_retire.iter().map(|(name, _)| name.to_string()).collect();
+    assert_eq!(to_retire, ["c-1", "c-2", "c-4"]);
 
-    let third = scene.record("third", &[3], unchanged);
-    let done = scene.restore(&ledger, &[one, other, third], Some("not needed")).unwrap();
-    assert!(!done.loss_accepted && done.revision == 4, "together they are complete: {done:?}");
+    let third = fixture.record("third", &[3], unchanged);
+    let report = fixture.restore(&ledger, &[one, other, third], Some("not needed")).unwrap();
+    assert!(!report.loss_accepted && report.revision == 4, "together they are complete: {report:?}");
 
     // A heartbeat shows that there were more events, but no record has them.
-    let beat = scene.path("beat");
-    fs::write(&beat, "{\"type\":\"heartbeat\",\"revision\":2}\n").unwrap();
-    let refused = scene.restore(&ledger, &[ConsumerRecord { consumer: None, path: beat }], None).unwrap_err();
-    assert!(matches!(refused, RestoreError::MissingEvents { found: 1, seen: 2, missing: 2 }), "{refused}");
+    let heartbeat = fixture.path("beat");
+    fs::write(&heartbeat, "{\"type\":\"heartbeat\",\"revision\":2}\n").unwrap();
+    let error = fixture.restore(&ledger, &[ConsumerRecord { consumer: None, path: heartbeat }], None).unwrap_err();
+    assert!(matches!(error, RestoreError::MissingEvents { found: 1, seen: 2, missing: 2 }), "{error}");
 }
 
 #[tokio::test]
 async fn a_consumer_record_does_not_replace_the_ledger() {
-    let scene = RestoreFixture::with_credentials();
-    let record = scene.record("edge.jsonl", &[1], unchanged);
-    let refused = scene.restore(&[], std::slice::from_ref(&record), None).unwrap_err();
-    assert!(matches!(refused, RestoreError::NoLedger { .. }), "{refused}");
-    let done = scene.restore(&[], &[record], Some("the disks are gone")).unwrap();
-    assert!(done.loss_accepted && done.summary.from_consumers == 1 && done.revision > 1_000_000, "{done:?}");
+    let fixture = RestoreFixture::with_credentials();
+    let record = fixture.record("edge.jsonl", &[1], unchanged);
+    let error = fixture.restore(&[], std::slice::from_ref(&record), None).unwrap_err();
+    assert!(matches!(error, RestoreError::NoLedger { .. }), "{error}");
+    let report = fixture.restore(&[], &[record], Some("the disks are gone")).unwrap();
+    assert!(report.loss_accepted && report.summary.from_consumers == 1 && report.revision > 1_000_000, "{report:?}");
 }
 
 #[tokio::test]
 async fn records_that_contradict_the_ledger_or_each_other_are_refused_with_both_names() {
-    let scene = RestoreFixture::with_credentials();
-    let ledger = [scene.export("the.ledger").await];
-    scene.revoke("c-2");
+    let fixture = RestoreFixture::with_credentials();
+    let ledger = [fixture.export("the.ledger").await];
+    fixture.revoke("c-2");
     let other = |line: &mut serde_json::Value| line["credential"] = json!("c-4");
-    let forged = scene.record("forged", &[1], other);
-    let refused = scene.restore(&ledger, std::slice::from_ref(&forged), None).unwrap_err().to_string();
+    let forged = fixture.record("forged", &[1], other);
+    let error = fixture.restore(&ledger, std::slice::from_ref(&forged), None).unwrap_err().to_string();
     for part in ["forged` and `", "the.ledger` contradict each other", "revision 1"] {
-        assert!(refused.contains(part), "{part}: {refused}");
+        assert!(error.contains(part), "{part}: {error}");
     }
-    let (one, two) = (scene.record("one", &[2], unchanged), scene.record("two", &[2], other));
-    let refused = scene.restore(&ledger, &[one, two], Some("whatever")).unwrap_err().to_string();
-    assert!(refused.contains("two` and `") && refused.contains("one` contradict"), "{refused}");
+    let (one, two) = (fixture.record("one", &[2], unchanged), fixture.record("two", &[2], other));
+    let error = fixture.restore(&ledger, &[one, two], Some("whatever")).unwrap_err().to_string();
+    assert!(error.contains("two` and `") && error.contains("one` contradict"), "{error}");
 
     let mut later = RestoreFixture::with_credentials();
     later.backup = later.path("later");
-    later.save();
+    later.write_backup();
     let forged = later.record("forged", &[1], other);
-    let refused = later.restore(&[], &[forged], Some("no ledger")).unwrap_err().to_string();
-    assert!(refused.contains("the backup contradict"), "{refused}");
+    let error = later.restore(&[], &[forged], Some("no ledger")).unwrap_err().to_string();
+    assert!(error.contains("the backup contradict"), "{error}");
 }
 
 #[tokio::test]
 async fn a_record_that_cannot_be_read_is_refused_with_its_line() {
-    let scene = RestoreFixture::with_credentials();
-    let ledger = [scene.export("the.ledger").await];
-    let path = scene.path("notes.txt");
+    let fixture = RestoreFixture::with_credentials();
+    let ledger = [fixture.export("the.ledger").await];
+    let path = fixture.path("notes.txt");
     fs::write(&path, "my notes\n").unwrap();
-    let refused = scene.restore(&ledger, &[ConsumerRecord { consumer: None, path }], None).unwrap_err();
-    let source = std::error::Error::source(&refused).unwrap().to_string();
-    assert!(refused.to_string().contains("notes.txt") && source.contains("line 1"), "{refused}: {source}");
+    let error = fixture.restore(&ledger, &[ConsumerRecord { consumer: None, path }], None).unwrap_err();
+    let source = std::error::Error::source(&error).unwrap().to_string();
+    assert!(error.to_string().contains("notes.txt") && source.contains("line 1"), "{error}: {source}");
 }
 
 #[tokio::test]
 async fn a_rebuilt_chain_lacks_the_signature_of_the_cluster() {
-    let scene = RestoreFixture::with_credentials();
+    let fixture = RestoreFixture::with_credentials();
     let signer = |root| Keyring::new(vec![root]).ledger_signer(&model::State::default()).unwrap();
-    let (own, forger) = (signer(RootKey::generate()), signer(RootKey::generate()));
-    let entries = scene.cluster.read_ledger(0, 0).await.unwrap();
+    let (cluster_signer, forger) = (signer(RootKey::generate()), signer(RootKey::generate()));
+    let entries = fixture.cluster.read_ledger(0, 0).await.unwrap();
     let export = |sign: &dyn Fn(&[u8; 32]) -> Vec<u8>| {
         let wire = |entry: &LedgerEntry| api::v1::LedgerEntry {
             signature: sign(&entry.hash),
@@ -304,12 +304,12 @@ async fn a_rebuilt_chain_lacks_the_signature_of_the_cluster() {
         let lines = entries.iter().map(|entry| json!(ledger_file::LedgerLine::from(wire(entry))).to_string());
         lines.collect::<Vec<_>>().join("\r\n")
     };
-    let check = |text: &str| ledger_file::check_signed(text.as_bytes(), &own.public_key().parse().unwrap());
-    let good = export(&|hash| own.sign(hash));
+    let check = |text: &str| ledger_file::check_signed(text.as_bytes(), &cluster_signer.public_key().parse().unwrap());
+    let good = export(&|hash| cluster_signer.sign(hash));
     check(&good).unwrap();
     for (text, expected) in [
         (export(&|hash| forger.sign(hash)), "has not signed"),
-        (export(&|_| own.sign(&entries[0].hash)), "has not signed"),
+        (export(&|_| cluster_signer.sign(&entries[0].hash)), "has not signed"),
         (export(&|_| Vec::new()), "no signature"),
         (good.replacen("\"actor\":\"test\"", "\"actor\":\"\"", 1), "omits fields"),
         (String::new(), "no entry"),
