@@ -55,7 +55,7 @@ async fn accept_loop(
     options: AcceptOptions,
     sender: mpsc::Sender<io::Result<AcceptedConnection>>,
 ) {
-    let AcceptOptions { config, connections, on_refused: refused, shutdown } = options;
+    let AcceptOptions { config, connections, on_refused, shutdown } = options;
     let acceptor = TlsAcceptor::from(config);
     let handshakes = Arc::new(Semaphore::new(MAX_CONCURRENT_HANDSHAKES));
     loop {
@@ -70,14 +70,14 @@ async fn accept_loop(
             () = sender.closed() => return,
         };
         match accepted {
-            Ok((stream, from)) => {
+            Ok((stream, remote_address)) => {
                 let handshake = Handshake {
                     acceptor: acceptor.clone(),
                     connections: connections.clone(),
-                    on_refused: Arc::clone(&refused),
+                    on_refused: Arc::clone(&on_refused),
                     permit,
                 };
-                tokio::spawn(handshake.run(stream, from, sender.clone()));
+                tokio::spawn(handshake.run(stream, remote_address, sender.clone()));
             }
             Err(error) => {
                 tracing::warn!(%error, "failed to accept a connection");
@@ -98,11 +98,11 @@ impl Handshake {
     async fn run(
         self,
         stream: TcpStream,
-        from: SocketAddr,
+        remote_address: SocketAddr,
         sender: mpsc::Sender<io::Result<AcceptedConnection>>,
     ) {
         if let Err(error) = stream.set_nodelay(true) {
-            return tracing::debug!(%from, %error, "the connection closed before the TLS handshake");
+            return tracing::debug!(from = %remote_address, %error, "the connection closed before the TLS handshake");
         }
         let handshake = self.acceptor.accept(stream).into_fallible();
         match tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake).await {
@@ -116,12 +116,12 @@ impl Handshake {
             }
             Ok(Err((error, stream))) => {
                 match classify_handshake_error(&error) {
-                    Some(refusal) => (self.on_refused)(from, &refusal),
-                    None => tracing::debug!(%from, %error, "the peer aborted the TLS handshake"),
+                    Some(refusal) => (self.on_refused)(remote_address, &refusal),
+                    None => tracing::debug!(from = %remote_address, %error, "the peer aborted the TLS handshake"),
                 }
                 drain_and_close(stream).await;
             }
-            Err(_) => tracing::debug!(%from, "the TLS handshake timed out"),
+            Err(_) => tracing::debug!(from = %remote_address, "the TLS handshake timed out"),
         }
     }
 }

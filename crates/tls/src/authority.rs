@@ -291,7 +291,7 @@ mod tests {
     use super::*;
     use crate::parse_certificate;
 
-    fn at(seconds: u64) -> CertificateClock {
+    fn clock_at(seconds: u64) -> CertificateClock {
         CertificateClock::new(move || Duration::from_secs(seconds))
     }
 
@@ -321,18 +321,18 @@ mod tests {
     fn an_issued_certificate_has_the_requested_fields() {
         for kind in [AuthorityKind::Peer, AuthorityKind::Client] {
             let authority = Authority::derive(&[7; 32], kind).unwrap();
-            let issued = authority.issue(&leaf(), &at(1_800_000_000)).unwrap();
+            let issued = authority.issue(&leaf(), &clock_at(1_800_000_000)).unwrap();
             issued.to_certified_key().unwrap();
-            let found = parse_certificate(&issued.certificate).unwrap();
+            let info = parse_certificate(&issued.certificate).unwrap();
             assert_eq!(
-                (found.name.as_str(), found.hosts.as_slice()),
+                (info.name.as_str(), info.hosts.as_slice()),
                 ("ci", &["node-1.client.revolve".to_owned()][..])
             );
-            assert_eq!(found.not_after, Duration::from_secs(1_800_000_060));
-            assert_eq!(found.serial.len(), 2 * SERIAL_BYTES);
+            assert_eq!(info.not_after, Duration::from_secs(1_800_000_060));
+            assert_eq!(info.serial.len(), 2 * SERIAL_BYTES);
             assert_ne!(
-                found.serial,
-                parse_certificate(&authority.issue(&leaf(), &at(1)).unwrap().certificate).unwrap().serial
+                info.serial,
+                parse_certificate(&authority.issue(&leaf(), &clock_at(1)).unwrap().certificate).unwrap().serial
             );
         }
     }
@@ -351,10 +351,10 @@ mod tests {
         }
         let request = requested.serialize_request(&key).unwrap().pem().unwrap();
         let leaf = CertificateSpec { hosts: Vec::new(), server_auth: false, client_auth: true, ..leaf() };
-        let pem = authority.sign(&request, &leaf, &new_serial(), &at(1_800_000_000)).unwrap();
+        let pem = authority.sign(&request, &leaf, &new_serial(), &clock_at(1_800_000_000)).unwrap();
         let der = crate::files::parse_pem_certificates(pem.as_bytes()).unwrap().remove(0);
-        let found = parse_certificate(&der).unwrap();
-        assert_eq!((found.name.as_str(), found.hosts.len()), ("ci", 0));
+        let info = parse_certificate(&der).unwrap();
+        assert_eq!((info.name.as_str(), info.hosts.len()), ("ci", 0));
         assert_eq!(verified_public_key(&request).unwrap().der_bytes(), key.der_bytes());
     }
 

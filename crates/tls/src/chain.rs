@@ -22,8 +22,7 @@ impl CertificateChain {
     #[must_use]
     pub fn is_issued_by(&self, authorities: &str, now: Duration) -> bool {
         let now = UnixTime::since_unix_epoch(now);
-        let verifier = build_client_verifier([authorities]);
-        verifier.is_ok_and(|it| it.verify_client_cert(&self.leaf, &self.intermediates, now).is_ok())
+        build_client_verifier([authorities]).is_ok_and(|verifier| verifier.verify_client_cert(&self.leaf, &self.intermediates, now).is_ok())
     }
 }
 

@@ -126,26 +126,26 @@ impl ConnectionTracker {
         stream: S,
         certificate: Option<CertificateDer<'static>>,
     ) -> TrackedStream<S> {
-        let end = CancellationToken::new();
+        let close = CancellationToken::new();
         let entry = certificate.map(|certificate| {
             let mut open = self.lock_open();
             open.last_id += 1;
-            let number = open.last_id;
+            let id = open.last_id;
             // A certificate that cannot be parsed counts as revoked below.
-            let not_after = parse_certificate(&certificate).map(|facts| facts.not_after).unwrap_or_default();
-            let peer = TrackedPeer { certificate: certificate.clone(), not_after, close: end.clone() };
-            open.peers.insert(number, peer);
+            let not_after = parse_certificate(&certificate).map(|info| info.not_after).unwrap_or_default();
+            let peer = TrackedPeer { certificate: certificate.clone(), not_after, close: close.clone() };
+            open.peers.insert(id, peer);
             if open.next_check.is_some_and(|next_check| not_after.saturating_add(SECOND) < next_check) {
                 self.0.earlier_expiry.notify_one();
             }
             drop(open);
             // The certificate may have been revoked since the handshake. Later revocations find the entry above.
             if self.0.revoked.is_revoked(&certificate) {
-                end.cancel();
+                close.cancel();
             }
-            TrackingGuard { id: number, connections: self.clone() }
+            TrackingGuard { id, connections: self.clone() }
         });
-        TrackedStream { stream, closed: Box::pin(end.cancelled_owned()), _entry: entry }
+        TrackedStream { stream, closed: Box::pin(close.cancelled_owned()), _entry: entry }
     }
 
     fn lock_open(&self) -> MutexGuard<'_, OpenConnections> {

@@ -40,7 +40,7 @@ pub fn parse_certificate(certificate: &CertificateDer<'_>) -> Result<Certificate
     }
     let name =
         parsed.subject().iter_common_name().next().and_then(|name| name.as_str().ok()).unwrap_or_default();
-    let seconds = |at: i64| Duration::from_secs(u64::try_from(at).unwrap_or_default());
+    let seconds = |timestamp: i64| Duration::from_secs(u64::try_from(timestamp).unwrap_or_default());
     Ok(CertificateInfo {
         serial: hex(parsed.raw_serial()),
         name: name.to_owned(),

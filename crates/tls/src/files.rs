@@ -61,15 +61,15 @@ fn read_pem(path: &Path) -> Result<Vec<u8>, TlsError> {
 pub fn normalize_pem(pem: &[u8]) -> Vec<u8> {
     const JOINED: &[u8] = b"----------BEGIN ";
     let pem = pem.strip_prefix(b"\xef\xbb\xbf").unwrap_or(pem);
-    let mut tidy = Vec::with_capacity(pem.len() + 1);
-    for (at, byte) in pem.iter().enumerate() {
-        tidy.push(*byte);
+    let mut normalized = Vec::with_capacity(pem.len() + 1);
+    for (index, byte) in pem.iter().enumerate() {
+        normalized.push(*byte);
         // The five hyphens that end one block are followed by the five that begin the next.
-        if at >= 4 && pem[at - 4..].starts_with(JOINED) {
-            tidy.push(b'\n');
+        if index >= 4 && pem[index - 4..].starts_with(JOINED) {
+            normalized.push(b'\n');
         }
     }
-    tidy
+    normalized
 }
 
 fn file_error(path: &Path, problem: &str) -> TlsError {

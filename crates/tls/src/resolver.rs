@@ -24,8 +24,8 @@ struct CurrentCertificate {
 
 impl CurrentCertificate {
     fn new(certified: CertifiedKey) -> Result<Self, TlsError> {
-        let facts = parse_certificate(certified.end_entity_cert()?)?;
-        Ok(Self { certified: Arc::new(certified), info: facts })
+        let info = parse_certificate(certified.end_entity_cert()?)?;
+        Ok(Self { certified: Arc::new(certified), info })
     }
 }
 

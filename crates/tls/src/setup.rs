@@ -9,9 +9,9 @@ use rustls::{
 
 use crate::{CertificateClock, CertificateResolver, TlsError, TrustStore};
 
-/// Presents `own`, and requests client certificates if `clients` is set.
+/// Presents `resolver`, and requests client certificates if `clients` is set.
 pub fn server_config(
-    own: CertificateResolver,
+    resolver: CertificateResolver,
     clients: Option<TrustStore>,
     clock: &CertificateClock,
     versions: &[&'static SupportedProtocolVersion],
@@ -23,7 +23,7 @@ pub fn server_config(
         Some(trust) => builder.with_client_cert_verifier(Arc::new(trust)),
         None => builder.with_no_client_auth(),
     };
-    let mut config = builder.with_cert_resolver(Arc::new(own));
+    let mut config = builder.with_cert_resolver(Arc::new(resolver));
     config.alpn_protocols = alpn_protocols(protocols);
     // A resumed session skips the certificate check, and would admit a revoked or expired one.
     config.session_storage = Arc::new(NoServerSessionStorage {});
@@ -31,9 +31,9 @@ pub fn server_config(
     Ok(config)
 }
 
-/// Verifies servers with `trust` and presents `own`.
+/// Verifies servers with `trust` and presents `resolver`.
 pub fn client_config(
-    own: CertificateResolver,
+    resolver: CertificateResolver,
     trust: TrustStore,
     clock: &CertificateClock,
     versions: &[&'static SupportedProtocolVersion],
@@ -44,7 +44,7 @@ pub fn client_config(
             .with_protocol_versions(versions)?
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(trust))
-            .with_client_cert_resolver(Arc::new(own));
+            .with_client_cert_resolver(Arc::new(resolver));
     config.alpn_protocols = alpn_protocols(protocols);
     config.resumption = Resumption::disabled();
     Ok(config)

@@ -33,7 +33,7 @@ use crate::{
 
 const NOW: u64 = 1_800_000_000;
 const LIFETIME: Duration = Duration::from_secs(3_600);
-const WITHIN: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn clock() -> (Arc<AtomicU64>, CertificateClock) {
     let seconds = Arc::new(AtomicU64::new(NOW));
@@ -59,9 +59,9 @@ fn issue(root: u8, host: &str) -> CertificateWithKey {
     authority(root).issue(&leaf(host), &clock().1).unwrap()
 }
 
-fn refused(trust: &TrustStore, certificate: &CertificateDer<'_>, at: u64) -> Option<String> {
-    let at = UnixTime::since_unix_epoch(Duration::from_secs(at));
-    trust.verify_client_cert(certificate, &[], at).err().map(|error| format!("{error:?}"))
+fn verify_error(trust: &TrustStore, certificate: &CertificateDer<'_>, now: u64) -> Option<String> {
+    let now = UnixTime::since_unix_epoch(Duration::from_secs(now));
+    trust.verify_client_cert(certificate, &[], now).err().map(|error| format!("{error:?}"))
 }
 
 #[test]
@@ -69,21 +69,21 @@ fn only_currently_valid_certificates_from_a_trusted_authority_are_accepted() {
     let connections = ConnectionTracker::default();
     let trust = TrustStore::new(&[authority(1)], connections.revocation_list().clone()).unwrap();
     let certificate = issue(1, "a").certificate;
-    assert_eq!(refused(&trust, &certificate, NOW), None);
-    for (given, at, why) in [
+    assert_eq!(verify_error(&trust, &certificate, NOW), None);
+    for (given, now, expected) in [
         (&certificate, NOW + 3_601, "Expired"),
         (&certificate, NOW - 301, "NotValidYet"),
         (&issue(2, "a").certificate, NOW, "BadSignature"),
     ] {
-        let found = refused(&trust, given, at).unwrap();
-        assert!(found.contains(why), "{found}");
+        let error = verify_error(&trust, given, now).unwrap();
+        assert!(error.contains(expected), "{error}");
     }
     let server_only =
         authority(1).issue(&CertificateSpec { client_auth: false, ..leaf("a") }, &clock().1).unwrap();
-    assert!(refused(&trust, &server_only.certificate, NOW).unwrap().contains("InvalidPurpose"));
+    assert!(verify_error(&trust, &server_only.certificate, NOW).unwrap().contains("InvalidPurpose"));
     let other_port =
         Authority::derive(&[1; 32], AuthorityKind::Client).unwrap().issue(&leaf("a"), &clock().1).unwrap();
-    assert!(refused(&trust, &other_port.certificate, NOW).unwrap().contains("UnknownIssuer"));
+    assert!(verify_error(&trust, &other_port.certificate, NOW).unwrap().contains("UnknownIssuer"));
 }
 
 #[test]
@@ -92,11 +92,11 @@ fn certificates_revoked_by_serial_or_by_name_are_refused() {
     let trust = TrustStore::new(&[authority(1)], connections.revocation_list().clone()).unwrap();
     let (one, other) = (issue(1, "a").certificate, issue(1, "a").certificate);
     connections.revoke([parse_certificate(&one).unwrap().serial].into(), BTreeSet::new());
-    assert!(refused(&trust, &one, NOW).unwrap().contains("Revoked"));
-    assert_eq!(refused(&trust, &other, NOW), None);
+    assert!(verify_error(&trust, &one, NOW).unwrap().contains("Revoked"));
+    assert_eq!(verify_error(&trust, &other, NOW), None);
     connections.revoke(BTreeSet::new(), ["a".to_owned()].into());
-    assert!(refused(&trust, &other, NOW).unwrap().contains("Revoked"));
-    assert_eq!(refused(&trust, &issue(1, "b").certificate, NOW), None);
+    assert!(verify_error(&trust, &other, NOW).unwrap().contains("Revoked"));
+    assert_eq!(verify_error(&trust, &issue(1, "b").certificate, NOW), None);
     assert!(
         connections.revocation_list().is_revoked(&CertificateDer::from(b"no certificate".to_vec())),
         "an invalid certificate counts as revoked"
@@ -108,23 +108,23 @@ fn both_authorities_are_trusted_during_a_root_key_change() {
     let trust = TrustStore::new(&[authority(1)], RevocationList::default()).unwrap();
     let (old, new) = (issue(1, "a").certificate, issue(2, "a").certificate);
     trust.replace(&[authority(2), authority(1)]).unwrap();
-    assert_eq!((refused(&trust, &old, NOW), refused(&trust, &new, NOW)), (None, None));
+    assert_eq!((verify_error(&trust, &old, NOW), verify_error(&trust, &new, NOW)), (None, None));
     trust.replace(&[authority(2)]).unwrap();
-    assert!(refused(&trust, &old, NOW).is_some() && refused(&trust, &new, NOW).is_none());
+    assert!(verify_error(&trust, &old, NOW).is_some() && verify_error(&trust, &new, NOW).is_none());
     assert!(trust.replace(&[]).is_err());
-    assert_eq!(refused(&trust, &new, NOW), None, "nothing was changed");
+    assert_eq!(verify_error(&trust, &new, NOW), None, "nothing was changed");
 }
 
 #[test]
 fn a_certificate_is_renewed_when_a_third_is_left_or_it_is_not_yet_valid() {
-    let own = CertificateResolver::new(issue(1, "a").to_certified_key().unwrap()).unwrap();
-    let at = Duration::from_secs;
-    assert_eq!(own.renew_in(at(NOW)), at(2_300), "valid for 3,900 s, backdated by 300 s");
-    assert_eq!(own.renew_in(at(NOW + 2_300)), Duration::ZERO);
-    assert_eq!(own.renew_in(at(NOW - 301)), Duration::ZERO);
-    let before = own.certificate_info().serial;
-    own.replace(issue(1, "a").to_certified_key().unwrap()).unwrap();
-    assert_ne!(own.certificate_info().serial, before);
+    let resolver = CertificateResolver::new(issue(1, "a").to_certified_key().unwrap()).unwrap();
+    let seconds = Duration::from_secs;
+    assert_eq!(resolver.renew_in(seconds(NOW)), seconds(2_300), "valid for 3,900 s, backdated by 300 s");
+    assert_eq!(resolver.renew_in(seconds(NOW + 2_300)), Duration::ZERO);
+    assert_eq!(resolver.renew_in(seconds(NOW - 301)), Duration::ZERO);
+    let before = resolver.certificate_info().serial;
+    resolver.replace(issue(1, "a").to_certified_key().unwrap()).unwrap();
+    assert_ne!(resolver.certificate_info().serial, before);
 }
 
 #[test]
@@ -146,34 +146,34 @@ fn files_are_used_when_certificate_and_key_belong_together() {
     assert!(problem.contains("no private key"), "{problem}");
 }
 
-/// An echo server.
-struct Port {
+/// A TLS server that echoes every byte.
+struct EchoServer {
     address: SocketAddr,
     connections: ConnectionTracker,
-    refused: Arc<Mutex<Vec<HandshakeFailure>>>,
+    refusals: Arc<Mutex<Vec<HandshakeFailure>>>,
     clock: Arc<AtomicU64>,
-    _end: tokio_util::sync::DropGuard,
+    _shutdown_guard: tokio_util::sync::DropGuard,
 }
 
-impl Port {
+impl EchoServer {
     async fn open() -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let connections = ConnectionTracker::default();
         let (clock, time) = clock();
-        let own = CertificateResolver::new(issue(1, "server").to_certified_key().unwrap()).unwrap();
+        let resolver = CertificateResolver::new(issue(1, "server").to_certified_key().unwrap()).unwrap();
         let trust = TrustStore::new(&[authority(1)], connections.revocation_list().clone()).unwrap();
-        let config = Arc::new(server_config(own, Some(trust), &time, &[&TLS13], &["h2"]).unwrap());
-        let refused = Arc::new(Mutex::new(Vec::new()));
-        let noted = Arc::clone(&refused);
+        let config = Arc::new(server_config(resolver, Some(trust), &time, &[&TLS13], &["h2"]).unwrap());
+        let refusals = Arc::new(Mutex::new(Vec::new()));
+        let recorded = Arc::clone(&refusals);
         let shutdown = CancellationToken::new();
-        let accepting = AcceptOptions {
+        let options = AcceptOptions {
             config,
             connections: connections.clone(),
-            on_refused: Arc::new(move |_, refusal| noted.lock().unwrap().push(refusal.clone())),
+            on_refused: Arc::new(move |_, refusal| recorded.lock().unwrap().push(refusal.clone())),
             shutdown: shutdown.clone(),
         };
-        let mut incoming = accept(listener, accepting);
+        let mut incoming = accept(listener, options);
         tokio::spawn(async move {
             while let Some(Ok(mut connection)) = incoming.next().await {
                 tokio::spawn(async move {
@@ -185,11 +185,11 @@ impl Port {
                 });
             }
         });
-        Self { address, connections, refused, clock, _end: shutdown.drop_guard() }
+        Self { address, connections, refusals, clock, _shutdown_guard: shutdown.drop_guard() }
     }
 
     /// Connects with a certificate, or without one.
-    async fn call(&self, own: Option<CertificateWithKey>) -> Option<TlsStream<TcpStream>> {
+    async fn connect_with(&self, own: Option<CertificateWithKey>) -> Option<TlsStream<TcpStream>> {
         let mut roots = RootCertStore::empty();
         roots.add(authority(1).certificate().clone()).unwrap();
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
@@ -211,15 +211,15 @@ impl Port {
     }
 
     /// Waits until a connection has been refused with this code.
-    async fn refused_for(&self, code: &str) {
+    async fn wait_for_refusal(&self, code: &str) {
         let wait = async {
-            while !self.refused.lock().unwrap().iter().any(|refusal| refusal.code == code) {
+            while !self.refusals.lock().unwrap().iter().any(|refusal| refusal.code == code) {
                 tokio::task::yield_now().await;
             }
         };
-        tokio::time::timeout(WITHIN, wait)
+        tokio::time::timeout(TIMEOUT, wait)
             .await
-            .unwrap_or_else(|_| panic!("{code}: {:?}", self.refused.lock().unwrap()));
+            .unwrap_or_else(|_| panic!("{code}: {:?}", self.refusals.lock().unwrap()));
     }
 }
 
@@ -229,73 +229,73 @@ async fn echoes(stream: &mut TlsStream<TcpStream>) -> bool {
         stream.flush().await?;
         stream.read_u8().await
     };
-    tokio::time::timeout(WITHIN, exchange).await.is_ok_and(|byte| byte.is_ok())
+    tokio::time::timeout(TIMEOUT, exchange).await.is_ok_and(|byte| byte.is_ok())
 }
 
 #[tokio::test]
 async fn a_port_accepts_trusted_clients_and_reports_why_it_refuses_others() {
-    let port = Port::open().await;
-    assert!(port.call(Some(issue(1, "a"))).await.is_some());
-    assert!(port.call(None).await.is_none());
-    port.refused_for("tls_no_certificate").await;
-    assert!(port.call(Some(issue(2, "a"))).await.is_none());
-    port.refused_for("tls_unknown_authority").await;
-    let mut plain = TcpStream::connect(port.address).await.unwrap();
+    let server = EchoServer::open().await;
+    assert!(server.connect_with(Some(issue(1, "a"))).await.is_some());
+    assert!(server.connect_with(None).await.is_none());
+    server.wait_for_refusal("tls_no_certificate").await;
+    assert!(server.connect_with(Some(issue(2, "a"))).await.is_none());
+    server.wait_for_refusal("tls_unknown_authority").await;
+    let mut plain = TcpStream::connect(server.address).await.unwrap();
     plain.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").await.unwrap();
     let mut response = Vec::new();
     // The connection may also end with an error.
     drop(plain.read_to_end(&mut response).await);
     assert!(response.is_empty() || response[0] == 21, "at most an alert: {response:?}");
-    port.refused_for("tls_plaintext").await;
-    port.clock.store(NOW + 3_601, Ordering::SeqCst);
-    assert!(port.call(Some(issue(1, "a"))).await.is_none());
-    port.refused_for("tls_expired").await;
+    server.wait_for_refusal("tls_plaintext").await;
+    server.clock.store(NOW + 3_601, Ordering::SeqCst);
+    assert!(server.connect_with(Some(issue(1, "a"))).await.is_none());
+    server.wait_for_refusal("tls_expired").await;
 }
 
 #[tokio::test]
 async fn only_connections_with_revoked_certificates_are_closed() {
-    let port = Port::open().await;
+    let server = EchoServer::open().await;
     let (mut good, mut bad) =
-        (port.call(Some(issue(1, "a"))).await.unwrap(), port.call(Some(issue(1, "b"))).await.unwrap());
-    assert_eq!(port.connections.count(), 2);
-    assert_eq!(port.connections.revoke(BTreeSet::new(), ["b".to_owned()].into()), 1);
-    let gone = tokio::time::timeout(WITHIN, bad.read_u8()).await.expect("the connection is closed");
-    assert!(gone.is_err());
+        (server.connect_with(Some(issue(1, "a"))).await.unwrap(), server.connect_with(Some(issue(1, "b"))).await.unwrap());
+    assert_eq!(server.connections.count(), 2);
+    assert_eq!(server.connections.revoke(BTreeSet::new(), ["b".to_owned()].into()), 1);
+    let read_result = tokio::time::timeout(TIMEOUT, bad.read_u8()).await.expect("the connection is closed");
+    assert!(read_result.is_err());
     assert!(echoes(&mut good).await);
-    assert!(port.call(Some(issue(1, "b"))).await.is_none());
-    port.refused_for("tls_revoked").await;
+    assert!(server.connect_with(Some(issue(1, "b"))).await.is_none());
+    server.wait_for_refusal("tls_revoked").await;
 }
 
 #[tokio::test]
 async fn only_connections_with_expired_certificates_are_closed() {
-    let port = Port::open().await;
-    let brief = |host| {
+    let server = EchoServer::open().await;
+    let short_lived = |host| {
         let leaf = CertificateSpec { lifetime: Duration::from_secs(1), ..leaf(host) };
         authority(1).issue(&leaf, &clock().1).unwrap()
     };
-    let seconds = Arc::clone(&port.clock);
+    let seconds = Arc::clone(&server.clock);
     let time = CertificateClock::new(move || Duration::from_secs(seconds.load(Ordering::SeqCst)));
     let (reload_count, shutdown) = (Arc::new(AtomicU64::new(0)), CancellationToken::new());
-    let (changes, connections) = (watch::Sender::new(0), port.connections.clone());
+    let (changes, connections) = (watch::Sender::new(0), server.connections.clone());
     let (receiver, end, reloads, source) =
         (changes.subscribe(), shutdown.clone(), Arc::clone(&reload_count), changes.clone());
-    let keeping = tokio::spawn(async move {
+    let enforcing = tokio::spawn(async move {
         let reload = || {
             reloads.fetch_add(1, Ordering::SeqCst);
         };
         connections.enforce_validity(&time, receiver, || *source.borrow() / 10, reload, end).await;
     });
 
-    let mut good = port.call(Some(issue(1, "a"))).await.unwrap();
-    let mut expiring = port.call(Some(brief("b"))).await.unwrap();
-    port.clock.store(NOW + 1, Ordering::SeqCst);
+    let mut good = server.connect_with(Some(issue(1, "a"))).await.unwrap();
+    let mut expiring = server.connect_with(Some(short_lived("b"))).await.unwrap();
+    server.clock.store(NOW + 1, Ordering::SeqCst);
     assert!(echoes(&mut expiring).await, "a certificate is valid in its last second");
-    port.clock.store(NOW + 2, Ordering::SeqCst);
-    let gone = tokio::time::timeout(WITHIN, expiring.read_u8()).await.expect("the connection is closed");
-    assert!(gone.is_err());
+    server.clock.store(NOW + 2, Ordering::SeqCst);
+    let read_result = tokio::time::timeout(TIMEOUT, expiring.read_u8()).await.expect("the connection is closed");
+    assert!(read_result.is_err());
     assert!(echoes(&mut good).await);
-    assert!(port.call(Some(brief("b"))).await.is_none());
-    port.refused_for("tls_expired").await;
+    assert!(server.connect_with(Some(short_lived("b"))).await.is_none());
+    server.wait_for_refusal("tls_expired").await;
 
     // Revocations are reloaded only when they change, not on every wake-up.
     for (change, loaded) in [(1, 1), (10, 2), (11, 2), (20, 3)] {
@@ -305,9 +305,9 @@ async fn only_connections_with_expired_certificates_are_closed() {
                 tokio::task::yield_now().await;
             }
         };
-        tokio::time::timeout(WITHIN, wait).await.unwrap();
+        tokio::time::timeout(TIMEOUT, wait).await.unwrap();
         assert_eq!(reload_count.load(Ordering::SeqCst), loaded);
     }
     shutdown.cancel();
-    tokio::time::timeout(WITHIN, keeping).await.expect("the task ends at shutdown").unwrap();
+    tokio::time::timeout(TIMEOUT, enforcing).await.expect("the task ends at shutdown").unwrap();
 }

@@ -20,12 +20,12 @@ impl LogThrottle {
     pub fn should_log(&self, from: Option<IpAddr>, code: &'static str) -> bool {
         let now = Instant::now();
         let mut logged = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let is_old = |at: &Instant| now.duration_since(*at) >= LOG_INTERVAL;
-        if logged.get(&(from, code)).is_some_and(|at| !is_old(at)) {
+        let is_old = |logged_at: &Instant| now.duration_since(*logged_at) >= LOG_INTERVAL;
+        if logged.get(&(from, code)).is_some_and(|logged_at| !is_old(logged_at)) {
             return false;
         }
         if logged.len() >= MAX_TRACKED {
-            logged.retain(|_, at| !is_old(at));
+            logged.retain(|_, logged_at| !is_old(logged_at));
         }
         let has_room = logged.len() < MAX_TRACKED;
         if has_room {

@@ -52,8 +52,8 @@ impl TrustStore {
     /// Trusts the certificates that these authorities issued, unless revoked. Fails if there is no authority.
     pub fn new(authorities: &[Authority], revoked: RevocationList) -> Result<Self, TlsError> {
         let roots = build_root_store(authorities)?;
-        let checks = ArcSwap::from_pointee(CertificateVerifiers::new(&roots)?);
-        Ok(Self(Arc::new(Inner { revoked, verifiers: checks, external_verifier: ArcSwap::default() })))
+        let verifiers = ArcSwap::from_pointee(CertificateVerifiers::new(&roots)?);
+        Ok(Self(Arc::new(Inner { revoked, verifiers, external_verifier: ArcSwap::default() })))
     }
 
     /// On an error the previous authorities stay.
@@ -98,9 +98,9 @@ impl ServerCertVerifier for TrustStore {
         ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let checks = self.0.verifiers.load();
+        let verifiers = self.0.verifiers.load();
         let verified =
-            checks.server.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now)?;
+            verifiers.server.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now)?;
         self.refuse_revoked(end_entity)?;
         Ok(verified)
     }
@@ -140,8 +140,8 @@ impl ClientCertVerifier for TrustStore {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        let own = self.0.verifiers.load().client.verify_client_cert(end_entity, intermediates, now);
-        let verified = own.or_else(|error| match self.0.external_verifier.load().as_ref() {
+        let own_result = self.0.verifiers.load().client.verify_client_cert(end_entity, intermediates, now);
+        let verified = own_result.or_else(|error| match self.0.external_verifier.load().as_ref() {
             Some(external) => external.verify_client_cert(end_entity, intermediates, now).map_err(|_| error),
             None => Err(error),
         })?;
