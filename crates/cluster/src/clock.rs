@@ -84,14 +84,14 @@ impl TrustedClock {
         state.peers.extend(others.iter().map(|(node, peer)| (*node, peer.follows_wall_clock)));
         let mut offsets: Vec<i64> = others.iter().map(|(_, peer)| peer.ahead_ms).collect();
         offsets.push(0);
-        let Some(ahead) = majority_offset(offsets, nodes) else { return };
+        let Some(ahead_ms) = majority_offset(offsets, nodes) else { return };
         state.ignores_jumps = true;
-        if ahead.abs() > TOLERANCE_MS {
+        if ahead_ms.abs() > TOLERANCE_MS {
             tracing::error!(
-                ahead_ms = ahead,
+                ahead_ms,
                 "this node's time differs from the majority of nodes; adopting their time"
             );
-            state.trusted = add_millis(state.trusted, ahead);
+            state.trusted = add_millis(state.trusted, ahead_ms);
             state.advance((self.read)());
         }
     }
@@ -195,13 +195,13 @@ mod tests {
 
     /// The clock of a node that participates in its cluster. The thread-locals act as its system clocks.
     fn clock() -> TrustedClock {
-        let clock = booted();
+        let clock = starting_clock();
         clock.ignore_jumps();
         clock
     }
 
     /// The clock of a node that was just started.
-    fn booted() -> TrustedClock {
+    fn starting_clock() -> TrustedClock {
         WALL.set(0);
         MONOTONIC.set(0);
         TrustedClock::new(|| ClockSample {
@@ -210,7 +210,7 @@ mod tests {
         })
     }
 
-    fn pass(millis: u64) {
+    fn advance_ms(millis: u64) {
         MONOTONIC.set(MONOTONIC.get() + millis);
     }
 
@@ -224,7 +224,7 @@ mod tests {
         let clock = clock();
         for step in [3, -3, 900, -900] {
             WALL.set(WALL.get() + step);
-            pass(10_000);
+            advance_ms(10_000);
             assert_eq!(clock.now(), add_millis(Time(START + MONOTONIC.get()), WALL.get()));
             assert_eq!(clock.wall_offset_ms(), None);
         }
@@ -234,15 +234,15 @@ mod tests {
     fn a_jump_is_ignored_until_the_wall_clock_is_corrected() {
         for jump in [10 * 60_000, -10 * 60_000, HOUR, -HOUR, TEN_YEARS, -TEN_YEARS, 1_001, -1_001] {
             let clock = clock();
-            pass(5_000);
+            advance_ms(5_000);
             WALL.set(jump);
             for _ in 0..3 {
-                pass(1_000);
+                advance_ms(1_000);
                 assert_eq!(clock.now(), Time(START + MONOTONIC.get()), "{jump}");
                 assert_eq!(clock.wall_offset_ms(), Some(jump));
             }
             WALL.set(2);
-            pass(1_000);
+            advance_ms(1_000);
             assert_eq!(clock.now(), Time(START + MONOTONIC.get() + 2));
             assert_eq!(clock.wall_offset_ms(), None);
         }
@@ -250,10 +250,10 @@ mod tests {
 
     #[test]
     fn jumps_are_followed_until_a_majority_has_responded() {
-        let clock = booted();
+        let clock = starting_clock();
         clock.sync_with_peers(&[], 3);
         for jump in [-HOUR, TEN_YEARS, 0] {
-            pass(4_000);
+            advance_ms(4_000);
             WALL.set(jump);
             assert_eq!(
                 (clock.now(), clock.wall_offset_ms()),
@@ -271,7 +271,7 @@ mod tests {
 
     #[test]
     fn a_single_node_keeps_the_time_that_it_was_started_with() {
-        let clock = booted();
+        let clock = starting_clock();
         clock.sync_with_peers(&[], 1);
         WALL.set(HOUR);
         assert_eq!((clock.now(), clock.wall_offset_ms()), (Time(START), Some(HOUR)));
@@ -282,9 +282,9 @@ mod tests {
         let clock = clock();
         // This node was started with its clock an hour ahead.
         clock.sync_with_peers(&peers(&[-HOUR, -HOUR + 40]), 3);
-        pass(1_000);
+        advance_ms(1_000);
         assert!(difference_ms(clock.now(), add_millis(Time(START + 1_000), -HOUR)).abs() <= 40);
-        assert!(clock.wall_offset_ms().is_some_and(|off| (off - HOUR).abs() <= 40));
+        assert!(clock.wall_offset_ms().is_some_and(|offset| (offset - HOUR).abs() <= 40));
         // The wall clock is corrected.
         WALL.set(-HOUR);
         assert_eq!(clock.wall_offset_ms(), None);

@@ -60,8 +60,8 @@ pub fn changes(bytes: &[u8]) {
 /// Panics if the temporary directory cannot be used.
 pub fn snapshot(bytes: &[u8]) {
     // All threads share the directory.
-    static FOLDER: Mutex<()> = Mutex::new(());
-    let _guard = lock(&FOLDER);
+    static DIR_LOCK: Mutex<()> = Mutex::new(());
+    let _guard = lock(&DIR_LOCK);
     let root = std::env::temp_dir().join(format!("revolve-fuzz-{}", std::process::id()));
     std::fs::create_dir_all(&root).expect("the temporary directory is writable");
     let path = root.join(format!("{:020}-{:020}.snapshot", 1, 1));
@@ -119,7 +119,7 @@ mod tests {
         vec![stamped(1, Tick {}.into()), stamped(2, identity.into()), stamped(3, Tick {}.into())]
     }
 
-    fn joined() -> CommandBatch {
+    fn sample_batch() -> CommandBatch {
         CommandBatch::join(
             &commands().iter().map(|command| Bytes::from(command.encode())).collect::<Vec<_>>(),
         )
@@ -127,7 +127,7 @@ mod tests {
 
     fn payload() -> Vec<u8> {
         let mut bytes = Vec::new();
-        EncodedPayload::new(&Payload::Normal(joined())).encode(&mut bytes).unwrap();
+        EncodedPayload::new(&Payload::Normal(sample_batch())).encode(&mut bytes).unwrap();
         bytes
     }
 
@@ -140,7 +140,7 @@ mod tests {
 
     #[test]
     fn arbitrary_batches_are_decoded_or_rejected() {
-        survives(INPUTS, vec![joined().bytes().to_vec()], batch);
+        survives(INPUTS, vec![sample_batch().bytes().to_vec()], batch);
     }
 
     #[test]
@@ -180,7 +180,7 @@ mod tests {
     fn arbitrary_peer_messages_are_decoded_or_rejected() {
         let id = || Some(v1::PeerLogId { term: 3, index: u64::MAX });
         let ballot = || Some(v1::PeerBallot { term: 3, node: 1, committed: true });
-        let entry = v1::PeerEntry { id: id(), tag: 1, body: joined().bytes().clone() };
+        let entry = v1::PeerEntry { id: id(), tag: 1, body: sample_batch().bytes().clone() };
         let append =
             v1::PeerAppendRequest { ballot: ballot(), previous: id(), entries: vec![entry], committed: id() };
         let vote = v1::PeerVoteRequest { ballot: ballot(), last: id(), ..Default::default() };

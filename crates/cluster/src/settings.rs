@@ -138,11 +138,11 @@ pub enum RejoinPolicy {
 
 impl ClusterSettings {
     #[must_use]
-    pub fn new(node: NodeId, peers: BTreeMap<NodeId, String>, data: PathBuf) -> Self {
+    pub fn new(node: NodeId, peers: BTreeMap<NodeId, String>, data_dir: PathBuf) -> Self {
         Self {
             node,
             peers,
-            data_dir: data,
+            data_dir,
             timing: RaftTiming::default(),
             retention: LogRetention::default(),
             rejoin: RejoinPolicy::default(),

@@ -115,17 +115,17 @@ impl DataDir {
     pub(crate) fn start_over(&self) -> io::Result<()> {
         // Do this first, so that a crash partway cannot leave the old storage id with less data than it acknowledged.
         self.renew_storage_id()?;
-        let aside = self.damaged_dir();
-        if aside.exists() {
-            fs::remove_dir_all(&aside)?;
+        let damaged_dir = self.damaged_dir();
+        if damaged_dir.exists() {
+            fs::remove_dir_all(&damaged_dir)?;
         }
-        create_dir_durably(&aside)?;
+        create_dir_durably(&damaged_dir)?;
         for dir in [self.log_dir(), self.state_dir(), self.snapshots_dir()] {
             if let Some(name) = dir.file_name().filter(|_| dir.exists()) {
-                fs::rename(&dir, aside.join(name))?;
+                fs::rename(&dir, damaged_dir.join(name))?;
             }
         }
-        sync_dir(&aside)?;
+        sync_dir(&damaged_dir)?;
         remove_if_exists(&self.quarantine_marker())?;
         sync_dir(&self.0)
     }
@@ -192,13 +192,13 @@ mod tests {
     fn an_interrupted_restore_is_detected_and_can_be_restarted() {
         let dir = tempfile::tempdir().unwrap();
         let data = DataDir::create(dir.path().to_path_buf()).unwrap();
-        let begun = data.begin_restore().unwrap();
+        let first_restore = data.begin_restore().unwrap();
         fs::create_dir(data.log_dir()).unwrap();
         assert_eq!(data.begin_restore().unwrap_err().kind(), io::ErrorKind::WouldBlock);
         assert!(data.log_dir().exists(), "a running restore keeps its files");
-        drop(begun);
+        drop(first_restore);
         assert!(data.has_unfinished_restore());
-        let _again = data.begin_restore().unwrap();
+        let _second_restore = data.begin_restore().unwrap();
         assert!(!data.log_dir().exists());
         data.finish_restore().unwrap();
         assert!(!data.has_unfinished_restore());

@@ -43,9 +43,9 @@ pub(crate) struct FreeSpace {
     reserve: PathBuf,
     /// Bytes, as last measured.
     free: AtomicU64,
-    /// In microseconds after `opened`.
+    /// In microseconds after `opened_at`.
     measured_at_us: AtomicU64,
-    opened: Instant,
+    opened_at: Instant,
     /// Size of the store with the changes since the last snapshot.
     store_bytes: AtomicU64,
     /// Whether the disks of the other nodes are full.
@@ -61,7 +61,7 @@ impl FreeSpace {
             dir,
             free: AtomicU64::new(u64::MAX),
             measured_at_us: AtomicU64::new(0),
-            opened: Instant::now(),
+            opened_at: Instant::now(),
             store_bytes: AtomicU64::new(0),
             peers_full: Mutex::default(),
         };
@@ -186,7 +186,7 @@ impl FreeSpace {
     }
 
     fn elapsed_us(&self) -> u64 {
-        micros(self.opened.elapsed())
+        micros(self.opened_at.elapsed())
     }
 
     /// Counts the reserve as free space. Otherwise deleting it would look like new space for proposals.
@@ -198,9 +198,9 @@ impl FreeSpace {
             Err(error) => return Err(error),
         };
         let free_bytes = available.saturating_add(reserved);
-        let before = self.free.swap(free_bytes, Ordering::Relaxed);
+        let previous_bytes = self.free.swap(free_bytes, Ordering::Relaxed);
         self.measured_at_us.store(self.elapsed_us(), Ordering::Release);
-        if (before < LOW_BYTES) != (free_bytes < LOW_BYTES) {
+        if (previous_bytes < LOW_BYTES) != (free_bytes < LOW_BYTES) {
             if free_bytes < LOW_BYTES {
                 tracing::error!(room = free_bytes, folder = %self.dir.display(), "the disk is full; rejecting writes");
             } else {
@@ -255,7 +255,7 @@ mod tests {
         space.free.store(AMPLE_BYTES - 1, Ordering::Relaxed);
         assert_ne!(space.free_bytes(), AMPLE_BYTES - 1, "it is measured");
         space.free.store(AMPLE_BYTES + 1, Ordering::Relaxed);
-        space.opened -= 2 * MEASUREMENT_TTL;
+        space.opened_at -= 2 * MEASUREMENT_TTL;
         space.measured_at_us.store(0, Ordering::Release);
         assert_ne!(space.free_bytes(), AMPLE_BYTES + 1, "the cached measurement has expired");
     }

@@ -35,8 +35,8 @@ fn sibling_path(data: &Path, suffix: &str) -> PathBuf {
 
 /// Returns the path to write to. The dedicated directory is preferred if it exists.
 pub(crate) fn path(data: &Path) -> PathBuf {
-    let [own, beside] = candidate_paths(data);
-    if dedicated_dir(data).is_dir() { own } else { beside }
+    let [dedicated, sibling] = candidate_paths(data);
+    if dedicated_dir(data).is_dir() { dedicated } else { sibling }
 }
 
 /// Reads the file from the dedicated directory, falling back to the one next to the data directory.
@@ -70,10 +70,10 @@ pub(crate) fn remove(data: &Path) -> io::Result<()> {
 
 /// Returns advice for when the file cannot be written.
 pub(crate) fn remedy(data: &Path) -> String {
-    let folder = dedicated_dir(data);
-    let folder = folder.display();
+    let dir = dedicated_dir(data);
+    let dir = dir.display();
     format!(
-        "create the directory `{folder}` and make this process's user its owner: the systemd unit does this, and a \
+        "create the directory `{dir}` and make this process's user its owner: the systemd unit does this, and a \
          container needs a volume there"
     )
 }
@@ -129,8 +129,8 @@ mod tests {
 
     #[test]
     fn members_are_read_back_when_the_data_directory_is_gone() {
-        let folder = tempfile::tempdir().unwrap();
-        let data = folder.path().join("node-1");
+        let dir = tempfile::tempdir().unwrap();
+        let data = dir.path().join("node-1");
         assert!(read(&data).is_empty());
         write(&data, &members()).unwrap();
         assert!(!data.exists());
@@ -144,24 +144,24 @@ mod tests {
 
     #[test]
     fn the_dedicated_directory_is_preferred() {
-        let folder = tempfile::tempdir().unwrap();
-        let data = folder.path().join("revolve");
+        let dir = tempfile::tempdir().unwrap();
+        let data = dir.path().join("revolve");
         let before = BTreeMap::from([(NodeId(2), "b:1".to_owned())]);
         write(&data, &before).unwrap();
-        let own = folder.path().join("revolve-members");
-        fs::create_dir(&own).unwrap();
+        let dedicated = dir.path().join("revolve-members");
+        fs::create_dir(&dedicated).unwrap();
         assert_eq!(read(&data), before);
         write(&data, &members()).unwrap();
-        assert!(own.join("members").exists());
+        assert!(dedicated.join("members").exists());
         assert_eq!(read(&data), members());
     }
 
     #[tokio::test]
     async fn a_failed_write_is_reported_until_the_directory_is_created() {
-        let folder = tempfile::tempdir().unwrap();
-        let data = folder.path().join("revolve");
+        let dir = tempfile::tempdir().unwrap();
+        let data = dir.path().join("revolve");
         // Make writes next to the data directory fail: even root cannot write to a directory as a file.
-        fs::create_dir(folder.path().join("revolve.members")).unwrap();
+        fs::create_dir(dir.path().join("revolve.members")).unwrap();
         let last_members = LastMembers::new(&data);
         assert!(last_members.is_writable());
         assert!(!last_members.write(&members()).await && !last_members.is_writable());

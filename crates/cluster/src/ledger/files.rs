@@ -32,7 +32,7 @@ struct CurrentFile {
 }
 
 impl LedgerFiles {
-    pub(super) fn open(dir: &Path, aside: &Path) -> io::Result<Self> {
+    pub(super) fn open(dir: &Path, damaged_dir: &Path) -> io::Result<Self> {
         let mut head = LedgerHead::default();
         let mut last = None;
         let mut paths = list_files(dir)?.into_iter();
@@ -42,9 +42,9 @@ impl LedgerFiles {
             last = Some((path.clone(), length));
             if !is_intact {
                 tracing::error!(path = %path.display(), entry = head.sequence, "the ledger is torn or damaged after this entry");
-                copy_aside(&path, aside)?;
+                copy_aside(&path, damaged_dir)?;
                 for (_, later) in paths.by_ref() {
-                    copy_aside(&later, aside)?;
+                    copy_aside(&later, damaged_dir)?;
                     fs::remove_file(later)?;
                 }
             }
@@ -67,9 +67,9 @@ impl LedgerFiles {
     }
 
     /// Sets all files aside and begins an empty ledger.
-    pub(super) fn set_aside(dir: &Path, aside: &Path) -> io::Result<Self> {
+    pub(super) fn set_aside(dir: &Path, damaged_dir: &Path) -> io::Result<Self> {
         for (_, path) in list_files(dir)? {
-            copy_aside(&path, aside)?;
+            copy_aside(&path, damaged_dir)?;
             fs::remove_file(path)?;
         }
         sync_dir(dir)?;
@@ -157,13 +157,13 @@ fn scan_file(path: &Path, mut head: LedgerHead) -> io::Result<(LedgerHead, u64, 
         Err(error) => return Err(error),
     };
     let mut length = MAGIC.len() as u64;
-    let mut first = true;
+    let mut is_first = true;
     while let Some(entry) = entries.next() {
         match entry {
-            Ok(entry) if follows(&entry, head, first) => {
+            Ok(entry) if follows(&entry, head, is_first) => {
                 head = entry.head();
                 length = entries.offset;
-                first = false;
+                is_first = false;
             }
             Ok(_) => return Ok((head, length, false)),
             Err(error) if is_damage(&error) => return Ok((head, length, false)),
@@ -174,11 +174,11 @@ fn scan_file(path: &Path, mut head: LedgerHead) -> io::Result<(LedgerHead, u64, 
 }
 
 /// Returns whether `entry` validly follows `head`. A file's first entry may follow a gap of entries that no node had.
-fn follows(entry: &LedgerEntry, head: LedgerHead, first: bool) -> bool {
+fn follows(entry: &LedgerEntry, head: LedgerHead, is_first: bool) -> bool {
     match entry.verify_after(head) {
         Ok(()) => true,
         Err(LedgerChainError::Gap { expected, found }) => {
-            first && found > expected && entry.verify_hash().is_ok()
+            is_first && found > expected && entry.verify_hash().is_ok()
         }
         Err(
             LedgerChainError::Changed(_) | LedgerChainError::Unlinked(_) | LedgerChainError::Undecodable(_),
@@ -190,10 +190,10 @@ fn is_damage(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof)
 }
 
-fn copy_aside(path: &Path, aside: &Path) -> io::Result<()> {
+fn copy_aside(path: &Path, damaged_dir: &Path) -> io::Result<()> {
     let Some(name) = path.file_name() else { return Ok(()) };
-    create_dir_durably(aside)?;
-    fs::copy(path, aside.join(name).with_extension("ledger-damaged")).map(drop)
+    create_dir_durably(damaged_dir)?;
+    fs::copy(path, damaged_dir.join(name).with_extension("ledger-damaged")).map(drop)
 }
 
 /// The entry with this number, if there is one.
@@ -206,13 +206,13 @@ pub(super) fn read_entry(dir: &Path, sequence: u64) -> io::Result<Option<LedgerE
 pub(super) fn read(dir: &Path, after: u64, bytes: usize) -> io::Result<Vec<LedgerEntry>> {
     let paths = list_files(dir)?;
     let first_file = paths.partition_point(|(first, _)| *first <= after + 1).saturating_sub(1);
-    let (mut found, mut size) = (Vec::new(), 0);
+    let (mut entries, mut size) = (Vec::new(), 0);
     for (_, path) in &paths[first_file..] {
         for entry in LedgerEntryReader::open(path)? {
             let entry = match entry {
                 Ok(entry) => entry,
                 // The entry is being written.
-                Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(found),
+                Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(entries),
                 Err(error) => return Err(error),
             };
             if entry.sequence <= after {
@@ -220,13 +220,13 @@ pub(super) fn read(dir: &Path, after: u64, bytes: usize) -> io::Result<Vec<Ledge
             }
             entry.verify_hash().map_err(invalid_data)?;
             size += entry.body.len() + 80;
-            found.push(entry);
+            entries.push(entry);
             if size >= bytes {
-                return Ok(found);
+                return Ok(entries);
             }
         }
     }
-    Ok(found)
+    Ok(entries)
 }
 
 pub(super) fn read_all_entries(
@@ -244,7 +244,7 @@ pub(super) fn read_all_entries(
 struct LedgerEntryReader {
     reader: BufReader<File>,
     offset: u64,
-    ended: bool,
+    is_finished: bool,
 }
 
 impl LedgerEntryReader {
@@ -255,7 +255,7 @@ impl LedgerEntryReader {
         if &magic != MAGIC {
             return Err(io::Error::new(io::ErrorKind::InvalidData, "not a ledger of a known format"));
         }
-        Ok(Self { reader, offset: MAGIC.len() as u64, ended: false })
+        Ok(Self { reader, offset: MAGIC.len() as u64, is_finished: false })
     }
 
     fn read_next(&mut self) -> io::Result<Option<LedgerEntry>> {
@@ -286,11 +286,11 @@ impl Iterator for LedgerEntryReader {
     type Item = io::Result<LedgerEntry>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        if self.ended {
+        if self.is_finished {
             return None;
         }
         let entry = self.read_next().transpose();
-        self.ended = !matches!(entry, Some(Ok(_)));
+        self.is_finished = !matches!(entry, Some(Ok(_)));
         entry
     }
 }

@@ -38,18 +38,18 @@ struct PendingEntries {
 }
 
 impl Ledger {
-    /// Opens the ledger in `dir`, moving damaged files to `aside`. All files are moved if they do not match `state`,
+    /// Opens the ledger in `dir`, moving damaged files to `damaged_dir`. All files are moved if they do not match `state_head`,
     /// the ledger head in the restored state.
-    pub(crate) fn open(dir: PathBuf, aside: &Path, state: LedgerHead) -> io::Result<Self> {
+    pub(crate) fn open(dir: PathBuf, damaged_dir: &Path, state_head: LedgerHead) -> io::Result<Self> {
         create_dir_durably(&dir)?;
-        let mut files = LedgerFiles::open(&dir, aside)?;
-        let stored = files::read_entry(&dir, state.sequence)?;
-        if stored.is_some_and(|stored| stored.hash != state.hash) {
+        let mut files = LedgerFiles::open(&dir, damaged_dir)?;
+        let stored = files::read_entry(&dir, state_head.sequence)?;
+        if stored.is_some_and(|stored| stored.hash != state_head.hash) {
             tracing::error!(
-                sequence = state.sequence,
+                sequence = state_head.sequence,
                 "the ledger does not match the state and was set aside"
             );
-            files = LedgerFiles::set_aside(&dir, aside)?;
+            files = LedgerFiles::set_aside(&dir, damaged_dir)?;
         }
         let memory = PendingEntries { head: files.head(), pending: VecDeque::new() };
         Ok(Self { dir, files: Mutex::new(files), memory: Mutex::new(memory) })
@@ -115,9 +115,9 @@ impl Ledger {
         files::read(&self.dir, after, bytes)
     }
 
-    /// Appends entries from another node. With `over_gap`, a gap is allowed before the first entry, because no node has
+    /// Appends entries from another node. With `allow_gap`, a gap is allowed before the first entry, because no node has
     /// the missing ones.
-    pub(crate) fn append_fetched(&self, entries: Vec<LedgerEntry>, over_gap: bool) -> io::Result<()> {
+    pub(crate) fn append_fetched(&self, entries: Vec<LedgerEntry>, allow_gap: bool) -> io::Result<()> {
         self.flush()?;
         let mut files = lock(&self.files);
         let mut memory = self.memory();
@@ -127,7 +127,7 @@ impl Ledger {
         let mut head = memory.head;
         for entry in entries.into_iter().filter(|entry| entry.sequence > memory.head.sequence) {
             let verified = match entry.verify_after(head) {
-                Err(model::ledger::LedgerChainError::Gap { .. }) if over_gap && accepted.is_empty() => {
+                Err(model::ledger::LedgerChainError::Gap { .. }) if allow_gap && accepted.is_empty() => {
                     entry.verify_hash()
                 }
                 checked => checked,

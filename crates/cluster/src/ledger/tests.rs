@@ -22,8 +22,8 @@ fn chain(length: u64) -> Vec<LedgerEntry> {
         .collect()
 }
 
-fn open(dir: &TempDir, state: LedgerHead) -> Ledger {
-    Ledger::open(dir.path().join("ledger"), &dir.path().join("damaged"), state).unwrap()
+fn open(dir: &TempDir, state_head: LedgerHead) -> Ledger {
+    Ledger::open(dir.path().join("ledger"), &dir.path().join("damaged"), state_head).unwrap()
 }
 
 #[test]
@@ -52,24 +52,24 @@ fn any_damage_is_detected_and_earlier_entries_are_kept() {
     let original = tempfile::tempdir().unwrap();
     write_new(&original.path().join("ledger"), chain.iter().cloned().map(Ok)).unwrap();
     let name = "ledger/00000000000000000001.ledger";
-    let good = fs::read(original.path().join(name)).unwrap();
-    for offset in (0..good.len()).step_by(61) {
-        for cut in [false, true] {
+    let intact = fs::read(original.path().join(name)).unwrap();
+    for offset in (0..intact.len()).step_by(61) {
+        for truncate in [false, true] {
             let dir = tempfile::tempdir().unwrap();
             fs::create_dir(dir.path().join("ledger")).unwrap();
-            let mut bytes = good.clone();
-            if cut {
+            let mut bytes = intact.clone();
+            if truncate {
                 bytes.truncate(offset)
             } else {
                 bytes[offset] ^= 1 << (offset % 8)
             }
             fs::write(dir.path().join(name), &bytes).unwrap();
             let ledger = open(&dir, LedgerHead::default());
-            let kept = usize::try_from(ledger.head().sequence).unwrap();
-            assert!(kept < chain.len(), "damage at {offset} was not found");
-            assert_eq!(ledger.read(0, usize::MAX).unwrap(), chain[..kept]);
+            let kept_count = usize::try_from(ledger.head().sequence).unwrap();
+            assert!(kept_count < chain.len(), "damage at {offset} was not found");
+            assert_eq!(ledger.read(0, usize::MAX).unwrap(), chain[..kept_count]);
             // From a peer, or from the log.
-            ledger.append_fetched(chain[kept..].to_vec(), false).unwrap();
+            ledger.append_fetched(chain[kept_count..].to_vec(), false).unwrap();
             drop(ledger);
             assert_eq!(open(&dir, chain[39].head()).read(0, usize::MAX).unwrap(), chain);
         }
@@ -103,7 +103,7 @@ fn entries_after_a_gap_are_fetched_later_and_forged_ones_are_refused() {
     ledger.append_fetched(chain[12..].to_vec(), true).unwrap();
     assert_eq!(ledger.head(), chain[19].head());
     drop(ledger);
-    let kept: Vec<u64> =
-        open(&dir, chain[19].head()).read(0, usize::MAX).unwrap().iter().map(|it| it.sequence).collect();
-    assert_eq!(kept, (1..=8).chain(13..=20).collect::<Vec<_>>(), "entries that no node has are skipped");
+    let sequences: Vec<u64> =
+        open(&dir, chain[19].head()).read(0, usize::MAX).unwrap().iter().map(|entry| entry.sequence).collect();
+    assert_eq!(sequences, (1..=8).chain(13..=20).collect::<Vec<_>>(), "entries that no node has are skipped");
 }

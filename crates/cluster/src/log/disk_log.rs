@@ -84,11 +84,11 @@ impl DiskLog {
         // A previous process may have left unsynced records. They were never acknowledged, but new records build on
         // them.
         sync_all(dir)?;
-        let (mark, marked) = DurableMark::open(dir)?;
+        let (mark, mark_position) = DurableMark::open(dir)?;
         let durable = Arc::new(Mutex::new(log_end(&log)));
         let log = Arc::new(OpenLog { log: Mutex::new(log), open: Arc::new(()) });
         let flusher = Flusher::start(Arc::clone(&log), Arc::clone(&durable), mark)?;
-        Ok(Self { log, flusher, durable, initial_mark: marked, preallocation: None })
+        Ok(Self { log, flusher, durable, initial_mark: mark_position, preallocation: None })
     }
 
     /// Enables allocating disk space ahead of writes.
@@ -97,12 +97,12 @@ impl DiskLog {
         Self { preallocation: Some(Arc::new(preallocation)), ..self }
     }
 
-    /// Truncates the log in `dir` before its first damaged record, copies the original files to `aside`, and returns
-    /// the read error. Returns `None` if no record is damaged, or if `may_lose` is false and truncating would lose
+    /// Truncates the log in `dir` before its first damaged record, copies the original files to `damaged_dir`, and returns
+    /// the read error. Returns `None` if no record is damaged, or if `allow_data_loss` is false and truncating would lose
     /// entries that are known to have been durable.
-    pub(crate) fn repair(dir: &Path, aside: &Path, may_lose: bool) -> io::Result<Option<io::Error>> {
-        let (_, marked) = DurableMark::open(dir)?;
-        repair::truncate_at_damage(&log_config(dir)?, aside, if may_lose { None } else { marked })
+    pub(crate) fn repair(dir: &Path, damaged_dir: &Path, allow_data_loss: bool) -> io::Result<Option<io::Error>> {
+        let (_, mark_position) = DurableMark::open(dir)?;
+        repair::truncate_at_damage(&log_config(dir)?, damaged_dir, if allow_data_loss { None } else { mark_position })
     }
 
     pub(crate) fn monitor(&self) -> LogMonitor {
@@ -127,8 +127,8 @@ impl DiskLog {
     /// Returns the position in the durable mark if the log now ends before it. This detects a damaged length field,
     /// which otherwise looks like a torn write.
     pub(crate) fn lost_position(&self) -> Option<LogPosition> {
-        let now = self.durable_position();
-        self.initial_mark.filter(|marked| (now.term, now.last) < (marked.term, marked.last))
+        let current = self.durable_position();
+        self.initial_mark.filter(|mark_position| (current.term, current.last) < (mark_position.term, mark_position.last))
     }
 
     pub(crate) fn last_purged(&self) -> Option<LogId> {

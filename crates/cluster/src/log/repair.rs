@@ -25,26 +25,26 @@ struct LogDamage {
     reason: io::Error,
 }
 
-/// Truncates the log before the damage and returns the read error. The affected chunks are first copied to `aside`.
+/// Truncates the log before the damage and returns the read error. The affected chunks are first copied to `damaged_dir`.
 ///
 /// Returns `None` if every record is readable, in which case the problem lies elsewhere, or if the truncated log would
-/// end before `keep`.
+/// end before `must_reach`.
 pub(super) fn truncate_at_damage(
     config: &Arc<Config>,
-    aside: &Path,
-    keep: Option<LogPosition>,
+    damaged_dir: &Path,
+    must_reach: Option<LogPosition>,
 ) -> io::Result<Option<io::Error>> {
     let Some(LogDamage { chunk, readable, position, reason }) = find_damage(config)? else { return Ok(None) };
-    if keep.is_some_and(|keep| (position.term, position.last) < (keep.term, keep.last)) {
+    if must_reach.is_some_and(|must_reach| (position.term, position.last) < (must_reach.term, must_reach.last)) {
         return Ok(None);
     }
     let dir = PathBuf::from(&config.wal.dir);
-    create_dir_durably(aside)?;
+    create_dir_durably(damaged_dir)?;
     for path in chunks_from(&dir, config.wal.chunk_path(chunk).as_ref())? {
         let name = path.file_name().ok_or_else(|| io::Error::from(io::ErrorKind::InvalidInput))?;
-        fs::copy(&path, aside.join(name))?;
+        fs::copy(&path, damaged_dir.join(name))?;
     }
-    sync_dir(aside)?;
+    sync_dir(damaged_dir)?;
     // Delete from the end, so that a crash partway leaves a log that still ends in the same damage.
     for path in chunks_from(&dir, config.wal.chunk_path(chunk).as_ref())?.into_iter().skip(1).rev() {
         fs::remove_file(path)?;
@@ -67,10 +67,10 @@ fn find_damage(config: &Arc<Config>) -> io::Result<Option<LogDamage>> {
     let mut damage = None;
     let dump = Dump::<LogTypes>::new(Arc::clone(config))?;
     let read = dump.write_with(|chunk, _, record| {
-        let gap =
-            readable.is_some_and(|(before, end)| before != chunk && before.offset() + end != chunk.offset());
+        let has_gap =
+            readable.is_some_and(|(previous_chunk, end)| before != chunk && previous_chunk.offset() + end != chunk.offset());
         let reason = match record {
-            Ok((segment, record)) if !gap => {
+            Ok((segment, record)) if !has_gap => {
                 readable = Some((chunk, segment.end().0));
                 advance_position(&mut position, &record);
                 return Ok(());
@@ -78,7 +78,7 @@ fn find_damage(config: &Arc<Config>) -> io::Result<Option<LogDamage>> {
             Ok(_) => io::Error::new(io::ErrorKind::InvalidData, "the previous chunk is missing or too short"),
             Err(error) => error,
         };
-        let readable = readable.filter(|(before, _)| *before == chunk && !gap).map_or(0, |(_, end)| end);
+        let readable = readable.filter(|(previous_chunk, _)| *previous_chunk == chunk && !has_gap).map_or(0, |(_, end)| end);
         damage = Some(LogDamage { chunk, readable, position, reason });
         Err(io::Error::other("stop"))
     });

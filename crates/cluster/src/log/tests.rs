@@ -58,12 +58,12 @@ impl StoreBuilder<TypeConfig, MemoryLog, StateMachine, TempDir> for InMemory {
 }
 
 /// A log directory nested in a temporary one, because the log also keeps a file next to its directory.
-struct LogFolder {
+struct LogDir {
     log: PathBuf,
     _outer: TempDir,
 }
 
-impl LogFolder {
+impl LogDir {
     fn new() -> Self {
         let outer = tempfile::tempdir().unwrap();
         let log = outer.path().join("log");
@@ -77,12 +77,12 @@ impl LogFolder {
 }
 
 #[test]
-fn the_log_on_disk_passes_the_suite_of_openraft() {
+fn the_disk_log_passes_the_openraft_suite() {
     with_large_stack(|| async { Suite::test_all(OnDisk).await.unwrap() });
 }
 
 #[test]
-fn the_log_in_memory_passes_the_suite_of_openraft() {
+fn the_memory_log_passes_the_openraft_suite() {
     with_large_stack(|| async { Suite::test_all(InMemory).await.unwrap() });
 }
 
@@ -92,7 +92,7 @@ fn with_large_stack<F: Future<Output = ()>>(test: impl FnOnce() -> F + Send + 's
     std::thread::Builder::new().stack_size(32 * 1024 * 1024).spawn(run).unwrap().join().unwrap();
 }
 
-fn commands(term: u64, index: u64) -> Entry {
+fn command_entry(term: u64, index: u64) -> Entry {
     new_entry(
         log_id(term, index),
         Payload::Normal(CommandBatch::from_bytes(format!("{term}/{index}").into())),
@@ -137,7 +137,7 @@ async fn reopen(log: DiskLog, dir: &Path) -> DiskLog {
 
 #[tokio::test]
 async fn every_write_survives_reopening() {
-    let dir = LogFolder::new();
+    let dir = LogDir::new();
     let mut log = DiskLog::open(dir.path()).unwrap();
     let mut expected = LogContent::default();
     for step in 0..6 {
@@ -147,7 +147,7 @@ async fn every_write_survives_reopening() {
                 log.save_vote(&Vote::new(1, 2)).await.unwrap();
             }
             1 => {
-                expected.entries = (0..20).map(|index| commands(1, index)).collect();
+                expected.entries = (0..20).map(|index| command_entry(1, index)).collect();
                 expected.last = Some(log_id(1, 19));
                 append(&mut log, expected.entries.clone()).await;
             }
@@ -157,9 +157,9 @@ async fn every_write_survives_reopening() {
             }
             3 => {
                 log.truncate_after(Some(log_id(1, 14))).await.unwrap();
-                append(&mut log, vec![commands(2, 15)]).await;
+                append(&mut log, vec![command_entry(2, 15)]).await;
                 expected.entries.truncate(15);
-                expected.entries.push(commands(2, 15));
+                expected.entries.push(command_entry(2, 15));
                 expected.last = Some(log_id(2, 15));
             }
             4 => {
@@ -170,8 +170,8 @@ async fn every_write_survives_reopening() {
             _ => {
                 // As after a snapshot that is ahead of the log.
                 log.purge(log_id(2, 40)).await.unwrap();
-                append(&mut log, vec![commands(2, 41)]).await;
-                expected.entries = vec![commands(2, 41)];
+                append(&mut log, vec![command_entry(2, 41)]).await;
+                expected.entries = vec![command_entry(2, 41)];
                 expected.purged = Some(log_id(2, 40));
                 expected.last = Some(log_id(2, 41));
             }
@@ -184,15 +184,15 @@ async fn every_write_survives_reopening() {
 
 #[tokio::test]
 async fn many_chunks_survive_a_reopening_and_purged_ones_are_deleted() {
-    let dir = LogFolder::new();
+    let dir = LogDir::new();
     let mut log = DiskLog::open(dir.path()).unwrap();
     let long = CommandBatch::from_bytes(vec![7; 1024 * 1024].into());
     for index in 0..100 {
         append(&mut log, vec![new_entry(log_id(1, index), Payload::Normal(long.clone()))]).await;
     }
     let mut log = reopen(log, dir.path()).await;
-    let some = log.limited_get_log_entries(10, 100).await.unwrap();
-    assert!(!some.is_empty() && some.len() < 4, "{} entries of a mebibyte in one read", some.len());
+    let entries = log.limited_get_log_entries(10, 100).await.unwrap();
+    assert!(!entries.is_empty() && entries.len() < 4, "{} entries of a mebibyte in one read", entries.len());
     assert_eq!(log.try_get_log_entries(0..100).await.unwrap().len(), 100);
     let before = chunks(dir.path()).len();
     log.purge(log_id(1, 98)).await.unwrap();
@@ -203,7 +203,7 @@ async fn many_chunks_survive_a_reopening_and_purged_ones_are_deleted() {
 
 #[tokio::test]
 async fn space_for_a_whole_chunk_is_allocated_before_it_is_written() {
-    let dir = LogFolder::new();
+    let dir = LogDir::new();
     let space = FreeSpace::open(dir.path().to_path_buf()).unwrap();
     let mut log = DiskLog::open(dir.path()).unwrap().with_preallocation(space);
     let long = CommandBatch::from_bytes(vec![7; 300 * 1024].into());
@@ -218,7 +218,7 @@ async fn space_for_a_whole_chunk_is_allocated_before_it_is_written() {
 
 #[tokio::test]
 async fn space_that_could_not_be_allocated_is_allocated_the_next_time() {
-    let dir = LogFolder::new();
+    let dir = LogDir::new();
     let space = FreeSpace::open(dir.path().to_path_buf()).unwrap();
     let mut log = DiskLog::open(dir.path()).unwrap().with_preallocation(space);
     let open = chunks(dir.path()).pop().unwrap();
@@ -233,9 +233,9 @@ async fn space_that_could_not_be_allocated_is_allocated_the_next_time() {
 
 #[tokio::test]
 async fn entries_that_contradict_the_applied_state_are_removed() {
-    let dir = LogFolder::new();
+    let dir = LogDir::new();
     let mut log = DiskLog::open(dir.path()).unwrap();
-    append(&mut log, (0..10).map(|index| commands(1, index)).collect()).await;
+    append(&mut log, (0..10).map(|index| command_entry(1, index)).collect()).await;
     log.truncate_conflicting(log_id(1, 5)).unwrap();
     log.truncate_conflicting(log_id(3, 40)).unwrap();
     assert_eq!(read(&mut log).await.last, Some(log_id(1, 9)));
@@ -252,52 +252,52 @@ fn chunks(dir: &Path) -> Vec<PathBuf> {
 
 #[tokio::test]
 async fn a_log_with_a_torn_tail_opens_as_a_prefix() {
-    let dir = LogFolder::new();
+    let dir = LogDir::new();
     let mut log = DiskLog::open(dir.path()).unwrap();
-    append(&mut log, (0..5).map(|index| commands(1, index)).collect()).await;
+    append(&mut log, (0..5).map(|index| command_entry(1, index)).collect()).await;
     let chunk = chunks(dir.path()).pop().unwrap();
     let before = fs::metadata(&chunk).unwrap().len();
-    append(&mut log, vec![commands(1, 5)]).await;
+    append(&mut log, vec![command_entry(1, 5)]).await;
     let whole = fs::read(&chunk).unwrap();
     let whole_content = read(&mut log).await;
     drop(log);
     assert!(whole.len() as u64 > before, "the last record is in the same chunk");
     for length in before..=whole.len() as u64 {
-        let copy = LogFolder::new();
+        let copy = LogDir::new();
         fs::write(copy.path().join(chunk.file_name().unwrap()), &whole[..usize::try_from(length).unwrap()])
             .unwrap();
         let mut log = DiskLog::open(copy.path()).unwrap();
         let content = read(&mut log).await;
-        let kept = if length == whole.len() as u64 { 6 } else { 5 };
-        assert_eq!(content.entries, whole_content.entries[..kept], "cut at {length}");
+        let kept_count = if length == whole.len() as u64 { 6 } else { 5 };
+        assert_eq!(content.entries, whole_content.entries[..kept_count], "cut at {length}");
         // The truncated entry can be written again.
-        append(&mut log, vec![commands(2, kept as u64)]).await;
+        append(&mut log, vec![command_entry(2, kept_count as u64)]).await;
         let mut log = reopen(log, copy.path()).await;
-        assert_eq!(read(&mut log).await.last, Some(log_id(2, kept as u64)), "cut at {length}");
+        assert_eq!(read(&mut log).await.last, Some(log_id(2, kept_count as u64)), "cut at {length}");
     }
 }
 
 #[tokio::test]
 async fn a_flipped_bit_in_the_log_is_always_detected() {
-    let dir = LogFolder::new();
+    let dir = LogDir::new();
     let mut log = DiskLog::open(dir.path()).unwrap();
     log.save_vote(&Vote::new_committed(1, 1)).await.unwrap();
-    append(&mut log, (0..3).map(|index| commands(1, index)).collect()).await;
+    append(&mut log, (0..3).map(|index| command_entry(1, index)).collect()).await;
     let chunk = chunks(dir.path()).pop().unwrap();
     let whole = fs::read(&chunk).unwrap();
     let whole_content = read(&mut log).await;
     let log = reopen(log, dir.path()).await;
     assert_eq!(log.lost_position(), None);
     drop(log);
-    let mut refused = 0;
+    let mut refused_count = 0;
     for offset in 0..whole.len() {
-        let copy = LogFolder::new();
+        let copy = LogDir::new();
         let mut damaged = whole.clone();
         damaged[offset] ^= 1 << (offset % 8);
         fs::write(copy.path().join(chunk.file_name().unwrap()), &damaged).unwrap();
         fs::copy(dir.path().with_extension("durable"), copy.path().with_extension("durable")).unwrap();
         match DiskLog::open(copy.path()) {
-            Err(_) => refused += 1,
+            Err(_) => refused_count += 1,
             Ok(mut log) => {
                 let content = read(&mut log).await;
                 assert!(log.lost_position().is_some(), "flipped at {offset}");
@@ -306,17 +306,17 @@ async fn a_flipped_bit_in_the_log_is_always_detected() {
             }
         }
     }
-    assert!(refused * 10 > whole.len() * 8, "{refused} of {} refused", whole.len());
+    assert!(refused_count * 10 > whole.len() * 8, "{refused_count} of {} refused", whole.len());
 }
 
 #[tokio::test]
 async fn a_crash_keeps_only_flushed_writes() {
     let mut log = MemoryLog::default();
     log.save_vote(&Vote::new(1, 1)).await.unwrap();
-    append(&mut log, vec![commands(1, 0)]).await;
+    append(&mut log, vec![command_entry(1, 0)]).await;
     log.flush_manually();
     let (sender, mut flushed) = TypeConfig::oneshot();
-    log.append(vec![commands(1, 1)], IOFlushed::signal(sender)).await.unwrap();
+    log.append(vec![command_entry(1, 1)], IOFlushed::signal(sender)).await.unwrap();
     assert_eq!(read(&mut log).await.last, Some(log_id(1, 1)), "readable before it is durable");
     assert!((&mut flushed).now_or_never().is_none(), "not acknowledged before it is durable");
     assert_eq!(read(&mut log.crash()).await.last, Some(log_id(1, 0)));
@@ -329,24 +329,24 @@ async fn a_crash_keeps_only_flushed_writes() {
 
 #[tokio::test]
 async fn nothing_is_acknowledged_before_it_is_durable() {
-    let dir = LogFolder::new();
+    let dir = LogDir::new();
     let mut log = DiskLog::open(dir.path()).unwrap();
     for term in 1..20 {
         log.save_vote(&Vote::new(term, 1)).await.unwrap();
         assert_eq!(log.durable_position().term, term);
-        append(&mut log, vec![commands(term, term - 1)]).await;
+        append(&mut log, vec![command_entry(term, term - 1)]).await;
         assert_eq!(log.durable_position().last, Some((term, term - 1)));
     }
 }
 
 #[tokio::test]
 async fn a_leaders_append_is_acknowledged_before_a_later_vote() {
-    let dir = LogFolder::new();
+    let dir = LogDir::new();
     let mut log = DiskLog::open(dir.path()).unwrap();
     for term in 1..20 {
         log.save_vote(&Vote::new_committed(term, 1)).await.unwrap();
         let (sender, flushed) = TypeConfig::oneshot();
-        log.append(vec![commands(term, term - 1)], IOFlushed::signal(sender)).await.unwrap();
+        log.append(vec![command_entry(term, term - 1)], IOFlushed::signal(sender)).await.unwrap();
         // No other task has run yet, so the flush for the entry has not started.
         log.save_vote(&Vote::new(term + 1, 2)).await.unwrap();
         flushed.now_or_never().expect("the append completes first").unwrap().unwrap();

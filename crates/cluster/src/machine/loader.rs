@@ -166,8 +166,8 @@ mod tests {
         let whole = State::load::<RestoreError>(rows.iter().cloned().map(Ok)).unwrap();
         for size in [13, 1_000, 5_000] {
             let mut loader = StateLoader::start().unwrap();
-            for some in rows.chunks(size) {
-                assert!(loader.push(list(some)));
+            for chunk in rows.chunks(size) {
+                assert!(loader.push(list(chunk)));
             }
             let (state, records) = loader.finish().unwrap();
             assert_eq!((state.digest(), records), (whole.digest(), 3_000), "{size} in a list");

@@ -175,9 +175,9 @@ impl<S: StateStorage> RaftStateMachine<S::Config> for StateMachine<S> {
     }
 
     async fn get_snapshot_builder(&mut self) -> Self::SnapshotBuilder {
-        let begun = self.storage.begin_snapshot(self.position.clone()).await;
+        let begin_result = self.storage.begin_snapshot(self.position.clone()).await;
         SnapshotBuilder {
-            begin_result: begun,
+            begin_result,
             state: self.state.clone(),
             position: self.position.clone(),
             storage: self.storage.clone(),

@@ -138,7 +138,7 @@ struct WriterThread {
 
 impl WriterThread {
     fn run(&mut self) -> io::Result<()> {
-        let mut checkpointed = Instant::now();
+        let mut checkpointed_at = Instant::now();
         while let Some(job) = self.inbox.next() {
             match job {
                 WriterJob::Write(records, position) => {
@@ -148,9 +148,9 @@ impl WriterThread {
                         return Ok(());
                     }
                     self.with_disk_full_recovery(|writer| writer.write(batch.rows))?;
-                    if batch.is_complete || checkpointed.elapsed() >= CHECKPOINT_INTERVAL {
+                    if batch.is_complete || checkpointed_at.elapsed() >= CHECKPOINT_INTERVAL {
                         self.with_disk_full_recovery(|writer| writer.checkpoint())?;
-                        checkpointed = Instant::now();
+                        checkpointed_at = Instant::now();
                     }
                 }
                 WriterJob::BeginSnapshot(position) => {
@@ -237,8 +237,8 @@ impl WriterThread {
                     .into_iter()
                     .flatten()
                 {
-                    if let Err(later) = closed {
-                        tracing::debug!(%later, "also failed to close the state store");
+                    if let Err(close_error) = closed {
+                        tracing::debug!(later = %close_error, "also failed to close the state store");
                     }
                 }
                 self.space.set_store_bytes(0);

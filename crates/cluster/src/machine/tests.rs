@@ -77,7 +77,7 @@ fn put(name: &str) -> StampedCommand {
     StampedCommand { at: Time(1_000), actor: "test".into(), command: command.into() }
 }
 
-fn puts(index: u64, names: &[String]) -> Entry {
+fn put_entry(index: u64, names: &[String]) -> Entry {
     let commands: Vec<_> = names.iter().map(|name| put(name).encode().into()).collect();
     new_entry(log_id(1, index), Payload::Normal(CommandBatch::join(&commands)))
 }
@@ -94,7 +94,7 @@ fn has_all(state: &State, names: &[String]) -> bool {
 async fn an_applied_state_survives_a_restart() {
     let dir = tempfile::tempdir().unwrap();
     let mut first = Fixture::open(dir.path());
-    first.apply(vec![puts(0, &names(0, 10)), puts(1, &names(10, 20))]).await.unwrap();
+    first.apply(vec![put_entry(0, &names(0, 10)), put_entry(1, &names(10, 20))]).await.unwrap();
     let digest = first.view.state().digest();
     first.close();
     let mut second = Fixture::open(dir.path());
@@ -108,7 +108,7 @@ async fn an_applied_state_survives_a_restart() {
 async fn other_tasks_run_between_two_entries() {
     let dir = tempfile::tempdir().unwrap();
     let mut fixture = Fixture::open(dir.path());
-    let mut applying = Box::pin(fixture.apply(vec![puts(0, &names(0, 1)), puts(1, &names(1, 2))]));
+    let mut applying = Box::pin(fixture.apply(vec![put_entry(0, &names(0, 1)), put_entry(1, &names(1, 2))]));
     assert!(poll!(&mut applying).is_pending());
     applying.await.unwrap();
     assert!(has_all(&fixture.view.state(), &names(0, 2)));
@@ -119,7 +119,7 @@ async fn other_tasks_run_between_two_entries() {
 async fn an_unknown_command_stops_the_node_and_nothing_of_its_entry_is_applied() {
     let dir = tempfile::tempdir().unwrap();
     let mut fixture = Fixture::open(dir.path());
-    fixture.apply(vec![puts(0, &names(0, 1))]).await.unwrap();
+    fixture.apply(vec![put_entry(0, &names(0, 1))]).await.unwrap();
     let mut unknown = put("unknown").encode();
     unknown[1..3].copy_from_slice(&u16::MAX.to_le_bytes());
     let batch = CommandBatch::join(&[put("beside").encode().into(), unknown.into()]);
@@ -136,13 +136,13 @@ async fn a_snapshot_carries_the_state_to_another_node() {
     let mut sender = Fixture::open(from.path());
     for index in 0..20 {
         let start = usize::try_from(index).unwrap() * 450;
-        sender.apply(vec![puts(index, &names(start, start + 450))]).await.unwrap();
+        sender.apply(vec![put_entry(index, &names(start, start + 450))]).await.unwrap();
     }
     let snapshot = sender.machine.get_snapshot_builder().await.build_snapshot().await.unwrap();
     assert!(snapshot.snapshot.frames().unwrap().count() > 2, "several frames");
 
     let mut receiver = Fixture::open(to.path());
-    receiver.apply(vec![puts(0, &["other".into()])]).await.unwrap();
+    receiver.apply(vec![put_entry(0, &["other".into()])]).await.unwrap();
     install(&snapshot, &mut receiver).await;
     assert_eq!(receiver.view.state().digest(), sender.view.state().digest());
     assert!(!has_all(&receiver.view.state(), &["other".into()]));
@@ -160,7 +160,7 @@ async fn node_with_snapshot(dir: &Path) -> (Fixture, Snapshot<SnapshotFile>) {
     let mut node = Fixture::open(dir);
     for index in 0..20 {
         let start = usize::try_from(index).unwrap() * 300;
-        node.apply(vec![puts(index, &names(start, start + 300))]).await.unwrap();
+        node.apply(vec![put_entry(index, &names(start, start + 300))]).await.unwrap();
     }
     let snapshot = node.machine.get_snapshot_builder().await.build_snapshot().await.unwrap();
     (node, snapshot)
@@ -169,8 +169,8 @@ async fn node_with_snapshot(dir: &Path) -> (Fixture, Snapshot<SnapshotFile>) {
 /// Sends a snapshot as a peer does, and installs it.
 async fn install(snapshot: &Snapshot<SnapshotFile>, node: &mut Fixture) {
     let mut frames = snapshot.snapshot.frames().unwrap();
-    let head = frames.next().unwrap().unwrap();
-    let receiver = node.snapshots.receive(head.body, 0, |_| {});
+    let header = frames.next().unwrap().unwrap();
+    let receiver = node.snapshots.receive(header.body, 0, |_| {});
     for frame in frames {
         assert!(receiver.push(frame.unwrap()).await);
     }
@@ -200,16 +200,16 @@ fn copy(from: &Path, to: &Path) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_is_killed_before_its_store_is_based_on_a_snapshot_starts_with_the_snapshot() {
+async fn a_node_killed_while_installing_a_snapshot_restarts_from_that_snapshot() {
     let (from, to, after_crash) =
         (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let (sender, snapshot) = node_with_snapshot(from.path()).await;
     let digest = sender.view.state().digest();
     sender.close();
     let mut receiver = Fixture::open(to.path());
-    receiver.apply(vec![puts(0, &["other".into()])]).await.unwrap();
+    receiver.apply(vec![put_entry(0, &["other".into()])]).await.unwrap();
     receiver.machine.get_snapshot_builder().await.build_snapshot().await.unwrap();
-    receiver.apply(vec![puts(1, &["another".into()])]).await.unwrap();
+    receiver.apply(vec![put_entry(1, &["another".into()])]).await.unwrap();
     receiver.close();
     // Keep a store that is based on the previous snapshot.
     copy(&to.path().join("state"), &after_crash.path().join("state"));
@@ -227,17 +227,17 @@ async fn a_node_that_is_killed_before_its_store_is_based_on_a_snapshot_starts_wi
     restarted.machine.install_snapshot(&current.meta, current.snapshot).await.unwrap();
     assert_eq!(restarted.view.state().digest(), digest);
     restarted.close();
-    let again = Fixture::open(after_crash.path());
-    assert_eq!(again.view.state().digest(), digest);
+    let reopened = Fixture::open(after_crash.path());
+    assert_eq!(reopened.view.state().digest(), digest);
     assert_eq!(generations(after_crash.path()), 1);
-    again.close();
+    reopened.close();
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_unfinished_generation_does_not_hide_the_one_before_it() {
     let dir = tempfile::tempdir().unwrap();
     let mut fixture = Fixture::open(dir.path());
-    fixture.apply(vec![puts(0, &names(0, 10))]).await.unwrap();
+    fixture.apply(vec![put_entry(0, &names(0, 10))]).await.unwrap();
     fixture.close();
     drop(NextGeneration::begin(&dir.path().join("state"), &StatePosition::default()).unwrap());
     let mut restarted = Fixture::open(dir.path());
@@ -250,18 +250,18 @@ async fn an_unfinished_generation_does_not_hide_the_one_before_it() {
 async fn changes_during_a_snapshot_are_stored_in_the_next_generation() {
     let (dir, after_crash) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let (mut node, _) = node_with_snapshot(dir.path()).await;
-    node.apply(vec![puts(20, &names(5_000, 7_000))]).await.unwrap();
+    node.apply(vec![put_entry(20, &names(5_000, 7_000))]).await.unwrap();
     let before = node.view.state().digest();
     let mut builder = node.machine.get_snapshot_builder().await;
     // New rows, and rows that are also in the snapshot.
-    node.apply(vec![puts(21, &names(6_500, 7_500))]).await.unwrap();
+    node.apply(vec![put_entry(21, &names(6_500, 7_500))]).await.unwrap();
     // Generation 1 belongs to the empty node, and generation 2 to the previous snapshot.
     eventually(|| dir.path().join("state/0000000003").exists());
     // Copy what a process that is killed here would leave behind. The log has the rest.
     copy(&dir.path().join("state"), &after_crash.path().join("state"));
     copy(&dir.path().join("snapshots"), &after_crash.path().join("snapshots"));
     builder.build_snapshot().await.unwrap();
-    node.apply(vec![puts(22, &names(7_400, 7_600))]).await.unwrap();
+    node.apply(vec![put_entry(22, &names(7_400, 7_600))]).await.unwrap();
     let digest = node.view.state().digest();
     drop(builder);
     node.close();
@@ -275,12 +275,12 @@ async fn changes_during_a_snapshot_are_stored_in_the_next_generation() {
     assert_eq!(restarted.machine.applied_state().await.unwrap().0, Some(log_id(1, 22)));
     assert_eq!(restarted.view.state().digest(), digest);
     // The audit log continues in the group where it ended.
-    restarted.apply(vec![puts(23, &names(0, 3))]).await.unwrap();
+    restarted.apply(vec![put_entry(23, &names(0, 3))]).await.unwrap();
     let digest = restarted.view.state().digest();
     restarted.close();
-    let again = Fixture::open(dir.path());
-    assert_eq!(again.view.state().digest(), digest);
-    again.close();
+    let reopened = Fixture::open(dir.path());
+    assert_eq!(reopened.view.state().digest(), digest);
+    reopened.close();
 }
 
 fn eventually(condition: impl Fn() -> bool) {
@@ -295,13 +295,13 @@ fn eventually(condition: impl Fn() -> bool) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_snapshot_that_comes_too_late_does_not_replace_a_newer_one() {
+async fn an_older_snapshot_that_finishes_late_does_not_replace_a_newer_one() {
     let (from, to) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let (sender, snapshot) = node_with_snapshot(from.path()).await;
     let digest = sender.view.state().digest();
     sender.close();
     let mut receiver = Fixture::open(to.path());
-    receiver.apply(vec![puts(0, &["other".into()])]).await.unwrap();
+    receiver.apply(vec![put_entry(0, &["other".into()])]).await.unwrap();
     let mut late = receiver.machine.get_snapshot_builder().await;
     install(&snapshot, &mut receiver).await;
     late.build_snapshot().await.unwrap();
@@ -317,7 +317,7 @@ async fn a_snapshot_that_comes_too_late_does_not_replace_a_newer_one() {
 async fn a_store_based_on_a_damaged_snapshot_is_discarded() {
     let dir = tempfile::tempdir().unwrap();
     let (mut node, snapshot) = node_with_snapshot(dir.path()).await;
-    node.apply(vec![puts(20, &names(0, 10))]).await.unwrap();
+    node.apply(vec![put_entry(20, &names(0, 10))]).await.unwrap();
     node.close();
     let path = fs::read_dir(dir.path().join("snapshots")).unwrap().next().unwrap().unwrap().path();
     let whole = fs::read(&path).unwrap();
@@ -339,7 +339,7 @@ async fn a_store_based_on_a_damaged_snapshot_is_discarded() {
 async fn a_damaged_snapshot_is_never_loaded() {
     let dir = tempfile::tempdir().unwrap();
     let mut fixture = Fixture::open(dir.path());
-    fixture.apply(vec![puts(0, &names(0, 5))]).await.unwrap();
+    fixture.apply(vec![put_entry(0, &names(0, 5))]).await.unwrap();
     fixture.machine.get_snapshot_builder().await.build_snapshot().await.unwrap();
     fixture.close();
     let path = fs::read_dir(dir.path().join("snapshots")).unwrap().next().unwrap().unwrap().path();
@@ -366,20 +366,20 @@ async fn a_damaged_snapshot_is_never_loaded() {
 async fn an_intact_snapshot_that_was_set_aside_is_used_again() {
     let dir = tempfile::tempdir().unwrap();
     let mut fixture = Fixture::open(dir.path());
-    fixture.apply(vec![puts(0, &names(0, 5))]).await.unwrap();
+    fixture.apply(vec![put_entry(0, &names(0, 5))]).await.unwrap();
     fixture.machine.get_snapshot_builder().await.build_snapshot().await.unwrap();
     fixture.close();
     let snapshots = dir.path().join("snapshots");
     let path = fs::read_dir(&snapshots).unwrap().next().unwrap().unwrap().path();
-    let (aside, mut bytes) = (path.with_extension("damaged"), fs::read(&path).unwrap());
-    fs::rename(&path, &aside).unwrap();
+    let (damaged_path, mut bytes) = (path.with_extension("damaged"), fs::read(&path).unwrap());
+    fs::rename(&path, &damaged_path).unwrap();
     let recovered = SnapshotDir::open(snapshots.clone()).unwrap().newest().unwrap();
     assert_eq!(recovered.load().unwrap().count_records(), recovered.header().records);
-    assert!(path.exists() && !aside.exists());
+    assert!(path.exists() && !damaged_path.exists());
     let last = bytes.len() - 1;
     bytes[last] ^= 1;
     fs::remove_file(&path).unwrap();
-    fs::write(&aside, bytes).unwrap();
+    fs::write(&damaged_path, bytes).unwrap();
     assert!(SnapshotDir::open(snapshots).unwrap().newest().is_none(), "this one is damaged");
 }
 
@@ -387,7 +387,7 @@ async fn an_intact_snapshot_that_was_set_aside_is_used_again() {
 async fn a_disk_that_fails_is_fatal() {
     let dir = tempfile::tempdir().unwrap();
     let mut fixture = Fixture::open(dir.path());
-    fixture.apply(vec![puts(0, &names(0, 1))]).await.unwrap();
+    fixture.apply(vec![put_entry(0, &names(0, 1))]).await.unwrap();
     fs::remove_dir_all(dir.path().join("state")).unwrap();
     drop(fixture.machine.get_snapshot_builder().await);
     assert!(fixture.fatal.wait().await.contains("cannot be written"));

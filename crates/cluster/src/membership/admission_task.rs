@@ -87,23 +87,23 @@ impl<E: AdmissionEnvironment> AdmissionTask<E> {
     }
 
     async fn request_admission(&self, mut position: Option<LogPosition>) {
-        let marked = self.durable_mark.filter(|_| position.is_some());
+        let durable_mark = self.durable_mark.filter(|_| position.is_some());
         loop {
-            let own = self.environment.own_membership();
+            let own_membership = self.environment.own_membership();
             let local = LocalNode {
                 node: self.node,
                 storage: self.admission.storage(),
                 position,
-                durable_mark: marked,
+                durable_mark,
             };
             let members = self.environment.members();
             let is_enough =
-                |infos: &[PeerInfo]| local.decide_admission(&own, infos, &members) != AdmissionVerdict::Wait;
+                |infos: &[PeerInfo]| local.decide_admission(&own_membership, infos, &members) != AdmissionVerdict::Wait;
             let infos = self.environment.poll_peers(is_enough).await;
             if let Some(reason) = infos.iter().find_map(|info| info.removal_reason.as_deref()) {
                 return self.stop_removed(reason).await;
             }
-            match local.decide_admission(&own, &infos, &members) {
+            match local.decide_admission(&own_membership, &infos, &members) {
                 AdmissionVerdict::Wait => {}
                 AdmissionVerdict::NoCluster => {
                     position = None;
@@ -184,10 +184,10 @@ impl<E: AdmissionEnvironment> AdmissionTask<E> {
     /// Asks the leader to add this node, until this node's own membership shows that it was added.
     async fn rejoin(&self) {
         let storage = self.admission.storage();
-        let mut logged = None;
+        let mut last_logged = None;
         loop {
-            let own = self.environment.own_membership();
-            if own.has_voter(self.node, storage) {
+            let own_membership = self.environment.own_membership();
+            if own_membership.has_voter(self.node, storage) {
                 tracing::info!(%storage, "this node is a voter again");
                 return self.admission.admit();
             }
@@ -195,15 +195,15 @@ impl<E: AdmissionEnvironment> AdmissionTask<E> {
             if let Some(reason) = infos.into_iter().find_map(|info| info.removal_reason) {
                 return self.stop_removed(&reason).await;
             }
-            let is_member = own.members.get(&self.node).is_some_and(|member| member.storage == storage);
+            let is_member = own_membership.members.get(&self.node).is_some_and(|member| member.storage == storage);
             match self.environment.rejoin(storage).await {
                 Some(RejoinResult::Learner { stays: true, .. }) if is_member => {
                     tracing::info!(%storage, "this node is a learner until it is promoted");
                     return self.admission.admit();
                 }
-                Some(RejoinResult::Refused(reason)) if logged.as_ref() != Some(&reason) => {
+                Some(RejoinResult::Refused(reason)) if last_logged.as_ref() != Some(&reason) => {
                     tracing::warn!(reason, "the leader cannot add this node yet");
-                    logged = Some(reason);
+                    last_logged = Some(reason);
                 }
                 result => tracing::debug!(?result, "this node is rejoining"),
             }
@@ -219,9 +219,9 @@ mod tests {
     use super::*;
     use crate::{peer::MemberView, sync::lock};
 
-    const FORMER: Uuid = Uuid::from_u128(10);
-    const PRESENT: Uuid = Uuid::from_u128(11);
-    const OTHER: Uuid = Uuid::from_u128(20);
+    const FORMER_STORAGE: Uuid = Uuid::from_u128(10);
+    const CURRENT_STORAGE: Uuid = Uuid::from_u128(11);
+    const PEER_STORAGE: Uuid = Uuid::from_u128(20);
     /// More scheduler rounds than any test here needs.
     const ROUNDS: usize = 1_000;
 
@@ -229,7 +229,7 @@ mod tests {
     #[derive(Default)]
     struct Fixture {
         own_membership: MembershipView,
-        answer: Option<PeerInfo>,
+        response: Option<PeerInfo>,
         elections_enabled: bool,
         campaigns: u32,
     }
@@ -249,11 +249,11 @@ mod tests {
         }
 
         fn members(&self) -> Vec<NodeId> {
-            lock(self).answer.iter().map(|answer| answer.node).collect()
+            lock(self).response.iter().map(|response| response.node).collect()
         }
 
         async fn poll_peers(&self, _is_enough: impl Fn(&[PeerInfo]) -> bool + Send + Sync) -> Vec<PeerInfo> {
-            lock(self).answer.iter().cloned().collect()
+            lock(self).response.iter().cloned().collect()
         }
 
         async fn rejoin(&self, _storage: Uuid) -> Option<RejoinResult> {
@@ -279,26 +279,26 @@ mod tests {
         MembershipView { log_id: Some((1, index)), members: members.iter().map(member).collect() }
     }
 
-    fn answer(membership: MembershipView) -> Option<PeerInfo> {
-        Some(PeerInfo::with_membership(NodeId(2), OTHER, membership))
+    fn response(membership: MembershipView) -> Option<PeerInfo> {
+        Some(PeerInfo::with_membership(NodeId(2), PEER_STORAGE, membership))
     }
 
     /// Starts node 1 with its current storage.
-    fn start(own_membership: MembershipView, answer: Option<PeerInfo>) -> Arc<Mutex<Fixture>> {
-        let fixture = Arc::new(Mutex::new(Fixture { own_membership, answer, ..Fixture::default() }));
+    fn start(own_membership: MembershipView, response: Option<PeerInfo>) -> Arc<Mutex<Fixture>> {
+        let fixture = Arc::new(Mutex::new(Fixture { own_membership, response, ..Fixture::default() }));
         let task = AdmissionTask {
             node: NodeId(1),
             rejoin: RejoinPolicy::Automatic,
             position: LogPosition::default(),
             durable_mark: None,
-            admission: Arc::new(PeerAdmission::new(PRESENT)),
+            admission: Arc::new(PeerAdmission::new(CURRENT_STORAGE)),
             environment: Arc::clone(&fixture),
         };
         tokio::spawn(task.run(CancellationToken::new()));
         fixture
     }
 
-    async fn campaigns(fixture: &Mutex<Fixture>) -> bool {
+    async fn enables_elections(fixture: &Mutex<Fixture>) -> bool {
         for _ in 0..ROUNDS {
             if lock(fixture).elections_enabled {
                 return true;
@@ -311,12 +311,12 @@ mod tests {
     #[tokio::test]
     async fn the_only_member_campaigns_immediately() {
         // Its own log shows a single-node cluster, whether it was formed, shrunk or restored that way.
-        assert!(campaigns(&start(membership(1, &[(1, PRESENT, true)]), None)).await);
+        assert!(enables_elections(&start(membership(1, &[(1, CURRENT_STORAGE, true)]), None)).await);
     }
 
     #[tokio::test]
     async fn a_first_campaign_that_elects_no_leader_is_repeated_a_few_times() {
-        let fixture = start(membership(1, &[(1, PRESENT, true)]), None);
+        let fixture = start(membership(1, &[(1, CURRENT_STORAGE, true)]), None);
         for _ in 0..ROUNDS {
             tokio::task::yield_now().await;
         }
@@ -325,19 +325,19 @@ mod tests {
 
     #[tokio::test]
     async fn a_wiped_first_node_campaigns_only_once_its_own_log_lists_it_as_a_voter() {
-        let alone = membership(0, &[(1, FORMER, true)]);
-        let learner = membership(90, &[(1, PRESENT, false), (2, OTHER, true)]);
-        let voter = membership(95, &[(1, PRESENT, true), (2, OTHER, true)]);
+        let alone = membership(0, &[(1, FORMER_STORAGE, true)]);
+        let learner = membership(90, &[(1, CURRENT_STORAGE, false), (2, PEER_STORAGE, true)]);
+        let voter = membership(95, &[(1, CURRENT_STORAGE, true), (2, PEER_STORAGE, true)]);
         // The node was killed while catching up. The membership that its peer reports makes no difference.
         for reported in [&learner, &voter] {
-            let fixture = start(alone.clone(), answer(reported.clone()));
-            assert!(!campaigns(&fixture).await, "its log ends when it was the only node");
+            let fixture = start(alone.clone(), response(reported.clone()));
+            assert!(!enables_elections(&fixture).await, "its log ends when it was the only node");
             lock(&fixture).own_membership = learner.clone();
-            assert!(!campaigns(&fixture).await);
+            assert!(!enables_elections(&fixture).await);
             lock(&fixture).own_membership = voter.clone();
-            assert!(campaigns(&fixture).await, "no operator action is needed");
+            assert!(enables_elections(&fixture).await, "no operator action is needed");
         }
         // No peer responds.
-        assert!(!campaigns(&start(alone, None)).await);
+        assert!(!enables_elections(&start(alone, None)).await);
     }
 }

@@ -31,17 +31,17 @@ type ChangeError = RaftError<TypeConfig, ClientWriteError<TypeConfig>>;
 /// While this node is the leader, makes pending changes: it completes those that a previous leader started, and removes
 /// and promotes members. Runs until the node stops.
 pub(crate) async fn run(context: Arc<NodeContext>) {
-    let mut logged = None;
+    let mut last_logged = None;
     loop {
         tokio::select! {
             () = context.shutdown.cancelled() => return,
             () = tokio::time::sleep(RECONCILE_INTERVAL) => {}
         }
         if let Err(OperationError::Refused(reason)) = make_pending_changes(&context).await
-            && logged.as_ref() != Some(&reason)
+            && last_logged.as_ref() != Some(&reason)
         {
             tracing::warn!(reason, "a pending membership change is blocked");
-            logged = Some(reason);
+            last_logged = Some(reason);
         }
     }
 }
@@ -283,7 +283,7 @@ async fn with_change_timeout<T>(
     change: impl Future<Output = Result<T, ChangeError>>,
 ) -> Result<T, OperationError> {
     match tokio::time::timeout(context.settings.timeout, change).await {
-        Ok(Ok(done)) => Ok(done),
+        Ok(Ok(value)) => Ok(value),
         Ok(Err(error)) => Err(match error.forward_to_leader() {
             Some(forward) => OperationError::NotLeader(forward.leader_id.map(NodeId)),
             None => refused(error.to_string()),

@@ -31,11 +31,11 @@ pub(super) struct LocalNode {
 }
 
 impl LocalNode {
-    /// `own` is the latest membership in this node's log. `members` lists the other members, or the other configured
+    /// `own_membership` is the latest membership in this node's log. `members` lists the other members, or the other configured
     /// nodes if there is no cluster yet.
     pub(super) fn decide_admission(
         &self,
-        own: &MembershipView,
+        own_membership: &MembershipView,
         infos: &[PeerInfo],
         members: &[NodeId],
     ) -> AdmissionVerdict {
@@ -45,7 +45,7 @@ impl LocalNode {
         if reported.chain(&self.durable_mark).any(is_lost) {
             return AdmissionVerdict::Exclude(ExclusionReason::LostEntries);
         }
-        let memberships = infos.iter().map(|info| &info.membership).chain([own]);
+        let memberships = infos.iter().map(|info| &info.membership).chain([own_membership]);
         let Some(newest) = memberships.max_by_key(|membership| membership.log_id) else {
             return AdmissionVerdict::Wait;
         };
@@ -79,35 +79,35 @@ mod tests {
     use super::*;
     use crate::peer::MemberView;
 
-    const ME: NodeId = NodeId(1);
-    const MINE: Uuid = Uuid::from_u128(11);
-    const FORMER: Uuid = Uuid::from_u128(10);
+    const LOCAL_NODE: NodeId = NodeId(1);
+    const CURRENT_STORAGE: Uuid = Uuid::from_u128(11);
+    const FORMER_STORAGE: Uuid = Uuid::from_u128(10);
 
     fn membership(index: u64, storage: Option<Uuid>) -> MembershipView {
-        let me = storage.map(|storage| (ME, MemberView { storage, voter: true }));
+        let local_member = storage.map(|storage| (LOCAL_NODE, MemberView { storage, voter: true }));
         let other = (NodeId(2), MemberView { storage: Uuid::from_u128(2), voter: true });
-        MembershipView { log_id: Some((1, index)), members: me.into_iter().chain([other]).collect() }
+        MembershipView { log_id: Some((1, index)), members: local_member.into_iter().chain([other]).collect() }
     }
 
     fn response(membership: MembershipView, acked: Option<AckedPosition>) -> PeerInfo {
         PeerInfo {
-            acked: acked.map(|acked| (MINE, acked)).into_iter().collect(),
+            acked: acked.map(|acked| (CURRENT_STORAGE, acked)).into_iter().collect(),
             ..PeerInfo::with_membership(NodeId(2), Uuid::from_u128(2), membership)
         }
     }
 
-    fn judge(own: &MembershipView, infos: &[PeerInfo]) -> AdmissionVerdict {
+    fn decide(own_membership: &MembershipView, infos: &[PeerInfo]) -> AdmissionVerdict {
         let position = Some(LogPosition { term: 3, last: Some((3, 40)) });
-        let local = LocalNode { node: ME, storage: MINE, position, durable_mark: None };
-        local.decide_admission(own, infos, &[NodeId(2), NodeId(3)])
+        let local = LocalNode { node: LOCAL_NODE, storage: CURRENT_STORAGE, position, durable_mark: None };
+        local.decide_admission(own_membership, infos, &[NodeId(2), NodeId(3)])
     }
 
     #[test]
     fn a_node_waits_until_a_majority_responds() {
-        assert_eq!(judge(&membership(1, Some(MINE)), &[]), AdmissionVerdict::Wait);
-        assert_eq!(judge(&MembershipView::default(), &[]), AdmissionVerdict::Wait);
+        assert_eq!(decide(&membership(1, Some(CURRENT_STORAGE)), &[]), AdmissionVerdict::Wait);
+        assert_eq!(decide(&MembershipView::default(), &[]), AdmissionVerdict::Wait);
         assert_eq!(
-            judge(&MembershipView::default(), &[response(MembershipView::default(), None)]),
+            decide(&MembershipView::default(), &[response(MembershipView::default(), None)]),
             AdmissionVerdict::NoCluster
         );
     }
@@ -115,8 +115,8 @@ mod tests {
     #[test]
     fn a_known_storage_that_lost_nothing_is_admitted() {
         let acked = AckedPosition { node: 1, term: 3, last: Some((3, 40)) };
-        let responses = [response(membership(1, Some(MINE)), Some(acked))];
-        assert_eq!(judge(&membership(1, Some(MINE)), &responses), AdmissionVerdict::Admit);
+        let responses = [response(membership(1, Some(CURRENT_STORAGE)), Some(acked))];
+        assert_eq!(decide(&membership(1, Some(CURRENT_STORAGE)), &responses), AdmissionVerdict::Admit);
     }
 
     #[test]
@@ -125,9 +125,9 @@ mod tests {
             AckedPosition { node: 1, term: 4, last: None },
             AckedPosition { node: 1, term: 3, last: Some((3, 41)) },
         ] {
-            let responses = [response(membership(1, Some(MINE)), Some(acked))];
+            let responses = [response(membership(1, Some(CURRENT_STORAGE)), Some(acked))];
             assert_eq!(
-                judge(&membership(1, Some(MINE)), &responses),
+                decide(&membership(1, Some(CURRENT_STORAGE)), &responses),
                 AdmissionVerdict::Exclude(ExclusionReason::LostEntries)
             );
         }
@@ -137,17 +137,17 @@ mod tests {
     fn the_newest_membership_decides_about_the_storage() {
         let excluded = AdmissionVerdict::Exclude(ExclusionReason::OtherStorage);
         assert_eq!(
-            judge(&MembershipView::default(), &[response(membership(5, Some(FORMER)), None)]),
+            decide(&MembershipView::default(), &[response(membership(5, Some(FORMER_STORAGE)), None)]),
             excluded
         );
         assert_eq!(
-            judge(&membership(9, Some(MINE)), &[response(membership(5, Some(FORMER)), None)]),
+            decide(&membership(9, Some(CURRENT_STORAGE)), &[response(membership(5, Some(FORMER_STORAGE)), None)]),
             AdmissionVerdict::Admit
         );
         let responses =
-            [response(membership(5, Some(FORMER)), None), response(membership(6, Some(MINE)), None)];
-        assert_eq!(judge(&MembershipView::default(), &responses), AdmissionVerdict::Admit);
+            [response(membership(5, Some(FORMER_STORAGE)), None), response(membership(6, Some(CURRENT_STORAGE)), None)];
+        assert_eq!(decide(&MembershipView::default(), &responses), AdmissionVerdict::Admit);
         let removed = AdmissionVerdict::Exclude(ExclusionReason::NotMember);
-        assert_eq!(judge(&membership(1, Some(MINE)), &[response(membership(5, None), None)]), removed);
+        assert_eq!(decide(&membership(1, Some(CURRENT_STORAGE)), &[response(membership(5, None), None)]), removed);
     }
 }

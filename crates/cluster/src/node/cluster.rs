@@ -100,12 +100,12 @@ impl Cluster {
         Ok(outcome)
     }
 
-    /// Waits for the cluster to reach the feature level `needed`. A node stops when it reads a command that it does not
+    /// Waits for the cluster to reach the feature level `required_level`. A node stops when it reads a command that it does not
     /// support, so a command may be proposed only when all nodes support it. If they do, the level has just been raised
     /// or will be soon.
-    async fn wait_for_level(&self, needed: Level, deadline: Instant) -> Result<(), ProposeError> {
+    async fn wait_for_level(&self, required_level: Level, deadline: Instant) -> Result<(), ProposeError> {
         let view = &self.context().view;
-        let is_reached = || view.state().level() >= needed;
+        let is_reached = || view.state().level() >= required_level;
         if is_reached() {
             return Ok(());
         }
@@ -115,7 +115,7 @@ impl Cluster {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(_)) => Err(ProposeError::Stopped),
             Err(_) => Err(ProposeError::Unsupported(format!(
-                "it needs feature level {needed}, and the cluster is at {}: `revolve cluster status` shows which nodes run \
+                "it needs feature level {required_level}, and the cluster is at {}: `revolve cluster status` shows which nodes run \
                  an older version",
                 view.state().level()
             ))),

@@ -257,10 +257,10 @@ impl Peer for PeerService {
         request: Request<v1::PeerHoldSnapshotRequest>,
     ) -> Result<Response<v1::PeerHoldSnapshotResponse>, Status> {
         self.check_raft_message(&request)?;
-        let head = request.into_inner().head;
+        let header = request.into_inner().head;
         let snapshots = Arc::clone(&self.context.snapshots);
         let partial = run_blocking(move || snapshots.partial_snapshot()).await.map_err(data_loss_status)?;
-        let frames = if partial.head == head { partial.frames } else { 0 };
+        let frames = if partial.head == header { partial.frames } else { 0 };
         Ok(Response::new(v1::PeerHoldSnapshotResponse { frames }))
     }
 
@@ -272,12 +272,12 @@ impl Peer for PeerService {
         let certificates = request.peer_certs();
         let mut parts = request.into_inner();
         let first = parts.message().await?.ok_or_else(|| Status::invalid_argument("snapshot has no head"))?;
-        let head = wire::read_snapshot_header(first).map_err(malformed_status)?;
-        let vote = wire::read_vote(head.ballot).map_err(malformed_status)?;
+        let header = wire::read_snapshot_header(first).map_err(malformed_status)?;
+        let vote = wire::read_vote(header.ballot).map_err(malformed_status)?;
         check_sender(&self.context.tls, &certificates, vote.leader_id.voted_for)?;
         let context = Arc::clone(&self.context);
         let on_error = move |error: &RestoreError| raise_disk_error(&context, error);
-        let receiver = self.context.snapshots.receive(head.head, head.skip, on_error);
+        let receiver = self.context.snapshots.receive(header.head, header.skip, on_error);
         let received = async {
             while let Some(part) = parts.message().await? {
                 if !receiver.push(wire::read_frame(part).map_err(malformed_status)?).await {

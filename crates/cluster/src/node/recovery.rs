@@ -56,13 +56,13 @@ impl RecoveredData {
         let opening = data.clone();
         let log = run_blocking(move || open_log(&opening, may_repair)).await.map_err(log_error(data))?;
         let log = log.with_preallocation(Arc::clone(space));
-        let folder = data.snapshots_dir();
-        let snapshots = run_blocking(move || SnapshotDir::open(folder))
+        let dir = data.snapshots_dir();
+        let snapshots = run_blocking(move || SnapshotDir::open(dir))
             .await
             .map_err(data_dir_error(&data.snapshots_dir()))?;
         let snapshots = Arc::new(snapshots.with_space(Arc::clone(space)));
-        let (folder, newest) = (data.state_dir(), snapshots.newest());
-        let opened = run_blocking(move || ChangeStore::open(folder, newest.as_ref())).await;
+        let (dir, newest) = (data.state_dir(), snapshots.newest());
+        let opened = run_blocking(move || ChangeStore::open(dir, newest.as_ref())).await;
         let (store, state, position) = opened.map_err(data_dir_error(&data.state_dir()))?;
         peers.set_members(member_addresses(&position.membership));
 
@@ -143,10 +143,10 @@ impl RecoveredData {
         &self,
         data: &DataDir,
         peers: &PeerClients,
-        covers: u64,
+        required_index: u64,
     ) -> Result<Option<(NodeId, SnapshotFile)>, StartError> {
         for peer in peers.known_nodes() {
-            match self.fetch_from_peer(peers, peer, covers).await {
+            match self.fetch_from_peer(peers, peer, required_index).await {
                 Ok(snapshot) => return Ok(Some((peer, snapshot))),
                 Err(CallError::Disk(error)) => return Err(data_dir_error(&data.snapshots_dir())(error)),
                 Err(error) => {
@@ -162,12 +162,12 @@ impl RecoveredData {
         &self,
         peers: &PeerClients,
         peer: NodeId,
-        covers: u64,
+        required_index: u64,
     ) -> Result<SnapshotFile, CallError> {
         let received = || self.snapshots.frames_received();
         loop {
             let before = received();
-            match peers.fetch_snapshot(peer, covers, &self.snapshots).await {
+            match peers.fetch_snapshot(peer, required_index, &self.snapshots).await {
                 Err(CallError::NoResponse(error)) if received() > before => {
                     tracing::warn!(error = &*error as &dyn std::error::Error, %peer, "snapshot transfer interrupted; resuming");
                 }

@@ -59,14 +59,14 @@ pub(super) async fn start(
 
     let position_at_start = recovered.log_position();
     let RecoveredData { log, store, state, position, snapshots } = recovered;
-    let (monitor, marked) = (log.monitor(), log.initial_mark().map(|marked| marked.to_acked(settings.node)));
-    let acked = Arc::new(AckedPositions::open(data.acked_positions_path()));
+    let (monitor, durable_mark) = (log.monitor(), log.initial_mark().map(|durable_mark| durable_mark.to_acked(settings.node)));
+    let acked_positions = Arc::new(AckedPositions::open(data.acked_positions_path()));
     let fatal = Arc::new(FatalSignal::new());
     let (ledger, writer, state_writer) = start_writer(&data, store, (&state, &position), &space, &fatal)?;
     let (machine, view) =
         StateMachine::new(DiskStorage::new(writer, Arc::clone(&snapshots)), state, position);
     let timeout = settings.timing.election_max;
-    let network = NetworkFactory::new(settings.node, peers.clone(), Arc::clone(&acked), timeout);
+    let network = NetworkFactory::new(settings.node, peers.clone(), Arc::clone(&acked_positions), timeout);
     let raft = Raft::build(settings.node.0, config, network, log, machine).await;
     let context = Arc::new(NodeContext {
         data,
@@ -78,7 +78,7 @@ pub(super) async fn start(
         peers,
         tls,
         admission: Arc::new(PeerAdmission::new(storage)),
-        acked_positions: acked,
+        acked_positions,
         peer_reports: Arc::new(PeerReports::default()).into(),
         last_members: LastMembers::new(&settings.data_dir),
         space,
@@ -98,7 +98,7 @@ pub(super) async fn start(
         node: context.node(),
         rejoin: context.settings.rejoin,
         position: position_at_start,
-        durable_mark: marked,
+        durable_mark,
         admission: Arc::clone(&context.admission),
         environment: NodeEnvironment(Arc::clone(&context)),
     };
@@ -114,8 +114,8 @@ fn lock_data_dir(path: &Path) -> Result<(DataDir, DataDirLock), StartError> {
     let data = DataDir::create(path.to_owned()).map_err(data_dir_error(path))?;
     let lock = data.lock().map_err(data_dir_error(path))?;
     if data.has_unfinished_restore() {
-        let folder = path.display();
-        let message = format!("a restore into `{folder}` was interrupted: run it again, then start the node");
+        let dir = path.display();
+        let message = format!("a restore into `{dir}` was interrupted: run it again, then start the node");
         return Err(StartError::StateRejected(message));
     }
     Ok((data, lock))

@@ -156,7 +156,7 @@ impl PeerClients {
         self.with_channels(node, |connections| build_client(&connections.bulk))
     }
 
-    fn with_channels<T>(&self, node: NodeId, with: impl FnOnce(&PeerChannels) -> T) -> Result<T, CallError> {
+    fn with_channels<T>(&self, node: NodeId, use_channels: impl FnOnce(&PeerChannels) -> T) -> Result<T, CallError> {
         let PeerClientsInner { settings, tls, .. } = &*self.0;
         let mut known = lock(&self.0.known);
         let KnownPeers { members, connections } = &mut *known;
@@ -174,7 +174,7 @@ impl PeerClients {
             let connected = PeerChannels { address: address.clone(), raft: connect()?, bulk: connect()? };
             connections.insert(node, connected);
         }
-        Ok(with(connections.get(&node).expect("it was connected above")))
+        Ok(use_channels(connections.get(&node).expect("it was connected above")))
     }
 
     /// Forwards proposals to `leader`, each with its trace.
@@ -272,8 +272,8 @@ impl PeerClients {
             let mut parts = client.fetch_snapshot(request).await?.into_inner();
             let first =
                 parts.message().await?.ok_or_else(|| io::Error::from(io::ErrorKind::UnexpectedEof))?;
-            let head = wire::read_snapshot_header(first)?;
-            let receiver = dir.receive(head.head, head.skip, |_| {});
+            let header = wire::read_snapshot_header(first)?;
+            let receiver = dir.receive(header.head, header.skip, |_| {});
             let received = async {
                 while let Some(part) = parts.message().await? {
                     if !receiver.push(wire::read_frame(part)?).await {

@@ -97,10 +97,10 @@ impl NetworkClient {
     ) -> Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>> {
         match &result {
             Ok(Ok(last @ Some(_))) => self.record_ack(term, *last),
-            Ok(Err(StreamAppendError::Conflict(at)))
-                if self.factory.acked.covers(self.storage, term, at.index) =>
+            Ok(Err(StreamAppendError::Conflict(conflict)))
+                if self.factory.acked.covers(self.storage, term, conflict.index) =>
             {
-                tracing::error!(peer = %self.target, at = at.index, "the peer has lost entries that it acknowledged");
+                tracing::error!(peer = %self.target, at = conflict.index, "the peer has lost entries that it acknowledged");
                 return Err(Unreachable::from_string("peer has lost entries that it acknowledged").into());
             }
             Ok(Ok(None) | Err(_)) | Err(_) => {}
@@ -289,8 +289,8 @@ pub(crate) fn stream_snapshot(
     tokio::task::spawn_blocking(move || {
         let read = || -> io::Result<()> {
             let mut frames = file.frames()?;
-            let Some(head) = frames.next() else { return Ok(()) };
-            let mut part = wire::write_snapshot_header(vote.as_ref(), head?.body, skip);
+            let Some(header) = frames.next() else { return Ok(()) };
+            let mut part = wire::write_snapshot_header(vote.as_ref(), header?.body, skip);
             frames.skip_unchecked(skip)?;
             while sender.blocking_send(part).is_ok() {
                 let Some(frame) = frames.next() else { break };

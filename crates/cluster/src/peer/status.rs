@@ -41,7 +41,7 @@ pub(crate) fn peer_statuses(
         .filter(|(node, _)| **node != metrics.id)
         .map(|(node, matched)| {
             let last_response = metrics.heartbeat.as_ref().and_then(|times| times.get(node)?.as_ref());
-            let silent_for = last_response.map(|at| at.into_inner().elapsed());
+            let silent_for = last_response.map(|instant| instant.into_inner().elapsed());
             let reachable = silent_for.is_some_and(|silence| silence < timeout);
             (NodeId(*node), PeerStatus { reachable, matched: matched.map(|id| id.index), silent_for })
         })

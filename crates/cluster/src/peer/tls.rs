@@ -50,12 +50,12 @@ struct PeerTlsInner {
     lifetime: Duration,
     clock: CertificateClock,
     issuer: Mutex<Authority>,
-    own: CertificateResolver,
+    resolver: CertificateResolver,
     trust: TrustStore,
     connections: ConnectionTracker,
     client: Arc<ClientConfig>,
     server: Arc<ServerConfig>,
-    refused: broadcast::Sender<RefusedPeer>,
+    refusals: broadcast::Sender<RefusedPeer>,
     throttle: LogThrottle,
 }
 
@@ -80,23 +80,23 @@ impl PeerTls {
         let connections = ConnectionTracker::default();
         let trust = TrustStore::new(&authorities, connections.revocation_list().clone())?;
         let issuer = authorities.swap_remove(0);
-        let own = CertificateResolver::new(
+        let resolver = CertificateResolver::new(
             issuer.issue(&leaf_for_node(node, lifetime), &clock)?.to_certified_key()?,
         )?;
         // TLS 1.3 only: there are no older nodes.
-        let server = server_config(own.clone(), Some(trust.clone()), &clock, &[&TLS13], &[ALPN_PROTOCOL])?;
-        let client = client_config(own.clone(), trust.clone(), &clock, &[&TLS13], &[ALPN_PROTOCOL])?;
+        let server = server_config(resolver.clone(), Some(trust.clone()), &clock, &[&TLS13], &[ALPN_PROTOCOL])?;
+        let client = client_config(resolver.clone(), trust.clone(), &clock, &[&TLS13], &[ALPN_PROTOCOL])?;
         Ok(Self(Arc::new(PeerTlsInner {
             node,
             lifetime,
             clock,
             issuer: Mutex::new(issuer),
-            own,
+            resolver,
             trust,
             connections,
             client: Arc::new(client),
             server: Arc::new(server),
-            refused: broadcast::Sender::new(REFUSAL_BUFFER),
+            refusals: broadcast::Sender::new(REFUSAL_BUFFER),
             throttle: LogThrottle::default(),
         })))
     }
@@ -111,18 +111,18 @@ impl PeerTls {
 
     fn renew(&self) -> Result<(), TlsError> {
         let issued = self.issuer().issue(&leaf_for_node(self.0.node, self.0.lifetime), &self.0.clock)?;
-        self.0.own.replace(issued.to_certified_key()?)
+        self.0.resolver.replace(issued.to_certified_key()?)
     }
 
     /// When the certificate of this node expires.
     pub(crate) fn expires_at(&self) -> Time {
-        Time(u64::try_from(self.0.own.certificate_info().not_after.as_millis()).unwrap_or(u64::MAX))
+        Time(u64::try_from(self.0.resolver.certificate_info().not_after.as_millis()).unwrap_or(u64::MAX))
     }
 
     /// Renews the certificate when a third of its lifetime is left, until `shutdown`.
     pub(crate) async fn keep_renewed(self, shutdown: CancellationToken) {
         loop {
-            let wait = self.0.own.renew_in(self.0.clock.now());
+            let wait = self.0.resolver.renew_in(self.0.clock.now());
             let wait = if wait.is_zero() {
                 self.renew().map_or_else(
                     |error| {
@@ -181,13 +181,13 @@ impl PeerTls {
         shutdown: CancellationToken,
     ) -> ReceiverStream<std::io::Result<AcceptedConnection>> {
         let tls = self.clone();
-        let accepting = AcceptOptions {
+        let options = AcceptOptions {
             config: Arc::clone(&self.0.server),
             connections: self.0.connections.clone(),
             on_refused: Arc::new(move |from, refusal| tls.report_refusal(Some(from), refusal)),
             shutdown,
         };
-        accept(listener, accepting)
+        accept(listener, options)
     }
 
     /// Connects to `node` within `timeout` when the channel is first used. Only that node is accepted.
@@ -204,7 +204,7 @@ impl PeerTls {
     }
 
     pub(crate) fn subscribe_refusals(&self) -> broadcast::Receiver<RefusedPeer> {
-        self.0.refused.subscribe()
+        self.0.refusals.subscribe()
     }
 
     /// Returns whether a message that claims to be from `node` was sent with that node's certificate. The signature was
@@ -221,8 +221,8 @@ impl PeerTls {
 
     /// Returns the node that the certificate identifies.
     pub(crate) fn caller_id(&self, certificates: Option<&[CertificateDer<'static>]>) -> Option<NodeId> {
-        let facts = tls::parse_certificate(certificates?.first()?).ok()?;
-        facts.hosts.iter().find_map(|host| host.strip_suffix(HOST_SUFFIX)?.parse().ok())
+        let info = tls::parse_certificate(certificates?.first()?).ok()?;
+        info.hosts.iter().find_map(|host| host.strip_suffix(HOST_SUFFIX)?.parse().ok())
     }
 
     /// Logs a refusal and sends it to the subscribers. Identical refusals are reported at most once a minute.
@@ -233,7 +233,7 @@ impl PeerTls {
         }
         tracing::warn!(?address, code = refusal.code, "refused on the peer port: {}", refusal.message);
         // There may be no subscriber.
-        let _ = self.0.refused.send(RefusedPeer { address, code: refusal.code });
+        let _ = self.0.refusals.send(RefusedPeer { address, code: refusal.code });
     }
 
     fn issuer(&self) -> MutexGuard<'_, Authority> {
@@ -277,17 +277,17 @@ mod tests {
         assert!(tls.is_from(Some(&presented), NodeId(1)));
         assert_eq!(tls.caller_id(Some(&presented)), Some(NodeId(1)));
         assert_eq!((tls.caller_id(Some(&[])), tls.caller_id(None)), (None, None));
-        let mut refused = tls.subscribe_refusals();
+        let mut refusals = tls.subscribe_refusals();
         assert!(!tls.is_from(Some(&presented), NodeId(11)) && !tls.is_from(None, NodeId(1)));
-        assert_eq!(refused.try_recv().unwrap().code, "tls_wrong_name");
+        assert_eq!(refusals.try_recv().unwrap().code, "tls_wrong_name");
     }
 
     #[test]
     fn changing_the_root_key_reissues_the_certificate_immediately() {
         let tls = PeerTls::new(NodeId(1), &[&[3; 32]], Duration::from_secs(60), clock()).unwrap();
-        let before = tls.0.own.certificate_info().serial;
+        let before = tls.0.resolver.certificate_info().serial;
         tls.set_root_keys(&[&[4; 32], &[3; 32]]).unwrap();
-        assert_ne!(tls.0.own.certificate_info().serial, before);
+        assert_ne!(tls.0.resolver.certificate_info().serial, before);
         assert!(tls.set_root_keys(&[]).is_err());
     }
 

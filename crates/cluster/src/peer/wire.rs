@@ -225,7 +225,7 @@ pub(crate) fn write_peer_info(info: PeerInfo) -> v1::PeerDescribeResponse {
         disk_full,
         time,
         follows_wall_clock,
-        removal_reason: removed,
+        removal_reason,
         peers,
         level,
     } = info;
@@ -248,7 +248,7 @@ pub(crate) fn write_peer_info(info: PeerInfo) -> v1::PeerDescribeResponse {
         full: disk_full,
         time_ms: time.0,
         clock_off: !follows_wall_clock,
-        removed,
+        removed: removal_reason,
         hears: peers.into_iter().map(write_peer_status).collect(),
         feature_level: level.0,
     }
@@ -380,8 +380,8 @@ pub(crate) fn write_proposal_result(result: ProposalResult) -> v1::PeerProposeRe
     use v1::peer_propose_result::Result as Message;
     let mut index = 0;
     let result = match result {
-        ProposalResult::Committed(outcome, at) => {
-            index = at;
+        ProposalResult::Committed(outcome, committed_index) => {
+            index = committed_index;
             Message::Outcome(postcard::to_stdvec(&outcome).expect("plain data always encodes into memory"))
         }
         ProposalResult::NotLeader(leader) => Message::NotLeader(write_not_leader(leader)),

@@ -88,7 +88,7 @@ impl CommandBatch {
             }
             let split = split_first_command(rest);
             rest = split.map_or(&[], |(_, rest)| rest);
-            Some(split.ok_or(BatchError::Truncated).and_then(|(one, _)| Ok(StampedCommand::decode(one)?)))
+            Some(split.ok_or(BatchError::Truncated).and_then(|(command, _)| Ok(StampedCommand::decode(command)?)))
         })
     }
 }

@@ -176,8 +176,8 @@ fn put_back(returned: ProposalBatch, batch: &mut ProposalBatch) {
 
 /// Rejects forwarded proposals with `NotLeader`, so that their origin nodes look for the leader themselves.
 fn reject_forwarded(batch: &mut ProposalBatch, leader: Option<NodeId>) {
-    let (forwarded, own) = batch.drain(..).partition::<Vec<_>, _>(|(_, proposal)| proposal.forwarded);
-    *batch = own;
+    let (forwarded, local) = batch.drain(..).partition::<Vec<_>, _>(|(_, proposal)| proposal.forwarded);
+    *batch = local;
     for (_, proposal) in forwarded {
         proposal.finish(ProposalResult::NotLeader(leader));
     }

@@ -108,9 +108,9 @@ async fn fetch_from_peers(context: &NodeContext) -> bool {
     false
 }
 
-async fn append_fetched(context: &NodeContext, entries: Vec<LedgerEntry>, over_gap: bool) -> bool {
+async fn append_fetched(context: &NodeContext, entries: Vec<LedgerEntry>, allow_gap: bool) -> bool {
     let ledger = Arc::clone(&context.ledger);
-    match run_blocking(move || ledger.append_fetched(entries, over_gap)).await {
+    match run_blocking(move || ledger.append_fetched(entries, allow_gap)).await {
         Ok(()) => true,
         Err(error) if is_disk_full(&error) => {
             tracing::warn!(%error, "no disk space for the ledger; it will be fetched once space is freed");

@@ -29,7 +29,7 @@ enum DigestComparison {
 
 /// Runs until the node stops.
 pub(crate) async fn run(context: Arc<NodeContext>) {
-    let mut logged = None;
+    let mut last_logged = None;
     loop {
         tokio::select! {
             () = context.shutdown.cancelled() => break,
@@ -47,7 +47,7 @@ pub(crate) async fn run(context: Arc<NodeContext>) {
                     index,
                     "the state replicas have diverged and no majority agrees on one state"
                 );
-                logged = Some(index);
+                last_logged = Some(index);
             }
             DigestComparison::NoMajority(_) => {}
             DigestComparison::Outvoted(index) => return quarantine(&context, index).await,
@@ -90,8 +90,8 @@ fn record_reports(context: &NodeContext, infos: &[PeerInfo]) {
 
 /// The leader sends nothing to a removed node, so the node has to learn of its removal from these reports.
 fn check_membership(context: &NodeContext, infos: &[PeerInfo]) {
-    let own = context.membership();
-    if is_removed(context.node(), infos.iter().map(|info| &info.membership).chain([&own])) {
+    let own_membership = context.membership();
+    if is_removed(context.node(), infos.iter().map(|info| &info.membership).chain([&own_membership])) {
         context.admission.request_recheck();
     }
 }
@@ -135,12 +135,12 @@ fn is_removed<'a>(node: NodeId, memberships: impl Iterator<Item = &'a Membership
 }
 
 /// Compares this node's digests with those of its peers, starting at the newest entry.
-fn compare_digests(own: &BTreeMap<u64, [u8; 32]>, infos: &[PeerInfo], nodes: usize) -> DigestComparison {
+fn compare_digests(own_digests: &BTreeMap<u64, [u8; 32]>, infos: &[PeerInfo], nodes: usize) -> DigestComparison {
     let mut result = DigestComparison::Equal;
-    for (index, digest) in own.iter().rev() {
+    for (index, digest) in own_digests.iter().rev() {
         let mut votes = BTreeMap::from([(*digest, 1)]);
-        for theirs in infos.iter().filter_map(|info| info.digests.get(index)) {
-            *votes.entry(*theirs).or_default() += 1;
+        for peer_digest in infos.iter().filter_map(|info| info.digests.get(index)) {
+            *votes.entry(*peer_digest).or_default() += 1;
         }
         if votes.len() > 1 && votes.iter().any(|(other, count)| other != digest && *count > nodes / 2) {
             return DigestComparison::Outvoted(*index);
@@ -166,9 +166,9 @@ mod tests {
         }
     }
 
-    fn comparison(own: &[(u64, u8)], others: &[&[(u64, u8)]]) -> DigestComparison {
+    fn comparison(own_digests: &[(u64, u8)], others: &[&[(u64, u8)]]) -> DigestComparison {
         let infos: Vec<_> = others.iter().map(|digests| info(digests)).collect();
-        compare_digests(&info(own).digests, &infos, 3)
+        compare_digests(&info(own_digests).digests, &infos, 3)
     }
 
     #[test]
@@ -194,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_is_removed_by_the_newest_membership_also_when_that_is_its_own() {
+    fn the_newest_membership_decides_removal_even_if_it_is_the_nodes_own() {
         let view = |index, nodes: &[u64]| {
             let member = MemberView { storage: Uuid::nil(), voter: true };
             let members = nodes.iter().map(|node| (NodeId(*node), member)).collect();

@@ -9,13 +9,13 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Initial delay: right after startup, this node and others on the same host need the CPU for more urgent work.
 const STARTUP_DELAY: Duration = Duration::from_secs(10);
 /// While the node is idle, a snapshot is due when the log and store data since the last snapshot exceed both
-/// `kept_bytes * QUIET_KEPT` and that snapshot's size divided by `QUIET_FRACTION`.
-const QUIET_KEPT: u64 = 2;
-const QUIET_FRACTION: u64 = 2;
+/// `kept_bytes * IDLE_KEPT_FACTOR` and that snapshot's size divided by `IDLE_SNAPSHOT_DIVISOR`.
+const IDLE_KEPT_FACTOR: u64 = 2;
+const IDLE_SNAPSHOT_DIVISOR: u64 = 2;
 /// Under load, a snapshot takes CPU time from the writers. It is then due only when the log since the last snapshot
-/// exceeds both `kept_bytes * BUSY_KEPT` and that snapshot's size times `BUSY_SNAPSHOTS`.
-const BUSY_KEPT: u64 = 4;
-const BUSY_SNAPSHOTS: u64 = 2;
+/// exceeds both `kept_bytes * BUSY_KEPT_FACTOR` and that snapshot's size times `BUSY_SNAPSHOT_FACTOR`.
+const BUSY_KEPT_FACTOR: u64 = 4;
+const BUSY_SNAPSHOT_FACTOR: u64 = 2;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct TrimPlan {
@@ -38,8 +38,8 @@ pub(crate) async fn run(context: Arc<NodeContext>) {
         let snapshot = snapshot.and_then(|file| Some((file.meta().last_log_id?.index, file.size_bytes())));
         let chunks = context.log.chunks();
         let bytes = chunks.iter().map(|chunk| chunk.bytes).sum();
-        let is_quiet = std::mem::replace(&mut log_bytes, bytes) == bytes;
-        let plan = plan_trim(&chunks, snapshot, context.space.store_bytes(), kept_bytes, is_quiet);
+        let is_idle = std::mem::replace(&mut log_bytes, bytes) == bytes;
+        let plan = plan_trim(&chunks, snapshot, context.space.store_bytes(), kept_bytes, is_idle);
         let trigger = context.raft.trigger();
         // An error means that Raft has stopped.
         if plan.snapshot && trigger.snapshot().await.is_err() {
@@ -62,22 +62,22 @@ fn plan_trim(
     snapshot: Option<(u64, u64)>,
     store_bytes: u64,
     kept_bytes: u64,
-    is_quiet: bool,
+    is_idle: bool,
 ) -> TrimPlan {
     let (snapshot_index, snapshot_bytes) = snapshot.map_or((None, 0), |(index, bytes)| (Some(index), bytes));
     let is_covered = |chunk: &&LogChunk| Some(chunk.last) <= snapshot_index;
     let uncovered_bytes: u64 =
         chunks.iter().filter(|chunk| !is_covered(chunk)).map(|chunk| chunk.bytes).sum();
-    let mut kept = 0;
+    let mut covered_bytes = 0;
     let purge = chunks.iter().rev().filter(is_covered).find(|chunk| {
-        kept += chunk.bytes;
-        kept > kept_bytes
+        covered_bytes += chunk.bytes;
+        covered_bytes > kept_bytes
     });
     // The thresholds scale with the snapshot's size, which determines the cost of taking a new one.
-    let snapshot = if is_quiet {
-        uncovered_bytes + store_bytes > (kept_bytes * QUIET_KEPT).max(snapshot_bytes / QUIET_FRACTION)
+    let snapshot = if is_idle {
+        uncovered_bytes + store_bytes > (kept_bytes * IDLE_KEPT_FACTOR).max(snapshot_bytes / IDLE_SNAPSHOT_DIVISOR)
     } else {
-        uncovered_bytes > (kept_bytes * BUSY_KEPT).max(snapshot_bytes * BUSY_SNAPSHOTS)
+        uncovered_bytes > (kept_bytes * BUSY_KEPT_FACTOR).max(snapshot_bytes * BUSY_SNAPSHOT_FACTOR)
     };
     TrimPlan { snapshot, purge: purge.map(|chunk| chunk.last) }
 }
@@ -115,7 +115,7 @@ mod tests {
     #[test]
     fn only_covered_chunks_are_purged_and_the_newest_of_them_are_kept() {
         let log = chunks(&[10, 20, 30, 40]);
-        let purge = |reach, kept| plan_trim(&log, Some((reach, 1_000)), 0, kept, true).purge;
+        let purge = |snapshot_index, kept_bytes| plan_trim(&log, Some((snapshot_index, 1_000)), 0, kept_bytes, true).purge;
         assert_eq!(plan_trim(&log, None, 0, 0, true).purge, None);
         assert_eq!(purge(9, 0), None);
         assert_eq!(purge(10, 0), Some(10));

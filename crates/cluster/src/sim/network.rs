@@ -47,8 +47,8 @@ pub struct LinkQuality {
 impl Default for LinkQuality {
     /// A healthy local network.
     fn default() -> Self {
-        let (least, most) = (Duration::from_micros(200), Duration::from_millis(2));
-        Self { cut: false, loss_per_mille: 0, duplicates_per_mille: 0, min_latency: least, max_latency: most }
+        let (min_latency, max_latency) = (Duration::from_micros(200), Duration::from_millis(2));
+        Self { cut: false, loss_per_mille: 0, duplicates_per_mille: 0, min_latency, max_latency }
     }
 }
 
@@ -122,9 +122,9 @@ impl SimNetwork {
 
     /// Disconnects this run of the node.
     pub(super) fn detach(&self, node: &NodeInner) {
-        let mut switch = lock(&self.0);
-        if switch.nodes.get(&node.id).is_some_and(|attached| std::ptr::eq(&**attached, node)) {
-            switch.nodes.remove(&node.id);
+        let mut state = lock(&self.0);
+        if state.nodes.get(&node.id).is_some_and(|attached| std::ptr::eq(&**attached, node)) {
+            state.nodes.remove(&node.id);
         }
     }
 
@@ -133,29 +133,29 @@ impl SimNetwork {
     }
 
     fn decide_fate(&self, from: NodeId, to: NodeId) -> MessageFate {
-        let mut switch = lock(&self.0);
-        let link = switch.links.get(&(from, to)).copied().unwrap_or_default();
-        switch.traffic.sent += 1;
+        let mut state = lock(&self.0);
+        let link = state.links.get(&(from, to)).copied().unwrap_or_default();
+        state.traffic.sent += 1;
         if link.cut {
-            switch.traffic.cut += 1;
+            state.traffic.cut += 1;
             return MessageFate::Lost;
         }
-        if switch.rng.random_range(0..1_000) < link.loss_per_mille {
-            switch.traffic.lost += 1;
+        if state.rng.random_range(0..1_000) < link.loss_per_mille {
+            state.traffic.lost += 1;
             return MessageFate::Lost;
         }
-        MessageFate::Arrives(switch.rng.random_range(link.min_latency..=link.max_latency))
+        MessageFate::Arrives(state.rng.random_range(link.min_latency..=link.max_latency))
     }
 
     fn duplicate_delay(&self, from: NodeId, to: NodeId) -> Option<Duration> {
-        let mut switch = lock(&self.0);
-        let link = switch.links.get(&(from, to)).copied().unwrap_or_default();
-        if link.duplicates_per_mille == 0 || switch.rng.random_range(0..1_000) >= link.duplicates_per_mille {
+        let mut state = lock(&self.0);
+        let link = state.links.get(&(from, to)).copied().unwrap_or_default();
+        if link.duplicates_per_mille == 0 || state.rng.random_range(0..1_000) >= link.duplicates_per_mille {
             return None;
         }
-        switch.traffic.duplicated += 1;
+        state.traffic.duplicated += 1;
         // A copy may arrive long after the original.
-        let factor = switch.rng.random_range(1..=20);
+        let factor = state.rng.random_range(1..=20);
         Some(link.max_latency * factor)
     }
 

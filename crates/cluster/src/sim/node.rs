@@ -110,7 +110,7 @@ impl SimNode {
         let written = Arc::new(Notify::new());
         let storage = MemoryStorage { node: id, stored, log: log.clone(), observer: Arc::clone(&observer) };
         let (machine, view) = StateMachine::new(storage, state, position);
-        let (flushed, due) = (log.clone(), Arc::clone(&written));
+        let (flush_log, flush_due) = (log.clone(), Arc::clone(&written));
         log.flush_manually();
         let log = SimLog { node: id, log, disk: disk.clone(), written, observer: Arc::clone(&observer) };
         let inner = Arc::new(NodeInner {
@@ -126,19 +126,19 @@ impl SimNode {
         });
         let node = Arc::new(OnceLock::from(Arc::clone(&inner)));
         let clients = NetworkFactory { network: network.clone(), node };
-        let (disk_, dead) = (disk.clone(), inner.dead.clone());
+        let (flush_disk, dead) = (disk.clone(), inner.dead.clone());
         spawn(async move {
             loop {
                 tokio::select! {
                     biased;
                     () = dead.cancelled() => return,
-                    () = due.notified() => {}
+                    () = flush_due.notified() => {}
                 }
-                sleep(disk_.latency()).await;
+                sleep(flush_disk.latency()).await;
                 if dead.is_cancelled() {
                     return;
                 }
-                flushed.flush();
+                flush_log.flush();
             }
         });
         let raft = Raft::new(id.0, Arc::new(config), clients, log, machine)
@@ -321,7 +321,7 @@ impl NodeInner {
         let metrics = metrics.borrow_watched();
         let last_responses = metrics.heartbeat.iter().flatten();
         last_responses
-            .filter(|(_, at)| at.as_ref().is_some_and(|at| at.into_inner().elapsed() < timeout))
+            .filter(|(_, instant)| instant.as_ref().is_some_and(|instant| instant.into_inner().elapsed() < timeout))
             .map(|(id, _)| NodeId(*id))
             .collect()
     }
@@ -361,7 +361,7 @@ impl NodeInner {
 async fn watch_raft_metrics(node: Arc<NodeInner>, observer: Arc<dyn NodeObserver>) {
     let Some(raft) = node.raft() else { return };
     let mut metrics = raft.metrics();
-    let mut before = None;
+    let mut last_status = None;
     loop {
         let (running, current) = {
             let metrics = metrics.borrow_and_update();
@@ -379,7 +379,7 @@ async fn watch_raft_metrics(node: Arc<NodeInner>, observer: Arc<dyn NodeObserver
         let status = RaftStatus { term: current.term, is_leader: current.is_leader };
         if before != Some(status) {
             observer.on_status_changed(node.id, status);
-            before = Some(status);
+            last_status = Some(status);
         }
         node.view.progress().send_if_modified(|progress| {
             let new = RaftProgress { applied: progress.applied, ..current };

@@ -1,4 +1,4 @@
-//! Which nodes are accepted on the peer port, which may form a cluster, and how a damaged node gets help.
+//! Which nodes are accepted on the peer port, which may form a cluster, and how a damaged node recovers.
 
 use std::fs;
 
@@ -16,9 +16,9 @@ async fn a_node_with_another_root_key_is_refused() {
     nodes.start(NodeId(1)).await;
     nodes.start(NodeId(2)).await;
     nodes.try_start(NodeId(3), &[7; 32]).await.unwrap();
-    // No cluster is formed with it, because it does not count as having answered.
-    let stranger = nodes.node(NodeId(3)).clone();
-    let proposed = stranger.propose("test".into(), put("never")).await;
+    // No cluster is formed with it, because its responses are not accepted.
+    let wrong_key_node = nodes.node(NodeId(3)).clone();
+    let proposed = wrong_key_node.propose("test".into(), put("never")).await;
     assert_eq!(proposed, Err(ProposeError::NoLeader));
     assert!(nodes.running.values().all(|node| node.status().leader.is_none()));
     // With the right key it is formed.
@@ -39,11 +39,11 @@ async fn plaintext_is_refused() {
     let mut nodes = Nodes::started(1).await;
     let mut connection = TcpStream::connect(&nodes.addresses[&NodeId(1)]).await.unwrap();
     connection.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0").await.unwrap();
-    let mut answer = Vec::new();
+    let mut response = Vec::new();
     // It is closed, at most with a TLS alert (record type 21), never with an HTTP/2 frame.
-    let read = tokio::time::timeout(PATIENCE, connection.read_to_end(&mut answer)).await;
+    let read = tokio::time::timeout(PATIENCE, connection.read_to_end(&mut response)).await;
     read.expect("the connection is closed").ok();
-    assert!(answer.is_empty() || answer[0] == 21, "{answer:?}");
+    assert!(response.is_empty() || response[0] == 21, "{response:?}");
     nodes.stop_all().await;
 }
 
@@ -51,7 +51,7 @@ async fn plaintext_is_refused() {
 async fn a_silent_connection_does_not_keep_a_node_from_stopping() {
     let mut nodes = Nodes::started(1).await;
     let _silent = TcpStream::connect(&nodes.addresses[&NodeId(1)]).await.unwrap();
-    tokio::time::timeout(PATIENCE, nodes.stop_all()).await.expect("it stops");
+    tokio::time::timeout(PATIENCE, nodes.stop_all()).await.expect("the node stops");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -74,7 +74,7 @@ async fn a_wiped_node_does_not_form_a_second_cluster() {
 }
 
 /// Three nodes that have purged their logs.
-async fn purged() -> Nodes {
+async fn nodes_with_purged_logs() -> Nodes {
     let mut nodes = Nodes::prepare(3).await;
     nodes.retention = LogRetention { snapshot_every: 20, kept_entries: 5, ..LogRetention::default() };
     for node in (1..=3).map(NodeId) {
@@ -100,7 +100,7 @@ async fn purged() -> Nodes {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_without_its_state_builds_it_from_snapshot_and_log() {
-    let mut nodes = purged().await;
+    let mut nodes = nodes_with_purged_logs().await;
     nodes.stop(NodeId(2)).await;
     fs::remove_dir_all(nodes.data(NodeId(2)).join("state")).unwrap();
     nodes.start(NodeId(2)).await;
@@ -111,8 +111,8 @@ async fn a_node_without_its_state_builds_it_from_snapshot_and_log() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_without_state_and_snapshot_is_given_them_by_a_peer() {
-    let mut nodes = purged().await;
+async fn a_node_without_state_and_snapshot_fetches_a_snapshot_from_a_peer() {
+    let mut nodes = nodes_with_purged_logs().await;
     nodes.stop(NodeId(2)).await;
     fs::remove_dir_all(nodes.data(NodeId(2)).join("state")).unwrap();
     fs::remove_dir_all(nodes.data(NodeId(2)).join("snapshots")).unwrap();
@@ -121,7 +121,7 @@ async fn a_node_without_state_and_snapshot_is_given_them_by_a_peer() {
     nodes.settled().await;
     assert_eq!(nodes.node(NodeId(1)).status().digest, nodes.node(NodeId(2)).status().digest);
 
-    // With no other node to ask, the error says what it needs.
+    // With no peer running, the node fails to start.
     nodes.stop_all().await;
     fs::remove_dir_all(nodes.data(NodeId(2)).join("state")).unwrap();
     fs::remove_dir_all(nodes.data(NodeId(2)).join("snapshots")).unwrap();

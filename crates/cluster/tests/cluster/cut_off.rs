@@ -15,18 +15,18 @@ use crate::nodes::{Nodes, PATIENCE, has, put, read, until};
 
 const CUT_OFF: NodeId = NodeId(1);
 const OTHERS: [NodeId; 2] = [NodeId(2), NodeId(3)];
-/// More than the proposals that a node has under way at one time.
+/// More than the proposals that a node has in flight at once.
 const WRITERS: usize = 300;
-/// More than the reads that a node has under way at one time.
+/// More than the reads that a node has in flight at once.
 const READERS: usize = 20;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_was_handed_to_a_leader_that_is_cut_off_holds_up_nothing_at_the_next() {
+async fn requests_to_a_partitioned_leader_do_not_block_the_next_leader() {
     let (mut nodes, mut relays, cut) = start().await;
     let mut writers = JoinSet::new();
     for node in OTHERS.map(|other| nodes.node(other)) {
         for number in 0..WRITERS {
-            writers.spawn(write_on(node.clone(), format!("writer-{number}")));
+            writers.spawn(keep_writing(node.clone(), format!("writer-{number}")));
         }
         read(node).await;
         until(node, |progress| progress.applied >= Some(100)).await;
@@ -55,19 +55,19 @@ async fn what_was_handed_to_a_leader_that_is_cut_off_holds_up_nothing_at_the_nex
     for read in readers.join_all().await {
         read.unwrap();
     }
-    assert!(writers.try_join_next().is_none(), "the outcome of a write is said to be unknown");
+    assert!(writers.try_join_next().is_none(), "no write may report an unknown outcome");
     writers.shutdown().await;
     relays.shutdown().await;
     nodes.stop_all().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_that_was_cut_off_in_the_midst_of_its_own_writes_has_room_for_new_ones() {
+async fn a_leader_partitioned_during_its_own_writes_accepts_new_writes_afterwards() {
     let (mut nodes, mut relays, cut) = start().await;
     let old = nodes.node(CUT_OFF);
     let mut writers = JoinSet::new();
     for number in 0..WRITERS {
-        writers.spawn(write_on(old.clone(), format!("writer-{number}")));
+        writers.spawn(keep_writing(old.clone(), format!("writer-{number}")));
     }
     until(old, |progress| progress.applied >= Some(100)).await;
 
@@ -86,8 +86,8 @@ async fn a_leader_that_was_cut_off_in_the_midst_of_its_own_writes_has_room_for_n
     nodes.stop_all().await;
 }
 
-/// Three nodes, led by the one that will be cut off, and the switch that does it. Switched back, it lets new
-/// connections pass.
+/// Starts three nodes, led by [`CUT_OFF`]. Sending `true` on the returned channel partitions that node, and `false`
+/// lets new connections through again.
 async fn start() -> (Nodes, JoinSet<()>, watch::Sender<bool>) {
     let mut nodes = Nodes::prepare(3).await;
     nodes.timeout = PATIENCE;
@@ -107,7 +107,7 @@ async fn start() -> (Nodes, JoinSet<()>, watch::Sender<bool>) {
 }
 
 /// Writes until the outcome of a write is unknown.
-async fn write_on(node: Cluster, name: String) {
+async fn keep_writing(node: Cluster, name: String) {
     while let Ok(outcome) = node.propose("test".into(), put(&name)).await {
         outcome.unwrap();
     }
@@ -122,25 +122,25 @@ impl Nodes {
         is_cut: &watch::Receiver<bool>,
     ) {
         let relay = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let through = relay.local_addr().unwrap().to_string();
-        let there = self.configured.get_mut(&from).unwrap().insert(to, through).unwrap();
+        let relay_address = relay.local_addr().unwrap().to_string();
+        let upstream = self.configured.get_mut(&from).unwrap().insert(to, relay_address).unwrap();
         let is_cut = is_cut.clone();
         relays.spawn(async move {
             let mut connections = JoinSet::new();
             loop {
-                let (here, _) = relay.accept().await.unwrap();
-                connections.spawn(pass_on(here, there.clone(), is_cut.clone()));
+                let (client, _) = relay.accept().await.unwrap();
+                connections.spawn(relay_connection(client, upstream.clone(), is_cut.clone()));
             }
         });
     }
 }
 
-async fn pass_on(mut here: TcpStream, there: String, is_cut: watch::Receiver<bool>) {
-    let Ok(mut there) = TcpStream::connect(there).await else { return };
-    let ((from_here, to_here), (from_there, to_there)) = (here.split(), there.split());
+async fn relay_connection(mut client: TcpStream, upstream: String, is_cut: watch::Receiver<bool>) {
+    let Ok(mut upstream) = TcpStream::connect(upstream).await else { return };
+    let ((from_client, to_client), (from_upstream, to_upstream)) = (client.split(), upstream.split());
     tokio::select! {
-        () = copy(from_here, to_there, is_cut.clone()) => {}
-        () = copy(from_there, to_here, is_cut) => {}
+        () = copy(from_client, to_upstream, is_cut.clone()) => {}
+        () = copy(from_upstream, to_client, is_cut) => {}
     }
 }
 

@@ -17,16 +17,16 @@ const ROW: &str = "name-7";
 const PURPOSE: &[u8] = b"a test";
 const OTHER_PURPOSE: &[u8] = b"a cost";
 
-async fn eventually(what: &str, node: &Cluster, mut condition: impl FnMut() -> bool) {
-    let begun = Instant::now();
+async fn eventually(description: &str, node: &Cluster, mut condition: impl FnMut() -> bool) {
+    let started_at = Instant::now();
     while !condition() {
-        assert!(begun.elapsed() < PATIENCE, "never {what}: {:?}", node.status());
+        assert!(started_at.elapsed() < PATIENCE, "timed out waiting until {description}: {:?}", node.status());
         tokio::time::sleep(crate::nodes::POLL_INTERVAL).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_replica_that_differs_is_quarantined_alone_and_begins_anew() {
+async fn only_the_diverged_replica_is_quarantined_and_it_rebuilds_its_state() {
     let mut nodes = Nodes::started(3).await;
     for number in 0..10 {
         commit(nodes.any(), &format!("name-{number}")).await;
@@ -34,49 +34,49 @@ async fn a_replica_that_differs_is_quarantined_alone_and_begins_anew() {
     nodes.settled().await;
     let leader = nodes.leader().await;
     let changed = NodeId(1 + leader.0 % 3);
-    let sound = nodes.node(changed).local_state();
+    let original = nodes.node(changed).local_state();
     nodes.stop(changed).await;
-    let digest = change(&nodes, changed, &sound);
+    let digest = tamper_with_store(&nodes, changed, &original);
     nodes.start(changed).await;
-    let one = nodes.node(changed).clone();
-    assert_eq!(one.status().digest, digest, "it does not know that it is wrong");
+    let replica = nodes.node(changed).clone();
+    assert_eq!(replica.status().digest, digest, "the node cannot detect the change by itself");
 
     // Digests are compared at every 64th entry.
     for number in 10..80 {
         commit(nodes.node(leader), &format!("name-{number}")).await;
     }
-    eventually("quarantined", &one, || one.status().fatal_error.is_some()).await;
-    let reason = one.status().fatal_error.unwrap();
+    eventually("quarantined", &replica, || replica.status().fatal_error.is_some()).await;
+    let reason = replica.status().fatal_error.unwrap();
     assert!(reason.contains("is not the one that the majority of the nodes has"), "{reason}");
-    assert!(nodes.data(changed).join("quarantined").exists(), "what it holds is not used again");
+    assert!(nodes.data(changed).join("quarantined").exists(), "the quarantine marker is written");
     for (node, other) in nodes.running.iter().filter(|(node, _)| **node != changed) {
-        assert_eq!(other.status().fatal_error, None, "`{node}` goes on");
+        assert_eq!(other.status().fatal_error, None, "`{node}` keeps running");
         assert_eq!(
-            purposes(&other.local_state(), OTHER_PURPOSE),
+            count_rows_containing(&other.local_state(), OTHER_PURPOSE),
             0,
-            "`{node}` was given what nobody proposed"
+            "`{node}` received the tampered row"
         );
     }
 
     let identity = fs::read(nodes.data(changed).join("identity")).unwrap();
     nodes.stop(changed).await;
     nodes.start(changed).await;
-    let one = nodes.node(changed).clone();
-    eventually("voting", &one, || one.status().admission == AdmissionStatus::Admitted).await;
+    let replica = nodes.node(changed).clone();
+    eventually("voting", &replica, || replica.status().admission == AdmissionStatus::Admitted).await;
     nodes.settled().await;
     assert_ne!(fs::read(nodes.data(changed).join("identity")).unwrap(), identity);
-    assert_eq!(purposes(&one.local_state(), OTHER_PURPOSE), 0);
-    assert_eq!(one.status().digest, nodes.node(leader).status().digest);
+    assert_eq!(count_rows_containing(&replica.local_state(), OTHER_PURPOSE), 0);
+    assert_eq!(replica.status().digest, nodes.node(leader).status().digest);
     nodes.stop_all().await;
 }
 
 /// Changes a row in the store of a stopped node, and the stored digest, which is returned.
-fn change(nodes: &Nodes, node: NodeId, sound: &State) -> StateDigest {
+fn tamper_with_store(nodes: &Nodes, node: NodeId, original: &State) -> StateDigest {
     let mut row = None;
-    let records = sound.records().map(|mut record| {
+    let records = original.records().map(|mut record| {
         let value = record.value.as_mut().unwrap();
         // The first record with that name is the identity itself; its audit record is in a later table.
-        if row.is_none() && place(&record.key, ROW.as_bytes()).is_some() {
+        if row.is_none() && find_bytes(&record.key, ROW.as_bytes()).is_some() {
             replace(value, PURPOSE, OTHER_PURPOSE);
             row = Some(record.clone());
         }
@@ -84,8 +84,8 @@ fn change(nodes: &Nodes, node: NodeId, sound: &State) -> StateDigest {
     });
     let state = State::load::<LoadError>(records.collect::<Vec<_>>()).unwrap();
 
-    let folder = nodes.data(node).join("state");
-    let generation = fs::read_dir(folder).unwrap().next().unwrap().unwrap().path();
+    let state_dir = nodes.data(node).join("state");
+    let generation = fs::read_dir(state_dir).unwrap().next().unwrap().unwrap().path();
     let db = sled::open(generation).unwrap();
     // One more list of changes, compressed as a node does it.
     let (last, _) = db.scan_prefix("l").next_back().unwrap().unwrap();
@@ -97,21 +97,21 @@ fn change(nodes: &Nodes, node: NodeId, sound: &State) -> StateDigest {
     assert_eq!(db.insert(key, packed).unwrap(), None);
     let mut meta = db.get("m").unwrap().unwrap().to_vec();
     let encoded = |state: &State| postcard::to_stdvec(&state.digest()).unwrap();
-    replace(&mut meta, &encoded(sound), &encoded(&state));
+    replace(&mut meta, &encoded(original), &encoded(&state));
     db.insert("m", meta).unwrap();
     db.flush().unwrap();
     state.digest()
 }
 
-fn purposes(state: &Arc<State>, purpose: &[u8]) -> usize {
-    state.records().filter(|record| place(record.value.as_ref().unwrap(), purpose).is_some()).count()
+fn count_rows_containing(state: &Arc<State>, purpose: &[u8]) -> usize {
+    state.records().filter(|record| find_bytes(record.value.as_ref().unwrap(), purpose).is_some()).count()
 }
 
-fn place(bytes: &[u8], wanted: &[u8]) -> Option<usize> {
-    bytes.windows(wanted.len()).position(|window| window == wanted)
+fn find_bytes(bytes: &[u8], needle: &[u8]) -> Option<usize> {
+    bytes.windows(needle.len()).position(|window| window == needle)
 }
 
 fn replace(bytes: &mut Vec<u8>, old: &[u8], new: &[u8]) {
-    let start = place(bytes, old).unwrap();
+    let start = find_bytes(bytes, old).unwrap();
     bytes.splice(start..start + old.len(), new.iter().copied());
 }

@@ -65,21 +65,21 @@ fn spawn(data: &Path, round: u64) -> Child {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn acknowledged_writes_survive_kill_dash_nine() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let mut acknowledged = Vec::new();
     for round in 0..KILLS {
-        let mut child = spawn(folder.path(), round);
+        let mut child = spawn(dir.path(), round);
         let lines = BufReader::new(child.stdout.take().unwrap()).lines().map_while(Result::ok);
         let mut acks = lines.filter_map(|line| line.strip_prefix("ack ").map(str::to_owned));
-        // Each kill hits another place.
-        let enough = usize::try_from(3 + round * 37 % 200).unwrap();
-        acknowledged.extend(acks.by_ref().take(enough));
+        // Kill the node at a different point in each round.
+        let ack_count = usize::try_from(3 + round * 37 % 200).unwrap();
+        acknowledged.extend(acks.by_ref().take(ack_count));
         child.kill().unwrap();
         acknowledged.extend(acks);
         child.wait().unwrap();
     }
     assert!(acknowledged.len() > 500, "only {} acknowledged", acknowledged.len());
-    let node = start(folder.path()).await;
+    let node = start(dir.path()).await;
     let state = read(&node).await;
     let lost: Vec<_> = acknowledged.iter().filter(|name| !has(&state, name)).collect();
     assert!(lost.is_empty(), "lost {lost:?} of {}", acknowledged.len());

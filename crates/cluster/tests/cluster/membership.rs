@@ -12,11 +12,11 @@ use model::{
 
 async fn propose(node: &Cluster, command: impl Into<Command>) -> CommandEffect {
     let command = command.into();
-    let begun = Instant::now();
+    let started_at = Instant::now();
     loop {
         match node.propose("test".into(), command.clone()).await {
             Ok(outcome) => return outcome.unwrap(),
-            Err(error) => assert!(begun.elapsed() < PATIENCE, "{error}"),
+            Err(error) => assert!(started_at.elapsed() < PATIENCE, "{error}"),
         }
     }
 }
@@ -39,18 +39,18 @@ async fn join(nodes: &mut Nodes, learner: bool) -> NodeId {
     node
 }
 
-async fn remove(by: &Cluster, node: NodeId) -> Result<(), NodeOperationError> {
-    by.check_removal(node).await?;
-    propose(by, RemoveNode { node, reason: "a test".into(), highest: node }).await;
-    by.remove_node(node).await
+async fn remove(via_node: &Cluster, node: NodeId) -> Result<(), NodeOperationError> {
+    via_node.check_removal(node).await?;
+    propose(via_node, RemoveNode { node, reason: "a test".into(), highest: node }).await;
+    via_node.remove_node(node).await
 }
 
-async fn voters(node: &Cluster, wanted: &[u64]) {
-    let wanted: Vec<NodeId> = wanted.iter().copied().map(NodeId).collect();
-    let begun = Instant::now();
+async fn wait_for_voters(node: &Cluster, expected: &[u64]) {
+    let expected: Vec<NodeId> = expected.iter().copied().map(NodeId).collect();
+    let started_at = Instant::now();
     let mut watch = node.watch();
-    while !node.status().voters.iter().eq(&wanted) {
-        assert!(begun.elapsed() < PATIENCE, "{:?}", node.status());
+    while !node.status().voters.iter().eq(&expected) {
+        assert!(started_at.elapsed() < PATIENCE, "{:?}", node.status());
         // The membership may change without a change of the progress.
         drop(tokio::time::timeout(std::time::Duration::from_millis(100), watch.changed()).await);
     }
@@ -61,9 +61,9 @@ async fn a_cluster_of_one_grows_to_three_and_outlives_its_first_node() {
     let mut nodes = Nodes::started(1).await;
     commit(nodes.any(), "alone").await;
     assert_eq!(join(&mut nodes, false).await, NodeId(2));
-    voters(nodes.node(NodeId(1)), &[1, 2]).await;
+    wait_for_voters(nodes.node(NodeId(1)), &[1, 2]).await;
     assert_eq!(join(&mut nodes, false).await, NodeId(3));
-    voters(nodes.node(NodeId(1)), &[1, 2, 3]).await;
+    wait_for_voters(nodes.node(NodeId(1)), &[1, 2, 3]).await;
     commit(nodes.node(NodeId(3)), "three").await;
     nodes.settled().await;
 
@@ -71,9 +71,9 @@ async fn a_cluster_of_one_grows_to_three_and_outlives_its_first_node() {
     nodes.node(NodeId(3)).transfer_leadership(NodeId(1)).await.unwrap();
     let first = nodes.node(NodeId(1)).clone();
     remove(nodes.node(NodeId(3)), NodeId(1)).await.unwrap();
-    voters(nodes.node(NodeId(3)), &[2, 3]).await;
+    wait_for_voters(nodes.node(NodeId(3)), &[2, 3]).await;
     let reason =
-        tokio::time::timeout(PATIENCE, first.wait_for_fatal_error()).await.expect("the removed node ends");
+        tokio::time::timeout(PATIENCE, first.wait_for_fatal_error()).await.expect("the removed node stops");
     assert!(reason.contains("was removed from the cluster: a test"), "{reason}");
     nodes.stop(NodeId(1)).await;
     nodes.leader().await;
@@ -85,24 +85,24 @@ async fn a_cluster_of_one_grows_to_three_and_outlives_its_first_node() {
             fs::remove_dir_all(nodes.data(NodeId(1))).unwrap();
         }
         nodes.start(NodeId(1)).await;
-        let again = nodes.node(NodeId(1)).clone();
-        let reason = tokio::time::timeout(PATIENCE, again.wait_for_fatal_error()).await.expect("it ends");
+        let restarted = nodes.node(NodeId(1)).clone();
+        let reason = tokio::time::timeout(PATIENCE, restarted.wait_for_fatal_error()).await.expect("the node stops");
         assert!(reason.contains("was removed"), "{reason}");
         nodes.stop(NodeId(1)).await;
     }
     assert_eq!(join(&mut nodes, false).await, NodeId(4));
-    voters(nodes.node(NodeId(2)), &[2, 3, 4]).await;
+    wait_for_voters(nodes.node(NodeId(2)), &[2, 3, 4]).await;
     let state = read(nodes.node(NodeId(4))).await;
     assert!(["alone", "three", "without-one"].into_iter().all(|name| has(&state, name)));
     nodes.stop_all().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_first_node_that_was_wiped_finds_those_that_came_after_it() {
+async fn a_wiped_first_node_finds_the_members_that_joined_later() {
     let mut nodes = Nodes::started(1).await;
     join(&mut nodes, false).await;
     join(&mut nodes, false).await;
-    voters(nodes.node(NodeId(1)), &[1, 2, 3]).await;
+    wait_for_voters(nodes.node(NodeId(1)), &[1, 2, 3]).await;
     commit(nodes.any(), "before").await;
     nodes.settled().await;
     nodes.stop(NodeId(1)).await;
@@ -110,72 +110,72 @@ async fn a_first_node_that_was_wiped_finds_those_that_came_after_it() {
     // Its settings name no other node.
     nodes.start(NodeId(1)).await;
     assert!(has(&read(nodes.node(NodeId(1))).await, "before"));
-    voters(nodes.node(NodeId(1)), &[1, 2, 3]).await;
+    wait_for_voters(nodes.node(NodeId(1)), &[1, 2, 3]).await;
     nodes.stop_all().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_first_node_that_cannot_keep_its_members_forms_no_cluster_and_goes_on_with_one_that_it_has() {
+async fn an_unwritable_members_file_prevents_a_new_cluster_but_not_a_restart() {
     let mut nodes = Nodes::prepare(1).await;
     let (first, data) = (NodeId(1), nodes.data(NodeId(1)));
-    let own = data.with_file_name("node-1-members");
-    // As for a service that may write only to its data folder: even root cannot write to a folder as to a file.
+    let members_dir = data.with_file_name("node-1-members");
+    // As for a service that may write only to its data directory: even root cannot write to a directory as a file.
     fs::create_dir(data.with_file_name("node-1.members")).unwrap();
-    let refused = async |nodes: &mut Nodes| {
+    let assert_start_fails = async |nodes: &mut Nodes| {
         nodes.start(first).await;
         let reason =
-            tokio::time::timeout(PATIENCE, nodes.node(first).wait_for_fatal_error()).await.expect("it ends");
-        assert!(reason.contains(&format!("create the directory `{}`", own.display())), "{reason}");
+            tokio::time::timeout(PATIENCE, nodes.node(first).wait_for_fatal_error()).await.expect("the node stops");
+        assert!(reason.contains(&format!("create the directory `{}`", members_dir.display())), "{reason}");
         nodes.stop(first).await;
     };
-    refused(&mut nodes).await;
+    assert_start_fails(&mut nodes).await;
 
-    fs::create_dir(&own).unwrap();
+    fs::create_dir(&members_dir).unwrap();
     nodes.start(first).await;
     commit(nodes.node(first), "before").await;
     assert!(nodes.node(first).status().members_file_writable);
     nodes.stop(first).await;
 
-    fs::remove_dir_all(&own).unwrap();
+    fs::remove_dir_all(&members_dir).unwrap();
     nodes.start(first).await;
     assert!(has(&read(nodes.node(first)).await, "before"));
-    let begun = Instant::now();
+    let started_at = Instant::now();
     while nodes.node(first).status().members_file_writable {
-        assert!(begun.elapsed() < PATIENCE, "it says that they are not kept");
+        assert!(started_at.elapsed() < PATIENCE, "the members file is still reported as writable");
         tokio::time::sleep(crate::nodes::POLL_INTERVAL).await;
     }
     nodes.stop(first).await;
 
     // A new disk does not count as a first start.
     fs::remove_dir_all(&data).unwrap();
-    refused(&mut nodes).await;
+    assert_start_fails(&mut nodes).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_would_stop_the_cluster_is_refused() {
+async fn membership_changes_that_would_stop_the_cluster_are_refused() {
     let mut nodes = Nodes::started(3).await;
     commit(nodes.any(), "before").await;
     nodes.settled().await;
     let leader = nodes.leader().await;
     let others: Vec<NodeId> = nodes.running.keys().copied().filter(|node| *node != leader).collect();
     nodes.stop(others[0]).await;
-    let by = nodes.node(leader).clone();
-    let begun = Instant::now();
-    while by.status().peers.get(&others[0]).is_none_or(|peer| peer.reachable) {
-        assert!(begun.elapsed() < PATIENCE, "{:?}", by.status());
+    let via_node = nodes.node(leader).clone();
+    let started_at = Instant::now();
+    while via_node.status().peers.get(&others[0]).is_none_or(|peer| peer.reachable) {
+        assert!(started_at.elapsed() < PATIENCE, "{:?}", via_node.status());
         tokio::time::sleep(crate::nodes::POLL_INTERVAL).await;
     }
-    let refused = by.check_removal(others[1]).await.unwrap_err().to_string();
-    assert!(refused.contains("without"), "{refused}");
-    let refused = by.promote(NodeId(9)).await.unwrap_err().to_string();
-    assert!(refused.contains("is not a member yet"), "{refused}");
+    let error = via_node.check_removal(others[1]).await.unwrap_err().to_string();
+    assert!(error.contains("without"), "{error}");
+    let error = via_node.promote(NodeId(9)).await.unwrap_err().to_string();
+    assert!(error.contains("is not a member yet"), "{error}");
     // First the unreachable one can be removed, then the other one.
-    remove(&by, others[0]).await.unwrap();
-    remove(&by, others[1]).await.unwrap();
-    voters(&by, &[leader.0]).await;
-    commit(&by, "alone").await;
-    let refused = by.check_removal(leader).await.unwrap_err().to_string();
-    assert!(refused.contains("the last voter"), "{refused}");
+    remove(&via_node, others[0]).await.unwrap();
+    remove(&via_node, others[1]).await.unwrap();
+    wait_for_voters(&via_node, &[leader.0]).await;
+    commit(&via_node, "alone").await;
+    let error = via_node.check_removal(leader).await.unwrap_err().to_string();
+    assert!(error.contains("the last voter"), "{error}");
     nodes.stop_all().await;
 }
 
@@ -185,17 +185,17 @@ async fn a_learner_votes_when_it_is_promoted() {
     commit(nodes.any(), "before").await;
     let learner = join(&mut nodes, true).await;
     until(nodes.node(learner), |progress| progress.leader.is_some()).await;
-    assert!(has(&read(nodes.node(learner)).await, "before"), "it reads");
-    let by = nodes.node(NodeId(1)).clone();
-    voters(&by, &[1]).await;
+    assert!(has(&read(nodes.node(learner)).await, "before"), "a learner serves reads");
+    let via_node = nodes.node(NodeId(1)).clone();
+    wait_for_voters(&via_node, &[1]).await;
     // It stays a learner after a restart.
     nodes.stop(learner).await;
     nodes.start(learner).await;
     nodes.settled().await;
-    voters(&by, &[1]).await;
+    wait_for_voters(&via_node, &[1]).await;
     let promote = ChangeCluster { node: learner, change: ClusterChange::Promote, reason: "a test".into() };
-    assert_eq!(propose(&by, promote).await, CommandEffect::Changed);
-    by.promote(learner).await.unwrap();
-    voters(&by, &[1, 2]).await;
+    assert_eq!(propose(&via_node, promote).await, CommandEffect::Changed);
+    via_node.promote(learner).await.unwrap();
+    wait_for_voters(&via_node, &[1, 2]).await;
     nodes.stop_all().await;
 }

@@ -6,12 +6,12 @@ use std::process::Command;
 use model::mutations::{MUTATION_ENV_VAR, Mutation};
 
 #[test]
-fn a_read_without_asking_the_others_is_caught() {
-    caught(Mutation::StaleRead, "three_nodes::a_minority_neither_commits_nor_reads");
+fn a_read_without_a_quorum_check_is_caught() {
+    assert_caught(Mutation::StaleRead, "three_nodes::a_minority_neither_commits_nor_reads");
 }
 
-/// Runs one test of this program in a process with the bug, and in one without it.
-fn caught(bug: Mutation, test: &str) {
+/// Runs one test of this binary in a process with the bug, and in one without it.
+fn assert_caught(bug: Mutation, test: &str) {
     for planted in [Some(bug), None] {
         let mut command = Command::new(std::env::current_exe().unwrap());
         command.args([test, "--exact"]).env_remove(MUTATION_ENV_VAR);

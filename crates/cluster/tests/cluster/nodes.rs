@@ -25,6 +25,7 @@ use tokio_util::sync::CancellationToken;
 
 pub const ROOT_KEY: [u8; 32] = [42; 32];
 /// Longest time that a test waits for anything.
+#[deprecated(note = "PATIENCE=>WAIT_TIMEOUT")]
 pub const PATIENCE: Duration = Duration::from_secs(60);
 /// Between two checks of a condition. Polling without a pause would take a core from the nodes.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(2);
@@ -32,7 +33,7 @@ pub const POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// even the connection that another node tries to make to it.
 const PORTS: std::ops::Range<u16> = 12_000..20_000;
 
-/// Long enough that a busy machine does not change the leader, short enough to wait for a new one.
+/// Long enough that a busy host does not change the leader, short enough to wait for a new one.
 fn timing() -> RaftTiming {
     RaftTiming {
         heartbeat: Duration::from_millis(100),
@@ -44,11 +45,11 @@ fn timing() -> RaftTiming {
 /// A listener on a port that no other node of this process has.
 async fn listener() -> TcpListener {
     static NEXT: AtomicU16 = AtomicU16::new(0);
-    // Test processes that run side by side begin in different places.
-    let begin = u16::try_from(std::process::id() * 97 % PORTS.len() as u32).unwrap();
+    // Test processes that run side by side start at different ports.
+    let first_offset = u16::try_from(std::process::id() * 97 % PORTS.len() as u32).unwrap();
     for _ in PORTS {
         let offset = NEXT.fetch_add(1, Ordering::Relaxed) % PORTS.len() as u16;
-        let port = PORTS.start + (begin + offset) % PORTS.len() as u16;
+        let port = PORTS.start + (first_offset + offset) % PORTS.len() as u16;
         if let Ok(listener) = TcpListener::bind(("127.0.0.1", port)).await {
             return listener;
         }
@@ -56,8 +57,9 @@ async fn listener() -> TcpListener {
     panic!("no port is free in {PORTS:?}")
 }
 
-/// The nodes of a cluster. They come and go; their addresses and folders stay.
+/// The nodes of a cluster. Each keeps its address and data directory across restarts.
 pub struct Nodes {
+    #[deprecated(note = "folder=>dir")]
     pub folder: TempDir,
     pub addresses: BTreeMap<NodeId, String>,
     pub retention: LogRetention,
@@ -111,6 +113,7 @@ impl Nodes {
         self.configured.insert(node, self.addresses.clone());
     }
 
+    #[deprecated(note = "data=>data_dir")]
     pub fn data(&self, node: NodeId) -> PathBuf {
         self.folder.path().join(node.to_string())
     }
@@ -158,28 +161,30 @@ impl Nodes {
     }
 
     /// Waits until all running nodes agree on a running leader.
+    #[deprecated(note = "leader=>wait_for_leader")]
     pub async fn leader(&self) -> NodeId {
-        let begun = Instant::now();
+        let started_at = Instant::now();
         let mut leader = None;
-        'again: loop {
-            assert!(begun.elapsed() < PATIENCE, "no leader");
+        'retry: loop {
+            assert!(started_at.elapsed() < PATIENCE, "no leader");
             for node in self.running.values() {
-                let seen = until(node, |progress| {
+                let reported_leader = until(node, |progress| {
                     progress.leader.is_some_and(|leader| self.running.contains_key(&leader))
                 })
                 .await
                 .leader;
-                if leader.is_some() && leader != seen {
-                    leader = seen;
-                    continue 'again;
+                if leader.is_some() && leader != reported_leader {
+                    leader = reported_leader;
+                    continue 'retry;
                 }
-                leader = seen;
+                leader = reported_leader;
             }
             return leader.unwrap();
         }
     }
 
     /// Waits until all running nodes have applied the same entries, and returns the last index.
+    #[deprecated(note = "settled=>wait_until_settled")]
     pub async fn settled(&self) -> Option<u64> {
         let mut highest = None;
         for node in self.running.values() {
@@ -193,23 +198,25 @@ impl Nodes {
     }
 }
 
-pub async fn until(node: &Cluster, wanted: impl Fn(&RaftProgress) -> bool) -> RaftProgress {
+#[deprecated(note = "until=>wait_for_progress")]
+pub async fn until(node: &Cluster, condition: impl Fn(&RaftProgress) -> bool) -> RaftProgress {
     let mut watch = node.watch();
-    let seen = tokio::time::timeout(PATIENCE, watch.wait_for(|progress| wanted(progress))).await;
-    *seen.unwrap_or_else(|_| panic!("never came: {:?}", node.status())).unwrap()
+    let result = tokio::time::timeout(PATIENCE, watch.wait_for(|progress| condition(progress))).await;
+    *result.unwrap_or_else(|_| panic!("timed out waiting for progress: {:?}", node.status())).unwrap()
 }
 
 /// A linearizable read that is repeated while there is no leader.
 pub async fn read(node: &Cluster) -> Arc<State> {
-    let begun = Instant::now();
+    let started_at = Instant::now();
     loop {
         match node.read().await {
             Ok(state) => return state,
-            Err(error) => assert!(begun.elapsed() < PATIENCE, "{error}"),
+            Err(error) => assert!(started_at.elapsed() < PATIENCE, "{error}"),
         }
     }
 }
 
+#[deprecated(note = "put=>put_identity")]
 pub fn put(name: &str) -> Command {
     PutIdentity {
         name: name.parse().unwrap(),
@@ -232,20 +239,22 @@ pub async fn commit(node: &Cluster, name: &str) {
     commit_put(node, put(name)).await;
 }
 
+#[deprecated(note = "commit_put=>commit_command")]
 pub async fn commit_put(node: &Cluster, command: Command) {
-    let begun = Instant::now();
+    let started_at = Instant::now();
     loop {
         match node.propose("test".into(), command.clone()).await {
             Ok(outcome) => {
                 outcome.unwrap();
                 return;
             }
-            Err(ProposeError::NoLeader | ProposeError::Unknown) if begun.elapsed() < PATIENCE => {}
+            Err(ProposeError::NoLeader | ProposeError::Unknown) if started_at.elapsed() < PATIENCE => {}
             Err(error) => panic!("{error}"),
         }
     }
 }
 
+#[deprecated(note = "has=>has_identity")]
 pub fn has(state: &Arc<State>, name: &str) -> bool {
     state.identities().contains(&name.parse().unwrap())
 }

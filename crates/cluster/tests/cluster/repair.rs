@@ -11,27 +11,27 @@ use cluster::{AdmissionStatus, Cluster, ExclusionReason, NodeOperationError, Rej
 use model::name::NodeId;
 
 /// Polls a condition for which there is nothing to wait on.
-async fn eventually(what: &str, node: &Cluster, mut condition: impl FnMut() -> bool) {
-    let begun = Instant::now();
+async fn eventually(description: &str, node: &Cluster, mut condition: impl FnMut() -> bool) {
+    let started_at = Instant::now();
     while !condition() {
-        assert!(begun.elapsed() < PATIENCE, "never {what}: {:?}", node.status());
+        assert!(started_at.elapsed() < PATIENCE, "timed out waiting until {description}: {:?}", node.status());
         tokio::time::sleep(crate::nodes::POLL_INTERVAL).await;
     }
 }
 
-async fn votes(nodes: &Nodes, node: NodeId) {
-    let (one, leader) = (nodes.node(node).clone(), nodes.leader().await);
+async fn wait_until_voter(nodes: &Nodes, node: NodeId) {
+    let (handle, leader) = (nodes.node(node).clone(), nodes.leader().await);
     let leader = nodes.node(leader).clone();
-    eventually("voting", &one, || {
-        one.status().admission == AdmissionStatus::Admitted
+    eventually("voting", &handle, || {
+        handle.status().admission == AdmissionStatus::Admitted
             && leader.status().voters.contains(&node)
-            && one.status().voters.contains(&node)
+            && handle.status().voters.contains(&node)
     })
     .await;
 }
 
 /// Three nodes that have all applied the same commands.
-async fn settled() -> Nodes {
+async fn settled_nodes() -> Nodes {
     let nodes = Nodes::started(3).await;
     for number in 0..20 {
         commit(nodes.any(), &format!("kept-{number}")).await;
@@ -41,13 +41,13 @@ async fn settled() -> Nodes {
 }
 
 /// Waits until the leader knows that the node has the whole log. What it does not know counts as never acknowledged.
-async fn acknowledged_everything(nodes: &Nodes, node: NodeId) {
+async fn wait_until_acknowledged(nodes: &Nodes, node: NodeId) {
     let index = nodes.settled().await;
     let leader = nodes.node(nodes.leader().await).clone();
     eventually("acknowledged", &leader, || leader.status().peers[&node].matched >= index).await;
 }
 
-async fn has_everything(nodes: &Nodes, node: NodeId) {
+async fn assert_caught_up(nodes: &Nodes, node: NodeId) {
     let state = read(nodes.node(node)).await;
     assert!((0..20).all(|number| has(&state, &format!("kept-{number}"))));
     nodes.settled().await;
@@ -56,16 +56,16 @@ async fn has_everything(nodes: &Nodes, node: NodeId) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_wiped_node_comes_back_as_a_learner_and_votes_when_it_has_caught_up() {
-    let mut nodes = settled().await;
+    let mut nodes = settled_nodes().await;
     let wiped = nodes.leader().await;
     let storage = nodes.node(wiped).status().storage;
     nodes.stop(wiped).await;
     fs::remove_dir_all(nodes.data(wiped)).unwrap();
     nodes.leader().await;
     nodes.start(wiped).await;
-    votes(&nodes, wiped).await;
+    wait_until_voter(&nodes, wiped).await;
     assert_ne!(nodes.node(wiped).status().storage, storage);
-    has_everything(&nodes, wiped).await;
+    assert_caught_up(&nodes, wiped).await;
     // Its vote counts again: without one of the others there is still a quorum.
     let other = *nodes.running.keys().find(|node| **node != wiped).unwrap();
     nodes.stop(other).await;
@@ -74,10 +74,10 @@ async fn a_wiped_node_comes_back_as_a_learner_and_votes_when_it_has_caught_up() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_wiped_node_does_not_help_one_that_lacks_what_was_committed() {
+async fn a_wiped_node_does_not_form_a_majority_with_a_lagging_node() {
     // If a wiped node voted, this would lose data: an entry is on two nodes, one of them is wiped, and together with
     // the third, which never had the entry, it would be a majority.
-    let mut nodes = settled().await;
+    let mut nodes = settled_nodes().await;
     let leader = nodes.leader().await;
     let others: Vec<_> = nodes.running.keys().copied().filter(|node| *node != leader).collect();
     let (behind, wiped) = (others[0], others[1]);
@@ -95,42 +95,42 @@ async fn a_wiped_node_does_not_help_one_that_lacks_what_was_committed() {
     .await;
     assert!(alone.read().await.is_err(), "{:?}", alone.status());
     nodes.start(leader).await;
-    votes(&nodes, wiped).await;
+    wait_until_voter(&nodes, wiped).await;
     assert!(has(&read(nodes.node(behind)).await, "acknowledged"));
     nodes.stop_all().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_with_an_old_copy_of_its_disk_does_not_vote_with_it() {
-    let mut nodes = settled().await;
+    let mut nodes = settled_nodes().await;
     let node = *nodes.running.keys().next_back().unwrap();
     nodes.stop(node).await;
     let copy = nodes.folder.path().join("old");
-    copy_folder(&nodes.data(node), &copy);
+    copy_dir(&nodes.data(node), &copy);
     nodes.start(node).await;
     let storage = nodes.node(node).status().storage;
     for number in 0..5 {
         commit(nodes.any(), &format!("later-{number}")).await;
     }
-    acknowledged_everything(&nodes, node).await;
+    wait_until_acknowledged(&nodes, node).await;
     nodes.stop(node).await;
     fs::remove_dir_all(nodes.data(node)).unwrap();
-    copy_folder(&copy, &nodes.data(node));
+    copy_dir(&copy, &nodes.data(node));
     nodes.start(node).await;
-    let one = nodes.node(node).clone();
-    eventually("given another storage", &one, || one.status().storage != storage).await;
-    votes(&nodes, node).await;
+    let handle = nodes.node(node).clone();
+    eventually("given another storage", &handle, || handle.status().storage != storage).await;
+    wait_until_voter(&nodes, node).await;
     assert!(has(&read(nodes.node(node)).await, "later-4"));
-    has_everything(&nodes, node).await;
+    assert_caught_up(&nodes, node).await;
     nodes.stop_all().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_whose_log_was_cut_short_does_not_vote_with_it() {
-    let mut nodes = settled().await;
+    let mut nodes = settled_nodes().await;
     let node = *nodes.running.keys().next_back().unwrap();
     let storage = nodes.node(node).status().storage;
-    acknowledged_everything(&nodes, node).await;
+    wait_until_acknowledged(&nodes, node).await;
     nodes.stop(node).await;
     // The state would replace what the log has lost.
     fs::remove_dir_all(nodes.data(node).join("state")).unwrap();
@@ -138,54 +138,54 @@ async fn a_node_whose_log_was_cut_short_does_not_vote_with_it() {
     let whole = fs::read(&chunk).unwrap();
     fs::write(&chunk, &whole[..whole.len() - 200]).unwrap();
     nodes.start(node).await;
-    let one = nodes.node(node).clone();
-    eventually("given another storage", &one, || one.status().storage != storage).await;
-    votes(&nodes, node).await;
-    has_everything(&nodes, node).await;
+    let handle = nodes.node(node).clone();
+    eventually("given another storage", &handle, || handle.status().storage != storage).await;
+    wait_until_voter(&nodes, node).await;
+    assert_caught_up(&nodes, node).await;
     nodes.stop_all().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_whose_log_is_damaged_repairs_itself() {
-    let mut nodes = settled().await;
+    let mut nodes = settled_nodes().await;
     let node = *nodes.running.keys().next_back().unwrap();
-    for share in [0, 3, 8] {
+    for tenths in [0, 3, 8] {
         nodes.stop(node).await;
         let chunk = last_chunk(&nodes.data(node));
         let mut bytes = fs::read(&chunk).unwrap();
-        let place = bytes.len() * share / 10 + 3;
-        bytes[place] ^= 0x10;
+        let offset = bytes.len() * tenths / 10 + 3;
+        bytes[offset] ^= 0x10;
         fs::write(&chunk, bytes).unwrap();
         nodes.start(node).await;
-        votes(&nodes, node).await;
-        has_everything(&nodes, node).await;
-        assert!(nodes.data(node).join("damaged").exists(), "what was there is kept");
+        wait_until_voter(&nodes, node).await;
+        assert_caught_up(&nodes, node).await;
+        assert!(nodes.data(node).join("damaged").exists(), "the damaged files are kept");
     }
     nodes.stop_all().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_may_not_repair_itself_waits_to_be_told() {
-    let mut nodes = settled().await;
+async fn with_manual_rejoin_a_node_waits_for_permission() {
+    let mut nodes = settled_nodes().await;
     let node = *nodes.running.keys().next_back().unwrap();
     nodes.stop(node).await;
     fs::remove_dir_all(nodes.data(node)).unwrap();
     nodes.rejoin = RejoinPolicy::Manual;
     nodes.start(node).await;
-    let one = nodes.node(node).clone();
-    eventually("excluded", &one, || {
-        one.status().admission == AdmissionStatus::Excluded(ExclusionReason::OtherStorage)
+    let handle = nodes.node(node).clone();
+    eventually("excluded", &handle, || {
+        handle.status().admission == AdmissionStatus::Excluded(ExclusionReason::OtherStorage)
     })
     .await;
     commit(nodes.any(), "meanwhile").await;
     assert!(nodes.any().status().voters.contains(&node), "the membership was not touched");
-    assert!(!has(&one.local_state(), "kept-0"));
-    // Any node takes the permission.
+    assert!(!has(&handle.local_state(), "kept-0"));
+    // Any node accepts the request.
     nodes.any().permit_rejoin(node).await.unwrap();
-    votes(&nodes, node).await;
-    has_everything(&nodes, node).await;
-    let again = nodes.any().permit_rejoin(node).await;
-    assert_eq!(again, Err(NodeOperationError::Refused(format!("`{node}` is already admitted"))));
+    wait_until_voter(&nodes, node).await;
+    assert_caught_up(&nodes, node).await;
+    let second_permit = nodes.any().permit_rejoin(node).await;
+    assert_eq!(second_permit, Err(NodeOperationError::Refused(format!("`{node}` is already admitted"))));
 
     // With a damaged log it does not start, and nothing is changed.
     nodes.stop(node).await;
@@ -200,13 +200,13 @@ async fn a_node_that_may_not_repair_itself_waits_to_be_told() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_restarted_node_that_lost_nothing_keeps_its_storage() {
-    let mut nodes = settled().await;
+    let mut nodes = settled_nodes().await;
     for node in (1..=3).map(NodeId) {
         let storage = nodes.node(node).status().storage;
         nodes.stop(node).await;
         nodes.leader().await;
         nodes.start(node).await;
-        votes(&nodes, node).await;
+        wait_until_voter(&nodes, node).await;
         assert_eq!(nodes.node(node).status().storage, storage);
     }
     until(nodes.any(), |progress| progress.leader.is_some()).await;
@@ -221,20 +221,20 @@ fn last_chunk(data: &Path) -> PathBuf {
     chunks.pop().unwrap()
 }
 
-fn copy_folder(from: &Path, to: &Path) {
+fn copy_dir(from: &Path, to: &Path) {
     fs::create_dir_all(to).unwrap();
     for entry in fs::read_dir(from).unwrap() {
         let entry = entry.unwrap();
         if entry.file_type().unwrap().is_dir() {
-            copy_folder(&entry.path(), &to.join(entry.file_name()));
+            copy_dir(&entry.path(), &to.join(entry.file_name()));
         } else {
             fs::copy(entry.path(), to.join(entry.file_name())).unwrap();
         }
     }
 }
 
-/// Damages the end of a log: if `torn`, behind what was durable, otherwise before that.
-fn damage_the_end(data: &Path, torn: bool) {
+/// Damages the end of a log: after the durable part if `torn`, otherwise inside it.
+fn damage_log_end(data: &Path, torn: bool) {
     let chunk = last_chunk(data);
     let mut bytes = fs::read(&chunk).unwrap();
     if torn {
@@ -243,43 +243,43 @@ fn damage_the_end(data: &Path, torn: bool) {
         bytes.extend([0x5a; 512]);
     } else {
         // In the last entry. The records behind it are not needed.
-        let place = bytes.windows(5).rposition(|text| text == b"after").unwrap();
-        bytes[place] ^= 0x10;
+        let offset = bytes.windows(5).rposition(|text| text == b"after").unwrap();
+        bytes[offset] ^= 0x10;
     }
     fs::write(&chunk, bytes).unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_alone_cuts_off_what_was_never_durable_and_nothing_else() {
+async fn a_single_node_truncates_a_torn_write_but_not_durable_entries() {
     let mut nodes = Nodes::started(1).await;
     let node = NodeId(1);
     commit(nodes.any(), "kept").await;
     nodes.stop_all().await;
-    damage_the_end(&nodes.data(node), true);
+    damage_log_end(&nodes.data(node), true);
     nodes.start(node).await;
     assert!(has(&read(nodes.any()).await, "kept"));
     commit(nodes.any(), "after").await;
     nodes.stop_all().await;
-    damage_the_end(&nodes.data(node), false);
+    damage_log_end(&nodes.data(node), false);
     let before = fs::read(last_chunk(&nodes.data(node))).unwrap();
     nodes.try_start(node, &crate::nodes::ROOT_KEY).await.unwrap_err();
-    assert_eq!(fs::read(last_chunk(&nodes.data(node))).unwrap(), before, "it is left as it is");
+    assert_eq!(fs::read(last_chunk(&nodes.data(node))).unwrap(), before, "the log is unchanged");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cluster_whose_logs_were_all_torn_loses_nothing() {
-    let mut nodes = settled().await;
+    let mut nodes = settled_nodes().await;
     nodes.stop_all().await;
     for node in (1..=3).map(NodeId) {
-        damage_the_end(&nodes.data(node), true);
+        damage_log_end(&nodes.data(node), true);
     }
     for node in (1..=3).map(NodeId) {
         nodes.start(node).await;
     }
     nodes.leader().await;
     for node in (1..=3).map(NodeId) {
-        votes(&nodes, node).await;
-        has_everything(&nodes, node).await;
+        wait_until_voter(&nodes, node).await;
+        assert_caught_up(&nodes, node).await;
     }
     nodes.stop_all().await;
 }

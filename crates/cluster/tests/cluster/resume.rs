@@ -1,4 +1,4 @@
-//! A snapshot transfer that was cut short continues behind the frames that have arrived and are sound.
+//! An interrupted snapshot transfer resumes after the intact frames that were already received.
 
 use std::{
     fs,
@@ -36,21 +36,21 @@ const FRAME_HEAD_BYTES: usize = LENGTH_BYTES + 32;
 const MAGIC_BYTES: usize = 8;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_transfer_goes_on_behind_the_frames_that_arrived_and_are_sound() {
+async fn a_transfer_resumes_after_the_intact_frames() {
     let mut nodes = Nodes::prepare(3).await;
     nodes.retention = LogRetention { snapshot_every: 20, kept_entries: 2, ..LogRetention::default() };
     for node in (1..=3).map(NodeId) {
         nodes.start(node).await;
     }
     let leader = nodes.leader().await;
-    let behind = NodeId(if leader == NodeId(3) { 2 } else { 3 });
+    let lagging = NodeId(if leader == NodeId(3) { 2 } else { 3 });
     fill(nodes.node(leader)).await;
     nodes.settled().await;
 
-    // How many frames have arrived, which of them is damaged, and how many are sound.
-    for (arrived, flipped, sound) in [(3, None, 3), (3, Some(2), 1), (0, None, 0)] {
-        let log_end = nodes.node(behind).status().last_log;
-        nodes.stop(behind).await;
+    // How many frames have arrived, which of them is damaged, and how many are intact.
+    for (arrived, flipped, intact) in [(3, None, 3), (3, Some(2), 1), (0, None, 0)] {
+        let log_end = nodes.node(lagging).status().last_log;
+        nodes.stop(lagging).await;
         let snapshot = new_snapshot(&nodes, leader, log_end).await;
         let ends = frame_ends(&snapshot);
         let frames = ends.len() as u64 - 1;
@@ -64,51 +64,51 @@ async fn a_transfer_goes_on_behind_the_frames_that_arrived_and_are_sound() {
             .iter()
             .map(|byte| format!("{byte:02x}"))
             .collect();
-        let folder = nodes.data(behind).join("snapshots");
-        fs::write(folder.join(format!("{name}.part")), part).unwrap();
-        fs::write(folder.join("another.part"), b"of another snapshot").unwrap();
+        let snapshots_dir = nodes.data(lagging).join("snapshots");
+        fs::write(snapshots_dir.join(format!("{name}.part")), part).unwrap();
+        fs::write(snapshots_dir.join("another.part"), b"of another snapshot").unwrap();
 
-        nodes.start(behind).await;
-        let wanted = nodes.node(leader).status();
-        until(nodes.node(behind), |progress| progress.applied >= wanted.applied).await;
-        let status = nodes.node(behind).status();
-        assert_eq!(status.snapshot_frames, frames - sound, "{arrived} arrived, flipped: {flipped:?}");
+        nodes.start(lagging).await;
+        let leader_status = nodes.node(leader).status();
+        until(nodes.node(lagging), |progress| progress.applied >= leader_status.applied).await;
+        let status = nodes.node(lagging).status();
+        assert_eq!(status.snapshot_frames, frames - intact, "{arrived} arrived, flipped: {flipped:?}");
         nodes.settled().await;
-        assert_eq!(nodes.node(behind).status().digest, nodes.node(leader).status().digest);
-        let left = fs::read_dir(&folder).unwrap().map(|entry| entry.unwrap().path());
-        let left: Vec<PathBuf> =
-            left.filter(|path| path.extension().is_some_and(|ending| ending == "part")).collect();
-        assert!(left.is_empty(), "{left:?}");
+        assert_eq!(nodes.node(lagging).status().digest, nodes.node(leader).status().digest);
+        let leftovers = fs::read_dir(&snapshots_dir).unwrap().map(|entry| entry.unwrap().path());
+        let leftovers: Vec<PathBuf> =
+            leftovers.filter(|path| path.extension().is_some_and(|extension| extension == "part")).collect();
+        assert!(leftovers.is_empty(), "{leftovers:?}");
     }
     nodes.stop_all().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_transfer_that_is_cut_in_its_midst_goes_on_where_it_was() {
+async fn a_transfer_resumes_after_its_connection_is_cut() {
     let mut nodes = Nodes::prepare(3).await;
     nodes.retention = LogRetention { snapshot_every: 40, kept_entries: 2, ..LogRetention::default() };
     // The others reach the third node through a relay.
     let relay = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let behind = NodeId(3);
-    let (there, through) = (nodes.addresses[&behind].clone(), relay.local_addr().unwrap().to_string());
+    let lagging = NodeId(3);
+    let (upstream, relay_address) = (nodes.addresses[&lagging].clone(), relay.local_addr().unwrap().to_string());
     for other in [NodeId(1), NodeId(2)] {
-        nodes.configured.get_mut(&other).unwrap().insert(behind, through.clone());
+        nodes.configured.get_mut(&other).unwrap().insert(lagging, relay_address.clone());
     }
     let cut = Arc::new(AtomicBool::new(false));
-    let relaying = tokio::spawn(relay_and_cut(relay, there, Arc::clone(&cut)));
+    let relaying = tokio::spawn(relay_and_cut(relay, upstream, Arc::clone(&cut)));
     for node in (1..=3).map(NodeId) {
         nodes.start(node).await;
     }
-    if nodes.leader().await == behind {
-        nodes.node(behind).transfer_leadership(NodeId(1)).await.unwrap();
+    if nodes.leader().await == lagging {
+        nodes.node(lagging).transfer_leadership(NodeId(1)).await.unwrap();
     }
     let leader = nodes.leader().await;
-    let log_end = nodes.node(behind).status().last_log;
-    nodes.stop(behind).await;
-    let mut noise = 1_u64;
+    let log_end = nodes.node(lagging).status().last_log;
+    nodes.stop(lagging).await;
+    let mut seed = 1_u64;
     for first in (0..LONG_ROWS).step_by(500) {
         let puts = (first..first + 500).map(|row| {
-            let [purpose, workload, environment] = [(); 3].map(|()| incompressible(&mut noise));
+            let [purpose, workload, environment] = [(); 3].map(|()| incompressible(&mut seed));
             commit_put(nodes.node(leader), long_row(row, purpose, workload, environment))
         });
         join_all(puts).await;
@@ -117,51 +117,51 @@ async fn a_transfer_that_is_cut_in_its_midst_goes_on_where_it_was() {
     assert!(snapshot.len() as u64 > CUT_AFTER_BYTES * 3 / 2, "{} bytes", snapshot.len());
     let frames = frame_ends(&snapshot).len() as u64 - 1;
 
-    nodes.start(behind).await;
-    let wanted = nodes.node(leader).status();
-    until(nodes.node(behind), |progress| progress.applied >= wanted.applied).await;
+    nodes.start(lagging).await;
+    let leader_status = nodes.node(leader).status();
+    until(nodes.node(lagging), |progress| progress.applied >= leader_status.applied).await;
     assert!(cut.load(Ordering::Relaxed), "the connection was cut");
     // Frames that had arrived and were not written yet are sent again, but not the whole first half.
-    let taken = nodes.node(behind).status().snapshot_frames;
-    assert!((frames..frames + frames / 3).contains(&taken), "{taken} frames were taken of {frames}");
+    let received = nodes.node(lagging).status().snapshot_frames;
+    assert!((frames..frames + frames / 3).contains(&received), "{received} frames were received of {frames}");
     nodes.settled().await;
-    assert_eq!(nodes.node(behind).status().digest, nodes.node(leader).status().digest);
+    assert_eq!(nodes.node(lagging).status().digest, nodes.node(leader).status().digest);
     nodes.stop_all().await;
     relaying.abort();
 }
 
-/// Relays connections to `there`. Cuts the first one that has carried [`CUT_AFTER_BYTES`], and no other.
-async fn relay_and_cut(relay: TcpListener, there: String, cut: Arc<AtomicBool>) {
+/// Relays connections to `upstream`. Cuts the first one that has carried [`CUT_AFTER_BYTES`], and no other.
+async fn relay_and_cut(relay: TcpListener, upstream: String, cut: Arc<AtomicBool>) {
     loop {
-        let (mut here, _) = relay.accept().await.unwrap();
-        let (there, cut) = (there.clone(), Arc::clone(&cut));
+        let (mut client, _) = relay.accept().await.unwrap();
+        let (upstream, cut) = (upstream.clone(), Arc::clone(&cut));
         tokio::spawn(async move {
-            let Ok(mut there) = TcpStream::connect(there).await else { return };
-            let ((mut requests, mut replies), (mut back, mut on)) = (here.split(), there.split());
+            let Ok(mut upstream) = TcpStream::connect(upstream).await else { return };
+            let ((mut requests, mut replies), (mut from_upstream, mut to_upstream)) = (client.split(), upstream.split());
             let onward = async {
                 let mut buffer = vec![0; 16 * 1024];
                 let mut carried = 0;
                 while let Ok(count @ 1..) = requests.read(&mut buffer).await {
                     carried += count as u64;
                     let is_cut = carried > CUT_AFTER_BYTES && !cut.swap(true, Ordering::Relaxed);
-                    if is_cut || on.write_all(&buffer[..count]).await.is_err() {
+                    if is_cut || to_upstream.write_all(&buffer[..count]).await.is_err() {
                         return;
                     }
                 }
             };
             tokio::select! {
                 () = onward => {}
-                _ = tokio::io::copy(&mut back, &mut replies) => {}
+                _ = tokio::io::copy(&mut from_upstream, &mut replies) => {}
             }
         });
     }
 }
 
 /// A thousand random letters.
-pub fn incompressible(noise: &mut u64) -> String {
+pub fn incompressible(seed: &mut u64) -> String {
     let letter = || {
-        *noise = noise.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        char::from(b'0' + u8::try_from(*noise >> 58).unwrap())
+        *seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        char::from(b'0' + u8::try_from(*seed >> 58).unwrap())
     };
     std::iter::repeat_with(letter).take(1_000).collect()
 }
@@ -196,16 +196,16 @@ async fn new_snapshot(nodes: &Nodes, leader: NodeId, log_end: Option<u64>) -> Ve
     for number in 0..60 {
         commit(node, &format!("later-{}-{number}", node.status().applied.unwrap())).await;
     }
-    let begun = Instant::now();
+    let started_at = Instant::now();
     while node.status().snapshot != node.status().applied || node.status().purged <= log_end {
-        assert!(begun.elapsed() < PATIENCE, "{:?}", node.status());
-        // A snapshot that is already being made does not reach so far.
+        assert!(started_at.elapsed() < PATIENCE, "{:?}", node.status());
+        // A snapshot that is already in progress ends at an earlier entry.
         node.trigger_snapshot().await.unwrap();
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
     let files = fs::read_dir(nodes.data(leader).join("snapshots")).unwrap();
     let mut files: Vec<PathBuf> = files.map(|entry| entry.unwrap().path()).collect();
-    files.retain(|path| path.extension().is_some_and(|ending| ending == "snapshot"));
+    files.retain(|path| path.extension().is_some_and(|extension| extension == "snapshot"));
     files.sort();
     fs::read(files.last().unwrap()).unwrap()
 }
@@ -213,11 +213,11 @@ async fn new_snapshot(nodes: &Nodes, leader: NodeId, log_end: Option<u64>) -> Ve
 /// Where each frame ends, the head first.
 fn frame_ends(snapshot: &[u8]) -> Vec<usize> {
     let mut ends = Vec::new();
-    let mut place = MAGIC_BYTES;
-    while place < snapshot.len() {
-        let length = u32::from_le_bytes(snapshot[place..place + LENGTH_BYTES].try_into().unwrap());
-        place += FRAME_HEAD_BYTES + usize::try_from(length).unwrap();
-        ends.push(place);
+    let mut offset = MAGIC_BYTES;
+    while offset < snapshot.len() {
+        let length = u32::from_le_bytes(snapshot[offset..offset + LENGTH_BYTES].try_into().unwrap());
+        offset += FRAME_HEAD_BYTES + usize::try_from(length).unwrap();
+        ends.push(offset);
     }
     ends
 }

@@ -6,7 +6,7 @@ use futures::future::join_all;
 use model::name::NodeId;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn any_node_takes_proposals_and_linearizable_reads() {
+async fn any_node_accepts_proposals_and_linearizable_reads() {
     let mut nodes = Nodes::started(3).await;
     for (id, node) in &nodes.running {
         let name = format!("from-{}", id.0);
@@ -69,7 +69,7 @@ async fn a_whole_cluster_restarts_from_disk() {
 
 /// The election timeout is longer than the test may take.
 #[tokio::test(flavor = "multi_thread")]
-async fn nodes_that_all_start_wait_for_no_leader_to_be_missed() {
+async fn a_full_restart_elects_a_leader_without_an_election_timeout() {
     let mut nodes = Nodes::prepare(3).await;
     (nodes.timing.election_min, nodes.timing.election_max) = (PATIENCE * 2, PATIENCE * 3);
     for _ in 0..3 {
@@ -95,11 +95,11 @@ async fn a_follower_behind_the_kept_log_is_given_a_snapshot() {
     for name in &names {
         commit(nodes.node(leader), name).await;
     }
-    purged_beyond(nodes.node(leader), 20).await;
+    wait_until_purged(nodes.node(leader), 20).await;
     nodes.start(lagging).await;
     let caught_up = read(nodes.node(lagging)).await;
     assert!(names.iter().all(|name| has(&caught_up, name)));
-    given_a_snapshot(nodes.node(lagging)).await;
+    wait_for_snapshot(nodes.node(lagging)).await;
     nodes.settled().await;
     assert_eq!(nodes.node(lagging).status().digest, nodes.node(leader).status().digest);
     // The snapshot survives a restart.
@@ -111,22 +111,22 @@ async fn a_follower_behind_the_kept_log_is_given_a_snapshot() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_lead_is_handed_over_on_request() {
+async fn leadership_is_transferred_on_request() {
     let mut nodes = Nodes::started(3).await;
     let old = nodes.leader().await;
     let new = *nodes.running.keys().find(|node| **node != old).unwrap();
     commit(nodes.any(), "before").await;
     nodes.settled().await;
-    // Any node takes the request.
+    // Any node accepts the request.
     let third = *nodes.running.keys().find(|node| ![old, new].contains(node)).unwrap();
     nodes.node(third).transfer_leadership(new).await.unwrap();
     until(nodes.node(old), |progress| progress.leader == Some(new)).await;
     commit(nodes.node(old), "after").await;
-    let stranger = nodes.node(third).transfer_leadership(NodeId(9)).await;
-    assert_eq!(stranger, Err(NodeOperationError::Refused("`node-9` is not a voter".into())));
+    let to_non_member = nodes.node(third).transfer_leadership(NodeId(9)).await;
+    assert_eq!(to_non_member, Err(NodeOperationError::Refused("`node-9` is not a voter".into())));
     nodes.node(new).step_down().await;
     assert!(!nodes.node(new).status().is_leader);
-    assert_ne!(nodes.leader().await, new, "before it stops");
+    assert_ne!(nodes.leader().await, new, "the leader steps down before it stops");
     nodes.stop_all().await;
 }
 
@@ -159,19 +159,19 @@ async fn a_minority_neither_commits_nor_reads() {
 }
 
 /// Waits until Raft reports a snapshot, which it does after the state has its content.
-async fn given_a_snapshot(node: &Cluster) {
-    let begun = std::time::Instant::now();
+async fn wait_for_snapshot(node: &Cluster) {
+    let started_at = std::time::Instant::now();
     while node.status().snapshot.is_none() {
-        assert!(begun.elapsed() < PATIENCE, "no snapshot: {:?}", node.status());
+        assert!(started_at.elapsed() < PATIENCE, "no snapshot: {:?}", node.status());
         tokio::time::sleep(crate::nodes::POLL_INTERVAL).await;
     }
 }
 
-/// Waits until a node has purged its log beyond `index`. Raft purges with the next answer of a peer, or its absence.
-async fn purged_beyond(node: &Cluster, index: u64) {
-    let begun = std::time::Instant::now();
+/// Waits until a node has purged its log beyond `index`. Raft purges after a peer's next response or timeout.
+async fn wait_until_purged(node: &Cluster, index: u64) {
+    let started_at = std::time::Instant::now();
     while node.status().purged <= Some(index) {
-        assert!(begun.elapsed() < PATIENCE, "never purged: {:?}", node.status());
+        assert!(started_at.elapsed() < PATIENCE, "never purged: {:?}", node.status());
         tokio::time::sleep(crate::nodes::POLL_INTERVAL).await;
     }
 }

@@ -15,7 +15,7 @@ use crate::{
 const ROWS: usize = 3_000;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_log_of_large_entries_is_purged_by_bytes_and_who_is_behind_is_sent_a_snapshot() {
+async fn a_log_of_large_entries_is_purged_by_size_and_a_lagging_node_gets_a_snapshot() {
     let mut nodes = Nodes::prepare(3).await;
     nodes.retention =
         LogRetention { snapshot_every: 1_000_000, kept_entries: 500_000, kept_bytes: 1_000_000 };
@@ -23,37 +23,37 @@ async fn a_log_of_large_entries_is_purged_by_bytes_and_who_is_behind_is_sent_a_s
         nodes.start(node).await;
     }
     let leader = nodes.leader().await;
-    let behind = NodeId(if leader == NodeId(3) { 2 } else { 3 });
+    let lagging = NodeId(if leader == NodeId(3) { 2 } else { 3 });
     nodes.settled().await;
-    let log_end = nodes.node(behind).status().last_log;
-    nodes.stop(behind).await;
-    let mut noise = 1;
+    let log_end = nodes.node(lagging).status().last_log;
+    nodes.stop(lagging).await;
+    let mut seed = 1;
     for first in (0..ROWS).step_by(500) {
         let puts = (first..first + 500).map(|row| {
-            let [purpose, workload, environment] = [(); 3].map(|()| incompressible(&mut noise));
+            let [purpose, workload, environment] = [(); 3].map(|()| incompressible(&mut seed));
             commit_put(nodes.node(leader), long_row(row, purpose, workload, environment))
         });
         join_all(puts).await;
     }
-    let begun = Instant::now();
+    let started_at = Instant::now();
     loop {
         let status = nodes.node(leader).status();
         assert!(status.purged <= status.snapshot, "only what a snapshot covers is purged");
         if status.purged > log_end {
             break;
         }
-        assert!(begun.elapsed() < PATIENCE, "{status:?}");
+        assert!(started_at.elapsed() < PATIENCE, "{status:?}");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     let log = std::fs::read_dir(nodes.data(leader).join("log")).unwrap();
     let bytes: u64 = log.map(|entry| entry.unwrap().metadata().unwrap().len()).sum();
     assert!(bytes < 9_000_000, "{bytes} bytes of log are left");
 
-    nodes.start(behind).await;
-    let wanted = nodes.node(leader).status();
-    until(nodes.node(behind), |progress| progress.applied >= wanted.applied).await;
-    assert!(nodes.node(behind).status().snapshot_frames > 0, "it was sent a snapshot");
+    nodes.start(lagging).await;
+    let leader_status = nodes.node(leader).status();
+    until(nodes.node(lagging), |progress| progress.applied >= leader_status.applied).await;
+    assert!(nodes.node(lagging).status().snapshot_frames > 0, "it was sent a snapshot");
     nodes.settled().await;
-    assert_eq!(nodes.node(behind).status().digest, nodes.node(leader).status().digest);
+    assert_eq!(nodes.node(lagging).status().digest, nodes.node(leader).status().digest);
     nodes.stop_all().await;
 }

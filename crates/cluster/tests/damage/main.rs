@@ -1,4 +1,4 @@
-//! Damages a file of a stopped node, and starts the node again beside two sound ones. Whatever the file and the damage,
+//! Damages a file of a stopped node, and starts the node again beside two healthy ones. Whatever the file and the damage,
 //! it must become a voter again, with the state and the log of the others. If it does not report the damage, that must
 //! be harmless: the node is started once more from a copy of the damaged files, without the others, and must have
 //! everything that it had before.

@@ -17,7 +17,7 @@ use crate::{
     nodes::{Nodes, PATIENCE, ROOT_KEY, commit, has, until},
 };
 
-const BLOCK: usize = 4_096;
+const BLOCK_BYTES: usize = 4_096;
 const POLL: Duration = Duration::from_millis(2);
 /// Writes before each trial: enough for a snapshot and a purge every few trials.
 const WRITES: u64 = 4;
@@ -47,7 +47,7 @@ pub enum Outcome {
 
 pub struct DamageTrials {
     nodes: Nodes,
-    names: u64,
+    name_count: u64,
 }
 
 impl DamageTrials {
@@ -58,7 +58,7 @@ impl DamageTrials {
             nodes.start(node).await;
         }
         nodes.leader().await;
-        let mut trials = Self { nodes, names: 0 };
+        let mut trials = Self { nodes, name_count: 0 };
         trials.write(60).await;
         trials
     }
@@ -67,7 +67,7 @@ impl DamageTrials {
         self.nodes.stop_all().await;
     }
 
-    /// Damages a file of one node, and waits until the node is sound again.
+    /// Damages a file of one node, and waits until the node has recovered.
     pub async fn trial(&mut self, damage: Damage, seed: u64) -> (&'static str, Outcome) {
         let node = NodeId(1 + (seed + damage as u64) % 3);
         let mut random = Random(seed * 8 + damage as u64 + 1);
@@ -89,49 +89,49 @@ impl DamageTrials {
             damage_some_file(&data, damage, &mut random)
         };
         let identity = fs::read(data.join("identity")).unwrap();
-        let what = format!("{damage:?}, seed {seed}, {}", path.display());
-        let aside = self.nodes.folder.path().join("as-damaged");
-        remove(&aside);
-        copy(&data, &aside);
+        let description = format!("{damage:?}, seed {seed}, {}", path.display());
+        let damaged_copy = self.nodes.folder.path().join("as-damaged");
+        remove(&damaged_copy);
+        copy(&data, &damaged_copy);
         log_output::clear();
         let started = self.nodes.try_start(node, &ROOT_KEY).await;
-        started.unwrap_or_else(|error| panic!("{what}: {error:?}"));
-        self.is_sound_again(node, &what).await;
+        started.unwrap_or_else(|error| panic!("{description}: {error:?}"));
+        self.wait_until_recovered(node, &description).await;
         let renewed = fs::read(data.join("identity")).unwrap() != identity;
         if renewed || log_output::reports_damage() {
             return (kind, Outcome::Detected);
         }
-        self.is_complete_alone(node, aside, &before, &what).await;
+        self.assert_complete_alone(node, damaged_copy, &before, &description).await;
         (kind, Outcome::Harmless)
     }
 
     /// Starts the node from the damaged files, without the others. It must have everything, because the damaged part
     /// was not in use.
-    async fn is_complete_alone(&self, node: NodeId, aside: PathBuf, before: &NodeContent, what: &str) {
+    async fn assert_complete_alone(&self, node: NodeId, damaged_copy: PathBuf, before: &NodeContent, description: &str) {
         let mut settings = self.nodes.settings(node);
-        settings.data_dir = aside;
+        settings.data_dir = damaged_copy;
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         // The others refuse a node with another key.
         let alone = Cluster::start(settings, listener, &[&[7; 32]], CancellationToken::new()).await;
-        let alone = alone.unwrap_or_else(|error| panic!("not noticed: {what}: {error:?}"));
+        let alone = alone.unwrap_or_else(|error| panic!("not noticed: {description}: {error:?}"));
         let log = alone.log_digests().unwrap();
         let applied = alone.status().applied;
         let first = log.keys().next().copied().unwrap_or(u64::MAX);
         for (index, entry) in &before.log {
-            let kept = log.get(index) == Some(entry) || *index < first && Some(*index) <= applied;
-            assert!(kept, "not noticed: {what}: entry {index} is gone");
+            let is_kept = log.get(index) == Some(entry) || *index < first && Some(*index) <= applied;
+            assert!(is_kept, "not noticed: {description}: entry {index} is gone");
         }
         until(&alone, |progress| progress.term >= before.term).await;
         if applied == before.applied {
-            assert_eq!(alone.status().digest, before.digest, "not noticed: {what}");
+            assert_eq!(alone.status().digest, before.digest, "not noticed: {description}");
         }
         alone.stop().await;
     }
 
     async fn write(&mut self, count: u64) {
         for _ in 0..count {
-            commit(self.nodes.any(), &format!("name-{}", self.names)).await;
-            self.names += 1;
+            commit(self.nodes.any(), &format!("name-{}", self.name_count)).await;
+            self.name_count += 1;
         }
     }
 
@@ -147,19 +147,19 @@ impl DamageTrials {
                 || status.peers.get(&node).is_some_and(|peer| peer.matched >= index)
         })
         .await;
-        let one = self.nodes.node(node);
-        let status = one.status();
+        let handle = self.nodes.node(node);
+        let status = handle.status();
         let (term, applied, digest) = (status.term, status.applied, status.digest);
-        let before = NodeContent { log: one.log_digests().unwrap(), term, applied, digest };
+        let before = NodeContent { log: handle.log_digests().unwrap(), term, applied, digest };
         self.nodes.stop(node).await;
         before
     }
 
-    /// It votes, and has the state and the log of the others.
-    async fn is_sound_again(&self, node: NodeId, what: &str) {
-        let one = self.nodes.node(node).clone();
-        eventually(&format!("voting after {what}"), &one, || {
-            let status = one.status();
+    /// Waits until the node votes, and has the state and the log of the others.
+    async fn wait_until_recovered(&self, node: NodeId, description: &str) {
+        let handle = self.nodes.node(node).clone();
+        eventually(&format!("voting after {description}"), &handle, || {
+            let status = handle.status();
             let known = self.nodes.running.values().all(|other| other.status().voters.contains(&node));
             known && status.admission == AdmissionStatus::Admitted && status.leader.is_some()
         })
@@ -167,28 +167,28 @@ impl DamageTrials {
         self.nodes.settled().await;
         for other in self.nodes.running.values() {
             let state = other.local_state();
-            let lost = (0..self.names).find(|name| !has(&state, &format!("name-{name}")));
-            assert_eq!(lost, None, "after {what} `{}` lacks it", other.status().node);
-            assert_eq!(other.status().fatal_error, None, "after {what}");
+            let lost = (0..self.name_count).find(|name| !has(&state, &format!("name-{name}")));
+            assert_eq!(lost, None, "after {description} `{}` lacks it", other.status().node);
+            assert_eq!(other.status().fatal_error, None, "after {description}");
         }
-        eventually(&format!("alike after {what}"), &one, || {
-            let seen = self.nodes.running.values().map(|node| node.status());
-            let mut seen = seen.map(|status| (status.applied, status.digest));
-            let first = seen.next();
-            seen.all(|other| Some(other) == first)
+        eventually(&format!("alike after {description}"), &handle, || {
+            let statuses = self.nodes.running.values().map(|node| node.status());
+            let mut statuses = statuses.map(|status| (status.applied, status.digest));
+            let first = statuses.next();
+            statuses.all(|other| Some(other) == first)
         })
         .await;
-        self.logs_agree(what);
+        self.assert_logs_agree(description);
     }
 
     /// Committed entries are the same on all nodes.
-    fn logs_agree(&self, what: &str) {
+    fn assert_logs_agree(&self, description: &str) {
         let applied = self.nodes.running.values().map(|node| node.status().applied).min().flatten();
         let mut entries = BTreeMap::new();
         for node in self.nodes.running.values() {
             for (index, entry) in node.log_digests().unwrap() {
                 let first = *entries.entry(index).or_insert(entry);
-                assert!(first == entry || Some(index) > applied, "logs differ at {index} after {what}");
+                assert!(first == entry || Some(index) > applied, "logs differ at {index} after {description}");
             }
         }
     }
@@ -214,43 +214,43 @@ fn damage_some_file(data: &Path, damage: Damage, random: &mut Random) -> (&'stat
     loop {
         let kind = pick_kind(random, &["log.durable", "promises", "identity"]);
         let path = pick(&data.join(kind), random);
-        let sound = fs::read(&path).unwrap();
-        let mut bytes = sound.clone();
+        let original = fs::read(&path).unwrap();
+        let mut bytes = original.clone();
         damage_bytes(&mut bytes, damage, random);
-        if bytes != sound {
+        if bytes != original {
             fs::write(&path, bytes).unwrap();
             return (kind, path);
         }
     }
 }
 
-async fn eventually(what: &str, node: &Cluster, mut condition: impl FnMut() -> bool) {
-    let begun = Instant::now();
+async fn eventually(description: &str, node: &Cluster, mut condition: impl FnMut() -> bool) {
+    let started_at = Instant::now();
     while !condition() {
-        assert!(begun.elapsed() < PATIENCE, "never {what}: {:?}", node.status());
+        assert!(started_at.elapsed() < PATIENCE, "timed out waiting until {description}: {:?}", node.status());
         tokio::time::sleep(POLL).await;
     }
 }
 
 fn damage_bytes(bytes: &mut Vec<u8>, damage: Damage, random: &mut Random) {
-    let place = random.below(bytes.len());
-    let block = |place: usize| place / BLOCK * BLOCK;
+    let offset = random.below(bytes.len());
+    let block = |offset: usize| offset / BLOCK_BYTES * BLOCK_BYTES;
     match damage {
-        Damage::FlippedBit => bytes[place] ^= 1 << random.below(8),
+        Damage::FlippedBit => bytes[offset] ^= 1 << random.below(8),
         Damage::ZeroedBlock => {
-            let end = (block(place) + BLOCK).min(bytes.len());
-            bytes[block(place)..end].fill(0);
+            let end = (block(offset) + BLOCK_BYTES).min(bytes.len());
+            bytes[block(offset)..end].fill(0);
         }
-        Damage::Truncated => bytes.truncate(place),
+        Damage::Truncated => bytes.truncate(offset),
         Damage::SwappedBlocks => {
-            let (one, other) = (block(place), block(random.below(bytes.len())));
+            let (first_block, second_block) = (block(offset), block(random.below(bytes.len())));
             // The last block may be short.
-            let length = BLOCK.min(bytes.len() - one.max(other));
-            let before = bytes[one..one + length].to_vec();
-            bytes.copy_within(other..other + length, one);
-            bytes[other..other + length].copy_from_slice(&before);
+            let length = BLOCK_BYTES.min(bytes.len() - first_block.max(second_block));
+            let before = bytes[first_block..first_block + length].to_vec();
+            bytes.copy_within(second_block..second_block + length, first_block);
+            bytes[second_block..second_block + length].copy_from_slice(&before);
         }
-        Damage::OldCopy => unreachable!("it is not done to the bytes of a file"),
+        Damage::OldCopy => unreachable!("an old copy replaces whole files"),
     }
 }
 

@@ -57,7 +57,7 @@ impl SnapshotDir {
         if newest.is_none() {
             newest = recover_set_aside(&dir)?;
         }
-        transfer::remove_partial(&dir, |head| newest.as_ref().is_none_or(|newest| is_ahead(head, newest)))?;
+        transfer::remove_partial(&dir, |header| newest.as_ref().is_none_or(|newest| is_ahead(header, newest)))?;
         Ok(Self { dir, newest: Mutex::new(newest), space: None, transfers: Arc::default() })
     }
 
@@ -78,10 +78,10 @@ impl SnapshotDir {
 
     /// Writes `state` as the newest snapshot.
     pub(crate) fn write(&self, state: &State, position: StatePosition) -> io::Result<SnapshotFile> {
-        let head = SnapshotHeader { position, records: state.count_records() };
-        let head = postcard::to_stdvec(&head).expect("plain data always encodes into memory");
+        let header = SnapshotHeader { position, records: state.count_records() };
+        let header = postcard::to_stdvec(&header).expect("plain data always encodes into memory");
         let path = self.dir.join(format!("{}{TEMP_SUFFIX}", uuid::Uuid::new_v4()));
-        let mut writer = SnapshotWriter::create(path, head.into(), self.space.clone())?;
+        let mut writer = SnapshotWriter::create(path, header.into(), self.space.clone())?;
         for list in RecordLists::new(state.grouped_records(), FRAME_BYTES) {
             writer.push(&SnapshotFrame::new(list?.into()))?;
         }
@@ -97,12 +97,12 @@ impl SnapshotDir {
     /// transfer in progress. `on_error` is called even if the caller no longer waits for the result.
     pub(crate) fn receive(
         self: &Arc<Self>,
-        head: bytes::Bytes,
+        header: bytes::Bytes,
         after: u64,
         on_error: impl FnOnce(&RestoreError) + Send + 'static,
     ) -> SnapshotReceiver {
         let dir = Arc::clone(self);
-        let begin = move || SnapshotWriter::resume(&dir.dir, head, after, dir.space.clone(), &dir.transfers);
+        let begin = move || SnapshotWriter::resume(&dir.dir, header, after, dir.space.clone(), &dir.transfers);
         SnapshotReceiver::start(begin, on_error)
     }
 
@@ -138,15 +138,15 @@ impl SnapshotDir {
                 fs::remove_file(&other)?;
             }
         }
-        transfer::remove_partial(&self.dir, |head| is_ahead(head, &file))?;
+        transfer::remove_partial(&self.dir, |header| is_ahead(header, &file))?;
         Ok(file)
     }
 }
 
 /// Returns whether the snapshot with this header is newer than `file`.
-fn is_ahead(head: &[u8], file: &SnapshotFile) -> bool {
-    postcard::from_bytes::<SnapshotHeader>(head)
-        .is_ok_and(|head| head.position.applied() > file.header().position.applied())
+fn is_ahead(header: &[u8], file: &SnapshotFile) -> bool {
+    postcard::from_bytes::<SnapshotHeader>(header)
+        .is_ok_and(|header| header.position.applied() > file.header().position.applied())
 }
 
 fn list_files(dir: &Path) -> io::Result<Vec<PathBuf>> {
@@ -156,13 +156,13 @@ fn list_files(dir: &Path) -> io::Result<Vec<PathBuf>> {
 /// Moves an intact snapshot that was set aside back into place. A version that does not support the cluster's feature
 /// level mistakes intact snapshots for damaged ones.
 fn recover_set_aside(dir: &Path) -> io::Result<Option<SnapshotFile>> {
-    for aside in
-        list_files(dir)?.into_iter().filter(|path| path.extension().is_some_and(|it| it == DAMAGED_EXTENSION))
+    for damaged_path in
+        list_files(dir)?.into_iter().filter(|path| path.extension().is_some_and(|extension| extension == DAMAGED_EXTENSION))
     {
-        if let Ok(mut file) = SnapshotFile::open(aside.clone())
+        if let Ok(mut file) = SnapshotFile::open(damaged_path.clone())
             && file.load().is_ok()
         {
-            let path = aside.with_extension(SNAPSHOT_SUFFIX.trim_start_matches('.'));
+            let path = damaged_path.with_extension(SNAPSHOT_SUFFIX.trim_start_matches('.'));
             tracing::warn!(path = %path.display(), "a snapshot that was set aside is intact; using it again");
             file.rename(path)?;
             sync_dir(dir)?;
@@ -173,7 +173,7 @@ fn recover_set_aside(dir: &Path) -> io::Result<Option<SnapshotFile>> {
 }
 
 fn set_aside(path: &Path, error: &(dyn std::error::Error + 'static)) -> io::Result<()> {
-    let aside = path.with_extension(DAMAGED_EXTENSION);
-    tracing::error!(error, path = %path.display(), aside = %aside.display(), "a snapshot is damaged and was set aside");
-    fs::rename(path, aside)
+    let damaged_path = path.with_extension(DAMAGED_EXTENSION);
+    tracing::error!(error, path = %path.display(), aside = %damaged_path.display(), "a snapshot is damaged and was set aside");
+    fs::rename(path, damaged_path)
 }

@@ -79,7 +79,7 @@ impl SnapshotFrame {
 pub(crate) struct SnapshotFile {
     file: Arc<File>,
     path: PathBuf,
-    head: SnapshotHeader,
+    header: SnapshotHeader,
     /// The decoded state, kept in memory while the snapshot is about to be installed.
     loaded: Option<LoadedState>,
 }
@@ -98,13 +98,13 @@ impl SnapshotFile {
     pub(super) fn open(path: PathBuf) -> io::Result<Self> {
         let file = File::open(&path)?;
         let mut frames = FrameReader::new(Arc::new(file))?;
-        let head = frames.next().ok_or_else(|| io::Error::from(io::ErrorKind::UnexpectedEof))??;
-        let head = postcard::from_bytes(&head.body).map_err(invalid_data)?;
-        Ok(Self { file: frames.file, path, head, loaded: None })
+        let header = frames.next().ok_or_else(|| io::Error::from(io::ErrorKind::UnexpectedEof))??;
+        let header = postcard::from_bytes(&header.body).map_err(invalid_data)?;
+        Ok(Self { file: frames.file, path, header, loaded: None })
     }
 
     pub(crate) const fn header(&self) -> &SnapshotHeader {
-        &self.head
+        &self.header
     }
 
     pub(super) fn path(&self) -> &Path {
@@ -118,8 +118,8 @@ impl SnapshotFile {
 
     pub(crate) fn meta(&self) -> SnapshotMeta {
         SnapshotMeta {
-            last_log_id: self.head.position.applied(),
-            last_membership: self.head.position.membership.clone(),
+            last_log_id: self.header.position.applied(),
+            last_membership: self.header.position.membership.clone(),
         }
     }
 
@@ -138,8 +138,8 @@ impl SnapshotFile {
 
     /// Returns the encoded header, which is the body of the first frame.
     pub(crate) fn header_bytes(&self) -> io::Result<Bytes> {
-        let head = self.frames()?.next().ok_or_else(|| io::Error::from(io::ErrorKind::UnexpectedEof))?;
-        Ok(head?.body)
+        let header = self.frames()?.next().ok_or_else(|| io::Error::from(io::ErrorKind::UnexpectedEof))?;
+        Ok(header?.body)
     }
 
     /// Iterates over all frames, starting with the header. Each frame is verified as it is read.
@@ -184,7 +184,7 @@ impl SnapshotFile {
     }
 
     fn check_state(&self, state: State, records: u64) -> Result<State, RestoreError> {
-        if records == self.head.records && state.digest() == self.head.position.digest {
+        if records == self.header.records && state.digest() == self.header.position.digest {
             Ok(state)
         } else {
             Err(RestoreError::Digest)
@@ -228,9 +228,9 @@ impl FrameReader {
     }
 
     fn read_frame_header(&self) -> io::Result<(usize, [u8; CHECKSUM_BYTES])> {
-        let mut head = [0; FRAME_HEADER_BYTES];
-        self.file.read_exact_at(&mut head, self.offset)?;
-        let (length, checksum) = head.split_at(4);
+        let mut header = [0; FRAME_HEADER_BYTES];
+        self.file.read_exact_at(&mut header, self.offset)?;
+        let (length, checksum) = header.split_at(4);
         let length = u32::from_le_bytes(length.try_into().map_err(invalid_data)?) as usize;
         if length > MAX_FRAME_BYTES {
             return Err(io::Error::new(io::ErrorKind::InvalidData, "a frame of the snapshot is too long"));

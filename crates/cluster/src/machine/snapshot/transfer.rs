@@ -37,6 +37,7 @@ const PARTIAL_SUFFIX: &str = ".part";
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct PartialSnapshot {
     /// The body of the first frame; empty when nothing was received.
+    #[deprecated(note = "head=>header")]
     pub(crate) head: Bytes,
     /// The number of frames after the header.
     pub(crate) frames: u64,
@@ -47,7 +48,7 @@ pub(crate) struct PartialSnapshot {
 /// Coordinates the transfers into one directory. Only the most recently started transfer may write.
 #[derive(Debug, Default)]
 pub(crate) struct TransferTracker {
-    last: Mutex<u64>,
+    latest_transfer: Mutex<u64>,
     frames: AtomicU64,
 }
 
@@ -58,9 +59,9 @@ impl TransferTracker {
     }
 
     fn begin(&self) -> u64 {
-        let mut last = lock(&self.last);
-        *last += 1;
-        *last
+        let mut latest_transfer = lock(&self.latest_transfer);
+        *latest_transfer += 1;
+        *latest_transfer
     }
 
     /// Returns a guard that prevents another transfer from starting.
@@ -68,9 +69,9 @@ impl TransferTracker {
     /// # Errors
     /// Fails if another transfer has started since transfer `number`.
     fn lock_if_current(&self, number: u64) -> io::Result<MutexGuard<'_, u64>> {
-        let last = lock(&self.last);
-        if *last == number {
-            Ok(last)
+        let latest_transfer = lock(&self.latest_transfer);
+        if *latest_transfer == number {
+            Ok(latest_transfer)
         } else {
             Err(io::Error::new(io::ErrorKind::ResourceBusy, "another snapshot transfer has started"))
         }
@@ -93,26 +94,26 @@ pub(super) struct SnapshotWriter {
 
 impl SnapshotWriter {
     /// Starts a local snapshot.
-    pub(super) fn create(path: PathBuf, head: Bytes, space: Option<Arc<FreeSpace>>) -> io::Result<Self> {
+    pub(super) fn create(path: PathBuf, header: Bytes, space: Option<Arc<FreeSpace>>) -> io::Result<Self> {
         let mut file = File::create_new(&path)?;
         file.write_all(MAGIC)?;
         let mut writer =
             Self { file: Some(file), path, space, transfer: None, loader: None, unsynced_bytes: 0 };
-        writer.push(&SnapshotFrame::new(head))?;
+        writer.push(&SnapshotFrame::new(header))?;
         Ok(writer)
     }
 
     /// Resumes another node's snapshot with this header after its first `after` frames.
     pub(super) fn resume(
         dir: &Path,
-        head: Bytes,
+        header: Bytes,
         after: u64,
         space: Option<Arc<FreeSpace>>,
         transfers: &Arc<TransferTracker>,
     ) -> io::Result<Self> {
-        let path = dir.join(format!("{}{PARTIAL_SUFFIX}", partial_file_stem(&head)));
+        let path = dir.join(format!("{}{PARTIAL_SUFFIX}", partial_file_stem(&header)));
         // Read outside the lock: this may be slow, and would block the previous transfer on the network threads.
-        let partial = read_partial(&path, after)?.filter(|partial| partial.head == head);
+        let partial = read_partial(&path, after)?.filter(|partial| partial.head == header);
         let number = transfers.begin();
         let guard = transfers.lock_if_current(number)?;
         for other in partial_files(dir)?.filter(|other| *other != path) {
@@ -133,7 +134,7 @@ impl SnapshotWriter {
         let loader = Some(StateLoader::start()?);
         let mut writer = Self { file: Some(file), path, space, transfer, loader, unsynced_bytes: 0 };
         if is_new {
-            writer.write(|file| file.write_all(MAGIC).and_then(|()| SnapshotFrame::new(head).write(file)))?;
+            writer.write(|file| file.write_all(MAGIC).and_then(|()| SnapshotFrame::new(header).write(file)))?;
         } else {
             let existing = FrameReader::new(Arc::new(File::open(&writer.path)?))?;
             for frame in existing.skip(1) {
@@ -297,8 +298,8 @@ fn read_partial(path: &Path, max_frames: u64) -> io::Result<Option<PartialSnapsh
         Err(error) => return Err(error),
     };
     let Some(mut frames) = none_if_damaged(FrameReader::new(Arc::new(file)))? else { return Ok(None) };
-    let Some(head) = frames.next().map(none_if_damaged).transpose()?.flatten() else { return Ok(None) };
-    let mut partial = PartialSnapshot { head: head.body, frames: 0, end: frames.offset() };
+    let Some(header) = frames.next().map(none_if_damaged).transpose()?.flatten() else { return Ok(None) };
+    let mut partial = PartialSnapshot { head: header.body, frames: 0, end: frames.offset() };
     while partial.frames < max_frames
         && let Some(frame) = frames.next()
         && none_if_damaged(frame)?.is_some()
@@ -330,6 +331,6 @@ pub(super) fn remove_partial(dir: &Path, is_ahead: impl Fn(&[u8]) -> bool) -> io
     Ok(())
 }
 
-fn partial_file_stem(head: &[u8]) -> String {
-    hex::encode(Sha256::digest(head))
+fn partial_file_stem(header: &[u8]) -> String {
+    hex::encode(Sha256::digest(header))
 }

@@ -163,8 +163,8 @@ mod tests {
         let lists = [vec![row(1, Some(1)), row(2, Some(1))], vec![row(1, None)]];
         let lists = lists.map(|list| Bytes::from(compress(list).unwrap().remove(0)));
         let newest = NewestLists::from_lists(&lists).unwrap();
-        let counts = |key: u8| [0, 1, 2].map(|list| newest.is_newest(list, 3, &[key]));
-        assert_eq!([counts(1), counts(2)], [[false, false, true], [false, true, false]]);
+        let newest_by_list = |key: u8| [0, 1, 2].map(|list| newest.is_newest(list, 3, &[key]));
+        assert_eq!([newest_by_list(1), newest_by_list(2)], [[false, false, true], [false, true, false]]);
         assert!(newest.is_newest(0, 3, &[3]) && newest.is_newest(0, 4, &[1]));
     }
 
@@ -185,8 +185,8 @@ mod tests {
         }
         let mut changes = state.drain_changes();
         changes.retain(|record| record.table == AuditRecord::TAG);
-        let given: usize = changes.iter().filter_map(|record| record.value.as_ref()).map(Vec::len).sum();
+        let original: usize = changes.iter().filter_map(|record| record.value.as_ref()).map(Vec::len).sum();
         let stored: usize = compress(changes).unwrap().iter().map(Vec::len).sum();
-        assert!(stored * 4 < given, "{stored} of {given}");
+        assert!(stored * 4 < original, "{stored} of {original}");
     }
 }

@@ -286,14 +286,14 @@ fn list_generations(dir: &Path) -> io::Result<Vec<u64>> {
 
 /// Keeps the damaged store for inspection, replacing the previous one.
 fn set_aside(dir: &Path, generation: u64, error: &RestoreError) -> io::Result<()> {
-    let aside = dir.join("damaged");
-    if aside.exists() {
-        fs::remove_dir_all(&aside)?;
+    let damaged_dir = dir.join("damaged");
+    if damaged_dir.exists() {
+        fs::remove_dir_all(&damaged_dir)?;
     }
     tracing::error!(
         error = error as &dyn std::error::Error,
-        aside = %aside.display(),
+        aside = %damaged_dir.display(),
         "the stored state is damaged: it was set aside and will be rebuilt",
     );
-    fs::rename(generation_path(dir, generation), aside)
+    fs::rename(generation_path(dir, generation), damaged_dir)
 }

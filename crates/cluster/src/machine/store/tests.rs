@@ -44,7 +44,7 @@ fn position_of(state: &State) -> StatePosition {
 }
 
 #[test]
-fn long_rows_are_stored_in_parts_and_leave_none_behind() {
+fn long_rows_are_stored_in_parts_and_survive_resizing_and_removal() {
     let dir = TempDir::new().unwrap();
     let (mut store, _, _) = ChangeStore::open(dir.path().to_path_buf(), None).unwrap();
     let short = long_record("neighbour", 10);
@@ -58,9 +58,9 @@ fn long_rows_are_stored_in_parts_and_leave_none_behind() {
         assert_eq!(loaded.digest(), state.digest(), "{length}");
         store = reopened;
     }
-    let gone = RowRecord { value: None, ..long_record("long", 0) };
+    let removed = RowRecord { value: None, ..long_record("long", 0) };
     let state = State::load::<RestoreError>([Ok(short)]).unwrap();
-    store.write(changed_rows(vec![gone]), &position_of(&state)).unwrap();
+    store.write(changed_rows(vec![removed]), &position_of(&state)).unwrap();
     store.checkpoint().unwrap();
     drop(store);
     let (_, loaded, _) = ChangeStore::open(dir.path().to_path_buf(), None).unwrap();
@@ -90,13 +90,13 @@ fn rows_of_a_snapshot_can_be_changed_removed_and_recreated() {
     let (snapshots, mut store) = store_on_snapshot(dir.path(), &rows);
     // Each round removes one row and writes another, which is new, recreated, or resized across the part size limit.
     for round in 0..30 {
-        let (gone, changed) = (round % 20, (round * 7 + 3) % 25);
+        let (removed, changed) = (round % 20, (round * 7 + 3) % 25);
         let (name, record) = row(changed, (round * 37 % 20) * 10_000);
         rows.insert(name, record.clone());
         let mut records = vec![record];
         if gone != changed {
-            records.push(RowRecord { value: None, ..row(gone, 0).1 });
-            rows.remove(&format!("row-{gone}"));
+            records.push(RowRecord { value: None, ..row(removed, 0).1 });
+            rows.remove(&format!("row-{removed}"));
         }
         let state = state_of(&rows);
         store.write(changed_rows(records), &position_of(&state)).unwrap();
@@ -154,12 +154,12 @@ fn a_damaged_store_loads_as_an_earlier_state_or_an_empty_one() {
     let dir = TempDir::new().unwrap();
     fs::create_dir(dir.path().join("state")).unwrap();
     let row = |number: u32| (number.to_string(), long_record(&format!("row-{number}"), 200));
-    let below = (0..100).map(row).collect();
-    let (snapshots, mut store) = store_on_snapshot(dir.path(), &below);
+    let snapshot_rows = (0..100).map(row).collect();
+    let (snapshots, mut store) = store_on_snapshot(dir.path(), &snapshot_rows);
     let records = (50..200).map(|number| row(number).1);
-    let gone = (0..20).map(|number| RowRecord { value: None, ..row(number).1 });
+    let removed = (0..20).map(|number| RowRecord { value: None, ..row(number).1 });
     let state = state_of(&(20..200).map(row).collect());
-    store.write(changed_rows(records.chain(gone).collect()), &position_of(&state)).unwrap();
+    store.write(changed_rows(records.chain(removed).collect()), &position_of(&state)).unwrap();
     store.checkpoint().unwrap();
     drop(store);
     let generation = fs::read_dir(dir.path().join("state")).unwrap().next().unwrap().unwrap().path();
@@ -175,17 +175,17 @@ fn a_damaged_store_loads_as_an_earlier_state_or_an_empty_one() {
             fs::copy(file.path(), target.join(file.file_name())).unwrap();
         }
         let mut damaged = whole.clone();
-        let place = trial * used / 30;
+        let offset = trial * used / 30;
         match trial % 3 {
-            0 => damaged[place] ^= 1,
-            1 => damaged[place..(place + 4_096).min(whole.len())].fill(0),
-            _ => damaged.truncate(place),
+            0 => damaged[offset] ^= 1,
+            1 => damaged[offset..(offset + 4_096).min(whole.len())].fill(0),
+            _ => damaged.truncate(offset),
         }
         fs::write(target.join("db"), damaged).unwrap();
         let newest = snapshots.newest();
         let (_, loaded, position) = ChangeStore::open(copy.path().to_path_buf(), newest.as_ref()).unwrap();
         // Sled may keep all or none of the last batch.
-        let known = [state.digest(), state_of(&below).digest()];
+        let known = [state.digest(), state_of(&snapshot_rows).digest()];
         if position.applied.is_some() {
             assert!(known.contains(&position.digest), "trial {trial}");
             assert_eq!(loaded.digest(), position.digest, "trial {trial}");
