@@ -146,17 +146,17 @@ fn render_result_summary(
     zone: &TimeZone,
     found: &AuditSearchResult,
 ) -> Markup {
-    let has_nodes = !request.param("nodes").is_empty();
+    let includes_machines = !request.param("nodes").is_empty();
     html! {
         p role="status" {
             strong { @match found.records.len() { 0 => "No records", 1 => "1 record", many => { (many) " records" } } }
-            @if !has_nodes { " of people" }
+            @if !includes_machines { " of people" }
             @if period.from > Time(0) { " from " (render_time(period.from.0, request.now)) }
             @if period.until < Time::MAX { " until " (render_time(period.until.0, request.now)) }
             "."
-            @if let Some((_, at)) = found.stopped_at { " Looked back to " (render_time(at.0, request.now)) "; there may be older ones." }
+            @if let Some((_, oldest_time)) = found.stopped_at { " Looked back to " (render_time(oldest_time.0, request.now)) "; there may be older ones." }
             @if period != TimePeriod::ALWAYS { " " small { "Days and nights are those of " (zone.iana_name().unwrap_or("UTC")) "." } }
-            @if found.records.is_empty() && !has_nodes {
+            @if found.records.is_empty() && !includes_machines {
                 " " a href=(url_with_param(request, "nodes", "yes")) { "Look among nodes and programs too" }
             }
         }
@@ -206,17 +206,17 @@ fn export_records(found: &AuditSearchResult, format: ExportFormat) -> PageResult
         return Err(export::too_many_records());
     }
     let records =
-        found.records.iter().rev().map(|it| api::document::AuditRecord::from(&v1::AuditRecord::from(it)));
+        found.records.iter().rev().map(|record| api::document::AuditRecord::from(&v1::AuditRecord::from(record)));
     match format {
         ExportFormat::Json => export::json_download("audit", &records.collect::<Vec<_>>()),
         ExportFormat::Csv => {
-            let heads = ["sequence", "at", "actor", "token", "action", "object", "refused", "detail", "hash"];
-            let rows = records.map(|it| {
-                let (sequence, at) = (it.sequence.to_string(), Time(it.at.0).to_string());
-                let (token, refused) = (it.token.unwrap_or_default(), it.refused.unwrap_or_default());
-                [sequence, at, it.actor, token, it.action, it.object, refused, it.detail, it.hash.to_string()]
+            let columns = ["sequence", "at", "actor", "token", "action", "object", "refused", "detail", "hash"];
+            let rows = records.map(|record| {
+                let (sequence, at) = (record.sequence.to_string(), Time(record.at.0).to_string());
+                let (token, refused) = (record.token.unwrap_or_default(), record.refused.unwrap_or_default());
+                [sequence, at, record.actor, token, record.action, record.object, refused, record.detail, record.hash.to_string()]
             });
-            Ok(export::csv_download("audit", heads, rows))
+            Ok(export::csv_download("audit", columns, rows))
         }
     }
 }

@@ -122,25 +122,25 @@ impl FindingsSummary {
     ) -> Self {
         let scope = SummaryScope { state, selector, now };
         let (mut causes, awaited) = consumers::collect_causes(scope);
-        let (stuck, activity) = rotations::collect_causes(scope, &awaited);
-        causes.extend(stuck);
+        let (rotation_causes, activity) = rotations::collect_causes(scope, &awaited);
+        causes.extend(rotation_causes);
         let kinds = Kind::ALL.into_iter().filter(|kind| !LOCALLY_COMPUTED_KINDS.contains(kind));
         let findings = state.findings_of_kinds(kinds, selector, now, silent_nodes);
         causes.extend(
             findings
                 .chunk_by(|one, other| one.kind == other.kind)
-                .filter_map(|it| cause_from_findings(state, it)),
+                .filter_map(|same_kind| cause_from_findings(state, same_kind)),
         );
         causes.sort_by(|one, other| one.key.cmp(&other.key));
-        let paused = state.schedules().values().filter(|row| row.paused.is_some());
-        let paused = paused.filter(|row| matching_identity(state, selector, &row.credential).is_some());
-        let paused = paused.map(|row| row.name.clone()).collect();
-        Self { computed_at: now, state_digest: state.digest(), causes, activity, paused_schedules: paused }
+        let paused_schedules = state.schedules().values().filter(|schedule| schedule.paused.is_some());
+        let paused_schedules = paused_schedules.filter(|schedule| matching_identity(state, selector, &schedule.credential).is_some());
+        let paused_schedules = paused_schedules.map(|schedule| schedule.name.clone()).collect();
+        Self { computed_at: now, state_digest: state.digest(), causes, activity, paused_schedules }
     }
 
     /// Returns the number of items in all causes of `kind`.
     pub(super) fn total_of_kind(&self, kind: Kind) -> usize {
-        self.causes.iter().filter(|it| it.kind() == kind).map(|it| it.total).sum()
+        self.causes.iter().filter(|cause| cause.kind() == kind).map(|cause| cause.total).sum()
     }
 }
 
@@ -194,7 +194,7 @@ impl FindingCause {
 
 impl CauseItem {
     pub(super) fn involves(&self, object: &str) -> bool {
-        self.object == object || self.related.iter().any(|it| it == object)
+        self.object == object || self.related.iter().any(|related| related == object)
     }
 }
 
@@ -210,9 +210,9 @@ pub(super) fn matching_identity<'a>(
     selector: &ResourceSelector,
     credential: &CredentialName,
 ) -> Option<&'a Identity> {
-    let row = state.identities().get(&state.credentials().get(credential)?.identity)?;
-    (list_matches(&selector.owners, &row.owner) && list_matches(&selector.environments, &row.environment))
-        .then_some(row)
+    let identity = state.identities().get(&state.credentials().get(credential)?.identity)?;
+    (list_matches(&selector.owners, &identity.owner) && list_matches(&selector.environments, &identity.environment))
+        .then_some(identity)
 }
 
 /// Whether `list` contains `text`, ignoring case. An empty list matches everything.
@@ -259,7 +259,7 @@ fn item_from_finding(state: &State, finding: &Finding) -> CauseItem {
     let credential = match noun {
         "credential" => name.parse().ok(),
         "rotation" => name.parse().ok().and_then(|id| Some(state.rotations().get(&id)?.credential.clone())),
-        "schedule" => name.parse().ok().and_then(|it| Some(state.schedules().get(&it)?.credential.clone())),
+        "schedule" => name.parse().ok().and_then(|name| Some(state.schedules().get(&name)?.credential.clone())),
         _ => None,
     };
     let object = if name.is_empty() { noun.to_owned() } else { format!("{noun}/{name}") };
@@ -272,7 +272,7 @@ fn item_from_finding(state: &State, finding: &Finding) -> CauseItem {
         let row = credential.and_then(|name| state.credentials().get(&name));
         let row = row.filter(|row| row.rotation.is_none() && !state.is_locked(&row.identity));
         row.and_then(|row| state.schedule_of(&row.name))
-            .map(|it| SuggestedChange::new(Change::Trigger, &it.name))
+            .map(|schedule| SuggestedChange::new(Change::Trigger, &schedule.name))
     } else if finding.kind == Kind::ConsumerGone {
         name.parse().ok().and_then(|name| consumers::resend_remedy(state, state.consumers().get(&name)?))
     } else {
@@ -281,13 +281,13 @@ fn item_from_finding(state: &State, finding: &Finding) -> CauseItem {
     // Omit a `revolve … get` command: the link to the object shows the same information.
     let is_get_command =
         finding.next_step.starts_with("revolve ") && finding.next_step.split(' ').nth(2) == Some("get");
-    let next = if is_get_command || remedy.is_some() { String::new() } else { finding.next_step.clone() };
+    let next_step = if is_get_command || remedy.is_some() { String::new() } else { finding.next_step.clone() };
     let remedies = remedy.into_iter().collect();
     CauseItem {
         object,
         related,
         text: finding.text.clone(),
-        next_step: next,
+        next_step,
         remedies,
         ..CauseItem::default()
     }
@@ -295,6 +295,6 @@ fn item_from_finding(state: &State, finding: &Finding) -> CauseItem {
 
 /// Returns the object names of a credential, its identity and its target.
 fn credential_object_names(state: &State, name: &CredentialName) -> Vec<String> {
-    let Some(row) = state.credentials().get(name) else { return Vec::new() };
-    vec![format!("credential/{name}"), format!("identity/{}", row.identity), format!("target/{}", row.target)]
+    let Some(credential) = state.credentials().get(name) else { return Vec::new() };
+    vec![format!("credential/{name}"), format!("identity/{}", credential.identity), format!("target/{}", credential.target)]
 }

@@ -3,7 +3,7 @@
 use node::auth::permission::Action;
 
 macro_rules! changes {
-    ($($change:ident = $path:literal, $label:literal, $action:ident, $asks:expr;)*) => {
+    ($($change:ident = $path:literal, $label:literal, $action:ident, $text_label:expr;)*) => {
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         pub(super) enum Change { $($change,)* }
 
@@ -29,7 +29,7 @@ macro_rules! changes {
 
             /// The label of the change's required text field, if it has one.
             pub(super) const fn asks(self) -> Option<&'static str> {
-                match self { $(Self::$change => $asks,)* }
+                match self { $(Self::$change => $text_label,)* }
             }
         }
     };

@@ -107,7 +107,7 @@ fn render_confirmation_fields(change: Change, word: &str, code: &str) -> Markup 
                  read it until somebody lifts the hold."
             }
             (labelled_field(&code_id, "Kind of revocation", &html! {
-                select id=(code_id) name="code" { @for it in OFFERED_REASON_CODES { option selected[it.as_str() == code] { (it.as_str()) } } }
+                select id=(code_id) name="code" { @for reason_code in OFFERED_REASON_CODES { option selected[reason_code.as_str() == code] { (reason_code.as_str()) } } }
             }))
         }
         @if change == Change::Lock {
@@ -285,8 +285,8 @@ async fn apply_in_place(
 /// Returns the revision just before the consumer's oldest outstanding event, or the current revision if there is none.
 fn revision_before_outstanding(request: &PageRequest, name: &str) -> u64 {
     let state = request.local_state();
-    let row = name.parse().ok().and_then(|name| state.consumers().get(&name));
-    let oldest = row.and_then(|row| state.outstanding_events(row).next());
+    let consumer = name.parse().ok().and_then(|name| state.consumers().get(&name));
+    let oldest = consumer.and_then(|consumer| state.outstanding_events(consumer).next());
     oldest.map_or(state.revision(), |event| event.revision - 1)
 }
 
@@ -321,7 +321,7 @@ async fn check_result_page(request: &PageRequest, form: &FormData) -> PageResult
     let (kind, name) = (form.get("kind"), form.get("name"));
     let kind = Kind::ALL
         .into_iter()
-        .find(|it| it.as_str() == kind)
+        .find(|known| known.as_str() == kind)
         .ok_or_else(|| PageError::not_found("kind", kind))?;
     let message = v1::CheckRequest { kind: v1::ResourceKind::from(kind).into(), name: name.to_owned() };
     let response = request.service.check(request.service_request(message)).await?.into_inner();

@@ -38,7 +38,7 @@ pub(super) async fn cluster_page(request: PageRequest) -> PageResult {
         dl {
             dt { "Term" } dd { (cluster.term) }
             dt { "Entries applied" } dd { (cluster.applied) " of " (cluster.last_log) }
-            @if let Some(off) = cluster.clock_off_ms { dt { "Clock of this node" } dd { (off) " ms off" } }
+            @if let Some(offset_ms) = cluster.clock_off_ms { dt { "Clock of this node" } dd { (offset_ms) " ms off" } }
             dt { "Last backup" } dd {
                 @match backup {
                     Some(backup) => { (render_time(backup.at_ms, request.now)) " by " (backup.by) },

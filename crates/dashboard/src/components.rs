@@ -46,8 +46,8 @@ fn time_element(at: Time) -> Markup {
 pub(super) fn render_message(text: &str) -> Markup {
     let last = text.matches('`').count();
     html! {
-        @for (at, part) in text.split('`').enumerate() {
-            @if at % 2 == 0 { (part) } @else if at == last { "`" (part) } @else { code { (part) } }
+        @for (index, part) in text.split('`').enumerate() {
+            @if index % 2 == 0 { (part) } @else if index == last { "`" (part) } @else { code { (part) } }
         }
     }
 }
@@ -114,7 +114,7 @@ fn add_column_labels(headers: &[&str], rows: &Markup) -> Markup {
                 let attributes = rest.split('>').next().unwrap_or_default();
                 let span = attributes
                     .split_once(" colspan=\"")
-                    .and_then(|(_, it)| it.split('"').next()?.parse().ok());
+                    .and_then(|(_, value)| value.split('"').next()?.parse().ok());
                 if let (None, Some(label)) = (span, labels.get(column)) {
                     labelled.extend([" data-label=\"", label.as_str(), "\""]);
                 }
@@ -142,7 +142,7 @@ fn render_value(value: &Value, is_verbatim: bool) -> Markup {
                 }
             },
             Value::Array(items) if items.iter().all(is_scalar) => {
-                @for (at, item) in items.iter().enumerate() { @if at > 0 { ", " } (render_value(item, is_verbatim)) }
+                @for (index, item) in items.iter().enumerate() { @if index > 0 { ", " } (render_value(item, is_verbatim)) }
             },
             Value::Array(items) => ol { @for item in items { li { (render_value(item, is_verbatim)) } } },
             Value::String(text) if text.contains('\n') => pre { (text) },
@@ -150,7 +150,7 @@ fn render_value(value: &Value, is_verbatim: bool) -> Markup {
             Value::String(text) => {
                 @if let Some(at) = parse_time(text) { (time_element(at)) } @else { (render_message(text)) }
             },
-            Value::Bool(is) if !is_verbatim => { @if *is { "yes" } @else { "no" } },
+            Value::Bool(flag) if !is_verbatim => { @if *flag { "yes" } @else { "no" } },
             Value::Null | Value::Bool(_) | Value::Number(_) => (value.to_string()),
         }
     }
@@ -200,7 +200,7 @@ mod tests {
     #[test]
     fn user_input_is_escaped() {
         let text = "<script>alert(1)</script>\" onclick=\"x";
-        for shown in [
+        for rendered in [
             badge(Tone::Good, text),
             link(text, text),
             render_message(&format!("{text} `{text}`")),
@@ -208,8 +208,8 @@ mod tests {
             table(text, &[text], &html! { tr { td { (text) } } }),
             render_document(&json!({ text: [text, { "a": text }] })),
         ] {
-            let shown = shown.into_string();
-            assert!(!shown.contains("<script") && !shown.contains("\" onclick"), "{shown}");
+            let rendered = rendered.into_string();
+            assert!(!rendered.contains("<script") && !rendered.contains("\" onclick"), "{rendered}");
         }
     }
 
@@ -234,7 +234,7 @@ mod tests {
         let inner = table("Inner", &["X"], &html! { tr { td { "x" } } });
         let rows =
             html! { tr { th { (inner) } td { "b" } } tr { td colspan="2" { "wide" } td.late { "c" } } };
-        let shown = table("Outer", &["A", "B", "C"], &rows).0;
+        let rendered = table("Outer", &["A", "B", "C"], &rows).0;
         for cell in [
             r#"<th data-label="A">"#,
             r#"<td data-label="X">x"#,
@@ -242,20 +242,20 @@ mod tests {
             r#"<td colspan="2">"#,
             r#"<td data-label="C" class="late">c"#,
         ] {
-            assert!(shown.contains(cell), "no {cell} in {shown}");
+            assert!(rendered.contains(cell), "no {cell} in {rendered}");
         }
     }
 
     #[test]
     fn documents_format_field_names_and_times_but_not_labels() {
-        let shown = render_document(
+        let rendered = render_document(
             &json!({ "enforcedUpTo": "2026-12-21T14:24:00.000Z", "labels": { "costCentre": "`a`" } }),
         )
         .0;
         for part in
             ["<dt>Enforced up to</dt>", ">2026-12-21 14:24:00 UTC</time>", "<dt>costCentre</dt><dd>`a`</dd>"]
         {
-            assert!(shown.contains(part), "no {part} in {shown}");
+            assert!(rendered.contains(part), "no {part} in {rendered}");
         }
     }
 }

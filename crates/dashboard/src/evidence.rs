@@ -142,7 +142,7 @@ fn collect_sources(
         credentials: get(Kind::Credential, &names)?,
         rotations: rotations.into_iter().map(|row| document::rotation::to_wire(state, row)).collect(),
         schedules: get(Kind::Schedule, &schedules)?,
-        templates: Kind::LeaseTemplate.list(state, "", now)?.map(|(_, it)| it).collect(),
+        templates: Kind::LeaseTemplate.list(state, "", now)?.map(|(_, template)| template).collect(),
         revocations: revocations.map(|row| document::revocation::to_wire(state, row)).collect(),
         leases: state
             .grants()
@@ -184,12 +184,12 @@ fn with_audit_records(
         max_records_read: u64::MAX,
     };
     let found =
-        index.search(state, &search, |it| evidence.covers(it.at, split_actor(&it.actor).0, &it.object));
+        index.search(state, &search, |record| evidence.covers(record.at, split_actor(&record.actor).0, &record.object));
     if found.stopped_at.is_some() {
         return Err(export::too_many_records());
     }
     evidence.records =
-        found.records.iter().rev().map(|it| AuditRecord::from(&v1::AuditRecord::from(it))).collect();
+        found.records.iter().rev().map(|record| AuditRecord::from(&v1::AuditRecord::from(record))).collect();
     Ok(evidence)
 }
 
@@ -198,9 +198,9 @@ fn export_evidence(evidence: &EvidenceReport, format: ExportFormat) -> PageResul
     match format {
         ExportFormat::Json => export::json_download(&name, evidence),
         ExportFormat::Csv => {
-            let rows = evidence_rows(evidence).into_iter().map(|it| {
-                let at = if it.at_ms == 0 { String::new() } else { Time(it.at_ms).to_string() };
-                [it.section.to_owned(), at, it.actor, it.object, it.status, it.detail]
+            let rows = evidence_rows(evidence).into_iter().map(|row| {
+                let at = if row.at_ms == 0 { String::new() } else { Time(row.at_ms).to_string() };
+                [row.section.to_owned(), at, row.actor, row.object, row.status, row.detail]
             });
             Ok(export::csv_download(&name, ["part", "at", "who", "object", "what", "detail"], rows))
         }
@@ -208,24 +208,24 @@ fn export_evidence(evidence: &EvidenceReport, format: ExportFormat) -> PageResul
 }
 
 fn evidence_rows(evidence: &EvidenceReport) -> Vec<EvidenceRow> {
-    let mut lines = Vec::new();
-    let mut add = |part, at_ms, [who, object, what, detail]: [&str; 4]| {
-        lines.push(EvidenceRow {
-            section: part,
+    let mut rows = Vec::new();
+    let mut add = |section, at_ms, [actor, object, status, detail]: [&str; 4]| {
+        rows.push(EvidenceRow {
+            section,
             at_ms,
-            actor: who.into(),
+            actor: actor.into(),
             object: object.into(),
-            status: what.into(),
+            status: status.into(),
             detail: detail.into(),
         });
     };
     let identity = std::slice::from_ref(&evidence.identity);
-    for (part, all) in
+    for (section, resources) in
         [("Identity", identity), ("Credentials", &evidence.credentials), ("May lease", &evidence.templates)]
     {
-        for resource in all {
+        for resource in resources {
             let object = format!("{}/{}", resource.kind, resource.metadata.name);
-            add(part, 0, ["", &object, &resource.summary.state, &resource.summary.about]);
+            add(section, 0, ["", &object, &resource.summary.state, &resource.summary.about]);
         }
     }
     for sentence in &evidence.legacy_keys {
@@ -236,13 +236,13 @@ fn evidence_rows(evidence: &EvidenceReport) -> Vec<EvidenceRow> {
         add(RECEIPTS_SECTION, 0, ["", "", "", &warning]);
     }
     for task in &evidence.tasks {
-        let who = task.origin.as_ref().map_or(&task.identity, |origin| &origin.by);
+        let actor = task.origin.as_ref().map_or(&task.identity, |origin| &origin.by);
         let detail = std::iter::once(task.verdict()).chain(task.gaps.iter().map(String::as_str));
         let detail = detail.collect::<Vec<_>>().join("; ");
         add(
             RECEIPTS_SECTION,
             task.started.0,
-            [who, &format!("task/{}", task.task), task.result.as_str(), &detail],
+            [actor, &format!("task/{}", task.task), task.result.as_str(), &detail],
         );
     }
     for finding in &evidence.findings {
@@ -265,7 +265,7 @@ fn evidence_rows(evidence: &EvidenceReport) -> Vec<EvidenceRow> {
         chain.problem.clone().unwrap_or_else(|| format!("{} records, head {}", chain.records, chain.head));
     add("Chain", evidence.made.0, ["", "", if chain.intact { "whole" } else { "broken" }, &detail]);
     add("Records since", evidence.from.0, [""; 4]);
-    lines
+    rows
 }
 
 /// Adds the rotations, revocations and leases.
@@ -280,14 +280,14 @@ fn add_activity_rows(evidence: &EvidenceReport, add: &mut impl FnMut(&'static st
         );
     }
     for revocation in &evidence.revocations {
-        let what = if revocation.acked { "acknowledged" } else { "not acknowledged by all" };
+        let status = if revocation.acked { "acknowledged" } else { "not acknowledged by all" };
         let lifted = revocation.lifted_by.as_ref().map(|by| format!("; lifted by {by}")).unwrap_or_default();
         let detail =
             format!("{}, {}: {}{lifted}", revocation.subject, revocation.reason_code, revocation.reason);
         add(
             "Revocations",
             revocation.at.0,
-            [&revocation.by, &format!("revocation/{}", revocation.id), what, &detail],
+            [&revocation.by, &format!("revocation/{}", revocation.id), status, &detail],
         );
     }
     for lease in &evidence.leases {
@@ -310,10 +310,10 @@ fn render_evidence(request: &PageRequest, evidence: &EvidenceReport) -> Markup {
         }
         (audit::render_chain_status(&evidence.chain))
         (crate::components::render_document(&serde_json::to_value(&evidence.identity.spec).unwrap_or_default()))
-        @for part in SECTIONS {
-            @let rows: Vec<&EvidenceRow> = lines.iter().filter(|line| line.section == part).collect();
-            h2 { (part) " " small { (rows.len()) } }
-            @if rows.is_empty() { p { "None." } } @else { (render_section_table(request, part, &rows[..rows.len().min(MAX_ROWS_PER_SECTION)])) }
+        @for section in SECTIONS {
+            @let rows: Vec<&EvidenceRow> = lines.iter().filter(|line| line.section == section).collect();
+            h2 { (section) " " small { (rows.len()) } }
+            @if rows.is_empty() { p { "None." } } @else { (render_section_table(request, section, &rows[..rows.len().min(MAX_ROWS_PER_SECTION)])) }
             @if rows.len() > MAX_ROWS_PER_SECTION { p { "and " (rows.len() - MAX_ROWS_PER_SECTION) " more, in the files" } }
         }
         p { a href=(audit_url(&[("object", &format!("identity/{name}"))])) { "What people did to this identity" } }
@@ -321,28 +321,28 @@ fn render_evidence(request: &PageRequest, evidence: &EvidenceReport) -> Markup {
 }
 
 /// Renders one section as a table, omitting columns that are empty in all of its rows.
-fn render_section_table(request: &PageRequest, part: &str, lines: &[&EvidenceRow]) -> Markup {
+fn render_section_table(request: &PageRequest, section: &str, lines: &[&EvidenceRow]) -> Markup {
     type Column = (&'static str, fn(&EvidenceRow) -> &str);
     let columns: [Column; 4] = [
-        ("Who", |it| &it.actor),
-        ("Object", |it| &it.object),
-        ("What", |it| &it.status),
-        ("Detail", |it| &it.detail),
+        ("Who", |row| &row.actor),
+        ("Object", |row| &row.object),
+        ("What", |row| &row.status),
+        ("Detail", |row| &row.detail),
     ];
     let columns: Vec<_> =
-        columns.iter().filter(|(_, text)| lines.iter().any(|it| !text(it).is_empty())).collect();
-    let is_dated = lines.iter().any(|it| it.at_ms > 0);
+        columns.iter().filter(|(_, text)| lines.iter().any(|row| !text(row).is_empty())).collect();
+    let is_dated = lines.iter().any(|row| row.at_ms > 0);
     let headers: Vec<&str> =
-        is_dated.then_some("When").into_iter().chain(columns.iter().map(|it| it.0)).collect();
+        is_dated.then_some("When").into_iter().chain(columns.iter().map(|column| column.0)).collect();
     let rows = html! {
-        @for it in lines {
+        @for row in lines {
             tr {
-                @if is_dated { td { (render_time(it.at_ms, request.now)) } }
-                @for (_, text) in &columns { td { (render_message(text(it))) } }
+                @if is_dated { td { (render_time(row.at_ms, request.now)) } }
+                @for (_, text) in &columns { td { (render_message(text(row))) } }
             }
         }
     };
-    html! { div.records { (table(part, &headers, &rows)) } }
+    html! { div.records { (table(section, &headers, &rows)) } }
 }
 
 fn render_form(request: &PageRequest) -> Markup {

@@ -66,7 +66,7 @@ pub(super) fn csv_download<const N: usize>(
 ) -> axum::response::Response {
     let mut text = format!("\u{feff}{}\r\n", columns.join(","));
     for row in rows {
-        let cells = row.iter().enumerate().map(|(at, it)| if at == 0 { it.clone() } else { escape_cell(it) });
+        let cells = row.iter().enumerate().map(|(column, cell)| if column == 0 { cell.clone() } else { escape_cell(cell) });
         text.push_str(&cells.collect::<Vec<_>>().join(","));
         text.push_str("\r\n");
     }
@@ -102,7 +102,7 @@ mod tests {
 
     #[test]
     fn cells_are_not_interpreted_as_formulas_or_numbers() {
-        for (text, written) in [
+        for (text, expected) in [
             ("=1+1", r#""'=1+1""#),
             ("  @SUM(A1)", r#""'  @SUM(A1)""#),
             ("-2", r#""'-2""#),
@@ -114,7 +114,7 @@ mod tests {
             ("2026-10-01T22:00:00.000Z", r#""2026-10-01T22:00:00.000Z""#),
             ("", r#""""#),
         ] {
-            assert_eq!(escape_cell(text), written);
+            assert_eq!(escape_cell(text), expected);
         }
     }
 }

@@ -28,14 +28,14 @@ pub(super) fn requested_selector(request: &PageRequest, state: &State) -> Resour
     let limits = token_limits(request, state);
     let only_mine = is_mine_checked(request);
     let token = state.tokens().get(&request.caller.token);
-    let names = token.into_iter().flat_map(|it| it.owners.iter().chain(it.groups()));
+    let names = token.into_iter().flat_map(|token| token.owners.iter().chain(token.groups()));
     let mut owners = match request.param("owner") {
         "" if !only_mine => return limits,
         "" => names.chain([&request.caller.principal]).cloned().collect(),
         owner => vec![owner.to_owned()],
     };
     owners
-        .retain(|it| list_matches(&limits.owners, it) && (!only_mine || belongs_to_user(request, state, it)));
+        .retain(|owner| list_matches(&limits.owners, owner) && (!only_mine || belongs_to_user(request, state, owner)));
     if owners.is_empty() {
         // An empty list would match every owner. The empty name matches none.
         owners.push(String::new());
@@ -57,9 +57,9 @@ pub(super) fn filtered_url(request: &PageRequest, path: &str, overrides: &[(&str
     let unchanged =
         FILTER_PARAMS.into_iter().filter(|field| overrides.iter().all(|(other, _)| other != field));
     let unchanged = unchanged.map(|field| (field, request.param(field)));
-    let all: Vec<_> =
+    let params: Vec<_> =
         unchanged.chain(overrides.iter().copied()).filter(|(_, value)| !value.is_empty()).collect();
-    match serde_urlencoded::to_string(all).unwrap_or_default() {
+    match serde_urlencoded::to_string(params).unwrap_or_default() {
         query if query.is_empty() => path.to_owned(),
         query => format!("{path}?{query}"),
     }
@@ -76,7 +76,7 @@ pub(super) fn render_form(request: &PageRequest, path: &str, extra_fields: &Mark
                 "Severity "
                 select name="severity" {
                     option value="" { "any" }
-                    @for it in SEVERITIES.map(Severity::as_str) { option selected[request.param("severity") == it] { (it) } }
+                    @for severity in SEVERITIES.map(Severity::as_str) { option selected[request.param("severity") == severity] { (severity) } }
                 }
             }
             label { input type="checkbox" name="mine" value="1" checked[is_mine_checked(request)]; " Mine" }

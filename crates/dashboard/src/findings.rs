@@ -37,24 +37,24 @@ pub(super) async fn findings_page(request: PageRequest) -> PageResult {
     let state = request.state().await?;
     let summary =
         causes::current_summary(&request, &state, &filter::requested_selector(&request, &state)).await;
-    let all = summary.as_ref().map_or(&[][..], |it| &it.causes);
+    let all_causes = summary.as_ref().map_or(&[][..], |summary| &summary.causes);
     let cause_id = request.param("cause");
-    let matches_filter = |it: &&FindingCause| {
-        kind.is_none_or(|kind| it.kind() == kind)
-            && filter::matches_severity(&request, it.severity())
-            && (cause_id.is_empty() || it.id == cause_id)
+    let matches_filter = |cause: &&FindingCause| {
+        kind.is_none_or(|kind| cause.kind() == kind)
+            && filter::matches_severity(&request, cause.severity())
+            && (cause_id.is_empty() || cause.id == cause_id)
     };
-    let shown: Vec<&FindingCause> = all.iter().filter(matches_filter).collect();
+    let shown: Vec<&FindingCause> = all_causes.iter().filter(matches_filter).collect();
     let rows = if shown.len() == 1 { FULL_CARD_ROWS } else { COMPACT_CARD_ROWS };
     let cards = html! {
         (render_staleness_warning(&request, summary.as_deref()))
         @if summary.is_some() {
             h2 { @if shown.is_empty() { "No findings" } @else { (causes::pluralize(shown.len(), "cause")) } }
         }
-        @for it in shown.iter().take(MAX_CARDS) { (render_card(&request, &state, it, rows)) }
+        @for cause in shown.iter().take(MAX_CARDS) { (render_card(&request, &state, cause, rows)) }
         @if shown.len() > MAX_CARDS { p { "And " (shown.len() - MAX_CARDS) " more: choose a kind or an owner." } }
     };
-    let mut kinds: Vec<&str> = all.iter().map(FindingCause::kind).chain(kind).map(Kind::as_str).collect();
+    let mut kinds: Vec<&str> = all_causes.iter().map(FindingCause::kind).chain(kind).map(Kind::as_str).collect();
     kinds.sort_unstable();
     kinds.dedup();
     let kind_field = html! {
@@ -62,7 +62,7 @@ pub(super) async fn findings_page(request: PageRequest) -> PageResult {
             "Kind "
             select name="kind" {
                 option value="" { "any" }
-                @for it in kinds { option selected[request.param("kind") == it] { (it) } }
+                @for kind in kinds { option selected[request.param("kind") == kind] { (kind) } }
             }
         }
     };
@@ -81,15 +81,15 @@ pub(super) async fn render_object_findings(request: &PageRequest, name: &str) ->
     else {
         return html! {};
     };
-    let cards = summary.causes.iter().filter(|it| it.needs_attention()).filter_map(|cause| {
-        if cause.target.as_ref().is_some_and(|it| name.strip_prefix("target/") == Some(it.as_str())) {
+    let cards = summary.causes.iter().filter(|cause| cause.needs_attention()).filter_map(|cause| {
+        if cause.target.as_ref().is_some_and(|target| name.strip_prefix("target/") == Some(target.as_str())) {
             return Some(render_card(request, &state, cause, COMPACT_CARD_ROWS));
         }
-        let matching: Vec<&CauseItem> = cause.items.iter().filter(|it| it.involves(name)).collect();
+        let matching: Vec<&CauseItem> = cause.items.iter().filter(|item| item.involves(name)).collect();
         (!matching.is_empty()).then(|| render_excerpt(request, cause, &matching))
     });
     let cards: Vec<Markup> = cards.take(MAX_CARDS).collect();
-    html! { @if !cards.is_empty() { h2 { "Findings" } @for it in cards { (it) } } }
+    html! { @if !cards.is_empty() { h2 { "Findings" } @for card in cards { (card) } } }
 }
 
 /// Renders a warning if the summary is missing or outdated, which can happen on a large cluster.
@@ -97,8 +97,8 @@ pub(super) fn render_staleness_warning(request: &PageRequest, summary: Option<&F
     html! {
         @match summary {
             None => p { (badge(Tone::Warn, "not known yet")) " The findings are being worked out. They follow in a moment." },
-            Some(it) if request.now.since(it.computed_at) > STALE_AFTER => p {
-                (badge(Tone::Warn, "outdated")) " These findings are from " (render_time(it.computed_at.0, request.now)) ". Newer ones follow in a moment."
+            Some(summary) if request.now.since(summary.computed_at) > STALE_AFTER => p {
+                (badge(Tone::Warn, "outdated")) " These findings are from " (render_time(summary.computed_at.0, request.now)) ". Newer ones follow in a moment."
             },
             Some(_) => {},
         }
@@ -137,8 +137,8 @@ fn render_excerpt(request: &PageRequest, cause: &FindingCause, items: &[&CauseIt
     html! {
         section id=(cause.id) class=(card_class(cause)) {
             (render_heading(cause))
-            @for it in items.iter().take(COMPACT_CARD_ROWS).filter(|it| it.text != cause.title) {
-                p { (object_link(&it.object)) ": " (render_message(&it.text)) }
+            @for item in items.iter().take(COMPACT_CARD_ROWS).filter(|item| item.text != cause.title) {
+                p { (object_link(&item.object)) ": " (render_message(&item.text)) }
             }
             @if items.len() > COMPACT_CARD_ROWS { p { "And " (items.len() - COMPACT_CARD_ROWS) " more." } }
             p { (render_message(cause.advice)) " " a href=(cause_url(request, cause)) { "Open the finding" } }
@@ -163,8 +163,8 @@ fn render_owners(request: &PageRequest, cause: &FindingCause) -> Markup {
     html! {
         @if cause.owners.is_empty() { "For whoever runs the cluster" }
         @else if cause.owners.len() == 1 { "Owner: " } @else { "Owners: " }
-        @for (at, owner) in cause.owners.iter().take(MAX_OWNERS).enumerate() {
-            @if at > 0 { ", " }
+        @for (index, owner) in cause.owners.iter().take(MAX_OWNERS).enumerate() {
+            @if index > 0 { ", " }
             a href=(filter::filtered_url(request, crate::HOME, &[("owner", owner)])) { (owner) }
         }
         @if cause.owners.len() > MAX_OWNERS { " and " (cause.owners.len() - MAX_OWNERS) " more" }
@@ -182,7 +182,7 @@ fn render_item_links(cause: &FindingCause, item: &CauseItem) -> Markup {
         Some(_) | None => None,
     };
     let related =
-        item.related.iter().filter(|it| it.starts_with("revocation/") || it.starts_with("credential/"));
+        item.related.iter().filter(|object| object.starts_with("revocation/") || object.starts_with("credential/"));
     html! {
         @match grant_link {
             Some((id, text)) => a.button href={ "/ui/grants/" (id) } { (text) " " (id) },
@@ -202,13 +202,13 @@ fn render_next_step(item: &CauseItem) -> Markup {
 
 /// Renders a form to try the remedy on one item, and a button to apply it to all of them.
 fn render_bulk_remedies(request: &PageRequest, state: &State, cause: &FindingCause) -> Markup {
-    let all = cause.items.iter().flat_map(|it| &it.remedies);
-    let is_offered = |it: &&SuggestedChange| {
-        it.change != Change::Waive && changes::is_offered(request, state, it.change, &it.name)
+    let remedies = cause.items.iter().flat_map(|item| &item.remedies);
+    let is_offered = |remedy: &&SuggestedChange| {
+        remedy.change != Change::Waive && changes::is_offered(request, state, remedy.change, &remedy.name)
     };
-    let all: Vec<&SuggestedChange> = all.filter(is_offered).take(changes::MAX_BULK_SIZE).collect();
-    let Some(first) = all.first() else { return html! {} };
-    let names: Vec<String> = all.iter().map(|it| it.name.clone()).collect();
+    let offered: Vec<&SuggestedChange> = remedies.filter(is_offered).take(changes::MAX_BULK_SIZE).collect();
+    let Some(first) = offered.first() else { return html! {} };
+    let names: Vec<String> = offered.iter().map(|remedy| remedy.name.clone()).collect();
     let scope = match names.len() {
         all if all == cause.total && !cause.is_truncated => format!("all {all}"),
         some => format!("{some} of them"),
@@ -228,7 +228,7 @@ fn render_items(request: &PageRequest, cause: &FindingCause, rows: usize) -> Mar
                 th scope="row" { (object_link(&item.object)) }
                 td {
                     (render_message(&item.text))
-                    @for other in item.related.iter().filter(|it| it.starts_with("revocation/")) { " " (object_link(other)) }
+                    @for other in item.related.iter().filter(|object| object.starts_with("revocation/")) { " " (object_link(other)) }
                     (render_next_step(item))
                     (render_remedies(request, item, |change| matches!(change, Change::Waive | Change::Close)))
                 }
@@ -251,7 +251,7 @@ fn render_items(request: &PageRequest, cause: &FindingCause, rows: usize) -> Mar
 
 fn render_remedies(request: &PageRequest, item: &CauseItem, include: impl Fn(Change) -> bool) -> Markup {
     html! {
-        @for remedy in item.remedies.iter().filter(|it| include(it.change)) {
+        @for remedy in item.remedies.iter().filter(|remedy| include(remedy.change)) {
             (render_remedy_form(request, remedy))
         }
     }

@@ -61,10 +61,10 @@ pub(super) fn render_guide(request: &PageRequest, state: &State) -> Markup {
         (
             "Declare a target",
             Kind::Target,
-            credential.map(|row| &row.target).or(target).map(|it| it.as_str()),
+            credential.map(|row| &row.target).or(target).map(|name| name.as_str()),
         ),
         ("Declare a credential", Kind::Credential, credential.map(|row| row.name.as_str())),
-        ("Declare a schedule", Kind::Schedule, scheduled.map(|(_, it)| it.name.as_str())),
+        ("Declare a schedule", Kind::Schedule, scheduled.map(|(_, schedule)| schedule.name.as_str())),
         ("Rotate", Kind::Schedule, None),
     ];
     html! {
@@ -75,11 +75,11 @@ pub(super) fn render_guide(request: &PageRequest, state: &State) -> Markup {
                 @if !request.is_allowed(Action::Apply) { " They need the token of an admin or operator." }
             }
             ol.first-steps {
-                @for (at, (title, kind, name)) in steps.into_iter().enumerate() {
-                    li id={ "first-step-" (at) } aria-current=[(at == current_step).then_some("step")] {
+                @for (index, (title, kind, name)) in steps.into_iter().enumerate() {
+                    li id={ "first-step-" (index) } aria-current=[(index == current_step).then_some("step")] {
                         b { (title) }
                         @if let Some(name) = name { " " span.good { "✓ done" } ": " (resource_link(kind, name)) }
-                        @if at == current_step { (instructions) }
+                        @if index == current_step { (instructions) }
                     }
                 }
             }
@@ -142,16 +142,16 @@ spec:
     html! { p { "This one rotates it each Monday:" } (render_apply_command(&document)) }
 }
 
-fn render_rotation_step(request: &PageRequest, row: &Credential, schedule: &str) -> Markup {
+fn render_rotation_step(request: &PageRequest, credential: &Credential, schedule: &str) -> Markup {
     html! {
-        @if let Some(id) = row.rotation {
+        @if let Some(id) = credential.rotation {
             p { "It has begun: follow " (link(&format!("/ui/rotations/{id}"), &id.to_string())) "." }
         } @else {
             p { "See that nothing is missing, then rotate without waiting for the schedule:" }
-            pre { code { "revolve credential check " (row.name) "\nrevolve schedule trigger " (schedule) " --wait" } }
+            pre { code { "revolve credential check " (credential.name) "\nrevolve schedule trigger " (schedule) " --wait" } }
             (change_button(request, Change::Trigger, schedule))
         }
-        p { "Afterwards an admin reads the new value with " code { "revolve secret get " (row.name) } "." }
+        p { "Afterwards an admin reads the new value with " code { "revolve secret get " (credential.name) } "." }
     }
 }
 

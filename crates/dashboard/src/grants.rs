@@ -44,10 +44,10 @@ pub(super) async fn list_page(request: PageRequest) -> PageResult {
     };
     let all = state.grants().range(..GrantId::FIRST_LEASE).rev().map(|(_, row)| row);
     let mut found: Vec<&Grant> = all.filter(matches_query).collect();
-    found.sort_by_key(|it| (it.stage != GrantStage::Requested, it.stage.is_terminal() || it.is_sealed()));
+    found.sort_by_key(|grant| (grant.stage != GrantStage::Requested, grant.stage.is_terminal() || grant.is_sealed()));
     let more = found.len().saturating_sub(MAX_ROWS);
     found.truncate(MAX_ROWS);
-    let undecided = found.iter().filter(|it| it.stage == GrantStage::Requested).map(|it| it.target.clone());
+    let undecided = found.iter().filter(|grant| grant.stage == GrantStage::Requested).map(|grant| grant.target.clone());
     let undecided: BTreeSet<_> = undecided.collect();
     let tenants = context::find_tenants(&request, &state, undecided).await?;
     let rows = html! {
@@ -57,7 +57,7 @@ pub(super) async fn list_page(request: PageRequest) -> PageResult {
                 td { (grant.requester) }
                 td {
                     (grant.role) " at " a href={ "/ui/targets/" (grant.target) } { (grant.target) }
-                    @if let Some(at) = tenants.get(&grant.target) { " " small { (context::render_names(&at.environments)) } }
+                    @if let Some(tenants) = tenants.get(&grant.target) { " " small { (context::render_names(&tenants.environments)) } }
                 }
                 td { (grant.reason) }
                 td { (status_badge(grant)) }
@@ -133,39 +133,39 @@ fn status_badge(grant: &Grant) -> Markup {
 pub(super) async fn detail_page(request: PageRequest, Path(id): Path<String>) -> PageResult {
     let state = request.state().await?;
     let unknown = || PageError::not_found("grant", &id);
-    let row = id.parse().ok().and_then(|id| state.grants().get(&id)).ok_or_else(unknown)?;
-    let stage = row.stage.as_str();
-    let blocker = decision_blocker(&request, &state, row);
-    let context = if matches!(row.stage, GrantStage::Requested | GrantStage::AwaitingReview) {
-        context::render_context(&request, &state, row, blocker.is_none()).await?
+    let grant = id.parse().ok().and_then(|id| state.grants().get(&id)).ok_or_else(unknown)?;
+    let stage = grant.stage.as_str();
+    let blocker = decision_blocker(&request, &state, grant);
+    let context = if matches!(grant.stage, GrantStage::Requested | GrantStage::AwaitingReview) {
+        context::render_context(&request, &state, grant, blocker.is_none()).await?
     } else {
         html! {}
     };
-    let history = history::render_object_history(&request, &format!("grant/{}", row.id)).await;
+    let history = history::render_object_history(&request, &format!("grant/{}", grant.id)).await;
     let body = live_region_with_stage(
         &request,
         stage,
         &html! {
-            (render_details(&request, row))
+            (render_details(&request, grant))
             (context)
-            (render_actions(&request, &state, row, blocker))
+            (render_actions(&request, &state, grant, blocker))
             (history)
         },
     );
-    let noun = if row.lease.is_some() { "Lease" } else { "Grant" };
+    let noun = if grant.lease.is_some() { "Lease" } else { "Grant" };
     render_page(&request, &format!("{noun} {id}"), &body)
 }
 
-fn render_details(request: &PageRequest, row: &Grant) -> Markup {
-    let (wire, now) = (v1::Grant::from(row), request.now);
-    let lapses = row.stage_expires_at().filter(|_| row.stage == GrantStage::Requested);
+fn render_details(request: &PageRequest, grant: &Grant) -> Markup {
+    let (wire, now) = (v1::Grant::from(grant), request.now);
+    let request_expires_at = grant.stage_expires_at().filter(|_| grant.stage == GrantStage::Requested);
     html! {
         dl id="facts" {
-            dt { "State" } dd { (status_badge(row)) }
+            dt { "State" } dd { (status_badge(grant)) }
             dt { "Who" } dd { (wire.requester) }
             dt { "Where" } dd { (wire.role) " at " (resource_link(Kind::Target, &wire.target)) }
-            dt { "For" } dd { (Span(wire.duration_ms)) @if lapses.is_some() { " from the approval on" } }
-            @if let Some(lease) = &row.lease {
+            dt { "For" } dd { (Span(wire.duration_ms)) @if request_expires_at.is_some() { " from the approval on" } }
+            @if let Some(lease) = &grant.lease {
                 dt { "Identity" } dd { (resource_link(Kind::Identity, lease.identity.as_str())) }
                 dt { "Template" } dd { (resource_link(Kind::LeaseTemplate, lease.template.as_str())) }
                 dt { "Task" } dd { (lease.task) @if !lease.step.is_empty() { ", " (lease.step) } }
@@ -175,9 +175,9 @@ fn render_details(request: &PageRequest, row: &Grant) -> Markup {
             @if wire.threshold > 0 { dt { "Envelope" } dd { (wire.threshold) " of its holders open it together" } }
             @for holder in &wire.holders { dt { "Holder" } dd { (holder) } }
             dt { "Requested" } dd { (render_time(wire.requested_ms, now)) }
-            @if let Some(at) = lapses { dt { "Request ends" } dd { (render_time(at.0, now)) ", unless somebody decides" } }
-            @if wire.decided_ms > 0 && row.lease.is_none() {
-                dt { @if row.stage == GrantStage::Denied { "Denied" } @else { "Approved" } }
+            @if let Some(at) = request_expires_at { dt { "Request ends" } dd { (render_time(at.0, now)) ", unless somebody decides" } }
+            @if wire.decided_ms > 0 && grant.lease.is_none() {
+                dt { @if grant.stage == GrantStage::Denied { "Denied" } @else { "Approved" } }
                 dd { "by " (wire.decided_by) ", " (render_time(wire.decided_ms, now)) }
             }
             @if wire.expires_ms > 0 && wire.ended_ms == 0 { dt { "Ends" } dd { (render_time(wire.expires_ms, now)) } }
@@ -192,12 +192,12 @@ fn render_details(request: &PageRequest, row: &Grant) -> Markup {
 }
 
 /// Returns the reason why the user may neither decide on nor review the grant.
-fn decision_blocker(request: &PageRequest, state: &State, row: &Grant) -> Option<&'static str> {
-    if state.is_same_person(&row.requester, &request.caller.principal) {
+fn decision_blocker(request: &PageRequest, state: &State, grant: &Grant) -> Option<&'static str> {
+    if state.is_same_person(&grant.requester, &request.caller.principal) {
         Some("This is your request: someone else must decide.")
     } else if !request.is_allowed(Action::DecideGrant) {
         Some("Approvers and admins decide and review it.")
-    } else if !token_covers_grant(request, state, row) {
+    } else if !token_covers_grant(request, state, grant) {
         Some("Your token is limited to other owners or environments: another approver must decide.")
     } else {
         None
@@ -205,9 +205,9 @@ fn decision_blocker(request: &PageRequest, state: &State, row: &Grant) -> Option
 }
 
 /// Whether the limits of the user's token allow changing the grant.
-pub(super) fn token_covers_grant(request: &PageRequest, state: &State, row: &Grant) -> bool {
-    let (id, reason) = (row.id, String::new());
-    let end = if id.is_lease() {
+pub(super) fn token_covers_grant(request: &PageRequest, state: &State, grant: &Grant) -> bool {
+    let (id, reason) = (grant.id, String::new());
+    let end_command = if id.is_lease() {
         EndLeases { id: Some(id), identity: None, task: String::new(), step: String::new(), reason }.into()
     } else {
         EndGrant { id, reason }.into()
@@ -215,31 +215,31 @@ pub(super) fn token_covers_grant(request: &PageRequest, state: &State, row: &Gra
     state
         .tokens()
         .get(&request.caller.token)
-        .is_some_and(|token| state.scope_violation(token, &end).is_none())
+        .is_some_and(|token| state.scope_violation(token, &end_command).is_none())
 }
 
-fn render_actions(request: &PageRequest, state: &State, row: &Grant, blocker: Option<&str>) -> Markup {
-    let (id, is_own) = (row.id.to_string(), state.is_same_person(&row.requester, &request.caller.principal));
-    let may_end = row.stage == GrantStage::Active && token_covers_grant(request, state, row);
-    if row.lease.is_some() {
+fn render_actions(request: &PageRequest, state: &State, grant: &Grant, blocker: Option<&str>) -> Markup {
+    let (id, is_own_request) = (grant.id.to_string(), state.is_same_person(&grant.requester, &request.caller.principal));
+    let may_end = grant.stage == GrantStage::Active && token_covers_grant(request, state, grant);
+    if grant.lease.is_some() {
         return html! { @if may_end { (change_button(request, Change::EndLease, &id)) } };
     }
-    let (deciding, reviewing) = (row.stage == GrantStage::Requested, row.stage == GrantStage::AwaitingReview);
+    let (awaits_decision, awaits_review) = (grant.stage == GrantStage::Requested, grant.stage == GrantStage::AwaitingReview);
     html! {
         @if let Some(blocker) = blocker {
-            @if deciding || reviewing { p { (blocker) } }
-            @if is_own && deciding { (change_button(request, Change::Withdraw, &id)) }
-        } @else if deciding {
+            @if awaits_decision || awaits_review { p { (blocker) } }
+            @if is_own_request && awaits_decision { (change_button(request, Change::Withdraw, &id)) }
+        } @else if awaits_decision {
             h2 { "Your decision" }
             div { (change_button(request, Change::Approve, &id)) }
             div { (change_button(request, Change::Deny, &id)) }
-        } @else if reviewing {
+        } @else if awaits_review {
             h2 { "Your review" }
-            p { "Check in the target's own log what " code { (row.principal.as_deref().unwrap_or("its user")) } " did." }
+            p { "Check in the target's own log what " code { (grant.principal.as_deref().unwrap_or("its user")) } " did." }
             (change_button(request, Change::Review, &id))
         }
         @if may_end { (change_button(request, Change::End, &id)) }
-        @if row.stage == GrantStage::Active && is_own && row.revealed.is_none() && !row.is_sealed() {
+        @if grant.stage == GrantStage::Active && is_own_request && grant.revealed.is_none() && !grant.is_sealed() {
             p { "The login is shown once, and on no page: " code { "revolve breakglass reveal " (id) } }
         }
     }

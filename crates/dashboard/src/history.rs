@@ -40,8 +40,8 @@ pub(super) async fn render_object_history(request: &PageRequest, object: &str) -
     let found = scan_audit_log(request, &state, move |state, index| {
         let (related, token) = (RelatedRecords::for_object(state, &object_name), state.tokens().get(&token));
         let search = newest_records_search(related.block_filter(), related.earliest);
-        index.search(state, &search, |it| {
-            related.contains(it) && token.is_some_and(|token| is_visible_to(state, token, it))
+        index.search(state, &search, |record| {
+            related.contains(record) && token.is_some_and(|token| is_visible_to(state, token, record))
         })
     });
     html! {
@@ -55,20 +55,20 @@ pub(super) async fn render_object_history(request: &PageRequest, object: &str) -
 
 /// Renders the changes that other people made since the user's last visit.
 pub(super) async fn render_since_last_visit(request: &PageRequest) -> Markup {
-    let (state, last) = (request.local_state(), last_visit::previous_visit_end(request));
-    let from = last.unwrap_or(Time(request.now.0.saturating_sub(FIRST_VISIT_LOOKBACK.0)));
+    let (state, last_visit_end) = (request.local_state(), last_visit::previous_visit_end(request));
+    let from = last_visit_end.unwrap_or(Time(request.now.0.saturating_sub(FIRST_VISIT_LOOKBACK.0)));
     let token = request.caller.token.clone();
     let found = scan_audit_log(request, &state, move |state, index| {
         let Some(token) = state.tokens().get(&token) else { return AuditSearchResult::default() };
         let is_by_other_user =
-            |it: &AuditRecord| split_actor(&it.actor).0 != token.principal && is_visible_to(state, token, it);
+            |record: &AuditRecord| split_actor(&record.actor).0 != token.principal && is_visible_to(state, token, record);
         index.search(state, &newest_records_search(BlockFilter::People, from), is_by_other_user)
     });
-    let period = last.map_or_else(|| "24h".to_owned(), |at| at.to_string());
+    let period = last_visit_end.map_or_else(|| "24h".to_owned(), |at| at.to_string());
     html! {
         section.history id="since" aria-labelledby="since-title" {
             h2 id="since-title" {
-                @if let Some(last) = last { "Since you were last here " small { (render_time(last.0, request.now)) } }
+                @if let Some(last_visit_end) = last_visit_end { "Since you were last here " small { (render_time(last_visit_end.0, request.now)) } }
                 @else { "What others did in the last 24 hours" }
             }
             (render_entries(request, &state, "since", found.await, "Nobody else has changed anything."))
@@ -96,9 +96,9 @@ pub(super) fn audit_url(filters: &[(&str, &str)]) -> String {
     format!("/ui/audit?{}", serde_urlencoded::to_string(filters).unwrap_or_default())
 }
 
-const fn newest_records_search(among: BlockFilter, from: Time) -> AuditSearch {
+const fn newest_records_search(block_filter: BlockFilter, from: Time) -> AuditSearch {
     AuditSearch {
-        block_filter: among,
+        block_filter,
         from,
         until: Time::MAX,
         before: u64::MAX,
@@ -114,7 +114,7 @@ fn render_entries(
     found: Result<AuditSearchResult, PageError>,
     empty_text: &str,
 ) -> Markup {
-    let AuditSearchResult { records, stopped_at: stopped } = match found {
+    let AuditSearchResult { records, stopped_at } = match found {
         Ok(found) => found,
         Err(error) => return error.into_parts().1,
     };
@@ -135,11 +135,11 @@ fn render_entries(
     };
     let (expanded, more) = records.split_at(records.len().min(EXPANDED_ENTRIES));
     html! {
-        @if !expanded.is_empty() { (lines(expanded)) } @else if stopped.is_none() { p { (empty_text) } }
+        @if !expanded.is_empty() { (lines(expanded)) } @else if stopped_at.is_none() { p { (empty_text) } }
         @if !more.is_empty() {
             details id={ (id) "-more" } { summary { "and " (more.len()) " more" } (lines(more)) }
         }
-        @if let Some((_, at)) = stopped {
+        @if let Some((_, at)) = stopped_at {
             p { small { "Looked back to " (render_time(at.0, request.now)) ". Earlier actions are not listed." } }
         }
     }

@@ -54,22 +54,22 @@ pub(super) async fn list_page(request: PageRequest, Path(plural): Path<String>) 
     }
     let (filter, after, now) =
         (SearchFilter::from_request(&request, &state)?, request.param("after").to_owned(), request.now);
-    let mut all =
+    let mut resources =
         search::scan_state(&state, move |state| find_resources(state, kind, &filter, &after, now)).await??;
-    let has_more = all.len() > MAX_ROWS;
-    all.truncate(MAX_ROWS);
+    let has_more = resources.len() > MAX_ROWS;
+    resources.truncate(MAX_ROWS);
     let columns = VisibleColumns {
-        when: all.iter().any(|it| it.summary.moment.is_some()),
-        labels: all.iter().any(|it| !it.metadata.labels.is_empty()),
+        when: resources.iter().any(|resource| resource.summary.moment.is_some()),
+        labels: resources.iter().any(|resource| !resource.metadata.labels.is_empty()),
     };
-    let rows = html! { @for it in &all { (render_row(&state, it, columns, now)) } };
+    let rows = html! { @for resource in &resources { (render_row(&state, resource, columns, now)) } };
     let headers = ["Name", "About", "State"].into_iter();
     let headers = headers.chain(columns.when.then_some("When")).chain(columns.labels.then_some("Labels"));
     let body = html! {
         (search::render_resource_form(&request, kind, &[]))
-        @if all.is_empty() { (search::render_empty_message(&request, &state, kind)) }
+        @if resources.is_empty() { (search::render_empty_message(&request, &state, kind)) }
         @else { div.resources { (table(kind.about(), &headers.collect::<Vec<_>>(), &rows)) } }
-        @if let Some(last) = all.last().filter(|_| has_more) {
+        @if let Some(last) = resources.last().filter(|_| has_more) {
             p { a href=(search::url_with_params(&request, &[("after", &last.metadata.name)])) rel="next" { "More" } }
         }
     };
@@ -95,7 +95,7 @@ fn find_resources(
             .collect::<Result<_, _>>()?
     } else {
         let rows = kind.list_wanted(state, after, now, |name| filter.matches_resource(state, kind, name))?;
-        rows.take(MAX_ROWS + 1).map(|(_, it)| it).collect()
+        rows.take(MAX_ROWS + 1).map(|(_, resource)| resource).collect()
     };
     Ok(found.iter().filter_map(Resource::of).collect())
 }
@@ -114,7 +114,7 @@ fn render_row(state: &State, item: &Resource, columns: VisibleColumns, now: Time
             td {
                 div {
                     (about)
-                    @if let Some(row) = find_identity(state, item) { small.below.purpose { (row.purpose) } }
+                    @if let Some(identity) = find_identity(state, item) { small.below.purpose { (identity.purpose) } }
                 }
             }
             td { (render_status(state, item, now)) }
@@ -125,8 +125,8 @@ fn render_row(state: &State, item: &Resource, columns: VisibleColumns, now: Time
 }
 
 fn render_status(state: &State, item: &Resource, now: Time) -> Markup {
-    if let Some(row) = find_identity(state, item) {
-        return match (state.is_locked(&row.name), row.review_by <= now) {
+    if let Some(identity) = find_identity(state, item) {
+        return match (state.is_locked(&identity.name), identity.review_by <= now) {
             (true, _) => badge(Tone::Bad, "locked"),
             (false, true) => badge(Tone::Warn, "review overdue"),
             (false, false) => badge(Tone::Good, "active"),
@@ -230,16 +230,16 @@ async fn render_kind_details(
     })
 }
 
-fn render_identity_details(request: &PageRequest, state: &State, row: &Identity) -> Markup {
-    let name = row.name.as_str();
+fn render_identity_details(request: &PageRequest, state: &State, identity: &Identity) -> Markup {
+    let name = identity.name.as_str();
     let lock = state
         .active_holds()
-        .find(|it| matches!(&it.subject, RevocationSubject::Identity(locked) if *locked == row.name));
+        .find(|hold| matches!(&hold.subject, RevocationSubject::Identity(locked) if *locked == identity.name));
     html! {
         dl id="facts" {
             @if let Some(lock) = lock { dt { "Locked" } dd { (render_hold(request, lock)) } }
-            dt { "Purpose" } dd { (row.purpose) }
-            dt { "Review by" } dd { (render_time(row.review_by.0, request.now)) }
+            dt { "Purpose" } dd { (identity.purpose) }
+            dt { "Review by" } dd { (render_time(identity.review_by.0, request.now)) }
             dt { "Leases" } dd { a href={ "/ui/leases?q=" (name) } { "Its leases" } }
         }
         div.actions id="actions" {

@@ -22,23 +22,23 @@ pub(super) async fn list_page(request: PageRequest) -> PageResult {
     let state = request.state().await?;
     let (text, only_open) = (request.param("q").to_lowercase(), request.param("state") == "open");
     let leases = state.grants().range(GrantId::FIRST_LEASE..).rev();
-    let leases = leases.filter(|(_, row)| !only_open || row.ended.is_none());
-    let matches_query = |row: &&Grant| {
-        let (id, Some(lease)) = (row.id.to_string(), &row.lease) else { return false };
-        let all = [id.as_str(), lease.identity.as_str(), row.target.as_str(), &row.role, &lease.task]
+    let leases = leases.filter(|(_, grant)| !only_open || grant.ended.is_none());
+    let matches_query = |grant: &&Grant| {
+        let (id, Some(lease)) = (grant.id.to_string(), &grant.lease) else { return false };
+        let searchable_text = [id.as_str(), lease.identity.as_str(), grant.target.as_str(), &grant.role, &lease.task]
             .join(" ")
             .to_lowercase();
-        text.split_whitespace().all(|word| all.contains(word))
+        text.split_whitespace().all(|word| searchable_text.contains(word))
     };
-    let mut leases = leases.map(|(_, row)| row).filter(|row| text.is_empty() || matches_query(row));
+    let mut leases = leases.map(|(_, grant)| grant).filter(|grant| text.is_empty() || matches_query(grant));
     let found: Vec<_> =
-        leases.by_ref().take(MAX_ROWS).filter_map(|row| Some((row, v1::Lease::of(row)?))).collect();
+        leases.by_ref().take(MAX_ROWS).filter_map(|grant| Some((grant, v1::Lease::of(grant)?))).collect();
     let more = leases.count();
     let may_end = request.is_allowed(Action::EndLease);
     let headers = ["Lease", "Identity", "Where", "Task", "State", "Ends"].into_iter();
     let headers: Vec<&str> = headers.chain(may_end.then_some("Action")).collect();
     let rows = html! {
-        @for (row, lease) in &found {
+        @for (grant, lease) in &found {
             tr {
                 td { (link(&format!("/ui/leases/{}", lease.id), &lease.id)) }
                 td { (resource_link(Kind::Identity, &lease.identity)) }
@@ -46,7 +46,7 @@ pub(super) async fn list_page(request: PageRequest) -> PageResult {
                 td { (lease.task) @if !lease.step.is_empty() { ", " (lease.step) } }
                 td { (badge(if lease.state == "active" { Tone::Good } else { Tone::Plain }, &lease.state)) }
                 td { @if lease.state == "ended" { (lease.end_reason) } @else { (render_time(lease.expires_ms, request.now)) } }
-                @if may_end { td { @if lease.state == "active" && token_covers_grant(&request, &state, row) { (change_button(&request, Change::EndLease, &lease.id)) } } }
+                @if may_end { td { @if lease.state == "active" && token_covers_grant(&request, &state, grant) { (change_button(&request, Change::EndLease, &lease.id)) } } }
             }
         }
     };

@@ -79,9 +79,12 @@ const SECURITY_HEADERS: [(HeaderName, &str); 5] = [
 /// The node's services, with the dashboard's own in-memory state.
 pub(crate) struct DashboardContext {
     node: Arc<ServiceContext>,
+    #[deprecated(note = "links=>pending_sign_ins")]
     links: PendingSignIns,
     calendars: CalendarCache,
+    #[deprecated(note = "answer_times=>enforcement_times")]
     answer_times: EnforcementTimes,
+    #[deprecated(note = "surveys=>findings_cache")]
     surveys: FindingsCache,
     audit_index: AuditIndex,
     role_rights: RoleRightsCache,

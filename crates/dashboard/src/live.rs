@@ -90,10 +90,10 @@ pub(super) fn render_connection_warnings(request: &PageRequest) -> Markup {
 
 /// Renders the warning for a node that cannot reach a leader. Such a node still serves its local state.
 fn render_no_leader_warning(request: &PageRequest) -> Markup {
-    let is_cut_off = request.is_unconfirmed() || request.context().consensus.view().leader.is_none();
+    let has_no_leader = request.is_unconfirmed() || request.context().consensus.view().leader.is_none();
     html! {
-        p id="cut-off" role="alert" hidden[!is_cut_off] {
-            @if is_cut_off { (badge(Tone::Warn, "This node reaches no leader.")) " What it shows may be out of date." }
+        p id="cut-off" role="alert" hidden[!has_no_leader] {
+            @if has_no_leader { (badge(Tone::Warn, "This node reaches no leader.")) " What it shows may be out of date." }
         }
     }
 }

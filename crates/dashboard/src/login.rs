@@ -45,7 +45,7 @@ pub(super) async fn require_sign_in(
     if let Err(error) = check_origin(&request) {
         return error.into_response();
     }
-    let (headers, is_posted) = (request.headers().clone(), request.method() == Method::POST);
+    let (headers, is_post) = (request.headers().clone(), request.method() == Method::POST);
     if headers.contains_key("hx-request") {
         // The request comes from a page of an earlier release that is still open. Tell its script to reload the page.
         return [("hx-refresh", "true")].into_response();
@@ -55,7 +55,7 @@ pub(super) async fn require_sign_in(
         .unwrap_or_default();
     let is_refresh = headers.contains_key(DIGEST_HEADER);
     let Ok(caller) = authenticate_token(&context, token).await else {
-        if is_posted {
+        if is_post {
             return notice::save_draft_and_redirect(&context, request).await;
         }
         let address = request_path_and_query(&request.into_parts().0);
@@ -69,7 +69,7 @@ pub(super) async fn require_sign_in(
         };
     };
     let mut response = AUTHENTICATED.scope(Ok(caller), next.run(request)).await;
-    let cookie = match (is_posted, is_refresh) {
+    let cookie = match (is_post, is_refresh) {
         (true, _) => notice::accepted_cookie(&context, &response),
         (false, false) => build_session_cookie(&context, token),
         (false, true) => None,
@@ -148,9 +148,9 @@ pub(super) fn same_site_redirect(next: &str) -> Response {
 
 fn render_sign_in_form(context: &DashboardContext, status: StatusCode, next: &str, alert: &str) -> Response {
     let state = context.consensus.local();
-    let providers = state.sign_ins().values().filter(|row| row.allows_flow(SignInFlow::Browser)).map(|row| {
+    let providers = state.sign_ins().values().filter(|sign_in| sign_in.allows_flow(SignInFlow::Browser)).map(|sign_in| {
         let next = serde_urlencoded::to_string([("next", next)]).unwrap_or_default();
-        (format!("/ui/sign-in/{}?{next}", row.name), row.name.to_string())
+        (format!("/ui/sign-in/{}?{next}", sign_in.name), sign_in.name.to_string())
     });
     let body: Markup = html! {
         @if !alert.is_empty() { p role="alert" { (render_message(alert)) } }

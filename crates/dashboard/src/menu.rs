@@ -35,15 +35,15 @@ struct MenuEntry {
 pub(super) fn render_menu(request: &PageRequest, count: usize) -> Markup {
     let path = request.path_and_query.split('?').next().unwrap_or(HOME);
     let is_current =
-        |it: &MenuEntry| it.path == path || it.path != HOME && path.starts_with(&format!("{}/", it.path));
+        |entry: &MenuEntry| entry.path == path || entry.path != HOME && path.starts_with(&format!("{}/", entry.path));
     let groups = menu_groups(request);
     html! {
         nav.menu aria-label="Pages" {
             @for (_, entries) in &groups {
                 span.group {
-                    @for it in entries.iter().filter(|it| is_current(it) || TOP_ROW_PATHS.contains(&it.path.as_str())) {
-                        a href=(it.path) aria-current=[is_current(it).then_some("page")] {
-                            (it.name) @if it.path == HOME { (render_attention_count(count)) }
+                    @for entry in entries.iter().filter(|entry| is_current(entry) || TOP_ROW_PATHS.contains(&entry.path.as_str())) {
+                        a href=(entry.path) aria-current=[is_current(entry).then_some("page")] {
+                            (entry.name) @if entry.path == HOME { (render_attention_count(count)) }
                         }
                     }
                 }
@@ -54,7 +54,7 @@ pub(super) fn render_menu(request: &PageRequest, count: usize) -> Markup {
                     @for (name, entries) in &groups {
                         div {
                             b { (name) }
-                            ul aria-label=(name) { @for it in entries { li { a href=(it.path) { (it.name) } } } }
+                            ul aria-label=(name) { @for entry in entries { li { a href=(entry.path) { (entry.name) } } } }
                         }
                     }
                 }
@@ -90,5 +90,5 @@ fn menu_groups(request: &PageRequest) -> [(&'static str, Vec<MenuEntry>); 3] {
 /// Returns the number of causes that need attention.
 pub(super) fn attention_count(request: &PageRequest) -> usize {
     let summary = causes::local_summary(request, &filter::token_limits(request, &request.local_state()));
-    summary.map_or(0, |it| it.causes.iter().filter(|cause| cause.needs_attention()).count())
+    summary.map_or(0, |summary| summary.causes.iter().filter(|cause| cause.needs_attention()).count())
 }

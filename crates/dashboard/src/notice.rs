@@ -78,7 +78,7 @@ pub(super) fn has_draft(context: &DashboardContext, headers: &HeaderMap) -> bool
 pub(super) fn take_notices(request: &PageRequest) -> (Markup, Vec<HeaderValue>) {
     let context = request.context();
     let (accepted, draft) = (cookie_name(context, ACCEPTED_COOKIE), cookie_name(context, DRAFT_COOKIE));
-    let change = request.cookie(&accepted).filter(|it| *it == request.param("done")).and_then(Change::named);
+    let change = request.cookie(&accepted).filter(|value| *value == request.param("done")).and_then(Change::named);
     let code = request.cookie(&draft);
     let notices = html! {
         @if let Some(change) = change {

@@ -60,10 +60,10 @@ pub(super) async fn start_sign_in(
     Path(name): Path<String>,
     request: Request,
 ) -> PageResult {
-    let row = find_sign_in(&context, &name)?;
+    let sign_in = find_sign_in(&context, &name)?;
     let next = query_param(request.uri(), "next");
     let own_address = issuer_url(&context, &request.into_parts().0).map_err(PageError::from)?;
-    let provider = connect_provider(&context, &row).await.map_err(provider_error_page)?.0.metadata;
+    let provider = connect_provider(&context, &sign_in).await.map_err(provider_error_page)?.0.metadata;
     if provider.authorization_endpoint.is_empty() {
         return Err(bad_gateway(
             "this provider does not support browser sign-in: use `revolve login`, then `revolve ui`",
@@ -74,9 +74,9 @@ pub(super) async fn start_sign_in(
     let verifier = BASE64_URL_SAFE_NO_PAD.encode(random);
     let params = serde_urlencoded::to_string([
         ("response_type", "code"),
-        ("client_id", &row.client_id),
+        ("client_id", &sign_in.client_id),
         ("redirect_uri", &format!("{own_address}{CALLBACK_PATH}")),
-        ("scope", api::document::sign_in::scope_for(&row.scope, &provider.scopes_supported)),
+        ("scope", api::document::sign_in::scope_for(&sign_in.scope, &provider.scopes_supported)),
         ("state", &code_challenge(&format!("state {verifier}"))),
         ("code_challenge", &code_challenge(&verifier)),
         ("code_challenge_method", "S256"),
@@ -131,9 +131,9 @@ pub(super) async fn handle_callback(
             param("error_description")
         )));
     }
-    let row = find_sign_in(&context, name)?;
+    let sign_in = find_sign_in(&context, name)?;
     let redirect_uri = format!("{}{CALLBACK_PATH}", issuer_url(&context, &parts).map_err(PageError::from)?);
-    let (provider, _permit) = connect_provider(&context, &row).await.map_err(provider_error_page)?;
+    let (provider, _permit) = connect_provider(&context, &sign_in).await.map_err(provider_error_page)?;
     let form = [
         ("grant_type", "authorization_code"),
         ("code", &code),
@@ -141,7 +141,7 @@ pub(super) async fn handle_callback(
         ("code_verifier", verifier),
     ];
     let proof = provider.redeem(&form).await.map_err(provider_error_page)?;
-    let signed_in = person::sign_in_with(&context, &row, proof.expose_secret()).await;
+    let signed_in = person::sign_in_with(&context, &sign_in, proof.expose_secret()).await;
     let token = signed_in.map_err(|error| PageError::new(StatusCode::FORBIDDEN, error.to_string()))?.token;
     let session = login::session_cookie(&context, token.expose_secret()).await;
     let session = session.map_err(|error| PageError::new(StatusCode::FORBIDDEN, error.to_string()))?;

@@ -60,13 +60,13 @@ pub(super) async fn overview_page(request: PageRequest) -> PageResult {
 fn render_health(request: &PageRequest, state: &State) -> Markup {
     let view = request.context().consensus.view();
     let voters = view.members.iter().filter(|member| member.voter);
-    let (all, reached) = (voters.clone().count(), voters.filter(|it| view.can_reach(state, it.id)).count());
+    let (voter_count, reachable_count) = (voters.clone().count(), voters.filter(|voter| view.can_reach(state, voter.id)).count());
     let (tone, text) = match view.leader {
         None => (Tone::Bad, "no leader: nothing rotates".to_owned()),
-        Some(id) if reached < all => {
-            (Tone::Warn, format!("node {} leads, only {reached} of {all} answer", id.0))
+        Some(id) if reachable_count < voter_count => {
+            (Tone::Warn, format!("node {} leads, only {reachable_count} of {voter_count} answer", id.0))
         }
-        Some(id) => (Tone::Good, format!("node {} leads, {reached} of {all} answer", id.0)),
+        Some(id) => (Tone::Good, format!("node {} leads, {reachable_count} of {voter_count} answer", id.0)),
     };
     let sizes = [
         (state.credentials().len(), Kind::Credential),
@@ -92,13 +92,13 @@ fn render_health(request: &PageRequest, state: &State) -> Markup {
 fn render_tiles(request: &PageRequest, summary: &FindingsSummary) -> Markup {
     let rotations =
         |state| filter::filtered_url(request, "/ui/rotations", &[("state", state), ("severity", "")]);
-    let behind = summary.causes.iter().filter(|it| it.needs_attention() && it.is_about_consumers());
-    let behind: Vec<&FindingCause> = behind.collect();
+    let consumer_causes = summary.causes.iter().filter(|cause| cause.needs_attention() && cause.is_about_consumers());
+    let consumer_causes: Vec<&FindingCause> = consumer_causes.collect();
     let activity = &summary.activity;
     let open = activity.in_progress.len() + activity.in_overlap;
     let worst =
-        behind.first().map_or_else(|| "/ui/consumers".to_owned(), |it| findings::cause_url(request, it));
-    let all = [
+        consumer_causes.first().map_or_else(|| "/ui/consumers".to_owned(), |cause| findings::cause_url(request, cause));
+    let tiles = [
         (
             summary.total_of_kind(Finding::RotationQuarantined),
             "rotation(s) stopped",
@@ -111,7 +111,7 @@ fn render_tiles(request: &PageRequest, summary: &FindingsSummary) -> Markup {
             "warn",
             rotations("failing"),
         ),
-        (behind.iter().map(|it| it.total).sum(), "consumer(s) behind", "bad", worst),
+        (consumer_causes.iter().map(|cause| cause.total).sum(), "consumer(s) behind", "bad", worst),
         (summary.total_of_kind(Finding::GrantWaiting), "access request(s)", "warn", "/ui/grants".to_owned()),
         (open, "rotation(s) under way", "", rotations("open")),
         (activity.settled, "settled in a day", "good", rotations("settled")),
@@ -119,7 +119,7 @@ fn render_tiles(request: &PageRequest, summary: &FindingsSummary) -> Markup {
     ];
     html! {
         ul.tiles.totals {
-            @for (number, text, class, url) in all {
+            @for (number, text, class, url) in tiles {
                 li class=[(number > 0 && !class.is_empty()).then_some(class)] { a href=(url) {
                     (text.replace("(s)", if number == 1 { "" } else { "s" })) " " b { (number) }
                 } }
@@ -129,9 +129,9 @@ fn render_tiles(request: &PageRequest, summary: &FindingsSummary) -> Markup {
 }
 
 fn render_causes(request: &PageRequest, state: &State, summary: &FindingsSummary) -> Markup {
-    let matching = summary.causes.iter().filter(|it| filter::matches_severity(request, it.severity()));
+    let matching = summary.causes.iter().filter(|cause| filter::matches_severity(request, cause.severity()));
     let (urgent, rest): (Vec<&FindingCause>, Vec<&FindingCause>) =
-        matching.partition(|it| it.needs_attention());
+        matching.partition(|cause| cause.needs_attention());
     html! {
         h2 #causes {
             @match urgent.len() {
@@ -141,24 +141,24 @@ fn render_causes(request: &PageRequest, state: &State, summary: &FindingsSummary
             }
             @if filter::is_set(request) { " in this selection" }
         }
-        @for it in urgent.iter().take(MAX_CARDS) { (findings::render_card(request, state, it, MAX_ROWS)) }
+        @for cause in urgent.iter().take(MAX_CARDS) { (findings::render_card(request, state, cause, MAX_ROWS)) }
         @if urgent.len() > MAX_CARDS {
             p { a href=(filter::filtered_url(request, "/ui/findings", &[])) { "And " (urgent.len() - MAX_CARDS) " more" } }
         }
         @if !rest.is_empty() {
             h2 #notices { "Worth knowing" }
-            ul.notices { @for it in rest { li { a href=(findings::cause_url(request, it)) { (render_message(&it.title)) } } } }
+            ul.notices { @for cause in rest { li { a href=(findings::cause_url(request, cause)) { (render_message(&cause.title)) } } } }
         }
     }
 }
 
 fn render_in_progress(request: &PageRequest, state: &State, summary: &FindingsSummary) -> Markup {
     let activity = &summary.activity;
-    let moving = activity.in_progress.iter().take(MAX_ROWS).filter_map(|id| state.rotations().get(id));
+    let in_progress = activity.in_progress.iter().take(MAX_ROWS).filter_map(|id| state.rotations().get(id));
     let open = filter::filtered_url(request, "/ui/rotations", &[("state", "open"), ("severity", "")]);
     html! {
         @if activity.in_overlap > 0 || !activity.in_progress.is_empty() { h2 #under-way { "Under way" } }
-        @for row in moving { (render_rotation(request, state, row)) }
+        @for rotation in in_progress { (render_rotation(request, state, rotation)) }
         @if activity.in_progress.len() > MAX_ROWS { p { a href=(open) { "And " (activity.in_progress.len() - MAX_ROWS) " more" } } }
         @if activity.in_overlap > 0 {
             p {
@@ -174,12 +174,12 @@ fn render_in_progress(request: &PageRequest, state: &State, summary: &FindingsSu
     }
 }
 
-fn render_rotation(request: &PageRequest, state: &State, row: &Rotation) -> Markup {
+fn render_rotation(request: &PageRequest, state: &State, rotation: &Rotation) -> Markup {
     html! {
-        section.under-way id=(row.id) {
-            h3 { (link(&format!("/ui/rotations/{}", row.id), &format!("{} {}", row.id, row.credential))) }
-            (progress::render_steps(row))
-            (progress::render_wait_reasons(request, state, row))
+        section.under-way id=(rotation.id) {
+            h3 { (link(&format!("/ui/rotations/{}", rotation.id), &format!("{} {}", rotation.id, rotation.credential))) }
+            (progress::render_steps(rotation))
+            (progress::render_wait_reasons(request, state, rotation))
         }
     }
 }
@@ -190,10 +190,10 @@ fn render_paused_schedules(state: &State, summary: &FindingsSummary) -> Markup {
             h2 #paused { "Paused" }
             p {
                 "Nothing rotates by " (pluralize(summary.paused_schedules.len(), "schedule")) ": "
-                @for (at, name) in summary.paused_schedules.iter().take(MAX_CARDS).enumerate() {
-                    @if at > 0 { ", " }
+                @for (index, name) in summary.paused_schedules.iter().take(MAX_CARDS).enumerate() {
+                    @if index > 0 { ", " }
                     (resource_link(Kind::Schedule, name.as_str()))
-                    @if let Some(reason) = state.schedules().get(name).and_then(|it| it.paused.as_ref()) { " (“" (reason) "”)" }
+                    @if let Some(reason) = state.schedules().get(name).and_then(|schedule| schedule.paused.as_ref()) { " (“" (reason) "”)" }
                 }
                 @if summary.paused_schedules.len() > MAX_CARDS { " and " (summary.paused_schedules.len() - MAX_CARDS) " more" }
                 "."
@@ -204,9 +204,9 @@ fn render_paused_schedules(state: &State, summary: &FindingsSummary) -> Markup {
 
 fn render_holds(request: &PageRequest, state: &State) -> Markup {
     let holds =
-        state.active_holds().filter(|it| is_within_limits(request, state, Change::Lift, &it.id.to_string()));
+        state.active_holds().filter(|hold| is_within_limits(request, state, Change::Lift, &hold.id.to_string()));
     let holds: Vec<_> = holds.collect();
-    let all = holds.len();
+    let total = holds.len();
     let rows = html! {
         @for hold in holds.iter().take(MAX_CARDS) {
             tr {
@@ -217,8 +217,8 @@ fn render_holds(request: &PageRequest, state: &State) -> Markup {
         }
     };
     html! {
-        @if all > 0 { h2 #holds { "On hold" } (table("Active holds", &["Hold", "What", "Reason"], &rows)) }
-        @if all > MAX_CARDS { p { a href="/ui/revocations" { "And " (all - MAX_CARDS) " more" } } }
+        @if total > 0 { h2 #holds { "On hold" } (table("Active holds", &["Hold", "What", "Reason"], &rows)) }
+        @if total > MAX_CARDS { p { a href="/ui/revocations" { "And " (total - MAX_CARDS) " more" } } }
     }
 }
 
@@ -227,10 +227,10 @@ fn render_active_grants(request: &PageRequest, state: &State) -> Markup {
         Job::Grant(id) => state.grants().get(&id),
         Job::Rotation(_) => None,
     });
-    let all: Vec<_> =
+    let grants: Vec<_> =
         open.filter(|row| row.lease.is_none() && may_have_user(row) && !row.is_sealed()).collect();
     let rows = html! {
-        @for grant in all.iter().take(MAX_GRANTS) {
+        @for grant in grants.iter().take(MAX_GRANTS) {
             tr {
                 td { (link(&format!("/ui/grants/{}", grant.id), &grant.id.to_string())) }
                 td { (grant.requester) }
@@ -240,10 +240,10 @@ fn render_active_grants(request: &PageRequest, state: &State) -> Markup {
         }
     };
     html! {
-        @if !all.is_empty() {
+        @if !grants.is_empty() {
             h2 #inside { "Break-glass access" }
             (table("Active grants", &["Grant", "Who", "Where", "Ends"], &rows))
         }
-        @if all.len() > MAX_GRANTS { p { a href="/ui/grants" { "And " (all.len() - MAX_GRANTS) " more" } } }
+        @if grants.len() > MAX_GRANTS { p { a href="/ui/grants" { "And " (grants.len() - MAX_GRANTS) " more" } } }
     }
 }

@@ -201,9 +201,9 @@ pub(super) fn header_str<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a s
 
 /// Returns a query parameter, or an empty string if it is missing.
 pub(super) fn query_param(uri: &Uri, name: &str) -> String {
-    let all: BTreeMap<String, String> =
+    let params: BTreeMap<String, String> =
         serde_urlencoded::from_str(uri.query().unwrap_or_default()).unwrap_or_default();
-    all.get(name).cloned().unwrap_or_default()
+    params.get(name).cloned().unwrap_or_default()
 }
 
 pub(super) fn request_path_and_query(parts: &Parts) -> String {
@@ -268,7 +268,7 @@ mod tests {
 
     use super::*;
 
-    fn sent(headers: &[(&str, &str)]) -> Result<(), StatusCode> {
+    fn check_post_with(headers: &[(&str, &str)]) -> Result<(), StatusCode> {
         let mut request = Request::post("/ui/do/approve").header("host", "node:7800");
         for (name, value) in headers {
             request = request.header(*name, *value);
@@ -278,8 +278,8 @@ mod tests {
 
     #[test]
     fn only_same_origin_posts_are_accepted() {
-        assert_eq!(sent(&[("sec-fetch-site", "same-origin")]), Ok(()));
-        assert_eq!(sent(&[("origin", "https://node:7800")]), Ok(()));
+        assert_eq!(check_post_with(&[("sec-fetch-site", "same-origin")]), Ok(()));
+        assert_eq!(check_post_with(&[("origin", "https://node:7800")]), Ok(()));
         for other in [
             &[][..],
             &[("sec-fetch-site", "same-site"), ("origin", "https://node:7800")],
@@ -287,7 +287,7 @@ mod tests {
             &[("origin", "https://elsewhere:7800")],
             &[("origin", "null")],
         ] {
-            assert_eq!(sent(other), Err(StatusCode::FORBIDDEN), "{other:?}");
+            assert_eq!(check_post_with(other), Err(StatusCode::FORBIDDEN), "{other:?}");
         }
     }
 

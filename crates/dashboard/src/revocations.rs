@@ -48,19 +48,19 @@ const MAX_ROWS: usize = 100;
 pub(super) async fn detail_page(request: PageRequest, Path(id): Path<String>) -> PageResult {
     let state = request.state().await?;
     let id: RevocationId = api::parse("id", &id)?;
-    let row =
+    let revocation =
         state.revocations().get(&id).ok_or_else(|| PageError::not_found("revocation", &id.to_string()))?;
-    let mut subject_owners = owners_of(&state, &row.subject).into_iter().chain([""]);
+    let mut subject_owners = owners_of(&state, &revocation.subject).into_iter().chain([""]);
     if !subject_owners.any(|owner| owners::may_see(&request, &state, owner)) {
         let message = format!(
             "your token is limited to owners that {id} does not belong to: sign in with another token"
         );
         return Err(PageError::new(StatusCode::FORBIDDEN, message));
     }
-    let (row, state) = (row.clone(), Arc::clone(&state));
+    let (revocation, state) = (revocation.clone(), Arc::clone(&state));
     let history = history::render_object_history(&request, &format!("revocation/{id}")).await;
     run_blocking(move || {
-        let report = RevocationReport::build(&state, &request.context().answer_times, &row, request.now);
+        let report = RevocationReport::build(&state, &request.context().answer_times, &revocation, request.now);
         match request.param("as") {
             "svg" => Ok(download_response("image/svg+xml", &format!("{id}.svg"), chart::render_svg_file(&report))),
             "text" => Ok(download_response("text/plain; charset=utf-8", &format!("{id}.txt"), report.to_text())),
@@ -112,16 +112,16 @@ fn download_response(content_type: &str, name: &str, content: String) -> Respons
 }
 
 fn render_report(request: &PageRequest, report: &RevocationReport<'_>) -> Markup {
-    let row = report.revocation;
-    let address = |extension: &str| format!("/ui/revocations/{}?as={extension}", row.id);
+    let revocation = report.revocation;
+    let address = |extension: &str| format!("/ui/revocations/{}?as={extension}", revocation.id);
     html! {
         p id="origin" {
-            "Revocation " (row.id) " of "
-            @if let RevocationSubject::Credentials(_) = row.subject { (row.subject) } @else { (object_link(&row.subject.to_string())) }
-            " · " (row.code.as_str()) " · by " (row.by) ", " (render_time(row.at.0, request.now))
+            "Revocation " (revocation.id) " of "
+            @if let RevocationSubject::Credentials(_) = revocation.subject { (revocation.subject) } @else { (object_link(&revocation.subject.to_string())) }
+            " · " (revocation.code.as_str()) " · by " (revocation.by) ", " (render_time(revocation.at.0, request.now))
         }
-        p.revoked-why { (row.reason) }
-        @if let Some((at, by)) = &row.lifted { p { "Lifted by " (by) ", " (render_time(at.0, request.now)) } }
+        p.revoked-why { (revocation.reason) }
+        @if let Some((at, by)) = &revocation.lifted { p { "Lifted by " (by) ", " (render_time(at.0, request.now)) } }
         (render_tiles(report))
         div.picture-frame id="picture" tabindex="0" role="region" aria-label="Time since the revocation" {
             (chart::render_inline(report))
@@ -132,7 +132,7 @@ fn render_report(request: &PageRequest, report: &RevocationReport<'_>) -> Markup
             a href=(address("svg")) download { "Download SVG" }
             a href=(address("text")) download { "Download text" }
         }
-        (render_lift_action(request, row))
+        (render_lift_action(request, revocation))
         (render_checks(report))
         (render_consumers(report))
     }
@@ -140,10 +140,10 @@ fn render_report(request: &PageRequest, report: &RevocationReport<'_>) -> Markup
 
 fn render_tiles(report: &RevocationReport<'_>) -> Markup {
     let places = report.place_bars();
-    let refused = places.iter().filter(|it| it.end != BarEnd::Ongoing).count();
-    let required: Vec<_> = report.receipts.iter().filter(|it| it.consumer.required).collect();
-    let enforced = required.iter().filter(|it| it.progress == EnforcementStatus::Enforced).count();
-    let deadline = required.iter().filter(|it| it.progress.is_outstanding()).map(|it| it.deadline).min();
+    let refused = places.iter().filter(|bar| bar.end != BarEnd::Ongoing).count();
+    let required: Vec<_> = report.receipts.iter().filter(|receipt| receipt.consumer.required).collect();
+    let enforced = required.iter().filter(|receipt| receipt.progress == EnforcementStatus::Enforced).count();
+    let deadline = required.iter().filter(|receipt| receipt.progress.is_outstanding()).map(|receipt| receipt.deadline).min();
     let class = |tone: Tone| chart::tone_style(tone).0;
     html! {
         ul.tiles id="tiles" {
@@ -164,22 +164,22 @@ fn render_tiles(report: &RevocationReport<'_>) -> Markup {
     }
 }
 
-fn render_lift_action(request: &PageRequest, row: &Revocation) -> Markup {
+fn render_lift_action(request: &PageRequest, revocation: &Revocation) -> Markup {
     html! {
-        @if row.code == ReasonCode::Hold && row.lifted.is_none() {
-            @if let RevocationSubject::Identity(name) = &row.subject {
+        @if revocation.code == ReasonCode::Hold && revocation.lifted.is_none() {
+            @if let RevocationSubject::Identity(name) = &revocation.subject {
                 p { "It is the lock of an identity: unlock " (resource_link(Kind::Identity, name.as_str())) "." }
             } @else {
-                (change_button(request, Change::Lift, &row.id.to_string()))
+                (change_button(request, Change::Lift, &revocation.id.to_string()))
             }
         }
     }
 }
 
 fn render_checks(report: &RevocationReport<'_>) -> Markup {
-    let all = &report.proof.checks;
+    let checks = &report.proof.checks;
     let rows = html! {
-        @for check in all.iter().take(MAX_ROWS) {
+        @for check in checks.iter().take(MAX_ROWS) {
             @let (tone, status) = check.status();
             tr {
                 td {
@@ -196,8 +196,8 @@ fn render_checks(report: &RevocationReport<'_>) -> Markup {
         }
     };
     html! {
-        @if !all.is_empty() { (table("Checks at the target", &["Login", "Place", "Result", "Seen at"], &rows)) }
-        @if all.len() > MAX_ROWS { p { "and " (all.len() - MAX_ROWS) " more" } }
+        @if !checks.is_empty() { (table("Checks at the target", &["Login", "Place", "Result", "Seen at"], &rows)) }
+        @if checks.len() > MAX_ROWS { p { "and " (checks.len() - MAX_ROWS) " more" } }
     }
 }
 

@@ -86,7 +86,7 @@ pub(super) async fn list_page(request: PageRequest) -> PageResult {
             "State "
             select name="state" {
                 option value="" { "any" }
-                @for it in STATE_FILTERS { option selected[request.param("state") == it] { (it) } }
+                @for state_filter in STATE_FILTERS { option selected[request.param("state") == state_filter] { (state_filter) } }
             }
         }
     };
@@ -117,32 +117,32 @@ impl RotationFilter {
     fn collect_page<'a>(
         &self,
         state: &State,
-        rows: impl Iterator<Item = &'a Rotation>,
+        rotations: impl Iterator<Item = &'a Rotation>,
     ) -> (Vec<RotationId>, Option<RotationId>) {
         let (mut found, mut cost, mut last) = (Vec::new(), 0, None);
-        for row in rows {
+        for rotation in rotations {
             if found.len() == MAX_ROWS || cost >= MAX_SCAN_COST {
                 return (found, last);
             }
-            (cost, last) = (cost + 1, Some(row.id));
-            if self.matches_rotation(row) {
+            (cost, last) = (cost + 1, Some(rotation.id));
+            if self.matches_rotation(rotation) {
                 cost += OWNER_LOOKUP_COST;
                 if self.selector.is_empty()
-                    || matching_identity(state, &self.selector, &row.credential).is_some()
+                    || matching_identity(state, &self.selector, &rotation.credential).is_some()
                 {
-                    found.push(row.id);
+                    found.push(rotation.id);
                 }
             }
         }
         (found, None)
     }
 
-    fn matches_rotation(&self, row: &Rotation) -> bool {
-        let (name, severity) = (row.credential.as_str(), rotation_severity(row));
+    fn matches_rotation(&self, rotation: &Rotation) -> bool {
+        let (name, severity) = (rotation.credential.as_str(), rotation_severity(rotation));
         let matches_state = match self.state.as_str() {
             "stopped" => severity == Severity::Critical,
             "failing" => severity == Severity::Warning,
-            "drain" | "settled" | "aborted" => row.stage.as_str() == self.state,
+            "drain" | "settled" | "aborted" => rotation.stage.as_str() == self.state,
             _ => true,
         };
         matches_state
@@ -152,10 +152,10 @@ impl RotationFilter {
     }
 }
 
-fn rotation_severity(row: &Rotation) -> Severity {
-    if row.stage == RotationStage::Quarantined {
+fn rotation_severity(rotation: &Rotation) -> Severity {
+    if rotation.stage == RotationStage::Quarantined {
         Severity::Critical
-    } else if !row.stage.is_terminal() && row.progress.retry.last.is_some() {
+    } else if !rotation.stage.is_terminal() && rotation.progress.retry.last.is_some() {
         Severity::Warning
     } else {
         Severity::Notice
@@ -163,21 +163,21 @@ fn rotation_severity(row: &Rotation) -> Severity {
 }
 
 /// Converts only the fields that [`render_rotation_table`] shows. The full conversion would scan all consumers.
-fn to_summary(row: &Rotation) -> v1::Rotation {
-    let cause = match row.cause {
+fn to_summary(rotation: &Rotation) -> v1::Rotation {
+    let cause = match rotation.cause {
         RotationCause::Due { .. } => "due",
         RotationCause::Triggered { .. } => "triggered",
         RotationCause::Revoked => "revoked",
         RotationCause::Departure => "departure",
     };
     v1::Rotation {
-        id: row.id.to_string(),
-        credential: row.credential.to_string(),
+        id: rotation.id.to_string(),
+        credential: rotation.credential.to_string(),
         cause: cause.to_owned(),
-        stage: row.stage.as_str().to_owned(),
-        failure: row.progress.retry.last.as_ref().map(|it| it.message.clone()).unwrap_or_default(),
-        started_ms: row.started.0,
-        ended_ms: row.ended.map_or(0, |at| at.0),
+        stage: rotation.stage.as_str().to_owned(),
+        failure: rotation.progress.retry.last.as_ref().map(|failure| failure.message.clone()).unwrap_or_default(),
+        started_ms: rotation.started.0,
+        ended_ms: rotation.ended.map_or(0, |at| at.0),
         ..v1::Rotation::default()
     }
 }
@@ -221,20 +221,20 @@ fn stage_label(stage: &str) -> &str {
 pub(super) async fn detail_page(request: PageRequest, Path(id): Path<String>) -> PageResult {
     let state = request.state().await?;
     let unknown = || PageError::not_found("rotation", &id);
-    let row = id.parse().ok().and_then(|id| state.rotations().get(&id)).ok_or_else(unknown)?;
+    let rotation = id.parse().ok().and_then(|id| state.rotations().get(&id)).ok_or_else(unknown)?;
     let step_rows = html! {
-        @for it in &row.history {
-            tr { td { (render_time(it.at.0, request.now)) } td { (stage_label(it.stage.as_str())) } td { (render_message(&it.note)) } }
+        @for entry in &rotation.history {
+            tr { td { (render_time(entry.at.0, request.now)) } td { (stage_label(entry.stage.as_str())) } td { (render_message(&entry.note)) } }
         }
     };
-    let object = format!("rotation/{}", row.id);
+    let object = format!("rotation/{}", rotation.id);
     let body = html! {
-        (progress::render_steps(row))
-        (progress::render_wait_reasons(&request, &state, row))
-        (render_details(&request, &state, row))
-        (render_actions(&request, row))
+        (progress::render_steps(rotation))
+        (progress::render_wait_reasons(&request, &state, rotation))
+        (render_details(&request, &state, rotation))
+        (render_actions(&request, rotation))
         (findings::render_object_findings(&request, &object).await)
-        @if !row.history.is_empty() {
+        @if !rotation.history.is_empty() {
             h2 #steps { "Steps" }
             (table("The oldest step first", &["When", "Stage", "What was seen"], &step_rows))
         }
@@ -243,49 +243,49 @@ pub(super) async fn detail_page(request: PageRequest, Path(id): Path<String>) ->
     render_page(&request, &format!("Rotation {id}"), &live_region(&request, &body))
 }
 
-fn render_details(request: &PageRequest, state: &State, row: &Rotation) -> Markup {
-    let credential = state.credentials().get(&row.credential);
-    let retry = &row.progress.retry;
+fn render_details(request: &PageRequest, state: &State, rotation: &Rotation) -> Markup {
+    let credential = state.credentials().get(&rotation.credential);
+    let retry = &rotation.progress.retry;
     html! {
         dl {
-            dt { "Stage" } dd { (stage_badge(&to_summary(row))) }
-            @if let Some(failure) = retry.last.as_ref().filter(|_| !row.stage.is_terminal()) {
+            dt { "Stage" } dd { (stage_badge(&to_summary(rotation))) }
+            @if let Some(failure) = retry.last.as_ref().filter(|_| !rotation.stage.is_terminal()) {
                 dt { "Error" }
                 dd { (render_message(&failure.message)) @if retry.count > 1 { " (" (pluralize(retry.count as usize, "attempt")) ")" } }
-                @if row.stage != RotationStage::Quarantined && retry.not_before > request.now {
+                @if rotation.stage != RotationStage::Quarantined && retry.not_before > request.now {
                     dt { "Next attempt" } dd { (render_time(retry.not_before.0, request.now)) }
                 }
             }
             dt { "Credential" }
             dd {
-                (resource_link(Kind::Credential, row.credential.as_str()))
-                @if let Some(it) = credential { " at " (resource_link(Kind::Target, it.target.as_str())) }
-                @if !row.stage.is_terminal() && credential.is_some_and(|it| it.current.is_none()) { " " (badge(Tone::Warn, "has no login")) }
+                (resource_link(Kind::Credential, rotation.credential.as_str()))
+                @if let Some(credential) = credential { " at " (resource_link(Kind::Target, credential.target.as_str())) }
+                @if !rotation.stage.is_terminal() && credential.is_some_and(|credential| credential.current.is_none()) { " " (badge(Tone::Warn, "has no login")) }
             }
-            @if let Some(it) = credential.and_then(|it| state.identities().get(&it.identity)) { dt { "Owner" } dd { (it.owner) } }
-            @if let Some(from) = row.from { dt { "Old version" } dd { (from) } }
-            @if let Some(to) = row.to { dt { "New version" } dd { (to) } }
+            @if let Some(identity) = credential.and_then(|credential| state.identities().get(&credential.identity)) { dt { "Owner" } dd { (identity.owner) } }
+            @if let Some(from) = rotation.from { dt { "Old version" } dd { (from) } }
+            @if let Some(to) = rotation.to { dt { "New version" } dd { (to) } }
             dt { "Started" }
             dd {
-                (render_time(row.started.0, request.now)) ", "
-                @match &row.cause {
+                (render_time(rotation.started.0, request.now)) ", "
+                @match &rotation.cause {
                     RotationCause::Due { schedule, .. } => { "due by schedule " (resource_link(Kind::Schedule, schedule.as_str())) },
                     RotationCause::Triggered { schedule } => { "on request, ahead of schedule " (resource_link(Kind::Schedule, schedule.as_str())) },
                     RotationCause::Revoked => { "by a " a href="/ui/revocations" { "revocation" } },
                     RotationCause::Departure => "because somebody who knows the value has left",
                 }
             }
-            @if let Some(ended) = row.ended { dt { "Ended" } dd { (render_time(ended.0, request.now)) } }
+            @if let Some(ended) = rotation.ended { dt { "Ended" } dd { (render_time(ended.0, request.now)) } }
         }
     }
 }
 
 /// Renders only the actions that the model would accept from this user.
-fn render_actions(request: &PageRequest, row: &Rotation) -> Markup {
-    let id = row.id.to_string();
+fn render_actions(request: &PageRequest, rotation: &Rotation) -> Markup {
+    let id = rotation.id.to_string();
     let continue_forms =
         html! { (change_button(request, Change::Confirm, &id)) (change_button(request, Change::Retry, &id)) };
-    let rollback_form = if row.passed.contains(RotationStage::Rollback) {
+    let rollback_form = if rotation.passed.contains(RotationStage::Rollback) {
         html! {}
     } else {
         change_button(request, Change::Abort, &id)
@@ -294,7 +294,7 @@ fn render_actions(request: &PageRequest, row: &Rotation) -> Markup {
         @if !continue_forms.0.is_empty() || !rollback_form.0.is_empty() { h2 #actions { "What you can do" } div { (continue_forms) } }
         @if !rollback_form.0.is_empty() {
             p {
-                @match row.from {
+                @match rotation.from {
                     Some(from) => { "Rolling back ends the rotation, and version " (from) " stays in use." },
                     None => "Rolling back ends the rotation. There is no earlier version, so the credential stays without a login.",
                 }

@@ -110,7 +110,7 @@ impl SearchFilter {
                     return false;
                 };
                 let identity = state.identities().get(&row.identity);
-                let Some(identity) = identity.filter(|it| self.matches_owner_and_environment(it)) else {
+                let Some(identity) = identity.filter(|identity| self.matches_owner_and_environment(identity)) else {
                     return false;
                 };
                 found |= self.words_in_field(SearchField::Name, row.name.as_str())
@@ -123,9 +123,9 @@ impl SearchFilter {
         self.has_all_words(found) || self.has_all_words(found | self.words_in_labels(state, kind, name, 0))
     }
 
-    pub(super) fn matches_identity(&self, state: &State, row: &Identity) -> bool {
-        self.matches_owner_and_environment(row) && {
-            let (in_fields, in_labels) = self.words_in_identity(state, row);
+    pub(super) fn matches_identity(&self, state: &State, identity: &Identity) -> bool {
+        self.matches_owner_and_environment(identity) && {
+            let (in_fields, in_labels) = self.words_in_identity(state, identity);
             self.has_all_words(in_fields | in_labels)
         }
     }
@@ -139,23 +139,23 @@ impl SearchFilter {
             && self
                 .allowed_owners
                 .as_ref()
-                .is_none_or(|own| own.iter().any(|name| eq_ignore_case(owner, name)))
+                .is_none_or(|allowed| allowed.iter().any(|name| eq_ignore_case(owner, name)))
     }
 
-    fn matches_owner_and_environment(&self, row: &Identity) -> bool {
-        self.matches_owner(&row.owner)
-            && (self.environment.is_empty() || eq_ignore_case(&row.environment, &self.environment))
+    fn matches_owner_and_environment(&self, identity: &Identity) -> bool {
+        self.matches_owner(&identity.owner)
+            && (self.environment.is_empty() || eq_ignore_case(&identity.environment, &self.environment))
     }
 
     /// Returns the words that match the identity's fields, and the words that match its labels.
-    fn words_in_identity(&self, state: &State, row: &Identity) -> (MatchedWords, MatchedWords) {
-        let in_fields = self.words_in_field(SearchField::Name, row.name.as_str())
-            | self.words_in_field(SearchField::Owner, &row.owner)
-            | self.words_in_field(SearchField::Environment, &row.environment);
+    fn words_in_identity(&self, state: &State, identity: &Identity) -> (MatchedWords, MatchedWords) {
+        let in_fields = self.words_in_field(SearchField::Name, identity.name.as_str())
+            | self.words_in_field(SearchField::Owner, &identity.owner)
+            | self.words_in_field(SearchField::Environment, &identity.environment);
         if self.has_all_words(in_fields) {
             return (in_fields, 0);
         }
-        (in_fields, self.words_in_labels(state, Kind::Identity, row.name.as_str(), 0))
+        (in_fields, self.words_in_labels(state, Kind::Identity, identity.name.as_str(), 0))
     }
 
     fn words_in_field(&self, field: SearchField, text: &str) -> MatchedWords {
@@ -182,7 +182,7 @@ impl SearchFilter {
             return inherited;
         }
         let mut found = inherited;
-        for (at, word) in
+        for (index, word) in
             self.words.iter().enumerate().filter(|(_, word)| word.applies_to(SearchField::Label))
         {
             let is_match = match &word.label {
@@ -193,13 +193,13 @@ impl SearchFilter {
                     }
                 }
                 None => {
-                    inherited & (1 << at) != 0
+                    inherited & (1 << index) != 0
                         || labels.iter().any(|(key, value)| {
                             contains_ignore_case(key, &word.text) || contains_ignore_case(value, &word.text)
                         })
                 }
             };
-            found = if is_match { found | (1 << at) } else { found & !(1 << at) };
+            found = if is_match { found | (1 << index) } else { found & !(1 << index) };
         }
         found
     }
@@ -249,7 +249,7 @@ fn contains_ignore_case(text: &str, word: &str) -> bool {
     while let [letter, after @ ..] = rest {
         // Setting this bit makes both cases of a letter equal.
         if *letter | 0x20 == *first | 0x20
-            && rest.get(..word.len()).is_some_and(|it| it.eq_ignore_ascii_case(word))
+            && rest.get(..word.len()).is_some_and(|prefix| prefix.eq_ignore_ascii_case(word))
         {
             return true;
         }
@@ -281,10 +281,10 @@ pub(super) fn url_with_params(request: &PageRequest, changed: &[(&str, &str)]) -
         !["after", "from", "done"].contains(&name) && changed.iter().all(|(other, _)| *other != name)
     };
     let current = request.query.iter().map(|(name, value)| (name.as_str(), value.as_str()));
-    let all = current.filter(|(name, _)| is_kept(name)).chain(changed.iter().copied());
-    let all: Vec<(&str, &str)> = all.filter(|(_, value)| !value.is_empty()).collect();
+    let params = current.filter(|(name, _)| is_kept(name)).chain(changed.iter().copied());
+    let params: Vec<(&str, &str)> = params.filter(|(_, value)| !value.is_empty()).collect();
     let path = request.path_and_query.split('?').next().unwrap_or_default();
-    match serde_urlencoded::to_string(all).unwrap_or_default().as_str() {
+    match serde_urlencoded::to_string(params).unwrap_or_default().as_str() {
         "" => path.to_owned(),
         query => format!("{path}?{query}"),
     }

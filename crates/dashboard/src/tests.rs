@@ -138,7 +138,7 @@ mod suite_scale {
     use super::*;
 
     /// The latency budget of a page. Debug builds are several times slower.
-    const BEGINS_WITHIN: Duration = Duration::from_millis(if cfg!(debug_assertions) { 1_000 } else { 200 });
+    const LATENCY_BUDGET: Duration = Duration::from_millis(if cfg!(debug_assertions) { 1_000 } else { 200 });
 
     #[tokio::test]
     #[ignore = "`cargo xtask test scale` runs it"]
@@ -154,11 +154,11 @@ mod suite_scale {
         for path in PAGES.into_iter().chain(more).filter(|path| !path.contains("verify")) {
             let mut fastest = Duration::MAX;
             for _ in 0..3 {
-                let began = Instant::now();
+                let started_at = Instant::now();
                 assert_eq!(get(&pages, path, &cookie).await.status(), StatusCode::OK, "{path}");
-                fastest = fastest.min(began.elapsed());
+                fastest = fastest.min(started_at.elapsed());
             }
-            assert!(fastest < BEGINS_WITHIN, "{path} began after {fastest:?}");
+            assert!(fastest < LATENCY_BUDGET, "{path} responded after {fastest:?}");
         }
     }
 }

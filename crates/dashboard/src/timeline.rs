@@ -132,18 +132,18 @@ fn render_schedule_table(caption: &str, list: &ScheduleList, max_rows: usize, no
 /// Renders one deferred rotation per schedule. Those that exceed `maxDelay` come first.
 fn render_deferred_table(list: &ScheduleList, max_rows: usize, now: Time) -> Markup {
     let rows = html! {
-        @for (it, moved) in list.rows.iter().filter_map(|it| Some((it, it.deferral.as_ref()?))).take(max_rows) {
+        @for (entry, deferral) in list.rows.iter().filter_map(|entry| Some((entry, entry.deferral.as_ref()?))).take(max_rows) {
             tr {
-                td { (resource_link(Kind::Credential, it.credential.as_str())) }
-                td { (render_time(moved.due.0, now)) }
+                td { (resource_link(Kind::Credential, entry.credential.as_str())) }
+                td { (render_time(deferral.due.0, now)) }
                 td {
-                    @if moved.at == Time::MAX { "never" } @else { (render_time(moved.at.0, now)) }
-                    @if moved.is_late { " " (badge(Tone::Warn, "later than maxDelay")) }
+                    @if deferral.at == Time::MAX { "never" } @else { (render_time(deferral.at.0, now)) }
+                    @if deferral.is_late { " " (badge(Tone::Warn, "later than maxDelay")) }
                 }
                 td {
-                    @match &moved.by {
+                    @match &deferral.by {
                         DeferredBy::Freeze(name) => { "freeze " (resource_link(Kind::Freeze, name.as_str())) },
-                        DeferredBy::Window | DeferredBy::Stagger => (moved.by),
+                        DeferredBy::Window | DeferredBy::Stagger => (deferral.by),
                     }
                 }
             }
@@ -160,17 +160,17 @@ fn render_deferred_table(list: &ScheduleList, max_rows: usize, now: Time) -> Mar
 
 fn render_freezes(state: &State, columns: CalendarColumns, now: Time) -> Markup {
     let from = now.max(columns.from);
-    let periods = state.freezes().values().flat_map(|row| row.periods_from(from).map(move |it| (it, row)));
+    let periods = state.freezes().values().flat_map(|freeze| freeze.periods_from(from).map(move |period| (period, freeze)));
     let mut periods: Vec<_> = periods.filter(|(period, _)| period.start < columns.end()).collect();
     periods.sort_by_key(|(period, _)| period.start);
     let rows = html! {
-        @for (period, row) in periods.iter().take(MAX_ROWS) {
+        @for (period, freeze) in periods.iter().take(MAX_ROWS) {
             tr {
-                td { (resource_link(Kind::Freeze, row.name.as_str())) }
+                td { (resource_link(Kind::Freeze, freeze.name.as_str())) }
                 td { (render_time(period.start.0, now)) }
                 td { (render_time(period.end.0, now)) }
-                td { (row.owner) }
-                td { (row.reason) }
+                td { (freeze.owner) }
+                td { (freeze.reason) }
             }
         }
     };

@@ -90,20 +90,20 @@ impl AuditFilter {
     ) -> AuditSearchResult {
         let is_named = self.object.split_once('/').is_some_and(|(_, name)| !name.is_empty());
         let related = is_named.then(|| RelatedRecords::for_object(state, &self.object));
-        let among = match &related {
+        let block_filter = match &related {
             _ if self.include_machines => BlockFilter::All,
             Some(related) => related.block_filter(),
             None => BlockFilter::People,
         };
-        let from = self.period.from.max(related.as_ref().map_or(Time(0), |it| it.earliest));
-        let (most_found, most_read) = limits;
+        let from = self.period.from.max(related.as_ref().map_or(Time(0), |related| related.earliest));
+        let (max_results, max_records_read) = limits;
         let search = AuditSearch {
-            block_filter: among,
+            block_filter,
             from,
             until: self.period.until,
             before,
-            max_results: most_found,
-            max_records_read: most_read,
+            max_results,
+            max_records_read,
         };
         let substring = self.object.to_lowercase();
         let matches_object = |record: &AuditRecord| match &related {
@@ -113,7 +113,7 @@ impl AuditFilter {
                     || searchable_object_text(state, record).to_lowercase().contains(&substring)
             }
         };
-        index.search(state, &search, |it| self.matches_record(state, it) && matches_object(it))
+        index.search(state, &search, |record| self.matches_record(state, record) && matches_object(record))
     }
 
     fn matches_record(&self, state: &State, record: &AuditRecord) -> bool {
@@ -125,12 +125,12 @@ impl AuditFilter {
 
     fn matches_kind(&self, record: &AuditRecord) -> bool {
         let action = record.action.as_str();
-        let declares = matches!(action.rsplit_once('.'), Some((noun, "put" | "remove")) if noun != "node");
+        let is_declaration = matches!(action.rsplit_once('.'), Some((noun, "put" | "remove")) if noun != "node");
         match RECORD_KINDS.iter().find(|(kind, ..)| *kind == self.kind) {
             None => true,
             Some((REFUSED, ..)) => record.refused.is_some(),
-            Some(("declaration", ..)) if declares => true,
-            Some((.., prefixes)) => prefixes.iter().any(|it| action.starts_with(it)),
+            Some(("declaration", ..)) if is_declaration => true,
+            Some((.., prefixes)) => prefixes.iter().any(|prefix| action.starts_with(prefix)),
         }
     }
 
@@ -140,9 +140,9 @@ impl AuditFilter {
         }
         let (principal, token) = split_actor(&record.actor);
         let (refused, code) = record.refused.as_deref().map_or(("", ""), |code| (REFUSED, code));
-        let (token, about) = (token.unwrap_or_default(), searchable_object_text(state, record));
+        let (token, object_text) = (token.unwrap_or_default(), searchable_object_text(state, record));
         let fields =
-            [principal, token, &record.action, action_phrase(record), &about, &record.detail, refused, code];
+            [principal, token, &record.action, action_phrase(record), &object_text, &record.detail, refused, code];
         let text = fields.join(" ").to_lowercase();
         self.words.iter().all(|word| text.contains(word))
     }
@@ -154,7 +154,7 @@ fn searchable_object_text(state: &State, record: &AuditRecord) -> String {
 
 /// Removes the first date or named period, such as `last night`, from the search words and returns it.
 fn take_period(words: &mut Vec<String>, now: Time, zone: &TimeZone) -> Option<TimePeriod> {
-    let ranges = (0..words.len()).flat_map(|at| [at..at + 2, at..at + 1]);
+    let ranges = (0..words.len()).flat_map(|index| [index..index + 2, index..index + 1]);
     let parse = |range: std::ops::Range<usize>| {
         Some((TimePeriod::parse_named(&words.get(range.clone())?.join(" "), now, zone)?, range))
     };

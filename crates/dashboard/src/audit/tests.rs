@@ -13,7 +13,7 @@ use serde_json::Value;
 use crate::history::tests::{DashboardFixture, text};
 
 /// It is 11:06 UTC. Olga paused at 23:06 last night, and an admin has just locked the identity.
-fn after_a_night() -> DashboardFixture {
+fn site_with_overnight_changes() -> DashboardFixture {
     let site = DashboardFixture::start();
     site.node.cluster.advance(Span::hours(16));
     site.pause("olga", "=1+1");
@@ -26,12 +26,12 @@ fn after_a_night() -> DashboardFixture {
 async fn actions(site: &DashboardFixture, query: &str) -> Vec<String> {
     let file = site.read("auditor", &format!("/ui/audit?format=json&{query}")).await;
     let records: Vec<Value> = serde_json::from_str(&file).unwrap();
-    records.iter().map(|it| it["action"].as_str().unwrap().to_owned()).collect()
+    records.iter().map(|record| record["action"].as_str().unwrap().to_owned()).collect()
 }
 
 #[tokio::test]
 async fn records_are_found_by_time_person_kind_object_and_words() {
-    let site = after_a_night();
+    let site = site_with_overnight_changes();
     for query in [
         "when=last+night",
         "q=last+night",
@@ -53,9 +53,9 @@ async fn records_are_found_by_time_person_kind_object_and_words() {
     // In Tokyo the pause was at 08:06, after the night.
     let tokyo = text(site.get("auditor", "/ui/audit?when=last+night", "revolve-zone=Asia/Tokyo").await).await;
     assert!(tokyo.contains("No records") && tokyo.contains("Asia/Tokyo"), "{tokyo}");
-    let wrong = site.get("auditor", "/ui/audit?when=soonish", "").await;
-    assert_eq!(wrong.status(), StatusCode::BAD_REQUEST);
-    assert!(text(wrong).await.contains(r#"value="soonish""#));
+    let invalid = site.get("auditor", "/ui/audit?when=soonish", "").await;
+    assert_eq!(invalid.status(), StatusCode::BAD_REQUEST);
+    assert!(text(invalid).await.contains(r#"value="soonish""#));
 }
 
 #[tokio::test]
@@ -128,7 +128,7 @@ async fn evidence_covers_an_identity_as_html_json_and_csv() {
     let file = site.read("auditor", "/ui/evidence?identity=orders&format=json").await;
     let evidence: Value = serde_json::from_str(&file).unwrap();
     let records = evidence["records"].as_array().unwrap();
-    let actions: Vec<_> = records.iter().map(|it| it["action"].as_str().unwrap()).collect();
+    let actions: Vec<_> = records.iter().map(|record| record["action"].as_str().unwrap()).collect();
     let declared = ["identity.put", "credential.put", "credential.put", "schedule.put"];
     assert_eq!(actions, [&declared[..], &["schedule.pause", "revocation.create"]].concat());
     assert_eq!(records[4]["detail"], "=1+1");

@@ -90,10 +90,10 @@ fn is_small_cluster(state: &State) -> bool {
 impl FindingsCache {
     fn slot_for(&self, selector: &ResourceSelector) -> Arc<SummarySlot> {
         let mut slots = self.slots.lock().unwrap_or_else(PoisonError::into_inner);
-        let existing = slots.iter().position(|it| it.selector == *selector).and_then(|at| slots.remove(at));
+        let existing = slots.iter().position(|slot| slot.selector == *selector).and_then(|index| slots.remove(index));
         let slot = existing.unwrap_or_else(|| {
-            let (last, turn) = (watch::Sender::new(None), Arc::new(Semaphore::new(1)));
-            Arc::new(SummarySlot { selector: selector.clone(), latest: last, refresh_permit: turn })
+            let (latest, refresh_permit) = (watch::Sender::new(None), Arc::new(Semaphore::new(1)));
+            Arc::new(SummarySlot { selector: selector.clone(), latest, refresh_permit })
         });
         slots.push_front(Arc::clone(&slot));
         slots.truncate(MAX_CACHED_SELECTORS);
@@ -103,8 +103,8 @@ impl FindingsCache {
 
 impl SummarySlot {
     fn get_if_fresh(&self, request: &PageRequest, state: &State) -> Option<Arc<FindingsSummary>> {
-        let last = self.latest.borrow().clone();
-        last.filter(|it| it.state_digest == state.digest() && request.now.since(it.computed_at) < SUMMARY_TTL)
+        let latest = self.latest.borrow().clone();
+        latest.filter(|summary| summary.state_digest == state.digest() && request.now.since(summary.computed_at) < SUMMARY_TTL)
     }
 
     fn refresh(&self, context: &DashboardContext, state: &State) -> Arc<FindingsSummary> {

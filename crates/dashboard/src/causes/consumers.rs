@@ -20,11 +20,11 @@ use crate::change_kind::Change;
 /// Returns the causes, and the revisions that any required consumer has yet to acknowledge, regardless of its owner.
 pub(super) fn collect_causes(scope: SummaryScope<'_>) -> (Vec<FindingCause>, BTreeSet<u64>) {
     let SummaryScope { state, selector, now } = scope;
-    let (mut causes, mut awaited) = (BTreeMap::<CauseKey, FindingCause>::new(), BTreeSet::new());
+    let (mut causes, mut awaited_revisions) = (BTreeMap::<CauseKey, FindingCause>::new(), BTreeSet::new());
     for consumer in state.consumers().values() {
         let mut outstanding: Vec<&Event> = state.outstanding_events(consumer).collect();
         if consumer.required {
-            awaited.extend(outstanding.iter().map(|event| event.revision));
+            awaited_revisions.extend(outstanding.iter().map(|event| event.revision));
         }
         if !list_matches(&selector.owners, &consumer.owner) {
             continue;
@@ -33,7 +33,7 @@ pub(super) fn collect_causes(scope: SummaryScope<'_>) -> (Vec<FindingCause>, BTr
         let worst = outstanding
             .iter()
             .map(|event| (event_urgency(consumer, event, now), *event))
-            .min_by_key(|(it, _)| *it);
+            .min_by_key(|(urgency, _)| *urgency);
         let Some((urgency, event)) = worst else { continue };
         let is_late = outstanding.iter().any(|event| consumer.deadline(event) <= now);
         let key = cause_key(consumer, urgency, is_late);
@@ -44,7 +44,7 @@ pub(super) fn collect_causes(scope: SummaryScope<'_>) -> (Vec<FindingCause>, BTr
         });
     }
     let titled = causes.into_values().map(|cause| FindingCause { title: cause_title(&cause), ..cause });
-    (titled.collect(), awaited)
+    (titled.collect(), awaited_revisions)
 }
 
 /// Returns the remedy that resends all outstanding events. Only consumers with a webhook have one.
@@ -140,7 +140,7 @@ fn cause_title(cause: &FindingCause) -> String {
 }
 
 fn consumer_item(state: &State, consumer: &Consumer, event: &Event, outstanding: usize) -> CauseItem {
-    let (name, about) = match &event.about {
+    let (name, subject_object) = match &event.about {
         EventSubject::Version { credential, .. } => {
             (credential.to_string(), format!("credential/{credential}"))
         }
@@ -166,7 +166,7 @@ fn consumer_item(state: &State, consumer: &Consumer, event: &Event, outstanding:
     };
     CauseItem {
         object: format!("consumer/{}", consumer.name),
-        related: event.revocation.map(|id| format!("revocation/{id}")).into_iter().chain([about]).collect(),
+        related: event.revocation.map(|id| format!("revocation/{id}")).into_iter().chain([subject_object]).collect(),
         text: sentences.join(" "),
         remedies: resend_remedy(state, consumer).into_iter().chain([waive]).collect(),
         ..CauseItem::default()

@@ -44,45 +44,45 @@ enum RotationProblem<'a> {
 
 pub(super) fn collect_causes(
     scope: SummaryScope<'_>,
-    awaited: &BTreeSet<u64>,
+    awaited_revisions: &BTreeSet<u64>,
 ) -> (Vec<FindingCause>, RotationActivity) {
     let SummaryScope { state, selector, now } = scope;
     let (mut causes, mut activity) =
         (BTreeMap::<CauseKey, (RotationProblem<'_>, FindingCause)>::new(), RotationActivity::default());
     for job in state.open_jobs() {
         let Job::Rotation(id) = job else { continue };
-        let Some(row) = state.rotations().get(&id) else { continue };
-        let Some(identity) = matching_identity(state, selector, &row.credential) else { continue };
-        let Some(credential) = state.credentials().get(&row.credential) else { continue };
-        let is_stopped = row.stage == RotationStage::Quarantined;
-        if !is_stopped && row.progress.retry.last.is_none() {
-            activity.add_rotation(row, awaited);
+        let Some(rotation) = state.rotations().get(&id) else { continue };
+        let Some(identity) = matching_identity(state, selector, &rotation.credential) else { continue };
+        let Some(credential) = state.credentials().get(&rotation.credential) else { continue };
+        let is_stopped = rotation.stage == RotationStage::Quarantined;
+        if !is_stopped && rotation.progress.retry.last.is_none() {
+            activity.add_rotation(rotation, awaited_revisions);
             continue;
         }
         let kind = if is_stopped { Kind::RotationQuarantined } else { Kind::RotationFailing };
-        let problem = RotationProblem::classify(row, &credential.target);
+        let problem = RotationProblem::classify(rotation, &credential.target);
         let key = CauseKey {
             severity: kind.severity(),
             urgency: CauseUrgency::Other,
             kind,
             label: problem.label(),
         };
-        let new = || (problem, FindingCause::new(key.clone(), problem.advice(is_stopped)));
-        let (_, cause) = causes.entry(key.clone()).or_insert_with(new);
-        cause.add_item(row.stage_entered_at(), std::slice::from_ref(&identity.owner), || CauseItem {
+        let new_cause = || (problem, FindingCause::new(key.clone(), problem.advice(is_stopped)));
+        let (_, cause) = causes.entry(key.clone()).or_insert_with(new_cause);
+        cause.add_item(rotation.stage_entered_at(), std::slice::from_ref(&identity.owner), || CauseItem {
             object: format!("rotation/{id}"),
-            related: credential_object_names(state, &row.credential),
-            text: describe_failure(row, credential.current.is_some()),
+            related: credential_object_names(state, &rotation.credential),
+            text: describe_failure(rotation, credential.current.is_some()),
             remedies: is_stopped.then(|| SuggestedChange::new(Change::Retry, id)).into_iter().collect(),
             ..CauseItem::default()
         });
     }
-    let recent = state.rotations().values().rev().take_while(|row| now.since(row.started) <= RECENT_PERIOD);
-    for row in recent
-        .filter(|row| selector.is_empty() || matching_identity(state, selector, &row.credential).is_some())
+    let recent = state.rotations().values().rev().take_while(|rotation| now.since(rotation.started) <= RECENT_PERIOD);
+    for rotation in recent
+        .filter(|rotation| selector.is_empty() || matching_identity(state, selector, &rotation.credential).is_some())
     {
-        activity.settled += usize::from(row.stage == RotationStage::Settled);
-        activity.aborted += usize::from(row.stage == RotationStage::Aborted);
+        activity.settled += usize::from(rotation.stage == RotationStage::Settled);
+        activity.aborted += usize::from(rotation.stage == RotationStage::Aborted);
     }
     let titled = causes.into_values().map(|(problem, cause)| {
         let status = match (cause.kind() == Kind::RotationQuarantined, cause.total) {
@@ -97,25 +97,25 @@ pub(super) fn collect_causes(
 }
 
 impl RotationActivity {
-    fn add_rotation(&mut self, row: &Rotation, awaited: &BTreeSet<u64>) {
-        let is_awaited = row.published_revision.is_some_and(|revision| awaited.contains(&revision));
-        if row.stage == RotationStage::Drain
+    fn add_rotation(&mut self, rotation: &Rotation, awaited_revisions: &BTreeSet<u64>) {
+        let is_awaited = rotation.published_revision.is_some_and(|revision| awaited_revisions.contains(&revision));
+        if rotation.stage == RotationStage::Drain
             && !is_awaited
-            && row.job_wait_until.is_none()
-            && row.used_by.is_empty()
+            && rotation.job_wait_until.is_none()
+            && rotation.used_by.is_empty()
         {
             self.in_overlap += 1;
-            self.next_overlap_end = self.next_overlap_end.into_iter().chain(row.drain_until).min();
+            self.next_overlap_end = self.next_overlap_end.into_iter().chain(rotation.drain_until).min();
         } else {
-            self.in_progress.push(row.id);
+            self.in_progress.push(rotation.id);
         }
     }
 }
 
 impl<'a> RotationProblem<'a> {
-    fn classify(row: &Rotation, target: &'a TargetName) -> Self {
-        match (&row.progress.retry.last, effective_stage(row)) {
-            (_, RotationStage::Drain) if row.stage == RotationStage::Quarantined => Self::OverlapExpired,
+    fn classify(rotation: &Rotation, target: &'a TargetName) -> Self {
+        match (&rotation.progress.retry.last, effective_stage(rotation)) {
+            (_, RotationStage::Drain) if rotation.stage == RotationStage::Quarantined => Self::OverlapExpired,
             (Some(_), RotationStage::Publish) => Self::Store(target),
             (Some(failure), _) => Self::Target(target, failure.class),
             (None, _) => Self::OldLoginWorks(target),
@@ -170,21 +170,21 @@ impl<'a> RotationProblem<'a> {
     }
 }
 
-fn describe_failure(row: &Rotation, has_login: bool) -> String {
-    let reason = match &row.progress.retry.last {
+fn describe_failure(rotation: &Rotation, has_login: bool) -> String {
+    let reason = match &rotation.progress.retry.last {
         Some(failure) => failure.message.as_str(),
-        None => row.history.last().map_or("", |last| last.note.as_str()),
+        None => rotation.history.last().map_or("", |last| last.note.as_str()),
     };
     let login = if has_login { "" } else { ", which has no login meanwhile" };
-    format!("“{reason}” in `{}` of `{}`{login}.", effective_stage(row).as_str(), row.credential)
+    format!("“{reason}” in `{}` of `{}`{login}.", effective_stage(rotation).as_str(), rotation.credential)
 }
 
 /// Returns the stage that a rotation is in, or was in when it stopped.
-pub(crate) fn effective_stage(row: &Rotation) -> RotationStage {
-    if row.passed.contains(RotationStage::Rollback) {
+pub(crate) fn effective_stage(rotation: &Rotation) -> RotationStage {
+    if rotation.passed.contains(RotationStage::Rollback) {
         return RotationStage::Rollback;
     }
     let stage =
-        if row.stage == RotationStage::Quarantined { row.order.next_stage(row.passed) } else { row.stage };
+        if rotation.stage == RotationStage::Quarantined { rotation.order.next_stage(rotation.passed) } else { rotation.stage };
     if stage == RotationStage::Uncertain { RotationStage::Install } else { stage }
 }

@@ -225,15 +225,15 @@ fn confirmation_page(
 /// Renders a link to the object, followed by its credential if that has a different name.
 fn render_object_name(state: &State, change: Change, name: &str) -> Markup {
     let credential = if [Change::Abort, Change::Retry].contains(&change) {
-        name.parse().ok().and_then(|id| state.rotations().get(&id)).map(|row| &row.credential)
+        name.parse().ok().and_then(|id| state.rotations().get(&id)).map(|rotation| &rotation.credential)
     } else if [Change::Trigger, Change::Pause, Change::Resume].contains(&change) {
-        name.parse().ok().and_then(|name| state.schedules().get(&name)).map(|row| &row.credential)
+        name.parse().ok().and_then(|name| state.schedules().get(&name)).map(|schedule| &schedule.credential)
     } else {
         None
     };
     html! {
         a href=(object_url(change, name)) { (name) }
-        @if let Some(credential) = credential.filter(|it| it.as_str() != name) { " of " (credential) }
+        @if let Some(credential) = credential.filter(|credential| credential.as_str() != name) { " of " (credential) }
     }
 }
 
@@ -248,7 +248,7 @@ fn start_batch(
 ) -> impl Future<Output = ()> {
     let (mut batches, caller) = (lock_batches(), request.caller.clone());
     let existing =
-        batches.iter().find(|it| it.token == caller.token && it.id == id).map(|it| it.report.clone());
+        batches.iter().find(|batch| batch.token == caller.token && batch.id == id).map(|batch| batch.report.clone());
     let report = existing.unwrap_or_else(|| {
         let token = caller.token.clone();
         let task = tokio::spawn(AUTHENTICATED.scope(Ok(caller), run_batch(request, change, form, names)));
@@ -275,11 +275,11 @@ async fn run_batch(request: PageRequest, change: Change, form: FormData, names: 
                 calls.push(apply_change(&request, change, name, &form));
             }
             let outcomes = join_all(calls).await;
-            let is_down =
-                outcomes.iter().all(|it| it.as_ref().is_err_and(|it| it.status().is_server_error()));
+            let is_cluster_unavailable =
+                outcomes.iter().all(|outcome| outcome.as_ref().is_err_and(|problem| problem.status().is_server_error()));
             results.extend(outcomes);
             // Stop early: without a leader, each remaining call would block for seconds.
-            if is_down {
+            if is_cluster_unavailable {
                 break;
             }
         }
@@ -311,18 +311,18 @@ async fn revoke_together(
 pub(crate) async fn bulk_report_page(request: PageRequest, Path(id): Path<String>) -> PageResult {
     let existing = lock_batches()
         .iter()
-        .find(|it| it.token == request.caller.token && it.id == id)
-        .map(|it| it.report.clone());
+        .find(|batch| batch.token == request.caller.token && batch.id == id)
+        .map(|batch| batch.report.clone());
     let not_found = || {
         let message = "these results were not found on this node: check the page of each object instead";
         PageError::new(StatusCode::NOT_FOUND, message.to_owned())
     };
     let report = existing.ok_or_else(not_found)?.await.ok_or_else(not_found)?;
     let (state, change) = (request.local_state(), report.change);
-    let (accepted, others): (Vec<_>, Vec<_>) =
-        report.results.iter().partition(|(_, it)| matches!(it, Some(Ok(_))));
+    let (accepted, unsuccessful): (Vec<_>, Vec<_>) =
+        report.results.iter().partition(|(_, result)| matches!(result, Some(Ok(_))));
     let rows = html! {
-        @for (name, result) in others.iter().chain(&accepted) {
+        @for (name, result) in unsuccessful.iter().chain(&accepted) {
             tr {
                 th scope="row" { span { (render_object_name(&state, change, name)) } }
                 td {

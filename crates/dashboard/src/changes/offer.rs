@@ -26,7 +26,7 @@ pub(crate) fn is_offered(request: &PageRequest, state: &State, change: Change, n
 pub(crate) fn is_within_limits(request: &PageRequest, state: &State, change: Change, name: &str) -> bool {
     let token = state.tokens().get(&request.caller.token).filter(|token| !token.is_unlimited());
     token.is_none_or(|token| {
-        command_with_same_scope(change, name).is_none_or(|it| state.scope_violation(token, &it).is_none())
+        command_with_same_scope(change, name).is_none_or(|command| state.scope_violation(token, &command).is_none())
     })
 }
 
@@ -47,7 +47,7 @@ pub(super) fn refusal_reason(
     if !is_within_limits(request, state, change, name) {
         return Some("it is outside the limits of your token".to_owned());
     }
-    let allows = |row: &Rotation, event| transition(row.stage, event, row.order, row.passed).is_ok();
+    let allows = |rotation: &Rotation, event| transition(rotation.stage, event, rotation.order, rotation.passed).is_ok();
     let schedule = || state.schedules().get(&name.parse().ok()?);
     let (is_blocked, reason) = match change {
         Change::Trigger => {
@@ -64,11 +64,11 @@ pub(super) fn refusal_reason(
         }
         Change::Confirm => (pending_manual_step(state, name).is_none(), "it waits for no person"),
         Change::Revoke => {
-            let row = state.credentials().get(&name.parse().ok()?)?;
-            let is_dead = state.versions_of(&row.name).next().is_some()
-                && row.rotation.is_none()
-                && !state.versions_of(&row.name).rev().any(|version| version.state.is_live());
-            (is_dead, "it has no working login")
+            let credential = state.credentials().get(&name.parse().ok()?)?;
+            let has_no_live_version = state.versions_of(&credential.name).next().is_some()
+                && credential.rotation.is_none()
+                && !state.versions_of(&credential.name).rev().any(|version| version.state.is_live());
+            (has_no_live_version, "it has no working login")
         }
         Change::Lock => (state.is_locked(&name.parse().ok()?), "it is locked already"),
         Change::Unlock => (!state.is_locked(&name.parse().ok()?), "it is not locked"),
@@ -97,10 +97,10 @@ fn pending_manual_step(state: &State, id: &str) -> Option<Step> {
     state.pending_manual_step(Job::Rotation(id.parse().ok()?))
 }
 
-fn rotation_blocker(state: &State, row: &Credential) -> Option<String> {
-    match state.blocking_rotation(&row.name) {
-        Some(open) => Some(format!("it is being rotated by {open}")),
-        None => (row.current.is_none() && state.is_locked(&row.identity))
+fn rotation_blocker(state: &State, credential: &Credential) -> Option<String> {
+    match state.blocking_rotation(&credential.name) {
+        Some(rotation_id) => Some(format!("it is being rotated by {rotation_id}")),
+        None => (credential.current.is_none() && state.is_locked(&credential.identity))
             .then(|| "its identity is locked".to_owned()),
     }
 }

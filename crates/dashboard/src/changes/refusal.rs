@@ -55,8 +55,8 @@ pub(super) fn render_reason(problem: ProblemResponse) -> Markup {
 /// Renders `text` with each ID linked to its page.
 pub(super) fn link_ids(text: &str) -> Markup {
     html! {
-        @for (at, part) in text.split('`').enumerate() {
-            @if at % 2 == 1 { code { (part) } } @else {
+        @for (index, part) in text.split('`').enumerate() {
+            @if index % 2 == 1 { code { (part) } } @else {
                 @for word in part.split_inclusive([' ', ',', ':', ';']) {
                     @let id = word.trim_end_matches([' ', ',', ':', ';']);
                     @match page_for_id(id) {
@@ -80,10 +80,10 @@ fn render_next_step(request: &PageRequest, change: Change, name: &str, problem: 
     let state = request.local_state();
     let is_decision = [Change::Approve, Change::Deny, Change::Withdraw].contains(&change);
     let grant = name.parse().ok().filter(|_| is_decision).and_then(|id| state.grants().get(&id));
-    if let Some((row, (by, at))) = grant.and_then(|row| Some((row, row.decided.as_ref()?))) {
+    if let Some((row, (decided_by, decided_at))) = grant.and_then(|row| Some((row, row.decided.as_ref()?))) {
         let verb = if row.stage == GrantStage::Denied { "denied" } else { "approved" };
         return html! {
-            p { (by) " " (verb) " it: " (render_time(at.0, request.now)) }
+            p { (decided_by) " " (verb) " it: " (render_time(decided_at.0, request.now)) }
             @if row.stage == GrantStage::Active { (change_button(request, Change::End, name)) }
         };
     }

@@ -52,7 +52,7 @@ pub(super) async fn find_tenants(
     scan_audit_log(request, state, move |state, _| {
         let permanent = state.credentials().values().map(|row| (&row.target, &row.identity));
         let leased =
-            state.templates().values().flat_map(|row| row.identities.iter().map(|it| (&row.target, it)));
+            state.templates().values().flat_map(|row| row.identities.iter().map(|identity| (&row.target, identity)));
         let mut found: BTreeMap<&TargetName, (BTreeSet<&str>, BTreeSet<&str>)> = BTreeMap::new();
         for (target, identity) in permanent.chain(leased).filter(|(target, _)| targets.contains(*target)) {
             let Some(identity) = state.identities().get(identity) else { continue };
@@ -65,16 +65,16 @@ pub(super) async fn find_tenants(
             environments: owned(environments),
             owners: owned(owners),
         };
-        found.into_iter().map(|(target, it)| (target.clone(), tenants(it))).collect()
+        found.into_iter().map(|(target, names)| (target.clone(), tenants(names))).collect()
     })
     .await
 }
 
-pub(super) fn render_names(all: &BTreeSet<String>) -> Markup {
+pub(super) fn render_names(names: &BTreeSet<String>) -> Markup {
     html! {
-        @if all.is_empty() { "unknown" }
-        (all.iter().take(MAX_NAMES).map(String::as_str).collect::<Vec<_>>().join(", "))
-        @if all.len() > MAX_NAMES { " and " (all.len() - MAX_NAMES) " more" }
+        @if names.is_empty() { "unknown" }
+        (names.iter().take(MAX_NAMES).map(String::as_str).collect::<Vec<_>>().join(", "))
+        @if names.len() > MAX_NAMES { " and " (names.len() - MAX_NAMES) " more" }
     }
 }
 
@@ -82,13 +82,13 @@ pub(super) fn render_names(all: &BTreeSet<String>) -> Markup {
 pub(super) async fn render_context(
     request: &PageRequest,
     state: &Arc<State>,
-    row: &Grant,
+    grant: &Grant,
     may_decide: bool,
 ) -> Result<Markup, PageError> {
-    let tenants = find_tenants(request, state, [row.target.clone()].into()).await?.remove(&row.target);
-    let object = format!("target/{}/{}", row.target, row.role);
+    let tenants = find_tenants(request, state, [grant.target.clone()].into()).await?.remove(&grant.target);
+    let object = format!("target/{}/{}", grant.target, grant.role);
     let privilege_finding =
-        state.findings().values().find(|it| it.kind == Kind::PrivilegeGrown && it.object == object);
+        state.findings().values().find(|finding| finding.kind == Kind::PrivilegeGrown && finding.object == object);
     Ok(html! {
         h2 { "What it opens" }
         dl id="opens" {
@@ -98,12 +98,12 @@ pub(super) async fn render_context(
             } @else {
                 dt { "Environment" } dd { "Unknown: no identity has a credential or a lease template at this target." }
             }
-            @if may_decide { dt { "The role may" } dd { (render_rights(RoleRightsCache::get_or_fetch(request.context(), &row.target, &row.role))) } }
+            @if may_decide { dt { "The role may" } dd { (render_rights(RoleRightsCache::get_or_fetch(request.context(), &grant.target, &grant.role))) } }
             @if let Some(privilege_finding) = privilege_finding {
                 dt { "Changed" } dd { (badge(Tone::Warn, "more rights")) " " (render_message(&privilege_finding.text)) ", " (render_time(privilege_finding.since.0, request.now)) }
             }
         }
-        (render_earlier_grants(request, state, row))
+        (render_earlier_grants(request, state, grant))
     })
 }
 
@@ -123,11 +123,11 @@ fn render_rights(status: RightsStatus) -> Markup {
 }
 
 fn render_earlier_grants(request: &PageRequest, state: &State, row: &Grant) -> Markup {
-    let before = state.grants().range(..row.id).rev().map(|(_, it)| it);
+    let before = state.grants().range(..row.id).rev().map(|(_, grant)| grant);
     let previous: Vec<&Grant> =
-        before.filter(|it| state.is_same_person(&it.requester, &row.requester)).collect();
-    let recent = previous.iter().filter(|it| request.now.since(it.requested) <= RECENT_PERIOD).count();
-    let count = |stage: GrantStage| previous.iter().filter(|it| it.stage == stage).count();
+        before.filter(|grant| state.is_same_person(&grant.requester, &row.requester)).collect();
+    let recent = previous.iter().filter(|grant| request.now.since(grant.requested) <= RECENT_PERIOD).count();
+    let count = |stage: GrantStage| previous.iter().filter(|grant| grant.stage == stage).count();
     let rows = html! {
         @for grant in previous.iter().take(MAX_EARLIER_GRANTS) {
             tr {
@@ -159,11 +159,11 @@ mod tests {
 
     #[test]
     fn a_long_list_of_rights_is_truncated_and_escaped() {
-        let all = (0..MAX_RIGHTS + 2).map(|at| format!("SELECT on <t{at:02}>")).collect();
-        let shown = render_rights(RightsStatus::Available(Arc::new(all))).into_string();
+        let rights = (0..MAX_RIGHTS + 2).map(|number| format!("SELECT on <t{number:02}>")).collect();
+        let rendered = render_rights(RightsStatus::Available(Arc::new(rights))).into_string();
         assert!(
-            shown.contains("<code>SELECT on &lt;t00&gt;</code>") && shown.contains("and 2 more"),
-            "{shown}"
+            rendered.contains("<code>SELECT on &lt;t00&gt;</code>") && rendered.contains("and 2 more"),
+            "{rendered}"
         );
     }
 }

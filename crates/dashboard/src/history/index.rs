@@ -104,9 +104,9 @@ impl AuditIndex {
         for block in missing.into_iter().take_while(|_| !should_stop()) {
             let first = block as u64 * BLOCK_SIZE;
             let records =
-                state.audit().range(first..=first + BLOCK_SIZE - 1).filter(|it| is_by_person(state, it));
+                state.audit().range(first..=first + BLOCK_SIZE - 1).filter(|record| is_by_person(state, record));
             let mut keys: Vec<IndexKey> = records
-                .flat_map(|it| [index_key(parent_object(&it.object).as_ref()), index_key(it.at)])
+                .flat_map(|record| [index_key(parent_object(&record.object).as_ref()), index_key(record.at)])
                 .collect();
             keys.sort_unstable();
             keys.dedup();
@@ -125,17 +125,17 @@ impl AuditIndex {
             first_sequence_at(state, search.from),
             first_sequence_at(state, search.until).min(search.before),
         );
-        let (mut found, mut read) = (AuditSearchResult::default(), 0);
+        let (mut found, mut records_read) = (AuditSearchResult::default(), 0);
         if first >= end {
             return found;
         }
         let mut oldest = (end, search.until);
         let mut blocks = (first / BLOCK_SIZE..=(end - 1) / BLOCK_SIZE).rev();
         while let Some(block) = self.next_candidate_block(&mut blocks, &search.block_filter) {
-            if read >= search.max_records_read {
+            if records_read >= search.max_records_read {
                 return AuditSearchResult { stopped_at: Some(oldest), ..found };
             }
-            read += BLOCK_SIZE;
+            records_read += BLOCK_SIZE;
             let sequences = (block * BLOCK_SIZE).max(first)..=((block + 1) * BLOCK_SIZE).min(end) - 1;
             for record in state.audit().range(sequences).rev() {
                 let position = (record.sequence, record.at);
@@ -154,10 +154,10 @@ impl AuditIndex {
     fn next_candidate_block(
         &self,
         numbers: &mut impl Iterator<Item = u64>,
-        among: &BlockFilter,
+        block_filter: &BlockFilter,
     ) -> Option<u64> {
         let blocks = self.blocks.read().unwrap_or_else(PoisonError::into_inner);
-        numbers.find(|number| match (blocks.get(*number as usize).and_then(Option::as_deref), among) {
+        numbers.find(|number| match (blocks.get(*number as usize).and_then(Option::as_deref), block_filter) {
             (None, _) | (_, BlockFilter::All) => true,
             (Some([]), _) => false,
             (Some(_), BlockFilter::People) => true,

@@ -76,7 +76,7 @@ pub(crate) fn is_by_person(state: &State, record: &AuditRecord) -> bool {
 
 /// Returns the object whose page covers `object`, such as `credential/db` for `version/db@3`.
 pub(super) fn parent_object(object: &str) -> Cow<'_, str> {
-    let end = object.match_indices(['/', '@']).nth(1).map_or(object.len(), |(at, _)| at);
+    let end = object.match_indices(['/', '@']).nth(1).map_or(object.len(), |(index, _)| index);
     match object[..end].split_once('/') {
         Some(("version", name)) => format!("credential/{name}").into(),
         Some(("lease", id)) => format!("grant/{id}").into(),
@@ -103,8 +103,8 @@ pub(crate) fn describe_object(state: &State, object: &str) -> Option<String> {
         ("rotation", id) => Some(format!("of {}", state.rotations().get(&id.parse().ok()?)?.credential)),
         ("revocation", id) => Some(format!("of {}", state.revocations().get(&id.parse().ok()?)?.subject)),
         ("grant" | "lease", id) => {
-            let row = state.grants().get(&id.parse().ok()?)?;
-            Some(format!("for {} as {} at {}", row.requester, row.role, row.target))
+            let grant = state.grants().get(&id.parse().ok()?)?;
+            Some(format!("for {} as {} at {}", grant.requester, grant.role, grant.target))
         }
         _ => None,
     }

@@ -43,10 +43,10 @@ impl RelatedRecords {
     }
 
     pub(crate) fn contains(&self, record: &AuditRecord) -> bool {
-        let mut origins =
-            self.indirect_records.range((record.at, String::new())..).take_while(|it| it.0 == record.at);
+        let mut same_time =
+            self.indirect_records.range((record.at, String::new())..).take_while(|entry| entry.0 == record.at);
         self.objects.contains(parent_object(&record.object).as_ref())
-            || origins.any(|it| it.1 == record.object)
+            || same_time.any(|entry| entry.1 == record.object)
     }
 
     pub(crate) fn block_filter(&self) -> BlockFilter {
@@ -89,25 +89,25 @@ impl RelatedRecords {
     }
 
     fn add_credential(&mut self, state: &State, name: &CredentialName) {
-        self.objects.extend(state.schedule_of(name).map(|row| format!("schedule/{}", row.name)));
-        let rotations = state.rotations().values().filter(|row| row.credential == *name);
-        self.objects.extend(rotations.map(|row| format!("rotation/{}", row.id)));
+        self.objects.extend(state.schedule_of(name).map(|schedule| format!("schedule/{}", schedule.name)));
+        let rotations = state.rotations().values().filter(|rotation| rotation.credential == *name);
+        self.objects.extend(rotations.map(|rotation| format!("rotation/{}", rotation.id)));
         self.add_revocations(revocations_of(state, name));
     }
 
-    fn add_rotation(&mut self, state: &State, row: &Rotation) {
-        self.earliest = row.started;
-        if let RotationCause::Triggered { schedule } = &row.cause {
-            self.indirect_records.insert((row.started, format!("schedule/{schedule}")));
+    fn add_rotation(&mut self, state: &State, rotation: &Rotation) {
+        self.earliest = rotation.started;
+        if let RotationCause::Triggered { schedule } = &rotation.cause {
+            self.indirect_records.insert((rotation.started, format!("schedule/{schedule}")));
         }
-        let lifetime = row.started..=row.ended.unwrap_or(Time::MAX);
-        self.add_revocations(revocations_of(state, &row.credential).filter(|it| lifetime.contains(&it.at)));
+        let lifetime = rotation.started..=rotation.ended.unwrap_or(Time::MAX);
+        self.add_revocations(revocations_of(state, &rotation.credential).filter(|revocation| lifetime.contains(&revocation.at)));
     }
 
-    fn add_revocations<'a>(&mut self, rows: impl Iterator<Item = &'a Revocation>) {
-        for row in rows {
-            self.objects.insert(format!("revocation/{}", row.id));
-            self.indirect_records.insert((row.at, row.subject.to_string()));
+    fn add_revocations<'a>(&mut self, revocations: impl Iterator<Item = &'a Revocation>) {
+        for revocation in revocations {
+            self.objects.insert(format!("revocation/{}", revocation.id));
+            self.indirect_records.insert((revocation.at, revocation.subject.to_string()));
         }
     }
 }
@@ -137,12 +137,12 @@ pub(super) fn is_visible_to(state: &State, token: &Token, record: &AuditRecord) 
 
 /// Whether the object is within the token's limits. `None` if it no longer exists or has no owner.
 fn is_within_token_limits(state: &State, token: &Token, noun: &str, name: &str) -> Option<bool> {
-    let is_in = |list: &[String], text: &str| {
+    let is_allowed_by = |list: &[String], text: &str| {
         list.is_empty() || list.iter().any(|one| one.to_lowercase() == text.to_lowercase())
     };
     let identity = |name: &IdentityName| {
         let row = state.identities().get(name)?;
-        Some(is_in(&token.owners, &row.owner) && is_in(&token.environments, &row.environment))
+        Some(is_allowed_by(&token.owners, &row.owner) && is_allowed_by(&token.environments, &row.environment))
     };
     let credential = |name: &CredentialName| identity(&state.credentials().get(name)?.identity);
     match noun {
@@ -150,7 +150,7 @@ fn is_within_token_limits(state: &State, token: &Token, noun: &str, name: &str) 
         "credential" => credential(&name.parse().ok()?),
         "schedule" => credential(&state.schedules().get(&name.parse().ok()?)?.credential),
         "rotation" => credential(&state.rotations().get(&name.parse().ok()?)?.credential),
-        "consumer" => Some(is_in(&token.owners, &state.consumers().get(&name.parse().ok()?)?.owner)),
+        "consumer" => Some(is_allowed_by(&token.owners, &state.consumers().get(&name.parse().ok()?)?.owner)),
         "target" => Some(state.is_target_in_scope(token, &name.parse().ok()?)),
         "grant" => {
             let row = state.grants().get(&name.parse().ok()?)?;

@@ -27,7 +27,7 @@ use super::{
 use crate::routes;
 
 #[tokio::test]
-async fn an_operator_sees_who_changed_an_object_and_why_and_nothing_else_of_the_log() {
+async fn object_history_shows_only_changes_that_people_made_to_the_object() {
     let site = DashboardFixture::start();
     site.apply_as("olga", TriggerSchedule { name: "nightly".parse().unwrap() });
     site.pause("olga", "<b>maintenance</b>");
@@ -86,8 +86,8 @@ async fn the_home_page_shows_what_others_did_since_the_last_visit() {
     let site = DashboardFixture::start();
     site.pause("olga", "before the visit");
     let first = site.get("operator", "/ui/cluster", "").await;
-    let mut cookies = first.headers().get_all("set-cookie").iter().map(|it| it.to_str().unwrap());
-    let seen = cookies.find(|it| it.starts_with("seen-")).unwrap().split(';').next().unwrap();
+    let mut cookies = first.headers().get_all("set-cookie").iter().map(|cookie| cookie.to_str().unwrap());
+    let visit_cookie = cookies.find(|cookie| cookie.starts_with("seen-")).unwrap().split(';').next().unwrap();
     assert!(site.read_section("operator", "/ui", "since").await.contains("last 24 hours"));
 
     site.node.cluster.advance(Span::hours(9));
@@ -97,7 +97,7 @@ async fn the_home_page_shows_what_others_did_since_the_last_visit() {
         LockIdentity { name: "orders".parse().unwrap(), reason: "during the night".into() },
     );
     site.node.issue_token("newcomer", Role::Admin, None, None);
-    let since = section(&text(site.get("operator", "/ui", seen).await).await, "since");
+    let since = section(&text(site.get("operator", "/ui", visit_cookie).await).await, "since");
     assert!(since.contains("Since you were last here") && since.contains("during the night"), "{since}");
     for hidden in ["before the visit", "started a rotation", "newcomer"] {
         assert!(!since.contains(hidden), "{hidden} in {since}");
@@ -111,23 +111,23 @@ async fn a_search_is_bounded_and_the_index_skips_records_of_nodes() {
     site.record_refusals("node-1", "credential/orders-db", 2 * MAX_RECORDS_READ as usize);
     let (state, index) = (site.node.context.consensus.local(), AuditIndex::default());
     let related = RelatedRecords::for_object(&state, "schedule/nightly");
-    let find = |among: BlockFilter| {
+    let find = |block_filter: BlockFilter| {
         let search = AuditSearch {
-            block_filter: among,
+            block_filter,
             from: Time(0),
             until: Time::MAX,
             before: u64::MAX,
             max_results: 9,
             max_records_read: MAX_RECORDS_READ,
         };
-        let found = index.search(&state, &search, |it| related.contains(it));
-        (found.records.into_iter().map(|it| it.action).collect::<Vec<_>>(), found.stopped_at)
+        let found = index.search(&state, &search, |record| related.contains(record));
+        (found.records.into_iter().map(|record| record.action).collect::<Vec<_>>(), found.stopped_at)
     };
-    let (actions, stopped) = find(related.block_filter());
-    assert!(actions.is_empty() && stopped.unwrap().0 >= state.audit_head().sequence - MAX_RECORDS_READ);
+    let (actions, stopped_at) = find(related.block_filter());
+    assert!(actions.is_empty() && stopped_at.unwrap().0 >= state.audit_head().sequence - MAX_RECORDS_READ);
     index.index_missing_blocks(&state, || false);
-    for among in [related.block_filter(), BlockFilter::People] {
-        assert_eq!(find(among), (vec!["schedule.pause".to_owned(), "schedule.put".to_owned()], None));
+    for block_filter in [related.block_filter(), BlockFilter::People] {
+        assert_eq!(find(block_filter), (vec!["schedule.pause".to_owned(), "schedule.put".to_owned()], None));
     }
 }
 

@@ -27,8 +27,8 @@ enum AckStatus {
 
 impl AckStatus {
     /// As in the findings, only a required consumer can be overdue.
-    fn for_event(row: &Consumer, event: &Event, now: Time) -> Self {
-        match (row.failed.contains_key(&event.revision), row.required && row.deadline(event) <= now) {
+    fn for_event(consumer: &Consumer, event: &Event, now: Time) -> Self {
+        match (consumer.failed.contains_key(&event.revision), consumer.required && consumer.deadline(event) <= now) {
             (true, _) => Self::Failed,
             (false, true) => Self::Overdue,
             (false, false) => Self::Pending,
@@ -45,16 +45,16 @@ impl AckStatus {
 }
 
 /// Returns a badge if the consumer has failed on an event or is overdue with one.
-pub(super) fn render_problem_badge(state: &State, row: &Consumer, now: Time) -> Option<Markup> {
-    let worst = state.outstanding_events(row).map(|event| AckStatus::for_event(row, event, now)).min()?;
+pub(super) fn render_problem_badge(state: &State, consumer: &Consumer, now: Time) -> Option<Markup> {
+    let worst = state.outstanding_events(consumer).map(|event| AckStatus::for_event(consumer, event, now)).min()?;
     (worst != AckStatus::Pending).then(|| worst.badge())
 }
 
-pub(super) fn render_details(request: &PageRequest, state: &State, row: &Consumer) -> Markup {
-    let name = row.name.as_str();
-    let mut outstanding: Vec<&Event> = state.outstanding_events(row).collect();
+pub(super) fn render_details(request: &PageRequest, state: &State, consumer: &Consumer) -> Markup {
+    let name = consumer.name.as_str();
+    let mut outstanding: Vec<&Event> = state.outstanding_events(consumer).collect();
     outstanding.sort_by_cached_key(|event| {
-        (AckStatus::for_event(row, event, request.now), event.revocation.is_none())
+        (AckStatus::for_event(consumer, event, request.now), event.revocation.is_none())
     });
     let may_waive = is_offered(request, state, Change::Waive, name);
     let headers = ["Event", "What", "Answer", "Since", "Due"].into_iter().chain(may_waive.then_some("Waive"));
@@ -65,32 +65,32 @@ pub(super) fn render_details(request: &PageRequest, state: &State, row: &Consume
                 td { (render_event_subject(event)) }
                 td {
                     div {
-                        (AckStatus::for_event(row, event, request.now).badge())
-                        @if let Some(reason) = row.failed.get(&event.revision) { span.below { (reason) } }
+                        (AckStatus::for_event(consumer, event, request.now).badge())
+                        @if let Some(reason) = consumer.failed.get(&event.revision) { span.below { (reason) } }
                     }
                 }
                 td { (render_time(event.at.0, request.now)) }
-                td { (render_time(row.deadline(event).0, request.now)) }
+                td { (render_time(consumer.deadline(event).0, request.now)) }
                 @if may_waive {
                     td { (change_form(request, Change::Waive, name, &html! { input type="hidden" name="revision" value=(event.revision); })) }
                 }
             }
         }
     };
-    let waived: Vec<String> = row.waived.iter().rev().take(MAX_DETAIL_ROWS).map(u64::to_string).collect();
+    let waived: Vec<String> = consumer.waived.iter().rev().take(MAX_DETAIL_ROWS).map(u64::to_string).collect();
     html! {
         dl id="facts" {
-            dt { "Last answer" } dd { (render_time(row.last_answer.map_or(0, |at| at.0), request.now)) }
-            @if !row.silence.contact.is_empty() { dt { "Contact" } dd { (row.silence.contact) } }
-            @if !row.undelivered.is_empty() { dt { "Delivery" } dd { (badge(Tone::Bad, "not delivered")) " " (row.undelivered) } }
+            dt { "Last answer" } dd { (render_time(consumer.last_answer.map_or(0, |at| at.0), request.now)) }
+            @if !consumer.silence.contact.is_empty() { dt { "Contact" } dd { (consumer.silence.contact) } }
+            @if !consumer.undelivered.is_empty() { dt { "Delivery" } dd { (badge(Tone::Bad, "not delivered")) " " (consumer.undelivered) } }
             @if !waived.is_empty() {
                 dt { "Waived events" }
-                dd { (waived.join(", ")) @if row.waived.len() > MAX_DETAIL_ROWS { " and " (row.waived.len() - MAX_DETAIL_ROWS) " more" } }
+                dd { (waived.join(", ")) @if consumer.waived.len() > MAX_DETAIL_ROWS { " and " (consumer.waived.len() - MAX_DETAIL_ROWS) " more" } }
             }
         }
         @if outstanding.is_empty() { p { "No events are pending." } }
         @else {
-            @if row.channel.webhook().is_some() { div.actions id="actions" { (change_button(request, Change::Wake, name)) } }
+            @if consumer.channel.webhook().is_some() { div.actions id="actions" { (change_button(request, Change::Wake, name)) } }
             h2 { "Unacknowledged events" }
             (table("Events that it has not acted on, the worst first", &headers.collect::<Vec<_>>(), &rows))
             @if outstanding.len() > MAX_DETAIL_ROWS { p { "and " (outstanding.len() - MAX_DETAIL_ROWS) " more" } }

@@ -29,68 +29,68 @@ const MAX_VERSIONS: usize = 200;
 pub(super) async fn render_details(
     request: &PageRequest,
     state: &Arc<State>,
-    row: &Credential,
+    credential: &Credential,
 ) -> Result<Markup, PageError> {
-    let name = row.name.clone();
+    let name = credential.name.clone();
     let (recent, more) = search::scan_state(state, move |state| {
-        let mut all = state.rotations().values().rev().filter(|it| it.credential == name);
+        let mut rotations = state.rotations().values().rev().filter(|rotation| rotation.credential == name);
         let recent: Vec<v1::Rotation> =
-            all.by_ref().take(DEFAULT_ROWS).map(|it| api::document::rotation::to_wire(state, it)).collect();
-        (recent, all.count())
+            rotations.by_ref().take(DEFAULT_ROWS).map(|rotation| api::document::rotation::to_wire(state, rotation)).collect();
+        (recent, rotations.count())
     })
     .await?;
     Ok(html! {
-        (render_properties(request, state, row))
+        (render_properties(request, state, credential))
         div.actions id="actions" {
-            @if let Some(schedule) = state.schedule_of(&row.name) { (render_schedule_actions(request, schedule)) }
-            (render_check_form(request, Kind::Credential, row.name.as_str()))
-            (collapsed_change_form(request, Change::Revoke, row.name.as_str(), "Revoke it"))
+            @if let Some(schedule) = state.schedule_of(&credential.name) { (render_schedule_actions(request, schedule)) }
+            (render_check_form(request, Kind::Credential, credential.name.as_str()))
+            (collapsed_change_form(request, Change::Revoke, credential.name.as_str(), "Revoke it"))
         }
-        (render_versions(request, state, row))
+        (render_versions(request, state, credential))
         @if !recent.is_empty() { h2 { "Rotations" } (render_rotation_table(&recent, request)) }
-        @if more > 0 { p { a href={ "/ui/rotations?credential=" (row.name) } { "and " (more) " more" } } }
+        @if more > 0 { p { a href={ "/ui/rotations?credential=" (credential.name) } { "and " (more) " more" } } }
     })
 }
 
-fn render_properties(request: &PageRequest, state: &State, row: &Credential) -> Markup {
-    let (schedule, identity) = (state.schedule_of(&row.name), state.identities().get(&row.identity));
+fn render_properties(request: &PageRequest, state: &State, credential: &Credential) -> Markup {
+    let (schedule, identity) = (state.schedule_of(&credential.name), state.identities().get(&credential.identity));
     let workloads: BTreeSet<&str> =
-        row.workloads.iter().chain(identity.map(|it| &it.workload)).map(String::as_str).collect();
+        credential.workloads.iter().chain(identity.map(|identity| &identity.workload)).map(String::as_str).collect();
     let consumers =
-        state.consumers().values().filter(|it| it.subscription.covers_credential(&row.name, &row.target));
+        state.consumers().values().filter(|consumer| consumer.subscription.covers_credential(&credential.name, &credential.target));
     let consumers: Vec<_> = consumers.collect();
-    let holds = state.active_holds().filter(|it| match &it.subject {
-        RevocationSubject::Credential(name) | RevocationSubject::Version(name, _) => *name == row.name,
-        RevocationSubject::Credentials(names) => names.contains(&row.name),
-        RevocationSubject::Identity(name) => *name == row.identity,
+    let holds = state.active_holds().filter(|hold| match &hold.subject {
+        RevocationSubject::Credential(name) | RevocationSubject::Version(name, _) => *name == credential.name,
+        RevocationSubject::Credentials(names) => names.contains(&credential.name),
+        RevocationSubject::Identity(name) => *name == credential.identity,
         RevocationSubject::Grant(_) => false,
     });
     html! {
         dl id="facts" {
-            dt { "State" } dd { (credentials::render_status(state, &ActiveHolds::collect(state), row)) }
-            @for it in holds.take(DEFAULT_ROWS) {
+            dt { "State" } dd { (credentials::render_status(state, &ActiveHolds::collect(state), credential)) }
+            @for hold in holds.take(DEFAULT_ROWS) {
                 dt { "On hold" }
-                dd { (render_hold(request, it)) " Consumers cannot read it, and its schedule waits until the hold is lifted." }
+                dd { (render_hold(request, hold)) " Consumers cannot read it, and its schedule waits until the hold is lifted." }
             }
-            dt { "Age" } dd { (credentials::render_age(state, row, request.now)) }
+            dt { "Age" } dd { (credentials::render_age(state, credential, request.now)) }
             dt { "Next rotation" }
             dd {
                 (credentials::render_next_rotation(schedule, request.now))
-                @if let Some(it) = schedule {
-                    @if let Some(reason) = &it.paused { " " q { (reason) } }
-                    ", schedule " (resource_link(Kind::Schedule, it.name.as_str()))
+                @if let Some(schedule) = schedule {
+                    @if let Some(reason) = &schedule.paused { " " q { (reason) } }
+                    ", schedule " (resource_link(Kind::Schedule, schedule.name.as_str()))
                 }
             }
             dt { "Identity" }
             dd {
-                (resource_link(Kind::Identity, row.identity.as_str()))
-                @if let Some(it) = identity { " of " (it.owner) " in " (it.environment) }
+                (resource_link(Kind::Identity, credential.identity.as_str()))
+                @if let Some(identity) = identity { " of " (identity.owner) " in " (identity.environment) }
             }
-            dt { "Login" } dd { (row.strategy.usernames().join(", ")) " at " (resource_link(Kind::Target, row.target.as_str())) }
+            dt { "Login" } dd { (credential.strategy.usernames().join(", ")) " at " (resource_link(Kind::Target, credential.target.as_str())) }
             dt { "Workloads" } dd { (Vec::from_iter(workloads).join(", ")) }
             dt { "Consumers" }
             dd {
-                @for it in consumers.iter().take(MAX_DETAIL_ROWS) { (resource_link(Kind::Consumer, it.name.as_str())) " " }
+                @for consumer in consumers.iter().take(MAX_DETAIL_ROWS) { (resource_link(Kind::Consumer, consumer.name.as_str())) " " }
                 @if consumers.len() > MAX_DETAIL_ROWS { "and " (consumers.len() - MAX_DETAIL_ROWS) " more" }
                 @if consumers.is_empty() { "none" }
             }
@@ -99,12 +99,12 @@ fn render_properties(request: &PageRequest, state: &State, row: &Credential) -> 
 }
 
 /// Renders the newest versions, and all older ones that are still valid.
-fn render_versions(request: &PageRequest, state: &State, row: &Credential) -> Markup {
+fn render_versions(request: &PageRequest, state: &State, credential: &Credential) -> Markup {
     let show_all = request.param("versions") == "all";
     let limit = if show_all { MAX_VERSIONS } else { DEFAULT_ROWS };
-    let all = || state.versions_of(&row.name).rev();
+    let all = || state.versions_of(&credential.name).rev();
     let shown: Vec<&Version> =
-        all().enumerate().filter(|(at, it)| *at < limit || it.state.is_live()).map(|(_, it)| it).collect();
+        all().enumerate().filter(|(index, version)| *index < limit || version.state.is_live()).map(|(_, version)| version).collect();
     let more = all().count() - shown.len();
     let rows = html! {
         @for version in &shown {
@@ -123,21 +123,21 @@ fn render_versions(request: &PageRequest, state: &State, row: &Credential) -> Ma
             (table("Versions, the newest first", &["Version", "State", "User", "Made", "Test login"], &rows))
         }
         @if more > 0 && show_all { p { "and " (more) " more" } }
-        @else if more > 0 { p { a href={ "/ui/credentials/" (row.name) "?versions=all" } { "and " (more) " more" } } }
+        @else if more > 0 { p { a href={ "/ui/credentials/" (credential.name) "?versions=all" } { "and " (more) " more" } } }
     }
 }
 
-fn render_probe_status(request: &PageRequest, state: &State, row: &Version) -> Markup {
-    let after_restore = state.login_checks().get(&(row.credential.clone(), row.number));
+fn render_probe_status(request: &PageRequest, state: &State, version: &Version) -> Markup {
+    let after_restore = state.login_checks().get(&(version.credential.clone(), version.number));
     html! {
         div {
-            @match (row.refused, row.verified) {
+            @match (version.refused, version.verified) {
                 (Some(at), _) => { "refused " (render_time(at.0, request.now)) },
                 (None, Some(at)) => { "worked " (render_time(at.0, request.now)) },
                 (None, None) => "none yet",
             }
-            @for it in row.places.iter().map(v1::AtPlace::from) { small.below { (it.place) ": " (it.found) " " (it.note) } }
-            @if let Some(it) = after_restore { small.below { "last check: " (it.found.as_str()) " " (it.note) } }
+            @for observation in version.places.iter().map(v1::AtPlace::from) { small.below { (observation.place) ": " (observation.found) " " (observation.note) } }
+            @if let Some(check) = after_restore { small.below { "last check: " (check.found.as_str()) " " (check.note) } }
         }
     }
 }

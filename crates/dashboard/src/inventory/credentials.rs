@@ -55,15 +55,15 @@ pub(super) async fn list_page(request: &PageRequest, state: &Arc<State>) -> Page
     let shown = &found.names[..found.names.len().min(MAX_ROWS)];
     let may_change = request.is_allowed(Action::ControlSchedule);
     let rows = render_table(request, state, shown, may_change);
-    let all = state.credentials().len();
+    let credential_count = state.credentials().len();
     let body = html! {
         (search::render_resource_form(request, Kind::Credential, &[("state", "State", &STATE_FILTERS)]))
         @if shown.is_empty() { (search::render_empty_message(request, state, Kind::Credential)) }
         @else {
             div.list-head {
                 p id="count" {
-                    strong { (found.total) } @if found.total < all { " of " (all) }
-                    @if all == 1 { " credential" } @else { " credentials" }
+                    strong { (found.total) } @if found.total < credential_count { " of " (credential_count) }
+                    @if credential_count == 1 { " credential" } @else { " credentials" }
                 }
                 (render_sort_links(request, order))
             }
@@ -122,7 +122,7 @@ fn render_sort_links(request: &PageRequest, order: SortOrder) -> Markup {
 /// Wraps the table in a form with bulk actions for the selected rows.
 fn render_selection_form(request: &PageRequest, found: &CredentialMatches, table: &Markup) -> Markup {
     let has_all_matches = found.names.len() == found.total;
-    let all: Vec<&str> = found
+    let names: Vec<&str> = found
         .names
         .iter()
         .take(if has_all_matches { found.total } else { MAX_ROWS })
@@ -130,8 +130,8 @@ fn render_selection_form(request: &PageRequest, found: &CredentialMatches, table
         .collect();
     let select_all = html! {
         label {
-            input type="checkbox" id="all" name="credential" value=(all.join(" "));
-            " All " (all.len()) @if !has_all_matches { " on this page" }
+            input type="checkbox" id="all" name="credential" value=(names.join(" "));
+            " All " (names.len()) @if !has_all_matches { " on this page" }
         }
     };
     let offered = [Change::Trigger, Change::Pause, Change::Resume, Change::Revoke];
@@ -160,39 +160,39 @@ fn render_table(
 ) -> Markup {
     let holds = ActiveHolds::collect(state);
     let rows = html! {
-        @for row in names.iter().filter_map(|name| state.credentials().get(name)) {
-            @let (name, schedule) = (row.name.as_str(), state.schedule_of(&row.name));
+        @for credential in names.iter().filter_map(|name| state.credentials().get(name)) {
+            @let (name, schedule) = (credential.name.as_str(), state.schedule_of(&credential.name));
             tr id={ "credential-" (name) } {
                 th scope="row" {
                     div.ticked {
                         @if has_checkboxes && changes::is_within_limits(request, state, Change::Revoke, name) {
                             input type="checkbox" name="credential" value=(name) aria-label={ "Select " (name) };
                         }
-                        div { (resource_link(Kind::Credential, name)) small.below { (row.strategy.usernames().join(", ")) } }
+                        div { (resource_link(Kind::Credential, name)) small.below { (credential.strategy.usernames().join(", ")) } }
                     }
                 }
-                td { (render_status(state, &holds, row)) }
-                td { (render_age(state, row, request.now)) }
+                td { (render_status(state, &holds, credential)) }
+                td { (render_age(state, credential, request.now)) }
                 td { (render_next_rotation(schedule, request.now)) }
                 td {
-                    @if let Some(identity) = state.identities().get(&row.identity) {
+                    @if let Some(identity) = state.identities().get(&credential.identity) {
                         div { (identity.owner) small.below { (identity.environment) } }
                     }
                 }
-                td { a href={ "/ui/targets/" (row.target) } { (row.target) } }
-                td { (render_consumer_count(state, row)) }
+                td { a href={ "/ui/targets/" (credential.target) } { (credential.target) } }
+                td { (render_consumer_count(state, credential)) }
             }
         }
     };
     html! { div.credentials { (table("Credentials and their schedules", &COLUMN_HEADERS, &rows)) } }
 }
 
-pub(super) fn render_status(state: &State, holds: &ActiveHolds<'_>, row: &Credential) -> Markup {
-    let (tone, text) = match holds.credential_health(state, row) {
+pub(super) fn render_status(state: &State, holds: &ActiveHolds<'_>, credential: &Credential) -> Markup {
+    let (tone, text) = match holds.credential_health(state, credential) {
         CredentialHealth::Stopped => (Tone::Bad, "stopped"),
         CredentialHealth::Failing => (Tone::Warn, "failing"),
         CredentialHealth::WaitsForPerson => (Tone::Warn, "waits for a person"),
-        CredentialHealth::OnHold if state.is_locked(&row.identity) => (Tone::Bad, "locked"),
+        CredentialHealth::OnHold if state.is_locked(&credential.identity) => (Tone::Bad, "locked"),
         CredentialHealth::OnHold => (Tone::Warn, "on hold"),
         CredentialHealth::NoValue => (Tone::Warn, "no value"),
         CredentialHealth::Rotating => (Tone::Plain, "rotating"),
@@ -202,19 +202,19 @@ pub(super) fn render_status(state: &State, holds: &ActiveHolds<'_>, row: &Creden
         div {
             (badge(tone, text))
             small.below {
-                @if let Some(number) = row.current { "v" (number) " " }
-                @if let Some(id) = row.rotation { a href={ "/ui/rotations/" (id) } { (id) } }
+                @if let Some(number) = credential.current { "v" (number) " " }
+                @if let Some(id) = credential.rotation { a href={ "/ui/rotations/" (id) } { (id) } }
             }
         }
     }
 }
 
 /// Renders the age of the current version as a bar, relative to the interval of its schedule.
-pub(super) fn render_age(state: &State, row: &Credential, now: Time) -> Markup {
-    let version = row.current.and_then(|number| state.versions().get(&(row.name.clone(), number)));
+pub(super) fn render_age(state: &State, credential: &Credential, now: Time) -> Markup {
+    let version = credential.current.and_then(|number| state.versions().get(&(credential.name.clone(), number)));
     let Some(version) = version else { return html! { "–" } };
-    let (age, schedule) = (now.since(version.created), state.schedule_of(&row.name));
-    let Some((schedule, interval)) = schedule.and_then(|it| Some((it, schedule_interval(state, it, now)?)))
+    let (age, schedule) = (now.since(version.created), state.schedule_of(&credential.name));
+    let Some((schedule, interval)) = schedule.and_then(|schedule| Some((schedule, schedule_interval(state, schedule, now)?)))
     else {
         return html! { (round_down(age)) };
     };
@@ -235,8 +235,8 @@ pub(super) fn render_age(state: &State, row: &Credential, now: Time) -> Markup {
 /// Returns the longest of the schedule's upcoming gaps between rotations.
 fn schedule_interval(state: &State, schedule: &Schedule, now: Time) -> Option<Span> {
     let after = |at: &Time| schedule.timing.next_after_with_rules(state.clock(), *at);
-    let fires: Vec<Time> = std::iter::successors(after(&now), after).take(SAMPLED_GAPS + 1).collect();
-    fires.windows(2).map(|pair| pair[1].since(pair[0])).max().filter(|gap| gap.0 > 0)
+    let start_times: Vec<Time> = std::iter::successors(after(&now), after).take(SAMPLED_GAPS + 1).collect();
+    start_times.windows(2).map(|pair| pair[1].since(pair[0])).max().filter(|gap| gap.0 > 0)
 }
 
 /// Rounds down to whole minutes, or to seconds below a minute, so that a live page does not change on every refresh.
@@ -249,20 +249,20 @@ pub(super) fn render_next_rotation(schedule: Option<&Schedule>, now: Time) -> Ma
     html! {
         @match schedule {
             None => "no schedule",
-            Some(it) if it.paused.is_some() => (badge(Tone::Warn, "paused")),
-            Some(it) => span { (render_time(it.fires_at().map_or(0, |at| at.0), now)) },
+            Some(schedule) if schedule.paused.is_some() => (badge(Tone::Warn, "paused")),
+            Some(schedule) => span { (render_time(schedule.fires_at().map_or(0, |at| at.0), now)) },
         }
     }
 }
 
-fn render_consumer_count(state: &State, row: &Credential) -> Markup {
-    let rotation = row.rotation.and_then(|id| state.rotations().get(&id));
+fn render_consumer_count(state: &State, credential: &Credential) -> Markup {
+    let rotation = credential.rotation.and_then(|id| state.rotations().get(&id));
     let (required, pending) = rotation
-        .map_or((0, 0), |it| (state.required_consumers_of(it).count(), state.awaited_consumers(it).count()));
-    let all =
-        state.consumers().values().filter(|it| it.subscription.covers_credential(&row.name, &row.target));
+        .map_or((0, 0), |rotation| (state.required_consumers_of(rotation).count(), state.awaited_consumers(rotation).count()));
+    let subscribers =
+        state.consumers().values().filter(|consumer| consumer.subscription.covers_credential(&credential.name, &credential.target));
     html! {
         @if required > 0 { (required - pending) " of " (required) " moved" }
-        @else { @match all.count() { 0 => "none", count => (count), } }
+        @else { @match subscribers.count() { 0 => "none", count => (count), } }
     }
 }

@@ -57,10 +57,10 @@ async fn search_matches_every_field_and_the_labels_of_the_identity() {
         ("state=without+a+schedule", &["cart", "till"]),
         ("mine=1", &[]),
     ] {
-        assert_eq!(fleet.listed("operator", query).await, expected, "{query}");
+        assert_eq!(fleet.listed_credentials("operator", query).await, expected, "{query}");
     }
     fleet.node.issue_token("team-payments", Role::Auditor, None, None);
-    assert_eq!(fleet.listed("team-payments", "mine=1").await, ["cart", "till"]);
+    assert_eq!(fleet.listed_credentials("team-payments", "mine=1").await, ["cart", "till"]);
     assert!(fleet.read("operator", "/ui/credentials?q=payments").await.contains("<strong>2</strong> of 4"));
     let identities = fleet.read("operator", "/ui/identities?q=tier%3D1+production").await;
     assert!(identities.contains("/ui/identities/checkout") && !identities.contains("/ui/identities/orders"));
@@ -79,15 +79,15 @@ async fn the_list_sorts_pages_and_draws_the_age() {
         ("-owner", ["cart", "till", "orders-a", "orders-b"]),
         ("-target", ["till", "cart", "orders-a", "orders-b"]),
     ] {
-        assert_eq!(fleet.listed("operator", &format!("sort={sort}")).await, expected, "{sort}");
+        assert_eq!(fleet.listed_credentials("operator", &format!("sort={sort}")).await, expected, "{sort}");
     }
     fleet.node.cluster.advance(Span::hours(2));
     let page = fleet.read("auditor", "/ui/credentials").await;
     assert!(page.contains("2h of 30d<") && page.contains("2h of 1h, <strong class=\"bad\">late"), "{page}");
     assert!(!page.contains("/ui/do/"));
-    fleet.adopt((0..120).map(|at| format!("more-{:03}", 119 - at)));
-    let second = fleet.listed("operator", "q=more&sort=age&from=50").await;
-    assert_eq!(second, (20..70).rev().map(|at| format!("more-{at:03}")).collect::<Vec<_>>());
+    fleet.adopt((0..120).map(|number| format!("more-{:03}", 119 - number)));
+    let second = fleet.listed_credentials("operator", "q=more&sort=age&from=50").await;
+    assert_eq!(second, (20..70).rev().map(|number| format!("more-{number:03}")).collect::<Vec<_>>());
     assert!(fleet.read("operator", "/ui/credentials?q=more").await.contains("and 70 more"));
     assert!(fleet.read("operator", "/ui/targets/db").await.contains("and 113 more"));
 }
@@ -108,7 +108,7 @@ async fn a_bulk_change_is_deduplicated_applied_once_and_reported_per_object() {
         "{confirmation_page}"
     );
     assert!(fleet.node.cluster.local().rotations().is_empty());
-    fleet.put(TriggerSchedule { name: "orders-b".parse().unwrap() });
+    fleet.apply(TriggerSchedule { name: "orders-b".parse().unwrap() });
     let confirmed = [
         ("many", "1"),
         ("name", value(&confirmation_page, "name")),
@@ -138,7 +138,7 @@ async fn a_bulk_revocation_requires_the_count_and_creates_one_revocation() {
     let to = location(&fleet.post("admin", "revoke", &form("2")).await);
     assert!(fleet.read("admin", &to).await.contains("2 of 2 accepted"));
     assert_eq!(fleet.node.cluster.local().revocations().len(), 1);
-    assert_eq!(fleet.listed("admin", "state=on+hold").await, ["orders-a", "orders-b"]);
+    assert_eq!(fleet.listed_credentials("admin", "state=on+hold").await, ["orders-a", "orders-b"]);
 }
 
 #[tokio::test]
@@ -148,10 +148,10 @@ async fn only_possible_changes_are_offered() {
     let path = "/ui/credentials/orders-a";
     assert!(fleet.read("operator", path).await.contains("/ui/do/trigger"));
     let limited = fleet.read("elsewhere", path).await;
-    assert!(["trigger", "pause", "revoke"].iter().all(|it| !limited.contains(&format!("/ui/do/{it}"))));
+    assert!(["trigger", "pause", "revoke"].iter().all(|change| !limited.contains(&format!("/ui/do/{change}"))));
     let list = fleet.read("elsewhere", "/ui/credentials").await;
     assert!(list.contains("Select cart") && !list.contains("Select orders-a"));
-    fleet.put(TriggerSchedule { name: "orders-a".parse().unwrap() });
+    fleet.apply(TriggerSchedule { name: "orders-a".parse().unwrap() });
     let page = fleet.read("operator", path).await;
     assert!(
         !page.contains("/ui/do/trigger")
@@ -190,7 +190,7 @@ async fn locking_requires_the_name_and_the_page_shows_the_actor_and_reason() {
 #[tokio::test]
 async fn the_text_of_a_rotation_confirmation_is_never_echoed() {
     let fleet = Fleet::start();
-    fleet.put(TriggerSchedule { name: "orders-a".parse().unwrap() });
+    fleet.apply(TriggerSchedule { name: "orders-a".parse().unwrap() });
     for is_leaderless in [false, true] {
         fleet.node.cluster.set_leaderless(is_leaderless);
         let refused = fleet.post("operator", "confirm", &[("name", "rot-1"), ("text", "s3cret-value")]).await;
@@ -200,9 +200,9 @@ async fn the_text_of_a_rotation_confirmation_is_never_echoed() {
 }
 
 #[tokio::test]
-async fn a_consumer_shows_its_failure_first_and_what_is_overdue() {
+async fn a_consumer_page_lists_failed_events_before_overdue_ones() {
     let fleet = Fleet::start();
-    fleet.put(PutConsumer {
+    fleet.apply(PutConsumer {
         name: "gate".parse().unwrap(),
         owner: "team-gate".into(),
         subscription: Subscription { all: true, ..Subscription::default() },
@@ -215,7 +215,7 @@ async fn a_consumer_shows_its_failure_first_and_what_is_overdue() {
     });
     for name in ["orders-a", "orders-b"] {
         let subject = RevocationSubject::Credential(name.parse().unwrap());
-        fleet.put(CreateRevocation {
+        fleet.apply(CreateRevocation {
             subject,
             code: ReasonCode::KeyCompromise,
             reason: "leak".into(),
@@ -223,10 +223,10 @@ async fn a_consumer_shows_its_failure_first_and_what_is_overdue() {
         });
     }
     assert!(fleet.read("operator", "/ui/consumers/gate").await.contains("no answer yet"));
-    fleet.put(model::command::RecordDelivery { upto: [("gate".parse().unwrap(), 2)].into() });
+    fleet.apply(model::command::RecordDelivery { upto: [("gate".parse().unwrap(), 2)].into() });
     let receipt = Receipt::Failed { detail: "no space left".into() };
-    let answer = ConsumerAck { consumer: "gate".parse().unwrap(), receipt, ranges: vec![(2, 2)] };
-    fleet.put(AcknowledgeEvents { answers: vec![answer], instances: Vec::new() });
+    let ack = ConsumerAck { consumer: "gate".parse().unwrap(), receipt, ranges: vec![(2, 2)] };
+    fleet.apply(AcknowledgeEvents { answers: vec![ack], instances: Vec::new() });
     fleet.node.cluster.advance(Span::minutes(10));
     let page = fleet.read("operator", "/ui/consumers/gate").await;
     let (_, rows) = page.split_once("id=\"event-2\"").unwrap();
@@ -241,11 +241,11 @@ async fn a_consumer_shows_its_failure_first_and_what_is_overdue() {
 #[tokio::test]
 async fn a_second_approver_sees_who_already_approved() {
     let fleet = Fleet::start();
-    let ask =
+    let request_form =
         |duration| [("login", "erp/dba"), ("duration", duration), ("ticket", "INC-1"), ("text", "outage")];
-    let refused = text(fleet.post("operator", "ask", &ask("soon")).await).await;
+    let refused = text(fleet.post("operator", "ask", &request_form("soon")).await).await;
     assert!(refused.contains("value=\"INC-1\"") && refused.contains("value=\"outage\""), "{refused}");
-    location(&fleet.post("operator", "ask", &ask("1h")).await);
+    location(&fleet.post("operator", "ask", &request_form("1h")).await);
     location(&fleet.post("approver", "approve", &[("name", "bg-1")]).await);
     let late = text(fleet.post("admin", "approve", &[("name", "bg-1")]).await).await;
     assert!(late.contains("approver approved it") && late.contains("href=\"/ui/grants/bg-1\""), "{late}");
@@ -261,7 +261,7 @@ impl Fleet {
         fleet.schedule("orders-a", Span::days(30));
         fleet.schedule("orders-b", Span::hours(1));
         fleet.identity("checkout", "team-payments", "production");
-        fleet.put(PutTarget {
+        fleet.apply(PutTarget {
             name: "erp".parse().unwrap(),
             provider: "postgres".into(),
             params: [("host".to_owned(), "localhost".to_owned()), ("port".to_owned(), "1".to_owned())].into(),
@@ -278,7 +278,7 @@ impl Fleet {
         fleet
     }
 
-    fn put(&self, command: impl Into<Command>) {
+    fn apply(&self, command: impl Into<Command>) {
         self.node.cluster.apply("test", command.into()).unwrap();
     }
 
@@ -287,7 +287,7 @@ impl Fleet {
     }
 
     fn identity(&self, name: &str, owner: &str, environment: &str) {
-        self.put(PutIdentity {
+        self.apply(PutIdentity {
             name: name.parse().unwrap(),
             owner: owner.into(),
             purpose: "takes money".into(),
@@ -303,7 +303,7 @@ impl Fleet {
     }
 
     fn credential(&self, name: &str, identity: &str, target: &str, username: &str) {
-        self.put(PutCredential {
+        self.apply(PutCredential {
             name: name.parse().unwrap(),
             identity: identity.parse().unwrap(),
             target: target.parse().unwrap(),
@@ -318,7 +318,7 @@ impl Fleet {
     }
 
     fn schedule(&self, name: &str, period: Span) {
-        self.put(PutSchedule {
+        self.apply(PutSchedule {
             name: name.parse().unwrap(),
             credential: name.parse().unwrap(),
             timing: Timing::Every { period, phase: Span(0) },
@@ -331,33 +331,33 @@ impl Fleet {
     }
 
     fn label(&self, resource: &str, tier: &str) {
-        self.put(SetLabels {
+        self.apply(SetLabels {
             resource: resource.into(),
             labels: [("tier".to_owned(), tier.to_owned())].into(),
         });
     }
 
-    fn cookie(&self, who: &str) -> String {
-        format!("revolve={}", crate::tests::token(&self.node, who))
+    fn cookie(&self, user: &str) -> String {
+        format!("revolve={}", crate::tests::token(&self.node, user))
     }
 
-    async fn read(&self, who: &str, path: &str) -> String {
-        let response = get(&self.pages, path, &self.cookie(who)).await;
+    async fn read(&self, user: &str, path: &str) -> String {
+        let response = get(&self.pages, path, &self.cookie(user)).await;
         assert_eq!(response.status(), StatusCode::OK, "{path}");
         text(response).await
     }
 
-    async fn listed(&self, who: &str, query: &str) -> Vec<String> {
-        let page = self.read(who, &format!("/ui/credentials?{query}")).await;
+    async fn listed_credentials(&self, user: &str, query: &str) -> Vec<String> {
+        let page = self.read(user, &format!("/ui/credentials?{query}")).await;
         page.split("id=\"credential-")
             .skip(1)
             .map(|rest| rest.split('"').next().unwrap().to_owned())
             .collect()
     }
 
-    async fn post(&self, who: &str, change: &str, fields: &[(&str, &str)]) -> Response {
+    async fn post(&self, user: &str, change: &str, fields: &[(&str, &str)]) -> Response {
         let request = Request::post(format!("/ui/do/{change}"))
-            .header("cookie", self.cookie(who))
+            .header("cookie", self.cookie(user))
             .header("sec-fetch-site", "same-origin");
         let body = Body::from(serde_urlencoded::to_string(fields).unwrap());
         self.pages.clone().oneshot(request.body(body).unwrap()).await.unwrap()

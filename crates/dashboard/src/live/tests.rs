@@ -16,20 +16,20 @@ use crate::{
 
 #[tokio::test]
 async fn a_refresh_is_empty_if_only_the_time_has_changed() {
-    let refresh = async |shown: &str, now: u64, state: &str| {
+    let refresh = async |digest: &str, now: u64, state: &str| {
         let page = html_response(StatusCode::OK, html! { (render_time(5_000, Time(now))) (state) });
         let mut headers = HeaderMap::new();
-        headers.insert(DIGEST_HEADER, shown.parse().unwrap());
+        headers.insert(DIGEST_HEADER, digest.parse().unwrap());
         finalize_response(&headers, Time(now), page).await
     };
     let first = refresh("-", 6_000, "waits").await;
-    let shown = header_str(first.headers(), DIGEST_HEADER).unwrap();
-    let later = refresh(shown, 90_000, "waits").await;
+    let digest = header_str(first.headers(), DIGEST_HEADER).unwrap();
+    let later = refresh(digest, 90_000, "waits").await;
     assert_eq!(
         (later.status(), header_str(later.headers(), CLUSTER_TIME_HEADER)),
         (StatusCode::NO_CONTENT, Some("90000"))
     );
-    assert!(text(refresh(shown, 90_000, "done").await).await.ends_with("</small>done"));
+    assert!(text(refresh(digest, 90_000, "done").await).await.ends_with("</small>done"));
 }
 
 #[tokio::test]
@@ -67,22 +67,22 @@ async fn the_menu_has_every_kind_and_shows_the_current_one() {
 #[tokio::test]
 async fn two_clusters_on_one_host_keep_their_sessions_apart() {
     let (node, pages) = empty();
-    let mut jar = Jar(vec!["revolve-1=of-another-cluster".to_owned()]);
+    let mut jar = CookieJar(vec!["revolve-1=of-another-cluster".to_owned()]);
     jar.post(&pages, "/ui/enter", &[("token", &token(&node, "ann"))]).await;
     assert!(jar.0[1].starts_with(&format!("revolve-{:x}=", node.context.consensus.local().founded_at().0)));
     assert!(jar.get(&pages, "/ui/cluster").await.contains("<h1>Cluster</h1>"));
     jar.post(&pages, "/ui/leave", &[]).await;
-    jar.0.retain(|it| it.starts_with("revolve"));
+    jar.0.retain(|cookie| cookie.starts_with("revolve"));
     assert_eq!(jar.0, ["revolve-1=of-another-cluster"]);
 }
 
 #[tokio::test]
-async fn an_interrupted_form_comes_back_filled_in_and_its_notice_shows_once() {
+async fn a_form_posted_without_a_session_is_restored_once_after_sign_in() {
     let (node, pages) = empty();
     testing::declare_credentials(&node.cluster, &node.context.keys, ["login".to_owned()].into_iter());
     let form = [("name", "login"), ("sure", "login"), ("code", "key-compromise"), ("text", "in a <log>")];
     let revocations = || node.context.consensus.local().revocations().len();
-    let mut jar = Jar(Vec::new());
+    let mut jar = CookieJar(Vec::new());
 
     let enter = jar.post(&pages, "/ui/do/revoke", &form).await;
     assert_eq!(enter, "/ui/enter?next=%2Fui%2Fcredentials%2Flogin");
@@ -107,12 +107,12 @@ async fn an_interrupted_form_comes_back_filled_in_and_its_notice_shows_once() {
 }
 
 /// The cookies of a browser, each as `name=value`.
-struct Jar(Vec<String>);
+struct CookieJar(Vec<String>);
 
-impl Jar {
+impl CookieJar {
     async fn get(&mut self, pages: &Router, path: &str) -> String {
         let response = get(pages, path, &self.0.join("; ")).await;
-        self.keep(&response);
+        self.store_cookies(&response);
         text(response).await
     }
 
@@ -123,17 +123,17 @@ impl Jar {
         let body = Body::from(serde_urlencoded::to_string(form).unwrap());
         let request = request.header("cookie", self.0.join("; ")).body(body).unwrap();
         let response = pages.clone().oneshot(request).await.unwrap();
-        self.keep(&response);
+        self.store_cookies(&response);
         let location = header_str(response.headers(), "location").map(str::to_owned);
         let page = text(response).await;
         location.expect(&page)
     }
 
-    fn keep(&mut self, response: &Response) {
+    fn store_cookies(&mut self, response: &Response) {
         for line in response.headers().get_all("set-cookie") {
             let pair = line.to_str().unwrap().split(';').next().unwrap();
             let (name, value) = pair.split_once('=').unwrap();
-            self.0.retain(|it| !it.starts_with(&format!("{name}=")));
+            self.0.retain(|cookie| !cookie.starts_with(&format!("{name}=")));
             self.0.extend((!value.is_empty()).then(|| pair.to_owned()));
         }
     }

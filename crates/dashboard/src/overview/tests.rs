@@ -33,23 +33,23 @@ use crate::{
     tests::{get, text, token},
 };
 
-const EXPIRED: &str = "HTTP 403: the <b>token</b> expired";
+const EXPIRED_TOKEN_ERROR: &str = "HTTP 403: the <b>token</b> expired";
 
 #[tokio::test]
-async fn one_refused_login_is_one_cause_with_one_button_for_all() {
-    let fleet = Fleet::with(60);
-    for at in 0..60 {
-        fleet.stop(&format!("login-{at:02}"));
+async fn rotations_stopped_by_the_same_error_share_a_cause_and_a_bulk_retry() {
+    let fleet = Fleet::with_credentials(60);
+    for number in 0..60 {
+        fleet.quarantine_rotation(&format!("login-{number:02}"));
     }
-    let now = fleet.read("operator", "/ui").await;
-    assert_eq!(now.matches("cause is-critical").count(), 1, "{now}");
+    let overview = fleet.read("operator", "/ui").await;
+    assert_eq!(overview.matches("cause is-critical").count(), 1, "{overview}");
     for expected in
         ["administrative login: 60 rotations stopped", "Try one, rot-1:", "Retry: all 60", "And 55 more"]
     {
-        assert!(now.contains(expected), "{expected}: {now}");
+        assert!(overview.contains(expected), "{expected}: {overview}");
     }
     assert!(
-        now.contains("1 cause needs a person") && now.contains("<title>(1)") && !now.contains("<b>token")
+        overview.contains("1 cause needs a person") && overview.contains("<title>(1)") && !overview.contains("<b>token")
     );
     assert!(fleet.read("operator", "/ui/targets/db").await.contains("60 rotations stopped"));
     assert!(!fleet.read("auditor", "/ui").await.contains("Try one"));
@@ -59,11 +59,11 @@ async fn one_refused_login_is_one_cause_with_one_button_for_all() {
 }
 
 #[tokio::test]
-async fn a_consumer_that_failed_on_a_leak_comes_before_all_that_are_late() {
-    let fleet = Fleet::with(2);
-    fleet.stop("login-01");
-    for at in 0..119 {
-        fleet.consumer(&format!("late-{at:03}"), "team-orders");
+async fn a_consumer_that_failed_on_a_leak_is_listed_before_late_consumers() {
+    let fleet = Fleet::with_credentials(2);
+    fleet.quarantine_rotation("login-01");
+    for number in 0..119 {
+        fleet.consumer(&format!("late-{number:03}"), "team-orders");
     }
     fleet.consumer("reader-d", "team-search");
     let revoked = fleet.apply(CreateRevocation {
@@ -87,7 +87,7 @@ async fn a_consumer_that_failed_on_a_leak_comes_before_all_that_are_late() {
     );
 
     fleet.node.cluster.advance(Span::minutes(2));
-    let now = fleet.read("operator", "/ui").await;
+    let overview = fleet.read("operator", "/ui").await;
     let order = [
         "failed to act on a leak",
         "no space left on device",
@@ -96,9 +96,9 @@ async fn a_consumer_that_failed_on_a_leak_comes_before_all_that_are_late() {
         "1 rotation stopped",
     ];
     assert!(
-        order.map(|expected| now.find(expected).unwrap_or_else(|| panic!("{expected}: {now}"))).is_sorted()
+        order.map(|expected| overview.find(expected).unwrap_or_else(|| panic!("{expected}: {overview}"))).is_sorted()
     );
-    assert!(!now.contains("Resend events"), "none of them has a webhook");
+    assert!(!overview.contains("Resend events"), "resending is offered for consumers without a webhook");
     assert!(
         fleet
             .read("operator", "/ui/findings?kind=receipt-overdue&owner=team-orders")
@@ -112,8 +112,8 @@ async fn a_consumer_that_failed_on_a_leak_comes_before_all_that_are_late() {
 
 #[tokio::test]
 async fn filters_and_the_limits_of_a_token_narrow_all_three_pages() {
-    let fleet = Fleet::with(1);
-    fleet.stop("login-00");
+    let fleet = Fleet::with_credentials(1);
+    fleet.quarantine_rotation("login-00");
     fleet.node.issue_token("team-orders", Role::Operator, None, None);
     fleet.node.issue_token_for_environments("staging", Role::Operator, None, None, &["staging"]);
     for page in ["/ui", "/ui/findings", "/ui/rotations"] {
@@ -137,25 +137,25 @@ async fn filters_and_the_limits_of_a_token_narrow_all_three_pages() {
 
 #[tokio::test]
 async fn rotations_in_overlap_are_summarized_in_one_line() {
-    let fleet = Fleet::with(0);
-    (0..12).for_each(|at| fleet.credential(&format!("login-{at:02}"), "db"));
+    let fleet = Fleet::with_credentials(0);
+    (0..12).for_each(|number| fleet.credential(&format!("login-{number:02}"), "db"));
     // The first rotation of each credential has no old version to wait for.
-    for at in (0..12).chain(0..12) {
-        let id = fleet.begin(&format!("login-{at:02}"));
+    for number in (0..12).chain(0..12) {
+        let id = fleet.begin_rotation(&format!("login-{number:02}"));
         for step in [Step::Install, Step::Verify, Step::Publish] {
-            fleet.finish(id, step, StepOutcome::Done { note: "done".into() });
+            fleet.finish_step(id, step, StepOutcome::Done { note: "done".into() });
         }
     }
-    let now = fleet.read("operator", "/ui").await;
-    assert!(now.contains("12 rotations</a> only wait") && !now.contains("class=\"steps\""), "{now}");
+    let overview = fleet.read("operator", "/ui").await;
+    assert!(overview.contains("12 rotations</a> only wait") && !overview.contains("class=\"steps\""), "{overview}");
     assert!(fleet.read("operator", "/ui/rotations/rot-13").await.contains("No required consumer can say"));
 }
 
 #[tokio::test]
 async fn a_rotation_offers_only_possible_actions() {
-    let fleet = Fleet::with(0);
+    let fleet = Fleet::with_credentials(0);
     fleet.credential("fresh", "db");
-    let id = fleet.stop("fresh");
+    let id = fleet.quarantine_rotation("fresh");
     let page = fleet.read("operator", "/ui/rotations/rot-1").await;
     for expected in
         ["install: stopped here", "has no login", "no earlier version", "/ui/do/retry", "/ui/do/abort"]
@@ -173,23 +173,23 @@ async fn a_rotation_offers_only_possible_actions() {
 
 #[tokio::test]
 async fn a_rotation_that_waits_for_a_secret_has_no_field_to_paste_it_into() {
-    let fleet = Fleet::with(0);
+    let fleet = Fleet::with_credentials(0);
     fleet.target("paygate", "manual");
     fleet.credential("key", "paygate");
     let id = fleet.trigger("key");
-    fleet.finish(id, Step::Prepare, StepOutcome::Reserved { principal: "key".into() });
+    fleet.finish_step(id, Step::Prepare, StepOutcome::Reserved { principal: "key".into() });
     let page = fleet.read("operator", "/ui/rotations/rot-1").await;
     assert!(page.contains("revolve rotation confirm rot-1 --evidence TICKET --secret-file FILE"), "{page}");
     assert!(!page.contains("/ui/do/confirm"));
-    assert!(!fleet.read("operator", "/ui").await.contains("rot-1/install"), "no page has that address");
+    assert!(!fleet.read("operator", "/ui").await.contains("rot-1/install"), "the overview links to a page that does not exist");
 }
 
 #[tokio::test]
 async fn the_first_steps_follow_the_state() {
     let fleet = Fleet::empty();
     let expect = async |expected: &str| {
-        let now = fleet.read("operator", "/ui").await;
-        assert!(now.contains(expected), "{expected}: {now}");
+        let overview = fleet.read("operator", "/ui").await;
+        assert!(overview.contains(expected), "{expected}: {overview}");
     };
     expect("kind: Target").await;
     fleet.target("erp", "postgres");
@@ -211,26 +211,26 @@ async fn the_first_steps_follow_the_state() {
     expect("credential: 'app'").await;
     fleet.schedule("app");
     expect("revolve schedule trigger app --wait").await;
-    let id = fleet.begin("app");
+    let id = fleet.begin_rotation("app");
     expect("It has begun").await;
     for step in [Step::Install, Step::Verify, Step::Publish] {
-        fleet.finish(id, step, StepOutcome::Done { note: "done".into() });
+        fleet.finish_step(id, step, StepOutcome::Done { note: "done".into() });
     }
     assert!(!fleet.read("operator", "/ui").await.contains("Your first rotation"));
 }
 
 #[tokio::test]
 async fn a_large_cluster_shows_its_findings_after_a_delay() {
-    let fleet = Fleet::with(5_001);
+    let fleet = Fleet::with_credentials(5_001);
     for name in ["login-00", "login-01"] {
-        let id = fleet.stop(name);
-        let began = Instant::now();
+        let id = fleet.quarantine_rotation(name);
+        let started_at = Instant::now();
         while !fleet
             .read("operator", "/ui")
             .await
             .contains(&format!("{} stopped", super::pluralize(id.0 as usize, "rotation")))
         {
-            assert!(began.elapsed() < Duration::from_secs(30), "{id} is not shown");
+            assert!(started_at.elapsed() < Duration::from_secs(30), "{id} is not shown");
         }
     }
 }
@@ -246,9 +246,9 @@ impl Fleet {
         Self { pages: routes(&node.context), node }
     }
 
-    fn with(credentials: usize) -> Self {
+    fn with_credentials(credentials: usize) -> Self {
         let fleet = Self::empty();
-        let names = (0..credentials).map(|at| format!("login-{at:02}"));
+        let names = (0..credentials).map(|number| format!("login-{number:02}"));
         testing::declare_credentials(&fleet.node.cluster, &fleet.node.context.keys, names);
         fleet
     }
@@ -335,23 +335,23 @@ impl Fleet {
     }
 
     /// Starts a rotation and advances it to `install`.
-    fn begin(&self, name: &str) -> RotationId {
+    fn begin_rotation(&self, name: &str) -> RotationId {
         let (id, credential) = (self.trigger(name), name.parse().unwrap());
         let state = self.node.cluster.local();
         let place = associated::version(&credential, state.next_version(&credential));
         let sealed = self.node.context.keys.seal(&state, &"next".into(), &place).unwrap();
-        self.finish(id, Step::Prepare, StepOutcome::Prepared { principal: name.to_owned(), sealed });
+        self.finish_step(id, Step::Prepare, StepOutcome::Prepared { principal: name.to_owned(), sealed });
         id
     }
 
-    fn stop(&self, name: &str) -> RotationId {
-        let id = self.begin(name);
-        let failure = StepFailure { class: FailureClass::WrongCredential, message: EXPIRED.into() };
-        self.finish(id, Step::Install, StepOutcome::Failed { failure, retry_after: Span(0) });
+    fn quarantine_rotation(&self, name: &str) -> RotationId {
+        let id = self.begin_rotation(name);
+        let failure = StepFailure { class: FailureClass::WrongCredential, message: EXPIRED_TOKEN_ERROR.into() };
+        self.finish_step(id, Step::Install, StepOutcome::Failed { failure, retry_after: Span(0) });
         id
     }
 
-    fn finish(&self, id: RotationId, step: Step, outcome: StepOutcome) {
+    fn finish_step(&self, id: RotationId, step: Step, outcome: StepOutcome) {
         let job = Job::Rotation(id);
         let begun = self.apply(BeginAttempt { job, step, node: NodeId(1), measured: None });
         let CommandEffect::Begun { fence } = begun else { panic!("{begun:?}") };

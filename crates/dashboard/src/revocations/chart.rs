@@ -87,8 +87,8 @@ fn render_shapes(report: &RevocationReport<'_>) -> (Markup, u64) {
     let groups = report.bar_groups();
     let ends = || groups.iter().flat_map(|(_, bars, _)| bars).map(|bar| bar.end);
     let now = ends().any(|end| end == BarEnd::Ongoing).then_some(report.now);
-    let open = report.receipts.iter().filter(|it| it.progress.is_outstanding() && it.consumer.required);
-    let deadline = open.map(|it| it.deadline).min();
+    let outstanding = report.receipts.iter().filter(|receipt| receipt.progress.is_outstanding() && receipt.consumer.required);
+    let deadline = outstanding.map(|receipt| receipt.deadline).min();
     let last = ends().filter_map(end_time).chain(now).chain(deadline).max().unwrap_or(report.revocation.at);
     let axis = TimeAxis::spanning(report.revocation.at, last);
 
@@ -101,9 +101,9 @@ fn render_shapes(report: &RevocationReport<'_>) -> (Markup, u64) {
             html! { text.ink x=(MARGIN) y=(y + 17) font-weight="700" fill=(TEXT_COLOUR) { (heading) } },
         );
         y += ROW_HEIGHT;
-        for it in bars {
-            rows.push(render_bar(it, &axis, report.now, y));
-            refusals.extend(end_time(it.end).filter(|_| number == 0).map(|at| (axis.x_of(at), y)));
+        for bar in bars {
+            rows.push(render_bar(bar, &axis, report.now, y));
+            refusals.extend(end_time(bar.end).filter(|_| number == 0).map(|at| (axis.x_of(at), y)));
             y += ROW_HEIGHT;
         }
         if let Some(more) = more {
@@ -138,18 +138,18 @@ const fn end_time(end: BarEnd) -> Option<Time> {
 }
 
 /// Draws one bar. A bar that has not ended yet is translucent.
-fn render_bar(data: &ChartBar, axis: &TimeAxis, now: Time, top: u64) -> Markup {
-    let (class, colour, symbol) = tone_style(data.tone);
-    let width = (end_time(data.end).map_or(axis.x_of_now(now), |at| axis.x_of(at)) - AXIS_LEFT).max(3);
+fn render_bar(bar: &ChartBar, axis: &TimeAxis, now: Time, top: u64) -> Markup {
+    let (class, colour, symbol) = tone_style(bar.tone);
+    let width = (end_time(bar.end).map_or(axis.x_of_now(now), |at| axis.x_of(at)) - AXIS_LEFT).max(3);
     html! {
         g {
-            title { (sanitize_line(&data.name)) ": " (sanitize_line(&data.text)) }
-            text.ink x=(MARGIN) y=(top + 17) fill=(TEXT_COLOUR) { (truncate_text(&data.name, 28)) }
-            @if data.end != BarEnd::Unknown {
+            title { (sanitize_line(&bar.name)) ": " (sanitize_line(&bar.text)) }
+            text.ink x=(MARGIN) y=(top + 17) fill=(TEXT_COLOUR) { (truncate_text(&bar.name, 28)) }
+            @if bar.end != BarEnd::Unknown {
                 rect class=(class) x=(AXIS_LEFT) y=(top + 5) width=(width) height="16" rx="3" fill=(colour) stroke=(colour)
-                    fill-opacity=[(data.end == BarEnd::Ongoing).then_some("0.25")] {}
+                    fill-opacity=[(bar.end == BarEnd::Ongoing).then_some("0.25")] {}
             }
-            text class=(class) x=(AXIS_RIGHT + 16) y=(top + 17) fill=(colour) { (symbol) " " (truncate_text(&data.text, 50)) }
+            text class=(class) x=(AXIS_RIGHT + 16) y=(top + 17) fill=(colour) { (symbol) " " (truncate_text(&bar.text, 50)) }
         }
     }
 }

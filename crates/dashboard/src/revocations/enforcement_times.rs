@@ -41,20 +41,20 @@ impl EnforcementTimes {
     pub(super) fn fill_receipts(
         &self,
         state: &State,
-        row: &Revocation,
+        revocation: &Revocation,
         receipts: &mut [ConsumerReceipt<'_>],
     ) {
         let mut cache = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let position = cache.iter().position(|it| it.revocation == (row.id, row.at));
+        let position = cache.iter().position(|scan| scan.revocation == (revocation.id, revocation.at));
         let mut scan = position.and_then(|position| cache.remove(position)).unwrap_or_else(|| AuditScan {
-            revocation: (row.id, row.at),
-            next_sequence: first_sequence_at(state, row.at),
+            revocation: (revocation.id, revocation.at),
+            next_sequence: first_sequence_at(state, revocation.at),
             enforced_by_consumer: HashMap::new(),
         });
         let mut enforced: Vec<_> =
-            receipts.iter_mut().filter(|it| it.progress == EnforcementStatus::Enforced).collect();
-        if enforced.iter().any(|it| scan.enforced_at(it).is_none()) {
-            scan.advance(state, row);
+            receipts.iter_mut().filter(|receipt| receipt.progress == EnforcementStatus::Enforced).collect();
+        if enforced.iter().any(|receipt| scan.enforced_at(receipt).is_none()) {
+            scan.advance(state, revocation);
         }
         for receipt in &mut enforced {
             // The log does not record which instance acknowledged, so it is used only for single-instance consumers.
@@ -67,8 +67,8 @@ impl EnforcementTimes {
 }
 
 impl AuditScan {
-    fn advance(&mut self, state: &State, row: &Revocation) {
-        let (Some(first), Some(last)) = (row.revisions.iter().min(), row.revisions.iter().max()) else {
+    fn advance(&mut self, state: &State, revocation: &Revocation) {
+        let (Some(first), Some(last)) = (revocation.revisions.iter().min(), revocation.revisions.iter().max()) else {
             return;
         };
         for record in state.audit().range(self.next_sequence..).take(MAX_RECORDS_READ) {
@@ -131,10 +131,10 @@ fn parse_enforced_ranges(detail: &str) -> Vec<(&str, u64, u64)> {
 
 /// Derives the enforcement time from the consumer's row, which records how long its newest event took.
 fn time_from_consumer_row(state: &State, receipt: &ConsumerReceipt<'_>) -> Option<Time> {
-    let (enforced, took) = (&receipt.consumer.enforced, receipt.consumer.enforced_after);
+    let (enforced, duration) = (&receipt.consumer.enforced, receipt.consumer.enforced_after);
     let newest = enforced.ranges().last().map_or(enforced.cursor(), |(_, last)| *last);
-    let is_this_revocation = receipt.revisions.last() == Some(&newest) && took > Span(0);
-    state.events().get(&newest).filter(|_| is_this_revocation).map(|event| event.at.plus(took))
+    let is_this_revocation = receipt.revisions.last() == Some(&newest) && duration > Span(0);
+    state.events().get(&newest).filter(|_| is_this_revocation).map(|event| event.at.plus(duration))
 }
 
 /// Returns the sequence number of the first record at or after `at`.

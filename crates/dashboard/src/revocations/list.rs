@@ -31,11 +31,11 @@ pub(crate) async fn list_page(request: PageRequest) -> PageResult {
     };
     run_blocking(move || {
         let owner_filter = owners::selected_owners(&request, &state);
-        let (rows, last) = find_revocations(&state, before, owner_filter.as_ref());
-        let holdings = IdentityLogins::collect(&state, &rows);
-        let lines = html! { @for it in &rows { (render_row(&state, &holdings, it, request.now)) } };
+        let (revocations, last) = find_revocations(&state, before, owner_filter.as_ref());
+        let logins = IdentityLogins::collect(&state, &revocations);
+        let lines = html! { @for revocation in &revocations { (render_row(&state, &logins, revocation, request.now)) } };
         let content = html! {
-            @if !rows.is_empty() { (table("Newest first", &["Proof", "What", "Consumers", "When", "Why"], &lines)) }
+            @if !revocations.is_empty() { (table("Newest first", &["Proof", "What", "Consumers", "When", "Why"], &lines)) }
             @else if state.revocations().is_empty() { p { "Nothing was revoked yet." } }
             @else { p { "No revocation matches." } }
             @if let Some(last) = last {
@@ -53,36 +53,36 @@ fn find_revocations<'a>(
     before: Bound<RevocationId>,
     owner_filter: Option<&BTreeSet<String>>,
 ) -> (Vec<&'a Revocation>, Option<RevocationId>) {
-    let (mut rows, mut last) = (Vec::new(), None);
-    for (scanned, (id, row)) in state.revocations().range((Bound::Unbounded, before)).rev().enumerate() {
-        if rows.len() == MAX_ROWS || scanned == MAX_SCANNED {
-            return (rows, last);
+    let (mut revocations, mut last) = (Vec::new(), None);
+    for (scanned, (id, revocation)) in state.revocations().range((Bound::Unbounded, before)).rev().enumerate() {
+        if revocations.len() == MAX_ROWS || scanned == MAX_SCANNED {
+            return (revocations, last);
         }
         if owner_filter.is_none()
-            || owners_of(state, &row.subject).iter().any(|it| owners::is_selected(owner_filter, it))
+            || owners_of(state, &revocation.subject).iter().any(|owner| owners::is_selected(owner_filter, owner))
         {
-            rows.push(row);
+            revocations.push(revocation);
         }
         last = Some(*id);
     }
-    (rows, None)
+    (revocations, None)
 }
 
-fn render_row<'a>(state: &'a State, holdings: &IdentityLogins<'a>, row: &'a Revocation, now: Time) -> Markup {
-    let proof = RevocationProof::build(state, holdings, row);
-    let receipts = receipts::collect_receipts(state, holdings, row, now);
+fn render_row<'a>(state: &'a State, logins: &IdentityLogins<'a>, revocation: &'a Revocation, now: Time) -> Markup {
+    let proof = RevocationProof::build(state, logins, revocation);
+    let receipts = receipts::collect_receipts(state, logins, revocation, now);
     html! {
-        tr.revocation id=(row.id) {
+        tr.revocation id=(revocation.id) {
             td { (badge(proof.tone, &proof.verdict)) }
-            td { (link(&format!("{PATH}/{}", row.id), &row.id.to_string())) " " (row.subject) }
+            td { (link(&format!("{PATH}/{}", revocation.id), &revocation.id.to_string())) " " (revocation.subject) }
             td {
                 @match receipts.first() {
                     Some(worst) => (badge(worst.progress.tone_and_label().0, &receipts::summarize(&receipts))),
                     None => "–",
                 }
             }
-            td { (render_time(row.at.0, now)) }
-            td { (row.code.as_str()) ", by " (row.by) }
+            td { (render_time(revocation.at.0, now)) }
+            td { (revocation.code.as_str()) ", by " (revocation.by) }
         }
     }
 }

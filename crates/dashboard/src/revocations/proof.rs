@@ -59,12 +59,12 @@ impl<'a> IdentityLogins<'a> {
         }
     }
 
-    fn grants(&self, state: &'a State, row: &Revocation) -> Vec<&'a Grant> {
-        match &row.subject {
+    fn grants(&self, state: &'a State, revocation: &Revocation) -> Vec<&'a Grant> {
+        match &revocation.subject {
             RevocationSubject::Grant(id) => state.grants().get(id).into_iter().collect(),
             RevocationSubject::Identity(name) => {
                 let leases = self.0.get(name).into_iter().flat_map(|(_, leases)| leases.iter().copied());
-                leases.filter(|it| it.ended.as_ref().is_some_and(|(_, at)| *at == row.at)).collect()
+                leases.filter(|lease| lease.ended.as_ref().is_some_and(|(_, at)| *at == revocation.at)).collect()
             }
             RevocationSubject::Credential(_)
             | RevocationSubject::Version(..)
@@ -101,35 +101,35 @@ impl<'a> RefusalCheck<'a> {
         }
     }
 
-    fn for_version(state: &'a State, row: &'a Version) -> Vec<Self> {
-        let target = state.credentials().get(&row.credential).map_or("its target", |it| it.target.as_str());
+    fn for_version(state: &'a State, version: &'a Version) -> Vec<Self> {
+        let target = state.credentials().get(&version.credential).map_or("its target", |credential| credential.target.as_str());
         let target_check = || Self {
-            version: Some(row),
-            ..Self::at_target(format!("{}@{}", row.credential, row.number), target, row.refused)
+            version: Some(version),
+            ..Self::at_target(format!("{}@{}", version.credential, version.number), target, version.refused)
         };
-        let at_place = |at: &'a PlaceObservation| Self {
-            place: &at.place,
-            place_status: Some(at.found),
-            note: if at.found == PlaceStatus::Refused { "" } else { &at.note },
+        let at_place = |observation: &'a PlaceObservation| Self {
+            place: &observation.place,
+            place_status: Some(observation.found),
+            note: if observation.found == PlaceStatus::Refused { "" } else { &observation.note },
             ..target_check()
         };
-        if row.places.is_empty() {
-            let is_untested = row.state == VersionState::Destroyed && row.refused.is_none();
+        if version.places.is_empty() {
+            let is_untested = version.state == VersionState::Destroyed && version.refused.is_none();
             return vec![Self {
                 note: if is_untested { "it was ended without a test" } else { "" },
                 ..target_check()
             }];
         }
-        row.places.iter().map(at_place).collect()
+        version.places.iter().map(at_place).collect()
     }
 
-    fn at_target(login: String, place: &'a str, refused: Option<Time>) -> Self {
+    fn at_target(login: String, place: &'a str, refused_at: Option<Time>) -> Self {
         Self {
             login,
             place,
-            place_status: refused.map(|_| PlaceStatus::Refused),
+            place_status: refused_at.map(|_| PlaceStatus::Refused),
             note: "",
-            refused_at: refused,
+            refused_at,
             version: None,
         }
     }
@@ -144,31 +144,31 @@ pub(super) struct RevocationProof<'a> {
 }
 
 impl<'a> RevocationProof<'a> {
-    pub(super) fn build(state: &'a State, holdings: &IdentityLogins<'a>, row: &'a Revocation) -> Self {
-        let (versions, grants) = (revoked_versions(state, holdings, row), holdings.grants(state, row));
+    pub(super) fn build(state: &'a State, logins: &IdentityLogins<'a>, revocation: &'a Revocation) -> Self {
+        let (versions, grants) = (revoked_versions(state, logins, revocation), logins.grants(state, revocation));
         let announced =
-            if matches!(row.subject, RevocationSubject::Grant(_)) { grants.len() } else { versions.len() };
+            if matches!(revocation.subject, RevocationSubject::Grant(_)) { grants.len() } else { versions.len() };
         let mut checks: Vec<_> =
-            versions.into_iter().flat_map(|it| RefusalCheck::for_version(state, it)).collect();
+            versions.into_iter().flat_map(|version| RefusalCheck::for_version(state, version)).collect();
         // A request that ended before its user was created has no login.
-        let grants = grants.into_iter().filter(|it| it.principal.is_some());
+        let grants = grants.into_iter().filter(|grant| grant.principal.is_some());
         checks.extend(
-            grants.map(|it| RefusalCheck::at_target(it.id.to_string(), it.target.as_str(), it.refused)),
+            grants.map(|grant| RefusalCheck::at_target(grant.id.to_string(), grant.target.as_str(), grant.refused)),
         );
-        checks.extend(state.password_evidence(row).into_iter().map(|it| RefusalCheck {
-            place_status: Some(it.status),
-            note: it.note,
-            ..RefusalCheck::at_target(it.subject(), it.gate.as_str(), it.refused_at)
+        checks.extend(state.password_evidence(revocation).into_iter().map(|evidence| RefusalCheck {
+            place_status: Some(evidence.status),
+            note: evidence.note,
+            ..RefusalCheck::at_target(evidence.subject(), evidence.gate.as_str(), evidence.refused_at)
         }));
         checks.sort_by_key(RefusalCheck::is_refused);
-        let (tone, verdict) = compute_verdict(row, &checks, row.revisions.len().saturating_sub(announced));
+        let (tone, verdict) = compute_verdict(revocation, &checks, revocation.revisions.len().saturating_sub(announced));
         Self { checks, tone, verdict }
     }
 
     /// Fills in missing refusal times. A version records one only once all places refuse it, so until then the time of
     /// the rotation's latest probe is used.
     pub(super) fn fill_refusal_times(&mut self, state: &State) {
-        let undated = self.checks.iter_mut().filter(|it| it.is_refused() && it.refused_at.is_none());
+        let undated = self.checks.iter_mut().filter(|check| check.is_refused() && check.refused_at.is_none());
         let mut by_credential: HashMap<_, Vec<_>> = HashMap::new();
         for check in undated {
             if let Some(version) = check.version {
@@ -192,11 +192,11 @@ impl<'a> RevocationProof<'a> {
 /// the revocation revision that the version stores.
 fn revoked_versions<'a>(
     state: &'a State,
-    holdings: &IdentityLogins<'a>,
-    row: &Revocation,
+    logins: &IdentityLogins<'a>,
+    revocation: &Revocation,
 ) -> Vec<&'a Version> {
     let (mut found, mut pruned) = (Vec::new(), BTreeSet::new());
-    for revision in &row.revisions {
+    for revision in &revocation.revisions {
         match state.events().get(revision).map(|event| &event.about) {
             Some(EventSubject::Version { credential, version }) => {
                 found.extend(state.versions().get(&(credential.clone(), *version)));
@@ -207,36 +207,36 @@ fn revoked_versions<'a>(
     }
     if !pruned.is_empty() {
         let all =
-            holdings.credentials(state, &row.subject).into_iter().flat_map(|it| state.versions_of(&it.name));
-        found.extend(all.filter(|it| it.revoked_revision.is_some_and(|revision| pruned.contains(&revision))));
+            logins.credentials(state, &revocation.subject).into_iter().flat_map(|credential| state.versions_of(&credential.name));
+        found.extend(all.filter(|version| version.revoked_revision.is_some_and(|revision| pruned.contains(&revision))));
     }
     found
 }
 
-/// `unknown` is the number of logins whose records no longer exist.
-fn compute_verdict(row: &Revocation, checks: &[RefusalCheck<'_>], unknown: usize) -> (Tone, String) {
-    let is_proven = |it: &RefusalCheck<'_>| it.is_refused() && it.refused_at.is_some();
-    let is_dead = unknown == 0 && checks.iter().all(is_proven);
-    let last = checks.iter().filter_map(|it| it.refused_at).max().filter(|_| is_dead);
-    if row.lifted.is_some() {
+/// `pruned_logins` is the number of logins whose records no longer exist.
+fn compute_verdict(revocation: &Revocation, checks: &[RefusalCheck<'_>], pruned_logins: usize) -> (Tone, String) {
+    let is_proven = |check: &RefusalCheck<'_>| check.is_refused() && check.refused_at.is_some();
+    let is_dead = pruned_logins == 0 && checks.iter().all(is_proven);
+    let last_refused_at = checks.iter().filter_map(|check| check.refused_at).max().filter(|_| is_dead);
+    if revocation.lifted.is_some() {
         return (Tone::Plain, "hold lifted".to_owned());
     }
-    if let Some(last) = last {
-        let text = if last < row.at {
+    if let Some(last_refused_at) = last_refused_at {
+        let text = if last_refused_at < revocation.at {
             "dead already".to_owned()
         } else {
-            format!("dead after {}", time_since_revocation(row, last))
+            format!("dead after {}", time_since_revocation(revocation, last_refused_at))
         };
         return (Tone::Good, text);
     }
-    if row.code == ReasonCode::Hold {
+    if revocation.code == ReasonCode::Hold {
         return (Tone::Plain, "on hold, not proven dead".to_owned());
     }
-    let unrefused: Vec<_> = checks.iter().filter(|it| !it.is_refused()).collect();
-    let tone = if unrefused.iter().any(|it| it.status().0 == Tone::Bad) { Tone::Bad } else { Tone::Warn };
+    let unrefused: Vec<_> = checks.iter().filter(|check| !check.is_refused()).collect();
+    let tone = if unrefused.iter().any(|check| check.status().0 == Tone::Bad) { Tone::Bad } else { Tone::Warn };
     let reason = match unrefused.as_slice() {
         [] if is_dead => return (Tone::Plain, "no login to end".to_owned()),
-        [] if unknown > 0 => format!("no record is left of {unknown} of its logins"),
+        [] if pruned_logins > 0 => format!("no record is left of {pruned_logins} of its logins"),
         [] => "the last test is not finished".to_owned(),
         [one] if one.place_status.is_none() => format!("no refusal seen at {}", one.place),
         [one] => format!("{} {}", one.place, one.status().1),
@@ -246,6 +246,6 @@ fn compute_verdict(row: &Revocation, checks: &[RefusalCheck<'_>], unknown: usize
 }
 
 /// Returns the time from the revocation to `at`, rounded up to whole seconds so that it is never understated.
-pub(super) fn time_since_revocation(row: &Revocation, at: Time) -> Span {
-    Span::seconds(at.since(row.at).0.div_ceil(1_000))
+pub(super) fn time_since_revocation(revocation: &Revocation, at: Time) -> Span {
+    Span::seconds(at.since(revocation.at).0.div_ceil(1_000))
 }

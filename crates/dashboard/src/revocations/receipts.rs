@@ -55,39 +55,39 @@ pub(super) struct ConsumerReceipt<'a> {
 /// Returns a receipt for each affected consumer, worst status first. Within a status, required consumers come first.
 pub(super) fn collect_receipts<'a>(
     state: &'a State,
-    holdings: &IdentityLogins<'a>,
-    row: &Revocation,
+    logins: &IdentityLogins<'a>,
+    revocation: &Revocation,
     now: Time,
 ) -> Vec<ConsumerReceipt<'a>> {
-    let events: Vec<_> = row.revisions.iter().map(|at| (*at, state.events().get(at))).collect();
+    let events: Vec<_> = revocation.revisions.iter().map(|revision_number| (*revision_number, state.events().get(revision_number))).collect();
     // For pruned events, the revocation's subject decides which consumers are affected. This matches the model's rule,
     // but is evaluated only once per consumer.
     let is_pruned = events.iter().any(|(_, event)| event.is_none());
-    let credentials = if is_pruned { holdings.credentials(state, &row.subject) } else { Vec::new() };
+    let credentials = if is_pruned { logins.credentials(state, &revocation.subject) } else { Vec::new() };
     let receipt = |consumer: &'a Consumer| {
         let subscription = &consumer.subscription;
-        let is_subscribed = if let RevocationSubject::Grant(id) = &row.subject {
+        let is_subscribed = if let RevocationSubject::Grant(id) = &revocation.subject {
             subscription.all
-                || state.grants().get(id).is_some_and(|it| subscription.targets.contains(&it.target))
+                || state.grants().get(id).is_some_and(|grant| subscription.targets.contains(&grant.target))
         } else {
-            credentials.iter().any(|it| subscription.covers_credential(&it.name, &it.target))
+            credentials.iter().any(|credential| subscription.covers_credential(&credential.name, &credential.target))
         };
-        let is_owed = |(revision, event): &&(u64, Option<&Event>)| {
+        let applies_to_consumer = |(revision, event): &&(u64, Option<&Event>)| {
             event.map_or(is_subscribed && *revision > consumer.since, |event| consumer.is_recipient_of(event))
         };
-        let owed = events.iter().filter(is_owed);
-        let statuses = owed.clone().map(|(revision, event)| {
-            let deadline = event.map_or(row.deadline, |event| consumer.deadline(event));
+        let applicable = events.iter().filter(applies_to_consumer);
+        let statuses = applicable.clone().map(|(revision, event)| {
+            let deadline = event.map_or(revocation.deadline, |event| consumer.deadline(event));
             let (progress, failure) = event_status(consumer, *revision, now >= deadline);
             (progress, deadline, failure)
         });
         let (progress, deadline, failure) = statuses.min()?;
-        let revisions = owed.map(|(revision, _)| *revision).collect();
+        let revisions = applicable.map(|(revision, _)| *revision).collect();
         Some(ConsumerReceipt { consumer, progress, failure, deadline, revisions, enforced_at: None })
     };
-    let mut all: Vec<_> = state.consumers().values().filter_map(receipt).collect();
-    all.sort_by_key(|it| (it.progress, !it.consumer.required));
-    all
+    let mut receipts: Vec<_> = state.consumers().values().filter_map(receipt).collect();
+    receipts.sort_by_key(|receipt| (receipt.progress, !receipt.consumer.required));
+    receipts
 }
 
 fn event_status(consumer: &Consumer, revision: u64, is_late: bool) -> (EnforcementStatus, String) {
@@ -111,14 +111,14 @@ fn event_status(consumer: &Consumer, revision: u64, is_late: bool) -> (Enforceme
     (progress, String::new())
 }
 
-pub(super) fn count_with_status(all: &[ConsumerReceipt<'_>], progress: EnforcementStatus) -> usize {
-    all.iter().filter(|it| it.progress == progress).count()
+pub(super) fn count_with_status(receipts: &[ConsumerReceipt<'_>], progress: EnforcementStatus) -> usize {
+    receipts.iter().filter(|receipt| receipt.progress == progress).count()
 }
 
 /// Counts sorted receipts by status, such as `1 failed, 2 delivered, 7 enforced`.
-pub(super) fn summarize(all: &[ConsumerReceipt<'_>]) -> String {
-    let groups = all.chunk_by(|one, other| one.progress == other.progress);
+pub(super) fn summarize(receipts: &[ConsumerReceipt<'_>]) -> String {
+    let groups = receipts.chunk_by(|one, other| one.progress == other.progress);
     let parts = groups
         .filter_map(|group| Some(format!("{} {}", group.len(), group.first()?.progress.tone_and_label().1)));
-    if all.is_empty() { "none is subscribed".to_owned() } else { parts.collect::<Vec<_>>().join(", ") }
+    if receipts.is_empty() { "none is subscribed".to_owned() } else { parts.collect::<Vec<_>>().join(", ") }
 }

@@ -44,14 +44,14 @@ pub(super) enum BarEnd {
 }
 
 impl<'a> RevocationReport<'a> {
-    pub(super) fn build(state: &'a State, times: &EnforcementTimes, row: &'a Revocation, now: Time) -> Self {
-        let holdings = IdentityLogins::collect(state, &[row]);
-        let mut proof = RevocationProof::build(state, &holdings, row);
+    pub(super) fn build(state: &'a State, times: &EnforcementTimes, revocation: &'a Revocation, now: Time) -> Self {
+        let logins = IdentityLogins::collect(state, &[revocation]);
+        let mut proof = RevocationProof::build(state, &logins, revocation);
         proof.fill_refusal_times(state);
-        let mut receipts = receipts::collect_receipts(state, &holdings, row, now);
-        times.fill_receipts(state, row, &mut receipts);
-        receipts.sort_by_key(|it| (it.progress, !it.consumer.required, Reverse(it.enforced_at)));
-        Self { revocation: row, now, proof, receipts }
+        let mut receipts = receipts::collect_receipts(state, &logins, revocation, now);
+        times.fill_receipts(state, revocation, &mut receipts);
+        receipts.sort_by_key(|receipt| (receipt.progress, !receipt.consumer.required, Reverse(receipt.enforced_at)));
+        Self { revocation, now, proof, receipts }
     }
 
     pub(super) fn title(&self) -> String {
@@ -80,11 +80,11 @@ impl<'a> RevocationReport<'a> {
             places.entry(check.place).or_default().push(check);
         }
         let rank =
-            |it: &RefusalCheck<'_>| (it.status().0 != Tone::Bad, it.is_refused(), it.refused_at.map(Reverse));
-        let worst = places.into_values().filter_map(|checks| checks.into_iter().min_by_key(|it| rank(it)));
+            |check: &RefusalCheck<'_>| (check.status().0 != Tone::Bad, check.is_refused(), check.refused_at.map(Reverse));
+        let worst = places.into_values().filter_map(|checks| checks.into_iter().min_by_key(|check| rank(check)));
         let mut worst: Vec<_> = worst.collect();
-        worst.sort_by_key(|it| rank(it));
-        worst.into_iter().map(|it| self.place_bar(it)).collect()
+        worst.sort_by_key(|check| rank(check));
+        worst.into_iter().map(|check| self.place_bar(check)).collect()
     }
 
     fn place_bar(&self, check: &RefusalCheck<'_>) -> ChartBar {
@@ -122,7 +122,7 @@ impl<'a> RevocationReport<'a> {
     pub(super) fn bar_groups(&self) -> [(&'static str, Vec<ChartBar>, Option<String>); 2] {
         let mut places = self.place_bars();
         let hidden = places.split_off(places.len().min(MAX_PLACES));
-        let open = hidden.iter().filter(|it| it.end == BarEnd::Ongoing).count();
+        let open = hidden.iter().filter(|bar| bar.end == BarEnd::Ongoing).count();
         let more_places = format!("and {} more, {open} of them without a refusal", hidden.len());
         let (shown, rest) = self.receipts.split_at(self.receipts.len().min(MAX_CONSUMERS));
         let more_consumers = match (shown.len(), rest.len()) {
@@ -132,7 +132,7 @@ impl<'a> RevocationReport<'a> {
         };
         [
             ("At the target", places, (!hidden.is_empty()).then_some(more_places)),
-            ("Consumers", shown.iter().map(|it| self.consumer_bar(it)).collect(), more_consumers),
+            ("Consumers", shown.iter().map(|receipt| self.consumer_bar(receipt)).collect(), more_consumers),
         ]
     }
 
@@ -143,7 +143,7 @@ impl<'a> RevocationReport<'a> {
             if !bars.is_empty() || more.is_some() {
                 lines.extend([String::new(), format!("{heading}:")]);
             }
-            lines.extend(bars.iter().map(|it| format!("- {}: {}", it.name, it.text)));
+            lines.extend(bars.iter().map(|bar| format!("- {}: {}", bar.name, bar.text)));
             lines.extend(more.map(|more| format!("- {more}")));
         }
         lines.extend([String::new(), self.footer()]);

@@ -23,8 +23,8 @@ use crate::{
     tests::{get, text, token},
 };
 
-const PAGE: &str = "/ui/revocations/rev-1";
-const TEXT: &str = "/ui/revocations/rev-1?as=text";
+const PAGE_URL: &str = "/ui/revocations/rev-1";
+const TEXT_REPORT_URL: &str = "/ui/revocations/rev-1?as=text";
 
 #[tokio::test]
 async fn the_title_says_dead_only_when_every_place_refuses() {
@@ -34,13 +34,13 @@ async fn the_title_says_dead_only_when_every_place_refuses() {
         (PlaceStatus::CannotBeAsked, "app: not proven dead (db-2 cannot be asked)"),
     ] {
         let site = RevocationFixture::revoked(0, ReasonCode::KeyCompromise, "leaked");
-        assert!(site.read(TEXT).await.starts_with("app: not proven dead (no refusal seen at db)\n"));
+        assert!(site.read(TEXT_REPORT_URL).await.starts_with("app: not proven dead (no refusal seen at db)\n"));
         site.node.cluster.advance(Span(9_500));
         site.finish_probe(&[("db-1", PlaceStatus::Refused), ("db-2", second)]);
-        let copied = site.read(TEXT).await;
-        assert_eq!(copied.lines().next(), Some(title));
-        assert!(copied.contains("- db-1: login refused within 10s\n"), "{copied}");
-        let page = site.read(PAGE).await;
+        let report = site.read(TEXT_REPORT_URL).await;
+        assert_eq!(report.lines().next(), Some(title));
+        assert!(report.contains("- db-1: login refused within 10s\n"), "{report}");
+        let page = site.read(PAGE_URL).await;
         assert!(page.contains(&format!("{title}</h1>")), "{page}");
         assert_eq!(
             page.matches("<line class=\"good\"").count(),
@@ -52,7 +52,7 @@ async fn the_title_says_dead_only_when_every_place_refuses() {
 
 #[tokio::test]
 async fn a_hold_is_not_called_dead_and_can_be_lifted() {
-    let page = RevocationFixture::revoked(0, ReasonCode::Hold, "in doubt").read(PAGE).await;
+    let page = RevocationFixture::revoked(0, ReasonCode::Hold, "in doubt").read(PAGE_URL).await;
     assert!(page.contains("app: on hold, not proven dead</h1>") && page.contains("/ui/do/lift"), "{page}");
 }
 
@@ -61,18 +61,18 @@ async fn the_worst_consumers_are_listed_and_the_rest_are_counted() {
     let site = RevocationFixture::revoked(1_000, ReasonCode::KeyCompromise, "leaked");
     site.deliver_and_acknowledge("reader-999", Receipt::Failed { detail: "no space left".into() });
     site.deliver_and_acknowledge("reader-000", Receipt::Enforced);
-    let copied = site.read(TEXT).await;
+    let report = site.read(TEXT_REPORT_URL).await;
     assert!(
-        copied.contains("Consumers:\n- reader-999: failed: no space left\n- reader-001: not delivered\n"),
-        "{copied}"
+        report.contains("Consumers:\n- reader-999: failed: no space left\n- reader-001: not delivered\n"),
+        "{report}"
     );
-    assert!(copied.contains("- and 980 more: 979 not delivered, 1 enforced\n"), "{copied}");
-    let page = site.read(PAGE).await;
+    assert!(report.contains("- and 980 more: 979 not delivered, 1 enforced\n"), "{report}");
+    let page = site.read(PAGE_URL).await;
     assert!(page.contains("and 900 more") && page.len() < 100_000, "{}", page.len());
     let list = site.read("/ui/revocations").await;
     assert!(list.contains("1 failed, 998 not delivered, 1 enforced") && !list.contains("reader-"), "{list}");
     site.node.cluster.advance(Span::minutes(15));
-    assert!(site.read(TEXT).await.contains("- reader-001: overdue\n"));
+    assert!(site.read(TEXT_REPORT_URL).await.contains("- reader-001: overdue\n"));
 }
 
 #[tokio::test]
@@ -80,8 +80,8 @@ async fn an_acknowledgement_after_the_deadline_is_labelled_late() {
     let site = RevocationFixture::revoked(1, ReasonCode::KeyCompromise, "leaked");
     site.node.cluster.advance(Span::minutes(16));
     site.deliver_and_acknowledge("reader-000", Receipt::Enforced);
-    let copied = site.read(TEXT).await;
-    assert!(copied.contains("- reader-000: enforced late, after 16m"), "{copied}");
+    let report = site.read(TEXT_REPORT_URL).await;
+    assert!(report.contains("- reader-000: enforced late, after 16m"), "{report}");
 }
 
 #[tokio::test]
@@ -91,14 +91,14 @@ async fn a_bar_ends_when_its_consumer_first_enforced_the_revocation() {
     site.acknowledge("reader-001", Receipt::Enforced);
     site.node.cluster.advance(Span(4_500));
     site.deliver_and_acknowledge("reader-000", Receipt::Enforced);
-    assert!(site.read(TEXT).await.contains("- reader-000: enforced after 5s\n"));
+    assert!(site.read(TEXT_REPORT_URL).await.contains("- reader-000: enforced after 5s\n"));
     site.node.cluster.advance(Span::seconds(73));
     site.deliver_and_acknowledge("reader-000", Receipt::Enforced);
     site.deliver_and_acknowledge("reader-001", Receipt::Enforced);
-    let copied = site.read(TEXT).await;
+    let report = site.read(TEXT_REPORT_URL).await;
     assert!(
-        copied.contains("- reader-001: enforced after 1m 18s\n- reader-000: enforced after 5s\n"),
-        "{copied}"
+        report.contains("- reader-001: enforced after 1m 18s\n- reader-000: enforced after 5s\n"),
+        "{report}"
     );
 }
 
@@ -136,10 +136,10 @@ async fn owners_see_their_own_revocations() {
         ("?owner=team-orders", &outside, false),
     ] {
         let page = text(get(&site.pages, &format!("/ui/revocations{query}"), cookie).await).await;
-        assert_eq!(page.contains(PAGE), is_listed, "{query}");
+        assert_eq!(page.contains(PAGE_URL), is_listed, "{query}");
     }
-    assert_eq!(get(&site.pages, TEXT, &inside).await.status(), StatusCode::OK);
-    assert_eq!(get(&site.pages, TEXT, &outside).await.status(), StatusCode::FORBIDDEN);
+    assert_eq!(get(&site.pages, TEXT_REPORT_URL, &inside).await.status(), StatusCode::OK);
+    assert_eq!(get(&site.pages, TEXT_REPORT_URL, &outside).await.status(), StatusCode::FORBIDDEN);
 }
 
 #[tokio::test]
@@ -159,9 +159,9 @@ async fn owners_are_compared_without_case() {
         ("?owner=TEAM-ORDERS", &site.cookie),
     ] {
         let page = text(get(&site.pages, &format!("/ui/revocations{query}"), cookie).await).await;
-        assert!(page.contains(PAGE), "{query}");
+        assert!(page.contains(PAGE_URL), "{query}");
     }
-    assert_eq!(get(&site.pages, TEXT, &limited).await.status(), StatusCode::OK);
+    assert_eq!(get(&site.pages, TEXT_REPORT_URL, &limited).await.status(), StatusCode::OK);
 }
 
 struct RevocationFixture {
@@ -204,14 +204,14 @@ impl RevocationFixture {
     }
 
     fn finish_probe(&self, places: &[(&str, PlaceStatus)]) {
-        let sight = |(place, found): &(&str, PlaceStatus)| VersionObservation {
+        let observation = |(place, found): &(&str, PlaceStatus)| VersionObservation {
             version: 1,
             at: PlaceObservation { place: (*place).to_owned(), found: *found, note: String::new() },
         };
-        let seen = StepOutcome::Seen { note: String::new(), places: places.iter().map(sight).collect() };
+        let probe_outcome = StepOutcome::Seen { note: String::new(), places: places.iter().map(observation).collect() };
         let done = || StepOutcome::Done { note: String::new() };
         let job = Job::Rotation(RotationId(1));
-        for (step, outcome) in [(Step::Retire, done()), (Step::Sever, done()), (Step::ProveRefused, seen)] {
+        for (step, outcome) in [(Step::Retire, done()), (Step::Sever, done()), (Step::ProveRefused, probe_outcome)] {
             let CommandEffect::Begun { fence } =
                 self.apply(BeginAttempt { job, step, node: NodeId(1), measured: None })
             else {
@@ -227,9 +227,9 @@ impl RevocationFixture {
     }
 
     fn acknowledge(&self, consumer: &str, receipt: Receipt) {
-        let answer =
+        let ack =
             ConsumerAck { consumer: consumer.parse().unwrap(), receipt, ranges: vec![(1, self.revision())] };
-        self.apply(AcknowledgeEvents { answers: vec![answer], instances: Vec::new() });
+        self.apply(AcknowledgeEvents { answers: vec![ack], instances: Vec::new() });
     }
 
     fn revision(&self) -> u64 {

@@ -36,36 +36,36 @@ const RETIRE_STEPS: StepLabels = &[
 const ROLLBACK_STEPS: StepLabels = &[(RotationStage::Rollback, "take the new value back")];
 
 /// Renders the steps of the rotation in the order in which it runs them.
-pub(crate) fn render_steps(row: &Rotation) -> Markup {
-    let parts: &[StepLabels] = match row.order {
-        RotationOrder::OverlapFirst if row.retiring.is_empty() => &[CREATE_STEPS],
+pub(crate) fn render_steps(rotation: &Rotation) -> Markup {
+    let parts: &[StepLabels] = match rotation.order {
+        RotationOrder::OverlapFirst if rotation.retiring.is_empty() => &[CREATE_STEPS],
         RotationOrder::OverlapFirst => &[CREATE_STEPS, OVERLAP_STEPS, RETIRE_STEPS],
         RotationOrder::RevokeFirst => &[RETIRE_STEPS, CREATE_STEPS],
         RotationOrder::RevokeOnly => &[RETIRE_STEPS],
     };
-    let mut all = parts.concat();
-    let is_rolling_back = row.passed.contains(RotationStage::Rollback);
+    let mut steps = parts.concat();
+    let is_rolling_back = rotation.passed.contains(RotationStage::Rollback);
     if is_rolling_back {
-        all.retain(|(stage, _)| {
-            row.passed.contains(*stage) && CREATE_STEPS.iter().any(|(it, _)| it == stage)
+        steps.retain(|(stage, _)| {
+            rotation.passed.contains(*stage) && CREATE_STEPS.iter().any(|(create_stage, _)| create_stage == stage)
         });
-        all.extend(ROLLBACK_STEPS);
+        steps.extend(ROLLBACK_STEPS);
     }
-    let current = (!row.stage.is_terminal()).then(|| effective_stage(row));
-    let marker = match (row.stage == RotationStage::Quarantined, row.progress.retry.last.is_some()) {
+    let current = (!rotation.stage.is_terminal()).then(|| effective_stage(rotation));
+    let marker = match (rotation.stage == RotationStage::Quarantined, rotation.progress.retry.last.is_some()) {
         (true, _) => ("is-stopped", "stopped here"),
         (false, true) => ("is-failing", "failing"),
         (false, false) => ("is-current", "now"),
     };
     html! {
         ol.steps aria-label="Progress" {
-            @for (stage, text) in all {
+            @for (stage, text) in steps {
                 @let is_current = current == Some(stage);
-                @let is_passed = !is_current && row.passed.contains(stage);
-                li class=[is_current.then_some(marker.0).or(is_passed.then_some("passed"))] aria-current=[is_current.then_some("step")] {
-                    @if is_passed { span aria-hidden="true" { "✓ " } }
+                @let is_completed = !is_current && rotation.passed.contains(stage);
+                li class=[is_current.then_some(marker.0).or(is_completed.then_some("passed"))] aria-current=[is_current.then_some("step")] {
+                    @if is_completed { span aria-hidden="true" { "✓ " } }
                     (stage.as_str())
-                    @if is_passed { span.hidden { " (done)" } }
+                    @if is_completed { span.hidden { " (done)" } }
                     @if is_current { ": " (marker.1) }
                     " " small { (text) }
                 }
@@ -75,37 +75,37 @@ pub(crate) fn render_steps(row: &Rotation) -> Markup {
 }
 
 /// Describes what an unfinished rotation is waiting for.
-pub(crate) fn render_wait_reasons(request: &PageRequest, state: &State, row: &Rotation) -> Markup {
-    let is_draining = !row.stage.is_terminal() && effective_stage(row) == RotationStage::Drain;
-    let awaited: Vec<_> = if is_draining { state.awaited_consumers(row).collect() } else { Vec::new() };
-    let jobs: Vec<_> = state.jobs_awaited_by(row).take(MAX_NAMES).collect();
+pub(crate) fn render_wait_reasons(request: &PageRequest, state: &State, rotation: &Rotation) -> Markup {
+    let is_draining = !rotation.stage.is_terminal() && effective_stage(rotation) == RotationStage::Drain;
+    let awaited: Vec<_> = if is_draining { state.awaited_consumers(rotation).collect() } else { Vec::new() };
+    let jobs: Vec<_> = state.jobs_awaited_by(rotation).take(MAX_NAMES).collect();
     let jobs = jobs.into_iter().map(|job| api::document::consumer_job::to_wire(state, job));
-    let latest = row.job_wait_until.max(row.drain_until.filter(|_| row.stage == RotationStage::Drain));
+    let wait_deadline = rotation.job_wait_until.max(rotation.drain_until.filter(|_| rotation.stage == RotationStage::Drain));
     html! {
         @if !awaited.is_empty() {
             p {
                 "Waits for "
-                @for (at, it) in awaited.iter().take(MAX_NAMES).enumerate() {
-                    @if at > 0 { ", " }
-                    (resource_link(Kind::Consumer, it.name.as_str()))
+                @for (index, consumer) in awaited.iter().take(MAX_NAMES).enumerate() {
+                    @if index > 0 { ", " }
+                    (resource_link(Kind::Consumer, consumer.name.as_str()))
                 }
                 @if awaited.len() > MAX_NAMES { " and " (awaited.len() - MAX_NAMES) " more" }
                 " to say that the new value is in use."
             }
-        } @else if row.stage == RotationStage::Drain && state.required_consumers_of(row).next().is_none() {
+        } @else if rotation.stage == RotationStage::Drain && state.required_consumers_of(rotation).next().is_none() {
             p { "The new version is in use. No required consumer can say that it has moved, so the overlap runs to its end." }
-        } @else if row.stage == RotationStage::Drain {
-            p { "Every required consumer has moved." @if row.used_by.is_empty() { " The old version ends after the shortest overlap." } }
+        } @else if rotation.stage == RotationStage::Drain {
+            p { "Every required consumer has moved." @if rotation.used_by.is_empty() { " The old version ends after the shortest overlap." } }
         }
-        @if is_draining && !row.used_by.is_empty() { p { "The old login is still used: " (row.used_by) } }
+        @if is_draining && !rotation.used_by.is_empty() { p { "The old login is still used: " (rotation.used_by) } }
         @for job in jobs { p { "Waits for job " (job.name) " of " (resource_link(Kind::Consumer, &job.consumer)) "." } }
-        @if state.pending_manual_step(Job::Rotation(row.id)).is_some() {
-            p { "Waits for a person: " (render_message(&api::document::rotation::to_wire(state, row).by_hand)) "." }
+        @if state.pending_manual_step(Job::Rotation(rotation.id)).is_some() {
+            p { "Waits for a person: " (render_message(&api::document::rotation::to_wire(state, rotation).by_hand)) "." }
         }
-        @if let Some(until) = row.deferred_until {
+        @if let Some(until) = rotation.deferred_until {
             p { "Nothing was changed yet, so it waits for its window or for the end of a freeze, until " (render_time(until.0, request.now)) "." }
         }
-        @if row.is_reverted() { p { "It was aborted. The aborted version ends when its users have switched back." } }
-        @if let Some(latest) = latest { p { "The wait ends by " (render_time(latest.0, request.now)) "." } }
+        @if rotation.is_reverted() { p { "It was aborted. The aborted version ends when its users have switched back." } }
+        @if let Some(wait_deadline) = wait_deadline { p { "The wait ends by " (render_time(wait_deadline.0, request.now)) "." } }
     }
 }

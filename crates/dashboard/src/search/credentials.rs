@@ -158,17 +158,17 @@ impl<'a> JoinedTables<'a> {
         let needs_identities =
             !filter.words.is_empty() || filter.filters_by_identity() || column == SortColumn::Owner;
         let identities = needs_identities.then(|| {
-            let mut all = HashMap::with_capacity(state.identities().len());
+            let mut matches = HashMap::with_capacity(state.identities().len());
             for identity in
                 state.identities().values().filter(|row| filter.matches_owner_and_environment(row))
             {
-                let (found, found_in_labels) = filter.words_in_identity(state, identity);
-                all.insert(
+                let (words_in_fields, label_words) = filter.words_in_identity(state, identity);
+                matches.insert(
                     identity.name.as_str(),
-                    IdentityMatch { identity, words_in_fields: found, label_words: found_in_labels },
+                    IdentityMatch { identity, words_in_fields, label_words },
                 );
             }
-            all
+            matches
         });
         let mut schedules = HashMap::new();
         if column == SortColumn::Next || ["paused", "without a schedule"].contains(&filter.state.as_str()) {
@@ -182,52 +182,52 @@ impl<'a> JoinedTables<'a> {
         &self,
         filter: &SearchFilter,
         column: SortColumn,
-        row: &'a Credential,
+        credential: &'a Credential,
     ) -> Option<SortKey<'a>> {
-        if !filter.target.is_empty() && row.target.as_str() != filter.target
-            || !filter.identity.is_empty() && row.identity.as_str() != filter.identity
-            || !filter.state.is_empty() && !self.is_in_state(row, &filter.state)
+        if !filter.target.is_empty() && credential.target.as_str() != filter.target
+            || !filter.identity.is_empty() && credential.identity.as_str() != filter.identity
+            || !filter.state.is_empty() && !self.is_in_state(credential, &filter.state)
         {
             return None;
         }
         let mut owner = "";
         if let Some(identities) = &self.identities {
-            let identity_match = identities.get(row.identity.as_str())?;
-            if !self.matches_words(filter, row, identity_match) {
+            let identity_match = identities.get(credential.identity.as_str())?;
+            if !self.matches_words(filter, credential, identity_match) {
                 return None;
             }
             owner = identity_match.identity.owner.as_str();
         }
         Some(match column {
             SortColumn::Name => SortKey::Number(0),
-            SortColumn::State => SortKey::Number(self.holds.credential_health(self.state, row) as u64),
+            SortColumn::State => SortKey::Number(self.holds.credential_health(self.state, credential) as u64),
             SortColumn::Age => {
                 let version =
-                    row.current.and_then(|number| self.state.versions().get(&(row.name.clone(), number)));
-                SortKey::Number(version.map_or(u64::MAX, |it| it.created.0))
+                    credential.current.and_then(|number| self.state.versions().get(&(credential.name.clone(), number)));
+                SortKey::Number(version.map_or(u64::MAX, |version| version.created.0))
             }
             SortColumn::Next => {
-                let next = self.schedules.get(row.name.as_str()).and_then(|it| it.fires_at());
+                let next = self.schedules.get(credential.name.as_str()).and_then(|schedule| schedule.fires_at());
                 SortKey::Number(next.map_or(u64::MAX, |at| at.0))
             }
             SortColumn::Owner => SortKey::Text(owner),
-            SortColumn::Target => SortKey::Text(row.target.as_str()),
+            SortColumn::Target => SortKey::Text(credential.target.as_str()),
         })
     }
 
     fn matches_words(
         &self,
         filter: &SearchFilter,
-        row: &Credential,
+        credential: &Credential,
         identity_match: &IdentityMatch<'_>,
     ) -> bool {
         let mut found =
-            identity_match.words_in_fields | filter.words_in_field(SearchField::Name, row.name.as_str());
+            identity_match.words_in_fields | filter.words_in_field(SearchField::Name, credential.name.as_str());
         if filter.has_all_words(found) {
             return true;
         }
-        found |= filter.words_in_field(SearchField::Target, row.target.as_str());
-        found |= match &row.strategy {
+        found |= filter.words_in_field(SearchField::Target, credential.target.as_str());
+        found |= match &credential.strategy {
             Strategy::SingleUser { username } | Strategy::Overlapping { username } => {
                 filter.words_in_field(SearchField::User, username)
             }
@@ -240,21 +240,21 @@ impl<'a> JoinedTables<'a> {
             filter.words_in_labels(
                 self.state,
                 Kind::Credential,
-                row.name.as_str(),
+                credential.name.as_str(),
                 identity_match.label_words,
             )
         };
         filter.has_all_words(found) || filter.has_all_words(found | in_labels())
     }
 
-    fn is_in_state(&self, row: &Credential, state: &str) -> bool {
+    fn is_in_state(&self, credential: &Credential, state: &str) -> bool {
         match state {
-            "rotating" => row.rotation.is_some(),
-            "stopped" => self.holds.credential_health(self.state, row) == CredentialHealth::Stopped,
-            "on hold" => self.holds.covers(row),
-            "paused" => self.schedules.get(row.name.as_str()).is_some_and(|it| it.paused.is_some()),
-            "without a value" => row.current.is_none(),
-            "without a schedule" => !self.schedules.contains_key(row.name.as_str()),
+            "rotating" => credential.rotation.is_some(),
+            "stopped" => self.holds.credential_health(self.state, credential) == CredentialHealth::Stopped,
+            "on hold" => self.holds.covers(credential),
+            "paused" => self.schedules.get(credential.name.as_str()).is_some_and(|schedule| schedule.paused.is_some()),
+            "without a value" => credential.current.is_none(),
+            "without a schedule" => !self.schedules.contains_key(credential.name.as_str()),
             _ => true,
         }
     }
@@ -281,21 +281,21 @@ impl<'a> ActiveHolds<'a> {
         holds
     }
 
-    pub(crate) fn credential_health(&self, state: &State, row: &Credential) -> CredentialHealth {
-        match row.rotation.and_then(|id| state.rotations().get(&id)) {
-            Some(it) if it.stage == RotationStage::Quarantined => CredentialHealth::Stopped,
-            Some(it) if it.progress.retry.last.is_some() => CredentialHealth::Failing,
-            Some(it) if state.pending_manual_step(Job::Rotation(it.id)).is_some() => {
+    pub(crate) fn credential_health(&self, state: &State, credential: &Credential) -> CredentialHealth {
+        match credential.rotation.and_then(|id| state.rotations().get(&id)) {
+            Some(rotation) if rotation.stage == RotationStage::Quarantined => CredentialHealth::Stopped,
+            Some(rotation) if rotation.progress.retry.last.is_some() => CredentialHealth::Failing,
+            Some(rotation) if state.pending_manual_step(Job::Rotation(rotation.id)).is_some() => {
                 CredentialHealth::WaitsForPerson
             }
-            _ if self.covers(row) => CredentialHealth::OnHold,
+            _ if self.covers(credential) => CredentialHealth::OnHold,
             Some(_) => CredentialHealth::Rotating,
-            None if row.current.is_none() => CredentialHealth::NoValue,
+            None if credential.current.is_none() => CredentialHealth::NoValue,
             None => CredentialHealth::Settled,
         }
     }
 
-    fn covers(&self, row: &Credential) -> bool {
-        self.credentials.contains(row.name.as_str()) || self.identities.contains(row.identity.as_str())
+    fn covers(&self, credential: &Credential) -> bool {
+        self.credentials.contains(credential.name.as_str()) || self.identities.contains(credential.identity.as_str())
     }
 }

@@ -164,7 +164,7 @@ impl RotationCalendar {
         for (list, _) in [&mut self.starting, &mut self.colliding, &mut self.deferred]
             .into_iter()
             .zip(is_listed)
-            .filter(|it| it.1)
+            .filter(|(_, is_listed)| *is_listed)
         {
             list.total += 1;
             list.rows.push(entry.clone());
@@ -176,10 +176,10 @@ impl RotationCalendar {
 
     fn truncate_lists(&mut self) {
         for list in [&mut self.starting, &mut self.colliding] {
-            list.rows.sort_by_key(|it| it.first_start);
+            list.rows.sort_by_key(|entry| entry.first_start);
             list.rows.truncate(MAX_LIST_ROWS);
         }
-        self.deferred.rows.sort_by_key(|it| it.deferral.as_ref().map(|moved| (!moved.is_late, moved.due)));
+        self.deferred.rows.sort_by_key(|entry| entry.deferral.as_ref().map(|deferral| (!deferral.is_late, deferral.due)));
         self.deferred.rows.truncate(MAX_LIST_ROWS);
     }
 
@@ -220,7 +220,7 @@ struct ScheduleCounts<'a> {
 impl ScheduleCounts<'_> {
     fn mark_freezes(&mut self, state: &State, columns: CalendarColumns, now: Time) {
         for freeze in state.freezes().values() {
-            let mut periods = freeze.periods_from(now).filter(|it| it.start < columns.end()).peekable();
+            let mut periods = freeze.periods_from(now).filter(|period| period.start < columns.end()).peekable();
             if periods.peek().is_some() && state.freeze_applies_to(freeze, &self.schedule.credential) {
                 for period in periods {
                     for (column, cell) in self.cells.iter_mut().enumerate() {
@@ -242,7 +242,7 @@ fn group_by_target<'a>(
     for schedule in state.schedules().values().filter(|row| row.next.is_some_and(|next| next < columns.end()))
     {
         let Some(credential) = state.credentials().get(&schedule.credential) else { continue };
-        let owner = state.identities().get(&credential.identity).map_or("", |it| it.owner.as_str());
+        let owner = state.identities().get(&credential.identity).map_or("", |identity| identity.owner.as_str());
         let target = &credential.target;
         let lane = if query.by_owner { owner } else { target.as_str() };
         targets.entry(target).or_default().push(ScheduleCounts {
@@ -339,14 +339,14 @@ impl ForecastSimulation<'_> {
     /// Counts the rotations of an interval schedule that nothing defers, which needs no simulation.
     /// Returns `false`, without counting, for any other schedule.
     fn count_interval(&self, tally: &mut TargetTally<'_, '_>, index: usize, budget: &mut usize) -> bool {
-        let row = tally.rows[index].schedule;
-        let (Timing::Every { period, .. }, Some(first)) = (&row.timing, row.fires_at()) else { return false };
-        if *period == Span(0) || row.active_deferral().is_some() || self.state.may_defer(row, self.now) {
+        let schedule = tally.rows[index].schedule;
+        let (Timing::Every { period, .. }, Some(first)) = (&schedule.timing, schedule.fires_at()) else { return false };
+        if *period == Span(0) || schedule.active_deferral().is_some() || self.state.may_defer(schedule, self.now) {
             return false;
         }
-        let (first, offset) = (first.max(self.now), jitter(row.name.as_str(), row.jitter));
-        let second = row.timing.next_after_with_rules(self.clock, Time(first.0.saturating_sub(offset.0)));
-        let later = successors(second.map(|it| it.plus(offset)), |at| Some(at.plus(*period)));
+        let (first, offset) = (first.max(self.now), jitter(schedule.name.as_str(), schedule.jitter));
+        let second = schedule.timing.next_after_with_rules(self.clock, Time(first.0.saturating_sub(offset.0)));
+        let later = successors(second.map(|due| due.plus(offset)), |at| Some(at.plus(*period)));
         let mut starts = [first].into_iter().chain(later).take_while(|at| *at < self.until);
         for at in starts.by_ref().take(MIN_COUNTED_ROTATIONS.max(*budget)) {
             tally.record_start(index, at);
@@ -364,39 +364,39 @@ impl ForecastSimulation<'_> {
         busy: usize,
         budget: &mut usize,
     ) {
-        let each = (MAX_ROTATIONS_IN_MEMORY.min(*budget / SIMULATED_ROTATION_COST) / busy.max(1))
+        let max_per_schedule = (MAX_ROTATIONS_IN_MEMORY.min(*budget / SIMULATED_ROTATION_COST) / busy.max(1))
             .max(MIN_COUNTED_ROTATIONS);
-        let (truncated, simulated) = self.simulate(tally, indexes, each, 0..each + 1);
+        let (truncated, simulated) = self.simulate(tally, indexes, max_per_schedule, 0..max_per_schedule + 1);
         truncated.into_iter().for_each(|index| tally.rows[index].is_incomplete = true);
         *budget = budget.saturating_sub(simulated * SIMULATED_ROTATION_COST);
     }
 
-    /// Simulates at most `each` rotations per schedule, and tallies the schedules whose rotation count is in `counted`.
+    /// Simulates at most `max_per_schedule` rotations each, and tallies the schedules whose rotation count is in `counted`.
     /// Returns the indexes of the schedules that reached the limit, and the number of simulated rotations.
     fn simulate(
         &self,
         tally: &mut TargetTally<'_, '_>,
         indexes: &[usize],
-        each: usize,
+        max_per_schedule: usize,
         counted: Range<usize>,
     ) -> (Vec<usize>, usize) {
         let rows: Vec<&Schedule> = indexes.iter().map(|index| tally.rows[*index].schedule).collect();
-        let horizon = ForecastHorizon { from: self.now, until: self.until, max_per_schedule: each };
+        let horizon = ForecastHorizon { from: self.now, until: self.until, max_per_schedule };
         let planned = self.state.forecast(self.clock, self.now, horizon, rows.iter().copied());
         let mut found: HashMap<&ScheduleName, (usize, usize)> =
             rows.into_iter().zip(indexes).map(|(row, index)| (&row.name, (*index, 0))).collect();
-        for it in &planned {
-            found.entry(&it.schedule.name).and_modify(|(_, count)| *count += 1);
+        for rotation in &planned {
+            found.entry(&rotation.schedule.name).and_modify(|(_, count)| *count += 1);
         }
-        for it in &planned {
+        for rotation in &planned {
             if let Some((index, _)) =
-                found.get(&it.schedule.name).filter(|(_, count)| counted.contains(count))
+                found.get(&rotation.schedule.name).filter(|(_, count)| counted.contains(count))
             {
-                tally.record_planned(*index, it);
+                tally.record_planned(*index, rotation);
             }
         }
         let truncated: BTreeSet<usize> =
-            found.into_values().filter(|(_, count)| *count == each).map(|(index, _)| index).collect();
+            found.into_values().filter(|(_, count)| *count == max_per_schedule).map(|(index, _)| index).collect();
         (truncated.into_iter().collect(), planned.len())
     }
 }

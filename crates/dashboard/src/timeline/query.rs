@@ -55,10 +55,10 @@ impl CalendarQuery {
     pub(super) fn from_request(request: &PageRequest, state: &State) -> Result<Self, PageError> {
         let period = CalendarPeriod::ALL
             .into_iter()
-            .find(|it| it.value_and_label().0 == request.param("span"))
+            .find(|period| period.value_and_label().0 == request.param("span"))
             .unwrap_or(CalendarPeriod::Day);
         let columns = period.columns(request.now);
-        let opened = match request.param("at") {
+        let selected_column = match request.param("at") {
             "" => None,
             text => {
                 let at = text.parse().map(Time).ok().filter(|at| *at < columns.end()).ok_or_else(|| {
@@ -74,7 +74,7 @@ impl CalendarQuery {
             period,
             by_owner,
             owners: owners::selected_owners(request, state),
-            selected_column: opened,
+            selected_column,
             lane,
         })
     }

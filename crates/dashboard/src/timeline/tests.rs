@@ -29,8 +29,8 @@ const UNLIMITED_BUDGET: usize = usize::MAX;
 #[tokio::test]
 async fn a_credential_that_rotates_each_minute_is_counted_for_the_whole_month() {
     let node = fleet(2_001);
-    put(&node, schedule(0, every(Span::minutes(1))));
-    (1..2_001).for_each(|number| put(&node, schedule(number, every(Span::days(10)))));
+    put_schedule(&node, schedule(0, every(Span::minutes(1))));
+    (1..2_001).for_each(|number| put_schedule(&node, schedule(number, every(Span::days(10)))));
     let month = calendar(&node, UNLIMITED_BUDGET, &query(CalendarPeriod::Month));
     assert!(month.total[1..].iter().all(|day| day.starts % 2_000 == 1_440), "{:?}", month.total);
     assert_eq!((month.incomplete, month.starting.total, month.starting.rows.len()), (0, 2_001, 100));
@@ -45,31 +45,31 @@ async fn a_credential_that_rotates_each_minute_is_counted_for_the_whole_month() 
 async fn the_counts_match_the_full_forecast() {
     let node = fleet(7);
     let stagger = Some(Stagger { at_once: 1, gap: Span::minutes(7) });
-    put(&node, PutSchedule { jitter: Span::hours(5), ..schedule(0, every(Span::minutes(50))) });
-    put(&node, PutSchedule { jitter: Span::hours(1), ..schedule(1, cron("*/20 * * * *")) });
-    put(
+    put_schedule(&node, PutSchedule { jitter: Span::hours(5), ..schedule(0, every(Span::minutes(50))) });
+    put_schedule(&node, PutSchedule { jitter: Span::hours(1), ..schedule(1, cron("*/20 * * * *")) });
+    put_schedule(
         &node,
         PutSchedule {
             settings: ScheduleSettings { window: Some(cron("* 2-4 * * *")), ..Default::default() },
             ..schedule(2, every(Span::minutes(10)))
         },
     );
-    put(
+    put_schedule(
         &node,
         PutSchedule {
             settings: ScheduleSettings { stagger, ..Default::default() },
             ..schedule(3, every(Span::hours(1)))
         },
     );
-    put(
+    put_schedule(
         &node,
         PutSchedule {
             settings: ScheduleSettings { stagger, ..Default::default() },
             ..schedule(4, every(Span::days(1)))
         },
     );
-    put(&node, schedule(5, cron("0 9 * * *")));
-    put(&node, schedule(6, every(Span::hours(3))));
+    put_schedule(&node, schedule(5, cron("0 9 * * *")));
+    put_schedule(&node, schedule(6, every(Span::hours(3))));
     // The first rotations are overdue.
     node.cluster.advance(Span::hours(7));
     let (state, now) = (node.context.consensus.local(), node.context.consensus.now());
@@ -80,11 +80,11 @@ async fn the_counts_match_the_full_forecast() {
         let planned = state.forecast(CronRules::default(), now, horizon, state.schedules().values());
         planned
             .iter()
-            .filter_map(|it| found.columns.index_of(it.at))
+            .filter_map(|rotation| found.columns.index_of(rotation.at))
             .for_each(|column| expected[column] += 1);
         assert_eq!(found.total.iter().map(|cell| cell.starts).collect::<Vec<u64>>(), expected);
-        let opened = CalendarQuery { selected_column: Some(found.columns.start(3)), ..query(period) };
-        assert_eq!(calendar(&node, UNLIMITED_BUDGET, &opened).total, [found.total[3]]);
+        let one_column = CalendarQuery { selected_column: Some(found.columns.start(3)), ..query(period) };
+        assert_eq!(calendar(&node, UNLIMITED_BUDGET, &one_column).total, [found.total[3]]);
     }
 }
 
@@ -93,9 +93,9 @@ async fn a_cell_opens_to_its_rotations_and_shows_freezes_and_windows() {
     let node = fleet(3);
     let columns = query(CalendarPeriod::Week).columns(node.context.consensus.now());
     let day = |column: usize| columns.start(column).to_string()[..10].to_owned();
-    put(&node, schedule(0, cron("0 9 * * *")));
-    put(&node, schedule(1, cron("0 9 * * *")));
-    put(
+    put_schedule(&node, schedule(0, cron("0 9 * * *")));
+    put_schedule(&node, schedule(1, cron("0 9 * * *")));
+    put_schedule(
         &node,
         PutSchedule {
             settings: ScheduleSettings { window: Some(cron("* 22 * * *")), ..Default::default() },
@@ -114,20 +114,20 @@ async fn a_cell_opens_to_its_rotations_and_shows_freezes_and_windows() {
     node.cluster.apply("test", freeze.into()).unwrap();
     let cell = |column: usize| format!("/ui/timeline?span=week&lane=db&at={}", columns.start(column).0);
 
-    let week = ready(&node, "/ui/timeline?span=week").await;
+    let week = read_when_ready(&node, "/ui/timeline?span=week").await;
     for shown in [cell(2).replace('&', "&amp;").as_str(), ">3!</a>", ">→❄</a>", "* 22 * * *", "busy day"]
     {
         assert!(week.contains(shown), "{shown} in {week}");
     }
-    let (busy, frozen) = (ready(&node, &cell(2)).await, ready(&node, &cell(4)).await);
+    let (busy, frozen) = (read_when_ready(&node, &cell(2)).await, read_when_ready(&node, &cell(4)).await);
     for shown in
         [format!("{}T09:00:00", day(2)).as_str(), "app-1", "another in the same minute", "its window"]
     {
         assert!(busy.contains(shown), "{shown} in {busy}");
     }
     assert!(frozen.contains("Moved rotations") && !frozen.contains("Credentials that rotate"), "{frozen}");
-    assert!(ready(&node, "/ui/timeline?span=week&owner=team-orders&by=owner").await.contains("app-0"));
-    assert!(ready(&node, "/ui/timeline?span=week&owner=others").await.contains("No rotations"));
+    assert!(read_when_ready(&node, "/ui/timeline?span=week&owner=team-orders&by=owner").await.contains("app-0"));
+    assert!(read_when_ready(&node, "/ui/timeline?span=week&owner=others").await.contains("No rotations"));
     for at in ["soon", "18446744073709551615"] {
         let response = get(&router(&node.dashboard), &format!("/ui/timeline?at={at}"), &cookie(&node)).await;
         assert_eq!(response.status(), StatusCode::BAD_REQUEST);
@@ -137,12 +137,12 @@ async fn a_cell_opens_to_its_rotations_and_shows_freezes_and_windows() {
 #[tokio::test]
 async fn the_page_responds_while_the_calendar_is_queued_and_caches_it_for_a_minute() {
     let node = fleet(2);
-    put(&node, schedule(0, every(Span::hours(1))));
-    let turn = node.dashboard.calendars.compute_permit.acquire().await.unwrap();
+    put_schedule(&node, schedule(0, every(Span::hours(1))));
+    let permit = node.dashboard.calendars.compute_permit.acquire().await.unwrap();
     assert!(read(&node, "/ui/timeline").await.contains(COMPUTING_TEXT));
-    drop(turn);
-    assert!(ready(&node, "/ui/timeline").await.contains("app-0"));
-    put(&node, schedule(1, every(Span::hours(1))));
+    drop(permit);
+    assert!(read_when_ready(&node, "/ui/timeline").await.contains("app-0"));
+    put_schedule(&node, schedule(1, every(Span::hours(1))));
     assert!(!read(&node, "/ui/timeline").await.contains("/ui/credentials/app-1"));
     node.cluster.advance(Span::minutes(1));
     read_until(&node, "/ui/timeline", |page| page.contains("/ui/credentials/app-1")).await;
@@ -151,8 +151,8 @@ async fn the_page_responds_while_the_calendar_is_queued_and_caches_it_for_a_minu
 #[tokio::test]
 async fn the_month_page_counts_every_one_of_many_schedules() {
     let node = fleet(500);
-    (0..500).for_each(|number| put(&node, schedule(number, every(Span::days(1)))));
-    let month = ready(&node, "/ui/timeline?span=month").await;
+    (0..500).for_each(|number| put_schedule(&node, schedule(number, every(Span::days(1)))));
+    let month = read_when_ready(&node, "/ui/timeline?span=month").await;
     assert!(month.contains("500 to start"), "{month}");
 }
 
@@ -193,7 +193,7 @@ fn schedule(number: usize, timing: Timing) -> PutSchedule {
     }
 }
 
-fn put(node: &TestNode, schedule: PutSchedule) {
+fn put_schedule(node: &TestNode, schedule: PutSchedule) {
     node.cluster.apply("test", schedule.into()).unwrap();
 }
 
@@ -222,18 +222,18 @@ async fn read(node: &Fleet, path: &str) -> String {
     text(get(&router(&node.dashboard), path, &cookie(node)).await).await
 }
 
-async fn ready(node: &Fleet, path: &str) -> String {
+async fn read_when_ready(node: &Fleet, path: &str) -> String {
     read_until(node, path, |page| !page.contains(COMPUTING_TEXT)).await
 }
 
 /// Polls the page until it matches. No sleep is needed, because each request waits briefly for the calendar.
 async fn read_until(node: &Fleet, path: &str, is_expected: impl Fn(&str) -> bool) -> String {
-    let began = Instant::now();
+    let started_at = Instant::now();
     loop {
         let page = read(node, path).await;
         if is_expected(&page) {
             return page;
         }
-        assert!(began.elapsed() < Duration::from_secs(120), "{path} stayed {page}");
+        assert!(started_at.elapsed() < Duration::from_secs(120), "{path} stayed {page}");
     }
 }
