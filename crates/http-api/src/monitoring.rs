@@ -60,9 +60,9 @@ async fn metrics(State(node): State<MonitoringState>, headers: HeaderMap) -> Res
             ([(header::CONTENT_TYPE, OPEN_METRICS)], text).into_response()
         }
         Err(status) => {
-            let http = Some(ProblemResponse::from(&status).status()).filter(|it| *it == 401 || *it == 403);
-            let http = http.unwrap_or(StatusCode::SERVICE_UNAVAILABLE);
-            (http, format!("{}\n", status.message())).into_response()
+            let http_status = Some(ProblemResponse::from(&status).status()).filter(|code| *code == 401 || *code == 403);
+            let http_status = http_status.unwrap_or(StatusCode::SERVICE_UNAVAILABLE);
+            (http_status, format!("{}\n", status.message())).into_response()
         }
     }
 }

@@ -153,7 +153,7 @@ async fn exchange_subject_token(
     let Some(proof) = form.subject_token.as_deref().map(str::trim) else {
         return invalid_request("`subject_token` is missing");
     };
-    if !form.subject_token_type.as_deref().is_some_and(|it| SUBJECT_TOKEN_TYPES.contains(&it)) {
+    if !form.subject_token_type.as_deref().is_some_and(|token_type| SUBJECT_TOKEN_TYPES.contains(&token_type)) {
         return invalid_request(&format!(
             "`subject_token_type` must be {}",
             SUBJECT_TOKEN_TYPES.join(" or ")
@@ -208,7 +208,7 @@ async fn grant_for_client_secret(
     headers: &HeaderMap,
     form: TokenRequestForm,
 ) -> Response {
-    let refused = || {
+    let invalid_client = || {
         let description =
             "`client_id` must be the name of a consumer's token, and `client_secret` the token itself";
         let mut response = oauth_error(StatusCode::UNAUTHORIZED, "invalid_client", description);
@@ -216,23 +216,23 @@ async fn grant_for_client_secret(
         response
     };
     let credentials = parse_basic_auth(headers).or_else(|| Some((form.client_id?, form.client_secret?)));
-    let Some((name, secret)) = credentials else { return refused() };
-    let Ok(bearer) = format!("Bearer {secret}").parse() else { return refused() };
+    let Some((name, secret)) = credentials else { return invalid_client() };
+    let Ok(bearer) = format!("Bearer {secret}").parse() else { return invalid_client() };
     let mut metadata = MetadataMap::new();
     metadata.insert("authorization", bearer);
-    let Ok(caller) = context.authenticator.authenticate(&metadata).await else { return refused() };
+    let Ok(caller) = context.authenticator.authenticate(&metadata).await else { return invalid_client() };
     if caller.token.as_str() != name || caller.role != Role::Consumer || caller.scope.is_some() {
-        return refused();
+        return invalid_client();
     }
     let now = context.consensus.now();
     let remaining =
-        caller.expires.map_or(MAX_ACCESS_TOKEN_TTL, |end| Duration::from_millis(end.since(now).0));
+        caller.expires.map_or(MAX_ACCESS_TOKEN_TTL, |expiry| Duration::from_millis(expiry.since(now).0));
     let ttl = remaining.min(MAX_ACCESS_TOKEN_TTL);
     let scopes = TokenScope::parse_list(form.scope.as_deref().unwrap_or_default());
     let (token, scope) = match scopes.iter().max() {
         None => (secret.into(), RECEIVER_SCOPES.to_owned()),
         Some(widest) => match context.authenticator.issue_scoped_token(&caller, *widest, ttl) {
-            Ok(token) => (token.to_text(), scopes.iter().map(|it| it.as_str()).collect::<Vec<_>>().join(" ")),
+            Ok(token) => (token.to_text(), scopes.iter().map(|scope| scope.as_str()).collect::<Vec<_>>().join(" ")),
             Err(error) => return exchange_response(Err(error)),
         },
     };

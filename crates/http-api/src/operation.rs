@@ -86,8 +86,8 @@ impl HttpOperation {
     }
 
     /// Overrides the response schema with one that is narrower than the response type.
-    pub(super) fn with_response_kind(self, answers: ResponseKind) -> Self {
-        Self { response_kind: answers, ..self }
+    pub(super) fn with_response_kind(self, response_kind: ResponseKind) -> Self {
+        Self { response_kind, ..self }
     }
 }
 
@@ -135,9 +135,9 @@ impl RawRequest {
     ) -> Result<Input, ProblemResponse> {
         let Some(body) = self.body.take() else {
             let path = serde_urlencoded::to_string(&self.params).unwrap_or_default();
-            let all = [path.as_str(), &self.query].into_iter().filter(|part| !part.is_empty());
-            let all = all.collect::<Vec<_>>().join("&");
-            return serde_urlencoded::from_str(&all)
+            let query = [path.as_str(), &self.query].into_iter().filter(|part| !part.is_empty());
+            let query = query.collect::<Vec<_>>().join("&");
+            return serde_urlencoded::from_str(&query)
                 .map_err(|error| ProblemResponse::malformed(error.to_string()));
         };
         if !self.query.is_empty() {
@@ -214,7 +214,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_body_may_have_a_byte_order_mark_and_no_field_twice() {
+    async fn a_byte_order_mark_is_accepted_and_duplicate_fields_are_rejected() {
         assert_eq!(read_json_object("\u{feff}{\"a\": 1}".into()).await.ok().unwrap()["a"], 1);
         for bad in [r#"{"role": "auditor", "role": "admin"}"#, "{} {}", "[]"] {
             assert!(read_json_object(bad.into()).await.is_err(), "{bad}");

@@ -1,5 +1,5 @@
 //! The HTTP operations. Most are generated from `admin.proto`; those that it marks as `handwritten` are built here and in
-//! `files`.
+//! `downloads`.
 
 use api::{
     FieldError,
@@ -116,7 +116,7 @@ fn lift_revocation_operation() -> HttpOperation {
         let revisions = service.lift_revocation(request).await?.into_inner().revisions;
         Ok(tonic::Response::new(RevocationResult { id, revisions }))
     };
-    HttpOperation::new::<ask::LiftRevocationInput, _, _, _, _>(endpoint::lift_revocation(), lift, |it| it)
+    HttpOperation::new::<ask::LiftRevocationInput, _, _, _, _>(endpoint::lift_revocation(), lift, |document| document)
 }
 
 /// The response repeats the name from the request.
@@ -127,7 +127,7 @@ fn issue_token_operation() -> HttpOperation {
         let issued = IssuedToken { name, token: reply.token.into(), expires: Timestamp(reply.expires_ms) };
         Ok(tonic::Response::new(issued))
     };
-    HttpOperation::new::<ask::IssueTokenInput, _, _, _, _>(endpoint::issue_token(), issue, |it| it)
+    HttpOperation::new::<ask::IssueTokenInput, _, _, _, _>(endpoint::issue_token(), issue, |document| document)
 }
 
 /// Returns one page of the stream of audit records.
@@ -138,14 +138,14 @@ fn list_audit_records_operation() -> HttpOperation {
             service.watch_audit(Request::from_parts(metadata, extensions, watch)).await?.into_inner();
         let records = stream.take(limit + 1).try_collect::<Vec<_>>().await?;
         let mut items: Vec<_> =
-            records.iter().filter_map(|it| it.record.as_ref()).map(AuditRecord::from).collect();
+            records.iter().filter_map(|response| response.record.as_ref()).map(AuditRecord::from).collect();
         let has_more = items.len() > limit;
         items.truncate(limit);
         let next = items.last().filter(|_| has_more).map(|last| last.sequence.to_string());
         Ok(tonic::Response::new(Page { items, next }))
     };
     let endpoint = Endpoint { summary: "Lists audit records in order".to_owned(), ..endpoint::watch_audit() };
-    HttpOperation::new::<ask::AuditRecords, _, _, _, _>(endpoint, read, |it| it)
+    HttpOperation::new::<ask::AuditRecords, _, _, _, _>(endpoint, read, |page| page)
 }
 
 #[derive(Default)]

@@ -77,7 +77,7 @@ impl From<&Status> for ProblemResponse {
     fn from(status: &Status) -> Self {
         let info = status.get_details_error_info();
         let (code, mut metadata) = info.map(|info| (info.reason, info.metadata)).unwrap_or_default();
-        let http = match (status.code(), code.as_str()) {
+        let http_status = match (status.code(), code.as_str()) {
             (_, "history_gone") => StatusCode::GONE,
             (_, "disk_full") => StatusCode::SERVICE_UNAVAILABLE,
             (Code::Ok, _) => StatusCode::OK,
@@ -94,9 +94,9 @@ impl From<&Status> for ProblemResponse {
             (Code::Internal | Code::DataLoss, _) => StatusCode::INTERNAL_SERVER_ERROR,
         };
         let mut problem =
-            Self::new(http, &code, status.message(), &metadata.remove("remedy").unwrap_or_default());
+            Self::new(http_status, &code, status.message(), &metadata.remove("remedy").unwrap_or_default());
         problem.document.request_id = metadata.remove("request_id");
-        if http == StatusCode::GONE {
+        if http_status == StatusCode::GONE {
             problem.document.snapshot = Some(FEED_SNAPSHOT_PATH);
         }
         problem
@@ -120,7 +120,7 @@ impl IntoResponse for ProblemResponse {
             StatusCode::FORBIDDEN => Some(r#"Bearer realm="revolve", error="insufficient_scope""#),
             _ => None,
         };
-        headers.extend(challenge.map(|it| (header::WWW_AUTHENTICATE, HeaderValue::from_static(it))));
+        headers.extend(challenge.map(|value| (header::WWW_AUTHENTICATE, HeaderValue::from_static(value))));
         if let Some(allowed) = self.allowed_methods {
             headers.insert(header::ALLOW, allowed);
         }

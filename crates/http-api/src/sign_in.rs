@@ -49,8 +49,8 @@ pub(super) fn routes(context: &Arc<ServiceContext>) -> Router {
 
 async fn list_providers(State(context): ContextState) -> Response {
     let state = context.consensus.local();
-    let providers = state.sign_ins().values().filter(|row| row.allows_flow(SignInFlow::Device)).map(|row| {
-        let SignIn { name, issuer, client_id, scope, client_secret, .. } = row;
+    let providers = state.sign_ins().values().filter(|sign_in| sign_in.allows_flow(SignInFlow::Device)).map(|sign_in| {
+        let SignIn { name, issuer, client_id, scope, client_secret, .. } = sign_in;
         json!({
             "name": name.as_str(), "issuer": issuer, "clientId": client_id, "scope": scope,
             "hasClientSecret": client_secret.is_some(),
@@ -61,9 +61,9 @@ async fn list_providers(State(context): ContextState) -> Response {
 
 async fn begin_device_flow(State(context): ContextState, name: SignInNamePath) -> Response {
     let result = async {
-        let row = find_device_sign_in(&context, &name)?;
-        let (provider, _permit) = provider::connect_provider(&context, &row).await?;
-        let scope = scope_for(&row.scope, &provider.metadata.scopes_supported);
+        let sign_in = find_device_sign_in(&context, &name)?;
+        let (provider, _permit) = provider::connect_provider(&context, &sign_in).await?;
+        let scope = scope_for(&sign_in.scope, &provider.metadata.scopes_supported);
         Ok(json!(provider.begin_device_flow(scope).await?))
     };
     oauth_response(result.await)
@@ -71,16 +71,16 @@ async fn begin_device_flow(State(context): ContextState, name: SignInNamePath) -
 
 async fn poll_device_flow(State(context): ContextState, name: SignInNamePath, body: Body) -> Response {
     let result = async {
-        let row = find_device_sign_in(&context, &name)?;
+        let sign_in = find_device_sign_in(&context, &name)?;
         let body = tokio::time::timeout(FORM_READ_TIMEOUT, to_bytes(body, MAX_FORM_BYTES)).await;
         let form = body.ok().and_then(|body| serde_urlencoded::from_bytes(&body.ok()?).ok());
         let DevicePollForm { device_code } = form.ok_or_else(|| {
             OpenIdError::Misconfigured("the body must be a short form with `device_code`".to_owned())
         })?;
-        let (provider, _permit) = provider::connect_provider(&context, &row).await?;
+        let (provider, _permit) = provider::connect_provider(&context, &sign_in).await?;
         let proof = provider.poll(&device_code).await?;
         let issued =
-            person::sign_in_with(&context, &row, proof.expose_secret()).await.map_err(sign_in_error)?;
+            person::sign_in_with(&context, &sign_in, proof.expose_secret()).await.map_err(sign_in_error)?;
         Ok(json!({
             "access_token": issued.token.expose_secret(), "token_type": "Bearer", "expires_in": issued.lifetime.as_secs(),
         }))
@@ -90,13 +90,13 @@ async fn poll_device_flow(State(context): ContextState, name: SignInNamePath, bo
 
 fn find_device_sign_in(context: &ServiceContext, name: &SignInNamePath) -> Result<SignIn, OpenIdError> {
     let state = context.consensus.local();
-    let row = name
+    let sign_in = name
         .as_ref()
         .ok()
         .and_then(|Path(name)| name.parse().ok())
         .and_then(|name| state.sign_ins().get(&name));
-    let row = row.filter(|row| row.allows_flow(SignInFlow::Device) && row.client_secret.is_some());
-    row.cloned().ok_or_else(|| {
+    let sign_in = sign_in.filter(|sign_in| sign_in.allows_flow(SignInFlow::Device) && sign_in.client_secret.is_some());
+    sign_in.cloned().ok_or_else(|| {
         OpenIdError::Misconfigured(
             "there is no sign-in of that name with a client secret and the device flow".to_owned(),
         )

@@ -417,20 +417,20 @@ fn in_order<S: Serializer>(sets: &[(String, String)], serializer: S) -> Result<S
 
 async fn poll_stream(
     State(context): ContextState,
-    Extension(leases): Extension<Arc<PolledTokens>>,
+    Extension(polled_tokens): Extension<Arc<PolledTokens>>,
     Path(id): Path<String>,
     request: Request,
 ) -> HandlerResult {
     let mut request = AuthorizedRequest::for_reading(&context, request, Action::WatchOwnFeed).await?;
     let PollBody { max_events, return_immediately, ack, set_errs } = request.parse_body()?;
-    let answers =
+    let poll_request =
         SignalsPollRequest { max_events, return_immediately, acknowledged: ack, rejected: set_errs };
     let call = request.call.without_slot();
-    let fetched =
-        poll::poll_stream(&call, &leases, &id, answers).await.map_err(|error| call.error_status(&error))?;
-    let polled = PollResponse { sets: fetched.tokens, more_available: fetched.has_more };
+    let batch =
+        poll::poll_stream(&call, &polled_tokens, &id, poll_request).await.map_err(|error| call.error_status(&error))?;
+    let polled = PollResponse { sets: batch.tokens, more_available: batch.has_more };
     let mut response = json_response(StatusCode::OK, &polled);
-    if let Ok(checkpoint) = HeaderValue::try_from(fetched.checkpoint) {
+    if let Ok(checkpoint) = HeaderValue::try_from(batch.checkpoint) {
         response.headers_mut().insert(CHECKPOINT_HEADER, checkpoint);
     }
     Ok(response)

@@ -196,8 +196,8 @@ async fn invalid_requests_get_a_specific_code_and_a_remedy() {
         ("POST", "/v1/apply", json!({ "resources": [{ "kind": "Target" }] }), 400, "invalid_request"),
     ];
     for (method, path, body, status, code) in cases {
-        let (found, problem) = api.request_json("admin", method, path, Some(body)).await;
-        assert_eq!((found.as_u16(), &problem["code"]), (status, &json!(code)), "{method} {path}: {problem}");
+        let (actual_status, problem) = api.request_json("admin", method, path, Some(body)).await;
+        assert_eq!((actual_status.as_u16(), &problem["code"]), (status, &json!(code)), "{method} {path}: {problem}");
         assert!(!problem["remedy"].as_str().unwrap().is_empty(), "{path}");
     }
 }
@@ -224,6 +224,7 @@ async fn a_resource_is_declared_shown_and_removed() {
 #[tokio::test]
 async fn a_request_with_an_idempotency_key_takes_effect_once() {
     let api = TestApi::new();
+    // Idempotency keys need feature level 2.
     api.node
         .cluster
         .apply("test", model::command::RaiseLevel { to: model::level::Level::SECOND }.into())
@@ -234,27 +235,27 @@ async fn a_request_with_an_idempotency_key_takes_effect_once() {
         api.request_json_with_headers("operator", "POST", "/v1/revocations", Some(hold(reason)), &headers)
             .await
     };
-    let (first, again) = (revoke("k1", "drill").await, revoke("k1", "drill").await);
-    assert_eq!((first.0, &first.1), (StatusCode::OK, &again.1));
+    let (first, repeated) = (revoke("k1", "drill").await, revoke("k1", "drill").await);
+    assert_eq!((first.0, &first.1), (StatusCode::OK, &repeated.1));
     assert_eq!(revoke("k1", "another").await.0, StatusCode::CONFLICT);
     assert_eq!(revoke("two words", "drill").await.0, StatusCode::BAD_REQUEST);
 }
 
 #[test]
-fn every_operation_is_described_once_under_a_verb_and_a_noun() {
+fn operation_ids_are_unique_and_consist_of_a_verb_and_a_noun() {
     let operations = operations::all_operations();
     let description = openapi::build_document(&operations);
     let mut ids = std::collections::BTreeSet::new();
     let verb_and_noun = regex::Regex::new("^[a-z]+([A-Z][a-z]+)+$").unwrap();
     for operation in &operations {
-        let described = &description["paths"][&operation.endpoint.path]
+        let operation_spec = &description["paths"][&operation.endpoint.path]
             [operation.endpoint.method.as_str().to_lowercase()];
-        let id = described["operationId"].as_str().unwrap();
+        let id = operation_spec["operationId"].as_str().unwrap();
         assert!(ids.insert(id.to_owned()) && verb_and_noun.is_match(id), "{id}");
         for part in operation.endpoint.path.split('/').filter_map(|part| part.strip_prefix('{')) {
             let name = part.trim_end_matches('}');
-            let parameters = described["parameters"].as_array().unwrap();
-            assert!(parameters.iter().any(|it| it["name"] == name && it["in"] == "path"), "{id}: {name}");
+            let parameters = operation_spec["parameters"].as_array().unwrap();
+            assert!(parameters.iter().any(|parameter| parameter["name"] == name && parameter["in"] == "path"), "{id}: {name}");
         }
     }
     assert!(ids.contains("listTargets") && ids.contains("getSignIn"), "{ids:?}");
@@ -317,7 +318,7 @@ async fn an_invalid_token_request_gets_an_oauth_error() {
 }
 
 #[tokio::test]
-async fn a_receiver_of_signals_gets_a_token_for_its_credentials() {
+async fn client_credentials_grant_issues_a_scoped_token() {
     let api = TestApi::new();
     let (status, server) = api.request_json("", "GET", "/.well-known/oauth-authorization-server", None).await;
     assert_eq!(status, StatusCode::OK);

@@ -51,7 +51,7 @@ impl RefusalSet {
     }
 
     pub(super) fn with_codes(self, codes: &[Code]) -> Self {
-        codes.iter().fold(self, |all, code| all.with_error(&CallError::refused(*code, "")))
+        codes.iter().fold(self, |refusals, code| refusals.with_error(&CallError::refused(*code, "")))
     }
 
     pub(super) fn with_body_errors(self) -> Self {

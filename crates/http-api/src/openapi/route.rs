@@ -16,8 +16,8 @@ pub(super) struct OpenApiRoute {
 impl OpenApiRoute {
     /// `name` is a verb and a noun, such as `release_credential`.
     pub(super) fn new(method: &str, path: &str, name: &str, summary: &str) -> Self {
-        let described = json!({ "operationId": camel_case(name), "summary": summary, "parameters": [] });
-        Self { method: method.to_lowercase(), path: path.to_owned(), definition: described }
+        let definition = json!({ "operationId": camel_case(name), "summary": summary, "parameters": [] });
+        Self { method: method.to_lowercase(), path: path.to_owned(), definition }
     }
 
     pub(super) fn with_field(mut self, field: &str, value: Value) -> Self {

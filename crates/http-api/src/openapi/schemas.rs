@@ -24,13 +24,13 @@ pub(super) struct SchemaRegistry {
 
 impl SchemaRegistry {
     pub(super) fn new() -> Self {
-        let settings = || SchemaSettings::draft2020_12().with(|it| it.definitions_path = COMPONENTS.into());
+        let settings = || SchemaSettings::draft2020_12().with(|settings| settings.definitions_path = COMPONENTS.into());
         let mut responses = settings().for_serialize().into_generator();
         responses.subschema_for::<Problem>();
         Self {
             responses,
             bodies: settings().into_generator(),
-            parameters: settings().with(|it| it.inline_subschemas = true).into_generator(),
+            parameters: settings().with(|settings| settings.inline_subschemas = true).into_generator(),
         }
     }
 
@@ -44,22 +44,22 @@ impl SchemaRegistry {
     }
 
     pub(super) fn into_components(mut self) -> Map<String, Value> {
-        let mut all: Map<String, Value> =
+        let mut components: Map<String, Value> =
             serde_json::from_str(STANDARD_SCHEMAS).expect("the file is a JSON object");
         for (name, schema) in take_named_schemas(&mut self.responses) {
-            all.insert(name, to_response_schema(schema));
+            components.insert(name, to_response_schema(schema));
         }
         for (name, schema) in take_named_schemas(&mut self.bodies) {
-            all.insert(format!("{name}{INPUT_SUFFIX}"), to_request_schema(schema));
+            components.insert(format!("{name}{INPUT_SUFFIX}"), to_request_schema(schema));
         }
         // A node cannot read the caller's files, so `{file: …}` is refused here.
-        all["SecretRefInput"] = json!({
+        components["SecretRefInput"] = json!({
             "type": "object",
             "properties": { "env": { "type": "string", "description": "A name in `secrets` of the request" } },
             "required": ["env"],
             "additionalProperties": false,
         });
-        all
+        components
     }
 }
 

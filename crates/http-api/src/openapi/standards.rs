@@ -46,11 +46,11 @@ fn health_routes() -> Vec<OpenApiRoute> {
     };
     let metrics = OpenApiRoute::new("GET", "/metrics", "get_metrics", "Get this node's metrics");
     let metrics = metrics.with_response(OK, monitoring::OPEN_METRICS, string_schema("OpenMetrics"));
-    let refused = [StatusCode::UNAUTHORIZED, StatusCode::FORBIDDEN, StatusCode::SERVICE_UNAVAILABLE];
+    let error_statuses = [StatusCode::UNAUTHORIZED, StatusCode::FORBIDDEN, StatusCode::SERVICE_UNAVAILABLE];
     vec![
         probe("/livez", "check_liveness", "Check that this node works"),
         probe("/readyz", "check_readiness", "Check that this node can serve calls"),
-        refused
+        error_statuses
             .into_iter()
             .fold(metrics, |route, status| route.with_response(status, TEXT, string_schema("The reason"))),
     ]
@@ -203,12 +203,12 @@ fn stream_routes() -> Vec<OpenApiRoute> {
 
 /// OpenID Shared Signals Framework 1.0, sections 8.1.2 and 8.1.4, and RFC 8936.
 fn stream_event_routes() -> Vec<OpenApiRoute> {
-    let unknown = [UnknownConsumer, UnknownStream];
+    let not_found_codes = [UnknownConsumer, UnknownStream];
     vec![
         OpenApiRoute::new("GET", "/v1/signals/status", "get_stream_status", "Get the status of a stream")
             .parameter("query", "stream_id", true, stream_id_schema())
             .with_response(OK, JSON, schema_ref("StreamStatus"))
-            .with_refusals(RefusalSet::for_read(&unknown)),
+            .with_refusals(RefusalSet::for_read(&not_found_codes)),
         OpenApiRoute::new(
             "POST",
             "/v1/signals/status",
@@ -217,7 +217,7 @@ fn stream_event_routes() -> Vec<OpenApiRoute> {
         )
         .body(JSON, true, schema_ref("StreamStatus"))
         .with_response(OK, JSON, schema_ref("StreamStatus"))
-        .with_refusals(RefusalSet::for_write(&unknown)),
+        .with_refusals(RefusalSet::for_write(&not_found_codes)),
         OpenApiRoute::new(
             "POST",
             "/v1/signals/verifications",
@@ -226,7 +226,7 @@ fn stream_event_routes() -> Vec<OpenApiRoute> {
         )
         .body(JSON, true, schema_ref("StreamVerification"))
         .with_empty_response(StatusCode::NO_CONTENT)
-        .with_refusals(RefusalSet::for_write(&unknown)),
+        .with_refusals(RefusalSet::for_write(&not_found_codes)),
         OpenApiRoute::new(
             "POST",
             "/v1/signals/streams/{id}/events",
@@ -240,7 +240,7 @@ fn stream_event_routes() -> Vec<OpenApiRoute> {
             "Revolve-Checkpoint",
             "A JWS with the revision up to which the feed is complete",
         )
-        .with_refusals(RefusalSet::for_write(&unknown).with_key_errors()),
+        .with_refusals(RefusalSet::for_write(&not_found_codes).with_key_errors()),
     ]
 }
 

@@ -23,24 +23,24 @@ fn every_default_is_allowed_by_its_own_schema() {
             assert_eq!(validate(&root, schema, &schema["default"]), Ok(()), "{schema}");
         }
     }
-    let wrong = [json!({ "minimum": 1, "default": 0 }), json!({ "enum": ["a"], "default": "" })];
-    assert!(wrong.iter().all(|schema| validate(schema, schema, &schema["default"]).is_err()));
+    let invalid_schemas = [json!({ "minimum": 1, "default": 0 }), json!({ "enum": ["a"], "default": "" })];
+    assert!(invalid_schemas.iter().all(|schema| validate(schema, schema, &schema["default"]).is_err()));
 }
 
 #[test]
-fn every_schema_is_used_under_a_name_that_does_not_depend_on_others() {
+fn every_schema_is_referenced_and_has_no_numeric_suffix() {
     let description = description();
     let references = nested_values(&description).into_iter().filter_map(|part| part["$ref"].as_str());
-    let used: BTreeSet<_> = references.filter_map(|it| it.strip_prefix("#/components/schemas/")).collect();
+    let used: BTreeSet<_> = references.filter_map(|reference| reference.strip_prefix("#/components/schemas/")).collect();
     let schemas = description["components"]["schemas"].as_object().unwrap();
     assert_eq!(used, schemas.keys().map(String::as_str).collect());
     // schemars appends a number to the second type with the same name.
-    let numbered: Vec<_> = used.iter().filter(|name| name.contains(|it: char| it.is_ascii_digit())).collect();
+    let numbered: Vec<_> = used.iter().filter(|name| name.contains(|c: char| c.is_ascii_digit())).collect();
     assert!(numbered.is_empty(), "{numbered:?}: use `#[schemars(rename = \"…\")]`");
 }
 
 #[tokio::test]
-async fn the_description_has_the_routes_of_the_router_and_no_others() {
+async fn the_openapi_document_lists_exactly_the_routes_of_the_router() {
     let api = TestApi::new();
     let mut served: BTreeSet<_> =
         paths(&monitoring::handlers()).into_iter().map(|path| ("GET", path)).collect();
@@ -52,15 +52,15 @@ async fn the_description_has_the_routes_of_the_router_and_no_others() {
             }
         }
     }
-    let described: BTreeSet<_> = routes(&description()).into_iter().collect();
-    let different: Vec<_> = served.symmetric_difference(&described).collect();
+    let operation_spec: BTreeSet<_> = routes(&description()).into_iter().collect();
+    let different: Vec<_> = served.symmetric_difference(&operation_spec).collect();
     assert!(different.is_empty(), "see `standards.rs` for {different:?}");
 }
 
 #[test]
 fn every_error_code_has_a_route() {
     // Only workers, gates, joining nodes and the token endpoint get these codes.
-    let elsewhere = [
+    let non_http_codes = [
         Code::StaleAttempt,
         Code::AttemptInFlight,
         Code::NotYet,
@@ -71,7 +71,7 @@ fn every_error_code_has_a_route() {
         Code::TooManyApprovals,
     ];
     let text = description()["paths"].to_string() + &Value::from(route::shared_responses()).to_string();
-    for code in Code::ALL.iter().filter(|code| !elsewhere.contains(code)) {
+    for code in Code::ALL.iter().filter(|code| !non_http_codes.contains(code)) {
         assert!(text.contains(&format!("\"{}\"", code.as_str())), "add `{code:?}` to the `errors` of an RPC");
     }
 }
@@ -82,9 +82,9 @@ async fn every_response_is_described() {
     let (api, description) = (TestApi::new(), description());
     api.hold();
     let mut codes = BTreeSet::new();
-    let of_node = paths(&monitoring::handlers());
-    for (method, path) in routes(&description).into_iter().filter(|(_, path)| !of_node.contains(path)) {
-        let described = &description["paths"][&path][method.to_lowercase()];
+    let monitoring_paths = paths(&monitoring::handlers());
+    for (method, path) in routes(&description).into_iter().filter(|(_, path)| !monitoring_paths.contains(path)) {
+        let operation_spec = &description["paths"][&path][method.to_lowercase()];
         let names = ["nothing", "No%20Name", "orders-db", "gate", "rev-1", "rot-9", "grant-9"];
         let targets: BTreeSet<_> = names.iter().map(|name| fill_path(&path, name)).collect();
         // The check of a credential would connect to its database, which this test does not run.
@@ -93,9 +93,9 @@ async fn every_response_is_described() {
             let reason = if target.contains("gate") || target.contains("orders-db") { "" } else { "drill" };
             for (token, reason) in [("", ""), ("gate", ""), ("admin", ""), ("admin", reason)] {
                 let body = (method == "POST").then(|| json!({ "reason": reason }));
-                let body = body.filter(|_| described["requestBody"].to_string().contains("\"reason\""));
+                let body = body.filter(|_| operation_spec["requestBody"].to_string().contains("\"reason\""));
                 let response = api.request(token, method, target, body, &[]).await;
-                let checked = check_response(&description, described, response).await;
+                let checked = check_response(&description, operation_spec, response).await;
                 let checked =
                     checked.unwrap_or_else(|error| panic!("{method} {target} by `{token}`: {error}"));
                 codes.extend(checked["code"].as_str().map(str::to_owned));
@@ -111,13 +111,13 @@ async fn every_response_is_described() {
 async fn the_documents_of_other_standards_are_described() {
     let (api, description) = (TestApi::new(), description());
     let call = async |token, method: &str, path: &str, name: &str, body: Value| {
-        let described = &description["paths"][path][method.to_lowercase()];
-        for form in described["requestBody"]["content"].as_object().unwrap().values() {
-            assert_eq!(validate(&description, &form["schema"], &body), Ok(()), "{method} {path}");
+        let operation_spec = &description["paths"][path][method.to_lowercase()];
+        for media_type in operation_spec["requestBody"]["content"].as_object().unwrap().values() {
+            assert_eq!(validate(&description, &media_type["schema"], &body), Ok(()), "{method} {path}");
         }
         let response = api.request(token, method, &fill_path(path, name), Some(body), &[]).await;
         assert!(response.status().is_success(), "{method} {path}: {}", response.status());
-        check_response(&description, described, response)
+        check_response(&description, operation_spec, response)
             .await
             .unwrap_or_else(|error| panic!("{method} {path}: {error}"))
     };
@@ -132,8 +132,8 @@ async fn the_documents_of_other_standards_are_described() {
     call("gate", "POST", "/v1/signals/status", "", paused).await;
 
     let user = call("operator", "POST", "/v1/scim/Users", "", json!({ "userName": "ada@corp" })).await;
-    let left = json!({ "Operations": [{ "op": "replace", "path": "active", "value": false }] });
-    call("operator", "PATCH", "/v1/scim/Users/{id}", user["id"].as_str().unwrap(), left).await;
+    let deactivation = json!({ "Operations": [{ "op": "replace", "path": "active", "value": false }] });
+    call("operator", "PATCH", "/v1/scim/Users/{id}", user["id"].as_str().unwrap(), deactivation).await;
 }
 
 #[tokio::test]
@@ -157,22 +157,22 @@ async fn a_path_that_is_not_utf_8_is_refused_as_a_problem() {
 }
 
 /// Checks that a response's status, media type and body match the description, and returns its JSON.
-async fn check_response(description: &Value, described: &Value, response: Response) -> Result<Value, String> {
+async fn check_response(description: &Value, operation_spec: &Value, response: Response) -> Result<Value, String> {
     let status = response.status();
-    let media_type = response.headers().get("content-type").map(|it| it.to_str().unwrap().to_owned());
+    let media_type = response.headers().get("content-type").map(|value| value.to_str().unwrap().to_owned());
     let body = to_bytes(response.into_body(), usize::MAX).await.unwrap();
-    let undescribed = |what: &str| format!("{what} is not described: {}", String::from_utf8_lossy(&body));
-    let expected = described["responses"].get(status.as_str()).ok_or_else(|| undescribed(status.as_str()))?;
+    let undescribed = |part: &str| format!("{part} is not described: {}", String::from_utf8_lossy(&body));
+    let expected = operation_spec["responses"].get(status.as_str()).ok_or_else(|| undescribed(status.as_str()))?;
     let Some(content) = resolve(description, expected).get("content") else {
         return if body.is_empty() { Ok(Value::Null) } else { Err(undescribed("a body")) };
     };
     let media_type = media_type.unwrap_or_default();
-    let form = content.get(&media_type).ok_or_else(|| undescribed(&media_type))?;
+    let media_type_object = content.get(&media_type).ok_or_else(|| undescribed(&media_type))?;
     if !media_type.ends_with("json") {
         return Ok(Value::Null);
     }
     let document = serde_json::from_slice(&body).unwrap();
-    validate(description, &form["schema"], &document).map(|()| document)
+    validate(description, &media_type_object["schema"], &document).map(|()| document)
 }
 
 fn description() -> Value {

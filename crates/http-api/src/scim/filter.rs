@@ -56,7 +56,7 @@ impl UserFilter {
     }
 
     pub fn matches(&self, state: &State, user: &DirectoryUser) -> bool {
-        self.0.iter().any(|all| all.iter().all(|comparison| comparison.matches(state, user)))
+        self.0.iter().any(|comparisons| comparisons.iter().all(|comparison| comparison.matches(state, user)))
     }
 }
 
@@ -96,7 +96,7 @@ impl FilterComparison {
             FilterAttribute::ExternalId => user.external_id.clone(),
             FilterAttribute::UserName => user.name.to_lowercase(),
             FilterAttribute::Active => {
-                users::is_active(state, user).map(|it| it.to_string()).unwrap_or_default()
+                users::is_active(state, user).map(|is_active| is_active.to_string()).unwrap_or_default()
             }
         };
         match self.operator {

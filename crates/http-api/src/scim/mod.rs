@@ -135,7 +135,7 @@ async fn find_user(request: &AuthorizedRequest, id: &str) -> Result<DirectoryUse
 async fn respond_to_search(request: &AuthorizedRequest, search: &UserSearch) -> ScimResult {
     let filter = search.filter()?;
     let state = request.or_problem(request.call.current_state().await)?;
-    let found = users::list(&state, |user| filter.as_ref().is_none_or(|it| it.matches(&state, user)));
+    let found = users::list(&state, |user| filter.as_ref().is_none_or(|filter| filter.matches(&state, user)));
     let page = found.iter().skip(search.start_index() - 1).take(search.count());
     let page: Vec<Value> =
         page.map(|user| search.project(users::to_resource(&state, &request.issuer, user))).collect();

@@ -64,7 +64,7 @@ impl UserSearch {
         let (requested, excluded) = (self.attributes.names(), self.excluded_attributes.names());
         let is_returned = |name: String| {
             let is_requested =
-                requested.is_empty() || requested.iter().any(|it| it.split('.').next() == Some(&name));
+                requested.is_empty() || requested.iter().any(|path| path.split('.').next() == Some(&name));
             name == "id" || name == "schemas" || is_requested && !excluded.contains(&name)
         };
         if let Some(attributes) = resource.as_object_mut() {
@@ -77,7 +77,7 @@ impl UserSearch {
 impl AttributeList {
     fn names(&self) -> Vec<String> {
         match self {
-            Self::Joined(text) => text.split(',').filter(|it| !it.is_empty()).map(attribute_name).collect(),
+            Self::Joined(text) => text.split(',').filter(|name| !name.is_empty()).map(attribute_name).collect(),
             Self::Array(names) => names.iter().map(|name| attribute_name(name)).collect(),
         }
     }

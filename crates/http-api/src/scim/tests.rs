@@ -9,9 +9,10 @@ use super::*;
 use crate::tests::TestApi;
 
 /// The id that releases before 0.4.0 gave `ada@corp`.
-const ADA: &str = "Users/YWRhQGNvcnA";
+const ADA_PATH: &str = "Users/YWRhQGNvcnA";
 
-fn api_at(level: Level) -> TestApi {
+/// Below level 4 the cluster stores only departures. From level 4 on, it also stores the directory's users.
+fn api_at_level(level: Level) -> TestApi {
     let api = TestApi::from_node(TestNode::start());
     api.node.cluster.apply("system", RaiseLevel { to: level }.into()).unwrap();
     api
@@ -22,7 +23,7 @@ async fn send(api: &TestApi, method: &str, path: &str, body: Value) -> (StatusCo
         "operator",
         method,
         &format!("{BASE_PATH}/{path}"),
-        Some(body).filter(|it| !it.is_null()),
+        Some(body).filter(|body| !body.is_null()),
     )
     .await
 }
@@ -46,9 +47,9 @@ fn has_left(api: &TestApi, name: &str) -> bool {
 }
 
 #[tokio::test]
-async fn ids_of_earlier_releases_report_departures_and_returns_at_every_level() {
+async fn legacy_user_ids_can_be_deactivated_and_reactivated_at_every_level() {
     for level in [Level::SECOND, Level::THIRD, Level::FOURTH] {
-        let api = api_at(level);
+        let api = api_at_level(level);
         let forms = [
             ("active".to_owned(), json!("False")),
             (format!("{USER_SCHEMA}:active"), json!(false)),
@@ -56,9 +57,9 @@ async fn ids_of_earlier_releases_report_departures_and_returns_at_every_level() 
             (String::new(), json!({ USER_SCHEMA: { "active": false } })),
         ];
         for (path, value) in forms {
-            assert_eq!(patch(&api, ADA, &path, value).await.1["active"], false, "{path} at level {level}");
+            assert_eq!(patch(&api, ADA_PATH, &path, value).await.1["active"], false, "{path} at level {level}");
             assert!(has_left(&api, "ada@corp"));
-            assert_eq!(send(&api, "PUT", ADA, json!({ "active": true })).await.1["active"], true);
+            assert_eq!(send(&api, "PUT", ADA_PATH, json!({ "active": true })).await.1["active"], true);
         }
         // `Ada@corp`
         assert_eq!(send(&api, "DELETE", "Users/QWRhQGNvcnA", Value::Null).await.0, StatusCode::NO_CONTENT);
@@ -68,7 +69,7 @@ async fn ids_of_earlier_releases_report_departures_and_returns_at_every_level() 
 
 #[tokio::test]
 async fn a_body_that_is_empty_or_has_wrong_types_is_refused() {
-    let api = api_at(Level::FOURTH);
+    let api = api_at_level(Level::FOURTH);
     send(&api, "POST", "Users", json!({ "userName": "ada@corp" })).await;
     for (method, body) in [
         ("PUT", Value::Null),
@@ -76,19 +77,19 @@ async fn a_body_that_is_empty_or_has_wrong_types_is_refused() {
         ("PATCH", json!({ "schemas": [{}], "Operations": [] })),
         ("PATCH", json!({ "Operations": [{ "op": 1, "path": "active", "value": false }] })),
     ] {
-        assert_eq!(send(&api, method, ADA, body.clone()).await.0, StatusCode::BAD_REQUEST, "{method} {body}");
+        assert_eq!(send(&api, method, ADA_PATH, body.clone()).await.0, StatusCode::BAD_REQUEST, "{method} {body}");
     }
     assert!(!has_left(&api, "ada@corp"));
 }
 
 #[tokio::test]
-async fn a_departure_that_a_person_recorded_stays_at_every_level() {
+async fn the_directory_cannot_undo_a_manually_recorded_departure() {
     for level in [Level::THIRD, Level::FOURTH] {
-        let api = api_at(level);
+        let api = api_at_level(level);
         let leave = RecordDeparture { owner: "ada@corp".into(), has_left: true, reason: "taken over".into() };
         api.node.cluster.apply("admin", leave.into()).unwrap();
         for active in [true, false, true] {
-            let (status, user) = patch(&api, ADA, "active", json!(active)).await;
+            let (status, user) = patch(&api, ADA_PATH, "active", json!(active)).await;
             assert_eq!((status, &user["active"]), (StatusCode::OK, &json!(false)), "{user}");
         }
     }
@@ -96,36 +97,36 @@ async fn a_departure_that_a_person_recorded_stays_at_every_level() {
 
 #[tokio::test]
 async fn below_level_4_a_rename_is_refused_unless_it_comes_with_a_departure() {
-    let api = api_at(Level::THIRD);
-    assert_eq!(patch(&api, ADA, "userName", json!("new@corp")).await.0, StatusCode::NOT_IMPLEMENTED);
-    let (status, _) = send(&api, "PUT", ADA, json!({ "userName": "new@corp", "active": false })).await;
+    let api = api_at_level(Level::THIRD);
+    assert_eq!(patch(&api, ADA_PATH, "userName", json!("new@corp")).await.0, StatusCode::NOT_IMPLEMENTED);
+    let (status, _) = send(&api, "PUT", ADA_PATH, json!({ "userName": "new@corp", "active": false })).await;
     assert!(status.is_success() && has_left(&api, "ada@corp") && has_left(&api, "new@corp"));
 }
 
 #[tokio::test]
 async fn an_id_survives_a_rename_and_is_not_given_to_a_successor() {
-    let api = api_at(Level::FOURTH);
+    let api = api_at_level(Level::FOURTH);
     let ada = json!({ "userName": "ada@corp", "active": true });
     let (_, first) = send(&api, "POST", "Users", ada.clone()).await;
     let (status, error) = send(&api, "POST", "Users", ada.clone()).await;
     assert_eq!((status, &error["scimType"]), (StatusCode::CONFLICT, &json!("uniqueness")));
-    let (_, renamed) = patch(&api, ADA, "userName", json!("new@corp")).await;
+    let (_, renamed) = patch(&api, ADA_PATH, "userName", json!("new@corp")).await;
     assert_eq!((&renamed["id"], &renamed["userName"]), (&first["id"], &json!("new@corp")));
-    assert_eq!(send(&api, "DELETE", ADA, Value::Null).await.0, StatusCode::NO_CONTENT);
+    assert_eq!(send(&api, "DELETE", ADA_PATH, Value::Null).await.0, StatusCode::NO_CONTENT);
     assert_eq!(search(&api, &[("filter", "userName ew \"@corp\"")]).await["totalResults"], 0);
 
     let (status, successor) = send(&api, "POST", "Users", ada).await;
     assert_eq!((status, &successor["active"]), (StatusCode::CREATED, &json!(true)));
     assert_ne!(successor["id"], first["id"]);
     for method in ["GET", "DELETE"] {
-        assert_eq!(send(&api, method, ADA, Value::Null).await.0, StatusCode::NOT_FOUND);
+        assert_eq!(send(&api, method, ADA_PATH, Value::Null).await.0, StatusCode::NOT_FOUND);
     }
     assert!(has_left(&api, "new@corp") && !has_left(&api, "ada@corp"));
 }
 
 #[tokio::test]
 async fn searches_filter_and_page() {
-    let api = api_at(Level::FOURTH);
+    let api = api_at_level(Level::FOURTH);
     for (name, active) in [("c@corp", true), ("A@corp", true), ("b \"or\" b@corp", false)] {
         send(&api, "POST", "Users", json!({ "userName": name, "externalId": name, "active": active })).await;
     }
@@ -162,10 +163,10 @@ async fn searches_filter_and_page() {
 
 #[tokio::test]
 async fn only_an_unlimited_operator_or_one_limited_to_scim_changes_users() {
-    let api = api_at(Level::FOURTH);
+    let api = api_at_level(Level::FOURTH);
     api.node.issue_token_for_environments("staging", Role::Operator, None, None, &["staging"]);
     api.node.issue_token_for_environments("directory", Role::Operator, None, None, &["scim"]);
-    let path = format!("{BASE_PATH}/{ADA}");
+    let path = format!("{BASE_PATH}/{ADA_PATH}");
     let anonymous = api.request("", "GET", &path, None, &[]).await;
     assert_eq!(anonymous.status(), StatusCode::UNAUTHORIZED);
     assert!(anonymous.headers().contains_key(header::WWW_AUTHENTICATE));
@@ -173,25 +174,25 @@ async fn only_an_unlimited_operator_or_one_limited_to_scim_changes_users() {
         assert_eq!(api.request_json(token, "DELETE", &path, None).await.0, StatusCode::FORBIDDEN);
     }
     assert_eq!(api.request_json("directory", "DELETE", &path, None).await.0, StatusCode::NO_CONTENT);
-    let back = json!({ "owner": "ada@corp", "returned": true, "reason": "why" });
+    let return_request = json!({ "owner": "ada@corp", "returned": true, "reason": "why" });
     assert_eq!(
-        api.request_json("directory", "POST", "/v1/owners/leave", Some(back)).await.0,
+        api.request_json("directory", "POST", "/v1/owners/leave", Some(return_request)).await.0,
         StatusCode::FORBIDDEN
     );
 }
 
 #[tokio::test]
 async fn invalid_changes_are_refused_with_their_scim_type() {
-    let api = api_at(Level::FOURTH);
+    let api = api_at_level(Level::FOURTH);
     let operation = |operation: Value| json!({ "Operations": [operation] });
     let requests = [
         ("POST", "Users", json!({}), "invalidValue"),
         ("POST", "Users", json!([]), "invalidSyntax"),
         ("POST", "Users", json!({ "userName": "a".repeat(300) }), "invalidValue"),
-        ("PUT", ADA, json!({ "schemas": [USER_SCHEMA], "active": true }), "invalidValue"),
-        ("PATCH", ADA, operation(json!({ "op": "replace", "path": "active", "value": 3 })), "invalidValue"),
-        ("PATCH", ADA, operation(json!({ "op": "remove", "path": "userName" })), "mutability"),
-        ("PATCH", ADA, operation(json!({ "op": "move", "path": "active" })), "invalidSyntax"),
+        ("PUT", ADA_PATH, json!({ "schemas": [USER_SCHEMA], "active": true }), "invalidValue"),
+        ("PATCH", ADA_PATH, operation(json!({ "op": "replace", "path": "active", "value": 3 })), "invalidValue"),
+        ("PATCH", ADA_PATH, operation(json!({ "op": "remove", "path": "userName" })), "mutability"),
+        ("PATCH", ADA_PATH, operation(json!({ "op": "move", "path": "active" })), "invalidSyntax"),
     ];
     for (method, path, body, scim_type) in requests {
         let (status, error) = send(&api, method, path, body).await;

@@ -37,7 +37,7 @@ pub(super) fn find(state: &State, id: &str) -> Option<DirectoryUser> {
     }
     // Each spelling of a name has its own id.
     let is_first_holder =
-        |user: &DirectoryUser| decode_base64_id(&user.id).is_some_and(|it| is_same_name(&it, &name));
+        |user: &DirectoryUser| decode_base64_id(&user.id).is_some_and(|id_name| is_same_name(&id_name, &name));
     holders.find(|user| user.deleted.is_none() && is_first_holder(user)).cloned()
 }
 
@@ -45,10 +45,10 @@ pub(super) fn find(state: &State, id: &str) -> Option<DirectoryUser> {
 /// directory does not create a user that it has already disabled.
 pub(super) fn list(state: &State, matches: impl Fn(&DirectoryUser) -> bool) -> Vec<Cow<'_, DirectoryUser>> {
     let stored = state.directory_users();
-    let owners = state.identities().values().map(|row| row.owner.as_str());
-    let leavers = state.departures().values().map(|row| row.owner.as_str());
-    let principals = state.tokens().values().filter(|row| row.is_live(state.now()));
-    let addresses = principals.map(|row| row.principal.as_str()).filter(|name| name.contains('@'));
+    let owners = state.identities().values().map(|identity| identity.owner.as_str());
+    let leavers = state.departures().values().map(|departure| departure.owner.as_str());
+    let principals = state.tokens().values().filter(|token| token.is_live(state.now()));
+    let addresses = principals.map(|token| token.principal.as_str()).filter(|name| name.contains('@'));
     let mut found = BTreeMap::new();
     let mut seen: HashSet<String> =
         stored.values().flat_map(DirectoryUser::names).map(str::to_lowercase).collect();
@@ -71,6 +71,7 @@ pub(super) fn new_user(state: &State, name: String) -> DirectoryUser {
     let has_predecessor = stored.contains(&user.id)
         || stored.values().any(|other| other.has_had_name(&name))
         || state.departure_of(&name).is_some_and(Departure::is_from_directory);
+    // A random id has to be stored, and users are stored only from feature level 4 on.
     if has_predecessor && state.level() >= Level::FOURTH {
         // The dot prevents collisions with Base64 ids.
         return DirectoryUser::new(format!("u.{:032x}", rand::random::<u128>()), name);
@@ -87,6 +88,7 @@ pub(super) async fn commit_change(
 ) -> Result<DirectoryUser, ProblemResponse> {
     let call = &request.call;
     call.record_object("owner", &user.name);
+    // Feature level 4 introduced stored directory users.
     if call.local_state().level() < Level::FOURTH {
         request.or_problem(change_without_storing(call, &user, operation, &changes).await)?;
     } else if operation != UserOperation::Update || changes != UserChanges::default() {

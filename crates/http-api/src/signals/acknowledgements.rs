@@ -40,16 +40,16 @@ struct PollOutcomes {
 /// Ignores unknown and already acknowledged ids.
 pub(super) async fn commit_acknowledgements(
     call: &ApiCall,
-    leases: &PolledTokens,
+    polled_tokens: &PolledTokens,
     consumer: &ConsumerName,
     stream: &SignalsStream,
     request: &SignalsPollRequest,
 ) -> Result<(), CallError> {
     let state = call.local_state();
     let Some(row) = state.consumers().get(consumer) else { return Ok(()) };
-    let to = SignalRecipient { state: &state, row, stream };
-    record_companion_results(leases, to, request);
-    let PollOutcomes { received, failed, verified, transient } = group_by_outcome(leases, to, request);
+    let recipient = SignalRecipient { state: &state, row, stream };
+    record_companion_results(polled_tokens, recipient, request);
+    let PollOutcomes { received, failed, verified, transient } = group_by_outcome(polled_tokens, recipient, request);
     record_receipts(call, consumer, Receipt::Received, &received).await?;
     for (range, detail) in failed {
         tracing::warn!(%consumer, revision = range.1, why = detail, "a receiver rejected an event");
@@ -61,8 +61,8 @@ pub(super) async fn commit_acknowledgements(
     }
     if let Some(detail) = transient.filter(|detail| *detail != row.undelivered) {
         let receipt = Receipt::Undelivered { detail };
-        let answer = ConsumerAck { consumer: consumer.clone(), receipt, ranges: Vec::new() };
-        call.context.feed_batches.acknowledge(answer, String::new()).await?;
+        let ack = ConsumerAck { consumer: consumer.clone(), receipt, ranges: Vec::new() };
+        call.context.feed_batches.acknowledge(ack, String::new()).await?;
     }
     Ok(())
 }
@@ -74,38 +74,38 @@ pub(super) async fn record_receipts(
     ranges: &[(u64, u64)],
 ) -> Result<(), CallError> {
     for ranges in ranges.chunks(caps::MAX_ACK_RANGES) {
-        let answer =
+        let ack =
             ConsumerAck { consumer: consumer.clone(), receipt: receipt.clone(), ranges: ranges.to_vec() };
-        call.context.feed_batches.acknowledge(answer, String::new()).await?;
+        call.context.feed_batches.acknowledge(ack, String::new()).await?;
     }
     Ok(())
 }
 
 /// Keeps the results for companion tokens in memory only, because the event's primary token is still unacknowledged.
-fn record_companion_results(leases: &PolledTokens, to: SignalRecipient<'_>, request: &SignalsPollRequest) {
-    let is_open = |jti: &&String| {
-        matches!(SecurityEventId::parse(jti, to), Some(SecurityEventId::Companion(revision))
-            if to.state.events().get(&revision).is_some() && !to.row.received.contains(revision))
+fn record_companion_results(polled_tokens: &PolledTokens, recipient: SignalRecipient<'_>, request: &SignalsPollRequest) {
+    let is_unacknowledged = |jti: &&String| {
+        matches!(SecurityEventId::parse(jti, recipient), Some(SecurityEventId::Companion(revision))
+            if recipient.state.events().get(&revision).is_some() && !recipient.row.received.contains(revision))
     };
     let refused = request.rejected.iter().filter(|(_, error)| !error.is_transient()).map(|(jti, _)| jti);
-    leases.set(refused.filter(is_open).cloned().collect(), PolledTokenStatus::Rejected);
-    leases
-        .set(request.acknowledged.iter().filter(is_open).cloned().collect(), PolledTokenStatus::Acknowledged);
+    polled_tokens.set(refused.filter(is_unacknowledged).cloned().collect(), PolledTokenStatus::Rejected);
+    polled_tokens
+        .set(request.acknowledged.iter().filter(is_unacknowledged).cloned().collect(), PolledTokenStatus::Acknowledged);
 }
 
 fn group_by_outcome(
-    leases: &PolledTokens,
-    to: SignalRecipient<'_>,
+    polled_tokens: &PolledTokens,
+    recipient: SignalRecipient<'_>,
     request: &SignalsPollRequest,
 ) -> PollOutcomes {
-    let SignalRecipient { state, row, stream } = to;
-    let (mut sorted, pending_snapshot) =
-        (PollOutcomes::default(), row.needs_snapshot.then(|| to.subscription_digest()));
+    let SignalRecipient { state, row, stream } = recipient;
+    let (mut outcomes, pending_snapshot) =
+        (PollOutcomes::default(), row.needs_snapshot.then(|| recipient.subscription_digest()));
     let acknowledged = request.acknowledged.iter().map(|jti| (jti, None));
     for (jti, error) in acknowledged.chain(request.rejected.iter().map(|(jti, error)| (jti, Some(error)))) {
-        let (range, is_companion_acknowledged) = match SecurityEventId::parse(jti, to) {
+        let (range, is_companion_acknowledged) = match SecurityEventId::parse(jti, recipient) {
             Some(SecurityEventId::Verification(number)) if stream.verifications.contains_key(&number) => {
-                sorted.verified.push(number);
+                outcomes.verified.push(number);
                 continue;
             }
             Some(SecurityEventId::Event(revision))
@@ -113,7 +113,7 @@ fn group_by_outcome(
                     && !row.received.contains(revision)
                     && state.events().get(&revision).is_none_or(|event| row.is_recipient_of(event)) =>
             {
-                let companion = leases.get(&SecurityEventId::Companion(revision).jti(to));
+                let companion = polled_tokens.get(&SecurityEventId::Companion(revision).jti(recipient));
                 ((revision, revision), companion == Some(PolledTokenStatus::Acknowledged))
             }
             Some(SecurityEventId::Snapshot { revision, coverage, .. })
@@ -124,10 +124,10 @@ fn group_by_outcome(
             Some(_) | None => continue,
         };
         match error {
-            Some(error) if error.is_transient() => sorted.transient = Some(error.text()),
-            Some(error) if !is_companion_acknowledged => sorted.failed.push((range, error.text())),
-            Some(_) | None => sorted.received.push(range),
+            Some(error) if error.is_transient() => outcomes.transient = Some(error.text()),
+            Some(error) if !is_companion_acknowledged => outcomes.failed.push((range, error.text())),
+            Some(_) | None => outcomes.received.push(range),
         }
     }
-    sorted
+    outcomes
 }

@@ -52,7 +52,7 @@ async fn a_stream_is_created_read_changed_and_deleted() {
         let stream = suite.create(delivery.clone()).await;
         let id = stream["stream_id"].as_str().unwrap();
         assert_eq!((&stream["iss"], &stream["aud"]), (&json!(ISSUER), &json!("gate")));
-        assert_eq!((&stream["delivery"]["method"], &stream["events_delivered"]), (&json!(method), &caep()));
+        assert_eq!((&stream["delivery"]["method"], &stream["events_delivered"]), (&json!(method), &caep_event_types()));
         assert_eq!(suite.send_json("POST", streams, configuration(delivery.clone())).await.0, 409);
         assert_eq!(
             suite.send_json("GET", &with_stream_id(streams, id), Value::Null).await,
@@ -83,9 +83,9 @@ async fn every_endpoint_rejects_bad_tokens_malformed_bodies_and_unknown_streams(
     let suite = Suite::start().await;
     let stream = suite.create(json!({ "method": POLL_METHOD })).await;
     let body = json!({ "stream_id": stream["stream_id"], "status": "paused" }).to_string();
-    let (own, read_only) = (suite.bearer(), format!("Bearer {}", suite.token("ssf.read").await));
+    let (manage_bearer, read_only) = (suite.bearer(), format!("Bearer {}", suite.token("ssf.read").await));
     let invalid = r#"Bearer realm="revolve", error="invalid_token""#;
-    for (method, url, changes) in suite.endpoints(&stream) {
+    for (method, url, is_write) in suite.endpoints(&stream) {
         let refusal = async |authorization: &str, url: &str| {
             let response = suite.send(authorization, method, url, &body).await;
             (response.status, response.challenge)
@@ -100,12 +100,12 @@ async fn every_endpoint_rejects_bad_tokens_malformed_bodies_and_unknown_streams(
             );
         }
         assert_eq!(refusal("Bearer invalid:1", &url).await, (401, invalid.into()), "{method} {url}");
-        if changes {
+        if is_write {
             let insufficient = r#"Bearer realm="revolve", error="insufficient_scope""#;
             assert_eq!(refusal(&read_only, &url).await, (403, insufficient.into()), "{method} {url}");
         }
         if !matches!(method, "GET" | "DELETE") {
-            assert_eq!(suite.send(&own, method, &url, ";{ broken").await.status, 400, "{method} {url}");
+            assert_eq!(suite.send(&manage_bearer, method, &url, ";{ broken").await.status, 400, "{method} {url}");
         }
     }
     let streams = suite.url("configuration_endpoint");
@@ -121,7 +121,7 @@ async fn every_endpoint_rejects_bad_tokens_malformed_bodies_and_unknown_streams(
         204
     );
     for (method, url, _) in suite.endpoints(&stream).into_iter().skip(1) {
-        assert_eq!(suite.send(&own, method, &url, &body).await.status, 404, "{method} {url}");
+        assert_eq!(suite.send(&manage_bearer, method, &url, &body).await.status, 404, "{method} {url}");
     }
     assert_ne!(suite.create(json!({ "method": POLL_METHOD })).await["delivery"], stream["delivery"]);
 }
@@ -181,8 +181,8 @@ async fn verifications_are_delivered_by_every_kind_of_poll() {
         next("with ack", json!({ "maxEvents": 10, "returnImmediately": true, "ack": [first] })).await;
     let third = next("long poll", json!({ "returnImmediately": false })).await;
     let error = json!({ third: { "err": "invalid_state", "description": "not ours" } });
-    for answers in [json!({ "maxEvents": 0, "ack": [second] }), json!({ "maxEvents": 0, "setErrs": error })] {
-        assert!(suite.poll(&stream, answers).await.is_empty());
+    for poll_body in [json!({ "maxEvents": 0, "ack": [second] }), json!({ "maxEvents": 0, "setErrs": error })] {
+        assert!(suite.poll(&stream, poll_body).await.is_empty());
     }
     let state = suite.api.node.context.consensus.local();
     assert!(state.consumers().values().all(|row| row.channel.stream().unwrap().verifications.is_empty()));
@@ -190,18 +190,18 @@ async fn verifications_are_delivered_by_every_kind_of_poll() {
 
 #[tokio::test]
 async fn a_paused_stream_holds_a_verification_and_a_disabled_one_drops_it() {
-    let (suite, now) = (Suite::start().await, json!({ "returnImmediately": true }));
+    let (suite, immediate_poll) = (Suite::start().await, json!({ "returnImmediately": true }));
     let stream = suite.create(json!({ "method": POLL_METHOD })).await;
     for (status, expected) in [("paused", vec!["meanwhile", "afterwards"]), ("disabled", vec!["afterwards"])]
     {
         suite.set_status(&stream, status).await;
         suite.verify(&stream, "meanwhile").await;
-        assert!(suite.poll(&stream, now.clone()).await.is_empty());
+        assert!(suite.poll(&stream, immediate_poll.clone()).await.is_empty());
         suite.set_status(&stream, "enabled").await;
         suite.verify(&stream, "afterwards").await;
-        let sets = suite.poll(&stream, now.clone()).await;
+        let sets = suite.poll(&stream, immediate_poll.clone()).await;
         let states: Vec<&str> =
-            sets.iter().filter_map(|it| it["events"][VERIFICATION]["state"].as_str()).collect();
+            sets.iter().filter_map(|claims| claims["events"][VERIFICATION]["state"].as_str()).collect();
         assert_eq!(states, expected);
     }
 }
@@ -217,7 +217,7 @@ async fn verifications_are_pushed_with_the_receivers_authorization_or_none() {
         let posted = endpoint.wait_for_requests(1).await.remove(0);
         assert_eq!(posted.headers.get("authorization").map(String::as_str), authorization);
         assert_eq!(posted.headers["content-type"], "application/secevent+jwt");
-        assert_verification(&suite.verified(&posted.body).await, &stream, "pushed");
+        assert_verification(&suite.verified_claims(&posted.body).await, &stream, "pushed");
         let url = with_stream_id(suite.url("configuration_endpoint"), stream["stream_id"].as_str().unwrap());
         assert_eq!(suite.send_json("DELETE", &url, Value::Null).await.0, 204);
     }
@@ -337,17 +337,17 @@ impl Suite {
         let (status, response) =
             self.send_json("POST", stream["delivery"]["endpoint_url"].as_str().unwrap(), body).await;
         assert_eq!(status, 200, "{response}");
-        let mut all = Vec::new();
+        let mut all_claims = Vec::new();
         for (jti, token) in response["sets"].as_object().unwrap() {
-            let claims = self.verified(token.as_str().unwrap()).await;
+            let claims = self.verified_claims(token.as_str().unwrap()).await;
             assert_eq!(claims["jti"], *jti);
-            all.push(claims);
+            all_claims.push(claims);
         }
-        all
+        all_claims
     }
 
     /// Runs the checks that apply to all event tokens, and returns the claims.
-    async fn verified(&self, token: &str) -> Value {
+    async fn verified_claims(&self, token: &str) -> Value {
         let keys = self.send("", "GET", self.url("jwks_uri"), "").await.body;
         let (keys, head): (JwkSet, _) =
             (serde_json::from_value(keys).unwrap(), decode_header(token).unwrap());
@@ -379,7 +379,7 @@ impl Suite {
         let (head, body) =
             self.api.send(request.body(Body::from(body.to_owned())).unwrap()).await.into_parts();
         let header_value =
-            |name: &str| head.headers.get(name).map_or("", |it| it.to_str().unwrap()).to_owned();
+            |name: &str| head.headers.get(name).map_or("", |value| value.to_str().unwrap()).to_owned();
         assert!(head.status != 200 || header_value("content-type").starts_with("application/json"), "{url}");
         let body = serde_json::from_slice(&to_bytes(body, usize::MAX).await.unwrap()).unwrap_or_default();
         Reply { status: head.status.as_u16(), challenge: header_value("www-authenticate"), body }
@@ -400,7 +400,7 @@ fn push(endpoint: &TestReceiver) -> Value {
     json!({ "method": PUSH_METHOD, "endpoint_url": endpoint.url, "authorization_header": PUSH_SECRET })
 }
 
-fn caep() -> Value {
+fn caep_event_types() -> Value {
     json!([SignalEventType::CredentialChange.uri(), SignalEventType::SessionRevoked.uri()])
 }
 

@@ -50,7 +50,7 @@ struct PendingTokenBatch {
     has_more: bool,
     /// An older token must be acknowledged first, so that events arrive in order.
     is_blocked: bool,
-    /// The last revision in `tokens` or `unwanted`.
+    /// The last revision in `tokens` or `unrequested`.
     up_to: u64,
     /// The receiver has been sent every event up to this revision.
     complete_to: u64,
@@ -61,7 +61,7 @@ struct PendingTokenBatch {
 /// The call must have released its slot, because a long poll counts as a stream.
 pub(crate) async fn poll_stream(
     call: &ApiCall,
-    leases: &PolledTokens,
+    polled_tokens: &PolledTokens,
     id: &str,
     request: SignalsPollRequest,
 ) -> Result<TokenBatch, CallError> {
@@ -72,30 +72,30 @@ pub(crate) async fn poll_stream(
     let context = &call.context;
     let _permit = call.stream_permit()?;
     let max_events = request.max_events.unwrap_or(MAX_EVENTS).min(MAX_EVENTS);
-    let until = Instant::now()
+    let deadline = Instant::now()
         + if request.return_immediately || max_events == 0 { Duration::ZERO } else { LONG_POLL_TIMEOUT };
-    acknowledgements::commit_acknowledgements(call, leases, &consumer, &stream, &request).await?;
+    acknowledgements::commit_acknowledgements(call, polled_tokens, &consumer, &stream, &request).await?;
     let mut revisions = context.feed_batches.watch_revisions();
-    let mut complete = context.shared_read.read().await?;
+    let mut linearized = context.shared_read.read().await?;
     loop {
         revisions.borrow_and_update();
-        let next = build_batch(call, leases, &complete.state, &consumer, id, max_events)?;
-        if next.up_to > 0 {
-            context.feed_batches.record_delivery(&consumer, next.up_to).await?;
+        let batch = build_batch(call, polled_tokens, &linearized.state, &consumer, id, max_events)?;
+        if batch.up_to > 0 {
+            context.feed_batches.record_delivery(&consumer, batch.up_to).await?;
         }
-        acknowledgements::record_receipts(call, &consumer, Receipt::Received, &next.unrequested).await?;
-        if !next.tokens.is_empty() || Instant::now() >= until {
+        acknowledgements::record_receipts(call, &consumer, Receipt::Received, &batch.unrequested).await?;
+        if !batch.tokens.is_empty() || Instant::now() >= deadline {
             call.caller.check_token_valid(&context.consensus.local(), call.now())?;
-            leases.set(next.tracking_keys, PolledTokenStatus::Outstanding);
-            let checkpoint = checkpoint::sign_checkpoint(&context.keys, &complete, next.complete_to)?;
-            return Ok(TokenBatch { tokens: next.tokens, has_more: next.has_more, checkpoint });
+            polled_tokens.set(batch.tracking_keys, PolledTokenStatus::Outstanding);
+            let checkpoint = checkpoint::sign_checkpoint(&context.keys, &linearized, batch.complete_to)?;
+            return Ok(TokenBatch { tokens: batch.tokens, has_more: batch.has_more, checkpoint });
         }
         tokio::select! {
             changed = revisions.changed() => changed.map_err(|_| CallError::ShuttingDown)?,
             () = sleep(RECHECK_INTERVAL) => {}
             () = context.shutdown.cancelled() => return Err(CallError::ShuttingDown),
         }
-        complete = if Instant::now() >= until {
+        linearized = if Instant::now() >= deadline {
             context.shared_read.read().await?
         } else {
             let state = context.consensus.local();
@@ -106,47 +106,47 @@ pub(crate) async fn poll_stream(
 
 fn build_batch(
     call: &ApiCall,
-    leases: &PolledTokens,
+    polled_tokens: &PolledTokens,
     state: &State,
     consumer: &ConsumerName,
     id: &str,
-    most: usize,
+    max_events: usize,
 ) -> Result<PendingTokenBatch, CallError> {
     let unknown = || CallError::refused(Code::UnknownStream, format!("stream `{id}` was removed"));
     let stream = stream_in(state, consumer, id).ok_or_else(unknown)?;
     let row = state.consumers().get(consumer).ok_or_else(unknown)?;
     let received = row.received.cursor();
-    let mut next = PendingTokenBatch { complete_to: received, ..PendingTokenBatch::default() };
-    if stream.status != StreamStatus::Enabled || most == 0 {
-        return Ok(next);
+    let mut batch = PendingTokenBatch { complete_to: received, ..PendingTokenBatch::default() };
+    if stream.status != StreamStatus::Enabled || max_events == 0 {
+        return Ok(batch);
     }
     let builder =
-        BatchBuilder { call, leases, recipient: SignalRecipient { state, row, stream }, max_events: most };
+        BatchBuilder { call, polled_tokens, recipient: SignalRecipient { state, row, stream }, max_events };
     for (number, verification) in &stream.verifications {
-        builder.add_message(&mut next, &SignalContent::Verification(*number, verification))?;
+        builder.add_message(&mut batch, &SignalContent::Verification(*number, verification))?;
     }
     if row.needs_snapshot {
         let snapshot = build_snapshot(state, &row.subscription);
-        if builder.add_message(&mut next, &SignalContent::Snapshot(&snapshot, state.now()))? {
-            (next.up_to, next.complete_to) = (snapshot.revision, snapshot.revision);
+        if builder.add_message(&mut batch, &SignalContent::Snapshot(&snapshot, state.now()))? {
+            (batch.up_to, batch.complete_to) = (snapshot.revision, snapshot.revision);
         }
-        return Ok(next);
+        return Ok(batch);
     }
-    builder.add_events(&mut next)?;
-    next.complete_to =
-        if next.has_more || next.is_blocked { next.up_to.max(received) } else { state.revision() };
-    Ok(next)
+    builder.add_events(&mut batch)?;
+    batch.complete_to =
+        if batch.has_more || batch.is_blocked { batch.up_to.max(received) } else { state.revision() };
+    Ok(batch)
 }
 
 struct BatchBuilder<'a> {
     call: &'a ApiCall,
-    leases: &'a PolledTokens,
+    polled_tokens: &'a PolledTokens,
     recipient: SignalRecipient<'a>,
     max_events: usize,
 }
 
 impl BatchBuilder<'_> {
-    fn add_events(&self, next: &mut PendingTokenBatch) -> Result<(), CallError> {
+    fn add_events(&self, batch: &mut PendingTokenBatch) -> Result<(), CallError> {
         let SignalRecipient { state, row, .. } = self.recipient;
         let (visible, received) = (VisibleEvents::Tracked(row), row.received.cursor());
         let mut previous = visible.last_revision_up_to(state, received);
@@ -158,12 +158,12 @@ impl BatchBuilder<'_> {
             }
             let content = SignalContent::Event(&wire);
             if content.primary_token(self.recipient).is_none() {
-                next.unrequested.push((event.revision, event.revision));
-            } else if !self.add_message(next, &content)? {
-                next.is_blocked = true;
+                batch.unrequested.push((event.revision, event.revision));
+            } else if !self.add_message(batch, &content)? {
+                batch.is_blocked = true;
                 break;
             }
-            next.up_to = event.revision;
+            batch.up_to = event.revision;
         }
         Ok(())
     }
@@ -172,18 +172,18 @@ impl BatchBuilder<'_> {
     /// companion goes first, because acknowledging the primary token completes the message.
     fn add_message(
         &self,
-        next: &mut PendingTokenBatch,
+        batch: &mut PendingTokenBatch,
         content: &SignalContent<'_>,
     ) -> Result<bool, CallError> {
         let Some(token) = content.primary_token(self.recipient) else { return Ok(false) };
-        let leases = self.leases;
-        let is_settled = |it: &TokenIdentity| {
-            matches!(leases.get(&it.jti), Some(PolledTokenStatus::Acknowledged | PolledTokenStatus::Rejected))
+        let polled_tokens = self.polled_tokens;
+        let is_settled = |identity: &TokenIdentity| {
+            matches!(polled_tokens.get(&identity.jti), Some(PolledTokenStatus::Acknowledged | PolledTokenStatus::Rejected))
         };
-        for head in
-            content.companion_token(self.recipient).filter(|it| !is_settled(it)).into_iter().chain([token])
+        for token_identity in
+            content.companion_token(self.recipient).filter(|identity| !is_settled(identity)).into_iter().chain([token])
         {
-            let leased_as = match content {
+            let tracking_key = match content {
                 // Use a stable key: until the receiver acknowledges, a new snapshot would differ only in its time.
                 SignalContent::Snapshot(..) => {
                     let at = self.recipient.row.last_answer.unwrap_or_default();
@@ -194,18 +194,18 @@ impl BatchBuilder<'_> {
                     }
                     .jti(self.recipient)
                 }
-                SignalContent::Event(_) | SignalContent::Verification(..) => head.jti.clone(),
+                SignalContent::Event(_) | SignalContent::Verification(..) => token_identity.jti.clone(),
             };
-            if leases.get(&leased_as).is_some() {
+            if polled_tokens.get(&tracking_key).is_some() {
                 return Ok(false);
             }
-            if next.tokens.len() >= self.max_events {
-                next.has_more = true;
+            if batch.tokens.len() >= self.max_events {
+                batch.has_more = true;
                 return Ok(false);
             }
-            let signed = content.sign(&head, &self.call.context.keys, self.recipient)?;
-            next.tokens.push((head.jti, signed));
-            next.tracking_keys.push(leased_as);
+            let signed = content.sign(&token_identity, &self.call.context.keys, self.recipient)?;
+            batch.tokens.push((token_identity.jti, signed));
+            batch.tracking_keys.push(tracking_key);
         }
         Ok(true)
     }

@@ -26,16 +26,16 @@ pub(crate) struct PolledTokens(Mutex<BTreeMap<String, (PolledTokenStatus, Instan
 
 impl PolledTokens {
     pub(super) fn get(&self, id: &str) -> Option<PolledTokenStatus> {
-        let leases = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        leases.get(id).filter(|(_, until)| *until > Instant::now()).map(|(lease, _)| *lease)
+        let entries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        entries.get(id).filter(|(_, expires_at)| *expires_at > Instant::now()).map(|(status, _)| *status)
     }
 
-    pub(super) fn set(&self, ids: Vec<String>, lease: PolledTokenStatus) {
+    pub(super) fn set(&self, ids: Vec<String>, status: PolledTokenStatus) {
         let now = Instant::now();
-        let until =
-            now + if lease == PolledTokenStatus::Outstanding { REDELIVER_AFTER } else { RESULT_RETENTION };
-        let mut leases = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        leases.retain(|_, (_, until)| *until > now);
-        leases.extend(ids.into_iter().map(|id| (id, (lease, until))));
+        let expires_at =
+            now + if status == PolledTokenStatus::Outstanding { REDELIVER_AFTER } else { RESULT_RETENTION };
+        let mut entries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        entries.retain(|_, (_, expires_at)| *expires_at > now);
+        entries.extend(ids.into_iter().map(|id| (id, (status, expires_at))));
     }
 }

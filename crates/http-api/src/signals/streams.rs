@@ -165,8 +165,8 @@ async fn put_stream(
     call.propose(ChangeStream { consumer: consumer.clone(), stream: id.clone(), change }).await?;
     wait_for_signing_key(call).await?;
     let state = call.current_state().await?;
-    let gone = || CallError::refused(Code::Conflict, "the stream was removed during this request");
-    stream_in(&state, consumer, &id).cloned().ok_or_else(gone)
+    let removed_error = || CallError::refused(Code::Conflict, "the stream was removed during this request");
+    stream_in(&state, consumer, &id).cloned().ok_or_else(removed_error)
 }
 
 /// Waits until a signing key exists, so that a receiver that fetches the public keys next will find it.

@@ -125,10 +125,10 @@ async fn acknowledged_events_count_as_received_and_rejected_ones_as_failed() {
     assert_eq!((&event["change_type"], &event["revolve"]["revision"]), (&json!("revoke"), &json!(1)));
 
     // Delivered events are not repeated immediately, and ids that were never delivered are ignored.
-    let taken =
+    let acked =
         ["event-4".into(), receiver.jti("event-4"), receiver.jti("event-99"), receiver.jti("event-1")];
     let refused = json!({ receiver.jti("event-2"): { "err": "invalid_request", "description": "what?" } });
-    let (sets, _) = receiver.poll(json!({ "ack": taken, "setErrs": refused })).await;
+    let (sets, _) = receiver.poll(json!({ "ack": acked, "setErrs": refused })).await;
     assert_eq!(ids(&sets), ["event-3", "event-4"]);
     let row = receiver.row();
     assert_eq!((row.received.cursor(), row.enforced.cursor()), (2, 0));
@@ -140,47 +140,47 @@ async fn acknowledged_events_count_as_received_and_rejected_ones_as_failed() {
 }
 
 #[tokio::test]
-async fn a_stream_is_managed_as_the_framework_says() {
+async fn stream_management_follows_the_shared_signals_framework() {
     let receiver = Receiver::new().await;
-    let named = format!("{STREAMS_PATH}?stream_id={}", receiver.id);
-    let (_, shown) = receiver.request_json("GET", &named, Value::Null).await;
-    assert_eq!(shown["delivery"]["method"], POLL_METHOD);
-    assert_eq!(shown["events_delivered"], json!(SignalEventType::ALL.map(SignalEventType::uri)));
-    assert_eq!(receiver.request_json("GET", STREAMS_PATH, Value::Null).await, (200, json!([shown])));
+    let stream_url = format!("{STREAMS_PATH}?stream_id={}", receiver.id);
+    let (_, configuration) = receiver.request_json("GET", &stream_url, Value::Null).await;
+    assert_eq!(configuration["delivery"]["method"], POLL_METHOD);
+    assert_eq!(configuration["events_delivered"], json!(SignalEventType::ALL.map(SignalEventType::uri)));
+    assert_eq!(receiver.request_json("GET", STREAMS_PATH, Value::Null).await, (200, json!([configuration])));
     assert_eq!(
         receiver.request_json("POST", STREAMS_PATH, json!({})).await.0,
         409,
         "a consumer has only one stream"
     );
 
-    let only = json!([SignalEventType::SessionRevoked.uri(), "https://e.example/unknown"]);
+    let requested_events = json!([SignalEventType::SessionRevoked.uri(), "https://e.example/unknown"]);
     let change =
-        json!({ "stream_id": receiver.id, "iss": shown["iss"], "aud": ["gate"], "events_requested": only });
+        json!({ "stream_id": receiver.id, "iss": configuration["iss"], "aud": ["gate"], "events_requested": requested_events });
     let (status, changed) = receiver.request_json("PATCH", STREAMS_PATH, change.clone()).await;
-    assert_eq!((status, &changed["events_requested"]), (200, &only));
+    assert_eq!((status, &changed["events_requested"]), (200, &requested_events));
     assert_eq!(changed["events_delivered"], json!([SignalEventType::SessionRevoked.uri()]));
-    let described = json!({ "stream_id": receiver.id, "description": "ours" });
+    let description_change = json!({ "stream_id": receiver.id, "description": "ours" });
     assert_eq!(
-        receiver.request_json("PATCH", STREAMS_PATH, described.clone()).await.1["events_requested"],
-        only
+        receiver.request_json("PATCH", STREAMS_PATH, description_change.clone()).await.1["events_requested"],
+        requested_events
     );
-    let (_, replaced) = receiver.request_json("PUT", STREAMS_PATH, described).await;
+    let (_, replaced) = receiver.request_json("PUT", STREAMS_PATH, description_change).await;
     assert_eq!((&replaced["description"], replaced.get("events_requested")), (&json!("ours"), None));
-    for wrong in [
+    for invalid in [
         json!({ "stream_id": receiver.id, "iss": "https://else.example" }),
         json!({ "stream_id": receiver.id, "events_requested": ["https://e.example/unknown"] }),
         json!({ "stream_id": receiver.id, "delivery": { "method": PUSH_METHOD, "endpoint_url": "https://127.0.0.1/" } }),
         json!({ "stream_id": receiver.id, "delivery": { "method": "fax" } }),
         json!({ "description": "whose?" }),
     ] {
-        assert_eq!(receiver.request_json("PATCH", STREAMS_PATH, wrong.clone()).await.0, 400, "{wrong}");
+        assert_eq!(receiver.request_json("PATCH", STREAMS_PATH, invalid.clone()).await.0, 400, "{invalid}");
     }
 
     for status in ["paused", "disabled", "enabled"] {
         let body = json!({ "stream_id": receiver.id, "status": status, "reason": "drill" });
         assert_eq!(receiver.request_json("POST", STATUS_PATH, body.clone()).await, (200, body.clone()));
-        let named = format!("{STATUS_PATH}?stream_id={}", receiver.id);
-        assert_eq!(receiver.request_json("GET", &named, Value::Null).await, (200, body));
+        let stream_url = format!("{STATUS_PATH}?stream_id={}", receiver.id);
+        assert_eq!(receiver.request_json("GET", &stream_url, Value::Null).await, (200, body));
     }
     let unknown = json!({ "stream_id": "other", "status": "paused" });
     assert_eq!(receiver.request_json("POST", STATUS_PATH, unknown.clone()).await.0, 404);
@@ -192,8 +192,8 @@ async fn a_stream_is_managed_as_the_framework_says() {
     );
     assert_eq!(receiver.api.request_json("operator", "POST", STATUS_PATH, Some(unknown)).await.0, 403);
 
-    assert_eq!(receiver.request_json("DELETE", &named, Value::Null).await.0, 204);
-    assert_eq!(receiver.request_json("DELETE", &named, Value::Null).await.0, 404);
+    assert_eq!(receiver.request_json("DELETE", &stream_url, Value::Null).await.0, 204);
+    assert_eq!(receiver.request_json("DELETE", &stream_url, Value::Null).await.0, 404);
     assert_eq!(receiver.request_json("GET", STREAMS_PATH, Value::Null).await, (200, json!([])));
 }
 
@@ -211,7 +211,7 @@ async fn a_paused_stream_delays_events_and_a_disabled_one_resumes_with_a_snapsho
     let verification = sets.iter().find(|(id, _)| id.starts_with("verification-1.")).unwrap();
     assert_eq!(verification.1["events"], json!({ VERIFICATION: { "state": "s" } }));
     assert_eq!(verification.1["sub_id"], json!({ "format": "opaque", "id": receiver.id }));
-    assert_eq!(sets.len(), 2, "and the event that was held");
+    assert_eq!(sets.len(), 2, "the event from during the pause is delivered too");
     receiver.poll(json!({ "ack": [verification.0] })).await;
     assert!(receiver.row().channel.stream().unwrap().verifications.is_empty());
 
@@ -300,16 +300,16 @@ async fn a_leak_is_polled_as_caep_and_risc_and_acknowledging_either_is_enough() 
     for (supported, max_events) in [(caep, 1), (caep, 10), (risc, 1), (risc, 10)] {
         let receiver = Receiver::new().await;
         receiver.api.revoke(ReasonCode::KeyCompromise);
-        let (mut delivered, mut answers) = (Vec::new(), json!({}));
+        let (mut delivered, mut poll_body) = (Vec::new(), json!({}));
         for _ in 0..3 {
-            answers["maxEvents"] = max_events.into();
-            let (sets, _) = receiver.poll(answers).await;
-            answers = json!({ "ack": [], "setErrs": {} });
+            poll_body["maxEvents"] = max_events.into();
+            let (sets, _) = receiver.poll(poll_body).await;
+            poll_body = json!({ "ack": [], "setErrs": {} });
             for (jti, claims) in &sets {
                 if claims["events"].get(supported).is_some() {
-                    answers["ack"] = json!([jti]);
+                    poll_body["ack"] = json!([jti]);
                 } else {
-                    answers["setErrs"][jti] = json!({ "err": "invalid_request" });
+                    poll_body["setErrs"][jti] = json!({ "err": "invalid_request" });
                 }
             }
             delivered.extend(sets);
@@ -330,13 +330,14 @@ async fn a_leak_is_pushed_as_caep_and_risc_and_only_a_proxy_error_is_retried() {
     receiver.api.revoke(ReasonCode::KeyCompromise);
     let row = test_receiver::wait_for_consumer(&receiver.api.node, |row| row.received.cursor() == 1).await;
     let delivered: Vec<Value> =
-        endpoint.wait_for_requests(3).await.iter().map(|it| claims(&it.body)["jti"].clone()).collect();
+        endpoint.wait_for_requests(3).await.iter().map(|request| claims(&request.body)["jti"].clone()).collect();
     assert_eq!(delivered, ["event-1", "compromise-1", "compromise-1"].map(|id| json!(receiver.jti(id))));
     assert!(row.failed.is_empty(), "{row:?}");
 }
 
 #[tokio::test]
 async fn only_requested_events_are_pushed_and_http_410_disables_the_stream() {
+    // From level 3 on, HTTP 410 also marks the consumer as gone.
     for level in [Level::SECOND, Level::THIRD] {
         let endpoint = test_receiver::TestReceiver::start(410, "").await;
         let receiver =
@@ -387,9 +388,9 @@ async fn a_status_list_is_served_with_an_etag_and_changes_with_a_hold() {
     assert_eq!((status, &list["sub"], &list["ttl"]), (200, &json!(uri), &json!(60)));
     assert_eq!(read(&tag).await.0, 304);
     api.hold();
-    let (status, _, held) = read(&tag).await;
+    let (status, _, token_after_hold) = read(&tag).await;
     assert_eq!(status, 200);
-    assert_ne!(claims(&held)["status_list"], list["status_list"]);
+    assert_ne!(claims(&token_after_hold)["status_list"], list["status_list"]);
     assert_eq!(api.request_json("gate", "GET", "/v1/status-lists/none", None).await.0, 404);
     assert_eq!(api.request_json("gate", "GET", &format!("{path}?time=1"), None).await.0, 501);
     assert_eq!(api.request_json("", "GET", path, None).await.0, 401);

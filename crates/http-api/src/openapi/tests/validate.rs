@@ -6,18 +6,18 @@ use serde_json::Value;
 /// `root` resolves references. Unlike in the standard, an object may have only the properties that its schema lists, so
 /// that a field missing from the OpenAPI document is noticed.
 pub(super) fn validate(root: &Value, schema: &Value, value: &Value) -> Result<(), String> {
-    let ensure = |holds: bool, keyword: &str| match schema.get(keyword) {
-        Some(rule) if !holds => Err(format!("{value} violates `{keyword}`: {rule}")),
+    let ensure = |is_satisfied: bool, keyword: &str| match schema.get(keyword) {
+        Some(rule) if !is_satisfied => Err(format!("{value} violates `{keyword}`: {rule}")),
         Some(_) | None => Ok(()),
     };
     let list = |keyword: &str| schema[keyword].as_array().into_iter().flatten();
-    let fitting = |keyword| list(keyword).filter(|option| validate(root, option, value).is_ok()).count();
+    let count_matching = |keyword| list(keyword).filter(|option| validate(root, option, value).is_ok()).count();
     if schema.get("$ref").is_some() {
         validate(root, resolve(root, schema), value)?;
     }
     list("allOf").try_for_each(|part| validate(root, part, value))?;
-    ensure(fitting("anyOf") > 0, "anyOf")?;
-    ensure(fitting("oneOf") == 1, "oneOf")?;
+    ensure(count_matching("anyOf") > 0, "anyOf")?;
+    ensure(count_matching("oneOf") == 1, "oneOf")?;
     ensure(list("type").chain([&schema["type"]]).any(|name| has_type(value, name)), "type")?;
     ensure(list("enum").any(|word| word == value), "enum")?;
     ensure(schema["const"] == *value, "const")?;
@@ -31,17 +31,17 @@ pub(super) fn validate(root: &Value, schema: &Value, value: &Value) -> Result<()
             ensure(length >= schema["minLength"].as_u64(), "minLength")?;
             ensure(length <= schema["maxLength"].as_u64(), "maxLength")?;
             ensure(
-                schema["pattern"].as_str().is_none_or(|it| Regex::new(it).unwrap().is_match(text)),
+                schema["pattern"].as_str().is_none_or(|pattern| Regex::new(pattern).unwrap().is_match(text)),
                 "pattern",
             )
         }
         Value::Array(items) => items.iter().try_for_each(|item| validate(root, &schema["items"], item)),
         Value::Object(fields) => {
             ensure(list("required").all(|name| fields.contains_key(name.as_str().unwrap())), "required")?;
-            let is_whole = schema.get("properties").is_some() && schema.get("$ref").is_none();
+            let lists_all_properties = schema.get("properties").is_some() && schema.get("$ref").is_none();
             fields.iter().try_for_each(|(name, field)| match schema["properties"].get(name) {
                 Some(property) => validate(root, property, field),
-                None if is_whole => Err(format!("`{name}` is not described")),
+                None if lists_all_properties => Err(format!("`{name}` is not described")),
                 None => validate(root, &schema["additionalProperties"], field),
             })
         }
