@@ -11,8 +11,8 @@ const MIN_TOKEN_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const TOKEN_RETRY_DELAY: Duration = Duration::from_secs(60);
 
 /// Renews the token and the client certificate, and updates the trusted CAs. Runs until dropped.
-pub async fn maintain_cluster_access(connector: &impl Connector, state: &Path) {
-    tokio::join!(certificates::run_renewal_loop(connector, state), renew_token(connector));
+pub async fn maintain_cluster_access(connector: &impl Connector, state_dir: &Path) {
+    tokio::join!(certificates::run_renewal_loop(connector, state_dir), renew_token(connector));
 }
 
 /// Renews the token in the last third of its lifetime. Runs until dropped.

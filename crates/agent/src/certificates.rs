@@ -30,17 +30,17 @@ const MIN_RENEWAL_INTERVAL: Duration = Duration::from_secs(3_600);
 const PEM_END: &str = "-----END CERTIFICATE-----";
 
 /// Periodically updates the trusted CAs and renews the certificate. Never returns.
-pub async fn run_renewal_loop(connector: &impl Connector, state: &Path) {
+pub async fn run_renewal_loop(connector: &impl Connector, state_dir: &Path) {
     if connector.client_certificate_file().is_some_and(|path| secret_file::check_writable(path).is_err()) {
         tracing::warn!(
             "the certificate file is read-only: renewals go to `{}`, which must outlive restarts",
-            state.display()
+            state_dir.display()
         );
     }
     let mut last_renewal: Option<tokio::time::Instant> = None;
     loop {
         // The follower already logs an unreachable cluster, and older nodes do not support this call.
-        let is_replaced = update_trusted_cas(connector, state).await.unwrap_or_else(|error| {
+        let is_ca_replaced = update_trusted_cas(connector, state_dir).await.unwrap_or_else(|error| {
             if matches!(error, AgentError::Client(_)) {
                 tracing::debug!("failed to fetch the certificate authorities: {error}");
             } else {
@@ -48,9 +48,9 @@ pub async fn run_renewal_loop(connector: &impl Connector, state: &Path) {
             }
             false
         });
-        if is_replaced || last_renewal.is_none_or(|at| at.elapsed() >= MIN_RENEWAL_INTERVAL) {
+        if is_ca_replaced || last_renewal.is_none_or(|at| at.elapsed() >= MIN_RENEWAL_INTERVAL) {
             last_renewal = Some(tokio::time::Instant::now());
-            if let Err(error) = renew_if_due(connector, state, is_replaced).await {
+            if let Err(error) = renew_if_due(connector, state_dir, is_ca_replaced).await {
                 tracing::warn!("failed to renew the client certificate: {error}");
             }
         }
@@ -59,13 +59,13 @@ pub async fn run_renewal_loop(connector: &impl Connector, state: &Path) {
 }
 
 /// Updates the trusted CAs. Returns whether the CA that issued the agent's certificate is being replaced.
-async fn update_trusted_cas(connector: &impl Connector, state: &Path) -> Result<bool, AgentError> {
+async fn update_trusted_cas(connector: &impl Connector, state_dir: &Path) -> Result<bool, AgentError> {
     let (Some(trusted), Some(path)) = (connector.ca()?, connector.ca_file()) else { return Ok(false) };
     let response = connector.connect()?.get_authorities(GetAuthoritiesRequest {}).await?;
-    let listed_path = state.join("authorities.pem");
+    let listed_path = state_dir.join("authorities.pem");
     let previous = match fs::read_to_string(&listed_path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
-        read => read.map_err(unreadable(&listed_path))?,
+        read => read.map_err(read_error(&listed_path))?,
     };
     let (trusted, previous) = (split_pem_blocks(&trusted), split_pem_blocks(&previous));
     // Keep CAs that the cluster never listed, because the operator added them.
@@ -73,7 +73,7 @@ async fn update_trusted_cas(connector: &impl Connector, state: &Path) -> Result<
     if desired != trusted {
         let text: String = desired.into_iter().flat_map(|block| [block, "\n"]).collect();
         secret_file::write_if_changed(
-            &replacement_of(path, state).map_err(unreadable(path))?,
+            &replacement_of(path, state_dir).map_err(read_error(path))?,
             &text,
             FileAccess::default(),
         )?;
@@ -87,7 +87,7 @@ fn split_pem_blocks(text: &str) -> BTreeSet<&str> {
     text.split_inclusive(PEM_END).filter_map(|part| part.get(part.find("-----BEGIN")?..)).collect()
 }
 
-async fn renew_if_due(connector: &impl Connector, state: &Path, is_replaced: bool) -> Result<(), AgentError> {
+async fn renew_if_due(connector: &impl Connector, state_dir: &Path, is_ca_replaced: bool) -> Result<(), AgentError> {
     let (Some(certificate_and_key), Some(path)) =
         (connector.client_certificate()?, connector.client_certificate_file())
     else {
@@ -95,14 +95,14 @@ async fn renew_if_due(connector: &impl Connector, state: &Path, is_replaced: boo
     };
     let info = parse_certificate_info(&certificate_and_key.certificate)?;
     let remaining = info.not_after.saturating_sub(Duration::from_millis(clock::now_ms()));
-    if is_replaced || remaining <= info.not_after.saturating_sub(info.not_before) / 3 {
+    if is_ca_replaced || remaining <= info.not_after.saturating_sub(info.not_before) / 3 {
         let path = if secret_file::check_writable(path).is_ok() {
             path.to_owned()
         } else {
-            replacement_of(path, state).map_err(unreadable(path))?
+            replacement_of(path, state_dir).map_err(read_error(path))?
         };
-        let until = clock::format_time(renew_into(connector, &certificate_and_key, &path).await?);
-        tracing::info!("the client certificate was renewed and is valid until {until}");
+        let expiry = clock::format_time(renew_into(connector, &certificate_and_key, &path).await?);
+        tracing::info!("the client certificate was renewed and is valid until {expiry}");
     }
     Ok(())
 }
@@ -143,6 +143,6 @@ pub fn replacement_of(path: &Path, dir: &Path) -> io::Result<PathBuf> {
     Ok(dir.join(format!("{}.pem", hex::encode(&Sha256::digest(fs::read(path)?)[..8]))))
 }
 
-fn unreadable(path: &Path) -> impl FnOnce(io::Error) -> AgentError {
+fn read_error(path: &Path) -> impl FnOnce(io::Error) -> AgentError {
     move |error| AgentError::Read { path: path.to_owned(), error }
 }

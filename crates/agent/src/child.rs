@@ -143,33 +143,33 @@ impl<'a> ChildSupervisor<'a> {
         &mut self,
         requests: &mut mpsc::Receiver<ChildRequest>,
     ) -> Result<ProgramExit, AgentError> {
-        let mut starting: Option<(Instant, oneshot::Sender<()>)> = None;
+        let mut pending_start: Option<(Instant, oneshot::Sender<()>)> = None;
         loop {
-            let started_at = starting.as_ref().map(|(at, _)| *at);
+            let confirm_start_at = pending_start.as_ref().map(|(at, _)| *at);
             tokio::select! {
                 status = wait_for_child(&mut self.child) => return Ok(self.handle_child_exit(status?).await?),
                 signal = self.signals.next() => self.forward_signal(signal),
                 () = sleep_until_some(self.shutdown_deadline) => self.handle_shutdown_timeout(),
-                () = sleep_until_some(started_at) => {
-                    if let Some((_, done)) = starting.take() {
+                () = sleep_until_some(confirm_start_at) => {
+                    if let Some((_, done)) = pending_start.take() {
                         // The sender may have moved on to a newer request.
                         let _ = done.send(());
                     }
                 }
                 Some((action, done)) = requests.recv() => {
-                    starting = None;
+                    pending_start = None;
                     match action {
                         ChildAction::Start(variables) => {
                             self.stop().await?;
                             if self.shutdown_signal.is_none() {
                                 self.start(&variables)?;
-                                starting = Some((Instant::now() + STARTED_AFTER, done));
+                                pending_start = Some((Instant::now() + STARTED_AFTER, done));
                             }
                         }
                         ChildAction::Signal(signal) => {
                             self.send_signal(signal);
                             // A program without a handler for the signal exits immediately.
-                            starting = Some((Instant::now() + STARTED_AFTER, done));
+                            pending_start = Some((Instant::now() + STARTED_AFTER, done));
                         }
                         ChildAction::Stop => {
                             self.stop().await?;
@@ -253,15 +253,15 @@ impl<'a> ChildSupervisor<'a> {
     }
 
     /// Forwards signals until every process has exited. Returns `false` if `limit` elapses first.
-    /// `repeated` is sent at every poll, so that it also reaches newly forked processes.
+    /// `repeat_signal` is sent at every poll, so that it also reaches newly forked processes.
     async fn wait_for_exit(
         &mut self,
         limit: Duration,
-        repeated: Option<Signal>,
+        repeat_signal: Option<Signal>,
     ) -> Result<bool, SupervisorError> {
         let deadline = Instant::now() + limit;
         loop {
-            if let Some(signal) = repeated {
+            if let Some(signal) = repeat_signal {
                 self.send_signal(signal);
             }
             if let Some(child) = &mut self.child

@@ -64,13 +64,13 @@ pub async fn run_service(
         }
         (name, _) => InstanceName::explicit(name.unwrap_or_default()),
     };
-    let identity = FollowerOptions {
+    let options = FollowerOptions {
         instance: instance.name.clone(),
         acknowledges: consumer.is_some(),
         consumer,
         startup_timeout: Some(STARTUP_TIMEOUT),
     };
-    let mut follower = FeedFollower::new(sink, identity, 0, 0);
+    let mut follower = FeedFollower::new(sink, options, 0, 0);
     let connect = || connector.connect();
     let mut supervisor = ChildSupervisor::new(program)?;
     let outcome = tokio::select! {

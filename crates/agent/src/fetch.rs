@@ -18,13 +18,13 @@ pub enum FetchResult {
 /// Rewrites token errors with a hint that only the client can give.
 pub fn explain_token_error(error: AgentError, consumer: Option<&str>) -> AgentError {
     // A consumer's token may only follow that consumer's feed.
-    if let (AgentError::Client(Error::PermissionDenied(refused)), Some(consumer)) = (&error, consumer)
-        && refused.message.contains("feed.")
+    if let (AgentError::Client(Error::PermissionDenied(refusal)), Some(consumer)) = (&error, consumer)
+        && refusal.message.contains("feed.")
     {
         return AgentError::WrongConsumer { consumer: consumer.to_owned() };
     }
-    if let AgentError::Client(Error::Refused(refused)) = &error
-        && refused.code == "invalid_request"
+    if let AgentError::Client(Error::Refused(refusal)) = &error
+        && refusal.code == "invalid_request"
     {
         return AgentError::NoConsumer;
     }
@@ -35,7 +35,7 @@ pub async fn fetch_value(client: &Client, credential: &str, limit: Duration) -> 
     let request = GetSecretRequest { credential: credential.to_owned() };
     match timeout(limit, client.get_secret(request)).await {
         Ok(Ok(response)) => FetchResult::Value(CredentialValue::new(credential, response)),
-        Ok(Err(Error::Refused(refused))) if refused.code == "no_secret" => FetchResult::NoValidVersion,
+        Ok(Err(Error::Refused(refusal))) if refusal.code == "no_secret" => FetchResult::NoValidVersion,
         Ok(Err(error)) => FetchResult::Failed(error),
         Err(_) => FetchResult::Failed(Error::Unknown { message: format!("no response within {limit:?}") }),
     }

@@ -69,11 +69,11 @@ pub struct FeedFollower<H> {
 }
 
 impl<H: ValueSink> FeedFollower<H> {
-    pub fn new(sink: H, identity: FollowerOptions, cursor: u64, confirmed_ms: u64) -> Self {
+    pub fn new(sink: H, options: FollowerOptions, cursor: u64, confirmed_ms: u64) -> Self {
         let credentials = sink.credentials().into_iter().map(|name| (name, PendingWork::new())).collect();
         Self {
             sink,
-            options: identity,
+            options,
             cursor,
             credentials,
             announcements: BTreeMap::new(),
@@ -96,7 +96,7 @@ impl<H: ValueSink> FeedFollower<H> {
     ) -> Result<Infallible, AgentError> {
         let mut failures = 0;
         loop {
-            let started = Instant::now();
+            let started_at = Instant::now();
             let error = match self.follow_feed(&connect).await {
                 Err(error) => error,
                 Ok(never) => match never {},
@@ -107,7 +107,7 @@ impl<H: ValueSink> FeedFollower<H> {
             if !self.sink.is_serving() {
                 return Err(explain_token_error(error, self.options.consumer.as_deref()));
             }
-            failures = if started.elapsed() > RETRY_MAX { 0 } else { failures + 1 };
+            failures = if started_at.elapsed() > RETRY_MAX { 0 } else { failures + 1 };
             let wait = backoff(failures);
             tracing::error!(%error, "cannot follow the feed; keeping the current values and retrying in {wait:?}");
             sleep(wait).await;
@@ -179,12 +179,12 @@ impl<H: ValueSink> FeedFollower<H> {
             |name: &String| (name.clone(), self.sink.installed(name).map_or(0, |value| value.version));
         let installed: BTreeMap<String, u32> = self.credentials.keys().map(installed_version).collect();
         let mut buffered = Vec::new();
-        let settling = self.reconcile(client);
-        tokio::pin!(settling);
+        let reconciliation = self.reconcile(client);
+        tokio::pin!(reconciliation);
         loop {
             let update = tokio::select! {
                 biased;
-                settled = &mut settling => return settled.map(|()| buffered),
+                result = &mut reconciliation => return result.map(|()| buffered),
                 update = feed.next() => update?,
             };
             let is_urgent = match &update {
@@ -246,13 +246,13 @@ impl<H: ValueSink> FeedFollower<H> {
                 self.announcements.insert(name.clone(), VersionAnnouncement::new(version, revisions));
             }
         }
-        let all: BTreeSet<&String> = snapshot.versions.iter().map(|row| &row.credential).collect();
-        let foreign: Vec<String> =
-            all.into_iter().filter(|name| !self.credentials.contains_key(*name)).cloned().collect();
-        if !foreign.is_empty() {
+        let subscribed: BTreeSet<&String> = snapshot.versions.iter().map(|row| &row.credential).collect();
+        let unfollowed: Vec<String> =
+            subscribed.into_iter().filter(|name| !self.credentials.contains_key(*name)).cloned().collect();
+        if !unfollowed.is_empty() {
             // Acknowledging the range would also acknowledge those credentials.
             self.snapshot_range = None;
-            foreign.iter().for_each(|name| self.warn_unfollowed(name));
+            unfollowed.iter().for_each(|name| self.warn_unfollowed(name));
         }
     }
 
@@ -290,13 +290,13 @@ impl<H: ValueSink> FeedFollower<H> {
             self.reconcile_credential(client, &name, &mut pending, fetched.remove(&name)).await?;
             self.credentials.insert(name, pending);
         }
-        let idle = to_ranges(&self.unrelated_revisions);
-        if self.acknowledge(client, ReceiptStage::Enforced, &idle, "").await? {
+        let unrelated_ranges = to_ranges(&self.unrelated_revisions);
+        if self.acknowledge(client, ReceiptStage::Enforced, &unrelated_ranges, "").await? {
             self.unrelated_revisions.clear();
         }
-        if let Some(skipped) = self.snapshot_range
+        if let Some(snapshot_range) = self.snapshot_range
             && self.credentials.values().all(|pending| pending.failures == 0 && !pending.in_grace_period)
-            && self.acknowledge(client, ReceiptStage::Enforced, &[skipped], "").await?
+            && self.acknowledge(client, ReceiptStage::Enforced, &[snapshot_range], "").await?
         {
             self.snapshot_range = None;
         }
@@ -377,15 +377,15 @@ impl<H: ValueSink> FeedFollower<H> {
 
     /// Logs periodically while the cluster is silent, and once when it is back.
     fn log_silence(&mut self) {
-        let silent = self.last_heartbeat.elapsed();
-        if silent < SILENCE_THRESHOLD {
+        let silence = self.last_heartbeat.elapsed();
+        if silence < SILENCE_THRESHOLD {
             if self.silence_logged_at.take().is_some() {
                 tracing::info!("the cluster is reachable again");
             }
         } else if self.silence_logged_at.is_none_or(|at| at.elapsed() >= SILENCE_LOG_INTERVAL) {
             self.silence_logged_at = Some(Instant::now());
             let confirmed = match self.confirmed_ms {
-                0 => "it has never been reached".to_owned(),
+                0 => "no connection has succeeded yet".to_owned(),
                 at => format!("the values in use were last confirmed {}", clock::format_age(at)),
             };
             tracing::warn!("the cluster is unreachable: {confirmed}");
@@ -395,11 +395,11 @@ impl<H: ValueSink> FeedFollower<H> {
     /// Adjusts the subscription if that can fix `error`. Returns whether to retry immediately.
     fn try_recover(&mut self, error: &AgentError) -> bool {
         let AgentError::Client(error) = error else { return false };
-        let Error::Refused(refused) = error else {
+        let Error::Refused(refusal) = error else {
             // The first value has arrived, so the startup timeout no longer applies.
             return error.is_transient() && self.sink.is_serving();
         };
-        match refused.code.as_str() {
+        match refusal.code.as_str() {
             "unknown_revision" if self.cursor > 0 => {
                 tracing::warn!("the cluster was restored or replaced: checking all values again");
                 self.cursor = 0;

@@ -83,28 +83,28 @@ impl Drop for KillGroupOnDrop {
 /// Runs a program with extra variables and without the agent's cluster access. Errors include its last line of output.
 pub async fn run(argv: &[String], hook_env: &[(&str, String)], limit: Duration) -> Result<(), HookError> {
     let [program, arguments @ ..] = argv else { return Err(HookError::NoProgram) };
-    let (output, ends) = pipe_for_output().map_err(HookError::Pipe)?;
+    let (output, write_ends) = pipe_for_output().map_err(HookError::Pipe)?;
     let mut command = Command::new(program);
     command.args(arguments).stdin(Stdio::null()).process_group(0);
     remove_access_variables(&mut command);
     // Only the application, or the agent itself, reports its state to systemd.
     command.env_remove("NOTIFY_SOCKET");
     command.envs(hook_env.iter().map(|(name, text)| (*name, text)));
-    let [stdout, stderr] = ends;
+    let [stdout, stderr] = write_ends;
     let spawned = command.stdout(stdout).stderr(stderr).spawn();
     // The command holds the pipe's write end, which must be closed for the reader to see EOF.
     drop(command);
     let mut child = spawned.map_err(|error| HookError::Spawn { program: program.clone(), error })?;
     let mut group = KillGroupOnDrop(child.id().and_then(|id| i32::try_from(id).ok()).map(Pid::from_raw));
     let tail = Arc::new(Mutex::new(Vec::new()));
-    let reading = tokio::spawn(capture_tail(output, Arc::clone(&tail)));
+    let reader_task = tokio::spawn(capture_tail(output, Arc::clone(&tail)));
     let result = timeout(limit, child.wait()).await;
     if result.is_ok() {
         group.0 = None;
     }
     drop(group);
     // Report whatever was read by then.
-    let _ = timeout(OUTPUT_DRAIN_TIMEOUT, reading).await;
+    let _ = timeout(OUTPUT_DRAIN_TIMEOUT, reader_task).await;
     let output = whole_lines(&tail.lock().unwrap_or_else(PoisonError::into_inner));
     let program = program.clone();
     match result {

@@ -35,9 +35,9 @@ pub struct FileInstaller {
     state: AgentState,
     saved_at_ms: u64,
     /// Credentials whose files were modified externally, or no longer match the configuration.
-    changed: BTreeSet<String>,
+    modified_externally: BTreeSet<String>,
     /// Credentials whose files were all missing at startup, such as after a reboot.
-    vanished: BTreeSet<String>,
+    missing_at_startup: BTreeSet<String>,
     is_ready: bool,
     on_ready: fn(),
 }
@@ -66,14 +66,14 @@ impl FileInstaller {
             };
             saved.is_some() && !credential.files.iter().all(is_unchanged)
         };
-        let changed =
+        let modified_externally =
             credentials.iter().filter(has_changed).map(|credential| credential.name.clone()).collect();
-        let has_vanished = |credential: &&CredentialConfig| {
+        let has_no_files = |credential: &&CredentialConfig| {
             !credential.files.is_empty() && credential.files.iter().all(|file| !file.path.exists())
         };
-        let vanished =
-            credentials.iter().filter(has_vanished).map(|credential| credential.name.clone()).collect();
-        Self { credentials, state_dir, state, saved_at_ms: 0, changed, vanished, is_ready: false, on_ready }
+        let missing_at_startup =
+            credentials.iter().filter(has_no_files).map(|credential| credential.name.clone()).collect();
+        Self { credentials, state_dir, state, saved_at_ms: 0, modified_externally, missing_at_startup, is_ready: false, on_ready }
     }
 
     /// Calls `on_ready` once every file exists. Hooks and checks come later, because they may need the application,
@@ -132,7 +132,7 @@ impl FileInstaller {
         let saved = self.state.credentials.get(name).cloned().unwrap_or_default();
         let is_written =
             files().all(|(file, text)| secret_file::is_up_to_date(&file.path, text, file.access));
-        if saved.version != version || !is_written || self.changed.contains(name) {
+        if saved.version != version || !is_written || self.modified_externally.contains(name) {
             let fingerprints =
                 files().map(|(file, text)| (file.path.clone(), FileFingerprint::new(file, text))).collect();
             let must_notify = saved.version != version || !is_written;
@@ -151,12 +151,12 @@ impl FileInstaller {
                 }
             }
             remove_obsolete_files(&saved, &credential.files);
-            self.changed.remove(name);
+            self.modified_externally.remove(name);
         }
-        let had_vanished = self.vanished.remove(name);
+        let was_missing = self.missing_at_startup.remove(name);
         // Signal before reporting readiness. Afterwards, it could kill a starting application that has no handler yet.
         let signalled = if matches!(credential.notify, NotifyMethod::Signal { .. }) {
-            self.notify_if_pending(&credential, &value.version.to_string(), had_vanished).await
+            self.notify_if_pending(&credential, &value.version.to_string(), was_missing).await
         } else {
             Ok(())
         };
@@ -172,13 +172,13 @@ impl FileInstaller {
         &mut self,
         credential: &CredentialConfig,
         version: &str,
-        had_vanished: bool,
+        was_missing: bool,
     ) -> Result<(), SinkError> {
         let name = credential.name.as_str();
         let is_first = self.state.credentials.get(name).is_some_and(|saved| saved.is_first);
         if self.next_step(name) == InstallStep::Tell {
             let hook_env = hook_env(name, version);
-            notify_application(&credential.notify, is_first || had_vanished, &hook_env, NOTIFY_TIMEOUT)
+            notify_application(&credential.notify, is_first || was_missing, &hook_env, NOTIFY_TIMEOUT)
                 .await?;
             // No grace period is needed for the first value, or when a check proves the switch.
             let has_grace = !is_first && !version.is_empty() && credential.check.is_empty();
@@ -252,12 +252,12 @@ impl ValueSink for FileInstaller {
 
     fn installed(&self, credential: &str) -> Option<InstalledValue> {
         let saved = self.state.credentials.get(credential)?;
-        let is_in_use = saved.step == InstallStep::Done && !self.changed.contains(credential);
+        let is_in_use = saved.step == InstallStep::Done && !self.modified_externally.contains(credential);
         Some(InstalledValue { version: saved.version?, is_in_use })
     }
 
     fn is_missing(&self, credential: &str) -> bool {
-        self.installed(credential).is_none() || self.vanished.contains(credential)
+        self.installed(credential).is_none() || self.missing_at_startup.contains(credential)
     }
 
     fn is_serving(&self) -> bool {
@@ -271,7 +271,7 @@ impl ValueSink for FileInstaller {
             }
         }
         for value in values {
-            // `take` follows, repeats the step and reports its error.
+            // `install` follows, repeats the step and reports its error.
             if let Err(error) = self.write_and_signal(value).await {
                 let problem = value.redact(&error.redact(value).to_string());
                 tracing::debug!(credential = value.credential, "{problem}");
@@ -304,12 +304,12 @@ impl ValueSink for FileInstaller {
     }
 
     fn remaining_grace(&self, credential: &str) -> Duration {
-        let until = self.state.credentials.get(credential).map_or(0, |saved| saved.moved_ms);
+        let grace_end_ms = self.state.credentials.get(credential).map_or(0, |saved| saved.moved_ms);
         let max = self
             .credential_config(credential)
             .map_or(Duration::ZERO, |credential| credential.grace.unwrap_or(DEFAULT_GRACE));
         // The clock may have been set back.
-        Duration::from_millis(until.saturating_sub(clock::now_ms())).min(max)
+        Duration::from_millis(grace_end_ms.saturating_sub(clock::now_ms())).min(max)
     }
 
     fn record_cursor(&mut self, cursor: u64, confirmed_ms: u64) {
@@ -392,7 +392,7 @@ mod tests {
 
         let working = || credential(dir, &env, "echo $REVOLVE_VERSION >>notified");
         let mut installer = start(dir, working());
-        assert!(!installer.installed("orders-db").unwrap().is_in_use, "it was never notified");
+        assert!(!installer.installed("orders-db").unwrap().is_in_use, "the application was never notified");
         for _ in 0..2 {
             installer.install(&value("s3cret-word")).await.unwrap();
             assert_eq!(notified(), 1);
@@ -427,7 +427,7 @@ mod tests {
         let mut installer = start(dir.path(), checked());
         assert!(
             installer.remaining_grace("orders-db") > Duration::from_secs(30),
-            "a restart does not shorten it"
+            "a restart does not shorten the grace period"
         );
         installer.install(&version(5, "third")).await.unwrap();
         assert_eq!(installer.remaining_grace("orders-db"), Duration::ZERO);

@@ -136,13 +136,13 @@ impl<'a, C: Connector> JobRun<'a, C> {
     pub(super) async fn end(self, warn: fn(&str)) {
         for StartJobRequest { credential, name, .. } in self.started {
             let request = EndJobRequest { credential, name, reason: String::new() };
-            let ending = async {
+            let end_request = async {
                 match self.connector.connect()?.end_job(request).await {
                     Err(error) if !has_refusal_code(&error, UNKNOWN_JOB) => Err(AgentError::from(error)),
                     Ok(_) | Err(_) => Ok(()),
                 }
             };
-            if let Err(error) = ending.await {
+            if let Err(error) = end_request.await {
                 let (name, cause) = (&self.name, error.chain());
                 warn(&format!("failed to end job `{name}`, which will expire automatically: {cause}"));
             }
@@ -167,5 +167,5 @@ pub async fn retry_job_start<T>(mut start: impl AsyncFnMut() -> Result<T, Error>
 }
 
 fn has_refusal_code(error: &Error, code: &str) -> bool {
-    error.refused().is_some_and(|refused| refused.code == code)
+    error.refused().is_some_and(|refusal| refusal.code == code)
 }

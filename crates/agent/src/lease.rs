@@ -68,8 +68,8 @@ pub async fn run(
 async fn end_lease(connect: &impl AsyncFn() -> Result<Client, AgentError>, id: &str, warn: fn(&str)) {
     let reason = "the program has ended".to_owned();
     let request = EndLeasesRequest { id: id.to_owned(), reason, ..Default::default() };
-    let ending = async { Ok::<_, AgentError>(connect().await?.end_leases(request).await?) };
-    if let Err(error) = ending.await {
+    let end_request = async { Ok::<_, AgentError>(connect().await?.end_leases(request).await?) };
+    if let Err(error) = end_request.await {
         warn(&format!("failed to end {id}, which will expire automatically: {}", error.chain()));
     }
 }
@@ -79,15 +79,15 @@ async fn renew_until_expiry(
     connect: &impl AsyncFn() -> Result<Client, AgentError>,
     id: &str,
     ttl_ms: u64,
-    mut expires: u64,
+    mut expires_ms: u64,
 ) {
-    while clock::now_ms() < expires {
-        let remaining = Duration::from_millis(expires.saturating_sub(clock::now_ms()));
+    while clock::now_ms() < expires_ms {
+        let remaining = Duration::from_millis(expires_ms.saturating_sub(clock::now_ms()));
         tokio::time::sleep((remaining * 2 / 3).max(MIN_RENEWAL_INTERVAL)).await;
         let request = RenewLeaseRequest { id: id.to_owned(), ttl_ms };
-        let renewing = async { Ok::<_, AgentError>(connect().await?.renew_lease(request).await?) };
-        match renewing.await {
-            Ok(renewed) => expires = renewed.expires_ms,
+        let renewal = async { Ok::<_, AgentError>(connect().await?.renew_lease(request).await?) };
+        match renewal.await {
+            Ok(renewed) => expires_ms = renewed.expires_ms,
             Err(error) => tracing::warn!(lease = id, error = error.chain(), "failed to renew the lease"),
         }
     }
@@ -141,7 +141,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_lease_has_a_url_and_takes_templates() {
+    fn a_template_can_use_the_url_of_a_lease() {
         let connection = [("engine", "mysql"), ("host", "db")].map(|(name, text)| (name.into(), text.into()));
         let login = IssueLeaseResponse {
             username: "lease_1".into(),

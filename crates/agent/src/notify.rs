@@ -120,11 +120,11 @@ fn parent_if_named(process: &Path, name: &str) -> Option<i32> {
     let stat = fs::read_to_string(process.join("stat")).ok()?;
     // The name is in parentheses and may itself contain some. The kernel truncates it to 15 bytes.
     let (start, rest) = stat.rsplit_once(')')?;
-    let (_, short) = start.split_once('(')?;
+    let (_, short_name) = start.split_once('(')?;
     let command = fs::read(process.join("cmdline")).ok()?;
     let program = command.split(|byte| *byte == 0).next().unwrap_or_default();
     let program = String::from_utf8_lossy(program);
-    let has_name = short == name || program.rsplit('/').next() == Some(name);
+    let has_name = short_name == name || program.rsplit('/').next() == Some(name);
     has_name.then(|| rest.split_whitespace().nth(1)?.parse().ok()).flatten()
 }
 
@@ -132,10 +132,10 @@ fn parent_if_named(process: &Path, name: &str) -> Option<i32> {
 mod tests {
     use super::*;
 
-    fn process(proc: &Path, id: i32, parent: i32, short: &str, command: &str) {
+    fn process(proc: &Path, id: i32, parent: i32, short_name: &str, command: &str) {
         let dir = proc.join(id.to_string());
         fs::create_dir(&dir).unwrap();
-        fs::write(dir.join("stat"), format!("{id} ({short}) S {parent} 1 1")).unwrap();
+        fs::write(dir.join("stat"), format!("{id} ({short_name}) S {parent} 1 1")).unwrap();
         fs::write(dir.join("cmdline"), command.replace(' ', "\0")).unwrap();
     }
 

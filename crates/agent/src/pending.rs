@@ -65,11 +65,12 @@ impl PendingWork {
     /// Applies a snapshot. `installed` is the installed version.
     pub fn observe_snapshot(&mut self, credential: &str, snapshot: &Snapshot, installed: Option<u32>) {
         self.reset_retries();
-        let rows = || snapshot.versions.iter().filter(|row| row.credential == credential);
-        self.current = rows().filter(|row| row.state == "active").map(|row| row.version).next_back();
-        self.previous = rows().filter(|row| row.state == "tainted").map(|row| row.version).next_back();
+        let versions = || snapshot.versions.iter().filter(|entry| entry.credential == credential);
+        self.current = versions().filter(|entry| entry.state == "active").map(|entry| entry.version).next_back();
+        // A tainted version has been superseded but still works.
+        self.previous = versions().filter(|entry| entry.state == "tainted").map(|entry| entry.version).next_back();
         // Snapshots omit revoked versions.
-        let is_valid = |installed: &u32| rows().any(|row| row.version == *installed && row.state != "held");
+        let is_valid = |installed: &u32| versions().any(|entry| entry.version == *installed && entry.state != "held");
         self.invalid_versions = installed.into_iter().filter(|installed| !is_valid(installed)).collect();
     }
 
@@ -89,7 +90,7 @@ impl PendingWork {
     /// Whether the previous version is invalid or never existed, so that nothing can still be using it.
     pub fn is_previous_invalid(&self) -> bool {
         self.has_no_predecessor
-            || self.replaced_version.is_some_and(|left| self.invalid_versions.contains(&left))
+            || self.replaced_version.is_some_and(|version| self.invalid_versions.contains(&version))
     }
 
     pub fn is_waiting(&self) -> bool {
@@ -124,7 +125,7 @@ mod tests {
 
     use super::*;
 
-    fn after(events: &[(EventKind, u32)]) -> PendingWork {
+    fn pending_after(events: &[(EventKind, u32)]) -> PendingWork {
         let mut pending = PendingWork::new();
         for (revision, (kind, version)) in (1..).zip(events) {
             let event = Event { revision, kind: (*kind).into(), version: *version, ..Event::default() };
@@ -138,18 +139,18 @@ mod tests {
         use EventKind::{
             CredentialRestored as Restored, CredentialRevoked as Revoked, CredentialRotated as Rotated,
         };
-        let pending = after(&[(Rotated, 2), (Revoked, 1), (Rotated, 3), (Revoked, 2)]);
+        let pending = pending_after(&[(Rotated, 2), (Revoked, 1), (Rotated, 3), (Revoked, 2)]);
         assert_eq!((pending.current, to_ranges(&pending.revisions)), (Some(3), vec![(1, 4)]));
-        let pending = after(&[(Rotated, 2), (Revoked, 2), (Restored, 1)]);
+        let pending = pending_after(&[(Rotated, 2), (Revoked, 2), (Restored, 1)]);
         assert_eq!((pending.current, pending.invalid_versions.contains(&2)), (Some(1), true));
-        let pending = after(&[(Rotated, 2), (Revoked, 2)]);
+        let pending = pending_after(&[(Rotated, 2), (Revoked, 2)]);
         assert_eq!(pending.current, None, "no valid version is left");
-        let mut pending = after(&[(Revoked, 1), (Rotated, 3)]);
+        let mut pending = pending_after(&[(Revoked, 1), (Rotated, 3)]);
         pending.replaced_version = Some(2);
         assert!(!pending.is_previous_invalid(), "only an older version was revoked");
         pending.replaced_version = Some(1);
         assert!(pending.is_previous_invalid());
-        let pending = after(&[(Revoked, 2), (EventKind::HoldLifted, 2)]);
+        let pending = pending_after(&[(Revoked, 2), (EventKind::HoldLifted, 2)]);
         assert!(pending.invalid_versions.is_empty());
     }
 
@@ -157,10 +158,10 @@ mod tests {
     fn a_new_instance_has_a_grace_period_only_while_two_versions_overlap() {
         use EventKind::{CredentialRevoked as Revoked, CredentialRotated as Rotated};
         let events = [(Rotated, 1), (Rotated, 2), (Revoked, 1)];
-        for (seen, version, overlaps) in [(1, 1, false), (2, 2, true), (3, 2, false)] {
-            let mut pending = after(&events[..seen]);
+        for (event_count, version, overlaps) in [(1, 1, false), (2, 2, true), (3, 2, false)] {
+            let mut pending = pending_after(&events[..event_count]);
             pending.record_switch(None, version);
-            assert_eq!(pending.is_previous_invalid(), !overlaps, "after {seen} events");
+            assert_eq!(pending.is_previous_invalid(), !overlaps, "after {event_count} events");
         }
     }
 
@@ -170,12 +171,12 @@ mod tests {
             |version, state: &str| VersionStanding { credential: "a".into(), version, state: state.into() };
         let snapshot =
             Snapshot { revision: 9, versions: vec![row(2, "tainted"), row(3, "active"), row(4, "held")] };
-        for (installed, is_gone) in [(1, true), (2, false), (3, false), (4, true)] {
+        for (installed, is_invalid) in [(1, true), (2, false), (3, false), (4, true)] {
             let mut pending = PendingWork::new();
             pending.observe_snapshot("a", &snapshot, Some(installed));
             assert_eq!(
                 (pending.current, pending.invalid_versions.contains(&installed)),
-                (Some(3), is_gone),
+                (Some(3), is_invalid),
                 "{installed}"
             );
         }

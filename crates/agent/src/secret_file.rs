@@ -204,7 +204,7 @@ mod tests {
         }
         assert!(truncate_file(&path).unwrap() && !truncate_file(&path).unwrap());
         let after = fs::metadata(&path).unwrap();
-        assert_eq!((after.ino(), after.len()), (before, 0), "it is the same file");
+        assert_eq!((after.ino(), after.len()), (before, 0), "the inode must not change");
     }
 
     #[test]
@@ -214,10 +214,10 @@ mod tests {
         let (path, link) = (dir.path().join("db.env"), dir.path().join("link"));
         fs::write(&path, "").unwrap();
         std::os::unix::fs::symlink(&path, &link).unwrap();
-        let may = |path: &Path, kind: io::ErrorKind| may_modify_in_place(path, &kind.into(), None);
-        assert!([PermissionDenied, ReadOnlyFilesystem, ResourceBusy].iter().all(|kind| may(&path, *kind)));
-        assert!(!may(&path, StorageFull), "the old text would be lost");
-        assert!(!may(&link, ResourceBusy) && !may(&dir.path().join("none"), PermissionDenied));
+        let is_allowed = |path: &Path, kind: io::ErrorKind| may_modify_in_place(path, &kind.into(), None);
+        assert!([PermissionDenied, ReadOnlyFilesystem, ResourceBusy].iter().all(|kind| is_allowed(&path, *kind)));
+        assert!(!is_allowed(&path, StorageFull), "the old text would be lost");
+        assert!(!is_allowed(&link, ResourceBusy) && !is_allowed(&dir.path().join("none"), PermissionDenied));
     }
 
     #[test]

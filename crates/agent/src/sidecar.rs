@@ -30,14 +30,14 @@ impl Agent {
         let (state_dir, state) = StateDir::open(&config.state_dir)?;
         let mut installer = FileInstaller::new(config.credentials.clone(), state_dir, state, on_ready);
         installer.report_readiness();
-        let (cursor, confirmed) = installer.saved_cursor();
-        let identity = FollowerOptions {
+        let (cursor, confirmed_ms) = installer.saved_cursor();
+        let options = FollowerOptions {
             instance: config.instance.clone(),
             acknowledges: true,
             ..FollowerOptions::default()
         };
         tracing::info!(instance = config.instance, place = cursor, "following the feed");
-        let follower = FeedFollower::new(installer, identity, cursor, confirmed);
+        let follower = FeedFollower::new(installer, options, cursor, confirmed_ms);
         Ok(Self { follower, state_dir: config.state_dir.clone() })
     }
 

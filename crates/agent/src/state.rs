@@ -42,6 +42,8 @@ pub enum AgentStateError {
 #[serde(rename_all = "camelCase", default)]
 pub struct AgentState {
     /// The feed cursor: the revision up to which every event is acknowledged.
+    #[serde(rename = "place")]
+    #[deprecated(note = "place=>cursor")]
     pub place: u64,
     /// When the cluster last confirmed that the state is up to date, or 0 if it never has.
     pub confirmed_ms: u64,
@@ -59,8 +61,10 @@ pub struct CredentialState {
     pub is_first: bool,
     pub step: InstallStep,
     /// When the grace period for the previous version ends, or 0 if there is none.
+    #[serde(rename = "movedMs")]
+    #[deprecated(note = "moved_ms=>grace_end_ms")]
     pub moved_ms: u64,
-    /// The last error of that step.
+    /// The last error of `step`.
     pub problem: Option<String>,
 }
 
@@ -68,6 +72,8 @@ pub struct CredentialState {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum InstallStep {
+    #[serde(rename = "tell")]
+    #[deprecated(note = "Tell=>Notify")]
     Tell,
     Check,
     #[default]
@@ -91,9 +97,9 @@ impl FileFingerprint {
     }
 
     /// Whether both the file's contents and its configuration are unchanged.
-    pub fn is_up_to_date(&self, target: &OutputFile) -> bool {
-        let same = |text: &str| *self == Self::new(target, text);
-        fs::read_to_string(&target.path).is_ok_and(|text| same(&text))
+    pub fn is_up_to_date(&self, file: &OutputFile) -> bool {
+        let has_same_fingerprint = |text: &str| *self == Self::new(file, text);
+        fs::read_to_string(&file.path).is_ok_and(|text| has_same_fingerprint(&text))
     }
 
     /// Whether the file at `path` has these contents.

@@ -103,7 +103,7 @@ impl CredentialValue {
     pub fn redact(&self, text: &str) -> String {
         let secrets = self.fields.iter().filter(|field| field.is_secret);
         let secrets =
-            secrets.map(|field| field.text.expose_secret()).filter(|it| it.len() >= MIN_REDACTED_BYTES);
+            secrets.map(|field| field.text.expose_secret()).filter(|secret| secret.len() >= MIN_REDACTED_BYTES);
         secrets.fold(text.to_owned(), |text, secret| {
             text.replace(secret, "…").replace(&percent_encode(secret), "…")
         })
@@ -147,7 +147,7 @@ pub mod tests {
     }
 
     #[test]
-    fn secrets_are_hidden_and_names_are_not() {
+    fn secrets_are_redacted_but_usernames_are_not() {
         let value = value("s3cret-word");
         assert_eq!(value.redact("app_a: `s3cret-word` is refused"), "app_a: `…` is refused");
         assert!(!format!("{value:?}").contains("s3cret"));

@@ -25,12 +25,12 @@ pub struct FieldFiles {
 impl FieldFiles {
     pub fn create(dir: &Path, credentials: &[String]) -> Result<Self, SecretFileError> {
         let dir_error = |error| SecretFileError::Directory { path: dir.to_owned(), error };
-        let was_made = !dir.exists();
+        let created_dir = !dir.exists();
         for credential in credentials {
             create_private_dir(&dir.join(credential)).map_err(dir_error)?;
         }
         let dir = fs::canonicalize(dir).map_err(dir_error)?;
-        Ok(Self { dir, subdirs: credentials.to_vec(), created_dir: was_made })
+        Ok(Self { dir, subdirs: credentials.to_vec(), created_dir })
     }
 
     pub fn field_path(&self, credential: &str, field: &str) -> String {

@@ -54,10 +54,10 @@ pub struct ProgramSink {
 }
 
 impl ProgramSink {
-    pub const fn new(delivery: ValueDelivery, orders: mpsc::Sender<ChildRequest>) -> Self {
+    pub const fn new(delivery: ValueDelivery, requests: mpsc::Sender<ChildRequest>) -> Self {
         Self {
             delivery,
-            requests: orders,
+            requests,
             values: BTreeMap::new(),
             is_running: false,
             delivered: BTreeMap::new(),
@@ -309,7 +309,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_program_is_restarted_only_for_another_value() {
+    async fn the_program_is_restarted_only_when_the_fields_change() {
         let (mut sink, program) = start(None);
         // After a restore, a version number may be reused with another password.
         for (number, password) in [(1, "one"), (1, "one"), (2, "one"), (2, "two")] {
@@ -325,7 +325,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_abort_during_the_restart_brings_the_old_value_back() {
+    async fn aborting_during_a_restart_restores_the_old_value() {
         let (mut sink, program) = start(None);
         sink.install(&version(1, "one")).await.unwrap();
         assert!(sink.install(&version(2, "two")).now_or_never().is_none());

@@ -40,8 +40,8 @@ impl<H: ValueSink> FeedFollower<H> {
     pub async fn report_shutdown(&self, connect: impl Fn() -> Result<Client, AgentError>) {
         let has_failed =
             |pending: &PendingWork| pending.acknowledged_failure.is_some() && !pending.revisions.is_empty();
-        let is_counted = self.options.acknowledges && self.has_watched && !self.options.instance.is_empty();
-        if !is_counted || self.credentials.values().any(has_failed) {
+        let is_registered = self.options.acknowledges && self.has_watched && !self.options.instance.is_empty();
+        if !is_registered || self.credentials.values().any(has_failed) {
             return;
         }
         let request = async { Ok(connect()?.leave_as(&self.options.instance).await?) };
@@ -74,13 +74,13 @@ impl<H: ValueSink> FeedFollower<H> {
             return Ok(());
         }
         match client.subscribe(SubscribeOptions::default()).checkpoint().await {
-            Err(Error::Refused(refused)) if refused.code == "invalid_request" => Err(Error::Refused(refused)),
+            Err(Error::Refused(refusal)) if refusal.code == "invalid_request" => Err(Error::Refused(refusal)),
             // The watch will hit any other error too, and retries where that helps.
             Ok(_) | Err(_) => Ok(()),
         }
     }
 
-    /// Returns true if the cluster accepted it or there was nothing to send.
+    /// Returns true if the cluster accepted the acknowledgement or there was nothing to send.
     pub(super) async fn acknowledge(
         &self,
         client: &Client,
@@ -101,11 +101,11 @@ impl<H: ValueSink> FeedFollower<H> {
                     return Ok(false);
                 }
                 // A retry would be refused too.
-                Err(Error::Refused(refused)) => {
+                Err(Error::Refused(refusal)) => {
                     tracing::warn!(
-                        code = refused.code,
+                        code = refusal.code,
                         "the cluster refused an acknowledgement: {}",
-                        refused.message
+                        refusal.message
                     );
                 }
                 Err(error) => return Err(error.into()),
