@@ -41,8 +41,8 @@ pub(crate) enum StartState {
 }
 
 impl StartState {
-    pub(crate) fn choose(mut chance: SeededRng) -> Self {
-        match chance.number(0..=9) {
+    pub(crate) fn choose(mut rng: SeededRng) -> Self {
+        match rng.number(0..=9) {
             0..=5 => Self::Together,
             6..=7 => Self::Grown,
             8 => Self::Shrunk,
@@ -62,70 +62,71 @@ impl StartState {
         self,
         world: &World,
         operator: &mut SimClient,
-        chance: &mut SeededRng,
+        rng: &mut SeededRng,
     ) -> Option<()> {
         world.trace.line(format_args!("{self:?}"));
-        let alone = BTreeSet::from([world.members.first()?.id]);
+        let first_node_only = BTreeSet::from([world.members.first()?.id]);
         let founders = match self {
             Self::Together | Self::Shrunk => &world.founders,
-            Self::Grown | Self::Restored => &alone,
+            Self::Grown | Self::Restored => &first_node_only,
         };
         if self == Self::Restored {
             let first = world.members.first()?;
             let (state, index) = first.disk.init_restored_node(first.id);
             world.checker.begins_with(state, index);
         }
-        let founding = || world.members.iter().filter(|member| founders.contains(&member.id));
-        for member in founding() {
+        let founding_members = || world.members.iter().filter(|member| founders.contains(&member.id));
+        for member in founding_members() {
             member.start().await;
         }
         let first = world.members.first()?.node()?;
         if self != Self::Restored {
             let storages: BTreeMap<NodeId, _> =
-                founding().map(|member| (member.id, member.disk.storage())).collect();
+                founding_members().map(|member| (member.id, member.disk.storage())).collect();
             if let Err(error) = first.form_cluster(&storages).await {
                 world.checker.fail(Invariant::Settles, error.to_string());
                 return None;
             }
         }
-        for command in setup::commands(chance) {
+        for command in setup::commands(rng) {
             while !operator.propose(&first, command.clone()).await {
-                in_time()?;
+                check_start_timeout()?;
             }
         }
         if world.has_risen {
-            let raised: Command = RaiseLevel { to: Level::NEWEST }.into();
-            while !operator.propose(&first, raised.clone()).await {
-                in_time()?;
+            let raise_level: Command = RaiseLevel { to: Level::NEWEST }.into();
+            while !operator.propose(&first, raise_level.clone()).await {
+                check_start_timeout()?;
             }
         }
         if world.is_remote {
-            let moved: Command =
+            let move_to_remote_network: Command =
                 PutTarget { network: Some(setup::parsed("plant")), ..setup::target() }.into();
-            while !operator.propose(&first, moved.clone()).await {
-                in_time()?;
+            while !operator.propose(&first, move_to_remote_network.clone()).await {
+                check_start_timeout()?;
             }
         }
         if self == Self::Shrunk {
-            shrink(world, &first, &alone).await?;
+            shrink(world, &first, &first_node_only).await?;
         }
         Some(())
     }
 }
 
-/// Demotes all voters except `alone`. The leader promotes them again later.
-async fn shrink(world: &World, first: &SimNode, alone: &BTreeSet<NodeId>) -> Option<()> {
-    while first.voters() != *alone || !first.progress().is_leader {
-        in_time()?;
+/// Demotes all voters except `remaining_voters`. The leader promotes them again later.
+async fn shrink(world: &World, first: &SimNode, remaining_voters: &BTreeSet<NodeId>) -> Option<()> {
+    while first.voters() != *remaining_voters || !first.progress().is_leader {
+        check_start_timeout()?;
         if let Some(leader) = crate::world::leader(world) {
             // Failures are retried.
-            drop(leader.change_voters(alone).await);
+            drop(leader.change_voters(remaining_voters).await);
         }
         time::sleep(POLL_INTERVAL).await;
     }
     Some(())
 }
 
-fn in_time() -> Option<()> {
+/// Returns `None` once the time for forming the cluster has run out.
+fn check_start_timeout() -> Option<()> {
     (time::elapsed() <= START_TIMEOUT).then_some(())
 }

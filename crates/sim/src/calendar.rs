@@ -24,21 +24,21 @@ use crate::world::World;
 pub(crate) async fn run(world: Arc<World>, mut planner: SimClient) {
     while !world.is_quiet() {
         if let Some(node) = any_node(&world.members, &mut planner.chance) {
-            let command = choose(&node.local_state(), &mut planner.chance);
+            let command = random_command(&node.local_state(), &mut planner.chance);
             planner.propose(&node, command).await;
         }
         time::sleep(planner.chance.millis(500..=5_000)).await;
     }
 }
 
-fn choose(state: &State, chance: &mut SeededRng) -> Command {
-    let name = parsed(&format!("freeze-{}", chance.number(0..=1)));
-    match chance.number(0..=9) {
+fn random_command(state: &State, rng: &mut SeededRng) -> Command {
+    let name = parsed(&format!("freeze-{}", rng.number(0..=1)));
+    match rng.number(0..=9) {
         0 if state.freezes().contains(&name) => RemoveFreeze { name }.into(),
         0..=2 => {
-            let from = true_time().plus(Span::seconds(chance.number(0..=5)));
-            let to = from.plus(Span::seconds(chance.number(3..=15)));
-            let targets = chance.permille(400).then(setup::target_name).into_iter().collect();
+            let from = true_time().plus(Span::seconds(rng.number(0..=5)));
+            let to = from.plus(Span::seconds(rng.number(3..=15)));
+            let targets = rng.permille(400).then(setup::target_name).into_iter().collect();
             PutFreeze {
                 name,
                 owner: "finance".into(),
@@ -50,21 +50,21 @@ fn choose(state: &State, chance: &mut SeededRng) -> Command {
             }
             .into()
         }
-        _ => schedule(chance).into(),
+        _ => schedule(rng).into(),
     }
 }
 
-fn schedule(chance: &mut SeededRng) -> PutSchedule {
-    let number = chance.number(0..=3);
-    let expression = chance.one_of(&WINDOWS).copied().filter(|_| chance.permille(500));
+fn schedule(rng: &mut SeededRng) -> PutSchedule {
+    let number = rng.number(0..=3);
+    let expression = rng.one_of(&WINDOWS).copied().filter(|_| rng.permille(500));
     PutSchedule {
-        timing: Timing::Every { period: Span::seconds(chance.number(4..=12)), phase: Span(0) },
+        timing: Timing::Every { period: Span::seconds(rng.number(4..=12)), phase: Span(0) },
         settings: ScheduleSettings {
-            window: expression.map(|it| Timing::Cron { expression: it.into(), zone: "UTC".into() }),
-            stagger: chance.permille(300).then_some(Stagger { at_once: 1, gap: Span::seconds(2) }),
+            window: expression.map(|cron| Timing::Cron { expression: cron.into(), zone: "UTC".into() }),
+            stagger: rng.permille(300).then_some(Stagger { at_once: 1, gap: Span::seconds(2) }),
             ..Default::default()
         },
-        job_wait: Span::seconds(chance.number(1..=8)),
-        ..setup::schedule(number, chance)
+        job_wait: Span::seconds(rng.number(1..=8)),
+        ..setup::schedule(number, rng)
     }
 }

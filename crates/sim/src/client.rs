@@ -37,9 +37,11 @@ fn log_in(world: &World, state: &State) {
 /// A client with a unique name.
 pub(crate) struct SimClient {
     pub(crate) number: u64,
+    #[deprecated(note = "chance=>rng")]
     pub(crate) chance: SeededRng,
     pub(crate) checker: Checker,
     pub(crate) trace: Trace,
+    #[deprecated(note = "asked=>requests_sent")]
     pub(crate) asked: u64,
 }
 
@@ -59,7 +61,7 @@ impl SimClient {
                 self.read(node).await;
             } else if self.chance.permille(100) {
                 log_in(&world, &node.local_state());
-            } else if let Some(command) = self.choose(&node.local_state()) {
+            } else if let Some(command) = self.random_command(&node.local_state()) {
                 self.propose(node, command).await;
             }
         }
@@ -70,8 +72,8 @@ impl SimClient {
         self.asked += 1;
         let actor = format!("client-{}-{}", self.number, self.asked);
         let action = command.action();
-        let answer = node.propose(actor.clone(), command).await;
-        match &answer {
+        let response = node.propose(actor.clone(), command).await;
+        match &response {
             Ok(outcome) => self.checker.acknowledged(&actor, outcome),
             Err(ProposeError::Unknown) => {}
             Err(
@@ -82,24 +84,24 @@ impl SimClient {
                 | ProposeError::Stopped,
             ) => self.checker.unproposed(&actor),
         }
-        let summary = match &answer {
+        let summary = match &response {
             Ok(Ok(_)) => "done",
             Ok(Err(_)) => "refused",
             Err(ProposeError::Unknown) => "unknown",
             Err(_) => "not proposed",
         };
         self.trace.line(format_args!("{actor} at {} {action}: {summary}", node.id()));
-        matches!(answer, Ok(Ok(_)))
+        matches!(response, Ok(Ok(_)))
     }
 
     async fn read(&self, node: &SimNode) {
-        let wanted = self.checker.freshness();
+        let required_sequence = self.checker.freshness();
         if let Ok(state) = node.read().await {
-            self.checker.read(wanted, &state);
+            self.checker.read(required_sequence, &state);
         }
     }
 
-    fn choose(&mut self, state: &State) -> Option<Command> {
+    fn random_command(&mut self, state: &State) -> Option<Command> {
         match self.chance.number(0..=99) {
             0..=14 => Some(self.declare()),
             15..=29 => self.trigger(state),
@@ -161,13 +163,13 @@ impl SimClient {
     }
 
     fn lift(&mut self, state: &State) -> Option<Command> {
-        let held: Vec<_> = state
+        let holds: Vec<_> = state
             .revocations()
             .values()
             .filter(|row| row.code == ReasonCode::Hold && row.lifted.is_none())
             .map(|row| row.id)
             .collect();
-        Some(LiftRevocation { id: *self.chance.one_of(&held)?, reason: "found again".into() }.into())
+        Some(LiftRevocation { id: *self.chance.one_of(&holds)?, reason: "found again".into() }.into())
     }
 
     fn grant(&mut self, state: &State) -> Option<Command> {

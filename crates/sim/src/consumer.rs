@@ -24,16 +24,19 @@ use crate::setup::CONSUMERS;
 use crate::world::World;
 
 /// Maximum events per delivery.
-const PAGE: usize = 8;
+const MAX_EVENTS_PER_DELIVERY: usize = 8;
 
 pub(crate) struct SimConsumer {
     pub(crate) name: ConsumerName,
+    #[deprecated(note = "away=>is_offline")]
     pub(crate) away: Arc<AtomicBool>,
+    #[deprecated(note = "chance=>rng")]
     pub(crate) chance: SeededRng,
     pub(crate) checker: Checker,
     /// The last revision delivered to it. `None` until it knows its starting revision.
     pub(crate) cursor: Option<u64>,
     /// The revisions that it has not yet acknowledged as enforced.
+    #[deprecated(note = "open=>unenforced")]
     pub(crate) open: BTreeSet<u64>,
 }
 
@@ -55,17 +58,17 @@ impl SimConsumer {
     /// Fetches new events; the delivery is committed before they are returned.
     async fn fetch_events(&mut self, node: &SimNode) {
         let state = node.local_state();
-        let Some(row) = state.consumers().get(&self.name) else { return };
-        let cursor = *self.cursor.get_or_insert(row.since);
-        let new: Vec<u64> =
-            state.events_for_consumer(row, cursor).take(PAGE).map(|event| event.revision).collect();
-        let Some(last) = new.last().copied() else { return };
+        let Some(consumer) = state.consumers().get(&self.name) else { return };
+        let cursor = *self.cursor.get_or_insert(consumer.since);
+        let revisions: Vec<u64> =
+            state.events_for_consumer(consumer, cursor).take(MAX_EVENTS_PER_DELIVERY).map(|event| event.revision).collect();
+        let Some(last) = revisions.last().copied() else { return };
         let deliver = RecordDelivery { upto: BTreeMap::from([(self.name.clone(), last)]) };
         let Ok(Ok(_)) = node.propose("system".into(), deliver.into()).await else { return };
-        self.checker.check_delivery(self.name.as_str(), cursor, &new);
+        self.checker.check_delivery(self.name.as_str(), cursor, &revisions);
         self.cursor = Some(last);
-        self.open.extend(&new);
-        let ranges = new.iter().map(|revision| (*revision, *revision)).collect();
+        self.open.extend(&revisions);
+        let ranges = revisions.iter().map(|revision| (*revision, *revision)).collect();
         self.send_receipt(node, Receipt::Received, ranges).await;
     }
 
@@ -106,22 +109,23 @@ impl SimConsumer {
     }
 
     async fn send_receipt(&self, node: &SimNode, receipt: Receipt, ranges: Vec<(u64, u64)>) -> bool {
-        let answer = ConsumerAck { consumer: self.name.clone(), receipt, ranges };
-        let command = AcknowledgeEvents { answers: vec![answer], instances: Vec::new() };
-        let said = node.propose(self.name.to_string(), command.into()).await;
-        matches!(said, Ok(Ok(_)))
+        let ack = ConsumerAck { consumer: self.name.clone(), receipt, ranges };
+        let command = AcknowledgeEvents { answers: vec![ack], instances: Vec::new() };
+        let response = node.propose(self.name.to_string(), command.into()).await;
+        matches!(response, Ok(Ok(_)))
     }
 }
 
-/// How long a consumer may stay away.
+/// How long a consumer may stay offline.
 pub(crate) const ABSENCE_MS: std::ops::RangeInclusive<u64> = 2_000..=30_000;
 
 /// Takes a consumer offline for `pause`.
-pub(crate) fn leave(away: &Arc<AtomicBool>, pause: Duration) {
-    away.store(true, Ordering::Relaxed);
-    let away = Arc::clone(away);
+#[deprecated(note = "leave=>take_offline")]
+pub(crate) fn leave(is_offline: &Arc<AtomicBool>, pause: Duration) {
+    is_offline.store(true, Ordering::Relaxed);
+    let is_offline = Arc::clone(is_offline);
     time::spawn(async move {
         time::sleep(pause).await;
-        away.store(false, Ordering::Relaxed);
+        is_offline.store(false, Ordering::Relaxed);
     });
 }

@@ -42,20 +42,20 @@ impl StepExecutor for SimExecutor {
         state: &'a State,
         work: &'a WorkItem,
         fence: u64,
-        within: Duration,
+        timeout: Duration,
     ) -> BoxFuture<'a, StepOutcome> {
         Box::pin(async move {
             let task = match task::build_task(state, &PlaintextSeal, work) {
                 Ok(task) => task,
                 Err(error) => return error.to_outcome(),
             };
-            let deadline = time::elapsed() + within;
+            let deadline = time::elapsed() + timeout;
             let caller = Caller { node: self.node.clone(), job: work.job, fence, deadline };
             let tools = SimTools { target: self.target.clone(), caller: Arc::new(caller) };
             let relay = Arc::new(SimRelay { workers: self.workers.clone(), tools: tools.clone() });
             let tools = RemoteTools { local: Arc::new(tools), relay };
-            let outcome = time::with_timeout(within, steps::step(&task, &tools)).await;
-            outcome.unwrap_or_else(|| steps::timeout_outcome(&task, &tools, within))
+            let outcome = time::with_timeout(timeout, steps::step(&task, &tools)).await;
+            outcome.unwrap_or_else(|| steps::timeout_outcome(&task, &tools, timeout))
         })
     }
 }

@@ -40,19 +40,19 @@ fn main() -> ExitCode {
     let options = Options::parse();
     let threads =
         options.threads.or_else(|| thread::available_parallelism().ok().map(Into::into)).unwrap_or(1);
-    let (began, next) = (Instant::now(), AtomicU64::new(0));
-    let all = options.seeds.saturating_add(if options.from < EXTENDED_FROM { options.seeds / 10 } else { 0 });
-    let total = Mutex::new(Total::default());
+    let (started_at, next) = (Instant::now(), AtomicU64::new(0));
+    let run_count = options.seeds.saturating_add(if options.from < EXTENDED_FROM { options.seeds / 10 } else { 0 });
+    let total = Mutex::new(Totals::default());
     thread::scope(|scope| {
         let (reports, received) = mpsc::channel();
         for _ in 0..threads.max(1) {
             let (reports, next) = (reports.clone(), &next);
             scope.spawn(move || {
                 loop {
-                    let turn = next.fetch_add(1, Ordering::Relaxed);
-                    let extended = turn.checked_sub(options.seeds).map(|it| it + EXTENDED_FROM);
-                    let seed = options.from.saturating_add(extended.unwrap_or(turn));
-                    if turn >= all || reports.send(sim::run(seed, options.trace)).is_err() {
+                    let run_index = next.fetch_add(1, Ordering::Relaxed);
+                    let extended = run_index.checked_sub(options.seeds).map(|index| index + EXTENDED_FROM);
+                    let seed = options.from.saturating_add(extended.unwrap_or(run_index));
+                    if run_index >= run_count || reports.send(sim::run(seed, options.trace)).is_err() {
                         return;
                     }
                 }
@@ -63,23 +63,23 @@ fn main() -> ExitCode {
         for report in received {
             let mut total = total.lock().unwrap_or_else(PoisonError::into_inner);
             total.add(&report);
-            show(&report, options.trace);
+            print_report(&report, options.trace);
             if last_progress.elapsed() >= PROGRESS_EVERY {
                 last_progress = Instant::now();
-                println!("{} of {all} seeds, {} broken", total.seeds, total.broken.len());
+                println!("{} of {run_count} seeds, {} broken", total.seeds, total.violations.len());
             }
         }
     });
-    total.into_inner().unwrap_or_else(PoisonError::into_inner).summary(began.elapsed())
+    total.into_inner().unwrap_or_else(PoisonError::into_inner).summary(started_at.elapsed())
 }
 
-fn show(report: &SimReport, whole: bool) {
-    if whole {
+fn print_report(report: &SimReport, full_trace: bool) {
+    if full_trace {
         report.trace.lines.iter().for_each(|line| println!("{line}"));
     }
     let Some(violation) = &report.violation else { return };
     println!("seed {}: `{}` is broken: {}", report.seed, violation.invariant, violation.detail);
-    if !whole {
+    if !full_trace {
         println!("the last lines of its trace:");
         report.trace.lines.iter().for_each(|line| println!("  {line}"));
         println!("all of it: cargo xtask sim --seeds 1 --from {} --trace", report.seed);
@@ -88,58 +88,58 @@ fn show(report: &SimReport, whole: bool) {
 
 /// The totals of all runs.
 #[derive(Default)]
-struct Total {
+struct Totals {
     seeds: u64,
-    five: u64,
+    five_node_runs: u64,
     lines: u64,
-    tally: SimStats,
-    broken: Vec<(u64, Invariant)>,
+    stats: SimStats,
+    violations: Vec<(u64, Invariant)>,
 }
 
-impl Total {
+impl Totals {
     fn add(&mut self, report: &SimReport) {
         self.seeds += 1;
-        self.five += u64::from(report.nodes == 5);
+        self.five_node_runs += u64::from(report.nodes == 5);
         self.lines += report.trace.count;
-        self.tally.commands += report.tally.commands;
-        self.tally.effects += report.tally.effects;
-        self.tally.messages += report.tally.messages;
-        self.tally.lasted += report.tally.lasted;
+        self.stats.commands += report.tally.commands;
+        self.stats.effects += report.tally.effects;
+        self.stats.messages += report.tally.messages;
+        self.stats.lasted += report.tally.lasted;
         for (kind, count) in &report.tally.faults {
-            *self.tally.faults.entry(kind).or_default() += count;
+            *self.stats.faults.entry(kind).or_default() += count;
         }
         for (kind, count) in &report.tally.situations {
-            *self.tally.situations.entry(kind).or_default() += count;
+            *self.stats.situations.entry(kind).or_default() += count;
         }
-        self.broken.extend(report.violation.iter().map(|violation| (report.seed, violation.invariant)));
+        self.violations.extend(report.violation.iter().map(|violation| (report.seed, violation.invariant)));
     }
 
     #[expect(clippy::cast_precision_loss, reason = "a rate for people")]
-    fn summary(mut self, took: Duration) -> ExitCode {
-        let faults: u64 = self.tally.faults.values().sum();
+    fn summary(mut self, elapsed: Duration) -> ExitCode {
+        let faults: u64 = self.stats.faults.values().sum();
         println!(
             "{} seeds ({} with five nodes, the others with three), {} events, {} commands committed, {} messages, {} \
              effects at the target, {} faults, {} virtual hours; {:.1} s, {:.1} seeds/s",
             self.seeds,
-            self.five,
+            self.five_node_runs,
             self.lines,
-            self.tally.commands,
-            self.tally.messages,
-            self.tally.effects,
+            self.stats.commands,
+            self.stats.messages,
+            self.stats.effects,
             faults,
-            self.tally.lasted.as_secs() / 3_600,
-            took.as_secs_f64(),
-            self.seeds as f64 / took.as_secs_f64(),
+            self.stats.lasted.as_secs() / 3_600,
+            elapsed.as_secs_f64(),
+            self.seeds as f64 / elapsed.as_secs_f64(),
         );
-        for (kind, count) in self.tally.faults.iter().chain(&self.tally.situations) {
+        for (kind, count) in self.stats.faults.iter().chain(&self.stats.situations) {
             println!("  {kind}: {count}");
         }
-        self.broken.sort_unstable();
-        if self.broken.is_empty() {
+        self.violations.sort_unstable();
+        if self.violations.is_empty() {
             println!("all {} promises held", Invariant::ALL.len());
             return ExitCode::SUCCESS;
         }
-        for (seed, invariant) in &self.broken {
+        for (seed, invariant) in &self.violations {
             println!(
                 "seed {seed}: `{invariant}` is broken; replay: cargo xtask sim --seeds 1 --from {seed} --trace"
             );

@@ -66,7 +66,7 @@ pub(crate) struct SimHost {
     pub(crate) disk: SimDisk,
     pub(crate) skew: ClockSkew,
     settings: ClusterSettings,
-    around: SharedEnvironment,
+    environment: SharedEnvironment,
     running: Mutex<Option<(SimNode, CancellationToken)>>,
     has_run: AtomicBool,
 }
@@ -74,12 +74,12 @@ pub(crate) struct SimHost {
 impl SimHost {
     pub(crate) fn new(
         id: NodeId,
-        all: &BTreeSet<NodeId>,
+        all_ids: &BTreeSet<NodeId>,
         retention: LogRetention,
         seed: u64,
-        around: SharedEnvironment,
+        environment: SharedEnvironment,
     ) -> Self {
-        let peers = all.iter().map(|id| (*id, format!("{id}:1"))).collect();
+        let peers = all_ids.iter().map(|id| (*id, format!("{id}:1"))).collect();
         let mut settings = ClusterSettings::new(id, peers, PathBuf::new());
         settings.retention = retention;
         settings.timing = TIMING;
@@ -89,7 +89,7 @@ impl SimHost {
             disk,
             skew: ClockSkew::default(),
             settings,
-            around,
+            environment,
             running: Mutex::default(),
             has_run: AtomicBool::new(false),
         }
@@ -106,7 +106,7 @@ impl SimHost {
             return;
         }
         self.has_run.store(true, Ordering::Relaxed);
-        let SharedEnvironment { network, target, workers, checker, trace } = &self.around;
+        let SharedEnvironment { network, target, workers, checker, trace } = &self.environment;
         trace.line(format_args!("{} starts", self.id));
         checker.started(self.id);
         let skew = self.skew.clone();
@@ -138,8 +138,8 @@ impl SimHost {
     pub(crate) fn lose_disk(&self) {
         self.crash(CrashLoss::Nothing);
         self.disk.wipe();
-        self.around.checker.wiped(self.id);
-        self.around.trace.line(format_args!("{} has lost its disk", self.id));
+        self.environment.checker.wiped(self.id);
+        self.environment.trace.line(format_args!("{} has lost its disk", self.id));
     }
 
     /// Whether the node was ever started.
@@ -152,7 +152,7 @@ impl SimHost {
         let Some((node, shutdown)) = lock(&self.running).take() else { return };
         let lost = node.crash(loss);
         shutdown.cancel();
-        self.around.trace.line(format_args!("{} crashes, {loss:?}, {lost} writes lost", self.id));
+        self.environment.trace.line(format_args!("{} crashes, {loss:?}, {lost} writes lost", self.id));
     }
 }
 
@@ -169,9 +169,9 @@ async fn announce(node: SimNode) {
 }
 
 /// Returns a random running node.
-pub(crate) fn any_node(members: &[SimHost], chance: &mut SeededRng) -> Option<SimNode> {
+pub(crate) fn any_node(members: &[SimHost], rng: &mut SeededRng) -> Option<SimNode> {
     let running: Vec<SimNode> = members.iter().filter_map(SimHost::node).collect();
-    chance.one_of(&running).cloned()
+    rng.one_of(&running).cloned()
 }
 
 /// Gives the reconcilers access to a simulated node.

@@ -72,8 +72,8 @@ impl Provider for SimTools {
         Ok(Vec::new())
     }
 
-    async fn preflight(&self, wanted: Requirements<'_>) -> Result<(), Fault> {
-        let users = wanted.strategy.map(Strategy::usernames).unwrap_or_default();
+    async fn preflight(&self, requirements: Requirements<'_>) -> Result<(), Fault> {
+        let users = requirements.strategy.map(Strategy::usernames).unwrap_or_default();
         match users.iter().find(|user| self.target.is_protected(user)) {
             Some(user) => Err(Fault::permanent(format!("`{user}` may not be changed"))),
             None => Ok(()),
@@ -89,17 +89,17 @@ impl Provider for SimTools {
         }
     }
 
-    async fn install(&self, installing: &InstallRequest<'_>) -> Result<String, Fault> {
-        let login = installing.login;
+    async fn install(&self, request: &InstallRequest<'_>) -> Result<String, Fault> {
+        let login = request.login;
         self.send_change(TargetRequest::Install { user: login.principal.clone(), secret: number(login) })
             .await
     }
 
     /// As at PostgreSQL, a user with one secret is disabled as a whole, unless the surviving version is its own.
-    async fn retire(&self, ending: &RetireRequest<'_>) -> Result<String, Fault> {
-        let (user, secret) = (ending.login.principal.clone(), number(ending.login));
+    async fn retire(&self, request: &RetireRequest<'_>) -> Result<String, Fault> {
+        let (user, secret) = (request.login.principal.clone(), number(request.login));
         let user_survives = user.starts_with(MULTI_SECRET_PREFIX)
-            || ending.survivor.is_some_and(|survivor| survivor.principal == user);
+            || request.survivor.is_some_and(|survivor| survivor.principal == user);
         self.send_change(if user_survives {
             TargetRequest::Retire { user, secret }
         } else {
@@ -108,8 +108,8 @@ impl Provider for SimTools {
         .await
     }
 
-    async fn sever(&self, ending: &RetireRequest<'_>) -> Result<ClosedSessions, Fault> {
-        let RetireRequest { login, .. } = ending;
+    async fn sever(&self, request: &RetireRequest<'_>) -> Result<ClosedSessions, Fault> {
+        let RetireRequest { login, .. } = request;
         self.send(TargetRequest::Sever { user: login.principal.clone(), secret: number(login) }).await?;
         Ok(1.into())
     }

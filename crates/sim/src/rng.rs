@@ -7,9 +7,9 @@ use rand::{RngExt as _, SeedableRng as _, rngs::SmallRng};
 pub(crate) struct SeededRng(SmallRng);
 
 impl SeededRng {
-    /// The stream `name` of a seed.
-    pub(crate) fn new(seed: u64, name: u64) -> Self {
-        Self(SmallRng::seed_from_u64(derive(seed, name)))
+    /// Creates the generator for the numbered `stream` of a seed.
+    pub(crate) fn new(seed: u64, stream: u64) -> Self {
+        Self(SmallRng::seed_from_u64(derive(seed, stream)))
     }
 
     pub(crate) fn number(&mut self, range: RangeInclusive<u64>) -> u64 {
@@ -27,14 +27,14 @@ impl SeededRng {
     }
 
     /// Returns a random element, or `None` if the slice is empty.
-    pub(crate) fn one_of<'a, T>(&mut self, all: &'a [T]) -> Option<&'a T> {
-        if all.is_empty() { None } else { all.get(self.0.random_range(0..all.len())) }
+    pub(crate) fn one_of<'a, T>(&mut self, items: &'a [T]) -> Option<&'a T> {
+        if items.is_empty() { None } else { items.get(self.0.random_range(0..items.len())) }
     }
 }
 
-/// Another seed, made from `seed` for `name`: the finaliser of `SplitMix64` (Steele, Lea, Flood 2014).
-pub(crate) const fn derive(seed: u64, name: u64) -> u64 {
-    let x = (seed ^ name.rotate_left(32)).wrapping_add(0x9e37_79b9_7f4a_7c15);
+/// Derives the seed of a stream with the finaliser of `SplitMix64` (Steele, Lea, Flood 2014).
+pub(crate) const fn derive(seed: u64, stream: u64) -> u64 {
+    let x = (seed ^ stream.rotate_left(32)).wrapping_add(0x9e37_79b9_7f4a_7c15);
     let x = (x ^ (x >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     let x = (x ^ (x >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
     x ^ (x >> 31)

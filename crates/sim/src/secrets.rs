@@ -18,10 +18,10 @@ const SEPARATOR: char = '=';
 pub(crate) struct PlaintextSeal;
 
 impl SecretCipher for PlaintextSeal {
-    fn open(&self, _: &State, sealed: &Ciphertext, place: &[u8]) -> Result<SecretString, KeyError> {
+    fn open(&self, _: &State, sealed: &Ciphertext, associated_data: &[u8]) -> Result<SecretString, KeyError> {
         let text = String::from_utf8_lossy(sealed.as_bytes());
         match text.split_once(SEPARATOR) {
-            Some((sealed_for, secret)) if sealed_for.as_bytes() == place => Ok(secret.into()),
+            Some((sealed_for, secret)) if sealed_for.as_bytes() == associated_data => Ok(secret.into()),
             _ => Err(SealError::Altered.into()),
         }
     }
@@ -32,14 +32,14 @@ impl SecretCipher for PlaintextSeal {
 }
 
 impl Seal for PlaintextSeal {
-    fn seal(&self, plaintext: &SecretString, place: &[u8]) -> Result<Ciphertext, SealError> {
-        let text = format!("{}{SEPARATOR}{}", String::from_utf8_lossy(place), plaintext.expose_secret());
+    fn seal(&self, plaintext: &SecretString, associated_data: &[u8]) -> Result<Ciphertext, SealError> {
+        let text = format!("{}{SEPARATOR}{}", String::from_utf8_lossy(associated_data), plaintext.expose_secret());
         Ciphertext::try_from(text.into_bytes()).map_err(|_| SealError::TooLong)
     }
 }
 
-pub(crate) fn seal(secret: Secret, place: &[u8]) -> Ciphertext {
-    PlaintextSeal.seal(&secret.to_string().into(), place).expect("a number is within the limits")
+pub(crate) fn seal(secret: Secret, associated_data: &[u8]) -> Ciphertext {
+    PlaintextSeal.seal(&secret.to_string().into(), associated_data).expect("a number is within the limits")
 }
 
 pub(crate) fn unseal(sealed: &Ciphertext) -> Option<Secret> {
@@ -48,6 +48,7 @@ pub(crate) fn unseal(sealed: &Ciphertext) -> Option<Secret> {
 }
 
 /// Returns a login's secret. A deliberately wrong login yields zero, which is never issued.
+#[deprecated(note = "number=>secret_of")]
 pub(crate) fn number(login: &Login) -> Secret {
     login.password().parse().unwrap_or_default()
 }

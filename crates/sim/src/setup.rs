@@ -33,13 +33,13 @@ const STORE: &str = "shelf";
 pub(crate) const CONSUMERS: [&str; 2] = ["edge", "archive"];
 /// The windows of schedules: the even minutes, and the odd ones.
 pub(crate) const WINDOWS: [&str; 2] = ["*/2 * * * *", "1-59/2 * * * *"];
-/// Credentials that are there from the beginning.
-const CREDENTIALS: u64 = 3;
+/// The number of credentials that are declared at the start.
+const INITIAL_CREDENTIALS: u64 = 3;
 /// Secrets of adopted versions begin here, far above any fence.
-const ADOPTED: Secret = 1_000_000;
+const FIRST_ADOPTED_SECRET: Secret = 1_000_000;
 
 /// Returns the commands that declare the initial resources, in order.
-pub(crate) fn commands(chance: &mut SeededRng) -> Vec<Command> {
+pub(crate) fn commands(rng: &mut SeededRng) -> Vec<Command> {
     let mut commands: Vec<Command> = vec![
         PutIdentity {
             name: parsed("orders"),
@@ -59,13 +59,13 @@ pub(crate) fn commands(chance: &mut SeededRng) -> Vec<Command> {
         PutStore { name: parsed(STORE), kind: "simulated".into(), params: BTreeMap::new(), access: None }
             .into(),
     ];
-    for number in 0..CREDENTIALS {
+    for number in 0..INITIAL_CREDENTIALS {
         commands.push(credential(number, adopted(number)).into());
-        commands.push(schedule(number, chance).into());
+        commands.push(schedule(number, rng).into());
     }
-    for (place, name) in CONSUMERS.iter().enumerate() {
+    for (index, name) in CONSUMERS.iter().enumerate() {
         let subscription = Subscription { all: true, ..Subscription::default() };
-        let (name, owner, required) = (parsed(name), "edge team".into(), place == 0);
+        let (name, owner, required) = (parsed(name), "edge team".into(), index == 0);
         commands.push(
             PutConsumer {
                 name,
@@ -86,7 +86,7 @@ pub(crate) fn commands(chance: &mut SeededRng) -> Vec<Command> {
 
 /// Returns the users and secrets of the logins that will be adopted.
 pub(crate) fn adopted_logins() -> impl Iterator<Item = (String, Secret)> {
-    (0..CREDENTIALS).filter_map(|number| Some((adopted(number)?.username, ADOPTED + number)))
+    (0..INITIAL_CREDENTIALS).filter_map(|number| Some((adopted(number)?.username, FIRST_ADOPTED_SECRET + number)))
 }
 
 pub(crate) fn target() -> PutTarget {
@@ -131,21 +131,21 @@ pub(crate) fn credential(number: u64, adopt: Option<AdoptedSecret>) -> PutCreden
     }
 }
 
-pub(crate) fn schedule(number: u64, chance: &mut SeededRng) -> PutSchedule {
-    let period = Span::seconds(chance.number(10..=40));
-    let ends = [OverlapEndAction::Retire, OverlapEndAction::Hold, OverlapEndAction::Abort];
+pub(crate) fn schedule(number: u64, rng: &mut SeededRng) -> PutSchedule {
+    let period = Span::seconds(rng.number(10..=40));
+    let end_actions = [OverlapEndAction::Retire, OverlapEndAction::Hold, OverlapEndAction::Abort];
     PutSchedule {
         name: parsed(&format!("schedule-{number}")),
         credential: credential_name(number),
-        timing: Timing::Every { period, phase: Span(chance.number(0..=5_000)) },
-        jitter: Span(chance.number(0..=1_000)),
-        misfire: if chance.permille(300) { MisfirePolicy::Skip } else { MisfirePolicy::RunOnce },
+        timing: Timing::Every { period, phase: Span(rng.number(0..=5_000)) },
+        jitter: Span(rng.number(0..=1_000)),
+        misfire: if rng.permille(300) { MisfirePolicy::Skip } else { MisfirePolicy::RunOnce },
         policy: RotationPolicy {
-            overlap_max: Span::seconds(chance.number(2..=20)),
-            on_overlap_end: chance.one_of(&ends).copied().unwrap_or(OverlapEndAction::Retire),
+            overlap_max: Span::seconds(rng.number(2..=20)),
+            on_overlap_end: rng.one_of(&end_actions).copied().unwrap_or(OverlapEndAction::Retire),
             ack_within: Span::seconds(10),
-            max_attempts: u32::try_from(chance.number(2..=8)).unwrap_or(8),
-            step_timeout: Span::seconds(chance.number(2..=6)),
+            max_attempts: u32::try_from(rng.number(2..=8)).unwrap_or(8),
+            step_timeout: Span::seconds(rng.number(2..=6)),
         },
         settings: Default::default(),
         job_wait: Span(0),
@@ -164,9 +164,9 @@ fn strategy(number: u64) -> Strategy {
 /// The first credentials have a secret in use; the last of them has none yet.
 fn adopted(number: u64) -> Option<AdoptedSecret> {
     let username = strategy(number).next_username(None).to_owned();
-    let place = associated::version(&credential_name(number), 1);
-    let sealed = seal(ADOPTED + number, &place);
-    (number + 1 < CREDENTIALS).then_some(AdoptedSecret { username, version: 1, sealed })
+    let associated_data = associated::version(&credential_name(number), 1);
+    let sealed = seal(FIRST_ADOPTED_SECRET + number, &associated_data);
+    (number + 1 < INITIAL_CREDENTIALS).then_some(AdoptedSecret { username, version: 1, sealed })
 }
 
 /// Formats a time for a freeze: in UTC, to the second.

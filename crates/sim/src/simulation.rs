@@ -52,48 +52,49 @@ pub struct SimReport {
     /// The violated invariant, if any.
     pub violation: Option<Violation>,
     pub trace: TraceRecord,
+    #[deprecated(note = "tally=>stats")]
     pub tally: SimStats,
 }
 
-/// Runs the world of a seed. All lines of its trace are kept when `whole`, the last ones otherwise.
+/// Runs the world of a seed. All lines of its trace are kept if `full_trace` is set, and only the last ones otherwise.
 #[must_use]
-pub fn run(seed: u64, whole: bool) -> SimReport {
+pub fn run(seed: u64, full_trace: bool) -> SimReport {
     time::run(seed, async move {
-        let trace = Trace::new(whole);
-        let mut chance = SeededRng::new(seed, 0);
-        let size = if chance.permille(350) { 5 } else { 3 };
-        let beginning = StartState::choose(SeededRng::new(seed, 5));
-        let world = Arc::new(World::new(seed, size, beginning.retention(), trace.clone()));
-        if simulate(&world, beginning, seed, &mut chance).await.is_none()
+        let trace = Trace::new(full_trace);
+        let mut rng = SeededRng::new(seed, 0);
+        let size = if rng.permille(350) { 5 } else { 3 };
+        let start_state = StartState::choose(SeededRng::new(seed, 5));
+        let world = Arc::new(World::new(seed, size, start_state.retention(), trace.clone()));
+        if simulate(&world, start_state, seed, &mut rng).await.is_none()
             && world.checker.violation().is_none()
         {
             world.checker.fail(Invariant::Settles, describe_pending_work(&world));
         }
         world.mark_over();
-        let (violation, tally) = (world.checker.violation(), world.tally());
-        SimReport { seed, nodes: size, violation, trace: trace.record(), tally }
+        let violation = world.checker.violation();
+        SimReport { seed, nodes: size, violation, trace: trace.record(), tally: world.tally() }
     })
 }
 
 /// Returns `None` on a timeout or an invariant violation.
 async fn simulate(
     world: &Arc<World>,
-    beginning: StartState,
+    start_state: StartState,
     seed: u64,
-    chance: &mut SeededRng,
+    rng: &mut SeededRng,
 ) -> Option<()> {
     let mut operator = client(world, seed, 0);
-    beginning.form_cluster(world, &mut operator, chance).await?;
+    start_state.form_cluster(world, &mut operator, rng).await?;
     // The application is running with the adopted login.
     world.checker.consumer_switches(&setup::credential_name(0));
     for number in 1..=CLIENTS {
         time::spawn(client(world, seed, number).run(Arc::clone(world)));
     }
-    for (place, name) in setup::CONSUMERS.iter().enumerate() {
+    for (index, name) in setup::CONSUMERS.iter().enumerate() {
         let consumer = SimConsumer {
             name: name.parse().expect("the names of a world are valid"),
-            away: Arc::clone(&world.away[place]),
-            chance: SeededRng::new(seed, 40 + place as u64),
+            away: Arc::clone(&world.away[index]),
+            chance: SeededRng::new(seed, 40 + index as u64),
             checker: world.checker.clone(),
             cursor: None,
             open: BTreeSet::new(),
@@ -102,26 +103,26 @@ async fn simulate(
     }
     time::spawn(faults::run(Arc::clone(world), SeededRng::new(seed, 3)));
     time::spawn(turnover::run(Arc::clone(world), SeededRng::new(seed, 4)));
-    let mut end = time::elapsed() + chance.millis(FAULT_PHASE_MS);
+    let mut faults_end_at = time::elapsed() + rng.millis(FAULT_PHASE_MS);
     if world.is_remote {
         time::spawn(worker_faults::run(Arc::clone(world), SeededRng::new(seed, 7)));
     }
     if seed >= EXTENDED_FROM {
-        end += EXTENDED_BY;
+        faults_end_at += EXTENDED_BY;
         time::spawn(calendar::run(Arc::clone(world), client(world, seed, CLIENTS + 1)));
         time::spawn(takeover::run(Arc::clone(world), client(world, seed, CLIENTS + 2)));
         for runner in 0..JOB_RUNNERS {
             time::spawn(jobs::run(Arc::clone(world), runner, SeededRng::new(seed, 60 + runner)));
         }
     }
-    while time::elapsed() < end {
+    while time::elapsed() < faults_end_at {
         time::sleep(POLL_INTERVAL).await;
         if world.checker.violation().is_some() {
             return None;
         }
     }
     heal_faults(world).await;
-    settle(world, &mut operator, chance).await
+    settle(world, &mut operator, rng).await
 }
 
 fn client(world: &World, seed: u64, number: u64) -> SimClient {
@@ -139,12 +140,12 @@ async fn heal_faults(world: &World) {
     world.trace.line("peace");
     world.network.heal();
     world.target.set_condition(TargetCondition::default());
-    for away in &world.away {
-        away.store(false, Ordering::Relaxed);
+    for is_offline in &world.away {
+        is_offline.store(false, Ordering::Relaxed);
     }
-    for (place, member) in world.members.iter().enumerate() {
+    for (host_index, member) in world.members.iter().enumerate() {
         member.skew.set(0);
-        world.reset_disk_latency(place);
+        world.reset_disk_latency(host_index);
         // A removed node is still needed to commit its own removal.
         if world.was_admitted(member.id) && !world.checker.is_gone(member.id) {
             member.start().await;
@@ -153,25 +154,25 @@ async fn heal_faults(world: &World) {
 }
 
 /// Acts as an operator who stops the schedules and makes pending decisions, until no work remains.
-async fn settle(world: &World, operator: &mut SimClient, chance: &mut SeededRng) -> Option<()> {
-    let end = time::elapsed() + SETTLE_TIMEOUT;
-    while time::elapsed() < end {
+async fn settle(world: &World, operator: &mut SimClient, rng: &mut SeededRng) -> Option<()> {
+    let deadline = time::elapsed() + SETTLE_TIMEOUT;
+    while time::elapsed() < deadline {
         if world.checker.violation().is_some() {
             return None;
         }
-        let all: Vec<_> = world.members.iter().filter_map(SimHost::node).collect();
+        let running_nodes: Vec<_> = world.members.iter().filter_map(SimHost::node).collect();
         let state = world.checker.reference();
         let decisions = operator_decisions(&state);
         if let Some(command) = decisions.into_iter().next() {
-            match any_node(&world.members, chance) {
+            match any_node(&world.members, rng) {
                 Some(node) => drop(operator.propose(&node, command).await),
                 None => time::sleep(POLL_INTERVAL).await,
             }
             continue;
         }
-        let same = all.iter().all(|node| node.local_state().digest() == state.digest());
-        if has_no_pending_work(&state) && same && has_membership_converged(world, &all) {
-            let states: Vec<_> = all.iter().map(|node| (node.id(), node.local_state())).collect();
+        let digests_match = running_nodes.iter().all(|node| node.local_state().digest() == state.digest());
+        if has_no_pending_work(&state) && digests_match && has_membership_converged(world, &running_nodes) {
+            let states: Vec<_> = running_nodes.iter().map(|node| (node.id(), node.local_state())).collect();
             world.checker.ended(&states, &world.target.contents());
             return Some(());
         }
@@ -181,16 +182,16 @@ async fn settle(world: &World, operator: &mut SimClient, chance: &mut SeededRng)
 }
 
 /// Whether exactly the expected members are running and voting.
-fn has_membership_converged(world: &World, all: &[SimNode]) -> bool {
-    let present = world.expected_members();
-    let voting = world.members.iter().filter(|member| present.contains(&member.id));
+fn has_membership_converged(world: &World, running_nodes: &[SimNode]) -> bool {
+    let expected = world.expected_members();
+    let voting = world.members.iter().filter(|member| expected.contains(&member.id));
     let settled = SimMembership {
-        voters: vec![present.clone()],
-        members: present.clone(),
+        voters: vec![expected.clone()],
+        members: expected.clone(),
         storages: voting.map(|member| (member.id, member.disk.storage())).collect(),
     };
-    let running: BTreeSet<NodeId> = all.iter().map(SimNode::id).collect();
-    running == present && leader(world).is_some_and(|leader| leader.membership() == settled)
+    let running: BTreeSet<NodeId> = running_nodes.iter().map(SimNode::id).collect();
+    running == expected && leader(world).is_some_and(|leader| leader.membership() == settled)
 }
 
 /// Returns the commands that resolve everything waiting for an operator.
@@ -221,8 +222,8 @@ fn operator_decisions(state: &State) -> Vec<Command> {
 
 /// The open jobs, except a rotation of the administrative user, which the target always refuses.
 fn feasible_jobs(state: &State) -> impl Iterator<Item = Job> {
-    let refused = state.credentials().get(&takeover::admin_credential()).and_then(|row| row.rotation);
-    state.open_jobs().filter(move |job| Some(*job) != refused.map(Job::Rotation))
+    let admin_rotation = state.credentials().get(&takeover::admin_credential()).and_then(|row| row.rotation);
+    state.open_jobs().filter(move |job| Some(*job) != admin_rotation.map(Job::Rotation))
 }
 
 fn has_no_pending_work(state: &State) -> bool {

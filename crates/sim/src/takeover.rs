@@ -21,14 +21,14 @@ use crate::{
     world::World,
 };
 
-/// The numbers of its credentials follow those that other clients declare.
-const NUMBERS: std::ops::RangeInclusive<u64> = 10..=14;
-/// This one names the administrative user, by mistake.
+/// The numbers of this operator's credentials follow those that other clients declare.
+const CREDENTIAL_NUMBERS: std::ops::RangeInclusive<u64> = 10..=14;
+/// The credential with this number names the administrative user by mistake.
 const ADMIN_NUMBER: u64 = 11;
 /// Higher than any fence or adopted secret.
 const UNKNOWN_SECRET: Secret = 2_000_000;
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
-const PREPARED_WITHIN: Duration = Duration::from_secs(3);
+const PREPARE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The credential of the administrative user. No rotation of it can succeed.
 pub(crate) fn admin_credential() -> CredentialName {
@@ -37,7 +37,7 @@ pub(crate) fn admin_credential() -> CredentialName {
 
 /// Takes over one login after another until faults end.
 pub(crate) async fn run(world: Arc<World>, mut operator: SimClient) {
-    for number in NUMBERS {
+    for number in CREDENTIAL_NUMBERS {
         let credential = prepare_login(&world, &mut operator, number);
         let timing = Timing::Every { period: Span::days(365), phase: Span(0) };
         let schedule = PutSchedule { timing, ..setup::schedule(number, &mut operator.chance) };
@@ -87,7 +87,7 @@ async fn abort_after_prepare(world: &World, operator: &mut SimClient, credential
             }
         }
     };
-    let Some(id) = time::with_timeout(PREPARED_WITHIN, prepared).await else { return };
+    let Some(id) = time::with_timeout(PREPARE_TIMEOUT, prepared).await else { return };
     if operator.chance.permille(500) {
         time::sleep(operator.chance.millis(1..=150)).await;
     }

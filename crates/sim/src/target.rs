@@ -35,9 +35,9 @@ pub(crate) struct Caller {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct TargetCondition {
     pub(crate) unreachable: bool,
-    /// Per thousand requests.
+    /// The number of requests per thousand that fail.
     pub(crate) fails: u64,
-    /// Per thousand requests.
+    /// The number of requests per thousand whose response is lost.
     pub(crate) loses_replies: u64,
     pub(crate) slowest_ms: u64,
 }
@@ -49,11 +49,11 @@ impl Default for TargetCondition {
 }
 
 struct Inner {
-    holdings: TargetContents,
+    contents: TargetContents,
     /// Users that Revolve may not change: their rotations fail the checks before the install.
     protected: BTreeSet<String>,
     condition: TargetCondition,
-    chance: SeededRng,
+    rng: SeededRng,
     effects: u64,
 }
 
@@ -66,12 +66,12 @@ pub(crate) struct SimTarget {
 }
 
 impl SimTarget {
-    pub(crate) fn new(chance: SeededRng, checker: Checker, trace: Trace) -> Self {
+    pub(crate) fn new(rng: SeededRng, checker: Checker, trace: Trace) -> Self {
         let inner = Inner {
-            holdings: TargetContents::default(),
+            contents: TargetContents::default(),
             protected: BTreeSet::new(),
             condition: TargetCondition::default(),
-            chance,
+            rng,
             effects: 0,
         };
         Self { inner: Arc::new(Mutex::new(inner)), checker, trace }
@@ -83,13 +83,13 @@ impl SimTarget {
 
     /// Adds a user that predates Revolve.
     pub(crate) fn add_user(&self, user: &str, secret: Secret) {
-        lock(&self.inner).holdings.users.entry(user.to_owned()).or_default().insert(secret);
+        lock(&self.inner).contents.users.entry(user.to_owned()).or_default().insert(secret);
     }
 
     /// A user that an application logs in as, with a secret that Revolve is never given.
     pub(crate) fn add_unadopted_login(&self, user: &str, secret: Secret) {
         self.add_user(user, secret);
-        lock(&self.inner).holdings.unadopted.insert(user.to_owned(), secret);
+        lock(&self.inner).contents.unadopted.insert(user.to_owned(), secret);
     }
 
     pub(crate) fn set_protected(&self, user: &str, is_protected: bool) {
@@ -108,13 +108,13 @@ impl SimTarget {
     /// Opens a session if the secret is accepted.
     pub(crate) fn open_session(&self, user: &str, secret: Secret) {
         let mut inner = lock(&self.inner);
-        if inner.holdings.accepts(user, secret) {
-            *inner.holdings.sessions.entry((user.to_owned(), secret)).or_default() += 1;
+        if inner.contents.accepts(user, secret) {
+            *inner.contents.sessions.entry((user.to_owned(), secret)).or_default() += 1;
         }
     }
 
     pub(crate) fn contents(&self) -> TargetContents {
-        lock(&self.inner).holdings.clone()
+        lock(&self.inner).contents.clone()
     }
 
     /// Returns the number of requests executed.
@@ -130,53 +130,53 @@ impl SimTarget {
         if caller.node.is_dead() {
             return Err(Fault::response_lost("the node is dead"));
         }
-        let (condition, there, back, fails, lost) = {
+        let (condition, request_latency, response_latency, will_fail, loses_reply) = {
             let mut inner = lock(&self.inner);
             let condition = inner.condition;
-            let there = inner.chance.millis(1..=condition.slowest_ms);
-            let back = inner.chance.millis(1..=condition.slowest_ms);
+            let request_latency = inner.rng.millis(1..=condition.slowest_ms);
+            let response_latency = inner.rng.millis(1..=condition.slowest_ms);
             (
                 condition,
-                there,
-                back,
-                inner.chance.permille(condition.fails),
-                inner.chance.permille(condition.loses_replies),
+                request_latency,
+                response_latency,
+                inner.rng.permille(condition.fails),
+                inner.rng.permille(condition.loses_replies),
             )
         };
         if condition.unreachable {
-            time::sleep(there).await;
+            time::sleep(request_latency).await;
             return Err(Fault::unreachable("the target is out of reach"));
         }
-        let (reply, wait) = oneshot::channel();
+        let (reply, response_receiver) = oneshot::channel();
         let (target, caller) = (self.clone(), caller.clone());
         time::spawn(async move {
-            time::sleep(there).await;
+            time::sleep(request_latency).await;
             if time::elapsed() > caller.deadline + LATE_REQUEST_LIMIT {
                 return;
             }
-            let answer = if fails {
+            let response = if will_fail {
                 Err(Fault::retryable("the target failed"))
             } else {
                 Ok(target.perform(&caller, &request))
             };
-            time::sleep(back).await;
-            if !lost {
+            time::sleep(response_latency).await;
+            if !loses_reply {
                 // The caller may have given up.
-                let _ = reply.send(answer);
+                let _ = reply.send(response);
             }
         });
-        wait.await.unwrap_or_else(|_| Err(Fault::response_lost("the connection was lost")))
+        response_receiver.await.unwrap_or_else(|_| Err(Fault::response_lost("the connection was lost")))
     }
 
     fn perform(&self, caller: &Caller, request: &TargetRequest) -> TargetResponse {
-        let (answer, holdings) = {
+        let (response, contents) = {
             let mut inner = lock(&self.inner);
             inner.effects += 1;
-            let answer = inner.holdings.perform(request);
-            (answer, inner.holdings.clone())
+            let response = inner.contents.perform(request);
+            (response, inner.contents.clone())
         };
-        self.trace.line(format_args!("target {} {} {request:?} {answer:?}", caller.job, caller.fence));
-        self.checker.effect(caller.job, caller.fence, request, &holdings);
-        answer
+        self.trace.line(format_args!("target {} {} {request:?} {response:?}", caller.job, caller.fence));
+        self.checker.effect(caller.job, caller.fence, request, &contents);
+        response
     }
 }

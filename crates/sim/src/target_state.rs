@@ -88,8 +88,8 @@ pub(crate) struct TargetContents {
 
 impl TargetContents {
     pub(crate) fn accepts(&self, user: &str, secret: Secret) -> bool {
-        let ended = self.temporary.get(user).is_some_and(|until| *until <= true_time());
-        !ended && self.users.get(user).is_some_and(|secrets| secrets.contains(&secret))
+        let has_expired = self.temporary.get(user).is_some_and(|until| *until <= true_time());
+        !has_expired && self.users.get(user).is_some_and(|secrets| secrets.contains(&secret))
     }
 
     pub(crate) fn perform(&mut self, request: &TargetRequest) -> TargetResponse {
@@ -127,7 +127,7 @@ impl TargetContents {
             TargetRequest::Remove { user } => {
                 self.users.remove(user);
                 self.temporary.remove(user);
-                self.sessions.retain(|(of, _), _| of != user);
+                self.sessions.retain(|(session_user, _), _| session_user != user);
             }
             TargetRequest::Publish { credential, secret } => {
                 self.staged.remove(&(credential.clone(), *secret));

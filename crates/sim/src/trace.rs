@@ -14,11 +14,11 @@ const TAIL_LINES: usize = 60;
 
 /// A shared handle to the trace.
 #[derive(Clone)]
-pub struct Trace(Arc<Mutex<Lines>>);
+pub struct Trace(Arc<Mutex<TraceBuffer>>);
 
-struct Lines {
-    whole: bool,
-    kept: VecDeque<String>,
+struct TraceBuffer {
+    keep_all: bool,
+    retained: VecDeque<String>,
     count: u64,
     hash: Sha256,
 }
@@ -35,9 +35,9 @@ pub struct TraceRecord {
 }
 
 impl Trace {
-    /// Keeps every line when `whole`, and the last ones otherwise.
-    pub(crate) fn new(whole: bool) -> Self {
-        let lines = Lines { whole, kept: VecDeque::new(), count: 0, hash: Sha256::new() };
+    /// Keeps every line if `keep_all` is set, and the last ones otherwise.
+    pub(crate) fn new(keep_all: bool) -> Self {
+        let lines = TraceBuffer { keep_all, retained: VecDeque::new(), count: 0, hash: Sha256::new() };
         Self(Arc::new(Mutex::new(lines)))
     }
 
@@ -48,22 +48,22 @@ impl Trace {
         lines.hash.update(line.as_bytes());
         lines.hash.update(b"\n");
         lines.count += 1;
-        if !lines.whole && lines.kept.len() >= TAIL_LINES {
-            lines.kept.pop_front();
+        if !lines.keep_all && lines.retained.len() >= TAIL_LINES {
+            lines.retained.pop_front();
         }
-        lines.kept.push_back(line);
+        lines.retained.push_back(line);
     }
 
     pub(crate) fn record(&self) -> TraceRecord {
         let lines = self.lock();
         TraceRecord {
-            lines: lines.kept.iter().cloned().collect(),
+            lines: lines.retained.iter().cloned().collect(),
             count: lines.count,
             hash: lines.hash.clone().finalize().into(),
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Lines> {
+    fn lock(&self) -> MutexGuard<'_, TraceBuffer> {
         lock(&self.0)
     }
 }

@@ -25,11 +25,11 @@ const CHANGE_TIMEOUT: Duration = Duration::from_secs(3);
 const CRASH_DELAY_MS: std::ops::RangeInclusive<u64> = 0..=15;
 
 /// Reconciles the Raft membership with admissions and removals until the simulation ends.
-pub(crate) async fn run(world: Arc<World>, mut chance: SeededRng) {
+pub(crate) async fn run(world: Arc<World>, mut rng: SeededRng) {
     while !world.is_over() {
         time::sleep(RECONCILE_INTERVAL).await;
         start_admitted_nodes(&world).await;
-        stop_removed_nodes(&world, &mut chance);
+        stop_removed_nodes(&world, &mut rng);
         if let Some(leader) = leader(&world) {
             reconcile_membership(&world, &leader).await;
         }
@@ -46,9 +46,9 @@ async fn start_admitted_nodes(world: &World) {
 }
 
 /// A removed node exits some time later, when it learns of its removal.
-fn stop_removed_nodes(world: &World, chance: &mut SeededRng) {
+fn stop_removed_nodes(world: &World, rng: &mut SeededRng) {
     for member in &world.members {
-        if world.checker.is_gone(member.id) && (world.is_quiet() || chance.permille(150)) {
+        if world.checker.is_gone(member.id) && (world.is_quiet() || rng.permille(150)) {
             member.crash(CrashLoss::Nothing);
         }
     }
@@ -61,15 +61,15 @@ async fn reconcile_membership(world: &World, leader: &SimNode) {
         return drop(leader.finish_change().await);
     }
     let voters = leader.voters();
-    if let Some(gone) = membership.members.iter().find(|id| state.removal_of(**id).is_some()) {
-        return if *gone == leader.id() {
-            let heard = leader.reachable_peers();
-            let next = voters.iter().find(|id| *id != gone && heard.contains(id));
-            if let Some(next) = next {
-                leader.transfer_leadership(*next).await;
+    if let Some(removed) = membership.members.iter().find(|id| state.removal_of(**id).is_some()) {
+        return if *removed == leader.id() {
+            let reachable = leader.reachable_peers();
+            let successor = voters.iter().find(|id| *id != removed && reachable.contains(id));
+            if let Some(successor) = successor {
+                leader.transfer_leadership(*successor).await;
             }
         } else {
-            drop(leader.remove_member(*gone).await);
+            drop(leader.remove_member(*removed).await);
         };
     }
     for member in world.members.iter().filter(|member| world.is_expected_member(member.id)) {
@@ -90,18 +90,19 @@ async fn reconcile_membership(world: &World, leader: &SimNode) {
 /// Whether the cluster can survive the loss of any one disk: every expected member is running, is a voter with its
 /// current disk, and knows of no membership change in progress.
 pub(crate) fn can_lose_a_disk(world: &World) -> bool {
-    let (committed, present) = (world.checker.membership(), world.expected_members());
-    let votes = |member: &SimHost| {
+    let (committed, expected) = (world.checker.membership(), world.expected_members());
+    let is_current_voter = |member: &SimHost| {
         committed.storages.get(&member.id) == Some(&member.disk.storage())
             && member.node().is_some_and(|node| node.membership() == committed)
     };
-    present.len() >= MIN_VOTERS
-        && committed.voters == [present.clone()]
-        && committed.members == present
-        && world.members.iter().filter(|member| present.contains(&member.id)).all(votes)
+    expected.len() >= MIN_VOTERS
+        && committed.voters == [expected.clone()]
+        && committed.members == expected
+        && world.members.iter().filter(|member| expected.contains(&member.id)).all(is_current_voter)
 }
 
 /// Whether a voter has lost its disk. Losing another voter could then cost the majority.
+#[deprecated(note = "misses_a_disk=>has_voter_with_lost_disk")]
 pub(crate) fn misses_a_disk(world: &World) -> bool {
     let committed = world.checker.membership();
     let is_lost = |member: &SimHost| {
@@ -115,13 +116,13 @@ pub(crate) fn misses_a_disk(world: &World) -> bool {
 pub(crate) fn admit(world: &World) {
     let Some(leader) = leader(world) else { return };
     let ids = || world.members.iter().map(|member| member.id);
-    let Some(new) = ids().find(|id| !world.was_admitted(*id)) else { return };
+    let Some(new_id) = ids().find(|id| !world.was_admitted(*id)) else { return };
     let highest = ids().filter(|id| world.was_admitted(*id)).max();
     world.count("node-let-in");
     let command = AdmitNode {
         invitation: None,
-        storage: [u8::try_from(new.0).unwrap_or_default(); 16],
-        peer_address: format!("{new}:1"),
+        storage: [u8::try_from(new_id.0).unwrap_or_default(); 16],
+        peer_address: format!("{new_id}:1"),
         learner: false,
         highest: highest.unwrap_or_default(),
     };
@@ -129,17 +130,17 @@ pub(crate) fn admit(world: &World) {
 }
 
 /// Removes a voter permanently, often the one that leads, when enough are left.
-pub(crate) fn remove_voter(world: &World, chance: &mut SeededRng) {
+pub(crate) fn remove_voter(world: &World, rng: &mut SeededRng) {
     let Some(leader) = leader(world) else { return };
     let voters: Vec<NodeId> =
         leader.voters().into_iter().filter(|id| !world.checker.is_removed(*id)).collect();
     if voters.len() <= MIN_VOTERS || misses_a_disk(world) {
         return;
     }
-    let leads = leader.id();
-    let node = if chance.permille(400) { Some(leads) } else { chance.one_of(&voters).copied() };
+    let leader_id = leader.id();
+    let node = if rng.permille(400) { Some(leader_id) } else { rng.one_of(&voters).copied() };
     let Some(node) = node.filter(|node| voters.contains(node)) else { return };
-    world.count(if node == leads { "leader-turned-out" } else { "node-turned-out" });
+    world.count(if node == leader_id { "leader-turned-out" } else { "node-turned-out" });
     spawn_proposal(leader, RemoveNode { node, reason: "a fault".into(), highest: node });
 }
 
@@ -149,14 +150,14 @@ fn spawn_proposal(leader: SimNode, command: impl Into<Command>) {
 }
 
 /// Crashes the leader during joint consensus, before it knows whether both the old and the new voters agree.
-pub(crate) async fn crash_during_change(world: &Arc<World>, chance: &mut SeededRng) {
+pub(crate) async fn crash_during_change(world: &Arc<World>, rng: &mut SeededRng) {
     let Some(leader) = time::with_timeout(CHANGE_TIMEOUT, world.checker.change_begun()).await else { return };
-    time::sleep(chance.millis(CRASH_DELAY_MS)).await;
-    let Some(place) = world.members.iter().position(|member| member.id == leader) else { return };
+    time::sleep(rng.millis(CRASH_DELAY_MS)).await;
+    let Some(host_index) = world.members.iter().position(|member| member.id == leader) else { return };
     if world.is_quiet() {
         return;
     }
     world.count("leader-crash-in-a-change");
-    world.members[place].crash(if chance.permille(500) { CrashLoss::Nothing } else { CrashLoss::Unflushed });
-    start_later(world, place, chance.millis(100..=8_000));
+    world.members[host_index].crash(if rng.permille(500) { CrashLoss::Nothing } else { CrashLoss::Unflushed });
+    start_later(world, host_index, rng.millis(100..=8_000));
 }

@@ -26,7 +26,7 @@ use crate::target::SimTarget;
 use crate::trace::Trace;
 use crate::trace::lock;
 
-/// Worlds from this seed on also have windows, freezes, jobs, remote workers and unadopted logins. Those below must go on drawing the
+/// Worlds from this seed on also have windows, freezes, jobs, remote workers and unadopted logins. Lower seeds must keep drawing the
 /// same numbers, because the planted bugs are searched from their seeds.
 pub const EXTENDED_FROM: u64 = 1_000_000_000;
 
@@ -37,7 +37,7 @@ pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Spare hosts for nodes that join during a run.
 const SPARE_HOSTS: u64 = 2;
 /// The latency range of a healthy disk.
-const DISK: (Duration, Duration) = (Duration::from_micros(200), Duration::from_millis(2));
+const HEALTHY_DISK_LATENCY: (Duration, Duration) = (Duration::from_micros(200), Duration::from_millis(2));
 
 /// Activity counters of one run.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -47,6 +47,7 @@ pub struct SimStats {
     pub effects: u64,
     /// Messages handed to the network.
     pub messages: u64,
+    #[deprecated(note = "lasted=>virtual_duration")]
     pub lasted: Duration,
     /// Faults by kind.
     pub faults: BTreeMap<&'static str, u64>,
@@ -61,15 +62,18 @@ pub(crate) struct World {
     pub(crate) target: SimTarget,
     pub(crate) workers: Workers,
     pub(crate) trace: Trace,
+    /// For each consumer, whether it is offline.
+    #[deprecated(note = "away=>consumers_offline")]
     pub(crate) away: Vec<Arc<AtomicBool>>,
     pub(crate) checker: Checker,
     /// Whether no node runs an older release. True in every fourth world, and in the extended ones.
+    #[deprecated(note = "has_risen=>uses_newest_level")]
     pub(crate) has_risen: bool,
     /// Whether only remote workers reach the target: in three of four extended worlds.
     pub(crate) is_remote: bool,
     /// The nodes that the cluster was formed of.
     pub(crate) founders: BTreeSet<NodeId>,
-    quiet: AtomicBool,
+    faults_ended: AtomicBool,
     over: AtomicBool,
     faults: Mutex<BTreeMap<&'static str, u64>>,
 }
@@ -82,15 +86,15 @@ impl World {
         prepare_target(&target);
         let workers = Workers::new(SeededRng::new(seed, 6), checker.clone());
         let founders: BTreeSet<NodeId> = (1..=size).map(NodeId).collect();
-        let all: BTreeSet<NodeId> = (1..=size + SPARE_HOSTS).map(NodeId).collect();
-        let around = SharedEnvironment {
+        let all_ids: BTreeSet<NodeId> = (1..=size + SPARE_HOSTS).map(NodeId).collect();
+        let environment = SharedEnvironment {
             network: network.clone(),
             target: target.clone(),
             workers: workers.clone(),
             checker: checker.clone(),
             trace: trace.clone(),
         };
-        let members = all.iter().map(|id| SimHost::new(*id, &all, retention, seed, around.clone())).collect();
+        let members = all_ids.iter().map(|id| SimHost::new(*id, &all_ids, retention, seed, environment.clone())).collect();
         Self {
             members,
             network,
@@ -102,19 +106,21 @@ impl World {
             has_risen: (seed > 0 && seed.is_multiple_of(4)) || seed >= EXTENDED_FROM,
             is_remote: seed >= EXTENDED_FROM && seed % 4 != 3,
             founders,
-            quiet: AtomicBool::new(false),
+            faults_ended: AtomicBool::new(false),
             over: AtomicBool::new(false),
             faults: Mutex::default(),
         }
     }
 
     /// Whether faults have ended.
+    #[deprecated(note = "is_quiet=>have_faults_ended")]
     pub(crate) fn is_quiet(&self) -> bool {
-        self.quiet.load(Ordering::Relaxed)
+        self.faults_ended.load(Ordering::Relaxed)
     }
 
+    #[deprecated(note = "mark_quiet=>end_faults")]
     pub(crate) fn mark_quiet(&self) {
-        self.quiet.store(true, Ordering::Relaxed);
+        self.faults_ended.store(true, Ordering::Relaxed);
     }
 
     pub(crate) fn mark_over(&self) {
@@ -140,15 +146,17 @@ impl World {
         self.members.iter().map(|member| member.id).filter(|id| self.is_expected_member(*id)).collect()
     }
 
+    #[deprecated(note = "count=>record_fault")]
     pub(crate) fn count(&self, fault: &'static str) {
         *lock(&self.faults).entry(fault).or_default() += 1;
         self.trace.line(format_args!("fault {fault}"));
     }
 
-    pub(crate) fn reset_disk_latency(&self, place: usize) {
-        self.members[place].disk.set_latency(DISK.0, DISK.1);
+    pub(crate) fn reset_disk_latency(&self, host_index: usize) {
+        self.members[host_index].disk.set_latency(HEALTHY_DISK_LATENCY.0, HEALTHY_DISK_LATENCY.1);
     }
 
+    #[deprecated(note = "tally=>stats")]
     pub(crate) fn tally(&self) -> SimStats {
         let TrafficStats { sent, .. } = self.network.traffic();
         SimStats {
@@ -167,11 +175,11 @@ pub(crate) fn leader(world: &World) -> Option<SimNode> {
     world.members.iter().filter_map(SimHost::node).find(|node| node.progress().is_leader)
 }
 
-pub(crate) fn start_later(world: &Arc<World>, place: usize, pause: Duration) {
+pub(crate) fn start_later(world: &Arc<World>, host_index: usize, pause: Duration) {
     let world = Arc::clone(world);
     time::spawn(async move {
         time::sleep(pause).await;
-        let member = &world.members[place];
+        let member = &world.members[host_index];
         // A removed node may be restarted while faults last.
         if world.was_admitted(member.id) && !(world.checker.is_gone(member.id) && world.is_quiet()) {
             member.start().await;

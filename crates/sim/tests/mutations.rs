@@ -1,4 +1,4 @@
-//! The simulation catches bugs: each of these is planted alone, and some world breaks the promise named beside it.
+//! The simulation catches bugs: each of these is planted alone, and some world violates the invariant named beside it.
 
 #![allow(clippy::unwrap_used, clippy::print_stdout)]
 
@@ -10,16 +10,16 @@ use sim::Invariant;
 /// Worlds that are tried before a bug counts as missed.
 const SEEDS: u64 = 200;
 
-/// A bug is planted in the whole process: one at a time.
-static ALONE: Mutex<()> = Mutex::new(());
+/// A planted bug affects the whole process, so only one test may run at a time.
+static MUTATION_LOCK: Mutex<()> = Mutex::new(());
 
-/// A test for each bug: the promise that it must break, and the world to begin with, which was seen to show it. The
-/// later ones are tried in case the worlds have changed.
+/// Defines a test for each bug, given the invariant that it must violate and a seed that is known to show it. Later
+/// seeds are tried in case the simulation has changed.
 macro_rules! caught {
-    ($($name:ident: $bug:ident breaks $promise:ident from $seed:literal;)*) => {
+    ($($name:ident: $bug:ident breaks $invariant:ident from $seed:literal;)*) => {
         $(#[test]
         fn $name() {
-            catch(Mutation::$bug, Invariant::$promise, $seed);
+            assert_caught(Mutation::$bug, Invariant::$invariant, $seed);
         })*
     };
 }
@@ -27,33 +27,33 @@ macro_rules! caught {
 caught! {
     an_append_acknowledged_before_its_flush_is_caught: AckBeforeFlush breaks SameEntries from 311;
     a_vote_given_before_its_flush_is_caught: VoteUnflushed breaks TermsNeverBack from 5;
-    a_node_that_counts_as_a_majority_of_former_days_is_caught: FormerMajority breaks MajorityChooses from 9;
+    an_election_by_an_outdated_majority_is_caught: FormerMajority breaks MajorityChooses from 9;
     a_stale_read_is_caught: StaleRead breaks ReadsAreFresh from 7;
     a_stale_fence_is_caught: StaleFence breaks StaleOutcomesRefused from 347;
-    a_revision_left_out_is_caught: RevisionSkipped breaks DenseRevisions from 0;
+    a_skipped_revision_is_caught: RevisionSkipped breaks DenseRevisions from 0;
     a_cursor_that_goes_back_is_caught: CursorBack breaks CursorsNeverBack from 0;
     a_version_retired_before_the_next_is_verified_is_caught: RetiredUnverified breaks RetiredAfterVerified from 0;
-    a_session_that_goes_on_is_caught: SessionsKept breaks SessionsAreCut from 0;
+    a_session_that_stays_open_is_caught: SessionsKept breaks SessionsAreCut from 0;
     a_revoked_version_that_is_promoted_is_caught: RevokedPromoted breaks RevokedStayDead from 25;
     a_grant_that_outlives_its_end_is_caught: GrantOutlives breaks GrantsEnd from 1;
     an_effect_before_its_intent_is_caught: EffectBeforeIntent breaks IntentBeforeEffect from 0;
 }
 
-fn catch(bug: Mutation, promise: Invariant, first: u64) {
-    let _alone = ALONE.lock().unwrap_or_else(PoisonError::into_inner);
+fn assert_caught(bug: Mutation, invariant: Invariant, first_seed: u64) {
+    let _guard = MUTATION_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
     activate(Some(bug));
-    let caught = first_caught(promise, first);
+    let caught = find_violation(invariant, first_seed);
     activate(None);
     let (seed, detail) =
-        caught.unwrap_or_else(|| panic!("`{}` did not break `{promise}` in {SEEDS} worlds", bug.name()));
-    println!("`{}` breaks `{promise}` in world {seed}: {detail}", bug.name());
-    assert_eq!(sim::run(seed, false).violation, None, "and without it world {seed} is whole");
+        caught.unwrap_or_else(|| panic!("`{}` did not break `{invariant}` in {SEEDS} worlds", bug.name()));
+    println!("`{}` breaks `{invariant}` in world {seed}: {detail}", bug.name());
+    assert_eq!(sim::run(seed, false).violation, None, "seed {seed} must pass without the bug");
 }
 
-/// The first world found, from `first` on, that breaks the promise.
-fn first_caught(promise: Invariant, first: u64) -> Option<(u64, String)> {
-    (first..first + SEEDS).find_map(|seed| {
+/// Returns the first seed, from `first_seed` on, that violates the invariant, with the violation's detail.
+fn find_violation(invariant: Invariant, first_seed: u64) -> Option<(u64, String)> {
+    (first_seed..first_seed + SEEDS).find_map(|seed| {
         let violation = sim::run(seed, false).violation?;
-        (violation.invariant == promise).then_some((seed, violation.detail))
+        (violation.invariant == invariant).then_some((seed, violation.detail))
     })
 }

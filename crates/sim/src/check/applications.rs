@@ -21,6 +21,7 @@ use crate::{
 };
 
 /// The login that the required consumer uses for a credential with two users.
+#[deprecated(note = "HeldLogin=>ConsumerLogin")]
 pub(super) struct HeldLogin {
     version: u32,
     user: String,
@@ -28,49 +29,50 @@ pub(super) struct HeldLogin {
 }
 
 /// The required consumer reads the current value of a credential and uses it from now on, as the agent does.
-pub(super) fn switch_to_current(book: &mut CheckerHistory, credential: &CredentialName) {
-    let state = &book.reference;
+pub(super) fn switch_to_current(history: &mut CheckerHistory, credential: &CredentialName) {
+    let state = &history.reference;
     let row = state.credentials().get(credential);
     let version = row
         .filter(|row| matches!(row.strategy, Strategy::AlternatingUsers { .. }))
         .and_then(|row| state.versions().get(&(credential.clone(), row.current?)))
         .filter(|version| version.state == VersionState::Active);
-    let Some((version, (user, secret))) = version.and_then(|it| Some((it.number, login(it)?))) else {
+    let Some((version, (user, secret))) = version.and_then(|version| Some((version.number, login(version)?))) else {
         return;
     };
-    if book
+    if history
         .held
         .insert(credential.clone(), HeldLogin { version, user, secret })
-        .is_some_and(|it| it.version != version)
+        .is_some_and(|previous| previous.version != version)
     {
-        book.count_situation("consumer-switches-user");
+        history.count_situation("consumer-switches-user");
     }
 }
 
-/// Forgets the held logins that a person or a policy has given up.
-pub(super) fn excuse(book: &mut CheckerHistory, before: &State, after: &State, command: &Command) {
-    book.held.retain(|credential, held| {
-        let version = after.versions().get(&(credential.clone(), held.version));
+/// Forgets the consumer's logins that a revocation, a waiver or the overlap policy is allowed to break.
+#[deprecated(note = "excuse=>forget_abandoned_logins")]
+pub(super) fn excuse(history: &mut CheckerHistory, before: &State, after: &State, command: &Command) {
+    history.held.retain(|credential, consumer_login| {
+        let version = after.versions().get(&(credential.clone(), consumer_login.version));
         let is_revoked =
-            matches!(command, Command::CreateRevocation(_)) && version.is_none_or(|it| !it.state.is_live());
-        !is_revoked && !is_waived(after, command, credential) && !is_overlap_cut(before, after, credential)
+            matches!(command, Command::CreateRevocation(_)) && version.is_none_or(|version| !version.state.is_live());
+        !is_revoked && !is_waived(after, command, credential) && !was_overlap_cut_short(before, after, credential)
     });
 }
 
 pub(super) fn check_target(
-    book: &mut CheckerHistory,
+    history: &mut CheckerHistory,
     request: &TargetRequest,
-    holdings: &TargetContents,
+    contents: &TargetContents,
 ) -> InvariantResult {
     let keeps_working = |user: &str, secret| {
-        let is_cut = matches!(request, TargetRequest::Sever { user: cut, .. } if cut == user);
-        holdings.accepts(user, secret) && !is_cut
+        let is_severed = matches!(request, TargetRequest::Sever { user: severed_user, .. } if severed_user == user);
+        contents.accepts(user, secret) && !is_severed
     };
     ensure(keeps_working(ADMIN, ADMIN_SECRET), Invariant::AdminStaysEnabled, || {
         format!("after {request:?}")
     })?;
-    let state = &book.reference;
-    for (user, secret) in &holdings.unadopted {
+    let state = &history.reference;
+    for (user, secret) in &contents.unadopted {
         ensure(
             keeps_working(user, *secret) || is_user_revoked(state, user),
             Invariant::UnadoptedLoginsWork,
@@ -81,42 +83,42 @@ pub(super) fn check_target(
             },
         )?;
     }
-    for (credential, held) in &book.held {
+    for (credential, consumer_login) in &history.held {
         // Before level 4, an abort ends the new version without waiting for its users.
-        let is_excused = state.level() < Level::FOURTH && is_rolled_back(state, credential, held.version);
-        ensure(keeps_working(&held.user, held.secret) || is_excused, Invariant::ConsumersKeepLogins, || {
+        let is_excused = state.level() < Level::FOURTH && is_rolled_back(state, credential, consumer_login.version);
+        ensure(keeps_working(&consumer_login.user, consumer_login.secret) || is_excused, Invariant::ConsumersKeepLogins, || {
             format!(
                 "the consumer uses version {} of `{credential}`, and is locked out by {request:?}",
-                held.version
+                consumer_login.version
             )
         })?;
     }
     if let TargetRequest::Restore { credential, .. } = request {
-        count_rollback(book, credential, holdings);
+        count_rollback(history, credential, contents);
     }
     Ok(())
 }
 
 /// Counts the rollbacks that could have broken these invariants, so that the tests can require some.
-fn count_rollback(book: &mut CheckerHistory, credential: &CredentialName, holdings: &TargetContents) {
+fn count_rollback(history: &mut CheckerHistory, credential: &CredentialName, contents: &TargetContents) {
     let user =
-        book.reference.versions_of(credential).next_back().map(|candidate| candidate.principal.clone());
+        history.reference.versions_of(credential).next_back().map(|candidate| candidate.principal.clone());
     if user.as_deref() == Some(ADMIN) {
-        book.count_situation("abort-spares-the-admin");
-    } else if user.is_some_and(|user| holdings.unadopted.contains_key(&user)) {
-        book.count_situation("abort-spares-an-unadopted-login");
+        history.count_situation("abort-spares-the-admin");
+    } else if user.is_some_and(|user| contents.unadopted.contains_key(&user)) {
+        history.count_situation("abort-spares-an-unadopted-login");
     }
 }
 
 fn is_waived(state: &State, command: &Command, credential: &CredentialName) -> bool {
     let Command::WaiveReceipt(waiver) = command else { return false };
-    let about = state.events().get(&waiver.revision).map(|event| &event.about);
+    let subject = state.events().get(&waiver.revision).map(|event| &event.about);
     waiver.consumer.as_str() == CONSUMERS[0]
-        && matches!(about, Some(EventSubject::Version { credential: name, .. }) if name == credential)
+        && matches!(subject, Some(EventSubject::Version { credential: name, .. }) if name == credential)
 }
 
 /// Whether `onOverlapEnd: retire` has just ended the wait for consumers.
-fn is_overlap_cut(before: &State, after: &State, credential: &CredentialName) -> bool {
+fn was_overlap_cut_short(before: &State, after: &State, credential: &CredentialName) -> bool {
     before.rotations().values().any(|old| {
         old.credential == *credential
             && old.stage == RotationStage::Drain
@@ -136,8 +138,8 @@ fn is_rolled_back(state: &State, credential: &CredentialName, version: u32) -> b
 
 /// Revoking a whole credential also closes the users whose password Revolve never had.
 fn is_user_revoked(state: &State, user: &str) -> bool {
-    state.revocations().values().filter(|row| row.code != ReasonCode::Hold).any(|row| {
-        let RevocationSubject::Credential(name) = &row.subject else { return false };
+    state.revocations().values().filter(|revocation| revocation.code != ReasonCode::Hold).any(|revocation| {
+        let RevocationSubject::Credential(name) = &revocation.subject else { return false };
         state
             .credentials()
             .get(name)

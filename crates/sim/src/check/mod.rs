@@ -45,12 +45,12 @@ pub struct Violation {
 pub(crate) struct Checker(Arc<CheckerState>);
 
 struct CheckerState {
-    book: Mutex<CheckerHistory>,
+    history: Mutex<CheckerHistory>,
     trace: Trace,
     /// Notified when a write is acknowledged or a node's Raft status changes.
-    moment: Notify,
+    activity: Notify,
     /// Notified when a leader starts to change the voters.
-    change: Notify,
+    voter_change_started: Notify,
 }
 
 /// The last observed state of a node.
@@ -65,8 +65,10 @@ struct NodeObservation {
 struct CheckerHistory {
     reference: State,
     /// The index of the next entry the reference applies.
+    #[deprecated(note = "next=>next_index")]
     next: u64,
     /// Term and digest after each entry.
+    #[deprecated(note = "passed=>applied_entries")]
     passed: BTreeMap<u64, (u64, StateDigest)>,
     nodes: BTreeMap<NodeId, NodeObservation>,
     leaders: BTreeMap<u64, NodeId>,
@@ -78,24 +80,33 @@ struct CheckerHistory {
     admitted: BTreeMap<NodeId, [u8; 16]>,
     /// The nodes that were there before any was admitted.
     founders: BTreeSet<NodeId>,
-    /// How many changes of the voters were begun, and by whom the last one.
+    /// The number of voter changes that were started, and the leader that started the last one.
+    #[deprecated(note = "changes=>voter_changes")]
     changes: u64,
+    #[deprecated(note = "changing=>voter_change_leader")]
     changing: Option<NodeId>,
     /// Removed nodes that have left the membership.
+    #[deprecated(note = "gone=>departed_nodes")]
     gone: BTreeSet<NodeId>,
     /// Every entry seen in any log, by index and term: the payload's checksum and the previous entry's term.
     entries: BTreeMap<(u64, u64), (u64, Option<u64>)>,
     /// Intents by fence.
+    #[deprecated(note = "begun=>intents")]
     begun: BTreeMap<u64, (Job, Step)>,
     /// Rotations started for a due instant.
+    #[deprecated(note = "fired=>fired_schedules")]
     fired: BTreeSet<(ScheduleName, Time)>,
     /// The logins of versions that were proven refused.
+    #[deprecated(note = "destroyed=>destroyed_logins")]
     destroyed: BTreeSet<(String, Secret)>,
-    /// What the required consumer logs in with.
+    /// The logins that the required consumer uses.
+    #[deprecated(note = "held=>consumer_logins")]
     held: BTreeMap<CredentialName, applications::HeldLogin>,
     /// The audit log position of each client write, by its unique actor, and whether it was refused.
+    #[deprecated(note = "written=>committed_writes")]
     written: BTreeMap<String, (u64, bool)>,
     /// The audit log position of the last acknowledged write.
+    #[deprecated(note = "acknowledged=>last_acknowledged_sequence")]
     acknowledged: u64,
     acks: Vec<(String, u64)>,
     /// Writes that were reported as not proposed.
@@ -115,10 +126,10 @@ impl CheckerHistory {
 impl Checker {
     pub(crate) fn new(trace: Trace) -> Self {
         Self(Arc::new(CheckerState {
-            book: Mutex::default(),
+            history: Mutex::default(),
             trace,
-            moment: Notify::new(),
-            change: Notify::new(),
+            activity: Notify::new(),
+            voter_change_started: Notify::new(),
         }))
     }
 
@@ -128,175 +139,186 @@ impl Checker {
 
     /// Returns the first invariant violation.
     pub(crate) fn violation(&self) -> Option<Violation> {
-        lock(&self.0.book).violation.clone()
+        lock(&self.0.history).violation.clone()
     }
 
     /// How many commands were committed.
     pub(crate) fn commands(&self) -> u64 {
-        lock(&self.0.book).commands
+        lock(&self.0.history).commands
     }
 
     pub(crate) fn count_situation(&self, situation: &'static str) {
-        lock(&self.0.book).count_situation(situation);
+        lock(&self.0.history).count_situation(situation);
     }
 
     pub(crate) fn situations(&self) -> BTreeMap<&'static str, u64> {
-        lock(&self.0.book).situations.clone()
+        lock(&self.0.history).situations.clone()
     }
 
     /// The newest state that any node has applied.
     pub(crate) fn reference(&self) -> State {
-        lock(&self.0.book).reference.clone()
+        lock(&self.0.history).reference.clone()
     }
 
     /// Whether a node was admitted by a command.
     pub(crate) fn was_admitted(&self, node: NodeId) -> bool {
-        lock(&self.0.book).admitted.contains_key(&node)
+        lock(&self.0.history).admitted.contains_key(&node)
     }
 
     /// Whether a node was removed; it may still be in the membership.
     pub(crate) fn is_removed(&self, node: NodeId) -> bool {
-        lock(&self.0.book).reference.removal_of(node).is_some()
+        lock(&self.0.history).reference.removal_of(node).is_some()
     }
 
     /// Whether a node was removed and has left the membership.
     pub(crate) fn is_gone(&self, node: NodeId) -> bool {
-        lock(&self.0.book).gone.contains(&node)
+        lock(&self.0.history).gone.contains(&node)
     }
 
     /// Records a violation. Only the first one is kept.
     pub(crate) fn fail(&self, invariant: Invariant, detail: String) {
-        self.0.judge(|_| Err(Violation { invariant, detail }));
+        self.0.run_check(|_| Err(Violation { invariant, detail }));
     }
 
     /// A node restarts, and may have lost what it had applied.
+    #[deprecated(note = "started=>on_node_started")]
     pub(crate) fn started(&self, node: NodeId) {
-        lock(&self.0.book).nodes.entry(node).or_default().applied = None;
+        lock(&self.0.history).nodes.entry(node).or_default().applied = None;
     }
 
     /// A node has lost its disk, and with it its term.
+    #[deprecated(note = "wiped=>on_disk_wiped")]
     pub(crate) fn wiped(&self, node: NodeId) {
-        lock(&self.0.book).nodes.remove(&node);
+        lock(&self.0.history).nodes.remove(&node);
     }
 
     /// Starts from a restored state, which replaces all entries up to `index`.
+    #[deprecated(note = "begins_with=>start_from_restored_state")]
     pub(crate) fn begins_with(&self, state: State, index: u64) {
-        let mut book = lock(&self.0.book);
-        (book.reference, book.next) = (state, index + 1);
+        let mut history = lock(&self.0.history);
+        (history.reference, history.next) = (state, index + 1);
     }
 
     /// The membership that was committed last.
     pub(crate) fn membership(&self) -> SimMembership {
-        lock(&self.0.book).membership.clone()
+        lock(&self.0.history).membership.clone()
     }
 
     /// Records that a client's write was acknowledged. `actor` is unique to that write.
+    #[deprecated(note = "acknowledged=>on_write_acknowledged")]
     pub(crate) fn acknowledged(&self, actor: &str, outcome: &CommandOutcome) {
-        self.0.judge(|book| {
-            let Some(&(sequence, refused)) = book.written.get(actor) else {
+        self.0.run_check(|history| {
+            let Some(&(sequence, was_refused)) = history.written.get(actor) else {
                 return violated(
                     Invariant::AcknowledgedSurvive,
-                    format!("{actor} is nowhere in the history"),
+                    format!("{actor} was acknowledged but never committed"),
                 );
             };
-            ensure(refused == outcome.is_err(), Invariant::AcknowledgedSurvive, || {
-                format!("{actor} was told {outcome:?}, which is not what was committed")
+            ensure(was_refused == outcome.is_err(), Invariant::AcknowledgedSurvive, || {
+                format!("{actor} received {outcome:?}, which differs from the committed outcome")
             })?;
-            book.acknowledged = book.acknowledged.max(sequence);
-            book.acks.push((actor.to_owned(), sequence));
+            history.acknowledged = history.acknowledged.max(sequence);
+            history.acks.push((actor.to_owned(), sequence));
             Ok(())
         });
-        self.0.moment.notify_one();
+        self.0.activity.notify_one();
     }
 
     /// Waits until a write is acknowledged or a node's Raft status changes. Supports a single waiter.
     pub(crate) async fn wait_for_activity(&self) {
-        self.0.moment.notified().await;
+        self.0.activity.notified().await;
     }
 
     /// Waits until a leader starts to change the voters, and returns that leader. Supports a single waiter.
+    #[deprecated(note = "change_begun=>wait_for_voter_change")]
     pub(crate) async fn change_begun(&self) -> NodeId {
-        let before = lock(&self.0.book).changes;
+        let before = lock(&self.0.history).changes;
         loop {
-            self.0.change.notified().await;
-            let book = lock(&self.0.book);
-            if let Some(leader) = book.changing.filter(|_| book.changes > before) {
+            self.0.voter_change_started.notified().await;
+            let history = lock(&self.0.history);
+            if let Some(leader) = history.changing.filter(|_| history.changes > before) {
                 return leader;
             }
         }
     }
 
     /// A client learned that its write was not proposed.
+    #[deprecated(note = "unproposed=>on_write_not_proposed")]
     pub(crate) fn unproposed(&self, actor: &str) {
-        self.0.judge(|book| {
-            book.unproposed.insert(actor.to_owned());
-            let committed = book.written.contains_key(actor);
+        self.0.run_check(|history| {
+            history.unproposed.insert(actor.to_owned());
+            let committed = history.written.contains_key(actor);
             ensure(!committed, Invariant::RefusedStayOut, || format!("{actor} was committed"))
         });
     }
 
     /// Returns the audit log position that a read starting now must include.
+    #[deprecated(note = "freshness=>last_acknowledged_sequence")]
     pub(crate) fn freshness(&self) -> u64 {
-        lock(&self.0.book).acknowledged
+        lock(&self.0.history).acknowledged
     }
 
-    /// A linearizable read has shown `state`.
-    pub(crate) fn read(&self, wanted: u64, state: &State) {
-        let shown = state.audit_head().sequence;
-        self.0.judge(|_| {
-            ensure(shown >= wanted, Invariant::ReadsAreFresh, || {
-                format!("a read showed record {shown}, but {wanted} was acknowledged before")
+    /// Checks that the `state` from a linearizable read includes the audit record `required_sequence`.
+    #[deprecated(note = "read=>check_read")]
+    pub(crate) fn read(&self, required_sequence: u64, state: &State) {
+        let read_sequence = state.audit_head().sequence;
+        self.0.run_check(|_| {
+            ensure(read_sequence >= required_sequence, Invariant::ReadsAreFresh, || {
+                format!("a read showed record {read_sequence}, but {required_sequence} was acknowledged before")
             })
         });
     }
 
     /// Checks the revisions delivered to a consumer after `cursor`.
     pub(crate) fn check_delivery(&self, consumer: &str, cursor: u64, revisions: &[u64]) {
-        self.0.judge(|_| {
-            let whole = revisions.iter().copied().eq(cursor + 1..=cursor + revisions.len() as u64);
-            ensure(whole, Invariant::FeedIsWhole, || {
-                format!("{consumer} stood at {cursor} and was handed {revisions:?}")
+        self.0.run_check(|_| {
+            let is_contiguous = revisions.iter().copied().eq(cursor + 1..=cursor + revisions.len() as u64);
+            ensure(is_contiguous, Invariant::FeedIsWhole, || {
+                format!("{consumer} was at revision {cursor} and received {revisions:?}")
             })
         });
     }
 
-    /// Checks a request that the target has executed, leaving it with `holdings`.
-    pub(crate) fn effect(&self, job: Job, fence: u64, request: &TargetRequest, holdings: &TargetContents) {
-        self.0.judge(|book| {
-            target::check(book, job, fence, request, holdings)?;
-            applications::check_target(book, request, holdings)
+    /// Checks a request that the target has executed, leaving it with `contents`.
+    #[deprecated(note = "effect=>check_target_request")]
+    pub(crate) fn effect(&self, job: Job, fence: u64, request: &TargetRequest, contents: &TargetContents) {
+        self.0.run_check(|history| {
+            target::check(history, job, fence, request, contents)?;
+            applications::check_target(history, request, contents)
         });
     }
 
     /// The required consumer begins to use the current value of a credential.
+    #[deprecated(note = "consumer_switches=>on_consumer_switched")]
     pub(crate) fn consumer_switches(&self, credential: &CredentialName) {
-        applications::switch_to_current(&mut lock(&self.0.book), credential);
+        applications::switch_to_current(&mut lock(&self.0.history), credential);
     }
 
     /// Checks the final `states` of all nodes.
-    pub(crate) fn ended(&self, states: &[(NodeId, Arc<State>)], holdings: &TargetContents) {
-        self.0.judge(|book| end::check(book, states, holdings));
+    #[deprecated(note = "ended=>check_final_states")]
+    pub(crate) fn ended(&self, states: &[(NodeId, Arc<State>)], contents: &TargetContents) {
+        self.0.run_check(|history| end::check(history, states, contents));
     }
 }
 
 impl CheckerState {
-    fn judge(&self, check: impl FnOnce(&mut CheckerHistory) -> InvariantResult) {
-        let mut book = lock(&self.book);
-        if book.violation.is_some() {
+    fn run_check(&self, check: impl FnOnce(&mut CheckerHistory) -> InvariantResult) {
+        let mut history = lock(&self.history);
+        if history.violation.is_some() {
             return;
         }
-        if let Err(violation) = check(&mut book) {
+        if let Err(violation) = check(&mut history) {
             self.trace.line(format_args!("BROKEN {}: {}", violation.invariant, violation.detail));
-            book.violation = Some(violation);
+            history.violation = Some(violation);
         }
     }
 }
 
 impl NodeObserver for CheckerState {
     fn on_appended(&self, node: NodeId, entry: AppendedEntry) {
-        self.judge(|book| raft::appended(book, node, entry));
+        self.run_check(|history| raft::appended(history, node, entry));
         if entry.begins_change {
-            self.change.notify_one();
+            self.voter_change_started.notify_one();
         }
     }
 
@@ -306,21 +328,21 @@ impl NodeObserver for CheckerState {
         applied: StateChange,
         entries: &dyn Fn(u64, u64) -> Vec<CommittedEntry>,
     ) {
-        self.judge(|book| raft::applied(book, &self.trace, node, &applied, entries));
+        self.run_check(|history| raft::applied(history, &self.trace, node, &applied, entries));
     }
 
     fn on_voted(&self, node: NodeId, term: u64, candidate: NodeId) {
-        lock(&self.book).votes.entry(term).or_default().insert(node, candidate);
+        lock(&self.history).votes.entry(term).or_default().insert(node, candidate);
     }
 
-    fn on_status_changed(&self, node: NodeId, standing: RaftStatus) {
-        self.trace.line(format_args!("{node} term {} leads {}", standing.term, standing.is_leader));
-        self.judge(|book| raft::check_status(book, node, standing));
-        self.moment.notify_one();
+    fn on_status_changed(&self, node: NodeId, status: RaftStatus) {
+        self.trace.line(format_args!("{node} term {} leads {}", status.term, status.is_leader));
+        self.run_check(|history| raft::check_status(history, node, status));
+        self.activity.notify_one();
     }
 
     fn on_stopped(&self, node: NodeId, reason: &str) {
-        self.judge(|_| violated(Invariant::NodesGoOn, format!("{node} stopped: {reason}")));
+        self.run_check(|_| violated(Invariant::NodesGoOn, format!("{node} stopped: {reason}")));
     }
 }
 
@@ -330,6 +352,6 @@ fn violated(invariant: Invariant, detail: String) -> InvariantResult {
     Err(Violation { invariant, detail })
 }
 
-fn ensure(promise: bool, invariant: Invariant, detail: impl FnOnce() -> String) -> InvariantResult {
-    if promise { Ok(()) } else { violated(invariant, detail()) }
+fn ensure(condition: bool, invariant: Invariant, detail: impl FnOnce() -> String) -> InvariantResult {
+    if condition { Ok(()) } else { violated(invariant, detail()) }
 }

@@ -7,69 +7,71 @@ use super::{CheckerHistory, Invariant, InvariantResult, ensure, members, step, v
 use crate::trace::Trace;
 
 /// The prefix of clients' actor names. Each name is used for a single write.
-pub(crate) const CLIENT: &str = "client-";
+pub(crate) const CLIENT_ACTOR_PREFIX: &str = "client-";
 
-pub(super) fn appended(book: &mut CheckerHistory, node: NodeId, entry: AppendedEntry) -> InvariantResult {
-    let AppendedEntry { index, term, previous_term: before, checksum, begins_change } = entry;
-    let Some((known, known_before)) = book.entries.get_mut(&(index, term)) else {
-        book.entries.insert((index, term), (checksum, before));
+#[deprecated(note = "appended=>check_appended")]
+pub(super) fn appended(history: &mut CheckerHistory, node: NodeId, entry: AppendedEntry) -> InvariantResult {
+    let AppendedEntry { index, term, previous_term, checksum, begins_change } = entry;
+    let Some((known_checksum, known_previous_term)) = history.entries.get_mut(&(index, term)) else {
+        history.entries.insert((index, term), (checksum, previous_term));
         // The entry appears in the leader's log first.
         if begins_change {
-            book.changes += 1;
-            book.changing = Some(node);
+            history.changes += 1;
+            history.changing = Some(node);
         }
         return Ok(());
     };
-    let same = *known == checksum && (before.is_none() || known_before.is_none() || *known_before == before);
-    *known_before = known_before.or(before);
-    ensure(same, Invariant::LogsMatch, || format!("{node} has another entry {index} of term {term}"))
+    let is_same_entry = *known_checksum == checksum && (previous_term.is_none() || known_previous_term.is_none() || *known_previous_term == previous_term);
+    *known_previous_term = known_previous_term.or(previous_term);
+    ensure(is_same_entry, Invariant::LogsMatch, || format!("{node} has a different entry {index} of term {term}"))
 }
 
+#[deprecated(note = "applied=>check_applied")]
 pub(super) fn applied(
-    book: &mut CheckerHistory,
+    history: &mut CheckerHistory,
     trace: &Trace,
     node: NodeId,
     applied: &StateChange,
     entries: &dyn Fn(u64, u64) -> Vec<CommittedEntry>,
 ) -> InvariantResult {
     let index = applied.index;
-    let seen = book.nodes.entry(node).or_default();
-    let before = seen.applied;
-    seen.applied = Some(index);
+    let observed = history.nodes.entry(node).or_default();
+    let before = observed.applied;
+    observed.applied = Some(index);
     ensure(before.is_none_or(|before| before <= index), Invariant::AppliedNeverBack, || {
         format!("{node} had applied {before:?} and went back to {index}")
     })?;
-    if book.next <= index {
-        for entry in entries(book.next, index) {
-            advance(book, trace, &entry)?;
+    if history.next <= index {
+        for entry in entries(history.next, index) {
+            advance(history, trace, &entry)?;
         }
-        if book.next <= index {
+        if history.next <= index {
             return violated(
                 Invariant::SameEntries,
-                format!("{node} applied {index}, but {} is in no log any more", book.next),
+                format!("{node} applied {index}, but {} is in no log any more", history.next),
             );
         }
     }
-    let Some((term, digest)) = book.passed.get(&index) else { return Ok(()) };
+    let Some((term, digest)) = history.passed.get(&index) else { return Ok(()) };
     ensure(*term == applied.term, Invariant::SameEntries, || {
         format!("{node} applied entry {index} of term {}, others that of term {term}", applied.term)
     })?;
     ensure(*digest == applied.digest, Invariant::SameDigests, || {
-        format!("{node} has another digest at {index}")
+        format!("{node} has a different digest at {index}")
     })
 }
 
 /// Applies one more entry to the reference state.
-fn advance(book: &mut CheckerHistory, trace: &Trace, entry: &CommittedEntry) -> InvariantResult {
-    ensure(entry.index == book.next, Invariant::SameEntries, || {
-        format!("entry {} came after {}", entry.index, book.next)
+fn advance(history: &mut CheckerHistory, trace: &Trace, entry: &CommittedEntry) -> InvariantResult {
+    ensure(entry.index == history.next, Invariant::SameEntries, || {
+        format!("entry {} came after {}", entry.index, history.next)
     })?;
     for stamped in &entry.commands {
-        let before = book.reference.clone();
-        let outcome = book.reference.apply(stamped);
+        let before = history.reference.clone();
+        let outcome = history.reference.apply(stamped);
         // Only the nodes need the record of touched rows.
-        book.reference.drain_changes();
-        book.commands += 1;
+        history.reference.drain_changes();
+        history.commands += 1;
         let (action, actor) = (stamped.command.action(), &stamped.actor);
         match &outcome {
             Ok(applied) => {
@@ -80,56 +82,56 @@ fn advance(book: &mut CheckerHistory, trace: &Trace, entry: &CommittedEntry) -> 
                 trace.line(format_args!("{} {} {action} {actor} refused {code}", entry.term, entry.index));
             }
         }
-        record_write(book, &stamped.actor, &stamped.command, &outcome)?;
-        let after = book.reference.clone();
-        step::check(book, &before, &after, stamped, &outcome)?;
+        record_write(history, &stamped.actor, &stamped.command, &outcome)?;
+        let after = history.reference.clone();
+        step::check(history, &before, &after, stamped, &outcome)?;
     }
     if let Some(membership) = &entry.membership {
         trace.line(format_args!("{} {} {membership:?}", entry.term, entry.index));
-        members::changed(book, membership)?;
+        members::changed(history, membership)?;
     }
-    book.passed.insert(entry.index, (entry.term, book.reference.digest()));
-    book.next += 1;
+    history.passed.insert(entry.index, (entry.term, history.reference.digest()));
+    history.next += 1;
     Ok(())
 }
 
 fn record_write(
-    book: &mut CheckerHistory,
+    history: &mut CheckerHistory,
     actor: &str,
     command: &Command,
     outcome: &outcome::CommandOutcome,
 ) -> InvariantResult {
     if let (Command::BeginAttempt(begin), Ok(outcome::CommandEffect::Begun { fence })) = (command, outcome) {
-        let last = book.begun.last_key_value().map_or(0, |(last, _)| *last);
+        let last = history.begun.last_key_value().map_or(0, |(last, _)| *last);
         ensure(*fence > last, Invariant::FencesGrow, || format!("{fence} after {last}"))?;
-        book.begun.insert(*fence, (begin.job, begin.step));
+        history.begun.insert(*fence, (begin.job, begin.step));
     }
-    members::decided(book, command, outcome)?;
-    if actor.starts_with(CLIENT) {
-        ensure(!book.unproposed.contains(actor), Invariant::RefusedStayOut, || {
-            format!("{actor} was said not to be proposed, and was committed")
+    members::decided(history, command, outcome)?;
+    if actor.starts_with(CLIENT_ACTOR_PREFIX) {
+        ensure(!history.unproposed.contains(actor), Invariant::RefusedStayOut, || {
+            format!("{actor} was reported as not proposed, but was committed")
         })?;
-        let sequence = book.reference.audit_head().sequence;
-        book.written.insert(actor.to_owned(), (sequence, outcome.is_err()));
+        let sequence = history.reference.audit_head().sequence;
+        history.written.insert(actor.to_owned(), (sequence, outcome.is_err()));
     }
     Ok(())
 }
 
-pub(super) fn check_status(book: &mut CheckerHistory, node: NodeId, standing: RaftStatus) -> InvariantResult {
-    let seen = book.nodes.entry(node).or_default();
-    let before = seen.term;
-    seen.term = before.max(standing.term);
-    ensure(before <= standing.term, Invariant::TermsNeverBack, || {
-        format!("{node} was in term {before} and is in {}", standing.term)
+pub(super) fn check_status(history: &mut CheckerHistory, node: NodeId, status: RaftStatus) -> InvariantResult {
+    let observed = history.nodes.entry(node).or_default();
+    let before = observed.term;
+    observed.term = before.max(status.term);
+    ensure(before <= status.term, Invariant::TermsNeverBack, || {
+        format!("{node} was in term {before} and is in {}", status.term)
     })?;
-    if !standing.is_leader {
+    if !status.is_leader {
         return Ok(());
     }
-    if !book.leaders.contains_key(&standing.term) {
-        members::elected(book, node, standing.term)?;
+    if !history.leaders.contains_key(&status.term) {
+        members::elected(history, node, status.term)?;
     }
-    let leader = *book.leaders.entry(standing.term).or_insert(node);
+    let leader = *history.leaders.entry(status.term).or_insert(node);
     ensure(leader == node, Invariant::OneLeaderPerTerm, || {
-        format!("{node} and {leader} both lead in term {}", standing.term)
+        format!("{node} and {leader} both lead in term {}", status.term)
     })
 }

@@ -16,7 +16,7 @@ use super::{CheckerHistory, Invariant, InvariantResult, applications, ensure, vi
 use crate::secrets::login;
 
 pub(super) fn check(
-    book: &mut CheckerHistory,
+    history: &mut CheckerHistory,
     before: &State,
     after: &State,
     stamped: &StampedCommand,
@@ -25,71 +25,71 @@ pub(super) fn check(
     ensure(before.now() <= after.now(), Invariant::TimeNeverBack, || {
         format!("from {} to {}", before.now(), after.now())
     })?;
-    audit_grows(before, after)?;
+    check_audit_chain(before, after)?;
     if outcome.is_err() {
         return Ok(());
     }
-    applications::excuse(book, before, after, &stamped.command);
-    revisions(before, after)?;
-    cursors(before, after)?;
-    attempts(before, after)?;
+    applications::excuse(history, before, after, &stamped.command);
+    check_revisions(before, after)?;
+    check_cursors(before, after)?;
+    check_attempts(before, after)?;
     if let Command::FinishAttempt(finish) = &stamped.command {
-        let fits = fences(before, finish.job).contains(&Some(finish.fence));
-        ensure(fits, Invariant::StaleOutcomesRefused, || {
+        let is_current_fence = fences(before, finish.job).contains(&Some(finish.fence));
+        ensure(is_current_fence, Invariant::StaleOutcomesRefused, || {
             format!(
-                "{} of {} was taken in place of {:?}",
+                "{} of {} was accepted, but the valid fences are {:?}",
                 finish.fence,
                 finish.job,
                 fences(before, finish.job)
             )
         })?;
     }
-    rotations(book, before, after)?;
-    versions(book, before, after, &stamped.command)?;
-    grants(before, after, &stamped.command)?;
-    waiting::check(book, before, after, &stamped.command)?;
+    check_rotations(history, before, after)?;
+    check_versions(history, before, after, &stamped.command)?;
+    check_grants(before, after, &stamped.command)?;
+    waiting::check(history, before, after, &stamped.command)?;
     let due = after.next_due().filter(|due| *due <= after.now());
-    let ticked = matches!(stamped.command, Command::Tick(_));
-    ensure(!ticked || due.is_none(), Invariant::TicksLeaveNothing, || format!("{due:?} is due still"))
+    let is_tick = matches!(stamped.command, Command::Tick(_));
+    ensure(!is_tick || due.is_none(), Invariant::TicksLeaveNothing, || format!("{due:?} is still due after a tick"))
 }
 
 /// Checks that new audit records follow the old ones, each chained to its predecessor.
-fn audit_grows(before: &State, after: &State) -> InvariantResult {
+fn check_audit_chain(before: &State, after: &State) -> InvariantResult {
     let mut last = before.audit_head();
     for record in after.audit().range(last.sequence + 1..) {
-        let bound = record.sequence == last.sequence + 1
+        let is_chained = record.sequence == last.sequence + 1
             && record.previous == last.hash
             && record.expected_hash() == record.hash;
-        ensure(bound, Invariant::AuditVerifies, || format!("record {} is not bound", record.sequence))?;
+        ensure(is_chained, Invariant::AuditVerifies, || format!("record {} is not chained to its predecessor", record.sequence))?;
         last.sequence = record.sequence;
         last.hash = record.hash;
     }
     ensure(last == after.audit_head(), Invariant::AuditVerifies, || "the head is another record".to_owned())
 }
 
-fn revisions(before: &State, after: &State) -> InvariantResult {
+fn check_revisions(before: &State, after: &State) -> InvariantResult {
     let new = after.events().range(before.revision() + 1..).map(|(revision, _)| *revision);
     ensure(new.eq(before.revision() + 1..=after.revision()), Invariant::DenseRevisions, || {
         format!("after {} up to {}", before.revision(), after.revision())
     })
 }
 
-fn cursors(before: &State, after: &State) -> InvariantResult {
+fn check_cursors(before: &State, after: &State) -> InvariantResult {
     for (name, old) in before.consumers().iter() {
         let Some(new) = after.consumers().get(name) else { continue };
-        let forward = old.delivered <= new.delivered
+        let moves_forward = old.delivered <= new.delivered
             && old.received.cursor() <= new.received.cursor()
             && old.enforced.cursor() <= new.enforced.cursor();
-        let within = new.delivered <= after.revision() && new.enforced.cursor() <= after.revision();
-        ensure(forward && within, Invariant::CursorsNeverBack, || {
+        let is_within_feed = new.delivered <= after.revision() && new.enforced.cursor() <= after.revision();
+        ensure(moves_forward && is_within_feed, Invariant::CursorsNeverBack, || {
             format!("`{name}` went from {old:?} to {new:?}")
         })?;
     }
     Ok(())
 }
 
-/// Old and new attempts of every job that is open.
-fn attempts(before: &State, after: &State) -> InvariantResult {
+/// Checks that no open job gets a new attempt while another is in flight.
+fn check_attempts(before: &State, after: &State) -> InvariantResult {
     for job in after.open_jobs() {
         let (old, new) = (attempt(before, job), attempt(after, job));
         let Some(new) = new.filter(|new| Some(*new) != old) else { continue };
@@ -112,21 +112,21 @@ fn progress(state: &State, job: Job) -> Option<&StepProgress> {
 /// Returns the fences of the attempt in flight and of the cancelled one.
 fn fences(state: &State, job: Job) -> [Option<u64>; 2] {
     let in_flight = attempt(state, job).map(|attempt| attempt.fence);
-    let called_off = progress(state, job).and_then(|progress| progress.retry.called_off);
-    [in_flight, called_off]
+    let cancelled = progress(state, job).and_then(|progress| progress.retry.called_off);
+    [in_flight, cancelled]
 }
 
-fn rotations(book: &mut CheckerHistory, before: &State, after: &State) -> InvariantResult {
+fn check_rotations(history: &mut CheckerHistory, before: &State, after: &State) -> InvariantResult {
     for (id, old) in before.rotations().iter() {
         let new = after.rotations().get(id);
-        let fine = if old.stage.is_terminal() { new.is_none_or(|new| new == old) } else { new.is_some() };
-        ensure(fine, Invariant::EndsAreFinal, || format!("{old:?} became {new:?}"))?;
+        let is_preserved = if old.stage.is_terminal() { new.is_none_or(|new| new == old) } else { new.is_some() };
+        ensure(is_preserved, Invariant::EndsAreFinal, || format!("{old:?} became {new:?}"))?;
     }
     for (id, new) in after.rotations().iter() {
         let Some(old) = before.rotations().get(id) else {
             if let RotationCause::Due { schedule, at } = &new.cause {
-                let first = book.fired.insert((schedule.clone(), *at));
-                ensure(first, Invariant::OneEffectPerInstant, || format!("`{schedule}` at {at} again"))?;
+                let is_first = history.fired.insert((schedule.clone(), *at));
+                ensure(is_first, Invariant::OneEffectPerInstant, || format!("`{schedule}` at {at} again"))?;
             }
             let others = after
                 .rotations()
@@ -138,17 +138,17 @@ fn rotations(book: &mut CheckerHistory, before: &State, after: &State) -> Invari
         };
         // An abort after publication runs the overlap in reverse, with the two versions swapped.
         let is_swapped = old.reverting.is_some() && (new.from, new.to) == (old.to, old.from);
-        if let Some(was) = old.to.filter(|was| new.to != Some(*was) && !is_swapped) {
-            let was = after.versions().get(&(new.credential.clone(), was));
-            ensure(was.is_none_or(|was| !was.state.is_live()), Invariant::OneCandidate, || {
-                format!("{id} lets go of {was:?}")
+        if let Some(old_candidate) = old.to.filter(|old_candidate| new.to != Some(*old_candidate) && !is_swapped) {
+            let old_candidate = after.versions().get(&(new.credential.clone(), old_candidate));
+            ensure(old_candidate.is_none_or(|old_candidate| !old_candidate.state.is_live()), Invariant::OneCandidate, || {
+                format!("{id} dropped its live candidate {old_candidate:?}")
             })?;
         }
     }
     Ok(())
 }
 
-fn versions(book: &mut CheckerHistory, before: &State, after: &State, command: &Command) -> InvariantResult {
+fn check_versions(history: &mut CheckerHistory, before: &State, after: &State, command: &Command) -> InvariantResult {
     for (key, old) in before.versions().iter() {
         let Some(new) = after.versions().get(key) else {
             return violated(Invariant::RevokedStayDead, format!("{key:?} was forgotten"));
@@ -156,18 +156,18 @@ fn versions(book: &mut CheckerHistory, before: &State, after: &State, command: &
         if old.state == new.state {
             continue;
         }
-        let legal = match old.state {
+        let is_legal = match old.state {
             VersionState::Prepared => true,
             VersionState::Active | VersionState::Tainted => new.state != VersionState::Prepared,
             VersionState::Revoked => new.state > VersionState::Revoked,
             VersionState::Destroyed => false,
         };
-        ensure(legal, Invariant::RevokedStayDead, || format!("{key:?}: {:?} to {:?}", old.state, new.state))?;
+        ensure(is_legal, Invariant::RevokedStayDead, || format!("{key:?}: {:?} to {:?}", old.state, new.state))?;
         if old.state.is_live() && !new.state.is_live() {
             check_version_end(before, new, command)?;
         }
         if new.state == VersionState::Destroyed {
-            book.destroyed.extend(login(old));
+            history.destroyed.extend(login(old));
         }
     }
     Ok(())
@@ -184,7 +184,7 @@ fn check_version_end(before: &State, version: &Version, command: &Command) -> In
     } else {
         None
     };
-    let excused = rotation.is_some_and(|rotation| {
+    let is_allowed = rotation.is_some_and(|rotation| {
         if rotation.stage == RotationStage::Rollback {
             return rotation.to == Some(version.number);
         }
@@ -192,22 +192,22 @@ fn check_version_end(before: &State, version: &Version, command: &Command) -> In
         rotation.retiring.contains(&version.number)
             && successor.is_some_and(|row| row.verified.is_some() && row.state == VersionState::Active)
     });
-    ensure(excused, Invariant::RetiredAfterVerified, || {
-        format!("{}@{} died by {}", version.credential, version.number, command.action())
+    ensure(is_allowed, Invariant::RetiredAfterVerified, || {
+        format!("{}@{} was ended by {}", version.credential, version.number, command.action())
     })
 }
 
-fn grants(before: &State, after: &State, command: &Command) -> InvariantResult {
+fn check_grants(before: &State, after: &State, command: &Command) -> InvariantResult {
     for (id, new) in after.grants().iter() {
-        let over = new.expires.is_some_and(|end| end <= after.now());
+        let has_expired = new.expires.is_some_and(|end| end <= after.now());
         // Between its expiry and the tick that records it, a grant must permit nothing, so check the row itself.
-        let ticked = matches!(command, Command::Tick(_)) && new.stage <= GrantStage::Active;
-        let lives = over && (ticked || new.is_live(after.now()));
+        let survived_tick = matches!(command, Command::Tick(_)) && new.stage <= GrantStage::Active;
+        let outlives_expiry = has_expired && (survived_tick || new.is_live(after.now()));
         let old = before.grants().get(id);
-        let back = old.is_some_and(|old| old.ended.is_some()) && new.stage <= GrantStage::Active;
-        let changed = old.is_some_and(|old| old.stage.is_terminal() && old != new);
-        ensure(!lives && !back, Invariant::GrantsEnd, || format!("{id} is {:?} after its end", new.stage))?;
-        ensure(!changed, Invariant::EndsAreFinal, || format!("{id} was over and has changed"))?;
+        let is_revived = old.is_some_and(|old| old.ended.is_some()) && new.stage <= GrantStage::Active;
+        let changed_after_end = old.is_some_and(|old| old.stage.is_terminal() && old != new);
+        ensure(!outlives_expiry && !is_revived, Invariant::GrantsEnd, || format!("{id} is {:?} after its end", new.stage))?;
+        ensure(!changed_after_end, Invariant::EndsAreFinal, || format!("{id} was over and has changed"))?;
     }
     Ok(())
 }

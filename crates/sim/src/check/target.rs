@@ -13,37 +13,37 @@ use crate::{
 };
 
 pub(super) fn check(
-    book: &CheckerHistory,
+    history: &CheckerHistory,
     job: Job,
     fence: u64,
     request: &TargetRequest,
-    holdings: &TargetContents,
+    contents: &TargetContents,
 ) -> InvariantResult {
-    let Some((begun, step)) = book.begun.get(&fence) else {
+    let Some((intended_job, step)) = history.begun.get(&fence) else {
         return violated(
             Invariant::IntentBeforeEffect,
-            format!("{request:?} under {fence}, which nobody has"),
+            format!("{request:?} under {fence}, for which no intent was committed"),
         );
     };
-    ensure(*begun == job && is_allowed_in_step(*step, request), Invariant::IntentBeforeEffect, || {
-        format!("{request:?} for {job} under {fence}, which is `{}` of {begun}", step.as_str())
+    ensure(*intended_job == job && is_allowed_in_step(*step, request), Invariant::IntentBeforeEffect, || {
+        format!("{request:?} for {job} under {fence}, which is `{}` of {intended_job}", step.as_str())
     })?;
-    something_logs_in(&book.reference, holdings, request)?;
-    waiting::check_target(&book.reference, request, holdings)?;
-    let risen = book.destroyed.iter().find(|(user, secret)| holdings.accepts(user, *secret));
-    ensure(risen.is_none(), Invariant::DestroyedIsRefused, || {
-        format!("{risen:?} logs in after {request:?}")
+    something_logs_in(&history.reference, contents, request)?;
+    waiting::check_target(&history.reference, request, contents)?;
+    let revived_login = history.destroyed.iter().find(|(user, secret)| contents.accepts(user, *secret));
+    ensure(revived_login.is_none(), Invariant::DestroyedIsRefused, || {
+        format!("{revived_login:?} logs in after {request:?}")
     })?;
-    let cut = |login: &&(String, Secret)| !holdings.sessions.contains_key(*login);
-    ensure(book.destroyed.iter().all(|login| cut(&login)), Invariant::SessionsAreCut, || {
-        format!("a session of a version that was proven refused goes on after {request:?}")
+    let has_no_session = |login: &&(String, Secret)| !contents.sessions.contains_key(*login);
+    ensure(history.destroyed.iter().all(|login| has_no_session(&login)), Invariant::SessionsAreCut, || {
+        format!("a session of a version that was proven refused is still open after {request:?}")
     })?;
     if let TargetRequest::Publish { credential, secret } = request {
-        let verified = book.reference.versions_of(credential).any(|version| {
+        let was_verified = history.reference.versions_of(credential).any(|version| {
             version.sealed.as_ref().and_then(unseal) == Some(*secret)
                 && (version.verified.is_some() || version.number == 1)
         });
-        ensure(verified, Invariant::PublishedWasVerified, || format!("{credential} shows {secret}"))?;
+        ensure(was_verified, Invariant::PublishedWasVerified, || format!("{credential} shows {secret}"))?;
     }
     Ok(())
 }
@@ -79,16 +79,16 @@ fn is_allowed_in_step(step: Step, request: &TargetRequest) -> bool {
 /// While a credential has a current version, some live version must log in.
 pub(super) fn something_logs_in(
     state: &State,
-    holdings: &TargetContents,
+    contents: &TargetContents,
     request: &TargetRequest,
 ) -> InvariantResult {
     for credential in state.credentials().values().filter(|row| row.current.is_some()) {
-        let alive = state
+        let has_working_login = state
             .versions_of(&credential.name)
             .filter(|version| version.state.is_live())
             .filter_map(login)
-            .any(|(user, secret)| holdings.accepts(&user, secret));
-        ensure(alive, Invariant::SomethingLogsIn, || {
+            .any(|(user, secret)| contents.accepts(&user, secret));
+        ensure(has_working_login, Invariant::SomethingLogsIn, || {
             format!("no version of `{}` logs in after {request:?}", credential.name)
         })?;
     }

@@ -23,90 +23,90 @@ use crate::{
 };
 
 pub(super) fn check(
-    book: &mut CheckerHistory,
+    history: &mut CheckerHistory,
     before: &State,
     after: &State,
     command: &Command,
 ) -> InvariantResult {
     for new in after.rotations().values().filter(|row| !row.stage.is_terminal()) {
         let old = before.rotations().get(&new.id);
-        rotation(book, old, new, after)?;
+        check_rotation(history, old, new, after)?;
         if old.is_some_and(|old| old.stage == RotationStage::Drain) && new.stage == RotationStage::Rollback {
-            rollback(new, after, command)?;
+            check_rollback(new, after, command)?;
         }
     }
     for new in after.schedules().values() {
         let was_deferred =
             before.schedules().get(&new.name).is_some_and(|old| old.active_deferral().is_some());
         if new.active_deferral().is_some() && !was_deferred {
-            book.count_situation(closed_by(after, &new.credential).unwrap_or("stagger-defers"));
+            history.count_situation(start_blocker(after, &new.credential).unwrap_or("stagger-defers"));
         }
     }
     if let Command::CreateRevocation(revoke) = command {
-        return revocation(book, before, after, revoke);
+        return check_revocation(history, before, after, revoke);
     }
-    running(before)
+    running_jobs(before)
         .filter(|(job, _)| !is_rolled_back(before, job))
-        .try_for_each(|(job, _)| keeps_login(book, job, after, command))
+        .try_for_each(|(job, _)| check_job_keeps_login(history, job, after, command))
 }
 
 /// The login of a running job works at the target, and its sessions are not cut.
 pub(super) fn check_target(
     state: &State,
     request: &TargetRequest,
-    holdings: &TargetContents,
+    contents: &TargetContents,
 ) -> InvariantResult {
     for (job, version) in
-        running(state).filter(|(job, _)| !has_one_value(state, job) && !is_rolled_back(state, job))
+        running_jobs(state).filter(|(job, _)| !has_single_user(state, job) && !is_rolled_back(state, job))
     {
         let Some((user, secret)) = login(version) else { continue };
-        let is_cut = *request == TargetRequest::Sever { user: user.clone(), secret };
-        ensure(holdings.accepts(&user, secret) && !is_cut, Invariant::JobsKeepLogins, || {
+        let is_severed = *request == TargetRequest::Sever { user: user.clone(), secret };
+        ensure(contents.accepts(&user, secret) && !is_severed, Invariant::JobsKeepLogins, || {
             format!("{job} has lost its login by {request:?}")
         })?;
     }
     Ok(())
 }
 
-fn rotation(
-    book: &mut CheckerHistory,
+fn check_rotation(
+    history: &mut CheckerHistory,
     old: Option<&Rotation>,
     new: &Rotation,
     state: &State,
 ) -> InvariantResult {
-    let (id, waits) = (new.id, new.job_wait_until.is_some());
+    let (id, waits_for_job) = (new.id, new.job_wait_until.is_some());
     if old.is_none() && matches!(new.cause, RotationCause::Due { .. }) {
-        let closed = closed_by(state, &new.credential);
-        ensure(closed.is_none(), Invariant::StartsWhenAllowed, || {
-            format!("{id} starts at {} although {closed:?}", state.now())
+        let blocker = start_blocker(state, &new.credential);
+        ensure(blocker.is_none(), Invariant::StartsWhenAllowed, || {
+            format!("{id} starts at {} although {blocker:?}", state.now())
         })?;
     }
     let is_revoking =
         new.order != RotationOrder::OverlapFirst && !new.passed.contains(RotationStage::ProveRefused);
-    ensure(!(waits && is_revoking), Invariant::RevocationsNeverWait, || format!("{new:?} waits for a job"))?;
-    if waits && old.is_none_or(|old| old.job_wait_until.is_none()) {
-        book.count_situation(if new.stage == RotationStage::Drain {
+    ensure(!(waits_for_job && is_revoking), Invariant::RevocationsNeverWait, || format!("{new:?} waits for a job"))?;
+    if waits_for_job && old.is_none_or(|old| old.job_wait_until.is_none()) {
+        history.count_situation(if new.stage == RotationStage::Drain {
             "job-extends-overlap"
         } else {
             "job-defers"
         });
     }
-    let goes_on =
-        !waits && old.is_some_and(|old| old.job_wait_until.is_some()) && new.stage == RotationStage::Prepare;
-    if goes_on
+    let wait_has_ended =
+        !waits_for_job && old.is_some_and(|old| old.job_wait_until.is_some()) && new.stage == RotationStage::Prepare;
+    if wait_has_ended
         && matches!(new.cause, RotationCause::Due { .. })
-        && closed_by(state, &new.credential).is_some()
+        && start_blocker(state, &new.credential).is_some()
     {
-        book.count_situation("job-wait-ends-while-closed");
+        history.count_situation("job-wait-ends-while-closed");
     }
-    let begins =
+    let starts_install =
         old.is_some_and(|old| old.stage == RotationStage::Prepare) && new.stage == RotationStage::Install;
-    if begins && new.cause != RotationCause::Revoked {
+    if starts_install && new.cause != RotationCause::Revoked {
         let declared = state.schedule_of(&new.credential).map(|row| row.job_wait);
-        let wait = declared.filter(|it| *it > Span(0)).unwrap_or(caps::JOB_WAIT);
+        let wait = declared.filter(|wait| *wait > Span(0)).unwrap_or(caps::JOB_WAIT);
         let current = state.credentials().get(&new.credential).and_then(|row| row.current);
         let job =
-            running(state).find(|(job, _)| job.credential == new.credential && Some(job.version) == current);
+            running_jobs(state).find(|(job, _)| job.credential == new.credential && Some(job.version) == current);
         ensure(job.is_none() || new.started.plus(wait) <= state.now(), Invariant::JobsKeepLogins, || {
             format!("{id} has not waited {wait} for {job:?}")
         })?;
@@ -114,16 +114,16 @@ fn rotation(
     Ok(())
 }
 
-/// A person's abort waits for no job. One by policy waits for those that began within the overlap.
-fn rollback(rotation: &Rotation, state: &State, command: &Command) -> InvariantResult {
-    let is_by_hand = matches!(command, Command::AbortRotation(_) | Command::CreateRevocation(_));
-    let job = running(state).find(|(job, _)| {
+/// A manual abort waits for no job. An abort by policy waits for the jobs that started during the overlap.
+fn check_rollback(rotation: &Rotation, state: &State, command: &Command) -> InvariantResult {
+    let is_manual = matches!(command, Command::AbortRotation(_) | Command::CreateRevocation(_));
+    let job = running_jobs(state).find(|(job, _)| {
         job.credential == rotation.credential
             && Some(job.version) == rotation.to
             && rotation.drain_until.is_none_or(|end| job.started < end)
     });
-    ensure(is_by_hand || job.is_none(), Invariant::JobsKeepLogins, || {
-        format!("{} goes back under {job:?}", rotation.id)
+    ensure(is_manual || job.is_none(), Invariant::JobsKeepLogins, || {
+        format!("{} rolls back while a job is running: {job:?}", rotation.id)
     })
 }
 
@@ -134,8 +134,8 @@ fn is_rolled_back(state: &State, job: &ConsumerJob) -> bool {
 }
 
 /// Checks that the revoked subject has ended when the command returns, and that a rotation is pending for the target.
-fn revocation(
-    book: &mut CheckerHistory,
+fn check_revocation(
+    history: &mut CheckerHistory,
     before: &State,
     after: &State,
     revoke: &CreateRevocation,
@@ -148,68 +148,68 @@ fn revocation(
             return Ok(());
         }
     };
-    let is_named = |row: &&Version| row.state.is_live() && number.is_none_or(|it| it == row.number);
+    let is_named = |row: &&Version| row.state.is_live() && number.is_none_or(|number| number == row.number);
     if !before.versions_of(credential).any(|row| is_named(&row) && row.verified.is_some()) {
         return Ok(());
     }
-    if closed_by(before, credential).is_some() {
-        book.count_situation("revocation-while-closed");
+    if start_blocker(before, credential).is_some() {
+        history.count_situation("revocation-while-closed");
     }
-    if running(before).any(|(job, _)| job.credential == *credential) {
-        book.count_situation("revocation-during-a-job");
+    if running_jobs(before).any(|(job, _)| job.credential == *credential) {
+        history.count_situation("revocation-during-a-job");
     }
     let rotation = after.credentials().get(credential).and_then(|row| after.rotations().get(&row.rotation?));
-    let goes_on = rotation.is_some_and(|row| row.job_wait_until.is_none() && row.stage.step().is_some());
+    let is_rotation_running = rotation.is_some_and(|row| row.job_wait_until.is_none() && row.stage.step().is_some());
     let has_ended = !after.versions_of(credential).any(|row| is_named(&row));
-    ensure(goes_on && has_ended, Invariant::RevocationsNeverWait, || {
+    ensure(is_rotation_running && has_ended, Invariant::RevocationsNeverWait, || {
         format!("{revoke:?} leaves {rotation:?}")
     })
 }
 
-fn keeps_login(
-    book: &mut CheckerHistory,
+fn check_job_keeps_login(
+    history: &mut CheckerHistory,
     job: &ConsumerJob,
     after: &State,
     command: &Command,
 ) -> InvariantResult {
     let has_ended = matches!(command, Command::EndJob(end) if end.name == job.name);
-    let is_kept = running(after).any(|(row, _)| row.name == job.name && row.version == job.version);
-    if is_kept || has_ended {
+    let is_still_running = running_jobs(after).any(|(row, _)| row.name == job.name && row.version == job.version);
+    if is_still_running || has_ended {
         return Ok(());
     }
     if job.expires <= after.now() {
-        book.count_situation("job-expires");
+        history.count_situation("job-expires");
         return Ok(());
     }
-    // One user has one value: its job is safe for `jobWait`, which is checked when the rotation begins.
-    ensure(has_one_value(after, job), Invariant::JobsKeepLogins, || {
+    // A single user has only one value, so its job is safe only for `jobWait`, which is checked when the rotation begins.
+    ensure(has_single_user(after, job), Invariant::JobsKeepLogins, || {
         format!("{job} has lost version {} by {}", job.version, command.action())
     })
 }
 
 /// Returns the jobs whose version is live.
-fn running(state: &State) -> impl Iterator<Item = (&ConsumerJob, &Version)> {
+fn running_jobs(state: &State) -> impl Iterator<Item = (&ConsumerJob, &Version)> {
     state.consumer_jobs().values().filter_map(|job| {
         let version = state.versions().get(&(job.credential.clone(), job.version))?;
         version.state.is_live().then_some((job, version))
     })
 }
 
-fn has_one_value(state: &State, job: &ConsumerJob) -> bool {
+fn has_single_user(state: &State, job: &ConsumerJob) -> bool {
     state
         .credentials()
         .get(&job.credential)
-        .is_some_and(|it| matches!(it.strategy, Strategy::SingleUser { .. }))
+        .is_some_and(|credential| matches!(credential.strategy, Strategy::SingleUser { .. }))
 }
 
 /// Returns the reason, if any, why a credential's schedule must not start a rotation now.
-fn closed_by(state: &State, credential: &CredentialName) -> Option<&'static str> {
+fn start_blocker(state: &State, credential: &CredentialName) -> Option<&'static str> {
     let (now, target) = (format_freeze_time(state.now()), &state.credentials().get(credential)?.target);
     let mut freezes = state
         .freezes()
         .values()
-        .filter(|it| it.selector.targets.is_empty() || it.selector.targets.contains(target));
-    if freezes.any(|freeze| freeze.dates.iter().any(|it| it.from <= now && now < it.to)) {
+        .filter(|freeze| freeze.selector.targets.is_empty() || freeze.selector.targets.contains(target));
+    if freezes.any(|freeze| freeze.dates.iter().any(|range| range.from <= now && now < range.to)) {
         return Some("freeze-defers");
     }
     let Timing::Cron { expression, .. } = state.schedule_of(credential)?.settings.window.as_ref()? else {
