@@ -15,9 +15,9 @@ use crate::{
 };
 
 /// Checks a required text field: it must not be blank or too long.
-pub(crate) fn required_text(field: &str, value: &str, missing: Code) -> Result<(), Refusal> {
+pub(crate) fn required_text(field: &str, value: &str, missing_code: Code) -> Result<(), Refusal> {
     if value.trim().is_empty() {
-        return refuse(missing, format!("`{field}` is empty"));
+        return refuse(missing_code, format!("`{field}` is empty"));
     }
     optional_text(field, value)
 }
@@ -103,6 +103,7 @@ pub(crate) fn params(
     params: &std::collections::BTreeMap<String, String>,
 ) -> Result<(), Refusal> {
     check::max_count("params", params.len(), caps::MAX_PARAMS)?;
+    // Feature level 2 raised the limit for all parameters, and level 4 raised it again for CA bundles.
     let max_bytes = if level >= Level::SECOND { caps::PARAM_BYTES } else { caps::TEXT_BYTES };
     for (key, value) in params {
         check::required_text("params", key, Code::TextRequired)?;

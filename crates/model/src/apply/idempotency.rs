@@ -36,8 +36,8 @@ impl State {
     pub(super) fn apply_idempotent(&mut self, stamped: &StampedCommand, key: &str) -> CommandOutcome {
         let (day, caller) = (day_number(self.now()), split_actor(&stamped.actor).0);
         let command: [u8; 32] = {
-            let bare = StampedCommand { at: Time(0), actor: String::new(), command: stamped.command.clone() };
-            Sha256::digest(bare.encode()).into()
+            let unstamped = StampedCommand { at: Time(0), actor: String::new(), command: stamped.command.clone() };
+            Sha256::digest(unstamped.encode()).into()
         };
         let row_key = |day| (day, caller.to_owned(), key.to_owned());
         for day in [day, day.saturating_sub(1)] {
@@ -50,9 +50,9 @@ impl State {
         }
         let applied = super::apply_without_key(self, stamped)?;
         self.answered.put(row_key(day), IdempotencyRecord { command, applied: applied.clone() });
-        let old = self.answered.range(..(day.saturating_sub(1), String::new(), String::new()));
-        let old: Vec<_> = old.take(PRUNE_BATCH_SIZE).map(|(key, _)| key.clone()).collect();
-        for key in old {
+        let expired = self.answered.range(..(day.saturating_sub(1), String::new(), String::new()));
+        let expired: Vec<_> = expired.take(PRUNE_BATCH_SIZE).map(|(key, _)| key.clone()).collect();
+        for key in expired {
             self.answered.remove(&key);
         }
         Ok(applied)
@@ -90,7 +90,7 @@ mod tests {
         assert_eq!(
             put(&mut state, 4, &with_idempotency_key("bob", "k1"), "b"),
             Ok(CommandEffect::Changed),
-            "another's key is another"
+            "keys are scoped to the caller"
         );
         assert_eq!(
             put(&mut state, 5, "alice", "a"),

@@ -125,10 +125,10 @@ impl State {
             self.advance_generation(command.object());
         }
         let mut detail = command.detail();
-        let refused = match &outcome {
-            Ok(applied) => {
+        let refusal_code = match &outcome {
+            Ok(effect) => {
                 append_detail(&mut detail, &command.context(self));
-                append_detail(&mut detail, &describe_effect(applied));
+                append_detail(&mut detail, &describe_effect(effect));
                 append_detail(&mut detail, decision.as_ref().map_or("", PolicyDecision::allowed_by));
                 None
             }
@@ -137,7 +137,7 @@ impl State {
                 Some(refusal.code.as_str())
             }
         };
-        self.append_audit_record(before, actor, command.action(), command.object(), detail, refused);
+        self.append_audit_record(before, actor, command.action(), command.object(), detail, refusal_code);
         if let Some(decision) = decision {
             self.record_request(decision);
         }
@@ -170,7 +170,7 @@ impl State {
         action: &str,
         object: String,
         detail: String,
-        refused: Option<&str>,
+        refusal_code: Option<&str>,
     ) {
         let truncate = |mut text: String| {
             text.truncate(text.floor_char_boundary(caps::AUDIT_TEXT_BYTES));
@@ -184,7 +184,7 @@ impl State {
             action: truncate(action.to_owned()),
             object: truncate(object),
             detail: truncate(detail),
-            refused: refused.map(str::to_owned),
+            refused: refusal_code.map(str::to_owned),
             before,
             after: self.content_digest(),
             previous: head.hash,
@@ -235,8 +235,8 @@ pub(crate) fn join_with_spaces<T: std::fmt::Display>(items: impl Iterator<Item =
     items.map(|item| item.to_string()).collect::<Vec<_>>().join(" ")
 }
 
-fn describe_effect(applied: &CommandEffect) -> String {
-    match applied {
+fn describe_effect(effect: &CommandEffect) -> String {
+    match effect {
         CommandEffect::Changed | CommandEffect::Unchanged | CommandEffect::Answered { .. } => String::new(),
         CommandEffect::Started(id) => id.to_string(),
         CommandEffect::Begun { fence } => format!("attempt {fence}"),

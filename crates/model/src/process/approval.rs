@@ -43,6 +43,8 @@ pub struct GatedCall {
     /// The target of the login, or the listener's name if there is no login.
     pub target: String,
     /// The method and the tool, without arguments.
+    #[serde(rename = "what")]
+    #[deprecated(note = "what=>operation")]
     pub what: String,
     /// The full call as shown to approvers. It is erased when the approval is closed.
     pub text: String,
@@ -86,22 +88,22 @@ impl State {
     /// Returns the open approval for `call`. There is at most one.
     #[must_use]
     pub fn open_approval_for(&self, call: &GatedCall, now: Time) -> Option<&Approval> {
-        self.approvals.values().rev().find(|row| row.is_open(now) && row.call == *call)
+        self.approvals.values().rev().find(|approval| approval.is_open(now) && approval.call == *call)
     }
 
     /// Closes the approvals of `identity`, or all approvals if it is `None`.
     pub(crate) fn close_approvals(&mut self, identity: Option<&IdentityName>) {
-        let is_selected = |row: &&Approval| identity.is_none_or(|name| *name == row.call.identity);
-        let open = self.approvals.values().filter(|row| row.stage != ApprovalStage::Closed);
-        for id in open.filter(is_selected).map(|row| row.id).collect::<Vec<_>>() {
+        let is_selected = |approval: &&Approval| identity.is_none_or(|name| *name == approval.call.identity);
+        let open = self.approvals.values().filter(|approval| approval.stage != ApprovalStage::Closed);
+        for id in open.filter(is_selected).map(|approval| approval.id).collect::<Vec<_>>() {
             self.close_approval(id);
         }
     }
 
     fn close_approval(&mut self, id: ApprovalId) {
-        self.approvals.update(&id, |row| {
-            row.stage = ApprovalStage::Closed;
-            row.call.text = String::new();
+        self.approvals.update(&id, |approval| {
+            approval.stage = ApprovalStage::Closed;
+            approval.call.text = String::new();
         });
     }
 }

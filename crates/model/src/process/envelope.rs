@@ -30,6 +30,8 @@ pub struct Envelope {
     /// When the last drill passed.
     pub drilled: Option<Time>,
     /// When the cluster last used the login, on creation or in a drill. Such a login does not count as an opening.
+    #[serde(rename = "tried")]
+    #[deprecated(note = "tried=>last_tested_at")]
     pub tried: Time,
 }
 
@@ -76,6 +78,8 @@ pub struct DrillEnvelope {
 pub struct RecordEnvelopeOpening {
     pub id: GrantId,
     /// [`Envelope::tried`] when the target was queried. If it has changed since, the target may have reported a drill.
+    #[serde(rename = "tried")]
+    #[deprecated(note = "tried=>last_tested_at")]
     pub tried: Time,
     /// The evidence that the target reported.
     pub evidence: String,
@@ -104,7 +108,7 @@ impl Apply for SealEnvelope {
     }
 
     fn detail(&self) -> String {
-        let keys: Vec<&str> = self.holders.iter().map(|it| it.fingerprint.as_str()).collect();
+        let keys: Vec<&str> = self.holders.iter().map(|holder| holder.fingerprint.as_str()).collect();
         let (quorum, keys) = (format_quorum(self.threshold, &self.holders), keys.join(", "));
         format!("role {} for {}, to {quorum} with the keys {keys}: {}", self.role, self.ttl, self.reason)
     }
@@ -122,8 +126,8 @@ impl Apply for SealEnvelope {
         self.check_holders()?;
         let (threshold, holders) = (self.threshold, self.holders.clone());
         let envelope = Envelope { threshold, holders, printed: None, drilled: None, tried: Time(0) };
-        if let Some(flaw) = state.envelope_problem(&self.target, &self.role, &envelope) {
-            return refuse(Code::InvalidRequest, flaw);
+        if let Some(problem) = state.envelope_problem(&self.target, &self.role, &envelope) {
+            return refuse(Code::InvalidRequest, problem);
         }
         let id = state.next_grant_id();
         state.write_grant(Grant {
@@ -175,10 +179,10 @@ impl Apply for PrintEnvelope {
 
     fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
         let (grant, envelope) = state.sealed_envelope(self.id)?;
-        if let Some(flaw) = state.envelope_problem(&grant.target, &grant.role, envelope) {
-            return refuse(Code::WrongStage, format!("{} needs replacing: {flaw}", self.id));
+        if let Some(problem) = state.envelope_problem(&grant.target, &grant.role, envelope) {
+            return refuse(Code::WrongStage, format!("{} needs replacing: {problem}", self.id));
         }
-        state.update_envelope(self.id, |it, now| it.printed = it.printed.or(Some(now)))
+        state.update_envelope(self.id, |envelope, now| envelope.printed = envelope.printed.or(Some(now)))
     }
 }
 
@@ -198,9 +202,9 @@ impl Apply for DrillEnvelope {
     }
 
     fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
-        state.update_envelope(self.id, |it, now| {
-            it.tried = now;
-            it.drilled = self.has_passed.then_some(now).or(it.drilled);
+        state.update_envelope(self.id, |envelope, now| {
+            envelope.tried = now;
+            envelope.drilled = self.has_passed.then_some(now).or(envelope.drilled);
         })
     }
 }
@@ -226,7 +230,7 @@ impl Apply for RecordEnvelopeOpening {
         // An envelope that was never printed cannot have been opened, and replacing it could repeat forever.
         let is_replaced = envelope.printed.is_some()
             && state.envelope_problem(&grant.target, &grant.role, envelope).is_none();
-        let (mut grant, fresh) = (grant.clone(), Envelope { printed: None, ..envelope.clone() });
+        let (mut grant, replacement) = (grant.clone(), Envelope { printed: None, ..envelope.clone() });
         state.add_grant_note(&mut grant, &self.evidence);
         if is_replaced {
             let id = state.next_grant_id();
@@ -237,7 +241,7 @@ impl Apply for RecordEnvelopeOpening {
                 stage: GrantStage::Prepare,
                 decided: grant.decided.clone(),
                 expires: grant.expires,
-                envelope: Some(Box::new(fresh)),
+                envelope: Some(Box::new(replacement)),
                 ..Grant::new_request(
                     id,
                     &grant.requester,
@@ -248,6 +252,7 @@ impl Apply for RecordEnvelopeOpening {
                 )
             });
         }
+        // The grace period needs feature level 4. Below it, the login ends immediately.
         if state.level() < Level::FOURTH {
             return state.end_grant_early(grant, GrantEnd::Opened);
         }
@@ -310,8 +315,8 @@ impl State {
         role: &str,
         envelope: &Envelope,
     ) -> Option<String> {
-        let departed = envelope.holders.iter().find(|it| self.has_left(&it.name));
-        let departed = departed.map(|it| format!("the holder `{}` has left", it.name));
+        let departed = envelope.holders.iter().find(|holder| self.has_left(&holder.name));
+        let departed = departed.map(|holder| format!("the holder `{}` has left", holder.name));
         departed.or_else(|| self.check_role(target, role).err().map(|refusal| refusal.message))
     }
 
@@ -325,6 +330,6 @@ impl State {
 }
 
 fn format_quorum(threshold: u8, holders: &[EnvelopeKeyHolder]) -> String {
-    let names: Vec<&str> = holders.iter().map(|it| it.name.as_str()).collect();
+    let names: Vec<&str> = holders.iter().map(|holder| holder.name.as_str()).collect();
     format!("{threshold} of {}", names.join(", "))
 }

@@ -24,6 +24,8 @@ pub struct GateCaller {
     /// Sessions admitted before this time have ended.
     pub since: Time,
     /// When the caller was last admitted.
+    #[serde(rename = "last")]
+    #[deprecated(note = "last=>last_admitted_at")]
     pub last: Time,
     /// For a task with steps: when it started, and how many steps were entered.
     pub run: Option<(Time, u32)>,
@@ -78,8 +80,8 @@ impl Apply for AdmitCaller {
             .map(task_run_marker);
         state.check_unlocked(&self.identity)?;
         let key = (self.identity.clone(), self.task.clone(), self.gate.clone());
-        let ongoing = state.gate_callers.get(&key).filter(|row| row.ended.is_none() && row.run == run);
-        let since = ongoing.map_or(now, |row| row.since);
+        let ongoing = state.gate_callers.get(&key).filter(|caller| caller.ended.is_none() && caller.run == run);
+        let since = ongoing.map_or(now, |caller| caller.since);
         state.gate_callers.put(key.clone(), GateCaller { since, last: now, run, ended: None });
         state.evict_old_callers(&key);
         state.record_identity_use(&self.identity);
@@ -130,30 +132,30 @@ impl State {
         let Some(id) = lease else {
             return self.gate_callers.contains(&(identity.clone(), task.to_owned(), gate.clone()));
         };
-        let lease = self.grants.get(&id).and_then(|row| row.lease.as_ref());
-        self.gate_of(id) == Some(gate) && lease.is_some_and(|it| it.identity == *identity && it.task == task)
+        let lease = self.grants.get(&id).and_then(|grant| grant.lease.as_ref());
+        self.gate_of(id) == Some(gate) && lease.is_some_and(|lease| lease.identity == *identity && lease.task == task)
     }
 
-    /// Returns why a session without a lease that began at `admitted` must end, or `None` if it may continue.
+    /// Returns why a session without a lease that began at `admitted_at` must end, or `None` if it may continue.
     #[must_use]
-    pub fn caller_end_reason(&self, key: &GateCallerKey, admitted: Time, now: Time) -> Option<String> {
+    pub fn caller_end_reason(&self, key: &GateCallerKey, admitted_at: Time, now: Time) -> Option<String> {
         let (identity, task, _) = key;
         // Reveal nothing about an identity that the gate has not admitted.
-        let Some(row) = self.gate_callers.get(key).filter(|row| row.since <= admitted) else {
+        let Some(caller) = self.gate_callers.get(key).filter(|caller| caller.since <= admitted_at) else {
             return Some("the session is no longer on record at the cluster".to_owned());
         };
-        let reason = match &row.ended {
+        let reason = match &caller.ended {
             Some(GrantEnd::Ended { by }) => format!("task `{task}` was ended by {by}"),
             Some(_) if self.is_locked(identity) => format!("identity `{identity}` is locked"),
             Some(_) => format!("identity `{identity}` was revoked"),
-            None if self.restoration.get(&0).is_some_and(|restored| admitted < restored.at) => {
+            None if self.restoration.get(&0).is_some_and(|restored| admitted_at < restored.at) => {
                 "the cluster was restored from a backup".to_owned()
             }
-            None if now.since(admitted.min(row.last)) >= caps::LEASE_LIFETIME_MAX => {
+            None if now.since(admitted_at.min(caller.last)) >= caps::LEASE_LIFETIME_MAX => {
                 format!("a session lasts {} at most", caps::LEASE_LIFETIME_MAX)
             }
             None => match self.check_identity_and_task(&Requester::cluster(), identity, task, now) {
-                Ok(current) if current.map(task_run_marker) == row.run => return None,
+                Ok(current) if current.map(task_run_marker) == caller.run => return None,
                 Ok(_) => format!("task `{task}` has gone on to another step"),
                 Err(refusal) => refusal.message,
             },
@@ -172,31 +174,31 @@ impl State {
         &'a self,
         command: &'a EndLeases,
     ) -> impl Iterator<Item = &'a GateCallerKey> {
-        self.callers_matching(command).filter(|(_, row)| row.ended.is_none()).map(|(key, _)| key)
+        self.callers_matching(command).filter(|(_, caller)| caller.ended.is_none()).map(|(key, _)| key)
     }
 
     /// The identity's callers without a lease that have not been ended.
     pub(crate) fn open_callers_of(&self, identity: &IdentityName) -> Vec<GateCallerKey> {
-        self.callers_of(identity).filter(|(_, row)| row.ended.is_none()).map(|(key, _)| key.clone()).collect()
+        self.callers_of(identity).filter(|(_, caller)| caller.ended.is_none()).map(|(key, _)| key.clone()).collect()
     }
 
     pub(crate) fn end_callers(&mut self, callers: &[GateCallerKey], end: &GrantEnd) {
         for key in callers {
-            self.gate_callers.update(key, |row| row.ended = Some(end.clone()));
+            self.gate_callers.update(key, |caller| caller.ended = Some(end.clone()));
         }
     }
 
     /// Must be called when an identity is removed.
     pub(crate) fn remove_callers_of(&mut self, identity: &IdentityName) {
-        let own = self.callers_of(identity).map(|(key, _)| key.clone()).collect();
-        self.remove_callers(own);
+        let callers = self.callers_of(identity).map(|(key, _)| key.clone()).collect();
+        self.remove_callers(callers);
     }
 
     /// Ends all leases and sessions that went through a consumer that is no longer a gate.
     pub(crate) fn close_gate(&mut self, gate: &ConsumerName, actor: &str) {
         let leases = self.open_leases().map(|(id, _)| id).filter(|id| self.gate_of(*id) == Some(gate));
         self.end_leases(leases.collect(), &GrantEnd::Ended { by: actor.to_owned() });
-        let callers = self.gate_callers.keys().filter(|(_, _, at)| at == gate).cloned().collect();
+        let callers = self.gate_callers.keys().filter(|(_, _, caller_gate)| caller_gate == gate).cloned().collect();
         self.remove_callers(callers);
         self.remove_passwords_of(gate);
     }
@@ -211,17 +213,17 @@ impl State {
     ) -> Result<Option<&Task>, Refusal> {
         self.check_review_current(self.require_identity(identity)?, now)?;
         self.check_declared_task(requester, identity, task)?;
-        let Some(row) = task.parse().ok().and_then(|name| self.tasks.get(&name)) else { return Ok(None) };
-        if !row.is_open(now) {
+        let Some(stored_task) = task.parse().ok().and_then(|name| self.tasks.get(&name)) else { return Ok(None) };
+        if !stored_task.is_open(now) {
             return refuse(Code::TaskOver, format!("task `{task}` is over"));
         }
-        if row.identity != *identity {
+        if stored_task.identity != *identity {
             return refuse(
                 Code::OutsideStep,
-                format!("task `{task}` is done by identity `{}`", row.identity),
+                format!("task `{task}` is done by identity `{}`", stored_task.identity),
             );
         }
-        Ok(Some(row))
+        Ok(Some(stored_task))
     }
 
     fn callers_matching<'a>(
@@ -235,8 +237,8 @@ impl State {
                 (None, None) => Box::new(self.gate_callers.iter()),
             };
         let is_in_step = move |task: &str| {
-            let row = task.parse().ok().and_then(|name| self.tasks.get(&name));
-            row.and_then(Task::current_step).is_some_and(|step| step.name == command.step)
+            let stored_task = task.parse().ok().and_then(|name| self.tasks.get(&name));
+            stored_task.and_then(Task::current_step).is_some_and(|step| step.name == command.step)
         };
         candidates.filter(move |((_, task, _), _)| {
             (command.task.is_empty() || command.task == *task)
@@ -256,15 +258,15 @@ impl State {
     fn evict_old_callers(&mut self, newest: &GateCallerKey) {
         let now = self.now();
         let others = || self.callers_of(&newest.0).filter(|(key, _)| *key != newest);
-        let is_expired = |row: &GateCaller| now.since(row.last) >= caps::LEASE_LIFETIME_MAX;
-        let mut old: Vec<GateCallerKey> =
-            others().filter(|(_, row)| is_expired(row)).map(|(key, _)| key.clone()).collect();
-        if old.is_empty() && others().count() >= caps::MAX_GATE_CALLERS {
-            old.extend(
-                others().min_by_key(|(_, row)| (row.ended.is_none(), row.last)).map(|(key, _)| key.clone()),
+        let is_expired = |caller: &GateCaller| now.since(caller.last) >= caps::LEASE_LIFETIME_MAX;
+        let mut evicted: Vec<GateCallerKey> =
+            others().filter(|(_, caller)| is_expired(caller)).map(|(key, _)| key.clone()).collect();
+        if evicted.is_empty() && others().count() >= caps::MAX_GATE_CALLERS {
+            evicted.extend(
+                others().min_by_key(|(_, caller)| (caller.ended.is_none(), caller.last)).map(|(key, _)| key.clone()),
             );
         }
-        self.remove_callers(old);
+        self.remove_callers(evicted);
     }
 
     fn remove_callers(&mut self, callers: Vec<GateCallerKey>) {

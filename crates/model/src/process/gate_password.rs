@@ -99,15 +99,15 @@ impl Apply for ReportPasswords {
     }
 
     fn detail(&self) -> String {
-        let describe = |it: &ReportedPassword| {
+        let describe = |password: &ReportedPassword| {
             format!(
                 "listener {} {} its password",
-                it.listener,
-                if it.is_refused { "refuses" } else { "accepts" }
+                password.listener,
+                if password.is_refused { "refuses" } else { "accepts" }
             )
         };
-        let all: Vec<String> = self.passwords.iter().map(describe).collect();
-        if all.is_empty() { "no fixed password".to_owned() } else { all.join("; ") }
+        let descriptions: Vec<String> = self.passwords.iter().map(describe).collect();
+        if descriptions.is_empty() { "no fixed password".to_owned() } else { descriptions.join("; ") }
     }
 
     fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
@@ -117,7 +117,7 @@ impl Apply for ReportPasswords {
         }
         let before = state.gate_passwords.get(&self.gate).cloned().unwrap_or_default();
         let passwords = self.merged_passwords(state);
-        for new in passwords.iter().filter(|it| !before.passwords.contains(it)) {
+        for new in passwords.iter().filter(|password| !before.passwords.contains(password)) {
             if let PasswordStatus::Unverified(id) = new.status {
                 let text = format!(
                     "listener `{}` of gate `{}` may still accept the fixed password that it had before {id}. Replace the \
@@ -150,40 +150,40 @@ impl ReportPasswords {
     #[must_use]
     pub fn revoked_listeners(&self, state: &State) -> Vec<(&str, RevocationId)> {
         let merged = self.merged_passwords(state);
-        let ended_by = |reported| merged.iter().find(|it| it.matches_report(reported))?.status.ended_by();
-        self.passwords.iter().filter_map(|it| Some((it.listener.as_str(), ended_by(it)?))).collect()
+        let ended_by = |reported| merged.iter().find(|password| password.matches_report(reported))?.status.ended_by();
+        self.passwords.iter().filter_map(|reported| Some((reported.listener.as_str(), ended_by(reported)?))).collect()
     }
 
     /// The gate's passwords after this report. A status changes in only one direction, so that instances with
     /// different configurations do not undo each other's reports.
     fn merged_passwords(&self, state: &State) -> Vec<FixedPassword> {
-        let GatePasswords { reported: last_complete, passwords: mut all } =
+        let GatePasswords { reported: last_complete, passwords: mut merged } =
             state.gate_passwords.get(&self.gate).cloned().unwrap_or_default();
         for reported in &self.passwords {
-            if !all.iter().any(|it| it.matches_report(reported)) {
+            if !merged.iter().any(|password| password.matches_report(reported)) {
                 let ReportedPassword { listener, credential, fingerprint, .. } = reported.clone();
                 let status = state.initial_password_status(&self.gate, reported);
-                all.push(FixedPassword { listener, credential, fingerprint, status });
+                merged.push(FixedPassword { listener, credential, fingerprint, status });
             }
         }
         // A gate that runs only on standard input never sends a complete report, so its report is authoritative for its
         // own listener.
         let is_authoritative = |listener: &str| {
             self.is_complete
-                || last_complete.is_none() && self.passwords.iter().any(|it| it.listener == listener)
+                || last_complete.is_none() && self.passwords.iter().any(|reported| reported.listener == listener)
         };
-        let mut surplus = all.len().saturating_sub(MAX_PASSWORDS_PER_GATE);
-        all.retain_mut(|password| {
+        let mut surplus = merged.len().saturating_sub(MAX_PASSWORDS_PER_GATE);
+        merged.retain_mut(|password| {
             if !is_authoritative(&password.listener) {
                 return true;
             }
-            let reported = self.passwords.iter().find(|it| password.matches_report(it));
+            let reported = self.passwords.iter().find(|report| password.matches_report(report));
             match &mut password.status {
                 PasswordStatus::Unverified(_) if reported.is_none() => {
                     password.status = PasswordStatus::Accepted
                 }
                 PasswordStatus::Ended { refused, is_replaced, .. }
-                    if reported.is_none_or(|it| it.is_refused) =>
+                    if reported.is_none_or(|report| report.is_refused) =>
                 {
                     refused.get_or_insert(state.now());
                     *is_replaced |= reported.is_none();
@@ -194,7 +194,7 @@ impl ReportPasswords {
             surplus -= usize::from(is_dropped);
             !is_dropped
         });
-        all
+        merged
     }
 }
 
@@ -223,7 +223,7 @@ impl PasswordEvidence<'_> {
     #[must_use]
     pub fn subject(&self) -> String {
         self.listener
-            .map_or_else(|| Self::SUBJECT.to_owned(), |it| format!("{} of listener {it}", Self::SUBJECT))
+            .map_or_else(|| Self::SUBJECT.to_owned(), |listener| format!("{} of listener {listener}", Self::SUBJECT))
     }
 }
 
@@ -234,19 +234,19 @@ impl State {
         if revocation.code != ReasonCode::KeyCompromise {
             return Vec::new();
         }
-        let mut all: Vec<PasswordEvidence<'_>> = Vec::new();
+        let mut entries: Vec<PasswordEvidence<'_>> = Vec::new();
         for (gate, password) in self.passwords_of_gates() {
-            let Some((found, refused, note)) = self.password_outcome(password, revocation) else { continue };
+            let Some((status, refused_at, note)) = self.password_outcome(password, revocation) else { continue };
             let listener = Some(password.listener.as_str());
-            let evidence = PasswordEvidence { gate, listener, status: found, refused_at: refused, note };
+            let evidence = PasswordEvidence { gate, listener, status, refused_at, note };
             // Report a listener's newest password, unless an earlier one may still be accepted.
-            match all.iter_mut().find(|it| (it.gate, it.listener) == (gate, listener)) {
+            match entries.iter_mut().find(|entry| (entry.gate, entry.listener) == (gate, listener)) {
                 Some(earlier) if earlier.status == PlaceStatus::Refused => *earlier = evidence,
                 Some(_) => {}
-                None => all.push(evidence),
+                None => entries.push(evidence),
             }
         }
-        all.extend(self.unreported_gates(revocation).map(|gate| PasswordEvidence {
+        entries.extend(self.unreported_gates(revocation).map(|gate| PasswordEvidence {
             gate: &gate.name,
             listener: None,
             status: PlaceStatus::CannotBeAsked,
@@ -254,7 +254,7 @@ impl State {
             note: "the gate has not reported its listeners, so any fixed password still works there; replace it, and \
                    upgrade the gate",
         }));
-        all
+        entries
     }
 
     /// The passwords of all consumers that are currently gates.
@@ -271,21 +271,22 @@ impl State {
     /// Invalidates the passwords of the revoked credentials, including at other listeners that use the same password.
     /// A restore also calls this for each revocation in the ledger.
     pub(crate) fn end_fixed_passwords(&mut self, revocation: &Revocation) {
+        // Gates report their passwords from feature level 4 on.
         if revocation.code != ReasonCode::KeyCompromise || self.level() < Level::FOURTH {
             return;
         }
         let leaked = self.accepted_fingerprints(&revocation.subject);
         let is_affected =
-            |it: &FixedPassword| leaked.contains(&it.fingerprint) && it.status.ended_by().is_none();
+            |password: &FixedPassword| leaked.contains(&password.fingerprint) && password.status.ended_by().is_none();
         let gates = self.gate_passwords.iter().filter(|(_, row)| row.passwords.iter().any(is_affected));
         for gate in gates.map(|(gate, _)| gate.clone()).collect::<Vec<_>>() {
             self.gate_passwords.update(&gate, |row| {
-                for password in row.passwords.iter_mut().filter(|it| is_affected(it)) {
+                for password in row.passwords.iter_mut().filter(|password| is_affected(password)) {
                     password.status = PasswordStatus::ended(revocation.id);
                 }
             });
         }
-        for gate in self.unreported_gates(revocation).map(|it| it.name.clone()).collect::<Vec<_>>() {
+        for gate in self.unreported_gates(revocation).map(|gate| gate.name.clone()).collect::<Vec<_>>() {
             let text = format!(
                 "gate `{gate}` has not reported its listeners, so {} cannot end a fixed password there. Replace the \
                  password if it has one, and upgrade the gate",
@@ -299,7 +300,7 @@ impl State {
     /// again does not make them valid.
     pub(super) fn remove_passwords_of(&mut self, gate: &ConsumerName) {
         let Some(mut row) = self.gate_passwords.remove(gate) else { return };
-        row.passwords.retain(|it| it.status.ended_by().is_some());
+        row.passwords.retain(|password| password.status.ended_by().is_some());
         if !row.passwords.is_empty() {
             self.gate_passwords.put(gate.clone(), row);
         }
@@ -342,28 +343,28 @@ impl State {
     fn initial_password_status(&self, gate: &ConsumerName, reported: &ReportedPassword) -> PasswordStatus {
         let mut known = self.gate_passwords.values().flat_map(|row| &row.passwords);
         if let Some(by) =
-            known.find_map(|it| it.status.ended_by().filter(|_| it.fingerprint == reported.fingerprint))
+            known.find_map(|password| password.status.ended_by().filter(|_| password.fingerprint == reported.fingerprint))
         {
             return PasswordStatus::ended(by);
         }
         let last_report = self.gate_passwords.get(gate).and_then(|row| row.reported);
         // A restore replays revocations from the ledger, but not the reports between them.
-        let restore = self.restoration.get(&0).filter(|it| last_report.is_some_and(|at| at < it.at));
+        let restore = self.restoration.get(&0).filter(|restore| last_report.is_some_and(|at| at < restore.at));
         // A gate on standard input had reported the listener's password by then, unless a restore lost that report.
         let has_ended_earlier = |id: RevocationId| {
-            let mut own = self.gate_passwords.get(gate).into_iter().flat_map(|row| &row.passwords);
+            let mut gate_passwords = self.gate_passwords.get(gate).into_iter().flat_map(|row| &row.passwords);
             self.restoration.is_empty()
-                && own.any(|it| it.listener == reported.listener && it.status.ended_by() == Some(id))
+                && gate_passwords.any(|password| password.listener == reported.listener && password.status.ended_by() == Some(id))
         };
-        let is_missed = |row: &&Revocation| {
-            row.code == ReasonCode::KeyCompromise
-                && (last_report.is_none() && !has_ended_earlier(row.id)
-                    || restore.is_some_and(|it| (it.backup_at..=it.at).contains(&row.at)))
-                && self.consumers.get(gate).is_some_and(|consumer| existed_at(consumer, row))
-                && self.subject_covers_credential(&row.subject, &reported.credential)
+        let is_missed = |revocation: &&Revocation| {
+            revocation.code == ReasonCode::KeyCompromise
+                && (last_report.is_none() && !has_ended_earlier(revocation.id)
+                    || restore.is_some_and(|restore| (restore.backup_at..=restore.at).contains(&revocation.at)))
+                && self.consumers.get(gate).is_some_and(|consumer| existed_at(consumer, revocation))
+                && self.subject_covers_credential(&revocation.subject, &reported.credential)
         };
         let missed = self.revocations.values().rev().find(is_missed);
-        missed.map_or(PasswordStatus::Accepted, |row| PasswordStatus::Unverified(row.id))
+        missed.map_or(PasswordStatus::Accepted, |revocation| PasswordStatus::Unverified(revocation.id))
     }
 
     /// The gates that may use a revoked credential and have never reported their passwords. Gates of 0.3 do not report.
@@ -372,19 +373,19 @@ impl State {
         let has_reported = |gate: &Consumer| {
             self.gate_passwords.get(&gate.name).is_some_and(|row| row.reported.is_some() || !gate.required)
         };
-        self.consumers.values().filter(move |it| {
-            it.settings.gate
-                && !has_reported(it)
-                && existed_at(it, revocation)
-                && self.subscription_covers(&revocation.subject, &it.subscription)
+        self.consumers.values().filter(move |consumer| {
+            consumer.settings.gate
+                && !has_reported(consumer)
+                && existed_at(consumer, revocation)
+                && self.subscription_covers(&revocation.subject, &consumer.subscription)
                 && !matches!(revocation.subject, RevocationSubject::Grant(_))
         })
     }
 
     fn accepted_fingerprints(&self, subject: &RevocationSubject) -> BTreeSet<PasswordFingerprint> {
-        let open = self.passwords_of_gates().map(|(_, it)| it).filter(|it| it.status.ended_by().is_none());
-        open.filter(|it| self.subject_covers_credential(subject, &it.credential))
-            .map(|it| it.fingerprint)
+        let accepted = self.passwords_of_gates().map(|(_, password)| password).filter(|password| password.status.ended_by().is_none());
+        accepted.filter(|password| self.subject_covers_credential(subject, &password.credential))
+            .map(|password| password.fingerprint)
             .collect()
     }
 
@@ -400,7 +401,7 @@ impl State {
     }
 
     fn raise_open_gate_finding(&mut self, gate: &ConsumerName, part: &str, text: String) {
-        let owners = self.consumers.get(gate).map(|row| row.owner.clone()).into_iter().collect();
+        let owners = self.consumers.get(gate).map(|consumer| consumer.owner.clone()).into_iter().collect();
         self.record_finding(Kind::EndOutstanding, format!("consumer/{gate}/{part}"), text, owners);
     }
 }

@@ -122,8 +122,8 @@ impl Apply for IssueLease {
             return refuse(Code::OutsideStep, format!("task `{}` is not in step `{}`", self.task, self.step));
         }
         state.check_lease_limits(template, &self.identity)?;
-        let origin = requester.origin(declaration.into_iter().flat_map(|it| it.claims.keys()));
-        let may = template.may.clone().map(Box::new);
+        let origin = requester.origin(declaration.into_iter().flat_map(|declaration| declaration.claims.keys()));
+        let permissions = template.may.clone().map(Box::new);
         let lease = Lease {
             identity: self.identity.clone(),
             template: template.name.clone(),
@@ -142,9 +142,10 @@ impl Apply for IssueLease {
             // Only the response to this call reveals the secret. Below level 3, no separate command records when.
             revealed: (state.level() < Level::THIRD).then_some(now),
             lease: Some(lease),
-            may,
+            may: permissions,
             ..base
         });
+        // Origins are stored from feature level 3 on.
         if state.level() >= Level::THIRD {
             state.origins.put(id, origin.through_gate(self.gate.as_ref()));
         }
@@ -292,7 +293,7 @@ impl Apply for EndLeases {
         let leases = ending.iter().filter_map(|id| state.grants.get(id)?.lease.as_ref());
         let names = leases.map(|lease| &lease.task).chain(callers.iter().map(|(_, task, _)| task));
         for name in names.map(String::as_str).chain(task.as_ref().map(TaskName::as_str)) {
-            if state.declared_task(name).is_some_and(|(row, _)| Some(&row.identity) == requester.identity()) {
+            if state.declared_task(name).is_some_and(|(declared, _)| Some(&declared.identity) == requester.identity()) {
                 state.check_task_claims(&requester, name)?;
             }
         }
@@ -335,7 +336,7 @@ impl State {
     /// Whether any current or past lease matches `predicate`.
     pub fn has_lease_matching(&self, predicate: impl Fn(&Lease) -> bool) -> bool {
         let leases = self.grants.range(GrantId::FIRST_LEASE..);
-        leases.into_iter().any(|(_, row)| row.lease.as_ref().is_some_and(&predicate))
+        leases.into_iter().any(|(_, grant)| grant.lease.as_ref().is_some_and(&predicate))
     }
 
     /// Puts a misbehaving identity on hold. Its leases end, but its long-lived logins keep working.
@@ -353,7 +354,7 @@ impl State {
     }
 
     pub(crate) fn has_lease_template(&self, identity: &IdentityName) -> bool {
-        self.templates.values().any(|row| row.identities.contains(identity))
+        self.templates.values().any(|template| template.identities.contains(identity))
     }
 
     /// The leases that have not begun to end.
@@ -361,8 +362,8 @@ impl State {
         let open = self.open.range(Job::Grant(GrantId::FIRST_LEASE)..);
         open.filter_map(|job| match job {
             Job::Grant(id) => {
-                let row = self.grants.get(id).filter(|row| row.ended.is_none())?;
-                Some((*id, row.lease.as_ref()?))
+                let grant = self.grants.get(id).filter(|grant| grant.ended.is_none())?;
+                Some((*id, grant.lease.as_ref()?))
             }
             Job::Rotation(_) => None,
         })
@@ -371,7 +372,7 @@ impl State {
     /// Open leases requested before `cutoff` whose login was never returned, because the serving node stopped.
     pub fn unrevealed_leases(&self, cutoff: Time) -> impl Iterator<Item = GrantId> {
         self.open_leases().map(|(id, _)| id).filter(move |id| {
-            self.grants.get(id).is_some_and(|row| row.revealed.is_none() && row.requested < cutoff)
+            self.grants.get(id).is_some_and(|grant| grant.revealed.is_none() && grant.requested < cutoff)
         })
     }
 
@@ -389,12 +390,12 @@ impl State {
     }
 
     fn known_lease(&self, id: GrantId) -> Result<(Grant, Lease), Refusal> {
-        let grant = self.grants.get(&id).and_then(|row| Some((row.clone(), row.lease.clone()?)));
+        let grant = self.grants.get(&id).and_then(|grant| Some((grant.clone(), grant.lease.clone()?)));
         grant.ok_or_else(|| Refusal::new(Code::UnknownLease, format!("there is no lease {id}")))
     }
 
     fn scopes_of_lease(&self, id: GrantId) -> Vec<ChangeScope<'_>> {
-        let lease = self.grants.get(&id).and_then(|row| row.lease.as_ref());
+        let lease = self.grants.get(&id).and_then(|grant| grant.lease.as_ref());
         lease.map(|lease| ChangeScope::Identity(&lease.identity)).into_iter().collect()
     }
 }

@@ -113,8 +113,8 @@ impl State {
 
     fn update_progress(&mut self, job: Job, change: impl FnOnce(&mut StepProgress)) {
         self.write_with_timer(Timer::Job(job), |state| match job {
-            Job::Rotation(id) => state.rotations.update(&id, |row| change(row.progress_mut())),
-            Job::Grant(id) => state.grants.update(&id, |row| change(row.progress_mut())),
+            Job::Rotation(id) => state.rotations.update(&id, |rotation| change(rotation.progress_mut())),
+            Job::Grant(id) => state.grants.update(&id, |grant| change(grant.progress_mut())),
         });
     }
 

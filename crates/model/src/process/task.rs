@@ -32,6 +32,8 @@ pub struct Task {
     pub identity: IdentityName,
     pub steps: Vec<TaskStep>,
     /// How many steps were entered. The last entered step is the current one.
+    #[serde(rename = "entered")]
+    #[deprecated(note = "entered=>entered_steps")]
     pub entered: u32,
     /// The parent, if this is a subtask.
     pub parent: Option<TaskName>,
@@ -94,6 +96,8 @@ pub struct StartTask {
     /// May be empty. A subtask inherits it from its parent.
     pub on_behalf_of: String,
     /// The task's ttl. 0 selects the maximum.
+    #[serde(rename = "lasts")]
+    #[deprecated(note = "lasts=>ttl")]
     pub lasts: Span,
 }
 
@@ -144,6 +148,7 @@ impl StartTask {
         declaration: Option<TaskDeclaration>,
     ) -> CommandOutcome {
         state.require_identity(&self.identity)?;
+        // A lock also blocks new tasks from feature level 3 on.
         if state.level() >= Level::THIRD && state.is_locked(&self.identity) {
             return refuse(Code::IdentityLocked, format!("identity `{}` is on hold", self.identity));
         }
@@ -151,15 +156,15 @@ impl StartTask {
         check::span_in_range("lasts", self.lasts, Span(0), caps::TASK_MAX)?;
         self.check_steps(state)?;
         let now = state.now();
-        if state.tasks.get(&self.name).is_some_and(|row| row.is_open(now)) {
+        if state.tasks.get(&self.name).is_some_and(|task| task.is_open(now)) {
             return refuse(Code::AlreadyExists, format!("task `{}` is under way", self.name));
         }
         // A workload must not overwrite a task that was declared for it.
-        let replaces = state.declared_task(self.name.as_str()).is_some_and(|(old, _)| old.parent.is_none());
-        if replaces && requester.is_workload() && (declaration.is_none() || self.parent.is_some()) {
+        let replaces_declared = state.declared_task(self.name.as_str()).is_some_and(|(old, _)| old.parent.is_none());
+        if replaces_declared && requester.is_workload() && (declaration.is_none() || self.parent.is_some()) {
             return refuse(Code::AlreadyExists, format!("`{}` is the name of a declared task", self.name));
         }
-        let lasts = if self.lasts == Span(0) { caps::TASK_MAX } else { self.lasts };
+        let ttl = if self.lasts == Span(0) { caps::TASK_MAX } else { self.lasts };
         let mut task = Task {
             name: self.name.clone(),
             identity: self.identity.clone(),
@@ -168,7 +173,7 @@ impl StartTask {
             parent: self.parent.clone(),
             on_behalf_of: self.on_behalf_of.clone(),
             started: now,
-            ends: now.plus(lasts),
+            ends: now.plus(ttl),
             ended: None,
             origin: (state.level() >= Level::THIRD).then(|| requester.origin([])),
             declaration,
@@ -250,15 +255,15 @@ impl Apply for EnterStep {
     }
 
     fn scopes<'a>(&'a self, state: &'a State) -> Vec<ChangeScope<'a>> {
-        state.tasks.get(&self.task).map(|row| ChangeScope::Identity(&row.identity)).into_iter().collect()
+        state.tasks.get(&self.task).map(|task| ChangeScope::Identity(&task.identity)).into_iter().collect()
     }
 
     fn apply(&self, state: &mut State, actor: &str) -> CommandOutcome {
         let requester = Requester::from_actor(state, actor);
         state.check_task_access(&requester, self.task.as_str())?;
         let mut task = state.open_task(&self.task)?.clone();
-        let at = task.steps.iter().position(|step| step.name == self.step);
-        let Some(number) = at.and_then(|at| u32::try_from(at + 1).ok()) else {
+        let index = task.steps.iter().position(|step| step.name == self.step);
+        let Some(number) = index.and_then(|index| u32::try_from(index + 1).ok()) else {
             let steps: Vec<&str> = task.steps.iter().map(|step| step.name.as_str()).collect();
             let message = format!("task `{}` has the steps {}", self.task, steps.join(", "));
             return refuse(Code::OutsideStep, message);
@@ -326,7 +331,7 @@ impl State {
     /// The task of this name, if it has steps and belongs to `identity`.
     #[must_use]
     pub fn task_of(&self, identity: &IdentityName, name: &str) -> Option<&Task> {
-        self.tasks.get(&name.parse().ok()?).filter(|row| row.identity == *identity)
+        self.tasks.get(&name.parse().ok()?).filter(|task| task.identity == *identity)
     }
 
     /// The outermost declared ancestor of a subtask. Policies and limits apply to that task, because the workload
@@ -337,8 +342,8 @@ impl State {
         let mut started = subtask.started;
         // The name of a parent that has ended may have been reused by a newer task.
         let parents = self.task_ancestors(&subtask.name);
-        let parents = parents.take_while(|it| it.started <= std::mem::replace(&mut started, it.started));
-        parents.filter(|it| it.declaration.is_some()).last()
+        let parents = parents.take_while(|parent| parent.started <= std::mem::replace(&mut started, parent.started));
+        parents.filter(|parent| parent.declaration.is_some()).last()
     }
 
     /// The ancestors of a task, nearest first.
@@ -379,17 +384,17 @@ impl State {
     fn end_subtasks_of(&mut self, name: &TaskName, end: &GrantEnd) {
         let now = self.now();
         let subtasks =
-            self.tasks.values().filter(|row| row.parent.as_ref() == Some(name) && row.is_open(now));
-        let subtasks: Vec<TaskName> = subtasks.map(|row| row.name.clone()).collect();
+            self.tasks.values().filter(|task| task.parent.as_ref() == Some(name) && task.is_open(now));
+        let subtasks: Vec<TaskName> = subtasks.map(|task| task.name.clone()).collect();
         // There are no cycles: a subtask starts while its parent is open.
         subtasks.iter().for_each(|subtask| self.end_task(subtask, end));
     }
 
     pub(crate) fn end_tasks_of(&mut self, identity: &IdentityName, end: &GrantEnd) {
         let now = self.now();
-        let own = self.tasks.values().filter(|row| row.identity == *identity && row.is_open(now));
-        let own: Vec<TaskName> = own.map(|row| row.name.clone()).collect();
-        own.iter().for_each(|name| self.end_task(name, end));
+        let open_tasks = self.tasks.values().filter(|task| task.identity == *identity && task.is_open(now));
+        let open_tasks: Vec<TaskName> = open_tasks.map(|task| task.name.clone()).collect();
+        open_tasks.iter().for_each(|name| self.end_task(name, end));
     }
 
     /// Removes finished tasks once the table is full.
@@ -399,7 +404,7 @@ impl State {
             return;
         }
         let finished: Vec<TaskName> =
-            self.tasks.values().filter(|row| !row.is_open(now)).map(|row| row.name.clone()).collect();
+            self.tasks.values().filter(|task| !task.is_open(now)).map(|task| task.name.clone()).collect();
         for name in finished {
             self.archive_task(&name);
             self.tasks.remove(&name);

@@ -45,6 +45,8 @@ pub struct LoginRecord {
     pub lease: Lease,
     pub target: TargetName,
     pub role: String,
+    #[serde(rename = "may")]
+    #[deprecated(note = "may=>permissions")]
     pub may: Option<Box<LeasePermissions>>,
     pub requester: String,
     pub origin: Option<RequestOrigin>,
@@ -53,6 +55,8 @@ pub struct LoginRecord {
     pub issued: Time,
     pub ended: Option<(GrantEnd, Time)>,
     /// When the login was tested at `places`.
+    #[serde(rename = "refused")]
+    #[deprecated(note = "refused=>refused_at")]
     pub refused: Option<Time>,
     pub places: Vec<PlaceObservation>,
     /// Whether nothing is left to do at the target.
@@ -62,6 +66,8 @@ pub struct LoginRecord {
     pub granted: BTreeSet<AccessRight>,
     pub usage: Option<ObservedUsage>,
     /// The number of granted rights that `granted` omits.
+    #[serde(rename = "unlisted")]
+    #[deprecated(note = "unlisted=>unlisted_rights")]
     pub unlisted: u64,
 }
 
@@ -104,7 +110,7 @@ impl Row for ReceiptRetention {
 impl State {
     /// Every recorded run of a declared task, in no particular order.
     pub fn task_records(&self) -> impl Iterator<Item = Cow<'_, TaskRecord>> {
-        let archived = self.kept_records.values().filter_map(|row| match row {
+        let archived = self.kept_records.values().filter_map(|record| match record {
             ArchivedRecord::Task(task) => Some(Cow::Borrowed(&**task)),
             ArchivedRecord::Login(_) => None,
         });
@@ -113,16 +119,16 @@ impl State {
 
     /// The recorded logins of the leases that match `predicate`, ordered by id.
     pub fn login_records(&self, predicate: impl Fn(&Lease) -> bool) -> Vec<Cow<'_, LoginRecord>> {
-        let archived = self.kept_records.values().filter_map(|row| match row {
+        let archived = self.kept_records.values().filter_map(|record| match record {
             ArchivedRecord::Login(login) => predicate(&login.lease).then_some(Cow::Borrowed(&**login)),
             ArchivedRecord::Task(_) => None,
         });
-        let current = self.grants.values().filter(|row| row.lease.as_ref().is_some_and(&predicate));
-        let mut all: Vec<_> =
-            archived.chain(current.filter_map(|row| self.login_record(row).map(Cow::Owned))).collect();
-        all.sort_by_key(|login| login.id);
-        all.dedup_by_key(|login| login.id);
-        all
+        let current = self.grants.values().filter(|grant| grant.lease.as_ref().is_some_and(&predicate));
+        let mut logins: Vec<_> =
+            archived.chain(current.filter_map(|grant| self.login_record(grant).map(Cow::Owned))).collect();
+        logins.sort_by_key(|login| login.id);
+        logins.dedup_by_key(|login| login.id);
+        logins
     }
 
     /// Tasks and logins of `identity` that began at or before this time may have been evicted.
@@ -134,18 +140,18 @@ impl State {
     /// The start time of the declared task's run that was in progress at `at`, or had ended shortly before.
     pub(crate) fn declared_run_start(&self, identity: &IdentityName, task: &str, at: Time) -> Option<Time> {
         let name: TaskName = task.parse().ok()?;
-        let current = self.tasks.get(&name).filter(|row| row.identity == *identity && row.started <= at);
+        let current = self.tasks.get(&name).filter(|task| task.identity == *identity && task.started <= at);
         let archived = || {
             let earliest = Time(at.0.saturating_sub(caps::TASK_MAX.0 + caps::RUN_IDLE_TIMEOUT.0));
             let keys =
                 (identity.clone(), earliest, String::new())..=(identity.clone(), at, format!("task/{name}"));
-            self.kept_records.range(keys).rev().find_map(|(_, row)| match row {
-                ArchivedRecord::Task(it) => (it.name == name).then_some((it.started, it.ends)),
+            self.kept_records.range(keys).rev().find_map(|(_, record)| match record {
+                ArchivedRecord::Task(archived_task) => (archived_task.name == name).then_some((archived_task.started, archived_task.ends)),
                 ArchivedRecord::Login(_) => None,
             })
         };
         let (started, ends) =
-            current.map(|row| (row.started, row.ended.unwrap_or(row.ends))).or_else(archived)?;
+            current.map(|task| (task.started, task.ended.unwrap_or(task.ends))).or_else(archived)?;
         (at.since(ends) <= caps::RUN_IDLE_TIMEOUT).then_some(started)
     }
 
@@ -159,10 +165,10 @@ impl State {
         let mut places: Vec<PlaceObservation> =
             places.iter().map(|observation| observation.at.truncated()).collect();
         // If the list is truncated, keep the places that did not refuse the login.
-        places.sort_by_key(|at| at.found == PlaceStatus::Refused);
+        places.sort_by_key(|place| place.found == PlaceStatus::Refused);
         places.truncate(caps::MAX_PLACES);
-        for at in places.iter_mut().filter(|at| at.found == PlaceStatus::Refused) {
-            at.note = String::new();
+        for place in places.iter_mut().filter(|place| place.found == PlaceStatus::Refused) {
+            place.note = String::new();
         }
         self.tried_places.put(id, TestedPlaces { places });
         Ok(effect)
@@ -170,7 +176,7 @@ impl State {
 
     /// Archives a lease's login. Must be called before the grant or any of its related rows is removed.
     pub(crate) fn archive_login(&mut self, id: GrantId) {
-        let Some(login) = self.grants.get(&id).and_then(|row| self.login_record(row)) else { return };
+        let Some(login) = self.grants.get(&id).and_then(|grant| self.login_record(grant)) else { return };
         if self.tried_places.contains(&id) {
             self.tried_places.remove(&id);
         }
@@ -204,13 +210,14 @@ impl State {
             places: self.tried_places.get(&grant.id).map(|row| row.places.clone()).unwrap_or_default(),
             is_over: grant.stage.is_terminal(),
             notes: notes.filter(|note| !note.is_empty()).cloned().collect(),
-            granted: measured.map(|it| it.granted.clone()).unwrap_or_default(),
-            usage: measured.map(|it| it.usage.clone()),
-            unlisted: measured.map_or(0, |it| it.unlisted),
+            granted: measured.map(|measured| measured.granted.clone()).unwrap_or_default(),
+            usage: measured.map(|measured| measured.usage.clone()),
+            unlisted: measured.map_or(0, |measured| measured.unlisted),
         })
     }
 
     fn archive_record(&mut self, key: <ArchivedRecord as Row>::Key, record: ArchivedRecord) {
+        // Records are archived from feature level 3 on.
         if self.level() < Level::THIRD || self.kept_records.contains(&key) {
             return;
         }
@@ -224,15 +231,15 @@ impl State {
     /// Evicts records until they fit in `max_bytes`. The identity that uses the most space loses its oldest record, so
     /// that a busy identity cannot evict the records of others.
     pub(crate) fn evict_archived_records(&mut self, max_bytes: u64) {
-        while self.retentions.values().map(|row| row.bytes).sum::<u64>() > max_bytes {
-            let Some((identity, row)) = self.retentions.iter().max_by_key(|(_, row)| row.bytes) else {
+        while self.retentions.values().map(|retention| retention.bytes).sum::<u64>() > max_bytes {
+            let Some((identity, retention)) = self.retentions.iter().max_by_key(|(_, retention)| retention.bytes) else {
                 return;
             };
             let first = (identity.clone(), Time(0), String::new());
             let oldest = self.kept_records.range(first..).next().filter(|(key, _)| key.0 == *identity);
             let Some((key, record)) = oldest else { return };
-            let bytes = row.bytes.saturating_sub(record.encoded_size());
-            let (key, forgotten_until) = (key.clone(), row.forgotten_until.max(Some(key.1)));
+            let bytes = retention.bytes.saturating_sub(record.encoded_size());
+            let (key, forgotten_until) = (key.clone(), retention.forgotten_until.max(Some(key.1)));
             self.kept_records.remove(&key);
             if bytes == 0 && !self.identities.contains(&key.0) {
                 self.retentions.remove(&key.0);

@@ -49,16 +49,16 @@ impl State {
         now: Time,
     ) -> impl Iterator<Item = WorkItem> + 'a {
         let reachable: Vec<NodeId> =
-            self.nodes.values().filter(|row| row.reachable).map(|row| row.id).collect();
+            self.nodes.values().filter(|node| node.reachable).map(|node| node.id).collect();
         waiting.range(..=(now, Job::LAST)).filter_map(move |(_, job)| {
             let process = self.job_process(*job)?;
             let (step, failures) = (process.step()?, process.progress().retry.count);
             let is_allowed = !self.is_observing() || step.is_check_only();
             let assignee = || node::assign_node(*job, failures, reachable.iter().copied());
-            let is_free = !step.has_side_effects() || !self.is_blocked_by_other_rotation(*job);
-            let is_ours =
-                is_allowed && is_free && self.pending_manual_step(*job).is_none() && assignee() == Some(node);
-            is_ours.then(|| WorkItem { job: *job, step, failures, timeout: process.step_timeout() })
+            let is_unblocked = !step.has_side_effects() || !self.is_blocked_by_other_rotation(*job);
+            let is_assigned =
+                is_allowed && is_unblocked && self.pending_manual_step(*job).is_none() && assignee() == Some(node);
+            is_assigned.then(|| WorkItem { job: *job, step, failures, timeout: process.step_timeout() })
         })
     }
 
@@ -119,10 +119,10 @@ impl State {
 
     /// Adds a job to the work indexes. Must be called after the job has changed.
     pub(crate) fn add_to_work_index(&mut self, job: Job) {
-        let (waits_from, process) = (self.step_ready_at(job), self.job_process(job));
+        let (ready_at, process) = (self.step_ready_at(job), self.job_process(job));
         let has_step = process.and_then(JobProcess::step).is_some();
         let is_urgent = process.is_some_and(JobProcess::is_urgent);
-        self.index_work(job, waits_from, has_step, is_urgent);
+        self.index_work(job, ready_at, has_step, is_urgent);
         self.announced.extend(self.announced_rotation(job));
     }
 
@@ -134,8 +134,8 @@ impl State {
         (has_announced && !rotation.stage.is_terminal()).then_some(id)
     }
 
-    fn index_work(&mut self, job: Job, waits_from: Option<Time>, has_step: bool, is_urgent: bool) {
-        if let Some(at) = waits_from {
+    fn index_work(&mut self, job: Job, ready_at: Option<Time>, has_step: bool, is_urgent: bool) {
+        if let Some(at) = ready_at {
             self.waiting.insert((at, job));
             if is_urgent {
                 self.pressing.insert((at, job));
@@ -168,13 +168,13 @@ impl State {
         if let Some(counters) = part.meta.get(&0) {
             self.counters = counters.clone();
         }
-        every_other_first(part.identities.values()).for_each(|row| self.index.add_identity(row));
-        every_other_first(part.targets.values()).for_each(|row| self.index.add_target(row));
-        every_other_first(part.credentials.values()).for_each(|row| self.index.add_credential(row));
-        every_other_first(part.schedules.values()).for_each(|row| self.index.add_schedule(row));
-        part.revocations.values().for_each(|row| self.index.update_hold(row));
-        let ended = part.rotations.values().filter(|row| row.stage.is_terminal());
-        ended.for_each(|row| self.index.add_ended_rotation(row));
+        every_other_first(part.identities.values()).for_each(|identity| self.index.add_identity(identity));
+        every_other_first(part.targets.values()).for_each(|target| self.index.add_target(target));
+        every_other_first(part.credentials.values()).for_each(|credential| self.index.add_credential(credential));
+        every_other_first(part.schedules.values()).for_each(|schedule| self.index.add_schedule(schedule));
+        part.revocations.values().for_each(|revocation| self.index.update_hold(revocation));
+        let ended = part.rotations.values().filter(|rotation| rotation.stage.is_terminal());
+        ended.for_each(|rotation| self.index.add_ended_rotation(rotation));
         // There can be as many schedules as credentials, so avoid looking each one up again.
         for row in every_other_first(part.schedules.values()) {
             if let Some(at) = part.schedule_due_at(row) {
@@ -216,12 +216,12 @@ impl State {
             Timer::ConsumerJob(key) => {
                 self.consumer_jobs.get(key).filter(|_| !self.is_observing()).map(|job| job.expires)
             }
-            Timer::Instance(key) => self.instances.get(key).map(|row| row.expires),
+            Timer::Instance(key) => self.instances.get(key).map(|instance| instance.expires),
             Timer::Waivers(name) => self.consumers.get(name)?.waived_until.values().min().copied(),
             Timer::Job(job) => {
                 let process = self.job_process(*job)?;
-                let lost = process.progress().attempt.as_ref().map(|attempt| attempt.deadline);
-                lost.into_iter().chain(process.next_change_at(self.is_observing())).min()
+                let attempt_deadline = process.progress().attempt.as_ref().map(|attempt| attempt.deadline);
+                attempt_deadline.into_iter().chain(process.next_change_at(self.is_observing())).min()
             }
         }
     }
@@ -237,18 +237,18 @@ impl State {
     /// Asserts that the derived state matches the tables.
     #[cfg(test)]
     pub(crate) fn assert_derived(&self) {
-        let mut fresh = self.clone();
-        fresh.rebuild_derived();
-        assert_eq!(self.timers, fresh.timers, "timers have strayed from the tables");
-        assert_eq!(self.open, fresh.open, "open jobs have strayed from the tables");
-        assert_eq!(self.waiting, fresh.waiting, "waiting jobs have strayed from the tables");
-        assert_eq!(self.pressing, fresh.pressing, "pressing jobs have strayed from the tables");
-        assert_eq!(self.begun, fresh.begun, "jobs in flight have strayed from the tables");
+        let mut rebuilt = self.clone();
+        rebuilt.rebuild_derived();
+        assert_eq!(self.timers, rebuilt.timers, "timers do not match the tables");
+        assert_eq!(self.open, rebuilt.open, "open jobs do not match the tables");
+        assert_eq!(self.waiting, rebuilt.waiting, "waiting jobs do not match the tables");
+        assert_eq!(self.pressing, rebuilt.pressing, "pressing jobs do not match the tables");
+        assert_eq!(self.begun, rebuilt.begun, "jobs in flight do not match the tables");
         assert_eq!(
-            self.announced, fresh.announced,
-            "rotations that wait for consumers have strayed from the tables"
+            self.announced, rebuilt.announced,
+            "rotations that wait for consumers do not match the tables"
         );
-        assert_eq!(self.index, fresh.index, "the index has strayed from the tables");
-        assert_eq!(self.counters, fresh.counters, "facts were not written back");
+        assert_eq!(self.index, rebuilt.index, "the index does not match the tables");
+        assert_eq!(self.counters, rebuilt.counters, "the counters were not written back");
     }
 }

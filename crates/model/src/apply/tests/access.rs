@@ -30,25 +30,25 @@ pub(super) fn token(text: &str, role: Role) -> IssueToken {
     }
 }
 
-fn revoked(text: &str) -> RevokeToken {
+fn revoke_token(text: &str) -> RevokeToken {
     RevokeToken { name: name(text), reason: "left the team".into() }
 }
 
 #[test]
-fn the_last_admin_token_that_does_not_expire_stays() {
+fn the_last_non_expiring_admin_token_cannot_be_revoked() {
     let mut machine = Machine::new();
     machine.ok(token("root", Role::Admin));
     let expires = Some(START.plus(Span::hours(1)));
     machine.ok(IssueToken { expires, ..token("guest", Role::Admin) });
-    machine.refused(Code::LastAdmin, revoked("root"));
-    machine.ok(revoked("guest"));
+    machine.refused(Code::LastAdmin, revoke_token("root"));
+    machine.ok(revoke_token("guest"));
     machine.ok(token("second", Role::Admin));
-    assert_eq!(machine.ok(revoked("root")), CommandEffect::Changed);
-    assert_eq!(machine.ok(revoked("root")), CommandEffect::Unchanged);
-    machine.refused(Code::LastAdmin, revoked("second"));
+    assert_eq!(machine.ok(revoke_token("root")), CommandEffect::Changed);
+    assert_eq!(machine.ok(revoke_token("root")), CommandEffect::Unchanged);
+    machine.refused(Code::LastAdmin, revoke_token("second"));
     machine.refused(Code::AlreadyExists, token("root", Role::Auditor));
-    machine.refused(Code::UnknownToken, revoked("nobody"));
-    machine.refused(Code::TextRequired, RevokeToken { reason: String::new(), ..revoked("second") });
+    machine.refused(Code::UnknownToken, revoke_token("nobody"));
+    machine.refused(Code::TextRequired, RevokeToken { reason: String::new(), ..revoke_token("second") });
 }
 
 #[test]
@@ -56,17 +56,17 @@ fn a_token_works_until_it_expires_or_is_revoked() {
     let mut machine = Machine::new();
     let expires = Some(START.plus(Span::hours(1)));
     machine.ok(IssueToken { expires, ..token("bob", Role::Approver) });
-    let row = |machine: &Machine| machine.state.tokens().get(&name("bob")).unwrap().clone();
-    assert!(row(&machine).is_live(START) && !row(&machine).is_live(START.plus(Span::hours(1))));
-    machine.ok(revoked("bob"));
-    assert!(!row(&machine).is_live(START));
+    let stored = |machine: &Machine| machine.state.tokens().get(&name("bob")).unwrap().clone();
+    assert!(stored(&machine).is_live(START) && !stored(&machine).is_live(START.plus(Span::hours(1))));
+    machine.ok(revoke_token("bob"));
+    assert!(!stored(&machine).is_live(START));
     machine.refused(Code::OutOfRange, IssueToken { expires: Some(START), ..token("late", Role::Auditor) });
-    let nobody = IssueToken { principal: String::new(), ..token("nobody", Role::Auditor) };
-    machine.refused(Code::TextRequired, nobody);
+    let without_principal = IssueToken { principal: String::new(), ..token("nobody", Role::Auditor) };
+    machine.refused(Code::TextRequired, without_principal);
 }
 
 #[test]
-fn a_consumers_token_speaks_for_one_consumer_and_no_other_does() {
+fn only_consumer_tokens_are_bound_to_a_consumer() {
     let mut machine = Machine::alternating();
     machine.refused(Code::ConsumerBinding, token("edge-token", Role::Consumer));
     let bound = IssueToken { consumer: Some(name("edge")), ..token("edge-token", Role::Consumer) };
@@ -75,12 +75,12 @@ fn a_consumers_token_speaks_for_one_consumer_and_no_other_does() {
     machine.refused(Code::ConsumerBinding, IssueToken { role: Role::Admin, ..bound.clone() });
     machine.ok(bound);
     machine.refused(Code::InUse, RemoveConsumer { name: name("edge") });
-    machine.ok(revoked("edge-token"));
+    machine.ok(revoke_token("edge-token"));
     machine.ok(RemoveConsumer { name: name("edge") });
 }
 
 #[test]
-fn a_node_keeps_its_standing_when_it_announces_itself_again() {
+fn a_node_stays_reachable_when_it_announces_itself_again() {
     let mut machine = Machine::new();
     let announce = |address: &str| AnnounceNode {
         id: NodeId(1),
@@ -99,22 +99,22 @@ fn a_node_keeps_its_standing_when_it_announces_itself_again() {
 }
 
 #[test]
-fn what_is_asked_of_the_nodes_is_recorded_with_its_reason() {
+fn cluster_changes_need_a_reason_and_are_audited() {
     let mut machine = Machine::new();
-    let ask = |node, reason: &str| ChangeCluster {
+    let transfer = |node, reason: &str| ChangeCluster {
         node: NodeId(node),
         change: ClusterChange::TransferLeader,
         reason: reason.into(),
     };
-    machine.refused(Code::UnknownNode, ask(3, "maintenance"));
+    machine.refused(Code::UnknownNode, transfer(3, "maintenance"));
     machine.ok(AnnounceNode { id: NodeId(3), client_address: "n:3".into(), version: "0.1.0".into() });
-    machine.refused(Code::TextRequired, ask(3, ""));
-    machine.ok(ask(3, "maintenance"));
-    assert_eq!(machine.audited("cluster.change"), 3, "refusals too");
+    machine.refused(Code::TextRequired, transfer(3, ""));
+    machine.ok(transfer(3, "maintenance"));
+    assert_eq!(machine.audit_count("cluster.change"), 3, "refusals are audited too");
 }
 
 #[test]
-fn what_is_collected_from_a_node_is_recorded_with_its_reason() {
+fn debug_collections_need_a_reason_and_are_audited() {
     let mut machine = Machine::new();
     let collect = |node, reason: &str| RecordDebugCollection { node: NodeId(node), reason: reason.into() };
     machine.refused(Code::UnknownNode, collect(3, "a slow disk"));
@@ -122,12 +122,12 @@ fn what_is_collected_from_a_node_is_recorded_with_its_reason() {
     machine.refused(Code::TextRequired, collect(3, ""));
     let before = machine.state.digest();
     machine.ok(collect(3, "a slow disk"));
-    assert_ne!(machine.state.digest(), before, "the audit record alone is new");
-    assert_eq!(machine.audited("debug.collect"), 3, "refusals too");
+    assert_ne!(machine.state.digest(), before, "the audit record changes the digest");
+    assert_eq!(machine.audit_count("debug.collect"), 3, "refusals are audited too");
 }
 
 #[test]
-fn a_read_is_recorded_if_there_is_something_to_read() {
+fn reading_a_secret_is_audited_and_needs_a_live_version() {
     let mut machine = Machine::alternating();
     let read = |version| RecordSecretRead {
         credential: name("orders-db"),
@@ -136,7 +136,7 @@ fn a_read_is_recorded_if_there_is_something_to_read() {
         address: String::new(),
     };
     machine.ok(read(1));
-    assert_eq!(machine.audited("secret.read"), 1);
+    assert_eq!(machine.audit_count("secret.read"), 1);
     machine.refused(Code::UnknownVersion, read(2));
     let id = machine.trigger();
     machine.run(id);

@@ -21,12 +21,12 @@ use crate::{
 };
 
 #[test]
-fn an_approved_call_passes_once_and_is_then_asked_for_anew() {
+fn an_approval_can_be_used_only_once() {
     let mut machine = machine();
-    let id = ask(&mut machine, request("secret-argument"));
+    let id = request_approval(&mut machine, request("secret-argument"));
     assert_eq!(machine.ok(request("secret-argument")), CommandEffect::Unchanged);
     machine.refused(Code::ApprovalOver, UseApproval { id });
-    let [finding] = &waiting(&machine)[..] else { panic!("one") };
+    let [finding] = &waiting_findings(&machine)[..] else { panic!("one") };
     assert_eq!(finding.next_step, format!("revolve approval approve {id}"));
     assert_eq!(
         finding.text,
@@ -34,24 +34,24 @@ fn an_approved_call_passes_once_and_is_then_asked_for_anew() {
     );
 
     machine.ok_by("ann", ApproveCall { id });
-    assert_eq!(waiting(&machine), []);
+    assert_eq!(waiting_findings(&machine), []);
     machine.ok(UseApproval { id });
     machine.refused(Code::ApprovalOver, UseApproval { id });
     machine.refused(Code::ApprovalOver, ApproveCall { id });
     assert_eq!(machine.state.approvals.get(&id).unwrap().call.text, "");
-    assert_ne!(ask(&mut machine, request("secret-argument")), id, "even in the same millisecond");
+    assert_ne!(request_approval(&mut machine, request("secret-argument")), id, "even in the same millisecond");
 
-    let details: Vec<String> = machine.state.audit().values().map(|it| it.detail.clone()).collect();
-    assert!(details.iter().any(|it| it.contains(&request("secret-argument").call.digest())));
-    assert!(details.iter().any(|it| it == "approved by ann"));
-    assert!(details.iter().all(|it| !it.contains("secret-argument")));
+    let details: Vec<String> = machine.state.audit().values().map(|record| record.detail.clone()).collect();
+    assert!(details.iter().any(|detail| detail.contains(&request("secret-argument").call.digest())));
+    assert!(details.iter().any(|detail| detail == "approved by ann"));
+    assert!(details.iter().all(|detail| !detail.contains("secret-argument")));
 }
 
 #[test]
-fn an_approval_holds_for_no_other_call_caller_or_place() {
+fn an_approval_applies_only_to_an_identical_call() {
     let mut machine = machine();
     machine.ok(identity("other"));
-    let id = ask(&mut machine, request("1"));
+    let id = request_approval(&mut machine, request("1"));
     machine.ok(ApproveCall { id });
     let call = || request("1").call;
     for other in [
@@ -64,32 +64,32 @@ fn an_approval_holds_for_no_other_call_caller_or_place() {
     ] {
         assert_eq!(machine.state.open_approval_for(&other, machine.now), None);
     }
-    assert_eq!(ask(&mut machine, RequestApproval { gate: name("second"), call: call() }), id);
+    assert_eq!(request_approval(&mut machine, RequestApproval { gate: name("second"), call: call() }), id);
 }
 
 #[test]
 fn a_denial_withdraws_an_approval_and_stands_until_it_expires() {
     let mut machine = machine();
-    let id = ask(&mut machine, request("1"));
+    let id = request_approval(&mut machine, request("1"));
     machine.ok(ApproveCall { id });
     machine.refused(Code::TextRequired, DenyCall { id, reason: String::new() });
     machine.ok(DenyCall { id, reason: "too much".into() });
     machine.refused(Code::ApprovalOver, UseApproval { id });
     machine.refused(Code::ApprovalOver, ApproveCall { id });
-    assert_eq!((ask(&mut machine, request("1")), waiting(&machine)), (id, Vec::new()));
+    assert_eq!((request_approval(&mut machine, request("1")), waiting_findings(&machine)), (id, Vec::new()));
     machine.wait(caps::APPROVAL_TTL);
-    assert_ne!(ask(&mut machine, request("1")), id);
+    assert_ne!(request_approval(&mut machine, request("1")), id);
     machine.refused(Code::UnknownApproval, ApproveCall { id });
 }
 
 #[test]
 fn requests_and_approvals_expire() {
     let mut machine = machine();
-    let (ignored, unused) = (ask(&mut machine, request("1")), ask(&mut machine, request("2")));
+    let (ignored, unused) = (request_approval(&mut machine, request("1")), request_approval(&mut machine, request("2")));
     machine.wait(Span::minutes(30));
     machine.ok(ApproveCall { id: unused });
     machine.wait(Span::minutes(30));
-    assert_eq!(waiting(&machine), []);
+    assert_eq!(waiting_findings(&machine), []);
     machine.refused(Code::ApprovalOver, ApproveCall { id: ignored });
     assert!(machine.state.approvals.get(&unused).unwrap().is_open(machine.now));
     machine.wait(Span::minutes(30));
@@ -97,7 +97,7 @@ fn requests_and_approvals_expire() {
 }
 
 #[test]
-fn what_cannot_be_shown_whole_and_as_it_is_cannot_be_asked_for() {
+fn oversized_or_unprintable_calls_are_refused() {
     let mut machine = machine();
     machine.refused(Code::TooLong, request(&"x".repeat(caps::APPROVAL_CALL_BYTES + 1)));
     for text in ["", "\u{202e}evil", "\u{1b}[2J", "\u{430}dmin", "a\rb"] {
@@ -109,16 +109,16 @@ fn what_cannot_be_shown_whole_and_as_it_is_cannot_be_asked_for() {
 fn one_identity_cannot_crowd_out_the_others() {
     let mut machine = machine();
     let ids: Vec<_> =
-        (0..caps::MAX_APPROVALS_PER_IDENTITY).map(|it| ask(&mut machine, request(&it.to_string()))).collect();
+        (0..caps::MAX_APPROVALS_PER_IDENTITY).map(|number| request_approval(&mut machine, request(&number.to_string()))).collect();
     machine.ok(DenyCall { id: ids[0], reason: "no".into() });
     machine.refused(Code::TooManyApprovals, request("more"));
-    assert_eq!(ask(&mut machine, request("1")), ids[1]);
+    assert_eq!(request_approval(&mut machine, request("1")), ids[1]);
     machine.ok(identity("other"));
     let others = |text| RequestApproval {
         call: GatedCall { identity: name("other"), ..request(text).call },
         ..request("")
     };
-    let id = ask(&mut machine, others("1"));
+    let id = request_approval(&mut machine, others("1"));
 
     let closed =
         Approval { stage: ApprovalStage::Closed, ..machine.state.approvals.get(&id).unwrap().clone() };
@@ -127,21 +127,21 @@ fn one_identity_cannot_crowd_out_the_others() {
     }
     machine.refused(Code::TooManyApprovals, others("2"));
     machine.wait(caps::APPROVAL_TTL);
-    ask(&mut machine, others("2"));
+    request_approval(&mut machine, others("2"));
     assert_eq!(machine.state.approvals.len(), 1);
 }
 
 #[test]
-fn a_lock_and_the_removal_of_the_identity_end_its_approvals_for_good() {
+fn locking_or_removing_an_identity_closes_its_approvals() {
     let mut machine = machine();
-    let id = ask(&mut machine, request("1"));
+    let id = request_approval(&mut machine, request("1"));
     machine.ok(ApproveCall { id });
     machine.ok(LockIdentity { name: name("orders"), reason: "why".into() });
     machine.refused(Code::IdentityLocked, request("1"));
     machine.ok(UnlockIdentity { name: name("orders"), reason: "why".into() });
     machine.refused(Code::ApprovalOver, UseApproval { id });
 
-    let id = ask(&mut machine, request("1"));
+    let id = request_approval(&mut machine, request("1"));
     machine.ok(ApproveCall { id });
     machine.ok(RemoveIdentity { name: name("orders") });
     machine.ok(identity("orders"));
@@ -151,7 +151,7 @@ fn a_lock_and_the_removal_of_the_identity_end_its_approvals_for_good() {
 #[test]
 fn an_approval_from_a_backup_is_not_used_again() {
     let mut machine = machine();
-    let id = ask(&mut machine, request("1"));
+    let id = request_approval(&mut machine, request("1"));
     machine.ok(ApproveCall { id });
     let (at, seen) = (machine.now, FeedRecord::default());
     let how = RestoreParams {
@@ -166,7 +166,7 @@ fn an_approval_from_a_backup_is_not_used_again() {
     machine.refused(Code::Observing, request("1"));
     machine.ok(ConfirmRestore { reason: "seen".into() });
     machine.refused(Code::ApprovalOver, UseApproval { id });
-    assert_ne!(ask(&mut machine, request("1")), id);
+    assert_ne!(request_approval(&mut machine, request("1")), id);
 }
 
 pub(super) fn golden_commands() -> Vec<Command> {
@@ -211,12 +211,12 @@ fn request(text: &str) -> RequestApproval {
     RequestApproval { gate: name("gate"), call }
 }
 
-fn ask(machine: &mut Machine, request: RequestApproval) -> ApprovalId {
+fn request_approval(machine: &mut Machine, request: RequestApproval) -> ApprovalId {
     machine.ok(request.clone());
     machine.state.open_approval_for(&request.call, machine.now).unwrap().id
 }
 
-fn waiting(machine: &Machine) -> Vec<Finding> {
+fn waiting_findings(machine: &Machine) -> Vec<Finding> {
     machine.state.findings_of_kinds(
         [Kind::ApprovalWaiting],
         &ResourceSelector::default(),

@@ -11,24 +11,24 @@ use crate::{
 };
 
 #[test]
-fn what_was_done_and_what_was_refused_stand_in_one_chain() {
+fn applied_and_refused_commands_share_one_audit_chain() {
     let mut machine = Machine::new();
     machine.ok(identity("orders"));
     machine.refused_by("mallory", Code::OwnerRequired, PutIdentity { owner: String::new(), ..identity("x") });
     machine.ok_by("bob", RemoveIdentity { name: super::name("orders") });
     let records: Vec<_> = machine.state.audit().values().collect();
-    let seen: Vec<_> = records.iter().map(|row| (row.actor.as_str(), row.action.as_str())).collect();
-    assert_eq!(seen, [("alice", "identity.put"), ("mallory", "identity.put"), ("bob", "identity.remove")]);
+    let actions: Vec<_> = records.iter().map(|row| (row.actor.as_str(), row.action.as_str())).collect();
+    assert_eq!(actions, [("alice", "identity.put"), ("mallory", "identity.put"), ("bob", "identity.remove")]);
     assert_eq!(records[1].refused.as_deref(), Some("owner_required"));
     assert_eq!(records[1].before, records[1].after);
     assert_ne!(records[0].before, records[0].after);
     assert_eq!((records[0].after, records[2].before), (records[1].before, records[1].after));
-    assert_eq!(records[2].after, records[0].before, "the content is as it was at first");
+    assert_eq!(records[2].after, records[0].before, "the removal restores the initial digest");
     assert_eq!(audit::verify_audit_chain(records.iter(), machine.state.audit_head()), Ok(3));
 }
 
 #[test]
-fn refusals_made_at_the_edge_are_records_too() {
+fn edge_refusals_are_audited() {
     let mut machine = Machine::new();
     let refusal = EdgeRefusal {
         actor: "unknown".into(),
@@ -41,11 +41,11 @@ fn refusals_made_at_the_edge_are_records_too() {
     let record = machine.state.audit().get(1).unwrap();
     assert_eq!((record.actor.as_str(), record.detail.as_str()), ("unknown", "12 times"));
     assert_eq!(record.refused.as_deref(), Some("unauthenticated"));
-    assert!(record.object.len() <= crate::caps::AUDIT_TEXT_BYTES, "whatever the edge was sent");
+    assert!(record.object.len() <= crate::caps::AUDIT_TEXT_BYTES, "the object is truncated");
 }
 
 #[test]
-fn the_words_of_a_worker_are_cut_to_a_bearable_length() {
+fn long_failure_messages_are_truncated() {
     let mut machine = Machine::alternating();
     let id = machine.trigger();
     machine.perform(id, &[crate::process::attempt::Step::Prepare]);
@@ -76,7 +76,7 @@ fn model_time_never_goes_back() {
 }
 
 #[test]
-fn a_state_is_the_same_after_it_was_written_down_and_read_back() {
+fn saving_and_loading_preserves_the_state() {
     let mut machine = Machine::alternating();
     let id = machine.trigger();
     machine.perform(id, &[crate::process::attempt::Step::Prepare]);

@@ -1,4 +1,4 @@
-//! Break-glass: decided by someone else, shown once, over by itself.
+//! Break-glass grants: approved by another person, revealed once, and expired automatically.
 
 use super::machine::{START, begin, failed, prepared_for, probed, revoke, still_live, target, unknown};
 use super::{Machine, name};
@@ -21,8 +21,8 @@ use crate::{
 
 const ID: GrantId = GrantId(1);
 const JOB: Job = Job::Grant(ID);
-const ENTRY: [Step; 2] = [Step::Prepare, Step::Install];
-const EXIT: [Step; 4] = [Step::Retire, Step::Sever, Step::ProveRefused, Step::Remove];
+const ACTIVATION: [Step; 2] = [Step::Prepare, Step::Install];
+const TEARDOWN: [Step; 4] = [Step::Retire, Step::Sever, Step::ProveRefused, Step::Remove];
 
 fn request() -> RequestGrant {
     RequestGrant {
@@ -48,7 +48,7 @@ fn approved() -> Machine {
 
 fn active() -> Machine {
     let mut machine = approved();
-    perform(&mut machine, &ENTRY);
+    perform(&mut machine, &ACTIVATION);
     machine
 }
 
@@ -84,7 +84,7 @@ fn end() -> EndGrant {
 }
 
 #[test]
-fn a_whole_life_from_request_to_review() {
+fn a_grant_goes_from_request_to_review() {
     let mut machine = active();
     let expires = START.plus(Span::minutes(45));
     assert_eq!((stage(&machine), grant(&machine).expires), (GrantStage::Active, Some(expires)));
@@ -94,10 +94,10 @@ fn a_whole_life_from_request_to_review() {
     assert_eq!(stage(&machine), GrantStage::Active);
     machine.wait(Span(1));
     assert_eq!(grant(&machine).ended, Some((GrantEnd::Expired, expires)));
-    perform(&mut machine, &EXIT);
-    let over = grant(&machine);
-    assert_eq!((over.stage, over.sealed, over.refused), (GrantStage::AwaitingReview, None, Some(expires)));
-    assert_eq!((machine.feed(), over.ended_revision), (vec![EventKind::GrantEnded], Some(1)));
+    perform(&mut machine, &TEARDOWN);
+    let ended = grant(&machine);
+    assert_eq!((ended.stage, ended.sealed, ended.refused), (GrantStage::AwaitingReview, None, Some(expires)));
+    assert_eq!((machine.feed(), ended.ended_revision), (vec![EventKind::GrantEnded], Some(1)));
     assert_eq!(machine.event(1).reason, ReasonCode::BreakGlassEnded);
     let review = ReviewGrant { id: ID, note: "as told".into() };
     machine.refused(Code::OwnGrant, review.clone());
@@ -108,7 +108,7 @@ fn a_whole_life_from_request_to_review() {
 }
 
 #[test]
-fn a_request_names_an_allowed_role_a_ticket_a_reason_and_a_bearable_time() {
+fn a_request_needs_an_allowed_role_a_ticket_a_reason_and_a_valid_duration() {
     let mut machine = Machine::with_target();
     machine.refused(Code::RoleNotAllowed, RequestGrant { role: "superuser".into(), ..request() });
     for duration in [Span(Span::hours(4).0 + 1), Span(0), Span(u64::MAX)] {
@@ -144,17 +144,17 @@ fn a_request_lapses_when_nobody_decides() {
 }
 
 #[test]
-fn a_role_that_is_no_longer_handed_out_is_not_approved() {
+fn approval_is_refused_if_the_target_no_longer_offers_the_role() {
     let mut machine = requested();
     machine.ok(PutTarget { break_glass_roles: Vec::new(), ..target("db") });
     machine.refused_by("bob", Code::RoleNotAllowed, ApproveGrant { id: ID });
 }
 
 #[test]
-fn the_secret_is_shown_once_to_the_requester_while_it_lives() {
+fn the_secret_of_an_active_grant_is_revealed_once_to_its_requester() {
     let mut machine = approved();
     machine.refused(Code::WrongStage, RevealGrant { id: ID });
-    perform(&mut machine, &ENTRY);
+    perform(&mut machine, &ACTIVATION);
     machine.refused_by("bob", Code::NotTheRequester, RevealGrant { id: ID });
     machine.ok(RevealGrant { id: ID });
     machine.refused(Code::AlreadyRevealed, RevealGrant { id: ID });
@@ -162,44 +162,44 @@ fn the_secret_is_shown_once_to_the_requester_while_it_lives() {
     let mut machine = active();
     machine.now = machine.now.plus(Span::minutes(45));
     machine.refused(Code::WrongStage, RevealGrant { id: ID });
-    assert!(!grant(&machine).is_live(machine.state.now()), "over, though no tick has come");
+    assert!(!grant(&machine).is_live(machine.state.now()), "the grant has expired, even before a tick");
 }
 
 #[test]
-fn it_expires_in_every_stage_before_its_end() {
-    for done in 0..=ENTRY.len() {
+fn a_grant_expires_in_every_stage_before_teardown() {
+    for done in 0..=ACTIVATION.len() {
         for lost in [false, true] {
             let mut machine = approved();
-            perform(&mut machine, &ENTRY[..done]);
+            perform(&mut machine, &ACTIVATION[..done]);
             if lost && done == 1 {
                 machine.attempt(JOB, Step::Install, unknown());
                 assert_eq!(stage(&machine), GrantStage::Uncertain);
             }
             machine.wait(Span::minutes(45));
             assert_eq!(stage(&machine), GrantStage::Retire);
-            perform(&mut machine, &EXIT);
+            perform(&mut machine, &TEARDOWN);
             assert_eq!(stage(&machine), GrantStage::AwaitingReview);
         }
     }
-    for done in 0..EXIT.len() {
+    for done in 0..TEARDOWN.len() {
         let mut machine = active();
         machine.ok_by("carol", end());
-        perform(&mut machine, &EXIT[..done]);
+        perform(&mut machine, &TEARDOWN[..done]);
         let before = stage(&machine);
         machine.wait(Span::minutes(45));
-        assert_eq!(stage(&machine), before, "its end is under way already");
+        assert_eq!(stage(&machine), before, "teardown has already begun");
     }
 }
 
 #[test]
-fn it_is_ended_early_by_anyone_who_may() {
+fn a_grant_can_be_ended_early() {
     let mut machine = active();
     machine.refused(Code::TextRequired, EndGrant { id: ID, reason: String::new() });
     machine.ok(end());
     assert_eq!(grant(&machine).ended, Some((GrantEnd::Ended { by: "alice".into() }, START)));
     machine.refused(Code::WrongStage, end());
     machine.refused(Code::WrongStage, RevealGrant { id: ID });
-    perform(&mut machine, &EXIT);
+    perform(&mut machine, &TEARDOWN);
     assert_eq!(stage(&machine), GrantStage::AwaitingReview);
     machine.refused(Code::InUse, RemoveTarget { name: name("db") });
 
@@ -209,9 +209,9 @@ fn it_is_ended_early_by_anyone_who_may() {
 }
 
 #[test]
-fn an_install_in_flight_at_the_end_must_be_over_before_the_user_is_removed() {
+fn teardown_waits_for_an_install_in_flight() {
     let mut machine = approved();
-    perform(&mut machine, &ENTRY[..1]);
+    perform(&mut machine, &ACTIVATION[..1]);
     let fence = machine.begin(JOB, Step::Install);
     let deadline = grant(&machine).progress.attempt.unwrap().deadline;
     machine.ok(end());
@@ -220,8 +220,8 @@ fn an_install_in_flight_at_the_end_must_be_over_before_the_user_is_removed() {
     machine.wait_until(Time(deadline.0 - 1));
     machine.refused(Code::NotYet, begin(JOB, Step::Retire));
     machine.ok_by("node-1", FinishAttempt { job: JOB, fence, outcome });
-    assert_eq!(stage(&machine), GrantStage::Retire, "its outcome does not count");
-    perform(&mut machine, &EXIT);
+    assert_eq!(stage(&machine), GrantStage::Retire, "the cancelled attempt's outcome is ignored");
+    perform(&mut machine, &TEARDOWN);
 }
 
 #[test]
@@ -233,7 +233,7 @@ fn an_install_of_unknown_outcome_is_probed() {
         (Liveness::Unknown, GrantStage::Uncertain),
     ] {
         let mut machine = approved();
-        perform(&mut machine, &ENTRY[..1]);
+        perform(&mut machine, &ACTIVATION[..1]);
         machine.attempt(JOB, Step::Install, unknown());
         machine.attempt(JOB, Step::Probe, probed(liveness));
         assert_eq!(stage(&machine), next);
@@ -244,19 +244,19 @@ fn an_install_of_unknown_outcome_is_probed() {
 fn an_activation_that_cannot_succeed_is_cleaned_up_and_reviewed() {
     for class in [FailureClass::RejectedByTarget, FailureClass::WrongCredential, FailureClass::Permanent] {
         let mut machine = approved();
-        perform(&mut machine, &ENTRY[..1]);
+        perform(&mut machine, &ACTIVATION[..1]);
         machine.attempt(JOB, Step::Install, failed(class, Span(0)));
         assert_eq!(grant(&machine).ended, Some((GrantEnd::ActivationFailed, START)));
-        perform(&mut machine, &EXIT);
+        perform(&mut machine, &TEARDOWN);
         assert_eq!(stage(&machine), GrantStage::AwaitingReview);
     }
 }
 
 #[test]
-fn its_end_is_never_given_up() {
+fn teardown_is_retried_until_it_succeeds() {
     let mut machine = active();
     machine.ok(end());
-    for step in EXIT {
+    for step in TEARDOWN {
         for class in [FailureClass::Permanent, FailureClass::WrongCredential, FailureClass::Retryable] {
             machine.attempt(JOB, step, failed(class, Span::seconds(1)));
             machine.refused(Code::NotYet, begin(JOB, step));
@@ -277,7 +277,7 @@ fn its_end_is_never_given_up() {
 }
 
 #[test]
-fn a_revocation_ends_it_and_is_told_at_once() {
+fn revoking_a_grant_ends_it_and_emits_one_event() {
     let mut machine = active();
     let subject = RevocationSubject::Grant(ID);
     machine.refused(Code::OutOfRange, revoke(subject.clone(), ReasonCode::Hold));
@@ -285,15 +285,15 @@ fn a_revocation_ends_it_and_is_told_at_once() {
     assert_eq!(machine.feed(), [EventKind::GrantEnded]);
     assert_eq!(grant(&machine).ended, Some((GrantEnd::Revoked, START)));
     assert_eq!(machine.ok_by("carol", revoke(subject.clone(), ReasonCode::KeyCompromise)), first);
-    perform(&mut machine, &EXIT);
-    assert_eq!(machine.feed().len(), 1, "told once");
+    perform(&mut machine, &TEARDOWN);
+    assert_eq!(machine.feed().len(), 1, "the event is emitted once");
     let mut machine = active();
     machine.ok(end());
     machine.refused(Code::NothingToRevoke, revoke(subject, ReasonCode::KeyCompromise));
 }
 
 #[test]
-fn a_user_name_that_no_target_takes_is_refused() {
+fn an_empty_or_oversized_username_is_refused() {
     let mut machine = approved();
     let fence = machine.begin(JOB, Step::Prepare);
     for username in [String::new(), "x".repeat(caps::USERNAME_BYTES + 1)] {
@@ -303,7 +303,7 @@ fn a_user_name_that_no_target_takes_is_refused() {
 }
 
 #[test]
-fn grants_that_are_over_are_forgotten_beyond_the_newest() {
+fn only_the_newest_finished_grants_are_kept() {
     let mut machine = requested();
     for id in 2..=u64::try_from(caps::MAX_ENDED_GRANTS).unwrap() + 3 {
         // Not through the machine, which would check the whole state after each command.
@@ -315,6 +315,6 @@ fn grants_that_are_over_are_forgotten_beyond_the_newest() {
     }
     machine.state.assert_derived();
     assert_eq!(machine.state.grants().len(), caps::MAX_ENDED_GRANTS + 1);
-    assert!(machine.state.grants().contains(&ID), "an open one is kept whatever its age");
+    assert!(machine.state.grants().contains(&ID), "an open grant is never pruned");
     assert!(!machine.state.grants().contains(&GrantId(3)) && machine.state.grants().contains(&GrantId(4)));
 }

@@ -23,7 +23,7 @@ fn confirm(id: RotationId, key: Option<&str>) -> ConfirmStep {
 }
 
 #[test]
-fn a_rotation_goes_on_when_a_person_has_done_their_part_twice() {
+fn a_manual_rotation_needs_confirmation_of_install_and_retire() {
     let mut machine = Machine::new();
     machine.ok(RaiseLevel { to: Level::NEWEST });
     machine.ok(identity("orders"));
@@ -43,11 +43,11 @@ fn a_rotation_goes_on_when_a_person_has_done_their_part_twice() {
     machine.refused(Code::InvalidRequest, confirm(id, None));
     machine.refused(Code::TextRequired, ConfirmStep { evidence: String::new(), ..confirm(id, Some("k")) });
     machine.ok_by("bob", confirm(id, Some("key-2")));
-    assert_eq!(machine.stage(id), RotationStage::Publish, "their word covers the first login");
+    assert_eq!(machine.stage(id), RotationStage::Publish, "the confirmation also covers `verify`");
     assert_eq!(
         machine.state.collect_ready_work(NodeId(1), machine.now).len(),
         1,
-        "stores are flipped by a worker"
+        "a worker publishes to the stores"
     );
     machine.perform(id, &[Step::Publish]);
 
@@ -55,8 +55,8 @@ fn a_rotation_goes_on_when_a_person_has_done_their_part_twice() {
     assert_eq!(machine.state.pending_manual_step(job), Some(Step::Retire));
     machine.refused(Code::InvalidRequest, confirm(id, Some("key-3")));
     machine.ok_by("bob", confirm(id, None));
-    assert_eq!((machine.stage(id), machine.standing(1)), (RotationStage::Settled, VersionState::Destroyed));
-    let said = |passage: &crate::process::rotation::HistoryEntry| passage.note.contains("bob says so: INC-1");
-    assert!(machine.rotation(id).history.iter().any(said));
+    assert_eq!((machine.stage(id), machine.version_state(1)), (RotationStage::Settled, VersionState::Destroyed));
+    let is_confirmation = |entry: &crate::process::rotation::HistoryEntry| entry.note.contains("bob says so: INC-1");
+    assert!(machine.rotation(id).history.iter().any(is_confirmation));
     machine.refused(Code::RotationEnded, confirm(id, None));
 }

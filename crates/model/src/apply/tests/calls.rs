@@ -1,8 +1,8 @@
-//! What gates commit of their records: each segment once, in order, and within bounds.
+//! Call records that gates commit: each segment is accepted once, in order, and within limits.
 
 use super::{
     Machine,
-    lease::{by_task, template},
+    lease::{end_task, template},
     machine::{consumer, identity},
     name,
 };
@@ -25,7 +25,7 @@ use crate::{
 };
 
 #[test]
-fn a_chain_takes_its_next_segment_and_a_repeat_but_no_fork_and_no_gap() {
+fn a_chain_accepts_the_next_segment_or_a_repeat_and_rejects_forks_and_gaps() {
     let mut machine = machine();
     let now = machine.now;
     let numbered = |number| segment(number, now, vec![summary("t", now)]);
@@ -38,16 +38,16 @@ fn a_chain_takes_its_next_segment_and_a_repeat_but_no_fork_and_no_gap() {
     machine.ok(numbered(2));
     machine.refused(Code::Conflict, numbered(1));
     machine.refused(Code::Conflict, numbered(5));
-    assert_eq!(done(&machine), [2]);
+    assert_eq!(done_counts(&machine), [2]);
 
     machine.ok(CommitSegment { after_loss: true, ..numbered(5) });
-    assert!(last_audited(&machine).ends_with("segments 3 to 4 are lost at the gate"));
-    let head = &rows(&machine)[0].heads[0];
+    assert!(last_audit_detail(&machine).ends_with("segments 3 to 4 are lost at the gate"));
+    let head = &task_calls(&machine)[0].heads[0];
     assert_eq!((head.first, head.last, head.hash, head.calls), (1, 5, [5; 32], 3));
 }
 
 #[test]
-fn a_forgotten_chain_that_is_committed_again_counts_once() {
+fn recommitting_an_evicted_chain_does_not_count_its_calls_twice() {
     let mut machine = machine();
     let now = machine.now;
     machine.ok(segment(1, now, vec![summary("t", now), summary("t", now)]));
@@ -59,7 +59,7 @@ fn a_forgotten_chain_that_is_committed_again_counts_once() {
     }
     assert_eq!(machine.state.chains().len(), caps::MAX_CHAINS_PER_GATE);
     assert_eq!(machine.ok(segment(1, now, vec![summary("t", now)])), CommandEffect::Changed);
-    assert_eq!(done(&machine), [2]);
+    assert_eq!(done_counts(&machine), [2]);
 }
 
 #[test]
@@ -70,16 +70,16 @@ fn a_gate_records_only_for_identities_that_it_serves() {
     let now = machine.now;
     let of_orders = |is_daily| CallSummary { identity: name("orders"), is_daily, ..summary("t", now) };
     machine.ok(segment(1, now, vec![of_orders(false), summary("t", now)]));
-    assert!(last_audited(&machine).ends_with("left out calls of orders, whom it has not let in"));
-    assert_eq!(done(&machine), [1]);
+    assert!(last_audit_detail(&machine).ends_with("left out calls of orders, whom it has not let in"));
+    assert_eq!(done_counts(&machine), [1]);
 
     let subscription = Subscription { targets: [name("other")].into(), ..Subscription::default() };
     machine.ok(super::machine::target("other"));
     machine.ok(PutConsumer { subscription, ..consumer("narrow", false) });
     machine.ok(CommitSegment { gate: name("narrow"), ..segment(1, now, vec![of_orders(true)]) });
-    assert_eq!(done(&machine), [1]);
+    assert_eq!(done_counts(&machine), [1]);
     machine.ok(segment(2, now, vec![of_orders(true)]));
-    assert_eq!(done(&machine), [1, 1]);
+    assert_eq!(done_counts(&machine), [1, 1]);
 }
 
 #[test]
@@ -87,14 +87,14 @@ fn a_flood_of_varied_requests_hides_no_refusal_and_no_approval() {
     let mut machine = machine();
     let now = machine.now;
     let flood =
-        |outcome, reason: &'static str| (0..500).map(move |it| group(&format!("q{it}"), outcome, reason));
+        |outcome, reason: &'static str| (0..500).map(move |number| group(&format!("q{number}"), outcome, reason));
     let mut requests: Vec<_> =
         flood(CallOutcome::Done, "").chain(flood(CallOutcome::Refused, "noise")).collect();
     requests.push(group(&"ä".repeat(500), CallOutcome::Refused, "no-salaries"));
     requests.push(CallGroup { approved_by: "ann".into(), ..group("drop", CallOutcome::Done, "") });
     requests.push(group("q0", CallOutcome::Done, ""));
     machine.ok(segment(1, now, vec![CallSummary { requests, ..summary("t", now) }]));
-    let listed = rows(&machine).remove(0).requests;
+    let listed = task_calls(&machine).remove(0).requests;
     assert_eq!(
         (listed.len(), listed[0].count),
         (caps::MAX_CALL_GROUPS + caps::MAX_CALL_GROUPS_PER_RULE + 2, 2)
@@ -105,7 +105,7 @@ fn a_flood_of_varied_requests_hides_no_refusal_and_no_approval() {
 }
 
 #[test]
-fn calls_belong_to_their_run_whatever_the_clock_of_the_gate_says() {
+fn calls_are_assigned_to_their_run_despite_clock_skew_at_the_gate() {
     let mut machine = machine();
     let behind = |at: Time| Time(at.0 - Span::hours(3).0);
     let mut summaries = Vec::new();
@@ -119,17 +119,17 @@ fn calls_belong_to_their_run_whatever_the_clock_of_the_gate_says() {
             lasts: Span(0),
         });
         summaries.push(summary("nightly", behind(machine.now)));
-        machine.ok(by_task("nightly"));
+        machine.ok(end_task("nightly"));
         machine.wait(Span::seconds(1));
     }
     machine.ok(segment(1, behind(machine.now), summaries));
-    let starts: Vec<Time> = machine.state.task_records().map(|it| it.started).collect();
+    let starts: Vec<Time> = machine.state.task_records().map(|task| task.started).collect();
     assert_eq!(machine.state.task_calls().iter().map(|(key, _)| key.2).collect::<Vec<_>>(), starts);
     assert_eq!(machine.state.committed_gate_usage(&name("report"), "nightly", machine.now), (2, 30));
 }
 
 #[test]
-fn a_named_task_has_a_new_run_after_a_pause_and_a_fixed_password_each_day() {
+fn a_new_run_starts_after_an_idle_period_or_daily_for_fixed_passwords() {
     let mut machine = machine();
     let lease = GrantId::lease(1);
     let used = |machine: &Machine, later| {
@@ -142,26 +142,26 @@ fn a_named_task_has_a_new_run_after_a_pause_and_a_fixed_password_each_day() {
         machine.ok(segment(number, now, vec![named, CallSummary { is_daily: true, ..summary("old", now) }]));
         machine.wait(pause);
     }
-    assert_eq!(done(&machine), [2, 1, 2, 1]);
-    assert_eq!(rows(&machine)[0].closed, [lease].into());
+    assert_eq!(done_counts(&machine), [2, 1, 2, 1]);
+    assert_eq!(task_calls(&machine)[0].closed, [lease].into());
     assert_eq!([used(&machine, caps::RUN_IDLE_TIMEOUT), used(&machine, Span::hours(2))], [(2, 30), (0, 0)]);
 }
 
 #[test]
-fn a_busy_identity_pushes_out_only_its_own_calls_and_that_is_known() {
+fn pruning_evicts_the_calls_of_the_busiest_identity_and_records_the_cutoff() {
     let mut machine = machine();
-    let began = machine.now;
+    let started_at = machine.now;
     machine.wait(Span::minutes(1));
-    let noisy = (1..=40).map(|it| CallSummary {
+    let noisy = (1..=40).map(|number| CallSummary {
         identity: name("agent"),
-        ..summary(&format!("t{}", 100 - it), began.plus(Span(it)))
+        ..summary(&format!("t{}", 100 - number), started_at.plus(Span(number)))
     });
-    machine.ok(segment(1, machine.now, noisy.chain([summary("quiet", began)]).collect()));
+    machine.ok(segment(1, machine.now, noisy.chain([summary("quiet", started_at)]).collect()));
     let bytes: u64 = machine.state.call_retentions.values().map(|row| row.0.bytes).sum();
     machine.state.prune_calls(bytes - 1);
-    assert_eq!(rows(&machine).len(), 37);
-    let forgotten = ["report", "agent"].map(|it| machine.state.calls_pruned_until(&name(it)));
-    assert_eq!(forgotten, [None, Some(began.plus(Span(4)))]);
+    assert_eq!(task_calls(&machine).len(), 37);
+    let pruned_until = ["report", "agent"].map(|identity| machine.state.calls_pruned_until(&name(identity)));
+    assert_eq!(pruned_until, [None, Some(started_at.plus(Span(4)))]);
 }
 
 #[test]
@@ -212,9 +212,9 @@ fn the_same_request_is_listed_once_for_each_database() {
         assert_eq!(Command::from(commit.clone()).level(), crate::level::Level::FOURTH);
         machine.ok(commit);
     }
-    let row = rows(&machine).remove(0);
+    let row = task_calls(&machine).remove(0);
     let listed = crate::calls::with_databases(&row.requests, &row.databases)
-        .map(|(it, database)| (database, it.count));
+        .map(|(request, database)| (database, request.count));
     assert_eq!(listed.collect::<Vec<_>>(), [("", 1), ("shop", 2), ("globex", 1)]);
 }
 
@@ -327,14 +327,14 @@ pub(super) fn group(what: &str, outcome: CallOutcome, reason: &str) -> CallGroup
     }
 }
 
-fn rows(machine: &Machine) -> Vec<TaskCalls> {
+fn task_calls(machine: &Machine) -> Vec<TaskCalls> {
     machine.state.task_calls().values().cloned().collect()
 }
 
-fn done(machine: &Machine) -> Vec<u64> {
-    rows(machine).iter().map(|row| row.totals.done).collect()
+fn done_counts(machine: &Machine) -> Vec<u64> {
+    task_calls(machine).iter().map(|row| row.totals.done).collect()
 }
 
-fn last_audited(machine: &Machine) -> String {
+fn last_audit_detail(machine: &Machine) -> String {
     machine.state.audit().values().next_back().unwrap().detail
 }

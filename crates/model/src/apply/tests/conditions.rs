@@ -51,7 +51,7 @@ pub(super) fn request() -> RequestGrant {
     }
 }
 
-/// A machine at the newest level, with a notification `ops` of everything.
+/// A machine at the newest level, with a notification `ops` that selects all findings.
 fn machine() -> Machine {
     let mut machine = Machine::alternating();
     machine.ok(RaiseLevel { to: Level::NEWEST });
@@ -63,7 +63,7 @@ fn row(machine: &Machine, text: &str) -> Notification {
     machine.state.notifications().get(&name(text)).unwrap().clone()
 }
 
-fn of(machine: &Machine, kind: Kind) -> Vec<Finding> {
+fn findings_of(machine: &Machine, kind: Kind) -> Vec<Finding> {
     let row = Notification {
         settings: NotificationSettings { events: [kind].into(), ..Default::default() },
         ..row(machine, "ops")
@@ -72,26 +72,26 @@ fn of(machine: &Machine, kind: Kind) -> Vec<Finding> {
 }
 
 /// Sends pending findings as a leader does, and returns their keys.
-fn tell(machine: &mut Machine, text: &str) -> Vec<String> {
+fn send_pending(machine: &mut Machine, text: &str) -> Vec<String> {
     let row = row(machine, text);
-    let news = row.pending_changes(
+    let changes = row.pending_changes(
         machine.state.findings_for_notification(&row, machine.now, &BTreeMap::new()),
         machine.now,
     );
-    let told: Vec<String> = news.to_send.iter().map(Finding::key).collect();
-    if !news.is_empty() {
+    let told: Vec<String> = changes.to_send.iter().map(Finding::key).collect();
+    if !changes.is_empty() {
         let (empty, over, counted) =
-            (RecordNotificationDelivery::empty(row.name, row.since), news.cleared, news.counted);
+            (RecordNotificationDelivery::empty(row.name, row.since), changes.cleared, changes.counted);
         machine.ok_by("system", RecordNotificationDelivery { told: told.clone(), over, counted, ..empty });
     }
     told
 }
 
 #[test]
-fn a_grant_that_waits_is_told_with_the_next_command_until_somebody_decides() {
+fn a_waiting_grant_is_a_finding_until_it_is_decided() {
     let mut machine = machine();
     machine.ok(request());
-    let [found] = &of(&machine, Kind::GrantWaiting)[..] else { panic!("one") };
+    let [found] = &findings_of(&machine, Kind::GrantWaiting)[..] else { panic!("one") };
     assert_eq!((found.key().as_str(), found.since), ("grant-waiting grant/bg-1", START));
     assert_eq!(found.text, "alice requests the role `reader` at `db` for 45m: orders are stuck (INC-7)");
     assert_eq!(
@@ -99,28 +99,28 @@ fn a_grant_that_waits_is_told_with_the_next_command_until_somebody_decides() {
         ("revolve breakglass approve bg-1", &["payments".to_owned()][..])
     );
     machine.ok_by("bob", ApproveGrant { id: GrantId(1) });
-    assert_eq!(of(&machine, Kind::GrantWaiting), []);
+    assert_eq!(findings_of(&machine, Kind::GrantWaiting), []);
 }
 
 #[test]
-fn a_condition_is_told_once_by_each_notification_and_again_when_it_comes_back_or_after_a_while() {
+fn each_notification_sends_a_finding_once_unless_it_repeats() {
     let mut machine = machine();
     machine.ok(PutNotification { repeat_every: Some(Span::minutes(10)), ..notification("loud") });
     machine.ok(request());
     let key = ["grant-waiting grant/bg-1".to_owned()];
-    assert_eq!((tell(&mut machine, "ops"), tell(&mut machine, "loud")), (key.to_vec(), key.to_vec()));
+    assert_eq!((send_pending(&mut machine, "ops"), send_pending(&mut machine, "loud")), (key.to_vec(), key.to_vec()));
     // Another leader has the same state.
-    assert_eq!((tell(&mut machine, "ops"), tell(&mut machine, "loud")), (vec![], vec![]));
+    assert_eq!((send_pending(&mut machine, "ops"), send_pending(&mut machine, "loud")), (vec![], vec![]));
     machine.wait(Span::minutes(10));
-    assert_eq!((tell(&mut machine, "ops"), tell(&mut machine, "loud")), (vec![], key.to_vec()));
+    assert_eq!((send_pending(&mut machine, "ops"), send_pending(&mut machine, "loud")), (vec![], key.to_vec()));
     machine.ok_by("bob", DenyGrant { id: GrantId(1), reason: "not now".into() });
-    tell(&mut machine, "ops");
-    assert!(row(&machine, "ops").told.is_empty(), "what is over is forgotten");
-    assert_eq!(machine.audited("notification.tell"), 3);
+    send_pending(&mut machine, "ops");
+    assert!(row(&machine, "ops").told.is_empty(), "resolved findings are removed");
+    assert_eq!(machine.audit_count("notification.tell"), 3);
 }
 
 #[test]
-fn a_message_that_did_not_arrive_is_tried_again_and_a_new_address_is_told_everything() {
+fn a_failed_delivery_is_retried_and_a_new_address_gets_all_findings() {
     let mut machine = machine();
     machine.ok(request());
     let (name, since) = (row(&machine, "ops").name, row(&machine, "ops").since);
@@ -137,7 +137,7 @@ fn a_message_that_did_not_arrive_is_tried_again_and_a_new_address_is_told_everyt
     assert!(!row(&machine, "ops").is_ready(machine.now) && row(&machine, "ops").told.is_empty());
     machine.wait(Span::seconds(2));
     assert!(row(&machine, "ops").is_ready(machine.now));
-    assert_eq!(tell(&mut machine, "ops").len(), 1);
+    assert_eq!(send_pending(&mut machine, "ops").len(), 1);
     assert_eq!(row(&machine, "ops").failure, None);
 
     assert_eq!(machine.ok(notification("ops")), CommandEffect::Unchanged);
@@ -148,24 +148,24 @@ fn a_message_that_did_not_arrive_is_tried_again_and_a_new_address_is_told_everyt
         ..RecordNotificationDelivery::empty(name, since)
     };
     machine.refused_by("system", Code::Conflict, late);
-    assert_eq!(tell(&mut machine, "ops").len(), 1);
+    assert_eq!(send_pending(&mut machine, "ops").len(), 1);
 }
 
 #[test]
-fn of_many_the_first_are_told_and_that_there_are_more() {
+fn findings_beyond_the_limit_are_summarized() {
     let mut machine = machine();
     for _ in 0..caps::MAX_FINDINGS_PER_KIND + 5 {
         machine.ok(request());
     }
-    let found = of(&machine, Kind::GrantWaiting);
+    let found = findings_of(&machine, Kind::GrantWaiting);
     assert_eq!(found.len(), caps::MAX_FINDINGS_PER_KIND + 1);
     assert_eq!(found.last().unwrap().text, "more than 50 grants wait for approval");
-    assert_eq!(tell(&mut machine, "ops").len(), caps::MAX_FINDINGS_PER_KIND + 1);
-    assert_eq!(tell(&mut machine, "ops"), Vec::<String>::new());
+    assert_eq!(send_pending(&mut machine, "ops").len(), caps::MAX_FINDINGS_PER_KIND + 1);
+    assert_eq!(send_pending(&mut machine, "ops"), Vec::<String>::new());
 }
 
 #[test]
-fn what_was_not_selected_is_not_told() {
+fn a_selector_filters_findings() {
     let mut machine = machine();
     machine.ok(request());
     let found = |selector: ResourceSelector| {
@@ -180,7 +180,7 @@ fn what_was_not_selected_is_not_told() {
         )
     };
     let texts = |text: &str| vec![text.to_owned()];
-    let kinds = |selector| found(selector).iter().map(|it| it.kind).collect::<Vec<_>>();
+    let kinds = |selector| found(selector).iter().map(|finding| finding.kind).collect::<Vec<_>>();
     let all = [Kind::ScheduleOverdue, Kind::GrantWaiting, Kind::NodeAway, Kind::BackupOld];
     assert_eq!(kinds(ResourceSelector::default()), all);
     let of_owner = |owner: &str| ResourceSelector { owners: texts(owner), ..ResourceSelector::default() };
@@ -198,39 +198,39 @@ fn what_was_not_selected_is_not_told() {
 }
 
 #[test]
-fn rotations_and_logins_that_need_a_person_are_found() {
+fn quarantined_rotations_refused_logins_and_outdated_stores_are_findings() {
     let mut machine = machine();
     let rotation = machine.trigger();
     machine.perform(rotation, &[Step::Prepare]);
     machine.attempt(Job::Rotation(rotation), Step::Install, failed(FailureClass::Permanent, Span(0)));
-    let [found] = &of(&machine, Kind::RotationQuarantined)[..] else { panic!("one") };
+    let [found] = &findings_of(&machine, Kind::RotationQuarantined)[..] else { panic!("one") };
     assert!(found.text.contains("`orders-db` has stopped") && found.text.ends_with("it failed"), "{found:?}");
     assert_eq!(found.next_step, "revolve rotation get rot-1");
 
     let found = Liveness::Refused;
-    let look =
+    let login_check =
         LoginCheckResult { credential: name("orders-db"), version: 1, found, note: "no such user".into() };
-    machine.ok(RecordLoginChecks { login_checks: vec![look], stores: vec![] });
-    let [found] = &of(&machine, Kind::LoginRefused)[..] else { panic!("one") };
+    machine.ok(RecordLoginChecks { login_checks: vec![login_check], stores: vec![] });
+    let [found] = &findings_of(&machine, Kind::LoginRefused)[..] else { panic!("one") };
     assert_eq!(found.key(), "login-refused credential/orders-db");
     assert!(found.text.ends_with("no such user"), "{found:?}");
 
     let (credential, wrong) = (name("orders-db"), "store `vault`: the token has ended".to_owned());
     let stores = vec![StoreCheckResult { credential, version: 1, wrong, mended: String::new() }];
-    let look = LoginCheckResult {
+    let login_check = LoginCheckResult {
         credential: name("orders-db"),
         version: 1,
         found: Liveness::Live,
         note: String::new(),
     };
-    machine.ok(RecordLoginChecks { login_checks: vec![look], stores });
-    let [found] = &of(&machine, Kind::StoreOutdated)[..] else { panic!("one") };
+    machine.ok(RecordLoginChecks { login_checks: vec![login_check], stores });
+    let [found] = &findings_of(&machine, Kind::StoreOutdated)[..] else { panic!("one") };
     assert_eq!(found.key(), "store-outdated credential/orders-db");
     assert!(found.text.ends_with("the token has ended"), "{found:?}");
 }
 
 #[test]
-fn each_thing_that_a_hand_has_to_do_is_another_condition() {
+fn a_pending_manual_step_is_a_finding() {
     let mut machine = machine();
     let params = BTreeMap::from([("assignee".to_owned(), "ada".to_owned())]);
     machine.ok(PutTarget { provider: "manual".into(), params, ..target("gate") });
@@ -245,33 +245,33 @@ fn each_thing_that_a_hand_has_to_do_is_another_condition() {
         panic!("started")
     };
     machine.attempt(Job::Rotation(id), Step::Prepare, super::machine::prepared_for("orders"));
-    let [found] = &of(&machine, Kind::RotationByHand)[..] else { panic!("one") };
+    let [found] = &findings_of(&machine, Kind::RotationByHand)[..] else { panic!("one") };
     assert_eq!(found.key(), "rotation-by-hand rotation/rot-1/install");
     assert_eq!(found.text, "the rotation of `key` waits for ada: make a new value");
     let (evidence, principal) = ("INC-1".to_owned(), "orders".to_owned());
     machine.ok(ConfirmStep { id, evidence, principal, sealed: Some(sealed(3)) });
-    assert_eq!(of(&machine, Kind::RotationByHand), []);
+    assert_eq!(findings_of(&machine, Kind::RotationByHand), []);
 }
 
 #[test]
-fn consumers_reviews_and_ends_are_found_when_their_time_has_come() {
+fn overdue_receipts_overdue_reviews_and_expiring_access_are_findings() {
     let mut machine = machine();
     machine.ok(consumer("edge", true));
     machine.ok(consumer("archive", false));
     machine.ok(revoke(RevocationSubject::Version(name("orders-db"), 1), ReasonCode::Hold));
-    assert_eq!(of(&machine, Kind::ReceiptOverdue), []);
+    assert_eq!(findings_of(&machine, Kind::ReceiptOverdue), []);
     machine.wait(Span::minutes(5));
-    let [found] = &of(&machine, Kind::ReceiptOverdue)[..] else { panic!("one, the other is optional") };
+    let [found] = &findings_of(&machine, Kind::ReceiptOverdue)[..] else { panic!("one, the other is optional") };
     assert!(found.text.starts_with("consumer `edge` has not acknowledged 1 events"), "{found:?}");
     assert_eq!(found.owners, ["edge team"]);
 
-    let token = |text: &str, lives: Span| IssueToken {
+    let token = |text: &str, ttl: Span| IssueToken {
         name: name(text),
         principal: text.into(),
         role: Role::Operator,
         consumer: None,
         hash: [1; 32],
-        expires: Some(machine.now.plus(lives)),
+        expires: Some(machine.now.plus(ttl)),
         reason: String::new(),
         environments: vec![],
         owners: vec![],
@@ -285,11 +285,11 @@ fn consumers_reviews_and_ends_are_found_when_their_time_has_come() {
     machine.ok(request());
     machine.ok_by("bob", ApproveGrant { id: GrantId(1) });
     machine.ok(PutIdentity { review_by: machine.now.plus(Span::days(1)), ..identity("old") });
-    assert_eq!((of(&machine, Kind::AccessEnding).len(), of(&machine, Kind::ReviewOverdue).len()), (0, 0));
+    assert_eq!((findings_of(&machine, Kind::AccessEnding).len(), findings_of(&machine, Kind::ReviewOverdue).len()), (0, 0));
     machine.wait(Span::days(80));
-    let ending: Vec<String> = of(&machine, Kind::AccessEnding).iter().map(Finding::key).collect();
+    let ending: Vec<String> = findings_of(&machine, Kind::AccessEnding).iter().map(Finding::key).collect();
     assert_eq!(ending, ["access-ending token/ci", "access-ending certificate/4f"]);
-    let reviews: Vec<String> = of(&machine, Kind::ReviewOverdue).iter().map(Finding::key).collect();
+    let reviews: Vec<String> = findings_of(&machine, Kind::ReviewOverdue).iter().map(Finding::key).collect();
     assert_eq!(reviews, ["review-overdue identity/old"], "the grant is still being ended");
 }
 
@@ -306,42 +306,42 @@ fn an_ended_grant_is_to_be_reviewed_within_a_day() {
     for step in [Step::Retire, Step::Sever, Step::ProveRefused, Step::Remove] {
         machine.attempt(job, step, done());
     }
-    assert_eq!(of(&machine, Kind::ReviewOverdue), []);
+    assert_eq!(findings_of(&machine, Kind::ReviewOverdue), []);
     machine.wait(Span::days(1));
-    let [found] = &of(&machine, Kind::ReviewOverdue)[..] else { panic!("one") };
+    let [found] = &findings_of(&machine, Kind::ReviewOverdue)[..] else { panic!("one") };
     assert_eq!(found.next_step, "revolve breakglass review bg-1 --note NOTE");
 }
 
 #[test]
-fn a_node_that_is_back_within_a_minute_is_no_news() {
+fn a_node_is_reported_only_after_a_minute_of_silence() {
     let machine = machine();
     let row = row(&machine, "ops");
     let silent = BTreeMap::from([(NodeId(3), START)]);
-    let told = |now: Time| {
+    let sent_count = |now: Time| {
         row.pending_changes(machine.state.findings_for_notification(&row, now, &silent), now).to_send.len()
     };
-    assert_eq!((told(START.plus(Span::seconds(59))), told(START.plus(Span::seconds(60)))), (0, 1));
+    assert_eq!((sent_count(START.plus(Span::seconds(59))), sent_count(START.plus(Span::seconds(60)))), (0, 1));
 }
 
 #[test]
-fn its_secrets_are_sealed_anew_with_all_others() {
+fn notification_secrets_are_resealed_under_a_new_data_key() {
     let mut machine = machine();
-    let key = |id| AddDataKey { ..super::keys::added(id) };
+    let key = |id| AddDataKey { ..super::keys::add_data_key(id) };
     machine.ok(key(1));
-    let access = Some(super::keys::under(1, 5));
+    let access = Some(super::keys::sealed_under(1, 5));
     machine.ok(PutNotification { access, ..notification("ops") });
     machine.ok(key(2));
-    let place = SecretLocation::Notification(name("ops"));
-    assert_eq!(place.to_string(), "notification/ops/access");
-    let was = machine.state.sealed_value_at(&place).unwrap().digest();
+    let location = SecretLocation::Notification(name("ops"));
+    assert_eq!(location.to_string(), "notification/ops/access");
+    let was = machine.state.sealed_value_at(&location).unwrap().digest();
     assert_eq!(machine.state.sealed_values_after(Some(&SecretLocation::Grant(GrantId(9)))).count(), 1);
-    let values = vec![ResealedValue { place, was, sealed: super::keys::under(2, 5) }];
+    let values = vec![ResealedValue { place: location, was, sealed: super::keys::sealed_under(2, 5) }];
     machine.ok(ResealValues { from: 1, values });
     assert_eq!((machine.state.count_sealed_under(1), machine.state.count_sealed_under(2)), (0, 1));
 }
 
 #[test]
-fn a_declaration_that_makes_no_sense_is_refused() {
+fn an_invalid_notification_is_refused() {
     let mut machine = machine();
     machine.refused(Code::OwnerRequired, PutNotification { owner: " ".into(), ..notification("a") });
     let selector = ResourceSelector { targets: [name("none")].into(), ..ResourceSelector::default() };
@@ -356,8 +356,8 @@ fn a_declaration_that_makes_no_sense_is_refused() {
     machine.refused(Code::Immutable, PutNotification { kind: "slack".into(), ..notification("ops") });
 }
 
-/// Lets `ops` see a finding of `kind` for a while and then see it go. Returns the texts that were sent.
-fn come_and_go(machine: &mut Machine, kind: Kind, lasts: Span) -> Vec<String> {
+/// Keeps a finding of `kind` open for `open_for`, then clears it. Returns the texts that were sent.
+fn raise_and_clear(machine: &mut Machine, kind: Kind, open_for: Span) -> Vec<String> {
     let (object, text, none) = ("consumer/app".to_owned(), "late".to_owned(), String::new);
     let finding = Finding {
         kind,
@@ -370,11 +370,11 @@ fn come_and_go(machine: &mut Machine, kind: Kind, lasts: Span) -> Vec<String> {
         is_about_revocation: false,
     };
     let mut sent = Vec::new();
-    for (open, wait) in [(vec![finding.clone()], lasts), (vec![finding], Span(1)), (vec![], Span::hours(1))] {
+    for (open, wait) in [(vec![finding.clone()], open_for), (vec![finding], Span(1)), (vec![], Span::hours(1))] {
         let row = row(machine, "ops");
-        let news = row.pending_changes(open, machine.now);
+        let changes = row.pending_changes(open, machine.now);
         let (told, over, counted) =
-            (news.to_send.iter().map(Finding::key).collect(), news.cleared, news.counted);
+            (changes.to_send.iter().map(Finding::key).collect(), changes.cleared, changes.counted);
         machine.ok_by(
             "system",
             RecordNotificationDelivery {
@@ -384,34 +384,34 @@ fn come_and_go(machine: &mut Machine, kind: Kind, lasts: Span) -> Vec<String> {
                 ..RecordNotificationDelivery::empty(row.name, row.since)
             },
         );
-        sent.extend(news.to_send.into_iter().map(|it| it.text));
+        sent.extend(changes.to_send.into_iter().map(|finding| finding.text));
         machine.wait(wait);
     }
     sent
 }
 
 #[test]
-fn a_finding_that_comes_and_goes_is_sent_twice_and_then_daily_with_its_count() {
+fn a_flapping_finding_is_sent_twice_and_then_daily_with_its_count() {
     let mut machine = machine();
-    let hourly = (0..30).flat_map(|_| come_and_go(&mut machine, Kind::ReceiptOverdue, Span::seconds(3)));
+    let hourly = (0..30).flat_map(|_| raise_and_clear(&mut machine, Kind::ReceiptOverdue, Span::seconds(3)));
     let sent: Vec<String> = hourly.collect();
     let [first, second, daily] = &sent[..] else { panic!("{sent:?}") };
     assert_eq!(first, "late");
     assert!(second.starts_with("late; this comes and goes, 2 times since 20"), "{second}");
     assert!(daily.contains(" 26 times since "), "{daily}");
 
-    let lasting = come_and_go(&mut machine, Kind::ReceiptOverdue, caps::RECURRENCE_NOTIFY_AFTER);
+    let lasting = raise_and_clear(&mut machine, Kind::ReceiptOverdue, caps::RECURRENCE_NOTIFY_AFTER);
     assert!(matches!(&lasting[..], [one] if one.contains(" 31 times ")), "{lasting:?}");
     machine.wait(caps::RECURRENCE_QUIET);
-    assert_eq!(come_and_go(&mut machine, Kind::ReceiptOverdue, Span(1)), ["late"], "it was forgotten");
+    assert_eq!(raise_and_clear(&mut machine, Kind::ReceiptOverdue, Span(1)), ["late"], "the recurrence count was reset");
 }
 
 #[test]
-fn lateness_with_a_revocation_is_sent_however_often_a_consumer_was_late_before() {
+fn an_overdue_revocation_receipt_is_never_suppressed_as_flapping() {
     let mut machine = machine();
     machine.ok(consumer("app", true));
     for _ in 0..3 {
-        come_and_go(&mut machine, Kind::ReceiptOverdue, Span(1));
+        raise_and_clear(&mut machine, Kind::ReceiptOverdue, Span(1));
     }
     machine.ok(revoke(RevocationSubject::Credential(machine.credential().name), ReasonCode::KeyCompromise));
     machine.wait(Span::minutes(6));
@@ -425,39 +425,39 @@ fn lateness_with_a_revocation_is_sent_however_often_a_consumer_was_late_before()
 }
 
 #[test]
-fn nothing_is_only_counted_of_other_kinds_or_below_the_third_level() {
+fn flapping_is_not_suppressed_for_other_kinds_or_below_level_3() {
     let mut old = Machine::new();
     old.ok(RaiseLevel { to: Level::SECOND });
     old.ok(notification("ops"));
     for (mut machine, kind) in [(machine(), Kind::LeaseBurst), (old, Kind::ReceiptOverdue)] {
         for _ in 0..4 {
-            assert_eq!(come_and_go(&mut machine, kind, Span(1)), ["late"]);
+            assert_eq!(raise_and_clear(&mut machine, kind, Span(1)), ["late"]);
         }
         assert!(row(&machine, "ops").recurrences.is_empty());
     }
 }
 
-/// Logs of released programs are replayed with the records that those wrote.
+/// Replaying the log of an older release must produce the same audit records.
 #[test]
-fn a_refused_word_of_what_was_told_is_audited_from_the_third_level_on() {
+fn a_refused_delivery_record_is_audited_from_level_3() {
     let mut machine = Machine::new();
     for (level, records) in [(Level::SECOND, 0), (Level::THIRD, 1)] {
         machine.ok(RaiseLevel { to: level });
         let before = machine.state.audit_head().sequence;
         let (name, since) = ("nobody".parse().unwrap(), Time(0));
-        let news = RecordNotificationDelivery::empty(name, since);
-        let news = StampedCommand { at: machine.now, actor: "system".into(), command: news.into() };
-        machine.state.apply(&news).unwrap_err();
+        let delivery = RecordNotificationDelivery::empty(name, since);
+        let delivery = StampedCommand { at: machine.now, actor: "system".into(), command: delivery.into() };
+        machine.state.apply(&delivery).unwrap_err();
         assert_eq!(machine.state.audit_head().sequence - before, records, "{level:?}");
     }
 }
 
 #[test]
-fn each_step_of_break_glass_is_told_though_it_all_happens_at_once() {
+fn each_break_glass_event_is_a_separate_finding() {
     let mut machine = machine();
     machine.ok(request());
     machine.ok_by("bob", ApproveGrant { id: GrantId(1) });
-    let [found] = &of(&machine, Kind::BreakglassUsed)[..] else { panic!("one") };
+    let [found] = &findings_of(&machine, Kind::BreakglassUsed)[..] else { panic!("one") };
     assert_eq!(found.key(), "breakglass-used grant/bg-1/approved");
     assert!(
         found.text.starts_with("bob approved access for alice to `db` as `reader` for 45m"),
@@ -465,12 +465,12 @@ fn each_step_of_break_glass_is_told_though_it_all_happens_at_once() {
         found.text
     );
     machine.ok_by("bob", EndGrant { id: GrantId(1), reason: "done".into() });
-    let keys: Vec<String> = of(&machine, Kind::BreakglassUsed).iter().map(Finding::key).collect();
+    let keys: Vec<String> = findings_of(&machine, Kind::BreakglassUsed).iter().map(Finding::key).collect();
     assert_eq!(keys, ["breakglass-used grant/bg-1/approved", "breakglass-used grant/bg-1/over"]);
 }
 
 #[test]
-fn who_has_left_has_no_token_and_no_login() {
+fn a_departure_revokes_tokens_and_ends_grants() {
     let mut machine = machine();
     let token = |text: &str, role: Role| IssueToken {
         name: name(text),
@@ -499,7 +499,7 @@ fn who_has_left_has_no_token_and_no_login() {
 }
 
 #[test]
-fn a_token_of_a_workload_without_an_end_is_found() {
+fn a_workload_token_without_expiry_is_a_finding() {
     let mut machine = machine();
     let token = IssueToken {
         name: name("job"),
@@ -515,6 +515,6 @@ fn a_token_of_a_workload_without_an_end_is_found() {
         terms: Default::default(),
     };
     machine.ok(token);
-    let [found] = &of(&machine, Kind::TokenUnending)[..] else { panic!("one") };
+    let [found] = &findings_of(&machine, Kind::TokenUnending)[..] else { panic!("one") };
     assert_eq!(found.next_step, "revolve token issue NEW-NAME --role workload --identity orders");
 }

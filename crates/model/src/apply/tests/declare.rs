@@ -1,4 +1,4 @@
-//! Declarations: what is refused, and by which rule.
+//! Validation of resource declarations.
 
 use super::machine::{START, adopt, alternating, credential, identity, overlapping, single, target};
 use super::{Machine, name};
@@ -23,7 +23,7 @@ fn store(text: &str) -> PutStore {
     PutStore { name: name(text), kind: "file".into(), params: [].into(), access: None }
 }
 
-fn place(store: &str, path: &str) -> SecretPlacement {
+fn placement(store: &str, path: &str) -> SecretPlacement {
     SecretPlacement { store: name(store), path: path.into(), keys: Default::default() }
 }
 
@@ -42,27 +42,27 @@ fn an_identity_has_one_owner_purpose_workload_environment_and_review_date() {
     machine.refused(Code::InvalidRequest, PutIdentity { purpose: "a\u{1b}[31m".into(), ..put() });
     assert_eq!(machine.ok(put()), CommandEffect::Changed);
     machine.wait(Span::days(400));
-    assert_eq!(machine.ok(put()), CommandEffect::Unchanged, "what stands may be said again");
+    assert_eq!(machine.ok(put()), CommandEffect::Unchanged, "an unchanged declaration is accepted after its review date");
 }
 
 #[test]
-fn commands_that_are_committed_together_come_to_the_same_as_one_by_one() {
+fn applying_a_batch_equals_applying_its_commands_one_by_one() {
     let put = |(at, name, owner): (u64, &str, &str)| {
         let command = PutIdentity { owner: owner.into(), ..identity(name) };
         StampedCommand { at: Time(START.0 + at), actor: "ann".into(), command: command.into() }
     };
     let commands =
         [(0, "orders", "ann"), (1, "billing", "ann"), (1, "orders", ""), (2, "orders", "bob")].map(put);
-    let (mut together, mut single) = (State::default(), State::default());
-    let outcomes = together.apply_all(&commands);
-    assert!(outcomes.into_iter().eq(commands.iter().map(|command| single.apply(command))));
-    assert!(together.records().eq(single.records()));
-    let changes = together.drain_changes().into_iter().map(Ok::<_, LoadError>);
-    assert_eq!(State::load(changes).unwrap().digest(), single.digest());
+    let (mut batched, mut one_by_one) = (State::default(), State::default());
+    let outcomes = batched.apply_all(&commands);
+    assert!(outcomes.into_iter().eq(commands.iter().map(|command| one_by_one.apply(command))));
+    assert!(batched.records().eq(one_by_one.records()));
+    let changes = batched.drain_changes().into_iter().map(Ok::<_, LoadError>);
+    assert_eq!(State::load(changes).unwrap().digest(), one_by_one.digest());
 }
 
 #[test]
-fn a_parameter_may_describe_an_interface_once_every_node_takes_it() {
+fn a_higher_feature_level_allows_longer_parameters() {
     let mut machine = Machine::with_target();
     let put =
         |bytes| PutTarget { params: [("requests".to_owned(), "x".repeat(bytes))].into(), ..target("db") };
@@ -73,11 +73,11 @@ fn a_parameter_may_describe_an_interface_once_every_node_takes_it() {
 }
 
 #[test]
-fn what_is_in_use_is_not_removed() {
+fn a_resource_in_use_cannot_be_removed() {
     let mut machine = Machine::alternating();
     machine.ok(store("files"));
     machine.ok(PutCredential {
-        stores: vec![place("files", "orders")],
+        stores: vec![placement("files", "orders")],
         ..credential("orders-db", alternating())
     });
     machine.refused(Code::InUse, RemoveIdentity { name: name("orders") });
@@ -106,12 +106,12 @@ fn a_target_and_a_store_keep_their_kind_and_their_secret() {
 }
 
 #[test]
-fn a_credential_belongs_to_known_things_and_keeps_them() {
+fn a_credential_needs_existing_references_and_cannot_change_them() {
     let mut machine = Machine::with_target();
     let put = || credential("orders-db", alternating());
     machine.refused(Code::UnknownIdentity, PutCredential { identity: name("nobody"), ..put() });
     machine.refused(Code::UnknownTarget, PutCredential { target: name("nowhere"), ..put() });
-    machine.refused(Code::UnknownStore, PutCredential { stores: vec![place("files", "x")], ..put() });
+    machine.refused(Code::UnknownStore, PutCredential { stores: vec![placement("files", "x")], ..put() });
     machine.ok(put());
     machine.ok(target("other"));
     machine.ok(identity("other"));
@@ -125,7 +125,7 @@ fn a_credential_belongs_to_known_things_and_keeps_them() {
 }
 
 #[test]
-fn one_credential_serves_one_workload_unless_someone_answers_for_more() {
+fn sharing_a_credential_between_workloads_needs_an_exception() {
     let mut machine = Machine::with_target();
     let put = || PutCredential {
         workloads: vec!["orders-api".into(), "orders-batch".into()],
@@ -139,28 +139,28 @@ fn one_credential_serves_one_workload_unless_someone_answers_for_more() {
         reason: "batch is being split off".into(),
         ends: START.plus(Span::days(30)),
     };
-    let excused = |shared: RuleException| PutCredential { shared: Some(shared), ..put() };
-    let spoilt = [
+    let with_exception = |shared: RuleException| PutCredential { shared: Some(shared), ..put() };
+    let invalid = [
         RuleException { owner: String::new(), ..exception.clone() },
         RuleException { reason: " ".into(), ..exception.clone() },
         RuleException { ends: START, ..exception.clone() },
     ];
-    for shared in spoilt {
-        machine.refused(Code::SharedExceptionRequired, excused(shared));
+    for shared in invalid {
+        machine.refused(Code::SharedExceptionRequired, with_exception(shared));
     }
-    machine.ok(excused(exception));
+    machine.ok(with_exception(exception));
     assert_eq!(machine.credential().workloads.len(), 2);
-    let own =
+    let single_workload =
         PutCredential { workloads: vec!["orders-api".into()], ..credential("orders-db", alternating()) };
-    machine.ok(own);
+    machine.ok(single_workload);
 }
 
 #[test]
-fn two_credentials_never_share_a_user_or_a_place() {
+fn two_credentials_cannot_share_a_user_or_a_store_path() {
     let mut machine = Machine::with_target();
     machine.ok(store("files"));
     let first = credential("orders-db", alternating());
-    machine.ok(PutCredential { stores: vec![place("files", "orders")], ..first });
+    machine.ok(PutCredential { stores: vec![placement("files", "orders")], ..first });
     for strategy in [
         Strategy::SingleUser { username: "orders_b".into() },
         Strategy::AlternatingUsers { usernames: ["fresh".into(), "orders_a".into()] },
@@ -169,13 +169,13 @@ fn two_credentials_never_share_a_user_or_a_place() {
     }
     let second = || credential("second", overlapping());
     machine
-        .refused(Code::TakenByAnother, PutCredential { stores: vec![place("files", "orders")], ..second() });
+        .refused(Code::TakenByAnother, PutCredential { stores: vec![placement("files", "orders")], ..second() });
     machine.ok(target("other"));
     let elsewhere = Strategy::SingleUser { username: "orders_a".into() };
     machine.ok(PutCredential { target: name("other"), ..credential("third", elsewhere) });
     machine.ok(credential("orders-db", alternating()));
-    machine.ok(PutCredential { stores: vec![place("files", "orders")], ..second() });
-    let twice = vec![place("files", "a"), place("files", "a")];
+    machine.ok(PutCredential { stores: vec![placement("files", "orders")], ..second() });
+    let twice = vec![placement("files", "a"), placement("files", "a")];
     machine.refused(Code::TakenByAnother, PutCredential { stores: twice, ..second() });
 }
 
@@ -192,7 +192,7 @@ fn a_value_is_adopted_once_for_a_new_credential_and_one_of_its_users() {
 }
 
 #[test]
-fn many_credentials_are_declared_without_looking_at_all_others() {
+fn ten_thousand_credentials_can_be_declared() {
     let mut state = crate::State::default();
     let mut send = |command: crate::command::Command| {
         let stamped = crate::command::StampedCommand { at: START, actor: "alice".into(), command };
@@ -224,5 +224,5 @@ fn a_single_user_gains_a_second_one_in_place_between_rotations() {
     let id = machine.trigger();
     machine.run(id);
     assert_eq!([2, 3].map(|number| machine.version(number).principal), ["orders", "orders_b"]);
-    assert!(machine.standing(2).is_live());
+    assert!(machine.version_state(2).is_live());
 }

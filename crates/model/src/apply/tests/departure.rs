@@ -1,9 +1,9 @@
-//! What a leaver knows is rotated.
+//! Secrets that a departing person knows are rotated.
 
 use super::{
     Machine,
     access::token,
-    findings::{found, objects},
+    findings::{findings_of, finding_objects},
     machine::{alternating, credential, single},
     name,
 };
@@ -33,7 +33,7 @@ fn leave(machine: &mut Machine, person: &str) {
 }
 
 #[test]
-fn what_a_leaver_has_read_or_has_brought_is_rotated_once() {
+fn a_departure_rotates_secrets_that_the_person_read_or_supplied() {
     for person in ["ada", "payments"] {
         let mut machine = machine();
         read(&mut machine, 1);
@@ -42,25 +42,25 @@ fn what_a_leaver_has_read_or_has_brought_is_rotated_once() {
         leave(&mut machine, person);
         let id = machine.credential().rotation.unwrap();
         assert_eq!(machine.rotation(id).cause, RotationCause::Departure);
-        assert_eq!(objects(&machine, Kind::SecretExposed), ["credential/orders-db"]);
+        assert_eq!(finding_objects(&machine, Kind::SecretExposed), ["credential/orders-db"]);
         machine.run(id);
         assert_eq!((machine.credential().current, machine.credential().rotation), (Some(2), None));
-        assert_eq!(objects(&machine, Kind::SecretExposed), [""; 0]);
+        assert_eq!(finding_objects(&machine, Kind::SecretExposed), [""; 0]);
     }
 }
 
 #[test]
-fn both_users_that_a_leaver_has_brought_lose_their_passwords() {
+fn a_departure_rotates_both_alternating_users() {
     let mut machine = Machine::with_target();
     machine.ok(RaiseLevel { to: Level::NEWEST });
     machine.ok(credential("orders-db", alternating()));
     leave(&mut machine, "payments");
     for _ in 0..2 {
-        assert_eq!(objects(&machine, Kind::SecretExposed), ["credential/orders-db"]);
+        assert_eq!(finding_objects(&machine, Kind::SecretExposed), ["credential/orders-db"]);
         machine.run(machine.credential().rotation.unwrap());
     }
     assert_eq!(machine.credential().current, Some(2));
-    assert_eq!(objects(&machine, Kind::SecretExposed), [""; 0]);
+    assert_eq!(finding_objects(&machine, Kind::SecretExposed), [""; 0]);
 }
 
 #[test]
@@ -76,12 +76,12 @@ fn a_value_read_during_a_rotation_is_replaced_after_it() {
 }
 
 #[test]
-fn a_pause_stands_and_people_are_told_what_is_left() {
+fn a_departure_respects_a_paused_schedule_and_raises_findings() {
     let mut machine = machine();
     read(&mut machine, 1);
     machine.ok_by("ada", IssueToken { principal: "ci".into(), ..token("ci", Role::Operator) });
     machine.ok(PauseSchedule { name: name("nightly"), reason: "the sale".into(), until: None });
     leave(&mut machine, "ada");
-    assert!(found(&machine, Kind::SecretExposed)[0].text.ends_with("no rotation is under way"));
-    assert!(found(&machine, Kind::PersonLeft)[0].text.ends_with("which work on: ci"));
+    assert!(findings_of(&machine, Kind::SecretExposed)[0].text.ends_with("no rotation is under way"));
+    assert!(findings_of(&machine, Kind::PersonLeft)[0].text.ends_with("which work on: ci"));
 }

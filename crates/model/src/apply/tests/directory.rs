@@ -1,9 +1,9 @@
-//! A directory reports renames and departures, and a departure ends only what is the person's.
+//! A directory reports renames and departures. A departure revokes only that person's access.
 
 use super::{
     Machine,
     access::token,
-    findings::found,
+    findings::findings_of,
     machine::{START, consumer},
     name,
     people::{account, departure, sign_in},
@@ -77,8 +77,8 @@ fn issue(machine: &mut Machine, text: &str, principal: &str) {
 }
 
 fn live_tokens(machine: &Machine) -> Vec<&str> {
-    let live = machine.state.tokens().values().filter(|row| row.revoked.is_none());
-    live.map(|row| row.name.as_str()).collect()
+    let live = machine.state.tokens().values().filter(|token| token.revoked.is_none());
+    live.map(|token| token.name.as_str()).collect()
 }
 
 #[test]
@@ -89,17 +89,17 @@ fn a_departure_covers_earlier_names_whoever_records_it() {
         departure("New@corp", true).into(),
         departure("old@corp", true).into(),
     ];
-    for leaves in departures {
+    for command in departures {
         let mut machine = machine_at(Level::FOURTH);
         machine.ok(create("1", "old@corp"));
         issue(&mut machine, "old", "old@corp");
         machine.ok(rename("1", "old@corp", "new@corp"));
         issue(&mut machine, "new", "new@corp");
         issue(&mut machine, "bob", "bob@corp");
-        machine.ok(leaves);
+        machine.ok(command);
         assert_eq!(live_tokens(&machine), ["bob"]);
         assert!(machine.state.has_left("old@corp") && machine.state.has_left("new@corp"));
-        assert_eq!(machine.audited("owner.leave"), 1);
+        assert_eq!(machine.audit_count("owner.leave"), 1);
     }
 }
 
@@ -212,16 +212,16 @@ fn a_departure_leaves_the_tokens_of_machines_alone_and_names_them() {
         IssueToken { principal: "billing".into(), ..token("backup-2", Role::Backup) },
         token("billing", Role::Admin),
     ];
-    for kept in machines {
+    for machine_token in machines {
         let departures: [Command; 2] = [departure("Billing", true).into(), deactivate("1", "billing").into()];
-        for leaves in departures {
+        for command in departures {
             let mut machine = machine_at(Level::FOURTH);
             machine.ok(consumer("billing", false));
-            machine.ok(kept.clone());
-            machine.ok(leaves);
-            assert_eq!(live_tokens(&machine), [kept.name.as_str()]);
-            let text = &found(&machine, Kind::PersonLeft)[0].text;
-            assert!(text.ends_with(&format!("that they hold: {}", kept.name)), "{text}");
+            machine.ok(machine_token.clone());
+            machine.ok(command);
+            assert_eq!(live_tokens(&machine), [machine_token.name.as_str()]);
+            let text = &findings_of(&machine, Kind::PersonLeft)[0].text;
+            assert!(text.ends_with(&format!("that they hold: {}", machine_token.name)), "{text}");
         }
     }
 }
@@ -254,7 +254,7 @@ fn every_token_of_a_person_ends() {
 }
 
 #[test]
-fn names_are_bounded_and_none_with_a_token_is_forgotten() {
+fn earlier_names_are_capped_but_those_with_tokens_are_kept() {
     let mut machine = machine_at(Level::FOURTH);
     machine.refused(Code::TooLong, create("1", &"a".repeat(caps::DIRECTORY_TEXT_BYTES + 1)));
     machine.ok(create("1", "0@corp"));
@@ -281,16 +281,16 @@ fn a_restore_keeps_departures_and_directory_users() {
     machine.ok(rename("1", "bob@corp", "robert@corp"));
     machine.ok(delete("1", "robert@corp"));
 
-    let (at, seen) = (machine.now, FeedRecord::default());
-    let how = RestoreParams {
+    let (at, consumer_records) = (machine.now, FeedRecord::default());
+    let params = RestoreParams {
         at,
         by: "operator".into(),
         backup_at: at,
         accepted_loss: None,
         skipped_revisions: 0,
-        consumer_records: seen,
+        consumer_records,
     };
-    backup.restore(machine.state.drain_ledger().into_iter().map(Ok::<_, LedgerChainError>), &how).unwrap();
+    backup.restore(machine.state.drain_ledger().into_iter().map(Ok::<_, LedgerChainError>), &params).unwrap();
     let left: Vec<&str> = backup.departures().values().map(|row| row.owner.as_str()).collect();
     assert_eq!(left, ["ada@corp", "bob@corp", "early@corp", "robert@corp"]);
     assert!(backup.departures().iter().eq(machine.state.departures().iter()));

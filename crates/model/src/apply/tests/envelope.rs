@@ -1,8 +1,8 @@
-//! Envelopes: approved by someone else, shown to nobody, drilled, and replaced once opened.
+//! Envelopes: approved by another person, never revealed, drilled, and replaced once opened.
 
 use super::{
     Machine,
-    findings::{found, objects},
+    findings::{findings_of, finding_objects},
     machine::prepared_for,
     name,
 };
@@ -63,7 +63,7 @@ fn printed() -> Machine {
     machine.refused_by("ann", Code::OwnGrant, ApproveGrant { id: ID });
     machine.ok_by("bob", ApproveGrant { id: ID });
     perform(&mut machine, ID, &[Step::Prepare, Step::Install]);
-    assert_eq!(objects(&machine, Kind::EnvelopeDue), ["grant/bg-1/print"]);
+    assert_eq!(finding_objects(&machine, Kind::EnvelopeDue), ["grant/bg-1/print"]);
     machine.ok(PrintEnvelope { id: ID });
     machine
 }
@@ -89,57 +89,57 @@ fn no_single_person_can_be_given_an_envelope() {
 }
 
 #[test]
-fn a_sealed_envelope_is_quiet_until_a_drill_or_its_end_is_due() {
+fn a_sealed_envelope_raises_no_finding_until_a_drill_or_its_expiry_is_due() {
     let mut machine = printed();
     for kind in [Kind::EnvelopeDue, Kind::EnvelopeOpened, Kind::BreakglassUsed, Kind::BreakglassQuiet] {
-        assert_eq!(objects(&machine, kind), NONE);
+        assert_eq!(finding_objects(&machine, kind), NONE);
     }
     for _ in 0..3 {
         machine.wait(Span(caps::ENVELOPE_DRILL_INTERVAL.0 - 1));
-        assert_eq!(objects(&machine, Kind::EnvelopeDue), NONE);
+        assert_eq!(finding_objects(&machine, Kind::EnvelopeDue), NONE);
         machine.wait(Span(1));
         machine.ok(DrillEnvelope { id: ID, has_passed: false });
-        assert_eq!(objects(&machine, Kind::EnvelopeDue), ["grant/bg-1/drill"]);
+        assert_eq!(finding_objects(&machine, Kind::EnvelopeDue), ["grant/bg-1/drill"]);
         machine.ok(DrillEnvelope { id: ID, has_passed: true });
     }
     machine.wait(Span::days(160));
-    assert_eq!(objects(&machine, Kind::EnvelopeDue), ["grant/bg-1/end"]);
+    assert_eq!(finding_objects(&machine, Kind::EnvelopeDue), ["grant/bg-1/end"]);
     machine.wait(caps::ENVELOPE_EXPIRY_WARNING);
     assert_eq!(machine.state.grants().get(&ID).unwrap().stage, GrantStage::Retire);
 }
 
 #[test]
-fn an_opened_envelope_is_told_until_its_review_and_replaced_once() {
+fn an_opened_envelope_is_a_finding_until_reviewed_and_is_replaced_once() {
     let (mut machine, next) = (printed(), GrantId(2));
     let approved_until = machine.state.grants().get(&ID).unwrap().expires;
-    let seen = opening(&machine, ID);
-    machine.ok(seen.clone());
-    machine.refused(Code::WrongStage, seen);
+    let report = opening(&machine, ID);
+    machine.ok(report.clone());
+    machine.refused(Code::WrongStage, report);
     machine.wait(Span(caps::ENVELOPE_GRACE.0 - 1));
-    assert!(machine.state.grants().get(&ID).unwrap().is_live(machine.now), "the repair goes on");
-    assert!(found(&machine, Kind::EnvelopeOpened)[0].text.contains("its login works until"));
+    assert!(machine.state.grants().get(&ID).unwrap().is_live(machine.now), "the login works during the grace period");
+    assert!(findings_of(&machine, Kind::EnvelopeOpened)[0].text.contains("its login works until"));
     machine.wait(Span(1));
     perform(&mut machine, ID, &[Step::Retire, Step::Sever, Step::ProveRefused, Step::Remove]);
-    let told = found(&machine, Kind::EnvelopeOpened).remove(0);
+    let finding = findings_of(&machine, Kind::EnvelopeOpened).remove(0);
     assert!(
-        told.text.ends_with("2 of carol, dan, erin, was opened: a session; replaced by bg-2"),
-        "{told:?}"
+        finding.text.ends_with("2 of carol, dan, erin, was opened: a session; replaced by bg-2"),
+        "{finding:?}"
     );
-    assert_eq!(objects(&machine, Kind::BreakglassUsed), ["grant/bg-1/over"]);
+    assert_eq!(finding_objects(&machine, Kind::BreakglassUsed), ["grant/bg-1/over"]);
     machine.refused(Code::WrongStage, PrintEnvelope { id: ID });
     machine.refused_by("dan", Code::OwnGrant, ReviewGrant { id: ID, note: "it was me".into() });
     machine.ok_by("bob", ReviewGrant { id: ID, note: "as told".into() });
-    assert_eq!(objects(&machine, Kind::EnvelopeOpened), NONE);
+    assert_eq!(finding_objects(&machine, Kind::EnvelopeOpened), NONE);
 
     perform(&mut machine, next, &[Step::Prepare, Step::Install]);
-    assert_eq!(objects(&machine, Kind::EnvelopeDue), ["grant/bg-2/print"]);
+    assert_eq!(finding_objects(&machine, Kind::EnvelopeDue), ["grant/bg-2/print"]);
     assert_eq!(
         machine.state.grants().get(&next).unwrap().expires,
         approved_until,
         "the approval is not prolonged"
     );
     machine.ok(opening(&machine, next));
-    assert_eq!(machine.state.grants().len(), 2, "what was never printed is not replaced");
+    assert_eq!(machine.state.grants().len(), 2, "an unprinted envelope is not replaced");
 }
 
 #[test]
@@ -147,31 +147,31 @@ fn a_holders_key_is_reported_from_thirty_days_before_it_expires() {
     let mut machine = printed();
     let key = ExpiringKey { holder: "dan".into(), expires: machine.now.plus(Span::days(40)) };
     machine.ok(RecordExpiringKey { id: ID, key });
-    assert_eq!(objects(&machine, Kind::EnvelopeDue), NONE);
+    assert_eq!(finding_objects(&machine, Kind::EnvelopeDue), NONE);
     for _ in 0..2 {
         machine.wait(Span::days(25));
-        assert_eq!(objects(&machine, Kind::EnvelopeDue), ["grant/bg-1/key"]);
+        assert_eq!(finding_objects(&machine, Kind::EnvelopeDue), ["grant/bg-1/key"]);
     }
-    assert!(found(&machine, Kind::EnvelopeDue)[0].text.contains("the key of `dan` expires at"));
+    assert!(findings_of(&machine, Kind::EnvelopeDue)[0].text.contains("the key of `dan` expires at"));
 }
 
 #[test]
-fn the_login_of_a_drill_is_no_opening() {
+fn a_drill_does_not_count_as_an_opening() {
     let mut machine = printed();
-    let seen = opening(&machine, ID);
+    let report = opening(&machine, ID);
     machine.wait(Span(1));
     machine.ok(DrillEnvelope { id: ID, has_passed: false });
-    machine.refused(Code::Conflict, seen);
+    machine.refused(Code::Conflict, report);
 }
 
 #[test]
-fn it_outlives_who_sealed_it_and_needs_replacing_when_a_holder_leaves() {
+fn an_envelope_outlives_its_requester_and_needs_replacing_when_a_holder_leaves() {
     let mut machine = printed();
-    let leaves = |owner: &str| RecordDeparture { owner: owner.into(), has_left: true, reason: "why".into() };
-    machine.ok(leaves("ann"));
+    let departure = |owner: &str| RecordDeparture { owner: owner.into(), has_left: true, reason: "why".into() };
+    machine.ok(departure("ann"));
     assert!(machine.state.sealed_envelope(ID).is_ok());
-    machine.ok(leaves("dan"));
-    assert_eq!(objects(&machine, Kind::EnvelopeDue), ["grant/bg-1/replace"]);
+    machine.ok(departure("dan"));
+    assert_eq!(finding_objects(&machine, Kind::EnvelopeDue), ["grant/bg-1/replace"]);
     machine.refused(Code::WrongStage, PrintEnvelope { id: ID });
     machine.refused(Code::InvalidRequest, seal());
     machine.ok(opening(&machine, ID));

@@ -14,7 +14,7 @@ use crate::{
 };
 
 #[test]
-fn revisions_are_dense_and_a_consumer_is_owed_what_comes_after_it() {
+fn revisions_have_no_gaps_and_a_new_consumer_starts_at_the_latest() {
     let mut machine = Machine::alternating();
     for round in 1..=5 {
         let id = machine.trigger();
@@ -40,7 +40,7 @@ fn the_history_is_bounded_and_says_where_it_starts() {
 }
 
 #[test]
-fn a_revocation_that_nobody_answered_does_not_become_answered_by_being_old() {
+fn an_unacknowledged_revocation_stays_so_after_its_event_is_pruned() {
     let mut machine = Machine::alternating();
     machine.ok(consumer("edge", true));
     machine.ok(revoke(RevocationSubject::Credential(name("orders-db")), ReasonCode::Hold));
@@ -54,7 +54,7 @@ fn a_revocation_that_nobody_answered_does_not_become_answered_by_being_old() {
 }
 
 #[test]
-fn a_drain_waits_on_though_its_event_has_left_the_history() {
+fn a_drain_keeps_waiting_after_its_event_is_pruned() {
     let mut machine = Machine::alternating();
     machine.ok(consumer("edge", true));
     let id = machine.trigger();
@@ -65,7 +65,7 @@ fn a_drain_waits_on_though_its_event_has_left_the_history() {
     machine.ok(consumer("late", true));
     assert_eq!(machine.stage(id), RotationStage::Drain);
 
-    // Answers for later events must not carry the cursor over the one that is waited for.
+    // Receipts for later events must not move the cursor past the awaited one.
     machine.deliver("edge");
     machine.enforce("edge", machine.state.revision());
     assert_eq!((machine.stage(id), machine.consumer("edge").enforced.cursor()), (RotationStage::Drain, 0));
@@ -75,7 +75,7 @@ fn a_drain_waits_on_though_its_event_has_left_the_history() {
 }
 
 #[test]
-fn a_rare_subscriber_catches_up_without_counting_what_was_not_for_it() {
+fn the_cursor_skips_a_large_range_of_unrelated_revisions() {
     let mut machine = Machine::alternating();
     machine.ok(consumer("edge", true));
     machine.skip_revisions(1_000_000_000_000);
@@ -87,7 +87,7 @@ fn a_rare_subscriber_catches_up_without_counting_what_was_not_for_it() {
 }
 
 #[test]
-fn silence_past_the_deadline_is_audited_once() {
+fn a_missed_receipt_deadline_is_audited_once() {
     let mut machine = Machine::alternating();
     machine.ok(consumer("edge", true));
     machine.ok(consumer("curious", false));
@@ -95,7 +95,7 @@ fn silence_past_the_deadline_is_audited_once() {
     assert_eq!(machine.state.next_due(), Some(machine.now.plus(Span::minutes(5))));
     machine.wait(Span::minutes(5));
     machine.tick();
-    assert_eq!(machine.audited("receipt.overdue"), 1);
+    assert_eq!(machine.audit_count("receipt.overdue"), 1);
     let record = machine.state.audit().values().rfind(|row| row.action == "receipt.overdue").unwrap();
     assert_eq!(record.object, "event/1");
     assert!(record.detail.contains("edge") && !record.detail.contains("curious"));
@@ -110,19 +110,19 @@ fn an_event_enforced_in_time_is_not_escalated() {
     machine.deliver("edge");
     machine.enforce("edge", 1);
     machine.wait(Span::minutes(5));
-    assert_eq!(machine.audited("receipt.overdue"), 0);
+    assert_eq!(machine.audit_count("receipt.overdue"), 0);
 }
 
 #[test]
-fn silence_is_audited_before_an_event_leaves_the_history() {
+fn a_missing_receipt_is_audited_before_its_event_is_pruned() {
     let mut machine = Machine::alternating();
     machine.ok(consumer("edge", true));
     machine.append_events(caps::MAX_FEED_EVENTS + 1);
-    assert_eq!(machine.audited("receipt.overdue"), 1);
+    assert_eq!(machine.audit_count("receipt.overdue"), 1);
 }
 
 #[test]
-fn a_consumer_subscribes_to_something_that_exists() {
+fn a_subscription_must_name_existing_resources() {
     let mut machine = Machine::alternating();
     let put = |subscription| PutConsumer { subscription, ..consumer("edge", true) };
     machine.refused(Code::EmptySubscription, put(Subscription::default()));
@@ -138,7 +138,7 @@ fn a_consumer_subscribes_to_something_that_exists() {
 }
 
 #[test]
-fn a_wider_subscription_owes_nothing_of_the_past() {
+fn widening_a_subscription_does_not_include_past_events() {
     let mut machine = Machine::alternating();
     machine.ok(super::machine::target("other"));
     let narrow = Subscription { targets: [name("other")].into(), ..Subscription::default() };
@@ -154,7 +154,7 @@ fn a_wider_subscription_owes_nothing_of_the_past() {
 }
 
 #[test]
-fn nothing_is_delivered_that_does_not_exist() {
+fn delivery_of_an_unknown_revision_or_to_an_unknown_consumer_is_refused() {
     let mut machine = Machine::alternating();
     machine.ok(consumer("edge", true));
     machine.append_events(2);
@@ -163,11 +163,11 @@ fn nothing_is_delivered_that_does_not_exist() {
     machine.refused(Code::UnknownConsumer, deliver("nobody", 1));
     assert_eq!(machine.ok(deliver("edge", 2)), CommandEffect::Changed);
     assert_eq!(machine.ok(deliver("edge", 1)), CommandEffect::Unchanged);
-    assert_eq!(machine.consumer("edge").delivered, 2, "never goes back");
+    assert_eq!(machine.consumer("edge").delivered, 2, "the delivery cursor never decreases");
 }
 
 #[test]
-fn an_overlap_of_nothing_ends_at_once() {
+fn a_zero_overlap_ends_immediately() {
     let mut machine = Machine::alternating();
     machine.ok(consumer("edge", true));
     let put = schedule("nightly", "orders-db");

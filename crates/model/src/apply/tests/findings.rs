@@ -1,10 +1,10 @@
-//! What is found by itself: each has its owner, its reason and the next step, and is gone when its cause is.
+//! Automatic findings: each has an owner, a reason and a next step, and clears with its cause.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
     Machine,
-    lease::{ask, issue, lease, machine, make, template},
+    lease::{issue_lease, issue, lease, machine, create_login, template},
     machine::{START, adopt, consumer, credential, identity, target},
     name,
 };
@@ -28,8 +28,8 @@ use crate::{
     timing::Timing,
 };
 
-pub(super) fn found(machine: &Machine, kind: Kind) -> Vec<Finding> {
-    let all = Notification {
+pub(super) fn findings_of(machine: &Machine, kind: Kind) -> Vec<Finding> {
+    let notification = Notification {
         name: name("all"),
         owner: "ann".into(),
         settings: NotificationSettings { events: [kind].into(), ..Default::default() },
@@ -43,33 +43,33 @@ pub(super) fn found(machine: &Machine, kind: Kind) -> Vec<Finding> {
         failure: None,
         recurrences: BTreeMap::new(),
     };
-    machine.state.findings_for_notification(&all, machine.now, &BTreeMap::new())
+    machine.state.findings_for_notification(&notification, machine.now, &BTreeMap::new())
 }
 
-pub(super) fn objects(machine: &Machine, kind: Kind) -> Vec<String> {
-    found(machine, kind).into_iter().map(|it| it.object).collect()
+pub(super) fn finding_objects(machine: &Machine, kind: Kind) -> Vec<String> {
+    findings_of(machine, kind).into_iter().map(|finding| finding.object).collect()
 }
 
 #[test]
-fn more_than_was_declared_at_first_is_found_until_somebody_has_looked() {
+fn privilege_growth_is_a_finding_until_it_is_closed() {
     let mut machine = machine();
-    assert_eq!(found(&machine, Kind::PrivilegeGrown), []);
+    assert_eq!(findings_of(&machine, Kind::PrivilegeGrown), []);
     machine.ok(PutLeaseTemplate { max_ttl: Span::hours(2), ..template() });
     machine.ok(PutTarget { break_glass_roles: vec!["reader".into(), "admin".into()], ..target("db") });
-    let grown = found(&machine, Kind::PrivilegeGrown);
+    let grown = findings_of(&machine, Kind::PrivilegeGrown);
     assert_eq!(grown[0].owners, ["payments"]);
     assert_eq!(grown[0].text, "alice lets template `read-db` lease more at `db`: 2h instead of 1h");
     assert!(grown[1].text.contains("hand out admin too"), "{}", grown[1].text);
     assert_eq!(grown[0].next_step, "revolve finding close find-1 --reason REASON");
     machine.ok(CloseFinding { id: FindingId(1), reason: "seen".into() });
     machine.refused(Code::UnknownFinding, CloseFinding { id: FindingId(1), reason: "seen".into() });
-    assert_eq!(objects(&machine, Kind::PrivilegeGrown), ["target/db"]);
+    assert_eq!(finding_objects(&machine, Kind::PrivilegeGrown), ["target/db"]);
     machine.ok(PutLeaseTemplate { max_ttl: Span::hours(1), ..template() });
-    assert_eq!(objects(&machine, Kind::PrivilegeGrown), ["target/db"], "less is no finding");
+    assert_eq!(finding_objects(&machine, Kind::PrivilegeGrown), ["target/db"], "reducing privileges raises no finding");
 }
 
 #[test]
-fn a_node_is_away_since_it_fell_silent_whenever_a_later_leader_noticed() {
+fn a_node_away_finding_dates_from_when_the_node_fell_silent() {
     let mut machine = machine();
     let id = NodeId(1);
     machine.ok(AnnounceNode { id, client_address: "a:1".into(), version: "0.1.0".into() });
@@ -88,30 +88,30 @@ fn a_node_is_away_since_it_fell_silent_whenever_a_later_leader_noticed() {
 }
 
 #[test]
-fn a_secret_that_is_asked_for_twice_is_found() {
+fn a_second_reveal_or_a_renewal_from_another_address_is_a_finding() {
     let mut machine = machine();
     let (role, ticket, reason) = ("reader".to_owned(), "T".to_owned(), "why".to_owned());
     machine.ok(RequestGrant { target: name("db"), role, duration: Span::hours(1), ticket, reason });
     let id = GrantId(1);
     machine.ok_by("bob", ApproveGrant { id });
-    make(&mut machine, id);
+    create_login(&mut machine, id);
     machine.ok(RevealGrant { id });
     machine.refused(Code::AlreadyRevealed, RevealGrant { id });
     machine.refused(Code::AlreadyRevealed, RevealGrant { id });
-    let twice = found(&machine, Kind::CredentialReused);
-    assert_eq!(twice[0].text, "alice asked for the secret of bg-1 once more (2 times)");
+    let reused = findings_of(&machine, Kind::CredentialReused);
+    assert_eq!(reused[0].text, "alice asked for the secret of bg-1 once more (2 times)");
 
-    let lent = ask(&mut machine, IssueLease { from: "10.0.0.1".into(), ..issue("t") });
-    make(&mut machine, lent);
-    machine.ok(RenewLease { id: lent, ttl: Span::minutes(20), from: "10.0.0.1".into() });
-    assert_eq!(found(&machine, Kind::CredentialReused).len(), 1);
+    let lease_id = issue_lease(&mut machine, IssueLease { from: "10.0.0.1".into(), ..issue("t") });
+    create_login(&mut machine, lease_id);
+    machine.ok(RenewLease { id: lease_id, ttl: Span::minutes(20), from: "10.0.0.1".into() });
+    assert_eq!(findings_of(&machine, Kind::CredentialReused).len(), 1);
     machine.attempt(
-        crate::process::attempt::Job::Grant(lent),
+        crate::process::attempt::Job::Grant(lease_id),
         crate::process::attempt::Step::Install,
         crate::process::attempt::StepOutcome::Done { note: String::new() },
     );
-    machine.ok(RenewLease { id: lent, ttl: Span::minutes(30), from: "10.9.9.9".into() });
-    assert_eq!(objects(&machine, Kind::CredentialReused), ["grant/bg-1", "lease/lease-1"]);
+    machine.ok(RenewLease { id: lease_id, ttl: Span::minutes(30), from: "10.9.9.9".into() });
+    assert_eq!(finding_objects(&machine, Kind::CredentialReused), ["grant/bg-1", "lease/lease-1"]);
 }
 
 #[test]
@@ -120,22 +120,22 @@ fn a_lease_outside_its_window_is_refused_and_found() {
     let window = Timing::cron("* 8-17 * * *", "UTC", START).unwrap();
     machine.ok(PutLeaseTemplate { window: Some(window), ..template() });
     machine.refused(Code::OffSchedule, issue("t"));
-    assert_eq!(objects(&machine, Kind::LeaseOffSchedule), ["identity/report"]);
+    assert_eq!(finding_objects(&machine, Kind::LeaseOffSchedule), ["identity/report"]);
     machine.wait(Span::hours(8));
-    ask(&mut machine, issue("t"));
+    issue_lease(&mut machine, issue("t"));
     machine.wait(Span(Span::hours(10).0 - 1));
-    ask(&mut machine, issue("t"));
+    issue_lease(&mut machine, issue("t"));
     machine.wait(Span(1));
     machine.refused(Code::OffSchedule, issue("t"));
 }
 
 #[test]
-fn a_burst_locks_until_a_person_says_why() {
+fn a_lease_burst_locks_the_identity_until_it_is_unlocked() {
     let mut machine = machine();
     machine.ok(PutLeaseTemplate { at_once: 0, per_minute: 3, ..template() });
-    let first = ask(&mut machine, issue("t"));
+    let first = issue_lease(&mut machine, issue("t"));
     for _ in 0..2 {
-        ask(&mut machine, issue("t"));
+        issue_lease(&mut machine, issue("t"));
     }
     let stamped = crate::command::StampedCommand {
         at: machine.now,
@@ -145,16 +145,16 @@ fn a_burst_locks_until_a_person_says_why() {
     assert_eq!(machine.state.apply(&stamped).unwrap_err().code, Code::LeaseBurst);
     assert!(lease(&machine, first).ended.is_some(), "all of its leases end");
     machine.refused(Code::IdentityLocked, issue("t"));
-    assert_eq!(objects(&machine, Kind::LeaseBurst), ["identity/report"]);
+    assert_eq!(finding_objects(&machine, Kind::LeaseBurst), ["identity/report"]);
     machine.wait(Span::seconds(1));
     machine.ok(UnlockIdentity { name: name("report"), reason: "a loop, mended".into() });
     machine.wait(Span::seconds(1));
     // Leases from before the unlock do not count.
     for _ in 0..3 {
-        ask(&mut machine, issue("t"));
+        issue_lease(&mut machine, issue("t"));
     }
-    let again = crate::command::StampedCommand { at: machine.now, ..stamped };
-    assert_eq!(machine.state.apply(&again).unwrap_err().code, Code::LeaseBurst);
+    let repeated = crate::command::StampedCommand { at: machine.now, ..stamped };
+    assert_eq!(machine.state.apply(&repeated).unwrap_err().code, Code::LeaseBurst);
 }
 
 #[test]
@@ -167,7 +167,7 @@ fn a_consumer_that_reads_logins_of_two_environments_is_found() {
     machine.ok(PutCredential { identity: name("trial"), adopt, ..credential("trial-db", strategy) });
     machine.ok(consumer("api", false));
     for read in ["orders-db", "trial-db"] {
-        assert_eq!(objects(&machine, Kind::EnvironmentsMixed), [""; 0]);
+        assert_eq!(finding_objects(&machine, Kind::EnvironmentsMixed), [""; 0]);
         machine.ok(RecordSecretRead {
             credential: name(read),
             version: 1,
@@ -175,7 +175,7 @@ fn a_consumer_that_reads_logins_of_two_environments_is_found() {
             address: String::new(),
         });
     }
-    let [found] = &found(&machine, Kind::EnvironmentsMixed)[..] else { panic!("one") };
+    let [found] = &findings_of(&machine, Kind::EnvironmentsMixed)[..] else { panic!("one") };
     assert_eq!(found.text, "consumer `api` reads `orders-db` of production and `trial-db` of staging");
 }
 
@@ -191,7 +191,7 @@ fn a_credential_that_two_consumers_read_is_found() {
             reader: Some(name(reader)),
             address: String::new(),
         });
-        objects(&machine, Kind::CredentialShared)
+        finding_objects(&machine, Kind::CredentialShared)
     };
     assert_eq!(read("api"), [""; 0]);
     assert_eq!(read("api"), [""; 0]);
@@ -199,20 +199,20 @@ fn a_credential_that_two_consumers_read_is_found() {
 }
 
 #[test]
-fn standing_logins_lost_owners_and_what_nobody_uses_are_found() {
+fn standing_access_departed_owners_and_unused_identities_are_findings() {
     let mut machine = Machine::alternating();
     machine.ok(RaiseLevel { to: Level::NEWEST });
-    assert_eq!(found(&machine, Kind::StandingAccess), []);
+    assert_eq!(findings_of(&machine, Kind::StandingAccess), []);
     machine.ok(PutLeaseTemplate { identities: [name("orders")].into(), ..template() });
-    assert_eq!(objects(&machine, Kind::StandingAccess), ["credential/orders-db"]);
+    assert_eq!(finding_objects(&machine, Kind::StandingAccess), ["credential/orders-db"]);
 
     machine.ok(RecordDeparture { owner: "payments".into(), has_left: true, reason: "left".into() });
-    assert_eq!(objects(&machine, Kind::OwnerGone), ["identity/orders"]);
+    assert_eq!(finding_objects(&machine, Kind::OwnerGone), ["identity/orders"]);
 
     machine.ok(identity("idle"));
     machine.wait(caps::UNUSED_AFTER);
     machine.ok(identity("fresh"));
-    let unused: BTreeSet<_> = objects(&machine, Kind::IdentityUnused).into_iter().collect();
+    let unused: BTreeSet<_> = finding_objects(&machine, Kind::IdentityUnused).into_iter().collect();
     assert_eq!(unused, ["identity/idle".to_owned()].into());
 }
 
@@ -220,13 +220,13 @@ fn standing_logins_lost_owners_and_what_nobody_uses_are_found() {
 fn break_glass_that_became_routine_is_found() {
     let mut machine = machine();
     for number in 1..=3 {
-        assert_eq!(found(&machine, Kind::BreakglassRoutine), []);
+        assert_eq!(findings_of(&machine, Kind::BreakglassRoutine), []);
         let (role, ticket, reason) = ("reader".to_owned(), "T".to_owned(), "why".to_owned());
         machine.ok(RequestGrant { target: name("db"), role, duration: Span::hours(1), ticket, reason });
         machine.ok_by("bob", ApproveGrant { id: GrantId(number) });
         machine.wait(Span::days(1));
     }
-    assert_eq!(objects(&machine, Kind::BreakglassRoutine), ["target/db/reader"]);
+    assert_eq!(finding_objects(&machine, Kind::BreakglassRoutine), ["target/db/reader"]);
     machine.wait(caps::ROUTINE_GRANT_WINDOW);
-    assert_eq!(found(&machine, Kind::BreakglassRoutine), []);
+    assert_eq!(findings_of(&machine, Kind::BreakglassRoutine), []);
 }

@@ -16,7 +16,7 @@ fn declare_at(machine: &mut Machine, host: &str) {
     machine.ok(PutTarget { params: [("host".into(), host.into())].into(), admin: None, ..target("db") });
 }
 
-fn former(machine: &Machine, version: u32) -> Vec<(String, bool)> {
+fn former_servers(machine: &Machine, version: u32) -> Vec<(String, bool)> {
     let servers = machine.state.former_servers_of(&name("db"), machine.version(version).created);
     servers.map(|server| (server.address.clone(), server.has_same_access)).collect()
 }
@@ -26,16 +26,16 @@ fn an_old_server_is_kept_for_the_logins_that_existed_there_until_it_is_forgotten
     let mut machine = Machine::alternating();
     machine.ok(RaiseLevel { to: Level::NEWEST });
     declare_at(&mut machine, "DB.internal");
-    assert_eq!(former(&machine, 1), [], "that is the same server");
+    assert_eq!(former_servers(&machine, 1), [], "that is the same server");
     declare_at(&mut machine, "new.internal");
-    assert_eq!(former(&machine, 1), [("db.internal:5432".to_owned(), true)]);
+    assert_eq!(former_servers(&machine, 1), [("db.internal:5432".to_owned(), true)]);
     machine.wait(Span::seconds(1));
     let id = machine.trigger();
     machine.run(id);
-    assert_eq!(former(&machine, 2), []);
+    assert_eq!(former_servers(&machine, 2), []);
 
     machine.ok(PutTarget { admin: Some(sealed(3)), ..target("db") });
-    assert_eq!(former(&machine, 1), [("new.internal:5432".to_owned(), false)], "back, with another secret");
+    assert_eq!(former_servers(&machine, 1), [("new.internal:5432".to_owned(), false)], "the original host is back, with another admin secret");
     machine.ok(ForgetOldServers { name: name("db"), reason: "it was shut down".into() });
-    assert_eq!(former(&machine, 1), []);
+    assert_eq!(former_servers(&machine, 1), []);
 }

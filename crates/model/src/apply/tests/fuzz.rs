@@ -4,7 +4,7 @@ use fuzzing::{INPUTS, survives, survives_text};
 
 use super::{
     Machine,
-    keys::{NEW, OLD, added, announced, resealed, rewrapped, under},
+    keys::{NEW, OLD, add_data_key, announce_keys, reseal_values, rewrap_keys, sealed_under},
     machine::{alternating, consumer, identity, overlapping, revoke, single, target},
 };
 use crate::{
@@ -14,7 +14,7 @@ use crate::{
     name::NodeId,
 };
 
-/// States with something of everything in them, each with the commands that led to it.
+/// States with many kinds of rows, each with the commands that led to it.
 fn histories() -> Vec<Machine> {
     [alternating(), single(), overlapping()]
         .into_iter()
@@ -24,15 +24,15 @@ fn histories() -> Vec<Machine> {
             machine.ok(consumer("edge", true));
             let id = machine.trigger();
             machine.run(id);
-            let held = RevocationSubject::Credential(super::name("orders-db"));
-            machine.ok(revoke(held, ReasonCode::Hold));
-            machine.ok(added(1));
-            machine.ok(PutTarget { admin: Some(under(1, 3)), ..target("db") });
-            machine.ok(added(2));
-            machine.ok(resealed(&machine.state, 1, 2));
+            let subject = RevocationSubject::Credential(super::name("orders-db"));
+            machine.ok(revoke(subject, ReasonCode::Hold));
+            machine.ok(add_data_key(1));
+            machine.ok(PutTarget { admin: Some(sealed_under(1, 3)), ..target("db") });
+            machine.ok(add_data_key(2));
+            machine.ok(reseal_values(&machine.state, 1, 2));
             machine.ok(DestroyDataKey { id: 1 });
-            machine.ok(announced(1, &[OLD, NEW]));
-            machine.ok(rewrapped(&machine.state, &[1]));
+            machine.ok(announce_keys(1, &[OLD, NEW]));
+            machine.ok(rewrap_keys(&machine.state, &[1]));
             machine.ok(FinishRootKey { id: OLD, nodes: [NodeId(1)].into(), reason: "done".into() });
             machine
         })
@@ -57,17 +57,17 @@ fn single_commands_of_any_content_are_applied_or_refused() {
 
 #[test]
 fn rows_of_any_content_are_loaded_or_refused() {
-    let whole = |machine: &Machine| machine.state.records().collect::<Vec<_>>();
+    let records_of = |machine: &Machine| machine.state.records().collect::<Vec<_>>();
     let encode = |records: &[_]| postcard::to_stdvec(records).unwrap();
-    let mut seeds: Vec<Vec<u8>> = histories().iter().map(|machine| encode(&whole(machine))).collect();
+    let mut seeds: Vec<Vec<u8>> = histories().iter().map(|machine| encode(&records_of(machine))).collect();
     for machine in histories() {
-        seeds.extend(whole(&machine).chunks(1).map(encode));
+        seeds.extend(records_of(&machine).chunks(1).map(encode));
     }
     survives(INPUTS, seeds, fuzz::rows);
 }
 
 #[test]
-fn words_of_schedules_are_read_or_refused() {
+fn arbitrary_schedule_expressions_are_parsed_or_refused() {
     let seeds = [
         "UTC\n0 3 * * 1",
         "Europe/Prague\n*/15 9-17 1,15 JAN-MAR MON-FRI",

@@ -1,4 +1,4 @@
-//! What gates report: their fixed passwords, which a revocation for compromise ends, and the use of their limits.
+//! Reports from gates: their fixed passwords, which a revocation for compromise invalidates, and their limit usage.
 
 use super::{
     Machine,
@@ -28,7 +28,7 @@ use crate::{
 const FIRST: RevocationId = RevocationId(1);
 
 #[test]
-fn a_compromise_ends_the_password_until_it_is_replaced_and_the_evidence_follows_the_gate() {
+fn a_compromise_invalidates_the_password_and_evidence_tracks_the_reports() {
     let mut machine = with_gate();
     machine.ok(report(1, false));
     assert!(!report(1, false).changes_state(&machine.state));
@@ -52,7 +52,7 @@ fn a_compromise_ends_the_password_until_it_is_replaced_and_the_evidence_follows_
 }
 
 #[test]
-fn other_reasons_leave_the_password_and_a_version_that_is_gone_still_ends_it() {
+fn only_a_compromise_invalidates_the_password_even_for_a_revoked_version() {
     let mut machine = with_gate();
     machine.ok(report(1, false));
     let version = |code| revoke(RevocationSubject::Version(name("orders-db"), 1), code);
@@ -71,7 +71,7 @@ fn other_reasons_leave_the_password_and_a_version_that_is_gone_still_ends_it() {
 }
 
 #[test]
-fn a_gate_that_had_not_reported_is_named_until_its_password_changes() {
+fn an_unreported_gate_stays_in_the_evidence_until_its_password_changes() {
     let mut machine = with_gate();
     machine.ok(ReportPasswords { passwords: Vec::new(), is_complete: false, ..report(1, false) });
     compromise(&mut machine);
@@ -105,7 +105,7 @@ fn a_gate_that_runs_only_on_standard_input_settles_a_compromise_with_a_new_passw
 }
 
 #[test]
-fn a_restore_ends_the_passwords_of_the_backup_and_names_a_listener_with_another() {
+fn a_restore_invalidates_known_passwords_and_marks_others_unverified() {
     let mut machine = with_gate();
     machine.ok(report(1, false));
     machine.state.drain_ledger();
@@ -113,7 +113,7 @@ fn a_restore_ends_the_passwords_of_the_backup_and_names_a_listener_with_another(
     machine.wait(Span::seconds(1));
     machine.ok(report(2, false));
     compromise(&mut machine);
-    let how = RestoreParams {
+    let params = RestoreParams {
         at: machine.now,
         by: "ann".into(),
         backup_at,
@@ -121,7 +121,7 @@ fn a_restore_ends_the_passwords_of_the_backup_and_names_a_listener_with_another(
         skipped_revisions: 0,
         consumer_records: Default::default(),
     };
-    restored.restore(machine.state.drain_ledger().into_iter().map(Ok::<_, LedgerChainError>), &how).unwrap();
+    restored.restore(machine.state.drain_ledger().into_iter().map(Ok::<_, LedgerChainError>), &params).unwrap();
     machine.state = restored;
     assert_eq!(report(1, false).revoked_listeners(&machine.state), [("legacy", FIRST)]);
     machine.ok(report(2, false));
@@ -130,7 +130,7 @@ fn a_restore_ends_the_passwords_of_the_backup_and_names_a_listener_with_another(
 }
 
 #[test]
-fn counters_add_up_also_when_there_are_too_many_and_a_name_starts_again_after_a_pause() {
+fn limit_counters_are_merged_without_loss_and_reset_after_an_idle_period() {
     let mut machine = with_gate();
     let rows = |machine: &Machine| machine.state.limit_use(&name("orders"), "chat", machine.now).rows;
     for counter in 1..=300 {
@@ -197,12 +197,12 @@ fn compromise(machine: &mut Machine) {
 
 fn evidence(machine: &Machine) -> Vec<(Option<&str>, PlaceStatus)> {
     let all = machine.state.password_evidence(machine.state.revocations.get(&FIRST).unwrap());
-    all.into_iter().map(|it| (it.listener, it.status)).collect()
+    all.into_iter().map(|entry| (entry.listener, entry.status)).collect()
 }
 
-/// Those about gates.
+/// The kinds of the findings about gates.
 fn findings(machine: &Machine) -> Vec<Kind> {
     let kinds = [Kind::EndOutstanding, Kind::ReplacementMissing];
     let all = machine.state.findings_of_kinds(kinds, &ResourceSelector::default(), machine.now, &[].into());
-    all.into_iter().filter(|it| it.object.starts_with("consumer/")).map(|it| it.kind).collect()
+    all.into_iter().filter(|finding| finding.object.starts_with("consumer/")).map(|finding| finding.kind).collect()
 }

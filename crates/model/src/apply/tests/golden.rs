@@ -8,7 +8,7 @@ use serde::Serialize;
 
 use commands::{
     admission, certificate, commands, join_token, notification, policy, sign_in, stream, stream_changes,
-    taken, task, template, token, without,
+    backup_completed, task, template, token, revoke_certificate,
 };
 
 use super::machine::{
@@ -17,7 +17,7 @@ use super::machine::{
 };
 use super::{
     Machine,
-    keys::{NEW, OLD, added, announced, under},
+    keys::{NEW, OLD, add_data_key, announce_keys, sealed_under},
     name,
 };
 use crate::{
@@ -195,7 +195,7 @@ fn plain_enums_keep_their_numbers() {
     ]);
     let stages = [S::ProveRefused, S::Rollback, S::Quarantined, S::Settled, S::Aborted];
     assert_eq!(stages.map(|stage| stage as u8), [8, 9, 10, 11, 12]);
-    assert_eq!([S::Prepare, S::Drain].map(|stage| stage as u8), [0, 5], "also the bits of `Passed`");
+    assert_eq!([S::Prepare, S::Drain].map(|stage| stage as u8), [0, 5], "also the bits of `CompletedStages`");
     use GrantStage as G;
     assert_numbered(&[G::Requested, G::Prepare, G::Install, G::Uncertain, G::Active, G::Retire, G::Sever]);
     let stages = [G::ProveRefused, G::Remove, G::AwaitingReview, G::Reviewed, G::Denied, G::Lapsed];
@@ -359,7 +359,7 @@ fn an_envelope_keeps_its_fields_and_their_order() {
     assert_eq!(hex(&postcard::to_stdvec(&envelope).unwrap()), "02010161016201630103010405");
 }
 
-/// Every row of a state that holds each kind of it: fields and their order, digest and hash chain included.
+/// Snapshots a state with a row of each table, including field order, the digest and the hash chain.
 #[test]
 fn rows_keep_their_fields_and_their_order() {
     let mut machine = Machine::alternating();
@@ -367,8 +367,8 @@ fn rows_keep_their_fields_and_their_order() {
     machine.ok(PutStore { name: name("files"), kind: "file".into(), params: [].into(), access });
     machine.ok(consumer("edge", true));
     machine.ok(token());
-    machine.ok(added(1));
-    machine.ok(AddSigningKey { sealed: under(1, 9) });
+    machine.ok(add_data_key(1));
+    machine.ok(AddSigningKey { sealed: sealed_under(1, 9) });
     machine.ok(consumer("signals", true));
     for change in [0, 3, 2].map(|number| stream_changes().swap_remove(number)) {
         machine.ok(ChangeStream { consumer: name("signals"), ..stream(change) });
@@ -379,8 +379,8 @@ fn rows_keep_their_fields_and_their_order() {
     machine.ok(RemoveNode { node: NodeId(3), reason: "why".into(), highest: NodeId(3) });
     machine.ok(revoke(RevocationSubject::Version(name("orders-db"), 1), ReasonCode::Hold));
     machine.ok(certificate());
-    machine.ok(without(CertificateSubject::Certificate("4f0c6a".parse().unwrap())));
-    machine.ok(without(CertificateSubject::Node(NodeId(2))));
+    machine.ok(revoke_certificate(CertificateSubject::Certificate("4f0c6a".parse().unwrap())));
+    machine.ok(revoke_certificate(CertificateSubject::Node(NodeId(2))));
     let rotation = machine.trigger();
     machine.perform(rotation, &[Step::Prepare]);
     machine.attempt(Job::Rotation(rotation), Step::Install, failed(FailureClass::Retryable, Span(5)));
@@ -388,15 +388,15 @@ fn rows_keep_their_fields_and_their_order() {
     machine.ok(RequestGrant { target: name("db"), role, duration: Span::minutes(45), ticket, reason });
     machine.ok_by("bob", ApproveGrant { id: GrantId(1) });
     machine.begin(Job::Grant(GrantId(1)), Step::Prepare);
-    machine.ok(added(2));
-    machine.ok(announced(2, &[OLD, NEW]));
+    machine.ok(add_data_key(2));
+    machine.ok(announce_keys(2, &[OLD, NEW]));
     let lost = LostSecret { credential: name("orders-db"), version: 2, since: Time(3) };
     machine.state.lost.put(lost.credential.clone(), lost);
     let accepted_loss = Some("why".to_owned());
     let (backup, ledger) = (LedgerHead::default(), LedgerHead { sequence: 2, hash: [2; 32] });
     machine.ok(RecordRestore { backup_at: Time(2), backup, ledger, accepted_loss });
     machine.ok(ConfirmRestore { reason: "seen".into() });
-    machine.ok(taken(7));
+    machine.ok(backup_completed(7));
     machine.ok(notification());
     machine.ok(template());
     machine.ok(RaiseLevel { to: Level(2) });
@@ -433,7 +433,7 @@ fn rows_keep_their_fields_and_their_order() {
 
 /// Rows that would need a long history of commands.
 fn put_rows_directly(machine: &mut Machine) {
-    let look = LoginCheck {
+    let login_check = LoginCheck {
         credential: name("orders-db"),
         version: 1,
         at: Time(4),
@@ -456,5 +456,5 @@ fn put_rows_directly(machine: &mut Machine) {
         changed: Time(4),
     };
     machine.state.networks.put(name("dmz"), network);
-    machine.state.login_checks.put((look.credential.clone(), 1), look);
+    machine.state.login_checks.put((login_check.credential.clone(), 1), login_check);
 }

@@ -2,7 +2,7 @@
 
 use super::{
     Machine,
-    findings::found,
+    findings::findings_of,
     machine::{alternating, credential, revoke},
     name,
 };
@@ -26,7 +26,7 @@ fn lock(machine: &mut Machine) -> Option<RotationId> {
 }
 
 #[test]
-fn a_lock_closes_users_that_were_never_rotated_and_does_not_call_them_refused() {
+fn a_lock_disables_inherited_users_without_reporting_them_as_refused() {
     let mut machine = Machine::with_target();
     machine.ok(credential("orders-db", alternating()));
     let id = lock(&mut machine).unwrap();
@@ -44,7 +44,7 @@ fn a_lock_closes_users_that_were_never_rotated_and_does_not_call_them_refused() 
 }
 
 #[test]
-fn the_user_whose_turn_never_came_is_closed_with_the_credential_and_not_with_one_version() {
+fn an_unrotated_user_is_disabled_with_its_credential_but_not_with_one_version() {
     let mut machine = Machine::alternating();
     let id = lock(&mut machine).unwrap();
     assert_eq!(machine.rotation(id).inherited, ["orders_b"]);
@@ -59,7 +59,7 @@ fn the_user_whose_turn_never_came_is_closed_with_the_credential_and_not_with_one
 }
 
 #[test]
-fn a_user_that_cannot_be_closed_is_told_and_holds_up_nothing() {
+fn a_user_that_cannot_be_disabled_is_a_finding_and_does_not_block_the_rotation() {
     let mut machine = Machine::alternating();
     let id = lock(&mut machine).unwrap();
     let at =
@@ -67,9 +67,9 @@ fn a_user_that_cannot_be_closed_is_told_and_holds_up_nothing() {
     let places = vec![VersionObservation { version: INHERITED_VERSION, at }];
     machine.attempt(Job::Rotation(id), Step::Retire, StepOutcome::Seen { note: String::new(), places });
     machine.run(id);
-    assert_eq!(machine.standing(1), VersionState::Destroyed);
+    assert_eq!(machine.version_state(1), VersionState::Destroyed);
     assert_eq!(
-        found(&machine, Kind::EndOutstanding)[0].text,
+        findings_of(&machine, Kind::EndOutstanding)[0].text,
         "`orders_b` may still log in at `db`, end it there: denied"
     );
 }

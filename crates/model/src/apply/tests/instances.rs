@@ -2,7 +2,7 @@
 
 use super::{
     Machine,
-    findings::found,
+    findings::findings_of,
     machine::{consumer, revoke, schedule},
     name,
 };
@@ -64,18 +64,18 @@ impl Rollout {
         self.machine.ok(RemoveInstance { consumer: name("edge"), instance: instance.into() });
     }
 
-    fn answer(&mut self, instance: &str, receipt: Receipt) {
+    fn send_receipt(&mut self, instance: &str, receipt: Receipt) {
         let answer = ConsumerAck { consumer: name("edge"), receipt, ranges: vec![(1, self.revision())] };
         self.machine
             .ok_by("edge", AcknowledgeEvents { answers: vec![answer], instances: vec![instance.into()] });
     }
 
     pub(super) fn enforce(&mut self, instance: &str) {
-        self.answer(instance, Receipt::Enforced);
+        self.send_receipt(instance, Receipt::Enforced);
     }
 
     pub(super) fn fail(&mut self, instance: &str) {
-        self.answer(instance, Receipt::Failed { detail: "exited with 1".into() });
+        self.send_receipt(instance, Receipt::Failed { detail: "exited with 1".into() });
     }
 
     pub(super) fn gets_turn(&mut self, instance: &str, revision: u64) -> bool {
@@ -93,7 +93,7 @@ impl Rollout {
     }
 
     fn halted(&self) -> Vec<String> {
-        found(&self.machine, Kind::RolloutHalted).into_iter().map(|finding| finding.text).collect()
+        findings_of(&self.machine, Kind::RolloutHalted).into_iter().map(|finding| finding.text).collect()
     }
 }
 
@@ -104,7 +104,7 @@ fn every_running_instance_is_awaited_and_named_however_few_are_declared() {
         rollout.enforce("a");
         rollout.enforce("b");
         assert!(!rollout.is_acknowledged());
-        let pending = found(&rollout.machine, Kind::ReceiptPending).remove(0).text;
+        let pending = findings_of(&rollout.machine, Kind::ReceiptPending).remove(0).text;
         assert!(pending.ends_with("awaited instances: c, d"), "{pending}");
         rollout.enforce("c");
         rollout.leave("d");

@@ -1,8 +1,8 @@
-//! A login stays with one consumer, in one environment, on as many machines as are declared.
+//! Isolation: a login is limited to one consumer, one environment and the declared number of hosts.
 
 use super::{
     Machine,
-    findings::{found, objects},
+    findings::{findings_of, finding_objects},
     machine::{START, adopt, alternating, consumer, credential, identity, single},
     name,
 };
@@ -19,9 +19,9 @@ use crate::{
 #[test]
 fn a_second_consumer_of_a_credential_needs_the_exception_unless_it_only_listens() {
     let mut machine = with_staging();
-    machine.ok(naming("api", "production", "orders-db"));
+    machine.ok(subscriber("api", "production", "orders-db"));
     for environment in ["production", ""] {
-        machine.refused(Code::SharedExceptionRequired, naming("batch", environment, "orders-db"));
+        machine.refused(Code::SharedExceptionRequired, subscriber("batch", environment, "orders-db"));
     }
     machine.ok(PutConsumer {
         settings: ConsumerSettings {
@@ -29,10 +29,10 @@ fn a_second_consumer_of_a_credential_needs_the_exception_unless_it_only_listens(
             listen_only: true,
             ..Default::default()
         },
-        ..naming("gate", "production", "orders-db")
+        ..subscriber("gate", "production", "orders-db")
     });
     machine.refused(Code::PermissionDenied, read("gate", "orders-db", ""));
-    machine.refused(Code::SharedExceptionRequired, naming("gate", "production", "orders-db"));
+    machine.refused(Code::SharedExceptionRequired, subscriber("gate", "production", "orders-db"));
     machine.ok(PutConsumer {
         settings: ConsumerSettings { environment: "production".into(), ..Default::default() },
         ..consumer("wide", false)
@@ -40,40 +40,40 @@ fn a_second_consumer_of_a_credential_needs_the_exception_unless_it_only_listens(
     machine.refused(Code::SharedExceptionRequired, read("wide", "orders-db", ""));
 
     machine.ok(PutCredential { shared: Some(exception()), ..credential("orders-db", alternating()) });
-    machine.ok(naming("batch", "production", "orders-db"));
+    machine.ok(subscriber("batch", "production", "orders-db"));
     for reader in ["api", "batch", "wide"] {
         machine.ok(read(reader, "orders-db", ""));
     }
     assert_eq!(readers(&machine), ["api", "batch", "wide"]);
 
-    // Who has the login keeps it when the exception goes.
+    // Existing readers keep their access after the exception is removed.
     machine.ok(credential("orders-db", alternating()));
-    machine.ok(PutConsumer { instances: 2, ..naming("batch", "production", "orders-db") });
+    machine.ok(PutConsumer { instances: 2, ..subscriber("batch", "production", "orders-db") });
     for reader in ["batch", "wide"] {
         machine.ok(read(reader, "orders-db", ""));
     }
-    assert_eq!(objects(&machine, Kind::CredentialShared), ["credential/orders-db"]);
+    assert_eq!(finding_objects(&machine, Kind::CredentialShared), ["credential/orders-db"]);
     machine.ok(RemoveConsumer { name: name("wide") });
     machine.ok(consumer("wide", false));
     assert_eq!(readers(&machine), ["api", "batch"]);
 }
 
 #[test]
-fn consumers_without_an_environment_are_warned_and_go_on_sharing() {
+fn consumers_without_an_environment_may_share_with_a_warning() {
     let mut machine = with_staging();
-    machine.ok(naming("api", "", "orders-db"));
+    machine.ok(subscriber("api", "", "orders-db"));
     machine.ok(read("api", "orders-db", ""));
-    let second = naming("batch", "", "orders-db");
+    let second = subscriber("batch", "", "orders-db");
     assert!(machine.state.sharing_warning(&second).unwrap().contains("`api` and `batch` would share"));
     machine.ok(second);
     machine.ok(read("batch", "orders-db", ""));
-    assert_eq!(objects(&machine, Kind::CredentialShared), ["credential/orders-db"]);
+    assert_eq!(finding_objects(&machine, Kind::CredentialShared), ["credential/orders-db"]);
 }
 
 #[test]
 fn a_consumer_neither_names_nor_reads_a_credential_of_another_environment() {
     let mut machine = with_staging();
-    machine.refused(Code::InvalidRequest, naming("trial", "staging", "orders-db"));
+    machine.refused(Code::InvalidRequest, subscriber("trial", "staging", "orders-db"));
     machine.ok(PutConsumer {
         settings: ConsumerSettings { environment: "Staging".into(), ..Default::default() },
         ..consumer("trial", false)
@@ -92,9 +92,9 @@ fn the_shared_exception_does_not_hide_a_reader_of_two_environments() {
     for credential in ["orders-db", "trial-db"] {
         machine.ok(read("api", credential, ""));
     }
-    assert_eq!(objects(&machine, Kind::EnvironmentsMixed), ["consumer/api/environments"]);
-    machine.ok(naming("api", "production", "orders-db"));
-    assert_eq!(objects(&machine, Kind::EnvironmentsMixed), [""; 0]);
+    assert_eq!(finding_objects(&machine, Kind::EnvironmentsMixed), ["consumer/api/environments"]);
+    machine.ok(subscriber("api", "production", "orders-db"));
+    assert_eq!(finding_objects(&machine, Kind::EnvironmentsMixed), [""; 0]);
 }
 
 #[test]
@@ -104,9 +104,9 @@ fn reads_from_more_machines_than_instances_are_found() {
     for address in ["10.0.0.1", "10.0.0.2", "10.0.0.1", ""] {
         machine.ok(read("api", "orders-db", address));
     }
-    assert_eq!(found(&machine, Kind::CredentialReused), []);
+    assert_eq!(findings_of(&machine, Kind::CredentialReused), []);
     machine.ok(read("api", "orders-db", "10.0.0.3"));
-    let [finding] = &found(&machine, Kind::CredentialReused)[..] else { panic!("one") };
+    let [finding] = &findings_of(&machine, Kind::CredentialReused)[..] else { panic!("one") };
     assert!(finding.text.contains("from 3 addresses: 10.0.0.2, 10.0.0.1, 10.0.0.3"), "{}", finding.text);
 }
 
@@ -115,11 +115,11 @@ fn a_consumer_may_move_to_another_machine_but_not_alternate() {
     let mut machine = with_staging();
     machine.ok(consumer("api", false));
     for address in ["10.0.0.1", "10.0.0.2", "10.0.0.1"] {
-        assert_eq!(found(&machine, Kind::CredentialReused), []);
+        assert_eq!(findings_of(&machine, Kind::CredentialReused), []);
         machine.now = machine.now.plus(Span::days(1));
         machine.ok(read("api", "orders-db", address));
     }
-    assert_eq!(objects(&machine, Kind::CredentialReused), ["consumer/api"]);
+    assert_eq!(finding_objects(&machine, Kind::CredentialReused), ["consumer/api"]);
 }
 
 /// With `orders-db` of production and `trial-db` of staging.
@@ -132,7 +132,7 @@ fn with_staging() -> Machine {
     machine
 }
 
-fn naming(text: &str, environment: &str, credential: &str) -> PutConsumer {
+fn subscriber(text: &str, environment: &str, credential: &str) -> PutConsumer {
     let subscription = Subscription { credentials: [name(credential)].into(), ..Subscription::default() };
     PutConsumer {
         subscription,

@@ -1,4 +1,4 @@
-//! Consumer jobs: rotations wait for them, revocations do not, and a dead one holds nothing.
+//! Consumer jobs: rotations wait for them, revocations do not, and an expired job blocks nothing.
 
 use super::machine::{
     Machine, alternating, begin, consumer, failed, name, overlapping, revoke, schedule, single,
@@ -27,7 +27,7 @@ use crate::{
 
 const TO_PUBLISH: [Step; 4] = [Step::Prepare, Step::Install, Step::Verify, Step::Publish];
 const WAIT: Span = Span::minutes(10);
-/// That of the schedule `nightly`.
+/// The overlap of the schedule `nightly`.
 const OVERLAP: Span = Span::hours(1);
 
 #[test]
@@ -37,18 +37,18 @@ fn a_rotation_begins_when_the_last_job_has_ended() {
         machine.ok(start("import"));
         let id = machine.trigger();
         machine.ok(start("export"));
-        assert_eq!(awaited(&machine, id), ["export", "import"]);
+        assert_eq!(awaited_jobs(&machine, id), ["export", "import"]);
         machine.refused(Code::WrongStep, begin(Job::Rotation(id), Step::Prepare));
         machine.ok(end("import"));
         assert_eq!(machine.run(id), []);
         machine.ok(end("export"));
         machine.perform(id, &TO_PUBLISH);
-        assert_eq!(found(&machine), []);
+        assert_eq!(job_findings(&machine), []);
     }
 }
 
 #[test]
-fn after_the_limit_both_versions_live_until_the_job_ends_and_due_rotations_are_left_out() {
+fn after_job_wait_both_versions_work_and_due_rotations_are_skipped() {
     for strategy in [alternating(), overlapping()] {
         let mut machine = machine(strategy);
         machine.ok(start("import"));
@@ -59,20 +59,20 @@ fn after_the_limit_both_versions_live_until_the_job_ends_and_due_rotations_are_l
         assert_eq!(machine.run(id), TO_PUBLISH);
         machine.refused(Code::RotationInFlight, TriggerSchedule { name: name("nightly") });
         machine.wait(Span::days(1));
-        assert_eq!((machine.stage(id), machine.standing(1)), (RotationStage::Drain, VersionState::Tainted));
-        assert_eq!((machine.audited("schedule.due"), machine.state.rotations().len()), (1, 1));
+        assert_eq!((machine.stage(id), machine.version_state(1)), (RotationStage::Drain, VersionState::Tainted));
+        assert_eq!((machine.audit_count("schedule.due"), machine.state.rotations().len()), (1, 1));
         assert!(machine.state.next_due() > Some(machine.now));
         machine.ok(end("import"));
         machine.run(id);
         assert_eq!(
-            (machine.stage(id), machine.standing(1)),
+            (machine.stage(id), machine.version_state(1)),
             (RotationStage::Settled, VersionState::Destroyed)
         );
     }
 }
 
 #[test]
-fn another_limit_applies_to_a_rotation_that_waits() {
+fn changing_job_wait_applies_to_a_waiting_rotation() {
     let mut machine = machine(alternating());
     machine.ok(start("import"));
     let id = machine.trigger();
@@ -84,7 +84,7 @@ fn another_limit_applies_to_a_rotation_that_waits() {
 }
 
 #[test]
-fn a_job_outlasts_the_receipts_and_whatever_follows_the_overlap() {
+fn a_job_delays_the_end_of_the_overlap_under_every_policy() {
     for on_end in
         [None, Some(OverlapEndAction::Retire), Some(OverlapEndAction::Hold), Some(OverlapEndAction::Abort)]
     {
@@ -99,7 +99,7 @@ fn a_job_outlasts_the_receipts_and_whatever_follows_the_overlap() {
         assert_eq!(machine.run(id), []);
         machine.wait(Span::hours(2));
         assert_eq!(
-            (machine.stage(id), awaited(&machine, id)),
+            (machine.stage(id), awaited_jobs(&machine, id)),
             (RotationStage::Drain, vec!["import".to_owned()])
         );
         machine.ok(end("import"));
@@ -113,7 +113,7 @@ fn a_job_outlasts_the_receipts_and_whatever_follows_the_overlap() {
 }
 
 #[test]
-fn the_only_value_is_replaced_after_the_limit_and_the_owners_are_told() {
+fn a_single_user_rotation_interrupts_jobs_after_job_wait_and_notifies_owners() {
     let mut machine = machine(single());
     machine.ok(start("import"));
     let id = machine.trigger();
@@ -121,7 +121,7 @@ fn the_only_value_is_replaced_after_the_limit_and_the_owners_are_told() {
     machine.refused(Code::RotationInFlight, start("late"));
     machine.run(id);
     assert_eq!(machine.stage(id), RotationStage::Settled);
-    let [finding] = &found(&machine)[..] else { panic!("{:?}", found(&machine)) };
+    let [finding] = &job_findings(&machine)[..] else { panic!("{:?}", job_findings(&machine)) };
     assert_eq!(
         (finding.kind, &finding.owners[..]),
         (Kind::JobInterrupted, &["edge team", "payments"].map(String::from)[..])
@@ -131,7 +131,7 @@ fn the_only_value_is_replaced_after_the_limit_and_the_owners_are_told() {
 }
 
 #[test]
-fn a_rotation_that_fails_keeps_no_job_from_starting() {
+fn a_failing_rotation_does_not_block_new_jobs() {
     let mut machine = machine(single());
     let id = machine.trigger();
     machine.perform(id, &[Step::Prepare]);
@@ -141,7 +141,7 @@ fn a_rotation_that_fails_keeps_no_job_from_starting() {
 }
 
 #[test]
-fn a_job_that_comes_just_before_the_candidate_defers_the_rotation() {
+fn a_job_started_during_prepare_defers_the_rotation() {
     let mut machine = machine(single());
     let id = machine.trigger();
     machine.begin(Job::Rotation(id), Step::Prepare);
@@ -161,13 +161,13 @@ fn a_job_keeps_the_old_version_while_its_consumer_has_not_moved() {
     acknowledge(&mut machine, id);
     machine.ok(start("moved"));
     machine.ok(StartJob { version: Some(1), ..start("read-before") });
-    assert_eq!(awaited(&machine, id), ["behind", "read-before"]);
+    assert_eq!(awaited_jobs(&machine, id), ["behind", "read-before"]);
     machine.wait(OVERLAP);
     machine.refused(Code::NoSecret, StartJob { version: Some(1), ..start("too-late") });
 }
 
 #[test]
-fn a_job_with_the_new_version_is_waited_for_where_the_end_of_the_overlap_would_hit_it() {
+fn a_job_on_the_new_version_is_awaited_only_if_ending_the_overlap_would_break_it() {
     for (strategy, on_end, is_hit) in [
         (overlapping(), OverlapEndAction::Retire, true),
         (single(), OverlapEndAction::Retire, true),
@@ -182,7 +182,7 @@ fn a_job_with_the_new_version_is_waited_for_where_the_end_of_the_overlap_would_h
         assert_eq!(machine.stage(id) == RotationStage::Drain, is_hit);
         machine.ok(start("next"));
         machine.ok(end("import"));
-        assert_ne!(machine.stage(id), RotationStage::Drain, "jobs that follow each other extend nothing");
+        assert_ne!(machine.stage(id), RotationStage::Drain, "consecutive jobs do not extend the overlap");
     }
 }
 
@@ -200,17 +200,17 @@ fn a_revocation_never_waits() {
         let id = machine.credential().rotation.unwrap();
         assert_eq!(machine.run(id)[0], Step::Retire);
         assert_eq!(
-            (machine.stage(id), machine.standing(1)),
+            (machine.stage(id), machine.version_state(1)),
             (RotationStage::Settled, VersionState::Destroyed)
         );
         machine.refused(Code::NoSecret, renew("import"));
         let next = machine.trigger();
-        assert_eq!(machine.run(next), TO_PUBLISH, "the job has nothing left to lose");
+        assert_eq!(machine.run(next), TO_PUBLISH, "a job on a revoked version is not awaited");
     }
 }
 
 #[test]
-fn a_job_hears_of_a_hold() {
+fn a_hold_refuses_starting_and_renewing_jobs() {
     let mut machine = machine(alternating());
     machine.ok(start("import"));
     machine.ok(revoke(RevocationSubject::Credential(name("orders-db")), ReasonCode::Hold));
@@ -228,17 +228,17 @@ fn a_silent_job_expires_and_heartbeats_are_not_audited() {
         machine.wait(Span(ttl.0 - 1));
         machine.ok(renew("import"));
     }
-    assert_eq!((machine.run(id), machine.audited("job.renew")), (Vec::new(), 0));
+    assert_eq!((machine.run(id), machine.audit_count("job.renew")), (Vec::new(), 0));
     machine.wait(ttl);
     assert_eq!(machine.run(id), TO_PUBLISH);
-    let [finding] = &found(&machine)[..] else { panic!("{:?}", found(&machine)) };
+    let [finding] = &job_findings(&machine)[..] else { panic!("{:?}", job_findings(&machine)) };
     assert!(finding.kind == Kind::JobExpired && finding.text.contains("`import`"), "{finding:?}");
-    assert_eq!(machine.audited("job.expire"), 1);
+    assert_eq!(machine.audit_count("job.expire"), 1);
     machine.refused(Code::UnknownJob, end("import"));
 }
 
 #[test]
-fn a_job_is_not_taken_for_dead_because_the_cluster_was_away() {
+fn a_job_gets_a_grace_period_after_a_cluster_outage() {
     let mut machine = machine(alternating());
     let ttl = Span::minutes(1);
     for job in ["alive", "dead"] {
@@ -249,11 +249,11 @@ fn a_job_is_not_taken_for_dead_because_the_cluster_was_away() {
     machine.wait(Span::seconds(1));
     machine.ok(renew("alive"));
     machine.wait(Span::seconds(59));
-    assert_eq!(awaited(&machine, id), ["alive"]);
+    assert_eq!(awaited_jobs(&machine, id), ["alive"]);
 }
 
 #[test]
-fn no_heartbeat_keeps_a_version_for_ever() {
+fn heartbeats_cannot_extend_a_job_past_its_maximum() {
     let mut machine = machine(alternating());
     machine.ok(start("stuck"));
     let (id, deadline) = (machine.trigger(), machine.now.plus(caps::JOB_MAX));
@@ -265,7 +265,7 @@ fn no_heartbeat_keeps_a_version_for_ever() {
     }
     assert_eq!(machine.rotation(id).job_wait_until, Some(deadline));
     machine.wait_until(deadline);
-    assert_eq!((machine.stage(id), found(&machine).len()), (RotationStage::Retire, 1));
+    assert_eq!((machine.stage(id), job_findings(&machine).len()), (RotationStage::Retire, 1));
 }
 
 #[test]
@@ -328,12 +328,12 @@ fn acknowledge(machine: &mut Machine, id: RotationId) {
     machine.enforce("batch", machine.rotation(id).published_revision.unwrap());
 }
 
-fn awaited(machine: &Machine, id: RotationId) -> Vec<String> {
+fn awaited_jobs(machine: &Machine, id: RotationId) -> Vec<String> {
     let rotation = machine.rotation(id);
     machine.state.jobs_awaited_by(&rotation).map(|job| job.name.to_string()).collect()
 }
 
-fn found(machine: &Machine) -> Vec<Finding> {
+fn job_findings(machine: &Machine) -> Vec<Finding> {
     machine.state.findings_of_kinds(
         [Kind::JobExpired, Kind::JobInterrupted],
         &Default::default(),

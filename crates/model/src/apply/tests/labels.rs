@@ -1,4 +1,4 @@
-//! Labels: on every kind, gone with what they stand on, and what consumers subscribe by.
+//! Labels: allowed on every kind, removed with their resource, and usable in subscriptions.
 
 use super::machine::{Machine, consumer, name};
 use crate::{
@@ -25,7 +25,7 @@ fn machine() -> Machine {
 }
 
 #[test]
-fn what_is_declared_has_labels_until_it_is_removed() {
+fn removing_a_resource_clears_its_labels() {
     let mut machine = machine();
     machine.ok(consumer("edge", true));
     for resource in
@@ -38,8 +38,8 @@ fn what_is_declared_has_labels_until_it_is_removed() {
     machine.ok(RemoveConsumer { name: name("edge") });
     machine.ok(consumer("edge", true));
     assert!(machine.state.labels_of("consumer/edge").is_empty());
-    for nothing in ["credential/other", "token/t", "orders"] {
-        machine.refused(Code::InvalidRequest, set(nothing, &[("team", "payments")]));
+    for unknown in ["credential/other", "token/t", "orders"] {
+        machine.refused(Code::InvalidRequest, set(unknown, &[("team", "payments")]));
     }
     for (key, value) in [("", "x"), ("a=b", "x"), ("a", "x,y"), ("a", "x\ny"), ("a", &"x".repeat(200))] {
         machine.refused(Code::InvalidRequest, set("target/db", &[(key, value)]));
@@ -49,7 +49,7 @@ fn what_is_declared_has_labels_until_it_is_removed() {
 }
 
 #[test]
-fn a_subscription_by_labels_follows_them() {
+fn a_label_subscription_tracks_label_changes() {
     let mut machine = machine();
     let by_label = PutConsumer {
         subscription: Subscription::default(),
@@ -63,12 +63,12 @@ fn a_subscription_by_labels_follows_them() {
     };
     assert!(!covers(&machine));
     machine.ok(set("identity/orders", &[("team", "payments")]));
-    assert!(!covers(&machine), "one of two");
+    assert!(!covers(&machine), "only one of the two labels matches");
     machine.ok(set("credential/orders-db", &[("tier", "1")]));
-    assert!(covers(&machine), "its own and those of its identity count");
-    assert_eq!(machine.ok(by_label), CommandEffect::Unchanged, "what was declared is the same");
+    assert!(covers(&machine), "labels of the credential and its identity are combined");
+    assert_eq!(machine.ok(by_label), CommandEffect::Unchanged, "the declaration is unchanged");
     machine.ok(set("credential/orders-db", &[("tier", "1"), ("team", "orders")]));
-    assert!(!covers(&machine), "its own come first");
+    assert!(!covers(&machine), "the credential's labels take precedence");
     machine.ok(set("credential/orders-db", &[("tier", "1")]));
     machine.ok(ReleaseCredential { name: name("orders-db"), reason: "moved".into() });
     assert!(machine.consumer("partner").subscription.credentials.is_empty());

@@ -1,4 +1,4 @@
-//! Leases: allowed by a template, over with their task, renewed only while they would be issued again.
+//! Leases: allowed by a template, ended with their task, and renewed only while they could be issued again.
 
 use super::machine::{START, identity, prepared_for, probed, revoke, unknown};
 use super::{Machine, name};
@@ -63,9 +63,9 @@ pub(super) fn machine() -> Machine {
     machine
 }
 
-pub(super) fn ask(machine: &mut Machine, command: IssueLease) -> GrantId {
-    let applied = machine.ok_by("report", command);
-    let CommandEffect::Requested(id) = applied else { panic!("{applied:?}") };
+pub(super) fn issue_lease(machine: &mut Machine, command: IssueLease) -> GrantId {
+    let effect = machine.ok_by("report", command);
+    let CommandEffect::Requested(id) = effect else { panic!("{effect:?}") };
     id
 }
 
@@ -73,7 +73,7 @@ pub(super) fn done() -> StepOutcome {
     StepOutcome::Done { note: String::new() }
 }
 
-pub(super) fn make(machine: &mut Machine, id: GrantId) {
+pub(super) fn create_login(machine: &mut Machine, id: GrantId) {
     machine.attempt(Job::Grant(id), Step::Prepare, prepared_for("revolve_bg_1_x"));
     machine.attempt(Job::Grant(id), Step::Install, done());
 }
@@ -82,44 +82,44 @@ pub(super) fn lease(machine: &Machine, id: GrantId) -> Grant {
     machine.state.grants().get(&id).unwrap().clone()
 }
 
-pub(super) fn by_task(task: &str) -> EndLeases {
+pub(super) fn end_task(task: &str) -> EndLeases {
     EndLeases { id: None, task: task.into(), step: String::new(), identity: None, reason: "done".into() }
 }
 
 #[test]
-fn it_is_made_at_once_dies_with_its_task_and_nobody_reviews_it() {
+fn a_lease_needs_no_approval_or_review_and_ends_with_its_task() {
     let mut machine = machine();
-    let id = ask(&mut machine, issue("nightly"));
+    let id = issue_lease(&mut machine, issue("nightly"));
     assert_eq!(id.to_string(), "lease-1");
-    make(&mut machine, id);
+    create_login(&mut machine, id);
     assert_eq!(lease(&machine, id).stage, GrantStage::Active);
     assert_eq!(lease(&machine, id).expires, Some(START.plus(Span::minutes(15))));
     machine.refused_by("report", Code::AlreadyRevealed, RevealGrant { id });
 
-    let other = ask(&mut machine, issue("hourly"));
-    machine.ok(by_task("nightly"));
+    let other = issue_lease(&mut machine, issue("hourly"));
+    machine.ok(end_task("nightly"));
     assert!(lease(&machine, other).ended.is_none());
     for step in [Step::Retire, Step::Sever, Step::ProveRefused, Step::Remove] {
         machine.attempt(Job::Grant(id), step, done());
     }
-    let over = lease(&machine, id);
-    assert_eq!((over.stage, over.sealed), (GrantStage::Reviewed, None));
+    let ended = lease(&machine, id);
+    assert_eq!((ended.stage, ended.sealed), (GrantStage::Reviewed, None));
     assert_eq!(machine.feed(), [EventKind::GrantEnded]);
-    assert_eq!(machine.ok(by_task("nightly")), CommandEffect::Unchanged);
+    assert_eq!(machine.ok(end_task("nightly")), CommandEffect::Unchanged);
 }
 
 #[test]
-fn a_login_that_nobody_was_shown_is_known() {
+fn unrevealed_leases_are_listed() {
     let mut machine = machine();
-    let (shown, lost) = (ask(&mut machine, issue("t")), ask(&mut machine, issue("t")));
-    machine.ok_by("report", RevealLease { id: shown });
-    let unshown = |machine: &Machine, then| machine.state.unrevealed_leases(then).collect::<Vec<_>>();
-    assert_eq!(unshown(&machine, machine.now), [], "its node may be about to show it");
+    let (revealed, lost) = (issue_lease(&mut machine, issue("t")), issue_lease(&mut machine, issue("t")));
+    machine.ok_by("report", RevealLease { id: revealed });
+    let unrevealed = |machine: &Machine, cutoff| machine.state.unrevealed_leases(cutoff).collect::<Vec<_>>();
+    assert_eq!(unrevealed(&machine, machine.now), [], "its node may be about to reveal it");
     machine.wait(Span::seconds(1));
-    assert_eq!(unshown(&machine, machine.now), [lost]);
+    assert_eq!(unrevealed(&machine, machine.now), [lost]);
     machine.refused_by("report", Code::AlreadyRevealed, RevealGrant { id: lost });
-    machine.ok(EndLeases { id: Some(lost), ..by_task("") });
-    assert_eq!(unshown(&machine, machine.now), []);
+    machine.ok(EndLeases { id: Some(lost), ..end_task("") });
+    assert_eq!(unrevealed(&machine, machine.now), []);
     machine.refused_by("report", Code::WrongStage, RevealLease { id: lost });
 }
 
@@ -138,9 +138,9 @@ fn only_what_a_template_allows_is_leased() {
     ] {
         machine.refused(code, command);
     }
-    let longest = ask(&mut machine, IssueLease { ttl: Span(0), ..issue("t") });
+    let longest = issue_lease(&mut machine, IssueLease { ttl: Span(0), ..issue("t") });
     assert_eq!(lease(&machine, longest).expires, Some(machine.now.plus(HOUR)));
-    ask(&mut machine, issue("t"));
+    issue_lease(&mut machine, issue("t"));
     machine.refused(Code::TooManyLeases, issue("t"));
 
     machine.refused(Code::OutOfRange, PutLeaseTemplate { max_ttl: Span::hours(13), ..template() });
@@ -154,10 +154,10 @@ fn only_what_a_template_allows_is_leased() {
 }
 
 #[test]
-fn a_renewal_is_judged_anew_and_told_to_the_target() {
+fn a_renewal_is_authorized_again_and_applied_at_the_target() {
     let mut machine = machine();
-    let id = ask(&mut machine, issue("nightly"));
-    make(&mut machine, id);
+    let id = issue_lease(&mut machine, issue("nightly"));
+    create_login(&mut machine, id);
     machine.wait(Span::minutes(10));
     let renew = |minutes| RenewLease { id, ttl: Span::minutes(minutes), from: String::new() };
     assert_eq!(machine.ok(renew(2)), CommandEffect::Unchanged);
@@ -167,7 +167,7 @@ fn a_renewal_is_judged_anew_and_told_to_the_target() {
         (renewed.stage, renewed.expires),
         (GrantStage::Install, Some(machine.now.plus(Span::minutes(15))))
     );
-    // The target may not know of the new end: that the login works tells nothing.
+    // A working login does not prove that the target has the new expiry.
     machine.attempt(Job::Grant(id), Step::Install, unknown());
     machine.wait(Span::seconds(1));
     machine.attempt(Job::Grant(id), Step::Probe, probed(Liveness::Live));
@@ -186,14 +186,14 @@ fn a_renewal_is_judged_anew_and_told_to_the_target() {
 #[test]
 fn an_identity_on_hold_or_past_its_review_has_no_lease() {
     let mut machine = machine();
-    let id = ask(&mut machine, issue("nightly"));
-    make(&mut machine, id);
+    let id = issue_lease(&mut machine, issue("nightly"));
+    create_login(&mut machine, id);
     let hold = revoke(RevocationSubject::Identity(name("report")), ReasonCode::Hold);
     machine.ok(hold.clone());
     assert_eq!(lease(&machine, id).stage, GrantStage::Retire);
     machine.refused(Code::IdentityLocked, issue("nightly"));
     machine.ok(LiftRevocation { id: RevocationId(1), reason: "seen".into() });
-    let id = ask(&mut machine, issue("nightly"));
+    let id = issue_lease(&mut machine, issue("nightly"));
     machine.ok(revoke(RevocationSubject::Identity(name("report")), ReasonCode::KeyCompromise));
     assert!(lease(&machine, id).ended.is_some());
 
@@ -203,7 +203,7 @@ fn an_identity_on_hold_or_past_its_review_has_no_lease() {
 }
 
 #[test]
-fn leases_and_the_grants_of_people_are_forgotten_apart() {
+fn leases_and_break_glass_grants_are_pruned_separately() {
     let mut machine = machine();
     let request = RequestGrant {
         target: name("db"),
@@ -216,16 +216,16 @@ fn leases_and_the_grants_of_people_are_forgotten_apart() {
     let lapsed = GrantId(1);
     machine.wait(HOUR);
     let end_one = |machine: &mut Machine| {
-        let id = ask(machine, issue("t"));
-        machine.ok(by_task("t"));
+        let id = issue_lease(machine, issue("t"));
+        machine.ok(end_task("t"));
         for step in [Step::Retire, Step::Sever, Step::ProveRefused, Step::Remove] {
             machine.attempt(Job::Grant(id), step, done());
         }
         id
     };
     let first = end_one(&mut machine);
-    let kept = u64::try_from(caps::MAX_ENDED_GRANTS).unwrap();
-    for number in (first.number() + 1)..(first.number() + kept) {
+    let limit = u64::try_from(caps::MAX_ENDED_GRANTS).unwrap();
+    for number in (first.number() + 1)..(first.number() + limit) {
         let id = GrantId::lease(number);
         machine.state.grants.put(id, Grant { id, ..lease(&machine, first) });
         machine.state.counters.leases = number;
@@ -256,7 +256,7 @@ fn a_refused_token_prunes_expired_ones_only_below_level_4() {
 }
 
 #[test]
-fn tokens_of_workloads_name_an_identity_and_go_when_they_have_ended() {
+fn workload_tokens_need_an_identity_and_are_pruned_after_expiry() {
     let mut machine = machine();
     let token = |text: &str, expires: u64| IssueToken {
         name: text.parse::<TokenName>().unwrap(),
@@ -286,7 +286,7 @@ fn tokens_of_workloads_name_an_identity_and_go_when_they_have_ended() {
         CommandEffect::Unchanged
     );
     let renewed = machine.ok(RenewToken { name: format!("{EXCHANGED_TOKEN_PREFIX}1").parse().unwrap() });
-    assert_eq!(renewed, CommandEffect::Changed, "it works on while it is used");
+    assert_eq!(renewed, CommandEffect::Changed, "a token in use is extended");
     machine.wait(Span::seconds(2));
     machine.ok(token(&format!("{EXCHANGED_TOKEN_PREFIX}3"), soon + 9_000));
     let names: Vec<_> = machine.state.tokens().iter().map(|(name, _)| name.to_string()).collect();

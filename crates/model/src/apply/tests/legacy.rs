@@ -3,7 +3,7 @@
 use super::{
     Machine,
     conditions::notification,
-    findings::found,
+    findings::findings_of,
     machine::{adopt, credential, revoke, schedule, single},
     name,
 };
@@ -26,7 +26,7 @@ use crate::{
 
 const NONE: [&str; 0] = [];
 
-fn key(machine: &Machine, days: u64, controls: Option<CompensatingControls>) -> PutCredential {
+fn legacy_key(machine: &Machine, days: u64, controls: Option<CompensatingControls>) -> PutCredential {
     let ends = machine.now.plus(Span::days(days));
     let unrotated = Some(RuleException { owner: "erp-team".into(), reason: "compiled in".into(), ends });
     PutCredential {
@@ -39,16 +39,16 @@ fn key(machine: &Machine, days: u64, controls: Option<CompensatingControls>) -> 
 fn machine(controls: Option<CompensatingControls>) -> Machine {
     let mut machine = Machine::with_target();
     machine.ok(RaiseLevel { to: Level::NEWEST });
-    machine.ok(PutCredential { adopt: Some(adopt(&single())), ..key(&machine, 100, controls) });
+    machine.ok(PutCredential { adopt: Some(adopt(&single())), ..legacy_key(&machine, 100, controls) });
     machine
 }
 
-fn within(network: &str) -> Option<CompensatingControls> {
+fn network_controls(network: &str) -> Option<CompensatingControls> {
     Some(CompensatingControls { networks: vec![network.into()], ..CompensatingControls::default() })
 }
 
 /// Records what the target shows of the key's user, and returns whether that wrote anything.
-fn see(machine: &mut Machine, clients: &[&str], rights: &[&str]) -> bool {
+fn record_survey(machine: &mut Machine, clients: &[&str], rights: &[&str]) -> bool {
     let user = single().next_username(None).to_owned();
     let session =
         |client: &&str| TargetSession { user: user.clone(), client: (*client).into(), idle: Span(0) };
@@ -63,23 +63,23 @@ fn see(machine: &mut Machine, clients: &[&str], rights: &[&str]) -> bool {
 }
 
 fn texts(machine: &Machine, kind: Kind) -> Vec<String> {
-    found(machine, kind).into_iter().map(|it| it.text).collect()
+    findings_of(machine, kind).into_iter().map(|finding| finding.text).collect()
 }
 
 fn close(machine: &mut Machine, kind: Kind) {
-    let id = machine.state.findings().values().find(|it| it.kind == kind).unwrap().id;
+    let id = machine.state.findings().values().find(|finding| finding.kind == kind).unwrap().id;
     machine.ok(CloseFinding { id, reason: "seen".into() });
 }
 
 #[test]
 fn controls_need_an_exception_an_exit_within_a_year_and_a_real_network() {
     let mut machine = machine(None);
-    let good = key(&machine, 100, within("10.2.0.0/16"));
+    let good = legacy_key(&machine, 100, network_controls("10.2.0.0/16"));
     machine.refused(Code::ExceptionRequired, PutCredential { unrotated: None, ..good.clone() });
-    machine.refused(Code::ExceptionRequired, key(&machine, 100, Some(CompensatingControls::default())));
-    machine.refused(Code::OutOfRange, key(&machine, 400, within("10.2.0.0/16")));
+    machine.refused(Code::ExceptionRequired, legacy_key(&machine, 100, Some(CompensatingControls::default())));
+    machine.refused(Code::OutOfRange, legacy_key(&machine, 400, network_controls("10.2.0.0/16")));
     for network in ["0.0.0.0/0", "::/0", "10.2.0.0/33", "office"] {
-        machine.refused(Code::OutOfRange, key(&machine, 100, within(network)));
+        machine.refused(Code::OutOfRange, legacy_key(&machine, 100, network_controls(network)));
     }
     assert_eq!(texts(&machine, Kind::ControlMissing), ["legacy key `erp` has no compensating control"]);
     machine.ok(good);
@@ -87,12 +87,12 @@ fn controls_need_an_exception_an_exit_within_a_year_and_a_real_network() {
 }
 
 #[test]
-fn what_a_released_declaration_lacks_is_a_warning() {
+fn missing_controls_paging_or_schedule_produce_warnings() {
     let mut machine = machine(None);
     let warnings = |machine: &Machine| machine.state.legacy_warnings(&name("erp")).join("\n");
     assert!(warnings(&machine).contains("`compensatingControls`\nnobody is paged"));
     let to = |owner: &str| ResourceSelector { owners: vec![owner.to_owned()], ..ResourceSelector::default() };
-    machine.ok(key(&machine, 100, within("10.2.0.0/16")));
+    machine.ok(legacy_key(&machine, 100, network_controls("10.2.0.0/16")));
     machine.ok(PutNotification {
         settings: NotificationSettings { selector: to("others"), ..Default::default() },
         ..notification("pager")
@@ -113,12 +113,12 @@ fn what_a_released_declaration_lacks_is_a_warning() {
 fn the_exit_date_warns_ahead_and_pages_until_the_key_is_revoked() {
     let mut machine = machine(None);
     let counts =
-        |machine: &Machine| [Kind::LegacyKeyDue, Kind::LegacyKeyOverdue].map(|it| found(machine, it).len());
+        |machine: &Machine| [Kind::LegacyKeyDue, Kind::LegacyKeyOverdue].map(|kind| findings_of(machine, kind).len());
     for (days, expected) in [(69, [0, 0]), (1, [1, 0]), (30, [0, 1])] {
         machine.wait(Span::days(days));
         assert_eq!(counts(&machine), expected);
     }
-    assert!(found(&machine, Kind::LegacyKeyOverdue)[0].owners.contains(&"erp-team".to_owned()));
+    assert!(findings_of(&machine, Kind::LegacyKeyOverdue)[0].owners.contains(&"erp-team".to_owned()));
     machine.ok(revoke(RevocationSubject::Credential(name("erp")), ReasonCode::CessationOfOperation));
     assert_eq!(counts(&machine), [0, 0]);
 }
@@ -131,30 +131,30 @@ fn a_key_whose_owner_has_left_is_found() {
 }
 
 #[test]
-fn use_from_outside_is_found_at_the_first_look_and_again_after_it_was_closed() {
-    let mut machine = machine(within("10.2.0.0/16"));
+fn use_from_outside_the_allowed_networks_is_reported_again_after_closing() {
+    let mut machine = machine(network_controls("10.2.0.0/16"));
     let outside = ["`erp` at `db` is used from outside its networks: 10.3.0.1"];
-    see(&mut machine, &["10.2.0.1", "10.3.0.1"], &[]);
+    record_survey(&mut machine, &["10.2.0.1", "10.3.0.1"], &[]);
     assert_eq!(texts(&machine, Kind::ControlBreached), outside);
-    assert!(!see(&mut machine, &["10.2.0.1", "10.3.0.1"], &[]), "the same again writes nothing");
+    assert!(!record_survey(&mut machine, &["10.2.0.1", "10.3.0.1"], &[]), "an identical survey writes nothing");
     close(&mut machine, Kind::ControlBreached);
-    see(&mut machine, &["10.2.0.1"], &[]);
+    record_survey(&mut machine, &["10.2.0.1"], &[]);
     assert_eq!(texts(&machine, Kind::ControlBreached), NONE);
-    see(&mut machine, &["10.3.0.1"], &[]);
+    record_survey(&mut machine, &["10.3.0.1"], &[]);
     assert_eq!(texts(&machine, Kind::ControlBreached), outside);
 }
 
 #[test]
-fn each_address_is_reported_once_and_many_fill_neither_the_row_nor_the_log() {
+fn each_new_address_is_reported_once_and_the_list_is_capped() {
     let mut machine =
         machine(Some(CompensatingControls { report_use: true, ..CompensatingControls::default() }));
-    see(&mut machine, &["a"], &[]);
+    record_survey(&mut machine, &["a"], &[]);
     assert_eq!(texts(&machine, Kind::LegacyKeyUsed), ["`erp` at `db` is used from a new address: a"]);
     close(&mut machine, Kind::LegacyKeyUsed);
-    assert!(!see(&mut machine, &["a"], &[]));
-    let many: Vec<String> = (0..2 * caps::MAX_CONTROL_ENTRIES).map(|it| format!("host-{it}")).collect();
+    assert!(!record_survey(&mut machine, &["a"], &[]));
+    let many: Vec<String> = (0..2 * caps::MAX_CONTROL_ENTRIES).map(|number| format!("host-{number}")).collect();
     let many: Vec<&str> = many.iter().map(String::as_str).collect();
-    assert!((0..many.len()).any(|_| !see(&mut machine, &many, &[])));
+    assert!((0..many.len()).any(|_| !record_survey(&mut machine, &many, &[])));
     assert_eq!(
         machine.state.control_watches.get(&name("erp")).unwrap().clients.len(),
         caps::MAX_CONTROL_ENTRIES
@@ -169,34 +169,34 @@ fn rights_beyond_the_privileges_are_found_while_the_target_shows_them() {
         privileges: vec!["read".into()],
         ..CompensatingControls::default()
     }));
-    see(&mut machine, &[], &["read", "write"]);
+    record_survey(&mut machine, &[], &["read", "write"]);
     assert_eq!(
         texts(&machine, Kind::ControlBreached),
         ["legacy key `erp` exceeds its declared privileges: write"]
     );
-    see(&mut machine, &[], &["read"]);
+    record_survey(&mut machine, &[], &["read"]);
     assert_eq!(texts(&machine, Kind::ControlBreached), NONE);
 }
 
 #[test]
-fn a_control_is_unseen_until_the_target_shows_it_and_when_it_stops() {
-    let mut machine = machine(within("10.2.0.0/16"));
-    let is_unseen = |machine: &Machine| !found(machine, Kind::ControlUnseen).is_empty();
+fn a_control_without_recent_evidence_is_a_finding() {
+    let mut machine = machine(network_controls("10.2.0.0/16"));
+    let is_unseen = |machine: &Machine| !findings_of(machine, Kind::ControlUnseen).is_empty();
     let accounts = Some(TargetAccounts { are_sessions_hidden: true, ..TargetAccounts::default() });
     for command in
         machine.state.account_changes(&name("db"), &TargetSurvey { sessions: vec![], accounts }, machine.now)
     {
         machine.ok_by("system", command);
     }
-    assert!(is_unseen(&machine), "no sessions are no proof where they are hidden");
+    assert!(is_unseen(&machine), "an empty list proves nothing if sessions are hidden");
     for _ in 0..5 {
-        assert!(see(&mut machine, &[], &[]) && !see(&mut machine, &[], &[]));
+        assert!(record_survey(&mut machine, &[], &[]) && !record_survey(&mut machine, &[], &[]));
         machine.wait(caps::CONTROL_RECORD_INTERVAL);
         assert!(!is_unseen(&machine));
     }
     machine.wait(caps::CONTROL_UNSEEN_AFTER);
     assert!(is_unseen(&machine));
-    see(&mut machine, &[], &[]);
-    machine.ok(key(&machine, 100, within("10.9.0.0/16")));
-    assert!(is_unseen(&machine), "other controls were seen");
+    record_survey(&mut machine, &[], &[]);
+    machine.ok(legacy_key(&machine, 100, network_controls("10.9.0.0/16")));
+    assert!(is_unseen(&machine), "changed controls need new evidence");
 }

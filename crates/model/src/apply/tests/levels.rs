@@ -45,22 +45,22 @@ fn new_fields_are_written_from_their_level_on() {
     machine.ok_by("ann", token("old", ""));
     let released = row_of(&machine.state, Token::TAG);
     assert_eq!(machine.ok(raise()), CommandEffect::Changed);
-    assert_eq!(row_of(&machine.state, Token::TAG), released, "what is stored stays as it is");
+    assert_eq!(row_of(&machine.state, Token::TAG), released, "existing rows are unchanged");
     machine.ok_by("ann", token("new", "nightly job"));
     let row = |text| machine.state.tokens().get(&name(text)).unwrap().clone();
     assert_eq!((row("old").issued_by.as_str(), row("old").reason.as_str()), ("", ""));
     assert_eq!((row("new").issued_by.as_str(), row("new").reason.as_str()), ("ann", "nightly job"));
     let bytes = row_of(&machine.state, Token::TAG).remove(0).value.unwrap();
-    assert!(bytes.ends_with(b"\x00\x00\x03ann\x0bnightly job"), "behind all that was released");
+    assert!(bytes.ends_with(b"\x00\x00\x03ann\x0bnightly job"), "new fields follow the released ones");
     let loaded = State::load(machine.state.records().map(Ok::<_, LoadError>)).unwrap();
     assert_eq!((loaded.digest(), loaded.level()), (machine.state.digest(), Level::NEWEST));
 }
 
 #[test]
-fn a_command_says_which_level_it_needs() {
+fn a_command_reports_its_required_level() {
     let level = |command: Command| command.level().0;
     assert_eq!([level(token("a", "").into()), level(token("a", "why").into())], [1, 2]);
-    assert_eq!(level(raise().into()), 1, "it is what raises it");
+    assert_eq!(level(raise().into()), 1, "raising the level needs only level 1");
 }
 
 #[test]
@@ -74,7 +74,7 @@ fn the_level_only_rises() {
 }
 
 #[test]
-fn a_build_that_is_too_old_for_the_cluster_says_so() {
+fn a_newer_level_fails_to_decode_and_load() {
     let newer = Level(Level::NEWEST.0 + 1);
     let raised =
         StampedCommand { at: START, actor: "system".into(), command: RaiseLevel { to: newer }.into() };
@@ -86,23 +86,23 @@ fn a_build_that_is_too_old_for_the_cluster_says_so() {
 }
 
 /// Each history is the number of its commands, and of each command its length, its bytes and the first eight bytes of the
-/// digest that it led to. A difference means that a released node beside this build would come to another state: what is new
-/// about a command must wait for its level.
+/// digest that it led to. A difference means that a released node beside this build would reach a different state.
+/// New behaviour must be gated on a feature level.
 #[test]
 fn released_histories_lead_to_the_same_states() {
     for (release, mut bytes) in RELEASED.iter().copied() {
         let mut histories = 0;
         while !bytes.is_empty() {
             let mut state = State::default();
-            for place in 0..number(&mut bytes) {
-                let length = number(&mut bytes);
+            for index in 0..read_u32(&mut bytes) {
+                let length = read_u32(&mut bytes);
                 let command = StampedCommand::decode(take(&mut bytes, length)).unwrap();
                 drop(state.apply(&command));
                 let digest = take(&mut bytes, 8);
                 assert_eq!(
                     &state.digest().to_bytes()[..8],
                     digest,
-                    "{release}, history {histories}, command {place}: {command:?}"
+                    "{release}, history {histories}, command {index}: {command:?}"
                 );
             }
             histories += 1;
@@ -111,7 +111,7 @@ fn released_histories_lead_to_the_same_states() {
     }
 }
 
-fn number(bytes: &mut &[u8]) -> usize {
+fn read_u32(bytes: &mut &[u8]) -> usize {
     u32::from_le_bytes(take(bytes, 4).try_into().unwrap()) as usize
 }
 

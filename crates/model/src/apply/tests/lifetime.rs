@@ -1,8 +1,8 @@
-//! Tokens and exceptions end.
+//! Expiry of tokens and exceptions.
 
 use super::{
     access::token,
-    findings::objects,
+    findings::finding_objects,
     lease::{machine, template},
     machine::START,
     name,
@@ -25,7 +25,7 @@ fn sliding(text: &str) -> IssueToken {
 }
 
 #[test]
-fn a_token_in_use_lives_for_the_longest_time_and_an_idle_one_ends() {
+fn a_renewed_token_reaches_the_maximum_lifetime_and_an_idle_one_expires() {
     let mut machine = machine();
     machine.ok(sliding("used"));
     machine.ok(sliding("idle"));
@@ -34,32 +34,32 @@ fn a_token_in_use_lives_for_the_longest_time_and_an_idle_one_ends() {
         machine.ok(RenewToken { name: name("used") });
     }
     machine.ok(RenewToken { name: name("idle") });
-    let lived = |text| machine.state.tokens().get(&name(text)).unwrap().expires.unwrap().since(START);
-    assert_eq!([lived("used"), lived("idle")], [caps::TOKEN_MAX, caps::TOKEN_IDLE_TIMEOUT]);
+    let lifetime = |text| machine.state.tokens().get(&name(text)).unwrap().expires.unwrap().since(START);
+    assert_eq!([lifetime("used"), lifetime("idle")], [caps::TOKEN_MAX, caps::TOKEN_IDLE_TIMEOUT]);
 }
 
 #[test]
-fn the_first_token_is_found_after_a_week_and_gives_way_to_one_that_is_renewed() {
+fn a_non_expiring_token_is_a_finding_after_the_grace_period() {
     let mut machine = machine();
     machine.ok(token("first", Role::Admin));
     machine.ok(sliding("ada"));
-    assert_eq!(objects(&machine, Kind::TokenUnending), [""; 0]);
+    assert_eq!(finding_objects(&machine, Kind::TokenUnending), [""; 0]);
     machine.wait(caps::NON_EXPIRING_TOKEN_GRACE);
-    assert_eq!(objects(&machine, Kind::TokenUnending), ["token/first"]);
+    assert_eq!(finding_objects(&machine, Kind::TokenUnending), ["token/first"]);
     machine.ok(RevokeToken { name: name("first"), reason: "replaced".into() });
-    assert_eq!(objects(&machine, Kind::TokenUnending), [""; 0]);
+    assert_eq!(finding_objects(&machine, Kind::TokenUnending), [""; 0]);
 }
 
 #[test]
 fn an_exception_for_more_than_a_year_is_found() {
     let mut machine = machine();
-    for (days, found) in [(365, 0), (400, 1)] {
+    for (days, expected) in [(365, 0), (400, 1)] {
         let exception = Some(RuleException {
             owner: "ann".into(),
             reason: "slow".into(),
             ends: START.plus(Span::days(days)),
         });
         machine.ok(PutLeaseTemplate { exception, ..template() });
-        assert_eq!(objects(&machine, Kind::ExceptionUnbounded).len(), found);
+        assert_eq!(finding_objects(&machine, Kind::ExceptionUnbounded).len(), expected);
     }
 }

@@ -1,8 +1,8 @@
-//! The lock of an identity, and what is known of one beside what is declared.
+//! Identity locks, reviews and risk levels.
 
 use super::{
     Machine,
-    lease::{ask, issue, lease, machine, make, template},
+    lease::{issue_lease, issue, lease, machine, create_login, template},
     machine::{START, identity, revoke, schedule},
     name,
 };
@@ -38,16 +38,16 @@ fn a_lock_ends_leases_and_logins_at_once_and_unlocking_gives_new_ones() {
     let mut machine = Machine::alternating();
     machine.ok(crate::command::RaiseLevel { to: crate::level::Level::NEWEST });
     machine.ok(PutLeaseTemplate { identities: [name("orders")].into(), ..template() });
-    let id = ask(&mut machine, crate::command::IssueLease { identity: name("orders"), ..issue("t") });
-    make(&mut machine, id);
+    let id = issue_lease(&mut machine, crate::command::IssueLease { identity: name("orders"), ..issue("t") });
+    create_login(&mut machine, id);
     let records = machine.state.audit_head().sequence;
     machine.ok(lock("orders"));
-    assert_eq!(machine.state.audit_head().sequence, records + 1, "all of it is one entry");
+    assert_eq!(machine.state.audit_head().sequence, records + 1, "the lock writes one audit record");
     assert!(lease(&machine, id).ended.is_some());
-    assert_eq!(machine.standing(1), VersionState::Revoked);
-    let ending = machine.credential().rotation.unwrap();
-    machine.run(ending);
-    assert_eq!((machine.stage(ending), machine.credential().current), (RotationStage::Settled, None));
+    assert_eq!(machine.version_state(1), VersionState::Revoked);
+    let rotation_id = machine.credential().rotation.unwrap();
+    machine.run(rotation_id);
+    assert_eq!((machine.stage(rotation_id), machine.credential().current), (RotationStage::Settled, None));
 
     machine.refused(Code::IdentityLocked, TriggerSchedule { name: name("nightly") });
     machine.wait(Span::days(40));
@@ -62,16 +62,16 @@ fn a_lock_ends_leases_and_logins_at_once_and_unlocking_gives_new_ones() {
 }
 
 #[test]
-fn a_schedule_waits_for_the_end_of_a_hold_and_a_person_does_not_have_to() {
+fn a_hold_blocks_scheduled_rotations_but_not_triggered_ones() {
     let mut machine = Machine::alternating();
     machine.ok(crate::command::RaiseLevel { to: crate::level::Level::NEWEST });
-    let held = machine.ok(revoke(RevocationSubject::Credential(name("orders-db")), ReasonCode::Hold));
-    let CommandEffect::Revoked { id, .. } = held else { panic!("{held:?}") };
+    let effect = machine.ok(revoke(RevocationSubject::Credential(name("orders-db")), ReasonCode::Hold));
+    let CommandEffect::Revoked { id, .. } = effect else { panic!("{effect:?}") };
     machine.wait(Span::days(40));
     machine.tick();
     assert_eq!(machine.credential().rotation, None, "nobody could read the new value");
-    let asked = machine.trigger();
-    machine.run(asked);
+    let triggered = machine.trigger();
+    machine.run(triggered);
     machine.ok(LiftRevocation { id, reason: "over".into() });
     machine.wait(Span::days(40));
     machine.tick();
@@ -79,15 +79,15 @@ fn a_schedule_waits_for_the_end_of_a_hold_and_a_person_does_not_have_to() {
 }
 
 #[test]
-fn unlocking_while_the_old_login_still_ends_gives_a_new_one_too() {
+fn unlocking_during_retirement_also_creates_a_new_login() {
     let mut machine = Machine::alternating();
     machine.ok(crate::command::RaiseLevel { to: crate::level::Level::NEWEST });
     machine.ok(lock("orders"));
-    let ending = machine.credential().rotation.unwrap();
+    let rotation_id = machine.credential().rotation.unwrap();
     machine.ok(unlock("orders"));
-    machine.run(ending);
+    machine.run(rotation_id);
     assert_eq!(machine.credential().current, Some(2));
-    assert_eq!(machine.standing(1), VersionState::Destroyed);
+    assert_eq!(machine.version_state(1), VersionState::Destroyed);
 }
 
 #[test]
@@ -118,36 +118,36 @@ fn a_review_answers_all_questions_and_sets_the_next_one() {
     machine.wait(Span::days(365));
     machine.refused(Code::ReviewOverdue, issue("t"));
     machine.ok(review(answers));
-    ask(&mut machine, issue("t"));
-    let standing = machine.state.identity_activity(&name("report"));
-    assert_eq!((standing.review.unwrap().by, standing.used), ("alice".into(), Some(machine.now)));
+    issue_lease(&mut machine, issue("t"));
+    let activity = machine.state.identity_activity(&name("report"));
+    assert_eq!((activity.review.unwrap().by, activity.used), ("alice".into(), Some(machine.now)));
 }
 
 #[test]
 fn an_identity_whose_owner_has_left_is_suspended_unless_another_takes_it() {
     let mut machine = machine();
-    let left = |has_left| RecordDeparture { owner: "Payments".into(), has_left, reason: "directory".into() };
-    machine.ok(left(true));
-    assert_eq!(machine.ok(left(true)), CommandEffect::Unchanged);
-    ask(&mut machine, issue("t"));
+    let departure = |has_left| RecordDeparture { owner: "Payments".into(), has_left, reason: "directory".into() };
+    machine.ok(departure(true));
+    assert_eq!(machine.ok(departure(true)), CommandEffect::Unchanged);
+    issue_lease(&mut machine, issue("t"));
     machine.wait(caps::ORPHANED_IDENTITY_GRACE);
     machine.refused(Code::ReviewOverdue, issue("t"));
     machine.ok(PutIdentity { owner: "ledger".into(), ..identity("report") });
-    ask(&mut machine, issue("t"));
+    issue_lease(&mut machine, issue("t"));
     machine.ok(identity("report"));
     machine.refused(Code::ReviewOverdue, issue("t"));
-    machine.ok(left(false));
-    machine.ok(super::lease::by_task("t"));
-    ask(&mut machine, issue("t"));
+    machine.ok(departure(false));
+    machine.ok(super::lease::end_task("t"));
+    issue_lease(&mut machine, issue("t"));
 }
 
 #[test]
-fn risk_is_known_by_name() {
+fn setting_the_risk_records_the_actor_and_reason() {
     let mut machine = machine();
     let report: IdentityName = name("report");
     machine.ok(SetRisk { name: report.clone(), risk: RiskLevel::High, reason: "odd hours".into() });
-    let standing = machine.state.identity_activity(&report);
-    assert_eq!((standing.risk, standing.risk_reason.as_str()), (RiskLevel::High, "alice: odd hours"));
+    let activity = machine.state.identity_activity(&report);
+    assert_eq!((activity.risk, activity.risk_reason.as_str()), (RiskLevel::High, "alice: odd hours"));
     machine.refused(
         Code::UnknownIdentity,
         SetRisk { name: name("x"), risk: RiskLevel::Low, reason: "r".into() },
@@ -155,10 +155,10 @@ fn risk_is_known_by_name() {
 }
 
 #[test]
-fn the_more_an_identity_decides_itself_the_shorter_are_its_leases() {
+fn autonomous_identities_get_shorter_leases() {
     let mut machine = machine();
     machine.ok(PutIdentity { autonomy: Autonomy::Autonomous, ..identity("report") });
-    let longest = ask(&mut machine, crate::command::IssueLease { ttl: Span(0), ..issue("t") });
+    let longest = issue_lease(&mut machine, crate::command::IssueLease { ttl: Span(0), ..issue("t") });
     assert_eq!(lease(&machine, longest).expires, Some(machine.now.plus(Span::minutes(15))));
     let hour = PutLeaseTemplate { name: name("other"), ..template() };
     machine.refused(Code::LeaseTooLong, hour.clone());
@@ -174,14 +174,14 @@ fn the_more_an_identity_decides_itself_the_shorter_are_its_leases() {
         .refused(Code::ExceptionRequired, PutLeaseTemplate { exception: exception(START), ..hour.clone() });
     let excepted = PutLeaseTemplate { exception: exception(machine.now.plus(Span::days(1))), ..template() };
     machine.ok(excepted);
-    let longer = ask(&mut machine, crate::command::IssueLease { ttl: Span::hours(1), ..issue("t") });
+    let longer = issue_lease(&mut machine, crate::command::IssueLease { ttl: Span::hours(1), ..issue("t") });
     assert_eq!(lease(&machine, longer).expires, Some(machine.now.plus(Span::hours(1))));
     machine.wait(Span::days(1));
     machine.refused(Code::LeaseTooLong, crate::command::IssueLease { ttl: Span::hours(1), ..issue("t") });
 }
 
 #[test]
-fn a_login_that_was_retired_before_a_lock_stays_so() {
+fn unlocking_does_not_replace_a_login_retired_before_the_lock() {
     let mut machine = Machine::alternating();
     machine.ok(crate::command::RaiseLevel { to: crate::level::Level::NEWEST });
     let retired = crate::feed::event::ReasonCode::CessationOfOperation;
@@ -189,8 +189,8 @@ fn a_login_that_was_retired_before_a_lock_stays_so() {
         crate::feed::event::RevocationSubject::Credential(name("orders-db")),
         retired,
     ));
-    let ending = machine.credential().rotation.unwrap();
-    machine.run(ending);
+    let rotation_id = machine.credential().rotation.unwrap();
+    machine.run(rotation_id);
     machine.wait(Span::seconds(1));
     machine.ok(lock("orders"));
     machine.ok(unlock("orders"));

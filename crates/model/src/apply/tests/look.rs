@@ -11,14 +11,14 @@ use crate::{
     time::{Span, Time},
 };
 
-fn taken(at: u64) -> RecordBackupCompleted {
+fn backup_completed(at: u64) -> RecordBackupCompleted {
     RecordBackupCompleted { at: Time(at), applied: 7, revision: 3, ledger: 2, reason: "nightly".into() }
 }
 
-fn looks(found: Liveness, note: &str) -> RecordLoginChecks {
-    let looked =
+fn login_checks(found: Liveness, note: &str) -> RecordLoginChecks {
+    let result =
         |version| LoginCheckResult { credential: name("orders-db"), version, found, note: note.into() };
-    RecordLoginChecks { login_checks: vec![looked(1), looked(9)], stores: vec![] }
+    RecordLoginChecks { login_checks: vec![result(1), result(9)], stores: vec![] }
 }
 
 fn observing() -> Machine {
@@ -29,44 +29,44 @@ fn observing() -> Machine {
 }
 
 #[test]
-fn the_newest_backup_is_remembered_and_an_older_one_that_comes_later_is_not() {
+fn an_older_backup_does_not_replace_the_newest() {
     let mut machine = Machine::alternating();
     assert!(machine.state.last_backup().is_none() && machine.state.founded_at() > Time(0));
-    machine.ok_by("alice", taken(20));
-    assert_eq!(machine.ok_by("bob", taken(10)), CommandEffect::Unchanged);
+    machine.ok_by("alice", backup_completed(20));
+    assert_eq!(machine.ok_by("bob", backup_completed(10)), CommandEffect::Unchanged);
     let last = machine.state.last_backup().unwrap();
     assert_eq!((last.at, last.by.as_str(), last.applied), (Time(20), "alice", 7));
-    machine.refused(Code::TextRequired, RecordBackupCompleted { reason: String::new(), ..taken(30) });
-    assert_eq!(machine.audited("cluster.snapshot.taken"), 3);
+    machine.refused(Code::TextRequired, RecordBackupCompleted { reason: String::new(), ..backup_completed(30) });
+    assert_eq!(machine.audit_count("cluster.snapshot.taken"), 3);
 }
 
 #[test]
-fn what_was_found_is_kept_of_versions_there_are_until_it_is_confirmed() {
+fn login_checks_of_known_versions_are_kept_until_the_restore_is_confirmed() {
     let mut machine = observing();
-    machine.ok(looks(Liveness::Refused, &"é".repeat(caps::LOGIN_CHECK_NOTE_BYTES)));
+    machine.ok(login_checks(Liveness::Refused, &"é".repeat(caps::LOGIN_CHECK_NOTE_BYTES)));
     assert_eq!(machine.state.login_checks().len(), 1, "there is no version 9");
-    let look = machine.state.login_checks().get(&(name("orders-db"), 1)).unwrap().clone();
-    assert_eq!((look.found, look.note.len()), (Liveness::Refused, caps::LOGIN_CHECK_NOTE_BYTES));
+    let login_check = machine.state.login_checks().get(&(name("orders-db"), 1)).unwrap().clone();
+    assert_eq!((login_check.found, login_check.note.len()), (Liveness::Refused, caps::LOGIN_CHECK_NOTE_BYTES));
     let many = RecordLoginChecks {
-        login_checks: vec![looks(Liveness::Live, "").login_checks[0].clone(); caps::MAX_LOGIN_CHECKS + 1],
+        login_checks: vec![login_checks(Liveness::Live, "").login_checks[0].clone(); caps::MAX_LOGIN_CHECKS + 1],
         stores: vec![],
     };
     machine.refused(Code::TooLong, many);
     machine.ok(ConfirmRestore { reason: "seen".into() });
     assert!(machine.state.login_checks().is_empty());
-    machine.refused(Code::NotObserving, looks(Liveness::Live, ""));
+    machine.refused(Code::NotObserving, login_checks(Liveness::Live, ""));
 }
 
 #[test]
-fn a_version_is_looked_at_once_and_again_only_when_it_could_not_be_asked() {
+fn a_login_is_rechecked_only_if_its_result_was_unknown() {
     let mut machine = observing();
     let due = |machine: &Machine| machine.state.versions_due_for_login_check(None, machine.now).count();
     assert_eq!((due(&machine), machine.state.restore_check_count()), (1, 1));
-    machine.ok(looks(Liveness::Unknown, "away"));
+    machine.ok(login_checks(Liveness::Unknown, "away"));
     assert_eq!(due(&machine), 0);
     machine.wait(caps::LOGIN_RECHECK_DELAY);
     assert_eq!(due(&machine), 1);
-    machine.ok(looks(Liveness::Live, ""));
+    machine.ok(login_checks(Liveness::Live, ""));
     machine.wait(Span::days(1));
     assert_eq!((due(&machine), machine.state.restore_check_count()), (0, 1));
     assert_eq!(
@@ -76,6 +76,6 @@ fn a_version_is_looked_at_once_and_again_only_when_it_could_not_be_asked() {
     assert_eq!(
         Machine::alternating().state.versions_due_for_login_check(None, machine.now).count(),
         0,
-        "nothing is observed"
+        "no restore is pending"
     );
 }

@@ -1,4 +1,4 @@
-//! Attempts whose outcome nobody knows: a probe has to tell, and there is never a second candidate.
+//! Attempts with an unknown outcome: a probe resolves them, and there is never a second candidate.
 
 use super::Machine;
 use super::machine::{begin, failed, prepared_for, probed, unknown};
@@ -35,13 +35,13 @@ fn an_install_without_outcome_before_its_deadline_is_probed() {
     assert_eq!(machine.stage(id), RotationStage::Install);
     machine.wait(Span(1));
     assert_eq!(machine.stage(id), RotationStage::Uncertain);
-    assert_eq!(machine.audited("attempt.lost"), 1);
+    assert_eq!(machine.audit_count("attempt.lost"), 1);
     let late = FinishAttempt { job: Job::Rotation(id), fence, outcome: unknown() };
     machine.refused(Code::StaleAttempt, late);
 }
 
 #[test]
-fn a_probe_that_finds_the_candidate_alive_goes_on_with_it() {
+fn a_live_probe_continues_with_the_same_candidate() {
     let (mut machine, id, fence) = installing();
     let job = Job::Rotation(id);
     machine.finish(job, fence, unknown());
@@ -53,7 +53,7 @@ fn a_probe_that_finds_the_candidate_alive_goes_on_with_it() {
 }
 
 #[test]
-fn a_probe_that_finds_it_refused_installs_the_same_candidate_again() {
+fn a_refused_probe_reinstalls_the_same_candidate() {
     for liveness in [Liveness::Refused, Liveness::Absent] {
         let (mut machine, id, fence) = installing();
         let job = Job::Rotation(id);
@@ -67,7 +67,7 @@ fn a_probe_that_finds_it_refused_installs_the_same_candidate_again() {
 }
 
 #[test]
-fn a_probe_that_cannot_tell_is_repeated_after_a_wait() {
+fn an_inconclusive_probe_is_repeated_after_a_delay() {
     let (mut machine, id, fence) = installing();
     let job = Job::Rotation(id);
     machine.finish(job, fence, unknown());
@@ -84,7 +84,7 @@ fn a_probe_that_cannot_tell_is_repeated_after_a_wait() {
 }
 
 #[test]
-fn installs_that_are_lost_again_and_again_are_counted_and_slowed_down() {
+fn repeatedly_lost_installs_are_counted_and_back_off() {
     let (mut machine, id, fence) = installing();
     let job = Job::Rotation(id);
     machine.finish(job, fence, unknown());
@@ -102,7 +102,7 @@ fn installs_that_are_lost_again_and_again_are_counted_and_slowed_down() {
 }
 
 #[test]
-fn a_lost_attempt_of_any_other_step_is_simply_made_again() {
+fn a_lost_attempt_of_any_other_step_is_retried() {
     let steps = [
         Step::Prepare,
         Step::Install,
@@ -138,23 +138,23 @@ fn there_is_never_a_second_candidate() {
 }
 
 #[test]
-fn a_quarantined_doubt_is_probed_when_it_goes_on() {
+fn retrying_a_quarantined_uncertain_install_probes_first() {
     let (mut machine, id, fence) = installing();
     let job = Job::Rotation(id);
     machine.finish(job, fence, unknown());
     machine.attempt(job, Step::Probe, failed(FailureClass::WrongCredential, Span(0)));
     assert_eq!(machine.stage(id), RotationStage::Quarantined);
     machine.ok(RetryRotation { id });
-    assert_eq!(machine.stage(id), RotationStage::Uncertain, "not installed again without looking");
+    assert_eq!(machine.stage(id), RotationStage::Uncertain, "a probe precedes the next install");
 }
 
 #[test]
-fn a_doubt_can_be_taken_back() {
+fn an_uncertain_install_can_be_aborted() {
     let (mut machine, id, fence) = installing();
     machine.finish(Job::Rotation(id), fence, unknown());
     machine.ok(AbortRotation { id, reason: "enough".into() });
     machine.refused(Code::NotYet, begin(Job::Rotation(id), Step::Rollback));
-    machine.wait_out(id);
+    machine.wait_for_retry(id);
     assert_eq!(machine.run(id), [Step::Rollback]);
     assert_eq!((machine.stage(id), machine.credential().current), (RotationStage::Aborted, Some(1)));
 }

@@ -1,4 +1,4 @@
-//! A driver for scenarios: one state with a clock, and short words for what most of them do.
+//! A driver for scenarios: one state with a clock, and helpers for common commands.
 
 use std::{collections::BTreeMap, fmt::Debug, str::FromStr};
 
@@ -57,8 +57,8 @@ pub(super) fn still_live() -> StepOutcome {
     StepOutcome::StillLive { message: "it still logs in".into(), retry_after: Span::seconds(3) }
 }
 
-/// A state and its clock. Each command is checked on its way: what is refused changes nothing and is audited, and
-/// what is derived never strays from the tables. The audit chain is verified when the machine is dropped.
+/// A state and its clock. After each command it asserts that a refusal changed nothing and was audited, and that
+/// the derived state matches the tables. The audit chain is verified when the machine is dropped.
 pub(super) struct Machine {
     pub(super) state: State,
     pub(super) now: Time,
@@ -79,7 +79,7 @@ impl Machine {
         Self { state: State::default(), now: START, sent: Vec::new() }
     }
 
-    /// With an identity `orders` and a target `db` that hands out `reader`.
+    /// With an identity `orders` and a target `db` that offers the role `reader`.
     pub(super) fn with_target() -> Self {
         let mut machine = Self::new();
         machine.ok(identity("orders"));
@@ -87,7 +87,7 @@ impl Machine {
         machine
     }
 
-    /// With the credential `orders-db` beside them, whose version 1 is adopted, and its schedule `nightly`.
+    /// Also adds the credential `orders-db`, whose version 1 is adopted, and its schedule `nightly`.
     pub(super) fn with_credential(strategy: Strategy) -> Self {
         let mut machine = Self::with_target();
         machine.ok(PutCredential { adopt: Some(adopt(&strategy)), ..credential("orders-db", strategy) });
@@ -133,7 +133,7 @@ impl Machine {
         self.refused_by("alice", code, command);
     }
 
-    /// Lets time pass, and the leader notice.
+    /// Advances the clock and applies a tick.
     pub(super) fn wait(&mut self, span: Span) {
         self.now = self.now.plus(span);
         self.tick();
@@ -145,7 +145,7 @@ impl Machine {
     }
 
     /// Waits until the next step of `id` may be begun.
-    pub(super) fn wait_out(&mut self, id: RotationId) {
+    pub(super) fn wait_for_retry(&mut self, id: RotationId) {
         self.wait_until(self.rotation(id).progress.retry.not_before.max(self.now));
     }
 
@@ -154,14 +154,14 @@ impl Machine {
     }
 
     pub(super) fn trigger(&mut self) -> RotationId {
-        let applied = self.ok(TriggerSchedule { name: name("nightly") });
-        let CommandEffect::Started(id) = applied else { panic!("{applied:?}") };
+        let effect = self.ok(TriggerSchedule { name: name("nightly") });
+        let CommandEffect::Started(id) = effect else { panic!("{effect:?}") };
         id
     }
 
     pub(super) fn begin(&mut self, job: Job, step: Step) -> u64 {
-        let applied = self.ok_by("node-1", begin(job, step));
-        let CommandEffect::Begun { fence } = applied else { panic!("{applied:?}") };
+        let effect = self.ok_by("node-1", begin(job, step));
+        let CommandEffect::Begun { fence } = effect else { panic!("{effect:?}") };
         fence
     }
 
@@ -175,7 +175,7 @@ impl Machine {
         self.finish(job, fence, outcome);
     }
 
-    /// Performs the steps with success, as they come.
+    /// Performs the given steps successfully, in order.
     pub(super) fn perform(&mut self, id: RotationId, steps: &[Step]) {
         let job = Job::Rotation(id);
         for step in steps {
@@ -201,19 +201,19 @@ impl Machine {
         let rotation = self.rotation(id);
         let credential = self.state.credentials().get(&rotation.credential).unwrap();
         let key = |number| (rotation.credential.clone(), number);
-        let before = rotation.from.and_then(|from| self.state.versions().get(&key(from)));
+        let previous = rotation.from.and_then(|from| self.state.versions().get(&key(from)));
         let principal =
-            credential.strategy.next_username(before.map(|row| row.principal.as_str())).to_owned();
+            credential.strategy.next_username(previous.map(|row| row.principal.as_str())).to_owned();
         StepOutcome::Prepared { principal, sealed: sealed(2) }
     }
 
-    /// Performs whatever is owed for `id` with success until it waits or has ended.
+    /// Performs the pending steps of `id` successfully until it waits or has ended, and returns them.
     pub(super) fn run(&mut self, id: RotationId) -> Vec<Step> {
         let mut steps = Vec::new();
         while let Some((step, _)) = self.state.pending_step(Job::Rotation(id)) {
             self.perform(id, &[step]);
             steps.push(step);
-            assert!(steps.len() < 50, "goes round in circles: {steps:?}");
+            assert!(steps.len() < 50, "the rotation does not terminate: {steps:?}");
         }
         steps
     }
@@ -234,7 +234,7 @@ impl Machine {
         self.state.versions().get(&(name("orders-db"), number)).unwrap().clone()
     }
 
-    pub(super) fn standing(&self, number: u32) -> VersionState {
+    pub(super) fn version_state(&self, number: u32) -> VersionState {
         self.version(number).state
     }
 
@@ -251,25 +251,25 @@ impl Machine {
         self.state.consumers().get(&name(consumer)).unwrap().clone()
     }
 
-    /// Hands everything there is to `consumer`.
+    /// Records that all events were delivered to `consumer`.
     pub(super) fn deliver(&mut self, consumer: &str) {
         let upto = BTreeMap::from([(name(consumer), self.state.revision())]);
         self.ok_by("system", RecordDelivery { upto });
     }
 
-    pub(super) fn answer(&mut self, consumer: &str, receipt: Receipt, ranges: &[(u64, u64)]) -> Vec<Code> {
-        let answer = ConsumerAck { consumer: name(consumer), receipt, ranges: ranges.to_vec() };
-        let applied =
-            self.ok_by(consumer, AcknowledgeEvents { answers: vec![answer], instances: Vec::new() });
-        let CommandEffect::Answered { refused } = applied else { panic!("{applied:?}") };
+    pub(super) fn send_receipt(&mut self, consumer: &str, receipt: Receipt, ranges: &[(u64, u64)]) -> Vec<Code> {
+        let ack = ConsumerAck { consumer: name(consumer), receipt, ranges: ranges.to_vec() };
+        let effect =
+            self.ok_by(consumer, AcknowledgeEvents { answers: vec![ack], instances: Vec::new() });
+        let CommandEffect::Answered { refused } = effect else { panic!("{effect:?}") };
         refused.into_iter().map(|(_, refusal)| refusal.code).collect()
     }
 
     pub(super) fn enforce(&mut self, consumer: &str, revision: u64) {
-        assert_eq!(self.answer(consumer, Receipt::Enforced, &[(revision, revision)]), []);
+        assert_eq!(self.send_receipt(consumer, Receipt::Enforced, &[(revision, revision)]), []);
     }
 
-    pub(super) fn audited(&self, action: &str) -> usize {
+    pub(super) fn audit_count(&self, action: &str) -> usize {
         self.state.audit().values().filter(|record| record.action == action).count()
     }
 }
@@ -374,25 +374,25 @@ pub(super) fn prepared_for(username: &str) -> StepOutcome {
     StepOutcome::Prepared { principal: username.to_owned(), sealed: sealed(2) }
 }
 
-/// What no command does so plainly.
+/// Direct changes to the state, which would otherwise take many commands.
 impl Machine {
     /// Appends events about version 1 of `orders-db`.
     pub(super) fn append_events(&mut self, count: u64) {
         for _ in 0..count {
-            let about = EventSubject::Version { credential: name("orders-db"), version: 1 };
-            let within = Span::days(30);
+            let subject = EventSubject::Version { credential: name("orders-db"), version: 1 };
+            let ack_within = Span::days(30);
             self.state.append_event(
                 EventKind::CredentialRestored,
-                about,
+                subject,
                 ReasonCode::Unspecified,
                 None,
-                within,
+                ack_within,
             );
         }
         self.state.write_counters();
     }
 
-    /// As if so many events had come and gone.
+    /// Advances the revision as if `count` events had been appended and pruned.
     pub(super) fn skip_revisions(&mut self, count: u64) {
         self.state.counters.revision += count;
         self.state.write_counters();
@@ -400,8 +400,8 @@ impl Machine {
 }
 
 impl State {
-    /// Lets an event leave the history.
-    pub(super) fn forget_events(&mut self, revision: u64) {
+    /// Removes an event from the history.
+    pub(super) fn prune_event(&mut self, revision: u64) {
         self.write_with_timer(Timer::Event(revision), |state| state.events.remove(&revision));
     }
 }

@@ -37,7 +37,7 @@ fn a_join_token_lets_one_node_in() {
     machine.ok(token("a"));
     machine.refused(Code::AlreadyExists, token("a"));
     assert_eq!(machine.ok(admit("a", 1)), CommandEffect::Admitted(NodeId(4)));
-    assert_eq!(machine.ok(admit("a", 1)), CommandEffect::Admitted(NodeId(4)), "it has not heard the answer");
+    assert_eq!(machine.ok(admit("a", 1)), CommandEffect::Admitted(NodeId(4)), "a retry gets the same id");
     machine.refused(Code::JoinToken, admit("a", 2));
     machine.refused(Code::JoinToken, admit("unknown", 2));
     machine.refused(Code::JoinToken, RevokeJoinToken { name: name("a"), reason: "late".into() });
@@ -57,17 +57,17 @@ fn a_join_token_lets_one_node_in() {
 }
 
 #[test]
-fn a_join_token_lives_for_a_day_at_most_and_says_why_it_was_made() {
+fn a_join_token_needs_a_reason_and_a_ttl_within_bounds() {
     let mut machine = Machine::new();
-    let lives = |ttl| CreateJoinToken { ttl, ..token("a") };
-    machine.refused(Code::OutOfRange, lives(Span(caps::JOIN_TOKEN_MAX.0 + 1)));
-    machine.refused(Code::OutOfRange, lives(Span(caps::JOIN_TOKEN_MIN.0 - 1)));
+    let with_ttl = |ttl| CreateJoinToken { ttl, ..token("a") };
+    machine.refused(Code::OutOfRange, with_ttl(Span(caps::JOIN_TOKEN_MAX.0 + 1)));
+    machine.refused(Code::OutOfRange, with_ttl(Span(caps::JOIN_TOKEN_MIN.0 - 1)));
     machine.refused(Code::TextRequired, CreateJoinToken { reason: " ".into(), ..token("a") });
-    machine.ok(lives(caps::JOIN_TOKEN_MAX));
+    machine.ok(with_ttl(caps::JOIN_TOKEN_MAX));
 }
 
 #[test]
-fn dead_join_tokens_make_room_and_open_ones_do_not() {
+fn a_full_table_evicts_only_unusable_join_tokens() {
     let mut machine = Machine::new();
     for number in 0..caps::MAX_JOIN_TOKENS {
         machine.ok(token(&format!("t{number}")));
@@ -80,17 +80,17 @@ fn dead_join_tokens_make_room_and_open_ones_do_not() {
 }
 
 #[test]
-fn an_id_is_never_given_again() {
+fn a_node_id_is_never_reused() {
     let mut machine = Machine::new();
     let announce = |id| AnnounceNode { id: NodeId(id), client_address: "c:1".into(), version: "1".into() };
     let by_key = |storage| AdmitNode { invitation: None, ..admit("none", storage) };
-    assert_eq!(machine.ok(by_key(1)), CommandEffect::Admitted(NodeId(4)), "above what Raft knows");
+    assert_eq!(machine.ok(by_key(1)), CommandEffect::Admitted(NodeId(4)), "above the highest id in Raft");
     machine.ok(announce(6));
-    assert_eq!(machine.ok(by_key(2)), CommandEffect::Admitted(NodeId(7)), "above what has announced itself");
+    assert_eq!(machine.ok(by_key(2)), CommandEffect::Admitted(NodeId(7)), "above all announced nodes");
     machine.ok(announce(7));
     machine.ok(remove(7));
     assert!(!machine.state.nodes().contains(&NodeId(7)));
-    assert_eq!(machine.ok(by_key(3)), CommandEffect::Admitted(NodeId(8)), "above what was removed");
+    assert_eq!(machine.ok(by_key(3)), CommandEffect::Admitted(NodeId(8)), "above all removed nodes");
     machine.refused(Code::NodeRemoved, by_key(2));
     machine.refused(Code::NodeRemoved, announce(7));
     assert_eq!(machine.ok(remove(7)), CommandEffect::Unchanged);
@@ -100,7 +100,7 @@ fn an_id_is_never_given_again() {
     assert_eq!(
         machine.ok(remove(2)),
         CommandEffect::Changed,
-        "of the first configuration, and never announced"
+        "an initial member can be removed without having announced itself"
     );
     let removed: Vec<_> = machine.state.removed_nodes().map(|(id, _)| id.0).collect();
     assert_eq!(removed, [2, 7]);
@@ -108,7 +108,7 @@ fn an_id_is_never_given_again() {
 }
 
 #[test]
-fn a_node_that_asks_again_may_have_moved() {
+fn a_repeated_admission_updates_the_peer_address() {
     let mut machine = Machine::new();
     machine.ok(token("a"));
     machine.ok(admit("a", 1));

@@ -1,4 +1,4 @@
-//! A person is their account at the provider, whatever their address; and the secret of a sign-in.
+//! People are identified by their provider account, not their address. Also covers the client secret of a sign-in.
 
 use super::{Machine, access::token, keys, machine::sealed, name};
 use crate::{
@@ -55,8 +55,8 @@ pub(super) fn departure(owner: &str, has_left: bool) -> RecordDeparture {
 }
 
 fn signed_in(machine: &Machine) -> Vec<&str> {
-    let live = machine.state.tokens().values().filter(|row| row.revoked.is_none());
-    live.map(|row| row.principal.as_str()).collect()
+    let live = machine.state.tokens().values().filter(|token| token.revoked.is_none());
+    live.map(|token| token.principal.as_str()).collect()
 }
 
 #[test]
@@ -66,7 +66,7 @@ fn a_new_address_does_not_let_anybody_approve_their_own_request() {
     request(&mut machine, "ada@corp");
     assert_eq!(sign_in(&mut machine, account("1", "lovelace@corp")), "lovelace@corp");
     machine.refused_by("lovelace@corp", Code::OwnGrant, ApproveGrant { id: ID });
-    // The grant is still theirs: only its stage is in the way.
+    // They are still the requester, so only the stage prevents the reveal.
     machine.refused_by("lovelace@corp", Code::WrongStage, RevealGrant { id: ID });
     sign_in(&mut machine, account("2", "bob@corp"));
     machine.ok_by("bob@corp", ApproveGrant { id: ID });
@@ -109,7 +109,7 @@ fn two_accounts_that_sign_in_at_once_do_not_share_a_name() {
 }
 
 #[test]
-fn an_account_has_few_addresses() {
+fn the_addresses_of_an_account_are_capped() {
     let mut machine = machine();
     for number in 0..caps::MAX_ACCOUNT_ADDRESSES {
         sign_in(&mut machine, account("1", &format!("ada-{number}@corp")));
@@ -120,24 +120,24 @@ fn an_account_has_few_addresses() {
 
 #[test]
 fn a_person_leaves_and_returns_with_all_their_names() {
-    for said in ["ada@corp", "Lovelace@corp"] {
+    for reported_name in ["ada@corp", "Lovelace@corp"] {
         let mut machine = machine();
         for (subject, address) in [("1", "ada@corp"), ("1", "lovelace@corp"), ("2", "bob@corp")] {
             sign_in(&mut machine, account(subject, address));
         }
         request(&mut machine, "ada@corp");
-        machine.ok(departure(said, true));
+        machine.ok(departure(reported_name, true));
         assert_eq!(signed_in(&machine), ["bob@corp"]);
         assert!(machine.state.grants().get(&ID).unwrap().ended.is_some());
         assert!(machine.state.has_left("ada@corp") && machine.state.has_left("lovelace@corp"));
         assert!(machine.state.departure_name_of(&account("1", "third@corp")).is_some());
-        machine.ok(departure(said, false));
+        machine.ok(departure(reported_name, false));
         assert_eq!(machine.state.departure_name_of(&account("1", "third@corp")), None);
     }
 }
 
 #[test]
-fn the_directory_shuts_out_the_next_holder_by_the_plain_address() {
+fn a_departure_by_address_also_revokes_its_next_holder() {
     let mut machine = machine();
     sign_in(&mut machine, account("1", "ada@corp"));
     sign_in(&mut machine, account("2", "ada@corp"));
@@ -162,8 +162,8 @@ fn corp() -> PutSignIn {
 }
 
 #[test]
-fn a_client_secret_is_kept_for_its_own_client_alone() {
-    let place = SecretLocation::SignIn(name("corp"));
+fn changing_the_issuer_or_client_id_drops_the_client_secret() {
+    let location = SecretLocation::SignIn(name("corp"));
     let with_secret = || PutSignIn { client_secret: Some(sealed(7)), ..corp() };
     assert_eq!(Command::from(corp()).level(), Level::SECOND);
     assert_eq!(Command::from(with_secret()).level(), Level::THIRD);
@@ -174,27 +174,27 @@ fn a_client_secret_is_kept_for_its_own_client_alone() {
         let mut machine = machine();
         machine.ok(with_secret());
         assert_eq!(machine.ok(corp()), CommandEffect::Unchanged);
-        assert_eq!(machine.state.sealed_value_at(&place), Some(&sealed(7)));
+        assert_eq!(machine.state.sealed_value_at(&location), Some(&sealed(7)));
         machine.ok(other);
-        assert_eq!(machine.state.sealed_value_at(&place), None);
+        assert_eq!(machine.state.sealed_value_at(&location), None);
     }
 }
 
 #[test]
-fn a_client_secret_is_sealed_anew_with_all_others() {
+fn a_client_secret_is_resealed_under_a_new_data_key() {
     let mut machine = machine();
-    machine.ok(keys::added(1));
-    machine.ok(PutSignIn { client_secret: Some(keys::under(1, 5)), ..corp() });
-    machine.ok(keys::added(2));
+    machine.ok(keys::add_data_key(1));
+    machine.ok(PutSignIn { client_secret: Some(keys::sealed_under(1, 5)), ..corp() });
+    machine.ok(keys::add_data_key(2));
     assert_eq!(machine.state.count_sealed_under(1), 1);
-    let reseal = Command::from(keys::resealed(&machine.state, 1, 2));
+    let reseal = Command::from(keys::reseal_values(&machine.state, 1, 2));
     assert_eq!(reseal.level(), Level::THIRD);
     machine.ok(reseal);
     assert_eq!((machine.state.count_sealed_under(1), machine.state.count_sealed_under(2)), (0, 1));
 }
 
 #[test]
-fn what_is_stored_keeps_its_form() {
+fn stored_encodings_are_stable() {
     let terms = TokenTerms::SignedIn { account: Some(account("1", "a")), groups: vec!["g".into()] };
     assert_eq!(postcard::to_stdvec(&terms).unwrap(), b"\x03\x01\x04corp\x011\x01a\x01\x01g");
     let accounts = [("corp".to_owned(), "1".to_owned())].into();

@@ -1,9 +1,9 @@
-//! Templates that name data: their form, their breadth, and what follows when they change.
+//! Templates with data permissions: validation, breadth, and the effects of changing them.
 
 use super::{
     Machine,
-    findings::found,
-    lease::{ask, issue, lease, machine, make, template},
+    findings::findings_of,
+    lease::{issue_lease, issue, lease, machine, create_login, template},
     machine::{identity, target},
     name,
 };
@@ -23,12 +23,12 @@ use crate::{
 };
 
 #[test]
-fn what_would_not_limit_as_it_says_is_refused() {
+fn invalid_permissions_are_refused() {
     let mut machine = machine();
     machine.ok(PutTarget { provider: "redis".into(), ..target("cache") });
     let many: Vec<String> = (0..=caps::MAX_PERMISSION_OBJECTS).map(|n| format!("shop.t{n}")).collect();
     let long = (0..20).map(|n| format!("shop.{n}{}", "x".repeat(240))).collect();
-    for (at, may, says) in [
+    for (target_name, permissions, expected) in [
         ("db", LeasePermissions::default(), "names nothing"),
         ("db", reads(&["orders"]), "`orders` is not of the form"),
         ("db", reads(&["shop."]), "is not of the form"),
@@ -41,23 +41,23 @@ fn what_would_not_limit_as_it_says_is_refused() {
         ("cache", reads(&["a:* +@all"]), "has a blank"),
         ("cache", rows(reads(&["shop.orders"]), "eu"), "is for tables"),
     ] {
-        let refusal = machine.send("ann", PutLeaseTemplate { target: name(at), ..with(may) }).unwrap_err();
-        assert!(refusal.message.contains(says), "{says}: {refusal}");
+        let refusal = machine.send("ann", PutLeaseTemplate { target: name(target_name), ..template_with(permissions) }).unwrap_err();
+        assert!(refusal.message.contains(expected), "{expected}: {refusal}");
     }
-    let twin = PutLeaseTemplate { name: name("twin"), ..with(reads(&["shop.orders"])) };
+    let twin = PutLeaseTemplate { name: name("twin"), ..template_with(reads(&["shop.orders"])) };
     machine.refused(Code::TakenByAnother, twin);
 }
 
 #[test]
-fn may_waits_until_every_node_knows_it() {
+fn permissions_need_level_3() {
     assert_eq!(Command::from(template()).level(), Level::SECOND);
-    assert_eq!(Command::from(with(reads(&["shop.orders"]))).level(), Level::THIRD);
+    assert_eq!(Command::from(template_with(reads(&["shop.orders"]))).level(), Level::THIRD);
 }
 
 #[test]
-fn more_than_one_action_on_one_data_set_needs_an_exception_and_ends_with_it() {
+fn broad_permissions_need_an_exception_and_expire_with_it() {
     let both = LeasePermissions { write: ["shop.items".to_owned()].into(), ..reads(&["shop.orders"]) };
-    for (at, may, is_wide) in [
+    for (target_name, permissions, is_wide) in [
         ("db", reads(&["shop.orders", "shop.items"]), false),
         ("db", reads(&["shop.orders", "hr.people"]), true),
         ("db", reads(&["shop.*"]), true),
@@ -69,23 +69,23 @@ fn more_than_one_action_on_one_data_set_needs_an_exception_and_ends_with_it() {
     ] {
         let mut machine = machine();
         machine.ok(PutTarget { provider: "redis".into(), ..target("cache") });
-        let put = PutLeaseTemplate { target: name(at), ..with(may.clone()) };
-        let wanted = IssueLease { target: name(at), ..issue("t") };
-        let refusal = machine.send("ann", put.clone()).err().map(|it| it.code);
-        assert_eq!(refusal, is_wide.then_some(Code::ExceptionRequired), "{may}");
+        let put = PutLeaseTemplate { target: name(target_name), ..template_with(permissions.clone()) };
+        let request = IssueLease { target: name(target_name), ..issue("t") };
+        let refusal = machine.send("ann", put.clone()).err().map(|refusal| refusal.code);
+        assert_eq!(refusal, is_wide.then_some(Code::ExceptionRequired), "{permissions}");
         let ends = machine.now.plus(Span::minutes(5));
         machine.ok(PutLeaseTemplate { exception: Some(exception(&machine)), ..put });
-        let id = ask(&mut machine, wanted.clone());
-        assert_eq!(lease(&machine, id).may.as_deref(), Some(&may));
-        assert_eq!(lease(&machine, id).expires == Some(ends), is_wide, "{may}");
+        let id = issue_lease(&mut machine, request.clone());
+        assert_eq!(lease(&machine, id).may.as_deref(), Some(&permissions));
+        assert_eq!(lease(&machine, id).expires == Some(ends), is_wide, "{permissions}");
         machine.wait_until(ends);
-        let refusal = machine.send("report", wanted).err().map(|it| it.code);
-        assert_eq!(refusal, is_wide.then_some(Code::NotLeased), "{may}");
+        let refusal = machine.send("report", request).err().map(|refusal| refusal.code);
+        assert_eq!(refusal, is_wide.then_some(Code::NotLeased), "{permissions}");
     }
 }
 
 #[test]
-fn a_wider_template_is_found_and_a_narrower_one_ends_the_leases_that_have_more() {
+fn widening_a_template_is_a_finding_and_narrowing_it_ends_wider_leases() {
     let orders = || reads(&["shop.orders"]);
     for (narrow, wide, gained) in [
         (orders(), reads(&["shop.orders", "shop.items"]), "read shop.items"),
@@ -97,21 +97,21 @@ fn a_wider_template_is_found_and_a_narrower_one_ends_the_leases_that_have_more()
         let mut machine = machine();
         let exception = Some(exception(&machine));
         let put =
-            |may: &LeasePermissions| PutLeaseTemplate { exception: exception.clone(), ..with(may.clone()) };
-        let by_role = ask(&mut machine, issue("t"));
+            |permissions: &LeasePermissions| PutLeaseTemplate { exception: exception.clone(), ..template_with(permissions.clone()) };
+        let by_role = issue_lease(&mut machine, issue("t"));
         machine.ok(put(&narrow));
         assert!(lease(&machine, by_role).ended.is_some());
         machine.ok(CloseFinding { id: FindingId(1), reason: "seen".into() });
-        let less = ask(&mut machine, issue("t"));
+        let less = issue_lease(&mut machine, issue("t"));
         machine.ok(put(&wide));
         let text = format!(
             "alice lets template `read-db` lease more at `db`: {gained} (before: {narrow}; after: {wide})"
         );
-        assert_eq!(grown(&machine), [text]);
+        assert_eq!(growth_texts(&machine), [text]);
         machine.ok(CloseFinding { id: FindingId(2), reason: "seen".into() });
-        let more = ask(&mut machine, issue("t"));
+        let more = issue_lease(&mut machine, issue("t"));
         machine.ok(put(&narrow));
-        assert!(grown(&machine).is_empty());
+        assert!(growth_texts(&machine).is_empty());
         assert_eq!([less, more].map(|id| lease(&machine, id).ended.is_some()), [false, true], "{wide}");
     }
 }
@@ -120,30 +120,30 @@ fn a_wider_template_is_found_and_a_narrower_one_ends_the_leases_that_have_more()
 fn the_login_of_a_lease_is_watched_in_place_of_a_role() {
     let mut machine = machine();
     machine.ok(PutTarget { break_glass_roles: Vec::new(), ..target("db") });
-    machine.ok(with(reads(&["shop.orders"])));
+    machine.ok(template_with(reads(&["shop.orders"])));
     assert!(machine.state.watched_principals_at(&name("db")).is_empty());
-    let id = ask(&mut machine, issue("t"));
-    make(&mut machine, id);
+    let id = issue_lease(&mut machine, issue("t"));
+    create_login(&mut machine, id);
     assert_eq!(machine.state.watched_principals_at(&name("db")), ["revolve_bg_1_x".to_owned()].into());
 }
 
 #[test]
-fn an_identity_that_becomes_autonomous_loses_what_is_not_for_such() {
+fn changing_the_autonomy_of_an_identity_restricts_its_leases() {
     let mut machine = machine();
-    let before = ask(&mut machine, issue("t"));
+    let before = issue_lease(&mut machine, issue("t"));
     assert!(!machine.state.lease_requires_narrow_role(&lease(&machine, before)));
     machine.ok(PutIdentity { autonomy: Autonomy::Autonomous, ..identity("report") });
     assert!(machine.state.lease_requires_narrow_role(&lease(&machine, before)));
 
     machine.ok(PutLeaseTemplate { exception: Some(exception(&machine)), ..template() });
-    let excused = ask(&mut machine, issue("t"));
+    let excused = issue_lease(&mut machine, issue("t"));
     assert!(!machine.state.lease_requires_narrow_role(&lease(&machine, excused)));
     assert_eq!(lease(&machine, excused).expires, Some(exception(&machine).ends));
     machine.ok(PutLeaseTemplate { max_ttl: Span::minutes(15), ..template() });
     assert!(lease(&machine, excused).ended.is_some(), "the exception was withdrawn");
 
     machine.ok(identity("report"));
-    assert!(grown(&machine).iter().any(|it| it.ends_with("(before: autonomous; after: scripted)")));
+    assert!(growth_texts(&machine).iter().any(|text| text.ends_with("(before: autonomous; after: scripted)")));
     machine.ok(PutLeaseTemplate { autonomy: Autonomy::Scripted, ..template() });
     machine.ok(PutIdentity { autonomy: Autonomy::SemiAutonomous, ..identity("report") });
     machine.refused(Code::NotLeased, issue("t"));
@@ -153,20 +153,20 @@ fn an_identity_that_becomes_autonomous_loses_what_is_not_for_such() {
 fn a_policy_that_may_allow_more_is_found() {
     const FORBID: &str = "forbid (principal, action, resource) when { context.hour < 6 };";
     const PERMIT: &str = "permit (principal, action, resource);";
-    let policy = |called: &str, text: &str| PutPolicy { name: name(called), text: text.into() };
+    let policy = |policy_name: &str, text: &str| PutPolicy { name: name(policy_name), text: text.into() };
     let mut machine = machine();
     machine.ok(policy("night", PERMIT));
     machine.ok(policy("night", &format!("{PERMIT}\n{FORBID}")));
     machine.ok(policy("other", FORBID));
-    assert!(grown(&machine).is_empty());
+    assert!(growth_texts(&machine).is_empty());
     let laxer = FORBID.replace('6', "4");
     machine.ok(policy("night", &format!("{PERMIT}\n{laxer}")));
     machine.ok(policy("everybody", PERMIT));
     machine.ok(RemovePolicy { name: name("other") });
-    let texts = grown(&machine);
+    let texts = growth_texts(&machine);
     assert_eq!(texts.len(), 3, "{texts:?}");
     assert!(
-        texts.iter().any(|it| it.ends_with(&format!("before: `{FORBID}`; after: `{laxer}`)"))),
+        texts.iter().any(|text| text.ends_with(&format!("before: `{FORBID}`; after: `{laxer}`)"))),
         "{texts:?}"
     );
 }
@@ -183,17 +183,17 @@ fn a_first_permit_of_execute_is_found_from_level_4() {
         machine.ok(RaiseLevel { to: level });
         let text = format!(r#"permit (principal, action == Action::"{action}", resource);"#);
         machine.ok(PutPolicy { name: name("first"), text });
-        assert_eq!(grown(&machine).len(), findings, "{action} at {level:?}");
+        assert_eq!(growth_texts(&machine).len(), findings, "{action} at {level:?}");
     }
 }
 
 /// A template and a grant with every field of `may`.
 pub(super) fn write_golden_rows(machine: &mut Machine) {
     let read = rows(columns(reads(&["shop.orders"]), &["id"]), "eu");
-    let may = LeasePermissions { write: ["shop.items".to_owned()].into(), ..read };
-    let grant = Grant { id: GrantId(9), may: Some(Box::new(may.clone())), ..lease(machine, GrantId(1)) };
+    let permissions = LeasePermissions { write: ["shop.items".to_owned()].into(), ..read };
+    let grant = Grant { id: GrantId(9), may: Some(Box::new(permissions.clone())), ..lease(machine, GrantId(1)) };
     machine.state.grants.put(grant.id, grant);
-    machine.state.templates.put(name("shop"), PutLeaseTemplate { name: name("shop"), ..with(may) });
+    machine.state.templates.put(name("shop"), PutLeaseTemplate { name: name("shop"), ..template_with(permissions) });
 }
 
 fn reads(objects: &[&str]) -> LeasePermissions {
@@ -203,18 +203,18 @@ fn reads(objects: &[&str]) -> LeasePermissions {
     }
 }
 
-fn columns(may: LeasePermissions, names: &[&str]) -> LeasePermissions {
+fn columns(permissions: LeasePermissions, names: &[&str]) -> LeasePermissions {
     let names = names.iter().map(|it| (*it).to_owned()).collect();
-    LeasePermissions { columns: [("shop.orders".to_owned(), names)].into(), ..may }
+    LeasePermissions { columns: [("shop.orders".to_owned(), names)].into(), ..permissions }
 }
 
-fn rows(may: LeasePermissions, region: &str) -> LeasePermissions {
+fn rows(permissions: LeasePermissions, region: &str) -> LeasePermissions {
     let values = [("region".to_owned(), region.to_owned())].into();
-    LeasePermissions { rows: [("shop.orders".to_owned(), values)].into(), ..may }
+    LeasePermissions { rows: [("shop.orders".to_owned(), values)].into(), ..permissions }
 }
 
-fn with(may: LeasePermissions) -> PutLeaseTemplate {
-    PutLeaseTemplate { may: Some(may), ..template() }
+fn template_with(permissions: LeasePermissions) -> PutLeaseTemplate {
+    PutLeaseTemplate { may: Some(permissions), ..template() }
 }
 
 fn exception(machine: &Machine) -> RuleException {
@@ -225,6 +225,6 @@ fn exception(machine: &Machine) -> RuleException {
     }
 }
 
-fn grown(machine: &Machine) -> Vec<String> {
-    found(machine, Kind::PrivilegeGrown).into_iter().map(|it| it.text).collect()
+fn growth_texts(machine: &Machine) -> Vec<String> {
+    findings_of(machine, Kind::PrivilegeGrown).into_iter().map(|finding| finding.text).collect()
 }

@@ -1,4 +1,4 @@
-//! What policies have decided travels with a command, is kept in the audit log, and counts only while the policies are the same.
+//! A policy decision is attached to its command, audited, and valid only while the policies are unchanged.
 
 use super::{Machine, lease::machine, name};
 use crate::{
@@ -10,7 +10,7 @@ use crate::{
     time::Span,
 };
 
-fn judged(machine: &Machine, verdict: DecisionVerdict) -> String {
+fn actor_with_decision(machine: &Machine, verdict: DecisionVerdict) -> String {
     let decision = PolicyDecision {
         policy_version: machine.state.policy_version(),
         verdict,
@@ -31,7 +31,7 @@ fn policy(text: &str) -> PutPolicy {
 fn a_refusal_by_policy_names_it_and_changes_nothing() {
     let mut machine = machine();
     let stamped = super::lease::issue("nightly");
-    let actor = judged(&machine, denied());
+    let actor = actor_with_decision(&machine, denied());
     let before = machine.state.content_digest();
     let refusal = machine.state.apply(&crate::command::StampedCommand {
         at: machine.now,
@@ -45,16 +45,16 @@ fn a_refusal_by_policy_names_it_and_changes_nothing() {
     assert_eq!(last.detail, "policy `night` forbids it");
     assert!(machine.state.asked().values().all(|row| row.denied && row.request == r#"{"a":1}"#));
 
-    let allowed = judged(&machine, DecisionVerdict::Allowed { by: "policy `day`".into() });
+    let allowed = actor_with_decision(&machine, DecisionVerdict::Allowed { by: "policy `day`".into() });
     machine.ok_by(&allowed, stamped);
     let last = machine.state.audit().values().next_back().unwrap();
     assert_eq!(last.detail, "role reader at db for task nightly; lease-1; policy `day`");
 }
 
 #[test]
-fn what_other_policies_have_allowed_is_judged_anew() {
+fn a_decision_from_outdated_policies_is_refused() {
     let mut machine = machine();
-    let allowed = judged(&machine, DecisionVerdict::Allowed { by: String::new() });
+    let allowed = actor_with_decision(&machine, DecisionVerdict::Allowed { by: String::new() });
     machine.ok(policy("forbid (principal, action, resource);"));
     let stale = machine.state.apply(&crate::command::StampedCommand {
         at: machine.now,
@@ -62,7 +62,7 @@ fn what_other_policies_have_allowed_is_judged_anew() {
         command: super::lease::issue("nightly").into(),
     });
     assert_eq!(stale.unwrap_err().code, Code::PoliciesChanged);
-    let allowed = judged(&machine, DecisionVerdict::Allowed { by: String::new() });
+    let allowed = actor_with_decision(&machine, DecisionVerdict::Allowed { by: String::new() });
     for _ in 0..2 {
         let applied = machine.ok_by(&with_idempotency_key(&allowed, "k1"), super::lease::issue("nightly"));
         assert_eq!(applied.to_owned(), CommandEffect::Requested(crate::name::GrantId::lease(1)));
@@ -81,16 +81,16 @@ fn policies_have_a_text_within_the_limit() {
 }
 
 #[test]
-fn requests_are_kept_once_an_hour() {
+fn identical_requests_are_recorded_once_an_hour() {
     let mut machine = machine();
-    let ask = |machine: &mut Machine| {
-        let allowed = judged(machine, DecisionVerdict::Allowed { by: String::new() });
-        machine.ok_by(&allowed, super::lease::by_task("nightly"));
+    let send_request = |machine: &mut Machine| {
+        let allowed = actor_with_decision(machine, DecisionVerdict::Allowed { by: String::new() });
+        machine.ok_by(&allowed, super::lease::end_task("nightly"));
     };
-    ask(&mut machine);
-    ask(&mut machine);
+    send_request(&mut machine);
+    send_request(&mut machine);
     assert_eq!(machine.state.asked().len(), 1);
     machine.wait(Span::hours(1));
-    ask(&mut machine);
+    send_request(&mut machine);
     assert_eq!(machine.state.asked().len(), 2);
 }

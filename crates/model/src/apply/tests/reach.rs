@@ -50,11 +50,11 @@ fn token(machine: &mut Machine, issue: IssueToken) -> Token {
 }
 
 #[test]
-fn a_limited_token_changes_what_is_within_its_limits_alone() {
+fn a_scoped_token_changes_only_resources_in_its_scope() {
     let mut machine = machine();
     let owner = identity("orders").owner;
     let token = token(&mut machine, limited(&[&identity("orders").environment], &[&owner]));
-    let beyond = |machine: &Machine, command: Command| machine.state.scope_violation(&token, &command);
+    let violation = |machine: &Machine, command: Command| machine.state.scope_violation(&token, &command);
     let within: [Command; 4] = [
         identity("orders").into(),
         identity("new").into(),
@@ -62,18 +62,18 @@ fn a_limited_token_changes_what_is_within_its_limits_alone() {
         TriggerSchedule { name: name("sa") }.into(),
     ];
     for command in within {
-        assert_eq!(beyond(&machine, command.clone()), None, "{command:?}");
+        assert_eq!(violation(&machine, command.clone()), None, "{command:?}");
     }
-    let asked = RequestGrant {
+    let request = RequestGrant {
         target: name("db"),
         role: "reader".into(),
         duration: Span::minutes(5),
         ticket: "t".into(),
         reason: "r".into(),
     };
-    assert_eq!(beyond(&machine, asked.clone().into()), None, "everything at the target is theirs");
-    let own = RecordCertificate { serial: "4f0c".parse().unwrap(), name: name("ops"), expires: START };
-    assert_eq!(beyond(&machine, own.into()), None, "everybody renews their certificate");
+    assert_eq!(violation(&machine, request.clone().into()), None, "everything at the target is theirs");
+    let own_certificate = RecordCertificate { serial: "4f0c".parse().unwrap(), name: name("ops"), expires: START };
+    assert_eq!(violation(&machine, own_certificate.into()), None, "everybody renews their certificate");
     let outside: [Command; 4] = [
         PutIdentity { owner: "others".into(), ..identity("orders") }.into(),
         PutIdentity { owner, ..identity("billing") }.into(),
@@ -81,19 +81,19 @@ fn a_limited_token_changes_what_is_within_its_limits_alone() {
         target("db").into(),
     ];
     for command in outside {
-        assert!(beyond(&machine, command.clone()).is_some(), "{command:?}");
+        assert!(violation(&machine, command.clone()).is_some(), "{command:?}");
     }
 }
 
 #[test]
-fn only_who_declares_and_decides_is_limited() {
+fn a_scope_is_refused_for_an_auditor_or_with_an_empty_value() {
     let mut machine = machine();
     machine.refused(Code::OutOfRange, IssueToken { role: Role::Auditor, ..limited(&["test"], &[]) });
     machine.refused(Code::TextRequired, limited(&[""], &[]));
 }
 
 #[test]
-fn one_person_is_one_whatever_token_they_use_and_however_they_spell_their_name() {
+fn a_person_is_matched_across_tokens_and_letter_case() {
     let mut machine = machine();
     let (role, reason) = ("reader".to_owned(), "stuck".to_owned());
     let request =
@@ -104,13 +104,13 @@ fn one_person_is_one_whatever_token_they_use_and_however_they_spell_their_name()
         machine.refused_by(same, Code::OwnGrant, approve.clone());
     }
     machine.ok_by("bob", approve);
-    let asked = machine.state.audit().values().find(|record| record.action == "breakglass.request").unwrap();
-    assert_eq!(split_actor(&asked.actor), ("alice", Some("alice-operator")));
+    let audit_record = machine.state.audit().values().find(|record| record.action == "breakglass.request").unwrap();
+    assert_eq!(split_actor(&audit_record.actor), ("alice", Some("alice-operator")));
     assert_eq!(machine.state.grants().get(&GrantId(1)).unwrap().requester, "alice");
 }
 
 #[test]
-fn newer_rules_of_a_zone_move_what_is_to_come() {
+fn newer_zone_rules_reschedule_future_runs() {
     let mut machine = machine();
     let timing = Timing::cron("0 9 * * *", "Europe/Prague", START).unwrap();
     let put = crate::command::PutSchedule { timing, ..schedule("sa", "a") };
@@ -120,7 +120,7 @@ fn newer_rules_of_a_zone_move_what_is_to_come() {
     let before = next(&machine);
     let rules = |release: &str, hours: i8| SetZones {
         release: release.into(),
-        rules: [("Europe/Prague".to_owned(), fixed(hours))].into(),
+        rules: [("Europe/Prague".to_owned(), fixed_offset_zone(hours))].into(),
     };
     machine.ok(rules("2026f", 5));
     let nine = |at: Time, hours: u64| at.0 % Span::days(1).0 == Span::hours(9 - hours).0;
@@ -132,7 +132,7 @@ fn newer_rules_of_a_zone_move_what_is_to_come() {
 }
 
 /// TZif of a clock that is always so many hours ahead.
-fn fixed(hours: i8) -> Vec<u8> {
+fn fixed_offset_zone(hours: i8) -> Vec<u8> {
     let mut head = *b"TZif2\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0";
     (head[39], head[43]) = (1, 4);
     let kind = [&(i32::from(hours) * 3_600).to_be_bytes()[..], &[0, 0], b"ABC\0"].concat();

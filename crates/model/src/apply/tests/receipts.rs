@@ -1,4 +1,4 @@
-//! Answers of consumers: in stages, in ranges, and refused when they cannot be true.
+//! Receipts from consumers: their stages, their ranges, and their validation.
 
 use super::machine::{consumer, target};
 use super::{Machine, name};
@@ -10,7 +10,7 @@ use crate::{
     time::Span,
 };
 
-/// With a consumer that was handed five events, and one that was handed none.
+/// With five events, delivered to `edge` but not to `core`.
 fn five_events() -> Machine {
     let mut machine = Machine::alternating();
     machine.ok(consumer("edge", true));
@@ -23,7 +23,7 @@ fn five_events() -> Machine {
 #[test]
 fn received_and_enforced_are_kept_apart() {
     let mut machine = five_events();
-    assert_eq!(machine.answer("edge", Receipt::Received, &[(1, 5)]), []);
+    assert_eq!(machine.send_receipt("edge", Receipt::Received, &[(1, 5)]), []);
     let edge = machine.consumer("edge");
     assert_eq!((edge.received.cursor(), edge.enforced.cursor()), (5, 0));
     machine.enforce("edge", 1);
@@ -32,24 +32,24 @@ fn received_and_enforced_are_kept_apart() {
 }
 
 #[test]
-fn out_of_order_answers_are_kept_as_ranges_and_repeats_change_nothing() {
+fn out_of_order_receipts_are_kept_as_ranges_and_repeats_change_nothing() {
     let mut machine = five_events();
-    assert_eq!(machine.answer("edge", Receipt::Enforced, &[(4, 5), (2, 2)]), []);
+    assert_eq!(machine.send_receipt("edge", Receipt::Enforced, &[(4, 5), (2, 2)]), []);
     let edge = machine.consumer("edge");
     assert_eq!((edge.enforced.cursor(), edge.enforced.ranges()), (0, &[(2, 2), (4, 5)][..]));
     assert_eq!(machine.state.outstanding_events(&edge).map(|row| row.revision).collect::<Vec<_>>(), [1, 3]);
-    machine.answer("edge", Receipt::Enforced, &[(4, 5)]);
+    machine.send_receipt("edge", Receipt::Enforced, &[(4, 5)]);
     assert_eq!(machine.consumer("edge").enforced, edge.enforced);
-    machine.answer("edge", Receipt::Enforced, &[(1, 3)]);
+    machine.send_receipt("edge", Receipt::Enforced, &[(1, 3)]);
     assert_eq!(machine.consumer("edge").enforced.cursor(), 5);
 }
 
 #[test]
-fn a_failure_is_kept_until_it_is_mended() {
+fn a_failed_receipt_is_kept_until_the_event_is_enforced() {
     let mut machine = five_events();
     let failed = Receipt::Failed { detail: "cache is read-only".into() };
     machine.enforce("edge", 1);
-    assert_eq!(machine.answer("edge", failed, &[(1, 2)]), []);
+    assert_eq!(machine.send_receipt("edge", failed, &[(1, 2)]), []);
     let edge = machine.consumer("edge");
     assert_eq!(edge.failed.keys().copied().collect::<Vec<_>>(), [2], "what was enforced has not failed");
     assert_eq!(edge.received.cursor(), 2);
@@ -58,7 +58,7 @@ fn a_failure_is_kept_until_it_is_mended() {
 }
 
 #[test]
-fn an_answer_that_cannot_be_true_is_refused_and_audited_under_its_consumer() {
+fn an_invalid_receipt_is_refused_and_audited_under_its_consumer() {
     let mut machine = five_events();
     machine.ok(target("other"));
     let narrow = Subscription { targets: [name("other")].into(), ..Subscription::default() };
@@ -77,7 +77,7 @@ fn an_answer_that_cannot_be_true_is_refused_and_audited_under_its_consumer() {
     ];
     for (consumer, ranges, code) in cases {
         let before = machine.consumer(consumer);
-        assert_eq!(machine.answer(consumer, Receipt::Enforced, ranges), [code]);
+        assert_eq!(machine.send_receipt(consumer, Receipt::Enforced, ranges), [code]);
         assert_eq!(machine.consumer(consumer), before);
         let record = machine.state.audit().values().next_back().unwrap();
         assert_eq!(record.refused.as_deref(), Some(code.as_str()));
@@ -89,17 +89,17 @@ fn an_answer_that_cannot_be_true_is_refused_and_audited_under_its_consumer() {
 }
 
 #[test]
-fn one_refused_answer_does_not_hold_up_the_others() {
+fn one_refused_receipt_does_not_block_the_others() {
     let mut machine = five_events();
-    let answer = |consumer: &str, ranges: &[(u64, u64)]| ConsumerAck {
+    let ack = |consumer: &str, ranges: &[(u64, u64)]| ConsumerAck {
         consumer: name(consumer),
         receipt: Receipt::Enforced,
         ranges: ranges.to_vec(),
     };
-    let answers = vec![answer("core", &[(1, 1)]), answer("edge", &[(1, 5)]), answer("nobody", &[(1, 1)])];
-    let applied = machine.ok(AcknowledgeEvents { answers, instances: Vec::new() });
-    let CommandEffect::Answered { refused } = applied else { panic!("{applied:?}") };
-    let codes: Vec<_> = refused.iter().map(|(place, refusal)| (*place, refusal.code)).collect();
+    let acks = vec![ack("core", &[(1, 1)]), ack("edge", &[(1, 5)]), ack("nobody", &[(1, 1)])];
+    let effect = machine.ok(AcknowledgeEvents { answers: acks, instances: Vec::new() });
+    let CommandEffect::Answered { refused } = effect else { panic!("{effect:?}") };
+    let codes: Vec<_> = refused.iter().map(|(index, refusal)| (*index, refusal.code)).collect();
     assert_eq!(codes, [(0, Code::NeverDelivered), (2, Code::UnknownConsumer)]);
     assert_eq!(machine.consumer("edge").enforced.cursor(), 5);
 }
@@ -127,10 +127,10 @@ fn a_waiver_excuses_one_consumer_from_one_event() {
 }
 
 #[test]
-fn a_failed_receipt_of_endless_words_is_refused() {
+fn an_oversized_receipt_is_refused() {
     let mut machine = five_events();
     let detail = "x".repeat(crate::caps::TEXT_BYTES + 1);
-    assert_eq!(machine.answer("edge", Receipt::Failed { detail }, &[(1, 1)]), [Code::TooLong]);
+    assert_eq!(machine.send_receipt("edge", Receipt::Failed { detail }, &[(1, 1)]), [Code::TooLong]);
     let ranges = vec![(1, 1); crate::caps::MAX_ACK_RANGES + 1];
-    assert_eq!(machine.answer("edge", Receipt::Received, &ranges), [Code::TooLong]);
+    assert_eq!(machine.send_receipt("edge", Receipt::Received, &ranges), [Code::TooLong]);
 }

@@ -1,4 +1,4 @@
-//! Failed attempts: tried again after a wait, counted in the state, given up on by class.
+//! Failed attempts: retried after a delay, counted in the state, and quarantined by failure class.
 
 use super::Machine;
 use super::machine::{begin, failed, probed, unknown};
@@ -36,13 +36,13 @@ fn a_retryable_failure_waits_is_counted_and_ends_in_quarantine() {
             machine.wait(Span::seconds(10));
         }
     }
-    assert_eq!((machine.stage(id), machine.standing(1)), (RotationStage::Quarantined, VersionState::Active));
+    assert_eq!((machine.stage(id), machine.version_state(1)), (RotationStage::Quarantined, VersionState::Active));
     assert_eq!(machine.rotation(id).progress.retry.last.unwrap().message, "it failed");
     machine.refused(Code::WrongStep, begin(job, Step::Install));
 }
 
 #[test]
-fn a_new_leader_goes_on_counting_where_the_old_one_was() {
+fn the_retry_count_survives_a_reload() {
     let (mut machine, id) = installing();
     let job = Job::Rotation(id);
     machine.attempt(job, Step::Install, failed(FailureClass::Retryable, Span::seconds(10)));
@@ -63,7 +63,7 @@ fn a_wait_is_never_longer_than_the_limit() {
 }
 
 #[test]
-fn an_unreachable_target_is_tried_for_ever() {
+fn an_unreachable_target_is_retried_indefinitely() {
     let (mut machine, id) = installing();
     for count in 1..=50 {
         machine.attempt(
@@ -82,7 +82,7 @@ fn an_unreachable_target_is_tried_for_ever() {
 }
 
 #[test]
-fn attempts_at_an_unreachable_target_are_not_held_against_those_that_reach_it() {
+fn unreachable_attempts_do_not_count_against_the_attempt_limit() {
     let (mut machine, id) = installing();
     let job = Job::Rotation(id);
     for _ in 0..10 {
@@ -100,7 +100,7 @@ fn attempts_at_an_unreachable_target_are_not_held_against_those_that_reach_it() 
 }
 
 #[test]
-fn a_failure_that_no_try_can_mend_is_quarantined_at_once() {
+fn a_non_retryable_failure_quarantines_immediately() {
     for class in [FailureClass::RejectedByTarget, FailureClass::WrongCredential, FailureClass::Permanent] {
         for step in [Step::Prepare, Step::Install, Step::Verify, Step::Publish, Step::Retire] {
             let mut machine = Machine::alternating();
@@ -110,7 +110,7 @@ fn a_failure_that_no_try_can_mend_is_quarantined_at_once() {
             }
             machine.attempt(Job::Rotation(id), step, failed(class, Span(0)));
             assert_eq!(machine.stage(id), RotationStage::Quarantined);
-            assert!(machine.standing(1).is_live(), "the old version is untouched");
+            assert!(machine.version_state(1).is_live(), "the old version is untouched");
             machine.refused(Code::WrongStep, begin(Job::Rotation(id), step));
             machine.ok(RetryRotation { id });
             assert_eq!(
@@ -122,7 +122,7 @@ fn a_failure_that_no_try_can_mend_is_quarantined_at_once() {
 }
 
 #[test]
-fn only_what_is_quarantined_can_be_told_to_go_on() {
+fn only_a_quarantined_rotation_can_be_retried() {
     let (mut machine, id) = installing();
     machine.refused(Code::NotQuarantined, RetryRotation { id });
     machine.refused(Code::UnknownRotation, RetryRotation { id: RotationId(9) });
@@ -131,7 +131,7 @@ fn only_what_is_quarantined_can_be_told_to_go_on() {
 }
 
 #[test]
-fn a_way_back_that_is_quarantined_goes_on_going_back() {
+fn retrying_a_quarantined_rollback_continues_the_rollback() {
     let (mut machine, id) = installing();
     machine.perform(id, &[Step::Install]);
     machine.ok(AbortRotation { id, reason: "enough".into() });
@@ -157,17 +157,17 @@ fn work_is_given_to_one_reachable_node_and_moves_on_when_it_fails() {
     }
     let nodes = [1, 2, 3].map(NodeId).into();
     machine.ok_by("system", crate::command::ReportReachable { nodes });
-    let mut tried = std::collections::BTreeSet::new();
+    let mut used_nodes = std::collections::BTreeSet::new();
     for _ in 0..12 {
-        let owners: Vec<NodeId> = (1..=3)
+        let assignees: Vec<NodeId> = (1..=3)
             .map(NodeId)
             .filter(|node| !machine.state.collect_ready_work(*node, machine.now).is_empty())
             .collect();
-        assert_eq!(owners.len(), 1);
-        tried.extend(owners);
+        assert_eq!(assignees.len(), 1);
+        used_nodes.extend(assignees);
         machine.attempt(Job::Rotation(id), Step::Install, failed(FailureClass::Unreachable, Span(0)));
     }
-    assert_eq!(tried.len(), 3);
+    assert_eq!(used_nodes.len(), 3);
     machine.begin(Job::Rotation(id), Step::Install);
     assert_eq!(machine.state.attempts_of(NodeId(1)).len(), 1);
     assert!(machine.state.attempts_of(NodeId(2)).is_empty());

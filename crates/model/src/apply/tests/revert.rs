@@ -37,7 +37,7 @@ fn reverted() -> Rollout {
 fn the_aborted_version_works_until_every_instance_has_switched_back() {
     let mut rollout = reverted();
     let machine = &rollout.machine;
-    assert_eq!((machine.standing(1), machine.standing(2)), (VersionState::Active, VersionState::Tainted));
+    assert_eq!((machine.version_state(1), machine.version_state(2)), (VersionState::Active, VersionState::Tainted));
     assert_eq!(machine.feed(), [CredentialRotated, CredentialRestored]);
     assert_eq!(abort(&mut rollout), CommandEffect::Unchanged);
     rollout.enforce("b");
@@ -48,7 +48,7 @@ fn the_aborted_version_works_until_every_instance_has_switched_back() {
     assert_eq!(machine.run(id), [Step::Watch, Step::Retire, Step::Sever, Step::ProveRefused]);
     let rotation = machine.rotation(id);
     assert_eq!((rotation.stage, rotation.from, rotation.to), (RotationStage::Aborted, Some(1), Some(2)));
-    assert_eq!((machine.credential().current, machine.standing(2)), (Some(1), VersionState::Destroyed));
+    assert_eq!((machine.credential().current, machine.version_state(2)), (Some(1), VersionState::Destroyed));
     assert!(machine.version(2).refused.is_some());
     assert_eq!(machine.feed(), [CredentialRotated, CredentialRestored, CredentialRevoked]);
 }
@@ -88,8 +88,8 @@ fn revoking_the_restored_version_replaces_it() {
     let Rollout { machine, id } = &mut reverted();
     machine.ok(revoke(RevocationSubject::Version(name("orders-db"), 1), ReasonCode::KeyCompromise));
     machine.run(*id);
-    assert_eq!((machine.credential().current, machine.standing(1)), (Some(3), VersionState::Destroyed));
-    assert_eq!((machine.stage(*id), machine.standing(2)), (RotationStage::Drain, VersionState::Tainted));
+    assert_eq!((machine.credential().current, machine.version_state(1)), (Some(3), VersionState::Destroyed));
+    assert_eq!((machine.stage(*id), machine.version_state(2)), (RotationStage::Drain, VersionState::Tainted));
 }
 
 #[test]

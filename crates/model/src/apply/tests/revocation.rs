@@ -1,4 +1,4 @@
-//! Revocations: stated at once, carried out before anything else, repaired where the reason asks for it.
+//! Revocations: announced immediately, carried out first, and followed by a replacement if the reason needs one.
 
 use super::machine::{
     START, adopt, begin, consumer, credential, failed, probed, revoke, still_live, unknown,
@@ -19,10 +19,10 @@ use crate::{
     time::Span,
 };
 
-const DEATH: [Step; 3] = [Step::Retire, Step::Sever, Step::ProveRefused];
-const BIRTH: [Step; 4] = [Step::Prepare, Step::Install, Step::Verify, Step::Publish];
+const RETIREMENT: [Step; 3] = [Step::Retire, Step::Sever, Step::ProveRefused];
+const REPLACEMENT: [Step; 4] = [Step::Prepare, Step::Install, Step::Verify, Step::Publish];
 
-fn whole() -> RevocationSubject {
+fn whole_credential() -> RevocationSubject {
     RevocationSubject::Credential(name("orders-db"))
 }
 
@@ -30,28 +30,28 @@ fn version(number: u32) -> RevocationSubject {
     RevocationSubject::Version(name("orders-db"), number)
 }
 
-fn revoked(applied: CommandEffect) -> (RevocationId, Vec<u64>) {
-    let CommandEffect::Revoked { id, revisions } = applied else { panic!("{applied:?}") };
+fn revoked(effect: CommandEffect) -> (RevocationId, Vec<u64>) {
+    let CommandEffect::Revoked { id, revisions } = effect else { panic!("{effect:?}") };
     (id, revisions)
 }
 
 #[test]
-fn a_compromised_credential_dies_first_and_is_then_replaced() {
+fn a_compromised_credential_is_retired_first_and_then_replaced() {
     let mut machine = Machine::alternating();
-    assert_eq!(revoked(machine.ok(revoke(whole(), ReasonCode::KeyCompromise))), (RevocationId(1), vec![1]));
-    assert_eq!((machine.standing(1), machine.credential().current), (VersionState::Revoked, None));
-    assert_eq!(machine.feed(), [EventKind::CredentialRevoked], "told before the target is touched");
+    assert_eq!(revoked(machine.ok(revoke(whole_credential(), ReasonCode::KeyCompromise))), (RevocationId(1), vec![1]));
+    assert_eq!((machine.version_state(1), machine.credential().current), (VersionState::Revoked, None));
+    assert_eq!(machine.feed(), [EventKind::CredentialRevoked], "the event precedes any change at the target");
     assert_eq!(machine.event(1).deadline, START.plus(Span::minutes(5)));
     let id = RotationId(1);
     assert_eq!(machine.rotation(id).order, RotationOrder::RevokeFirst);
-    assert_eq!(machine.run(id), [&DEATH[..], &BIRTH].concat());
+    assert_eq!(machine.run(id), [&RETIREMENT[..], &REPLACEMENT].concat());
     assert_eq!((machine.stage(id), machine.credential().current), (RotationStage::Settled, Some(2)));
-    assert_eq!(machine.standing(1), VersionState::Destroyed);
-    assert_eq!(machine.feed(), [EventKind::CredentialRevoked, EventKind::CredentialRotated], "told once");
+    assert_eq!(machine.version_state(1), VersionState::Destroyed);
+    assert_eq!(machine.feed(), [EventKind::CredentialRevoked, EventKind::CredentialRotated], "the revocation is announced once");
 }
 
 #[test]
-fn a_set_of_credentials_is_revoked_by_one_statement() {
+fn a_set_of_credentials_is_revoked_by_one_revocation() {
     let mut machine = Machine::alternating();
     machine.ok(credential("mail-db", Strategy::SingleUser { username: "mail".into() }));
     let set = |names: &[&str]| RevocationSubject::Credentials(names.iter().map(|it| name(it)).collect());
@@ -60,21 +60,21 @@ fn a_set_of_credentials_is_revoked_by_one_statement() {
     assert_eq!(Command::from(both()).level(), Level::SECOND);
     let (id, revisions) = revoked(machine.ok(both()));
     assert_eq!(
-        (machine.standing(1), revisions),
+        (machine.version_state(1), revisions),
         (VersionState::Revoked, vec![1]),
         "`mail-db` has no version yet"
     );
-    assert_eq!(revoked(machine.ok(both())).0, id, "a repeat is the same statement");
+    assert_eq!(revoked(machine.ok(both())).0, id, "a repeat returns the same revocation");
 }
 
 #[test]
-fn only_some_reasons_ask_for_a_new_version() {
+fn only_some_reason_codes_create_a_replacement() {
     for code in ReasonCode::ALL {
         if matches!(code, ReasonCode::Hold | ReasonCode::BreakGlassEnded) {
             continue;
         }
         let mut machine = Machine::alternating();
-        machine.ok(revoke(whole(), code));
+        machine.ok(revoke(whole_credential(), code));
         machine.run(RotationId(1));
         assert_eq!(machine.stage(RotationId(1)), RotationStage::Settled);
         let current = code.needs_replacement().then_some(2);
@@ -83,7 +83,7 @@ fn only_some_reasons_ask_for_a_new_version() {
 }
 
 #[test]
-fn an_identity_takes_all_its_credentials_along() {
+fn revoking_an_identity_revokes_all_its_credentials() {
     let mut machine = Machine::alternating();
     let other = Strategy::SingleUser { username: "other".into() };
     machine.ok(PutCredential { adopt: Some(adopt(&other)), ..credential("other-db", other) });
@@ -98,31 +98,31 @@ fn an_identity_takes_all_its_credentials_along() {
 }
 
 #[test]
-fn a_repeat_is_answered_with_the_same_revocation() {
+fn a_repeat_returns_the_same_revocation() {
     let mut machine = Machine::alternating();
-    let first = revoked(machine.ok(revoke(whole(), ReasonCode::KeyCompromise)));
-    assert_eq!(revoked(machine.ok(revoke(whole(), ReasonCode::KeyCompromise))), first);
+    let first = revoked(machine.ok(revoke(whole_credential(), ReasonCode::KeyCompromise)));
+    assert_eq!(revoked(machine.ok(revoke(whole_credential(), ReasonCode::KeyCompromise))), first);
     machine.refused(Code::NothingToRevoke, revoke(version(1), ReasonCode::KeyCompromise));
     assert_eq!(machine.feed().len(), 1);
 }
 
 #[test]
-fn what_does_not_exist_or_has_no_reason_is_refused() {
+fn an_unknown_subject_or_invalid_input_is_refused() {
     let mut machine = Machine::alternating();
     let missing = RevocationSubject::Credential(name("nothing"));
     machine.refused(Code::UnknownCredential, revoke(missing, ReasonCode::KeyCompromise));
     machine.refused(Code::UnknownVersion, revoke(version(7), ReasonCode::KeyCompromise));
     let missing = RevocationSubject::Identity(name("nobody"));
     machine.refused(Code::UnknownIdentity, revoke(missing, ReasonCode::KeyCompromise));
-    let silent = CreateRevocation { reason: String::new(), ..revoke(whole(), ReasonCode::KeyCompromise) };
-    machine.refused(Code::TextRequired, silent);
-    machine.refused(Code::OutOfRange, revoke(whole(), ReasonCode::BreakGlassEnded));
-    let hasty = CreateRevocation { ack_within: Span(0), ..revoke(whole(), ReasonCode::KeyCompromise) };
-    machine.refused(Code::OutOfRange, hasty);
+    let without_reason = CreateRevocation { reason: String::new(), ..revoke(whole_credential(), ReasonCode::KeyCompromise) };
+    machine.refused(Code::TextRequired, without_reason);
+    machine.refused(Code::OutOfRange, revoke(whole_credential(), ReasonCode::BreakGlassEnded));
+    let zero_deadline = CreateRevocation { ack_within: Span(0), ..revoke(whole_credential(), ReasonCode::KeyCompromise) };
+    machine.refused(Code::OutOfRange, zero_deadline);
 }
 
 #[test]
-fn in_every_stage_a_revocation_of_everything_turns_the_rotation_around() {
+fn revoking_the_credential_reorders_the_rotation_in_every_stage() {
     let all = [Step::Prepare, Step::Install, Step::Verify, Step::Publish, Step::Retire, Step::Sever];
     for done in 0..all.len() {
         for in_flight in [false, true] {
@@ -130,8 +130,8 @@ fn in_every_stage_a_revocation_of_everything_turns_the_rotation_around() {
             let id = machine.trigger();
             machine.perform(id, &all[..done]);
             let fence = in_flight.then(|| machine.begin(Job::Rotation(id), all[done]));
-            machine.ok(revoke(whole(), ReasonCode::KeyCompromise));
-            assert_eq!(machine.credential().rotation, Some(id), "the same rotation, turned around");
+            machine.ok(revoke(whole_credential(), ReasonCode::KeyCompromise));
+            assert_eq!(machine.credential().rotation, Some(id), "the same rotation is reordered");
             assert_eq!(
                 (machine.stage(id), machine.rotation(id).order),
                 (RotationStage::Retire, RotationOrder::RevokeFirst)
@@ -141,12 +141,12 @@ fn in_every_stage_a_revocation_of_everything_turns_the_rotation_around() {
                 if all[done].has_side_effects() {
                     machine.refused(Code::NotYet, begin(Job::Rotation(id), Step::Retire));
                     machine.ok_by("node-1", late);
-                    machine.wait_out(id);
+                    machine.wait_for_retry(id);
                 } else {
                     machine.refused(Code::StaleAttempt, late);
                 }
             }
-            assert_eq!(machine.run(id), [&DEATH[..], &BIRTH].concat());
+            assert_eq!(machine.run(id), [&RETIREMENT[..], &REPLACEMENT].concat());
             let newest = machine.credential().current.unwrap();
             for version in machine.state.versions_of(&name("orders-db")) {
                 let expected =
@@ -158,39 +158,39 @@ fn in_every_stage_a_revocation_of_everything_turns_the_rotation_around() {
 }
 
 #[test]
-fn a_revocation_of_the_old_version_goes_on_with_the_candidate() {
-    for done in 0..=BIRTH.len() {
+fn revoking_the_old_version_keeps_the_candidate() {
+    for done in 0..=REPLACEMENT.len() {
         let mut machine = Machine::alternating();
         machine.ok(consumer("edge", true));
         let id = machine.trigger();
-        machine.perform(id, &BIRTH[..done]);
+        machine.perform(id, &REPLACEMENT[..done]);
         machine.ok(revoke(version(1), ReasonCode::KeyCompromise));
-        assert_eq!(machine.run(id), [&DEATH[..], &BIRTH[done..]].concat());
+        assert_eq!(machine.run(id), [&RETIREMENT[..], &REPLACEMENT[done..]].concat());
         assert_eq!((machine.stage(id), machine.credential().current), (RotationStage::Settled, Some(2)));
     }
 }
 
 #[test]
-fn a_revoked_candidate_takes_nothing_healthy_along() {
-    for done in 1..=BIRTH.len() {
+fn revoking_the_candidate_leaves_the_old_version_working() {
+    for done in 1..=REPLACEMENT.len() {
         let mut machine = Machine::alternating();
         machine.ok(consumer("edge", true));
         let id = machine.trigger();
-        machine.perform(id, &BIRTH[..done]);
+        machine.perform(id, &REPLACEMENT[..done]);
         machine.ok(revoke(version(2), ReasonCode::KeyCompromise));
         assert_eq!(machine.rotation(id).retiring, [2]);
-        assert_eq!(machine.run(id), [&DEATH[..], &BIRTH].concat());
-        assert_eq!((machine.standing(2), machine.credential().current), (VersionState::Destroyed, Some(3)));
-        assert_eq!(machine.stage(id), RotationStage::Drain, "the healthy old version goes the ordinary way");
+        assert_eq!(machine.run(id), [&RETIREMENT[..], &REPLACEMENT].concat());
+        assert_eq!((machine.version_state(2), machine.credential().current), (VersionState::Destroyed, Some(3)));
+        assert_eq!(machine.stage(id), RotationStage::Drain, "the unrevoked old version drains normally");
         assert_eq!(
-            (machine.standing(1), machine.rotation(id).retiring.clone()),
+            (machine.version_state(1), machine.rotation(id).retiring.clone()),
             (VersionState::Tainted, vec![1])
         );
         machine.deliver("edge");
         machine.enforce("edge", machine.rotation(id).published_revision.unwrap());
-        assert_eq!(machine.run(id), DEATH);
+        assert_eq!(machine.run(id), RETIREMENT);
         assert_eq!(
-            (machine.stage(id), machine.standing(1)),
+            (machine.stage(id), machine.version_state(1)),
             (RotationStage::Settled, VersionState::Destroyed)
         );
     }
@@ -204,96 +204,96 @@ fn an_uncertain_install_is_probed_after_the_old_version_is_dead() {
     machine.attempt(Job::Rotation(id), Step::Install, unknown());
     machine.ok(revoke(version(1), ReasonCode::KeyCompromise));
     let rest = [Step::Probe, Step::Verify, Step::Publish];
-    machine.wait_out(id);
-    assert_eq!(machine.run(id), [&DEATH[..], &rest].concat());
+    machine.wait_for_retry(id);
+    assert_eq!(machine.run(id), [&RETIREMENT[..], &rest].concat());
 }
 
 #[test]
-fn a_way_back_to_a_revoked_version_becomes_a_way_forward() {
-    for done in 1..=BIRTH.len() {
+fn revoking_the_old_version_during_a_rollback_resumes_the_rotation() {
+    for done in 1..=REPLACEMENT.len() {
         let mut machine = Machine::alternating();
         machine.ok(consumer("edge", true));
         let id = machine.trigger();
-        machine.perform(id, &BIRTH[..done]);
+        machine.perform(id, &REPLACEMENT[..done]);
         machine.ok(AbortRotation { id, reason: "wrong day".into() });
         machine.attempt(Job::Rotation(id), Step::Rollback, failed(FailureClass::Unreachable, Span(0)));
         machine.ok(revoke(version(1), ReasonCode::KeyCompromise));
-        assert_eq!(machine.credential().current, None, "the way back may have removed the candidate");
-        machine.wait_out(id);
-        machine.perform(id, &DEATH);
-        // Nobody knows how far the way back has gone: the target is asked, and the rest is done again.
+        assert_eq!(machine.credential().current, None, "the rollback may have removed the candidate");
+        machine.wait_for_retry(id);
+        machine.perform(id, &RETIREMENT);
+        // The progress of the rollback is unknown, so the target is probed and the remaining steps are repeated.
         machine.attempt(Job::Rotation(id), Step::Probe, probed(Liveness::Refused));
-        machine.wait_out(id);
-        assert_eq!(machine.run(id), BIRTH[1..]);
+        machine.wait_for_retry(id);
+        assert_eq!(machine.run(id), REPLACEMENT[1..]);
         assert_eq!((machine.stage(id), machine.credential().current), (RotationStage::Settled, Some(2)));
     }
 }
 
 #[test]
-fn a_privilege_withdrawn_during_repair_ends_in_nothing_alive() {
+fn withdrawing_the_privilege_during_replacement_leaves_no_live_version() {
     let mut machine = Machine::alternating();
-    machine.ok(revoke(whole(), ReasonCode::KeyCompromise));
+    machine.ok(revoke(whole_credential(), ReasonCode::KeyCompromise));
     let id = RotationId(1);
-    machine.perform(id, &DEATH);
-    machine.perform(id, &BIRTH[..2]);
-    machine.ok(revoke(whole(), ReasonCode::PrivilegeWithdrawn));
+    machine.perform(id, &RETIREMENT);
+    machine.perform(id, &REPLACEMENT[..2]);
+    machine.ok(revoke(whole_credential(), ReasonCode::PrivilegeWithdrawn));
     assert_eq!(machine.rotation(id).order, RotationOrder::RevokeOnly);
-    assert_eq!(machine.run(id), DEATH);
+    assert_eq!(machine.run(id), RETIREMENT);
     assert_eq!((machine.stage(id), machine.credential().current), (RotationStage::Settled, None));
     let mut machine = Machine::alternating();
-    machine.ok(revoke(whole(), ReasonCode::KeyCompromise));
-    machine.perform(id, &DEATH);
+    machine.ok(revoke(whole_credential(), ReasonCode::KeyCompromise));
+    machine.perform(id, &RETIREMENT);
     machine.refused(Code::PastAbort, AbortRotation { id, reason: "no".into() });
 }
 
 #[test]
 fn a_stronger_reason_before_the_repair_stops_the_repair() {
     let mut machine = Machine::alternating();
-    let first = revoked(machine.ok(revoke(whole(), ReasonCode::KeyCompromise)));
+    let first = revoked(machine.ok(revoke(whole_credential(), ReasonCode::KeyCompromise)));
     machine.perform(RotationId(1), &[Step::Retire]);
-    let second = revoked(machine.ok(revoke(whole(), ReasonCode::PrivilegeWithdrawn)));
-    assert_ne!(first.0, second.0, "another statement, which leaves nothing to be made");
-    assert_eq!(second.1, first.1, "there is nothing more to tell");
-    assert_eq!(machine.run(RotationId(1)), DEATH[1..]);
+    let second = revoked(machine.ok(revoke(whole_credential(), ReasonCode::PrivilegeWithdrawn)));
+    assert_ne!(first.0, second.0, "a second revocation cancels the replacement");
+    assert_eq!(second.1, first.1, "no further event is emitted");
+    assert_eq!(machine.run(RotationId(1)), RETIREMENT[1..]);
     assert_eq!((machine.stage(RotationId(1)), machine.credential().current), (RotationStage::Settled, None));
 }
 
 #[test]
 fn a_revoked_version_that_still_logs_in_is_retired_again() {
     let mut machine = Machine::alternating();
-    machine.ok(revoke(whole(), ReasonCode::KeyCompromise));
+    machine.ok(revoke(whole_credential(), ReasonCode::KeyCompromise));
     let id = RotationId(1);
     machine.perform(id, &[Step::Retire, Step::Sever]);
     machine.attempt(Job::Rotation(id), Step::ProveRefused, still_live());
     machine.refused(Code::NotYet, begin(Job::Rotation(id), Step::Retire));
     machine.wait(Span::seconds(3));
-    assert_eq!(machine.run(id), [&DEATH[..], &BIRTH].concat());
+    assert_eq!(machine.run(id), [&RETIREMENT[..], &REPLACEMENT].concat());
 }
 
 #[test]
-fn an_install_in_flight_must_be_over_before_death_is_proven() {
+fn retirement_waits_for_an_install_in_flight() {
     let mut machine = Machine::alternating();
     let id = machine.trigger();
     machine.perform(id, &[Step::Prepare]);
     machine.begin(Job::Rotation(id), Step::Install);
     let deadline = machine.rotation(id).progress.attempt.unwrap().deadline;
-    machine.ok(revoke(whole(), ReasonCode::KeyCompromise));
+    machine.ok(revoke(whole_credential(), ReasonCode::KeyCompromise));
     machine.refused(Code::NotYet, begin(Job::Rotation(id), Step::Retire));
     machine.wait_until(deadline);
     machine.begin(Job::Rotation(id), Step::Retire);
 }
 
 #[test]
-fn an_install_in_doubt_must_be_over_before_death_is_proven() {
+fn retirement_waits_for_the_deadline_of_an_uncertain_install() {
     let mut machine = Machine::alternating();
     let id = machine.trigger();
     machine.perform(id, &[Step::Prepare]);
     let fence = machine.begin(Job::Rotation(id), Step::Install);
     let deadline = machine.rotation(id).progress.attempt.unwrap().deadline;
-    // As after a crash of its worker: what it has asked for may still be on its way.
+    // As after a worker crash: its request may still reach the target.
     machine.finish(Job::Rotation(id), fence, unknown());
     for code in [ReasonCode::KeyCompromise, ReasonCode::CessationOfOperation] {
-        machine.ok(revoke(whole(), code));
+        machine.ok(revoke(whole_credential(), code));
         machine.refused(Code::NotYet, begin(Job::Rotation(id), Step::Retire));
     }
     machine.wait_until(deadline);
@@ -301,36 +301,36 @@ fn an_install_in_doubt_must_be_over_before_death_is_proven() {
 }
 
 #[test]
-fn a_hold_is_told_and_lifted_and_kills_nothing() {
+fn a_hold_and_its_lifting_emit_events_and_retire_nothing() {
     let mut machine = Machine::alternating();
-    let (id, revisions) = revoked(machine.ok(revoke(whole(), ReasonCode::Hold)));
+    let (id, revisions) = revoked(machine.ok(revoke(whole_credential(), ReasonCode::Hold)));
     assert_eq!(revisions, [1]);
     assert!(machine.state.is_held(&name("orders-db"), 1));
-    assert_eq!((machine.standing(1), machine.credential().rotation), (VersionState::Active, None));
-    assert_eq!(revoked(machine.ok(revoke(whole(), ReasonCode::Hold))).0, id);
+    assert_eq!((machine.version_state(1), machine.credential().rotation), (VersionState::Active, None));
+    assert_eq!(revoked(machine.ok(revoke(whole_credential(), ReasonCode::Hold))).0, id);
     let lift = LiftRevocation { id, reason: "all clear".into() };
     assert_eq!(revoked(machine.ok(lift.clone())), (id, vec![2]));
     assert!(!machine.state.is_held(&name("orders-db"), 1));
     assert_eq!(machine.feed(), [EventKind::CredentialRevoked, EventKind::HoldLifted]);
     machine.refused(Code::AlreadyLifted, lift);
     machine.refused(Code::UnknownRevocation, LiftRevocation { id: RevocationId(9), reason: "?".into() });
-    assert_ne!(revoked(machine.ok(revoke(whole(), ReasonCode::Hold))).0, id, "held anew");
+    assert_ne!(revoked(machine.ok(revoke(whole_credential(), ReasonCode::Hold))).0, id, "a new hold gets a new id");
 }
 
 #[test]
 fn a_hold_gives_way_to_a_final_revocation_which_cannot_be_lifted() {
     let mut machine = Machine::alternating();
-    machine.ok(revoke(whole(), ReasonCode::Hold));
-    let (id, _) = revoked(machine.ok(revoke(whole(), ReasonCode::KeyCompromise)));
+    machine.ok(revoke(whole_credential(), ReasonCode::Hold));
+    let (id, _) = revoked(machine.ok(revoke(whole_credential(), ReasonCode::KeyCompromise)));
     machine.refused(Code::NotAHold, LiftRevocation { id, reason: "all clear".into() });
-    assert_eq!(machine.standing(1), VersionState::Revoked);
+    assert_eq!(machine.version_state(1), VersionState::Revoked);
 }
 
 #[test]
-fn the_lifting_of_an_old_hold_is_told_though_its_event_has_left_the_history() {
+fn lifting_a_hold_emits_an_event_after_the_original_was_pruned() {
     let mut machine = Machine::alternating();
-    let (id, revisions) = revoked(machine.ok(revoke(whole(), ReasonCode::Hold)));
-    machine.state.forget_events(revisions[0]);
+    let (id, revisions) = revoked(machine.ok(revoke(whole_credential(), ReasonCode::Hold)));
+    machine.state.prune_event(revisions[0]);
     let (_, revisions) = revoked(machine.ok(LiftRevocation { id, reason: "all clear".into() }));
     assert_eq!(revisions, [2]);
 }

@@ -1,4 +1,4 @@
-//! Rotations from start to end, aborted, drained and forgotten.
+//! Rotations from start to end, including aborts, drains and pruning.
 
 mod gates;
 
@@ -74,14 +74,14 @@ fn alternating_users_come_back_after_two_rotations() {
 #[test]
 fn a_first_rotation_has_nothing_to_drain_or_retire() {
     for strategy in [single(), alternating(), overlapping()] {
-        let mut machine = first(strategy);
+        let mut machine = without_version(strategy);
         let id = machine.trigger();
         assert_eq!(machine.run(id), TO_PUBLISH);
         assert_eq!((machine.credential().current, machine.stage(id)), (Some(1), RotationStage::Settled));
     }
 }
 
-fn first(strategy: Strategy) -> Machine {
+fn without_version(strategy: Strategy) -> Machine {
     let mut machine = Machine::with_target();
     machine.ok(credential("orders-db", strategy));
     machine.ok(schedule("nightly", "orders-db"));
@@ -91,7 +91,7 @@ fn first(strategy: Strategy) -> Machine {
 #[test]
 fn a_first_rotation_can_be_aborted_in_every_stage() {
     for done in 0..TO_PUBLISH.len() {
-        let mut machine = first(alternating());
+        let mut machine = without_version(alternating());
         let id = machine.trigger();
         machine.perform(id, &TO_PUBLISH[..done]);
         machine.ok(abort(id));
@@ -106,12 +106,12 @@ fn the_old_version_lives_until_the_new_one_is_verified_and_published() {
     let mut machine = Machine::alternating();
     let id = machine.trigger();
     for step in TO_PUBLISH {
-        assert_eq!(machine.standing(1), VersionState::Active);
+        assert_eq!(machine.version_state(1), VersionState::Active);
         machine.perform(id, &[step]);
     }
-    assert_eq!(machine.standing(1), VersionState::Tainted);
+    assert_eq!(machine.version_state(1), VersionState::Tainted);
     machine.perform(id, &[Step::Retire]);
-    assert_eq!(machine.standing(1), VersionState::Revoked);
+    assert_eq!(machine.version_state(1), VersionState::Revoked);
 }
 
 #[test]
@@ -125,7 +125,7 @@ fn only_one_rotation_of_a_credential_is_under_way() {
 }
 
 #[test]
-fn attempts_are_made_one_by_one_in_order_and_under_growing_numbers() {
+fn attempts_run_one_at_a_time_in_order_with_increasing_fences() {
     let mut machine = Machine::alternating();
     let job = Job::Rotation(machine.trigger());
     machine.refused(Code::WrongStep, begin(job, Step::Install));
@@ -143,7 +143,7 @@ fn attempts_are_made_one_by_one_in_order_and_under_growing_numbers() {
 }
 
 #[test]
-fn before_anything_is_prepared_an_abort_is_the_end() {
+fn an_abort_before_prepare_needs_no_rollback() {
     let mut machine = Machine::alternating();
     let id = machine.trigger();
     machine.begin(Job::Rotation(id), Step::Prepare);
@@ -163,7 +163,7 @@ fn an_abort_before_publication_leaves_the_old_version_as_it_was() {
         assert_eq!(machine.run(id), [Step::Rollback]);
         assert_eq!(machine.stage(id), RotationStage::Aborted);
         assert_eq!(
-            (machine.standing(1), machine.standing(2)),
+            (machine.version_state(1), machine.version_state(2)),
             (VersionState::Active, VersionState::Destroyed)
         );
         assert_eq!((machine.credential().current, machine.feed().len()), (Some(1), 0));
@@ -181,7 +181,7 @@ fn an_abort_after_publication_tells_consumers_to_go_back() {
     machine.ok(abort(id));
     machine.perform(id, &[Step::Rollback]);
     assert_eq!(machine.stage(id), RotationStage::Aborted);
-    assert_eq!((machine.standing(1), machine.standing(2)), (VersionState::Active, VersionState::Destroyed));
+    assert_eq!((machine.version_state(1), machine.version_state(2)), (VersionState::Active, VersionState::Destroyed));
     assert_eq!(machine.credential().current, Some(1));
     let announced =
         [EventKind::CredentialRotated, EventKind::CredentialRevoked, EventKind::CredentialRestored];
@@ -189,7 +189,7 @@ fn an_abort_after_publication_tells_consumers_to_go_back() {
 }
 
 #[test]
-fn from_retire_on_there_is_no_way_back() {
+fn a_rotation_cannot_be_aborted_once_retirement_begins() {
     for done in 0..TO_PROOF.len() {
         let mut machine = Machine::alternating();
         let id = machine.trigger();
@@ -203,7 +203,7 @@ fn from_retire_on_there_is_no_way_back() {
 }
 
 #[test]
-fn an_aborted_install_may_still_be_at_work_so_the_way_back_waits_for_its_end_or_its_deadline() {
+fn a_rollback_waits_for_the_outcome_or_deadline_of_a_cancelled_install() {
     let certain = StepOutcome::Done { note: String::new() };
     let in_doubt = [unknown(), failed(FailureClass::Unreachable, Span(0))];
     for (outcome, is_over) in [(certain, true)].into_iter().chain(in_doubt.map(|outcome| (outcome, false))) {
@@ -218,7 +218,7 @@ fn an_aborted_install_may_still_be_at_work_so_the_way_back_waits_for_its_end_or_
         let late = FinishAttempt { job, fence, outcome };
         machine.refused(Code::StaleAttempt, FinishAttempt { fence: fence - 1, ..late.clone() });
         machine.ok_by("node-1", late.clone());
-        assert_eq!(machine.stage(id), RotationStage::Rollback, "its outcome does not count");
+        assert_eq!(machine.stage(id), RotationStage::Rollback, "the cancelled attempt's outcome is ignored");
         if !is_over {
             machine.refused(Code::NotYet, begin(job, Step::Rollback));
             machine.wait_until(deadline);
@@ -241,12 +241,12 @@ fn draining_ends_when_every_required_consumer_has_enforced() {
     machine.deliver("edge");
     machine.deliver("core");
     machine.enforce("edge", 1);
-    assert_eq!((machine.stage(id), machine.standing(1)), (RotationStage::Drain, VersionState::Tainted));
-    machine.answer("core", crate::command::Receipt::Received, &[(1, 1)]);
+    assert_eq!((machine.stage(id), machine.version_state(1)), (RotationStage::Drain, VersionState::Tainted));
+    machine.send_receipt("core", crate::command::Receipt::Received, &[(1, 1)]);
     assert_eq!(machine.stage(id), RotationStage::Drain, "receipt is not enforcement");
     machine.enforce("core", 1);
     assert_eq!(machine.stage(id), RotationStage::Retire);
-    assert_eq!(machine.audited("rotation.drain"), 1);
+    assert_eq!(machine.audit_count("rotation.drain"), 1);
 }
 
 fn draining(on_overlap_end: OverlapEndAction) -> (Machine, RotationId) {
@@ -261,7 +261,7 @@ fn draining(on_overlap_end: OverlapEndAction) -> (Machine, RotationId) {
 }
 
 #[test]
-fn without_answers_the_old_version_lives_for_the_overlap_and_then_policy_decides() {
+fn without_receipts_the_policy_decides_at_the_end_of_the_overlap() {
     for (policy, stage) in [
         (OverlapEndAction::Retire, RotationStage::Retire),
         (OverlapEndAction::Hold, RotationStage::Quarantined),
@@ -280,7 +280,7 @@ fn without_answers_the_old_version_lives_for_the_overlap_and_then_policy_decides
 }
 
 #[test]
-fn a_held_rotation_goes_on_draining_or_back_as_a_person_says() {
+fn a_held_rotation_can_be_retried_or_aborted() {
     let (mut machine, id) = draining(OverlapEndAction::Hold);
     machine.wait(Span::hours(1));
     machine.ok(RetryRotation { id });
@@ -316,7 +316,7 @@ fn a_waiver_a_removal_or_a_change_of_the_last_consumer_ends_the_wait() {
 }
 
 #[test]
-fn a_consumer_that_comes_during_the_drain_is_not_waited_for() {
+fn a_consumer_added_during_the_drain_is_not_awaited() {
     let (mut machine, id) = draining(OverlapEndAction::Hold);
     machine.ok(consumer("late", true));
     machine.deliver("edge");
@@ -337,14 +337,14 @@ fn an_old_version_that_still_logs_in_is_retired_again_until_the_attempts_are_use
         machine.refused(if round < 3 { Code::NotYet } else { Code::WrongStep }, begin(job, Step::Retire));
         machine.wait(Span::seconds(3));
     }
-    assert_eq!((machine.stage(id), machine.standing(1)), (RotationStage::Quarantined, VersionState::Revoked));
+    assert_eq!((machine.stage(id), machine.version_state(1)), (RotationStage::Quarantined, VersionState::Revoked));
     machine.ok(RetryRotation { id });
     assert_eq!(machine.run(id), TO_PROOF);
     assert_eq!(machine.stage(id), RotationStage::Settled);
 }
 
 #[test]
-fn ended_rotations_are_forgotten_beyond_the_newest() {
+fn only_the_newest_finished_rotations_are_kept() {
     let mut machine = Machine::alternating();
     let rounds = u64::try_from(caps::MAX_ENDED_ROTATIONS).unwrap() + 3;
     for _ in 0..rounds {
@@ -356,7 +356,7 @@ fn ended_rotations_are_forgotten_beyond_the_newest() {
 }
 
 #[test]
-fn a_credential_is_removed_once_nothing_of_it_is_honoured() {
+fn a_credential_can_be_removed_once_no_version_is_live() {
     let mut machine = Machine::alternating();
     machine.refused(Code::InUse, RemoveCredential { name: name("orders-db") });
     let subject = crate::feed::event::RevocationSubject::Credential(name("orders-db"));
@@ -371,7 +371,7 @@ fn a_credential_is_removed_once_nothing_of_it_is_honoured() {
 }
 
 #[test]
-fn a_value_that_the_target_issues_is_recorded_when_it_is_there() {
+fn a_value_issued_by_the_target_is_recorded_at_install() {
     let mut machine = Machine::alternating();
     let id = machine.trigger();
     let job = Job::Rotation(id);

@@ -1,4 +1,4 @@
-//! Schedules: due, paused, missed, left out.
+//! Schedules: due, paused, missed and skipped runs.
 
 use super::machine::{START, credential, overlapping, schedule};
 use super::{Machine, name};
@@ -24,7 +24,7 @@ fn rotations(machine: &Machine) -> usize {
 }
 
 #[test]
-fn a_due_schedule_starts_one_rotation_and_waits_for_the_next_instant() {
+fn a_due_schedule_starts_one_rotation_and_advances_to_the_next_run() {
     let mut machine = Machine::alternating();
     assert_eq!(machine.state.next_due(), Some(START.plus(DAY)));
     machine.wait(Span(DAY.0 - 1));
@@ -35,11 +35,11 @@ fn a_due_schedule_starts_one_rotation_and_waits_for_the_next_instant() {
     let due = nightly(&machine);
     assert_eq!((due.last, due.next), (Some(START.plus(DAY)), Some(START.plus(Span::days(2)))));
     machine.tick();
-    assert_eq!((rotations(&machine), machine.audited("schedule.due")), (1, 1), "once for the instant");
+    assert_eq!((rotations(&machine), machine.audit_count("schedule.due")), (1, 1), "each run fires once");
 }
 
 #[test]
-fn a_paused_schedule_does_not_fire_and_owes_nothing_afterwards() {
+fn a_paused_schedule_does_not_fire_or_catch_up() {
     let mut machine = Machine::alternating();
     let pause = PauseSchedule { name: name("nightly"), reason: "freeze".into(), until: None };
     machine.refused(Code::TextRequired, PauseSchedule { reason: " ".into(), ..pause.clone() });
@@ -56,18 +56,18 @@ fn a_paused_schedule_does_not_fire_and_owes_nothing_afterwards() {
 }
 
 #[test]
-fn missed_instants_become_one_rotation_or_none() {
+fn missed_runs_become_one_rotation_or_none() {
     for (misfire, started) in [(MisfirePolicy::RunOnce, 1), (MisfirePolicy::Skip, 0)] {
         let mut machine = Machine::alternating();
         machine.ok(PutSchedule { misfire, ..schedule("nightly", "orders-db") });
         machine.wait(Span(DAY.0 * 3 + Span::hours(1).0));
-        assert_eq!((rotations(&machine), machine.audited("schedule.due")), (started, 1));
+        assert_eq!((rotations(&machine), machine.audit_count("schedule.due")), (started, 1));
         assert_eq!(nightly(&machine).next, Some(START.plus(Span::days(4))));
     }
 }
 
 #[test]
-fn an_instant_that_is_barely_late_is_not_missed() {
+fn a_run_within_the_misfire_grace_is_not_missed() {
     let mut machine = Machine::alternating();
     machine.ok(PutSchedule { misfire: MisfirePolicy::Skip, ..schedule("nightly", "orders-db") });
     machine.wait(Span(DAY.0 + crate::caps::MISFIRE_GRACE.0));
@@ -75,18 +75,18 @@ fn an_instant_that_is_barely_late_is_not_missed() {
 }
 
 #[test]
-fn an_instant_during_a_rotation_is_left_out() {
+fn a_run_that_is_due_during_a_rotation_is_skipped() {
     let mut machine = Machine::alternating();
     machine.wait(DAY);
     machine.wait(DAY);
-    assert_eq!((rotations(&machine), machine.audited("schedule.due")), (1, 2));
+    assert_eq!((rotations(&machine), machine.audit_count("schedule.due")), (1, 2));
     machine.run(RotationId(1));
     machine.wait(DAY);
     assert_eq!(rotations(&machine), 2);
 }
 
 #[test]
-fn a_trigger_starts_one_now_and_leaves_the_plan_alone() {
+fn a_trigger_starts_a_rotation_without_moving_the_next_run() {
     let mut machine = Machine::alternating();
     let next = nightly(&machine).next;
     let id = machine.trigger();
@@ -94,19 +94,19 @@ fn a_trigger_starts_one_now_and_leaves_the_plan_alone() {
     assert_eq!(nightly(&machine).next, next);
     machine.refused(Code::UnknownSchedule, TriggerSchedule { name: name("weekly") });
     machine.ok(RemoveSchedule { name: name("nightly") });
-    assert!(machine.state.pending_step(Job::Rotation(id)).is_some(), "what is under way goes on");
+    assert!(machine.state.pending_step(Job::Rotation(id)).is_some(), "the running rotation continues");
 }
 
 #[test]
-fn jitter_moves_every_fire_by_the_same_and_loses_none() {
+fn jitter_shifts_every_run_equally_and_loses_none() {
     let mut machine = Machine::alternating();
-    let (period, most) = (Span::minutes(1), Span::hours(6));
+    let (period, max_jitter) = (Span::minutes(1), Span::hours(6));
     let timing = Timing::Every { period, phase: Span(0) };
-    machine.ok(PutSchedule { timing, jitter: most, ..schedule("nightly", "orders-db") });
-    let moved = jitter("nightly", most);
-    assert!(moved > Span::minutes(2), "else this shows nothing");
+    machine.ok(PutSchedule { timing, jitter: max_jitter, ..schedule("nightly", "orders-db") });
+    let offset = jitter("nightly", max_jitter);
+    assert!(offset > Span::minutes(2), "the test needs an offset of several periods");
     for fire in 1..=3 {
-        let due = Time(START.0 + fire * period.0 + moved.0);
+        let due = Time(START.0 + fire * period.0 + offset.0);
         assert_eq!(machine.state.next_due(), Some(due));
         machine.wait_until(due);
         machine.run(RotationId(fire));
@@ -121,7 +121,7 @@ fn jitter_moves_every_fire_by_the_same_and_loses_none() {
 }
 
 #[test]
-fn a_changed_plan_begins_now_and_an_unchanged_one_goes_on() {
+fn only_a_changed_timing_recomputes_the_next_run() {
     let mut machine = Machine::alternating();
     machine.wait(Span::hours(5));
     let put = schedule("nightly", "orders-db");
@@ -146,7 +146,7 @@ fn a_credential_has_one_schedule_and_a_schedule_one_credential() {
 }
 
 #[test]
-fn a_plan_that_never_fires_or_a_policy_out_of_range_is_refused() {
+fn a_timing_that_never_fires_or_a_policy_out_of_range_is_refused() {
     let mut machine = Machine::alternating();
     let put = schedule("nightly", "orders-db");
     let never = Timing::Cron { expression: "0 0 31 2 *".into(), zone: "Europe/Prague".into() };
@@ -161,9 +161,9 @@ fn a_plan_that_never_fires_or_a_policy_out_of_range_is_refused() {
         |policy| policy.max_attempts = 0,
         |policy| policy.max_attempts = 1_001,
     ];
-    for spoil in ranges {
+    for invalidate in ranges {
         let mut put = put.clone();
-        spoil(&mut put.policy);
+        invalidate(&mut put.policy);
         machine.refused(Code::OutOfRange, put);
     }
 }

@@ -1,10 +1,10 @@
-//! Least privilege for machine identities, row by row of what it takes. What is seen at a real target stands in
+//! Least-privilege requirements for machine identities. Tests against a real target are in
 //! tests/e2e/postgres/least_privilege.rs and tests/e2e/postgres/leases.rs.
 
 use super::{
     Machine,
-    findings::{found, objects},
-    lease::{ask, by_task, issue, lease, machine, make, template},
+    findings::{findings_of, finding_objects},
+    lease::{issue_lease, end_task, issue, lease, machine, create_login, template},
     machine::{START, alternating, consumer, credential, identity, revoke, single, target},
     name,
 };
@@ -50,7 +50,7 @@ fn request() -> RequestGrant {
 }
 
 #[test]
-fn one_owner_one_purpose_one_workload_and_dated_owned_exceptions() {
+fn identities_need_an_owner_purpose_and_workload_and_exceptions_need_an_expiry() {
     let mut machine = Machine::with_target();
     machine.refused(Code::OwnerRequired, PutIdentity { owner: "ann, bob".into(), ..identity("x") });
     machine.refused(Code::PurposeRequired, PutIdentity { purpose: String::new(), ..identity("x") });
@@ -66,43 +66,43 @@ fn one_owner_one_purpose_one_workload_and_dated_owned_exceptions() {
 }
 
 #[test]
-fn the_owner_leaves_and_their_identity_is_orphaned_told_of_and_suspended() {
+fn an_orphaned_identity_is_reported_and_then_suspended() {
     let mut machine = machine();
     machine.ok(RecordDeparture { owner: "payments".into(), has_left: true, reason: "directory".into() });
-    assert_eq!(objects(&machine, Kind::OwnerGone), ["identity/orders", "identity/report"]);
+    assert_eq!(finding_objects(&machine, Kind::OwnerGone), ["identity/orders", "identity/report"]);
     machine.wait(caps::ORPHANED_IDENTITY_GRACE);
     machine.refused(Code::ReviewOverdue, issue("t"));
 }
 
 #[test]
-fn nothing_is_for_ever() {
+fn every_lease_and_grant_expires() {
     let mut machine = machine();
     for ttl in [0, 1, 1_000, 60_000, 3_600_000, 43_200_000, 86_400_000, u64::MAX] {
         let ttl = Span(ttl);
-        let asked = [
+        let outcomes = [
             machine.send("report", IssueLease { ttl, ..issue("t") }),
             machine.send("ann", RequestGrant { duration: ttl, ..request() }),
         ];
-        for applied in asked.into_iter().flatten() {
-            let crate::outcome::CommandEffect::Requested(id) = applied else { panic!("{applied:?}") };
-            // What was only asked for lapses.
+        for effect in outcomes.into_iter().flatten() {
+            let crate::outcome::CommandEffect::Requested(id) = effect else { panic!("{effect:?}") };
+            // An undecided request expires too.
             let ends = lease(&machine, id).stage_expires_at().expect("it ends by itself");
             assert!(ends.since(machine.now) <= caps::LEASE_MAX, "{ttl}");
         }
-        machine.ok(by_task("t"));
+        machine.ok(end_task("t"));
         drop(machine.send("ann", PutLeaseTemplate { max_ttl: ttl, ..template() }));
         assert!(machine.state.templates().values().all(|row| row.max_ttl <= caps::LEASE_MAX));
     }
 }
 
 #[test]
-fn an_agent_acts_in_its_own_name_for_someone_within_their_reach() {
+fn a_subtask_uses_its_own_identity_within_the_limits_of_its_parent() {
     let mut machine = machine();
     machine.ok(identity("agent"));
     machine.ok(target("secrets"));
     machine.ok(PutLeaseTemplate { identities: [name("report"), name("agent")].into(), ..template() });
-    let step = |at: &str| {
-        let login = TaskLogin { target: name(at), role: "reader".into() };
+    let step = |target_name: &str| {
+        let login = TaskLogin { target: name(target_name), role: "reader".into() };
         vec![TaskStep { name: "read".into(), logins: [login].into() }]
     };
     let whole = StartTask {
@@ -125,28 +125,28 @@ fn an_agent_acts_in_its_own_name_for_someone_within_their_reach() {
     machine.refused(Code::BeyondParent, StartTask { steps: step("secrets"), ..part.clone() });
     machine.ok(part);
     machine.ok(EnterStep { task: name("part"), step: "read".into() });
-    let id = ask(&mut machine, IssueLease { identity: name("agent"), ..issue("part") });
-    let said = machine.state.audit().values().next_back().unwrap().detail;
-    assert!(said.contains("part of whole by report, on behalf of ann"), "{said}");
+    let id = issue_lease(&mut machine, IssueLease { identity: name("agent"), ..issue("part") });
+    let detail = machine.state.audit().values().next_back().unwrap().detail;
+    assert!(detail.contains("part of whole by report, on behalf of ann"), "{detail}");
     let records = machine.state.audit_head().sequence;
-    machine.ok(by_task("whole"));
+    machine.ok(end_task("whole"));
     assert!(lease(&machine, id).ended.is_some() && machine.state.audit_head().sequence == records + 1);
 }
 
 #[test]
-fn reach_that_nobody_uses_is_found_and_a_lapsed_review_suspends() {
+fn an_unused_identity_is_a_finding_and_an_overdue_review_suspends_it() {
     let mut machine = machine();
     machine.wait(caps::UNUSED_AFTER);
-    assert!(objects(&machine, Kind::IdentityUnused).contains(&"identity/report".to_owned()));
-    ask(&mut machine, issue("t"));
-    assert!(!objects(&machine, Kind::IdentityUnused).contains(&"identity/report".to_owned()));
+    assert!(finding_objects(&machine, Kind::IdentityUnused).contains(&"identity/report".to_owned()));
+    issue_lease(&mut machine, issue("t"));
+    assert!(!finding_objects(&machine, Kind::IdentityUnused).contains(&"identity/report".to_owned()));
     machine.wait(Span::days(365));
-    assert!(!found(&machine, Kind::ReviewOverdue).is_empty());
+    assert!(!findings_of(&machine, Kind::ReviewOverdue).is_empty());
     machine.refused(Code::ReviewOverdue, issue("t"));
 }
 
 #[test]
-fn shared_credentials_are_refused_or_found_and_each_consumer_moves_alone_once_they_are_split() {
+fn shared_credentials_are_reported_and_split_ones_rotate_independently() {
     let mut machine = Machine::alternating();
     machine.ok(RaiseLevel { to: Level::NEWEST });
     for reader in ["api", "batch"] {
@@ -158,7 +158,7 @@ fn shared_credentials_are_refused_or_found_and_each_consumer_moves_alone_once_th
             address: String::new(),
         });
     }
-    assert_eq!(objects(&machine, Kind::CredentialShared), ["credential/orders-db"]);
+    assert_eq!(finding_objects(&machine, Kind::CredentialShared), ["credential/orders-db"]);
     machine.refused(Code::TakenByAnother, credential("batch-db", alternating()));
     machine.ok(credential("batch-db", single()));
     let rotation = machine.trigger();
@@ -167,20 +167,20 @@ fn shared_credentials_are_refused_or_found_and_each_consumer_moves_alone_once_th
 }
 
 #[test]
-fn a_third_party_that_never_confirms_keeps_no_leaked_login_alive() {
+fn a_silent_consumer_does_not_delay_revoking_a_leaked_login() {
     let mut machine = Machine::alternating();
     machine.ok(consumer("vendor", true));
     machine.ok(revoke(RevocationSubject::Credential(name("orders-db")), ReasonCode::KeyCompromise));
     let rotation = machine.credential().rotation.unwrap();
-    let leaked = machine.now;
+    let leaked_at = machine.now;
     machine.perform(rotation, &[Step::Retire, Step::Sever, Step::ProveRefused]);
-    assert!(machine.version(1).refused.is_some_and(|at| at >= leaked), "the time to its end is on record");
+    assert!(machine.version(1).refused.is_some_and(|at| at >= leaked_at), "the time of the refused login is recorded");
     machine.wait(Span::minutes(5));
-    assert_eq!(objects(&machine, Kind::ReceiptOverdue), ["consumer/vendor"]);
+    assert_eq!(finding_objects(&machine, Kind::ReceiptOverdue), ["consumer/vendor"]);
 }
 
 #[test]
-fn a_key_that_cannot_be_exchanged_has_an_exit_date() {
+fn an_unrotated_key_needs_an_exception_with_an_expiry() {
     let mut machine = Machine::with_target();
     machine.ok(RaiseLevel { to: Level::NEWEST });
     let adopt = Some(super::machine::adopt(&single()));
@@ -188,27 +188,27 @@ fn a_key_that_cannot_be_exchanged_has_an_exit_date() {
     machine.refused(Code::ExceptionRequired, key(Some(exception(START))));
     machine.ok(PutCredential { adopt, ..key(None) });
     machine.wait(caps::UNSCHEDULED_CREDENTIAL_GRACE);
-    assert_eq!(objects(&machine, Kind::RotationMissing), ["credential/legacy"]);
+    assert_eq!(finding_objects(&machine, Kind::RotationMissing), ["credential/legacy"]);
     machine.ok(key(Some(exception(machine.now.plus(Span::days(30))))));
-    assert_eq!(found(&machine, Kind::RotationMissing), []);
+    assert_eq!(findings_of(&machine, Kind::RotationMissing), []);
     machine.wait(Span::days(30));
-    assert_eq!(objects(&machine, Kind::RotationMissing), ["credential/legacy"]);
+    assert_eq!(finding_objects(&machine, Kind::RotationMissing), ["credential/legacy"]);
 }
 
 #[test]
-fn no_job_meets_a_dead_credential() {
+fn the_old_version_works_until_a_required_consumer_has_switched() {
     let mut machine = Machine::alternating();
     machine.ok(consumer("job", true));
     let rotation = machine.trigger();
     machine.perform(rotation, &[Step::Prepare, Step::Install, Step::Verify, Step::Publish]);
     assert_eq!(machine.stage(rotation), RotationStage::Drain);
     machine.wait(Span::minutes(10));
-    assert_eq!(machine.standing(1), VersionState::Tainted, "it works on until the job has moved");
+    assert_eq!(machine.version_state(1), VersionState::Tainted, "the old version works until the job has switched");
     machine.deliver("job");
     machine.enforce("job", 1);
     assert_eq!(machine.stage(rotation), RotationStage::Retire);
     machine.run(rotation);
-    assert_eq!(machine.standing(1), VersionState::Destroyed);
+    assert_eq!(machine.version_state(1), VersionState::Destroyed);
 }
 
 #[test]
@@ -220,7 +220,7 @@ fn break_glass_is_short_reviewed_by_another_and_never_routine() {
         machine.ok_by("ann", request());
         machine.refused_by("ann", Code::OwnGrant, ApproveGrant { id });
         machine.ok_by("bob", ApproveGrant { id });
-        make(&mut machine, id);
+        create_login(&mut machine, id);
         machine.wait(Span::hours(1));
         for step in [Step::Retire, Step::Sever, Step::ProveRefused, Step::Remove] {
             machine.attempt(Job::Grant(id), step, super::lease::done());
@@ -229,13 +229,13 @@ fn break_glass_is_short_reviewed_by_another_and_never_routine() {
         machine.refused_by("ann", Code::OwnGrant, ReviewGrant { id, note: "fine".into() });
         machine.ok_by("bob", ReviewGrant { id, note: "fine".into() });
     }
-    assert_eq!(objects(&machine, Kind::BreakglassRoutine), ["target/db/reader"]);
+    assert_eq!(finding_objects(&machine, Kind::BreakglassRoutine), ["target/db/reader"]);
 }
 
 #[test]
-fn tokens_for_a_proof_last_minutes_and_a_lock_leaves_nothing() {
+fn exchanged_tokens_are_short_lived_and_a_lock_ends_all_leases() {
     let mut machine = machine();
-    let id = ask(&mut machine, issue("t"));
+    let id = issue_lease(&mut machine, issue("t"));
     machine.ok(LockIdentity { name: name("report"), reason: "odd".into() });
     assert!(lease(&machine, id).ended.is_some());
     assert!(caps::EXCHANGED_TOKEN_TTL <= Span::minutes(10));

@@ -1,4 +1,4 @@
-//! Consumers that do not answer: their own deadlines, what they lose, and waivers that end.
+//! Consumers that do not acknowledge: deadlines, suspension and expiring waivers.
 
 use super::machine::{Machine, consumer, name};
 use crate::{
@@ -11,8 +11,8 @@ use crate::{
     time::Span,
 };
 
-fn waive(revision: u64, lasts: Span) -> WaiveReceipt {
-    WaiveReceipt { consumer: name("edge"), revision, reason: "it is being moved".into(), lasts }
+fn waive(revision: u64, ttl: Span) -> WaiveReceipt {
+    WaiveReceipt { consumer: name("edge"), revision, reason: "it is being moved".into(), lasts: ttl }
 }
 
 /// With a consumer of two outstanding events.
@@ -36,7 +36,7 @@ fn outstanding(machine: &Machine) -> usize {
 }
 
 #[test]
-fn whoever_is_silent_for_too_long_is_suspended_until_it_acts() {
+fn a_silent_consumer_is_suspended_until_it_acknowledges() {
     let mut machine = silent();
     let suspended = |machine: &Machine| {
         let row = machine.consumer("edge");
@@ -55,7 +55,7 @@ fn whoever_is_silent_for_too_long_is_suspended_until_it_acts() {
 }
 
 #[test]
-fn a_waiver_comes_from_another_and_ends() {
+fn a_waiver_needs_another_person_and_expires() {
     let mut machine = silent();
     machine.refused_by("edge team", Code::OwnWaiver, waive(1, Span::days(1)));
     machine.ok(IssueToken {
@@ -88,7 +88,7 @@ fn a_waiver_comes_from_another_and_ends() {
 }
 
 #[test]
-fn a_token_of_a_consumer_works_on_when_it_is_renewed_in_its_last_third() {
+fn a_consumer_token_is_extended_when_renewed_in_its_last_third() {
     let mut machine = silent();
     let token = |text: &str, role, expires| IssueToken {
         name: name(text),
@@ -119,6 +119,6 @@ fn a_token_of_a_consumer_works_on_when_it_is_renewed_in_its_last_third() {
         machine.wait(Span::days(61));
         machine.ok(renew("agent"));
     }
-    assert_eq!(expires(&machine), Some(issued.plus(Span::days(365))), "then a person decides");
+    assert_eq!(expires(&machine), Some(issued.plus(Span::days(365))), "renewals stop after a year");
     machine.refused(Code::UnknownToken, renew("nobody"));
 }

@@ -1,7 +1,7 @@
-//! Streams that receivers make themselves: what changes them, what they are owed, and what happens to their secret.
+//! Streams that receivers create themselves: changes, snapshots and the resealing of their secrets.
 
 use super::{
-    keys::{added, resealed, under},
+    keys::{add_data_key, reseal_values, sealed_under},
     machine::{Machine, consumer, name},
 };
 use crate::{
@@ -65,7 +65,7 @@ fn a_stream_outlives_a_declaration_and_gives_way_to_a_webhook() {
 }
 
 #[test]
-fn what_was_paused_goes_on_and_what_was_disabled_is_told_the_whole_state() {
+fn a_paused_stream_resumes_and_a_disabled_one_needs_a_snapshot() {
     let mut machine = with_stream();
     machine.ok(status(StreamStatus::Paused));
     assert_eq!(machine.consumer("partner").delivery_problem(), "its stream is paused: drill");
@@ -78,7 +78,7 @@ fn what_was_paused_goes_on_and_what_was_disabled_is_told_the_whole_state() {
     assert!(machine.consumer("partner").needs_snapshot);
     machine.append_events(3);
     machine.deliver("partner");
-    machine.answer("partner", Receipt::Received, &[(0, 3)]);
+    machine.send_receipt("partner", Receipt::Received, &[(0, 3)]);
     let row = machine.consumer("partner");
     assert_eq!((row.needs_snapshot, row.received.cursor()), (false, 3));
     machine.ok(ReplayConsumer { name: name("partner"), after: 1 });
@@ -90,31 +90,31 @@ fn what_was_paused_goes_on_and_what_was_disabled_is_told_the_whole_state() {
 }
 
 #[test]
-fn a_stream_whose_receiver_is_gone_rests_until_either_side_resumes_it() {
+fn a_stream_whose_receiver_is_gone_stops_until_either_side_resumes_it() {
     let mut machine = with_stream();
     machine.ok(RaiseLevel { to: Level::THIRD });
     let gone = |said_so| Receipt::Gone { detail: "away".into(), said_so };
-    let standing = |it: &Machine| {
-        let row = it.consumer("partner");
-        (stream(it).status, row.is_gone, row.needs_snapshot)
+    let stream_state = |machine: &Machine| {
+        let row = machine.consumer("partner");
+        (stream(machine).status, row.is_gone, row.needs_snapshot)
     };
-    machine.answer("partner", gone(false), &[]);
-    assert_eq!(standing(&machine), (StreamStatus::Paused, true, false));
+    machine.send_receipt("partner", gone(false), &[]);
+    assert_eq!(stream_state(&machine), (StreamStatus::Paused, true, false));
     machine.ok(status(StreamStatus::Enabled));
-    assert_eq!(standing(&machine), (StreamStatus::Enabled, false, false));
-    machine.answer("partner", gone(true), &[]);
-    assert_eq!(standing(&machine), (StreamStatus::Disabled, true, false));
+    assert_eq!(stream_state(&machine), (StreamStatus::Enabled, false, false));
+    machine.send_receipt("partner", gone(true), &[]);
+    assert_eq!(stream_state(&machine), (StreamStatus::Disabled, true, false));
     machine.ok(ReplayConsumer { name: name("partner"), after: 0 });
-    assert_eq!(standing(&machine), (StreamStatus::Enabled, false, false));
+    assert_eq!(stream_state(&machine), (StreamStatus::Enabled, false, false));
 
     machine.ok(status(StreamStatus::Paused));
-    machine.answer("partner", gone(true), &[]);
+    machine.send_receipt("partner", gone(true), &[]);
     machine.ok(ReplayConsumer { name: name("partner"), after: 0 });
-    assert_eq!(standing(&machine), (StreamStatus::Paused, false, false), "the receiver has paused it");
+    assert_eq!(stream_state(&machine), (StreamStatus::Paused, false, false), "the receiver has paused it");
 }
 
 #[test]
-fn verifications_wait_for_their_answers_and_their_numbers_are_not_used_twice() {
+fn pending_verifications_are_capped_and_their_numbers_are_not_reused() {
     let mut machine = with_stream();
     for number in 0..caps::MAX_PENDING_VERIFICATIONS {
         machine.ok(change(StreamChange::Verify { state: Some(number.to_string()) }));
@@ -130,13 +130,13 @@ fn verifications_wait_for_their_answers_and_their_numbers_are_not_used_twice() {
 fn a_signing_key_is_published_before_and_after_it_signs() {
     let mut machine = with_stream();
     machine.ok(RaiseLevel { to: Level::THIRD });
-    machine.ok(added(1));
+    machine.ok(add_data_key(1));
     let rotate =
-        |id, immediately| RotateSigningKey { id, sealed: under(1, 6), immediately, reason: "r".into() };
-    let keys = |it: &Machine| {
-        (it.state.active_signing_key().unwrap(), it.state.published_signing_keys().collect::<Vec<_>>())
+        |id, immediately| RotateSigningKey { id, sealed: sealed_under(1, 6), immediately, reason: "r".into() };
+    let keys = |machine: &Machine| {
+        (machine.state.active_signing_key().unwrap(), machine.state.published_signing_keys().collect::<Vec<_>>())
     };
-    machine.ok(AddSigningKey { sealed: under(1, 6) });
+    machine.ok(AddSigningKey { sealed: sealed_under(1, 6) });
     machine.ok(rotate(2, false));
     assert_eq!(keys(&machine), (1, vec![1, 2]));
     for (days, expected) in [(1, (2, vec![1, 2])), (7, (2, vec![2]))] {
@@ -151,17 +151,17 @@ fn a_signing_key_is_published_before_and_after_it_signs() {
 #[test]
 fn secrets_of_streams_and_signing_keys_move_to_a_new_data_key() {
     let mut machine = with_stream();
-    machine.ok(added(1));
+    machine.ok(add_data_key(1));
     let delivery =
-        StreamDelivery::Push { url: "https://partner.example/".into(), authorization: Some(under(1, 5)) };
+        StreamDelivery::Push { url: "https://partner.example/".into(), authorization: Some(sealed_under(1, 5)) };
     machine.ok(change(StreamChange::Put(StreamSettings { delivery, ..polled() })));
-    machine.ok(AddSigningKey { sealed: under(1, 6) });
-    assert_eq!(machine.ok(AddSigningKey { sealed: under(1, 7) }), CommandEffect::Unchanged);
-    machine.ok(added(2));
-    let reseal = resealed(&machine.state, 1, 2);
+    machine.ok(AddSigningKey { sealed: sealed_under(1, 6) });
+    assert_eq!(machine.ok(AddSigningKey { sealed: sealed_under(1, 7) }), CommandEffect::Unchanged);
+    machine.ok(add_data_key(2));
+    let reseal = reseal_values(&machine.state, 1, 2);
     machine.ok(reseal);
-    for place in [SecretLocation::Stream(name("partner")), SecretLocation::SigningKey(1)] {
-        assert_eq!(machine.state.sealed_value_at(&place).unwrap().data_key_id(), Some(2), "{place}");
+    for location in [SecretLocation::Stream(name("partner")), SecretLocation::SigningKey(1)] {
+        assert_eq!(machine.state.sealed_value_at(&location).unwrap().data_key_id(), Some(2), "{location}");
     }
     assert_eq!(machine.state.count_sealed_under(1), 0);
 }

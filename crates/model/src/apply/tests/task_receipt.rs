@@ -2,7 +2,7 @@
 
 use super::{
     Machine,
-    lease::{ask, by_task, done, issue, lease, machine, make, template},
+    lease::{issue_lease, end_task, done, issue, lease, machine, create_login, template},
     machine::identity,
     name,
 };
@@ -21,14 +21,14 @@ use crate::{
     time::{Span, Time},
 };
 
-fn at(place: &str, found: PlaceStatus) -> PlaceObservation {
+fn observation(place: &str, found: PlaceStatus) -> PlaceObservation {
     PlaceObservation { place: place.into(), found, note: String::new() }
 }
 
 fn use_once(machine: &mut Machine, command: IssueLease, places: Vec<PlaceObservation>) -> GrantId {
-    let end = by_task(&command.task);
-    let id = ask(machine, command);
-    make(machine, id);
+    let end = end_task(&command.task);
+    let id = issue_lease(machine, command);
+    create_login(machine, id);
     machine.ok(end);
     let places = places.into_iter().map(|at| VersionObservation { version: 0, at }).collect();
     machine.attempt(Job::Grant(id), Step::Retire, done());
@@ -39,11 +39,11 @@ fn use_once(machine: &mut Machine, command: IssueLease, places: Vec<PlaceObserva
 }
 
 fn logins_of(machine: &Machine, task: &str) -> Vec<LoginRecord> {
-    machine.state.login_records(|lease| lease.task == task).into_iter().map(|it| it.into_owned()).collect()
+    machine.state.login_records(|lease| lease.task == task).into_iter().map(|login| login.into_owned()).collect()
 }
 
-/// So many later leases end that those before are forgotten.
-fn crowd_out(machine: &mut Machine) {
+/// Ends so many new leases that the earlier ones are pruned.
+fn prune_earlier_leases(machine: &mut Machine) {
     let first = use_once(machine, issue("filler"), Vec::new());
     for number in (first.number() + 1)..(first.number() + caps::MAX_ENDED_GRANTS as u64 - 1) {
         let id = GrantId::lease(number);
@@ -56,29 +56,29 @@ fn crowd_out(machine: &mut Machine) {
 #[test]
 fn the_record_of_a_login_outlasts_its_lease_unchanged() {
     let mut machine = machine();
-    let places = vec![at("db-2", PlaceStatus::CannotBeAsked), at("db-1", PlaceStatus::Refused)];
+    let places = vec![observation("db-2", PlaceStatus::CannotBeAsked), observation("db-1", PlaceStatus::Refused)];
     let id = use_once(&mut machine, issue("nightly"), places.clone());
     let before = logins_of(&machine, "nightly");
     assert_eq!((&before[0].places, before[0].is_over, before[0].refused.is_some()), (&places, true, true));
     assert!(before[0].origin.is_some());
-    crowd_out(&mut machine);
+    prune_earlier_leases(&mut machine);
     assert!(!machine.state.grants().contains(&id) && !machine.state.tried_places.contains(&id));
     assert_eq!(logins_of(&machine, "nightly"), before);
     assert_eq!(machine.state.receipts_evicted_until(&name("report")), None);
 }
 
 #[test]
-fn of_too_many_places_those_that_did_not_refuse_stay() {
+fn truncating_places_keeps_those_that_did_not_refuse_the_login() {
     let mut machine = machine();
-    let mut places = vec![at("db", PlaceStatus::Refused); caps::MAX_PLACES];
-    places.push(at("last", PlaceStatus::CannotBeAsked));
+    let mut places = vec![observation("db", PlaceStatus::Refused); caps::MAX_PLACES];
+    places.push(observation("last", PlaceStatus::CannotBeAsked));
     use_once(&mut machine, issue("nightly"), places);
     let places = &logins_of(&machine, "nightly")[0].places;
     assert_eq!((places.len(), places[0].place.as_str()), (caps::MAX_PLACES, "last"));
 }
 
 #[test]
-fn a_second_run_leaves_the_first_on_record() {
+fn a_second_run_archives_the_first() {
     let mut machine = machine();
     let mut starts = Vec::new();
     for _ in 0..2 {
@@ -91,14 +91,14 @@ fn a_second_run_leaves_the_first_on_record() {
             lasts: Span(0),
         });
         starts.push((machine.now, machine.now));
-        machine.ok(by_task("nightly"));
+        machine.ok(end_task("nightly"));
         machine.wait(Span::hours(1));
     }
-    assert_eq!(machine.state.task_records().map(|it| (it.started, it.ends)).collect::<Vec<_>>(), starts);
+    assert_eq!(machine.state.task_records().map(|task| (task.started, task.ends)).collect::<Vec<_>>(), starts);
 }
 
 #[test]
-fn a_busy_identity_pushes_out_only_its_own_records_and_that_is_known() {
+fn eviction_removes_records_of_the_busiest_identity_and_records_the_cutoff() {
     let mut machine = machine();
     machine.ok(identity("agent"));
     machine.ok(PutLeaseTemplate { identities: [name("report"), name("agent")].into(), ..template() });
@@ -109,15 +109,15 @@ fn a_busy_identity_pushes_out_only_its_own_records_and_that_is_known() {
         issued.push(machine.now);
         use_once(&mut machine, IssueLease { identity: name("agent"), ..issue("noisy") }, Vec::new());
     }
-    crowd_out(&mut machine);
+    prune_earlier_leases(&mut machine);
     let bytes = |machine: &Machine| machine.state.retentions.values().map(|row| row.bytes).sum::<u64>();
-    let room = bytes(&machine) * 7 / 10;
-    machine.state.evict_archived_records(room);
-    assert!(bytes(&machine) <= room);
+    let max_bytes = bytes(&machine) * 7 / 10;
+    machine.state.evict_archived_records(max_bytes);
+    assert!(bytes(&machine) <= max_bytes);
     assert_eq!(logins_of(&machine, "quiet").len(), 1);
-    assert_eq!(logins_of(&machine, "noisy").iter().map(|it| it.issued).collect::<Vec<_>>(), issued[2..]);
-    let forgotten = ["report", "agent"].map(|it| machine.state.receipts_evicted_until(&name(it)));
-    assert_eq!(forgotten, [None, Some(issued[1])]);
+    assert_eq!(logins_of(&machine, "noisy").iter().map(|login| login.issued).collect::<Vec<_>>(), issued[2..]);
+    let evicted_until = ["report", "agent"].map(|identity| machine.state.receipts_evicted_until(&name(identity)));
+    assert_eq!(evicted_until, [None, Some(issued[1])]);
 }
 
 #[test]
@@ -125,7 +125,7 @@ fn records_keep_their_numbers_and_fields() {
     assert_eq!([TestedPlaces::TAG, ArchivedRecord::TAG, ReceiptRetention::TAG], [145, 146, 147]);
     let retention = ReceiptRetention { bytes: 1, forgotten_until: Some(Time(2)) };
     assert_eq!(postcard::to_stdvec(&retention).unwrap(), b"\x01\x01\x02");
-    let places = vec![at("p", PlaceStatus::Refused)];
+    let places = vec![observation("p", PlaceStatus::Refused)];
     assert_eq!(postcard::to_stdvec(&TestedPlaces { places: places.clone() }).unwrap(), b"\x01\x01p\x01\x00");
     let task = ArchivedRecord::Task(Box::new(TaskRecord {
         name: name("t"),

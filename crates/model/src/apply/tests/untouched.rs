@@ -39,7 +39,7 @@ fn freeze(machine: &mut Machine) {
     machine.ok(freeze_between(machine.now, machine.now.plus(FREEZE)));
 }
 
-/// Its server was away, and returns during a freeze.
+/// A rotation whose target was unreachable, and whose retry falls into a freeze.
 fn deferred() -> (Machine, RotationId) {
     let (mut machine, id) = due();
     machine.attempt(Job::Rotation(id), Step::Install, unreachable());
@@ -70,19 +70,19 @@ fn removing_the_freeze_a_retry_and_a_revocation_each_end_the_wait() {
     for end_wait in endings {
         let (mut machine, id) = deferred();
         end_wait(&mut machine, id);
-        machine.wait_out(id);
+        machine.wait_for_retry(id);
         machine.run(id);
         assert_eq!(machine.stage(id), RotationStage::Settled);
     }
 }
 
 #[test]
-fn a_rotation_that_may_have_changed_its_target_goes_on_during_a_freeze() {
+fn a_rotation_that_may_have_changed_its_target_continues_during_a_freeze() {
     let (mut machine, id) = due();
     machine.attempt(Job::Rotation(id), Step::Install, unknown());
     freeze(&mut machine);
     machine.attempt(Job::Rotation(id), Step::Probe, probed(Liveness::Refused));
-    machine.wait_out(id);
+    machine.wait_for_retry(id);
     machine.run(id);
     assert_eq!(machine.stage(id), RotationStage::Settled);
 }

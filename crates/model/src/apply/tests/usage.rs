@@ -1,11 +1,11 @@
-//! What logins did is recorded once and added up; only what was seen to go unused is dropped.
+//! Login usage is recorded once and summed. Suggestions drop only rights that were measured as unused.
 
 mod gate_evidence;
 
 use super::{
     Machine,
-    findings::found,
-    lease::{ask, by_task, done, issue, machine, make, template},
+    findings::findings_of,
+    lease::{issue_lease, end_task, done, issue, machine, create_login, template},
     machine::{begin, failed, identity},
     name,
 };
@@ -33,18 +33,18 @@ use crate::{
 const THREE: UnusedThreshold = UnusedThreshold { runs: 3, age: Span(0) };
 
 #[test]
-fn a_measurement_comes_with_the_first_removal_and_is_never_overwritten() {
+fn usage_is_recorded_with_the_first_removal_and_never_overwritten() {
     let mut machine = machine();
     let id = refused_lease(&mut machine);
-    let (job, first) = (Job::Grant(id), whole(&["s.a", "s.b"], &[("s.a", 2)]));
+    let (job, first) = (Job::Grant(id), fully_measured(&["s.a", "s.b"], &[("s.a", 2)]));
     let fence = begin_removal(&mut machine, id, first.clone());
     assert_eq!(machine.state.usage_of(id).unwrap().usage, first.usage);
     machine.finish(job, fence, failed(FailureClass::Unreachable, Span(0)));
     assert!(machine.state.lease_to_measure(job).is_none());
-    let fence = begin_removal(&mut machine, id, whole(&[], &[]));
+    let fence = begin_removal(&mut machine, id, fully_measured(&[], &[]));
     machine.finish(job, fence, done());
-    let kept = machine.state.usage_of(id).unwrap();
-    assert_eq!((&kept.granted, &kept.usage), (&first.granted, &first.usage));
+    let stored = machine.state.usage_of(id).unwrap();
+    assert_eq!((&stored.granted, &stored.usage), (&first.granted, &first.usage));
     assert_eq!(sum(&machine).runs, 1);
 }
 
@@ -64,14 +64,14 @@ fn below_the_third_level_nothing_is_measured() {
 #[test]
 fn sums_outlive_grants_and_end_with_their_identity() {
     let mut machine = machine();
-    let first = run(&mut machine, whole(&["s.a"], &[("s.a", 2)]));
+    let first = run(&mut machine, fully_measured(&["s.a"], &[("s.a", 2)]));
     let ended = machine.state.grants.get(&first).unwrap().clone();
     for _ in 0..caps::MAX_ENDED_GRANTS {
         machine.state.counters.leases += 1;
         let id = GrantId::lease(machine.state.counters.leases);
         machine.state.grants.put(id, crate::process::grant::Grant { id, ..ended.clone() });
     }
-    run(&mut machine, whole(&["s.a"], &[("s.a", 3)]));
+    run(&mut machine, fully_measured(&["s.a"], &[("s.a", 3)]));
     assert!(machine.state.usage_of(first).is_none());
     assert_eq!(sum(&machine).rights[&read("s.a")].used, 5);
     machine.ok(RemoveLeaseTemplate { name: name("read-db") });
@@ -82,10 +82,10 @@ fn sums_outlive_grants_and_end_with_their_identity() {
 #[test]
 fn a_right_is_unused_only_in_a_window_without_a_gap() {
     let mut machine = machine();
-    run(&mut machine, whole(&["s.a", "s.b"], &[("s.b", 1)]));
+    run(&mut machine, fully_measured(&["s.a", "s.b"], &[("s.b", 1)]));
     run(&mut machine, unmeasured());
     machine.wait(Span::days(2));
-    run(&mut machine, whole(&["s.a", "s.b", "s.c"], &[("s.a", 1)]));
+    run(&mut machine, fully_measured(&["s.a", "s.b", "s.c"], &[("s.a", 1)]));
     let verdicts = |days| -> Vec<&str> {
         let from = Time(machine.now.0 - Span::days(days).0);
         sum(&machine).verdicts(from).map(|(.., verdict)| verdict.as_str()).collect()
@@ -95,12 +95,12 @@ fn a_right_is_unused_only_in_a_window_without_a_gap() {
 }
 
 #[test]
-fn what_the_last_release_called_whole_leads_to_no_suggestion() {
+fn full_coverage_reported_by_release_0_3_leads_to_no_suggestion() {
     let mut machine = Machine::with_target();
     machine.ok(RaiseLevel { to: Level::THIRD });
     machine.ok(identity("report"));
     machine.ok(template());
-    let mut measured = whole(&["s.a", "s.b"], &[("s.a", 1)]);
+    let mut measured = fully_measured(&["s.a", "s.b"], &[("s.a", 1)]);
     for _ in 0..3 {
         run(&mut machine, measured.clone());
     }
@@ -115,9 +115,9 @@ fn what_the_last_release_called_whole_leads_to_no_suggestion() {
 }
 
 #[test]
-fn a_role_becomes_what_was_used_after_enough_tasks_without_a_gap() {
+fn a_suggestion_needs_enough_fully_measured_tasks_in_a_row() {
     let mut machine = machine();
-    let usual = || whole(&["s.*", "t.a"], &[("s.orders", 1)]);
+    let usual = || fully_measured(&["s.*", "t.a"], &[("s.orders", 1)]);
     for measured in [usual(), usual(), unmeasured(), usual(), usual()] {
         run(&mut machine, measured);
         assert_eq!(suggest(&machine, THREE).unwrap_err().code, Code::NoSuggestion);
@@ -125,11 +125,11 @@ fn a_role_becomes_what_was_used_after_enough_tasks_without_a_gap() {
     assert!(suggest(&machine, THREE).unwrap_err().message.contains("since the last gap (no answer)"));
     run(&mut machine, usual());
     assert!(suggest(&machine, UnusedThreshold { age: Span::days(1), ..THREE }).is_err());
-    let found = suggest(&machine, THREE).unwrap();
-    assert_eq!(found.template.may, Some(may(&["s.orders"])));
-    assert_eq!(found.dropped, [read("s.*"), read("t.a")].into());
-    assert!(found.notes[0].ends_with("not wholly measured: no answer"), "{:?}", found.notes);
-    machine.ok(found.template);
+    let suggestion = suggest(&machine, THREE).unwrap();
+    assert_eq!(suggestion.template.may, Some(read_permissions(&["s.orders"])));
+    assert_eq!(suggestion.dropped, [read("s.*"), read("t.a")].into());
+    assert!(suggestion.notes[0].ends_with("not wholly measured: no answer"), "{:?}", suggestion.notes);
+    machine.ok(suggestion.template);
 }
 
 #[test]
@@ -138,15 +138,15 @@ fn a_suggestion_keeps_young_rights_limits_and_what_other_identities_may_need() {
     let columns =
         |tables: &[&str]| tables.iter().map(|it| ((*it).to_owned(), ["id".to_owned()].into())).collect();
     let with = |tables: &[&str]| PutLeaseTemplate {
-        may: Some(LeasePermissions { columns: columns(tables), ..may(tables) }),
+        may: Some(LeasePermissions { columns: columns(tables), ..read_permissions(tables) }),
         ..template()
     };
     machine.ok(with(&["s.a", "s.b"]));
     for _ in 0..3 {
-        run(&mut machine, whole(&[], &[("s.a", 1)]));
+        run(&mut machine, fully_measured(&[], &[("s.a", 1)]));
     }
     machine.ok(with(&["s.a", "s.b", "s.young"]));
-    run(&mut machine, whole(&[], &[("s.a", 1)]));
+    run(&mut machine, fully_measured(&[], &[("s.a", 1)]));
     assert_eq!(suggest(&machine, THREE).unwrap().template, with(&["s.a", "s.young"]));
     machine.ok(PutLeaseTemplate {
         identities: [name("report"), name("orders")].into(),
@@ -156,10 +156,10 @@ fn a_suggestion_keeps_young_rights_limits_and_what_other_identities_may_need() {
 }
 
 #[test]
-fn a_burst_is_found_where_use_is_seen_in_part_but_nothing_is_called_new() {
+fn partial_measurements_detect_bursts_but_not_new_use() {
     let mut machine = machine();
     for used in [("s.a", 3); 5].into_iter().chain([("s.b", 30)]) {
-        let mut measured = whole(&[], &[used]);
+        let mut measured = fully_measured(&[], &[used]);
         measured.usage.record_gap("not by table");
         run(&mut machine, measured);
     }
@@ -170,7 +170,7 @@ fn a_burst_is_found_where_use_is_seen_in_part_but_nothing_is_called_new() {
 fn unused_rights_are_found_after_ten_tasks_and_thirty_days() {
     let mut machine = machine();
     for _ in 0..10 {
-        run(&mut machine, whole(&["s.a", "s.b"], &[("s.a", 1)]));
+        run(&mut machine, fully_measured(&["s.a", "s.b"], &[("s.a", 1)]));
     }
     assert_eq!(texts(&machine, Kind::RightsUnused), [""; 0]);
     machine.wait(Span::days(30));
@@ -178,7 +178,7 @@ fn unused_rights_are_found_after_ten_tasks_and_thirty_days() {
         texts(&machine, Kind::RightsUnused),
         ["`report` has rights from template `read-db` that it did not use in 10 measured tasks: read s.b"]
     );
-    run(&mut machine, whole(&["s.a"], &[("s.a", 1)]));
+    run(&mut machine, fully_measured(&["s.a"], &[("s.a", 1)]));
     assert_eq!(texts(&machine, Kind::RightsUnused), [""; 0]);
 }
 
@@ -186,60 +186,60 @@ fn unused_rights_are_found_after_ten_tasks_and_thirty_days() {
 fn a_new_object_a_burst_and_refusals_are_found_with_the_baseline() {
     let mut machine = machine();
     for count in [1, 4, 2, 3, 2] {
-        run(&mut machine, whole(&["s.a", "s.b"], &[("s.a", count)]));
+        run(&mut machine, fully_measured(&["s.a", "s.b"], &[("s.a", count)]));
     }
     assert!(machine.state.findings().is_empty());
-    let mut odd = whole(&["s.a", "s.b"], &[("s.a", 39), ("s.b", 1)]);
+    let mut odd = fully_measured(&["s.a", "s.b"], &[("s.a", 39), ("s.b", 1)]);
     odd.usage.refused.push((read("hr.pay"), 2));
     run(&mut machine, odd);
-    let by = |what: &str| [format!("`report` by template `read-db` {what}")];
+    let expected_text = |suffix: &str| [format!("`report` by template `read-db` {suffix}")];
     assert_eq!(
         texts(&machine, Kind::UseNew),
-        by("did something new: read s.b; baseline of 5 tasks: read s.a")
+        expected_text("did something new: read s.b; baseline of 5 tasks: read s.a")
     );
     assert_eq!(
         texts(&machine, Kind::UseBurst),
-        by("had 40 uses in one task; baseline of 5 tasks: at most 4")
+        expected_text("had 40 uses in one task; baseline of 5 tasks: at most 4")
     );
-    assert_eq!(texts(&machine, Kind::UseRefused), by("was refused by `db`: read hr.pay (2×)"));
-    assert_eq!(machine.audited("identity.usage"), 3);
+    assert_eq!(texts(&machine, Kind::UseRefused), expected_text("was refused by `db`: read hr.pay (2×)"));
+    assert_eq!(machine.audit_count("identity.usage"), 3);
 }
 
 #[test]
-fn of_a_standing_login_only_what_has_grown_counts_and_a_reset_is_a_gap() {
+fn a_standing_login_counts_counter_increases_and_treats_a_reset_as_a_gap() {
     let mut machine = Machine::alternating();
     machine.ok(RaiseLevel { to: Level::NEWEST });
-    let mut look = |count| {
+    let mut record_count = |count| {
         machine.now = machine.now.plus(Span::days(1));
         machine
-            .ok(RecordUsage { credential: name("orders-db"), measured: whole(&["s.a"], &[("s.a", count)]) });
+            .ok(RecordUsage { credential: name("orders-db"), measured: fully_measured(&["s.a"], &[("s.a", count)]) });
         let sum =
             machine.state.usage_sum(&name("orders"), &AccessSource::Credential(name("orders-db"))).unwrap();
         let right = &sum.rights[&read("s.a")];
         (right.used, right.last_used == Some(machine.now), sum.streak.map(|(runs, _)| runs))
     };
-    assert_eq!(look(5), (5, true, Some(1)));
-    assert_eq!(look(5), (5, false, Some(2)));
-    assert_eq!(look(7), (7, true, Some(3)));
-    assert_eq!(look(1), (7, false, None));
-    assert_eq!(look(2), (8, true, Some(1)));
+    assert_eq!(record_count(5), (5, true, Some(1)));
+    assert_eq!(record_count(5), (5, false, Some(2)));
+    assert_eq!(record_count(7), (7, true, Some(3)));
+    assert_eq!(record_count(1), (7, false, None));
+    assert_eq!(record_count(2), (8, true, Some(1)));
 }
 
 #[test]
-fn what_is_cut_off_is_never_called_unused() {
+fn truncated_rights_are_never_reported_as_unused() {
     let tables: Vec<String> = (0..2_000).map(|number| format!("s.t{number:04}")).collect();
     let granted: Vec<&str> = tables.iter().map(String::as_str).collect();
-    let wide = whole(&granted, &[("s.t1999", 1)]).truncated();
+    let wide = fully_measured(&granted, &[("s.t1999", 1)]).truncated();
     assert!(wide.granted.contains(&read("s.t1999")));
     assert_eq!((wide.granted.len(), wide.unlisted), (256, 1_744));
     assert_eq!(wide.usage.coverage, UsageCoverage::Whole);
     assert_eq!(wide.clone().truncated(), wide);
 
     let used: Vec<(&str, u64)> = granted.iter().map(|it| (*it, 1)).collect();
-    assert_eq!(whole(&[], &used).truncated().usage.coverage, UsageCoverage::Partial);
+    assert_eq!(fully_measured(&[], &used).truncated().usage.coverage, UsageCoverage::Partial);
     let mut machine = machine();
     for part in used.chunks(200).take(3) {
-        run(&mut machine, whole(&[], part));
+        run(&mut machine, fully_measured(&[], part));
     }
     assert_eq!((sum(&machine).rights.len(), sum(&machine).streak), (caps::MAX_ACCUMULATED_RIGHTS, None));
 }
@@ -303,7 +303,7 @@ pub(super) fn arbitrary(choice: u8, count: u8) -> UsageMeasurement {
     match choice % 4 {
         0 => unmeasured(),
         1 => golden(),
-        _ => whole(&["s.*", "t.a"], &[(["s.a", "t.a"][usize::from(count % 2)], count.into())]),
+        _ => fully_measured(&["s.*", "t.a"], &[(["s.a", "t.a"][usize::from(count % 2)], count.into())]),
     }
 }
 
@@ -311,11 +311,11 @@ fn read(object: &str) -> AccessRight {
     AccessRight::new(AccessAction::Read, object)
 }
 
-fn may(tables: &[&str]) -> LeasePermissions {
+fn read_permissions(tables: &[&str]) -> LeasePermissions {
     LeasePermissions { read: tables.iter().map(ToString::to_string).collect(), ..LeasePermissions::default() }
 }
 
-fn whole(granted: &[&str], used: &[(&str, u64)]) -> UsageMeasurement {
+fn fully_measured(granted: &[&str], used: &[(&str, u64)]) -> UsageMeasurement {
     let used = used.iter().map(|(object, count)| (read(object), *count)).collect();
     let usage = ObservedUsage {
         coverage: UsageCoverage::Whole,
@@ -332,10 +332,10 @@ fn unmeasured() -> UsageMeasurement {
 
 /// A lease that is proven to be refused, and not yet removed.
 fn refused_lease(machine: &mut Machine) -> GrantId {
-    let id = ask(machine, issue("t"));
-    make(machine, id);
+    let id = issue_lease(machine, issue("t"));
+    create_login(machine, id);
     machine.ok(RevealLease { id });
-    machine.ok(by_task("t"));
+    machine.ok(end_task("t"));
     for step in [Step::Retire, Step::Sever, Step::ProveRefused] {
         machine.attempt(Job::Grant(id), step, done());
     }
@@ -365,5 +365,5 @@ fn suggest(machine: &Machine, threshold: UnusedThreshold) -> Result<SuggestedTem
 }
 
 fn texts(machine: &Machine, kind: Kind) -> Vec<String> {
-    found(machine, kind).into_iter().map(|it| it.text).collect()
+    findings_of(machine, kind).into_iter().map(|finding| finding.text).collect()
 }

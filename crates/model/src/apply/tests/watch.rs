@@ -1,11 +1,11 @@
-//! Use and rights that are out of the ordinary are found, and ordinary ones are not.
+//! Unusual use and rights raise findings, and ordinary ones do not.
 
 use super::{
     Machine,
     access::token,
     conditions::{notification, request},
-    findings::{found, objects},
-    lease::{self, ask, issue, make, template},
+    findings::{findings_of, finding_objects},
+    lease::{self, issue_lease, issue, create_login, template},
     machine::{consumer, credential, identity, single, target},
     name,
 };
@@ -31,7 +31,7 @@ fn machine() -> Machine {
 }
 
 /// Records a survey. The same one again must write nothing.
-fn see(machine: &mut Machine, survey: &TargetSurvey) {
+fn record_survey(machine: &mut Machine, survey: &TargetSurvey) {
     for command in machine.state.account_changes(&name("db"), survey, machine.now) {
         machine.ok_by("system", command);
     }
@@ -52,28 +52,28 @@ fn accounts(logins: &[&str], rights: &[&str]) -> TargetSurvey {
 }
 
 fn texts(machine: &Machine, kind: Kind) -> Vec<String> {
-    found(machine, kind).into_iter().map(|it| it.text).collect()
+    findings_of(machine, kind).into_iter().map(|finding| finding.text).collect()
 }
 
 #[test]
-fn rights_and_logins_that_come_after_the_first_look_are_found() {
+fn rights_and_logins_added_after_the_first_survey_are_findings() {
     let mut machine = machine();
-    see(&mut machine, &accounts(&["old"], &["SELECT on a", "SELECT on b"]));
-    see(&mut machine, &accounts(&["old", "orders_b"], &["SELECT on a"]));
+    record_survey(&mut machine, &accounts(&["old"], &["SELECT on a", "SELECT on b"]));
+    record_survey(&mut machine, &accounts(&["old", "orders_b"], &["SELECT on a"]));
     assert!(machine.state.findings().is_empty());
-    see(&mut machine, &accounts(&["orders"], &["SELECT on a", "SELECT on b"]));
+    record_survey(&mut machine, &accounts(&["orders"], &["SELECT on a", "SELECT on b"]));
     assert_eq!(texts(&machine, Kind::PrivilegeGrown), ["`reader` at `db` has gained SELECT on b"]);
-    assert_eq!(objects(&machine, Kind::LoginUnmanaged), ["target/db/orders"]);
-    assert_eq!(machine.audited("target.watch"), 2);
+    assert_eq!(finding_objects(&machine, Kind::LoginUnmanaged), ["target/db/orders"]);
+    assert_eq!(machine.audit_count("target.watch"), 2);
     machine.ok(credential("taken-over", single()));
-    assert_eq!(objects(&machine, Kind::LoginUnmanaged), [""; 0]);
+    assert_eq!(finding_objects(&machine, Kind::LoginUnmanaged), [""; 0]);
 }
 
 #[test]
 fn a_later_grant_does_not_hide_an_earlier_one() {
     let mut machine = machine();
     for rights in [&["a"][..], &["a", "all"], &["a", "all", "b"]] {
-        see(&mut machine, &accounts(&["old"], rights));
+        record_survey(&mut machine, &accounts(&["old"], rights));
     }
     let both = "`reader` at `db` has gained all; `reader` at `db` has gained b (2 times)";
     assert_eq!(texts(&machine, Kind::PrivilegeGrown), [both]);
@@ -83,10 +83,10 @@ fn a_later_grant_does_not_hide_an_earlier_one() {
 fn a_login_used_from_more_addresses_than_it_has_instances_is_found_once() {
     let mut machine = machine();
     machine.ok(PutConsumer { instances: 2, ..consumer("api", true) });
-    see(&mut machine, &sessions("orders_a", &["a", "b", "b"], Span(0)));
+    record_survey(&mut machine, &sessions("orders_a", &["a", "b", "b"], Span(0)));
     assert!(machine.state.findings().is_empty());
-    see(&mut machine, &sessions("orders_a", &["a", "b", "c"], Span(0)));
-    see(&mut machine, &sessions("orders_b", &["a", "b", "c"], Span(0)));
+    record_survey(&mut machine, &sessions("orders_a", &["a", "b", "c"], Span(0)));
+    record_survey(&mut machine, &sessions("orders_b", &["a", "b", "c"], Span(0)));
     assert_eq!(
         texts(&machine, Kind::CredentialReused),
         ["`orders_a` at `db` is used from 3 addresses at once, 2 expected: a, b, c"]
@@ -98,43 +98,43 @@ fn work_outside_the_declared_hours_is_found_and_an_idle_session_is_not() {
     let mut machine = machine();
     let hours = Timing::cron("* 0 * * *", "UTC", machine.now).unwrap();
     machine.ok(PutIdentity { hours: Some(Box::new(hours)), ..identity("orders") });
-    see(&mut machine, &sessions("orders_a", &["a"], Span(0)));
+    record_survey(&mut machine, &sessions("orders_a", &["a"], Span(0)));
     machine.wait(Span::minutes(60));
-    see(&mut machine, &sessions("orders_a", &["a"], Span::seconds(10)));
+    record_survey(&mut machine, &sessions("orders_a", &["a"], Span::seconds(10)));
     assert!(machine.state.findings().is_empty());
-    see(&mut machine, &sessions("orders_a", &["a"], Span(0)));
-    assert_eq!(objects(&machine, Kind::UseOffHours), ["target/db/orders_a"]);
+    record_survey(&mut machine, &sessions("orders_a", &["a"], Span(0)));
+    assert_eq!(finding_objects(&machine, Kind::UseOffHours), ["target/db/orders_a"]);
 }
 
 #[test]
-fn the_use_of_break_glass_is_told_and_so_is_the_lack_of_a_second_channel() {
+fn break_glass_use_and_a_missing_second_channel_are_findings() {
     let (mut machine, id) = (machine(), GrantId(1));
     machine.ok(notification("mail"));
     machine.ok(request());
     machine.ok_by("bob", ApproveGrant { id });
-    make(&mut machine, id);
+    create_login(&mut machine, id);
     machine.ok(RevealGrant { id });
     assert!(machine.state.has_unused_break_glass_at(&name("db")));
-    see(&mut machine, &sessions("revolve_bg_1_x", &["laptop"], Span(0)));
+    record_survey(&mut machine, &sessions("revolve_bg_1_x", &["laptop"], Span(0)));
     assert!(!machine.state.has_unused_break_glass_at(&name("db")));
     assert_eq!(
         texts(&machine, Kind::BreakglassUsed).pop().unwrap(),
         format!("alice uses the login of {id} at `db` from laptop")
     );
-    assert_eq!(objects(&machine, Kind::BreakglassQuiet).len(), 1);
+    assert_eq!(finding_objects(&machine, Kind::BreakglassQuiet).len(), 1);
     machine.ok(notification("chat"));
-    assert_eq!(objects(&machine, Kind::BreakglassQuiet), [""; 0]);
+    assert_eq!(finding_objects(&machine, Kind::BreakglassQuiet), [""; 0]);
 }
 
 #[test]
-fn ten_times_the_usual_leases_are_found_with_what_is_usual() {
+fn a_tenfold_lease_rate_is_a_finding_that_names_the_baseline() {
     let mut machine = lease::machine();
     machine.ok(PutLeaseTemplate { at_once: 0, ..template() });
     for leases in [3, 30] {
         machine.wait(Span::minutes(1));
         for _ in 0..leases {
-            assert_eq!(objects(&machine, Kind::UseUnusual), [""; 0]);
-            ask(&mut machine, issue("t"));
+            assert_eq!(finding_objects(&machine, Kind::UseUnusual), [""; 0]);
+            issue_lease(&mut machine, issue("t"));
         }
     }
     assert_eq!(
@@ -146,12 +146,12 @@ fn ten_times_the_usual_leases_are_found_with_what_is_usual() {
 #[test]
 fn a_second_template_and_a_lifted_limit_are_rights_that_grew() {
     let mut machine = lease::machine();
-    ask(&mut machine, issue("t"));
+    issue_lease(&mut machine, issue("t"));
     machine.ok(PutLeaseTemplate { at_once: 1, ..template() });
     assert!(machine.state.findings().is_empty());
     machine.ok(PutLeaseTemplate { name: name("write-db"), role: "writer".into(), ..template() });
     machine.ok(template());
-    assert_eq!(objects(&machine, Kind::PrivilegeGrown), ["template/write-db", "template/read-db"]);
+    assert_eq!(finding_objects(&machine, Kind::PrivilegeGrown), ["template/write-db", "template/read-db"]);
 }
 
 #[test]
@@ -159,27 +159,27 @@ fn a_second_template_is_growth_even_for_an_identity_that_is_new_and_unused() {
     let mut machine = lease::machine();
     assert!(machine.state.findings().is_empty());
     machine.ok(PutLeaseTemplate { name: name("write-db"), role: "writer".into(), ..template() });
-    assert_eq!(objects(&machine, Kind::PrivilegeGrown), ["template/write-db"]);
+    assert_eq!(finding_objects(&machine, Kind::PrivilegeGrown), ["template/write-db"]);
 }
 
 #[test]
 fn a_second_target_at_a_server_is_growth_if_it_adds_break_glass_roles() {
     let mut machine = machine();
-    let at = |target_name, host: &str, role: &str| PutTarget {
+    let target_at = |target_name, host: &str, role: &str| PutTarget {
         params: [("host".to_owned(), host.to_owned())].into(),
         break_glass_roles: vec![role.to_owned()],
         ..target(target_name)
     };
-    machine.ok(at("first", "one.example", "reader"));
-    machine.ok(at("alike", "one.example", "reader"));
-    machine.ok(at("elsewhere", "two.example", "admin"));
-    machine.ok(at("wider", "one.example", "admin"));
-    assert_eq!(objects(&machine, Kind::PrivilegeGrown), ["target/wider"]);
+    machine.ok(target_at("first", "one.example", "reader"));
+    machine.ok(target_at("alike", "one.example", "reader"));
+    machine.ok(target_at("elsewhere", "two.example", "admin"));
+    machine.ok(target_at("wider", "one.example", "admin"));
+    assert_eq!(finding_objects(&machine, Kind::PrivilegeGrown), ["target/wider"]);
 }
 
 #[test]
 fn an_identity_grows_when_it_accepts_more_proofs() {
-    let by = WorkloadAuthentication {
+    let authentication = WorkloadAuthentication {
         issuer: String::new(),
         audience: String::new(),
         claims: [].into(),
@@ -188,8 +188,8 @@ fn an_identity_grows_when_it_accepts_more_proofs() {
         authorities: "ours".into(),
     };
     let mut machine = lease::machine();
-    for by in [by.clone(), WorkloadAuthentication { authorities: "theirs".into(), ..by }] {
-        machine.ok_by("ann", PutIdentity { authentication: Some(by), ..identity("report") });
+    for authentication in [authentication.clone(), WorkloadAuthentication { authorities: "theirs".into(), ..authentication }] {
+        machine.ok_by("ann", PutIdentity { authentication: Some(authentication), ..identity("report") });
     }
     let both = "ann gives identity `report` a proof with which workloads get its leases; \
                 ann gives identity `report` other `authorities` (2 times)";
@@ -197,7 +197,7 @@ fn an_identity_grows_when_it_accepts_more_proofs() {
 }
 
 #[test]
-fn keys_from_another_place_need_the_third_level_and_are_found() {
+fn a_new_key_source_needs_level_3_and_is_a_finding() {
     let authentication = Some(WorkloadAuthentication {
         issuer: "https://issuer.example".into(),
         audience: "revolve".into(),

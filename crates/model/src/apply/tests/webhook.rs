@@ -1,4 +1,4 @@
-//! Consumers that are reached by a webhook: where it goes on, what it is owed, and which credential signs.
+//! Webhook consumers: their cursor, snapshots and signing credential.
 
 use super::machine::{Machine, alternating, consumer, credential, identity, name};
 use crate::{
@@ -36,7 +36,7 @@ fn replay(after: u64) -> ReplayConsumer {
 }
 
 #[test]
-fn a_consumer_keeps_its_place_when_its_channel_changes() {
+fn a_consumer_keeps_its_cursor_when_its_channel_changes() {
     let mut machine = Machine::alternating();
     machine.ok(consumer("partner", true));
     machine.append_events(3);
@@ -51,19 +51,19 @@ fn a_consumer_keeps_its_place_when_its_channel_changes() {
 }
 
 #[test]
-fn why_a_webhook_takes_nothing_is_kept_until_it_answers_and_moves_nothing() {
+fn a_delivery_error_is_kept_until_the_next_receipt_and_moves_no_cursor() {
     let mut machine = five_events();
-    let away = Receipt::Undelivered { detail: "HTTP 503".into() };
-    assert_eq!(machine.answer("partner", away.clone(), &[]), []);
+    let undelivered = Receipt::Undelivered { detail: "HTTP 503".into() };
+    assert_eq!(machine.send_receipt("partner", undelivered.clone(), &[]), []);
     let row = machine.consumer("partner");
     assert_eq!((row.undelivered.as_str(), row.received.cursor(), row.last_answer), ("HTTP 503", 0, None));
-    machine.answer("partner", Receipt::Received, &[(1, 1)]);
+    machine.send_receipt("partner", Receipt::Received, &[(1, 1)]);
     assert_eq!(machine.consumer("partner").undelivered, "");
     machine.ok(consumer("core", true));
-    machine.answer("core", away.clone(), &[]);
-    assert_eq!(machine.consumer("core").undelivered, "", "it asks by itself");
-    let answer = ConsumerAck { consumer: name("partner"), receipt: away, ranges: Vec::new() };
-    let command = Command::from(AcknowledgeEvents { answers: vec![answer], instances: Vec::new() });
+    machine.send_receipt("core", undelivered.clone(), &[]);
+    assert_eq!(machine.consumer("core").undelivered, "", "a feed consumer has no delivery errors");
+    let ack = ConsumerAck { consumer: name("partner"), receipt: undelivered, ranges: Vec::new() };
+    let command = Command::from(AcknowledgeEvents { answers: vec![ack], instances: Vec::new() });
     assert_eq!(command.level().0, 2);
 }
 
@@ -71,24 +71,24 @@ fn why_a_webhook_takes_nothing_is_kept_until_it_answers_and_moves_nothing() {
 fn a_webhook_that_is_gone_is_a_finding_until_somebody_resumes_it() {
     let mut machine = five_events();
     machine.ok(RaiseLevel { to: Level::THIRD });
-    let found = |it: &Machine| {
-        it.state.findings_of_kinds([Kind::ConsumerGone], &Default::default(), it.now, &[].into())
+    let findings = |machine: &Machine| {
+        machine.state.findings_of_kinds([Kind::ConsumerGone], &Default::default(), machine.now, &[].into())
     };
-    let away = |detail: &str| Receipt::Undelivered { detail: detail.into() };
-    machine.answer("partner", away("HTTP 503"), &[]);
+    let undelivered = |detail: &str| Receipt::Undelivered { detail: detail.into() };
+    machine.send_receipt("partner", undelivered("HTTP 503"), &[]);
     let since = machine.consumer("partner").undelivered_since.unwrap();
     machine.wait(Span::days(1));
-    machine.answer("partner", away("HTTP 502"), &[]);
-    assert_eq!((machine.consumer("partner").undelivered_since, found(&machine)), (Some(since), vec![]));
+    machine.send_receipt("partner", undelivered("HTTP 502"), &[]);
+    assert_eq!((machine.consumer("partner").undelivered_since, findings(&machine)), (Some(since), vec![]));
 
-    machine.answer("partner", Receipt::Gone { detail: "HTTP 410".into(), said_so: true }, &[]);
-    machine.answer("partner", Receipt::Received, &[(1, 2)]);
+    machine.send_receipt("partner", Receipt::Gone { detail: "HTTP 410".into(), said_so: true }, &[]);
+    machine.send_receipt("partner", Receipt::Received, &[(1, 2)]);
     assert_eq!(machine.consumer("partner").delivery_problem(), "posting has stopped: HTTP 410");
-    let [finding] = found(&machine).try_into().unwrap();
+    let [finding] = findings(&machine).try_into().unwrap();
     assert_eq!(finding.next_step, "revolve consumer replay partner --after 2");
     assert_eq!((finding.since, finding.owners), (since, vec![machine.consumer("partner").owner]));
     machine.ok(replay(2));
-    assert_eq!((machine.consumer("partner").undelivered_since, found(&machine)), (None, vec![]));
+    assert_eq!((machine.consumer("partner").undelivered_since, findings(&machine)), (None, vec![]));
 }
 
 #[test]
@@ -105,7 +105,7 @@ fn a_webhook_without_a_credential_needs_the_third_level_and_is_stored_as_the_oth
 #[test]
 fn a_replay_goes_back_and_never_forward() {
     let mut machine = five_events();
-    machine.answer("partner", Receipt::Enforced, &[(1, 4)]);
+    machine.send_receipt("partner", Receipt::Enforced, &[(1, 4)]);
     machine.refused(Code::OutOfRange, replay(5));
     assert_eq!(machine.ok(replay(4)), CommandEffect::Unchanged);
     assert_eq!(machine.ok(replay(2)), CommandEffect::Changed);
@@ -116,18 +116,18 @@ fn a_replay_goes_back_and_never_forward() {
 }
 
 #[test]
-fn a_webhook_that_lost_events_is_owed_the_whole_state() {
+fn a_webhook_that_missed_pruned_events_needs_a_snapshot() {
     let mut machine = five_events();
-    machine.answer("partner", Receipt::Received, &[(1, 4)]);
+    machine.send_receipt("partner", Receipt::Received, &[(1, 4)]);
     machine.append_events(caps::MAX_FEED_EVENTS - 1);
     assert!(!machine.consumer("partner").needs_snapshot, "4 has left the history, and was received");
     machine.append_events(1);
     assert!(machine.consumer("partner").needs_snapshot);
     machine.deliver("partner");
-    machine.answer("partner", Receipt::Received, &[(8, 8)]);
+    machine.send_receipt("partner", Receipt::Received, &[(8, 8)]);
     assert!(machine.consumer("partner").needs_snapshot, "an event is not the whole state");
     let last = machine.state.revision();
-    assert_eq!(machine.answer("partner", Receipt::Received, &[(0, last)]), []);
+    assert_eq!(machine.send_receipt("partner", Receipt::Received, &[(0, last)]), []);
     let row = machine.consumer("partner");
     assert_eq!((row.needs_snapshot, row.received.cursor()), (false, last));
     machine.ok(replay(1));
@@ -135,18 +135,18 @@ fn a_webhook_that_lost_events_is_owed_the_whole_state() {
 }
 
 #[test]
-fn another_subscription_is_owed_the_whole_state() {
+fn changing_the_subscription_of_a_webhook_needs_a_snapshot() {
     let mut machine = five_events();
     let targets = [name("db")].into();
     let narrow = Subscription { targets, ..Subscription::default() };
     machine.ok(PutConsumer { subscription: narrow.clone(), ..signed_with("orders-db") });
     assert!(machine.consumer("partner").needs_snapshot);
     machine.ok(PutConsumer { subscription: narrow, ..consumer("partner", true) });
-    assert!(!machine.consumer("partner").needs_snapshot, "a stream sees that by itself");
+    assert!(!machine.consumer("partner").needs_snapshot, "a feed consumer needs no snapshot flag");
 }
 
 #[test]
-fn a_credential_that_signs_is_not_let_go() {
+fn a_signing_credential_cannot_be_removed_or_released() {
     let mut machine = five_events();
     machine.refused(Code::UnknownCredential, signed_with("nothing"));
     machine.refused(Code::InvalidRequest, PutConsumer { instances: 2, ..signed_with("orders-db") });
@@ -158,14 +158,14 @@ fn a_credential_that_signs_is_not_let_go() {
 }
 
 #[test]
-fn a_limited_token_signs_with_what_is_within_its_limits_alone() {
+fn a_scoped_token_can_sign_only_with_credentials_in_its_scope() {
     let mut machine = Machine::alternating();
     machine.ok(PutIdentity { owner: "others".into(), ..identity("billing") });
-    let theirs = credential("theirs", alternating());
+    let other_credential = credential("theirs", alternating());
     machine.ok(crate::command::PutCredential {
         identity: name("billing"),
         strategy: crate::resource::credential::Strategy::SingleUser { username: "them".into() },
-        ..theirs
+        ..other_credential
     });
     let owner = identity("orders").owner;
     machine.ok(IssueToken {
@@ -184,7 +184,7 @@ fn a_limited_token_signs_with_what_is_within_its_limits_alone() {
     let token = machine.state.tokens().get(&name("ops")).unwrap().clone();
     let credentials = [name("orders-db")].into();
     let subscription = Subscription { credentials, ..Subscription::default() };
-    let beyond = |credential| {
+    let violation = |credential| {
         let put = PutConsumer {
             owner: owner.clone(),
             subscription: subscription.clone(),
@@ -192,6 +192,6 @@ fn a_limited_token_signs_with_what_is_within_its_limits_alone() {
         };
         machine.state.scope_violation(&token, &put.into())
     };
-    assert_eq!(beyond("orders-db"), None);
-    assert!(beyond("theirs").unwrap().contains("`theirs`"));
+    assert_eq!(violation("orders-db"), None);
+    assert!(violation("theirs").unwrap().contains("`theirs`"));
 }

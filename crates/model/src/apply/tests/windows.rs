@@ -1,4 +1,4 @@
-//! Windows, freezes, staggers and pauses that end: what is deferred, to when, and who hears of it.
+//! Windows, freezes, staggers and timed pauses: how they defer rotations, and the resulting findings.
 
 use std::collections::BTreeMap;
 
@@ -102,7 +102,7 @@ fn starts_until(machine: &mut Machine, end: Time) -> Vec<Time> {
 fn findings(machine: &Machine, kind: Kind) -> Vec<String> {
     let found =
         machine.state.findings_of_kinds([kind], &ResourceSelector::default(), machine.now, &BTreeMap::new());
-    found.into_iter().map(|it| it.text).collect()
+    found.into_iter().map(|finding| finding.text).collect()
 }
 
 /// Declares `count` credentials at the target `db`, and returns a schedule for each.
@@ -144,7 +144,7 @@ fn a_freeze_defers_to_its_end_once_and_is_neither_overdue_nor_missed() {
     machine.wait_until(day(4, 9));
     let cause = RotationCause::Due { schedule: name("nightly"), at: day(1, 0) };
     assert_eq!((machine.state.rotations().len(), machine.rotation(RotationId(1)).cause), (1, cause));
-    assert_eq!((machine.audited("schedule.defer"), machine.audited("schedule.due")), (1, 1));
+    assert_eq!((machine.audit_count("schedule.defer"), machine.audit_count("schedule.due")), (1, 1));
 }
 
 #[test]
@@ -177,7 +177,7 @@ fn triggers_and_revocations_do_not_wait() {
 }
 
 #[test]
-fn what_no_longer_holds_a_rotation_back_lets_it_start_at_once() {
+fn a_deferred_rotation_starts_as_soon_as_its_freeze_no_longer_applies() {
     let labels = |value: &str| BTreeMap::from([("tier".to_owned(), value.to_owned())]);
     let labelled = |value| SetLabels { resource: "identity/orders".into(), labels: labels(value) };
     let selector =
@@ -211,7 +211,7 @@ fn a_pause_ends_by_itself_and_keeps_what_was_deferred_before_it() {
     machine.ok(pause(None));
     assert_eq!(machine.ok(pause(Some(day(3, 0)))), CommandEffect::Changed);
     assert_eq!(starts_until(&mut machine, day(3, 1)), [day(3, 0)]);
-    assert_eq!(machine.audited("schedule.resume"), 1);
+    assert_eq!(machine.audit_count("schedule.resume"), 1);
 
     machine.ok(freeze_between(day(3, 2), day(4, 6)));
     assert_eq!(starts_until(&mut machine, day(4, 1)), []);
@@ -221,7 +221,7 @@ fn a_pause_ends_by_itself_and_keeps_what_was_deferred_before_it() {
 }
 
 #[test]
-fn a_stagger_starts_so_many_at_a_time_and_the_longest_due_first() {
+fn a_stagger_limits_concurrent_starts_and_prefers_the_most_overdue() {
     let mut machine = Machine::with_target();
     machine.ok(RaiseLevel { to: Level::THIRD });
     let stagger = Some(Stagger { at_once: 2, gap: Span::minutes(30) });
@@ -238,7 +238,7 @@ fn a_stagger_starts_so_many_at_a_time_and_the_longest_due_first() {
 }
 
 #[test]
-fn a_slow_rotation_keeps_its_place_at_the_target() {
+fn a_slow_rotation_keeps_its_stagger_slot() {
     let mut machine = Machine::with_target();
     machine.ok(RaiseLevel { to: Level::THIRD });
     for put in fleet(&mut machine, 2) {
@@ -252,14 +252,14 @@ fn a_slow_rotation_keeps_its_place_at_the_target() {
     }
     machine.wait_until(day(1, 0));
     (0..5).for_each(|_| machine.wait(Span::minutes(1)));
-    assert_eq!((machine.state.rotations().len(), machine.audited("schedule.defer")), (1, 1));
+    assert_eq!((machine.state.rotations().len(), machine.audit_count("schedule.defer")), (1, 1));
     machine.run(RotationId(1));
     machine.wait(Span::minutes(1));
     assert_eq!(machine.state.rotations().len(), 2);
 }
 
 #[test]
-fn what_cannot_fit_is_a_finding_before_it_is_due() {
+fn a_deferral_beyond_max_delay_is_a_finding_in_advance() {
     let mut machine = machine();
     machine.ok(freeze_between(day(0, 12), day(8, 0)));
     assert_eq!(findings(&machine, Kind::ScheduleDelayed), [""; 0], "seven days are accepted");
@@ -286,7 +286,7 @@ fn what_cannot_fit_is_a_finding_before_it_is_due() {
 }
 
 #[test]
-fn the_forecast_is_what_happens() {
+fn the_forecast_matches_the_actual_runs() {
     let mut machine = Machine::with_target();
     machine.ok(RaiseLevel { to: Level::THIRD });
     machine.ok(freeze_between(day(2, 1), day(3, 3)));
@@ -307,16 +307,16 @@ fn the_forecast_is_what_happens() {
     let horizon = ForecastHorizon { from: START, until: end, max_per_schedule: 100 };
     let planned = state.forecast(state.clock(), START, horizon, state.schedules().values());
     for by in [DeferredBy::Window, DeferredBy::Stagger, DeferredBy::Freeze(name("sale"))] {
-        assert!(planned.iter().any(|it| it.deferred_by.as_ref() == Some(&by)), "nothing waits for {by}");
+        assert!(planned.iter().any(|run| run.deferred_by.as_ref() == Some(&by)), "nothing waits for {by}");
     }
-    let mut planned: Vec<_> = planned.iter().map(|it| (it.at, it.schedule.name.to_string())).collect();
+    let mut planned: Vec<_> = planned.iter().map(|run| (run.at, run.schedule.name.to_string())).collect();
     planned.retain(|(at, _)| *at <= end);
     planned.sort();
     assert_eq!(run_until(&mut machine, end), planned);
 }
 
 #[test]
-fn what_makes_no_sense_is_refused_and_all_of_it_needs_the_third_level() {
+fn invalid_freezes_windows_and_staggers_are_refused_and_the_features_need_level_3() {
     let mut machine = machine();
     let sale = freeze("sale", "2027-11-26", "");
     machine.refused(Code::OwnerRequired, PutFreeze { owner: String::new(), ..sale.clone() });
@@ -332,17 +332,17 @@ fn what_makes_no_sense_is_refused_and_all_of_it_needs_the_third_level() {
             ..nightly()
         },
     );
-    let nobody = PutSchedule {
+    let zero_at_once = PutSchedule {
         settings: ScheduleSettings {
             stagger: Some(Stagger { at_once: 0, gap: Span::minutes(1) }),
             ..Default::default()
         },
         ..nightly()
     };
-    machine.refused(Code::OutOfRange, nobody.clone());
+    machine.refused(Code::OutOfRange, zero_at_once.clone());
     let pause = PauseSchedule { name: name("nightly"), reason: "a move".into(), until: Some(day(1, 0)) };
-    let commands: [Command; 3] = [sale.into(), nobody.into(), pause.into()];
-    assert_eq!(commands.map(|it| it.level()), [Level::THIRD; 3]);
+    let commands: [Command; 3] = [sale.into(), zero_at_once.into(), pause.into()];
+    assert_eq!(commands.map(|command| command.level()), [Level::THIRD; 3]);
 }
 
 mod suite_scale {
@@ -388,14 +388,14 @@ mod suite_scale {
             declare(PutFreeze { name: name(text), ..freeze_between(start, end) }.into());
         }
 
-        let begun = std::time::Instant::now();
+        let started_at = std::time::Instant::now();
         let horizon = ForecastHorizon { from: START, until: day(31, 0), max_per_schedule: 100 };
         let planned = state.forecast(state.clock(), START, horizon, state.schedules().values());
-        let took = begun.elapsed();
-        println!("{} rotations planned in {took:?}", planned.len());
+        let elapsed = started_at.elapsed();
+        println!("{} rotations planned in {elapsed:?}", planned.len());
         assert!(planned.len() > 30_000, "{}", planned.len());
-        assert!(planned.iter().all(|it| frozen.iter().all(|(start, end)| it.at < *start || *end <= it.at)));
+        assert!(planned.iter().all(|run| frozen.iter().all(|(start, end)| run.at < *start || *end <= run.at)));
         // An unoptimised build on a busy machine gets ten.
-        assert!(took.as_secs() < if cfg!(debug_assertions) { 10 } else { 1 }, "{took:?}");
+        assert!(elapsed.as_secs() < if cfg!(debug_assertions) { 10 } else { 1 }, "{elapsed:?}");
     }
 }

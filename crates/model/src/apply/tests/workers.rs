@@ -29,7 +29,7 @@ fn invitation(machine: &Machine, worker: &str, ttl: Span) -> IssueToken {
 }
 
 #[test]
-fn an_invitation_is_spent_once_and_leaves_a_token_that_use_renews() {
+fn an_invitation_is_used_once_and_becomes_a_renewable_token() {
     let mut machine = upgraded();
     let invite = |worker| invitation(&machine, worker, Span::hours(1));
     let (one, late) = (invite("one"), invite("late"));
@@ -70,16 +70,16 @@ fn backup(machine: &mut Machine) -> State {
 
 /// The backup, with the ledger entries that were made since.
 fn restored(mut backup: State, machine: &mut Machine) -> State {
-    let (at, seen) = (machine.now, FeedRecord::default());
-    let how = RestoreParams {
+    let (at, consumer_records) = (machine.now, FeedRecord::default());
+    let params = RestoreParams {
         at,
         by: "alice".into(),
         backup_at: at,
         accepted_loss: None,
         skipped_revisions: 0,
-        consumer_records: seen,
+        consumer_records,
     };
-    backup.restore(machine.state.drain_ledger().into_iter().map(Ok::<_, LedgerChainError>), &how).unwrap();
+    backup.restore(machine.state.drain_ledger().into_iter().map(Ok::<_, LedgerChainError>), &params).unwrap();
     backup
 }
 
@@ -163,9 +163,9 @@ fn revoking_or_replacing_a_reusable_invitation_revokes_its_workers() {
 }
 
 #[test]
-fn a_network_is_a_finding_until_each_node_that_answers_has_a_worker_of_it() {
+fn a_network_is_a_finding_until_every_reachable_node_has_a_worker_in_it() {
     let mut machine = upgraded();
-    let found = |machine: &Machine| {
+    let finding_texts = |machine: &Machine| {
         let all = machine.state.findings_of_kinds(
             [Kind::WorkerMissing],
             &ResourceSelector::default(),
@@ -187,20 +187,20 @@ fn a_network_is_a_finding_until_each_node_that_answers_has_a_worker_of_it() {
     assert_ne!(private.server_key(), target("db").server_key(), "the same address is another server there");
     machine.ok(private);
     machine.ok(report(1, "office"));
-    assert_eq!(found(&machine), ["network `dmz` has no worker"]);
+    assert_eq!(finding_texts(&machine), ["network `dmz` has no worker"]);
     machine.ok(report(1, "dmz"));
-    assert_eq!(found(&machine), ["no worker of network `dmz` reaches node-2"]);
+    assert_eq!(finding_texts(&machine), ["no worker of network `dmz` reaches node-2"]);
     machine.ok(ReportReachable { nodes: [NodeId(1)].into() });
-    assert!(found(&machine).is_empty());
+    assert!(finding_texts(&machine).is_empty());
     machine.ok(ReportReachable { nodes: [NodeId(2)].into() });
     assert_eq!(
-        found(&machine),
+        finding_texts(&machine),
         ["network `dmz` has no worker"],
-        "what a silent node has said does not count"
+        "reports from an unreachable node are ignored"
     );
 
     machine.ok(target("db"));
-    assert!(found(&machine).is_empty());
+    assert!(finding_texts(&machine).is_empty());
     machine.ok(ReportWorkers { node: NodeId(1), workers: BTreeMap::new() });
     assert!(machine.state.networks.is_empty());
 }

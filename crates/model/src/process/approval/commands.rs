@@ -43,13 +43,13 @@ pub struct UseApproval {
 impl RequestApproval {
     /// Validates the request. Nodes call this before proposing it, so that a retrying caller does not fill the log.
     pub fn check(&self, state: &State, now: Time) -> Result<(), Refusal> {
-        let GatedCall { identity, task, listener, target, what, text } = &self.call;
+        let GatedCall { identity, task, listener, target, what: operation, text } = &self.call;
         state.check_restore_confirmed("approvals")?;
         state.require_identity(identity)?;
         if state.is_locked(identity) {
             return refuse(Code::IdentityLocked, format!("identity `{identity}` is locked"));
         }
-        for (field, value) in [("task", task), ("listener", listener), ("target", target), ("what", what)] {
+        for (field, value) in [("task", task), ("listener", listener), ("target", target), ("what", operation)] {
             check::required_text(field, value, Code::TextRequired)?;
         }
         check::max_length("call", text, caps::APPROVAL_CALL_BYTES)?;
@@ -60,11 +60,11 @@ impl RequestApproval {
         if state.open_approval_for(&self.call, now).is_some() {
             return Ok(());
         }
-        let unexpired = state.approvals.values().filter(|row| now < row.expires);
-        let own = unexpired.clone().filter(|row| row.is_open(now) && row.call.identity == *identity).count();
-        if own >= caps::MAX_APPROVALS_PER_IDENTITY {
+        let unexpired = state.approvals.values().filter(|approval| now < approval.expires);
+        let open_count = unexpired.clone().filter(|approval| approval.is_open(now) && approval.call.identity == *identity).count();
+        if open_count >= caps::MAX_APPROVALS_PER_IDENTITY {
             let message =
-                format!("identity `{identity}` has {own} calls that wait, are approved or were denied");
+                format!("identity `{identity}` has {open_count} calls that wait, are approved or were denied");
             return refuse(Code::TooManyApprovals, message);
         }
         if unexpired.count() >= caps::MAX_APPROVALS {
@@ -87,8 +87,8 @@ impl Apply for RequestApproval {
     }
 
     fn context(&self, state: &State) -> String {
-        let row = state.open_approval_for(&self.call, state.now());
-        row.map(|row| format!("{}: {}", row.id, describe_call(&row.call))).unwrap_or_default()
+        let approval = state.open_approval_for(&self.call, state.now());
+        approval.map(|approval| format!("{}: {}", approval.id, describe_call(&approval.call))).unwrap_or_default()
     }
 
     fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
@@ -101,11 +101,11 @@ impl Apply for RequestApproval {
         let id = ApprovalId(
             state.approvals.keys().next_back().map_or(0, |last| last.0.saturating_add(1)).max(now.0),
         );
-        let expired = state.approvals.values().filter(|row| row.expires <= now);
-        for old in expired.map(|row| row.id).collect::<Vec<_>>() {
-            state.approvals.remove(&old);
+        let expired = state.approvals.values().filter(|approval| approval.expires <= now);
+        for expired_id in expired.map(|approval| approval.id).collect::<Vec<_>>() {
+            state.approvals.remove(&expired_id);
         }
-        let row = Approval {
+        let approval = Approval {
             id,
             call: self.call.clone(),
             gate: self.gate.clone(),
@@ -115,7 +115,7 @@ impl Apply for RequestApproval {
             decided_by: String::new(),
             reason: String::new(),
         };
-        state.approvals.put(id, row);
+        state.approvals.put(id, approval);
         Ok(CommandEffect::Changed)
     }
 }
@@ -132,7 +132,7 @@ impl Apply for ApproveCall {
     }
 
     fn context(&self, state: &State) -> String {
-        state.approvals.get(&self.id).map(|row| describe_call(&row.call)).unwrap_or_default()
+        state.approvals.get(&self.id).map(|approval| describe_call(&approval.call)).unwrap_or_default()
     }
 
     fn apply(&self, state: &mut State, actor: &str) -> CommandOutcome {
@@ -175,7 +175,7 @@ impl Apply for UseApproval {
     }
 
     fn context(&self, state: &State) -> String {
-        state.approvals.get(&self.id).map(|row| format!("approved by {}", row.decided_by)).unwrap_or_default()
+        state.approvals.get(&self.id).map(|approval| format!("approved by {}", approval.decided_by)).unwrap_or_default()
     }
 
     fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
@@ -187,18 +187,18 @@ impl Apply for UseApproval {
 
 impl State {
     fn scopes_of_approval(&self, id: ApprovalId) -> Vec<ChangeScope<'_>> {
-        self.approvals.get(&id).map(|row| ChangeScope::Identity(&row.call.identity)).into_iter().collect()
+        self.approvals.get(&id).map(|approval| ChangeScope::Identity(&approval.call.identity)).into_iter().collect()
     }
 
     fn check_approval(&self, id: ApprovalId, stages: &[ApprovalStage]) -> Result<(), Refusal> {
-        let Some(row) = self.approvals.get(&id) else {
+        let Some(approval) = self.approvals.get(&id) else {
             return refuse(Code::UnknownApproval, format!("there is no {id}"));
         };
-        if row.expires <= self.now() {
-            return refuse(Code::ApprovalOver, format!("{id} expired at {}", row.expires));
+        if approval.expires <= self.now() {
+            return refuse(Code::ApprovalOver, format!("{id} expired at {}", approval.expires));
         }
-        if !stages.contains(&row.stage) {
-            return refuse(Code::ApprovalOver, format!("{id} is {}", row.stage.as_str()));
+        if !stages.contains(&approval.stage) {
+            return refuse(Code::ApprovalOver, format!("{id} is {}", approval.stage.as_str()));
         }
         Ok(())
     }
@@ -207,19 +207,19 @@ impl State {
         &mut self,
         id: ApprovalId,
         stage: ApprovalStage,
-        by: &str,
+        actor: &str,
         reason: &str,
     ) -> CommandEffect {
         let expires = self.now().plus(caps::APPROVAL_TTL);
-        self.approvals.update(&id, |row| {
-            (row.stage, row.expires) = (stage, expires);
-            (row.decided_by, row.reason) = (by.to_owned(), reason.to_owned());
+        self.approvals.update(&id, |approval| {
+            (approval.stage, approval.expires) = (stage, expires);
+            (approval.decided_by, approval.reason) = (actor.to_owned(), reason.to_owned());
         });
         CommandEffect::Changed
     }
 }
 
 fn describe_call(call: &GatedCall) -> String {
-    let GatedCall { identity, task, listener, what, .. } = call;
-    format!("{what} by {identity} at {listener}, task {task}, sha256 {}", call.digest())
+    let GatedCall { identity, task, listener, what: operation, .. } = call;
+    format!("{operation} by {identity} at {listener}, task {task}, sha256 {}", call.digest())
 }

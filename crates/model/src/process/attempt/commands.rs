@@ -52,8 +52,8 @@ impl Apply for BeginAttempt {
             return refuse(Code::WrongStep, format!("{job} needs no work now"));
         };
         if step != self.step {
-            let (wanted, given) = (step.as_str(), self.step.as_str());
-            return refuse(Code::WrongStep, format!("{job} needs `{wanted}` now, not `{given}`"));
+            let (expected, actual) = (step.as_str(), self.step.as_str());
+            return refuse(Code::WrongStep, format!("{job} needs `{expected}` now, not `{actual}`"));
         }
         if !step.is_check_only() {
             state.check_restore_confirmed(step.as_str())?;
@@ -74,7 +74,7 @@ impl Apply for BeginAttempt {
         if state.defer_if_untouched(job) {
             return Ok(CommandEffect::Changed);
         }
-        if let (Some(measured), Some(id)) = (&self.measured, state.lease_to_measure(job).map(|it| it.id)) {
+        if let (Some(measured), Some(id)) = (&self.measured, state.lease_to_measure(job).map(|lease| lease.id)) {
             state.record_lease_usage(id, measured);
         }
         state.counters.fence += 1;

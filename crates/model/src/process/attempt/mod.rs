@@ -98,13 +98,19 @@ pub struct RetryState {
     /// Attempts of the current step that did not succeed.
     pub count: u32,
     /// The attempts that count against the policy's limit. Excludes unreachable targets and unknown outcomes.
+    #[serde(rename = "spent")]
+    #[deprecated(note = "spent=>counted_failures")]
     pub spent: u32,
     /// The earliest time for the next attempt.
     pub not_before: Time,
     /// Why the last attempt failed.
+    #[serde(rename = "last")]
+    #[deprecated(note = "last=>last_failure")]
     pub last: Option<StepFailure>,
     /// The fencing number of a cancelled attempt that may still be running. `not_before` is its deadline, and a
     /// conclusive outcome ends the wait early.
+    #[serde(rename = "called_off")]
+    #[deprecated(note = "called_off=>cancelled_fence")]
     pub called_off: Option<u64>,
     /// An attempt with an unknown outcome may take effect until this time. No conflicting step starts earlier.
     pub settled_by: Time,
@@ -114,12 +120,12 @@ impl RetryState {
     /// Resets the retry state when the job changes direction. The next attempt waits until `attempt` and earlier
     /// attempts can no longer change anything.
     pub(crate) fn after_cancelling(&self, attempt: Option<Attempt>) -> Self {
-        let (until, called_off) = match attempt.filter(|attempt| attempt.step.has_side_effects()) {
+        let (until, cancelled_fence) = match attempt.filter(|attempt| attempt.step.has_side_effects()) {
             Some(attempt) => (attempt.deadline, Some(attempt.fence)),
             None if self.called_off.is_some() => (self.not_before, self.called_off),
             None => (self.settled_by, None),
         };
-        Self { not_before: until.max(self.settled_by), called_off, ..self.reset() }
+        Self { not_before: until.max(self.settled_by), called_off: cancelled_fence, ..self.reset() }
     }
 
     pub(crate) fn reset(&self) -> Self {
@@ -128,14 +134,14 @@ impl RetryState {
 
     /// Records that `attempt` may take effect until its deadline, if it has side effects and `outcome` is uncertain.
     pub(crate) fn with_uncertain_until(mut self, attempt: Option<&Attempt>, outcome: &StepOutcome) -> Self {
-        let in_doubt = attempt.filter(|attempt| attempt.step.has_side_effects() && outcome.is_uncertain());
-        self.settled_by = in_doubt.map_or(self.settled_by, |attempt| self.settled_by.max(attempt.deadline));
+        let uncertain_attempt = attempt.filter(|attempt| attempt.step.has_side_effects() && outcome.is_uncertain());
+        self.settled_by = uncertain_attempt.map_or(self.settled_by, |attempt| self.settled_by.max(attempt.deadline));
         self
     }
 
-    /// Resets the retry state and delays the next attempt by `after`.
-    pub(crate) fn reset_with_delay(&self, now: Time, after: Span) -> Self {
-        Self { not_before: now.plus(after.min(caps::RETRY_MAX)), ..self.reset() }
+    /// Resets the retry state and delays the next attempt by `delay`.
+    pub(crate) fn reset_with_delay(&self, now: Time, delay: Span) -> Self {
+        Self { not_before: now.plus(delay.min(caps::RETRY_MAX)), ..self.reset() }
     }
 
     /// Delays the next attempt until at least `at`.
@@ -144,20 +150,20 @@ impl RetryState {
     }
 
     /// Counts a failed attempt.
-    pub(crate) fn after_failure(&self, failure: &StepFailure, now: Time, after: Span) -> Self {
-        let spent = match failure.class {
+    pub(crate) fn after_failure(&self, failure: &StepFailure, now: Time, delay: Span) -> Self {
+        let counted_failures = match failure.class {
             FailureClass::Unreachable => self.spent,
             FailureClass::Retryable
             | FailureClass::RejectedByTarget
             | FailureClass::WrongCredential
             | FailureClass::Permanent => self.spent.saturating_add(1),
         };
-        Self { spent, last: Some(failure.clone()), ..self.after_inconclusive(now, after) }
+        Self { spent: counted_failures, last: Some(failure.clone()), ..self.after_inconclusive(now, delay) }
     }
 
     /// Counts an attempt without spending the policy's budget.
-    pub(crate) fn after_inconclusive(&self, now: Time, after: Span) -> Self {
-        let not_before = now.plus(after.min(caps::RETRY_MAX));
+    pub(crate) fn after_inconclusive(&self, now: Time, delay: Span) -> Self {
+        let not_before = now.plus(delay.min(caps::RETRY_MAX));
         Self { count: self.count.saturating_add(1), not_before, called_off: None, ..self.clone() }
     }
 
@@ -256,6 +262,8 @@ pub enum StepOutcome {
         sealed: Ciphertext,
     },
     /// The step took effect at the places that responded.
+    #[serde(rename = "Seen")]
+    #[deprecated(note = "Seen=>Observed")]
     Seen {
         note: String,
         /// The status of the versions at each place. For `Sever`, only the places where no session was terminated.
@@ -273,10 +281,12 @@ pub enum StepOutcome {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VersionObservation {
     pub version: u32,
+    #[serde(rename = "at")]
+    #[deprecated(note = "at=>observation")]
     pub at: PlaceObservation,
 }
 
-/// A place and the status of a version there.
+/// The status of a version at one place: a server, account or consumer address where a login works.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PlaceObservation {
     /// A human-readable name, such as `db-2:5432` or `app@10.%`.

@@ -62,22 +62,22 @@ impl Apply for StartJob {
         let ttl = if self.ttl == Span(0) { caps::JOB_TTL } else { self.ttl };
         check::span_in_range("ttl", ttl, Span::seconds(1), caps::JOB_MAX)?;
         let credential = state.subscribed_credential(&self.consumer, &self.credential)?;
-        let old = state.consumer_jobs.get(&(self.credential.clone(), self.name.to_string()));
-        if old.is_some_and(|old| old.consumer != self.consumer) {
+        let existing = state.consumer_jobs.get(&(self.credential.clone(), self.name.to_string()));
+        if existing.is_some_and(|existing| existing.consumer != self.consumer) {
             let message = format!("another consumer runs a job `{}` with `{}`", self.name, self.credential);
             return refuse(Code::AlreadyExists, message);
         }
-        if old.is_none() {
+        if existing.is_none() {
             let running = state.jobs_of(&self.credential).count();
             check::max_count("jobs of one credential", running + 1, caps::MAX_JOBS_PER_CREDENTIAL)?;
             check::max_count("jobs", state.consumer_jobs.len() + 1, caps::MAX_JOBS)?;
         }
         let now = state.now();
-        let is_repeated = |old: &&ConsumerJob| {
-            state.is_job_version_live(old) && self.version.is_none_or(|it| it == old.version)
+        let is_repeated = |existing: &&ConsumerJob| {
+            state.is_job_version_live(existing) && self.version.is_none_or(|version| version == existing.version)
         };
-        let (version, started) = match old.filter(is_repeated) {
-            Some(old) => (old.version, old.started),
+        let (version, started) = match existing.filter(is_repeated) {
+            Some(existing) => (existing.version, existing.started),
             None => (state.version_for_job(credential, &self.consumer, self.version)?, now),
         };
         let Self { credential, name, consumer, .. } = self.clone();
@@ -145,8 +145,8 @@ impl State {
         name: &CredentialName,
     ) -> Result<&Credential, Refusal> {
         let subscription = &self.require_consumer(consumer)?.subscription;
-        let is_readable = |row: &&Credential| {
-            row.settings.access_for.is_none() && subscription.covers_credential(name, &row.target)
+        let is_readable = |credential: &&Credential| {
+            credential.settings.access_for.is_none() && subscription.covers_credential(name, &credential.target)
         };
         self.credentials.get(name).filter(is_readable).ok_or_else(|| {
             let message = format!("credential `{name}` is not covered by the subscription");
@@ -161,7 +161,7 @@ impl State {
         consumer: Option<&ConsumerName>,
     ) -> Result<&ConsumerJob, Refusal> {
         let job = self.consumer_jobs.get(&(credential.clone(), name.to_string()));
-        job.filter(|job| consumer.is_none_or(|own| *own == job.consumer)).ok_or_else(|| {
+        job.filter(|job| consumer.is_none_or(|consumer| *consumer == job.consumer)).ok_or_else(|| {
             let message = format!("no job `{name}` runs with `{credential}`: it has ended, or never began");
             Refusal::new(Code::UnknownJob, message)
         })

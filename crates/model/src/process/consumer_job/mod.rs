@@ -64,31 +64,31 @@ impl std::fmt::Display for ConsumerJob {
 impl State {
     /// The jobs that use a credential, ordered by name.
     pub fn jobs_of<'a>(&'a self, credential: &'a CredentialName) -> impl Iterator<Item = &'a ConsumerJob> {
-        let rows = self.consumer_jobs.range((credential.clone(), String::new())..).map(|(_, row)| row);
-        rows.take_while(move |row| row.credential == *credential)
+        let jobs = self.consumer_jobs.range((credential.clone(), String::new())..).map(|(_, job)| job);
+        jobs.take_while(move |job| job.credential == *credential)
     }
 
     /// Whether the job's version is still live. A job whose version was revoked does not delay rotations.
     #[must_use]
     pub fn is_job_version_live(&self, job: &ConsumerJob) -> bool {
-        self.versions.get(&(job.credential.clone(), job.version)).is_some_and(|row| row.state.is_live())
+        self.versions.get(&(job.credential.clone(), job.version)).is_some_and(|version| version.state.is_live())
     }
 
     /// Expires a job that has sent no heartbeat within its `ttl`.
     pub(crate) fn expire_job(&mut self, key: &ConsumerJobKey) {
         let now = self.now();
-        let Some(job) = self.consumer_jobs.get(key).filter(|row| row.expires <= now).cloned() else { return };
+        let Some(job) = self.consumer_jobs.get(key).filter(|job| job.expires <= now).cloned() else { return };
         let is_too_old = job.deadline() <= now;
         // A late timer means that the cluster was unavailable, so it could not have received a heartbeat.
         if !is_too_old && now.since(job.expires) > caps::JOB_TIMER_LATE {
             let grace_until = now.plus(job.ttl.min(caps::JOB_OUTAGE_GRACE)).min(job.deadline());
             return self.write_job(ConsumerJob { expires: grace_until, ..job });
         }
-        let why = match is_too_old {
+        let reason = match is_too_old {
             true => format!("has run for {}, the longest that a job may", caps::JOB_MAX),
             false => format!("was neither renewed nor ended within {}", job.ttl),
         };
-        let text = format!("{job} {why}: rotations of `{}` do not wait for it any more", job.credential);
+        let text = format!("{job} {reason}: rotations of `{}` do not wait for it any more", job.credential);
         self.abandon_job(&job, Kind::JobExpired, "job.expire", text);
         self.on_jobs_changed(&job.credential);
     }
@@ -104,8 +104,8 @@ impl State {
         let before = self.content_digest();
         self.remove_job(job);
         if self.is_job_version_live(job) {
-            let mut owners = self.owners_of(self.credentials.get(&job.credential).map(|row| &row.identity));
-            owners.extend(self.consumers.get(&job.consumer).map(|row| row.owner.clone()));
+            let mut owners = self.owners_of(self.credentials.get(&job.credential).map(|credential| &credential.identity));
+            owners.extend(self.consumers.get(&job.consumer).map(|consumer| consumer.owner.clone()));
             // Each run may have a different name. The object omits it, so that all runs share one finding.
             let object = format!("consumer/{}/{}", job.consumer, job.credential);
             self.record_finding(kind, object, text.clone(), owners);

@@ -224,8 +224,8 @@ impl Apply for ReviewGrant {
     fn apply(&self, state: &mut State, actor: &str) -> CommandOutcome {
         check::required_text("note", &self.note, Code::TextRequired)?;
         let mut grant = state.grant_of_other_requester(actor, self.id, "reviews")?;
-        let mut holders = grant.envelope.iter().flat_map(|it| &it.holders);
-        if grant.opened_at().is_some() && holders.any(|it| state.may_be_same_person(&it.name, actor)) {
+        let mut holders = grant.envelope.iter().flat_map(|envelope| &envelope.holders);
+        if grant.opened_at().is_some() && holders.any(|holder| state.may_be_same_person(&holder.name, actor)) {
             return refuse(
                 Code::OwnGrant,
                 format!("`{actor}` holds {}; no holder reviews its opening", self.id),
@@ -277,10 +277,10 @@ impl State {
             return refuse(Code::NothingToRevoke, format!("{id} is `{}`", grant.stage.as_str()));
         }
         let revocation = self.next_revocation_id();
-        let about = EventSubject::Grant(id);
+        let subject = EventSubject::Grant(id);
         let revision = self.append_event(
             EventKind::GrantEnded,
-            about,
+            subject,
             command.code,
             Some(revocation),
             command.ack_within,
@@ -311,30 +311,30 @@ impl State {
         self.audit_system_change(before, action, format!("{kind}/{id}"), format!("now `{}`", stage.as_str()));
     }
 
-    /// Adds a note for the requester and the reviewer.
+    /// Adds a note for the requester and the reviewer. Notes are stored from feature level 2 on.
     pub(in crate::process) fn add_grant_note(&self, grant: &mut Grant, note: &str) {
         if self.level() >= Level::SECOND && grant.notes.len() < caps::MAX_GRANT_NOTES {
             grant.notes.push(truncate_str(note, caps::TEXT_BYTES).to_owned());
         }
     }
 
-    /// Refuses a requester whose earlier grant is overdue for review.
+    /// Refuses a requester whose earlier grant is overdue for review. This is enforced from feature level 3 on.
     fn check_no_overdue_review(&self, actor: &str) -> Result<(), Refusal> {
         if self.level() < Level::THIRD {
             return Ok(());
         }
-        let is_overdue = |row: &&Grant| {
-            row.stage == GrantStage::AwaitingReview
-                && row.envelope.is_none()
-                && row
+        let is_overdue = |grant: &&Grant| {
+            grant.stage == GrantStage::AwaitingReview
+                && grant.envelope.is_none()
+                && grant
                     .ended
                     .as_ref()
                     .is_some_and(|(_, at)| at.plus(caps::GRANT_REVIEW_DEADLINE) <= self.now())
         };
         let overdue =
-            self.grants.values().filter(is_overdue).find(|row| self.is_same_person(&row.requester, actor));
-        overdue.map_or(Ok(()), |row| {
-            let message = format!("{} was yours and has ended, and nobody has reviewed it", row.id);
+            self.grants.values().filter(is_overdue).find(|grant| self.is_same_person(&grant.requester, actor));
+        overdue.map_or(Ok(()), |grant| {
+            let message = format!("{} was yours and has ended, and nobody has reviewed it", grant.id);
             refuse(Code::ReviewMissing, message)
         })
     }
@@ -391,8 +391,8 @@ impl State {
 
     /// Removes the oldest finished grants beyond [`caps::MAX_ENDED_GRANTS`]. Leases are counted separately.
     fn prune_finished_grants(&mut self, leases: bool) {
-        let is_over = |row: &&Grant| row.id.is_lease() == leases && row.stage.is_terminal();
-        let ended: Vec<GrantId> = self.grants.values().filter(is_over).map(|row| row.id).collect();
+        let is_over = |grant: &&Grant| grant.id.is_lease() == leases && grant.stage.is_terminal();
+        let ended: Vec<GrantId> = self.grants.values().filter(is_over).map(|grant| grant.id).collect();
         for oldest in ended.iter().take(ended.len().saturating_sub(caps::MAX_ENDED_GRANTS)) {
             self.archive_login(*oldest);
             self.grants.remove(oldest);

@@ -54,6 +54,8 @@ pub struct Grant {
     /// Why the grant ended, and when its teardown began.
     pub ended: Option<(GrantEnd, Time)>,
     /// When a test login was refused.
+    #[serde(rename = "refused")]
+    #[deprecated(note = "refused=>refused_at")]
     pub refused: Option<Time>,
     /// The revision of the event that announced the grant's end.
     pub ended_revision: Option<u64>,

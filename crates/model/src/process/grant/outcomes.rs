@@ -83,7 +83,7 @@ impl State {
         Ok(CommandEffect::Changed)
     }
 
-    /// Records the first report that an ended login still works. The note raises a finding.
+    /// Records the first report that an ended login still works. The note raises a finding, from feature level 4 on.
     fn add_still_live_note(&self, grant: &mut Grant, outcome: &StepOutcome) {
         if self.level() >= Level::FOURTH
             && !grant.notes.iter().any(|note| note.starts_with(STILL_LIVE_PREFIX))
@@ -97,27 +97,27 @@ impl State {
         grant.refused = Some(self.now());
         grant.sealed = None;
         if grant.ended_revision.is_none() {
-            let within = RotationPolicy::default().ack_within;
-            let about = EventSubject::Grant(grant.id);
+            let ack_within = RotationPolicy::default().ack_within;
+            let subject = EventSubject::Grant(grant.id);
             let code = match grant.lease {
                 Some(_) => ReasonCode::CessationOfOperation,
                 None => ReasonCode::BreakGlassEnded,
             };
-            grant.ended_revision = self.append_event(EventKind::GrantEnded, about, code, None, within);
+            grant.ended_revision = self.append_event(EventKind::GrantEnded, subject, code, None, ack_within);
         }
     }
 
-    fn grant_retry(&self, grant: &Grant, before: GrantStage, outcome: &StepOutcome) -> RetryState {
+    fn grant_retry(&self, grant: &Grant, previous_stage: GrantStage, outcome: &StepOutcome) -> RetryState {
         let (old, now) = (&grant.progress.retry, self.now());
         match outcome {
-            StepOutcome::Failed { failure, retry_after } if grant.stage == before => {
+            StepOutcome::Failed { failure, retry_after } if grant.stage == previous_stage => {
                 old.after_failure(&truncate_failure(failure), now, *retry_after)
             }
             StepOutcome::Failed { failure, .. } => {
                 RetryState { last: Some(truncate_failure(failure)), ..old.reset() }
             }
             StepOutcome::StillLive { retry_after, .. } => old.after_inconclusive(now, *retry_after),
-            StepOutcome::Unknown { .. } if grant.stage != before => old.after_inconclusive(now, Span(0)),
+            StepOutcome::Unknown { .. } if grant.stage != previous_stage => old.after_inconclusive(now, Span(0)),
             StepOutcome::Unknown { .. } => old.after_inconclusive(now, old.lost_attempt_backoff()),
             StepOutcome::Probed(probed) => match probed.candidate {
                 Liveness::Live => old.reset(),

@@ -22,10 +22,10 @@ impl State {
         role: &str,
         ttl: Span,
     ) -> Result<(&LeaseTemplate, Span), Refusal> {
-        let row = self.require_identity(identity)?;
+        let identity_row = self.require_identity(identity)?;
         self.require_target(target)?;
         let now = self.now();
-        let until = self.check_review_current(row, now)?;
+        let until = self.check_review_current(identity_row, now)?;
         self.check_unlocked(identity)?;
         let template = self.find_lease_template(identity, target, role)?;
         if !template.is_in_window(self.clock(), now) {
@@ -34,14 +34,14 @@ impl State {
                 format!("template `{}` has no leases at this time", template.name),
             );
         }
-        let until = until.min(self.latest_lease_expiry(template, row)?);
-        let longest = template.max_ttl_for(row, now);
-        if ttl > longest || ttl != Span(0) && ttl < caps::GRANT_MIN {
+        let until = until.min(self.latest_lease_expiry(template, identity_row)?);
+        let max_ttl = template.max_ttl_for(identity_row, now);
+        if ttl > max_ttl || ttl != Span(0) && ttl < caps::GRANT_MIN {
             let message =
-                format!("template `{}` allows `{identity}` {longest} at most, not {ttl}", template.name);
+                format!("template `{}` allows `{identity}` {max_ttl} at most, not {ttl}", template.name);
             return refuse(Code::LeaseTooLong, message);
         }
-        let ttl = if ttl == Span(0) { longest } else { ttl };
+        let ttl = if ttl == Span(0) { max_ttl } else { ttl };
         // A lease must not outlive the identity's review date, or an exception that the lease depends on.
         Ok((template, ttl.min(until.since(now))))
     }
@@ -58,10 +58,10 @@ impl State {
         now: Time,
     ) -> Span {
         let template = self.find_lease_template(identity, &login.target, &login.role).ok();
-        let Some((row, template)) = self.identities.get(identity).zip(template) else { return requested };
-        let ttl = if requested == Span(0) { template.max_ttl_for(row, now) } else { requested };
+        let Some((identity_row, template)) = self.identities.get(identity).zip(template) else { return requested };
+        let ttl = if requested == Span(0) { template.max_ttl_for(identity_row, now) } else { requested };
         let task_end = self.step_for_login(task, identity, login).ok().flatten().map(|(task, _)| task.ends);
-        let ends = task_end.into_iter().chain([self.needed_until(row)]);
+        let ends = task_end.into_iter().chain([self.needed_until(identity_row)]);
         ends.filter(|end| *end > now).map(|end| end.since(now)).fold(ttl, Span::min)
     }
 
@@ -96,8 +96,8 @@ impl State {
         target: &TargetName,
         role: &str,
     ) -> Result<&LeaseTemplate, Refusal> {
-        let templates = || self.templates.values().filter(|row| row.target == *target && row.role == role);
-        templates().find(|row| row.identities.contains(identity)).ok_or_else(|| {
+        let templates = || self.templates.values().filter(|template| template.target == *target && template.role == role);
+        templates().find(|template| template.identities.contains(identity)).ok_or_else(|| {
             let message = match templates().next() {
                 Some(other) => format!("template `{}` is not for identity `{identity}`", other.name),
                 None => format!("no template leases role `{role}` at target `{target}`"),
@@ -122,9 +122,9 @@ impl State {
         template: &LeaseTemplate,
         identity: &IdentityName,
     ) -> Result<(), Refusal> {
-        let open = self.open_leases().filter(|(_, lease)| lease.template == template.name).count();
-        if template.at_once > 0 && open >= template.at_once as usize {
-            let message = format!("there are {open} leases of template `{}` already", template.name);
+        let open_count = self.open_leases().filter(|(_, lease)| lease.template == template.name).count();
+        if template.at_once > 0 && open_count >= template.at_once as usize {
+            let message = format!("there are {open_count} leases of template `{}` already", template.name);
             return refuse(Code::TooManyLeases, message);
         }
         if template.per_minute == 0 {
@@ -132,12 +132,12 @@ impl State {
         }
         let minute_ago = Time(self.now().0.saturating_sub(Span::minutes(1).0));
         let has_same_template =
-            |row: &Grant| row.lease.as_ref().is_some_and(|lease| lease.template == template.name);
-        let count_since = |begin: Time| {
+            |grant: &Grant| grant.lease.as_ref().is_some_and(|lease| lease.template == template.name);
+        let count_since = |start: Time| {
             let newest_first = self.grants.range(GrantId::FIRST_LEASE..).rev();
             newest_first
-                .take_while(|(_, row)| row.requested > begin)
-                .filter(|(_, row)| has_same_template(row))
+                .take_while(|(_, grant)| grant.requested > start)
+                .filter(|(_, grant)| has_same_template(grant))
                 .count()
         };
         let is_full = |count: usize| count >= template.per_minute as usize;
@@ -152,7 +152,7 @@ impl State {
         Ok(())
     }
 
-    /// When the last hold on an identity was lifted.
+    /// When the last hold on an identity was lifted. Below feature level 3, an unlock does not reset the rate limit.
     fn last_unlocked_at(&self, identity: &IdentityName) -> Time {
         if self.level() < Level::THIRD {
             return Time(0);
@@ -160,7 +160,7 @@ impl State {
         let holds = self
             .revocations
             .values()
-            .filter(|row| row.subject == RevocationSubject::Identity(identity.clone()));
-        holds.filter_map(|row| Some(row.lifted.as_ref()?.0)).max().unwrap_or_default()
+            .filter(|revocation| revocation.subject == RevocationSubject::Identity(identity.clone()));
+        holds.filter_map(|revocation| Some(revocation.lifted.as_ref()?.0)).max().unwrap_or_default()
     }
 }

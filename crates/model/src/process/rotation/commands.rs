@@ -53,14 +53,14 @@ impl Apply for AbortRotation {
         if rotation.stage == RotationStage::Rollback || rotation.is_reverted() {
             return Ok(CommandEffect::Unchanged);
         }
-        let Ok((next, passed)) =
+        let Ok((next, completed)) =
             transition(rotation.stage, RotationEvent::AbortRequested, rotation.order, rotation.passed)
         else {
             let message = format!("{} is in `{}` and cannot go back", self.id, rotation.stage.as_str());
             return refuse(Code::PastAbort, message);
         };
         rotation.progress.cancel_attempt();
-        rotation.passed = passed;
+        rotation.passed = completed;
         state.add_history_entry(&mut rotation, format!("abort asked for: {}", self.reason));
         state.enter_rotation_stage(rotation, next);
         Ok(CommandEffect::Changed)
@@ -82,7 +82,7 @@ impl Apply for RetryRotation {
             state.override_deferral(rotation);
             return Ok(CommandEffect::Changed);
         }
-        let Ok((next, passed)) =
+        let Ok((next, completed)) =
             transition(rotation.stage, RotationEvent::RetryRequested, rotation.order, rotation.passed)
         else {
             let message = format!("{} is in `{}`, not quarantined", self.id, rotation.stage.as_str());
@@ -90,7 +90,7 @@ impl Apply for RetryRotation {
         };
         rotation.progress.retry = rotation.progress.retry.reset();
         rotation.refuted = 0;
-        rotation.passed = passed;
+        rotation.passed = completed;
         state.add_history_entry(&mut rotation, "asked to go on".to_owned());
         state.enter_rotation_stage(rotation, next);
         Ok(CommandEffect::Changed)
@@ -108,7 +108,7 @@ impl State {
     ) -> RotationId {
         self.counters.rotations += 1;
         let id = RotationId(self.counters.rotations);
-        let from = self.credentials.get(credential).and_then(|row| row.current);
+        let from = self.credentials.get(credential).and_then(|credential| credential.current);
         let retiring: Vec<u32> = from.into_iter().collect();
         let mut rotation = Rotation {
             id,
@@ -151,7 +151,7 @@ impl State {
             }
         }
         rotation.stage = order.next_stage(rotation.passed);
-        self.credentials.update(credential, |row| row.rotation = Some(id));
+        self.credentials.update(credential, |credential| credential.rotation = Some(id));
         self.write_rotation(rotation);
         self.update_job_wait(id);
         id
@@ -178,9 +178,9 @@ impl State {
         }
         if stage.is_terminal() {
             rotation.ended = Some(self.now());
-            self.credentials.update(&credential, |row| {
-                row.rotation = row.rotation.filter(|open| *open != id);
-                row.owed = row.owed.filter(|open| *open != id);
+            self.credentials.update(&credential, |credential| {
+                credential.rotation = credential.rotation.filter(|open| *open != id);
+                credential.owed = credential.owed.filter(|open| *open != id);
             });
         }
         self.write_rotation(rotation);
@@ -197,16 +197,16 @@ impl State {
     /// Returns whether there are any.
     fn queue_remaining_versions(&self, rotation: &mut Rotation) -> bool {
         let Some(to) = rotation.to else { return false };
-        let survivors: Vec<u32> = self
+        let live_versions: Vec<u32> = self
             .versions_of(&rotation.credential)
             .filter(|version| version.state.is_live() && version.number != to)
             .map(|version| version.number)
             .collect();
-        if survivors.is_empty() {
+        if live_versions.is_empty() {
             return false;
         }
         rotation.order = RotationOrder::OverlapFirst;
-        rotation.retiring = survivors;
+        rotation.retiring = live_versions;
         rotation.refuted = 0;
         for stage in
             [RotationStage::Drain, RotationStage::Retire, RotationStage::Sever, RotationStage::ProveRefused]

@@ -49,19 +49,19 @@ impl State {
                 version.state = VersionState::Tainted;
             }
         });
-        self.credentials.update(&rotation.credential, |row| row.current = Some(to));
+        self.credentials.update(&rotation.credential, |credential| credential.current = Some(to));
         self.lost.remove(&rotation.credential);
-        let about = EventSubject::Version { credential: rotation.credential.clone(), version: to };
-        let within = rotation.policy.ack_within;
+        let subject = EventSubject::Version { credential: rotation.credential.clone(), version: to };
+        let ack_within = rotation.policy.ack_within;
         rotation.published_revision =
-            self.append_event(EventKind::CredentialRotated, about, ReasonCode::Superseded, None, within);
+            self.append_event(EventKind::CredentialRotated, subject, ReasonCode::Superseded, None, ack_within);
     }
 
     /// Erases the secrets of the old versions and notifies consumers, once the versions are proven to be refused.
     fn destroy_retired_versions(&mut self, rotation: &Rotation) {
         let now = self.now();
         // A person's confirmation does not count as proof.
-        let is_probed = self.target_of_job(Job::Rotation(rotation.id)).is_none_or(|it| !it.is_manual());
+        let is_probed = self.target_of_job(Job::Rotation(rotation.id)).is_none_or(|target| !target.is_manual());
         for number in &rotation.retiring {
             let key = (rotation.credential.clone(), *number);
             if self.versions.get(&key).is_some_and(Version::needs_cleanup) {
@@ -72,14 +72,14 @@ impl State {
             let revision = if is_announced {
                 None
             } else {
-                let about = EventSubject::Version { credential: key.0.clone(), version: *number };
-                let within = rotation.policy.ack_within;
-                self.append_event(EventKind::CredentialRevoked, about, ReasonCode::Superseded, None, within)
+                let subject = EventSubject::Version { credential: key.0.clone(), version: *number };
+                let ack_within = rotation.policy.ack_within;
+                self.append_event(EventKind::CredentialRevoked, subject, ReasonCode::Superseded, None, ack_within)
             };
             self.versions.update(&key, |version| {
                 version.state = VersionState::Destroyed;
                 version.sealed = None;
-                let is_proven = version.places.iter().all(|at| at.found == PlaceStatus::Refused);
+                let is_proven = version.places.iter().all(|place| place.found == PlaceStatus::Refused);
                 version.refused = (is_probed && is_proven).then_some(now);
                 version.revoked_revision = version.revoked_revision.or(revision);
             });
@@ -101,27 +101,27 @@ impl State {
             }
         });
         if rotation.published_revision.is_some() {
-            self.credentials.update(&rotation.credential, |row| row.current = rotation.from);
-            let within = rotation.policy.ack_within;
-            let about =
+            self.credentials.update(&rotation.credential, |credential| credential.current = rotation.from);
+            let ack_within = rotation.policy.ack_within;
+            let subject =
                 |version: u32| EventSubject::Version { credential: rotation.credential.clone(), version };
             if let Some(to) = rotation.to {
                 let announced_at = self.append_event(
                     EventKind::CredentialRevoked,
-                    about(to),
+                    subject(to),
                     ReasonCode::Superseded,
                     None,
-                    within,
+                    ack_within,
                 );
                 self.update_versions(rotation, Some(to), |version| version.revoked_revision = announced_at);
             }
             if let Some(from) = rotation.from {
                 self.append_event(
                     EventKind::CredentialRestored,
-                    about(from),
+                    subject(from),
                     ReasonCode::Unspecified,
                     None,
-                    within,
+                    ack_within,
                 );
             }
         }
@@ -139,11 +139,11 @@ impl State {
                 .filter(|observation| observation.version == version.number)
                 .take(caps::MAX_PLACES);
             version.places = observed.map(|observation| observation.at.truncated()).collect();
-            for at in version.places.iter_mut().filter(|at| is_proof && at.found == PlaceStatus::Refused) {
+            for current in version.places.iter_mut().filter(|current| is_proof && current.found == PlaceStatus::Refused) {
                 if let Some(previous) =
-                    previous.iter().find(|it| it.place == at.place && it.found == PlaceStatus::NotReached)
+                    previous.iter().find(|earlier| earlier.place == current.place && earlier.found == PlaceStatus::NotReached)
                 {
-                    at.clone_from(previous);
+                    current.clone_from(previous);
                 }
             }
         });

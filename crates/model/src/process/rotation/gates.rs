@@ -35,20 +35,21 @@ impl State {
         let overlaps = credential.strategy.has_overlap()
             && (rotation.stage == RotationStage::Drain || is_held_in_drain(rotation));
         let number =
-            self.version_in_use(rotation).filter(|it| overlaps && !self.is_held(&credential.name, *it))?;
+            self.version_in_use(rotation).filter(|version| overlaps && !self.is_held(&credential.name, *version))?;
         self.versions.get(&(credential.name.clone(), number))
     }
 
     /// Extends an expired overlap once, if it waits only for gates that can use the new version. Returns whether it
     /// was extended.
     pub(super) fn extend_overlap_for_gates(&mut self, id: RotationId) -> bool {
-        let Some(rotation) = self.rotations.get(&id).filter(|row| row.stage == RotationStage::Drain) else {
+        let Some(rotation) = self.rotations.get(&id).filter(|rotation| rotation.stage == RotationStage::Drain) else {
             return false;
         };
         let can_close = |consumer: &Consumer| {
             consumer.settings.gate
-                && rotation.published_revision.is_none_or(|it| !consumer.has_failed_instance(it))
+                && rotation.published_revision.is_none_or(|revision| !consumer.has_failed_instance(revision))
         };
+        // Gates close overdue connections from feature level 4 on.
         let is_due = self.level() >= Level::FOURTH
             && !rotation.is_closing_gate_connections
             && rotation.drain_until.is_some_and(|end| end <= self.now())

@@ -23,35 +23,36 @@ impl State {
         &self,
         command: &CreateRevocation,
     ) -> Vec<(CredentialName, Vec<String>)> {
+        // Revocations cover inherited users from feature level 3 on.
         if self.level() < Level::THIRD || command.code == ReasonCode::Hold {
             return Vec::new();
         }
-        let rows: Vec<&Credential> = match &command.subject {
+        let credentials: Vec<&Credential> = match &command.subject {
             RevocationSubject::Credential(name) => self.credentials.get(name).into_iter().collect(),
             RevocationSubject::Credentials(names) => {
-                names.iter().filter_map(|it| self.credentials.get(it)).collect()
+                names.iter().filter_map(|name| self.credentials.get(name)).collect()
             }
             RevocationSubject::Identity(name) => {
-                self.credentials.values().filter(|it| it.identity == *name).collect()
+                self.credentials.values().filter(|credential| credential.identity == *name).collect()
             }
             RevocationSubject::Version(..) | RevocationSubject::Grant(_) => Vec::new(),
         };
-        let found = rows.into_iter().map(|row| (row.name.clone(), self.inherited_users(row)));
-        found.filter(|(_, users)| !users.is_empty()).collect()
+        let users_by_credential = credentials.into_iter().map(|row| (row.name.clone(), self.inherited_users(row)));
+        users_by_credential.filter(|(_, users)| !users.is_empty()).collect()
     }
 
-    fn inherited_users(&self, row: &Credential) -> Vec<String> {
+    fn inherited_users(&self, credential: &Credential) -> Vec<String> {
         // A released version or a rolled-back candidate says nothing about which password works now.
         let is_relevant =
-            |it: &&Version| it.state != VersionState::Destroyed || it.revoked_revision.is_some();
-        let users = row.strategy.usernames();
+            |version: &&Version| version.state != VersionState::Destroyed || version.revoked_revision.is_some();
+        let users = credential.strategy.usernames();
         // Values that a target issues have their own names, and a rotation refuses to start while others exist.
-        if self.versions_of(&row.name).filter(is_relevant).any(|it| !users.contains(&it.principal.as_str())) {
+        if self.versions_of(&credential.name).filter(is_relevant).any(|version| !users.contains(&version.principal.as_str())) {
             return Vec::new();
         }
         let is_known = |user: &str| {
-            let mut own = self.versions_of(&row.name).filter(|it| it.principal == user).rev();
-            own.next().as_ref().is_some_and(is_relevant) || own.any(|it| it.state.is_live())
+            let mut versions = self.versions_of(&credential.name).filter(|version| version.principal == user).rev();
+            versions.next().as_ref().is_some_and(is_relevant) || versions.any(|version| version.state.is_live())
         };
         users.into_iter().filter(|user| !is_known(user)).map(str::to_owned).collect()
     }
@@ -61,7 +62,7 @@ impl State {
         self.versions_of(name).next_back().is_some_and(|last| {
             let version_only = RevocationSubject::Version(name.clone(), last.number);
             last.revoked_revision.is_some()
-                && !self.revocations.values().any(|row| row.subject == version_only)
+                && !self.revocations.values().any(|revocation| revocation.subject == version_only)
         })
     }
 
@@ -90,13 +91,13 @@ impl State {
         rotation: &Rotation,
         observations: &[VersionObservation],
     ) {
-        let Some(row) = self.credentials.get(&rotation.credential).cloned() else { return };
+        let Some(credential) = self.credentials.get(&rotation.credential).cloned() else { return };
         for observation in observations.iter().filter(|observation| observation.version == INHERITED_VERSION)
         {
             let PlaceObservation { place, note, .. } = observation.at.truncated();
-            let text = format!("`{place}` may still log in at `{}`, end it there: {note}", row.target);
-            let object = format!("credential/{}/{place}", row.name);
-            self.record_finding_at(&row.target, Some(&row.identity), Kind::EndOutstanding, &object, text);
+            let text = format!("`{place}` may still log in at `{}`, end it there: {note}", credential.target);
+            let object = format!("credential/{}/{place}", credential.name);
+            self.record_finding_at(&credential.target, Some(&credential.identity), Kind::EndOutstanding, &object, text);
         }
     }
 

@@ -22,7 +22,7 @@ impl State {
     pub fn jobs_awaited_by<'a>(&'a self, rotation: &'a Rotation) -> impl Iterator<Item = &'a ConsumerJob> {
         self.jobs_of(&rotation.credential).filter(move |job| {
             let is_awaited = if rotation.stage == RotationStage::Prepare {
-                let current = self.credentials.get(&job.credential).and_then(|row| row.current);
+                let current = self.credentials.get(&job.credential).and_then(|credential| credential.current);
                 current == Some(job.version) && self.may_wait_for_jobs(rotation)
             } else {
                 rotation.stage == RotationStage::Drain && self.is_affected_by_overlap_end(rotation, job)
@@ -36,7 +36,7 @@ impl State {
     }
 
     fn job_wait_deadline(&self, rotation: &Rotation) -> Time {
-        let declared = self.schedule_of(&rotation.credential).map(|row| row.job_wait);
+        let declared = self.schedule_of(&rotation.credential).map(|schedule| schedule.job_wait);
         rotation.started.plus(declared.filter(|wait| *wait > Span(0)).unwrap_or(caps::JOB_WAIT))
     }
 
@@ -56,7 +56,7 @@ impl State {
 
     fn retires_user_of(&self, rotation: &Rotation, version: u32) -> bool {
         let user =
-            |number| self.versions.get(&(rotation.credential.clone(), number)).map(|row| &row.principal);
+            |number| self.versions.get(&(rotation.credential.clone(), number)).map(|version| &version.principal);
         rotation.retiring.iter().any(|old| user(*old) == user(version))
     }
 
@@ -69,15 +69,15 @@ impl State {
 
     /// Must be called after `jobWait` may have changed.
     pub(crate) fn recheck_job_wait(&mut self, credential: &CredentialName) {
-        let rotation = self.credentials.get(credential).and_then(|row| self.rotations.get(&row.rotation?));
-        if let Some(id) = rotation.filter(|row| row.stage == RotationStage::Prepare).map(|row| row.id) {
+        let rotation = self.credentials.get(credential).and_then(|credential| self.rotations.get(&credential.rotation?));
+        if let Some(id) = rotation.filter(|rotation| rotation.stage == RotationStage::Prepare).map(|rotation| rotation.id) {
             self.update_job_wait(id);
         }
     }
 
     /// Rechecks whether a rotation must wait for jobs or consumers, and advances it if not.
     pub(in crate::process) fn recheck_rotation_waits(&mut self, id: RotationId) {
-        if self.rotations.get(&id).is_some_and(|row| row.stage == RotationStage::Drain) {
+        if self.rotations.get(&id).is_some_and(|rotation| rotation.stage == RotationStage::Drain) {
             self.check_drain(id);
         } else {
             self.update_job_wait(id);
@@ -132,27 +132,27 @@ impl State {
         &self,
         credential: &Credential,
         consumer: &ConsumerName,
-        read: Option<u32>,
+        read_version: Option<u32>,
     ) -> Result<u32, Refusal> {
         let name = &credential.name;
         let rotation = credential.rotation.and_then(|id| self.rotations.get(&id));
-        let overlaps = |row: &&Rotation| {
-            let has_time = row.drain_until.is_some_and(|end| self.now() < end);
-            row.stage == RotationStage::Drain && has_time && !has_no_overlap(credential)
+        let overlaps = |rotation: &&Rotation| {
+            let has_time = rotation.drain_until.is_some_and(|end| self.now() < end);
+            rotation.stage == RotationStage::Drain && has_time && !has_no_overlap(credential)
         };
         let overlap = rotation.filter(overlaps);
-        let is_behind = |row: &&Rotation| self.awaited_consumers(row).any(|it| it.name == *consumer);
-        let used = overlap.filter(is_behind).and_then(|row| self.version_in_use(row)).or(credential.current);
-        let Some(version) = read.or(used) else {
+        let is_behind = |rotation: &&Rotation| self.awaited_consumers(rotation).any(|awaited| awaited.name == *consumer);
+        let consumer_version = overlap.filter(is_behind).and_then(|rotation| self.version_in_use(rotation)).or(credential.current);
+        let Some(version) = read_version.or(consumer_version) else {
             return refuse(Code::NoSecret, format!("credential `{name}` has no active version"));
         };
-        if credential.current != Some(version) && !overlap.is_some_and(|row| row.retiring.contains(&version))
+        if credential.current != Some(version) && !overlap.is_some_and(|rotation| rotation.retiring.contains(&version))
         {
             let message = format!("version {version} of `{name}` is not in use: read the current one");
             return refuse(Code::NoSecret, message);
         }
-        if let Some(row) = rotation.filter(|row| self.is_about_to_interrupt(credential, row, version)) {
-            let message = format!("{} is changing the login of `{name}`: start the job in a moment", row.id);
+        if let Some(rotation) = rotation.filter(|rotation| self.is_about_to_interrupt(credential, rotation, version)) {
+            let message = format!("{} is changing the login of `{name}`: start the job in a moment", rotation.id);
             return refuse(Code::RotationInFlight, message);
         }
         Ok(version)

@@ -31,7 +31,7 @@ pub struct ConfirmStep {
 }
 
 impl Apply for ConfirmStep {
-    const SINCE: Level = Level(2);
+    const SINCE: Level = Level::SECOND;
 
     fn object(&self) -> String {
         format!("rotation/{}", self.id)

@@ -54,9 +54,13 @@ pub struct Rotation {
     /// The versions to retire.
     pub retiring: Vec<u32>,
     pub stage: RotationStage,
+    #[serde(rename = "passed")]
+    #[deprecated(note = "passed=>completed_stages")]
     pub passed: CompletedStages,
     pub progress: StepProgress,
     /// How often a retired version was found to still log in.
+    #[serde(rename = "refuted")]
+    #[deprecated(note = "refuted=>failed_retirements")]
     pub refuted: u32,
     /// The revision of the event that announced the candidate.
     pub published_revision: Option<u64>,
@@ -185,12 +189,12 @@ impl RotationOrder {
         }
     }
 
-    /// The first stage not yet passed, or `Settled`. An install of unknown outcome is probed before it is repeated.
+    /// The first stage not yet completed, or `Settled`. An install of unknown outcome is probed before it is repeated.
     #[must_use]
-    pub fn next_stage(self, passed: CompletedStages) -> RotationStage {
+    pub fn next_stage(self, completed: CompletedStages) -> RotationStage {
         let skipped = |stage| stage == RotationStage::Sever && is_mutated(Mutation::SessionsKept);
-        match self.stages().iter().copied().find(|stage| !passed.contains(*stage) && !skipped(*stage)) {
-            Some(RotationStage::Install) if passed.contains(RotationStage::Uncertain) => {
+        match self.stages().iter().copied().find(|stage| !completed.contains(*stage) && !skipped(*stage)) {
+            Some(RotationStage::Install) if completed.contains(RotationStage::Uncertain) => {
                 RotationStage::Uncertain
             }
             Some(stage) => stage,
@@ -266,7 +270,7 @@ impl RotationStage {
     }
 }
 
-/// The set of stages that a rotation has passed. It contains `Uncertain` while an install's outcome is unknown, and
+/// The set of stages that a rotation has completed. It contains `Uncertain` while an install's outcome is unknown, and
 /// `Rollback` once a rollback has been requested.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CompletedStages(u16);
@@ -319,7 +323,7 @@ pub enum RotationEvent {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct IllegalTransitionError;
 
-/// The state machine of a rotation. Returns the stage that follows `stage` on `event`, and the stages passed by then.
+/// The state machine of a rotation. Returns the stage that follows `stage` on `event`, and the completed stages.
 ///
 /// # Errors
 /// [`IllegalTransitionError`] when the pair is not in the table; the rotation stays as it is.
@@ -327,65 +331,65 @@ pub fn transition(
     stage: RotationStage,
     event: RotationEvent,
     order: RotationOrder,
-    passed: CompletedStages,
+    completed: CompletedStages,
 ) -> Result<(RotationStage, CompletedStages), IllegalTransitionError> {
     use RotationEvent as E;
     use RotationStage as S;
 
-    let advance = |passed: CompletedStages| Ok((order.next_stage(passed), passed));
+    let advance = |completed: CompletedStages| Ok((order.next_stage(completed), completed));
     match (stage, event) {
         (
             S::Prepare | S::Install | S::Verify | S::Publish | S::Retire | S::Sever | S::ProveRefused,
             E::Done,
-        ) => advance(passed.with(stage)),
-        (S::Rollback, E::Done) => Ok((S::Aborted, passed)),
+        ) => advance(completed.with(stage)),
+        (S::Rollback, E::Done) => Ok((S::Aborted, completed)),
 
-        (S::Install, E::Lost) => Ok((S::Uncertain, passed.with(S::Uncertain))),
-        (working, E::Lost) if working.step().is_some() => Ok((stage, passed)),
-        (S::Uncertain, E::Probed(Liveness::Live)) => advance(passed.with(S::Install).without(S::Uncertain)),
+        (S::Install, E::Lost) => Ok((S::Uncertain, completed.with(S::Uncertain))),
+        (working, E::Lost) if working.step().is_some() => Ok((stage, completed)),
+        (S::Uncertain, E::Probed(Liveness::Live)) => advance(completed.with(S::Install).without(S::Uncertain)),
         (S::Uncertain, E::Probed(Liveness::Refused | Liveness::Absent)) => {
-            advance(passed.without(S::Uncertain))
+            advance(completed.without(S::Uncertain))
         }
-        (S::Uncertain, E::Probed(Liveness::Unknown)) => Ok((S::Uncertain, passed)),
+        (S::Uncertain, E::Probed(Liveness::Unknown)) => Ok((S::Uncertain, completed)),
 
         (working, E::Failed { class, exhausted }) if working.step().is_some() => {
-            Ok((if should_quarantine(class, exhausted) { S::Quarantined } else { stage }, passed))
+            Ok((if should_quarantine(class, exhausted) { S::Quarantined } else { stage }, completed))
         }
         (S::ProveRefused, E::StillLive { exhausted }) => Ok((
             if exhausted { S::Quarantined } else { S::Retire },
-            passed.without(S::Retire).without(S::Sever),
+            completed.without(S::Retire).without(S::Sever),
         )),
 
         (S::ProveRefused, E::PlaceUnreachable) => {
-            Ok((S::Retire, passed.without(S::Retire).without(S::Sever)))
+            Ok((S::Retire, completed.without(S::Retire).without(S::Sever)))
         }
 
-        (S::Drain, E::Drained) => advance(passed.with(S::Drain)),
-        (S::Drain, E::InUse | E::Lost | E::Failed { .. }) => Ok((S::Drain, passed)),
-        (S::Drain, E::Held) => Ok((S::Quarantined, passed)),
+        (S::Drain, E::Drained) => advance(completed.with(S::Drain)),
+        (S::Drain, E::InUse | E::Lost | E::Failed { .. }) => Ok((S::Drain, completed)),
+        (S::Drain, E::Held) => Ok((S::Quarantined, completed)),
 
         (
             S::Prepare | S::Install | S::Uncertain | S::Verify | S::Publish | S::Drain | S::Quarantined,
             E::AbortRequested,
-        ) if can_roll_back(stage, order, passed) => Ok(if passed.contains(S::Prepare) {
-            (S::Rollback, passed.with(S::Rollback))
+        ) if can_roll_back(stage, order, completed) => Ok(if completed.contains(S::Prepare) {
+            (S::Rollback, completed.with(S::Rollback))
         } else {
-            (S::Aborted, passed)
+            (S::Aborted, completed)
         }),
-        (S::Quarantined, E::RetryRequested) if passed.contains(S::Rollback) => Ok((S::Rollback, passed)),
-        (S::Quarantined, E::RetryRequested) => advance(passed),
+        (S::Quarantined, E::RetryRequested) if completed.contains(S::Rollback) => Ok((S::Rollback, completed)),
+        (S::Quarantined, E::RetryRequested) => advance(completed),
         (open, E::Reordered) if !open.is_terminal() => {
-            advance(if passed.contains(S::Rollback) { after_interrupted_rollback(passed) } else { passed })
+            advance(if completed.contains(S::Rollback) { after_interrupted_rollback(completed) } else { completed })
         }
         _ => Err(IllegalTransitionError),
     }
 }
 
 /// Whether the old version is still intact, so that a rollback is possible.
-fn can_roll_back(stage: RotationStage, order: RotationOrder, passed: CompletedStages) -> bool {
+fn can_roll_back(stage: RotationStage, order: RotationOrder, completed: CompletedStages) -> bool {
     let upcoming = match stage {
-        RotationStage::Quarantined if passed.contains(RotationStage::Rollback) => RotationStage::Rollback,
-        RotationStage::Quarantined => order.next_stage(passed),
+        RotationStage::Quarantined if completed.contains(RotationStage::Rollback) => RotationStage::Rollback,
+        RotationStage::Quarantined => order.next_stage(completed),
         RotationStage::Prepare
         | RotationStage::Install
         | RotationStage::Uncertain
@@ -404,17 +408,17 @@ fn can_roll_back(stage: RotationStage, order: RotationOrder, passed: CompletedSt
     matches!(order, RotationOrder::OverlapFirst) && !is_retiring
 }
 
-/// The passed stages after a revocation has interrupted a rollback. The state of the target is unknown, so the install
-/// becomes uncertain and the stages after it are repeated.
-const fn after_interrupted_rollback(passed: CompletedStages) -> CompletedStages {
-    let passed = passed
+/// The completed stages after a revocation has interrupted a rollback. The state of the target is unknown, so the
+/// install becomes uncertain and the stages after it are repeated.
+const fn after_interrupted_rollback(completed: CompletedStages) -> CompletedStages {
+    let completed = completed
         .without(RotationStage::Rollback)
         .without(RotationStage::Verify)
         .without(RotationStage::Publish);
-    if passed.contains(RotationStage::Prepare) {
-        passed.without(RotationStage::Install).with(RotationStage::Uncertain)
+    if completed.contains(RotationStage::Prepare) {
+        completed.without(RotationStage::Install).with(RotationStage::Uncertain)
     } else {
-        passed
+        completed
     }
 }
 

@@ -32,7 +32,7 @@ impl State {
         }
         let event = self.prevent_giving_up(&rotation, self.rotation_event_for(&rotation, outcome));
         let stage = rotation.stage;
-        let Ok((mut next, mut passed)) = transition(stage, event, rotation.order, rotation.passed) else {
+        let Ok((mut next, mut completed)) = transition(stage, event, rotation.order, rotation.passed) else {
             return refuse(
                 Code::OutcomeMismatch,
                 format!("that cannot happen while {id} is in `{}`", stage.as_str()),
@@ -45,7 +45,7 @@ impl State {
         }
         self.apply_outcome(&mut rotation, outcome);
         if stage == RotationStage::Rollback && rotation.is_reverted() {
-            (next, passed) = (RotationStage::Drain, rotation.passed);
+            (next, completed) = (RotationStage::Drain, rotation.passed);
         }
         rotation.progress.retry = if event == RotationEvent::AbortRequested {
             self.add_history_entry(
@@ -64,6 +64,7 @@ impl State {
         .with_uncertain_until(attempt.as_ref(), outcome);
         if matches!(event, RotationEvent::StillLive { .. } | RotationEvent::PlaceUnreachable) {
             rotation.refuted = rotation.refuted.saturating_add(1);
+            // Repeated retirements back off from feature level 3 on.
             if self.level() >= Level::THIRD && next == RotationStage::Retire {
                 rotation.progress.retry =
                     rotation.progress.retry.no_sooner_than(self.now().plus(retire_backoff(rotation.refuted)));
@@ -72,7 +73,7 @@ impl State {
         if event == RotationEvent::Drained {
             (rotation.is_acknowledged, rotation.used_by) = (false, String::new());
         }
-        rotation.passed = passed;
+        rotation.passed = completed;
         self.enter_rotation_stage(rotation, next);
         Ok(CommandEffect::Changed)
     }
@@ -97,6 +98,7 @@ impl State {
             }
             StepOutcome::InUse { by, .. } => {
                 rotation.used_by = truncate_str(by, caps::TEXT_BYTES).to_owned();
+                // The time of the last use is stored from feature level 4 on.
                 rotation.last_used = (self.level() >= Level::FOURTH).then_some(self.now());
             }
             StepOutcome::Failed { .. }
@@ -119,8 +121,9 @@ impl State {
                 rotation.from.is_some() || rotation.cause == RotationCause::Revoked
             }
             RotationStage::Prepare | RotationStage::Install | RotationStage::Uncertain => {
-                let current = self.credentials.get(&rotation.credential).and_then(|row| row.current);
-                // A rotation that a revocation has reordered keeps its original cause.
+                let current = self.credentials.get(&rotation.credential).and_then(|credential| credential.current);
+                // A rotation that a revocation has reordered keeps its original cause. From feature level 3 on, it
+                // must finish too.
                 let is_reordered =
                     self.level() >= Level::THIRD && rotation.order == RotationOrder::RevokeFirst;
                 (rotation.cause == RotationCause::Revoked || is_reordered) && current.is_none()
@@ -130,6 +133,7 @@ impl State {
             | RotationStage::Settled
             | RotationStage::Aborted => false,
         };
+        // Below feature level 2, a rotation may give up in any stage.
         if self.level() < Level::SECOND || !must_finish {
             return event;
         }
@@ -168,10 +172,10 @@ impl State {
     fn check_candidate(&self, rotation: &Rotation, principal: &str) -> Result<(), Refusal> {
         let credential = self.require_credential(&rotation.credential)?;
         let current = rotation.from.and_then(|from| self.versions.get(&(credential.name.clone(), from)));
-        let wanted = credential.strategy.next_username(current.map(|version| version.principal.as_str()));
-        if rotation.to.is_some() || wanted != principal {
+        let expected = credential.strategy.next_username(current.map(|version| version.principal.as_str()));
+        if rotation.to.is_some() || expected != principal {
             let message =
-                format!("the candidate of {} must be one new version for user `{wanted}`", rotation.id);
+                format!("the candidate of {} must be one new version for user `{expected}`", rotation.id);
             return refuse(Code::OutcomeMismatch, message);
         }
         Ok(())
@@ -226,6 +230,7 @@ impl State {
                 let is_probed = next == RotationStage::Uncertain && next != rotation.stage;
                 let retry =
                     old.after_inconclusive(now, if is_probed { Span(0) } else { old.lost_attempt_backoff() });
+                // An unknown outcome is stored as the last failure from feature level 2 on.
                 if self.level() < Level::SECOND {
                     return retry;
                 }
@@ -259,6 +264,6 @@ impl State {
 }
 
 /// The delay before retiring an old version again. It backs off because every round writes to the log and the target.
-pub(super) fn retire_backoff(refuted: u32) -> Span {
-    Span(caps::LOST_ATTEMPT_BACKOFF.0 << refuted.min(16)).min(caps::RETIRE_BACKOFF_MAX)
+pub(super) fn retire_backoff(failed_retirements: u32) -> Span {
+    Span(caps::LOST_ATTEMPT_BACKOFF.0 << failed_retirements.min(16)).min(caps::RETIRE_BACKOFF_MAX)
 }

@@ -31,7 +31,7 @@ impl State {
     /// How much longer the old version must stay idle; zero if it was never seen in use.
     pub(super) fn quiet_remaining(&self, rotation: &Rotation) -> Span {
         let quiet = self.overlap_quiet_of(&rotation.credential);
-        rotation.last_used.map_or(Span(0), |used| used.plus(quiet).since(self.now()))
+        rotation.last_used.map_or(Span(0), |used_at| used_at.plus(quiet).since(self.now()))
     }
 
     /// What happens at `overlapMax`. A halted rollout never loses its old login, and an abort is not aborted again.
@@ -53,7 +53,7 @@ impl State {
         if self.update_job_wait(id) || self.extend_overlap_for_gates(id) {
             return;
         }
-        let Some(rotation) = self.rotations.get(&id).filter(|row| row.stage == RotationStage::Drain) else {
+        let Some(rotation) = self.rotations.get(&id).filter(|rotation| rotation.stage == RotationStage::Drain) else {
             return;
         };
         let missing: Vec<String> =
@@ -62,6 +62,7 @@ impl State {
         if rotation.held_until.is_some_and(|end| end > self.now()) {
             return;
         }
+        // From feature level 2 on, the overlap runs its full length if no consumer can acknowledge.
         let has_no_consumers = self.level() >= Level::SECOND && self.runs_full_overlap(rotation);
         if has_no_consumers && !is_expired {
             return self.end_min_overlap(id);
@@ -90,22 +91,22 @@ impl State {
                         (RotationEvent::AbortRequested, "rolled back, as its policy says")
                     }
                 };
-                let why = match missing.is_empty() {
+                let reason = match missing.is_empty() {
                     true => format!("overlap over while the old version is in use ({})", rotation.used_by),
                     false => format!("overlap over without {}", missing.join(", ")),
                 };
-                (event, format!("{why}: {verdict}"))
+                (event, format!("{reason}: {verdict}"))
             }
         };
         let before = self.content_digest();
         let mut rotation = rotation.clone();
-        let Ok((next, passed)) = transition(rotation.stage, event, rotation.order, rotation.passed) else {
+        let Ok((next, completed)) = transition(rotation.stage, event, rotation.order, rotation.passed) else {
             return;
         };
         self.add_history_entry(&mut rotation, note.clone());
         rotation.progress.cancel_attempt();
         (rotation.is_acknowledged, rotation.used_by) = (false, String::new());
-        rotation.passed = passed;
+        rotation.passed = completed;
         let rolls_back = event == RotationEvent::AbortRequested;
         rotation.progress.retry = if rolls_back {
             rotation.progress.retry.after_cancelling(None)
@@ -116,15 +117,16 @@ impl State {
         self.audit_system_change(before, "rotation.drain", format!("rotation/{id}"), note);
     }
 
-    /// Whether the old version can still be in use, so that the target may be able to report its users.
+    /// Whether the old version can still be in use, so that the target may be able to report its users. Targets are
+    /// queried for them from feature level 3 on.
     fn can_detect_old_version_use(&self, rotation: &Rotation) -> bool {
         self.level() >= Level::THIRD
-            && self.credentials.get(&rotation.credential).is_some_and(|row| row.strategy.has_overlap())
+            && self.credentials.get(&rotation.credential).is_some_and(|credential| credential.strategy.has_overlap())
     }
 
     /// Starts querying the target for users of the old version, once every required consumer has acknowledged.
     fn start_watching_old_version(&mut self, id: RotationId) {
-        let Some(mut rotation) = self.rotations.get(&id).filter(|row| !row.is_acknowledged).cloned() else {
+        let Some(mut rotation) = self.rotations.get(&id).filter(|rotation| !rotation.is_acknowledged).cloned() else {
             return;
         };
         self.add_history_entry(&mut rotation, ALL_SWITCHED_NOTE.to_owned());
@@ -134,7 +136,7 @@ impl State {
 
     /// Clears the minimum overlap after it has passed, while something else keeps the overlap going.
     fn end_min_overlap(&mut self, id: RotationId) {
-        let has_changed = |row: &&Rotation| row.held_until.is_some() || row.is_acknowledged;
+        let has_changed = |rotation: &&Rotation| rotation.held_until.is_some() || rotation.is_acknowledged;
         if let Some(mut rotation) = self.rotations.get(&id).filter(has_changed).cloned() {
             rotation.held_until = None;
             if std::mem::take(&mut rotation.is_acknowledged) {
@@ -183,7 +185,7 @@ impl State {
         }
         (rotation.stage, rotation.ended, rotation.held_until) =
             (RotationStage::Settled, Some(self.now()), None);
-        self.credentials.update(credential, |row| row.rotation = None);
+        self.credentials.update(credential, |credential| credential.rotation = None);
         self.write_rotation(rotation);
         self.prune_finished_rotations(credential);
         Some(retiring)
@@ -194,6 +196,7 @@ impl State {
     pub fn blocking_rotation(&self, credential: &CredentialName) -> Option<RotationId> {
         let id = self.credentials.get(credential)?.rotation?;
         let rotation = self.rotations.get(&id)?;
+        // From feature level 2 on, the next rotation can take over an overlap that only waits to expire.
         let may_follow = self.level() >= Level::SECOND
             && rotation.stage == RotationStage::Drain
             && rotation.held_until.is_none()
@@ -205,7 +208,7 @@ impl State {
     /// Rechecks every rotation that waits for consumers.
     pub(crate) fn check_drains(&mut self) {
         let is_draining =
-            |id: &&RotationId| self.rotations.get(id).is_some_and(|row| row.stage == RotationStage::Drain);
+            |id: &&RotationId| self.rotations.get(id).is_some_and(|rotation| rotation.stage == RotationStage::Drain);
         let waiting: Vec<RotationId> = self.announced.iter().filter(is_draining).copied().collect();
         for id in waiting {
             self.check_drain(id);

@@ -35,10 +35,10 @@ impl State {
         else {
             return;
         };
-        if let Some(mut open) = credential.owed.and_then(|id| self.rotations.get(&id)).cloned() {
-            let additional = numbers.into_iter().filter(|number| !open.retiring.contains(number));
-            open.retiring.extend(additional.collect::<Vec<_>>());
-            return self.write_rotation(open);
+        if let Some(mut existing) = credential.owed.and_then(|id| self.rotations.get(&id)).cloned() {
+            let additional = numbers.into_iter().filter(|number| !existing.retiring.contains(number));
+            existing.retiring.extend(additional.collect::<Vec<_>>());
+            return self.write_rotation(existing);
         }
         self.counters.rotations += 1;
         let id = RotationId(self.counters.rotations);
@@ -74,8 +74,8 @@ impl State {
 
     /// Stops retrying, because the credential is no longer managed.
     pub(crate) fn abandon_pending_retirements(&mut self, credential: &CredentialName) {
-        let owed = self.credentials.get(credential).and_then(|row| row.owed);
-        let Some(mut rotation) = owed.and_then(|id| self.rotations.get(&id)).cloned() else { return };
+        let follow_up_id = self.credentials.get(credential).and_then(|row| row.owed);
+        let Some(mut rotation) = follow_up_id.and_then(|id| self.rotations.get(&id)).cloned() else { return };
         rotation.progress.cancel_attempt();
         self.add_history_entry(
             &mut rotation,
@@ -87,8 +87,8 @@ impl State {
     /// Whether the other rotation of the same credential has an attempt with side effects in flight.
     pub(in crate::process) fn is_blocked_by_other_rotation(&self, job: Job) -> bool {
         let Job::Rotation(id) = job else { return false };
-        let credential = self.rotations.get(&id).and_then(|row| self.credentials.get(&row.credential));
-        let others = credential.into_iter().flat_map(|row| [row.rotation, row.owed]).flatten();
+        let credential = self.rotations.get(&id).and_then(|rotation| self.credentials.get(&rotation.credential));
+        let others = credential.into_iter().flat_map(|credential| [credential.rotation, credential.owed]).flatten();
         let mut others = others.filter(|other| *other != id).filter_map(|other| self.rotations.get(&other));
         others.any(|other| {
             other.progress().attempt.as_ref().is_some_and(|attempt| attempt.step.has_side_effects())
@@ -96,7 +96,7 @@ impl State {
     }
 
     fn is_follow_up_rotation(&self, rotation: &Rotation) -> bool {
-        self.credentials.get(&rotation.credential).is_some_and(|row| row.owed == Some(rotation.id))
+        self.credentials.get(&rotation.credential).is_some_and(|credential| credential.owed == Some(rotation.id))
     }
 
     fn versions_pending_retirement(&self, rotation: &Rotation) -> impl Iterator<Item = u32> {
@@ -105,7 +105,7 @@ impl State {
             .retiring
             .iter()
             .filter_map(version)
-            .filter(|row| row.needs_cleanup())
-            .map(|row: &Version| row.number)
+            .filter(|version| version.needs_cleanup())
+            .map(|version: &Version| version.number)
     }
 }

@@ -19,6 +19,7 @@ impl State {
     /// version as soon as it is verified, even if publishing it to another store fails.
     pub(super) fn needs_reverse_overlap(&self, rotation: &Rotation) -> bool {
         let Some(credential) = self.credentials.get(&rotation.credential) else { return false };
+        // Below feature level 4, an abort always retires the new version immediately.
         self.level() >= Level::FOURTH
             && credential.strategy.has_overlap()
             && rotation.passed.contains(RotationStage::Verify)
@@ -45,13 +46,13 @@ impl State {
             version.state = VersionState::Active;
             version.verified = Some(now);
         });
-        self.credentials.update(&rotation.credential, |row| row.current = Some(previous));
+        self.credentials.update(&rotation.credential, |credential| credential.current = Some(previous));
         // Clear it first: while it is set, the lookup considers only the consumers that it contains.
         rotation.reverting = None;
         rotation.reverting = Some(self.consumers_that_may_have_switched(rotation));
-        let about = EventSubject::Version { credential: rotation.credential.clone(), version: previous };
-        let (kind, within) = (EventKind::CredentialRestored, rotation.policy.ack_within);
-        rotation.published_revision = self.append_event(kind, about, ReasonCode::Unspecified, None, within);
+        let subject = EventSubject::Version { credential: rotation.credential.clone(), version: previous };
+        let (kind, ack_within) = (EventKind::CredentialRestored, rotation.policy.ack_within);
+        rotation.published_revision = self.append_event(kind, subject, ReasonCode::Unspecified, None, ack_within);
         (rotation.from, rotation.to) = (Some(aborted), Some(previous));
         rotation.retiring.retain(|number| *number != previous);
         rotation.retiring.push(aborted);

@@ -48,14 +48,14 @@ const COLUMNS: [(&str, RotationEvent); 13] = [
     ("reorder", RotationEvent::Reordered),
 ];
 
-/// The stages that a rotation in `stage` has passed.
-fn passed_before(stage: RotationStage, order: RotationOrder) -> CompletedStages {
+/// The stages that a rotation in `stage` has completed.
+fn completed_before(stage: RotationStage, order: RotationOrder) -> CompletedStages {
     let set_of = |stages: &[RotationStage]| {
-        stages.iter().fold(CompletedStages::default(), |passed, stage| passed.with(*stage))
+        stages.iter().fold(CompletedStages::default(), |completed, stage| completed.with(*stage))
     };
     match stage {
         RotationStage::Uncertain => {
-            passed_before(RotationStage::Install, order).with(RotationStage::Uncertain)
+            completed_before(RotationStage::Install, order).with(RotationStage::Uncertain)
         }
         RotationStage::Rollback => {
             set_of(&[RotationStage::Prepare, RotationStage::Install, RotationStage::Rollback])
@@ -82,19 +82,19 @@ fn cell(
     stage: RotationStage,
     event: RotationEvent,
     order: RotationOrder,
-    passed: CompletedStages,
+    completed: CompletedStages,
 ) -> &'static str {
-    match transition(stage, event, order, passed) {
+    match transition(stage, event, order, completed) {
         Ok((next, _)) if next == stage => "=",
         Ok((next, _)) => next.as_str(),
         Err(IllegalTransitionError) => ".",
     }
 }
 
-fn row(text: &mut String, label: &str, stage: RotationStage, order: RotationOrder, passed: CompletedStages) {
+fn row(text: &mut String, label: &str, stage: RotationStage, order: RotationOrder, completed: CompletedStages) {
     write!(text, "{label:<26}").unwrap();
     for (_, event) in COLUMNS {
-        write!(text, " {:<13}", cell(stage, event, order, passed)).unwrap();
+        write!(text, " {:<13}", cell(stage, event, order, completed)).unwrap();
     }
     text.truncate(text.trim_end().len());
     text.push('\n');
@@ -108,11 +108,11 @@ fn table(order: RotationOrder) -> String {
     text.truncate(text.trim_end().len());
     text.push('\n');
     for stage in STAGES.into_iter().filter(|stage| *stage != RotationStage::Quarantined) {
-        row(&mut text, stage.as_str(), stage, order, passed_before(stage, order));
+        row(&mut text, stage.as_str(), stage, order, completed_before(stage, order));
     }
     for from in STAGES.into_iter().filter(|stage| stage.step().is_some() || *stage == RotationStage::Drain) {
         let label = format!("quarantined@{}", from.as_str());
-        row(&mut text, &label, RotationStage::Quarantined, order, passed_before(from, order));
+        row(&mut text, &label, RotationStage::Quarantined, order, completed_before(from, order));
     }
     text
 }
@@ -131,7 +131,7 @@ fn the_failure_class_decides_between_retry_and_quarantine() {
         for stage in STAGES {
             for class in CLASSES {
                 for exhausted in [false, true] {
-                    let passed = passed_before(stage, order);
+                    let completed = completed_before(stage, order);
                     let gives_up = match class {
                         FailureClass::Retryable => exhausted,
                         FailureClass::Unreachable => false,
@@ -142,14 +142,14 @@ fn the_failure_class_decides_between_retry_and_quarantine() {
                     let next = if gives_up { RotationStage::Quarantined } else { stage };
                     let expected = if stage == RotationStage::Drain {
                         // The users of the old version are unknown, so the overlap continues.
-                        Ok((RotationStage::Drain, passed))
+                        Ok((RotationStage::Drain, completed))
                     } else if stage.step().is_some() {
-                        Ok((next, passed))
+                        Ok((next, completed))
                     } else {
                         Err(IllegalTransitionError)
                     };
                     assert_eq!(
-                        transition(stage, RotationEvent::Failed { class, exhausted }, order, passed),
+                        transition(stage, RotationEvent::Failed { class, exhausted }, order, completed),
                         expected
                     );
                 }
@@ -159,11 +159,11 @@ fn the_failure_class_decides_between_retry_and_quarantine() {
 }
 
 #[test]
-fn passed_stages_survive_uncertain_installs_and_rollbacks() {
+fn completed_stages_survive_uncertain_installs_and_rollbacks() {
     let order = RotationOrder::OverlapFirst;
-    let next = |stage, event, passed| transition(stage, event, order, passed).unwrap();
+    let next = |stage, event, completed| transition(stage, event, order, completed).unwrap();
     let set = |stages: &[RotationStage]| {
-        stages.iter().fold(CompletedStages::default(), |passed, stage| passed.with(*stage))
+        stages.iter().fold(CompletedStages::default(), |completed, stage| completed.with(*stage))
     };
     let (prepared, uncertain) =
         (set(&[RotationStage::Prepare]), set(&[RotationStage::Prepare, RotationStage::Uncertain]));
@@ -177,31 +177,31 @@ fn passed_stages_survive_uncertain_installs_and_rollbacks() {
     assert_eq!(next(RotationStage::Uncertain, live, uncertain), (RotationStage::Verify, installed));
     let refused = RotationEvent::Probed(Liveness::Refused);
     assert_eq!(next(RotationStage::Uncertain, refused, uncertain), (RotationStage::Install, prepared));
-    let back = installed.with(RotationStage::Rollback);
+    let rolling_back = installed.with(RotationStage::Rollback);
     assert_eq!(
         next(RotationStage::Verify, RotationEvent::AbortRequested, installed),
-        (RotationStage::Rollback, back)
+        (RotationStage::Rollback, rolling_back)
     );
     assert_eq!(
-        next(RotationStage::Quarantined, RotationEvent::RetryRequested, back),
-        (RotationStage::Rollback, back)
+        next(RotationStage::Quarantined, RotationEvent::RetryRequested, rolling_back),
+        (RotationStage::Rollback, rolling_back)
     );
 
-    let proving = passed_before(RotationStage::ProveRefused, order);
-    let again = passed_before(RotationStage::Retire, order);
-    let still = RotationEvent::StillLive { exhausted: false };
-    assert_eq!(next(RotationStage::ProveRefused, still, proving), (RotationStage::Retire, again));
+    let proving = completed_before(RotationStage::ProveRefused, order);
+    let retiring = completed_before(RotationStage::Retire, order);
+    let still_live = RotationEvent::StillLive { exhausted: false };
+    assert_eq!(next(RotationStage::ProveRefused, still_live, proving), (RotationStage::Retire, retiring));
 
     let reordered = transition(
         RotationStage::Rollback,
         RotationEvent::Reordered,
         RotationOrder::RevokeFirst,
-        back.with(RotationStage::Verify),
+        rolling_back.with(RotationStage::Verify),
     );
     assert_eq!(
         reordered,
         Ok((RotationStage::Retire, uncertain)),
-        "nobody knows how far the way back has come"
+        "the progress of an interrupted rollback is unknown"
     );
 }
 

@@ -42,8 +42,8 @@ impl TargetChange {
 impl State {
     /// Manual targets are not tracked, because a person may change one at any time without notifying Revolve.
     pub(super) fn initial_target_change(&self, credential: &CredentialName) -> TargetChange {
-        let target = self.credentials.get(credential).and_then(|row| self.targets.get(&row.target));
-        let is_tracked = self.level() >= Level::FOURTH && target.is_some_and(|it| !it.is_manual());
+        let target = self.credentials.get(credential).and_then(|credential| self.targets.get(&credential.target));
+        let is_tracked = self.level() >= Level::FOURTH && target.is_some_and(|target| !target.is_manual());
         if is_tracked { TargetChange::NotYet } else { TargetChange::Possible }
     }
 
@@ -68,10 +68,10 @@ impl State {
 
     fn update_target_change(&mut self, job: Job, next: impl FnOnce(TargetChange) -> TargetChange) -> bool {
         let Job::Rotation(id) = job else { return false };
-        let Some(before) = self.rotations.get(&id).map(|row| row.target_change) else { return false };
+        let Some(before) = self.rotations.get(&id).map(|rotation| rotation.target_change) else { return false };
         let after = next(before);
         if after != before {
-            self.rotations.update(&id, |row| row.target_change = after);
+            self.rotations.update(&id, |rotation| rotation.target_change = after);
         }
         after != before
     }
@@ -80,11 +80,11 @@ impl State {
     /// whether it did.
     pub(in crate::process) fn defer_if_untouched(&mut self, job: Job) -> bool {
         let Job::Rotation(id) = job else { return false };
-        let Some(rotation) = self.rotations.get(&id).filter(|row| self.respects_window(row)) else {
+        let Some(rotation) = self.rotations.get(&id).filter(|rotation| self.respects_window(rotation)) else {
             return false;
         };
-        let Some((opens, reason)) = self.rotation_blocked_until(&rotation.credential) else { return false };
-        let (mut rotation, until) = (rotation.clone(), opens.min(self.now().plus(RECHECK_AFTER)));
+        let Some((opens_at, reason)) = self.rotation_blocked_until(&rotation.credential) else { return false };
+        let (mut rotation, until) = (rotation.clone(), opens_at.min(self.now().plus(RECHECK_AFTER)));
         let note = format!(
             "deferred to {until} by {reason}, because nothing was changed yet; `revolve rotation retry {id}` runs it now"
         );
@@ -99,7 +99,7 @@ impl State {
         let is_exposed = || {
             self.credentials
                 .get(&rotation.credential)
-                .is_some_and(|row| self.exposing_departure(row).is_some())
+                .is_some_and(|credential| self.exposing_departure(credential).is_some())
         };
         rotation.target_change == TargetChange::NotYet
             && matches!(rotation.cause, RotationCause::Due { .. })
@@ -122,8 +122,8 @@ impl State {
 
     /// Lets a deferred rotation try its next step, which is deferred again if the reason still applies.
     pub(crate) fn resume_deferred_rotation(&mut self, id: RotationId) {
-        if let Some(row) = self.rotations.get(&id).filter(|row| row.deferred_until.is_some()) {
-            self.write_rotation(Rotation { deferred_until: None, ..row.clone() });
+        if let Some(rotation) = self.rotations.get(&id).filter(|rotation| rotation.deferred_until.is_some()) {
+            self.write_rotation(Rotation { deferred_until: None, ..rotation.clone() });
         }
     }
 }

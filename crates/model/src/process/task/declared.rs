@@ -85,7 +85,7 @@ impl Apply for DeclareTask {
 impl DeclareTask {
     fn check_claims(&self, state: &State) -> Result<(), Refusal> {
         let authentication = state.require_identity(&self.identity)?.authentication.as_ref();
-        if !self.claims.is_empty() && authentication.is_none_or(|it| it.issuer.is_empty()) {
+        if !self.claims.is_empty() && authentication.is_none_or(|authentication| authentication.issuer.is_empty()) {
             let message = format!(
                 "identity `{}` has no `authentication.issuer`, so its proofs have no claims",
                 self.identity
@@ -155,24 +155,24 @@ impl State {
         if !requester.is_workload() {
             return Ok(None);
         }
-        let Some(own) = requester.identity() else {
+        let Some(declarer) = requester.identity() else {
             return refuse(Code::TokenDead, "the token has expired");
         };
-        if own == identity {
-            return refuse(Code::OutsideTask, format!("identity `{own}` cannot write its own task"));
+        if declarer == identity {
+            return refuse(Code::OutsideTask, format!("identity `{declarer}` cannot write its own task"));
         }
-        if !is_subtask && self.needs_declared_tasks(own) {
-            let message = format!("identity `{own}` works only in declared tasks, and declares none");
+        if !is_subtask && self.needs_declared_tasks(declarer) {
+            let message = format!("identity `{declarer}` works only in declared tasks, and declares none");
             return refuse(Code::OutsideTask, message);
         }
-        self.check_declarer(own, identity)?;
-        if self.proof_matches_both(requester, own, identity) {
+        self.check_declarer(declarer, identity)?;
+        if self.proof_matches_both(requester, declarer, identity) {
             let message = format!(
-                "the proof of `{own}` is also one of `{identity}`: tell them apart in `authentication`"
+                "the proof of `{declarer}` is also one of `{identity}`: tell them apart in `authentication`"
             );
             return refuse(Code::OutsideTask, message);
         }
-        Ok(Some(own.clone()))
+        Ok(Some(declarer.clone()))
     }
 
     /// Whether the requester's proof also authenticates `other`. The audience is ignored, because most workloads choose
@@ -180,19 +180,19 @@ impl State {
     fn proof_matches_both(
         &self,
         requester: &Requester<'_>,
-        own: &IdentityName,
+        declarer: &IdentityName,
         other: &IdentityName,
     ) -> bool {
         let authentication = |name: &IdentityName| self.identities.get(name)?.authentication.as_ref();
-        authentication(own).zip(authentication(other)).is_some_and(|(own, other)| {
-            (&own.issuer, &own.certificate) == (&other.issuer, &other.certificate)
+        authentication(declarer).zip(authentication(other)).is_some_and(|(declarer, other)| {
+            (&declarer.issuer, &declarer.certificate) == (&other.issuer, &other.certificate)
                 && other.claims.iter().all(|(name, value)| requester.claim(name) == Some(value))
         })
     }
 
     /// This is rechecked whenever the task is used, so that withdrawing the right also invalidates the declared tasks.
     fn check_declarer(&self, declarer: &IdentityName, identity: &IdentityName) -> Result<(), Refusal> {
-        let problem = if !self.declared_task_settings(identity).is_some_and(|it| it.from.contains(declarer)) {
+        let problem = if !self.declared_task_settings(identity).is_some_and(|settings| settings.from.contains(declarer)) {
             "it is not in `tasksFrom`"
         } else if self.is_locked(declarer) {
             "it is on hold"
@@ -212,32 +212,32 @@ impl State {
         identity: &IdentityName,
         task: &str,
     ) -> Result<(), Refusal> {
-        let own = self.declared_task(task).filter(|(row, _)| row.identity == *identity);
+        let declared = self.declared_task(task).filter(|(task, _)| task.identity == *identity);
         if self.needs_declared_tasks(identity) {
-            let Some((_, declaration)) = own else {
+            let Some((_, declaration)) = declared else {
                 let message = format!(
                     "identity `{identity}` works only in declared tasks, and nobody has declared `{task}` for it"
                 );
                 return refuse(Code::OutsideTask, message);
             };
-            declaration.by.as_ref().map_or(Ok(()), |by| self.check_declarer(by, identity))?;
+            declaration.by.as_ref().map_or(Ok(()), |declarer| self.check_declarer(declarer, identity))?;
         }
-        // A subtask that was delegated to another identity also depends on the author of the declared task.
+        // From feature level 4 on, a subtask delegated to another identity also depends on the declared task's author.
         if let Some(root) = self.declared_root(identity, task).filter(|_| self.level() >= Level::FOURTH)
-            && let Some(by) = root.declaration.as_ref().and_then(|it| it.by.as_ref())
+            && let Some(declarer) = root.declaration.as_ref().and_then(|declaration| declaration.by.as_ref())
             && self.needs_declared_tasks(&root.identity)
         {
-            self.check_declarer(by, &root.identity)?;
+            self.check_declarer(declarer, &root.identity)?;
         }
-        own.map_or(Ok(()), |_| self.check_task_claims(requester, task))
+        declared.map_or(Ok(()), |_| self.check_task_claims(requester, task))
     }
 
     /// Like [`Self::check_declared_task`], for a command that names only the task.
     pub(super) fn check_task_access(&self, requester: &Requester<'_>, task: &str) -> Result<(), Refusal> {
-        let owner = self.declared_task(task).map(|(row, _)| &row.identity);
+        let owner = self.declared_task(task).map(|(task, _)| &task.identity);
         match (requester.identity(), owner) {
-            (Some(own), Some(owner)) if own != owner => {
-                refuse(Code::OutsideTask, format!("nobody has declared `{task}` for identity `{own}`"))
+            (Some(requester_identity), Some(owner)) if requester_identity != owner => {
+                refuse(Code::OutsideTask, format!("nobody has declared `{task}` for identity `{requester_identity}`"))
             }
             (Some(identity), _) | (None, Some(identity)) => {
                 self.check_declared_task(requester, identity, task)
@@ -250,12 +250,12 @@ impl State {
     pub(crate) fn check_task_claims(&self, requester: &Requester<'_>, task: &str) -> Result<(), Refusal> {
         let bound = self.declared_task(task).filter(|_| requester.has_token);
         let mut claims = bound.into_iter().flat_map(|(_, declaration)| &declaration.claims);
-        let Some((name, wanted)) = claims.find(|(name, wanted)| requester.claim(name) != Some(*wanted))
+        let Some((name, expected)) = claims.find(|(name, expected)| requester.claim(name) != Some(*expected))
         else {
             return Ok(());
         };
-        let found = requester.claim(name).map_or_else(|| "none".to_owned(), |value| format!("`{value}`"));
-        let message = format!("task `{task}` is bound to `{name}` `{wanted}`, and the proof has {found}");
+        let actual = requester.claim(name).map_or_else(|| "none".to_owned(), |value| format!("`{value}`"));
+        let message = format!("task `{task}` is bound to `{name}` `{expected}`, and the proof has {actual}");
         refuse(Code::OutsideTask, message)
     }
 

@@ -39,6 +39,8 @@ pub struct LimitCounter {
     /// Chosen at random by the gate.
     pub id: u64,
     pub used: LimitUse,
+    #[serde(rename = "at")]
+    #[deprecated(note = "at=>updated_at")]
     pub at: Time,
 }
 
@@ -79,11 +81,11 @@ impl Apply for ReportLimitUse {
         let now = state.now();
         for ReportedUse { task, counter: id, used } in &self.counters {
             let mut counters = state.live_counters(task, now).to_vec();
-            let before = counters.iter().position(|it| it.id == *id).map(|at| counters.remove(at).used);
+            let previous = counters.iter().position(|counter| counter.id == *id).map(|index| counters.remove(index).used);
             // Reports that go through different nodes can arrive out of order.
-            let before = before.unwrap_or_default();
+            let previous = previous.unwrap_or_default();
             let used =
-                LimitUse { rows: used.rows.max(before.rows), bytes: used.bytes.max(before.bytes), ..*used };
+                LimitUse { rows: used.rows.max(previous.rows), bytes: used.bytes.max(previous.bytes), ..*used };
             counters.push(LimitCounter { id: *id, used, at: now });
             if counters.len() > MAX_COUNTERS_PER_TASK {
                 let oldest = counters.remove(1);
@@ -104,7 +106,7 @@ impl ReportedUse {
     /// Whether the report should be written: it differs from the stored counter, which was not updated just now.
     #[must_use]
     pub fn is_due(&self, state: &State, now: Time) -> bool {
-        match state.live_counters(&self.task, now).iter().find(|it| it.id == self.counter) {
+        match state.live_counters(&self.task, now).iter().find(|counter| counter.id == self.counter) {
             Some(stored) => stored.used != self.used && now.since(stored.at) >= WRITE_INTERVAL,
             None => self.used != LimitUse::default(),
         }
@@ -113,7 +115,7 @@ impl ReportedUse {
     /// The task's usage outside this counter. For gates that report no counters, it comes from their call records.
     #[must_use]
     pub fn used_elsewhere(&self, state: &State, now: Time) -> LimitUse {
-        let others = state.live_counters(&self.task, now).iter().filter(|it| it.id != self.counter);
+        let others = state.live_counters(&self.task, now).iter().filter(|counter| counter.id != self.counter);
         let (rows, bytes) = state.recorded_use(&self.task, now);
         sum_counters(others, now)
             .at_least(rows.saturating_sub(self.used.rows), bytes.saturating_sub(self.used.bytes))
@@ -140,7 +142,7 @@ impl State {
     #[must_use]
     pub fn limit_key(&self, identity: &IdentityName, task: &str) -> RunKey {
         match self.declared_root(identity, task).or_else(|| self.task_of(identity, task)) {
-            Some(row) => (row.identity.clone(), row.name.to_string(), row.started),
+            Some(root) => (root.identity.clone(), root.name.to_string(), root.started),
             None => (identity.clone(), task.to_owned(), Time(0)),
         }
     }
@@ -152,9 +154,9 @@ impl State {
         let (mut rows, mut bytes) = self.committed_gate_usage(&key.0, &key.1, now);
         if self.declared_task(&key.1).is_some() {
             let subtasks =
-                self.tasks.values().filter(|row| row.parent.is_some() && row.name.as_str() != key.1);
-            for row in subtasks.filter(|row| self.limit_key(&row.identity, row.name.as_str()) == key) {
-                let more = self.recorded_use(&(row.identity.clone(), row.name.to_string(), row.started), now);
+                self.tasks.values().filter(|subtask| subtask.parent.is_some() && subtask.name.as_str() != key.1);
+            for subtask in subtasks.filter(|subtask| self.limit_key(&subtask.identity, subtask.name.as_str()) == key) {
+                let more = self.recorded_use(&(subtask.identity.clone(), subtask.name.to_string(), subtask.started), now);
                 (rows, bytes) = (rows.saturating_add(more.0), bytes.saturating_add(more.1));
             }
         }
@@ -163,24 +165,24 @@ impl State {
 
     /// The rows and bytes in the committed records of this one run.
     fn recorded_use(&self, key: &RunKey, now: Time) -> (u64, u64) {
-        let row = if key.2 == Time(0) {
+        let calls = if key.2 == Time(0) {
             let newest =
                 self.task_calls.range(key.clone()..=(key.0.clone(), key.1.clone(), Time::MAX)).next_back();
             newest
-                .map(|(_, row)| row)
-                .filter(|row| row.run == RunKind::Named && now.since(row.last) <= caps::RUN_IDLE_TIMEOUT)
+                .map(|(_, calls)| calls)
+                .filter(|calls| calls.run == RunKind::Named && now.since(calls.last) <= caps::RUN_IDLE_TIMEOUT)
         } else {
             self.task_calls.get(key)
         };
-        row.map_or((0, 0), |row| (row.totals.rows, row.totals.bytes))
+        calls.map_or((0, 0), |calls| (calls.totals.rows, calls.totals.bytes))
     }
 
     /// The task's counters, oldest first. A task without steps starts from zero after a pause, as its run does.
     fn live_counters(&self, key: &RunKey, now: Time) -> &[LimitCounter] {
-        let is_live = |row: &&LimitCounters| {
-            key.2 != Time(0) || now.since(row.last_written_at()) <= caps::RUN_IDLE_TIMEOUT
+        let is_live = |counters: &&LimitCounters| {
+            key.2 != Time(0) || now.since(counters.last_written_at()) <= caps::RUN_IDLE_TIMEOUT
         };
-        self.limit_counters.get(key).filter(is_live).map_or(&[], |row| &row.0)
+        self.limit_counters.get(key).filter(is_live).map_or(&[], |counters| &counters.0)
     }
 
     /// Drops the oldest tenth of a full table. Open tasks with steps are dropped last, so that flooding the table with
@@ -190,15 +192,15 @@ impl State {
             return;
         }
         let is_open = |(identity, task, started): &RunKey| {
-            self.task_of(identity, task).is_some_and(|row| row.started == *started && row.is_open(self.now()))
+            self.task_of(identity, task).is_some_and(|task| task.started == *started && task.is_open(self.now()))
         };
-        let mut all: Vec<_> = self
+        let mut eviction_order: Vec<_> = self
             .limit_counters
             .iter()
-            .map(|(key, row)| (is_open(key), row.last_written_at(), key.clone()))
+            .map(|(key, counters)| (is_open(key), counters.last_written_at(), key.clone()))
             .collect();
-        all.sort();
-        for (_, _, key) in &all[..all.len() / 10] {
+        eviction_order.sort();
+        for (_, _, key) in &eviction_order[..eviction_order.len() / 10] {
             self.limit_counters.remove(key);
         }
     }
@@ -206,13 +208,13 @@ impl State {
 
 impl LimitCounters {
     fn last_written_at(&self) -> Time {
-        self.0.last().map_or(Time(0), |it| it.at)
+        self.0.last().map_or(Time(0), |counter| counter.at)
     }
 }
 
 fn sum_counters<'a>(counters: impl Iterator<Item = &'a LimitCounter>, now: Time) -> LimitUse {
-    counters.fold(LimitUse::default(), |sum, it| {
-        let is_recent = now.since(it.at) < Span::minutes(1);
-        sum.plus(LimitUse { requests: if is_recent { it.used.requests } else { 0 }, ..it.used })
+    counters.fold(LimitUse::default(), |sum, counter| {
+        let is_recent = now.since(counter.at) < Span::minutes(1);
+        sum.plus(LimitUse { requests: if is_recent { counter.used.requests } else { 0 }, ..counter.used })
     })
 }

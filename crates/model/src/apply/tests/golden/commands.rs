@@ -9,7 +9,7 @@ use crate::{
 pub(super) fn commands() -> Vec<Command> {
     [
         declarations(),
-        deeds(),
+        operations(),
         envelopes(),
         key_commands(),
         notifications(),
@@ -47,10 +47,10 @@ fn envelopes() -> Vec<Command> {
 
 fn declarations() -> Vec<Command> {
     let reason = || "why".to_owned();
-    let place = SecretPlacement { store: name("files"), path: "p/q".into(), keys: Default::default() };
+    let placement = SecretPlacement { store: name("files"), path: "p/q".into(), keys: Default::default() };
     let shared = RuleException { owner: "ann".into(), reason: reason(), ends: Time(9) };
     let put = PutCredential {
-        stores: vec![place],
+        stores: vec![placement],
         workloads: vec!["w".into()],
         shared: Some(shared),
         adopt: Some(adopt(&alternating())),
@@ -87,10 +87,10 @@ fn edge_refusal() -> EdgeRefusal {
     EdgeRefusal { actor: "eve".into(), action: "a".into(), object: "o".into(), code: "c".into(), count: 2 }
 }
 
-fn deeds() -> Vec<Command> {
+fn operations() -> Vec<Command> {
     let reason = || "why".to_owned();
     let (id, grant) = (RotationId(7), GrantId(3));
-    let answer =
+    let ack =
         ConsumerAck { consumer: name("edge"), receipt: Receipt::Enforced, ranges: vec![(1, 3), (5, 5)] };
     vec![
         begin(Job::Rotation(id), Step::Install).into(),
@@ -103,7 +103,7 @@ fn deeds() -> Vec<Command> {
         consumer("edge", true).into(),
         RemoveConsumer { name: name("edge") }.into(),
         RecordDelivery { upto: [(name("edge"), 6)].into() }.into(),
-        AcknowledgeEvents { answers: vec![answer], instances: Vec::new() }.into(),
+        AcknowledgeEvents { answers: vec![ack], instances: Vec::new() }.into(),
         WaiveReceipt { consumer: name("edge"), revision: 6, reason: reason(), lasts: Span(0) }.into(),
         ReplayConsumer { name: name("edge"), after: 4 }.into(),
         stream(stream_changes().swap_remove(0)).into(),
@@ -142,14 +142,14 @@ fn deeds() -> Vec<Command> {
         .into(),
         ConfirmRestore { reason: reason() }.into(),
         RecordBackupStarted { reason: reason() }.into(),
-        taken(7).into(),
-        RecordLoginChecks { login_checks: vec![looked(Liveness::Unknown)], stores: vec![] }.into(),
+        backup_completed(7).into(),
+        RecordLoginChecks { login_checks: vec![login_check(Liveness::Unknown)], stores: vec![] }.into(),
         admission().into(),
         RemoveNode { node: NodeId(2), reason: reason(), highest: NodeId(4) }.into(),
         join_token().into(),
         RevokeJoinToken { name: name("invited"), reason: reason() }.into(),
         certificate().into(),
-        without(CertificateSubject::Node(NodeId(2))).into(),
+        revoke_certificate(CertificateSubject::Node(NodeId(2))).into(),
         RecordDebugCollection { node: NodeId(2), reason: reason() }.into(),
         RaiseLevel { to: Level(2) }.into(),
         SetZones { release: "2026f".into(), rules: [("Europe/Prague".to_owned(), vec![1, 2])].into() }.into(),
@@ -338,18 +338,18 @@ fn key_commands() -> Vec<Command> {
     let value = ResealedValue {
         place: SecretLocation::Version(name("orders-db"), 2),
         was: [9; 32],
-        sealed: under(2, 5),
+        sealed: sealed_under(2, 5),
     };
     let (nodes, reason) = ([NodeId(1), NodeId(2)].into(), "why".to_owned());
     vec![
-        added(1).into(),
+        add_data_key(1).into(),
         ResealValues { from: 1, values: vec![value] }.into(),
         DestroyDataKey { id: 1 }.into(),
         RewrapDataKeys { from: OLD, to: NEW, keys: vec![(2, vec![1, 2])], nodes, reason }.into(),
-        announced(2, &[OLD, NEW]).into(),
+        announce_keys(2, &[OLD, NEW]).into(),
         FinishRootKey { id: OLD, nodes: [NodeId(1)].into(), reason: "why".into() }.into(),
-        AddSigningKey { sealed: under(1, 9) }.into(),
-        RotateSigningKey { id: 2, sealed: under(1, 9), immediately: true, reason: "why".into() }.into(),
+        AddSigningKey { sealed: sealed_under(1, 9) }.into(),
+        RotateSigningKey { id: 2, sealed: sealed_under(1, 9), immediately: true, reason: "why".into() }.into(),
         RecoverAdmin {
             name: name("recovered"),
             principal: "eva".into(),
@@ -382,11 +382,11 @@ pub(super) fn stream(change: StreamChange) -> ChangeStream {
     ChangeStream { consumer: name("edge"), stream: "f6".into(), change }
 }
 
-pub(super) fn taken(applied: u64) -> RecordBackupCompleted {
+pub(super) fn backup_completed(applied: u64) -> RecordBackupCompleted {
     RecordBackupCompleted { at: Time(START.0 + 5), applied, revision: 3, ledger: 2, reason: "nightly".into() }
 }
 
-fn looked(found: Liveness) -> LoginCheckResult {
+fn login_check(found: Liveness) -> LoginCheckResult {
     LoginCheckResult { credential: name("orders-db"), version: 1, found, note: "connection refused".into() }
 }
 
@@ -408,7 +408,7 @@ pub(super) fn certificate() -> RecordCertificate {
     RecordCertificate { serial: "4f0c6a".parse().unwrap(), name: name("ci"), expires: Time(START.0 + 9) }
 }
 
-pub(super) fn without(party: CertificateSubject) -> RevokeCertificate {
+pub(super) fn revoke_certificate(party: CertificateSubject) -> RevokeCertificate {
     RevokeCertificate { party, code: ReasonCode::KeyCompromise, reason: "why".into() }
 }
 

@@ -1,4 +1,4 @@
-//! What must hold after every command, whatever it was.
+//! Invariants that must hold after every command.
 
 use crate::{
     State,
@@ -17,7 +17,7 @@ use crate::{
     resource::credential::{Credential, Version, VersionState},
 };
 
-/// Holds the state before and after one command against all promises.
+/// Checks all invariants on the states before and after one command.
 pub(super) fn check(before: &State, after: &State, stamped: &StampedCommand, outcome: &CommandOutcome) {
     check_refusal(before, after, stamped, outcome);
     check_feed(before, after, &stamped.command);
@@ -62,12 +62,12 @@ fn check_refusal(before: &State, after: &State, stamped: &StampedCommand, outcom
 /// Everything sealed stays sealed under a key that is still there, and resealing changes nothing else.
 fn check_keys(before: &State, after: &State, command: &Command) {
     let keys: Vec<&DataKey> = after.data_keys().values().collect();
-    let living: Vec<u32> = keys.iter().filter(|key| !key.wrapped.is_empty()).map(|key| key.id).collect();
-    for (place, sealed) in after.sealed_values_after(None) {
+    let live_keys: Vec<u32> = keys.iter().filter(|key| !key.wrapped.is_empty()).map(|key| key.id).collect();
+    for (location, sealed) in after.sealed_values_after(None) {
         let key = sealed.data_key_id().expect("the moves seal under numbered keys");
-        assert!(living.contains(&key), "{place} is sealed under {key}, and there are {keys:?}");
+        assert!(live_keys.contains(&key), "{location} is sealed under {key}, and there are {keys:?}");
     }
-    let counted: u64 = living.iter().map(|key| after.count_sealed_under(*key)).sum();
+    let counted: u64 = live_keys.iter().map(|key| after.count_sealed_under(*key)).sum();
     assert_eq!(counted, after.sealed_values_after(None).count() as u64, "every value is counted once");
     let in_state = |state| keys.iter().filter(|key| key.state == state).count();
     assert_eq!(in_state(DataKeyState::Active), 1, "{keys:?}");
@@ -84,10 +84,10 @@ fn check_keys(before: &State, after: &State, command: &Command) {
         let contents = |state: &State| -> Vec<_> {
             state
                 .sealed_values_after(None)
-                .map(|(place, sealed)| (place, sealed.as_bytes()[5..].to_vec()))
+                .map(|(location, sealed)| (location, sealed.as_bytes()[5..].to_vec()))
                 .collect()
         };
-        assert_eq!(contents(before), contents(after), "sealing anew changed what is sealed");
+        assert_eq!(contents(before), contents(after), "resealing changed the contents");
     }
 }
 
@@ -97,7 +97,7 @@ fn check_nodes(before: &State, after: &State) {
             Some(old) => {
                 assert!(old.removal.is_none() || old.removal == row.removal, "`{id}` is no longer removed");
                 let storage = |row: &Membership| row.admission.as_ref().map(|admission| admission.storage);
-                assert_eq!(storage(old), storage(row), "`{id}` was given to another");
+                assert_eq!(storage(old), storage(row), "`{id}` was assigned to another node");
             }
             None if row.removal.is_none() => {
                 let known = before.nodes().iter().map(|(id, _)| id);
@@ -141,7 +141,7 @@ fn check_versions(before: &State, after: &State, command: &Command) {
         };
         assert!(legal, "{key:?} went from {:?} to {:?}", old.state, new.state);
         if old.state.is_live() && !new.state.is_live() {
-            check_death(before, new, command);
+            check_retirement(before, new, command);
         }
     }
     for version in after.versions().values() {
@@ -152,8 +152,8 @@ fn check_versions(before: &State, after: &State, command: &Command) {
     }
 }
 
-/// Without an explicit revocation a version dies only when its successor was verified, or as a candidate taken back.
-fn check_death(before: &State, version: &Version, command: &Command) {
+/// Without an explicit revocation a version ends only after its successor was verified, or in a rollback.
+fn check_retirement(before: &State, version: &Version, command: &Command) {
     let Command::FinishAttempt(finish) = command else {
         assert!(matches!(command, Command::CreateRevocation(_)), "{command:?} killed {version:?}");
         return;
@@ -161,7 +161,7 @@ fn check_death(before: &State, version: &Version, command: &Command) {
     let Job::Rotation(id) = finish.job else { panic!("a grant killed {version:?}") };
     let rotation = before.rotations().get(&id).unwrap();
     if rotation.stage == RotationStage::Rollback {
-        assert_eq!(rotation.to, Some(version.number), "only the candidate dies on the way back");
+        assert_eq!(rotation.to, Some(version.number), "a rollback ends only the candidate");
         return;
     }
     assert!(rotation.retiring.contains(&version.number));
@@ -199,13 +199,13 @@ fn check_rotations(before: &State, after: &State) {
             assert_eq!(Some(attempt.step), JobProcess::step(new));
         }
         // One candidate for one run: another one only after the first was revoked.
-        if let Some(was) = old.and_then(|row| row.to)
-            && new.to != Some(was)
+        if let Some(old_candidate) = old.and_then(|row| row.to)
+            && new.to != Some(old_candidate)
             && !new.is_reverted()
             && !old.is_some_and(Rotation::is_reverted)
         {
-            let was = after.versions().get(&(new.credential.clone(), was)).unwrap();
-            assert!(!was.state.is_live(), "a second candidate while {was:?}");
+            let old_candidate = after.versions().get(&(new.credential.clone(), old_candidate)).unwrap();
+            assert!(!old_candidate.state.is_live(), "a second candidate while {old_candidate:?}");
         }
     }
 }
@@ -239,19 +239,19 @@ fn check_grants(before: &State, after: &State) {
     }
 }
 
-/// What was revoked stays so, until its time was over long ago.
+/// A revoked certificate stays revoked at least until it expires.
 fn check_certificates(before: &State, after: &State) {
     for serial in before.revoked_serials() {
         let row = before.certificates().get(serial).expect("a row of the same table");
         let is_over = row.expires.is_some_and(|end| end < after.now());
-        assert!(is_over || after.revoked_serials().any(|other| other == serial), "{serial} is good again");
+        assert!(is_over || after.revoked_serials().any(|other| other == serial), "{serial} is no longer revoked");
     }
     assert!(before.revoked_nodes().iter().all(|(node, row)| after.revoked_nodes().get(node) == Some(row)));
 }
 
 fn check_grant(state: &State, grant: &Grant) {
-    let over = grant.expires.is_some_and(|end| end <= state.now());
-    assert!(!(over && grant.is_live(state.now())), "{} lives past its end", grant.id);
+    let is_expired = grant.expires.is_some_and(|end| end <= state.now());
+    assert!(!(is_expired && grant.is_live(state.now())), "{} lives past its end", grant.id);
     if grant.stage == GrantStage::Active {
         assert!(
             grant.sealed.is_some() && grant.decided.as_ref().is_some_and(|(by, _)| *by != grant.requester)
@@ -268,12 +268,12 @@ fn check_grant(state: &State, grant: &Grant) {
 fn check_credential(state: &State, credential: &Credential) {
     let name = &credential.name;
     let open = state.rotations().values().filter(|row| row.credential == *name && !row.stage.is_terminal());
-    let (owed, open): (Vec<&Rotation>, Vec<&Rotation>) =
+    let (follow_ups, open): (Vec<&Rotation>, Vec<&Rotation>) =
         open.partition(|row| credential.owed == Some(row.id));
     assert_eq!(
         credential.owed.is_some(),
-        owed.iter().any(|row| row.order == RotationOrder::RevokeOnly),
-        "{owed:?}"
+        follow_ups.iter().any(|row| row.order == RotationOrder::RevokeOnly),
+        "{follow_ups:?}"
     );
     assert!(open.len() <= 1, "two rotations of `{name}` at once");
     assert_eq!(credential.rotation, open.first().map(|row| row.id));
@@ -283,15 +283,15 @@ fn check_credential(state: &State, credential: &Credential) {
         live.iter().filter(|row| row.state == VersionState::Active).map(|row| row.number).collect();
     assert_eq!(active, credential.current.into_iter().collect::<Vec<_>>(), "of `{name}`");
     let Some(rotation) = open.first() else {
-        assert_eq!(live.len(), active.len(), "nobody looks after a live version of `{name}`");
+        assert_eq!(live.len(), active.len(), "no rotation tracks a live version of `{name}`");
         return;
     };
-    let forlorn = live.iter().find(|version| {
+    let orphaned = live.iter().find(|version| {
         let number = version.number;
         let known = [rotation.from, rotation.to, credential.current];
         !known.contains(&Some(number)) && !rotation.retiring.contains(&number)
     });
-    assert!(forlorn.is_none(), "nobody looks after {forlorn:?}: {rotation:?}");
+    assert!(orphaned.is_none(), "the rotation does not track {orphaned:?}: {rotation:?}");
     if rotation.order == RotationOrder::OverlapFirst
         && let Some(from) = rotation.from
     {
@@ -303,6 +303,6 @@ fn check_credential(state: &State, credential: &Credential) {
 fn check_something_logs_in(state: &State, rotation: &Rotation, from: u32) {
     let version = |number| state.versions().get(&(rotation.credential.clone(), number)).unwrap();
     let successor = rotation.to.map(version).filter(|version| version.verified.is_some());
-    let lives = |version: &Version| version.state.is_live();
-    assert!(lives(version(from)) || successor.is_some_and(lives), "nothing logs in during {rotation:?}");
+    let is_live = |version: &Version| version.state.is_live();
+    assert!(is_live(version(from)) || successor.is_some_and(is_live), "nothing logs in during {rotation:?}");
 }

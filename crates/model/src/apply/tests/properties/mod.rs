@@ -1,4 +1,4 @@
-//! Properties: whatever is proposed in whatever order, valid or not, the promises of the model hold.
+//! Property tests: the invariants hold for any sequence of commands, valid or not.
 
 mod invariants;
 mod moves;
@@ -15,7 +15,7 @@ use super::machine::{
 };
 use super::{
     Machine,
-    keys::{NEW, OLD, added, announced},
+    keys::{NEW, OLD, add_data_key, announce_keys},
     name,
 };
 use crate::{
@@ -41,8 +41,8 @@ const MANY_MOVES: usize = 100;
 /// What every case begins with: three credentials of three strategies, one of them without a version yet.
 static BEGINNING: LazyLock<(State, Time)> = LazyLock::new(|| {
     let mut machine = Machine::new();
-    machine.ok(added(1));
-    machine.ok(announced(1, &[OLD, NEW]));
+    machine.ok(add_data_key(1));
+    machine.ok(announce_keys(1, &[OLD, NEW]));
     machine.ok(identity("orders"));
     machine.ok(keyed(target("db").into(), 1));
     machine.ok(PutStore { name: name("files"), kind: "file".into(), params: [].into(), access: None });
@@ -89,11 +89,11 @@ proptest! {
     #![proptest_config(property_config(CASES / 2))]
 
     #[test]
-    fn no_sequence_of_commands_breaks_a_promise(moves in sequences()) {
+    fn no_sequence_of_commands_breaks_an_invariant(moves in sequences()) {
         let (mut state, mut now) = BEGINNING.clone();
         let mut before = state.clone();
-        for made in &moves {
-            let stamped = made.command(&state, &mut now);
+        for next_move in &moves {
+            let stamped = next_move.command(&state, &mut now);
             let outcome = state.apply(&stamped);
             invariants::check(&before, &state, &stamped, &outcome);
             before = state.clone();
@@ -109,8 +109,8 @@ proptest! {
         let (mut leader, mut now) = BEGINNING.clone();
         let mut follower = leader.clone();
         let mut disk: Vec<RowRecord> = leader.records().collect();
-        for (step, made) in moves.iter().enumerate() {
-            let stamped = made.command(&leader, &mut now);
+        for (step, next_move) in moves.iter().enumerate() {
+            let stamped = next_move.command(&leader, &mut now);
             let outcome = leader.apply(&stamped);
             disk.extend(leader.drain_changes());
 
@@ -143,7 +143,7 @@ fn load(records: impl Iterator<Item = RowRecord>) -> State {
     State::load(records.map(Ok::<_, LoadError>)).unwrap()
 }
 
-/// The moves must lead somewhere, or the properties above say nothing.
+/// The properties above are meaningful only if the moves reach most states.
 #[test]
 fn the_moves_reach_every_stage_and_most_refusals() {
     use std::collections::BTreeSet;
@@ -154,8 +154,8 @@ fn the_moves_reach_every_stage_and_most_refusals() {
     for _ in 0..150 {
         let moves: Vec<Move> = strategy.new_tree(&mut runner).unwrap().current();
         let (mut state, mut now) = BEGINNING.clone();
-        for made in &moves {
-            let (before, stamped) = (state.clone(), made.command(&state, &mut now));
+        for next_move in &moves {
+            let (before, stamped) = (state.clone(), next_move.command(&state, &mut now));
             let outcome = state.apply(&stamped);
             invariants::check(&before, &state, &stamped, &outcome);
             match outcome {

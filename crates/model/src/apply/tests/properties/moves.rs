@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use proptest::prelude::*;
 
 use super::super::{
-    keys::{NEW, OLD, added, announced, resealed, rewrapped, under},
+    keys::{NEW, OLD, add_data_key, announce_keys, reseal_values, rewrap_keys, sealed_under},
     machine::{
         adopt, alternating, begin, consumer, credential, failed, identity, overlapping, prepared_for, probed,
         revoke, schedule, sealed, single, still_live, target, unknown,
@@ -40,7 +40,7 @@ use crate::{
     time::{Span, Time},
 };
 
-/// One move: a kind and three numbers that say more.
+/// One move: a kind and three parameters.
 #[derive(Clone, Debug)]
 pub(super) struct Move {
     kind: u8,
@@ -53,9 +53,9 @@ pub(super) fn any() -> impl Strategy<Value = Move> {
     (0_u8..100, any_byte(), any_byte(), any_byte()).prop_map(|(kind, a, b, c)| Move { kind, a, b, c })
 }
 
-/// Mostly work on what is under way, so that long ways are gone to their end.
+/// Mostly moves that advance open jobs, so that long processes run to completion.
 pub(super) fn diligent() -> impl Strategy<Value = Move> {
-    prop_oneof![2 => any(), 3 => any().prop_map(|made| Move { kind: 0, ..made })]
+    prop_oneof![2 => any(), 3 => any().prop_map(|base| Move { kind: 0, ..base })]
 }
 
 fn any_byte() -> impl Strategy<Value = u8> {
@@ -72,7 +72,7 @@ const CLASSES: [FailureClass; 5] = [
     FailureClass::Permanent,
 ];
 const LIVENESS: [Liveness; 4] = [Liveness::Live, Liveness::Refused, Liveness::Absent, Liveness::Unknown];
-const STANDINGS: [PlaceStatus; 4] =
+const PLACE_STATUSES: [PlaceStatus; 4] =
     [PlaceStatus::Works, PlaceStatus::Refused, PlaceStatus::NotReached, PlaceStatus::CannotBeAsked];
 const PEOPLE: [&str; 3] = ["alice", "bob", "carol"];
 
@@ -91,7 +91,7 @@ const SERIALS: [&str; 4] = ["a1", "a2", "a3", "a4"];
 const CONSUMERS: [&str; 4] = ["edge", "core", "edge", "far"];
 
 impl Move {
-    /// The command, stamped; moves the clock on where that belongs to it.
+    /// Builds the stamped command, and advances the clock if the move requires it.
     pub(super) fn command(&self, state: &State, now: &mut Time) -> StampedCommand {
         let actor = pick(&PEOPLE, self.c).to_owned();
         let command = match self.kind {
@@ -133,7 +133,7 @@ impl Move {
         StampedCommand { at: *now, actor, command }
     }
 
-    /// Drives what is owed: begins it, waits for it, or reports an outcome, now and then a wrong one.
+    /// Begins, waits for or finishes a pending step, occasionally with invalid input.
     fn work(&self, state: &State, now: &mut Time) -> Command {
         let open: Vec<Job> = state.open_jobs().filter(|job| state.pending_step(*job).is_some()).collect();
         if open.is_empty() {
@@ -169,7 +169,7 @@ impl Move {
                 Step::Probe => probed(pick(&LIVENESS, self.a)),
                 Step::ProveRefused if self.c.is_multiple_of(5) => still_live(),
                 Step::Verify | Step::Sever | Step::ProveRefused if self.c.is_multiple_of(3) => {
-                    self.seen(state, job)
+                    self.observed(state, job)
                 }
                 Step::Watch if self.c.is_multiple_of(3) => {
                     StepOutcome::InUse { by: "somebody".into(), retry_after: wait }
@@ -187,16 +187,16 @@ impl Move {
         }
     }
 
-    /// How each version of a rotation stands at two places.
-    fn seen(&self, state: &State, job: Job) -> StepOutcome {
+    /// The status of each version of a rotation at two places.
+    fn observed(&self, state: &State, job: Job) -> StepOutcome {
         let Job::Rotation(id) = job else { return StepOutcome::Done { note: String::new() } };
         let rotation = state.rotations().get(&id).unwrap();
-        let at = |version: &u32, place: &str, found| VersionObservation {
+        let observation = |version: &u32, place: &str, found| VersionObservation {
             version: *version,
             at: PlaceObservation { place: place.into(), found, note: String::new() },
         };
         let places = rotation.retiring.iter().chain(&rotation.to).flat_map(|version| {
-            [at(version, "a", PlaceStatus::Refused), at(version, "b", pick(&STANDINGS, self.a))]
+            [observation(version, "a", PlaceStatus::Refused), observation(version, "b", pick(&PLACE_STATUSES, self.a))]
         });
         StepOutcome::Seen { note: String::new(), places: places.collect() }
     }
@@ -212,13 +212,13 @@ impl Move {
     }
 
     fn declare(&self, state: &State) -> Command {
-        let pair = pick(&["orders", "billing", "fresh"], self.b);
-        let place = pick(&["db", "cache", "spare"], self.b);
+        let identity_name = pick(&["orders", "billing", "fresh"], self.b);
+        let target_name = pick(&["db", "cache", "spare"], self.b);
         match self.a % 16 {
-            0 => PutIdentity { owner: pick(&["ann", ""], self.c).into(), ..identity(pair) }.into(),
-            1 => RemoveIdentity { name: pair.parse().unwrap() }.into(),
-            2 => PutTarget { admin: None, break_glass_roles: roles(self.c), ..target(place) }.into(),
-            3 => RemoveTarget { name: place.parse().unwrap() }.into(),
+            0 => PutIdentity { owner: pick(&["ann", ""], self.c).into(), ..identity(identity_name) }.into(),
+            1 => RemoveIdentity { name: identity_name.parse().unwrap() }.into(),
+            2 => PutTarget { admin: None, break_glass_roles: roles(self.c), ..target(target_name) }.into(),
+            3 => RemoveTarget { name: target_name.parse().unwrap() }.into(),
             4 => {
                 let kind = pick(&["file", "file", "other"], self.c).into();
                 let name = chosen(&["files", "more"], self.b);
@@ -234,7 +234,7 @@ impl Move {
             14 if self.c.is_multiple_of(2) => self.defer(state),
             14 => ResumeSchedule { name: chosen(&SCHEDULES, self.b) }.into(),
             _ if self.c.is_multiple_of(2) => self.notify(state),
-            _ => PutTarget { break_glass_roles: roles(0), ..target(place) }.into(),
+            _ => PutTarget { break_glass_roles: roles(0), ..target(target_name) }.into(),
         }
     }
 
@@ -279,7 +279,7 @@ impl Move {
     }
 
     fn put_credential(&self) -> PutCredential {
-        let (text, strategy, at) = pick(
+        let (text, strategy, target_name) = pick(
             &[
                 ("a", alternating(), "db"),
                 ("b", single(), "cache"),
@@ -300,7 +300,7 @@ impl Move {
         };
         let adopt = (self.c % 4 == 3).then(|| adopt(&strategy));
         let owner = if text == "c" { "billing" } else { "orders" };
-        let (identity, target) = (owner.parse().unwrap(), at.parse().unwrap());
+        let (identity, target) = (owner.parse().unwrap(), target_name.parse().unwrap());
         let put = PutCredential { identity, target, stores, adopt, ..credential(text, strategy) };
         if self.c % 16 != 7 {
             return put;
@@ -476,37 +476,37 @@ fn grant(state: &State, number: u8) -> GrantId {
     GrantId(newest.saturating_sub(u64::from(number % 3)))
 }
 
-/// The command with everything in it sealed under `key`; what it is that is sealed stays the same.
+/// Reseals every secret in the command under `key`, keeping the contents.
 pub(super) fn keyed(command: Command, key: u32) -> Command {
-    let anew = |sealed: &Ciphertext| under(key, sealed.as_bytes().last().copied().unwrap_or_default());
+    let reseal = |sealed: &Ciphertext| sealed_under(key, sealed.as_bytes().last().copied().unwrap_or_default());
     let mut command = command;
     if let Command::PutTarget(put) = &mut command {
-        put.admin = put.admin.as_ref().map(anew);
+        put.admin = put.admin.as_ref().map(reseal);
     }
     if let Command::PutStore(put) = &mut command {
-        put.access = put.access.as_ref().map(anew);
+        put.access = put.access.as_ref().map(reseal);
     }
     if let Command::PutNotification(put) = &mut command {
-        put.access = put.access.as_ref().map(anew);
+        put.access = put.access.as_ref().map(reseal);
     }
     if let Command::ChangeStream(ChangeStream { change: StreamChange::Put(settings), .. }) = &mut command
         && let StreamDelivery::Push { authorization, .. } = &mut settings.delivery
     {
-        *authorization = authorization.as_ref().map(anew);
+        *authorization = authorization.as_ref().map(reseal);
     }
     if let Command::AddSigningKey(add) = &mut command {
-        add.sealed = anew(&add.sealed);
+        add.sealed = reseal(&add.sealed);
     }
     if let Command::PutCredential(PutCredential { adopt: Some(adopt), .. }) = &mut command {
-        adopt.sealed = anew(&adopt.sealed);
+        adopt.sealed = reseal(&adopt.sealed);
     }
     if let Command::ConfirmStep(ConfirmStep { sealed: Some(sealed), .. }) = &mut command {
-        *sealed = anew(sealed);
+        *sealed = reseal(sealed);
     }
     if let Command::FinishAttempt(FinishAttempt { outcome: StepOutcome::Prepared { sealed, .. }, .. }) =
         &mut command
     {
-        *sealed = anew(sealed);
+        *sealed = reseal(sealed);
     }
     command
 }

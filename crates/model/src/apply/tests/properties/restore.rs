@@ -1,4 +1,4 @@
-//! Backups: whatever has happened, and whenever the backup was taken, with the ledger nothing dead comes back.
+//! Restores: for any history and backup point, the ledger prevents revoked access from coming back.
 
 use fuzzing::property_config;
 use proptest::prelude::*;
@@ -15,15 +15,15 @@ use crate::{
     time::{Span, Time},
 };
 
-pub(super) fn how(at: Time) -> RestoreParams {
-    let seen = FeedRecord::default();
+pub(super) fn restore_params(at: Time) -> RestoreParams {
+    let consumer_records = FeedRecord::default();
     RestoreParams {
         at,
         by: "operator".into(),
         backup_at: at,
         accepted_loss: None,
         skipped_revisions: 0,
-        consumer_records: seen,
+        consumer_records,
     }
 }
 
@@ -32,11 +32,11 @@ pub(super) fn history(moves: &[Move], cut: usize) -> (State, State, Vec<LedgerEn
     let (mut state, mut now) = BEGINNING.clone();
     state.drain_ledger();
     let (mut backup, mut entries) = (state.clone(), Vec::new());
-    for (step, made) in moves.iter().enumerate() {
+    for (step, next_move) in moves.iter().enumerate() {
         if step == cut {
             (backup, entries) = (load(state.records()), Vec::new());
         }
-        let stamped = made.command(&state, &mut now);
+        let stamped = next_move.command(&state, &mut now);
         drop(state.apply(&stamped));
         entries.extend(state.drain_ledger());
     }
@@ -46,32 +46,32 @@ pub(super) fn history(moves: &[Move], cut: usize) -> (State, State, Vec<LedgerEn
 
 fn restored(mut backup: State, entries: &[LedgerEntry], now: Time) -> State {
     let entries = entries.iter().cloned().map(Ok::<_, LedgerChainError>);
-    backup.restore(entries, &how(now)).unwrap();
+    backup.restore(entries, &restore_params(now)).unwrap();
     backup
 }
 
 fn load_in_parts(state: &State, size: usize) -> State {
     let records: Vec<_> = state.records().collect();
-    let mut loading = StateLoader::default();
-    for some in records.chunks(size) {
+    let mut loader = StateLoader::default();
+    for chunk in records.chunks(size) {
         let mut part = StatePart::default();
-        some.iter().try_for_each(|record| part.add_record(record.into())).unwrap();
-        loading.merge_part(part);
+        chunk.iter().try_for_each(|record| part.add_record(record.into())).unwrap();
+        loader.merge_part(part);
     }
-    loading.finish()
+    loader.finish()
 }
 
 proptest! {
     #![proptest_config(property_config(400))]
 
     #[test]
-    fn nothing_dead_comes_back_from_a_backup_and_a_ledger(
+    fn a_restore_with_the_ledger_revives_nothing(
         moves in sequences(), cut in any::<prop::sample::Index>(),
     ) {
         let (truth, backup, entries, now) = history(&moves, cut.index(moves.len()));
         let mut state = restored(backup.clone(), &entries, now);
         check_versions(&truth, &state);
-        check_the_rest(&truth, &backup, &state);
+        check_other_tables(&truth, &backup, &state);
         state.assert_derived();
         // A node that starts while nothing may fire, and reads its state piece by piece.
         load_in_parts(&state, 5).assert_derived();
@@ -82,7 +82,7 @@ proptest! {
         follow.iter().try_fold(last, |head, entry| entry.verify_after(head).map(|()| entry.head())).unwrap();
         prop_assert_eq!(state.ledger_head(), follow.last().unwrap().head(), "the mark is the last entry");
 
-        // Nothing fires, and once it may, the promises of the model hold as ever.
+        // No timer fires until the restore is confirmed, and the invariants hold throughout.
         let far = now.plus(Span::days(400));
         prop_assert!(state.collect_ready_work(NodeId(1), far).iter().all(|work| work.step.is_check_only()));
         for command in [Tick {}.into(), ConfirmRestore { reason: "looked at".into() }.into(), Command::from(Tick {})] {
@@ -105,14 +105,14 @@ proptest! {
     ) {
         let (_, mut backup, mut entries, now) = history(&moves, cut.index(moves.len()));
         if entries.len() > 1 {
-            // The last one: nothing behind it tells that it is gone.
+            // Skip the last entry, because no later entry would reveal that it is missing.
             let which = which.index(entries.len() - 1);
             if changed {
                 entries[which].body[0] ^= 1;
             } else {
                 entries.remove(which);
             }
-            let refused = backup.restore(entries.into_iter().map(Ok::<_, LedgerChainError>), &how(now));
+            let refused = backup.restore(entries.into_iter().map(Ok::<_, LedgerChainError>), &restore_params(now));
             prop_assert!(refused.is_err());
         }
     }
@@ -128,58 +128,58 @@ fn check_versions(truth: &State, state: &State) {
         );
     }
     for credential in state.credentials().values() {
-        let now = truth.credentials().get(&credential.name).unwrap();
+        let expected = truth.credentials().get(&credential.name).unwrap();
         assert!(
-            credential.current.is_none() || credential.current == now.current,
+            credential.current.is_none() || credential.current == expected.current,
             "of `{}`",
             credential.name
         );
         let lost = state.lost().get(&credential.name).map(|lost| lost.version);
-        assert_eq!(credential.current.or(lost), now.current, "what is lost is said to be");
-        let active = state.versions_of(&credential.name).filter(|it| it.state == VersionState::Active);
-        let active: Vec<u32> = active.map(|it| it.number).collect();
+        assert_eq!(credential.current.or(lost), expected.current, "a lost version is recorded as lost");
+        let active = state.versions_of(&credential.name).filter(|version| version.state == VersionState::Active);
+        let active: Vec<u32> = active.map(|version| version.number).collect();
         assert_eq!(active, credential.current.into_iter().collect::<Vec<_>>());
     }
 }
 
-fn check_the_rest(truth: &State, backup: &State, state: &State) {
+fn check_other_tables(truth: &State, backup: &State, state: &State) {
     for (id, _) in truth.grants().iter().filter(|(_, grant)| grant.ended.is_some()) {
         let known = state.grants().get(id).unwrap();
         assert!(known.stage >= GrantStage::Retire && known.ended.is_some(), "{id} has come back to life");
     }
     for (name, token) in truth.tokens().iter().filter(|(_, token)| token.revoked.is_some()) {
-        assert!(state.tokens().get(name).is_none_or(|it| it.revoked.is_some()), "`{name}`: {token:?}");
+        assert!(state.tokens().get(name).is_none_or(|restored| restored.revoked.is_some()), "`{name}`: {token:?}");
     }
     assert!(truth.departures().iter().eq(state.departures().iter()), "departures");
     assert!(truth.directory_users().iter().eq(state.directory_users().iter()), "directory users");
     assert!(truth.revocations().iter().eq(state.revocations().iter()), "revocations and holds");
-    gone(truth.identities(), backup.identities(), state.identities());
-    gone(truth.targets(), backup.targets(), state.targets());
-    gone(truth.credentials(), backup.credentials(), state.credentials());
-    gone(truth.schedules(), backup.schedules(), state.schedules());
-    gone(truth.freezes(), backup.freezes(), state.freezes());
-    gone(truth.consumers(), backup.consumers(), state.consumers());
+    check_removed(truth.identities(), backup.identities(), state.identities());
+    check_removed(truth.targets(), backup.targets(), state.targets());
+    check_removed(truth.credentials(), backup.credentials(), state.credentials());
+    check_removed(truth.schedules(), backup.schedules(), state.schedules());
+    check_removed(truth.freezes(), backup.freezes(), state.freezes());
+    check_removed(truth.consumers(), backup.consumers(), state.consumers());
 
-    assert_eq!(state.revision(), truth.revision(), "the feed goes on where it was");
+    assert_eq!(state.revision(), truth.revision(), "the feed continues at the same revision");
     assert!(truth.now() <= state.now());
     assert!(
         truth
             .events()
             .iter()
-            .map(|(at, it)| (at, &it.about, it.kind))
-            .eq(state.events().iter().map(|(at, it)| (at, &it.about, it.kind)))
+            .map(|(revision, event)| (revision, &event.about, event.kind))
+            .eq(state.events().iter().map(|(revision, event)| (revision, &event.about, event.kind)))
     );
-    for (name, now) in truth.consumers().iter() {
+    for (name, expected) in truth.consumers().iter() {
         let Some(row) = state.consumers().get(name) else { continue };
-        if backup.consumers().get(name).is_some_and(|old| old.since == now.since) {
-            assert!(now.delivered <= row.delivered, "a cursor of `{name}` went back");
-            assert!(now.received.cursor() <= row.received.cursor());
-            assert!(now.enforced.cursor() <= row.enforced.cursor());
+        if backup.consumers().get(name).is_some_and(|old| old.since == expected.since) {
+            assert!(expected.delivered <= row.delivered, "a cursor of `{name}` went back");
+            assert!(expected.received.cursor() <= row.received.cursor());
+            assert!(expected.enforced.cursor() <= row.enforced.cursor());
         }
     }
 }
 
-fn gone<V: Row<Key: std::fmt::Display>>(truth: &Table<V>, backup: &Table<V>, state: &Table<V>) {
+fn check_removed<V: Row<Key: std::fmt::Display>>(truth: &Table<V>, backup: &Table<V>, state: &Table<V>) {
     for (name, _) in backup.iter().filter(|(name, _)| !truth.contains(name)) {
         assert!(!state.contains(name), "`{name}` was removed");
     }

@@ -8,7 +8,7 @@ use proptest::prelude::*;
 use super::{
     invariants,
     moves::Move,
-    restore::{history, how},
+    restore::{history, restore_params},
     sequences,
 };
 use crate::{
@@ -20,13 +20,13 @@ use crate::{
     time::Span,
 };
 
-/// What has come to pass, what the backup holds, the entries of a ledger that ends early, and the revision it ends at.
+/// The true state, the backup, a truncated ledger, and the last revision that those two know.
 struct Scene {
     truth: State,
     backup: State,
     entries: Vec<LedgerEntry>,
     known: u64,
-    how: RestoreParams,
+    params: RestoreParams,
 }
 
 fn scene(moves: &[Move], cut: usize, end: prop::sample::Index) -> Scene {
@@ -37,21 +37,21 @@ fn scene(moves: &[Move], cut: usize, end: prop::sample::Index) -> Scene {
         Some(event.revision)
     });
     let known = reported.next_back().unwrap_or_default().max(backup.revision());
-    Scene { truth, backup, entries, known, how: how(now) }
+    Scene { truth, backup, entries, known, params: restore_params(now) }
 }
 
 impl Scene {
-    fn restore(&self, seen: FeedRecord) -> (State, u64) {
+    fn restore(&self, records: FeedRecord) -> (State, u64) {
         let mut state = self.backup.clone();
         let entries = self.entries.iter().cloned().map(Ok::<_, LedgerChainError>);
         let summary =
-            state.restore(entries, &RestoreParams { consumer_records: seen, ..self.how.clone() }).unwrap();
+            state.restore(entries, &RestoreParams { consumer_records: records, ..self.params.clone() }).unwrap();
         (state, summary.from_consumers)
     }
 }
 
 impl Scene {
-    /// The versions that are over by the backup and the ledger alone.
+    /// The versions that have ended according to the backup and the ledger alone.
     fn dead(&self) -> BTreeSet<(CredentialName, u32)> {
         let mut states: BTreeMap<_, _> =
             self.backup.versions().iter().map(|(key, row)| (key.clone(), row.state)).collect();
@@ -64,42 +64,42 @@ impl Scene {
     }
 }
 
-fn all(truth: &State) -> FeedRecord {
-    let mut seen = FeedRecord::default();
-    truth.events().values().for_each(|event| seen.add_event(event.clone()).unwrap());
-    seen
+fn full_feed_record(truth: &State) -> FeedRecord {
+    let mut records = FeedRecord::default();
+    truth.events().values().for_each(|event| records.add_event(event.clone()).unwrap());
+    records
 }
 
 proptest! {
     #![proptest_config(property_config(300))]
 
     #[test]
-    fn what_a_consumer_was_told_is_dead_stays_dead(
+    fn a_revocation_recorded_by_a_consumer_survives_a_restore(
         moves in sequences(), cut in any::<prop::sample::Index>(), end in any::<prop::sample::Index>(),
     ) {
         let scene = scene(&moves, cut.index(moves.len()), end);
-        let seen = all(&scene.truth);
-        prop_assert_eq!(seen.complete_up_to(scene.known), scene.truth.revision());
-        let (mut state, reported) = scene.restore(seen);
+        let records = full_feed_record(&scene.truth);
+        prop_assert_eq!(records.complete_up_to(scene.known), scene.truth.revision());
+        let (mut state, reported) = scene.restore(records);
         prop_assert_eq!(reported, scene.truth.revision() - scene.known);
         prop_assert_eq!(state.revision(), scene.truth.revision());
-        check_deaths(&scene.truth, &state);
+        check_revocations(&scene.truth, &state);
         state.assert_derived();
         prop_assert!(audit::verify_audit_chain(state.audit().values(), state.audit_head()).is_ok());
 
-        // What only the consumer knew stands in the ledger from now on, and the next restore carries it out.
+        // The consumer's records are now in the ledger, so the next restore applies them too.
         let last = scene.entries.last().map_or(scene.backup.ledger_head(), LedgerEntry::head);
         let stated = state.drain_ledger();
         stated.iter().try_fold(last, |head, entry| entry.verify_after(head).map(|()| entry.head())).unwrap();
         let longer = scene.entries.iter().chain(&stated).cloned().map(Ok::<_, LedgerChainError>);
-        let mut again = scene.backup.clone();
-        again.restore(longer, &scene.how).unwrap();
-        check_deaths(&scene.truth, &again);
-        prop_assert_eq!(again.revision(), scene.truth.revision());
+        let mut restored_again = scene.backup.clone();
+        restored_again.restore(longer, &scene.params).unwrap();
+        check_revocations(&scene.truth, &restored_again);
+        prop_assert_eq!(restored_again.revision(), scene.truth.revision());
 
         let before = state.clone();
         let command = ConfirmRestore { reason: "looked at".into() }.into();
-        let stamped = StampedCommand { at: scene.how.at.plus(Span::minutes(1)), actor: "bob".into(), command };
+        let stamped = StampedCommand { at: scene.params.at.plus(Span::minutes(1)), actor: "bob".into(), command };
         let outcome = state.apply(&stamped);
         prop_assert!(outcome.is_ok());
         invariants::check(&before, &state, &stamped, &outcome);
@@ -107,7 +107,7 @@ proptest! {
     }
 
     #[test]
-    fn a_ledger_that_ends_in_the_midst_of_a_command_kills_whatever_it_tells_the_death_of(
+    fn a_ledger_truncated_mid_command_still_applies_its_revocation_events(
         moves in sequences(), cut in any::<prop::sample::Index>(), end in any::<prop::sample::Index>(),
     ) {
         let scene = scene(&moves, cut.index(moves.len()), end);
@@ -121,18 +121,18 @@ proptest! {
         state.assert_derived();
         let before = state.clone();
         let command = ConfirmRestore { reason: "looked at".into() }.into();
-        let stamped = StampedCommand { at: scene.how.at.plus(Span::minutes(1)), actor: "bob".into(), command };
+        let stamped = StampedCommand { at: scene.params.at.plus(Span::minutes(1)), actor: "bob".into(), command };
         let outcome = state.apply(&stamped);
         invariants::check(&before, &state, &stamped, &outcome);
     }
 
     #[test]
-    fn the_word_of_a_consumer_brings_nothing_to_life(
+    fn consumer_records_cannot_revive_a_version(
         moves in sequences(), cut in any::<prop::sample::Index>(), end in any::<prop::sample::Index>(),
     ) {
         let scene = scene(&moves, cut.index(moves.len()), end);
         let (without, _) = scene.restore(FeedRecord::default());
-        let mut lies = FeedRecord::default();
+        let mut forged = FeedRecord::default();
         let mut revision = scene.known;
         for version in without.versions().values() {
             let credential = version.credential.clone();
@@ -140,15 +140,15 @@ proptest! {
             for kind in [EventKind::CredentialRotated, EventKind::CredentialRestored, EventKind::HoldLifted] {
                 revision += 1;
                 let target = "pg-main".parse().unwrap();
-                let (at, deadline) = (scene.how.at, scene.how.at);
+                let (at, deadline) = (scene.params.at, scene.params.at);
                 let reason = ReasonCode::Superseded;
                 let about = about.clone();
-                lies.add_event(Event { revision, at, kind, about, target, reason, revocation: None, deadline, escalated: false })
+                forged.add_event(Event { revision, at, kind, about, target, reason, revocation: None, deadline, escalated: false })
                     .unwrap();
             }
-            lies.add_snapshot(revision, [((credential, version.number), RecordedState::Active)].into()).unwrap();
+            forged.add_snapshot(revision, [((credential, version.number), RecordedState::Active)].into()).unwrap();
         }
-        let (state, _) = scene.restore(lies);
+        let (state, _) = scene.restore(forged);
         for key in scene.dead() {
             prop_assert!(!state.versions().get(&key).unwrap().state.is_live(), "{key:?} has come back to life");
         }
@@ -159,7 +159,7 @@ proptest! {
     }
 }
 
-fn check_deaths(truth: &State, state: &State) {
+fn check_revocations(truth: &State, state: &State) {
     for event in truth.events().values() {
         let is_hold = event.reason == ReasonCode::Hold;
         match &event.about {

@@ -38,13 +38,13 @@ fn replaced(machine: &Machine) -> Option<u32> {
 }
 
 #[test]
-fn a_gate_closes_its_connections_at_overlap_max_and_the_rotation_goes_on() {
+fn a_gate_closes_its_connections_at_overlap_max_and_the_rotation_continues() {
     let (mut machine, id) = draining(Level::FOURTH, &[]);
     assert_eq!((overdue(&machine), replaced(&machine)), (vec![], Some(1)));
     machine.wait(OVERLAP_MAX);
     assert_eq!((machine.stage(id), overdue(&machine)), (RotationStage::Drain, vec![1]));
     machine.enforce("edge", 1);
-    assert_eq!(machine.run(id)[0], Step::Watch, "the target is still asked who uses the old login");
+    assert_eq!(machine.run(id)[0], Step::Watch, "the target is still checked for users of the old login");
     assert_eq!(
         (machine.stage(id), overdue(&machine), replaced(&machine)),
         (RotationStage::Settled, vec![], None)
@@ -70,7 +70,7 @@ fn a_silent_gate_extends_each_overlap_once() {
 #[test]
 fn the_overlap_is_not_extended_where_closing_connections_cannot_end_it() {
     let mut failed = draining(Level::FOURTH, &[]);
-    failed.0.answer("edge", Receipt::Failed { detail: "no pg_hba.conf entry".into() }, &[(1, 1)]);
+    failed.0.send_receipt("edge", Receipt::Failed { detail: "no pg_hba.conf entry".into() }, &[(1, 1)]);
     for (mut machine, id) in [failed, draining(Level::FOURTH, &["core"]), draining(Level::THIRD, &[])] {
         machine.wait(OVERLAP_MAX);
         assert_eq!(machine.stage(id), RotationStage::Quarantined);

@@ -3,7 +3,7 @@
 use crate::apply::tests::{
     Machine,
     calls::{group, machine, segment, summary},
-    lease::{ask, by_task, done, issue, lease, make},
+    lease::{issue_lease, end_task, done, issue, lease, create_login},
     name,
 };
 use crate::{
@@ -32,12 +32,12 @@ fn the_measurement_waits_briefly_for_the_last_calls_of_a_gate() {
 #[test]
 fn a_lease_that_no_gate_holds_has_no_gate_evidence() {
     let mut machine = crate::apply::tests::lease::machine();
-    let direct = ask(&mut machine, issue("direct"));
+    let direct = issue_lease(&mut machine, issue("direct"));
     assert_eq!(machine.state.gate_evidence(&lease(&machine, direct)), None);
 }
 
 #[test]
-fn only_what_certainly_ran_with_this_login_counts_as_run() {
+fn only_requests_that_certainly_ran_with_this_login_are_counted() {
     let mut machine = machine();
     let first = refused_lease(&mut machine, "t");
     let groups = vec![
@@ -50,25 +50,25 @@ fn only_what_certainly_ran_with_this_login_counts_as_run() {
         group("", CallOutcome::Passed, ""),
     ];
     commit(&mut machine, 1, first, groups, 0);
-    let found = evidence(&machine, first);
-    let requests: Vec<_> = found.requests.iter().map(|it| (it.text.as_deref(), it.runs)).collect();
+    let first_evidence = evidence(&machine, first);
+    let requests: Vec<_> = first_evidence.requests.iter().map(|request| (request.text.as_deref(), request.runs)).collect();
     let known = [(Some("done"), 3), (Some("cut with rows"), 1), (Some("failed"), 0)];
     assert_eq!(requests, [known, [(None, 1), (None, 1), (None, 0)]].concat());
-    assert_eq!(found.gap, None);
+    assert_eq!(first_evidence.gap, None);
 
     let second = refused_lease(&mut machine, "t");
     commit(&mut machine, 2, second, Vec::new(), 1);
     let shared = evidence(&machine, second);
-    assert_eq!(shared.requests.iter().map(|it| it.runs).collect::<Vec<_>>(), [0; 6]);
+    assert_eq!(shared.requests.iter().map(|request| request.runs).collect::<Vec<_>>(), [0; 6]);
     assert!(shared.gap.unwrap().contains("lists only"));
 }
 
 /// A lease of the gate that is proven to be refused, and not yet removed.
 fn refused_lease(machine: &mut Machine, task: &str) -> GrantId {
-    let id = ask(machine, IssueLease { gate: Some(name("gate")), ..issue(task) });
-    make(machine, id);
+    let id = issue_lease(machine, IssueLease { gate: Some(name("gate")), ..issue(task) });
+    create_login(machine, id);
     machine.ok(RevealLease { id });
-    machine.ok(by_task(task));
+    machine.ok(end_task(task));
     for step in [Step::Retire, Step::Sever, Step::ProveRefused] {
         machine.attempt(Job::Grant(id), step, done());
     }
@@ -80,8 +80,8 @@ fn commit(machine: &mut Machine, number: u8, id: GrantId, requests: Vec<CallGrou
     let count = |is_refused| -> u64 {
         requests
             .iter()
-            .filter(|it| (it.outcome == CallOutcome::Refused) == is_refused)
-            .map(|it| it.count)
+            .filter(|request| (request.outcome == CallOutcome::Refused) == is_refused)
+            .map(|request| request.count)
             .sum()
     };
     let totals = CallTotals { done: count(false) + unlisted, refused: count(true), ..CallTotals::default() };

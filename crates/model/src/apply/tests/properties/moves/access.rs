@@ -5,22 +5,22 @@ use super::*;
 impl Move {
     pub(super) fn break_glass(&self, state: &State) -> Command {
         let (id, reason) = (grant(state, self.b), "why".to_owned());
-        let tried = state.sealed_envelope(id).map(|(_, envelope)| envelope.tried);
+        let tested_at = state.sealed_envelope(id).map(|(_, envelope)| envelope.tried);
         match self.a % 12 {
             0 if self.c.is_multiple_of(3) && state.level() >= Level::THIRD => {
                 crate::apply::tests::envelope::seal().into()
             }
-            1 | 2 | 7 if tried.is_ok() => crate::command::PrintEnvelope { id }.into(),
-            3 if tried.is_ok() => {
+            1 | 2 | 7 if tested_at.is_ok() => crate::command::PrintEnvelope { id }.into(),
+            3 if tested_at.is_ok() => {
                 crate::command::DrillEnvelope { id, has_passed: self.c.is_multiple_of(2) }.into()
             }
-            8 if tried.is_ok() && state.level() >= Level::FOURTH && self.c.is_multiple_of(2) => {
+            8 if tested_at.is_ok() && state.level() >= Level::FOURTH && self.c.is_multiple_of(2) => {
                 let key =
                     crate::process::envelope::ExpiringKey { holder: "dan".into(), expires: state.now() };
                 crate::command::RecordExpiringKey { id, key }.into()
             }
-            4 | 8 if tried.is_ok() => {
-                crate::command::RecordEnvelopeOpening { id, tried: tried.unwrap(), evidence: reason }.into()
+            4 | 8 if tested_at.is_ok() => {
+                crate::command::RecordEnvelopeOpening { id, tried: tested_at.unwrap(), evidence: reason }.into()
             }
             0 => RequestGrant {
                 target: chosen(&["db", "cache"], self.b),
@@ -44,10 +44,10 @@ impl Move {
         let retiring = state.retiring_data_key().map_or(last, |key| key.id);
         let root = state.active_root_key().map_or(OLD, |key| key.id);
         match self.a % 8 {
-            0 => AddDataKey { root, ..added(last + u32::from(!self.b.is_multiple_of(8))) }.into(),
+            0 => AddDataKey { root, ..add_data_key(last + u32::from(!self.b.is_multiple_of(8))) }.into(),
             1..=3 => {
                 let to = state.active_data_key().map_or(last, |key| key.id);
-                let mut reseal = resealed(state, retiring, to);
+                let mut reseal = reseal_values(state, retiring, to);
                 reseal.values.truncate(usize::from(self.b % 16));
                 if let Some(value) = reseal.values.first_mut().filter(|_| self.c.is_multiple_of(8)) {
                     value.was[0] ^= 1;
@@ -57,7 +57,7 @@ impl Move {
             4 | 5 => DestroyDataKey { id: if self.b.is_multiple_of(4) { last } else { retiring } }.into(),
             6 => {
                 let (from, to) = (root, RootKeyId([self.b % 3 + 1; 8]));
-                RewrapDataKeys { from, to, ..rewrapped(state, &[1]) }.into()
+                RewrapDataKeys { from, to, ..rewrap_keys(state, &[1]) }.into()
             }
             _ => {
                 let id = state.leaving_root_key().map_or(OLD, |key| key.id);
@@ -86,9 +86,9 @@ impl Move {
             3 => ReportReachable { nodes: (0..u64::from(self.b % 4)).map(NodeId).collect() }.into(),
             4 if self.c.is_multiple_of(2) => {
                 let held = [OLD, NEW, RootKeyId([3; 8])];
-                announced(u64::from(self.b % 3), &held[usize::from(self.c / 2 % 3)..]).into()
+                announce_keys(u64::from(self.b % 3), &held[usize::from(self.c / 2 % 3)..]).into()
             }
-            4 => AddDataKey { wrapped: vec![1; usize::from(self.c % 3)], ..added(1) }.into(),
+            4 => AddDataKey { wrapped: vec![1; usize::from(self.c % 3)], ..add_data_key(1) }.into(),
             5 => {
                 let (action, object) = ("/x".to_owned(), "y".to_owned());
                 let (actor, code) = ("mallory".to_owned(), "unauthenticated".to_owned());
@@ -102,7 +102,7 @@ impl Move {
             }
             6 => RecordBackupStarted { reason: pick(&["nightly", ""], self.b).into() }.into(),
             7 => ConfirmRestore { reason: "looked at".into() }.into(),
-            8..=10 => self.come_and_go(),
+            8..=10 => self.membership(),
             11 => RecordCertificate {
                 serial: chosen(&SERIALS, self.b),
                 name: chosen(&["ci", "gate"], self.c),
@@ -179,7 +179,7 @@ impl Move {
         }
     }
 
-    fn come_and_go(&self) -> Command {
+    fn membership(&self) -> Command {
         let (token, reason) = (chosen(&["j1", "j2"], self.b), "why".to_owned());
         let (node, highest) = (NodeId(u64::from(self.b % 6)), NodeId(u64::from(self.c % 4)));
         match self.c % 6 {
