@@ -26,8 +26,9 @@ pub fn create_atomically(path: &Path, text: &str) -> io::Result<()> {
     file.write_all(text.as_bytes())?;
     file.sync_all()?;
     // Unlike a rename, a link does not replace a file that exists.
-    fs::hard_link(&temporary, path)?;
+    let linked = fs::hard_link(&temporary, path);
     fs::remove_file(&temporary)?;
+    linked?;
     let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty());
     File::open(dir.unwrap_or(Path::new(".")))?.sync_all()
 }

@@ -311,8 +311,8 @@ mod tests {
         assert!(write_configuration(&layout, &assignment).is_err());
         assert_eq!(
             fs::read_dir(dir.path()).unwrap().count(),
-            2,
-            "the configuration and the temporary file of the failed attempt"
+            1,
+            "the failed attempt leaves no temporary file"
         );
     }
 }
