@@ -96,7 +96,7 @@ pub async fn run(app: &App, verb: ScheduleCommand) -> CommandResult {
     match verb {
         ScheduleCommand::Resource(verb) => return resource::run(app, Kind::Schedule, verb).await,
         ScheduleCommand::Preview(PreviewArgs { schedule: Some(schedule), count, after, .. }) => {
-            let (count, after_ms) = (count.into(), after.unwrap_or_default().0);
+            let (count, after_ms) = (count.into(), after.map_or(0, |after| after.0.max(1)));
             let request = v1::PreviewScheduleRequest { timing: None, count, after_ms, schedule };
             let next = app.client()?.preview(request).await?.next;
             app.output.print_list(&next.iter().map(Fire::from).collect::<Vec<_>>())?;
