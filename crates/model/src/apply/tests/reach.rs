@@ -140,7 +140,6 @@ fn fixed_offset_zone(hours: i8) -> Vec<u8> {
 }
 
 #[test]
-fn below_its_level_a_command_names_no_token() {
-    let stamped = StampedCommand { at: START, actor: "alice".into(), command: identity("orders").into() };
-    assert_eq!(split_actor(&stamped.actor), ("alice", None));
+fn an_actor_without_a_token_is_only_a_principal() {
+    assert_eq!(split_actor("alice"), ("alice", None));
 }
