@@ -125,7 +125,7 @@ mod tests {
 
     #[test]
     fn page_is_parsed_into_hosts_commands_and_expected_output() {
-        let typed = |machine: &str, command: &str, code, output: &str| Typed {
+        let typed = |machine: &str, command: &str, code, output: &str| ConsoleCommand {
             machine: machine.to_owned(),
             command: command.to_owned(),
             code,

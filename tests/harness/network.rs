@@ -192,7 +192,7 @@ mod tests {
     #[tokio::test]
     async fn a_proxied_cut_blocks_one_direction_whichever_node_connected() {
         let directory = tempfile::tempdir().unwrap();
-        let network = Network::lay(Wiring::Proxied, 2, directory.path()).await;
+        let network = Network::create(Wiring::Proxied, 2, directory.path()).await;
         let (mut one, mut two) = (connect_nodes(&network, 1, 2).await, connect_nodes(&network, 2, 1).await);
 
         network.cut(1, 2);

@@ -193,7 +193,7 @@ impl BackupReader {
         io::copy(&mut (&mut file).take(chunks_end - chunks_start), &mut DigestWriter(&mut digest))?;
         let mut stored_checksum = [0; DIGEST_BYTES];
         file.read_exact(&mut stored_checksum)?;
-        if written != <[u8; DIGEST_BYTES]>::from(digest.finalize()) {
+        if stored_checksum != <[u8; DIGEST_BYTES]>::from(digest.finalize()) {
             return Err(BackupError::Checksum);
         }
         file.seek(SeekFrom::Start(chunks_start))?;

@@ -68,7 +68,7 @@ fn find_damage(config: &Arc<Config>) -> io::Result<Option<LogDamage>> {
     let dump = Dump::<LogTypes>::new(Arc::clone(config))?;
     let read = dump.write_with(|chunk, _, record| {
         let has_gap =
-            readable.is_some_and(|(previous_chunk, end)| before != chunk && previous_chunk.offset() + end != chunk.offset());
+            readable.is_some_and(|(previous_chunk, end)| previous_chunk != chunk && previous_chunk.offset() + end != chunk.offset());
         let reason = match record {
             Ok((segment, record)) if !has_gap => {
                 readable = Some((chunk, segment.end().0));

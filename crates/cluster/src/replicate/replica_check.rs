@@ -42,7 +42,7 @@ pub(crate) async fn run(context: Arc<NodeContext>) {
         save_acked(&context).await;
         match compare_digests(&context.view.digests(), &infos, context.peers.members().len() + 1) {
             DigestComparison::Equal => {}
-            DigestComparison::NoMajority(index) if logged != Some(index) => {
+            DigestComparison::NoMajority(index) if last_logged != Some(index) => {
                 tracing::error!(
                     index,
                     "the state replicas have diverged and no majority agrees on one state"

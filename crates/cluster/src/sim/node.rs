@@ -377,7 +377,7 @@ async fn watch_raft_metrics(node: Arc<NodeInner>, observer: Arc<dyn NodeObserver
             return;
         }
         let status = RaftStatus { term: current.term, is_leader: current.is_leader };
-        if before != Some(status) {
+        if last_status != Some(status) {
             observer.on_status_changed(node.id, status);
             last_status = Some(status);
         }

@@ -27,7 +27,7 @@ fn shares(plain: &[Zeroizing<Vec<u8>>], holders: &[usize], purpose: SharePurpose
     holders.iter().map(|index| Share::read(text(index).expose_secret()).unwrap()).collect()
 }
 
-fn refusal<T>(result: Result<T, EnvelopeError>) -> String {
+fn error_message<T>(result: Result<T, EnvelopeError>) -> String {
     result.err().expect("expected an error").to_string()
 }
 
@@ -88,7 +88,7 @@ fn typos_and_missing_lines_are_reported_with_their_line() {
             ParsedEnvelope::read(&lines.join("\n")).unwrap_err()
         };
         let label = line[..4].to_owned();
-        for (column, symbol) in line.char_indices().skip(4).filter(|(_, symbol)| *it != ' ') {
+        for (column, symbol) in line.char_indices().skip(4).filter(|(_, symbol)| *symbol != ' ') {
             for wrong in [if symbol == 'x' { "y" } else { "x" }, "", "ü"] {
                 let typed = [&line[..column], wrong, &line[column + 1..]].concat();
                 assert_eq!(error_with_line(typed), EnvelopeError::Typo { line: index + 1, label: label.clone() });

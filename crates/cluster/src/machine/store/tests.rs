@@ -94,7 +94,7 @@ fn rows_of_a_snapshot_can_be_changed_removed_and_recreated() {
         let (name, record) = row(changed, (round * 37 % 20) * 10_000);
         rows.insert(name, record.clone());
         let mut records = vec![record];
-        if gone != changed {
+        if removed != changed {
             records.push(RowRecord { value: None, ..row(removed, 0).1 });
             rows.remove(&format!("row-{removed}"));
         }

@@ -5,7 +5,7 @@ use crate::{
     access::token::{Role, Token},
     command::{
         ApproveGrant, Command, IssueToken, PutIdentity, PutStore, RaiseLevel, RecordCertificate,
-        RequestGrant, SetZones, StampedCommand, TriggerSchedule, actor_with_token, split_actor,
+        RequestGrant, SetZones, TriggerSchedule, actor_with_token, split_actor,
     },
     level::Level,
     name::GrantId,
