@@ -208,7 +208,7 @@ async fn login_is_retired_on_undeclared_replicas() {
     let replica_address = format!("127.0.0.1:{}", replica.port());
     eventually("the replica to be discovered", TIMEOUT, async || {
         let places = provider.places().await.unwrap();
-        places.iter().any(|place| place.name == replica_address && place.hindrance.is_none())
+        places.iter().any(|place| place.name == replica_address && place.unavailable_reason.is_none())
     })
     .await;
     assert_eq!(provider.inspector().hidden_sessions().await.unwrap(), None);
@@ -410,7 +410,7 @@ async fn removing_a_temporary_user_lists_the_objects_it_defined() {
     let temporary = TemporaryUser {
         login: temporary_login.clone(),
         role: "orders".into(),
-        may: None,
+        permissions: None,
         valid_until: Time(0),
     };
     provider.temporary_users().install_user(&temporary).await.unwrap();

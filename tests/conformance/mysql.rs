@@ -22,7 +22,7 @@ async fn is_live(provider: &dyn Provider, login: &Login) -> bool {
     match provider.probe(login).await {
         Probe::Live => true,
         Probe::Refused(_) => false,
-        other @ (Probe::Admitted(_) | Probe::Unknown(_) | Probe::Unasked(_)) => panic!("{other:?}"),
+        other @ (Probe::Admitted(_) | Probe::Unknown(_) | Probe::Untestable(_)) => panic!("{other:?}"),
     }
 }
 

@@ -87,7 +87,11 @@ fn split_pem_blocks(text: &str) -> BTreeSet<&str> {
     text.split_inclusive(PEM_END).filter_map(|part| part.get(part.find("-----BEGIN")?..)).collect()
 }
 
-async fn renew_if_due(connector: &impl Connector, state_dir: &Path, is_ca_replaced: bool) -> Result<(), AgentError> {
+async fn renew_if_due(
+    connector: &impl Connector,
+    state_dir: &Path,
+    is_ca_replaced: bool,
+) -> Result<(), AgentError> {
     let (Some(certificate_and_key), Some(path)) =
         (connector.client_certificate()?, connector.client_certificate_file())
     else {

@@ -73,7 +73,16 @@ impl FileInstaller {
         };
         let missing_at_startup =
             credentials.iter().filter(has_no_files).map(|credential| credential.name.clone()).collect();
-        Self { credentials, state_dir, state, saved_at_ms: 0, modified_externally, missing_at_startup, is_ready: false, on_ready }
+        Self {
+            credentials,
+            state_dir,
+            state,
+            saved_at_ms: 0,
+            modified_externally,
+            missing_at_startup,
+            is_ready: false,
+            on_ready,
+        }
     }
 
     /// Calls `on_ready` once every file exists. Hooks and checks come later, because they may need the application,
@@ -92,7 +101,7 @@ impl FileInstaller {
     pub fn saved_cursor(&self) -> (u64, u64) {
         let is_known = |credential: &CredentialConfig| self.state.credentials.contains_key(&credential.name);
         // Earlier events of a newly configured credential still need acknowledging.
-        let cursor = if self.credentials.iter().all(is_known) { self.state.place } else { 0 };
+        let cursor = if self.credentials.iter().all(is_known) { self.state.cursor } else { 0 };
         (cursor, self.state.confirmed_ms)
     }
 
@@ -139,9 +148,9 @@ impl FileInstaller {
             // Save before the files change, so that the application is still notified after a crash.
             self.update_state(name, |state| {
                 (state.version, state.is_first) =
-                    (version, saved.version.is_none() || saved.is_first && saved.step == InstallStep::Tell);
+                    (version, saved.version.is_none() || saved.is_first && saved.step == InstallStep::Notify);
                 if must_notify {
-                    (state.step, state.since_ms) = (InstallStep::Tell, clock::now_ms());
+                    (state.step, state.since_ms) = (InstallStep::Notify, clock::now_ms());
                 }
                 state.files = fingerprints;
             })?;
@@ -176,7 +185,7 @@ impl FileInstaller {
     ) -> Result<(), SinkError> {
         let name = credential.name.as_str();
         let is_first = self.state.credentials.get(name).is_some_and(|saved| saved.is_first);
-        if self.next_step(name) == InstallStep::Tell {
+        if self.next_step(name) == InstallStep::Notify {
             let hook_env = hook_env(name, version);
             notify_application(&credential.notify, is_first || was_missing, &hook_env, NOTIFY_TIMEOUT)
                 .await?;
@@ -186,7 +195,7 @@ impl FileInstaller {
                 u64::try_from(credential.grace.unwrap_or(DEFAULT_GRACE).as_millis()).unwrap_or(u64::MAX);
             let grace_end_ms = if has_grace { clock::now_ms().saturating_add(grace_ms) } else { 0 };
             self.update_state(name, |saved| {
-                (saved.step, saved.moved_ms) = (InstallStep::Check, grace_end_ms)
+                (saved.step, saved.grace_end_ms) = (InstallStep::Check, grace_end_ms)
             })?;
         }
         Ok(())
@@ -206,7 +215,7 @@ impl FileInstaller {
                 let checked = hook::run_check(&credential.check, &hook_env, credential.check_timeout).await;
                 if let Err(error) = checked {
                     // The application may have missed the notification while starting.
-                    self.update_state(name, |saved| saved.step = InstallStep::Tell)?;
+                    self.update_state(name, |saved| saved.step = InstallStep::Notify)?;
                     return Err(SinkError::Check(error));
                 }
             }
@@ -228,7 +237,7 @@ impl FileInstaller {
             self.update_state(name, |saved| {
                 *saved = CredentialState {
                     since_ms: clock::now_ms(),
-                    step: InstallStep::Tell,
+                    step: InstallStep::Notify,
                     ..CredentialState::default()
                 };
             })?;
@@ -304,7 +313,7 @@ impl ValueSink for FileInstaller {
     }
 
     fn remaining_grace(&self, credential: &str) -> Duration {
-        let grace_end_ms = self.state.credentials.get(credential).map_or(0, |saved| saved.moved_ms);
+        let grace_end_ms = self.state.credentials.get(credential).map_or(0, |saved| saved.grace_end_ms);
         let max = self
             .credential_config(credential)
             .map_or(Duration::ZERO, |credential| credential.grace.unwrap_or(DEFAULT_GRACE));
@@ -314,8 +323,8 @@ impl ValueSink for FileInstaller {
 
     fn record_cursor(&mut self, cursor: u64, confirmed_ms: u64) {
         let is_due = clock::now_ms().saturating_sub(self.saved_at_ms) > SAVE_INTERVAL_MS;
-        let must_save = cursor != self.state.place || (is_due && confirmed_ms != self.state.confirmed_ms);
-        (self.state.place, self.state.confirmed_ms) = (cursor, confirmed_ms);
+        let must_save = cursor != self.state.cursor || (is_due && confirmed_ms != self.state.confirmed_ms);
+        (self.state.cursor, self.state.confirmed_ms) = (cursor, confirmed_ms);
         if must_save && let Err(error) = self.save_state() {
             tracing::error!("{error}");
         }

@@ -66,11 +66,14 @@ impl PendingWork {
     pub fn observe_snapshot(&mut self, credential: &str, snapshot: &Snapshot, installed: Option<u32>) {
         self.reset_retries();
         let versions = || snapshot.versions.iter().filter(|entry| entry.credential == credential);
-        self.current = versions().filter(|entry| entry.state == "active").map(|entry| entry.version).next_back();
+        self.current =
+            versions().filter(|entry| entry.state == "active").map(|entry| entry.version).next_back();
         // A tainted version has been superseded but still works.
-        self.previous = versions().filter(|entry| entry.state == "tainted").map(|entry| entry.version).next_back();
+        self.previous =
+            versions().filter(|entry| entry.state == "tainted").map(|entry| entry.version).next_back();
         // Snapshots omit revoked versions.
-        let is_valid = |installed: &u32| versions().any(|entry| entry.version == *installed && entry.state != "held");
+        let is_valid =
+            |installed: &u32| versions().any(|entry| entry.version == *installed && entry.state != "held");
         self.invalid_versions = installed.into_iter().filter(|installed| !is_valid(installed)).collect();
     }
 

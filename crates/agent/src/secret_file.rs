@@ -215,7 +215,9 @@ mod tests {
         fs::write(&path, "").unwrap();
         std::os::unix::fs::symlink(&path, &link).unwrap();
         let is_allowed = |path: &Path, kind: io::ErrorKind| may_modify_in_place(path, &kind.into(), None);
-        assert!([PermissionDenied, ReadOnlyFilesystem, ResourceBusy].iter().all(|kind| is_allowed(&path, *kind)));
+        assert!(
+            [PermissionDenied, ReadOnlyFilesystem, ResourceBusy].iter().all(|kind| is_allowed(&path, *kind))
+        );
         assert!(!is_allowed(&path, StorageFull), "the old text would be lost");
         assert!(!is_allowed(&link, ResourceBusy) && !is_allowed(&dir.path().join("none"), PermissionDenied));
     }

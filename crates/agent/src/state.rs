@@ -43,8 +43,7 @@ pub enum AgentStateError {
 pub struct AgentState {
     /// The feed cursor: the revision up to which every event is acknowledged.
     #[serde(rename = "place")]
-    #[deprecated(note = "place=>cursor")]
-    pub place: u64,
+    pub cursor: u64,
     /// When the cluster last confirmed that the state is up to date, or 0 if it never has.
     pub confirmed_ms: u64,
     pub credentials: BTreeMap<String, CredentialState>,
@@ -62,8 +61,7 @@ pub struct CredentialState {
     pub step: InstallStep,
     /// When the grace period for the previous version ends, or 0 if there is none.
     #[serde(rename = "movedMs")]
-    #[deprecated(note = "moved_ms=>grace_end_ms")]
-    pub moved_ms: u64,
+    pub grace_end_ms: u64,
     /// The last error of `step`.
     pub problem: Option<String>,
 }
@@ -73,8 +71,7 @@ pub struct CredentialState {
 #[serde(rename_all = "lowercase")]
 pub enum InstallStep {
     #[serde(rename = "tell")]
-    #[deprecated(note = "Tell=>Notify")]
-    Tell,
+    Notify,
     Check,
     #[default]
     Done,
@@ -185,7 +182,7 @@ mod tests {
         assert!(is_locked(&path));
         assert!(StateDir::open(&path).unwrap_err().to_string().contains("another agent uses"));
         let state = AgentState {
-            place: 7,
+            cursor: 7,
             credentials: [("orders-db".into(), CredentialState::default())].into(),
             ..state
         };

@@ -102,8 +102,9 @@ impl CredentialValue {
     /// Redacts this value's secrets in a text, also where they are part of a URL.
     pub fn redact(&self, text: &str) -> String {
         let secrets = self.fields.iter().filter(|field| field.is_secret);
-        let secrets =
-            secrets.map(|field| field.text.expose_secret()).filter(|secret| secret.len() >= MIN_REDACTED_BYTES);
+        let secrets = secrets
+            .map(|field| field.text.expose_secret())
+            .filter(|secret| secret.len() >= MIN_REDACTED_BYTES);
         secrets.fold(text.to_owned(), |text, secret| {
             text.replace(secret, "…").replace(&percent_encode(secret), "…")
         })

@@ -66,7 +66,7 @@ pub async fn run(args: ServerArgs) -> anyhow::Result<ExitCode> {
 }
 
 fn run_init(args: &InitArgs) -> anyhow::Result<ExitCode> {
-    let plan = InitPlan { folder: args.dir.clone(), nodes: NodeAddresses::loopback(args.nodes, args.port) };
+    let plan = InitPlan { dir: args.dir.clone(), nodes: NodeAddresses::loopback(args.nodes, args.port) };
     for path in init(&plan)? {
         output::write_stdout(&format!("{}\n", path.display()))?;
     }

@@ -205,16 +205,30 @@ fn export_records(found: &AuditSearchResult, format: ExportFormat) -> PageResult
     if found.stopped_at.is_some() {
         return Err(export::too_many_records());
     }
-    let records =
-        found.records.iter().rev().map(|record| api::document::AuditRecord::from(&v1::AuditRecord::from(record)));
+    let records = found
+        .records
+        .iter()
+        .rev()
+        .map(|record| api::document::AuditRecord::from(&v1::AuditRecord::from(record)));
     match format {
         ExportFormat::Json => export::json_download("audit", &records.collect::<Vec<_>>()),
         ExportFormat::Csv => {
-            let columns = ["sequence", "at", "actor", "token", "action", "object", "refused", "detail", "hash"];
+            let columns =
+                ["sequence", "at", "actor", "token", "action", "object", "refused", "detail", "hash"];
             let rows = records.map(|record| {
                 let (sequence, at) = (record.sequence.to_string(), Time(record.at.0).to_string());
                 let (token, refused) = (record.token.unwrap_or_default(), record.refused.unwrap_or_default());
-                [sequence, at, record.actor, token, record.action, record.object, refused, record.detail, record.hash.to_string()]
+                [
+                    sequence,
+                    at,
+                    record.actor,
+                    token,
+                    record.action,
+                    record.object,
+                    refused,
+                    record.detail,
+                    record.hash.to_string(),
+                ]
             });
             Ok(export::csv_download("audit", columns, rows))
         }

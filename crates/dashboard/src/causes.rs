@@ -133,7 +133,8 @@ impl FindingsSummary {
         );
         causes.sort_by(|one, other| one.key.cmp(&other.key));
         let paused_schedules = state.schedules().values().filter(|schedule| schedule.paused.is_some());
-        let paused_schedules = paused_schedules.filter(|schedule| matching_identity(state, selector, &schedule.credential).is_some());
+        let paused_schedules = paused_schedules
+            .filter(|schedule| matching_identity(state, selector, &schedule.credential).is_some());
         let paused_schedules = paused_schedules.map(|schedule| schedule.name.clone()).collect();
         Self { computed_at: now, state_digest: state.digest(), causes, activity, paused_schedules }
     }
@@ -211,8 +212,9 @@ pub(super) fn matching_identity<'a>(
     credential: &CredentialName,
 ) -> Option<&'a Identity> {
     let identity = state.identities().get(&state.credentials().get(credential)?.identity)?;
-    (list_matches(&selector.owners, &identity.owner) && list_matches(&selector.environments, &identity.environment))
-        .then_some(identity)
+    (list_matches(&selector.owners, &identity.owner)
+        && list_matches(&selector.environments, &identity.environment))
+    .then_some(identity)
 }
 
 /// Whether `list` contains `text`, ignoring case. An empty list matches everything.
@@ -259,7 +261,9 @@ fn item_from_finding(state: &State, finding: &Finding) -> CauseItem {
     let credential = match noun {
         "credential" => name.parse().ok(),
         "rotation" => name.parse().ok().and_then(|id| Some(state.rotations().get(&id)?.credential.clone())),
-        "schedule" => name.parse().ok().and_then(|name| Some(state.schedules().get(&name)?.credential.clone())),
+        "schedule" => {
+            name.parse().ok().and_then(|name| Some(state.schedules().get(&name)?.credential.clone()))
+        }
         _ => None,
     };
     let object = if name.is_empty() { noun.to_owned() } else { format!("{noun}/{name}") };
@@ -281,20 +285,18 @@ fn item_from_finding(state: &State, finding: &Finding) -> CauseItem {
     // Omit a `revolve … get` command: the link to the object shows the same information.
     let is_get_command =
         finding.next_step.starts_with("revolve ") && finding.next_step.split(' ').nth(2) == Some("get");
-    let next_step = if is_get_command || remedy.is_some() { String::new() } else { finding.next_step.clone() };
+    let next_step =
+        if is_get_command || remedy.is_some() { String::new() } else { finding.next_step.clone() };
     let remedies = remedy.into_iter().collect();
-    CauseItem {
-        object,
-        related,
-        text: finding.text.clone(),
-        next_step,
-        remedies,
-        ..CauseItem::default()
-    }
+    CauseItem { object, related, text: finding.text.clone(), next_step, remedies, ..CauseItem::default() }
 }
 
 /// Returns the object names of a credential, its identity and its target.
 fn credential_object_names(state: &State, name: &CredentialName) -> Vec<String> {
     let Some(credential) = state.credentials().get(name) else { return Vec::new() };
-    vec![format!("credential/{name}"), format!("identity/{}", credential.identity), format!("target/{}", credential.target)]
+    vec![
+        format!("credential/{name}"),
+        format!("identity/{}", credential.identity),
+        format!("target/{}", credential.target),
+    ]
 }

@@ -183,8 +183,9 @@ fn with_audit_records(
         max_results: export::MAX_RECORDS,
         max_records_read: u64::MAX,
     };
-    let found =
-        index.search(state, &search, |record| evidence.covers(record.at, split_actor(&record.actor).0, &record.object));
+    let found = index.search(state, &search, |record| {
+        evidence.covers(record.at, split_actor(&record.actor).0, &record.object)
+    });
     if found.stopped_at.is_some() {
         return Err(export::too_many_records());
     }

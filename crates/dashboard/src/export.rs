@@ -66,7 +66,10 @@ pub(super) fn csv_download<const N: usize>(
 ) -> axum::response::Response {
     let mut text = format!("\u{feff}{}\r\n", columns.join(","));
     for row in rows {
-        let cells = row.iter().enumerate().map(|(column, cell)| if column == 0 { cell.clone() } else { escape_cell(cell) });
+        let cells = row
+            .iter()
+            .enumerate()
+            .map(|(column, cell)| if column == 0 { cell.clone() } else { escape_cell(cell) });
         text.push_str(&cells.collect::<Vec<_>>().join(","));
         text.push_str("\r\n");
     }

@@ -34,8 +34,9 @@ pub(super) fn requested_selector(request: &PageRequest, state: &State) -> Resour
         "" => names.chain([&request.caller.principal]).cloned().collect(),
         owner => vec![owner.to_owned()],
     };
-    owners
-        .retain(|owner| list_matches(&limits.owners, owner) && (!only_mine || belongs_to_user(request, state, owner)));
+    owners.retain(|owner| {
+        list_matches(&limits.owners, owner) && (!only_mine || belongs_to_user(request, state, owner))
+    });
     if owners.is_empty() {
         // An empty list would match every owner. The empty name matches none.
         owners.push(String::new());

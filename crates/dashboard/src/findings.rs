@@ -54,7 +54,8 @@ pub(super) async fn findings_page(request: PageRequest) -> PageResult {
         @for cause in shown.iter().take(MAX_CARDS) { (render_card(&request, &state, cause, rows)) }
         @if shown.len() > MAX_CARDS { p { "And " (shown.len() - MAX_CARDS) " more: choose a kind or an owner." } }
     };
-    let mut kinds: Vec<&str> = all_causes.iter().map(FindingCause::kind).chain(kind).map(Kind::as_str).collect();
+    let mut kinds: Vec<&str> =
+        all_causes.iter().map(FindingCause::kind).chain(kind).map(Kind::as_str).collect();
     kinds.sort_unstable();
     kinds.dedup();
     let kind_field = html! {
@@ -181,8 +182,10 @@ fn render_item_links(cause: &FindingCause, item: &CauseItem) -> Markup {
         }
         Some(_) | None => None,
     };
-    let related =
-        item.related.iter().filter(|object| object.starts_with("revocation/") || object.starts_with("credential/"));
+    let related = item
+        .related
+        .iter()
+        .filter(|object| object.starts_with("revocation/") || object.starts_with("credential/"));
     html! {
         @match grant_link {
             Some((id, text)) => a.button href={ "/ui/grants/" (id) } { (text) " " (id) },

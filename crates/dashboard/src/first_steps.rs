@@ -43,7 +43,7 @@ spec:
 /// Whether to show the guide: the cluster is small and no rotation has published a value yet.
 pub(super) fn should_show(state: &State) -> bool {
     state.credentials().len() <= MAX_CREDENTIALS_FOR_GUIDE
-        && state.rotations().values().all(|row| !row.passed.contains(RotationStage::Publish))
+        && state.rotations().values().all(|row| !row.completed_stages.contains(RotationStage::Publish))
 }
 
 pub(super) fn render_guide(request: &PageRequest, state: &State) -> Markup {

@@ -44,10 +44,13 @@ pub(super) async fn list_page(request: PageRequest) -> PageResult {
     };
     let all = state.grants().range(..GrantId::FIRST_LEASE).rev().map(|(_, row)| row);
     let mut found: Vec<&Grant> = all.filter(matches_query).collect();
-    found.sort_by_key(|grant| (grant.stage != GrantStage::Requested, grant.stage.is_terminal() || grant.is_sealed()));
+    found.sort_by_key(|grant| {
+        (grant.stage != GrantStage::Requested, grant.stage.is_terminal() || grant.is_sealed())
+    });
     let more = found.len().saturating_sub(MAX_ROWS);
     found.truncate(MAX_ROWS);
-    let undecided = found.iter().filter(|grant| grant.stage == GrantStage::Requested).map(|grant| grant.target.clone());
+    let undecided =
+        found.iter().filter(|grant| grant.stage == GrantStage::Requested).map(|grant| grant.target.clone());
     let undecided: BTreeSet<_> = undecided.collect();
     let tenants = context::find_tenants(&request, &state, undecided).await?;
     let rows = html! {
@@ -219,12 +222,14 @@ pub(super) fn token_covers_grant(request: &PageRequest, state: &State, grant: &G
 }
 
 fn render_actions(request: &PageRequest, state: &State, grant: &Grant, blocker: Option<&str>) -> Markup {
-    let (id, is_own_request) = (grant.id.to_string(), state.is_same_person(&grant.requester, &request.caller.principal));
+    let (id, is_own_request) =
+        (grant.id.to_string(), state.is_same_person(&grant.requester, &request.caller.principal));
     let may_end = grant.stage == GrantStage::Active && token_covers_grant(request, state, grant);
     if grant.lease.is_some() {
         return html! { @if may_end { (change_button(request, Change::EndLease, &id)) } };
     }
-    let (awaits_decision, awaits_review) = (grant.stage == GrantStage::Requested, grant.stage == GrantStage::AwaitingReview);
+    let (awaits_decision, awaits_review) =
+        (grant.stage == GrantStage::Requested, grant.stage == GrantStage::AwaitingReview);
     html! {
         @if let Some(blocker) = blocker {
             @if awaits_decision || awaits_review { p { (blocker) } }

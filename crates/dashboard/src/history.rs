@@ -60,8 +60,9 @@ pub(super) async fn render_since_last_visit(request: &PageRequest) -> Markup {
     let token = request.caller.token.clone();
     let found = scan_audit_log(request, &state, move |state, index| {
         let Some(token) = state.tokens().get(&token) else { return AuditSearchResult::default() };
-        let is_by_other_user =
-            |record: &AuditRecord| split_actor(&record.actor).0 != token.principal && is_visible_to(state, token, record);
+        let is_by_other_user = |record: &AuditRecord| {
+            split_actor(&record.actor).0 != token.principal && is_visible_to(state, token, record)
+        };
         index.search(state, &newest_records_search(BlockFilter::People, from), is_by_other_user)
     });
     let period = last_visit_end.map_or_else(|| "24h".to_owned(), |at| at.to_string());

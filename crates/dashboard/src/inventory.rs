@@ -232,9 +232,9 @@ async fn render_kind_details(
 
 fn render_identity_details(request: &PageRequest, state: &State, identity: &Identity) -> Markup {
     let name = identity.name.as_str();
-    let lock = state
-        .active_holds()
-        .find(|hold| matches!(&hold.subject, RevocationSubject::Identity(locked) if *locked == identity.name));
+    let lock = state.active_holds().find(
+        |hold| matches!(&hold.subject, RevocationSubject::Identity(locked) if *locked == identity.name),
+    );
     html! {
         dl id="facts" {
             @if let Some(lock) = lock { dt { "Locked" } dd { (render_hold(request, lock)) } }

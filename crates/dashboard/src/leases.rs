@@ -25,9 +25,10 @@ pub(super) async fn list_page(request: PageRequest) -> PageResult {
     let leases = leases.filter(|(_, grant)| !only_open || grant.ended.is_none());
     let matches_query = |grant: &&Grant| {
         let (id, Some(lease)) = (grant.id.to_string(), &grant.lease) else { return false };
-        let searchable_text = [id.as_str(), lease.identity.as_str(), grant.target.as_str(), &grant.role, &lease.task]
-            .join(" ")
-            .to_lowercase();
+        let searchable_text =
+            [id.as_str(), lease.identity.as_str(), grant.target.as_str(), &grant.role, &lease.task]
+                .join(" ")
+                .to_lowercase();
         text.split_whitespace().all(|word| searchable_text.contains(word))
     };
     let mut leases = leases.map(|(_, grant)| grant).filter(|grant| text.is_empty() || matches_query(grant));

@@ -79,13 +79,10 @@ const SECURITY_HEADERS: [(HeaderName, &str); 5] = [
 /// The node's services, with the dashboard's own in-memory state.
 pub(crate) struct DashboardContext {
     node: Arc<ServiceContext>,
-    #[deprecated(note = "links=>pending_sign_ins")]
-    links: PendingSignIns,
+    pending_sign_ins: PendingSignIns,
     calendars: CalendarCache,
-    #[deprecated(note = "answer_times=>enforcement_times")]
-    answer_times: EnforcementTimes,
-    #[deprecated(note = "surveys=>findings_cache")]
-    surveys: FindingsCache,
+    enforcement_times: EnforcementTimes,
+    findings_cache: FindingsCache,
     audit_index: AuditIndex,
     role_rights: RoleRightsCache,
 }
@@ -94,10 +91,10 @@ impl DashboardContext {
     fn new(node: &Arc<ServiceContext>) -> Arc<Self> {
         Arc::new(Self {
             node: Arc::clone(node),
-            links: PendingSignIns::default(),
+            pending_sign_ins: PendingSignIns::default(),
             calendars: CalendarCache::default(),
-            answer_times: EnforcementTimes::default(),
-            surveys: FindingsCache::default(),
+            enforcement_times: EnforcementTimes::default(),
+            findings_cache: FindingsCache::default(),
             audit_index: AuditIndex::default(),
             role_rights: RoleRightsCache::default(),
         })

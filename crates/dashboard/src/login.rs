@@ -148,10 +148,11 @@ pub(super) fn same_site_redirect(next: &str) -> Response {
 
 fn render_sign_in_form(context: &DashboardContext, status: StatusCode, next: &str, alert: &str) -> Response {
     let state = context.consensus.local();
-    let providers = state.sign_ins().values().filter(|sign_in| sign_in.allows_flow(SignInFlow::Browser)).map(|sign_in| {
-        let next = serde_urlencoded::to_string([("next", next)]).unwrap_or_default();
-        (format!("/ui/sign-in/{}?{next}", sign_in.name), sign_in.name.to_string())
-    });
+    let providers =
+        state.sign_ins().values().filter(|sign_in| sign_in.allows_flow(SignInFlow::Browser)).map(|sign_in| {
+            let next = serde_urlencoded::to_string([("next", next)]).unwrap_or_default();
+            (format!("/ui/sign-in/{}?{next}", sign_in.name), sign_in.name.to_string())
+        });
     let body: Markup = html! {
         @if !alert.is_empty() { p role="alert" { (render_message(alert)) } }
         @for (url, name) in providers {

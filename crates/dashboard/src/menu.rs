@@ -34,8 +34,9 @@ struct MenuEntry {
 
 pub(super) fn render_menu(request: &PageRequest, count: usize) -> Markup {
     let path = request.path_and_query.split('?').next().unwrap_or(HOME);
-    let is_current =
-        |entry: &MenuEntry| entry.path == path || entry.path != HOME && path.starts_with(&format!("{}/", entry.path));
+    let is_current = |entry: &MenuEntry| {
+        entry.path == path || entry.path != HOME && path.starts_with(&format!("{}/", entry.path))
+    };
     let groups = menu_groups(request);
     html! {
         nav.menu aria-label="Pages" {

@@ -57,7 +57,7 @@ pub(super) async fn save_draft_and_redirect(context: &Arc<DashboardContext>, req
     let fields = form.fields().map(|(name, value)| (name, if is_kept(name) { value } else { "" }));
     let fields = fields.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
     // If the store is full, the cookie gets a code that matches no draft, and the page reports that the form was lost.
-    let code = context.links.drafts.put(FormDraft { action, fields }, DRAFT_TTL, MAX_DRAFTS);
+    let code = context.pending_sign_ins.drafts.put(FormDraft { action, fields }, DRAFT_TTL, MAX_DRAFTS);
     let cookie = build_cookie(
         context,
         &cookie_name(context, DRAFT_COOKIE),
@@ -78,13 +78,14 @@ pub(super) fn has_draft(context: &DashboardContext, headers: &HeaderMap) -> bool
 pub(super) fn take_notices(request: &PageRequest) -> (Markup, Vec<HeaderValue>) {
     let context = request.context();
     let (accepted, draft) = (cookie_name(context, ACCEPTED_COOKIE), cookie_name(context, DRAFT_COOKIE));
-    let change = request.cookie(&accepted).filter(|value| *value == request.param("done")).and_then(Change::named);
+    let change =
+        request.cookie(&accepted).filter(|value| *value == request.param("done")).and_then(Change::named);
     let code = request.cookie(&draft);
     let notices = html! {
         @if let Some(change) = change {
             p.done role="status" { (badge(Tone::Good, "accepted")) " “" (change.label()) "”. This page shows what has come of it." }
         }
-        @if let Some(code) = code { (render_draft_notice(context.links.drafts.take(code).as_ref())) }
+        @if let Some(code) = code { (render_draft_notice(context.pending_sign_ins.drafts.take(code).as_ref())) }
     };
     let shown = change.map(|_| &accepted).into_iter().chain(code.map(|_| &draft));
     (

@@ -60,7 +60,8 @@ pub(super) async fn overview_page(request: PageRequest) -> PageResult {
 fn render_health(request: &PageRequest, state: &State) -> Markup {
     let view = request.context().consensus.view();
     let voters = view.members.iter().filter(|member| member.voter);
-    let (voter_count, reachable_count) = (voters.clone().count(), voters.filter(|voter| view.can_reach(state, voter.id)).count());
+    let (voter_count, reachable_count) =
+        (voters.clone().count(), voters.filter(|voter| view.can_reach(state, voter.id)).count());
     let (tone, text) = match view.leader {
         None => (Tone::Bad, "no leader: nothing rotates".to_owned()),
         Some(id) if reachable_count < voter_count => {
@@ -92,12 +93,14 @@ fn render_health(request: &PageRequest, state: &State) -> Markup {
 fn render_tiles(request: &PageRequest, summary: &FindingsSummary) -> Markup {
     let rotations =
         |state| filter::filtered_url(request, "/ui/rotations", &[("state", state), ("severity", "")]);
-    let consumer_causes = summary.causes.iter().filter(|cause| cause.needs_attention() && cause.is_about_consumers());
+    let consumer_causes =
+        summary.causes.iter().filter(|cause| cause.needs_attention() && cause.is_about_consumers());
     let consumer_causes: Vec<&FindingCause> = consumer_causes.collect();
     let activity = &summary.activity;
     let open = activity.in_progress.len() + activity.in_overlap;
-    let worst =
-        consumer_causes.first().map_or_else(|| "/ui/consumers".to_owned(), |cause| findings::cause_url(request, cause));
+    let worst = consumer_causes
+        .first()
+        .map_or_else(|| "/ui/consumers".to_owned(), |cause| findings::cause_url(request, cause));
     let tiles = [
         (
             summary.total_of_kind(Finding::RotationQuarantined),
@@ -203,8 +206,9 @@ fn render_paused_schedules(state: &State, summary: &FindingsSummary) -> Markup {
 }
 
 fn render_holds(request: &PageRequest, state: &State) -> Markup {
-    let holds =
-        state.active_holds().filter(|hold| is_within_limits(request, state, Change::Lift, &hold.id.to_string()));
+    let holds = state
+        .active_holds()
+        .filter(|hold| is_within_limits(request, state, Change::Lift, &hold.id.to_string()));
     let holds: Vec<_> = holds.collect();
     let total = holds.len();
     let rows = html! {

@@ -60,7 +60,7 @@ pub(super) async fn detail_page(request: PageRequest, Path(id): Path<String>) ->
     let (revocation, state) = (revocation.clone(), Arc::clone(&state));
     let history = history::render_object_history(&request, &format!("revocation/{id}")).await;
     run_blocking(move || {
-        let report = RevocationReport::build(&state, &request.context().answer_times, &revocation, request.now);
+        let report = RevocationReport::build(&state, &request.context().enforcement_times, &revocation, request.now);
         match request.param("as") {
             "svg" => Ok(download_response("image/svg+xml", &format!("{id}.svg"), chart::render_svg_file(&report))),
             "text" => Ok(download_response("text/plain; charset=utf-8", &format!("{id}.txt"), report.to_text())),
@@ -143,7 +143,11 @@ fn render_tiles(report: &RevocationReport<'_>) -> Markup {
     let refused = places.iter().filter(|bar| bar.end != BarEnd::Ongoing).count();
     let required: Vec<_> = report.receipts.iter().filter(|receipt| receipt.consumer.required).collect();
     let enforced = required.iter().filter(|receipt| receipt.progress == EnforcementStatus::Enforced).count();
-    let deadline = required.iter().filter(|receipt| receipt.progress.is_outstanding()).map(|receipt| receipt.deadline).min();
+    let deadline = required
+        .iter()
+        .filter(|receipt| receipt.progress.is_outstanding())
+        .map(|receipt| receipt.deadline)
+        .min();
     let class = |tone: Tone| chart::tone_style(tone).0;
     html! {
         ul.tiles id="tiles" {

@@ -155,7 +155,7 @@ impl RotationFilter {
 fn rotation_severity(rotation: &Rotation) -> Severity {
     if rotation.stage == RotationStage::Quarantined {
         Severity::Critical
-    } else if !rotation.stage.is_terminal() && rotation.progress.retry.last.is_some() {
+    } else if !rotation.stage.is_terminal() && rotation.progress.retry.last_failure.is_some() {
         Severity::Warning
     } else {
         Severity::Notice
@@ -175,7 +175,13 @@ fn to_summary(rotation: &Rotation) -> v1::Rotation {
         credential: rotation.credential.to_string(),
         cause: cause.to_owned(),
         stage: rotation.stage.as_str().to_owned(),
-        failure: rotation.progress.retry.last.as_ref().map(|failure| failure.message.clone()).unwrap_or_default(),
+        failure: rotation
+            .progress
+            .retry
+            .last_failure
+            .as_ref()
+            .map(|failure| failure.message.clone())
+            .unwrap_or_default(),
         started_ms: rotation.started.0,
         ended_ms: rotation.ended.map_or(0, |at| at.0),
         ..v1::Rotation::default()
@@ -249,7 +255,7 @@ fn render_details(request: &PageRequest, state: &State, rotation: &Rotation) -> 
     html! {
         dl {
             dt { "Stage" } dd { (stage_badge(&to_summary(rotation))) }
-            @if let Some(failure) = retry.last.as_ref().filter(|_| !rotation.stage.is_terminal()) {
+            @if let Some(failure) = retry.last_failure.as_ref().filter(|_| !rotation.stage.is_terminal()) {
                 dt { "Error" }
                 dd { (render_message(&failure.message)) @if retry.count > 1 { " (" (pluralize(retry.count as usize, "attempt")) ")" } }
                 @if rotation.stage != RotationStage::Quarantined && retry.not_before > request.now {
@@ -285,7 +291,7 @@ fn render_actions(request: &PageRequest, rotation: &Rotation) -> Markup {
     let id = rotation.id.to_string();
     let continue_forms =
         html! { (change_button(request, Change::Confirm, &id)) (change_button(request, Change::Retry, &id)) };
-    let rollback_form = if rotation.passed.contains(RotationStage::Rollback) {
+    let rollback_form = if rotation.completed_stages.contains(RotationStage::Rollback) {
         html! {}
     } else {
         change_button(request, Change::Abort, &id)

@@ -110,7 +110,8 @@ impl SearchFilter {
                     return false;
                 };
                 let identity = state.identities().get(&row.identity);
-                let Some(identity) = identity.filter(|identity| self.matches_owner_and_environment(identity)) else {
+                let Some(identity) = identity.filter(|identity| self.matches_owner_and_environment(identity))
+                else {
                     return false;
                 };
                 found |= self.words_in_field(SearchField::Name, row.name.as_str())

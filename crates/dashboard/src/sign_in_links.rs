@@ -78,7 +78,9 @@ pub(super) async fn create_link(
             "use a token that was issued to a person",
         ));
     }
-    let Some(code) = context.links.tokens.put(token.to_owned().into(), LINK_TTL, MAX_PENDING_LINKS) else {
+    let Some(code) =
+        context.pending_sign_ins.tokens.put(token.to_owned().into(), LINK_TTL, MAX_PENDING_LINKS)
+    else {
         let message = "too many sign-in links are pending";
         return Err(ProblemResponse::new(
             StatusCode::TOO_MANY_REQUESTS,
@@ -97,7 +99,7 @@ pub(super) async fn redeem_link(
     Context(context): Context<Arc<DashboardContext>>,
     Path(code): Path<String>,
 ) -> Response {
-    if let Some(token) = context.links.tokens.take(&code)
+    if let Some(token) = context.pending_sign_ins.tokens.take(&code)
         && let Ok(cookie) = login::session_cookie(&context, token.expose_secret()).await
     {
         let mut response = login::same_site_redirect(crate::HOME);

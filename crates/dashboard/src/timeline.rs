@@ -160,7 +160,10 @@ fn render_deferred_table(list: &ScheduleList, max_rows: usize, now: Time) -> Mar
 
 fn render_freezes(state: &State, columns: CalendarColumns, now: Time) -> Markup {
     let from = now.max(columns.from);
-    let periods = state.freezes().values().flat_map(|freeze| freeze.periods_from(from).map(move |period| (period, freeze)));
+    let periods = state
+        .freezes()
+        .values()
+        .flat_map(|freeze| freeze.periods_from(from).map(move |period| (period, freeze)));
     let mut periods: Vec<_> = periods.filter(|(period, _)| period.start < columns.end()).collect();
     periods.sort_by_key(|(period, _)| period.start);
     let rows = html! {

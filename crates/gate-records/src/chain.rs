@@ -96,15 +96,14 @@ impl SegmentChain {
         let mut seed = [0; 32];
         lock.read_exact_at(&mut seed, 0)?;
         let (key, id) = key_from_seed(&seed)?;
-        let mut chain =
-            Self { dir: dir.to_owned(), key, id, last_number: 0, hash: NO_HASH.to_owned(), lock };
+        let mut chain = Self { dir: dir.to_owned(), key, id, last_number: 0, hash: NO_HASH.to_owned(), lock };
         for number in segment_numbers(dir, OPEN_EXTENSION)? {
             chain.recover_segment(number)?;
         }
         if let Some(&last) = sealed_numbers(dir)?.last() {
             // If this segment is damaged, the cluster rejects the next one, and a new chain is started.
-            let hash =
-                VerifiedSegment::verify(&read_segment(dir, last)?, &chain.id, last).map(|segment| segment.seal.hash);
+            let hash = VerifiedSegment::verify(&read_segment(dir, last)?, &chain.id, last)
+                .map(|segment| segment.seal.hash);
             (chain.last_number, chain.hash) = (last, hash.unwrap_or_else(|_| NO_HASH.to_owned()));
         }
         Ok(Some(chain))
@@ -185,8 +184,8 @@ impl SegmentChain {
         if !bytes.contains(&b'\n') {
             return fs::remove_file(&path);
         }
-        let parsed =
-            segment::parse_unsealed(&bytes).filter(|(header, _)| header.chain == self.id && header.number == number);
+        let parsed = segment::parse_unsealed(&bytes)
+            .filter(|(header, _)| header.chain == self.id && header.number == number);
         let Some((header, valid_len)) = parsed else {
             tracing::warn!("`{}` has no valid header; renaming it to `.damaged`", path.display());
             return fs::rename(&path, path.with_extension("damaged"));
@@ -269,7 +268,9 @@ fn segment_numbers(dir: &Path, extension: &str) -> io::Result<Vec<u64>> {
     for entry in ignore_not_found(fs::read_dir(dir))?.into_iter().flatten() {
         let name = entry?.file_name();
         let parts = name.to_str().and_then(|name| name.split_once('.')).filter(|parts| parts.1 == extension);
-        numbers.extend(parts.and_then(|(number, _)| number.parse::<u64>().ok()).filter(|number| *number < u64::MAX));
+        numbers.extend(
+            parts.and_then(|(number, _)| number.parse::<u64>().ok()).filter(|number| *number < u64::MAX),
+        );
     }
     numbers.sort_unstable();
     Ok(numbers)

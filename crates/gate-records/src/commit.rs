@@ -154,7 +154,11 @@ impl<'a> SegmentCommitter<'a> {
     }
 
     /// Removes old segments, and commits the segments that other processes left behind.
-    pub(super) async fn sweep(&self, cluster: &impl CommitClient, committed_number: u64) -> Result<(), CommitError> {
+    pub(super) async fn sweep(
+        &self,
+        cluster: &impl CommitClient,
+        committed_number: u64,
+    ) -> Result<(), CommitError> {
         let (own_dir, records_dir, retention) =
             (self.snapshot_own_chain().await?.dir, self.shared.dir.clone(), self.shared.retention);
         let mut outcome = Ok(());
@@ -243,8 +247,10 @@ impl ChainSnapshot {
         let uncommitted = number + 1..=self.last_number;
         for next_number in numbers.into_iter().filter(|number| uncommitted.contains(number)) {
             let (dir, id) = (self.dir.clone(), self.id.clone());
-            let cached =
-                self.summaries.take_if(|_| next_number == self.last_number).map(|summaries| (self.hash.clone(), summaries));
+            let cached = self
+                .summaries
+                .take_if(|_| next_number == self.last_number)
+                .map(|summaries| (self.hash.clone(), summaries));
             let Some(mut request) =
                 run_blocking(move || build_commit_request(&dir, &id, next_number, cached)).await?
             else {
@@ -293,7 +299,9 @@ fn build_commit_request(
             ..Default::default()
         })
     };
-    Ok(build_request().inspect_err(|error| tracing::error!("cannot commit `{}`: {error}", path.display())).ok())
+    Ok(build_request()
+        .inspect_err(|error| tracing::error!("cannot commit `{}`: {error}", path.display()))
+        .ok())
 }
 
 async fn run_blocking<T: Send + 'static>(

@@ -66,14 +66,11 @@ pub enum RequestOutcome {
     /// Holds the refusal's message.
     Refused(String),
     /// The request was interrupted after it had started. Holds the reason.
-    #[deprecated(note = "Cut=>Aborted")]
-    Cut(String),
+    Aborted(String),
     /// This many requests were forwarded without a policy check.
-    #[deprecated(note = "Passed=>Unchecked")]
-    Passed(u64),
+    Unchecked(u64),
     /// This many requests with the same text succeeded.
-    #[deprecated(note = "Summed=>Aggregated")]
-    Summed(u64),
+    Aggregated(u64),
 }
 
 impl GateCall {
@@ -85,9 +82,9 @@ impl GateCall {
     /// Whether the outcome proves that the text is valid SQL. PostgreSQL parses a whole text before it runs any of it.
     pub fn was_parsed_upstream(&self) -> bool {
         match self.outcome {
-            RequestOutcome::Done | RequestOutcome::Passed(_) | RequestOutcome::Summed(_) => true,
+            RequestOutcome::Done | RequestOutcome::Unchecked(_) | RequestOutcome::Aggregated(_) => true,
             RequestOutcome::Failed(_) => !self.is_syntax_error(),
-            RequestOutcome::Refused(_) | RequestOutcome::Cut(_) => self.rows > 0,
+            RequestOutcome::Refused(_) | RequestOutcome::Aborted(_) => self.rows > 0,
         }
     }
 }

@@ -63,9 +63,7 @@ pub fn list_calls<E: From<ListingError>>(
     for (number, hash) in verified.into_iter().rev() {
         let bytes = read_segment_file(&dir, number)?;
         let mut entries = EntryReader::new(verify_segment(&bytes, &dir, query, number, &hash)?.body);
-        while let Some(entry) =
-            entries.next_entry().map_err(|damage| changed_error(&dir, number, damage))?
-        {
+        while let Some(entry) = entries.next_entry().map_err(|damage| changed_error(&dir, number, damage))? {
             let SegmentEntry::Call(call) = entry else { continue };
             let caller = &entries.callers[call.caller];
             if caller.identity == query.identity
@@ -104,8 +102,9 @@ fn verify_segment<'a>(
     hash: &str,
 ) -> Result<VerifiedSegment<'a>, ListingError> {
     let segment = VerifiedSegment::verify(bytes, query.chain, number);
-    let committed =
-        segment.and_then(|segment| if segment.seal.hash == hash { Ok(segment) } else { Err(SegmentError::NotCommitted) });
+    let committed = segment.and_then(|segment| {
+        if segment.seal.hash == hash { Ok(segment) } else { Err(SegmentError::NotCommitted) }
+    });
     committed.map_err(|damage| changed_error(dir, number, damage))
 }
 

@@ -49,8 +49,8 @@ impl CallQueue {
             RequestOutcome::Done => (1, 0),
             RequestOutcome::Failed(reason)
             | RequestOutcome::Refused(reason)
-            | RequestOutcome::Cut(reason) => (1, reason.len()),
-            RequestOutcome::Passed(count) | RequestOutcome::Summed(count) => (*count, 0),
+            | RequestOutcome::Aborted(reason) => (1, reason.len()),
+            RequestOutcome::Unchecked(count) | RequestOutcome::Aggregated(count) => (*count, 0),
         };
         let bytes = size_of::<FinishedCall>()
             + call.text.len()
@@ -107,12 +107,13 @@ impl QueuedBatch {
         }
         if let RequestOutcome::Failed(reason)
         | RequestOutcome::Refused(reason)
-        | RequestOutcome::Cut(reason) = &mut finished.call.outcome
+        | RequestOutcome::Aborted(reason) = &mut finished.call.outcome
         {
             reason.clear();
         }
         finished.database = None;
-        finished.call = GateCall { text: OVERFLOW_TEXT.into(), literals: None, approved_by: None, ..finished.call };
+        finished.call =
+            GateCall { text: OVERFLOW_TEXT.into(), literals: None, approved_by: None, ..finished.call };
         self.calls.push(finished);
     }
 }

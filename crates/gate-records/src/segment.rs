@@ -144,7 +144,9 @@ impl<'a> VerifiedSegment<'a> {
             return Err(SegmentError::Unsealed);
         };
         // The hash does not cover the seal line, so only its canonical encoding is accepted.
-        if bytes[last_newline + 1..] != seal.to_line() || hex::encode(Sha256::digest(&content[..=last_newline])) != seal.hash {
+        if bytes[last_newline + 1..] != seal.to_line()
+            || hex::encode(Sha256::digest(&content[..=last_newline])) != seal.hash
+        {
             return Err(SegmentError::Hash);
         }
         if header.chain != chain || header.number != number {
@@ -154,7 +156,9 @@ impl<'a> VerifiedSegment<'a> {
         let is_signed =
             hex::decode(chain).ok().zip(hex::decode(&seal.signature).ok()).is_some_and(|(key, signature)| {
                 hex::encode(&signature) == seal.signature
-                    && UnparsedPublicKey::new(&ED25519, key).verify(signed_text.as_bytes(), &signature).is_ok()
+                    && UnparsedPublicKey::new(&ED25519, key)
+                        .verify(signed_text.as_bytes(), &signature)
+                        .is_ok()
             });
         if is_signed {
             Ok(Self { header, seal, body: &content[first_newline + 1..=last_newline] })

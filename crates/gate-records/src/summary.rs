@@ -85,7 +85,8 @@ impl SegmentSummarizer {
                 let v1::CallSummary { daily, identity, task, first_ms, .. } = &summary.wire;
                 *daily && first_ms / DAY_MS == day && *identity == caller.identity && *task == caller.task
             };
-            let shared = self.summaries.iter().position(|summary| caller.has_fixed_password() && is_shared(summary));
+            let shared =
+                self.summaries.iter().position(|summary| caller.has_fixed_password() && is_shared(summary));
             shared.unwrap_or_else(|| {
                 self.summaries.push(CallerSummary::new(caller, at_ms));
                 self.summaries.len() - 1
@@ -98,8 +99,9 @@ impl SegmentSummarizer {
         // A task's last entry determines whether it still has an open session.
         let mut last_by_task = HashMap::new();
         for CallerSummary { wire, last_position: position, .. } in &self.summaries {
-            let last =
-                last_by_task.entry((wire.identity.clone(), wire.task.clone())).or_insert((*position, wire.open));
+            let last = last_by_task
+                .entry((wire.identity.clone(), wire.task.clone()))
+                .or_insert((*position, wire.open));
             *last = (*last).max((*position, wire.open));
         }
         let mut ranked = Vec::new();
@@ -114,7 +116,11 @@ impl SegmentSummarizer {
         ranked.sort_by_key(|(used_bytes, ..)| *used_bytes);
         let mut remaining_bytes = REQUESTS_BUDGET_BYTES;
         for (_, index, group) in ranked {
-            let Some(rest_bytes) = remaining_bytes.checked_sub(REQUEST_OVERHEAD_BYTES + api::wire_size(&group)) else { break };
+            let Some(rest_bytes) =
+                remaining_bytes.checked_sub(REQUEST_OVERHEAD_BYTES + api::wire_size(&group))
+            else {
+                break;
+            };
             remaining_bytes = rest_bytes;
             self.summaries[index].wire.requests.push(group);
         }
@@ -190,11 +196,12 @@ fn rank_requests(requests: Vec<v1::CallGroup>) -> impl Iterator<Item = v1::CallG
     let mut counts_by_reason = HashMap::new();
     let mut ranked = Vec::<(usize, usize, _)>::new();
     for group in requests {
-        let category = match (group.approved_by.is_empty(), stopped_outcomes.contains(&group.outcome.as_str())) {
-            (true, true) => 0,
-            (false, _) => 1,
-            (true, false) => 2,
-        };
+        let category =
+            match (group.approved_by.is_empty(), stopped_outcomes.contains(&group.outcome.as_str())) {
+                (true, true) => 0,
+                (false, _) => 1,
+                (true, false) => 2,
+            };
         let rank = counts_by_reason.entry((category, group.reason.clone())).or_insert(0_usize);
         *rank += 1;
         ranked.push((*rank, category, group));

@@ -14,7 +14,7 @@ async fn calls_are_written_immediately_sealed_later_and_summarized_without_liter
     let (recorder, app) = (open(&state_dir), password_caller());
     recorder.record(&app, GateCall { literals: Some("4711".into()), ..call("select ?") });
     recorder.record(&password_caller(), call("select ?"));
-    recorder.record(&app, GateCall { outcome: RequestOutcome::Passed(5), ..call("") });
+    recorder.record(&app, GateCall { outcome: RequestOutcome::Unchecked(5), ..call("") });
     let started_at = Instant::now();
     recorder.0.write_queued(started_at, false);
     let [open] = &files(&state_dir, "open")[..] else { panic!("expected one open segment") };
@@ -54,14 +54,17 @@ async fn the_end_of_a_session_is_sealed_soon_and_after_its_last_call() {
         recorder.0.write_queued(now, false);
         commit(&recorder, &cluster).await;
         let last = cluster.segments().pop().unwrap();
-        last.summaries.iter().map(|summary| (summary.requests.len(), summary.ended, summary.open)).collect::<Vec<_>>()
+        last.summaries
+            .iter()
+            .map(|summary| (summary.requests.len(), summary.ended, summary.open))
+            .collect::<Vec<_>>()
     };
     recorder.record(&first, call("a"));
     recorder.record_session_end(&first);
     recorder.record_session_end(&silent);
     drop(silent);
     assert_eq!(a_second_later().await, [(1, false, true), (0, true, true)]);
-    recorder.record(&first, GateCall { outcome: RequestOutcome::Cut("locked".into()), ..call("b") });
+    recorder.record(&first, GateCall { outcome: RequestOutcome::Aborted("locked".into()), ..call("b") });
     drop(first);
     assert_eq!(a_second_later().await, [(1, true, false)]);
 }
@@ -74,7 +77,8 @@ async fn the_complete_calls_of_a_truncated_segment_are_committed_once() {
     drop(recorder);
     let path = files(&state_dir, "jsonl").remove(0);
     let original_bytes = fs::read(&path).unwrap();
-    let ends = memchr::memchr_iter(b'\n', &original_bytes).flat_map(|offset| [offset - 9, offset, offset + 1]);
+    let ends =
+        memchr::memchr_iter(b'\n', &original_bytes).flat_map(|offset| [offset - 9, offset, offset + 1]);
     for length in ends.chain([0]) {
         chain::ignore_not_found(fs::remove_file(&path)).unwrap();
         fs::write(path.with_extension("open"), &original_bytes[..length]).unwrap();
@@ -109,7 +113,10 @@ async fn a_lost_response_and_a_restored_cluster_leave_each_segment_committed_onc
     lock(&cluster.segments).clear();
     fs::remove_file(&files(&state_dir, "jsonl")[0]).unwrap();
     commit(&recorder, &cluster).await;
-    assert_eq!(cluster.segments().iter().map(|segment| segment.after_loss).collect::<Vec<_>>(), [true, false]);
+    assert_eq!(
+        cluster.segments().iter().map(|segment| segment.after_loss).collect::<Vec<_>>(),
+        [true, false]
+    );
 }
 
 #[tokio::test]
@@ -210,7 +217,8 @@ async fn a_flood_of_calls_does_not_hide_refusals_or_exceed_the_commit_size() {
     let segments = cluster.segments();
     assert!(segments.iter().all(|segment| api::wire_size(segment) < 700 << 10));
     assert!(segments[0].summaries[0].requests.iter().any(|group| group.what == "select pay"));
-    let totals = segments.iter().flat_map(|segment| &segment.summaries).filter_map(|summary| summary.totals.as_ref());
+    let totals =
+        segments.iter().flat_map(|segment| &segment.summaries).filter_map(|summary| summary.totals.as_ref());
     assert_eq!(totals.map(|totals| totals.refused).sum::<u64>(), 2_701);
 }
 
@@ -234,7 +242,8 @@ async fn a_changed_missing_or_newly_signed_segment_is_reported() {
     };
     assert_eq!(list_texts(), ("abc".to_owned(), String::new()));
     let path = files(&state_dir, "jsonl").remove(1);
-    let (original_bytes, changed) = (fs::read(&path).unwrap(), format!("segment `{}` was changed: ", path.display()));
+    let (original_bytes, changed) =
+        (fs::read(&path).unwrap(), format!("segment `{}` was changed: ", path.display()));
     for offset in 0..original_bytes.len() {
         let mut altered = original_bytes.clone();
         altered[offset] ^= 0x20;
@@ -258,9 +267,14 @@ async fn a_changed_missing_or_newly_signed_segment_is_reported() {
 fn arbitrary_segments_do_not_panic_the_reader() {
     let state_dir = TempDir::new().unwrap();
     let recorder = open(&state_dir);
-    recorder.record(&password_caller(), GateCall { outcome: RequestOutcome::Passed(u64::MAX), ..call("é\n") });
+    recorder
+        .record(&password_caller(), GateCall { outcome: RequestOutcome::Unchecked(u64::MAX), ..call("é\n") });
     record_and_seal(&recorder, &["a"]);
-    fuzzing::survives(fuzzing::INPUTS, vec![fs::read(&files(&state_dir, "jsonl")[0]).unwrap()], fuzz::segment);
+    fuzzing::survives(
+        fuzzing::INPUTS,
+        vec![fs::read(&files(&state_dir, "jsonl")[0]).unwrap()],
+        fuzz::segment,
+    );
 }
 
 /// A fake cluster that accepts segments by the same rules as the model.
@@ -287,8 +301,11 @@ impl FakeCommitClient {
 
 impl CommitClient for FakeCommitClient {
     async fn chain_head(&self, chain: &str) -> Result<v1::GetChainResponse, client::Error> {
-        let mut heads: BTreeMap<_, _> =
-            self.segments().into_iter().map(|segment| (segment.chain, (segment.number, segment.hash))).collect();
+        let mut heads: BTreeMap<_, _> = self
+            .segments()
+            .into_iter()
+            .map(|segment| (segment.chain, (segment.number, segment.hash)))
+            .collect();
         let (number, hash) = heads.remove(chain).unwrap_or_default();
         Ok(v1::GetChainResponse { number, hash })
     }
@@ -325,8 +342,7 @@ async fn commit(recorder: &CallRecorder, cluster: &FakeCommitClient) {
 
 fn files(state_dir: &TempDir, suffix: &str) -> Vec<PathBuf> {
     let dirs = chain::list_chain_dirs(&state_dir.path().join(RECORDS_DIR)).unwrap();
-    let paths =
-        dirs.iter().flat_map(|dir| fs::read_dir(dir).unwrap()).map(|entry| entry.unwrap().path());
+    let paths = dirs.iter().flat_map(|dir| fs::read_dir(dir).unwrap()).map(|entry| entry.unwrap().path());
     let mut found: Vec<_> = paths.filter(|path| path.to_str().unwrap().ends_with(suffix)).collect();
     found.sort();
     found

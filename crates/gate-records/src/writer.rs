@@ -107,7 +107,9 @@ impl SegmentWriter {
             self.track_session(&caller, now).end_deadline.get_or_insert(now + SESSION_END_GRACE);
         }
         let has_ended = |session: &OpenSession| {
-            is_last || session.weak_caller.strong_count() == 0 || session.end_deadline.is_some_and(|deadline| deadline <= now)
+            is_last
+                || session.weak_caller.strong_count() == 0
+                || session.end_deadline.is_some_and(|deadline| deadline <= now)
         };
         let ended_keys: Vec<usize> =
             self.sessions.iter().filter(|(_, session)| has_ended(session)).map(|(key, _)| *key).collect();
@@ -127,7 +129,8 @@ impl SegmentWriter {
         let mut new_chain = SegmentChain::create(records_dir)?;
         let old_chain = &self.chain;
         let copy_result = (committed + 1..=old_chain.last_number()).try_for_each(|number| {
-            let bytes = chain::ignore_not_found(chain::read_segment(old_chain.dir(), number))?.unwrap_or_default();
+            let bytes =
+                chain::ignore_not_found(chain::read_segment(old_chain.dir(), number))?.unwrap_or_default();
             match VerifiedSegment::verify(&bytes, old_chain.id(), number) {
                 Ok(segment) => new_chain.append_segment(segment.body),
                 Err(verify_error) => {
@@ -154,11 +157,11 @@ impl SegmentWriter {
         let existing = self.track_session(caller, now).number;
         let number = existing.unwrap_or_else(|| self.add_caller(Arc::as_ptr(caller).addr(), now));
         let (outcome, reason) = match &call.outcome {
-            RequestOutcome::Done | RequestOutcome::Summed(_) => (CallOutcome::Done, ""),
+            RequestOutcome::Done | RequestOutcome::Aggregated(_) => (CallOutcome::Done, ""),
             RequestOutcome::Failed(code) => (CallOutcome::Failed, code.as_str()),
             RequestOutcome::Refused(reason) => (CallOutcome::Refused, reason.as_str()),
-            RequestOutcome::Cut(reason) => (CallOutcome::Cut, reason.as_str()),
-            RequestOutcome::Passed(_) => (CallOutcome::Passed, ""),
+            RequestOutcome::Aborted(reason) => (CallOutcome::Cut, reason.as_str()),
+            RequestOutcome::Unchecked(_) => (CallOutcome::Passed, ""),
         };
         let line = SegmentLine::Call(RecordedCall {
             caller: number,

@@ -121,8 +121,9 @@ impl PendingAdmission {
         };
         let (identity, expires_ms) = (response.identity.take(), response.expires_ms);
         let proof_ttl = Some(response.proof_expires_ms).filter(|expires_at_ms| *expires_at_ms > 0);
-        let proof_ttl =
-            proof_ttl.map(|expires_at_ms| Duration::from_millis(expires_at_ms.saturating_sub(gate.now_ms())).max(MIN_PROOF_TTL));
+        let proof_ttl = proof_ttl.map(|expires_at_ms| {
+            Duration::from_millis(expires_at_ms.saturating_sub(gate.now_ms())).max(MIN_PROOF_TTL)
+        });
         let admitted = Arc::new(self.build_session(response, consumer, credential));
         gate.sessions().insert(key.clone(), &admitted, *linger, proof_ttl);
         let session = CallerSession::from_registered(Arc::clone(&admitted), gate);
@@ -243,7 +244,8 @@ impl PendingAdmission {
                 let message = "no template allows the caller to lease this listener's login";
                 return Refusal::new(RefusalCause::Forbidden, message, "see the gate's log");
             }
-            let cause = if is_invalid_proof { RefusalCause::Unauthenticated } else { RefusalCause::Forbidden };
+            let cause =
+                if is_invalid_proof { RefusalCause::Unauthenticated } else { RefusalCause::Forbidden };
             return Refusal::new(cause, &refused.message, &refused.remedy);
         }
         if self.gate.log_throttle.should_log(None, "admit") {

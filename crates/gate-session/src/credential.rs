@@ -80,8 +80,9 @@ impl TrackedCredential {
         rejected_login: Option<&UpstreamLogin>,
         max_wait: Duration,
     ) -> Result<UpstreamLogin, Refusal> {
-        let is_usable =
-            |version: &&Arc<LoginVersion>| rejected_login.is_none_or(|rejected_login| !rejected_login.has_version(version));
+        let is_usable = |version: &&Arc<LoginVersion>| {
+            rejected_login.is_none_or(|rejected_login| !rejected_login.has_version(version))
+        };
         // The login is acquired under the lock, so a version cannot gain a holder after it was replaced.
         let try_acquire = |state: &CredentialVersions| {
             state.current.as_ref().filter(is_usable).map(|version| version.acquire_login(caller))
@@ -168,8 +169,10 @@ impl TrackedCredential {
     pub fn apply_snapshot(&self, snapshot: &v1::Snapshot) -> EnforcementCondition {
         let listed_versions = || snapshot.versions.iter().filter(|listed| listed.credential == self.name);
         // A tainted version is being phased out, but still works.
-        let is_valid =
-            |number| listed_versions().any(|listed| listed.version == number && ["active", "tainted"].contains(&&*listed.state));
+        let is_valid = |number| {
+            listed_versions()
+                .any(|listed| listed.version == number && ["active", "tainted"].contains(&&*listed.state))
+        };
         let reason = self.ended_refusal(format!("the login of `{}` is not valid any more", self.name));
         self.update_state(|state| {
             state.end_versions(|number| !is_valid(number), &reason);
@@ -200,7 +203,11 @@ impl TrackedCredential {
 
     /// Whether the current version can stay in use if this one does not work.
     pub fn has_fallback_for(&self, secret: &v1::GetSecretResponse) -> bool {
-        self.state.borrow().current.as_ref().is_some_and(|current| current.is_fallback_for(&secret.clone().into()))
+        self.state
+            .borrow()
+            .current
+            .as_ref()
+            .is_some_and(|current| current.is_fallback_for(&secret.clone().into()))
     }
 
     /// Switches to a verified version, unless `generation` is stale.
@@ -272,8 +279,9 @@ impl TrackedCredential {
     /// Describes why the condition is not met yet, or returns `None` if it is met.
     pub fn describe_blocker(&self, condition: EnforcementCondition) -> Option<String> {
         let state = self.state.borrow();
-        let is_replaced =
-            |version: &LoginVersion| state.current.as_ref().is_none_or(|current| current.number != version.number);
+        let is_replaced = |version: &LoginVersion| {
+            state.current.as_ref().is_none_or(|current| current.number != version.number)
+        };
         let is_blocking = |version: &&Arc<LoginVersion>| match condition {
             EnforcementCondition::MovedTo(number) => version.number < number && is_replaced(version),
             EnforcementCondition::ReturnedTo(number) => version.number > number && is_replaced(version),

@@ -98,14 +98,19 @@ impl GateFeedFollower<'_> {
             if self.gate.log_throttle.should_log(None, "feed") {
                 tracing::error!(%error, "failed to follow the feed");
             }
-            retry_delay = if position == start_position { (retry_delay * 2).min(RETRY_BACKOFF[1]) } else { RETRY_BACKOFF[0] };
+            retry_delay = if position == start_position {
+                (retry_delay * 2).min(RETRY_BACKOFF[1])
+            } else {
+                RETRY_BACKOFF[0]
+            };
             // A route change ends the wait early.
             drop(timeout(retry_delay, route.changed()).await);
         }
     }
 
     async fn read_updates(&self, client: &Client, position: &mut u64) -> Error {
-        let options = SubscribeOptions { after: *position, heartbeat: HEARTBEAT, ..SubscribeOptions::default() };
+        let options =
+            SubscribeOptions { after: *position, heartbeat: HEARTBEAT, ..SubscribeOptions::default() };
         let mut feed = client.subscribe(options);
         loop {
             match feed.next().await {
@@ -231,13 +236,19 @@ impl PendingAcks {
         let credential = gate.credentials.get(&event.credential);
         self.add(
             event.revision,
-            credential.map(|credential| (credential.name.clone(), credential.apply_event(event))).into_iter().collect(),
+            credential
+                .map(|credential| (credential.name.clone(), credential.apply_event(event)))
+                .into_iter()
+                .collect(),
         );
         gate.progress.notify_one();
     }
 
     pub fn apply_snapshot(&mut self, gate: &GateContext, snapshot: &v1::Snapshot) {
-        let conditions = gate.credentials.values().map(|credential| (credential.name.clone(), credential.apply_snapshot(snapshot)));
+        let conditions = gate
+            .credentials
+            .values()
+            .map(|credential| (credential.name.clone(), credential.apply_snapshot(snapshot)));
         self.add(snapshot.revision, conditions.collect());
         gate.progress.notify_one();
     }

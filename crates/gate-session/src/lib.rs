@@ -84,7 +84,10 @@ impl CallerSession {
     }
 
     /// Waits for a newer login than one that the upstream has refused.
-    pub async fn wait_for_newer_login(&self, rejected_login: &UpstreamLogin) -> Result<UpstreamLogin, Refusal> {
+    pub async fn wait_for_newer_login(
+        &self,
+        rejected_login: &UpstreamLogin,
+    ) -> Result<UpstreamLogin, Refusal> {
         self.check_open()?;
         match self.0.state.listener.credential() {
             Some(credential) => self.acquire_login(credential, Some(rejected_login)).await,

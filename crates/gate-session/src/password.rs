@@ -71,7 +71,9 @@ impl FixedPasswords {
     /// Refuses the listener's password for as long as the process runs, even if the cluster is restored from a backup.
     pub(super) fn revoke(&self, listener: &str, revocation: &str) {
         let mut passwords = lock(&self.0);
-        let Some(password) = passwords.get_mut(listener).filter(|password| password.refusal.is_none()) else { return };
+        let Some(password) = passwords.get_mut(listener).filter(|password| password.refusal.is_none()) else {
+            return;
+        };
         let refusal = Refusal::new(
             RefusalCause::Unauthenticated,
             format!("the fixed password of listener `{listener}` was revoked as compromised ({revocation})"),

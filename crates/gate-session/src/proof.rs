@@ -100,9 +100,12 @@ mod tests {
         let token = format!("rvlt_agent.{secret}");
         let (matching_proof, other_proof) =
             (CallerProof::Token(token.as_str().into()), CallerProof::Token("nightly".into()));
-        for (proof, name) in
-            [(&matching_proof, &*token), (&matching_proof, secret), (&other_proof, &token), (&CallerProof::Certificate(vec![]), &token)]
-        {
+        for (proof, name) in [
+            (&matching_proof, &*token),
+            (&matching_proof, secret),
+            (&other_proof, &token),
+            (&CallerProof::Certificate(vec![]), &token),
+        ] {
             let refusal = proof.check_name("the name", name).unwrap_err();
             assert!(!refusal.message_with_remedy().contains(secret), "{refusal}");
         }

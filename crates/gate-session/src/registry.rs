@@ -123,7 +123,10 @@ impl SessionRegistry {
     /// Removes and returns the sessions that have been idle for their whole linger time.
     pub fn remove_idle(&mut self) -> Vec<Arc<AdmittedSession>> {
         let now = Instant::now();
-        let idle = self.open.iter().filter(|(_, entry)| entry.handles == 0 && now - entry.idle_since >= entry.linger);
+        let idle = self
+            .open
+            .iter()
+            .filter(|(_, entry)| entry.handles == 0 && now - entry.idle_since >= entry.linger);
         let idle: Vec<u64> = idle.map(|(id, _)| *id).collect();
         idle.into_iter().filter_map(|id| self.remove(id)).collect()
     }

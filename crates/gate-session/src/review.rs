@@ -221,7 +221,9 @@ impl<'a> ReviewLoop<'a> {
         let gate = self.gate;
         let current_credentials = last_review.credentials.clone();
         let previous_review = gate.last_review.send_replace(Some(last_review));
-        let Some(previous_review) = previous_review.filter(|review| review.credentials != current_credentials || review.rejection.is_some()) else {
+        let Some(previous_review) = previous_review
+            .filter(|review| review.credentials != current_credentials || review.rejection.is_some())
+        else {
             return;
         };
         for (name, credential) in &gate.credentials {
@@ -233,7 +235,8 @@ impl<'a> ReviewLoop<'a> {
         }
         gate.cut_where(|admitted| {
             let name = admitted.listener.credential()?;
-            let Some(credential) = current_credentials.iter().find(|credential| credential.name == name) else {
+            let Some(credential) = current_credentials.iter().find(|credential| credential.name == name)
+            else {
                 return Some(not_subscribed_refusal(name));
             };
             let has_password = matches!(admitted.listener.callers, CallerAuth::Password { .. });
@@ -253,7 +256,9 @@ impl<'a> ReviewLoop<'a> {
             "see the gate's log",
         );
         let is_first = self.gate.last_review.send_if_modified(|last_review| {
-            last_review.as_mut().is_some_and(|last_review| last_review.rejection.replace(reason.clone()).is_none())
+            last_review
+                .as_mut()
+                .is_some_and(|last_review| last_review.rejection.replace(reason.clone()).is_none())
         });
         if is_first {
             tracing::error!(%error, "{reason}: cutting all sessions; fix its consumer, or replace its token file");

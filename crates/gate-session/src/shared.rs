@@ -173,14 +173,20 @@ impl GateContext {
         identities: Vec<v1::GateIdentity>,
     ) {
         self.rules.send_if_modified(|rules| {
-            if policies.is_none() && identities.iter().all(|identity| rules.identities().get(&identity.name) == Some(identity))
+            if policies.is_none()
+                && identities.iter().all(|identity| rules.identities().get(&identity.name) == Some(identity))
             {
                 return false;
             }
             let mut used_identities: BTreeSet<String> =
                 self.sessions().open_sessions().iter().map(|session| session.wire.identity.clone()).collect();
             let last_review = self.last_review.borrow();
-            used_identities.extend(last_review.iter().flat_map(|review| &review.credentials).map(|credential| credential.identity.clone()));
+            used_identities.extend(
+                last_review
+                    .iter()
+                    .flat_map(|review| &review.credentials)
+                    .map(|credential| credential.identity.clone()),
+            );
             let mut merged = rules.identities().clone();
             merged.retain(|name, _| used_identities.contains(name));
             merged.extend(identities.into_iter().map(|identity| (identity.name.clone(), identity)));

@@ -34,7 +34,8 @@ impl CallerSession {
     #[must_use]
     pub fn is_default_database(&self, database: &str) -> Option<bool> {
         let (name, last_review) = (self.0.state.listener.credential()?, self.0.gate.last_review.borrow());
-        let credential = last_review.as_ref()?.credentials.iter().find(|credential| credential.name == name)?;
+        let credential =
+            last_review.as_ref()?.credentials.iter().find(|credential| credential.name == name)?;
         credential.connection.get("dbname").map(|default| default == database)
     }
 

@@ -116,7 +116,10 @@ mod tests {
             Box::pin(switch_when_verified(&fixture.gate, credential, &verify, generation, secret(2)));
         assert!((&mut switching).now_or_never().is_none());
         assert_eq!(session.login().await.unwrap().unwrap().username(), "app_1");
-        assert_eq!((pending.next_enforced_range(&fixture.gate), fixture.listener.check_ready()), (None, Ok(())));
+        assert_eq!(
+            (pending.next_enforced_range(&fixture.gate), fixture.listener.check_ready()),
+            (None, Ok(()))
+        );
 
         let later = Instant::now() + Duration::from_secs(1);
         let (revisions, detail) = pending.unreported_failure(&fixture.gate, later).unwrap();

@@ -44,7 +44,8 @@ struct SharedUsage {
 impl UsageTracker {
     pub fn get_or_create(&mut self, limit_key: String, now: Instant) -> Arc<TaskUsage> {
         if self.by_limit_key.len() >= MAX_TASKS {
-            let mut seen_times: Vec<Instant> = self.by_limit_key.values().map(|(_, last_seen)| *last_seen).collect();
+            let mut seen_times: Vec<Instant> =
+                self.by_limit_key.values().map(|(_, last_seen)| *last_seen).collect();
             let (_, &mut median, _) = seen_times.select_nth_unstable(MAX_TASKS / 2);
             self.evict_idle(now, |last_seen| last_seen <= median);
         }
@@ -77,13 +78,21 @@ impl UsageTracker {
     /// Builds the next review's usage reports, for the tasks of open and recently ended sessions.
     pub fn build_reports(&mut self, open: &[Arc<AdmittedSession>], now: Instant) -> Vec<v1::TaskUseReport> {
         open.iter().for_each(|admitted| self.track_for_reports(admitted, now));
-        self.shared.retain(|_, shared| shared.last_reported.is_none_or(|reported_at| reported_at - shared.last_seen < REPORT_GRACE_PERIOD));
+        self.shared.retain(|_, shared| {
+            shared
+                .last_reported
+                .is_none_or(|reported_at| reported_at - shared.last_seen < REPORT_GRACE_PERIOD)
+        });
         let mut due: Vec<&mut SharedUsage> = self.shared.values_mut().collect();
         due.sort_unstable_by_key(|shared| shared.last_reported);
         let report = |shared: &mut SharedUsage| {
             shared.last_reported = Some(now);
             let used = shared.usage.local_usage(now);
-            v1::TaskUseReport { session: Some(shared.session.clone()), counter: shared.usage.id, used: Some(used) }
+            v1::TaskUseReport {
+                session: Some(shared.session.clone()),
+                counter: shared.usage.id,
+                used: Some(used),
+            }
         };
         due.into_iter().take(MAX_REPORTED_TASKS).map(report).collect()
     }

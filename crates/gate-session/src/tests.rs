@@ -24,8 +24,9 @@ async fn login(session: &CallerSession) -> UpstreamLogin {
 
 /// Acknowledges all enforced revisions, and returns their ranges.
 fn acknowledge_all(pending: &mut PendingAcks, fixture: &TestGate) -> Vec<(u64, u64)> {
-    let next =
-        || pending.next_enforced_range(&fixture.gate).inspect(|revisions| pending.mark_acknowledged(revisions));
+    let next = || {
+        pending.next_enforced_range(&fixture.gate).inspect(|revisions| pending.mark_acknowledged(revisions))
+    };
     std::iter::from_fn(next).map(|revisions| revisions.into_inner()).collect()
 }
 
@@ -74,7 +75,10 @@ async fn a_hold_ends_logins_at_once_and_a_stale_fetch_does_not_restore_them() {
         ..event(1, CredentialRevoked, 1)
     };
     pending.apply_event(&fixture.gate, &hold);
-    assert_eq!(held_login.ended().now_or_never().unwrap().message, "version 1 of `orders-db` is on hold (rev-3)");
+    assert_eq!(
+        held_login.ended().now_or_never().unwrap().message,
+        "version 1 of `orders-db` is on hold (rev-3)"
+    );
     credential.accept_version(generation, secret(1));
     let refusal = credential.acquire_login(session.caller(), None, Duration::ZERO).await.unwrap_err();
     assert!(refusal.message.contains("on hold"), "{refusal}");
@@ -121,7 +125,10 @@ async fn a_snapshot_ends_unlisted_versions_and_is_acknowledged_once_all_have_mov
     };
     pending.apply_snapshot(
         &fixture.gate,
-        &v1::Snapshot { revision: 90, versions: vec![listed_version(2, "tainted"), listed_version(3, "active")] },
+        &v1::Snapshot {
+            revision: 90,
+            versions: vec![listed_version(2, "tainted"), listed_version(3, "active")],
+        },
     );
     assert!(first.ended().now_or_never().is_some() && second.ended().now_or_never().is_none());
     drop(first);
@@ -230,7 +237,10 @@ async fn a_listener_past_its_max_stale_admits_no_caller() {
     let fixture =
         TestGate::ready(ListenerConfig { max_stale: Some(Duration::from_secs(30)), ..listener() }).await;
     let session = fixture.admit().await.unwrap();
-    fixture.gate.last_review.send_modify(|review| review.as_mut().unwrap().sent_at -= Duration::from_secs(31));
+    fixture
+        .gate
+        .last_review
+        .send_modify(|review| review.as_mut().unwrap().sent_at -= Duration::from_secs(31));
     fixture.gate.sweep();
     assert!(session.ended().now_or_never().unwrap().message.contains("for 30s (`maxStale`"));
     assert_eq!(fixture.admit().await.unwrap_err().cause, RefusalCause::Unavailable);

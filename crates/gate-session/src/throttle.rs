@@ -33,7 +33,9 @@ impl AdmissionThrottle {
         if delay.is_zero() || self.accepted_proofs.contains_key(&key.proof) {
             return Ok(Duration::ZERO);
         }
-        if let Some((_, refusal)) = self.cached_refusals.get(key).filter(|(recorded_at, _)| now - *recorded_at < REFUSAL_CACHE_TTL) {
+        if let Some((_, refusal)) =
+            self.cached_refusals.get(key).filter(|(recorded_at, _)| now - *recorded_at < REFUSAL_CACHE_TTL)
+        {
             return Err(refusal.clone());
         }
         if delay > MAX_WAIT {

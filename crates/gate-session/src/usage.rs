@@ -99,19 +99,24 @@ impl TaskUsage {
 
     pub fn charge(&self, listener: &ListenerConfig, rows: u64, bytes: u64) -> Result<(), Refusal> {
         let mut counts = lock(&self.counts);
-        let add_within_limit = |unit: &str, limit: Option<u64>, used: u64, remote: u64, amount: u64| match limit {
-            Some(limit) if amount > limit.saturating_sub(used).saturating_sub(remote) => Err(Refusal::new(
-                RefusalCause::LimitExceeded,
-                format!(
-                    "the task would exceed the limit of {limit} {unit} (`limits.{unit}` of listener `{}`)",
-                    listener.name
-                ),
-                "request less data, or have the limit raised",
-            )),
-            Some(_) | None => Ok(used.saturating_add(amount)),
+        let add_within_limit = |unit: &str, limit: Option<u64>, used: u64, remote: u64, amount: u64| {
+            match limit {
+                Some(limit) if amount > limit.saturating_sub(used).saturating_sub(remote) => {
+                    Err(Refusal::new(
+                        RefusalCause::LimitExceeded,
+                        format!(
+                            "the task would exceed the limit of {limit} {unit} (`limits.{unit}` of listener `{}`)",
+                            listener.name
+                        ),
+                        "request less data, or have the limit raised",
+                    ))
+                }
+                Some(_) | None => Ok(used.saturating_add(amount)),
+            }
         };
         let rows = add_within_limit("rows", listener.limits.rows, counts.rows, counts.remote.rows, rows)?;
-        let bytes = add_within_limit("bytes", listener.limits.bytes, counts.bytes, counts.remote.bytes, bytes)?;
+        let bytes =
+            add_within_limit("bytes", listener.limits.bytes, counts.bytes, counts.remote.bytes, bytes)?;
         (counts.rows, counts.bytes) = (rows, bytes);
         Ok(())
     }
@@ -151,8 +156,7 @@ impl TaskUsageCounters {
     }
 
     fn set_remote_usage(&mut self, remote: v1::LimitUse, now: Instant) {
-        let (rows, bytes) =
-            (self.remote.rows.max(remote.rows), self.remote.bytes.max(remote.bytes));
+        let (rows, bytes) = (self.remote.rows.max(remote.rows), self.remote.bytes.max(remote.bytes));
         (self.remote, self.remote_reported_at) = (v1::LimitUse { rows, bytes, ..remote }, Some(now));
     }
 }

@@ -57,7 +57,8 @@ impl StatementCache {
             // Keep the entries used since the last eviction, up to half of the capacity.
             self.bytes = 0;
             self.entries.retain(|_, entry| {
-                let is_retained = std::mem::take(entry.was_used.get_mut()) && self.bytes + entry.bytes <= MAX_BYTES / 2;
+                let is_retained =
+                    std::mem::take(entry.was_used.get_mut()) && self.bytes + entry.bytes <= MAX_BYTES / 2;
                 self.bytes += if is_retained { entry.bytes } else { 0 };
                 is_retained
             });

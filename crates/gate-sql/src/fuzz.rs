@@ -41,7 +41,9 @@ fn tokens(text: &str) -> Vec<(SqlTokenKind, String)> {
     let mut lexer = SqlLexer::new(text, SettingsTracking::Tracked).expect("it was split before");
     let tokens = std::iter::from_fn(|| lexer.next_token().expect("it was split before"));
     let is_literal = |kind| matches!(kind, SqlTokenKind::String | SqlTokenKind::Number);
-    tokens.map(|token| (token.kind, if is_literal(token.kind) { String::new() } else { token.value() })).collect()
+    tokens
+        .map(|token| (token.kind, if is_literal(token.kind) { String::new() } else { token.value() }))
+        .collect()
 }
 
 pub(super) fn catalog() -> SqlCatalog {

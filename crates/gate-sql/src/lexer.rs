@@ -85,8 +85,8 @@ impl<'a> SqlLexer<'a> {
                 self.position += 2;
                 self.lex_quoted_name()?;
                 let content = self.text[start + 3..self.position - 1].replace("\"\"", "\"");
-                let name =
-                    decode_unicode_escapes(&content, self.escape_character()?).ok_or(LexError::InvalidName)?;
+                let name = decode_unicode_escapes(&content, self.escape_character()?)
+                    .ok_or(LexError::InvalidName)?;
                 let text = format!("\"{}\"", name.replace('"', "\"\"")).into();
                 return Ok(Some(SqlToken { kind: SqlTokenKind::Quoted, text, has_leading_space }));
             }
@@ -110,11 +110,7 @@ impl<'a> SqlLexer<'a> {
             }
             _ => self.lex_operator()?,
         };
-        Ok(Some(SqlToken {
-            kind,
-            text: self.text[start..self.position].into(),
-            has_leading_space,
-        }))
+        Ok(Some(SqlToken { kind, text: self.text[start..self.position].into(), has_leading_space }))
     }
 
     /// Returns the offset where the last token ends.
@@ -172,7 +168,8 @@ impl<'a> SqlLexer<'a> {
     fn end_of_string(&self, quote: usize, has_escapes: bool) -> Option<usize> {
         let mut lookahead = Self { position: quote + 1, ..*self };
         loop {
-            lookahead.position += memchr::memchr2(b'\'', b'\\', self.text.as_bytes().get(lookahead.position..)?)?;
+            lookahead.position +=
+                memchr::memchr2(b'\'', b'\\', self.text.as_bytes().get(lookahead.position..)?)?;
             match (lookahead.peek(0), lookahead.peek(1)) {
                 (b'\\', _) => lookahead.position += 1 + usize::from(has_escapes),
                 (_, b'\'') => lookahead.position += 2,
@@ -352,8 +349,9 @@ fn decode_unicode_escapes(mut rest: &str, escape: char) -> Option<String> {
             continue;
         }
         let digits;
-        (digits, rest) =
-            after.strip_prefix('+').map_or(after.split_at_checked(4), |long_form| long_form.split_at_checked(6))?;
+        (digits, rest) = after
+            .strip_prefix('+')
+            .map_or(after.split_at_checked(4), |long_form| long_form.split_at_checked(6))?;
         let point = digits.chars().try_fold(0, |point, digit| Some(point * 16 + digit.to_digit(16)?))?;
         match u16::try_from(point) {
             Ok(0) => return None,

@@ -309,7 +309,8 @@ async fn resolve_entry(
     let (catalog, shared) = (loaded.map(|loaded| Arc::clone(&loaded.catalog)), Arc::clone(outline));
     // Other encodings case-fold and truncate non-ASCII names differently.
     let database = catalog.as_ref().and_then(|catalog| catalog.database.as_ref());
-    let has_encoding_mismatch = !stripped.is_ascii() && database.is_some_and(|database| database.encoding != "UTF8");
+    let has_encoding_mismatch =
+        !stripped.is_ascii() && database.is_some_and(|database| database.encoding != "UTF8");
     let mut resolved =
         run_on_parser_thread(move || resolve::resolve_outline(&shared, catalog.as_deref())).await?;
     if has_encoding_mismatch {

@@ -146,15 +146,17 @@ impl OutlineBuilder {
     fn add_mention(&mut self, name: &[&str]) -> &mut TableMention {
         let mut parts = name.iter().rev();
         let name = parts.next().copied().unwrap_or_default().to_owned();
-        let schema =
-            parts.next().map(|schema| if schema.starts_with("pg_temp_") { TEMP_SCHEMA } else { schema }.to_owned());
+        let schema = parts
+            .next()
+            .map(|schema| if schema.starts_with("pg_temp_") { TEMP_SCHEMA } else { schema }.to_owned());
         self.outline.mentions.push(TableMention { schema, name, ..TableMention::default() });
         self.outline.mentions.last_mut().expect("one was just added")
     }
 
     /// Makes the mentions from index `first_mention` onward available in `scope` under `name`.
     fn add_source(&mut self, scope: usize, name: &str, first_mention: usize) {
-        let source = RowSource { name: name.to_owned(), mentions: first_mention..self.outline.mentions.len() };
+        let source =
+            RowSource { name: name.to_owned(), mentions: first_mention..self.outline.mentions.len() };
         self.outline.scopes[scope].sources.push(source);
     }
 

@@ -27,7 +27,9 @@ fn safe_length(stripped: &str) -> usize {
         let is_last = match token.kind {
             SqlTokenKind::String | SqlTokenKind::Number => break,
             SqlTokenKind::Symbol => !SYMBOLS_BETWEEN_NAMES.contains(&&*token.text),
-            SqlTokenKind::Word => WORDS_BEFORE_VALUES.iter().any(|word| word.eq_ignore_ascii_case(&token.text)),
+            SqlTokenKind::Word => {
+                WORDS_BEFORE_VALUES.iter().any(|word| word.eq_ignore_ascii_case(&token.text))
+            }
             SqlTokenKind::Quoted | SqlTokenKind::Parameter => false,
         };
         length = lexer.offset();

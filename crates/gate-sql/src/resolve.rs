@@ -117,8 +117,10 @@ impl<'a> NameResolver<'a> {
         let names = 1 + mention.assigned_columns.len() + mention.renamed_columns;
         self.charge_steps(tables.iter().map(|table| names * lookup_cost(table)).sum())?;
         let lacks_table = tables.is_empty() && mention.existence == TableExistence::Expected;
-        let lacks_column =
-            mention.assigned_columns.iter().any(|column| !tables.iter().any(|table| has_column(table, column)));
+        let lacks_column = mention
+            .assigned_columns
+            .iter()
+            .any(|column| !tables.iter().any(|table| has_column(table, column)));
         self.lacks_name |= lacks_table || lacks_column;
         let columns = mention.assigned_columns.iter().map(String::as_str).collect();
         let usage =
@@ -142,11 +144,14 @@ impl<'a> NameResolver<'a> {
         let mut sources: Vec<&RowSource> =
             scopes.take(if is_star { 1 } else { usize::MAX }).flat_map(|scope| &scope.sources).collect();
         let tables = sources.iter().flat_map(|source| &self.candidates[source.mentions.clone()]);
-        let steps = tables.map(|candidates| 1 + candidates.iter().map(|(table, _)| lookup_cost(table)).sum::<usize>());
+        let steps = tables
+            .map(|candidates| 1 + candidates.iter().map(|(table, _)| lookup_cost(table)).sum::<usize>());
         self.charge_steps(sources.len() + steps.sum::<usize>())?;
         if let (Some(name), column) = (&reference.source, &reference.column) {
             // A function in `FROM` without an alias is referenced by its own name.
-            if let Some(column) = column.as_ref().filter(|_| sources.iter().any(|source| source.name.is_empty())) {
+            if let Some(column) =
+                column.as_ref().filter(|_| sources.iter().any(|source| source.name.is_empty()))
+            {
                 self.add_possible_call(column);
             }
             sources.retain(|source| source.name == *name);
@@ -196,7 +201,9 @@ impl<'a> NameResolver<'a> {
             is_explained |= source.name == name || source.mentions.is_empty();
             for index in source.mentions.clone() {
                 self.unknown[index].columns.insert(name);
-                for (_, usage) in self.candidates[index].iter_mut().filter(|(table, _)| has_column(table, name)) {
+                for (_, usage) in
+                    self.candidates[index].iter_mut().filter(|(table, _)| has_column(table, name))
+                {
                     usage.columns.insert(name);
                     is_explained = true;
                 }
@@ -241,13 +248,16 @@ impl<'a> NameResolver<'a> {
         }
         let (mut usage_by_table, mut expanded) = (BTreeMap::<Oid, TableUse<'a>>::new(), BTreeSet::new());
         while let Some((oid, usage)) = unvisited.pop() {
-            for table in catalog.inheritance_family(oid).iter().filter_map(|member| catalog.tables.get(member)) {
+            for table in
+                catalog.inheritance_family(oid).iter().filter_map(|member| catalog.tables.get(member))
+            {
                 self.charge_steps(1 + usage.columns.len() * lookup_cost(table))?;
                 let merged = usage_by_table.entry(table.oid).or_default();
                 merged.is_written |= usage.is_written;
                 merged.uses_all_columns |= usage.uses_all_columns;
-                merged.columns
-                    .extend(usage.columns.iter().filter(|column| table.oid == oid || has_column(table, column)));
+                merged.columns.extend(
+                    usage.columns.iter().filter(|column| table.oid == oid || has_column(table, column)),
+                );
                 if expanded.insert((table.oid, usage.is_written)) {
                     self.statement.functions.extend(table.calls.iter().cloned());
                     unvisited.extend(table.reads.iter().map(|read| {

@@ -97,7 +97,9 @@ fn is_constant(item: &[SqlToken<'_>]) -> bool {
         [_, cast, name] => cast.text == "::" && name.kind == SqlTokenKind::Word && is_constant(&item[..1]),
         [only] => {
             matches!(only.kind, SqlTokenKind::String | SqlTokenKind::Number | SqlTokenKind::Parameter)
-                || ["null", "true", "false", "default"].iter().any(|word| word.eq_ignore_ascii_case(&only.text))
+                || ["null", "true", "false", "default"]
+                    .iter()
+                    .any(|word| word.eq_ignore_ascii_case(&only.text))
         }
         _ => false,
     }

@@ -9,11 +9,7 @@ pub const LEXICAL_SETTINGS: [(&str, &[&str]); 2] =
     [("client_encoding", &["utf8", "utf-8", "unicode"]), ("standard_conforming_strings", &["on", "true"])];
 
 /// Appends the stripped text to `stripped`. On error, `stripped` contains the part before the error.
-pub fn strip_literals(
-    text: &str,
-    tracking: SettingsTracking,
-    stripped: &mut String,
-) -> Result<(), LexError> {
+pub fn strip_literals(text: &str, tracking: SettingsTracking, stripped: &mut String) -> Result<(), LexError> {
     strip_up_to(usize::MAX, text, tracking, stripped)
 }
 
@@ -30,8 +26,8 @@ pub fn strip_up_to(
         && let Some(token) = lexer.next_token()?
     {
         // Adjacent tokens must not merge into one, as `u&` and a string would.
-        let would_join =
-            token.kind != SqlTokenKind::Symbol && (last_kind != SqlTokenKind::Symbol || stripped.ends_with('&'));
+        let would_join = token.kind != SqlTokenKind::Symbol
+            && (last_kind != SqlTokenKind::Symbol || stripped.ends_with('&'));
         if (token.has_leading_space || would_join) && !stripped.is_empty() {
             stripped.push(' ');
         }
@@ -52,7 +48,9 @@ pub fn strip_up_to(
 
 /// Whether a string is kept: the name in `set_config('name', …)`, or the value in `SET client_encoding TO 'UTF8'`.
 fn is_setting_literal(before: &str, string: &str) -> bool {
-    let Some(content) = string.strip_prefix('\'').and_then(|rest| rest.strip_suffix('\'')) else { return false };
+    let Some(content) = string.strip_prefix('\'').and_then(|rest| rest.strip_suffix('\'')) else {
+        return false;
+    };
     if let Some(before) = strip_suffix_ignore_case(before, "(") {
         return strip_suffix_ignore_case(before, "set_config").is_some()
             && content.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'.'));

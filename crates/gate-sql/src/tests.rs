@@ -118,7 +118,10 @@ async fn an_opaque_statement_is_not_confused_with_a_similar_cached_one() {
     for (text, reason) in OPAQUE {
         assert_eq!(analyzer.cached_analysis(text), None, "{text}");
         let statement = analyze(&analyzer, text).await;
-        assert!(statement.opaque.as_ref().is_some_and(|message| message.contains(reason)), "{text}: {statement:?}");
+        assert!(
+            statement.opaque.as_ref().is_some_and(|message| message.contains(reason)),
+            "{text}: {statement:?}"
+        );
         assert!(!statement.text.contains("secret"));
     }
 }
@@ -153,7 +156,9 @@ async fn execute_and_fetch_are_refused_if_a_statement_they_may_run_is_refused() 
         assert!(resumable.authorize(&execute, [&plain].into_iter(), forbid_table_t).is_err());
         let statement = analyze(&analyzer, text).await;
         (0..2_000).try_for_each(|_| resumable.track(&statement)).unwrap();
-        assert!(resumable.authorize(&fetch, [].iter(), forbid_table_t).unwrap_err().message.ends_with("no `t`"));
+        assert!(
+            resumable.authorize(&fetch, [].iter(), forbid_table_t).unwrap_err().message.ends_with("no `t`")
+        );
         assert_eq!(resumable.authorize(&other, [].iter(), forbid_table_t), Ok(()));
     }
 }
@@ -183,7 +188,10 @@ async fn the_whole_catalog_is_loaded_when_it_is_missing_or_old_and_single_names_
     assert_eq!(loads.get(), 0);
     let first = analyzer.analyze("SELECT a FROM t WHERE b = 1", load).await.unwrap();
     assert_eq!(&*first.text, "SELECT a FROM t WHERE b = $?");
-    assert_eq!(analyzer.cached_analysis("SELECT a FROM t /* again */ WHERE b = 2.5"), Some(Arc::clone(&first)));
+    assert_eq!(
+        analyzer.cached_analysis("SELECT a FROM t /* again */ WHERE b = 2.5"),
+        Some(Arc::clone(&first))
+    );
     analyzer.analyze("TABLE u", load).await.unwrap();
     assert_eq!(loads.get(), 1);
     for text in ["TABLE n", "TABLE n", "SELECT t.n FROM t", "UPDATE t SET n = 1"] {
@@ -208,7 +216,8 @@ async fn the_whole_catalog_is_loaded_when_it_is_missing_or_old_and_single_names_
 
 #[tokio::test]
 async fn a_stale_catalog_is_used_up_to_its_max_age_if_loading_fails() {
-    let (analyzer, unavailable) = (SqlAnalyzer::default(), Refusal::new(RefusalCause::Unavailable, "away", ""));
+    let (analyzer, unavailable) =
+        (SqlAnalyzer::default(), Refusal::new(RefusalCause::Unavailable, "away", ""));
     let fail = |_: CatalogQuery| ready(Err(unavailable.clone()));
     assert_eq!(analyzer.analyze("TABLE t", fail).await, Err(unavailable.clone()));
     analyze(&analyzer, "TABLE t").await;
@@ -247,7 +256,10 @@ async fn statements_beyond_the_depth_or_token_limit_are_opaque() {
     let statement = analyze(&analyzer, &nested(MAX_DEPTH, &format!("{signs}f"))).await;
     assert_eq!(statement.opaque, None);
     for (text, reason) in [(nested(MAX_DEPTH + 1, "1"), "nested"), ("- ".repeat(MAX_TOKENS + 1), "tokens")] {
-        assert!(analyze(&analyzer, &text).await.opaque.as_ref().is_some_and(|message| message.contains(reason)), "{reason}");
+        assert!(
+            analyze(&analyzer, &text).await.opaque.as_ref().is_some_and(|message| message.contains(reason)),
+            "{reason}"
+        );
     }
     let refusal =
         analyzer.analyze(&" ".repeat(MAX_TEXT_BYTES + 1), |_| ready(Ok(fuzz::catalog()))).await.unwrap_err();
@@ -266,7 +278,10 @@ async fn without_a_catalog_the_same_texts_are_opaque() {
         .chain([("TABLE pg_stats", "other tables"), ("UPDATE pg_authid SET a = 1", "changes")])
     {
         let statement = analyzer.parse(text).await.unwrap();
-        assert!(statement.opaque.as_ref().is_some_and(|message| message.contains(reason)), "{text}: {statement:?}");
+        assert!(
+            statement.opaque.as_ref().is_some_and(|message| message.contains(reason)),
+            "{text}: {statement:?}"
+        );
     }
     let shallow = analyzer.parse("TABLE v").await.unwrap();
     assert_eq!((shallow.depth, analyzer.cached_analysis("TABLE v")), (SqlDepth::Parsed, None));
@@ -293,7 +308,10 @@ async fn unparsable_sql_is_truncated_before_its_first_value() {
     ] {
         for statement in [analyze(&analyzer, text).await, analyzer.parse(text).await.unwrap()] {
             assert_eq!(&*statement.text, expected);
-            assert!(statement.opaque.as_ref().is_some_and(|message| !message.contains("secret")), "{statement:?}");
+            assert!(
+                statement.opaque.as_ref().is_some_and(|message| !message.contains("secret")),
+                "{statement:?}"
+            );
         }
         // This is what is recorded when the server reports the syntax error.
         assert_eq!(&*truncate_before_first_value(&analyzer.strip_only(text).text), expected);
@@ -327,7 +345,8 @@ fn age_catalog(analyzer: &SqlAnalyzer, by: Duration) {
 
 fn summary(statement: &AnalyzedStatement) -> String {
     let list = |names: &mut dyn Iterator<Item = String>| {
-        let names: BTreeSet<_> = names.map(|name| name.strip_prefix("s.").unwrap_or(&name).to_owned()).collect();
+        let names: BTreeSet<_> =
+            names.map(|name| name.strip_prefix("s.").unwrap_or(&name).to_owned()).collect();
         Vec::from_iter(names).join(" ")
     };
     let mark = |table: &String| format!("{table}{}", if statement.writes.contains(table) { "!" } else { "" });

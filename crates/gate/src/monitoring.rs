@@ -94,7 +94,11 @@ impl MonitoringServer {
             return vec!["the gate is shutting down".to_owned()];
         }
         let reason = |listener_handle: &ListenerHandle| {
-            Some(format!("listener `{}`: {}", listener_handle.listener().name, listener_handle.check_ready().err()?))
+            Some(format!(
+                "listener `{}`: {}",
+                listener_handle.listener().name,
+                listener_handle.check_ready().err()?
+            ))
         };
         self.listeners.iter().filter_map(reason).collect()
     }
@@ -129,7 +133,8 @@ impl MonitoringServer {
             family
         });
         for listener_handle in &self.listeners {
-            let (labels, stats) = ([("listener", listener_handle.listener().name.clone())], listener_handle.stats());
+            let (labels, stats) =
+                ([("listener", listener_handle.listener().name.clone())], listener_handle.stats());
             open.get_or_create(&labels).set(stats.open as u64);
             accepted.get_or_create(&labels).inc_by(stats.accepted);
             refused.get_or_create(&labels).inc_by(stats.refused);

@@ -91,7 +91,8 @@ impl Gate {
         let (mut listeners, mut sockets) = (Vec::new(), BoundSockets::default());
         for (mut listener, protocol) in config.listeners {
             let Some(address) = listener.listen else { continue };
-            let listen_error = |source| GateError::Listen { listener: listener.name.clone(), address, source };
+            let listen_error =
+                |source| GateError::Listen { listener: listener.name.clone(), address, source };
             let socket = TcpListener::bind(address).await.map_err(listen_error)?;
             let address = socket.local_addr().map_err(listen_error)?;
             tracing::info!("`{}` listens on {address} for {}", listener.name, protocol.name());
@@ -103,7 +104,8 @@ impl Gate {
             return Err(GateError::Config("no listener has `listen`: add it, or use `--stdio`".to_owned()));
         }
         if let Some(address) = config.monitoring {
-            let listen_error = |source| GateError::Listen { listener: "monitoring".to_owned(), address, source };
+            let listen_error =
+                |source| GateError::Listen { listener: "monitoring".to_owned(), address, source };
             let socket = TcpListener::bind(address).await.map_err(listen_error)?;
             tracing::info!(
                 "`monitoring` listens on {} for health checks and metrics",
@@ -121,9 +123,9 @@ impl Gate {
         listener: &str,
         options: impl Fn() -> Result<client::Options, BoxError> + Send + Sync + 'static,
     ) -> Result<Self, GateError> {
-        config
-            .listeners
-            .retain(|(config, protocol)| config.name == listener && matches!(protocol, ProtocolSettings::Mcp(_)));
+        config.listeners.retain(|(config, protocol)| {
+            config.name == listener && matches!(protocol, ProtocolSettings::Mcp(_))
+        });
         let Some((stdio_listener, _)) = config.listeners.first_mut() else {
             return Err(GateError::Config(format!("no listener with `mcp` is named `{listener}`")));
         };
@@ -205,7 +207,8 @@ impl Gate {
         task: &str,
         stop: CancellationToken,
     ) -> Result<(), GateError> {
-        let Some((listener_handle, ProtocolSettings::Mcp(settings))) = self.0.listeners.first().cloned() else {
+        let Some((listener_handle, ProtocolSettings::Mcp(settings))) = self.0.listeners.first().cloned()
+        else {
             return Err(GateError::Config("only a listener with `mcp` serves standard input".to_owned()));
         };
         let (mut serving, task) = (JoinSet::new(), task.to_owned());

@@ -60,7 +60,8 @@ async fn metrics(State(node): State<MonitoringState>, headers: HeaderMap) -> Res
             ([(header::CONTENT_TYPE, OPEN_METRICS)], text).into_response()
         }
         Err(status) => {
-            let http_status = Some(ProblemResponse::from(&status).status()).filter(|code| *code == 401 || *code == 403);
+            let http_status =
+                Some(ProblemResponse::from(&status).status()).filter(|code| *code == 401 || *code == 403);
             let http_status = http_status.unwrap_or(StatusCode::SERVICE_UNAVAILABLE);
             (http_status, format!("{}\n", status.message())).into_response()
         }

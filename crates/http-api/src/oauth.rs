@@ -153,7 +153,8 @@ async fn exchange_subject_token(
     let Some(proof) = form.subject_token.as_deref().map(str::trim) else {
         return invalid_request("`subject_token` is missing");
     };
-    if !form.subject_token_type.as_deref().is_some_and(|token_type| SUBJECT_TOKEN_TYPES.contains(&token_type)) {
+    if !form.subject_token_type.as_deref().is_some_and(|token_type| SUBJECT_TOKEN_TYPES.contains(&token_type))
+    {
         return invalid_request(&format!(
             "`subject_token_type` must be {}",
             SUBJECT_TOKEN_TYPES.join(" or ")
@@ -232,7 +233,9 @@ async fn grant_for_client_secret(
     let (token, scope) = match scopes.iter().max() {
         None => (secret.into(), RECEIVER_SCOPES.to_owned()),
         Some(widest) => match context.authenticator.issue_scoped_token(&caller, *widest, ttl) {
-            Ok(token) => (token.to_text(), scopes.iter().map(|scope| scope.as_str()).collect::<Vec<_>>().join(" ")),
+            Ok(token) => {
+                (token.to_text(), scopes.iter().map(|scope| scope.as_str()).collect::<Vec<_>>().join(" "))
+            }
             Err(error) => return exchange_response(Err(error)),
         },
     };

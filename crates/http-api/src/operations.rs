@@ -116,7 +116,11 @@ fn lift_revocation_operation() -> HttpOperation {
         let revisions = service.lift_revocation(request).await?.into_inner().revisions;
         Ok(tonic::Response::new(RevocationResult { id, revisions }))
     };
-    HttpOperation::new::<ask::LiftRevocationInput, _, _, _, _>(endpoint::lift_revocation(), lift, |document| document)
+    HttpOperation::new::<ask::LiftRevocationInput, _, _, _, _>(
+        endpoint::lift_revocation(),
+        lift,
+        |document| document,
+    )
 }
 
 /// The response repeats the name from the request.
@@ -127,7 +131,9 @@ fn issue_token_operation() -> HttpOperation {
         let issued = IssuedToken { name, token: reply.token.into(), expires: Timestamp(reply.expires_ms) };
         Ok(tonic::Response::new(issued))
     };
-    HttpOperation::new::<ask::IssueTokenInput, _, _, _, _>(endpoint::issue_token(), issue, |document| document)
+    HttpOperation::new::<ask::IssueTokenInput, _, _, _, _>(endpoint::issue_token(), issue, |document| {
+        document
+    })
 }
 
 /// Returns one page of the stream of audit records.

@@ -49,13 +49,14 @@ pub(super) fn routes(context: &Arc<ServiceContext>) -> Router {
 
 async fn list_providers(State(context): ContextState) -> Response {
     let state = context.consensus.local();
-    let providers = state.sign_ins().values().filter(|sign_in| sign_in.allows_flow(SignInFlow::Device)).map(|sign_in| {
-        let SignIn { name, issuer, client_id, scope, client_secret, .. } = sign_in;
-        json!({
-            "name": name.as_str(), "issuer": issuer, "clientId": client_id, "scope": scope,
-            "hasClientSecret": client_secret.is_some(),
-        })
-    });
+    let providers =
+        state.sign_ins().values().filter(|sign_in| sign_in.allows_flow(SignInFlow::Device)).map(|sign_in| {
+            let SignIn { name, issuer, client_id, scope, client_secret, .. } = sign_in;
+            json!({
+                "name": name.as_str(), "issuer": issuer, "clientId": client_id, "scope": scope,
+                "hasClientSecret": client_secret.is_some(),
+            })
+        });
     json_response(StatusCode::OK, &providers.collect::<Vec<_>>())
 }
 
@@ -95,7 +96,8 @@ fn find_device_sign_in(context: &ServiceContext, name: &SignInNamePath) -> Resul
         .ok()
         .and_then(|Path(name)| name.parse().ok())
         .and_then(|name| state.sign_ins().get(&name));
-    let sign_in = sign_in.filter(|sign_in| sign_in.allows_flow(SignInFlow::Device) && sign_in.client_secret.is_some());
+    let sign_in =
+        sign_in.filter(|sign_in| sign_in.allows_flow(SignInFlow::Device) && sign_in.client_secret.is_some());
     sign_in.cloned().ok_or_else(|| {
         OpenIdError::Misconfigured(
             "there is no sign-in of that name with a client secret and the device flow".to_owned(),

@@ -426,8 +426,9 @@ async fn poll_stream(
     let poll_request =
         SignalsPollRequest { max_events, return_immediately, acknowledged: ack, rejected: set_errs };
     let call = request.call.without_slot();
-    let batch =
-        poll::poll_stream(&call, &polled_tokens, &id, poll_request).await.map_err(|error| call.error_status(&error))?;
+    let batch = poll::poll_stream(&call, &polled_tokens, &id, poll_request)
+        .await
+        .map_err(|error| call.error_status(&error))?;
     let polled = PollResponse { sets: batch.tokens, more_available: batch.has_more };
     let mut response = json_response(StatusCode::OK, &polled);
     if let Ok(checkpoint) = HeaderValue::try_from(batch.checkpoint) {

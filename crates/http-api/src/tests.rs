@@ -197,7 +197,11 @@ async fn invalid_requests_get_a_specific_code_and_a_remedy() {
     ];
     for (method, path, body, status, code) in cases {
         let (actual_status, problem) = api.request_json("admin", method, path, Some(body)).await;
-        assert_eq!((actual_status.as_u16(), &problem["code"]), (status, &json!(code)), "{method} {path}: {problem}");
+        assert_eq!(
+            (actual_status.as_u16(), &problem["code"]),
+            (status, &json!(code)),
+            "{method} {path}: {problem}"
+        );
         assert!(!problem["remedy"].as_str().unwrap().is_empty(), "{path}");
     }
 }
@@ -255,7 +259,10 @@ fn operation_ids_are_unique_and_consist_of_a_verb_and_a_noun() {
         for part in operation.endpoint.path.split('/').filter_map(|part| part.strip_prefix('{')) {
             let name = part.trim_end_matches('}');
             let parameters = operation_spec["parameters"].as_array().unwrap();
-            assert!(parameters.iter().any(|parameter| parameter["name"] == name && parameter["in"] == "path"), "{id}: {name}");
+            assert!(
+                parameters.iter().any(|parameter| parameter["name"] == name && parameter["in"] == "path"),
+                "{id}: {name}"
+            );
         }
     }
     assert!(ids.contains("listTargets") && ids.contains("getSignIn"), "{ids:?}");

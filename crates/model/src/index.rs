@@ -98,13 +98,19 @@ impl SecondaryIndex {
 
     pub(crate) fn add_credential(&mut self, credential: &Credential) {
         self.credentials.insert((credential.identity.clone(), credential.name.clone()));
-        self.own_logins
-            .extend(credential.settings.access_for.as_ref().map(|access| (access.system.clone(), credential.name.clone())));
+        self.own_logins.extend(
+            credential
+                .settings
+                .access_for
+                .as_ref()
+                .map(|access| (access.system.clone(), credential.name.clone())),
+        );
         for user in credential.strategy.usernames() {
             self.users.insert((credential.target.clone(), user.into()), credential.name.clone());
         }
         for placement in &credential.stores {
-            self.store_paths.insert((placement.store.clone(), placement.path.as_str().into()), credential.name.clone());
+            self.store_paths
+                .insert((placement.store.clone(), placement.path.as_str().into()), credential.name.clone());
         }
         if let Some(shared) = &credential.shared {
             self.reviews.insert((shared.ends, ReviewSubject::Credential(credential.name.clone())));

@@ -27,8 +27,7 @@ pub enum CommandEffect {
     Requested(GrantId),
     /// A batch of acknowledgements was processed.
     #[serde(rename = "Answered")]
-    #[deprecated(note = "Answered=>Acknowledged")]
-    Answered {
+    Acknowledged {
         /// The index and refusal of each rejected acknowledgement. All others were accepted.
         refused: Vec<(u32, Refusal)>,
     },

@@ -100,7 +100,7 @@ macro_rules! tables {
             $(pub(crate) $table: Table<$row>,)*
             pub(crate) audit: AuditLog,
             /// Ledger entries that have not been drained yet.
-            pub(crate) stated: Vec<LedgerEntry>,
+            pub(crate) pending_ledger_entries: Vec<LedgerEntry>,
             /// Derived: the row of `meta`, written back after each command or batch of commands.
             pub(crate) counters: StateCounters,
             /// Derived: all timers, ordered by due time.
@@ -110,7 +110,7 @@ macro_rules! tables {
             /// Derived: jobs whose next step has not begun, ordered by its earliest start time.
             pub(crate) waiting: OrdSet<(Time, Job)>,
             /// Derived: the waiting jobs that are urgent, because they disable a login that must stop working.
-            pub(crate) pressing: OrdSet<(Time, Job)>,
+            pub(crate) urgent_jobs: OrdSet<(Time, Job)>,
             /// Derived: jobs with an attempt in flight.
             pub(crate) begun: OrdSet<Job>,
             /// Derived: open rotations whose new version was announced for consumers to acknowledge.
@@ -185,17 +185,17 @@ crate::resource::tables_with_resources! {
     pub login_checks: LoginCheck;
     zones: ZoneRules;
     /// The outcomes of commands that had an idempotency key.
-    answered: IdempotencyRecord;
+    idempotency_records: IdempotencyRecord;
     labels: ResourceLabels;
     pub tasks: Task;
     /// The places at which a login was tested, for task receipts.
-    tried_places: crate::process::task_receipt::TestedPlaces;
+    tested_places: crate::process::task_receipt::TestedPlaces;
     /// Records of pruned tasks and leases, for task receipts.
-    kept_records: crate::process::task_receipt::ArchivedRecord;
+    archived_records: crate::process::task_receipt::ArchivedRecord;
     /// The storage that those records use.
     retentions: crate::process::task_receipt::ReceiptRetention;
     /// The activity of each identity: last use, risk level, last review and readers.
-    pub standings: IdentityActivity;
+    pub identity_activities: IdentityActivity;
     /// Keyed by the owner's name in lower case.
     pub departures: Departure;
     people: Person;
@@ -203,12 +203,12 @@ crate::resource::tables_with_resources! {
     pub directory_users: crate::access::directory::DirectoryUser;
     pub findings: RecordedFinding;
     /// Recently evaluated requests, keyed by hour and request hash.
-    pub asked: RecordedRequest;
+    pub recorded_requests: RecordedRequest;
     pub signing_keys: SigningKey;
     /// The accounts observed at targets, keyed by target and account name.
     pub accounts: WatchedAccount;
     /// The lease rate of each identity.
-    habits: LeaseRate;
+    lease_rates: LeaseRate;
     networks: crate::access::worker::WorkerNetwork;
     control_watches: ControlWatch;
     readers: crate::resource::consumer::CredentialReaders;

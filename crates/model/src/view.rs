@@ -108,13 +108,13 @@ impl State {
             Some(_) | None => Bound::Unbounded,
         };
         let versions = self.versions.range((versions, Bound::Unbounded));
-        let versions = versions.take_while(move |_| !past_versions).filter_map(|((name, number), version)| {
-            version.sealed.as_ref().map(|sealed| (SecretLocation::Version(name.clone(), *number), sealed))
+        let versions =
+            versions.take_while(move |_| !past_versions).filter_map(|((name, number), version)| {
+                version.sealed.as_ref().map(|sealed| (SecretLocation::Version(name.clone(), *number), sealed))
+            });
+        let grants = self.grants.iter().filter_map(|(id, grant)| {
+            grant.sealed.as_ref().map(|sealed| (SecretLocation::Grant(*id), sealed))
         });
-        let grants = self
-            .grants
-            .iter()
-            .filter_map(|(id, grant)| grant.sealed.as_ref().map(|sealed| (SecretLocation::Grant(*id), sealed)));
         let notifications = self.notifications.iter().filter_map(|(name, notification)| {
             notification.access.as_ref().map(|sealed| (SecretLocation::Notification(name.clone()), sealed))
         });
@@ -154,7 +154,10 @@ impl State {
     }
 
     pub fn revoked_serials(&self) -> impl Iterator<Item = &CertificateSerial> {
-        self.certificates.values().filter(|certificate| certificate.revoked.is_some()).map(|certificate| &certificate.serial)
+        self.certificates
+            .values()
+            .filter(|certificate| certificate.revoked.is_some())
+            .map(|certificate| &certificate.serial)
     }
 
     /// The versions of a credential, oldest first.
@@ -263,7 +266,8 @@ impl State {
         subject: &RevocationSubject,
         subscription: &Subscription,
     ) -> bool {
-        let covers = |credential: &Credential| subscription.covers_credential(&credential.name, &credential.target);
+        let covers =
+            |credential: &Credential| subscription.covers_credential(&credential.name, &credential.target);
         match subject {
             RevocationSubject::Credential(name) | RevocationSubject::Version(name, _) => {
                 self.credentials.get(name).is_some_and(covers)
@@ -295,7 +299,9 @@ impl State {
     /// Whether an active hold covers this version.
     #[must_use]
     pub fn is_held(&self, credential: &CredentialName, version: u32) -> bool {
-        let Some(identity) = self.credentials.get(credential).map(|credential| &credential.identity) else { return false };
+        let Some(identity) = self.credentials.get(credential).map(|credential| &credential.identity) else {
+            return false;
+        };
         self.active_holds().any(|revocation| match &revocation.subject {
             RevocationSubject::Credential(name) => name == credential,
             RevocationSubject::Version(name, number) => name == credential && *number == version,

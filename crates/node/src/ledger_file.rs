@@ -96,8 +96,10 @@ impl LedgerLine {
             .find(|(_, written, decoded)| !written.is_empty() && written != decoded)
             .map(|mismatch| mismatch.0);
         let numbers = [("atMs", self.at_ms, decoded.at_ms), ("revision", self.revision, decoded.revision)];
-        let numbers =
-            numbers.iter().find(|(_, written, decoded)| *written != 0 && written != decoded).map(|mismatch| mismatch.0);
+        let numbers = numbers
+            .iter()
+            .find(|(_, written, decoded)| *written != 0 && written != decoded)
+            .map(|mismatch| mismatch.0);
         match texts.or(numbers) {
             // This version may be unable to decode an entry that a newer one wrote.
             Some(_) if decoded.action.is_empty() => Ok(()),

@@ -15,7 +15,8 @@ pub async fn send_message(
     message: &NotificationMessage,
     timeout: Duration,
 ) -> Result<String, Fault> {
-    let kind = notify::find_notifier_kind(&notification.kind).map_err(|error| Fault::permanent(error.to_string()))?;
+    let kind = notify::find_notifier_kind(&notification.kind)
+        .map_err(|error| Fault::permanent(error.to_string()))?;
     let access = match &notification.access {
         None => Material::default(),
         Some(sealed) => {

@@ -60,11 +60,17 @@ impl PolicyDenial {
     pub(crate) fn message(&self, action: Action) -> String {
         let verb =
             if self.forbidden_by.is_empty() { format!("to {} ", action.as_str()) } else { String::new() };
-        let missing_argument = self.missing_argument.as_ref().map(|name| format!(" without the argument `{name}`"));
+        let missing_argument =
+            self.missing_argument.as_ref().map(|name| format!(" without the argument `{name}`"));
         let remedy =
             if self.is_for_other_database { Some(OTHER_DATABASE_REMEDY) } else { self.remedy.as_deref() };
         let remedy = remedy.map(|remedy| format!(": {remedy}"));
-        format!("{} {verb}it{}{}", self.summary(), missing_argument.unwrap_or_default(), remedy.unwrap_or_default())
+        format!(
+            "{} {verb}it{}{}",
+            self.summary(),
+            missing_argument.unwrap_or_default(),
+            remedy.unwrap_or_default()
+        )
     }
 }
 
@@ -169,7 +175,9 @@ impl PolicyEngine {
     fn is_allowed(&self, request: &PolicyRequest, matches: &MatchedStatements) -> Result<bool, PolicyError> {
         let MatchedStatements { permits, forbids, .. } = matches;
         let is_permitted = if request.action == Action::Execute && self.needs_execute_permit(request)? {
-            permits.iter().any(|id| self.set.policy(id).is_some_and(|policy| names_action(policy, Action::Execute)))
+            permits
+                .iter()
+                .any(|id| self.set.policy(id).is_some_and(|policy| names_action(policy, Action::Execute)))
         } else {
             !permits.is_empty() || !self.permitted.contains(&request.action)
         };
@@ -188,7 +196,8 @@ impl PolicyEngine {
         &self,
         MatchedStatements { forbids, missing_arguments, .. }: MatchedStatements,
     ) -> PolicyDenial {
-        let missing_arguments = missing_arguments.into_iter().filter(|(is_permit, _)| *is_permit == forbids.is_empty());
+        let missing_arguments =
+            missing_arguments.into_iter().filter(|(is_permit, _)| *is_permit == forbids.is_empty());
         PolicyDenial {
             forbidden_by: id_strings(&forbids),
             remedy: forbids.iter().find_map(|id| self.set.annotation(id, "remedy")).map(str::to_owned),

@@ -164,7 +164,8 @@ impl PolicyEngine {
         if self.set.policies().any(syntax::uses_fourth_level) {
             return Level::FOURTH;
         }
-        let needs_level_3 = |policy: &Policy| !is_valid_at_level_2(policy) || syntax::uses_third_level(policy);
+        let needs_level_3 =
+            |policy: &Policy| !is_valid_at_level_2(policy) || syntax::uses_third_level(policy);
         if self.set.policies().any(needs_level_3) { Level::THIRD } else { Level::SECOND }
     }
 
@@ -176,7 +177,7 @@ impl PolicyEngine {
         match self.try_authorize(request) {
             Ok(verdict) => verdict,
             Err(PolicyError(why)) => {
-                DecisionVerdict::Denied { why: format!("the policies cannot be asked: {why}") }
+                DecisionVerdict::Denied { reason: format!("the policies cannot be asked: {why}") }
             }
         }
     }
@@ -185,7 +186,9 @@ impl PolicyEngine {
     pub fn try_authorize(&self, request: &PolicyRequest) -> Result<DecisionVerdict, PolicyError> {
         Ok(match self.evaluate_request(request)? {
             PolicyOutcome::Allowed { by } => DecisionVerdict::Allowed { by },
-            PolicyOutcome::Denied(denial) => DecisionVerdict::Denied { why: denial.message(request.action) },
+            PolicyOutcome::Denied(denial) => {
+                DecisionVerdict::Denied { reason: denial.message(request.action) }
+            }
         })
     }
 
@@ -218,8 +221,10 @@ fn is_valid_at_level_2(policy: &Policy) -> bool {
     static PARSED: OnceLock<Option<Validator>> = OnceLock::new();
     let parse =
         || Schema::from_cedarschema_str(LEVEL_2_SCHEMA).ok().map(|(schema, _)| Validator::new(schema));
-    let validator_and_set = PARSED.get_or_init(parse).as_ref().zip(PolicySet::from_policies([policy.clone()]).ok());
-    validator_and_set.is_some_and(|(validator, set)| validator.validate(&set, ValidationMode::Strict).validation_passed())
+    let validator_and_set =
+        PARSED.get_or_init(parse).as_ref().zip(PolicySet::from_policies([policy.clone()]).ok());
+    validator_and_set
+        .is_some_and(|(validator, set)| validator.validate(&set, ValidationMode::Strict).validation_passed())
 }
 
 fn applies_to_action(policy: &Policy, action: Action) -> bool {

@@ -241,7 +241,8 @@ impl PolicyRequest {
 }
 
 fn merge_defaults(defaults: Value, overrides: &Attributes) -> Value {
-    let mut merged: Map<String, Value> = if let Value::Object(merged) = defaults { merged } else { Map::new() };
+    let mut merged: Map<String, Value> =
+        if let Value::Object(merged) = defaults { merged } else { Map::new() };
     merged.extend(overrides.iter().map(|(name, value)| (name.clone(), value.clone())));
     Value::Object(merged)
 }

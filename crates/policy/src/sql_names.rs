@@ -76,8 +76,9 @@ impl SqlView {
         let (context, mut filtered) = (&request.context, request.clone());
         for table in context.tables.iter().filter(|table| is_schema_catalog(table)) {
             let prefix = format!("{table}.");
-            let is_sensitive =
-                SENSITIVE_COLUMNS.iter().any(|column| column.starts_with(&prefix) && context.columns.contains(*column));
+            let is_sensitive = SENSITIVE_COLUMNS
+                .iter()
+                .any(|column| column.starts_with(&prefix) && context.columns.contains(*column));
             if !is_sensitive && !context.writes.contains(table) && !self.named_catalogs.contains(table) {
                 filtered.context.tables.remove(table);
                 filtered.context.columns.retain(|column| !column.starts_with(&prefix));

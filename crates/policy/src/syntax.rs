@@ -159,7 +159,8 @@ fn eliminate_attributes(condition: &Value, unknown: &[&str], outcome: bool) -> V
     if let Some(operands) = condition.get("!") {
         return json!({ "!": { "arg": eliminate_attributes(&operands["arg"], unknown, !outcome) } });
     }
-    if let Some((operator, operands)) = ["&&", "||"].into_iter().find_map(|operator| Some((operator, condition.get(operator)?)))
+    if let Some((operator, operands)) =
+        ["&&", "||"].into_iter().find_map(|operator| Some((operator, condition.get(operator)?)))
     {
         return join(operator, &operands["left"], &operands["right"]);
     }
@@ -175,8 +176,9 @@ fn eliminate_attributes(condition: &Value, unknown: &[&str], outcome: bool) -> V
 fn reads_any_attribute(json: &Value, attributes: &[&str]) -> bool {
     let is_listed = |name: &Value| name.as_str().is_some_and(|name| attributes.contains(&name));
     let is_read = |node: &Value| {
-        node.get("attr")
-            .is_some_and(|attr| is_listed(attr) || attr.as_array().is_some_and(|path| path.iter().any(is_listed)))
+        node.get("attr").is_some_and(|attr| {
+            is_listed(attr) || attr.as_array().is_some_and(|path| path.iter().any(is_listed))
+        })
     };
     any_node(json, &is_read)
 }

@@ -27,7 +27,7 @@ fn allowed(by: &str) -> DecisionVerdict {
 }
 
 fn denied(why: &str) -> DecisionVerdict {
-    DecisionVerdict::Denied { why: why.to_owned() }
+    DecisionVerdict::Denied { reason: why.to_owned() }
 }
 
 #[test]
@@ -96,7 +96,10 @@ fn an_evaluation_error_denies() {
     let overflow = r#"forbid (principal, action, resource)
         when { context.now.offset(duration("9223372036854775807ms")) < context.now };"#;
     let verdict = read(&[("far", overflow)]).authorize(&approve());
-    assert!(matches!(&verdict, DecisionVerdict::Denied { why } if why.contains("far")), "{verdict:?}");
+    assert!(
+        matches!(&verdict, DecisionVerdict::Denied { reason: why } if why.contains("far")),
+        "{verdict:?}"
+    );
 }
 
 #[test]

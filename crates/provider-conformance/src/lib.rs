@@ -181,7 +181,9 @@ impl ConformanceSuite<'_> {
         fail_if_blocking(&issues)?;
         let is_missing = |issue: &PreflightIssue| issue.severity > IssueSeverity::Notice;
         let message = match provider.check(requirements(&unknown_account)).await {
-            Ok(unknown_account_issues) => unknown_account_issues.into_iter().find(is_missing).map(|issue| issue.message),
+            Ok(unknown_account_issues) => {
+                unknown_account_issues.into_iter().find(is_missing).map(|issue| issue.message)
+            }
             Err(fault) => Some(fault.message),
         };
         let skipped =
@@ -247,7 +249,7 @@ impl ConformanceSuite<'_> {
             (_, Probe::Live) => Ok(CheckVerdict::Passed("both logged in".into())),
             (_, Probe::Refused(reason) | Probe::Admitted(reason)) => Err(CheckError::NoOverlap { reason }),
             (_, Probe::Unknown(fault)) => Err(fault.into()),
-            (_, Probe::Unasked(reason)) => Err(CheckError::setup(reason)),
+            (_, Probe::Untestable(reason)) => Err(CheckError::setup(reason)),
         }
     }
 

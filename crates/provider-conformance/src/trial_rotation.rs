@@ -213,7 +213,8 @@ impl<'a> TrialRotation<'a> {
         let mut result = Ok(());
         for attempt in 1..=MAX_ATTEMPTS {
             let probes = provider.probe_everywhere(newest).await;
-            let is_failure = |(_, probe): &(String, Probe)| matches!(probe, Probe::Refused(_) | Probe::Unknown(_));
+            let is_failure =
+                |(_, probe): &(String, Probe)| matches!(probe, Probe::Refused(_) | Probe::Unknown(_));
             let Some((place, probe)) = probes.into_iter().find(is_failure) else { return Ok(()) };
             result = Err(CheckError::LoginFails { login: "the new login", place, probe });
             sleep(RETRY_DELAY * attempt).await;
@@ -251,7 +252,8 @@ impl<'a> TrialRotation<'a> {
         self.retire_all().await?;
         let Some(initial_values) = initial_values else { return Ok(()) };
         let provider = self.suite.provider(self.suite.access.as_ref())?;
-        for principal in self.values_at_target().await?.into_iter().filter(|id| !initial_values.contains(id)) {
+        for principal in self.values_at_target().await?.into_iter().filter(|id| !initial_values.contains(id))
+        {
             let login = Login::new(principal, Material::default());
             let request = RetireRequest { login: &login, survivor: None };
             provider.retire(&request).await?;
@@ -286,7 +288,7 @@ impl<'a> TrialRotation<'a> {
         let mut grant = GrantContext {
             id,
             role: role.to_owned(),
-            may: None,
+            permissions: None,
             is_confined: false,
             login: None,
             valid_until,
@@ -352,9 +354,11 @@ impl<'a> TrialRotation<'a> {
     }
 
     fn rotation(&self, candidate: Option<&OpenedVersion>, retiring: &[OpenedVersion]) -> RotationContext {
-        let is_remaining = |version: &&OpenedVersion| !retiring.iter().any(|old| old.number == version.number);
+        let is_remaining =
+            |version: &&OpenedVersion| !retiring.iter().any(|old| old.number == version.number);
         let current = self.versions.iter().rfind(is_remaining).cloned();
-        let recorded_principals = self.versions.iter().map(|version| version.login.principal.clone()).collect();
+        let recorded_principals =
+            self.versions.iter().map(|version| version.login.principal.clone()).collect();
         RotationContext {
             credential: self.name.clone(),
             strategy: self.suite.strategy.clone(),
@@ -390,7 +394,7 @@ impl<'a> TrialRotation<'a> {
         rotation: RotationContext,
     ) -> Result<String, CheckError> {
         match self.run_rotation_step(step, rotation).await? {
-            StepOutcome::Done { note } | StepOutcome::Seen { note, .. } => Ok(note),
+            StepOutcome::Done { note } | StepOutcome::Observed { note, .. } => Ok(note),
             other => Err(CheckError::step(step, other)),
         }
     }

@@ -45,7 +45,8 @@ impl<'a> ClientCertificate<'a> {
     pub(crate) fn chain_and_key(
         &self,
     ) -> Result<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>), Fault> {
-        let parsed = CertificateDer::pem_slice_iter(self.certificate.as_bytes()).collect::<Result<Vec<_>, _>>();
+        let parsed =
+            CertificateDer::pem_slice_iter(self.certificate.as_bytes()).collect::<Result<Vec<_>, _>>();
         let chain = parsed.ok().filter(|chain| !chain.is_empty());
         let chain =
             chain.ok_or_else(|| invalid_secret_fault(&CLIENT_CERTIFICATE, "holds no PEM certificate"))?;

@@ -19,7 +19,8 @@ impl NodeSettings {
         let Some(allowed_paths) = &self.store_files else { return Ok(()) };
         // A symlink or `..` may escape the directory. A missing file is reported when it is read.
         let Ok(resolved) = file.canonicalize() else { return Ok(()) };
-        let is_allowed = |path: &PathBuf| path.canonicalize().is_ok_and(|canonical| resolved.starts_with(canonical));
+        let is_allowed =
+            |path: &PathBuf| path.canonicalize().is_ok_and(|canonical| resolved.starts_with(canonical));
         if allowed_paths.iter().any(is_allowed) {
             return Ok(());
         }

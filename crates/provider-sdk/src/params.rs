@@ -242,7 +242,8 @@ impl<'a> Params<'a> {
 
     /// Returns the value or its default. Fails if it is empty, contains a NUL, or is required and missing.
     pub fn text(self, name: &'static str) -> Result<Option<&'a str>, ParamError> {
-        let requiredness = self.definitions.iter().find(|param| param.name == name).map(|param| param.requiredness);
+        let requiredness =
+            self.definitions.iter().find(|param| param.name == name).map(|param| param.requiredness);
         match (self.values.get(name).map(|value| value.trim()), requiredness) {
             (Some(""), _) => Err(ParamError::invalid(name, "it is empty")),
             (Some(value), _) if value.contains('\0') => Err(ParamError::invalid(name, "it contains a NUL")),
@@ -267,7 +268,8 @@ impl<'a> Params<'a> {
 
     /// Reads a number from 1 to the maximum of its [`ParamType::Count`].
     pub fn count(self, name: &'static str) -> Result<usize, ParamError> {
-        let param_type = self.definitions.iter().find(|param| param.name == name).map(|param| param.param_type);
+        let param_type =
+            self.definitions.iter().find(|param| param.name == name).map(|param| param.param_type);
         let max = if let Some(ParamType::Count(max)) = param_type { max } else { usize::MAX };
         let text = self.required(name)?;
         match text.parse() {
@@ -294,7 +296,8 @@ impl<'a> Params<'a> {
 
     /// Reads a parameter that must be one of the choices of its [`ParamType::OneOf`].
     pub fn choice(self, name: &'static str) -> Result<Option<&'a str>, ParamError> {
-        let param_type = self.definitions.iter().find(|param| param.name == name).map(|param| param.param_type);
+        let param_type =
+            self.definitions.iter().find(|param| param.name == name).map(|param| param.param_type);
         let choices = if let Some(ParamType::OneOf(choices)) = param_type { choices } else { &[] };
         match self.text(name)? {
             Some(word) if !choices.contains(&word) => {

@@ -39,8 +39,7 @@ pub enum Probe {
     /// The login can never be tested from this node, for example because the account is restricted to another network.
     /// Holds the reason.
     #[serde(rename = "Unasked")]
-    #[deprecated(note = "Unasked=>Untestable")]
-    Unasked(String),
+    Untestable(String),
 }
 
 impl Probe {
@@ -61,7 +60,7 @@ impl Probe {
         match self {
             Self::Live | Self::Admitted(_) => Liveness::Live,
             Self::Refused(_) => Liveness::Refused,
-            Self::Unknown(_) | Self::Unasked(_) => Liveness::Unknown,
+            Self::Unknown(_) | Self::Untestable(_) => Liveness::Unknown,
         }
     }
 }
@@ -74,8 +73,7 @@ pub struct TargetPlace {
     pub kind: PlaceKind,
     /// Why the place is currently unavailable, for display.
     #[serde(rename = "hindrance")]
-    #[deprecated(note = "hindrance=>unavailable_reason")]
-    pub hindrance: Option<String>,
+    pub unavailable_reason: Option<String>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -201,8 +199,7 @@ pub struct TemporaryUser {
     /// The role that the user becomes a member of, unless `permissions` is set.
     pub role: String,
     /// The user's exact permissions (`may` in a lease template), instead of a role.
-    #[deprecated(note = "may=>permissions")]
-    pub may: Option<LeasePermissions>,
+    pub permissions: Option<LeasePermissions>,
     /// The target itself refuses the login from then on, as a second safeguard.
     pub valid_until: Time,
 }
@@ -329,7 +326,7 @@ pub async fn verify<P: Provider + ?Sized>(provider: &P, login: &Login) -> Result
             // A replica or a cache in between may lag behind, so a retry can succeed.
             Probe::Refused(reason) => return Err(Fault::retryable(format!("`{name}` is refused: {reason}"))),
             Probe::Unknown(fault) => return Err(fault),
-            Probe::Unasked(reason) => {
+            Probe::Untestable(reason) => {
                 return Err(Fault::permanent(format!("`{name}` cannot be tested: {reason}")));
             }
         }
@@ -358,6 +355,6 @@ pub async fn check_wrong_password_refused<P: Provider + ?Sized>(
             "the target accepts any password for `{name}`: rotating it would prove nothing"
         ))),
         Probe::Unknown(fault) => Err(fault),
-        Probe::Unasked(reason) => Err(Fault::permanent(format!("`{name}` cannot be tested: {reason}"))),
+        Probe::Untestable(reason) => Err(Fault::permanent(format!("`{name}` cannot be tested: {reason}"))),
     }
 }

@@ -83,7 +83,7 @@ fn reseal_batch(
     {
         if let Some(sealed) = context.executor.reseal(state, &location, stored) {
             bytes += sealed.as_bytes().len();
-            values.push(ResealedValue { place: location.clone(), was: stored.digest(), sealed });
+            values.push(ResealedValue { location: location.clone(), old_digest: stored.digest(), sealed });
         }
         *cursor = Some(location);
         if values.len() >= BATCH_VALUES || bytes >= BATCH_BYTES {
@@ -137,7 +137,8 @@ mod tests {
         cluster.apply("test", add()).unwrap();
         for number in 0..TARGETS {
             let secret = format!("secret-{number}").into();
-            let admin = Some(keys.seal(&cluster.local(), &secret, &location(number).associated_data()).unwrap());
+            let admin =
+                Some(keys.seal(&cluster.local(), &secret, &location(number).associated_data()).unwrap());
             let target = PutTarget {
                 name: format!("t-{number}").parse().unwrap(),
                 provider: "postgres".into(),
@@ -198,7 +199,10 @@ mod tests {
         assert_eq!(sizes, [BATCH_VALUES, BATCH_VALUES, TARGETS - 2 * BATCH_VALUES]);
         let retired =
             state.data_keys().get(&1).unwrap().since.since(state.data_keys().get(&2).unwrap().created);
-        assert!(retired >= DESTROY_GRACE, "{retired} between the new key's creation and the old key's destruction");
+        assert!(
+            retired >= DESTROY_GRACE,
+            "{retired} between the new key's creation and the old key's destruction"
+        );
     }
 
     #[tokio::test]

@@ -82,7 +82,9 @@ impl StepExecutor for NodeExecutor {
     ) -> BoxFuture<'a, (Liveness, String)> {
         Box::pin(async move {
             match task::build_login_probe(state, &*self.keys, credential, version) {
-                Ok(probe_request) => workers::try_login(probe_request, Arc::clone(&self.tools), timeout).await,
+                Ok(probe_request) => {
+                    workers::try_login(probe_request, Arc::clone(&self.tools), timeout).await
+                }
                 Err(error) => (Liveness::Unknown, error.to_string_with_causes()),
             }
         })
@@ -98,8 +100,13 @@ impl StepExecutor for NodeExecutor {
             let row = state.credentials().get(credential).filter(|stored| !stored.stores.is_empty());
             match row.map(|stored| task::build_publication(state, &*self.keys, stored)) {
                 Some(Ok(publication)) => {
-                    workers::check_stores(publication, Arc::clone(&self.tools), timeout, RepairMode::WhereSafe)
-                        .await
+                    workers::check_stores(
+                        publication,
+                        Arc::clone(&self.tools),
+                        timeout,
+                        RepairMode::WhereSafe,
+                    )
+                    .await
                 }
                 Some(Err(error)) => {
                     tracing::info!(%credential, error = error.to_string_with_causes(), "failed to check the credential's stores");

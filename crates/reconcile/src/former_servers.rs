@@ -46,7 +46,7 @@ pub(super) fn logins_to_invalidate(
             version,
             place: format!("{PLACE_PREFIX}{}", server.address),
             login: FormerLogin {
-                trial: build_probe_request(task, server, login),
+                probe_request: build_probe_request(task, server, login),
                 can_administer: server.has_same_access,
                 survivors: survivors.to_vec(),
                 temporary_role: role.cloned(),
@@ -57,8 +57,11 @@ pub(super) fn logins_to_invalidate(
         (StepSubject::Rotation(rotation), _, Step::ProveRefused) => {
             let name = &rotation.credential;
             let mut survivors = Vec::new();
-            for version in state.versions_of(name).filter(|version| version.state.is_live() && version.sealed.is_some()) {
-                survivors.extend(open_version(state, secrets, name, version.number)?.map(|opened| opened.login));
+            for version in
+                state.versions_of(name).filter(|version| version.state.is_live() && version.sealed.is_some())
+            {
+                survivors
+                    .extend(open_version(state, secrets, name, version.number)?.map(|opened| opened.login));
             }
             for retiring in &rotation.retiring {
                 if let Some(version) = state.versions().get(&(name.clone(), retiring.number)) {
@@ -92,11 +95,16 @@ fn build_probe_request(task: &StepTask, server: &FormerServer, login: &Login) ->
 pub(super) fn is_only_for_former_servers(state: &State, work: &WorkItem) -> bool {
     let (Job::Rotation(id), Step::Retire | Step::Sever) = (work.job, work.step) else { return false };
     let Some(rotation) = state.rotations().get(&id) else { return false };
-    let is_retry = state.credentials().get(&rotation.credential).is_some_and(|credential| credential.owed == Some(id));
-    let versions =
-        rotation.retiring.iter().filter_map(|number| state.versions().get(&(rotation.credential.clone(), *number)));
+    let is_retry =
+        state.credentials().get(&rotation.credential).is_some_and(|credential| credential.owed == Some(id));
+    let versions = rotation
+        .retiring
+        .iter()
+        .filter_map(|number| state.versions().get(&(rotation.credential.clone(), *number)));
     let mut unreachable_places = versions.flat_map(|version| version.unreachable_places()).peekable();
-    is_retry && unreachable_places.peek().is_some() && unreachable_places.all(|observation| observation.place.starts_with(PLACE_PREFIX))
+    is_retry
+        && unreachable_places.peek().is_some()
+        && unreachable_places.all(|observation| observation.place.starts_with(PLACE_PREFIX))
 }
 
 /// Invalidates the logins, and merges the results into `outcome`, the result of the proof on the current server.
@@ -109,9 +117,9 @@ pub(super) async fn invalidate_logins(
 ) -> StepOutcome {
     let (mut note, mut places) = match &outcome {
         StepOutcome::Done { note } if !logins.is_empty() => (note.clone(), Vec::new()),
-        StepOutcome::Seen { note, places } if !logins.is_empty() => (note.clone(), places.clone()),
+        StepOutcome::Observed { note, places } if !logins.is_empty() => (note.clone(), places.clone()),
         StepOutcome::Done { .. }
-        | StepOutcome::Seen { .. }
+        | StepOutcome::Observed { .. }
         | StepOutcome::Prepared { .. }
         | StepOutcome::Failed { .. }
         | StepOutcome::Unknown { .. }
@@ -121,8 +129,9 @@ pub(super) async fn invalidate_logins(
         | StepOutcome::Issued { .. }
         | StepOutcome::InUse { .. } => return outcome,
     };
-    let results =
-        join_all(logins.iter().map(|former| end_at_former_server(former.login.clone(), Arc::clone(tools), timeout)));
+    let results = join_all(
+        logins.iter().map(|former| end_at_former_server(former.login.clone(), Arc::clone(tools), timeout)),
+    );
     for (former, result) in logins.iter().zip(results.await) {
         let (status, detail) = match result {
             Ok(refusal) => (PlaceStatus::Refused, refusal),
@@ -138,19 +147,19 @@ pub(super) async fn invalidate_logins(
         note.push_str(&format!("; at {}: {}, {detail}", former.place, status.as_str()));
         places.push(VersionObservation {
             version: former.version,
-            at: PlaceObservation { place: former.place.clone(), found: status, note: detail },
+            observation: PlaceObservation { place: former.place.clone(), found: status, note: detail },
         });
     }
     if let Job::Grant(_) = job {
-        places.retain(|observation| !observation.at.place.starts_with(PLACE_PREFIX));
+        places.retain(|observation| !observation.observation.place.starts_with(PLACE_PREFIX));
     }
-    if places.is_empty() { StepOutcome::Done { note } } else { StepOutcome::Seen { note, places } }
+    if places.is_empty() { StepOutcome::Done { note } } else { StepOutcome::Observed { note, places } }
 }
 
 /// The advice comes first, because long notes are truncated.
 fn with_advice(former: &FormerServerLogin, fault: &Fault) -> String {
     format!(
         "(if it is gone, run `revolve target forget-old-servers {}`) {fault}",
-        former.login.trial.target.name
+        former.login.probe_request.target.name
     )
 }

@@ -108,7 +108,8 @@ async fn state_for_store_checks(
     state: &State,
     due: &[(CredentialName, u32)],
 ) -> Option<Arc<State>> {
-    let has_stores = |name| state.credentials().get(name).is_some_and(|credential| !credential.stores.is_empty());
+    let has_stores =
+        |name| state.credentials().get(name).is_some_and(|credential| !credential.stores.is_empty());
     // Recording store checks needs feature level 3.
     if state.is_observing() || state.level() < Level::THIRD || !due.iter().any(|(name, _)| has_stores(name)) {
         return None;
@@ -124,8 +125,9 @@ async fn check_stores(
     version: u32,
 ) -> Option<StoreCheckResult> {
     let state = confirmed?;
-    let is_current =
-        |stored: &&Credential| stored.current == Some(version) && stored.rotation.is_none() && !stored.stores.is_empty();
+    let is_current = |stored: &&Credential| {
+        stored.current == Some(version) && stored.rotation.is_none() && !stored.stores.is_empty()
+    };
     state.credentials().get(credential).filter(is_current)?;
     let result = context.executor.check_stores(state, credential, STORES_TIMEOUT).await;
     for repair in &result.repaired {
@@ -133,7 +135,7 @@ async fn check_stores(
     }
     let (problems, repairs) = (result.summary(), result.repaired.join("; "));
     let should_report = !problems.is_empty() || !repairs.is_empty();
-    should_report.then(|| StoreCheckResult { credential: credential.clone(), version, wrong: problems, mended: repairs })
+    should_report.then(|| StoreCheckResult { credential: credential.clone(), version, problems, repairs })
 }
 
 #[cfg(test)]

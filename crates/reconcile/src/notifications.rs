@@ -82,13 +82,17 @@ impl NotificationDispatcher {
             Ok(_) | Err(_) => return POLL_INTERVAL,
         };
         let mut max_wait = POLL_INTERVAL;
-        for notification in state.notifications().values().filter(|notification| !in_flight.contains(&notification.name)) {
+        for notification in
+            state.notifications().values().filter(|notification| !in_flight.contains(&notification.name))
+        {
             if let Some(failure) = notification.failure.as_ref().filter(|_| !notification.is_ready(now)) {
                 max_wait = max_wait.min(runtime.time_until(failure.not_before));
                 continue;
             }
-            let changes =
-                notification.pending_changes(run_blocking(|| state.findings_for_notification(notification, now, unreachable_since)), now);
+            let changes = notification.pending_changes(
+                run_blocking(|| state.findings_for_notification(notification, now, unreachable_since)),
+                now,
+            );
             if !changes.is_empty() {
                 self.start_delivery(&state, notification.clone(), changes);
             }
@@ -96,12 +100,21 @@ impl NotificationDispatcher {
         max_wait
     }
 
-    fn start_delivery(self: &Arc<Self>, state: &Arc<State>, notification: Notification, changes: FindingChanges) {
+    fn start_delivery(
+        self: &Arc<Self>,
+        state: &Arc<State>,
+        notification: Notification,
+        changes: FindingChanges,
+    ) {
         self.lock_in_flight().insert(notification.name.clone());
         let (dispatcher, state) = (Arc::clone(self), Arc::clone(state));
         self.context.runtime.spawn(Box::pin(self.sends.track_future(async move {
-            let record =
-                dispatcher.context.executor.notify(&state, &notification, changes, dispatcher.context.consensus.now());
+            let record = dispatcher.context.executor.notify(
+                &state,
+                &notification,
+                changes,
+                dispatcher.context.consensus.now(),
+            );
             let record = tokio::select! {
                 record = record => Some(record),
                 () = dispatcher.shutdown_deadline() => None,
@@ -140,7 +153,7 @@ impl NotificationDispatcher {
 
 /// Splits a partly failed delivery into two records, so that the audit log names the findings that were delivered.
 fn split_record(mut record: RecordNotificationDelivery) -> Vec<RecordNotificationDelivery> {
-    if record.told.is_empty() || record.failure.is_none() {
+    if record.sent.is_empty() || record.failure.is_none() {
         return vec![record];
     }
     let failed = RecordNotificationDelivery {
@@ -153,7 +166,8 @@ fn split_record(mut record: RecordNotificationDelivery) -> Vec<RecordNotificatio
 /// Tracks since when each node has been unreachable. A new leader starts from the node's last response that it knows
 /// of.
 fn track_unreachable(unreachable_since: &mut BTreeMap<NodeId, Time>, view: &ClusterView, now: Time) {
-    let unreachable = view.members.iter().filter(|member| member.id != view.node && !view.reachable.contains(&member.id));
+    let unreachable =
+        view.members.iter().filter(|member| member.id != view.node && !view.reachable.contains(&member.id));
     let unreachable: BTreeMap<NodeId, Time> = unreachable
         .map(|member| {
             let silence = member.silent_for.map_or(0, |span| u64::try_from(span.as_millis()).unwrap_or(0));

@@ -147,7 +147,11 @@ impl StepWorker {
     /// `Begin` was lost.
     fn orphaned_attempts(&self, state: &State) -> Vec<(Job, Attempt)> {
         let running_jobs = self.lock_running_jobs();
-        state.attempts_of(self.context.node).into_iter().filter(|(job, _)| !running_jobs.contains_key(job)).collect()
+        state
+            .attempts_of(self.context.node)
+            .into_iter()
+            .filter(|(job, _)| !running_jobs.contains_key(job))
+            .collect()
     }
 
     /// Finishes orphaned attempts with an unknown outcome. Needs a linearizable read, because the local state may still

@@ -35,8 +35,9 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_spans_of_a_call_nest_down_to_the_commit_and_contain_no_secret() {
     let recorder = SpanRecorder::default();
-    let layer =
-        recorder.clone().with_filter(Targets::new().with_target(cluster::trace::TARGET, tracing::Level::DEBUG));
+    let layer = recorder
+        .clone()
+        .with_filter(Targets::new().with_target(cluster::trace::TARGET, tracing::Level::DEBUG));
     tracing::subscriber::set_global_default(tracing_subscriber::registry().with(layer)).unwrap();
     let dir = tempfile::tempdir().unwrap();
     let (address, server) = start_node(dir.path()).await;
@@ -116,7 +117,7 @@ async fn start_node(dir: &std::path::Path) -> (SocketAddr, Server) {
     };
     let address = listeners.client.local_addr().unwrap();
     let addresses = NodeAddresses { client: address, peer: listeners.peer.local_addr().unwrap() };
-    init(&InitPlan { folder: dir.to_owned(), nodes: vec![addresses] }).unwrap();
+    init(&InitPlan { dir: dir.to_owned(), nodes: vec![addresses] }).unwrap();
     let config = NodeConfig::load(&dir.join("node-1.toml")).unwrap();
     (address, Server::start(config, listeners, CancellationToken::new()).await.unwrap())
 }

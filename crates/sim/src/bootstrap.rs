@@ -73,7 +73,7 @@ impl StartState {
         if self == Self::Restored {
             let first = world.members.first()?;
             let (state, index) = first.disk.init_restored_node(first.id);
-            world.checker.begins_with(state, index);
+            world.checker.start_from_restored_state(state, index);
         }
         let founding_members = || world.members.iter().filter(|member| founders.contains(&member.id));
         for member in founding_members() {
@@ -93,7 +93,7 @@ impl StartState {
                 check_start_timeout()?;
             }
         }
-        if world.has_risen {
+        if world.uses_newest_level {
             let raise_level: Command = RaiseLevel { to: Level::NEWEST }.into();
             while !operator.propose(&first, raise_level.clone()).await {
                 check_start_timeout()?;

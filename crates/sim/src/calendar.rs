@@ -22,12 +22,12 @@ use crate::world::World;
 
 /// Changes the calendar until faults end.
 pub(crate) async fn run(world: Arc<World>, mut planner: SimClient) {
-    while !world.is_quiet() {
-        if let Some(node) = any_node(&world.members, &mut planner.chance) {
-            let command = random_command(&node.local_state(), &mut planner.chance);
+    while !world.have_faults_ended() {
+        if let Some(node) = any_node(&world.members, &mut planner.rng) {
+            let command = random_command(&node.local_state(), &mut planner.rng);
             planner.propose(&node, command).await;
         }
-        time::sleep(planner.chance.millis(500..=5_000)).await;
+        time::sleep(planner.rng.millis(500..=5_000)).await;
     }
 }
 

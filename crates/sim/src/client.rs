@@ -37,29 +37,27 @@ fn log_in(world: &World, state: &State) {
 /// A client with a unique name.
 pub(crate) struct SimClient {
     pub(crate) number: u64,
-    #[deprecated(note = "chance=>rng")]
-    pub(crate) chance: SeededRng,
+    pub(crate) rng: SeededRng,
     pub(crate) checker: Checker,
     pub(crate) trace: Trace,
-    #[deprecated(note = "asked=>requests_sent")]
-    pub(crate) asked: u64,
+    pub(crate) requests_sent: u64,
 }
 
 impl SimClient {
     /// Sends random requests until faults end.
     pub(crate) async fn run(mut self, world: Arc<World>) {
         let mut node = None;
-        while !world.is_quiet() {
-            let pause = self.chance.millis(50..=1_500);
+        while !world.have_faults_ended() {
+            let pause = self.rng.millis(50..=1_500);
             time::sleep(pause).await;
             // Usually keep the same node, so that some requests reach a deposed leader.
-            if self.chance.permille(300) || node.as_ref().is_none_or(SimNode::is_dead) {
-                node = any_node(&world.members, &mut self.chance);
+            if self.rng.permille(300) || node.as_ref().is_none_or(SimNode::is_dead) {
+                node = any_node(&world.members, &mut self.rng);
             }
             let Some(node) = &node else { continue };
-            if self.chance.permille(350) {
+            if self.rng.permille(350) {
                 self.read(node).await;
-            } else if self.chance.permille(100) {
+            } else if self.rng.permille(100) {
                 log_in(&world, &node.local_state());
             } else if let Some(command) = self.random_command(&node.local_state()) {
                 self.propose(node, command).await;
@@ -69,12 +67,12 @@ impl SimClient {
 
     /// Proposes a command under a unique actor name. Returns whether it succeeded.
     pub(crate) async fn propose(&mut self, node: &SimNode, command: Command) -> bool {
-        self.asked += 1;
-        let actor = format!("client-{}-{}", self.number, self.asked);
+        self.requests_sent += 1;
+        let actor = format!("client-{}-{}", self.number, self.requests_sent);
         let action = command.action();
         let response = node.propose(actor.clone(), command).await;
         match &response {
-            Ok(outcome) => self.checker.acknowledged(&actor, outcome),
+            Ok(outcome) => self.checker.on_write_acknowledged(&actor, outcome),
             Err(ProposeError::Unknown) => {}
             Err(
                 ProposeError::NoLeader
@@ -82,7 +80,7 @@ impl SimClient {
                 | ProposeError::TooLarge(_)
                 | ProposeError::DiskFull
                 | ProposeError::Stopped,
-            ) => self.checker.unproposed(&actor),
+            ) => self.checker.on_write_not_proposed(&actor),
         }
         let summary = match &response {
             Ok(Ok(_)) => "done",
@@ -95,14 +93,14 @@ impl SimClient {
     }
 
     async fn read(&self, node: &SimNode) {
-        let required_sequence = self.checker.freshness();
+        let required_sequence = self.checker.last_acknowledged_sequence();
         if let Ok(state) = node.read().await {
-            self.checker.read(required_sequence, &state);
+            self.checker.check_read(required_sequence, &state);
         }
     }
 
     fn random_command(&mut self, state: &State) -> Option<Command> {
-        match self.chance.number(0..=99) {
+        match self.rng.number(0..=99) {
             0..=14 => Some(self.declare()),
             15..=29 => self.trigger(state),
             30..=36 => self.revoke(state),
@@ -116,11 +114,11 @@ impl SimClient {
     }
 
     fn declare(&mut self) -> Command {
-        let name = format!("identity-{}", self.chance.number(0..=5)).parse();
+        let name = format!("identity-{}", self.rng.number(0..=5)).parse();
         PutIdentity {
             name: name.expect("a name is made of letters and digits"),
             owner: "team".into(),
-            purpose: format!("purpose {}", self.chance.number(0..=1_000)),
+            purpose: format!("purpose {}", self.rng.number(0..=1_000)),
             workload: "api".into(),
             environment: "test".into(),
             review_by: Time::MAX,
@@ -135,29 +133,29 @@ impl SimClient {
 
     /// Declares a new credential or changes a schedule.
     fn declare_more(&mut self, state: &State) -> Option<Command> {
-        let number = self.chance.number(0..=5);
+        let number = self.rng.number(0..=5);
         let name = setup::credential_name(number);
         if !state.credentials().contains(&name) {
             return Some(setup::credential(number, None).into());
         }
-        Some(setup::schedule(number, &mut self.chance).into())
+        Some(setup::schedule(number, &mut self.rng).into())
     }
 
     fn trigger(&mut self, state: &State) -> Option<Command> {
         let names: Vec<_> = state.schedules().values().map(|row| row.name.clone()).collect();
-        Some(TriggerSchedule { name: self.chance.one_of(&names)?.clone() }.into())
+        Some(TriggerSchedule { name: self.rng.one_of(&names)?.clone() }.into())
     }
 
     fn revoke(&mut self, state: &State) -> Option<Command> {
         let names: Vec<CredentialName> = state.credentials().values().map(|row| row.name.clone()).collect();
-        let name = self.chance.one_of(&names)?.clone();
+        let name = self.rng.one_of(&names)?.clone();
         let current = state.credentials().get(&name).and_then(|row| row.current);
-        let subject = match current.filter(|_| self.chance.permille(500)) {
+        let subject = match current.filter(|_| self.rng.permille(500)) {
             Some(number) => RevocationSubject::Version(name, number),
             None => RevocationSubject::Credential(name),
         };
         let codes = [ReasonCode::KeyCompromise, ReasonCode::CessationOfOperation, ReasonCode::Hold];
-        let code = *self.chance.one_of(&codes)?;
+        let code = *self.rng.one_of(&codes)?;
         let reason = "found in a public place".to_owned();
         Some(CreateRevocation { subject, code, reason, ack_within: Span::seconds(20) }.into())
     }
@@ -169,18 +167,18 @@ impl SimClient {
             .filter(|row| row.code == ReasonCode::Hold && row.lifted.is_none())
             .map(|row| row.id)
             .collect();
-        Some(LiftRevocation { id: *self.chance.one_of(&holds)?, reason: "found again".into() }.into())
+        Some(LiftRevocation { id: *self.rng.one_of(&holds)?, reason: "found again".into() }.into())
     }
 
     fn grant(&mut self, state: &State) -> Option<Command> {
         let open: Vec<_> = state.grants().values().filter(|row| !row.stage.is_terminal()).collect();
-        let chosen = self.chance.one_of(&open).map(|row| (row.id, row.stage));
+        let chosen = self.rng.one_of(&open).map(|row| (row.id, row.stage));
         match chosen {
             Some((id, GrantStage::Requested)) => Some(ApproveGrant { id }.into()),
             Some((id, GrantStage::AwaitingReview)) => {
                 Some(ReviewGrant { id, note: "as it should be".into() }.into())
             }
-            Some((id, GrantStage::Active)) if self.chance.permille(300) => {
+            Some((id, GrantStage::Active)) if self.rng.permille(300) => {
                 Some(EndGrant { id, reason: "done early".into() }.into())
             }
             Some((id, GrantStage::Active)) => Some(RevealGrant { id }.into()),
@@ -188,7 +186,7 @@ impl SimClient {
                 RequestGrant {
                     target: setup::target_name(),
                     role: setup::ROLE.into(),
-                    duration: Span::seconds(self.chance.number(2..=20)),
+                    duration: Span::seconds(self.rng.number(2..=20)),
                     ticket: "T-1".into(),
                     reason: "an incident".into(),
                 }
@@ -200,13 +198,11 @@ impl SimClient {
     fn pause(&mut self, state: &State) -> Option<Command> {
         let rows: Vec<_> =
             state.schedules().values().map(|row| (row.name.clone(), row.paused.is_some())).collect();
-        let (name, paused) = self.chance.one_of(&rows)?.clone();
+        let (name, paused) = self.rng.one_of(&rows)?.clone();
         if paused {
             return Some(ResumeSchedule { name }.into());
         }
-        self.chance
-            .permille(300)
-            .then(|| PauseSchedule { name, reason: "a freeze".into(), until: None }.into())
+        self.rng.permille(300).then(|| PauseSchedule { name, reason: "a freeze".into(), until: None }.into())
     }
 
     /// Aborts a rotation, or resumes a quarantined one.
@@ -219,9 +215,9 @@ impl SimClient {
             })
             .map(|row| (row.id, row.stage))
             .collect();
-        match self.chance.one_of(&open)? {
+        match self.rng.one_of(&open)? {
             (id, RotationStage::Quarantined) => Some(RetryRotation { id: *id }.into()),
-            (id, _) if self.chance.permille(400) => {
+            (id, _) if self.rng.permille(400) => {
                 Some(AbortRotation { id: *id, reason: "not now".into() }.into())
             }
             _ => None,
@@ -230,7 +226,7 @@ impl SimClient {
 
     fn waive(&mut self, state: &State) -> Option<Command> {
         let rows: Vec<_> = state.consumers().values().collect();
-        let row = self.chance.one_of(&rows)?;
+        let row = self.rng.one_of(&rows)?;
         let revision = state.outstanding_events(row).next()?.revision;
         Some(
             WaiveReceipt {

@@ -28,28 +28,25 @@ const MAX_EVENTS_PER_DELIVERY: usize = 8;
 
 pub(crate) struct SimConsumer {
     pub(crate) name: ConsumerName,
-    #[deprecated(note = "away=>is_offline")]
-    pub(crate) away: Arc<AtomicBool>,
-    #[deprecated(note = "chance=>rng")]
-    pub(crate) chance: SeededRng,
+    pub(crate) is_offline: Arc<AtomicBool>,
+    pub(crate) rng: SeededRng,
     pub(crate) checker: Checker,
     /// The last revision delivered to it. `None` until it knows its starting revision.
     pub(crate) cursor: Option<u64>,
     /// The revisions that it has not yet acknowledged as enforced.
-    #[deprecated(note = "open=>unenforced")]
-    pub(crate) open: BTreeSet<u64>,
+    pub(crate) unenforced: BTreeSet<u64>,
 }
 
 impl SimConsumer {
     /// Runs until the world ends.
     pub(crate) async fn run(mut self, world: Arc<World>) {
         while !world.is_over() {
-            let pause = self.chance.millis(100..=900);
+            let pause = self.rng.millis(100..=900);
             time::sleep(pause).await;
-            if self.away.load(Ordering::Relaxed) {
+            if self.is_offline.load(Ordering::Relaxed) {
                 continue;
             }
-            let Some(node) = any_node(&world.members, &mut self.chance) else { continue };
+            let Some(node) = any_node(&world.members, &mut self.rng) else { continue };
             self.fetch_events(&node).await;
             self.acknowledge_some(&node).await;
         }
@@ -60,25 +57,28 @@ impl SimConsumer {
         let state = node.local_state();
         let Some(consumer) = state.consumers().get(&self.name) else { return };
         let cursor = *self.cursor.get_or_insert(consumer.since);
-        let revisions: Vec<u64> =
-            state.events_for_consumer(consumer, cursor).take(MAX_EVENTS_PER_DELIVERY).map(|event| event.revision).collect();
+        let revisions: Vec<u64> = state
+            .events_for_consumer(consumer, cursor)
+            .take(MAX_EVENTS_PER_DELIVERY)
+            .map(|event| event.revision)
+            .collect();
         let Some(last) = revisions.last().copied() else { return };
         let deliver = RecordDelivery { upto: BTreeMap::from([(self.name.clone(), last)]) };
         let Ok(Ok(_)) = node.propose("system".into(), deliver.into()).await else { return };
         self.checker.check_delivery(self.name.as_str(), cursor, &revisions);
         self.cursor = Some(last);
-        self.open.extend(&revisions);
+        self.unenforced.extend(&revisions);
         let ranges = revisions.iter().map(|revision| (*revision, *revision)).collect();
         self.send_receipt(node, Receipt::Received, ranges).await;
     }
 
     /// Acknowledges some events as enforced, in random order, and occasionally reports one as failed.
     async fn acknowledge_some(&mut self, node: &SimNode) {
-        let chosen: Vec<u64> = self.open.iter().copied().filter(|_| self.chance.permille(600)).collect();
+        let chosen: Vec<u64> = self.unenforced.iter().copied().filter(|_| self.rng.permille(600)).collect();
         if chosen.is_empty() {
             return;
         }
-        if self.chance.permille(50) {
+        if self.rng.permille(50) {
             let detail = "not today".to_owned();
             self.send_receipt(node, Receipt::Failed { detail }, vec![(chosen[0], chosen[0])]).await;
             return;
@@ -86,10 +86,10 @@ impl SimConsumer {
         self.switch_logins(&chosen);
         let ranges = chosen.iter().map(|revision| (*revision, *revision)).collect();
         if self.send_receipt(node, Receipt::Enforced, ranges).await {
-            self.open.retain(|revision| !chosen.contains(revision));
+            self.unenforced.retain(|revision| !chosen.contains(revision));
         }
         // A repeat does no harm.
-        if self.chance.permille(100) {
+        if self.rng.permille(100) {
             self.send_receipt(node, Receipt::Enforced, vec![(chosen[0], chosen[0])]).await;
         }
     }
@@ -103,14 +103,14 @@ impl SimConsumer {
         let state = self.checker.reference();
         for event in revisions.iter().filter_map(|revision| state.events().get(revision)) {
             if let EventSubject::Version { credential, .. } = &event.about {
-                self.checker.consumer_switches(credential);
+                self.checker.on_consumer_switched(credential);
             }
         }
     }
 
     async fn send_receipt(&self, node: &SimNode, receipt: Receipt, ranges: Vec<(u64, u64)>) -> bool {
         let ack = ConsumerAck { consumer: self.name.clone(), receipt, ranges };
-        let command = AcknowledgeEvents { answers: vec![ack], instances: Vec::new() };
+        let command = AcknowledgeEvents { acks: vec![ack], instances: Vec::new() };
         let response = node.propose(self.name.to_string(), command.into()).await;
         matches!(response, Ok(Ok(_)))
     }
@@ -120,8 +120,7 @@ impl SimConsumer {
 pub(crate) const ABSENCE_MS: std::ops::RangeInclusive<u64> = 2_000..=30_000;
 
 /// Takes a consumer offline for `pause`.
-#[deprecated(note = "leave=>take_offline")]
-pub(crate) fn leave(is_offline: &Arc<AtomicBool>, pause: Duration) {
+pub(crate) fn take_offline(is_offline: &Arc<AtomicBool>, pause: Duration) {
     is_offline.store(true, Ordering::Relaxed);
     let is_offline = Arc::clone(is_offline);
     time::spawn(async move {

@@ -6,14 +6,14 @@ use cluster::sim::{CrashLoss, LinkQuality, time};
 use model::name::NodeId;
 
 use crate::consumer::ABSENCE_MS;
-use crate::consumer::leave;
+use crate::consumer::take_offline;
 use crate::member::SimHost;
 use crate::rng::SeededRng;
 use crate::target::TargetCondition;
 use crate::turnover::admit;
 use crate::turnover::can_lose_a_disk;
 use crate::turnover::crash_during_change;
-use crate::turnover::misses_a_disk;
+use crate::turnover::has_voter_with_lost_disk;
 use crate::turnover::remove_voter;
 use crate::world::{World, leader, start_later};
 
@@ -25,7 +25,7 @@ pub(crate) async fn run(world: Arc<World>, mut rng: SeededRng) {
     loop {
         let pause = rng.millis(300..=4_000);
         time::sleep(pause).await;
-        if world.is_quiet() {
+        if world.have_faults_ended() {
             return;
         }
         match rng.number(0..=119) {
@@ -54,7 +54,7 @@ pub(crate) async fn run(world: Arc<World>, mut rng: SeededRng) {
 
 fn crash_one(world: &Arc<World>, rng: &mut SeededRng, loss: CrashLoss) {
     let Some(host_index) = any_host_index(world, rng) else { return };
-    world.count(if loss == CrashLoss::Nothing { "crash" } else { "power-loss" });
+    world.record_fault(if loss == CrashLoss::Nothing { "crash" } else { "power-loss" });
     world.members[host_index].crash(loss);
     start_later(world, host_index, rng.millis(100..=8_000));
 }
@@ -71,7 +71,7 @@ async fn lose_disk(world: &Arc<World>, rng: &mut SeededRng) {
     if !can_lose_a_disk(world) {
         return;
     }
-    world.count("disk-lost");
+    world.record_fault("disk-lost");
     let member = &world.members[host_index];
     member.lose_disk();
     member.start().await;
@@ -79,17 +79,18 @@ async fn lose_disk(world: &Arc<World>, rng: &mut SeededRng) {
         // The node is catching up while its own log lists it with its old disk, or not at all.
         let is_catching_up = || {
             let membership = member.node().map(|node| node.membership()).unwrap_or_default();
-            !membership.members.is_empty() && membership.storages.get(&member.id) != Some(&member.disk.storage())
+            !membership.members.is_empty()
+                && membership.storages.get(&member.id) != Some(&member.disk.storage())
         };
         let deadline = time::elapsed() + TRIGGER_TIMEOUT;
-        while !is_catching_up() && time::elapsed() < deadline && !world.is_quiet() {
+        while !is_catching_up() && time::elapsed() < deadline && !world.have_faults_ended() {
             time::sleep(Duration::from_millis(1)).await;
         }
         time::sleep(rng.millis(0..=10)).await;
-        if world.is_quiet() || !is_catching_up() {
+        if world.have_faults_ended() || !is_catching_up() {
             return;
         }
-        world.count("crash-while-it-catches-up");
+        world.record_fault("crash-while-it-catches-up");
         member.crash(if rng.permille(500) { CrashLoss::Nothing } else { CrashLoss::Unflushed });
         time::sleep(rng.millis(1..=100)).await;
         member.start().await;
@@ -98,7 +99,7 @@ async fn lose_disk(world: &Arc<World>, rng: &mut SeededRng) {
 
 /// All nodes lose power.
 fn crash_all(world: &Arc<World>, rng: &mut SeededRng) {
-    world.count("power-loss-of-all");
+    world.record_fault("power-loss-of-all");
     for host_index in 0..world.members.len() {
         world.members[host_index].crash(CrashLoss::Unflushed);
         start_later(world, host_index, rng.millis(100..=5_000));
@@ -107,9 +108,9 @@ fn crash_all(world: &Arc<World>, rng: &mut SeededRng) {
 
 /// All nodes lose power right after a write is acknowledged.
 async fn crash_all_after_ack(world: &Arc<World>, rng: &mut SeededRng) {
-    let before = world.checker.freshness();
-    if wait_until(world, || world.checker.freshness() > before).await {
-        world.count("power-loss-after-an-answer");
+    let before = world.checker.last_acknowledged_sequence();
+    if wait_until(world, || world.checker.last_acknowledged_sequence() > before).await {
+        world.record_fault("power-loss-after-an-answer");
         crash_all(world, rng);
     }
 }
@@ -122,16 +123,24 @@ async fn crash_after_a_vote(world: &Arc<World>, rng: &mut SeededRng) {
     }
     let term = |host_index: usize| world.members[host_index].node().map(|node| node.progress().term);
     let terms: Vec<_> = (0..world.members.len()).map(term).collect();
-    let voted = || (0..terms.len()).find(|host_index| terms[*host_index].is_some() && term(*host_index) > terms[*host_index]);
+    let voted = || {
+        (0..terms.len())
+            .find(|host_index| terms[*host_index].is_some() && term(*host_index) > terms[*host_index])
+    };
     if wait_until(world, || voted().is_some()).await
         && let Some(host_index) = voted()
     {
-        world.count("power-loss-after-a-vote");
+        world.record_fault("power-loss-after-a-vote");
         power_off_for(world, rng, host_index, 1..=100);
     }
 }
 
-fn power_off_for(world: &Arc<World>, rng: &mut SeededRng, host_index: usize, downtime_ms: std::ops::RangeInclusive<u64>) {
+fn power_off_for(
+    world: &Arc<World>,
+    rng: &mut SeededRng,
+    host_index: usize,
+    downtime_ms: std::ops::RangeInclusive<u64>,
+) {
     world.members[host_index].crash(CrashLoss::Unflushed);
     start_later(world, host_index, rng.millis(downtime_ms));
 }
@@ -139,11 +148,11 @@ fn power_off_for(world: &Arc<World>, rng: &mut SeededRng, host_index: usize, dow
 /// Rechecks `condition` after each acknowledged write and each new term. Gives up after a few seconds, or when faults end.
 async fn wait_until(world: &World, condition: impl Fn() -> bool + Sync) -> bool {
     let waiting = async {
-        while !condition() && !world.is_quiet() {
+        while !condition() && !world.have_faults_ended() {
             world.checker.wait_for_activity().await;
         }
     };
-    time::with_timeout(TRIGGER_TIMEOUT, waiting).await.is_some() && !world.is_quiet()
+    time::with_timeout(TRIGGER_TIMEOUT, waiting).await.is_some() && !world.have_faults_ended()
 }
 
 fn cut_one_way(world: &Arc<World>, rng: &mut SeededRng) {
@@ -151,14 +160,14 @@ fn cut_one_way(world: &Arc<World>, rng: &mut SeededRng) {
     if from == to {
         return;
     }
-    world.count("partition-one-way");
+    world.record_fault("partition-one-way");
     degrade_links(world, rng, &[(from, to)], LinkQuality { cut: true, ..LinkQuality::default() });
 }
 
 /// One node is cut off from all others, both ways.
 fn isolate(world: &Arc<World>, rng: &mut SeededRng) {
     let Some(isolated) = any_node_id(world, rng) else { return };
-    world.count("isolation");
+    world.record_fault("isolation");
     let others = world.members.iter().map(|member| member.id).filter(|id| *id != isolated);
     let links: Vec<_> = others.flat_map(|other| [(isolated, other), (other, isolated)]).collect();
     degrade_links(world, rng, &links, LinkQuality { cut: true, ..LinkQuality::default() });
@@ -166,17 +175,19 @@ fn isolate(world: &Arc<World>, rng: &mut SeededRng) {
 
 /// Partitions the nodes into two groups.
 fn split(world: &Arc<World>, rng: &mut SeededRng) {
-    world.count("partition");
+    world.record_fault("partition");
     let first_group: BTreeSet<NodeId> =
         world.members.iter().map(|member| member.id).filter(|_| rng.permille(500)).collect();
-    let links: Vec<_> =
-        all_links(world).into_iter().filter(|(from, to)| first_group.contains(from) != first_group.contains(to)).collect();
+    let links: Vec<_> = all_links(world)
+        .into_iter()
+        .filter(|(from, to)| first_group.contains(from) != first_group.contains(to))
+        .collect();
     degrade_links(world, rng, &links, LinkQuality { cut: true, ..LinkQuality::default() });
 }
 
 /// Drops, delays and duplicates messages on all links.
 fn degrade_network(world: &Arc<World>, rng: &mut SeededRng) {
-    world.count("bad-network");
+    world.record_fault("bad-network");
     let random_per_mille =
         |rng: &mut SeededRng, max: u64| u32::try_from(rng.number(0..=max)).unwrap_or_default();
     let link = LinkQuality {
@@ -211,7 +222,7 @@ const MAX_CLOCK_SKEW_MS: u64 = 500;
 
 fn jump_clock(world: &Arc<World>, rng: &mut SeededRng) {
     let Some(host_index) = any_host_index(world, rng) else { return };
-    world.count("clock-jump");
+    world.record_fault("clock-jump");
     let millis = rng.number(0..=2 * MAX_CLOCK_SKEW_MS);
     let millis =
         i64::try_from(millis).unwrap_or_default() - i64::try_from(MAX_CLOCK_SKEW_MS).unwrap_or_default();
@@ -222,7 +233,7 @@ fn jump_clock(world: &Arc<World>, rng: &mut SeededRng) {
 
 fn slow_disk(world: &Arc<World>, rng: &mut SeededRng) {
     let Some(host_index) = any_host_index(world, rng) else { return };
-    world.count("slow-disk");
+    world.record_fault("slow-disk");
     let max = rng.millis(20..=1_500);
     world.members[host_index].disk.set_latency(Duration::from_millis(1), max);
     let (world, pause) = (Arc::clone(world), rng.millis(1_000..=8_000));
@@ -236,19 +247,19 @@ fn degrade_target(world: &Arc<World>, rng: &mut SeededRng) {
     let mut condition = TargetCondition::default();
     match rng.number(0..=3) {
         0 => {
-            world.count("target-slow");
+            world.record_fault("target-slow");
             condition.slowest_ms = rng.number(500..=6_000);
         }
         1 => {
-            world.count("target-failing");
+            world.record_fault("target-failing");
             condition.fails = rng.number(100..=900);
         }
         2 => {
-            world.count("target-unreachable");
+            world.record_fault("target-unreachable");
             condition.unreachable = true;
         }
         _ => {
-            world.count("reply-lost");
+            world.record_fault("reply-lost");
             condition.loses_replies = rng.number(100..=700);
         }
     }
@@ -262,9 +273,9 @@ fn degrade_target(world: &Arc<World>, rng: &mut SeededRng) {
 }
 
 fn take_consumer_offline(world: &Arc<World>, rng: &mut SeededRng) {
-    let Some(is_offline) = rng.one_of(&world.away) else { return };
-    world.count("consumer-away");
-    leave(is_offline, rng.millis(ABSENCE_MS));
+    let Some(is_offline) = rng.one_of(&world.consumers_offline) else { return };
+    world.record_fault("consumer-away");
+    take_offline(is_offline, rng.millis(ABSENCE_MS));
 }
 
 /// Starts a change of the voters, and crashes the leader during it.
@@ -279,11 +290,12 @@ async fn interrupt_a_change(world: &Arc<World>, rng: &mut SeededRng) {
 
 /// Demotes one voter, or promotes all members again.
 fn change_membership(world: &Arc<World>, rng: &mut SeededRng) {
-    let Some(leader) = leader(world).filter(|_| !misses_a_disk(world)) else { return };
-    world.count("membership-change");
+    let Some(leader) = leader(world).filter(|_| !has_voter_with_lost_disk(world)) else { return };
+    world.record_fault("membership-change");
     let mut voters = leader.voters();
     let members = leader.membership().members;
-    let expected_members: BTreeSet<NodeId> = members.into_iter().filter(|id| world.is_expected_member(*id)).collect();
+    let expected_members: BTreeSet<NodeId> =
+        members.into_iter().filter(|id| world.is_expected_member(*id)).collect();
     let candidates: Vec<NodeId> = voters.iter().copied().collect();
     match rng.one_of(&candidates) {
         Some(leaving) if voters.len() > 2 => drop(voters.remove(leaving)),
@@ -299,7 +311,7 @@ fn change_membership(world: &Arc<World>, rng: &mut SeededRng) {
 async fn transfer_leadership(world: &Arc<World>, rng: &mut SeededRng) {
     let (Some(leader), Some(to)) = (leader(world), any_node_id(world, rng)) else { return };
     if leader.id() != to && leader.voters().contains(&to) {
-        world.count("leader-handed-over");
+        world.record_fault("leader-handed-over");
         leader.transfer_leadership(to).await;
     }
 }

@@ -20,7 +20,7 @@ pub(crate) async fn run(world: Arc<World>, runner: u64, mut rng: SeededRng) {
     let consumer: ConsumerName = parsed(setup::CONSUMERS[0]);
     for number in 0_u64.. {
         time::sleep(rng.millis(200..=4_000)).await;
-        if world.is_quiet() {
+        if world.have_faults_ended() {
             return;
         }
         let credential = setup::credential_name(rng.number(0..=3));
@@ -42,7 +42,7 @@ pub(crate) async fn run(world: Arc<World>, runner: u64, mut rng: SeededRng) {
             propose(&world, &mut rng, renew.clone().into()).await;
         }
         if rng.permille(200) {
-            world.count("job-dies");
+            world.record_fault("job-dies");
         } else {
             let end = EndJob { credential, name, consumer: Some(consumer.clone()), reason: String::new() };
             propose(&world, &mut rng, end.into()).await;

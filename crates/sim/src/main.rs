@@ -41,7 +41,8 @@ fn main() -> ExitCode {
     let threads =
         options.threads.or_else(|| thread::available_parallelism().ok().map(Into::into)).unwrap_or(1);
     let (started_at, next) = (Instant::now(), AtomicU64::new(0));
-    let run_count = options.seeds.saturating_add(if options.from < EXTENDED_FROM { options.seeds / 10 } else { 0 });
+    let run_count =
+        options.seeds.saturating_add(if options.from < EXTENDED_FROM { options.seeds / 10 } else { 0 });
     let total = Mutex::new(Totals::default());
     thread::scope(|scope| {
         let (reports, received) = mpsc::channel();
@@ -101,14 +102,14 @@ impl Totals {
         self.seeds += 1;
         self.five_node_runs += u64::from(report.nodes == 5);
         self.lines += report.trace.count;
-        self.stats.commands += report.tally.commands;
-        self.stats.effects += report.tally.effects;
-        self.stats.messages += report.tally.messages;
-        self.stats.lasted += report.tally.lasted;
-        for (kind, count) in &report.tally.faults {
+        self.stats.commands += report.stats.commands;
+        self.stats.effects += report.stats.effects;
+        self.stats.messages += report.stats.messages;
+        self.stats.virtual_duration += report.stats.virtual_duration;
+        for (kind, count) in &report.stats.faults {
             *self.stats.faults.entry(kind).or_default() += count;
         }
-        for (kind, count) in &report.tally.situations {
+        for (kind, count) in &report.stats.situations {
             *self.stats.situations.entry(kind).or_default() += count;
         }
         self.violations.extend(report.violation.iter().map(|violation| (report.seed, violation.invariant)));
@@ -127,7 +128,7 @@ impl Totals {
             self.stats.messages,
             self.stats.effects,
             faults,
-            self.stats.lasted.as_secs() / 3_600,
+            self.stats.virtual_duration.as_secs() / 3_600,
             elapsed.as_secs_f64(),
             self.seeds as f64 / elapsed.as_secs_f64(),
         );

@@ -108,7 +108,7 @@ impl SimHost {
         self.has_run.store(true, Ordering::Relaxed);
         let SharedEnvironment { network, target, workers, checker, trace } = &self.environment;
         trace.line(format_args!("{} starts", self.id));
-        checker.started(self.id);
+        checker.on_node_started(self.id);
         let skew = self.skew.clone();
         let clock = Arc::new(move || skew.now());
         let started = SimNode::start(&self.settings, &self.disk, network, clock, checker.observer()).await;
@@ -138,7 +138,7 @@ impl SimHost {
     pub(crate) fn lose_disk(&self) {
         self.crash(CrashLoss::Nothing);
         self.disk.wipe();
-        self.environment.checker.wiped(self.id);
+        self.environment.checker.on_disk_wiped(self.id);
         self.environment.trace.line(format_args!("{} has lost its disk", self.id));
     }
 

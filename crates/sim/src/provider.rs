@@ -16,7 +16,7 @@ use secrecy::SecretString;
 use workers::{StepTools, placement::StorePlacement};
 
 use crate::{
-    secrets::number,
+    secrets::secret_of,
     target::{Caller, SimTarget},
     target_state::{MULTI_SECRET_PREFIX, TargetRequest, TargetResponse},
 };
@@ -81,7 +81,7 @@ impl Provider for SimTools {
     }
 
     async fn probe(&self, login: &Login) -> Probe {
-        let (user, secret) = (login.principal.clone(), number(login));
+        let (user, secret) = (login.principal.clone(), secret_of(login));
         match self.send(TargetRequest::Probe { user, secret }).await {
             Ok(TargetResponse::Live) => Probe::Live,
             Ok(TargetResponse::Refused | TargetResponse::Done) => Probe::Refused("wrong secret".to_owned()),
@@ -91,13 +91,13 @@ impl Provider for SimTools {
 
     async fn install(&self, request: &InstallRequest<'_>) -> Result<String, Fault> {
         let login = request.login;
-        self.send_change(TargetRequest::Install { user: login.principal.clone(), secret: number(login) })
+        self.send_change(TargetRequest::Install { user: login.principal.clone(), secret: secret_of(login) })
             .await
     }
 
     /// As at PostgreSQL, a user with one secret is disabled as a whole, unless the surviving version is its own.
     async fn retire(&self, request: &RetireRequest<'_>) -> Result<String, Fault> {
-        let (user, secret) = (request.login.principal.clone(), number(request.login));
+        let (user, secret) = (request.login.principal.clone(), secret_of(request.login));
         let user_survives = user.starts_with(MULTI_SECRET_PREFIX)
             || request.survivor.is_some_and(|survivor| survivor.principal == user);
         self.send_change(if user_survives {
@@ -110,7 +110,7 @@ impl Provider for SimTools {
 
     async fn sever(&self, request: &RetireRequest<'_>) -> Result<ClosedSessions, Fault> {
         let RetireRequest { login, .. } = request;
-        self.send(TargetRequest::Sever { user: login.principal.clone(), secret: number(login) }).await?;
+        self.send(TargetRequest::Sever { user: login.principal.clone(), secret: secret_of(login) }).await?;
         Ok(1.into())
     }
 
@@ -123,7 +123,7 @@ impl Provider for SimTools {
 impl TemporaryUsers for SimTools {
     async fn install_user(&self, temporary: &TemporaryUser) -> Result<String, Fault> {
         let TemporaryUser { login, valid_until: until, .. } = temporary;
-        let (user, secret) = (login.principal.clone(), number(login));
+        let (user, secret) = (login.principal.clone(), secret_of(login));
         self.send_change(TargetRequest::InstallTemporary { user, secret, until: *until }).await
     }
 
@@ -135,18 +135,18 @@ impl TemporaryUsers for SimTools {
 #[async_trait]
 impl Store for SimTools {
     async fn stage(&self, _: &str, bundle: &Bundle) -> Result<(), Fault> {
-        let (credential, secret) = (bundle.credential.clone(), number(&bundle.login));
+        let (credential, secret) = (bundle.credential.clone(), secret_of(&bundle.login));
         self.send(TargetRequest::Stage { credential, secret }).await.map(drop)
     }
 
     async fn promote(&self, _: &str, bundle: &Bundle) -> Result<(), Fault> {
-        let (credential, secret) = (bundle.credential.clone(), number(&bundle.login));
+        let (credential, secret) = (bundle.credential.clone(), secret_of(&bundle.login));
         self.send(TargetRequest::Publish { credential, secret }).await.map(drop)
     }
 
     async fn restore(&self, _: &str, candidate: &Bundle, current: Option<&Bundle>) -> Result<(), Fault> {
-        let (credential, unstaged) = (candidate.credential.clone(), number(&candidate.login));
-        let secret = current.map(|current| number(&current.login));
+        let (credential, unstaged) = (candidate.credential.clone(), secret_of(&candidate.login));
+        let secret = current.map(|current| secret_of(&current.login));
         self.send(TargetRequest::Restore { credential, unstaged, secret }).await.map(drop)
     }
 }

@@ -33,7 +33,8 @@ impl SecretCipher for PlaintextSeal {
 
 impl Seal for PlaintextSeal {
     fn seal(&self, plaintext: &SecretString, associated_data: &[u8]) -> Result<Ciphertext, SealError> {
-        let text = format!("{}{SEPARATOR}{}", String::from_utf8_lossy(associated_data), plaintext.expose_secret());
+        let text =
+            format!("{}{SEPARATOR}{}", String::from_utf8_lossy(associated_data), plaintext.expose_secret());
         Ciphertext::try_from(text.into_bytes()).map_err(|_| SealError::TooLong)
     }
 }
@@ -48,8 +49,7 @@ pub(crate) fn unseal(sealed: &Ciphertext) -> Option<Secret> {
 }
 
 /// Returns a login's secret. A deliberately wrong login yields zero, which is never issued.
-#[deprecated(note = "number=>secret_of")]
-pub(crate) fn number(login: &Login) -> Secret {
+pub(crate) fn secret_of(login: &Login) -> Secret {
     login.password().parse().unwrap_or_default()
 }
 

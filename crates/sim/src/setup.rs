@@ -86,7 +86,8 @@ pub(crate) fn commands(rng: &mut SeededRng) -> Vec<Command> {
 
 /// Returns the users and secrets of the logins that will be adopted.
 pub(crate) fn adopted_logins() -> impl Iterator<Item = (String, Secret)> {
-    (0..INITIAL_CREDENTIALS).filter_map(|number| Some((adopted(number)?.username, FIRST_ADOPTED_SECRET + number)))
+    (0..INITIAL_CREDENTIALS)
+        .filter_map(|number| Some((adopted(number)?.username, FIRST_ADOPTED_SECRET + number)))
 }
 
 pub(crate) fn target() -> PutTarget {

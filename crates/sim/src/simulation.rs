@@ -52,8 +52,7 @@ pub struct SimReport {
     /// The violated invariant, if any.
     pub violation: Option<Violation>,
     pub trace: TraceRecord,
-    #[deprecated(note = "tally=>stats")]
-    pub tally: SimStats,
+    pub stats: SimStats,
 }
 
 /// Runs the world of a seed. All lines of its trace are kept if `full_trace` is set, and only the last ones otherwise.
@@ -72,32 +71,27 @@ pub fn run(seed: u64, full_trace: bool) -> SimReport {
         }
         world.mark_over();
         let violation = world.checker.violation();
-        SimReport { seed, nodes: size, violation, trace: trace.record(), tally: world.tally() }
+        SimReport { seed, nodes: size, violation, trace: trace.record(), stats: world.stats() }
     })
 }
 
 /// Returns `None` on a timeout or an invariant violation.
-async fn simulate(
-    world: &Arc<World>,
-    start_state: StartState,
-    seed: u64,
-    rng: &mut SeededRng,
-) -> Option<()> {
+async fn simulate(world: &Arc<World>, start_state: StartState, seed: u64, rng: &mut SeededRng) -> Option<()> {
     let mut operator = client(world, seed, 0);
     start_state.form_cluster(world, &mut operator, rng).await?;
     // The application is running with the adopted login.
-    world.checker.consumer_switches(&setup::credential_name(0));
+    world.checker.on_consumer_switched(&setup::credential_name(0));
     for number in 1..=CLIENTS {
         time::spawn(client(world, seed, number).run(Arc::clone(world)));
     }
     for (index, name) in setup::CONSUMERS.iter().enumerate() {
         let consumer = SimConsumer {
             name: name.parse().expect("the names of a world are valid"),
-            away: Arc::clone(&world.away[index]),
-            chance: SeededRng::new(seed, 40 + index as u64),
+            is_offline: Arc::clone(&world.consumers_offline[index]),
+            rng: SeededRng::new(seed, 40 + index as u64),
             checker: world.checker.clone(),
             cursor: None,
-            open: BTreeSet::new(),
+            unenforced: BTreeSet::new(),
         };
         time::spawn(consumer.run(Arc::clone(world)));
     }
@@ -128,19 +122,19 @@ async fn simulate(
 fn client(world: &World, seed: u64, number: u64) -> SimClient {
     SimClient {
         number,
-        chance: SeededRng::new(seed, 20 + number),
+        rng: SeededRng::new(seed, 20 + number),
         checker: world.checker.clone(),
         trace: world.trace.clone(),
-        asked: 0,
+        requests_sent: 0,
     }
 }
 
 async fn heal_faults(world: &World) {
-    world.mark_quiet();
+    world.end_faults();
     world.trace.line("peace");
     world.network.heal();
     world.target.set_condition(TargetCondition::default());
-    for is_offline in &world.away {
+    for is_offline in &world.consumers_offline {
         is_offline.store(false, Ordering::Relaxed);
     }
     for (host_index, member) in world.members.iter().enumerate() {
@@ -173,7 +167,7 @@ async fn settle(world: &World, operator: &mut SimClient, rng: &mut SeededRng) ->
         let digests_match = running_nodes.iter().all(|node| node.local_state().digest() == state.digest());
         if has_no_pending_work(&state) && digests_match && has_membership_converged(world, &running_nodes) {
             let states: Vec<_> = running_nodes.iter().map(|node| (node.id(), node.local_state())).collect();
-            world.checker.ended(&states, &world.target.contents());
+            world.checker.check_final_states(&states, &world.target.contents());
             return Some(());
         }
         time::sleep(POLL_INTERVAL).await;

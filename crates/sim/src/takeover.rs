@@ -40,13 +40,13 @@ pub(crate) async fn run(world: Arc<World>, mut operator: SimClient) {
     for number in CREDENTIAL_NUMBERS {
         let credential = prepare_login(&world, &mut operator, number);
         let timing = Timing::Every { period: Span::days(365), phase: Span(0) };
-        let schedule = PutSchedule { timing, ..setup::schedule(number, &mut operator.chance) };
+        let schedule = PutSchedule { timing, ..setup::schedule(number, &mut operator.rng) };
         let first_user = credential.strategy.next_username(None).to_owned();
         let (name, trigger) = (credential.name.clone(), TriggerSchedule { name: schedule.name.clone() });
         for command in [Command::from(credential), schedule.into()] {
             while !send(&world, &mut operator, command.clone()).await {
-                time::sleep(operator.chance.millis(100..=500)).await;
-                if world.is_quiet() {
+                time::sleep(operator.rng.millis(100..=500)).await;
+                if world.have_faults_ended() {
                     return;
                 }
             }
@@ -56,7 +56,7 @@ pub(crate) async fn run(world: Arc<World>, mut operator: SimClient) {
             world.target.set_protected(&first_user, lacks_right || first_user == ADMIN);
             send(&world, &mut operator, trigger.clone().into()).await;
             abort_after_prepare(&world, &mut operator, &name).await;
-            time::sleep(operator.chance.millis(1_000..=6_000)).await;
+            time::sleep(operator.rng.millis(1_000..=6_000)).await;
         }
     }
 }
@@ -66,10 +66,10 @@ fn prepare_login(world: &World, operator: &mut SimClient, number: u64) -> PutCre
     let user = |suffix| format!("unadopted_{number}{suffix}");
     let strategy = match number {
         ADMIN_NUMBER => Strategy::SingleUser { username: ADMIN.into() },
-        _ if operator.chance.permille(300) => Strategy::SingleUser { username: user("") },
+        _ if operator.rng.permille(300) => Strategy::SingleUser { username: user("") },
         _ => Strategy::AlternatingUsers { usernames: [user("_a"), user("_b")] },
     };
-    if let Some(user) = operator.chance.one_of(&strategy.usernames()).filter(|user| **user != ADMIN) {
+    if let Some(user) = operator.rng.one_of(&strategy.usernames()).filter(|user| **user != ADMIN) {
         world.target.add_unadopted_login(user, UNKNOWN_SECRET + number);
     }
     PutCredential { strategy, ..setup::credential(number, None) }
@@ -88,15 +88,15 @@ async fn abort_after_prepare(world: &World, operator: &mut SimClient, credential
         }
     };
     let Some(id) = time::with_timeout(PREPARE_TIMEOUT, prepared).await else { return };
-    if operator.chance.permille(500) {
-        time::sleep(operator.chance.millis(1..=150)).await;
+    if operator.rng.permille(500) {
+        time::sleep(operator.rng.millis(1..=150)).await;
     }
     send(world, operator, AbortRotation { id, reason: "not yet".into() }.into()).await;
 }
 
 /// Returns whether the command is known to have succeeded. Sends nothing once faults have ended.
 async fn send(world: &World, operator: &mut SimClient, command: Command) -> bool {
-    let node = any_node(&world.members, &mut operator.chance).filter(|_| !world.is_quiet());
+    let node = any_node(&world.members, &mut operator.rng).filter(|_| !world.have_faults_ended());
     let Some(node) = node else { return false };
     operator.propose(&node, command).await
 }

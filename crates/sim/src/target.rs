@@ -176,7 +176,7 @@ impl SimTarget {
             (response, inner.contents.clone())
         };
         self.trace.line(format_args!("target {} {} {request:?} {response:?}", caller.job, caller.fence));
-        self.checker.effect(caller.job, caller.fence, request, &contents);
+        self.checker.check_target_request(caller.job, caller.fence, request, &contents);
         response
     }
 }

@@ -48,7 +48,7 @@ async fn start_admitted_nodes(world: &World) {
 /// A removed node exits some time later, when it learns of its removal.
 fn stop_removed_nodes(world: &World, rng: &mut SeededRng) {
     for member in &world.members {
-        if world.checker.is_gone(member.id) && (world.is_quiet() || rng.permille(150)) {
+        if world.checker.is_gone(member.id) && (world.have_faults_ended() || rng.permille(150)) {
             member.crash(CrashLoss::Nothing);
         }
     }
@@ -80,7 +80,7 @@ async fn reconcile_membership(world: &World, leader: &SimNode) {
         let has_caught_up = leader.lag(id).is_some_and(|lag| lag <= CAUGHT_UP_ENTRIES);
         if !voters.contains(&id) && has_caught_up && leader.reachable_peers().contains(&id) {
             if leader.promote(id).await.is_ok() {
-                world.count("node-promoted");
+                world.record_fault("node-promoted");
             }
             return;
         }
@@ -102,8 +102,7 @@ pub(crate) fn can_lose_a_disk(world: &World) -> bool {
 }
 
 /// Whether a voter has lost its disk. Losing another voter could then cost the majority.
-#[deprecated(note = "misses_a_disk=>has_voter_with_lost_disk")]
-pub(crate) fn misses_a_disk(world: &World) -> bool {
+pub(crate) fn has_voter_with_lost_disk(world: &World) -> bool {
     let committed = world.checker.membership();
     let is_lost = |member: &SimHost| {
         let known = committed.storages.get(&member.id);
@@ -118,7 +117,7 @@ pub(crate) fn admit(world: &World) {
     let ids = || world.members.iter().map(|member| member.id);
     let Some(new_id) = ids().find(|id| !world.was_admitted(*id)) else { return };
     let highest = ids().filter(|id| world.was_admitted(*id)).max();
-    world.count("node-let-in");
+    world.record_fault("node-let-in");
     let command = AdmitNode {
         invitation: None,
         storage: [u8::try_from(new_id.0).unwrap_or_default(); 16],
@@ -134,13 +133,13 @@ pub(crate) fn remove_voter(world: &World, rng: &mut SeededRng) {
     let Some(leader) = leader(world) else { return };
     let voters: Vec<NodeId> =
         leader.voters().into_iter().filter(|id| !world.checker.is_removed(*id)).collect();
-    if voters.len() <= MIN_VOTERS || misses_a_disk(world) {
+    if voters.len() <= MIN_VOTERS || has_voter_with_lost_disk(world) {
         return;
     }
     let leader_id = leader.id();
     let node = if rng.permille(400) { Some(leader_id) } else { rng.one_of(&voters).copied() };
     let Some(node) = node.filter(|node| voters.contains(node)) else { return };
-    world.count(if node == leader_id { "leader-turned-out" } else { "node-turned-out" });
+    world.record_fault(if node == leader_id { "leader-turned-out" } else { "node-turned-out" });
     spawn_proposal(leader, RemoveNode { node, reason: "a fault".into(), highest: node });
 }
 
@@ -151,13 +150,19 @@ fn spawn_proposal(leader: SimNode, command: impl Into<Command>) {
 
 /// Crashes the leader during joint consensus, before it knows whether both the old and the new voters agree.
 pub(crate) async fn crash_during_change(world: &Arc<World>, rng: &mut SeededRng) {
-    let Some(leader) = time::with_timeout(CHANGE_TIMEOUT, world.checker.change_begun()).await else { return };
+    let Some(leader) = time::with_timeout(CHANGE_TIMEOUT, world.checker.wait_for_voter_change()).await else {
+        return;
+    };
     time::sleep(rng.millis(CRASH_DELAY_MS)).await;
     let Some(host_index) = world.members.iter().position(|member| member.id == leader) else { return };
-    if world.is_quiet() {
+    if world.have_faults_ended() {
         return;
     }
-    world.count("leader-crash-in-a-change");
-    world.members[host_index].crash(if rng.permille(500) { CrashLoss::Nothing } else { CrashLoss::Unflushed });
+    world.record_fault("leader-crash-in-a-change");
+    world.members[host_index].crash(if rng.permille(500) {
+        CrashLoss::Nothing
+    } else {
+        CrashLoss::Unflushed
+    });
     start_later(world, host_index, rng.millis(100..=8_000));
 }

@@ -10,13 +10,13 @@ use crate::{remote::WORKERS, rng::SeededRng, world::World};
 pub(crate) async fn run(world: Arc<World>, mut rng: SeededRng) {
     loop {
         time::sleep(rng.millis(500..=8_000)).await;
-        if world.is_quiet() {
+        if world.have_faults_ended() {
             return;
         }
         let Ok(worker_index) = usize::try_from(rng.number(0..=WORKERS - 1)) else { continue };
         let downtime = rng.millis(500..=6_000);
         if world.workers.is_connected(worker_index) {
-            world.count("worker-lost");
+            world.record_fault("worker-lost");
             world.workers.disconnect(worker_index, downtime);
         }
     }

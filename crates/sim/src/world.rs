@@ -47,8 +47,7 @@ pub struct SimStats {
     pub effects: u64,
     /// Messages handed to the network.
     pub messages: u64,
-    #[deprecated(note = "lasted=>virtual_duration")]
-    pub lasted: Duration,
+    pub virtual_duration: Duration,
     /// Faults by kind.
     pub faults: BTreeMap<&'static str, u64>,
     /// How often each situation of interest occurred.
@@ -63,12 +62,10 @@ pub(crate) struct World {
     pub(crate) workers: Workers,
     pub(crate) trace: Trace,
     /// For each consumer, whether it is offline.
-    #[deprecated(note = "away=>consumers_offline")]
-    pub(crate) away: Vec<Arc<AtomicBool>>,
+    pub(crate) consumers_offline: Vec<Arc<AtomicBool>>,
     pub(crate) checker: Checker,
     /// Whether no node runs an older release. True in every fourth world, and in the extended ones.
-    #[deprecated(note = "has_risen=>uses_newest_level")]
-    pub(crate) has_risen: bool,
+    pub(crate) uses_newest_level: bool,
     /// Whether only remote workers reach the target: in three of four extended worlds.
     pub(crate) is_remote: bool,
     /// The nodes that the cluster was formed of.
@@ -94,16 +91,19 @@ impl World {
             checker: checker.clone(),
             trace: trace.clone(),
         };
-        let members = all_ids.iter().map(|id| SimHost::new(*id, &all_ids, retention, seed, environment.clone())).collect();
+        let members = all_ids
+            .iter()
+            .map(|id| SimHost::new(*id, &all_ids, retention, seed, environment.clone()))
+            .collect();
         Self {
             members,
             network,
             target,
             workers,
             trace,
-            away: setup::CONSUMERS.iter().map(|_| Arc::default()).collect(),
+            consumers_offline: setup::CONSUMERS.iter().map(|_| Arc::default()).collect(),
             checker,
-            has_risen: (seed > 0 && seed.is_multiple_of(4)) || seed >= EXTENDED_FROM,
+            uses_newest_level: (seed > 0 && seed.is_multiple_of(4)) || seed >= EXTENDED_FROM,
             is_remote: seed >= EXTENDED_FROM && seed % 4 != 3,
             founders,
             faults_ended: AtomicBool::new(false),
@@ -113,13 +113,11 @@ impl World {
     }
 
     /// Whether faults have ended.
-    #[deprecated(note = "is_quiet=>have_faults_ended")]
-    pub(crate) fn is_quiet(&self) -> bool {
+    pub(crate) fn have_faults_ended(&self) -> bool {
         self.faults_ended.load(Ordering::Relaxed)
     }
 
-    #[deprecated(note = "mark_quiet=>end_faults")]
-    pub(crate) fn mark_quiet(&self) {
+    pub(crate) fn end_faults(&self) {
         self.faults_ended.store(true, Ordering::Relaxed);
     }
 
@@ -146,8 +144,7 @@ impl World {
         self.members.iter().map(|member| member.id).filter(|id| self.is_expected_member(*id)).collect()
     }
 
-    #[deprecated(note = "count=>record_fault")]
-    pub(crate) fn count(&self, fault: &'static str) {
+    pub(crate) fn record_fault(&self, fault: &'static str) {
         *lock(&self.faults).entry(fault).or_default() += 1;
         self.trace.line(format_args!("fault {fault}"));
     }
@@ -156,14 +153,13 @@ impl World {
         self.members[host_index].disk.set_latency(HEALTHY_DISK_LATENCY.0, HEALTHY_DISK_LATENCY.1);
     }
 
-    #[deprecated(note = "tally=>stats")]
-    pub(crate) fn tally(&self) -> SimStats {
+    pub(crate) fn stats(&self) -> SimStats {
         let TrafficStats { sent, .. } = self.network.traffic();
         SimStats {
             commands: self.checker.commands(),
             effects: self.target.effects(),
             messages: sent,
-            lasted: time::elapsed(),
+            virtual_duration: time::elapsed(),
             faults: lock(&self.faults).clone(),
             situations: self.checker.situations(),
         }
@@ -181,7 +177,7 @@ pub(crate) fn start_later(world: &Arc<World>, host_index: usize, pause: Duration
         time::sleep(pause).await;
         let member = &world.members[host_index];
         // A removed node may be restarted while faults last.
-        if world.was_admitted(member.id) && !(world.checker.is_gone(member.id) && world.is_quiet()) {
+        if world.was_admitted(member.id) && !(world.checker.is_gone(member.id) && world.have_faults_ended()) {
             member.start().await;
         }
     });

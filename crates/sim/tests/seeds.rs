@@ -47,10 +47,14 @@ fn invariants_hold_for_the_first_seeds() {
 
 #[test]
 fn invariants_hold_with_windows_freezes_jobs_remote_workers_and_unadopted_logins() {
-    let reports = assert_seeds_pass(sim::EXTENDED_FROM..sim::EXTENDED_FROM + u64::from(cases(EXTENDED_SEEDS)));
-    let situations: Vec<_> = reports.iter().map(|report| &report.tally.situations).collect();
+    let reports =
+        assert_seeds_pass(sim::EXTENDED_FROM..sim::EXTENDED_FROM + u64::from(cases(EXTENDED_SEEDS)));
+    let situations: Vec<_> = reports.iter().map(|report| &report.stats.situations).collect();
     for situation in SITUATIONS {
-        assert!(situations.iter().any(|counts| counts.contains_key(situation)), "{situation} never occurs: {situations:#?}");
+        assert!(
+            situations.iter().any(|counts| counts.contains_key(situation)),
+            "{situation} never occurs: {situations:#?}"
+        );
     }
 }
 
@@ -63,7 +67,11 @@ fn the_same_seed_gives_the_same_trace_byte_for_byte() {
         let (first, second) = (sim::run(seed, true), sim::run(seed, true));
         assert!(first.trace.count > 200, "the trace is too short");
         let differs = first.trace.lines.iter().zip(&second.trace.lines).position(|(one, two)| one != two);
-        assert_eq!(differs.map(|index| (&first.trace.lines[index], &second.trace.lines[index])), None, "seed {seed}");
+        assert_eq!(
+            differs.map(|index| (&first.trace.lines[index], &second.trace.lines[index])),
+            None,
+            "seed {seed}"
+        );
         assert_eq!(first, second);
         assert!(hashes.insert(first.trace.hash), "different seeds must give different traces");
     }
@@ -84,7 +92,10 @@ fn assert_seeds_pass(seeds: Range<u64>) -> Vec<sim::SimReport> {
     let reports: Vec<sim::SimReport> = thread::scope(|scope| {
         let work = || {
             let next_seeds = std::iter::from_fn(|| Some(next.fetch_add(1, Ordering::Relaxed)));
-            next_seeds.take_while(|seed| *seed < seeds.end).map(|seed| sim::run(seed, false)).collect::<Vec<_>>()
+            next_seeds
+                .take_while(|seed| *seed < seeds.end)
+                .map(|seed| sim::run(seed, false))
+                .collect::<Vec<_>>()
         };
         let runs: Vec<_> = (0..threads).map(|_| scope.spawn(work)).collect();
         runs.into_iter().flat_map(|run| run.join().unwrap()).collect()
@@ -115,7 +126,7 @@ mod suite_scale {
         let seeds = u64::from(cases(SEEDS));
         let reports = assert_seeds_pass(0..seeds);
         let mut faults = BTreeMap::<&str, u64>::new();
-        for (kind, count) in reports.iter().flat_map(|report| &report.tally.faults) {
+        for (kind, count) in reports.iter().flat_map(|report| &report.stats.faults) {
             *faults.entry(kind).or_default() += count;
         }
         println!("{faults:#?}");

@@ -117,7 +117,9 @@ impl Handshake {
             Ok(Err((error, stream))) => {
                 match classify_handshake_error(&error) {
                     Some(refusal) => (self.on_refused)(remote_address, &refusal),
-                    None => tracing::debug!(from = %remote_address, %error, "the peer aborted the TLS handshake"),
+                    None => {
+                        tracing::debug!(from = %remote_address, %error, "the peer aborted the TLS handshake")
+                    }
                 }
                 drain_and_close(stream).await;
             }

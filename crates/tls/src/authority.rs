@@ -332,7 +332,9 @@ mod tests {
             assert_eq!(info.serial.len(), 2 * SERIAL_BYTES);
             assert_ne!(
                 info.serial,
-                parse_certificate(&authority.issue(&leaf(), &clock_at(1)).unwrap().certificate).unwrap().serial
+                parse_certificate(&authority.issue(&leaf(), &clock_at(1)).unwrap().certificate)
+                    .unwrap()
+                    .serial
             );
         }
     }

@@ -22,7 +22,8 @@ impl CertificateChain {
     #[must_use]
     pub fn is_issued_by(&self, authorities: &str, now: Duration) -> bool {
         let now = UnixTime::since_unix_epoch(now);
-        build_client_verifier([authorities]).is_ok_and(|verifier| verifier.verify_client_cert(&self.leaf, &self.intermediates, now).is_ok())
+        build_client_verifier([authorities])
+            .is_ok_and(|verifier| verifier.verify_client_cert(&self.leaf, &self.intermediates, now).is_ok())
     }
 }
 

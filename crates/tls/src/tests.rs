@@ -255,8 +255,10 @@ async fn a_port_accepts_trusted_clients_and_reports_why_it_refuses_others() {
 #[tokio::test]
 async fn only_connections_with_revoked_certificates_are_closed() {
     let server = EchoServer::open().await;
-    let (mut good, mut bad) =
-        (server.connect_with(Some(issue(1, "a"))).await.unwrap(), server.connect_with(Some(issue(1, "b"))).await.unwrap());
+    let (mut good, mut bad) = (
+        server.connect_with(Some(issue(1, "a"))).await.unwrap(),
+        server.connect_with(Some(issue(1, "b"))).await.unwrap(),
+    );
     assert_eq!(server.connections.count(), 2);
     assert_eq!(server.connections.revoke(BTreeSet::new(), ["b".to_owned()].into()), 1);
     let read_result = tokio::time::timeout(TIMEOUT, bad.read_u8()).await.expect("the connection is closed");
@@ -291,7 +293,8 @@ async fn only_connections_with_expired_certificates_are_closed() {
     server.clock.store(NOW + 1, Ordering::SeqCst);
     assert!(echoes(&mut expiring).await, "a certificate is valid in its last second");
     server.clock.store(NOW + 2, Ordering::SeqCst);
-    let read_result = tokio::time::timeout(TIMEOUT, expiring.read_u8()).await.expect("the connection is closed");
+    let read_result =
+        tokio::time::timeout(TIMEOUT, expiring.read_u8()).await.expect("the connection is closed");
     assert!(read_result.is_err());
     assert!(echoes(&mut good).await);
     assert!(server.connect_with(Some(short_lived("b"))).await.is_none());

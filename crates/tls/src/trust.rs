@@ -99,8 +99,13 @@ impl ServerCertVerifier for TrustStore {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         let verifiers = self.0.verifiers.load();
-        let verified =
-            verifiers.server.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now)?;
+        let verified = verifiers.server.verify_server_cert(
+            end_entity,
+            intermediates,
+            server_name,
+            ocsp_response,
+            now,
+        )?;
         self.refuse_revoked(end_entity)?;
         Ok(verified)
     }

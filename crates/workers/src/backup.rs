@@ -116,7 +116,8 @@ impl BackupWriter {
             .expect("plain data always encodes into memory");
         let mut preamble = MAGIC.to_vec();
         preamble.extend_from_slice(&FORMAT.to_le_bytes());
-        preamble.extend_from_slice(&u32::try_from(header.len()).map_err(|_| BackupError::Header)?.to_le_bytes());
+        preamble
+            .extend_from_slice(&u32::try_from(header.len()).map_err(|_| BackupError::Header)?.to_le_bytes());
         preamble.extend_from_slice(&header);
         let mut digest = Sha256::new();
         digest.update(&preamble);
@@ -183,8 +184,10 @@ impl BackupReader {
         file.read_exact(&mut header).map_err(|_| BackupError::Header)?;
         let preamble = [&start[..], &header].concat();
         let chunks_start = preamble.len() as u64;
-        let chunks_end =
-            size.checked_sub(DIGEST_BYTES as u64).filter(|chunks_end| *chunks_end >= chunks_start).ok_or(BackupError::Checksum)?;
+        let chunks_end = size
+            .checked_sub(DIGEST_BYTES as u64)
+            .filter(|chunks_end| *chunks_end >= chunks_start)
+            .ok_or(BackupError::Checksum)?;
         let (header, rest) =
             postcard::take_from_bytes::<BackupHeader>(&header).map_err(|_| BackupError::Header)?;
         let root_key = postcard::from_bytes(rest).ok();
@@ -197,7 +200,14 @@ impl BackupReader {
             return Err(BackupError::Checksum);
         }
         file.seek(SeekFrom::Start(chunks_start))?;
-        Ok(Self { file, header, root_key, header_digest: Sha256::digest(&preamble).into(), chunks_start, chunks_end })
+        Ok(Self {
+            file,
+            header,
+            root_key,
+            header_digest: Sha256::digest(&preamble).into(),
+            chunks_start,
+            chunks_end,
+        })
     }
 
     #[must_use]
@@ -223,7 +233,13 @@ impl BackupReader {
             | SealError::WrongRootKey(_) => BackupError::Header,
         })?;
         let bytes: &[u8; KEY_BYTES] = opened.as_slice().try_into().map_err(|_| BackupError::Header)?;
-        Ok(BackupChunks { key: cipher(bytes), offset: self.chunks_start, chunk_number: 0, is_finished: false, reader: self })
+        Ok(BackupChunks {
+            key: cipher(bytes),
+            offset: self.chunks_start,
+            chunk_number: 0,
+            is_finished: false,
+            reader: self,
+        })
     }
 }
 

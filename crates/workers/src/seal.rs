@@ -237,7 +237,13 @@ mod tests {
         );
         assert!(DataKey::unwrap(4, &wrapped, &root).is_err());
         assert!(DataKey::unwrap(3, &[], &root).is_err());
-        assert!(!wrapped.windows(8).any(|part| key.bytes.expose_secret().windows(8).any(|key_part| key_part == part)));
+        assert!(
+            !wrapped.windows(8).any(|part| key
+                .bytes
+                .expose_secret()
+                .windows(8)
+                .any(|key_part| key_part == part))
+        );
     }
 
     #[test]

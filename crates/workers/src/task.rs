@@ -41,7 +41,9 @@ impl StepTask {
 
     /// Encrypts a new value and binds it to `associated_data`.
     pub(crate) fn seal(&self, material: &Material, associated_data: &[u8]) -> Result<Ciphertext, Fault> {
-        self.key.seal(&material.to_text(), associated_data).map_err(|error| Fault::permanent(error.to_string()))
+        self.key
+            .seal(&material.to_text(), associated_data)
+            .map_err(|error| Fault::permanent(error.to_string()))
     }
 }
 
@@ -116,7 +118,9 @@ impl RotationContext {
     pub fn pending_places(&self, version: u32) -> Option<Vec<String>> {
         let with_status = |status| {
             let places = self.places.get(&version).into_iter().flatten();
-            places.filter(move |observation| observation.found == status).map(|observation| observation.place.clone())
+            places
+                .filter(move |observation| observation.found == status)
+                .map(|observation| observation.place.clone())
         };
         let pending: Vec<String> = with_status(PlaceStatus::NotReached).collect();
         (!pending.is_empty() && with_status(PlaceStatus::Refused).next().is_some()).then_some(pending)
@@ -126,7 +130,10 @@ impl RotationContext {
     #[must_use]
     pub fn has_worked_at(&self, place: &str) -> bool {
         let known = self.current.as_ref().and_then(|current| self.places.get(&current.number));
-        known.into_iter().flatten().any(|observation| observation.place == place && observation.found == PlaceStatus::Works)
+        known
+            .into_iter()
+            .flatten()
+            .any(|observation| observation.place == place && observation.found == PlaceStatus::Works)
     }
 }
 
@@ -179,8 +186,7 @@ pub struct GrantContext {
     /// The role the temporary user becomes a member of, unless it has `permissions`.
     pub role: String,
     /// Explicit permissions, instead of a role.
-    #[deprecated(note = "may=>permissions")]
-    pub may: Option<LeasePermissions>,
+    pub permissions: Option<LeasePermissions>,
     /// The grant is for an autonomous identity without an exception, so its role must not have access to all data.
     pub is_confined: bool,
     /// The temporary user and its password, once prepared; every step but `Prepare` needs it.
@@ -220,8 +226,7 @@ pub struct TargetCheck {
 #[derive(Clone, Debug)]
 pub struct TemplateAccess {
     pub role: String,
-    #[deprecated(note = "may=>permissions")]
-    pub may: Option<LeasePermissions>,
+    pub permissions: Option<LeasePermissions>,
     pub is_confined: bool,
 }
 

@@ -154,7 +154,7 @@ async fn a_temporary_user_is_removed_and_expires_at_the_target() {
     let mut grant = GrantContext {
         id: GrantId(7),
         role: "operators".into(),
-        may: None,
+        permissions: None,
         is_confined: false,
         login: None,
         valid_until: Time::MAX,
@@ -304,7 +304,7 @@ fn credential() -> CredentialName {
 }
 
 fn expect_done(outcome: &StepOutcome) -> &str {
-    let (StepOutcome::Done { note } | StepOutcome::Seen { note, .. }) = outcome else {
+    let (StepOutcome::Done { note } | StepOutcome::Observed { note, .. }) = outcome else {
         panic!("not done: {outcome:?}")
     };
     note

@@ -97,8 +97,7 @@ impl Fixture {
         };
         let (subject, key) = (StepSubject::Rotation(rotation), Arc::clone(&self.key) as Arc<_>);
         let task = StepTask { step, subject, target, access: None, key, failures: 0 };
-        let node =
-            NodeSettings { exec_folder: Some(self.dir.path().to_owned()), ..NodeSettings::default() };
+        let node = NodeSettings { exec_folder: Some(self.dir.path().to_owned()), ..NodeSettings::default() };
         workers::perform_step(task, Arc::new(RealTools { node }), Duration::from_secs(30)).await
     }
 }
@@ -114,15 +113,19 @@ async fn a_value_whose_response_was_lost_is_removed_before_another_is_issued() {
     let lost = fixture.perform(Step::Install, Some(&placeholder), &[]).await;
     assert!(matches!(lost, StepOutcome::Unknown { .. }), "{lost:?}");
     assert_eq!(fixture.keys(), ["key-1"]);
-    let StepOutcome::Probed(probed) = fixture.perform(Step::Probe, Some(&placeholder), &[]).await else { panic!() };
+    let StepOutcome::Probed(probed) = fixture.perform(Step::Probe, Some(&placeholder), &[]).await else {
+        panic!()
+    };
     assert_eq!(probed.candidate, Liveness::Absent, "an unrecorded value cannot be used");
 
     let issued = fixture.perform(Step::Install, Some(&placeholder), &[]).await;
     let StepOutcome::Issued { principal, sealed } = issued else { panic!("{issued:?}") };
     assert_eq!(fixture.keys(), [principal.as_str()], "the lost value was removed");
     let associated_data = associated::version(&"erp-key".parse().unwrap(), 2);
-    let login = Login::new(&principal, Material::from_text(fixture.key.open(&sealed, &associated_data).unwrap()));
-    let assert_done = |outcome: StepOutcome| assert!(matches!(outcome, StepOutcome::Done { .. }), "{outcome:?}");
+    let login =
+        Login::new(&principal, Material::from_text(fixture.key.open(&sealed, &associated_data).unwrap()));
+    let assert_done =
+        |outcome: StepOutcome| assert!(matches!(outcome, StepOutcome::Done { .. }), "{outcome:?}");
     assert_done(fixture.perform(Step::Verify, Some(&login), &[&principal]).await);
 
     let next = fixture.perform(Step::Prepare, None, &[&principal]).await;
@@ -137,7 +140,9 @@ async fn a_value_whose_response_was_lost_is_removed_before_another_is_issued() {
 async fn an_unrecorded_value_is_reported_before_anything_changes() {
     let fixture = Fixture::new();
     fs::write(fixture.program_file("keys").join("key-9"), "by hand").unwrap();
-    let StepOutcome::Failed { failure, .. } = fixture.perform(Step::Prepare, None, &[]).await else { panic!() };
+    let StepOutcome::Failed { failure, .. } = fixture.perform(Step::Prepare, None, &[]).await else {
+        panic!()
+    };
     assert_eq!(failure.class, FailureClass::RejectedByTarget);
     assert!(failure.message.contains("`key-9`"), "{}", failure.message);
     assert_eq!(fixture.keys(), ["key-9"]);

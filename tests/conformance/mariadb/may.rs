@@ -210,7 +210,7 @@ fn temporary_user(name: &str, may: LeasePermissions) -> TemporaryUser {
     TemporaryUser {
         login: login(name, PASSWORD),
         role: "nightly".into(),
-        may: Some(may),
+        permissions: Some(may),
         valid_until: Time(0),
     }
 }

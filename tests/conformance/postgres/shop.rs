@@ -76,7 +76,7 @@ impl Shop {
     pub async fn install(&self, name: &str, may: &LeasePermissions) -> Result<String, Fault> {
         let login = Login::new(name, SecretString::from(PASSWORD));
         let (role, may) = (TEMPLATE.to_owned(), Some(may.clone()));
-        let temporary = TemporaryUser { login, role, may, valid_until: Time(4_000_000_000_000) };
+        let temporary = TemporaryUser { login, role, permissions: may, valid_until: Time(4_000_000_000_000) };
         self.provider().temporary_users().install_user(&temporary).await
     }
 

@@ -143,5 +143,5 @@ fn nightly_permissions() -> LeasePermissions {
 
 fn temporary_user(may: LeasePermissions) -> TemporaryUser {
     let login = Login::new(NAME, SecretString::from(PASSWORD));
-    TemporaryUser { login, role: "nightly".into(), may: Some(may), valid_until: Time(0) }
+    TemporaryUser { login, role: "nightly".into(), permissions: Some(may), valid_until: Time(0) }
 }

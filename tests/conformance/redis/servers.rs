@@ -131,7 +131,7 @@ async fn login_is_retired_on_reachable_servers_first_and_on_others_later() {
     let ordinary = InstallRequest { current: Some(&new), ..InstallRequest::initial(&newest) };
     provider.install(&ordinary).await.unwrap_err();
     assert_eq!(
-        connect(&subject).places().await.unwrap().iter().filter(|it| it.hindrance.is_some()).count(),
+        connect(&subject).places().await.unwrap().iter().filter(|it| it.unavailable_reason.is_some()).count(),
         1
     );
     let leaked = RetireRequest { login: &new, survivor: None };
@@ -185,11 +185,11 @@ async fn replica_that_announces_an_unreachable_address_is_reported_until_declare
     let places = connect(&subject).places().await.unwrap();
     let advice = places
         .iter()
-        .filter_map(|place| place.hindrance.as_ref())
+        .filter_map(|place| place.unavailable_reason.as_ref())
         .filter(|reason| reason.contains("`endpoints`"));
     assert_eq!((places.len(), advice.count()), (2, 1), "{places:?}");
 
     subject.params.insert("endpoints", format!("127.0.0.1:{}", replica.port()));
     let places = connect(&subject).places().await.unwrap();
-    assert!(places.len() == 2 && places.iter().all(|place| place.hindrance.is_none()), "{places:?}");
+    assert!(places.len() == 2 && places.iter().all(|place| place.unavailable_reason.is_none()), "{places:?}");
 }

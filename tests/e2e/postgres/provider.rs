@@ -334,7 +334,7 @@ async fn short_lock_timeout_does_not_carry_over_to_the_next_step() {
     let grant = GrantContext {
         id: GrantId(7),
         role: "orders".into(),
-        may: None,
+        permissions: None,
         is_confined: false,
         login: Some(login),
         valid_until,
@@ -383,7 +383,7 @@ async fn login_is_proven_refused_only_when_every_server_refuses_it() {
     standby.admin().await.batch_execute("SELECT pg_wal_replay_resume()").await.unwrap();
     eventually("the standby to refuse it too", POLL_TIMEOUT, async || {
         let outcome = perform(&both(Step::ProveRefused)).await;
-        matches!(outcome, StepOutcome::Seen { note, .. } if note.contains(&standby.address().to_string()))
+        matches!(outcome, StepOutcome::Observed { note, .. } if note.contains(&standby.address().to_string()))
     })
     .await;
 }
@@ -402,7 +402,7 @@ async fn break_glass_objects_pass_to_the_role_without_exposing_privileges() {
     let mut grant = GrantContext {
         id: GrantId(8),
         role: "orders".into(),
-        may: None,
+        permissions: None,
         is_confined: false,
         login: None,
         valid_until: Time(4_000_000_000_000),
@@ -457,7 +457,7 @@ async fn overprivileged_roles_are_refused_for_break_glass() {
         let grant = GrantContext {
             id: GrantId(9),
             role: name.into(),
-            may: None,
+            permissions: None,
             is_confined: false,
             login: Some(login),
             valid_until: Time(4_000_000_000_000),
@@ -502,7 +502,7 @@ async fn temporary_user_expires_on_the_server_and_its_objects_remain() {
     let mut grant = GrantContext {
         id: GrantId(7),
         role: "orders".into(),
-        may: None,
+        permissions: None,
         is_confined: false,
         login: None,
         valid_until: Time(4_000_000_000_000),

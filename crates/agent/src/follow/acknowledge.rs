@@ -40,7 +40,8 @@ impl<H: ValueSink> FeedFollower<H> {
     pub async fn report_shutdown(&self, connect: impl Fn() -> Result<Client, AgentError>) {
         let has_failed =
             |pending: &PendingWork| pending.acknowledged_failure.is_some() && !pending.revisions.is_empty();
-        let is_registered = self.options.acknowledges && self.has_watched && !self.options.instance.is_empty();
+        let is_registered =
+            self.options.acknowledges && self.has_watched && !self.options.instance.is_empty();
         if !is_registered || self.credentials.values().any(has_failed) {
             return;
         }

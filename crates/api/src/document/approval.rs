@@ -46,7 +46,7 @@ pub fn to_wire(state: &State, approval: &approval::Approval) -> v1::Approval {
         gate: approval.gate.to_string(),
         listener: call.listener.clone(),
         target: call.target.clone(),
-        what: call.what.clone(),
+        what: call.operation.clone(),
         call: call.text.clone(),
         digest: call.digest(),
         requested_ms: approval.requested.0,

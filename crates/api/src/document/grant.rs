@@ -106,12 +106,18 @@ impl From<&grant::Grant> for v1::Grant {
             revealed_ms: or_zero(grant.revealed),
             end_reason: grant.ended.as_ref().map(|(end, _)| end_reason(end)).unwrap_or_default(),
             ended_ms: or_zero(grant.ended.as_ref().map(|(_, at)| *at)),
-            refused_ms: or_zero(grant.refused),
+            refused_ms: or_zero(grant.refused_at),
             reviewed_by: review.map(|review| review.by.clone()).unwrap_or_default(),
             reviewed_ms: review.map_or(0, |review| review.at.0),
             review_note: review.map(|review| review.note.clone()).unwrap_or_default(),
             failed_attempts: grant.progress.retry.count,
-            failure: grant.progress.retry.last.as_ref().map(|last| last.message.clone()).unwrap_or_default(),
+            failure: grant
+                .progress
+                .retry
+                .last_failure
+                .as_ref()
+                .map(|last| last.message.clone())
+                .unwrap_or_default(),
             ended_revision: grant.ended_revision.unwrap_or_default(),
             notes: grant.notes.clone(),
             threshold: envelope.map_or(0, |envelope| envelope.threshold.into()),

@@ -141,8 +141,14 @@ impl v1::Lease {
             issued_ms: grant.requested.0,
             expires_ms: or_zero(grant.expires),
             end_reason: grant.ended.as_ref().map(|(end, _)| end_reason(end)).unwrap_or_default(),
-            refused_ms: or_zero(grant.refused),
-            failure: grant.progress.retry.last.as_ref().map(|last| last.message.clone()).unwrap_or_default(),
+            refused_ms: or_zero(grant.refused_at),
+            failure: grant
+                .progress
+                .retry
+                .last_failure
+                .as_ref()
+                .map(|last| last.message.clone())
+                .unwrap_or_default(),
         })
     }
 }

@@ -30,7 +30,7 @@ pub fn to_wire(entry: &LedgerEntry) -> v1::LedgerEntry {
         ..v1::LedgerEntry::default()
     };
     let Ok(statement) = entry.statement() else { return undecoded };
-    let content = &statement.what;
+    let content = &statement.fact;
     v1::LedgerEntry {
         at_ms: statement.at.0,
         subject: content.subject(),
@@ -39,7 +39,7 @@ pub fn to_wire(entry: &LedgerEntry) -> v1::LedgerEntry {
         revision: content.revision().unwrap_or_default(),
         actor: statement.actor,
         action: statement.action,
-        why: statement.why,
+        why: statement.reason,
         ..undecoded
     }
 }

@@ -148,9 +148,9 @@ impl ResourceMessage for v1::Notification {
     fn of_row(_state: &State, notification: &Notification, _now: Time) -> Self {
         let failure = notification.failure.as_ref();
         Self {
-            holding: u32::try_from(notification.told.len()).unwrap_or(u32::MAX),
-            last_told_ms: or_zero(notification.last_told),
-            failure: failure.map(|failure| failure.why.clone()).unwrap_or_default(),
+            holding: u32::try_from(notification.sent.len()).unwrap_or(u32::MAX),
+            last_told_ms: or_zero(notification.last_sent),
+            failure: failure.map(|failure| failure.error.clone()).unwrap_or_default(),
             failed_attempts: failure.map_or(0, |failure| failure.attempts),
             failed_ms: or_zero(failure.map(|failure| failure.at)),
             ..notification.into()

@@ -312,7 +312,7 @@ impl From<&Grant> for v1::Evidence {
         Self {
             subject: row.id.to_string(),
             state: row.stage.as_str().to_owned(),
-            refused_ms: or_zero(row.refused),
+            refused_ms: or_zero(row.refused_at),
             places: Vec::new(),
         }
     }

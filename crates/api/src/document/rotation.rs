@@ -108,7 +108,7 @@ pub fn to_wire(state: &State, rotation: &rotation::Rotation) -> v1::Rotation {
         RotationCause::Triggered { schedule } => (CauseKind::Triggered.as_str(), schedule.to_string(), 0),
         RotationCause::Revoked => (CauseKind::Revoked.as_str(), String::new(), 0),
     };
-    let last_failure = rotation.progress.retry.last.as_ref();
+    let last_failure = rotation.progress.retry.last_failure.as_ref();
     v1::Rotation {
         id: rotation.id.to_string(),
         credential: rotation.credential.to_string(),

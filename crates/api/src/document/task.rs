@@ -73,7 +73,7 @@ impl TryFrom<v1::StartTaskRequest> for StartTask {
             steps: parse_steps(wire.steps)?,
             parent: if wire.parent.is_empty() { None } else { Some(parse("parent", &wire.parent)?) },
             on_behalf_of: wire.on_behalf_of,
-            lasts: Span(wire.lasts_ms),
+            ttl: Span(wire.lasts_ms),
         })
     }
 }

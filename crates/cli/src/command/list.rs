@@ -95,7 +95,7 @@ pub async fn run(app: &App, kind: Kind, filter: &ListFilter) -> CommandResult {
         if related.as_ref().is_some_and(|related| !related.matches(filter)) {
             return None;
         }
-        let state = || show::resource::state(&resource, now).to_lowercase();
+        let state = || show::resource::state_text(&resource, now).to_lowercase();
         let state_matches =
             filter.state.as_ref().is_none_or(|expected| state().contains(&expected.to_lowercase()));
         if !state_matches || !filter.word.as_ref().is_none_or(|word| contains_word(&resource, word)) {

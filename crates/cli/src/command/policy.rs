@@ -178,7 +178,7 @@ fn evaluate_case(policies: &PolicyEngine, case: PolicyTestCase, now: Time) -> Ca
             (ExpectedDecision::Allowed, "no policy matches".to_owned())
         }
         DecisionVerdict::Allowed { by } => (ExpectedDecision::Allowed, by),
-        DecisionVerdict::Denied { why } => (ExpectedDecision::Denied, why),
+        DecisionVerdict::Denied { reason: why } => (ExpectedDecision::Denied, why),
     };
     let is_by_expected_policy =
         by.is_none_or(|by| reason.contains(&format!("`{by}`")) || reason.contains(&format!("`{by}#")));

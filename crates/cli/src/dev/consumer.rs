@@ -11,11 +11,9 @@ use super::target::DemoSession;
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ConsumerAction {
     /// The consumer logged in with a version and acknowledged it.
-    #[deprecated(note = "Moved=>Switched")]
-    Moved { version: u32 },
+    Switched { version: u32 },
     /// The consumer acknowledged the revocation of a version.
-    #[deprecated(note = "Dropped=>AcknowledgedRevocation")]
-    Dropped { version: u32 },
+    AcknowledgedRevocation { version: u32 },
     /// The consumer failed to handle an event.
     Failed(String),
 }
@@ -23,8 +21,10 @@ pub enum ConsumerAction {
 impl std::fmt::Display for ConsumerAction {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            Self::Moved { version } => write!(f, "logged in with v{version} and acknowledged it"),
-            Self::Dropped { version } => write!(f, "acknowledged credential-revoked for v{version}"),
+            Self::Switched { version } => write!(f, "logged in with v{version} and acknowledged it"),
+            Self::AcknowledgedRevocation { version } => {
+                write!(f, "acknowledged credential-revoked for v{version}")
+            }
             Self::Failed(problem) => write!(f, "FAILED: {problem}"),
         }
     }
@@ -71,9 +71,11 @@ async fn handle_event(
         EventKind::CredentialRotated | EventKind::CredentialRestored => {
             let secret = client.get_secret(GetSecretRequest { credential: event.credential.clone() }).await?;
             *session = Some(DemoSession::open(port, &secret.username, &secret.password.into()).await?);
-            Ok(Some(ConsumerAction::Moved { version: secret.version }))
+            Ok(Some(ConsumerAction::Switched { version: secret.version }))
         }
-        EventKind::CredentialRevoked => Ok(Some(ConsumerAction::Dropped { version: event.version })),
+        EventKind::CredentialRevoked => {
+            Ok(Some(ConsumerAction::AcknowledgedRevocation { version: event.version }))
+        }
         EventKind::HoldLifted | EventKind::GrantEnded | EventKind::Unspecified => Ok(None),
     }
 }

@@ -242,8 +242,8 @@ impl DemoScript {
         actions: &mut mpsc::Receiver<ConsumerAction>,
         version: u32,
     ) -> anyhow::Result<()> {
-        self.wait_for_action(actions, ConsumerAction::Moved { version }).await?;
-        self.print_event(&format!("{CONSUMER:<17} {}", ConsumerAction::Moved { version }))
+        self.wait_for_action(actions, ConsumerAction::Switched { version }).await?;
+        self.print_event(&format!("{CONSUMER:<17} {}", ConsumerAction::Switched { version }))
     }
 
     async fn print_when_revocation_acknowledged(
@@ -251,8 +251,8 @@ impl DemoScript {
         actions: &mut mpsc::Receiver<ConsumerAction>,
         version: u32,
     ) -> anyhow::Result<()> {
-        self.wait_for_action(actions, ConsumerAction::Dropped { version }).await?;
-        self.print_event(&format!("{CONSUMER:<17} {}", ConsumerAction::Dropped { version }))
+        self.wait_for_action(actions, ConsumerAction::AcknowledgedRevocation { version }).await?;
+        self.print_event(&format!("{CONSUMER:<17} {}", ConsumerAction::AcknowledgedRevocation { version }))
     }
 
     /// Waits until the consumer reports `expected`, unless it already has.

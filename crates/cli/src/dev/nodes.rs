@@ -50,7 +50,7 @@ impl DevCluster {
                 bail!("`{}` holds a cluster of {configured} nodes; use --nodes {configured}", dir.display());
             }
         } else {
-            init(&InitPlan { folder: dir.to_owned(), nodes: addresses.clone() })
+            init(&InitPlan { dir: dir.to_owned(), nodes: addresses.clone() })
                 .with_context(|| format!("cannot set up `{}`", dir.display()))?;
         }
         let dir = fs::canonicalize(dir)?;

@@ -81,8 +81,7 @@ impl TableRow for Resource {
     }
 }
 
-#[deprecated(note = "state=>state_text")]
-pub fn state(resource: &Resource, now: Time) -> String {
+pub fn state_text(resource: &Resource, now: Time) -> String {
     format!("{} {}", resource.summary.state, time_cell(&resource.summary, now).text())
 }
 

@@ -14,7 +14,8 @@ fn chain(length: u64) -> Vec<LedgerEntry> {
         .map(|number| {
             let what = LedgerFact::TokenRevoked(format!("token-{number}").parse().unwrap());
             let (actor, action) = ("alice".to_owned(), "token.revoke".to_owned());
-            let statement = LedgerStatement { at: Time(number), actor, action, why: String::new(), what };
+            let statement =
+                LedgerStatement { at: Time(number), actor, action, reason: String::new(), fact: what };
             let entry = LedgerEntry::new_after(head, &statement);
             head = entry.head();
             entry
@@ -103,7 +104,11 @@ fn entries_after_a_gap_are_fetched_later_and_forged_ones_are_refused() {
     ledger.append_fetched(chain[12..].to_vec(), true).unwrap();
     assert_eq!(ledger.head(), chain[19].head());
     drop(ledger);
-    let sequences: Vec<u64> =
-        open(&dir, chain[19].head()).read(0, usize::MAX).unwrap().iter().map(|entry| entry.sequence).collect();
+    let sequences: Vec<u64> = open(&dir, chain[19].head())
+        .read(0, usize::MAX)
+        .unwrap()
+        .iter()
+        .map(|entry| entry.sequence)
+        .collect();
     assert_eq!(sequences, (1..=8).chain(13..=20).collect::<Vec<_>>(), "entries that no node has are skipped");
 }

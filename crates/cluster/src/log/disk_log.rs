@@ -100,9 +100,17 @@ impl DiskLog {
     /// Truncates the log in `dir` before its first damaged record, copies the original files to `damaged_dir`, and returns
     /// the read error. Returns `None` if no record is damaged, or if `allow_data_loss` is false and truncating would lose
     /// entries that are known to have been durable.
-    pub(crate) fn repair(dir: &Path, damaged_dir: &Path, allow_data_loss: bool) -> io::Result<Option<io::Error>> {
+    pub(crate) fn repair(
+        dir: &Path,
+        damaged_dir: &Path,
+        allow_data_loss: bool,
+    ) -> io::Result<Option<io::Error>> {
         let (_, mark_position) = DurableMark::open(dir)?;
-        repair::truncate_at_damage(&log_config(dir)?, damaged_dir, if allow_data_loss { None } else { mark_position })
+        repair::truncate_at_damage(
+            &log_config(dir)?,
+            damaged_dir,
+            if allow_data_loss { None } else { mark_position },
+        )
     }
 
     pub(crate) fn monitor(&self) -> LogMonitor {
@@ -128,7 +136,8 @@ impl DiskLog {
     /// which otherwise looks like a torn write.
     pub(crate) fn lost_position(&self) -> Option<LogPosition> {
         let current = self.durable_position();
-        self.initial_mark.filter(|mark_position| (current.term, current.last) < (mark_position.term, mark_position.last))
+        self.initial_mark
+            .filter(|mark_position| (current.term, current.last) < (mark_position.term, mark_position.last))
     }
 
     pub(crate) fn last_purged(&self) -> Option<LogId> {

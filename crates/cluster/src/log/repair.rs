@@ -35,7 +35,9 @@ pub(super) fn truncate_at_damage(
     must_reach: Option<LogPosition>,
 ) -> io::Result<Option<io::Error>> {
     let Some(LogDamage { chunk, readable, position, reason }) = find_damage(config)? else { return Ok(None) };
-    if must_reach.is_some_and(|must_reach| (position.term, position.last) < (must_reach.term, must_reach.last)) {
+    if must_reach
+        .is_some_and(|must_reach| (position.term, position.last) < (must_reach.term, must_reach.last))
+    {
         return Ok(None);
     }
     let dir = PathBuf::from(&config.wal.dir);
@@ -67,8 +69,9 @@ fn find_damage(config: &Arc<Config>) -> io::Result<Option<LogDamage>> {
     let mut damage = None;
     let dump = Dump::<LogTypes>::new(Arc::clone(config))?;
     let read = dump.write_with(|chunk, _, record| {
-        let has_gap =
-            readable.is_some_and(|(previous_chunk, end)| previous_chunk != chunk && previous_chunk.offset() + end != chunk.offset());
+        let has_gap = readable.is_some_and(|(previous_chunk, end)| {
+            previous_chunk != chunk && previous_chunk.offset() + end != chunk.offset()
+        });
         let reason = match record {
             Ok((segment, record)) if !has_gap => {
                 readable = Some((chunk, segment.end().0));
@@ -78,7 +81,9 @@ fn find_damage(config: &Arc<Config>) -> io::Result<Option<LogDamage>> {
             Ok(_) => io::Error::new(io::ErrorKind::InvalidData, "the previous chunk is missing or too short"),
             Err(error) => error,
         };
-        let readable = readable.filter(|(previous_chunk, _)| *previous_chunk == chunk && !has_gap).map_or(0, |(_, end)| end);
+        let readable = readable
+            .filter(|(previous_chunk, _)| *previous_chunk == chunk && !has_gap)
+            .map_or(0, |(_, end)| end);
         damage = Some(LogDamage { chunk, readable, position, reason });
         Err(io::Error::other("stop"))
     });

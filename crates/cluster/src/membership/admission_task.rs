@@ -90,15 +90,12 @@ impl<E: AdmissionEnvironment> AdmissionTask<E> {
         let durable_mark = self.durable_mark.filter(|_| position.is_some());
         loop {
             let own_membership = self.environment.own_membership();
-            let local = LocalNode {
-                node: self.node,
-                storage: self.admission.storage(),
-                position,
-                durable_mark,
-            };
+            let local =
+                LocalNode { node: self.node, storage: self.admission.storage(), position, durable_mark };
             let members = self.environment.members();
-            let is_enough =
-                |infos: &[PeerInfo]| local.decide_admission(&own_membership, infos, &members) != AdmissionVerdict::Wait;
+            let is_enough = |infos: &[PeerInfo]| {
+                local.decide_admission(&own_membership, infos, &members) != AdmissionVerdict::Wait
+            };
             let infos = self.environment.poll_peers(is_enough).await;
             if let Some(reason) = infos.iter().find_map(|info| info.removal_reason.as_deref()) {
                 return self.stop_removed(reason).await;
@@ -195,7 +192,8 @@ impl<E: AdmissionEnvironment> AdmissionTask<E> {
             if let Some(reason) = infos.into_iter().find_map(|info| info.removal_reason) {
                 return self.stop_removed(&reason).await;
             }
-            let is_member = own_membership.members.get(&self.node).is_some_and(|member| member.storage == storage);
+            let is_member =
+                own_membership.members.get(&self.node).is_some_and(|member| member.storage == storage);
             match self.environment.rejoin(storage).await {
                 Some(RejoinResult::Learner { stays: true, .. }) if is_member => {
                     tracing::info!(%storage, "this node is a learner until it is promoted");

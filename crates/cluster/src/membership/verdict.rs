@@ -86,7 +86,10 @@ mod tests {
     fn membership(index: u64, storage: Option<Uuid>) -> MembershipView {
         let local_member = storage.map(|storage| (LOCAL_NODE, MemberView { storage, voter: true }));
         let other = (NodeId(2), MemberView { storage: Uuid::from_u128(2), voter: true });
-        MembershipView { log_id: Some((1, index)), members: local_member.into_iter().chain([other]).collect() }
+        MembershipView {
+            log_id: Some((1, index)),
+            members: local_member.into_iter().chain([other]).collect(),
+        }
     }
 
     fn response(membership: MembershipView, acked: Option<AckedPosition>) -> PeerInfo {
@@ -141,13 +144,21 @@ mod tests {
             excluded
         );
         assert_eq!(
-            decide(&membership(9, Some(CURRENT_STORAGE)), &[response(membership(5, Some(FORMER_STORAGE)), None)]),
+            decide(
+                &membership(9, Some(CURRENT_STORAGE)),
+                &[response(membership(5, Some(FORMER_STORAGE)), None)]
+            ),
             AdmissionVerdict::Admit
         );
-        let responses =
-            [response(membership(5, Some(FORMER_STORAGE)), None), response(membership(6, Some(CURRENT_STORAGE)), None)];
+        let responses = [
+            response(membership(5, Some(FORMER_STORAGE)), None),
+            response(membership(6, Some(CURRENT_STORAGE)), None),
+        ];
         assert_eq!(decide(&MembershipView::default(), &responses), AdmissionVerdict::Admit);
         let removed = AdmissionVerdict::Exclude(ExclusionReason::NotMember);
-        assert_eq!(decide(&membership(1, Some(CURRENT_STORAGE)), &[response(membership(5, None), None)]), removed);
+        assert_eq!(
+            decide(&membership(1, Some(CURRENT_STORAGE)), &[response(membership(5, None), None)]),
+            removed
+        );
     }
 }

@@ -93,7 +93,9 @@ fn inspect_log(dir: &Path) -> Result<String, InspectError> {
     let log = DiskLog::open(dir)?;
     let found = describe_log_end(log.durable_position());
     match log.lost_position() {
-        Some(mark_position) => Err(InspectError::LogTruncated { found, written: describe_log_end(mark_position) }),
+        Some(mark_position) => {
+            Err(InspectError::LogTruncated { found, written: describe_log_end(mark_position) })
+        }
         None => Ok(found),
     }
 }

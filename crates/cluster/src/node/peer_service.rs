@@ -260,7 +260,7 @@ impl Peer for PeerService {
         let header = request.into_inner().head;
         let snapshots = Arc::clone(&self.context.snapshots);
         let partial = run_blocking(move || snapshots.partial_snapshot()).await.map_err(data_loss_status)?;
-        let frames = if partial.head == header { partial.frames } else { 0 };
+        let frames = if partial.header == header { partial.frames } else { 0 };
         Ok(Response::new(v1::PeerHoldSnapshotResponse { frames }))
     }
 

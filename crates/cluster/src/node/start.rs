@@ -59,7 +59,8 @@ pub(super) async fn start(
 
     let position_at_start = recovered.log_position();
     let RecoveredData { log, store, state, position, snapshots } = recovered;
-    let (monitor, durable_mark) = (log.monitor(), log.initial_mark().map(|durable_mark| durable_mark.to_acked(settings.node)));
+    let (monitor, durable_mark) =
+        (log.monitor(), log.initial_mark().map(|durable_mark| durable_mark.to_acked(settings.node)));
     let acked_positions = Arc::new(AckedPositions::open(data.acked_positions_path()));
     let fatal = Arc::new(FatalSignal::new());
     let (ledger, writer, state_writer) = start_writer(&data, store, (&state, &position), &space, &fatal)?;

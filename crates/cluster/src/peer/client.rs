@@ -156,7 +156,11 @@ impl PeerClients {
         self.with_channels(node, |connections| build_client(&connections.bulk))
     }
 
-    fn with_channels<T>(&self, node: NodeId, use_channels: impl FnOnce(&PeerChannels) -> T) -> Result<T, CallError> {
+    fn with_channels<T>(
+        &self,
+        node: NodeId,
+        use_channels: impl FnOnce(&PeerChannels) -> T,
+    ) -> Result<T, CallError> {
         let PeerClientsInner { settings, tls, .. } = &*self.0;
         let mut known = lock(&self.0.known);
         let KnownPeers { members, connections } = &mut *known;
@@ -267,8 +271,11 @@ impl PeerClients {
             let snapshots = Arc::clone(dir);
             let partial =
                 run_blocking(move || snapshots.partial_snapshot()).await.map_err(CallError::Disk)?;
-            let request =
-                v1::PeerFetchSnapshotRequest { covers, held_head: partial.head, held_frames: partial.frames };
+            let request = v1::PeerFetchSnapshotRequest {
+                covers,
+                held_head: partial.header,
+                held_frames: partial.frames,
+            };
             let mut parts = client.fetch_snapshot(request).await?.into_inner();
             let first =
                 parts.message().await?.ok_or_else(|| io::Error::from(io::ErrorKind::UnexpectedEof))?;

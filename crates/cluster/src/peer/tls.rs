@@ -84,7 +84,8 @@ impl PeerTls {
             issuer.issue(&leaf_for_node(node, lifetime), &clock)?.to_certified_key()?,
         )?;
         // TLS 1.3 only: there are no older nodes.
-        let server = server_config(resolver.clone(), Some(trust.clone()), &clock, &[&TLS13], &[ALPN_PROTOCOL])?;
+        let server =
+            server_config(resolver.clone(), Some(trust.clone()), &clock, &[&TLS13], &[ALPN_PROTOCOL])?;
         let client = client_config(resolver.clone(), trust.clone(), &clock, &[&TLS13], &[ALPN_PROTOCOL])?;
         Ok(Self(Arc::new(PeerTlsInner {
             node,

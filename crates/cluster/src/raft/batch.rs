@@ -88,7 +88,11 @@ impl CommandBatch {
             }
             let split = split_first_command(rest);
             rest = split.map_or(&[], |(_, rest)| rest);
-            Some(split.ok_or(BatchError::Truncated).and_then(|(command, _)| Ok(StampedCommand::decode(command)?)))
+            Some(
+                split
+                    .ok_or(BatchError::Truncated)
+                    .and_then(|(command, _)| Ok(StampedCommand::decode(command)?)),
+            )
         })
     }
 }

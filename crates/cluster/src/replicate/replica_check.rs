@@ -135,7 +135,11 @@ fn is_removed<'a>(node: NodeId, memberships: impl Iterator<Item = &'a Membership
 }
 
 /// Compares this node's digests with those of its peers, starting at the newest entry.
-fn compare_digests(own_digests: &BTreeMap<u64, [u8; 32]>, infos: &[PeerInfo], nodes: usize) -> DigestComparison {
+fn compare_digests(
+    own_digests: &BTreeMap<u64, [u8; 32]>,
+    infos: &[PeerInfo],
+    nodes: usize,
+) -> DigestComparison {
     let mut result = DigestComparison::Equal;
     for (index, digest) in own_digests.iter().rev() {
         let mut votes = BTreeMap::from([(*digest, 1)]);

@@ -75,7 +75,8 @@ fn plan_trim(
     });
     // The thresholds scale with the snapshot's size, which determines the cost of taking a new one.
     let snapshot = if is_idle {
-        uncovered_bytes + store_bytes > (kept_bytes * IDLE_KEPT_FACTOR).max(snapshot_bytes / IDLE_SNAPSHOT_DIVISOR)
+        uncovered_bytes + store_bytes
+            > (kept_bytes * IDLE_KEPT_FACTOR).max(snapshot_bytes / IDLE_SNAPSHOT_DIVISOR)
     } else {
         uncovered_bytes > (kept_bytes * BUSY_KEPT_FACTOR).max(snapshot_bytes * BUSY_SNAPSHOT_FACTOR)
     };
@@ -115,7 +116,9 @@ mod tests {
     #[test]
     fn only_covered_chunks_are_purged_and_the_newest_of_them_are_kept() {
         let log = chunks(&[10, 20, 30, 40]);
-        let purge = |snapshot_index, kept_bytes| plan_trim(&log, Some((snapshot_index, 1_000)), 0, kept_bytes, true).purge;
+        let purge = |snapshot_index, kept_bytes| {
+            plan_trim(&log, Some((snapshot_index, 1_000)), 0, kept_bytes, true).purge
+        };
         assert_eq!(plan_trim(&log, None, 0, 0, true).purge, None);
         assert_eq!(purge(9, 0), None);
         assert_eq!(purge(10, 0), Some(10));

@@ -321,7 +321,9 @@ impl NodeInner {
         let metrics = metrics.borrow_watched();
         let last_responses = metrics.heartbeat.iter().flatten();
         last_responses
-            .filter(|(_, instant)| instant.as_ref().is_some_and(|instant| instant.into_inner().elapsed() < timeout))
+            .filter(|(_, instant)| {
+                instant.as_ref().is_some_and(|instant| instant.into_inner().elapsed() < timeout)
+            })
             .map(|(id, _)| NodeId(*id))
             .collect()
     }

@@ -11,7 +11,7 @@ use tokio::{
     task::JoinSet,
 };
 
-use crate::nodes::{Nodes, PATIENCE, has, put, read, until};
+use crate::nodes::{Nodes, WAIT_TIMEOUT, has_identity, put_identity, read, wait_for_progress};
 
 const CUT_OFF: NodeId = NodeId(1);
 const OTHERS: [NodeId; 2] = [NodeId(2), NodeId(3)];
@@ -29,7 +29,7 @@ async fn requests_to_a_partitioned_leader_do_not_block_the_next_leader() {
             writers.spawn(keep_writing(node.clone(), format!("writer-{number}")));
         }
         read(node).await;
-        until(node, |progress| progress.applied >= Some(100)).await;
+        wait_for_progress(node, |progress| progress.applied >= Some(100)).await;
     }
 
     cut.send_replace(true);
@@ -43,12 +43,15 @@ async fn requests_to_a_partitioned_leader_do_not_block_the_next_leader() {
         }
     }
     for other in OTHERS {
-        until(nodes.node(other), |progress| progress.leader.is_some_and(|leader| leader != CUT_OFF)).await;
+        wait_for_progress(nodes.node(other), |progress| {
+            progress.leader.is_some_and(|leader| leader != CUT_OFF)
+        })
+        .await;
     }
     for other in OTHERS {
         let name = format!("after-{}", other.0);
-        nodes.node(other).propose("test".into(), put(&name)).await.unwrap().unwrap();
-        assert!(has(&read(nodes.node(other)).await, &name));
+        nodes.node(other).propose("test".into(), put_identity(&name)).await.unwrap().unwrap();
+        assert!(has_identity(&read(nodes.node(other)).await, &name));
     }
     // A read changes nothing, so it is repeated at the next leader. A write may have been committed, so the node waits
     // for it.
@@ -69,17 +72,20 @@ async fn a_leader_partitioned_during_its_own_writes_accepts_new_writes_afterward
     for number in 0..WRITERS {
         writers.spawn(keep_writing(old.clone(), format!("writer-{number}")));
     }
-    until(old, |progress| progress.applied >= Some(100)).await;
+    wait_for_progress(old, |progress| progress.applied >= Some(100)).await;
 
     cut.send_replace(true);
     for other in OTHERS {
-        until(nodes.node(other), |progress| progress.leader.is_some_and(|leader| leader != CUT_OFF)).await;
+        wait_for_progress(nodes.node(other), |progress| {
+            progress.leader.is_some_and(|leader| leader != CUT_OFF)
+        })
+        .await;
     }
     cut.send_replace(false);
-    until(old, |progress| progress.leader.is_some_and(|leader| leader != CUT_OFF)).await;
-    old.propose("test".into(), put("after")).await.unwrap().unwrap();
+    wait_for_progress(old, |progress| progress.leader.is_some_and(|leader| leader != CUT_OFF)).await;
+    old.propose("test".into(), put_identity("after")).await.unwrap().unwrap();
     for node in (1..=3).map(NodeId) {
-        assert!(has(&read(nodes.node(node)).await, "after"));
+        assert!(has_identity(&read(nodes.node(node)).await, "after"));
     }
     writers.shutdown().await;
     relays.shutdown().await;
@@ -90,7 +96,7 @@ async fn a_leader_partitioned_during_its_own_writes_accepts_new_writes_afterward
 /// lets new connections through again.
 async fn start() -> (Nodes, JoinSet<()>, watch::Sender<bool>) {
     let mut nodes = Nodes::prepare(3).await;
-    nodes.timeout = PATIENCE;
+    nodes.timeout = WAIT_TIMEOUT;
     let (cut, is_cut) = watch::channel(false);
     let mut relays = JoinSet::new();
     for other in OTHERS {
@@ -100,7 +106,7 @@ async fn start() -> (Nodes, JoinSet<()>, watch::Sender<bool>) {
     for node in (1..=3).map(NodeId) {
         nodes.start(node).await;
     }
-    if nodes.leader().await != CUT_OFF {
+    if nodes.wait_for_leader().await != CUT_OFF {
         nodes.node(NodeId(2)).transfer_leadership(CUT_OFF).await.unwrap();
     }
     (nodes, relays, cut)
@@ -108,7 +114,7 @@ async fn start() -> (Nodes, JoinSet<()>, watch::Sender<bool>) {
 
 /// Writes until the outcome of a write is unknown.
 async fn keep_writing(node: Cluster, name: String) {
-    while let Ok(outcome) = node.propose("test".into(), put(&name)).await {
+    while let Ok(outcome) = node.propose("test".into(), put_identity(&name)).await {
         outcome.unwrap();
     }
 }

@@ -10,7 +10,7 @@ use model::{
     table::{LoadError, StateDigest},
 };
 
-use crate::nodes::{Nodes, PATIENCE, commit};
+use crate::nodes::{Nodes, WAIT_TIMEOUT, commit};
 
 /// Part of the bytes of a row.
 const ROW: &str = "name-7";
@@ -20,7 +20,11 @@ const OTHER_PURPOSE: &[u8] = b"a cost";
 async fn eventually(description: &str, node: &Cluster, mut condition: impl FnMut() -> bool) {
     let started_at = Instant::now();
     while !condition() {
-        assert!(started_at.elapsed() < PATIENCE, "timed out waiting until {description}: {:?}", node.status());
+        assert!(
+            started_at.elapsed() < WAIT_TIMEOUT,
+            "timed out waiting until {description}: {:?}",
+            node.status()
+        );
         tokio::time::sleep(crate::nodes::POLL_INTERVAL).await;
     }
 }
@@ -31,8 +35,8 @@ async fn only_the_diverged_replica_is_quarantined_and_it_rebuilds_its_state() {
     for number in 0..10 {
         commit(nodes.any(), &format!("name-{number}")).await;
     }
-    nodes.settled().await;
-    let leader = nodes.leader().await;
+    nodes.wait_until_settled().await;
+    let leader = nodes.wait_for_leader().await;
     let changed = NodeId(1 + leader.0 % 3);
     let original = nodes.node(changed).local_state();
     nodes.stop(changed).await;
@@ -48,7 +52,7 @@ async fn only_the_diverged_replica_is_quarantined_and_it_rebuilds_its_state() {
     eventually("quarantined", &replica, || replica.status().fatal_error.is_some()).await;
     let reason = replica.status().fatal_error.unwrap();
     assert!(reason.contains("is not the one that the majority of the nodes has"), "{reason}");
-    assert!(nodes.data(changed).join("quarantined").exists(), "the quarantine marker is written");
+    assert!(nodes.data_dir(changed).join("quarantined").exists(), "the quarantine marker is written");
     for (node, other) in nodes.running.iter().filter(|(node, _)| **node != changed) {
         assert_eq!(other.status().fatal_error, None, "`{node}` keeps running");
         assert_eq!(
@@ -58,13 +62,13 @@ async fn only_the_diverged_replica_is_quarantined_and_it_rebuilds_its_state() {
         );
     }
 
-    let identity = fs::read(nodes.data(changed).join("identity")).unwrap();
+    let identity = fs::read(nodes.data_dir(changed).join("identity")).unwrap();
     nodes.stop(changed).await;
     nodes.start(changed).await;
     let replica = nodes.node(changed).clone();
     eventually("voting", &replica, || replica.status().admission == AdmissionStatus::Admitted).await;
-    nodes.settled().await;
-    assert_ne!(fs::read(nodes.data(changed).join("identity")).unwrap(), identity);
+    nodes.wait_until_settled().await;
+    assert_ne!(fs::read(nodes.data_dir(changed).join("identity")).unwrap(), identity);
     assert_eq!(count_rows_containing(&replica.local_state(), OTHER_PURPOSE), 0);
     assert_eq!(replica.status().digest, nodes.node(leader).status().digest);
     nodes.stop_all().await;
@@ -84,7 +88,7 @@ fn tamper_with_store(nodes: &Nodes, node: NodeId, original: &State) -> StateDige
     });
     let state = State::load::<LoadError>(records.collect::<Vec<_>>()).unwrap();
 
-    let state_dir = nodes.data(node).join("state");
+    let state_dir = nodes.data_dir(node).join("state");
     let generation = fs::read_dir(state_dir).unwrap().next().unwrap().unwrap().path();
     let db = sled::open(generation).unwrap();
     // One more list of changes, compressed as a node does it.

@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use crate::nodes::{ROOT_KEY, commit, has, read};
+use crate::nodes::{ROOT_KEY, commit, has_identity, read};
 use cluster::{Cluster, ClusterSettings, LogRetention, RaftTiming};
 use futures::{StreamExt as _, stream};
 use model::name::NodeId;
@@ -81,7 +81,7 @@ async fn acknowledged_writes_survive_kill_dash_nine() {
     assert!(acknowledged.len() > 500, "only {} acknowledged", acknowledged.len());
     let node = start(dir.path()).await;
     let state = read(&node).await;
-    let lost: Vec<_> = acknowledged.iter().filter(|name| !has(&state, name)).collect();
+    let lost: Vec<_> = acknowledged.iter().filter(|name| !has_identity(&state, name)).collect();
     assert!(lost.is_empty(), "lost {lost:?} of {}", acknowledged.len());
     node.stop().await;
 }

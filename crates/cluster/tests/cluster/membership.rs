@@ -2,7 +2,7 @@
 
 use std::{fs, time::Instant};
 
-use crate::nodes::{Nodes, PATIENCE, commit, has, read, until};
+use crate::nodes::{Nodes, WAIT_TIMEOUT, commit, has_identity, read, wait_for_progress};
 use cluster::{Cluster, NodeOperationError};
 use model::{
     command::{AdmitNode, ChangeCluster, ClusterChange, Command, RemoveNode},
@@ -16,14 +16,14 @@ async fn propose(node: &Cluster, command: impl Into<Command>) -> CommandEffect {
     loop {
         match node.propose("test".into(), command.clone()).await {
             Ok(outcome) => return outcome.unwrap(),
-            Err(error) => assert!(started_at.elapsed() < PATIENCE, "{error}"),
+            Err(error) => assert!(started_at.elapsed() < WAIT_TIMEOUT, "{error}"),
         }
     }
 }
 
 /// Admits a new node and starts it.
 async fn join(nodes: &mut Nodes, learner: bool) -> NodeId {
-    let leader = nodes.leader().await;
+    let leader = nodes.wait_for_leader().await;
     let highest = *nodes.addresses.keys().next_back().unwrap();
     let node = NodeId(highest.0 + 1);
     nodes.add(node).await;
@@ -50,7 +50,7 @@ async fn wait_for_voters(node: &Cluster, expected: &[u64]) {
     let started_at = Instant::now();
     let mut watch = node.watch();
     while !node.status().voters.iter().eq(&expected) {
-        assert!(started_at.elapsed() < PATIENCE, "{:?}", node.status());
+        assert!(started_at.elapsed() < WAIT_TIMEOUT, "{:?}", node.status());
         // The membership may change without a change of the progress.
         drop(tokio::time::timeout(std::time::Duration::from_millis(100), watch.changed()).await);
     }
@@ -65,35 +65,38 @@ async fn a_cluster_of_one_grows_to_three_and_outlives_its_first_node() {
     assert_eq!(join(&mut nodes, false).await, NodeId(3));
     wait_for_voters(nodes.node(NodeId(1)), &[1, 2, 3]).await;
     commit(nodes.node(NodeId(3)), "three").await;
-    nodes.settled().await;
+    nodes.wait_until_settled().await;
 
     // A leader that is removed transfers its leadership first.
     nodes.node(NodeId(3)).transfer_leadership(NodeId(1)).await.unwrap();
     let first = nodes.node(NodeId(1)).clone();
     remove(nodes.node(NodeId(3)), NodeId(1)).await.unwrap();
     wait_for_voters(nodes.node(NodeId(3)), &[2, 3]).await;
-    let reason =
-        tokio::time::timeout(PATIENCE, first.wait_for_fatal_error()).await.expect("the removed node stops");
+    let reason = tokio::time::timeout(WAIT_TIMEOUT, first.wait_for_fatal_error())
+        .await
+        .expect("the removed node stops");
     assert!(reason.contains("was removed from the cluster: a test"), "{reason}");
     nodes.stop(NodeId(1)).await;
-    nodes.leader().await;
+    nodes.wait_for_leader().await;
     commit(nodes.any(), "without-one").await;
 
     // It does not come back, neither with its old data nor wiped, and does not form a cluster of its own.
     for wiped in [false, true] {
         if wiped {
-            fs::remove_dir_all(nodes.data(NodeId(1))).unwrap();
+            fs::remove_dir_all(nodes.data_dir(NodeId(1))).unwrap();
         }
         nodes.start(NodeId(1)).await;
         let restarted = nodes.node(NodeId(1)).clone();
-        let reason = tokio::time::timeout(PATIENCE, restarted.wait_for_fatal_error()).await.expect("the node stops");
+        let reason = tokio::time::timeout(WAIT_TIMEOUT, restarted.wait_for_fatal_error())
+            .await
+            .expect("the node stops");
         assert!(reason.contains("was removed"), "{reason}");
         nodes.stop(NodeId(1)).await;
     }
     assert_eq!(join(&mut nodes, false).await, NodeId(4));
     wait_for_voters(nodes.node(NodeId(2)), &[2, 3, 4]).await;
     let state = read(nodes.node(NodeId(4))).await;
-    assert!(["alone", "three", "without-one"].into_iter().all(|name| has(&state, name)));
+    assert!(["alone", "three", "without-one"].into_iter().all(|name| has_identity(&state, name)));
     nodes.stop_all().await;
 }
 
@@ -104,12 +107,12 @@ async fn a_wiped_first_node_finds_the_members_that_joined_later() {
     join(&mut nodes, false).await;
     wait_for_voters(nodes.node(NodeId(1)), &[1, 2, 3]).await;
     commit(nodes.any(), "before").await;
-    nodes.settled().await;
+    nodes.wait_until_settled().await;
     nodes.stop(NodeId(1)).await;
-    fs::remove_dir_all(nodes.data(NodeId(1))).unwrap();
+    fs::remove_dir_all(nodes.data_dir(NodeId(1))).unwrap();
     // Its settings name no other node.
     nodes.start(NodeId(1)).await;
-    assert!(has(&read(nodes.node(NodeId(1))).await, "before"));
+    assert!(has_identity(&read(nodes.node(NodeId(1))).await, "before"));
     wait_for_voters(nodes.node(NodeId(1)), &[1, 2, 3]).await;
     nodes.stop_all().await;
 }
@@ -117,14 +120,15 @@ async fn a_wiped_first_node_finds_the_members_that_joined_later() {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_unwritable_members_file_prevents_a_new_cluster_but_not_a_restart() {
     let mut nodes = Nodes::prepare(1).await;
-    let (first, data) = (NodeId(1), nodes.data(NodeId(1)));
+    let (first, data) = (NodeId(1), nodes.data_dir(NodeId(1)));
     let members_dir = data.with_file_name("node-1-members");
     // As for a service that may write only to its data directory: even root cannot write to a directory as a file.
     fs::create_dir(data.with_file_name("node-1.members")).unwrap();
     let assert_start_fails = async |nodes: &mut Nodes| {
         nodes.start(first).await;
-        let reason =
-            tokio::time::timeout(PATIENCE, nodes.node(first).wait_for_fatal_error()).await.expect("the node stops");
+        let reason = tokio::time::timeout(WAIT_TIMEOUT, nodes.node(first).wait_for_fatal_error())
+            .await
+            .expect("the node stops");
         assert!(reason.contains(&format!("create the directory `{}`", members_dir.display())), "{reason}");
         nodes.stop(first).await;
     };
@@ -138,10 +142,10 @@ async fn an_unwritable_members_file_prevents_a_new_cluster_but_not_a_restart() {
 
     fs::remove_dir_all(&members_dir).unwrap();
     nodes.start(first).await;
-    assert!(has(&read(nodes.node(first)).await, "before"));
+    assert!(has_identity(&read(nodes.node(first)).await, "before"));
     let started_at = Instant::now();
     while nodes.node(first).status().members_file_writable {
-        assert!(started_at.elapsed() < PATIENCE, "the members file is still reported as writable");
+        assert!(started_at.elapsed() < WAIT_TIMEOUT, "the members file is still reported as writable");
         tokio::time::sleep(crate::nodes::POLL_INTERVAL).await;
     }
     nodes.stop(first).await;
@@ -155,14 +159,14 @@ async fn an_unwritable_members_file_prevents_a_new_cluster_but_not_a_restart() {
 async fn membership_changes_that_would_stop_the_cluster_are_refused() {
     let mut nodes = Nodes::started(3).await;
     commit(nodes.any(), "before").await;
-    nodes.settled().await;
-    let leader = nodes.leader().await;
+    nodes.wait_until_settled().await;
+    let leader = nodes.wait_for_leader().await;
     let others: Vec<NodeId> = nodes.running.keys().copied().filter(|node| *node != leader).collect();
     nodes.stop(others[0]).await;
     let via_node = nodes.node(leader).clone();
     let started_at = Instant::now();
     while via_node.status().peers.get(&others[0]).is_none_or(|peer| peer.reachable) {
-        assert!(started_at.elapsed() < PATIENCE, "{:?}", via_node.status());
+        assert!(started_at.elapsed() < WAIT_TIMEOUT, "{:?}", via_node.status());
         tokio::time::sleep(crate::nodes::POLL_INTERVAL).await;
     }
     let error = via_node.check_removal(others[1]).await.unwrap_err().to_string();
@@ -184,14 +188,14 @@ async fn a_learner_votes_when_it_is_promoted() {
     let mut nodes = Nodes::started(1).await;
     commit(nodes.any(), "before").await;
     let learner = join(&mut nodes, true).await;
-    until(nodes.node(learner), |progress| progress.leader.is_some()).await;
-    assert!(has(&read(nodes.node(learner)).await, "before"), "a learner serves reads");
+    wait_for_progress(nodes.node(learner), |progress| progress.leader.is_some()).await;
+    assert!(has_identity(&read(nodes.node(learner)).await, "before"), "a learner serves reads");
     let via_node = nodes.node(NodeId(1)).clone();
     wait_for_voters(&via_node, &[1]).await;
     // It stays a learner after a restart.
     nodes.stop(learner).await;
     nodes.start(learner).await;
-    nodes.settled().await;
+    nodes.wait_until_settled().await;
     wait_for_voters(&via_node, &[1]).await;
     let promote = ChangeCluster { node: learner, change: ClusterChange::Promote, reason: "a test".into() };
     assert_eq!(propose(&via_node, promote).await, CommandEffect::Changed);

@@ -25,8 +25,7 @@ use tokio_util::sync::CancellationToken;
 
 pub const ROOT_KEY: [u8; 32] = [42; 32];
 /// Longest time that a test waits for anything.
-#[deprecated(note = "PATIENCE=>WAIT_TIMEOUT")]
-pub const PATIENCE: Duration = Duration::from_secs(60);
+pub const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 /// Between two checks of a condition. Polling without a pause would take a core from the nodes.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// Below the ports that Linux gives to outgoing connections: one of those could take the port of a node that is down,
@@ -59,8 +58,7 @@ async fn listener() -> TcpListener {
 
 /// The nodes of a cluster. Each keeps its address and data directory across restarts.
 pub struct Nodes {
-    #[deprecated(note = "folder=>dir")]
-    pub folder: TempDir,
+    pub dir: TempDir,
     pub addresses: BTreeMap<NodeId, String>,
     pub retention: LogRetention,
     pub timing: RaftTiming,
@@ -82,9 +80,9 @@ impl Nodes {
             addresses.insert(node, listener.local_addr().unwrap().to_string());
             listeners.insert(node, listener);
         }
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         Self {
-            folder,
+            dir,
             retention: LogRetention::default(),
             timing: timing(),
             rejoin: RejoinPolicy::default(),
@@ -101,7 +99,7 @@ impl Nodes {
         for node in (1..=count).map(NodeId) {
             nodes.start(node).await;
         }
-        nodes.leader().await;
+        nodes.wait_for_leader().await;
         nodes
     }
 
@@ -113,13 +111,12 @@ impl Nodes {
         self.configured.insert(node, self.addresses.clone());
     }
 
-    #[deprecated(note = "data=>data_dir")]
-    pub fn data(&self, node: NodeId) -> PathBuf {
-        self.folder.path().join(node.to_string())
+    pub fn data_dir(&self, node: NodeId) -> PathBuf {
+        self.dir.path().join(node.to_string())
     }
 
     pub fn settings(&self, node: NodeId) -> ClusterSettings {
-        let mut settings = ClusterSettings::new(node, self.configured[&node].clone(), self.data(node));
+        let mut settings = ClusterSettings::new(node, self.configured[&node].clone(), self.data_dir(node));
         settings.timing = self.timing;
         settings.retention = self.retention;
         settings.rejoin = self.rejoin;
@@ -161,14 +158,13 @@ impl Nodes {
     }
 
     /// Waits until all running nodes agree on a running leader.
-    #[deprecated(note = "leader=>wait_for_leader")]
-    pub async fn leader(&self) -> NodeId {
+    pub async fn wait_for_leader(&self) -> NodeId {
         let started_at = Instant::now();
         let mut leader = None;
         'retry: loop {
-            assert!(started_at.elapsed() < PATIENCE, "no leader");
+            assert!(started_at.elapsed() < WAIT_TIMEOUT, "no leader");
             for node in self.running.values() {
-                let reported_leader = until(node, |progress| {
+                let reported_leader = wait_for_progress(node, |progress| {
                     progress.leader.is_some_and(|leader| self.running.contains_key(&leader))
                 })
                 .await
@@ -184,24 +180,22 @@ impl Nodes {
     }
 
     /// Waits until all running nodes have applied the same entries, and returns the last index.
-    #[deprecated(note = "settled=>wait_until_settled")]
-    pub async fn settled(&self) -> Option<u64> {
+    pub async fn wait_until_settled(&self) -> Option<u64> {
         let mut highest = None;
         for node in self.running.values() {
             read(node).await;
             highest = highest.max(node.status().applied);
         }
         for node in self.running.values() {
-            until(node, |progress| progress.applied >= highest).await;
+            wait_for_progress(node, |progress| progress.applied >= highest).await;
         }
         highest
     }
 }
 
-#[deprecated(note = "until=>wait_for_progress")]
-pub async fn until(node: &Cluster, condition: impl Fn(&RaftProgress) -> bool) -> RaftProgress {
+pub async fn wait_for_progress(node: &Cluster, condition: impl Fn(&RaftProgress) -> bool) -> RaftProgress {
     let mut watch = node.watch();
-    let result = tokio::time::timeout(PATIENCE, watch.wait_for(|progress| condition(progress))).await;
+    let result = tokio::time::timeout(WAIT_TIMEOUT, watch.wait_for(|progress| condition(progress))).await;
     *result.unwrap_or_else(|_| panic!("timed out waiting for progress: {:?}", node.status())).unwrap()
 }
 
@@ -211,13 +205,12 @@ pub async fn read(node: &Cluster) -> Arc<State> {
     loop {
         match node.read().await {
             Ok(state) => return state,
-            Err(error) => assert!(started_at.elapsed() < PATIENCE, "{error}"),
+            Err(error) => assert!(started_at.elapsed() < WAIT_TIMEOUT, "{error}"),
         }
     }
 }
 
-#[deprecated(note = "put=>put_identity")]
-pub fn put(name: &str) -> Command {
+pub fn put_identity(name: &str) -> Command {
     PutIdentity {
         name: name.parse().unwrap(),
         owner: "team".into(),
@@ -236,11 +229,10 @@ pub fn put(name: &str) -> Command {
 
 /// Proposes until the outcome is known. The command may run twice.
 pub async fn commit(node: &Cluster, name: &str) {
-    commit_put(node, put(name)).await;
+    commit_command(node, put_identity(name)).await;
 }
 
-#[deprecated(note = "commit_put=>commit_command")]
-pub async fn commit_put(node: &Cluster, command: Command) {
+pub async fn commit_command(node: &Cluster, command: Command) {
     let started_at = Instant::now();
     loop {
         match node.propose("test".into(), command.clone()).await {
@@ -248,13 +240,12 @@ pub async fn commit_put(node: &Cluster, command: Command) {
                 outcome.unwrap();
                 return;
             }
-            Err(ProposeError::NoLeader | ProposeError::Unknown) if started_at.elapsed() < PATIENCE => {}
+            Err(ProposeError::NoLeader | ProposeError::Unknown) if started_at.elapsed() < WAIT_TIMEOUT => {}
             Err(error) => panic!("{error}"),
         }
     }
 }
 
-#[deprecated(note = "has=>has_identity")]
-pub fn has(state: &Arc<State>, name: &str) -> bool {
+pub fn has_identity(state: &Arc<State>, name: &str) -> bool {
     state.identities().contains(&name.parse().unwrap())
 }

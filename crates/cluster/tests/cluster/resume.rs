@@ -22,7 +22,7 @@ use tokio::{
     net::{TcpListener, TcpStream},
 };
 
-use crate::nodes::{Nodes, PATIENCE, commit, commit_put, until};
+use crate::nodes::{Nodes, WAIT_TIMEOUT, commit, commit_command, wait_for_progress};
 
 /// Enough for several frames of a snapshot.
 const ROWS: usize = 900;
@@ -42,10 +42,10 @@ async fn a_transfer_resumes_after_the_intact_frames() {
     for node in (1..=3).map(NodeId) {
         nodes.start(node).await;
     }
-    let leader = nodes.leader().await;
+    let leader = nodes.wait_for_leader().await;
     let lagging = NodeId(if leader == NodeId(3) { 2 } else { 3 });
     fill(nodes.node(leader)).await;
-    nodes.settled().await;
+    nodes.wait_until_settled().await;
 
     // How many frames have arrived, which of them is damaged, and how many are intact.
     for (arrived, flipped, intact) in [(3, None, 3), (3, Some(2), 1), (0, None, 0)] {
@@ -64,16 +64,16 @@ async fn a_transfer_resumes_after_the_intact_frames() {
             .iter()
             .map(|byte| format!("{byte:02x}"))
             .collect();
-        let snapshots_dir = nodes.data(lagging).join("snapshots");
+        let snapshots_dir = nodes.data_dir(lagging).join("snapshots");
         fs::write(snapshots_dir.join(format!("{name}.part")), part).unwrap();
         fs::write(snapshots_dir.join("another.part"), b"of another snapshot").unwrap();
 
         nodes.start(lagging).await;
         let leader_status = nodes.node(leader).status();
-        until(nodes.node(lagging), |progress| progress.applied >= leader_status.applied).await;
+        wait_for_progress(nodes.node(lagging), |progress| progress.applied >= leader_status.applied).await;
         let status = nodes.node(lagging).status();
         assert_eq!(status.snapshot_frames, frames - intact, "{arrived} arrived, flipped: {flipped:?}");
-        nodes.settled().await;
+        nodes.wait_until_settled().await;
         assert_eq!(nodes.node(lagging).status().digest, nodes.node(leader).status().digest);
         let leftovers = fs::read_dir(&snapshots_dir).unwrap().map(|entry| entry.unwrap().path());
         let leftovers: Vec<PathBuf> =
@@ -90,7 +90,8 @@ async fn a_transfer_resumes_after_its_connection_is_cut() {
     // The others reach the third node through a relay.
     let relay = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let lagging = NodeId(3);
-    let (upstream, relay_address) = (nodes.addresses[&lagging].clone(), relay.local_addr().unwrap().to_string());
+    let (upstream, relay_address) =
+        (nodes.addresses[&lagging].clone(), relay.local_addr().unwrap().to_string());
     for other in [NodeId(1), NodeId(2)] {
         nodes.configured.get_mut(&other).unwrap().insert(lagging, relay_address.clone());
     }
@@ -99,17 +100,17 @@ async fn a_transfer_resumes_after_its_connection_is_cut() {
     for node in (1..=3).map(NodeId) {
         nodes.start(node).await;
     }
-    if nodes.leader().await == lagging {
+    if nodes.wait_for_leader().await == lagging {
         nodes.node(lagging).transfer_leadership(NodeId(1)).await.unwrap();
     }
-    let leader = nodes.leader().await;
+    let leader = nodes.wait_for_leader().await;
     let log_end = nodes.node(lagging).status().last_log;
     nodes.stop(lagging).await;
     let mut seed = 1_u64;
     for first in (0..LONG_ROWS).step_by(500) {
         let puts = (first..first + 500).map(|row| {
             let [purpose, workload, environment] = [(); 3].map(|()| incompressible(&mut seed));
-            commit_put(nodes.node(leader), long_row(row, purpose, workload, environment))
+            commit_command(nodes.node(leader), long_row(row, purpose, workload, environment))
         });
         join_all(puts).await;
     }
@@ -119,12 +120,12 @@ async fn a_transfer_resumes_after_its_connection_is_cut() {
 
     nodes.start(lagging).await;
     let leader_status = nodes.node(leader).status();
-    until(nodes.node(lagging), |progress| progress.applied >= leader_status.applied).await;
+    wait_for_progress(nodes.node(lagging), |progress| progress.applied >= leader_status.applied).await;
     assert!(cut.load(Ordering::Relaxed), "the connection was cut");
     // Frames that had arrived and were not written yet are sent again, but not the whole first half.
     let received = nodes.node(lagging).status().snapshot_frames;
     assert!((frames..frames + frames / 3).contains(&received), "{received} frames were received of {frames}");
-    nodes.settled().await;
+    nodes.wait_until_settled().await;
     assert_eq!(nodes.node(lagging).status().digest, nodes.node(leader).status().digest);
     nodes.stop_all().await;
     relaying.abort();
@@ -137,7 +138,8 @@ async fn relay_and_cut(relay: TcpListener, upstream: String, cut: Arc<AtomicBool
         let (upstream, cut) = (upstream.clone(), Arc::clone(&cut));
         tokio::spawn(async move {
             let Ok(mut upstream) = TcpStream::connect(upstream).await else { return };
-            let ((mut requests, mut replies), (mut from_upstream, mut to_upstream)) = (client.split(), upstream.split());
+            let ((mut requests, mut replies), (mut from_upstream, mut to_upstream)) =
+                (client.split(), upstream.split());
             let onward = async {
                 let mut buffer = vec![0; 16 * 1024];
                 let mut carried = 0;
@@ -185,7 +187,8 @@ pub fn long_row(row: usize, purpose: String, workload: String, environment: Stri
 
 async fn fill(node: &Cluster) {
     let long = "x".repeat(1_000);
-    let puts = (0..ROWS).map(|row| commit_put(node, long_row(row, long.clone(), long.clone(), long.clone())));
+    let puts =
+        (0..ROWS).map(|row| commit_command(node, long_row(row, long.clone(), long.clone(), long.clone())));
     join_all(puts).await;
 }
 
@@ -198,12 +201,12 @@ async fn new_snapshot(nodes: &Nodes, leader: NodeId, log_end: Option<u64>) -> Ve
     }
     let started_at = Instant::now();
     while node.status().snapshot != node.status().applied || node.status().purged <= log_end {
-        assert!(started_at.elapsed() < PATIENCE, "{:?}", node.status());
+        assert!(started_at.elapsed() < WAIT_TIMEOUT, "{:?}", node.status());
         // A snapshot that is already in progress ends at an earlier entry.
         node.trigger_snapshot().await.unwrap();
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
-    let files = fs::read_dir(nodes.data(leader).join("snapshots")).unwrap();
+    let files = fs::read_dir(nodes.data_dir(leader).join("snapshots")).unwrap();
     let mut files: Vec<PathBuf> = files.map(|entry| entry.unwrap().path()).collect();
     files.retain(|path| path.extension().is_some_and(|extension| extension == "snapshot"));
     files.sort();

@@ -7,7 +7,7 @@ use futures::future::join_all;
 use model::name::NodeId;
 
 use crate::{
-    nodes::{Nodes, PATIENCE, commit_put, until},
+    nodes::{Nodes, WAIT_TIMEOUT, commit_command, wait_for_progress},
     resume::{incompressible, long_row},
 };
 
@@ -22,16 +22,16 @@ async fn a_log_of_large_entries_is_purged_by_size_and_a_lagging_node_gets_a_snap
     for node in (1..=3).map(NodeId) {
         nodes.start(node).await;
     }
-    let leader = nodes.leader().await;
+    let leader = nodes.wait_for_leader().await;
     let lagging = NodeId(if leader == NodeId(3) { 2 } else { 3 });
-    nodes.settled().await;
+    nodes.wait_until_settled().await;
     let log_end = nodes.node(lagging).status().last_log;
     nodes.stop(lagging).await;
     let mut seed = 1;
     for first in (0..ROWS).step_by(500) {
         let puts = (first..first + 500).map(|row| {
             let [purpose, workload, environment] = [(); 3].map(|()| incompressible(&mut seed));
-            commit_put(nodes.node(leader), long_row(row, purpose, workload, environment))
+            commit_command(nodes.node(leader), long_row(row, purpose, workload, environment))
         });
         join_all(puts).await;
     }
@@ -42,18 +42,18 @@ async fn a_log_of_large_entries_is_purged_by_size_and_a_lagging_node_gets_a_snap
         if status.purged > log_end {
             break;
         }
-        assert!(started_at.elapsed() < PATIENCE, "{status:?}");
+        assert!(started_at.elapsed() < WAIT_TIMEOUT, "{status:?}");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
-    let log = std::fs::read_dir(nodes.data(leader).join("log")).unwrap();
+    let log = std::fs::read_dir(nodes.data_dir(leader).join("log")).unwrap();
     let bytes: u64 = log.map(|entry| entry.unwrap().metadata().unwrap().len()).sum();
     assert!(bytes < 9_000_000, "{bytes} bytes of log are left");
 
     nodes.start(lagging).await;
     let leader_status = nodes.node(leader).status();
-    until(nodes.node(lagging), |progress| progress.applied >= leader_status.applied).await;
+    wait_for_progress(nodes.node(lagging), |progress| progress.applied >= leader_status.applied).await;
     assert!(nodes.node(lagging).status().snapshot_frames > 0, "it was sent a snapshot");
-    nodes.settled().await;
+    nodes.wait_until_settled().await;
     assert_eq!(nodes.node(lagging).status().digest, nodes.node(leader).status().digest);
     nodes.stop_all().await;
 }

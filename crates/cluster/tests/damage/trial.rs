@@ -14,7 +14,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     log_output,
-    nodes::{Nodes, PATIENCE, ROOT_KEY, commit, has, until},
+    nodes::{Nodes, ROOT_KEY, WAIT_TIMEOUT, commit, has_identity, wait_for_progress},
 };
 
 const BLOCK_BYTES: usize = 4_096;
@@ -57,7 +57,7 @@ impl DamageTrials {
         for node in (1..=3).map(NodeId) {
             nodes.start(node).await;
         }
-        nodes.leader().await;
+        nodes.wait_for_leader().await;
         let mut trials = Self { nodes, name_count: 0 };
         trials.write(60).await;
         trials
@@ -71,12 +71,12 @@ impl DamageTrials {
     pub async fn trial(&mut self, damage: Damage, seed: u64) -> (&'static str, Outcome) {
         let node = NodeId(1 + (seed + damage as u64) % 3);
         let mut random = Random(seed * 8 + damage as u64 + 1);
-        let data = self.nodes.data(node);
+        let data = self.nodes.data_dir(node);
         self.write(WRITES).await;
         let mut before = self.stop_when_acknowledged(node).await;
         let (kind, path) = if damage == Damage::OldCopy {
             let kind = pick_kind(&mut random, &["log.durable", "promises"]);
-            let (path, old) = (data.join(kind), self.nodes.folder.path().join("old"));
+            let (path, old) = (data.join(kind), self.nodes.dir.path().join("old"));
             remove(&old);
             copy(&path, &old);
             self.nodes.start(node).await;
@@ -90,7 +90,7 @@ impl DamageTrials {
         };
         let identity = fs::read(data.join("identity")).unwrap();
         let description = format!("{damage:?}, seed {seed}, {}", path.display());
-        let damaged_copy = self.nodes.folder.path().join("as-damaged");
+        let damaged_copy = self.nodes.dir.path().join("as-damaged");
         remove(&damaged_copy);
         copy(&data, &damaged_copy);
         log_output::clear();
@@ -107,7 +107,13 @@ impl DamageTrials {
 
     /// Starts the node from the damaged files, without the others. It must have everything, because the damaged part
     /// was not in use.
-    async fn assert_complete_alone(&self, node: NodeId, damaged_copy: PathBuf, before: &NodeContent, description: &str) {
+    async fn assert_complete_alone(
+        &self,
+        node: NodeId,
+        damaged_copy: PathBuf,
+        before: &NodeContent,
+        description: &str,
+    ) {
         let mut settings = self.nodes.settings(node);
         settings.data_dir = damaged_copy;
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -121,7 +127,7 @@ impl DamageTrials {
             let is_kept = log.get(index) == Some(entry) || *index < first && Some(*index) <= applied;
             assert!(is_kept, "not noticed: {description}: entry {index} is gone");
         }
-        until(&alone, |progress| progress.term >= before.term).await;
+        wait_for_progress(&alone, |progress| progress.term >= before.term).await;
         if applied == before.applied {
             assert_eq!(alone.status().digest, before.digest, "not noticed: {description}");
         }
@@ -138,8 +144,8 @@ impl DamageTrials {
     /// Stops the node when the leader knows that it has the whole log, because anything else counts as never
     /// acknowledged. Returns what the node had.
     async fn stop_when_acknowledged(&mut self, node: NodeId) -> NodeContent {
-        let index = self.nodes.settled().await;
-        let leader = self.nodes.node(self.nodes.leader().await).clone();
+        let index = self.nodes.wait_until_settled().await;
+        let leader = self.nodes.node(self.nodes.wait_for_leader().await).clone();
         eventually("acknowledged", &leader, || {
             let status = leader.status();
             !status.is_leader
@@ -164,10 +170,10 @@ impl DamageTrials {
             known && status.admission == AdmissionStatus::Admitted && status.leader.is_some()
         })
         .await;
-        self.nodes.settled().await;
+        self.nodes.wait_until_settled().await;
         for other in self.nodes.running.values() {
             let state = other.local_state();
-            let lost = (0..self.name_count).find(|name| !has(&state, &format!("name-{name}")));
+            let lost = (0..self.name_count).find(|name| !has_identity(&state, &format!("name-{name}")));
             assert_eq!(lost, None, "after {description} `{}` lacks it", other.status().node);
             assert_eq!(other.status().fatal_error, None, "after {description}");
         }
@@ -188,7 +194,10 @@ impl DamageTrials {
         for node in self.nodes.running.values() {
             for (index, entry) in node.log_digests().unwrap() {
                 let first = *entries.entry(index).or_insert(entry);
-                assert!(first == entry || Some(index) > applied, "logs differ at {index} after {description}");
+                assert!(
+                    first == entry || Some(index) > applied,
+                    "logs differ at {index} after {description}"
+                );
             }
         }
     }
@@ -227,7 +236,11 @@ fn damage_some_file(data: &Path, damage: Damage, random: &mut Random) -> (&'stat
 async fn eventually(description: &str, node: &Cluster, mut condition: impl FnMut() -> bool) {
     let started_at = Instant::now();
     while !condition() {
-        assert!(started_at.elapsed() < PATIENCE, "timed out waiting until {description}: {:?}", node.status());
+        assert!(
+            started_at.elapsed() < WAIT_TIMEOUT,
+            "timed out waiting until {description}: {:?}",
+            node.status()
+        );
         tokio::time::sleep(POLL).await;
     }
 }

@@ -125,7 +125,8 @@ impl AuditFilter {
 
     fn matches_kind(&self, record: &AuditRecord) -> bool {
         let action = record.action.as_str();
-        let is_declaration = matches!(action.rsplit_once('.'), Some((noun, "put" | "remove")) if noun != "node");
+        let is_declaration =
+            matches!(action.rsplit_once('.'), Some((noun, "put" | "remove")) if noun != "node");
         match RECORD_KINDS.iter().find(|(kind, ..)| *kind == self.kind) {
             None => true,
             Some((REFUSED, ..)) => record.refused.is_some(),
@@ -141,8 +142,16 @@ impl AuditFilter {
         let (principal, token) = split_actor(&record.actor);
         let (refused, code) = record.refused.as_deref().map_or(("", ""), |code| (REFUSED, code));
         let (token, object_text) = (token.unwrap_or_default(), searchable_object_text(state, record));
-        let fields =
-            [principal, token, &record.action, action_phrase(record), &object_text, &record.detail, refused, code];
+        let fields = [
+            principal,
+            token,
+            &record.action,
+            action_phrase(record),
+            &object_text,
+            &record.detail,
+            refused,
+            code,
+        ];
         let text = fields.join(" ").to_lowercase();
         self.words.iter().all(|word| text.contains(word))
     }

@@ -51,7 +51,7 @@ pub(crate) async fn current_summary(
     state: &Arc<State>,
     selector: &ResourceSelector,
 ) -> Option<Arc<FindingsSummary>> {
-    let slot = request.context().surveys.slot_for(selector);
+    let slot = request.context().findings_cache.slot_for(selector);
     if let Some(fresh) = slot.get_if_fresh(request, state) {
         return Some(fresh);
     }
@@ -72,7 +72,7 @@ pub(crate) fn local_summary(
     request: &PageRequest,
     selector: &ResourceSelector,
 ) -> Option<Arc<FindingsSummary>> {
-    let (slot, state) = (request.context().surveys.slot_for(selector), request.local_state());
+    let (slot, state) = (request.context().findings_cache.slot_for(selector), request.local_state());
     if let Some(fresh) = slot.get_if_fresh(request, &state) {
         return Some(fresh);
     }
@@ -90,7 +90,8 @@ fn is_small_cluster(state: &State) -> bool {
 impl FindingsCache {
     fn slot_for(&self, selector: &ResourceSelector) -> Arc<SummarySlot> {
         let mut slots = self.slots.lock().unwrap_or_else(PoisonError::into_inner);
-        let existing = slots.iter().position(|slot| slot.selector == *selector).and_then(|index| slots.remove(index));
+        let existing =
+            slots.iter().position(|slot| slot.selector == *selector).and_then(|index| slots.remove(index));
         let slot = existing.unwrap_or_else(|| {
             let (latest, refresh_permit) = (watch::Sender::new(None), Arc::new(Semaphore::new(1)));
             Arc::new(SummarySlot { selector: selector.clone(), latest, refresh_permit })
@@ -104,7 +105,9 @@ impl FindingsCache {
 impl SummarySlot {
     fn get_if_fresh(&self, request: &PageRequest, state: &State) -> Option<Arc<FindingsSummary>> {
         let latest = self.latest.borrow().clone();
-        latest.filter(|summary| summary.state_digest == state.digest() && request.now.since(summary.computed_at) < SUMMARY_TTL)
+        latest.filter(|summary| {
+            summary.state_digest == state.digest() && request.now.since(summary.computed_at) < SUMMARY_TTL
+        })
     }
 
     fn refresh(&self, context: &DashboardContext, state: &State) -> Arc<FindingsSummary> {
@@ -130,7 +133,8 @@ impl SummarySlot {
     /// Starts a refresh in the background unless a limit prevents it. Returns whether one was started.
     fn try_start_refresh(self: &Arc<Self>, context: &Arc<DashboardContext>, state: &Arc<State>) -> bool {
         let Ok(slot_permit) = Arc::clone(&self.refresh_permit).try_acquire_owned() else { return false };
-        let Ok(global_permit) = Arc::clone(&context.surveys.refresh_permits).try_acquire_owned() else {
+        let Ok(global_permit) = Arc::clone(&context.findings_cache.refresh_permits).try_acquire_owned()
+        else {
             return false;
         };
         let refresh = Arc::clone(self).refresh_on_blocking_pool(Arc::clone(context), Arc::clone(state));

@@ -166,7 +166,12 @@ fn consumer_item(state: &State, consumer: &Consumer, event: &Event, outstanding:
     };
     CauseItem {
         object: format!("consumer/{}", consumer.name),
-        related: event.revocation.map(|id| format!("revocation/{id}")).into_iter().chain([subject_object]).collect(),
+        related: event
+            .revocation
+            .map(|id| format!("revocation/{id}"))
+            .into_iter()
+            .chain([subject_object])
+            .collect(),
         text: sentences.join(" "),
         remedies: resend_remedy(state, consumer).into_iter().chain([waive]).collect(),
         ..CauseItem::default()

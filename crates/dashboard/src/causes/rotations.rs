@@ -55,7 +55,7 @@ pub(super) fn collect_causes(
         let Some(identity) = matching_identity(state, selector, &rotation.credential) else { continue };
         let Some(credential) = state.credentials().get(&rotation.credential) else { continue };
         let is_stopped = rotation.stage == RotationStage::Quarantined;
-        if !is_stopped && rotation.progress.retry.last.is_none() {
+        if !is_stopped && rotation.progress.retry.last_failure.is_none() {
             activity.add_rotation(rotation, awaited_revisions);
             continue;
         }
@@ -77,10 +77,11 @@ pub(super) fn collect_causes(
             ..CauseItem::default()
         });
     }
-    let recent = state.rotations().values().rev().take_while(|rotation| now.since(rotation.started) <= RECENT_PERIOD);
-    for rotation in recent
-        .filter(|rotation| selector.is_empty() || matching_identity(state, selector, &rotation.credential).is_some())
-    {
+    let recent =
+        state.rotations().values().rev().take_while(|rotation| now.since(rotation.started) <= RECENT_PERIOD);
+    for rotation in recent.filter(|rotation| {
+        selector.is_empty() || matching_identity(state, selector, &rotation.credential).is_some()
+    }) {
         activity.settled += usize::from(rotation.stage == RotationStage::Settled);
         activity.aborted += usize::from(rotation.stage == RotationStage::Aborted);
     }
@@ -98,7 +99,8 @@ pub(super) fn collect_causes(
 
 impl RotationActivity {
     fn add_rotation(&mut self, rotation: &Rotation, awaited_revisions: &BTreeSet<u64>) {
-        let is_awaited = rotation.published_revision.is_some_and(|revision| awaited_revisions.contains(&revision));
+        let is_awaited =
+            rotation.published_revision.is_some_and(|revision| awaited_revisions.contains(&revision));
         if rotation.stage == RotationStage::Drain
             && !is_awaited
             && rotation.job_wait_until.is_none()
@@ -114,7 +116,7 @@ impl RotationActivity {
 
 impl<'a> RotationProblem<'a> {
     fn classify(rotation: &Rotation, target: &'a TargetName) -> Self {
-        match (&rotation.progress.retry.last, effective_stage(rotation)) {
+        match (&rotation.progress.retry.last_failure, effective_stage(rotation)) {
             (_, RotationStage::Drain) if rotation.stage == RotationStage::Quarantined => Self::OverlapExpired,
             (Some(_), RotationStage::Publish) => Self::Store(target),
             (Some(failure), _) => Self::Target(target, failure.class),
@@ -171,7 +173,7 @@ impl<'a> RotationProblem<'a> {
 }
 
 fn describe_failure(rotation: &Rotation, has_login: bool) -> String {
-    let reason = match &rotation.progress.retry.last {
+    let reason = match &rotation.progress.retry.last_failure {
         Some(failure) => failure.message.as_str(),
         None => rotation.history.last().map_or("", |last| last.note.as_str()),
     };
@@ -181,10 +183,13 @@ fn describe_failure(rotation: &Rotation, has_login: bool) -> String {
 
 /// Returns the stage that a rotation is in, or was in when it stopped.
 pub(crate) fn effective_stage(rotation: &Rotation) -> RotationStage {
-    if rotation.passed.contains(RotationStage::Rollback) {
+    if rotation.completed_stages.contains(RotationStage::Rollback) {
         return RotationStage::Rollback;
     }
-    let stage =
-        if rotation.stage == RotationStage::Quarantined { rotation.order.next_stage(rotation.passed) } else { rotation.stage };
+    let stage = if rotation.stage == RotationStage::Quarantined {
+        rotation.order.next_stage(rotation.completed_stages)
+    } else {
+        rotation.stage
+    };
     if stage == RotationStage::Uncertain { RotationStage::Install } else { stage }
 }

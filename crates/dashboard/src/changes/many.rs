@@ -247,8 +247,10 @@ fn start_batch(
     id: String,
 ) -> impl Future<Output = ()> {
     let (mut batches, caller) = (lock_batches(), request.caller.clone());
-    let existing =
-        batches.iter().find(|batch| batch.token == caller.token && batch.id == id).map(|batch| batch.report.clone());
+    let existing = batches
+        .iter()
+        .find(|batch| batch.token == caller.token && batch.id == id)
+        .map(|batch| batch.report.clone());
     let report = existing.unwrap_or_else(|| {
         let token = caller.token.clone();
         let task = tokio::spawn(AUTHENTICATED.scope(Ok(caller), run_batch(request, change, form, names)));
@@ -275,8 +277,9 @@ async fn run_batch(request: PageRequest, change: Change, form: FormData, names: 
                 calls.push(apply_change(&request, change, name, &form));
             }
             let outcomes = join_all(calls).await;
-            let is_cluster_unavailable =
-                outcomes.iter().all(|outcome| outcome.as_ref().is_err_and(|problem| problem.status().is_server_error()));
+            let is_cluster_unavailable = outcomes
+                .iter()
+                .all(|outcome| outcome.as_ref().is_err_and(|problem| problem.status().is_server_error()));
             results.extend(outcomes);
             // Stop early: without a leader, each remaining call would block for seconds.
             if is_cluster_unavailable {

@@ -26,7 +26,8 @@ pub(crate) fn is_offered(request: &PageRequest, state: &State, change: Change, n
 pub(crate) fn is_within_limits(request: &PageRequest, state: &State, change: Change, name: &str) -> bool {
     let token = state.tokens().get(&request.caller.token).filter(|token| !token.is_unlimited());
     token.is_none_or(|token| {
-        command_with_same_scope(change, name).is_none_or(|command| state.scope_violation(token, &command).is_none())
+        command_with_same_scope(change, name)
+            .is_none_or(|command| state.scope_violation(token, &command).is_none())
     })
 }
 
@@ -47,7 +48,9 @@ pub(super) fn refusal_reason(
     if !is_within_limits(request, state, change, name) {
         return Some("it is outside the limits of your token".to_owned());
     }
-    let allows = |rotation: &Rotation, event| transition(rotation.stage, event, rotation.order, rotation.passed).is_ok();
+    let allows = |rotation: &Rotation, event| {
+        transition(rotation.stage, event, rotation.order, rotation.completed_stages).is_ok()
+    };
     let schedule = || state.schedules().get(&name.parse().ok()?);
     let (is_blocked, reason) = match change {
         Change::Trigger => {

@@ -51,8 +51,10 @@ pub(super) async fn find_tenants(
     }
     scan_audit_log(request, state, move |state, _| {
         let permanent = state.credentials().values().map(|row| (&row.target, &row.identity));
-        let leased =
-            state.templates().values().flat_map(|row| row.identities.iter().map(|identity| (&row.target, identity)));
+        let leased = state
+            .templates()
+            .values()
+            .flat_map(|row| row.identities.iter().map(|identity| (&row.target, identity)));
         let mut found: BTreeMap<&TargetName, (BTreeSet<&str>, BTreeSet<&str>)> = BTreeMap::new();
         for (target, identity) in permanent.chain(leased).filter(|(target, _)| targets.contains(*target)) {
             let Some(identity) = state.identities().get(identity) else { continue };
@@ -87,8 +89,10 @@ pub(super) async fn render_context(
 ) -> Result<Markup, PageError> {
     let tenants = find_tenants(request, state, [grant.target.clone()].into()).await?.remove(&grant.target);
     let object = format!("target/{}/{}", grant.target, grant.role);
-    let privilege_finding =
-        state.findings().values().find(|finding| finding.kind == Kind::PrivilegeGrown && finding.object == object);
+    let privilege_finding = state
+        .findings()
+        .values()
+        .find(|finding| finding.kind == Kind::PrivilegeGrown && finding.object == object);
     Ok(html! {
         h2 { "What it opens" }
         dl id="opens" {

@@ -103,8 +103,10 @@ impl AuditIndex {
         };
         for block in missing.into_iter().take_while(|_| !should_stop()) {
             let first = block as u64 * BLOCK_SIZE;
-            let records =
-                state.audit().range(first..=first + BLOCK_SIZE - 1).filter(|record| is_by_person(state, record));
+            let records = state
+                .audit()
+                .range(first..=first + BLOCK_SIZE - 1)
+                .filter(|record| is_by_person(state, record));
             let mut keys: Vec<IndexKey> = records
                 .flat_map(|record| [index_key(parent_object(&record.object).as_ref()), index_key(record.at)])
                 .collect();

@@ -43,8 +43,10 @@ impl RelatedRecords {
     }
 
     pub(crate) fn contains(&self, record: &AuditRecord) -> bool {
-        let mut same_time =
-            self.indirect_records.range((record.at, String::new())..).take_while(|entry| entry.0 == record.at);
+        let mut same_time = self
+            .indirect_records
+            .range((record.at, String::new())..)
+            .take_while(|entry| entry.0 == record.at);
         self.objects.contains(parent_object(&record.object).as_ref())
             || same_time.any(|entry| entry.1 == record.object)
     }
@@ -101,7 +103,10 @@ impl RelatedRecords {
             self.indirect_records.insert((rotation.started, format!("schedule/{schedule}")));
         }
         let lifetime = rotation.started..=rotation.ended.unwrap_or(Time::MAX);
-        self.add_revocations(revocations_of(state, &rotation.credential).filter(|revocation| lifetime.contains(&revocation.at)));
+        self.add_revocations(
+            revocations_of(state, &rotation.credential)
+                .filter(|revocation| lifetime.contains(&revocation.at)),
+        );
     }
 
     fn add_revocations<'a>(&mut self, revocations: impl Iterator<Item = &'a Revocation>) {

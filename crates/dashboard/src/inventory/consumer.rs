@@ -28,7 +28,10 @@ enum AckStatus {
 impl AckStatus {
     /// As in the findings, only a required consumer can be overdue.
     fn for_event(consumer: &Consumer, event: &Event, now: Time) -> Self {
-        match (consumer.failed.contains_key(&event.revision), consumer.required && consumer.deadline(event) <= now) {
+        match (
+            consumer.failed.contains_key(&event.revision),
+            consumer.required && consumer.deadline(event) <= now,
+        ) {
             (true, _) => Self::Failed,
             (false, true) => Self::Overdue,
             (false, false) => Self::Pending,
@@ -46,7 +49,8 @@ impl AckStatus {
 
 /// Returns a badge if the consumer has failed on an event or is overdue with one.
 pub(super) fn render_problem_badge(state: &State, consumer: &Consumer, now: Time) -> Option<Markup> {
-    let worst = state.outstanding_events(consumer).map(|event| AckStatus::for_event(consumer, event, now)).min()?;
+    let worst =
+        state.outstanding_events(consumer).map(|event| AckStatus::for_event(consumer, event, now)).min()?;
     (worst != AckStatus::Pending).then(|| worst.badge())
 }
 
@@ -77,7 +81,8 @@ pub(super) fn render_details(request: &PageRequest, state: &State, consumer: &Co
             }
         }
     };
-    let waived: Vec<String> = consumer.waived.iter().rev().take(MAX_DETAIL_ROWS).map(u64::to_string).collect();
+    let waived: Vec<String> =
+        consumer.waived.iter().rev().take(MAX_DETAIL_ROWS).map(u64::to_string).collect();
     html! {
         dl id="facts" {
             dt { "Last answer" } dd { (render_time(consumer.last_answer.map_or(0, |at| at.0), request.now)) }

@@ -34,8 +34,11 @@ pub(super) async fn render_details(
     let name = credential.name.clone();
     let (recent, more) = search::scan_state(state, move |state| {
         let mut rotations = state.rotations().values().rev().filter(|rotation| rotation.credential == name);
-        let recent: Vec<v1::Rotation> =
-            rotations.by_ref().take(DEFAULT_ROWS).map(|rotation| api::document::rotation::to_wire(state, rotation)).collect();
+        let recent: Vec<v1::Rotation> = rotations
+            .by_ref()
+            .take(DEFAULT_ROWS)
+            .map(|rotation| api::document::rotation::to_wire(state, rotation))
+            .collect();
         (recent, rotations.count())
     })
     .await?;
@@ -53,11 +56,18 @@ pub(super) async fn render_details(
 }
 
 fn render_properties(request: &PageRequest, state: &State, credential: &Credential) -> Markup {
-    let (schedule, identity) = (state.schedule_of(&credential.name), state.identities().get(&credential.identity));
-    let workloads: BTreeSet<&str> =
-        credential.workloads.iter().chain(identity.map(|identity| &identity.workload)).map(String::as_str).collect();
-    let consumers =
-        state.consumers().values().filter(|consumer| consumer.subscription.covers_credential(&credential.name, &credential.target));
+    let (schedule, identity) =
+        (state.schedule_of(&credential.name), state.identities().get(&credential.identity));
+    let workloads: BTreeSet<&str> = credential
+        .workloads
+        .iter()
+        .chain(identity.map(|identity| &identity.workload))
+        .map(String::as_str)
+        .collect();
+    let consumers = state
+        .consumers()
+        .values()
+        .filter(|consumer| consumer.subscription.covers_credential(&credential.name, &credential.target));
     let consumers: Vec<_> = consumers.collect();
     let holds = state.active_holds().filter(|hold| match &hold.subject {
         RevocationSubject::Credential(name) | RevocationSubject::Version(name, _) => *name == credential.name,
@@ -103,8 +113,11 @@ fn render_versions(request: &PageRequest, state: &State, credential: &Credential
     let show_all = request.param("versions") == "all";
     let limit = if show_all { MAX_VERSIONS } else { DEFAULT_ROWS };
     let all = || state.versions_of(&credential.name).rev();
-    let shown: Vec<&Version> =
-        all().enumerate().filter(|(index, version)| *index < limit || version.state.is_live()).map(|(_, version)| version).collect();
+    let shown: Vec<&Version> = all()
+        .enumerate()
+        .filter(|(index, version)| *index < limit || version.state.is_live())
+        .map(|(_, version)| version)
+        .collect();
     let more = all().count() - shown.len();
     let rows = html! {
         @for version in &shown {

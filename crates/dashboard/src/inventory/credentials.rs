@@ -211,10 +211,12 @@ pub(super) fn render_status(state: &State, holds: &ActiveHolds<'_>, credential: 
 
 /// Renders the age of the current version as a bar, relative to the interval of its schedule.
 pub(super) fn render_age(state: &State, credential: &Credential, now: Time) -> Markup {
-    let version = credential.current.and_then(|number| state.versions().get(&(credential.name.clone(), number)));
+    let version =
+        credential.current.and_then(|number| state.versions().get(&(credential.name.clone(), number)));
     let Some(version) = version else { return html! { "–" } };
     let (age, schedule) = (now.since(version.created), state.schedule_of(&credential.name));
-    let Some((schedule, interval)) = schedule.and_then(|schedule| Some((schedule, schedule_interval(state, schedule, now)?)))
+    let Some((schedule, interval)) =
+        schedule.and_then(|schedule| Some((schedule, schedule_interval(state, schedule, now)?)))
     else {
         return html! { (round_down(age)) };
     };
@@ -234,7 +236,7 @@ pub(super) fn render_age(state: &State, credential: &Credential, now: Time) -> M
 
 /// Returns the longest of the schedule's upcoming gaps between rotations.
 fn schedule_interval(state: &State, schedule: &Schedule, now: Time) -> Option<Span> {
-    let after = |at: &Time| schedule.timing.next_after_with_rules(state.clock(), *at);
+    let after = |at: &Time| schedule.timing.next_after_with_rules(state.cron_rules(), *at);
     let start_times: Vec<Time> = std::iter::successors(after(&now), after).take(SAMPLED_GAPS + 1).collect();
     start_times.windows(2).map(|pair| pair[1].since(pair[0])).max().filter(|gap| gap.0 > 0)
 }
@@ -257,10 +259,13 @@ pub(super) fn render_next_rotation(schedule: Option<&Schedule>, now: Time) -> Ma
 
 fn render_consumer_count(state: &State, credential: &Credential) -> Markup {
     let rotation = credential.rotation.and_then(|id| state.rotations().get(&id));
-    let (required, pending) = rotation
-        .map_or((0, 0), |rotation| (state.required_consumers_of(rotation).count(), state.awaited_consumers(rotation).count()));
-    let subscribers =
-        state.consumers().values().filter(|consumer| consumer.subscription.covers_credential(&credential.name, &credential.target));
+    let (required, pending) = rotation.map_or((0, 0), |rotation| {
+        (state.required_consumers_of(rotation).count(), state.awaited_consumers(rotation).count())
+    });
+    let subscribers = state
+        .consumers()
+        .values()
+        .filter(|consumer| consumer.subscription.covers_credential(&credential.name, &credential.target));
     html! {
         @if required > 0 { (required - pending) " of " (required) " moved" }
         @else { @match subscribers.count() { 0 => "none", count => (count), } }

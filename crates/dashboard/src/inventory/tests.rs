@@ -148,7 +148,9 @@ async fn only_possible_changes_are_offered() {
     let path = "/ui/credentials/orders-a";
     assert!(fleet.read("operator", path).await.contains("/ui/do/trigger"));
     let limited = fleet.read("elsewhere", path).await;
-    assert!(["trigger", "pause", "revoke"].iter().all(|change| !limited.contains(&format!("/ui/do/{change}"))));
+    assert!(
+        ["trigger", "pause", "revoke"].iter().all(|change| !limited.contains(&format!("/ui/do/{change}")))
+    );
     let list = fleet.read("elsewhere", "/ui/credentials").await;
     assert!(list.contains("Select cart") && !list.contains("Select orders-a"));
     fleet.apply(TriggerSchedule { name: "orders-a".parse().unwrap() });
@@ -226,7 +228,7 @@ async fn a_consumer_page_lists_failed_events_before_overdue_ones() {
     fleet.apply(model::command::RecordDelivery { upto: [("gate".parse().unwrap(), 2)].into() });
     let receipt = Receipt::Failed { detail: "no space left".into() };
     let ack = ConsumerAck { consumer: "gate".parse().unwrap(), receipt, ranges: vec![(2, 2)] };
-    fleet.apply(AcknowledgeEvents { answers: vec![ack], instances: Vec::new() });
+    fleet.apply(AcknowledgeEvents { acks: vec![ack], instances: Vec::new() });
     fleet.node.cluster.advance(Span::minutes(10));
     let page = fleet.read("operator", "/ui/consumers/gate").await;
     let (_, rows) = page.split_once("id=\"event-2\"").unwrap();

@@ -49,7 +49,9 @@ async fn rotations_stopped_by_the_same_error_share_a_cause_and_a_bulk_retry() {
         assert!(overview.contains(expected), "{expected}: {overview}");
     }
     assert!(
-        overview.contains("1 cause needs a person") && overview.contains("<title>(1)") && !overview.contains("<b>token")
+        overview.contains("1 cause needs a person")
+            && overview.contains("<title>(1)")
+            && !overview.contains("<b>token")
     );
     assert!(fleet.read("operator", "/ui/targets/db").await.contains("60 rotations stopped"));
     assert!(!fleet.read("auditor", "/ui").await.contains("Try one"));
@@ -79,8 +81,8 @@ async fn a_consumer_that_failed_on_a_leak_is_listed_before_late_consumers() {
         receipt: Receipt::Failed { detail: "no space left on device".into() },
         ranges: vec![(revisions[0], revisions[0])],
     };
-    let answered = fleet.apply(AcknowledgeEvents { answers: vec![failed], instances: Vec::new() });
-    assert_eq!(answered, CommandEffect::Answered { refused: Vec::new() });
+    let answered = fleet.apply(AcknowledgeEvents { acks: vec![failed], instances: Vec::new() });
+    assert_eq!(answered, CommandEffect::Acknowledged { refused: Vec::new() });
     let early = fleet.read("operator", "/ui").await;
     assert!(
         early.contains("failed to act on a leak") && early.contains("119 consumers have events to answer")
@@ -96,7 +98,9 @@ async fn a_consumer_that_failed_on_a_leak_is_listed_before_late_consumers() {
         "1 rotation stopped",
     ];
     assert!(
-        order.map(|expected| overview.find(expected).unwrap_or_else(|| panic!("{expected}: {overview}"))).is_sorted()
+        order
+            .map(|expected| overview.find(expected).unwrap_or_else(|| panic!("{expected}: {overview}")))
+            .is_sorted()
     );
     assert!(!overview.contains("Resend events"), "resending is offered for consumers without a webhook");
     assert!(
@@ -147,7 +151,10 @@ async fn rotations_in_overlap_are_summarized_in_one_line() {
         }
     }
     let overview = fleet.read("operator", "/ui").await;
-    assert!(overview.contains("12 rotations</a> only wait") && !overview.contains("class=\"steps\""), "{overview}");
+    assert!(
+        overview.contains("12 rotations</a> only wait") && !overview.contains("class=\"steps\""),
+        "{overview}"
+    );
     assert!(fleet.read("operator", "/ui/rotations/rot-13").await.contains("No required consumer can say"));
 }
 
@@ -181,7 +188,10 @@ async fn a_rotation_that_waits_for_a_secret_has_no_field_to_paste_it_into() {
     let page = fleet.read("operator", "/ui/rotations/rot-1").await;
     assert!(page.contains("revolve rotation confirm rot-1 --evidence TICKET --secret-file FILE"), "{page}");
     assert!(!page.contains("/ui/do/confirm"));
-    assert!(!fleet.read("operator", "/ui").await.contains("rot-1/install"), "the overview links to a page that does not exist");
+    assert!(
+        !fleet.read("operator", "/ui").await.contains("rot-1/install"),
+        "the overview links to a page that does not exist"
+    );
 }
 
 #[tokio::test]
@@ -346,7 +356,8 @@ impl Fleet {
 
     fn quarantine_rotation(&self, name: &str) -> RotationId {
         let id = self.begin_rotation(name);
-        let failure = StepFailure { class: FailureClass::WrongCredential, message: EXPIRED_TOKEN_ERROR.into() };
+        let failure =
+            StepFailure { class: FailureClass::WrongCredential, message: EXPIRED_TOKEN_ERROR.into() };
         self.finish_step(id, Step::Install, StepOutcome::Failed { failure, retry_after: Span(0) });
         id
     }

@@ -87,7 +87,10 @@ fn render_shapes(report: &RevocationReport<'_>) -> (Markup, u64) {
     let groups = report.bar_groups();
     let ends = || groups.iter().flat_map(|(_, bars, _)| bars).map(|bar| bar.end);
     let now = ends().any(|end| end == BarEnd::Ongoing).then_some(report.now);
-    let outstanding = report.receipts.iter().filter(|receipt| receipt.progress.is_outstanding() && receipt.consumer.required);
+    let outstanding = report
+        .receipts
+        .iter()
+        .filter(|receipt| receipt.progress.is_outstanding() && receipt.consumer.required);
     let deadline = outstanding.map(|receipt| receipt.deadline).min();
     let last = ends().filter_map(end_time).chain(now).chain(deadline).max().unwrap_or(report.revocation.at);
     let axis = TimeAxis::spanning(report.revocation.at, last);

@@ -68,7 +68,9 @@ impl EnforcementTimes {
 
 impl AuditScan {
     fn advance(&mut self, state: &State, revocation: &Revocation) {
-        let (Some(first), Some(last)) = (revocation.revisions.iter().min(), revocation.revisions.iter().max()) else {
+        let (Some(first), Some(last)) =
+            (revocation.revisions.iter().min(), revocation.revisions.iter().max())
+        else {
             return;
         };
         for record in state.audit().range(self.next_sequence..).take(MAX_RECORDS_READ) {

@@ -54,12 +54,15 @@ fn find_revocations<'a>(
     owner_filter: Option<&BTreeSet<String>>,
 ) -> (Vec<&'a Revocation>, Option<RevocationId>) {
     let (mut revocations, mut last) = (Vec::new(), None);
-    for (scanned, (id, revocation)) in state.revocations().range((Bound::Unbounded, before)).rev().enumerate() {
+    for (scanned, (id, revocation)) in state.revocations().range((Bound::Unbounded, before)).rev().enumerate()
+    {
         if revocations.len() == MAX_ROWS || scanned == MAX_SCANNED {
             return (revocations, last);
         }
         if owner_filter.is_none()
-            || owners_of(state, &revocation.subject).iter().any(|owner| owners::is_selected(owner_filter, owner))
+            || owners_of(state, &revocation.subject)
+                .iter()
+                .any(|owner| owners::is_selected(owner_filter, owner))
         {
             revocations.push(revocation);
         }
@@ -68,7 +71,12 @@ fn find_revocations<'a>(
     (revocations, None)
 }
 
-fn render_row<'a>(state: &'a State, logins: &IdentityLogins<'a>, revocation: &'a Revocation, now: Time) -> Markup {
+fn render_row<'a>(
+    state: &'a State,
+    logins: &IdentityLogins<'a>,
+    revocation: &'a Revocation,
+    now: Time,
+) -> Markup {
     let proof = RevocationProof::build(state, logins, revocation);
     let receipts = receipts::collect_receipts(state, logins, revocation, now);
     html! {

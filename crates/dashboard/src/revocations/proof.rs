@@ -64,7 +64,9 @@ impl<'a> IdentityLogins<'a> {
             RevocationSubject::Grant(id) => state.grants().get(id).into_iter().collect(),
             RevocationSubject::Identity(name) => {
                 let leases = self.0.get(name).into_iter().flat_map(|(_, leases)| leases.iter().copied());
-                leases.filter(|lease| lease.ended.as_ref().is_some_and(|(_, at)| *at == revocation.at)).collect()
+                leases
+                    .filter(|lease| lease.ended.as_ref().is_some_and(|(_, at)| *at == revocation.at))
+                    .collect()
             }
             RevocationSubject::Credential(_)
             | RevocationSubject::Version(..)
@@ -102,7 +104,10 @@ impl<'a> RefusalCheck<'a> {
     }
 
     fn for_version(state: &'a State, version: &'a Version) -> Vec<Self> {
-        let target = state.credentials().get(&version.credential).map_or("its target", |credential| credential.target.as_str());
+        let target = state
+            .credentials()
+            .get(&version.credential)
+            .map_or("its target", |credential| credential.target.as_str());
         let target_check = || Self {
             version: Some(version),
             ..Self::at_target(format!("{}@{}", version.credential, version.number), target, version.refused)
@@ -145,23 +150,28 @@ pub(super) struct RevocationProof<'a> {
 
 impl<'a> RevocationProof<'a> {
     pub(super) fn build(state: &'a State, logins: &IdentityLogins<'a>, revocation: &'a Revocation) -> Self {
-        let (versions, grants) = (revoked_versions(state, logins, revocation), logins.grants(state, revocation));
-        let announced =
-            if matches!(revocation.subject, RevocationSubject::Grant(_)) { grants.len() } else { versions.len() };
+        let (versions, grants) =
+            (revoked_versions(state, logins, revocation), logins.grants(state, revocation));
+        let announced = if matches!(revocation.subject, RevocationSubject::Grant(_)) {
+            grants.len()
+        } else {
+            versions.len()
+        };
         let mut checks: Vec<_> =
             versions.into_iter().flat_map(|version| RefusalCheck::for_version(state, version)).collect();
         // A request that ended before its user was created has no login.
         let grants = grants.into_iter().filter(|grant| grant.principal.is_some());
-        checks.extend(
-            grants.map(|grant| RefusalCheck::at_target(grant.id.to_string(), grant.target.as_str(), grant.refused)),
-        );
+        checks.extend(grants.map(|grant| {
+            RefusalCheck::at_target(grant.id.to_string(), grant.target.as_str(), grant.refused_at)
+        }));
         checks.extend(state.password_evidence(revocation).into_iter().map(|evidence| RefusalCheck {
             place_status: Some(evidence.status),
             note: evidence.note,
             ..RefusalCheck::at_target(evidence.subject(), evidence.gate.as_str(), evidence.refused_at)
         }));
         checks.sort_by_key(RefusalCheck::is_refused);
-        let (tone, verdict) = compute_verdict(revocation, &checks, revocation.revisions.len().saturating_sub(announced));
+        let (tone, verdict) =
+            compute_verdict(revocation, &checks, revocation.revisions.len().saturating_sub(announced));
         Self { checks, tone, verdict }
     }
 
@@ -206,15 +216,23 @@ fn revoked_versions<'a>(
         }
     }
     if !pruned.is_empty() {
-        let all =
-            logins.credentials(state, &revocation.subject).into_iter().flat_map(|credential| state.versions_of(&credential.name));
-        found.extend(all.filter(|version| version.revoked_revision.is_some_and(|revision| pruned.contains(&revision))));
+        let all = logins
+            .credentials(state, &revocation.subject)
+            .into_iter()
+            .flat_map(|credential| state.versions_of(&credential.name));
+        found.extend(
+            all.filter(|version| version.revoked_revision.is_some_and(|revision| pruned.contains(&revision))),
+        );
     }
     found
 }
 
 /// `pruned_logins` is the number of logins whose records no longer exist.
-fn compute_verdict(revocation: &Revocation, checks: &[RefusalCheck<'_>], pruned_logins: usize) -> (Tone, String) {
+fn compute_verdict(
+    revocation: &Revocation,
+    checks: &[RefusalCheck<'_>],
+    pruned_logins: usize,
+) -> (Tone, String) {
     let is_proven = |check: &RefusalCheck<'_>| check.is_refused() && check.refused_at.is_some();
     let is_dead = pruned_logins == 0 && checks.iter().all(is_proven);
     let last_refused_at = checks.iter().filter_map(|check| check.refused_at).max().filter(|_| is_dead);
@@ -233,7 +251,8 @@ fn compute_verdict(revocation: &Revocation, checks: &[RefusalCheck<'_>], pruned_
         return (Tone::Plain, "on hold, not proven dead".to_owned());
     }
     let unrefused: Vec<_> = checks.iter().filter(|check| !check.is_refused()).collect();
-    let tone = if unrefused.iter().any(|check| check.status().0 == Tone::Bad) { Tone::Bad } else { Tone::Warn };
+    let tone =
+        if unrefused.iter().any(|check| check.status().0 == Tone::Bad) { Tone::Bad } else { Tone::Warn };
     let reason = match unrefused.as_slice() {
         [] if is_dead => return (Tone::Plain, "no login to end".to_owned()),
         [] if pruned_logins > 0 => format!("no record is left of {pruned_logins} of its logins"),

@@ -59,7 +59,11 @@ pub(super) fn collect_receipts<'a>(
     revocation: &Revocation,
     now: Time,
 ) -> Vec<ConsumerReceipt<'a>> {
-    let events: Vec<_> = revocation.revisions.iter().map(|revision_number| (*revision_number, state.events().get(revision_number))).collect();
+    let events: Vec<_> = revocation
+        .revisions
+        .iter()
+        .map(|revision_number| (*revision_number, state.events().get(revision_number)))
+        .collect();
     // For pruned events, the revocation's subject decides which consumers are affected. This matches the model's rule,
     // but is evaluated only once per consumer.
     let is_pruned = events.iter().any(|(_, event)| event.is_none());
@@ -70,7 +74,9 @@ pub(super) fn collect_receipts<'a>(
             subscription.all
                 || state.grants().get(id).is_some_and(|grant| subscription.targets.contains(&grant.target))
         } else {
-            credentials.iter().any(|credential| subscription.covers_credential(&credential.name, &credential.target))
+            credentials
+                .iter()
+                .any(|credential| subscription.covers_credential(&credential.name, &credential.target))
         };
         let applies_to_consumer = |(revision, event): &&(u64, Option<&Event>)| {
             event.map_or(is_subscribed && *revision > consumer.since, |event| consumer.is_recipient_of(event))

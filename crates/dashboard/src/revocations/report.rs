@@ -44,13 +44,20 @@ pub(super) enum BarEnd {
 }
 
 impl<'a> RevocationReport<'a> {
-    pub(super) fn build(state: &'a State, times: &EnforcementTimes, revocation: &'a Revocation, now: Time) -> Self {
+    pub(super) fn build(
+        state: &'a State,
+        times: &EnforcementTimes,
+        revocation: &'a Revocation,
+        now: Time,
+    ) -> Self {
         let logins = IdentityLogins::collect(state, &[revocation]);
         let mut proof = RevocationProof::build(state, &logins, revocation);
         proof.fill_refusal_times(state);
         let mut receipts = receipts::collect_receipts(state, &logins, revocation, now);
         times.fill_receipts(state, revocation, &mut receipts);
-        receipts.sort_by_key(|receipt| (receipt.progress, !receipt.consumer.required, Reverse(receipt.enforced_at)));
+        receipts.sort_by_key(|receipt| {
+            (receipt.progress, !receipt.consumer.required, Reverse(receipt.enforced_at))
+        });
         Self { revocation, now, proof, receipts }
     }
 
@@ -79,9 +86,11 @@ impl<'a> RevocationReport<'a> {
         for check in &self.proof.checks {
             places.entry(check.place).or_default().push(check);
         }
-        let rank =
-            |check: &RefusalCheck<'_>| (check.status().0 != Tone::Bad, check.is_refused(), check.refused_at.map(Reverse));
-        let worst = places.into_values().filter_map(|checks| checks.into_iter().min_by_key(|check| rank(check)));
+        let rank = |check: &RefusalCheck<'_>| {
+            (check.status().0 != Tone::Bad, check.is_refused(), check.refused_at.map(Reverse))
+        };
+        let worst =
+            places.into_values().filter_map(|checks| checks.into_iter().min_by_key(|check| rank(check)));
         let mut worst: Vec<_> = worst.collect();
         worst.sort_by_key(|check| rank(check));
         worst.into_iter().map(|check| self.place_bar(check)).collect()

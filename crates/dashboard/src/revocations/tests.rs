@@ -34,7 +34,9 @@ async fn the_title_says_dead_only_when_every_place_refuses() {
         (PlaceStatus::CannotBeAsked, "app: not proven dead (db-2 cannot be asked)"),
     ] {
         let site = RevocationFixture::revoked(0, ReasonCode::KeyCompromise, "leaked");
-        assert!(site.read(TEXT_REPORT_URL).await.starts_with("app: not proven dead (no refusal seen at db)\n"));
+        assert!(
+            site.read(TEXT_REPORT_URL).await.starts_with("app: not proven dead (no refusal seen at db)\n")
+        );
         site.node.cluster.advance(Span(9_500));
         site.finish_probe(&[("db-1", PlaceStatus::Refused), ("db-2", second)]);
         let report = site.read(TEXT_REPORT_URL).await;
@@ -206,12 +208,15 @@ impl RevocationFixture {
     fn finish_probe(&self, places: &[(&str, PlaceStatus)]) {
         let observation = |(place, found): &(&str, PlaceStatus)| VersionObservation {
             version: 1,
-            at: PlaceObservation { place: (*place).to_owned(), found: *found, note: String::new() },
+            observation: PlaceObservation { place: (*place).to_owned(), found: *found, note: String::new() },
         };
-        let probe_outcome = StepOutcome::Seen { note: String::new(), places: places.iter().map(observation).collect() };
+        let probe_outcome =
+            StepOutcome::Observed { note: String::new(), places: places.iter().map(observation).collect() };
         let done = || StepOutcome::Done { note: String::new() };
         let job = Job::Rotation(RotationId(1));
-        for (step, outcome) in [(Step::Retire, done()), (Step::Sever, done()), (Step::ProveRefused, probe_outcome)] {
+        for (step, outcome) in
+            [(Step::Retire, done()), (Step::Sever, done()), (Step::ProveRefused, probe_outcome)]
+        {
             let CommandEffect::Begun { fence } =
                 self.apply(BeginAttempt { job, step, node: NodeId(1), measured: None })
             else {
@@ -229,7 +234,7 @@ impl RevocationFixture {
     fn acknowledge(&self, consumer: &str, receipt: Receipt) {
         let ack =
             ConsumerAck { consumer: consumer.parse().unwrap(), receipt, ranges: vec![(1, self.revision())] };
-        self.apply(AcknowledgeEvents { answers: vec![ack], instances: Vec::new() });
+        self.apply(AcknowledgeEvents { acks: vec![ack], instances: Vec::new() });
     }
 
     fn revision(&self) -> u64 {

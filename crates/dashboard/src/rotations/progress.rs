@@ -44,15 +44,19 @@ pub(crate) fn render_steps(rotation: &Rotation) -> Markup {
         RotationOrder::RevokeOnly => &[RETIRE_STEPS],
     };
     let mut steps = parts.concat();
-    let is_rolling_back = rotation.passed.contains(RotationStage::Rollback);
+    let is_rolling_back = rotation.completed_stages.contains(RotationStage::Rollback);
     if is_rolling_back {
         steps.retain(|(stage, _)| {
-            rotation.passed.contains(*stage) && CREATE_STEPS.iter().any(|(create_stage, _)| create_stage == stage)
+            rotation.completed_stages.contains(*stage)
+                && CREATE_STEPS.iter().any(|(create_stage, _)| create_stage == stage)
         });
         steps.extend(ROLLBACK_STEPS);
     }
     let current = (!rotation.stage.is_terminal()).then(|| effective_stage(rotation));
-    let marker = match (rotation.stage == RotationStage::Quarantined, rotation.progress.retry.last.is_some()) {
+    let marker = match (
+        rotation.stage == RotationStage::Quarantined,
+        rotation.progress.retry.last_failure.is_some(),
+    ) {
         (true, _) => ("is-stopped", "stopped here"),
         (false, true) => ("is-failing", "failing"),
         (false, false) => ("is-current", "now"),
@@ -61,7 +65,7 @@ pub(crate) fn render_steps(rotation: &Rotation) -> Markup {
         ol.steps aria-label="Progress" {
             @for (stage, text) in steps {
                 @let is_current = current == Some(stage);
-                @let is_completed = !is_current && rotation.passed.contains(stage);
+                @let is_completed = !is_current && rotation.completed_stages.contains(stage);
                 li class=[is_current.then_some(marker.0).or(is_completed.then_some("passed"))] aria-current=[is_current.then_some("step")] {
                     @if is_completed { span aria-hidden="true" { "✓ " } }
                     (stage.as_str())
@@ -80,7 +84,8 @@ pub(crate) fn render_wait_reasons(request: &PageRequest, state: &State, rotation
     let awaited: Vec<_> = if is_draining { state.awaited_consumers(rotation).collect() } else { Vec::new() };
     let jobs: Vec<_> = state.jobs_awaited_by(rotation).take(MAX_NAMES).collect();
     let jobs = jobs.into_iter().map(|job| api::document::consumer_job::to_wire(state, job));
-    let wait_deadline = rotation.job_wait_until.max(rotation.drain_until.filter(|_| rotation.stage == RotationStage::Drain));
+    let wait_deadline =
+        rotation.job_wait_until.max(rotation.drain_until.filter(|_| rotation.stage == RotationStage::Drain));
     html! {
         @if !awaited.is_empty() {
             p {

@@ -163,10 +163,8 @@ impl<'a> JoinedTables<'a> {
                 state.identities().values().filter(|row| filter.matches_owner_and_environment(row))
             {
                 let (words_in_fields, label_words) = filter.words_in_identity(state, identity);
-                matches.insert(
-                    identity.name.as_str(),
-                    IdentityMatch { identity, words_in_fields, label_words },
-                );
+                matches
+                    .insert(identity.name.as_str(), IdentityMatch { identity, words_in_fields, label_words });
             }
             matches
         });
@@ -202,12 +200,14 @@ impl<'a> JoinedTables<'a> {
             SortColumn::Name => SortKey::Number(0),
             SortColumn::State => SortKey::Number(self.holds.credential_health(self.state, credential) as u64),
             SortColumn::Age => {
-                let version =
-                    credential.current.and_then(|number| self.state.versions().get(&(credential.name.clone(), number)));
+                let version = credential
+                    .current
+                    .and_then(|number| self.state.versions().get(&(credential.name.clone(), number)));
                 SortKey::Number(version.map_or(u64::MAX, |version| version.created.0))
             }
             SortColumn::Next => {
-                let next = self.schedules.get(credential.name.as_str()).and_then(|schedule| schedule.fires_at());
+                let next =
+                    self.schedules.get(credential.name.as_str()).and_then(|schedule| schedule.fires_at());
                 SortKey::Number(next.map_or(u64::MAX, |at| at.0))
             }
             SortColumn::Owner => SortKey::Text(owner),
@@ -221,8 +221,8 @@ impl<'a> JoinedTables<'a> {
         credential: &Credential,
         identity_match: &IdentityMatch<'_>,
     ) -> bool {
-        let mut found =
-            identity_match.words_in_fields | filter.words_in_field(SearchField::Name, credential.name.as_str());
+        let mut found = identity_match.words_in_fields
+            | filter.words_in_field(SearchField::Name, credential.name.as_str());
         if filter.has_all_words(found) {
             return true;
         }
@@ -252,7 +252,9 @@ impl<'a> JoinedTables<'a> {
             "rotating" => credential.rotation.is_some(),
             "stopped" => self.holds.credential_health(self.state, credential) == CredentialHealth::Stopped,
             "on hold" => self.holds.covers(credential),
-            "paused" => self.schedules.get(credential.name.as_str()).is_some_and(|schedule| schedule.paused.is_some()),
+            "paused" => {
+                self.schedules.get(credential.name.as_str()).is_some_and(|schedule| schedule.paused.is_some())
+            }
             "without a value" => credential.current.is_none(),
             "without a schedule" => !self.schedules.contains_key(credential.name.as_str()),
             _ => true,
@@ -284,7 +286,7 @@ impl<'a> ActiveHolds<'a> {
     pub(crate) fn credential_health(&self, state: &State, credential: &Credential) -> CredentialHealth {
         match credential.rotation.and_then(|id| state.rotations().get(&id)) {
             Some(rotation) if rotation.stage == RotationStage::Quarantined => CredentialHealth::Stopped,
-            Some(rotation) if rotation.progress.retry.last.is_some() => CredentialHealth::Failing,
+            Some(rotation) if rotation.progress.retry.last_failure.is_some() => CredentialHealth::Failing,
             Some(rotation) if state.pending_manual_step(Job::Rotation(rotation.id)).is_some() => {
                 CredentialHealth::WaitsForPerson
             }
@@ -296,6 +298,7 @@ impl<'a> ActiveHolds<'a> {
     }
 
     fn covers(&self, credential: &Credential) -> bool {
-        self.credentials.contains(credential.name.as_str()) || self.identities.contains(credential.identity.as_str())
+        self.credentials.contains(credential.name.as_str())
+            || self.identities.contains(credential.identity.as_str())
     }
 }

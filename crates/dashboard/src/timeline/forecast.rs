@@ -179,7 +179,9 @@ impl RotationCalendar {
             list.rows.sort_by_key(|entry| entry.first_start);
             list.rows.truncate(MAX_LIST_ROWS);
         }
-        self.deferred.rows.sort_by_key(|entry| entry.deferral.as_ref().map(|deferral| (!deferral.is_late, deferral.due)));
+        self.deferred
+            .rows
+            .sort_by_key(|entry| entry.deferral.as_ref().map(|deferral| (!deferral.is_late, deferral.due)));
         self.deferred.rows.truncate(MAX_LIST_ROWS);
     }
 
@@ -220,7 +222,8 @@ struct ScheduleCounts<'a> {
 impl ScheduleCounts<'_> {
     fn mark_freezes(&mut self, state: &State, columns: CalendarColumns, now: Time) {
         for freeze in state.freezes().values() {
-            let mut periods = freeze.periods_from(now).filter(|period| period.start < columns.end()).peekable();
+            let mut periods =
+                freeze.periods_from(now).filter(|period| period.start < columns.end()).peekable();
             if periods.peek().is_some() && state.freeze_applies_to(freeze, &self.schedule.credential) {
                 for period in periods {
                     for (column, cell) in self.cells.iter_mut().enumerate() {
@@ -242,7 +245,8 @@ fn group_by_target<'a>(
     for schedule in state.schedules().values().filter(|row| row.next.is_some_and(|next| next < columns.end()))
     {
         let Some(credential) = state.credentials().get(&schedule.credential) else { continue };
-        let owner = state.identities().get(&credential.identity).map_or("", |identity| identity.owner.as_str());
+        let owner =
+            state.identities().get(&credential.identity).map_or("", |identity| identity.owner.as_str());
         let target = &credential.target;
         let lane = if query.by_owner { owner } else { target.as_str() };
         targets.entry(target).or_default().push(ScheduleCounts {
@@ -340,12 +344,18 @@ impl ForecastSimulation<'_> {
     /// Returns `false`, without counting, for any other schedule.
     fn count_interval(&self, tally: &mut TargetTally<'_, '_>, index: usize, budget: &mut usize) -> bool {
         let schedule = tally.rows[index].schedule;
-        let (Timing::Every { period, .. }, Some(first)) = (&schedule.timing, schedule.fires_at()) else { return false };
-        if *period == Span(0) || schedule.active_deferral().is_some() || self.state.may_defer(schedule, self.now) {
+        let (Timing::Every { period, .. }, Some(first)) = (&schedule.timing, schedule.fires_at()) else {
+            return false;
+        };
+        if *period == Span(0)
+            || schedule.active_deferral().is_some()
+            || self.state.may_defer(schedule, self.now)
+        {
             return false;
         }
         let (first, offset) = (first.max(self.now), jitter(schedule.name.as_str(), schedule.jitter));
-        let second = schedule.timing.next_after_with_rules(self.clock, Time(first.0.saturating_sub(offset.0)));
+        let second =
+            schedule.timing.next_after_with_rules(self.clock, Time(first.0.saturating_sub(offset.0)));
         let later = successors(second.map(|due| due.plus(offset)), |at| Some(at.plus(*period)));
         let mut starts = [first].into_iter().chain(later).take_while(|at| *at < self.until);
         for at in starts.by_ref().take(MIN_COUNTED_ROTATIONS.max(*budget)) {
@@ -395,8 +405,11 @@ impl ForecastSimulation<'_> {
                 tally.record_planned(*index, rotation);
             }
         }
-        let truncated: BTreeSet<usize> =
-            found.into_values().filter(|(_, count)| *count == max_per_schedule).map(|(index, _)| index).collect();
+        let truncated: BTreeSet<usize> = found
+            .into_values()
+            .filter(|(_, count)| *count == max_per_schedule)
+            .map(|(index, _)| index)
+            .collect();
         (truncated.into_iter().collect(), planned.len())
     }
 }

@@ -70,13 +70,7 @@ impl CalendarQuery {
             }
         };
         let (by_owner, lane) = (request.param("by") == "owner", request.param("lane").to_owned());
-        Ok(Self {
-            period,
-            by_owner,
-            owners: owners::selected_owners(request, state),
-            selected_column,
-            lane,
-        })
+        Ok(Self { period, by_owner, owners: owners::selected_owners(request, state), selected_column, lane })
     }
 
     pub(super) fn columns(&self, now: Time) -> CalendarColumns {

@@ -126,7 +126,9 @@ async fn a_cell_opens_to_its_rotations_and_shows_freezes_and_windows() {
         assert!(busy.contains(shown), "{shown} in {busy}");
     }
     assert!(frozen.contains("Moved rotations") && !frozen.contains("Credentials that rotate"), "{frozen}");
-    assert!(read_when_ready(&node, "/ui/timeline?span=week&owner=team-orders&by=owner").await.contains("app-0"));
+    assert!(
+        read_when_ready(&node, "/ui/timeline?span=week&owner=team-orders&by=owner").await.contains("app-0")
+    );
     assert!(read_when_ready(&node, "/ui/timeline?span=week&owner=others").await.contains("No rotations"));
     for at in ["soon", "18446744073709551615"] {
         let response = get(&router(&node.dashboard), &format!("/ui/timeline?at={at}"), &cookie(&node)).await;

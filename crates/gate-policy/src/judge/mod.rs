@@ -142,7 +142,9 @@ impl AccessRules {
             Ok(policy_check) if policy_check.policies.governs(action) => {
                 let read_attributes =
                     self.attributes_read.get_or_compute(session, || policy_check.attributes_read(action));
-                read_attributes.is_none_or(|read_attributes| read_attributes.iter().any(|attribute| attributes.contains(attribute)))
+                read_attributes.is_none_or(|read_attributes| {
+                    read_attributes.iter().any(|attribute| attributes.contains(attribute))
+                })
             }
             // Every request is allowed, or every request is refused.
             Ok(_) | Err(_) => false,
@@ -152,8 +154,9 @@ impl AccessRules {
     /// Whether to list a tool, prompt or resource. False only if it is refused for all arguments, even with approval.
     #[must_use]
     pub fn may_list(&self, caller: &Caller, method: &str, name: &str, now_ms: u64) -> bool {
-        let may_allow =
-            |approved| self.policy_check(caller, approved, now_ms).is_ok_and(|check| check.may_allow(method, name));
+        let may_allow = |approved| {
+            self.policy_check(caller, approved, now_ms).is_ok_and(|check| check.may_allow(method, name))
+        };
         may_allow(false) || may_allow(true)
     }
 
@@ -185,8 +188,11 @@ impl AccessRules {
             let remedy = "see why with `revolve revocation list`";
             return Err(Refusal::new(RefusalCause::Ended, format!("identity `{name}` is locked"), remedy));
         }
-        let is_governed =
-            || [Action::Execute, Action::Request, Action::Call].into_iter().any(|action| policies.governs(action));
+        let is_governed = || {
+            [Action::Execute, Action::Request, Action::Call]
+                .into_iter()
+                .any(|action| policies.governs(action))
+        };
         if identity.is_none() && is_governed() {
             let message = format!("the gate has not yet received identity `{name}` from the cluster");
             return Err(Refusal::new(RefusalCause::Unavailable, message, "try again"));

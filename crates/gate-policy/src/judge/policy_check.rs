@@ -27,8 +27,9 @@ impl PolicyCheck<'_> {
         match *request {
             GateRequest::Query(statement, database) => self.authorize_sql(statement, database),
             GateRequest::Http { method, path } => {
-                let denial = self
-                    .find_denial(Action::Request, |context| (context.method, context.path) = (method.into(), path.into()))?;
+                let denial = self.find_denial(Action::Request, |context| {
+                    (context.method, context.path) = (method.into(), path.into())
+                })?;
                 let subject = || {
                     format!(
                         "this `{}` of {}",
@@ -40,7 +41,8 @@ impl PolicyCheck<'_> {
             }
             GateRequest::Mcp { method, name, arguments, sql, database } => {
                 let denial = self.find_denial(Action::Call, |context| {
-                    (context.method, context.tool, context.arguments) = (method.into(), name.into(), arguments.clone());
+                    (context.method, context.tool, context.arguments) =
+                        (method.into(), name.into(), arguments.clone());
                 })?;
                 if let Some(denial) = denial {
                     return Err(denial_to_refusal(
@@ -59,8 +61,9 @@ impl PolicyCheck<'_> {
         if !self.policies.governs(Action::Call) {
             return true;
         }
-        let request =
-            self.policy_request(Action::Call, |context| (context.method, context.tool) = (method.into(), name.into()));
+        let request = self.policy_request(Action::Call, |context| {
+            (context.method, context.tool) = (method.into(), name.into())
+        });
         // If evaluation fails, the call is refused, and that refusal reports the error.
         self.policies.may_allow(&request).unwrap_or(false)
     }
@@ -135,8 +138,12 @@ impl PolicyCheck<'_> {
     ) -> Vec<&'s str> {
         type Narrow = fn(&mut PolicyContext, Option<&str>);
         let filters: [(&BTreeSet<String>, Narrow); 3] = [
-            (&statement.functions, |context, only_name| context.functions.retain(|name| Some(name.as_str()) == only_name)),
-            (&statement.columns, |context, only_name| context.columns.retain(|name| Some(name.as_str()) == only_name)),
+            (&statement.functions, |context, only_name| {
+                context.functions.retain(|name| Some(name.as_str()) == only_name)
+            }),
+            (&statement.columns, |context, only_name| {
+                context.columns.retain(|name| Some(name.as_str()) == only_name)
+            }),
             (&statement.tables, |context, only_name| {
                 context.tables.retain(|name| Some(name.as_str()) == only_name);
                 context.writes.retain(|name| Some(name.as_str()) == only_name);
@@ -153,7 +160,8 @@ impl PolicyCheck<'_> {
             };
             if !names.is_empty() && is_allowed_with(None) {
                 let candidates = names.iter().take(MAX_NAMES_TESTED).map(String::as_str);
-                let matching_names: Vec<&str> = candidates.filter(|name| !is_allowed_with(Some(name))).collect();
+                let matching_names: Vec<&str> =
+                    candidates.filter(|name| !is_allowed_with(Some(name))).collect();
                 if !matching_names.is_empty() {
                     return matching_names;
                 }

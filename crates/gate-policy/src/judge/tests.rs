@@ -127,13 +127,21 @@ fn a_call_needs_approval_only_if_approval_would_allow_it() {
             sql: &sql,
             database: "shop",
         };
-        rules.authorize(1, &caller(), &request, approved, NIGHT_MS).map_err(|refusal| (refusal.cause, refusal.message))
+        rules
+            .authorize(1, &caller(), &request, approved, NIGHT_MS)
+            .map_err(|refusal| (refusal.cause, refusal.message))
     };
     let approval_message = "policy `p0` forbids this `tools/call sql` unless a person approves it";
-    assert_eq!(call("sql", "shop.orders", false), Err((RefusalCause::NeedsApproval, approval_message.to_owned())));
+    assert_eq!(
+        call("sql", "shop.orders", false),
+        Err((RefusalCause::NeedsApproval, approval_message.to_owned()))
+    );
     assert_eq!(call("sql", "shop.orders", true), Ok(()));
     let forbidden_message = "policy `p1` forbids this `select` with shop.customers";
-    assert_eq!(call("sql", "shop.customers", false), Err((RefusalCause::Forbidden, forbidden_message.to_owned())));
+    assert_eq!(
+        call("sql", "shop.customers", false),
+        Err((RefusalCause::Forbidden, forbidden_message.to_owned()))
+    );
     assert_eq!(call("other", "shop.refunds", false).unwrap_err().0, RefusalCause::NeedsApproval);
     assert_eq!(query(&rules, select(&["shop.refunds"])).unwrap_err().cause, RefusalCause::Forbidden);
 }

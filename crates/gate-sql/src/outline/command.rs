@@ -39,7 +39,9 @@ impl OutlineBuilder {
             K::ExecuteStmt | K::FetchStmt => self.visit_execute_or_fetch(node, scope),
             K::ExplainStmt => {
                 self.add_kind("explain");
-                for statement in node.child(K::ExplainableStmt).into_iter().flat_map(|explained| &explained.children) {
+                for statement in
+                    node.child(K::ExplainableStmt).into_iter().flat_map(|explained| &explained.children)
+                {
                     self.visit_statement(statement, scope);
                 }
             }
@@ -161,7 +163,8 @@ impl OutlineBuilder {
         };
         let is_written = node.child(K::copy_from).is_some_and(|direction| direction.has_child(K::FROM));
         self.add_kind(if is_written { "insert" } else { "select" });
-        let columns = node.child(K::opt_column_list).map(|list| list.find_all(K::columnElem)).unwrap_or_default();
+        let columns =
+            node.child(K::opt_column_list).map(|list| list.find_all(K::columnElem)).unwrap_or_default();
         let first_mention = self.outline.mentions.len();
         let table = self.add_mention(&name);
         (table.is_written, table.uses_all_columns) = (is_written, columns.is_empty());
@@ -207,7 +210,8 @@ impl OutlineBuilder {
         if self.outline.mentions.len() == first_mention {
             self.mark_opaque(UNNAMED_TABLES);
         }
-        let cascades = node.find_all(K::opt_drop_behavior).iter().any(|behavior| behavior.has_child(K::CASCADE));
+        let cascades =
+            node.find_all(K::opt_drop_behavior).iter().any(|behavior| behavior.has_child(K::CASCADE));
         self.mentions_from(first_mention).for_each(|mention| mention.cascades = cascades);
         self.visit_sequence_options(node);
     }
@@ -238,7 +242,8 @@ impl OutlineBuilder {
     }
 
     fn visit_drop_or_comment(&mut self, node: &SyntaxNode) {
-        let cascades = node.child(K::opt_drop_behavior).is_some_and(|behavior| behavior.has_child(K::CASCADE));
+        let cascades =
+            node.child(K::opt_drop_behavior).is_some_and(|behavior| behavior.has_child(K::CASCADE));
         let affects_table = match node.child(K::object_type_any_name) {
             Some(object_type) => {
                 [K::TABLE, K::VIEW, K::SEQUENCE, K::INDEX].into_iter().any(|kind| object_type.has_child(kind))
@@ -250,7 +255,9 @@ impl OutlineBuilder {
         };
         if !affects_table {
             // Dropping an extension also drops its tables.
-            if cascades || node.child(K::drop_type_name).is_some_and(|type_name| !type_name.has_child(K::SCHEMA)) {
+            if cascades
+                || node.child(K::drop_type_name).is_some_and(|type_name| !type_name.has_child(K::SCHEMA))
+            {
                 self.mark_opaque(UNNAMED_TABLES);
             }
             return;

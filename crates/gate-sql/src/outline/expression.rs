@@ -78,14 +78,16 @@ impl OutlineBuilder {
     }
 
     fn visit_call(&mut self, node: &SyntaxNode) {
-        let name = node.child(K::func_name).and_then(|func_name| func_name.name_parts().pop()).unwrap_or_default();
+        let name =
+            node.child(K::func_name).and_then(|func_name| func_name.name_parts().pop()).unwrap_or_default();
         self.outline.functions.insert(name.to_owned());
         if name != "set_config" {
             return;
         }
         self.add_kind("session");
         let mut arguments = node.tokens().skip_while(|token| token.kind != K::LParen).skip(1);
-        let setting = arguments.next().filter(|token| token.kind == K::SCONST && token.value != STRING_PLACEHOLDER);
+        let setting =
+            arguments.next().filter(|token| token.kind == K::SCONST && token.value != STRING_PLACEHOLDER);
         match setting.filter(|_| arguments.next().is_some_and(|token| token.kind == K::Comma)) {
             Some(setting) => self.check_setting(setting.value.trim_matches('\''), None),
             None => self.mark_opaque_if_untracked(
@@ -98,7 +100,9 @@ impl OutlineBuilder {
     pub(super) fn check_setting(&mut self, setting: &str, value: Option<&str>) {
         let value = value.unwrap_or_default().trim_matches('\'');
         for (name, values) in LEXICAL_SETTINGS {
-            if name.eq_ignore_ascii_case(setting) && !values.iter().any(|allowed| allowed.eq_ignore_ascii_case(value)) {
+            if name.eq_ignore_ascii_case(setting)
+                && !values.iter().any(|allowed| allowed.eq_ignore_ascii_case(value))
+            {
                 self.mark_opaque_if_untracked(&format!(
                     "it may change `{name}`, and with it how later texts are read"
                 ));

@@ -70,8 +70,10 @@ impl OutlineBuilder {
         let names: Vec<&str> =
             item.find_all(K::qualified_name).into_iter().map(SyntaxNode::first_word).collect();
         let sources = self.outline.scopes[first_scope..].iter().flat_map(|scope| &scope.sources);
-        let locked_mentions: Vec<_> =
-            sources.filter(|source| names.contains(&source.name.as_str())).map(|source| source.mentions.clone()).collect();
+        let locked_mentions: Vec<_> = sources
+            .filter(|source| names.contains(&source.name.as_str()))
+            .map(|source| source.mentions.clone())
+            .collect();
         if locked_mentions.is_empty() || locked_mentions.iter().any(std::ops::Range::is_empty) {
             self.mentions_from(first_mention).for_each(|mention| mention.is_written = true);
         }
@@ -91,7 +93,8 @@ impl OutlineBuilder {
         let is_alias = |child: &&SyntaxNode| {
             matches!(child.kind, K::alias_clause | K::opt_alias_clause | K::func_alias_clause)
         };
-        let alias = node.children.iter().find(is_alias).map(|clause| clause.child(K::alias_clause).unwrap_or(clause));
+        let alias =
+            node.children.iter().find(is_alias).map(|clause| clause.child(K::alias_clause).unwrap_or(clause));
         let name = alias.and_then(|alias| alias.child(K::ColId)).map(SyntaxNode::first_word);
         let column_aliases =
             alias.and_then(|alias| alias.child(K::name_list)).map(SyntaxNode::name_parts).unwrap_or_default();
@@ -100,13 +103,15 @@ impl OutlineBuilder {
             match child.kind {
                 K::relation_expr => {
                     self.visit_table(child, name, scope);
-                    self.mentions_from(first_mention).for_each(|mention| mention.renamed_columns = column_aliases.len());
+                    self.mentions_from(first_mention)
+                        .for_each(|mention| mention.renamed_columns = column_aliases.len());
                 }
                 K::joined_table => {
                     self.visit_join(child, scope);
                     if let Some(name) = name {
                         self.add_source(scope, name, first_mention);
-                        self.mentions_from(first_mention).for_each(|mention| mention.uses_all_columns |= !column_aliases.is_empty());
+                        self.mentions_from(first_mention)
+                            .for_each(|mention| mention.uses_all_columns |= !column_aliases.is_empty());
                     }
                 }
                 K::select_with_parens | K::func_table | K::xmltable | K::json_table => {

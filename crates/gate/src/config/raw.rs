@@ -103,7 +103,8 @@ impl RawListener {
                 if other.name == name {
                     return Err(invalid(ListenerConfigError::DuplicateName));
                 }
-                if listener.listen.is_some_and(|address| address.port() != 0 && other.listen == Some(address)) {
+                if listener.listen.is_some_and(|address| address.port() != 0 && other.listen == Some(address))
+                {
                     return Err(invalid(ListenerConfigError::DuplicateAddress { other: other.name.clone() }));
                 }
             }

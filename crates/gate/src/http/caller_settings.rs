@@ -213,7 +213,8 @@ impl OAuthSettings {
     /// Splits the resource URL where the well-known path is inserted (RFC 9728, section 3.1).
     fn origin_and_path(&self) -> (&str, &str) {
         let third_slash = self.resource.match_indices('/').nth(2);
-        let (origin, path) = self.resource.split_at(third_slash.map_or(self.resource.len(), |(index, _)| index));
+        let (origin, path) =
+            self.resource.split_at(third_slash.map_or(self.resource.len(), |(index, _)| index));
         (origin, if path == "/" { "" } else { path })
     }
 }
@@ -284,7 +285,8 @@ mod tests {
     #[test]
     fn the_challenge_names_where_the_metadata_is_served() {
         for (resource, path) in [("https://gate.example/mcp", "/mcp"), ("https://gate.example/", "")] {
-            let settings = parse_settings(json!({"oauth": {"resource": resource, "issuers": ["https://id.example"]}}));
+            let settings =
+                parse_settings(json!({"oauth": {"resource": resource, "issuers": ["https://id.example"]}}));
             let challenge = settings.auth_challenge(&CallerAuth::Identities { identities: Vec::new() }, None);
             let named = format!("resource_metadata=\"https://gate.example{METADATA_PATH}{path}\"");
             assert!(challenge.to_str().unwrap().ends_with(&named), "{challenge:?}");
@@ -298,8 +300,9 @@ mod tests {
     #[test]
     fn a_jwt_needs_the_resource_as_its_audience_and_every_scope() {
         let resource = "https://gate.example/mcp";
-        let settings =
-            parse_settings(json!({"oauth": {"resource": resource, "issuers": [], "scopes": ["tools", "read"]}}));
+        let settings = parse_settings(
+            json!({"oauth": {"resource": resource, "issuers": [], "scopes": ["tools", "read"]}}),
+        );
         for (claims, expected) in [
             (json!({"aud": resource, "scope": "read more tools"}), None),
             (json!({"aud": ["revolve", "https://gate.example/mcp/"], "scp": ["tools", "read"]}), None),

@@ -198,7 +198,8 @@ impl HttpConnection {
         if let CallerProof::Token(token) = &proof {
             self.caller_settings.check_token(token.expose_secret()).map_err(refuse_token)?;
         }
-        let request_info = RequestInfo { origin: self.origin(request.headers()), names_task: !task.is_empty() };
+        let request_info =
+            RequestInfo { origin: self.origin(request.headers()), names_task: !task.is_empty() };
         request.extensions_mut().insert(request_info);
         let admitted = self.listener_handle.admit(proof, &task, self.peer_address, SESSION_LINGER).await;
         admitted.map_err(|refusal| {
@@ -221,7 +222,8 @@ impl HttpConnection {
     fn refusal_response(&self, refusal: &Refusal, token_error: Option<&str>) -> Box<Response<HttpBody>> {
         let mut response = refusal_response(refusal);
         if refusal.cause == RefusalCause::Unauthenticated || token_error.is_some() {
-            let challenge = self.caller_settings.auth_challenge(&self.listener_handle.listener().callers, token_error);
+            let challenge =
+                self.caller_settings.auth_challenge(&self.listener_handle.listener().callers, token_error);
             response.headers_mut().insert(header::WWW_AUTHENTICATE, challenge);
         }
         Box::new(response)
@@ -250,7 +252,9 @@ impl AsyncWrite for WriteTimeout {
             self.stall_timer = None;
             return Poll::Ready(written);
         }
-        ready!(self.stall_timer.get_or_insert_with(|| Box::pin(sleep(CALLER_STALL_TIMEOUT))).as_mut().poll(cx));
+        ready!(
+            self.stall_timer.get_or_insert_with(|| Box::pin(sleep(CALLER_STALL_TIMEOUT))).as_mut().poll(cx)
+        );
         Poll::Ready(Err(io::ErrorKind::TimedOut.into()))
     }
 

@@ -45,7 +45,8 @@ impl DecodedLayer {
     fn decode(source: &[u8]) -> Option<Self> {
         let (mut text, mut escape_ends, mut copied_until) = (Vec::new(), Vec::new(), 0);
         for start in memchr::memchr3_iter(b'\\', b'%', b'&', source) {
-            let Some((code, length)) = decode_escape(&source[start..]).filter(|_| start >= copied_until) else {
+            let Some((code, length)) = decode_escape(&source[start..]).filter(|_| start >= copied_until)
+            else {
                 continue;
             };
             text.extend_from_slice(&source[copied_until..start]);
@@ -77,8 +78,9 @@ fn decode_escape(text: &[u8]) -> Option<(DecodedEscape, usize)> {
         [b'%', digits @ ..] => Some((DecodedEscape::Byte(hex_bytes::<1>(digits)?[0]), 3)),
         [b'\\', b'x', digits @ ..] => Some((DecodedEscape::Byte(hex_bytes::<1>(digits)?[0]), 4)),
         [b'\\', b'u', ..] => {
-            let unit =
-                |offset: usize| Some(u16::from_be_bytes(hex_bytes(text.get(offset..)?.strip_prefix(b"\\u")?)?));
+            let unit = |offset: usize| {
+                Some(u16::from_be_bytes(hex_bytes(text.get(offset..)?.strip_prefix(b"\\u")?)?))
+            };
             let letter = char::decode_utf16([unit(0)?].into_iter().chain(unit(6))).next()?.ok()?;
             Some((DecodedEscape::Char(letter), 6 * letter.len_utf16()))
         }

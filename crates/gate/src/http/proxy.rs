@@ -120,7 +120,7 @@ impl HttpProxy {
                 (RequestOutcome::Refused(refusal.message.clone()), refusal_response(&refusal))
             }
             ForwardError::Aborted(refusal) => {
-                (RequestOutcome::Cut(refusal.message.clone()), refusal_response(&refusal))
+                (RequestOutcome::Aborted(refusal.message.clone()), refusal_response(&refusal))
             }
             ForwardError::Upstream(refusal) => (RequestOutcome::Failed("502".into()), bad_gateway(&refusal)),
         };

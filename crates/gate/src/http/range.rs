@@ -157,14 +157,21 @@ mod tests {
             ("100-", "0-", "0-99/100", "*/100", None),
         ] {
             let excerpt = excerpt.map(|(skip, length)| RangeExcerpt { skip, length });
-            assert_eq!(exchange(range, content_range), (wider.to_owned(), Ok((forwarded.to_owned(), excerpt))));
+            assert_eq!(
+                exchange(range, content_range),
+                (wider.to_owned(), Ok((forwarded.to_owned(), excerpt)))
+            );
         }
     }
 
     #[test]
     fn a_partial_response_without_margins_is_refused() {
         for content_range in ["9000-20000/50000", "808-9009/50000", "0-3/50000", "garbage"] {
-            assert_eq!(exchange("9000-9009", content_range).1, Err(unmaskable_range_refusal()), "{content_range}");
+            assert_eq!(
+                exchange("9000-9009", content_range).1,
+                Err(unmaskable_range_refusal()),
+                "{content_range}"
+            );
         }
         for (range, is_kept) in [("bytes=0-3,4-7", false), ("Bytes = 0-3", false), ("items=0-9", true)] {
             let mut headers = HeaderMap::new();

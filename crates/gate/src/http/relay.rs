@@ -148,7 +148,8 @@ impl HttpExchange {
     pub(super) fn stream_request_body(&self, body: Incoming) -> HttpBody {
         let state = (body, self.finished.clone(), Arc::clone(&self.upload_progress));
         let chunks = stream::try_unfold(state, |(mut body, finished, progress)| async move {
-            let chunk = finished.run_until_cancelled(timeout(CALLER_STALL_TIMEOUT, next_chunk(&mut body))).await;
+            let chunk =
+                finished.run_until_cancelled(timeout(CALLER_STALL_TIMEOUT, next_chunk(&mut body))).await;
             let chunk =
                 chunk.ok_or("the request was aborted")?.map_err(|_| "the caller's body has stalled")??;
             progress.notify_one();
@@ -176,7 +177,9 @@ impl HttpExchange {
                 )
                 .await;
             self.finish(
-                result.flatten().map_or_else(|refusal| RequestOutcome::Cut(refusal.message), |()| outcome),
+                result
+                    .flatten()
+                    .map_or_else(|refusal| RequestOutcome::Aborted(refusal.message), |()| outcome),
                 bytes,
             );
         });
@@ -199,7 +202,7 @@ impl Drop for HttpExchange {
             protocol: "http",
             text: text.into(),
             literals: self.query.take(),
-            outcome: self.outcome.take().unwrap_or_else(|| RequestOutcome::Cut(CALLER_LEFT.into())),
+            outcome: self.outcome.take().unwrap_or_else(|| RequestOutcome::Aborted(CALLER_LEFT.into())),
             rows: 0,
             bytes: self.bytes,
             approved_by: None,

@@ -88,8 +88,10 @@ mod tests {
             (1..100).find(|round| {
                 let state = state(*round);
                 let Some((digest, next)) = approval.next_round(&request, state.as_ref()) else { return true };
-                request =
-                    Invocation::new("m", state.map_or_else(|| json!({}), |state| json!({"requestState": state})));
+                request = Invocation::new(
+                    "m",
+                    state.map_or_else(|| json!({}), |state| json!({"requestState": state})),
+                );
                 assert_eq!(digest, continuation_digest(&request, request.param("requestState")));
                 approval = next;
                 false

@@ -365,7 +365,8 @@ impl McpCall<'_> {
     /// Records the call, and returns the response for the caller. Dropping `self` cancels the call at the server if the
     /// server has not responded.
     fn finish(mut self, result: Result<McpMessage, McpCallError>) -> Option<McpMessage> {
-        let refusal_response = |refusal: &Refusal| Some(self.request.refusal_response(self.id.clone(), refusal));
+        let refusal_response =
+            |refusal: &Refusal| Some(self.request.refusal_response(self.id.clone(), refusal));
         let (outcome, response) = match result {
             Ok(response) => (self.outcome_of(&response), Some(response)),
             Err(McpCallError::Refused(refusal)) => {
@@ -375,7 +376,7 @@ impl McpCall<'_> {
                 (RequestOutcome::Failed(refusal.message.clone()), refusal_response(&refusal))
             }
             Err(McpCallError::Aborted(mut refusal)) => {
-                let outcome = RequestOutcome::Cut(refusal.message.clone());
+                let outcome = RequestOutcome::Aborted(refusal.message.clone());
                 if self.exchange.is_some() && self.request.method == CALL_TOOL {
                     refusal
                         .message
@@ -393,7 +394,7 @@ impl McpCall<'_> {
                     if is_subscription {
                         RequestOutcome::Done
                     } else {
-                        RequestOutcome::Cut("the caller has cancelled it".into())
+                        RequestOutcome::Aborted("the caller has cancelled it".into())
                     },
                     None,
                 )
@@ -458,7 +459,7 @@ fn build_record(
     statements: &[Arc<AnalyzedStatement>],
     outcome: RequestOutcome,
 ) -> record::GateCall {
-    let has_literals = conversation.server.entrance.listener().record_literals && request.params.is_some();
+    let has_literals = conversation.server.handle.listener().record_literals && request.params.is_some();
     record::GateCall {
         started_at: Instant::now(),
         protocol: "mcp",

@@ -76,7 +76,7 @@ pub struct UnsolicitedReceiver {
 
 impl Conversation {
     pub fn start(server: &Arc<McpListener>, session: CallerSession) -> Arc<Self> {
-        let (router, unsolicited) = MessageRouter::new(&server.entrance.listener().name);
+        let (router, unsolicited) = MessageRouter::new(&server.handle.listener().name);
         let activity = ConversationActivity {
             calls: BTreeMap::new(),
             next_call: 0,
@@ -110,7 +110,8 @@ impl Conversation {
         caller: mpsc::Sender<McpMessage>,
     ) -> Result<JoinHandle<()>, Box<McpMessage>> {
         let (cancel, cancelled) = oneshot::channel();
-        let call = OpenCall { id: id.clone(), is_subscription: request.method == LISTEN, cancel: Some(cancel) };
+        let call =
+            OpenCall { id: id.clone(), is_subscription: request.method == LISTEN, cancel: Some(cancel) };
         let mut key = 0;
         let has_room = self.activity.send_if_modified(|activity| {
             (key, activity.next_call) = (activity.next_call, activity.next_call + 1);
@@ -236,7 +237,8 @@ impl Conversation {
     /// Waits a limited time for open calls to finish, then ends the conversation.
     pub async fn finish(&self, reason: &str) {
         let mut changes = self.activity.subscribe();
-        let finished = changes.wait_for(|activity| activity.calls.values().all(|call| call.is_subscription)).map(drop);
+        let finished =
+            changes.wait_for(|activity| activity.calls.values().all(|call| call.is_subscription)).map(drop);
         if timeout(FINISH_TIMEOUT, finished).await.is_err() {
             tracing::debug!("aborting open calls: {reason}");
         }
@@ -245,7 +247,7 @@ impl Conversation {
 
     async fn supervise(self: Arc<Self>) {
         let stopped = async {
-            self.server.entrance.shutdown_token().cancelled().await;
+            self.server.handle.shutdown_token().cancelled().await;
             self.finish("the gate is stopping").await;
         };
         tokio::select! {

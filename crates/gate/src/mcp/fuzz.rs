@@ -23,7 +23,9 @@ pub fn mcp_message(data: &[u8]) {
     };
     let policy_view = |request| {
         let subjects = PolicySubject::from_request(request).into_iter();
-        subjects.map(|subject| (subject.method, subject.name, subject.arguments, subject.ambiguity)).collect::<Vec<_>>()
+        subjects
+            .map(|subject| (subject.method, subject.name, subject.arguments, subject.ambiguity))
+            .collect::<Vec<_>>()
     };
     assert_eq!(policy_view(&original.invocation), policy_view(&forwarded.invocation));
     assert_eq!(sql_texts(&original.invocation, "sql"), sql_texts(&forwarded.invocation, "sql"));

@@ -50,7 +50,8 @@ impl RoutingHeaders {
     /// Returns the first header that is missing or does not match the message.
     pub fn find_mismatch(&self, message: &Invocation, headers: &HeaderMap) -> Option<HeaderName> {
         let differs = |(name, text): &(HeaderName, String)| {
-            headers.get_all(name).iter().count() != 1 || headers.get(name).and_then(decode).as_ref() != Some(text)
+            headers.get_all(name).iter().count() != 1
+                || headers.get(name).and_then(decode).as_ref() != Some(text)
         };
         self.expected_values(message).into_iter().find(differs).map(|(name, _)| name)
     }

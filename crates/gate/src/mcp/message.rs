@@ -245,19 +245,14 @@ fn from_envelope(mut envelope: VerbatimJson<'_>, mask: impl Fn(&mut VerbatimJson
             if !params.is_object() && !params.is_null() {
                 return None;
             }
-            let invocation =
-                Invocation { original, ..Invocation::new(method.to_value().as_str()?, params) };
+            let invocation = Invocation { original, ..Invocation::new(method.to_value().as_str()?, params) };
             Some(match id {
                 Some(id) => McpMessage::request(invocation, RequestId::from_json(&id)?),
                 None => McpMessage::Notification(invocation),
             })
         }
         (None, Some((result, original)), None | Some((Value::Null, _))) => {
-            Some(McpMessage::Response(McpResponse {
-                id: RequestId::from_json(&id?)?,
-                result,
-                original,
-            }))
+            Some(McpMessage::Response(McpResponse { id: RequestId::from_json(&id?)?, result, original }))
         }
         (None, None | Some((Value::Null, _)), Some((error, original))) => {
             let code = ErrorCode(error["code"].as_i64()?.try_into().ok()?);

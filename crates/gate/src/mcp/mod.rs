@@ -74,8 +74,7 @@ pub async fn serve_stdio(
 
 /// The state that all conversations of a listener share.
 struct McpListener {
-    #[deprecated(note = "entrance=>handle")]
-    entrance: ListenerHandle,
+    handle: ListenerHandle,
     settings: McpSettings,
     sql: sql::SqlAnalyzer,
     catalogs: crate::postgres::CatalogConnections,
@@ -90,7 +89,7 @@ impl McpListener {
     fn new(listener_handle: ListenerHandle, settings: McpSettings) -> Arc<Self> {
         Arc::new(Self {
             process_slots: Arc::new(Semaphore::new(settings.max_processes.into())),
-            entrance: listener_handle,
+            handle: listener_handle,
             settings,
             sql: sql::SqlAnalyzer::default(),
             catalogs: crate::postgres::CatalogConnections::default(),

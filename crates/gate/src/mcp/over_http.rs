@@ -44,9 +44,8 @@ pub async fn handle_request(
     let has_session = head.headers.contains_key(headers::SESSION);
     let result = match head.method {
         Method::POST => handle_post(&registry, &sender, &head.headers, body).await,
-        Method::GET if has_session => {
-            find_conversation(&registry, &sender, &head.headers).and_then(|conversation| listen(&conversation, &sender))
-        }
+        Method::GET if has_session => find_conversation(&registry, &sender, &head.headers)
+            .and_then(|conversation| listen(&conversation, &sender)),
         Method::DELETE if has_session => {
             find_conversation(&registry, &sender, &head.headers).map(|conversation| {
                 conversation.end("the caller has ended the session");
@@ -73,7 +72,8 @@ async fn handle_post(
 ) -> HandlerResult {
     let message = read_message(headers, body).await?;
     let version = headers.get(headers::VERSION).and_then(|version| version.to_str().ok());
-    let has_stateless_header = version.is_some_and(|version| version >= ProtocolVersion::NO_INITIALIZE.as_str());
+    let has_stateless_header =
+        version.is_some_and(|version| version >= ProtocolVersion::NO_INITIALIZE.as_str());
     let start =
         |id: &str| registry.find_or_start(sender, id).map_err(|refusal| Box::new(refusal_response(&refusal)));
     let McpMessage::Request(request) = message else {

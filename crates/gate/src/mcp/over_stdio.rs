@@ -36,7 +36,7 @@ pub async fn serve(server: &Arc<McpListener>, session: CallerSession) -> Result<
     };
     let outcome = tokio::select! {
         biased;
-        refusal = conversation.router.ended() => if server.entrance.shutdown_token().is_cancelled() { Ok(()) } else { Err(refusal) },
+        refusal = conversation.router.ended() => if server.handle.shutdown_token().is_cancelled() { Ok(()) } else { Err(refusal) },
         () = handle_messages(&conversation, &caller) => Ok(()),
         () = caller.closed() => Ok(()),
         () = announce => Ok(()),

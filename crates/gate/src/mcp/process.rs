@@ -81,12 +81,12 @@ impl ServerProcess {
                 .map_err(|error| unavailable(format!("the gate cannot start `{program}`: {error}")))
         };
         let child = build_command(server, login.as_ref()).and_then(spawn).inspect_err(|refusal| {
-            tracing::error!(listener = server.entrance.listener().name, "{refusal}");
+            tracing::error!(listener = server.handle.listener().name, "{refusal}");
         })?;
         let (input, lines) = mpsc::channel(INPUT_QUEUE);
         let state = watch::Sender::new(ProcessState { open_calls: 1, end: None });
         let supervisor = ProcessSupervisor {
-            listener: server.entrance.listener().name.clone(),
+            listener: server.handle.listener().name.clone(),
             router: Arc::clone(router),
             state: state.clone(),
             login,
@@ -127,7 +127,7 @@ fn build_command(server: &McpListener, login: Option<&UpstreamLogin>) -> Result<
     let settings = &server.settings;
     let (program, arguments) = settings.command.split_first().expect("the settings are checked");
     let mut command = Command::new(program);
-    command.args(arguments).current_dir(&settings.folder).process_group(0).env_clear();
+    command.args(arguments).current_dir(&settings.working_dir).process_group(0).env_clear();
     command.envs(std::env::var_os("PATH").map(|path| ("PATH", path)));
     for (name, template) in &settings.env {
         match login {

@@ -53,10 +53,12 @@ fn subject_names(request: &Invocation) -> String {
 
 /// Lists the kinds and tables of all statements. This goes first, because a summary keeps only the start of the text.
 fn summarize_effects(sql: &[Arc<AnalyzedStatement>]) -> String {
-    let mut kinds: BTreeSet<&str> = sql.iter().flat_map(|statement| statement.kinds.iter().copied()).collect();
+    let mut kinds: BTreeSet<&str> =
+        sql.iter().flat_map(|statement| statement.kinds.iter().copied()).collect();
     kinds.extend(sql.iter().any(|statement| statement.opaque.is_some()).then_some("opaque"));
     let parsed = || sql.iter().filter(|statement| !statement.may_be_unparsed());
-    let writes: BTreeSet<&str> = parsed().flat_map(|statement| &statement.writes).map(String::as_str).collect();
+    let writes: BTreeSet<&str> =
+        parsed().flat_map(|statement| &statement.writes).map(String::as_str).collect();
     let tables = parsed().flat_map(|statement| &statement.tables).map(String::as_str);
     let reads: BTreeSet<&str> = tables.filter(|table| !writes.contains(table)).collect();
     let mut effects = join_names(kinds);

@@ -96,12 +96,16 @@ fn find(entries: &[ConversationEntry], sender: &RequestSender, id: &str) -> Opti
 /// At the limit, closes the caller's conversation that has been idle longest. Fails if none is idle.
 fn make_room(entries: &[ConversationEntry], session: &CallerSession) -> Result<(), Refusal> {
     let conversations = entries.iter().map(|entry| &entry.conversation);
-    let caller_conversations: Vec<_> = conversations.filter(|conversation| conversation.session.id() == session.id() && !conversation.router.has_ended()).collect();
+    let caller_conversations: Vec<_> = conversations
+        .filter(|conversation| conversation.session.id() == session.id() && !conversation.router.has_ended())
+        .collect();
     if caller_conversations.len() < MAX_PER_CALLER && entries.len() < MAX_PER_LISTENER {
         return Ok(());
     }
-    let oldest =
-        caller_conversations.into_iter().filter_map(|conversation| Some((conversation.idle_since()?, conversation))).min_by_key(|(since, _)| *since);
+    let oldest = caller_conversations
+        .into_iter()
+        .filter_map(|conversation| Some((conversation.idle_since()?, conversation)))
+        .min_by_key(|(since, _)| *since);
     let Some((_, oldest)) = oldest else {
         let message = format!(
             "too many sessions: the limit is {MAX_PER_CALLER} per caller and {MAX_PER_LISTENER} per listener"

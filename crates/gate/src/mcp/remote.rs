@@ -118,7 +118,9 @@ impl RemoteServer {
                     retry_delay = position.retry.take().unwrap_or(DEFAULT_RETRY);
                 }
                 Ok((response, _)) if response.status() == StatusCode::METHOD_NOT_ALLOWED => return,
-                Ok(_) | Err(_) => (position, retry_delay) = (StreamPosition::default(), MAX_RETRY.min(retry_delay * 2)),
+                Ok(_) | Err(_) => {
+                    (position, retry_delay) = (StreamPosition::default(), MAX_RETRY.min(retry_delay * 2))
+                }
             }
             sleep(retry_delay).await;
         }
@@ -162,7 +164,8 @@ impl RemoteServer {
         let event_bytes = &AtomicUsize::new(0);
         let chunks = reqwest::Body::from(response).into_data_stream().map(|chunk| {
             let chunk = chunk.map_err(io::Error::other)?;
-            if event_bytes.fetch_add(chunk.len(), Ordering::Relaxed) + chunk.len() > MAX_SERVER_MESSAGE_BYTES {
+            if event_bytes.fetch_add(chunk.len(), Ordering::Relaxed) + chunk.len() > MAX_SERVER_MESSAGE_BYTES
+            {
                 return Err(io::Error::from(io::ErrorKind::FileTooLarge));
             }
             Ok(chunk)
@@ -263,7 +266,7 @@ impl RemoteServer {
         while let Some(source) = cause.source() {
             cause = source;
         }
-        tracing::warn!(listener = %self.server.entrance.listener().name, %cause, "the server cannot be reached");
+        tracing::warn!(listener = %self.server.handle.listener().name, %cause, "the server cannot be reached");
         unavailable("the gate cannot reach the server")
     }
 }

@@ -135,10 +135,7 @@ impl MessageRouter {
             (McpMessage::Error(error), _) => match &error.id {
                 Some(id) => self.take_route(id),
                 None => {
-                    self.warn_dropped(
-                        "no id",
-                        "the error names no request, so no call receives it",
-                    );
+                    self.warn_dropped("no id", "the error names no request, so no call receives it");
                     return self.send_unsolicited(message).await;
                 }
             },
@@ -160,7 +157,10 @@ impl MessageRouter {
     pub async fn send_unsolicited(&self, message: McpMessage) {
         let wait = if self.listening.load(Ordering::Relaxed) { UNSOLICITED_WAIT } else { Duration::ZERO };
         if self.unsolicited.send_timeout(message, wait).await.is_err() {
-            self.warn_dropped("not read", "the message belongs to no call, and the caller does not read its stream");
+            self.warn_dropped(
+                "not read",
+                "the message belongs to no call, and the caller does not read its stream",
+            );
         }
     }
 

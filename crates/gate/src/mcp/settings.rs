@@ -46,8 +46,7 @@ pub struct McpSettings {
     pub(super) callers: CallerSettings,
     /// The working directory of the command.
     #[serde(skip)]
-    #[deprecated(note = "folder=>working_dir")]
-    pub(super) folder: PathBuf,
+    pub(super) working_dir: PathBuf,
     #[serde(skip)]
     pub(super) endpoint: Option<(Client, Url)>,
 }
@@ -98,7 +97,8 @@ pub enum McpSettingsError {
 
 impl McpSettings {
     pub fn check(&mut self, listener: &ListenerConfig, directory: &Path) -> Result<(), McpSettingsError> {
-        self.folder = std::path::absolute(directory.join(".")).map_err(McpSettingsError::WorkingDirectory)?;
+        self.working_dir =
+            std::path::absolute(directory.join(".")).map_err(McpSettingsError::WorkingDirectory)?;
         match (self.command.is_empty(), self.url.clone()) {
             (false, None) => self.check_command(listener)?,
             (true, Some(url)) => self.check_url(&url, listener)?,
@@ -120,7 +120,8 @@ impl McpSettings {
     pub fn check_executable(&self) -> Result<(), McpSettingsError> {
         let Some(program) = self.command.first() else { return Ok(()) };
         let is_executable = |file: &Path| {
-            file.metadata().is_ok_and(|metadata| metadata.is_file() && metadata.permissions().mode() & 0o111 != 0)
+            file.metadata()
+                .is_ok_and(|metadata| metadata.is_file() && metadata.permissions().mode() & 0o111 != 0)
         };
         if program.contains('/') {
             let error = || McpSettingsError::NotExecutable(program.clone());
@@ -133,7 +134,7 @@ impl McpSettings {
             None => path,
         };
         let is_found = std::env::split_paths(&path)
-            .any(|directory| is_executable(&self.folder.join(directory).join(program)));
+            .any(|directory| is_executable(&self.working_dir.join(directory).join(program)));
         is_found.then_some(()).ok_or_else(|| McpSettingsError::NotOnPath(program.clone()))
     }
 
@@ -145,7 +146,7 @@ impl McpSettings {
             return Err(McpSettingsError::PlaceholderInCommand);
         }
         if self.command[0].contains('/') {
-            self.command[0] = self.folder.join(&self.command[0]).to_string_lossy().into_owned();
+            self.command[0] = self.working_dir.join(&self.command[0]).to_string_lossy().into_owned();
         }
         self.env.iter().try_for_each(|(name, template)| {
             if name.is_empty() || name.contains(['=', '\0']) {
@@ -193,7 +194,7 @@ impl McpSettings {
 
     fn tls_config(&self, url: &Url) -> Result<rustls::ClientConfig, McpSettingsError> {
         if url.scheme() == "https" {
-            let cacert = self.cacert.as_ref().map(|file| self.folder.join(file));
+            let cacert = self.cacert.as_ref().map(|file| self.working_dir.join(file));
             return upstream_tls_config(cacert.as_deref()).map_err(McpSettingsError::InvalidCacert);
         }
         // The client needs a TLS configuration even for plain HTTP, and the host may have no root certificates.
@@ -218,7 +219,7 @@ impl Default for McpSettings {
             postgres: postgres::PostgresSettings::default(),
             timeout: Duration::from_secs(300),
             callers: CallerSettings::default(),
-            folder: PathBuf::new(),
+            working_dir: PathBuf::new(),
             endpoint: None,
         }
     }

@@ -61,7 +61,7 @@ pub fn check_tool_list(conversation: &Conversation, cursor: Option<&Value>, page
             "an admin has to fix that name; until then all tool calls are refused",
         )
     });
-    let (mut current, listener) = (lock(&server.missing_sql_tool), &server.entrance.listener().name);
+    let (mut current, listener) = (lock(&server.missing_sql_tool), &server.handle.listener().name);
     if *current != refusal {
         match &refusal {
             Some(refusal) => tracing::error!(listener, "{}", refusal.message_with_remedy()),

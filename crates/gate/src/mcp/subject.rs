@@ -287,7 +287,10 @@ mod tests {
     #[test]
     fn everything_but_the_handshake_and_lists_is_authorized() {
         let named = |method, params| -> Vec<String> {
-            subjects_of(method, params).iter().map(|subject| format!("{} {}", subject.method, subject.name)).collect()
+            subjects_of(method, params)
+                .iter()
+                .map(|subject| format!("{} {}", subject.method, subject.name))
+                .collect()
         };
         assert!(named(LIST_TOOLS, Value::Null).is_empty());
         assert_eq!(named("Tools/List", Value::Null), ["Tools/List "]);

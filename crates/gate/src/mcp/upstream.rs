@@ -175,7 +175,11 @@ impl McpUpstream {
         }
     }
 
-    async fn start_exchange(&self, request: Invocation, accepts_unaddressed: bool) -> Result<McpExchange, Refusal> {
+    async fn start_exchange(
+        &self,
+        request: Invocation,
+        accepts_unaddressed: bool,
+    ) -> Result<McpExchange, Refusal> {
         let is_subscription = request.method == LISTEN;
         let Some(remote) = self.remote.clone() else {
             let (process, in_use) = self.get_or_start_process().await?;

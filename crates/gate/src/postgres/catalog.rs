@@ -99,7 +99,8 @@ impl CatalogConnections {
     fn slot(&self, database: &str) -> Arc<ConnectionSlot> {
         let mut slots = lock(&self.slots);
         let is_open = |slot: &ConnectionSlot| {
-            slot.try_lock().is_ok_and(|idle| idle.as_ref().is_some_and(|connection| !connection.task.is_finished()))
+            slot.try_lock()
+                .is_ok_and(|idle| idle.as_ref().is_some_and(|connection| !connection.task.is_finished()))
         };
         slots.retain(|_, slot| Arc::strong_count(slot) > 1 || is_open(slot));
         Arc::clone(slots.entry(database.to_owned()).or_default())

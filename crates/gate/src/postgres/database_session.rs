@@ -38,16 +38,8 @@ impl DatabaseSession {
         let (analyzer, is_default_database) =
             (shared.analyzer_for(&database), *database == *default_database(login));
         let limits = shared.handle.listener().limits;
-        let counts_usage =
-            shared.fixed_password.is_none() || limits.rows.is_some() || limits.bytes.is_some();
-        Self {
-            shared: Arc::clone(shared),
-            session,
-            database,
-            is_default_database,
-            counts_usage,
-            analyzer,
-        }
+        let counts_usage = shared.fixed_password.is_none() || limits.rows.is_some() || limits.bytes.is_some();
+        Self { shared: Arc::clone(shared), session, database, is_default_database, counts_usage, analyzer }
     }
 
     /// Returns the relay mode that the current rules require.
@@ -112,7 +104,8 @@ impl RelayGuard for DatabaseSession {
 
     fn find_connection(&self, process_id: i32) -> Option<CancelKey> {
         let backends = lock(&self.shared.backends);
-        let mut found = backends.iter().filter(|(_, backend)| backend.is_known_as(process_id, self.session.caller()));
+        let mut found =
+            backends.iter().filter(|(_, backend)| backend.is_known_as(process_id, self.session.caller()));
         found.next().filter(|_| found.next().is_none())?.0.first_chunk().copied()
     }
 

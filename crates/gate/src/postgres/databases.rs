@@ -113,7 +113,10 @@ mod tests {
 
         let loaded = UsedDatabases::load(state_dir.path(), "orders").unwrap().all();
         assert_eq!(loaded.len(), MAX_DATABASES);
-        assert_eq!([0, 1, MAX_DATABASES].map(|number| loaded.contains(&destination(number))), [true, false, true]);
+        assert_eq!(
+            [0, 1, MAX_DATABASES].map(|number| loaded.contains(&destination(number))),
+            [true, false, true]
+        );
 
         fs::write(&databases.path, "[{").unwrap();
         assert!(

@@ -46,8 +46,12 @@ pub(super) async fn connect_to_primary(
     parameters: &[(String, String)],
 ) -> Result<UpstreamConnection, UpstreamError> {
     let mut routes = settings.routes(login).map_err(io::Error::other)?;
-    if listener.is_some_and(|listener| routes.iter().any(|route| listener.listens_on(&route.host, route.port))) {
-        return Err(io::Error::other("the upstream address is the gate's own; set `postgres.upstream`").into());
+    if listener
+        .is_some_and(|listener| routes.iter().any(|route| listener.listens_on(&route.host, route.port)))
+    {
+        return Err(
+            io::Error::other("the upstream address is the gate's own; set `postgres.upstream`").into()
+        );
     }
     if routes.len() == 1 {
         return UpstreamConnection::connect(routes.remove(0), scram_keys, login, database, parameters).await;

@@ -181,7 +181,10 @@ async fn authenticate_caller(
             let server_final = run_scram(peer, keys, binding.as_deref().map(Vec::as_slice))
                 .await?
                 .filter(|_| *username == startup.user);
-            server_final.map(|server_final| peer.output.put_message(b'R', &[&12_u32.to_be_bytes(), server_final.as_bytes()]))
+            server_final
+                .map(|server_final| {
+                    peer.output.put_message(b'R', &[&12_u32.to_be_bytes(), server_final.as_bytes()])
+                })
                 .map(|()| CallerProof::Password)
         }
         None if !certificates.is_empty() => Some(CallerProof::Certificate(certificates)),
@@ -237,8 +240,11 @@ async fn admit_and_connect(
 ) -> Result<(DatabaseSession, UpstreamLogin, UpstreamConnection), SqlError> {
     check_no_token(startup, &proof)?;
     let has_fixed_password = shared.fixed_password.is_some();
-    let (task, linger) =
-        if has_fixed_password { ("", FIXED_PASSWORD_LINGER) } else { (startup.user.as_str(), Duration::ZERO) };
+    let (task, linger) = if has_fixed_password {
+        ("", FIXED_PASSWORD_LINGER)
+    } else {
+        (startup.user.as_str(), Duration::ZERO)
+    };
     let session = shared.handle.admit(proof, task, from, linger).await?;
     let needs_verdict = shared.settings.judge && session.needs_sql_verdict();
     if needs_verdict && startup.replication().is_some() {
@@ -318,7 +324,10 @@ async fn connect_upstream(
     }
 }
 
-async fn authorize_parameters(db_session: &DatabaseSession, startup: &StartupMessage) -> Result<(), SqlError> {
+async fn authorize_parameters(
+    db_session: &DatabaseSession,
+    startup: &StartupMessage,
+) -> Result<(), SqlError> {
     for set in startup.as_statements()? {
         let statement = db_session.analyze(&set).await?;
         if let Err(mut refusal) = db_session.authorize(&statement) {

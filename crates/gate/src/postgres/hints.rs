@@ -69,14 +69,16 @@ impl SqlHints {
         let (mut hints, mut offset) = (Self::default(), 0);
         for word in text.split(|byte| !is_word_byte(*byte)) {
             offset += word.len();
-            let (is_keyword, rest) = (|keyword: &str| word.eq_ignore_ascii_case(keyword.as_bytes()), &text[offset..]);
+            let (is_keyword, rest) =
+                (|keyword: &str| word.eq_ignore_ascii_case(keyword.as_bytes()), &text[offset..]);
             offset += 1;
             if is_keyword("set") {
                 let (first, rest) = split_name(rest);
                 let set = if first.eq_ignore_ascii_case(b"session") { split_name(rest).0 } else { first };
                 hints.may_change_lexing |= set.eq_ignore_ascii_case(b"names");
                 if set.contains(&b'.') {
-                    custom_settings.track(&set.iter().copied().filter(|byte| *byte != b'"').collect::<Vec<_>>());
+                    custom_settings
+                        .track(&set.iter().copied().filter(|byte| *byte != b'"').collect::<Vec<_>>());
                 }
             } else if is_keyword("set_config") || is_keyword("current_setting") {
                 hints.track_setting_argument(rest, custom_settings);
@@ -88,7 +90,10 @@ impl SqlHints {
                 hints.may_commit |= is_keyword("prepare");
             } else if is_keyword("commit") || is_keyword("end") {
                 hints.may_commit = true;
-            } else if is_keyword("client_encoding") || is_keyword("standard_conforming_strings") || is_keyword("reset") {
+            } else if is_keyword("client_encoding")
+                || is_keyword("standard_conforming_strings")
+                || is_keyword("reset")
+            {
                 hints.may_change_lexing = true;
             } else if is_keyword("pg_cancel_backend") || is_keyword("pg_terminate_backend") {
                 hints.may_signal = true;

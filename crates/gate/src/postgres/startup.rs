@@ -195,7 +195,9 @@ mod tests {
 
     fn parse_startup(minor: u8, pairs: &str) -> Result<StartupMessage, ProtocolError> {
         let body = [&[0, 3, 0, minor], pairs.replace('|', "\0").as_bytes(), &[0, 0]].concat();
-        let StartupPacket::Startup(startup) = StartupPacket::parse(&body)? else { panic!("expected a startup message") };
+        let StartupPacket::Startup(startup) = StartupPacket::parse(&body)? else {
+            panic!("expected a startup message")
+        };
         Ok(startup)
     }
 
@@ -220,7 +222,10 @@ mod tests {
     fn the_replication_parameter_is_forwarded_only_if_enabled() {
         let startup = parse_startup(0, "user|task|_pq_.x|1|replication|OFF|application_name|psql").unwrap();
         assert_eq!(startup.parameters, [("application_name".to_owned(), "psql".to_owned())]);
-        assert_eq!(parse_startup(0, "user|task|replication|database").unwrap().replication(), Some("database"));
+        assert_eq!(
+            parse_startup(0, "user|task|replication|database").unwrap().replication(),
+            Some("database")
+        );
         assert!(parse_startup(0, "database|shop").is_err());
     }
 

@@ -265,8 +265,8 @@ async fn authenticate(
             let length = (client_first.len() as u32).to_be_bytes();
             peer.output.put_message(b'p', &[binding.mechanism(), &[0], &length, client_first.as_bytes()]);
             let challenge = client.parse_challenge(&expect_auth_request(peer, 11).await?)?;
-            let (client_final, server_final) =
-                challenge.final_messages(&*scram_keys.get_or_derive(login.password(), &challenge.salt).await?);
+            let (client_final, server_final) = challenge
+                .final_messages(&*scram_keys.get_or_derive(login.password(), &challenge.salt).await?);
             peer.output.put_message(b'p', &[client_final.as_bytes()]);
             if expect_auth_request(peer, 12).await? != server_final.as_bytes() {
                 return Err(ProtocolError("the server cannot prove that it knows the password").into());

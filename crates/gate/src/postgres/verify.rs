@@ -77,7 +77,10 @@ impl LoginVerifier {
     }
 
     pub(crate) fn databases_of(&self, listener: &str) -> Option<Arc<UsedDatabases>> {
-        self.0.iter().find(|verifier| verifier.listener.name == listener).map(|verifier| Arc::clone(&verifier.databases))
+        self.0
+            .iter()
+            .find(|verifier| verifier.listener.name == listener)
+            .map(|verifier| Arc::clone(&verifier.databases))
     }
 }
 
@@ -95,7 +98,8 @@ impl ListenerVerifier {
             !is_dropped
         });
         if outcomes.is_empty() {
-            let default_destination = DatabaseDestination { database: default_database(login).to_owned(), replication: None };
+            let default_destination =
+                DatabaseDestination { database: default_database(login).to_owned(), replication: None };
             outcomes.push(self.log_in(login, default_destination).await);
         }
         let mut working = Vec::new();

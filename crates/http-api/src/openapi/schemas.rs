@@ -24,7 +24,8 @@ pub(super) struct SchemaRegistry {
 
 impl SchemaRegistry {
     pub(super) fn new() -> Self {
-        let settings = || SchemaSettings::draft2020_12().with(|settings| settings.definitions_path = COMPONENTS.into());
+        let settings =
+            || SchemaSettings::draft2020_12().with(|settings| settings.definitions_path = COMPONENTS.into());
         let mut responses = settings().for_serialize().into_generator();
         responses.subschema_for::<Problem>();
         Self {

@@ -31,7 +31,8 @@ fn every_default_is_allowed_by_its_own_schema() {
 fn every_schema_is_referenced_and_has_no_numeric_suffix() {
     let description = description();
     let references = nested_values(&description).into_iter().filter_map(|part| part["$ref"].as_str());
-    let used: BTreeSet<_> = references.filter_map(|reference| reference.strip_prefix("#/components/schemas/")).collect();
+    let used: BTreeSet<_> =
+        references.filter_map(|reference| reference.strip_prefix("#/components/schemas/")).collect();
     let schemas = description["components"]["schemas"].as_object().unwrap();
     assert_eq!(used, schemas.keys().map(String::as_str).collect());
     // schemars appends a number to the second type with the same name.
@@ -83,7 +84,9 @@ async fn every_response_is_described() {
     api.hold();
     let mut codes = BTreeSet::new();
     let monitoring_paths = paths(&monitoring::handlers());
-    for (method, path) in routes(&description).into_iter().filter(|(_, path)| !monitoring_paths.contains(path)) {
+    for (method, path) in
+        routes(&description).into_iter().filter(|(_, path)| !monitoring_paths.contains(path))
+    {
         let operation_spec = &description["paths"][&path][method.to_lowercase()];
         let names = ["nothing", "No%20Name", "orders-db", "gate", "rev-1", "rot-9", "grant-9"];
         let targets: BTreeSet<_> = names.iter().map(|name| fill_path(&path, name)).collect();
@@ -157,12 +160,17 @@ async fn a_path_that_is_not_utf_8_is_refused_as_a_problem() {
 }
 
 /// Checks that a response's status, media type and body match the description, and returns its JSON.
-async fn check_response(description: &Value, operation_spec: &Value, response: Response) -> Result<Value, String> {
+async fn check_response(
+    description: &Value,
+    operation_spec: &Value,
+    response: Response,
+) -> Result<Value, String> {
     let status = response.status();
     let media_type = response.headers().get("content-type").map(|value| value.to_str().unwrap().to_owned());
     let body = to_bytes(response.into_body(), usize::MAX).await.unwrap();
     let undescribed = |part: &str| format!("{part} is not described: {}", String::from_utf8_lossy(&body));
-    let expected = operation_spec["responses"].get(status.as_str()).ok_or_else(|| undescribed(status.as_str()))?;
+    let expected =
+        operation_spec["responses"].get(status.as_str()).ok_or_else(|| undescribed(status.as_str()))?;
     let Some(content) = resolve(description, expected).get("content") else {
         return if body.is_empty() { Ok(Value::Null) } else { Err(undescribed("a body")) };
     };

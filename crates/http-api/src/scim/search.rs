@@ -77,7 +77,9 @@ impl UserSearch {
 impl AttributeList {
     fn names(&self) -> Vec<String> {
         match self {
-            Self::Joined(text) => text.split(',').filter(|name| !name.is_empty()).map(attribute_name).collect(),
+            Self::Joined(text) => {
+                text.split(',').filter(|name| !name.is_empty()).map(attribute_name).collect()
+            }
             Self::Array(names) => names.iter().map(|name| attribute_name(name)).collect(),
         }
     }

@@ -57,7 +57,11 @@ async fn legacy_user_ids_can_be_deactivated_and_reactivated_at_every_level() {
             (String::new(), json!({ USER_SCHEMA: { "active": false } })),
         ];
         for (path, value) in forms {
-            assert_eq!(patch(&api, ADA_PATH, &path, value).await.1["active"], false, "{path} at level {level}");
+            assert_eq!(
+                patch(&api, ADA_PATH, &path, value).await.1["active"],
+                false,
+                "{path} at level {level}"
+            );
             assert!(has_left(&api, "ada@corp"));
             assert_eq!(send(&api, "PUT", ADA_PATH, json!({ "active": true })).await.1["active"], true);
         }
@@ -77,7 +81,11 @@ async fn a_body_that_is_empty_or_has_wrong_types_is_refused() {
         ("PATCH", json!({ "schemas": [{}], "Operations": [] })),
         ("PATCH", json!({ "Operations": [{ "op": 1, "path": "active", "value": false }] })),
     ] {
-        assert_eq!(send(&api, method, ADA_PATH, body.clone()).await.0, StatusCode::BAD_REQUEST, "{method} {body}");
+        assert_eq!(
+            send(&api, method, ADA_PATH, body.clone()).await.0,
+            StatusCode::BAD_REQUEST,
+            "{method} {body}"
+        );
     }
     assert!(!has_left(&api, "ada@corp"));
 }
@@ -190,7 +198,12 @@ async fn invalid_changes_are_refused_with_their_scim_type() {
         ("POST", "Users", json!([]), "invalidSyntax"),
         ("POST", "Users", json!({ "userName": "a".repeat(300) }), "invalidValue"),
         ("PUT", ADA_PATH, json!({ "schemas": [USER_SCHEMA], "active": true }), "invalidValue"),
-        ("PATCH", ADA_PATH, operation(json!({ "op": "replace", "path": "active", "value": 3 })), "invalidValue"),
+        (
+            "PATCH",
+            ADA_PATH,
+            operation(json!({ "op": "replace", "path": "active", "value": 3 })),
+            "invalidValue",
+        ),
         ("PATCH", ADA_PATH, operation(json!({ "op": "remove", "path": "userName" })), "mutability"),
         ("PATCH", ADA_PATH, operation(json!({ "op": "move", "path": "active" })), "invalidSyntax"),
     ];

@@ -36,8 +36,9 @@ pub(super) fn find(state: &State, id: &str) -> Option<DirectoryUser> {
         return Some(user_with_base64_id(&name));
     }
     // Each spelling of a name has its own id.
-    let is_first_holder =
-        |user: &DirectoryUser| decode_base64_id(&user.id).is_some_and(|id_name| is_same_name(&id_name, &name));
+    let is_first_holder = |user: &DirectoryUser| {
+        decode_base64_id(&user.id).is_some_and(|id_name| is_same_name(&id_name, &name))
+    };
     holders.find(|user| user.deleted.is_none() && is_first_holder(user)).cloned()
 }
 

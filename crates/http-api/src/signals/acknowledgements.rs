@@ -47,9 +47,10 @@ pub(super) async fn commit_acknowledgements(
 ) -> Result<(), CallError> {
     let state = call.local_state();
     let Some(row) = state.consumers().get(consumer) else { return Ok(()) };
-    let recipient = SignalRecipient { state: &state, row, stream };
+    let recipient = SignalRecipient { state: &state, consumer: row, stream };
     record_companion_results(polled_tokens, recipient, request);
-    let PollOutcomes { received, failed, verified, transient } = group_by_outcome(polled_tokens, recipient, request);
+    let PollOutcomes { received, failed, verified, transient } =
+        group_by_outcome(polled_tokens, recipient, request);
     record_receipts(call, consumer, Receipt::Received, &received).await?;
     for (range, detail) in failed {
         tracing::warn!(%consumer, revision = range.1, why = detail, "a receiver rejected an event");
@@ -82,15 +83,21 @@ pub(super) async fn record_receipts(
 }
 
 /// Keeps the results for companion tokens in memory only, because the event's primary token is still unacknowledged.
-fn record_companion_results(polled_tokens: &PolledTokens, recipient: SignalRecipient<'_>, request: &SignalsPollRequest) {
+fn record_companion_results(
+    polled_tokens: &PolledTokens,
+    recipient: SignalRecipient<'_>,
+    request: &SignalsPollRequest,
+) {
     let is_unacknowledged = |jti: &&String| {
         matches!(SecurityEventId::parse(jti, recipient), Some(SecurityEventId::Companion(revision))
-            if recipient.state.events().get(&revision).is_some() && !recipient.row.received.contains(revision))
+            if recipient.state.events().get(&revision).is_some() && !recipient.consumer.received.contains(revision))
     };
     let refused = request.rejected.iter().filter(|(_, error)| !error.is_transient()).map(|(jti, _)| jti);
     polled_tokens.set(refused.filter(is_unacknowledged).cloned().collect(), PolledTokenStatus::Rejected);
-    polled_tokens
-        .set(request.acknowledged.iter().filter(is_unacknowledged).cloned().collect(), PolledTokenStatus::Acknowledged);
+    polled_tokens.set(
+        request.acknowledged.iter().filter(is_unacknowledged).cloned().collect(),
+        PolledTokenStatus::Acknowledged,
+    );
 }
 
 fn group_by_outcome(
@@ -98,7 +105,7 @@ fn group_by_outcome(
     recipient: SignalRecipient<'_>,
     request: &SignalsPollRequest,
 ) -> PollOutcomes {
-    let SignalRecipient { state, row, stream } = recipient;
+    let SignalRecipient { state, consumer: row, stream } = recipient;
     let (mut outcomes, pending_snapshot) =
         (PollOutcomes::default(), row.needs_snapshot.then(|| recipient.subscription_digest()));
     let acknowledged = request.acknowledged.iter().map(|jti| (jti, None));

@@ -52,7 +52,10 @@ async fn a_stream_is_created_read_changed_and_deleted() {
         let stream = suite.create(delivery.clone()).await;
         let id = stream["stream_id"].as_str().unwrap();
         assert_eq!((&stream["iss"], &stream["aud"]), (&json!(ISSUER), &json!("gate")));
-        assert_eq!((&stream["delivery"]["method"], &stream["events_delivered"]), (&json!(method), &caep_event_types()));
+        assert_eq!(
+            (&stream["delivery"]["method"], &stream["events_delivered"]),
+            (&json!(method), &caep_event_types())
+        );
         assert_eq!(suite.send_json("POST", streams, configuration(delivery.clone())).await.0, 409);
         assert_eq!(
             suite.send_json("GET", &with_stream_id(streams, id), Value::Null).await,
@@ -105,7 +108,11 @@ async fn every_endpoint_rejects_bad_tokens_malformed_bodies_and_unknown_streams(
             assert_eq!(refusal(&read_only, &url).await, (403, insufficient.into()), "{method} {url}");
         }
         if !matches!(method, "GET" | "DELETE") {
-            assert_eq!(suite.send(&manage_bearer, method, &url, ";{ broken").await.status, 400, "{method} {url}");
+            assert_eq!(
+                suite.send(&manage_bearer, method, &url, ";{ broken").await.status,
+                400,
+                "{method} {url}"
+            );
         }
     }
     let streams = suite.url("configuration_endpoint");
@@ -181,7 +188,8 @@ async fn verifications_are_delivered_by_every_kind_of_poll() {
         next("with ack", json!({ "maxEvents": 10, "returnImmediately": true, "ack": [first] })).await;
     let third = next("long poll", json!({ "returnImmediately": false })).await;
     let error = json!({ third: { "err": "invalid_state", "description": "not ours" } });
-    for poll_body in [json!({ "maxEvents": 0, "ack": [second] }), json!({ "maxEvents": 0, "setErrs": error })] {
+    for poll_body in [json!({ "maxEvents": 0, "ack": [second] }), json!({ "maxEvents": 0, "setErrs": error })]
+    {
         assert!(suite.poll(&stream, poll_body).await.is_empty());
     }
     let state = suite.api.node.context.consensus.local();

@@ -99,7 +99,7 @@ pub(crate) async fn poll_stream(
             context.shared_read.read().await?
         } else {
             let state = context.consensus.local();
-            LinearizedState { at: state.now(), state }
+            LinearizedState { as_of: state.now(), state }
         };
     }
 }
@@ -120,8 +120,12 @@ fn build_batch(
     if stream.status != StreamStatus::Enabled || max_events == 0 {
         return Ok(batch);
     }
-    let builder =
-        BatchBuilder { call, polled_tokens, recipient: SignalRecipient { state, row, stream }, max_events };
+    let builder = BatchBuilder {
+        call,
+        polled_tokens,
+        recipient: SignalRecipient { state, consumer: row, stream },
+        max_events,
+    };
     for (number, verification) in &stream.verifications {
         builder.add_message(&mut batch, &SignalContent::Verification(*number, verification))?;
     }
@@ -147,7 +151,7 @@ struct BatchBuilder<'a> {
 
 impl BatchBuilder<'_> {
     fn add_events(&self, batch: &mut PendingTokenBatch) -> Result<(), CallError> {
-        let SignalRecipient { state, row, .. } = self.recipient;
+        let SignalRecipient { state, consumer: row, .. } = self.recipient;
         let (visible, received) = (VisibleEvents::Tracked(row), row.received.cursor());
         let mut previous = visible.last_revision_up_to(state, received);
         for event in visible.events_after(state, received) {
@@ -178,15 +182,21 @@ impl BatchBuilder<'_> {
         let Some(token) = content.primary_token(self.recipient) else { return Ok(false) };
         let polled_tokens = self.polled_tokens;
         let is_settled = |identity: &TokenIdentity| {
-            matches!(polled_tokens.get(&identity.jti), Some(PolledTokenStatus::Acknowledged | PolledTokenStatus::Rejected))
+            matches!(
+                polled_tokens.get(&identity.jti),
+                Some(PolledTokenStatus::Acknowledged | PolledTokenStatus::Rejected)
+            )
         };
-        for token_identity in
-            content.companion_token(self.recipient).filter(|identity| !is_settled(identity)).into_iter().chain([token])
+        for token_identity in content
+            .companion_token(self.recipient)
+            .filter(|identity| !is_settled(identity))
+            .into_iter()
+            .chain([token])
         {
             let tracking_key = match content {
                 // Use a stable key: until the receiver acknowledges, a new snapshot would differ only in its time.
                 SignalContent::Snapshot(..) => {
-                    let at = self.recipient.row.last_answer.unwrap_or_default();
+                    let at = self.recipient.consumer.last_answer.unwrap_or_default();
                     SecurityEventId::Snapshot {
                         revision: 0,
                         coverage: self.recipient.subscription_digest(),

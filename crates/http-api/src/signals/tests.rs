@@ -154,8 +154,7 @@ async fn stream_management_follows_the_shared_signals_framework() {
     );
 
     let requested_events = json!([SignalEventType::SessionRevoked.uri(), "https://e.example/unknown"]);
-    let change =
-        json!({ "stream_id": receiver.id, "iss": configuration["iss"], "aud": ["gate"], "events_requested": requested_events });
+    let change = json!({ "stream_id": receiver.id, "iss": configuration["iss"], "aud": ["gate"], "events_requested": requested_events });
     let (status, changed) = receiver.request_json("PATCH", STREAMS_PATH, change.clone()).await;
     assert_eq!((status, &changed["events_requested"]), (200, &requested_events));
     assert_eq!(changed["events_delivered"], json!([SignalEventType::SessionRevoked.uri()]));
@@ -329,8 +328,12 @@ async fn a_leak_is_pushed_as_caep_and_risc_and_only_a_proxy_error_is_retried() {
     let receiver = Receiver::pushed_to(&endpoint, &[], Level::NEWEST).await;
     receiver.api.revoke(ReasonCode::KeyCompromise);
     let row = test_receiver::wait_for_consumer(&receiver.api.node, |row| row.received.cursor() == 1).await;
-    let delivered: Vec<Value> =
-        endpoint.wait_for_requests(3).await.iter().map(|request| claims(&request.body)["jti"].clone()).collect();
+    let delivered: Vec<Value> = endpoint
+        .wait_for_requests(3)
+        .await
+        .iter()
+        .map(|request| claims(&request.body)["jti"].clone())
+        .collect();
     assert_eq!(delivered, ["event-1", "compromise-1", "compromise-1"].map(|id| json!(receiver.jti(id))));
     assert!(row.failed.is_empty(), "{row:?}");
 }

@@ -220,8 +220,10 @@ impl State {
     pub fn outdated_clients(&self, now: Time) -> BTreeSet<&CertificateName> {
         let Some(replaced_at) = self.root_key_replaced_at() else { return BTreeSet::new() };
         let names = |is_old: bool| -> BTreeSet<_> {
-            let valid =
-                self.certificates.values().filter(|certificate| certificate.revoked.is_none() && certificate.expires > Some(now));
+            let valid = self
+                .certificates
+                .values()
+                .filter(|certificate| certificate.revoked.is_none() && certificate.expires > Some(now));
             valid
                 .filter(|certificate| (certificate.recorded < replaced_at) == is_old)
                 .filter_map(|certificate| certificate.name.as_ref())
@@ -261,8 +263,12 @@ impl State {
         let is_expired = |certificate: &&Certificate| {
             certificate.expires.is_some_and(|expires| expires.plus(caps::EXPIRED_CERTIFICATE_RETENTION) < now)
         };
-        let expired: Vec<CertificateSerial> =
-            self.certificates.values().filter(is_expired).map(|certificate| certificate.serial.clone()).collect();
+        let expired: Vec<CertificateSerial> = self
+            .certificates
+            .values()
+            .filter(is_expired)
+            .map(|certificate| certificate.serial.clone())
+            .collect();
         for serial in &expired {
             self.certificates.remove(serial);
         }

@@ -34,8 +34,7 @@ pub enum DecisionVerdict {
         by: String,
     },
     Denied {
-        #[deprecated(note = "why=>reason")]
-        why: String,
+        reason: String,
     },
 }
 
@@ -63,7 +62,7 @@ impl PolicyDecision {
     pub fn attach(&self, actor: &str) -> String {
         let (sign, text) = match &self.verdict {
             DecisionVerdict::Allowed { by } => ('+', by),
-            DecisionVerdict::Denied { why: reason } => ('-', reason),
+            DecisionVerdict::Denied { reason } => ('-', reason),
         };
         let text: String = text.chars().filter(|c| !c.is_control()).collect();
         format!(
@@ -81,7 +80,7 @@ impl PolicyDecision {
             let text = parts.next()?;
             let verdict = match text.split_at_checked(1)? {
                 ("+", by) => DecisionVerdict::Allowed { by: by.to_owned() },
-                (_, reason) => DecisionVerdict::Denied { why: reason.to_owned() },
+                (_, reason) => DecisionVerdict::Denied { reason: reason.to_owned() },
             };
             Some(Self { policy_version, verdict, request: parts.next()?.to_owned() })
         };
@@ -95,7 +94,7 @@ impl PolicyDecision {
         }
         match &self.verdict {
             DecisionVerdict::Allowed { .. } => Ok(()),
-            DecisionVerdict::Denied { why: reason } => refuse(Code::DeniedByPolicy, reason.clone()),
+            DecisionVerdict::Denied { reason } => refuse(Code::DeniedByPolicy, reason.clone()),
         }
     }
 
@@ -126,14 +125,14 @@ impl State {
         let hash: [u8; 32] = Sha256::digest(&decision.request).into();
         let key = (at.0 / HOUR_MS, leading_u64(&hash));
         let denied = matches!(decision.verdict, DecisionVerdict::Denied { .. });
-        if self.asked.get(&key).is_some_and(|recorded| recorded.denied == denied) {
+        if self.recorded_requests.get(&key).is_some_and(|recorded| recorded.denied == denied) {
             return;
         }
-        self.asked.put(key, RecordedRequest { at, request: decision.request, denied });
-        let surplus = self.asked.len().saturating_sub(caps::MAX_RECORDED_REQUESTS);
-        let oldest: Vec<_> = self.asked.keys().take(surplus).copied().collect();
+        self.recorded_requests.put(key, RecordedRequest { at, request: decision.request, denied });
+        let surplus = self.recorded_requests.len().saturating_sub(caps::MAX_RECORDED_REQUESTS);
+        let oldest: Vec<_> = self.recorded_requests.keys().take(surplus).copied().collect();
         for key in oldest {
-            self.asked.remove(&key);
+            self.recorded_requests.remove(&key);
         }
     }
 }
@@ -150,7 +149,7 @@ mod tests {
     fn a_decision_round_trips_through_the_actor() {
         for verdict in [
             DecisionVerdict::Allowed { by: "a, b".into() },
-            DecisionVerdict::Denied { why: "`night` forbids it".into() },
+            DecisionVerdict::Denied { reason: "`night` forbids it".into() },
         ] {
             let decision = PolicyDecision { policy_version: 0xbeef, verdict, request: r#"{"a":1}"#.into() };
             let actor = "ada\u{1f}laptop";

@@ -131,12 +131,12 @@ impl State {
         departure: &Departure,
     ) -> CommandOutcome {
         let digest_before = self.content_digest();
-        let new_names: Vec<String> = leaver.names.iter().filter(|name| !self.has_left(name)).cloned().collect();
+        let new_names: Vec<String> =
+            leaver.names.iter().filter(|name| !self.has_left(name)).cloned().collect();
         let is_new = !new_names.is_empty();
         let is_level_4 = self.level() >= Level::FOURTH;
         if is_new {
-            let limit =
-                if is_level_4 { caps::MAX_DEPARTURES } else { caps::MAX_DEPARTURES_BELOW_LEVEL_4 };
+            let limit = if is_level_4 { caps::MAX_DEPARTURES } else { caps::MAX_DEPARTURES_BELOW_LEVEL_4 };
             check::max_count("owners who have left", self.departures.len() + new_names.len(), limit)?;
         }
         // Level 3 revokes access only under new names, and level 2 revokes nothing.
@@ -194,10 +194,12 @@ impl State {
     }
 
     fn rotate_exposed(&mut self) {
-        let exposed = self.credentials.values().filter(|credential| self.exposing_departure(credential).is_some());
+        let exposed =
+            self.credentials.values().filter(|credential| self.exposing_departure(credential).is_some());
         // Leave a rotation for an earlier departure alone, so that it keeps its overlap.
         let is_idle = |credential: &&Credential| {
-            credential.rotation
+            credential
+                .rotation
                 .and_then(|id| self.rotations.get(&id))
                 .is_none_or(|rotation| rotation.cause != RotationCause::Departure)
         };
@@ -240,7 +242,8 @@ impl State {
         let (now, person) = (self.now(), &departure.owner);
         let (to_revoke, to_keep) = self.partition_leaver_tokens(leaver, departure);
         let is_permanent_admin = |token: &Token| token.is_non_expiring_admin(now);
-        let admin_remains = self.tokens.values().any(|token| is_permanent_admin(token) && !to_revoke.contains(&token.name));
+        let admin_remains =
+            self.tokens.values().any(|token| is_permanent_admin(token) && !to_revoke.contains(&token.name));
         if !admin_remains && self.tokens.values().any(is_permanent_admin) {
             let message = format!("`{person}` has the last admin token that does not expire");
             return refuse(Code::LastAdmin, message);
@@ -250,7 +253,9 @@ impl State {
         }
         // The person who sealed an envelope has never seen its login.
         let is_requested_by_leaver = |grant: &&Grant| {
-            grant.lease.is_none() && !grant.is_sealed() && leaver.acted_as(self, &grant.requester, grant.requested)
+            grant.lease.is_none()
+                && !grant.is_sealed()
+                && leaver.acted_as(self, &grant.requester, grant.requested)
         };
         let grants: Vec<Grant> = self.grants.values().filter(is_requested_by_leaver).cloned().collect();
         let end = GrantEnd::Ended { by: departure.by.clone() };
@@ -291,17 +296,26 @@ impl State {
             return None;
         }
         let version = |number: u32| self.versions.get(&(credential.name.clone(), number));
-        let reads = self.standings.get(&credential.identity).and_then(|activity| activity.read_by.get(&credential.name));
-        let live =
-            reads.into_iter().flatten().filter(|(_, number)| version(**number).is_some_and(|version| version.state.is_live()));
-        let reader = live.filter_map(|(person, _)| self.departures.get(person)).min_by_key(|departure| departure.at);
+        let reads = self
+            .identity_activities
+            .get(&credential.identity)
+            .and_then(|activity| activity.read_by.get(&credential.name));
+        let live = reads
+            .into_iter()
+            .flatten()
+            .filter(|(_, number)| version(**number).is_some_and(|version| version.state.is_live()));
+        let reader =
+            live.filter_map(|(person, _)| self.departures.get(person)).min_by_key(|departure| departure.at);
         reader.or_else(|| {
-            let owner = self.departures.get(&self.identities.get(&credential.identity)?.owner.to_lowercase())?;
+            let owner =
+                self.departures.get(&self.identities.get(&credential.identity)?.owner.to_lowercase())?;
             let is_adopted = self.versions_of(&credential.name).any(|version| {
-                version.verified.is_none() && matches!(version.state, VersionState::Active | VersionState::Tainted)
+                version.verified.is_none()
+                    && matches!(version.state, VersionState::Active | VersionState::Tainted)
             });
-            let is_untouched =
-                self.versions_of(&credential.name).all(|version| version.verified.is_none() && version.revoked_revision.is_none());
+            let is_untouched = self
+                .versions_of(&credential.name)
+                .all(|version| version.verified.is_none() && version.revoked_revision.is_none());
             (is_adopted || is_untouched || self.has_unrotated_user(credential)).then_some(owner)
         })
     }
@@ -309,7 +323,8 @@ impl State {
     /// Whether one of two alternating users still has its password from before Revolve managed it.
     fn has_unrotated_user(&self, credential: &Credential) -> bool {
         let was_rotated = |user: &str| {
-            self.versions_of(&credential.name).any(|version| version.principal == user && Some(version.number) <= credential.current)
+            self.versions_of(&credential.name)
+                .any(|version| version.principal == user && Some(version.number) <= credential.current)
         };
         matches!(credential.strategy.usernames()[..], [one, other] if was_rotated(one) != was_rotated(other))
     }
@@ -317,7 +332,8 @@ impl State {
     /// Starts a rotation when a leaver knows the value. It does not override a pause, a hold or a rotation
     /// exception; the finding `secret-exposed` reports those cases.
     pub(crate) fn rotate_if_exposed(&mut self, name: &CredentialName) {
-        let Some(credential) = self.credentials.get(name).filter(|credential| self.exposing_departure(credential).is_some())
+        let Some(credential) =
+            self.credentials.get(name).filter(|credential| self.exposing_departure(credential).is_some())
         else {
             return;
         };

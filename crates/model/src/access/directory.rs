@@ -58,7 +58,8 @@ impl DirectoryUser {
 
     /// The current name, followed by the earlier ones.
     pub fn names(&self) -> impl Iterator<Item = &str> {
-        std::iter::once(self.name.as_str()).chain(self.earlier_names.iter().map(|earlier| earlier.name.as_str()))
+        std::iter::once(self.name.as_str())
+            .chain(self.earlier_names.iter().map(|earlier| earlier.name.as_str()))
     }
 
     #[must_use]
@@ -139,7 +140,9 @@ impl Apply for ChangeDirectoryUser {
     fn context(&self, state: &State) -> String {
         let departure = state.departure_of(self.changes.name.as_ref().unwrap_or(&self.name));
         let overruling = departure.filter(|_| self.changes.active == ActiveChange::Activate);
-        overruling.map(|departure| format!("the departure that {} recorded stays", departure.by)).unwrap_or_default()
+        overruling
+            .map(|departure| format!("the departure that {} recorded stays", departure.by))
+            .unwrap_or_default()
     }
 
     fn scopes<'a>(&'a self, _: &'a State) -> Vec<ChangeScope<'a>> {
@@ -205,7 +208,9 @@ impl ChangeDirectoryUser {
         }
         match state.directory_users.get(&self.id) {
             Some(user) if !is_created && user.deleted.is_none() => Ok(user.clone()),
-            None if is_created || !state.directory_users.values().any(|user| user.has_had_name(&self.name)) => {
+            None if is_created
+                || !state.directory_users.values().any(|user| user.has_had_name(&self.name)) =>
+            {
                 check::required_text("id", &self.id, Code::TextRequired)?;
                 check_name(&self.name)?;
                 Ok(DirectoryUser::new(self.id.clone(), self.name.clone()))
@@ -329,7 +334,9 @@ impl State {
     }
 
     fn mark_name_taken(&mut self, successor: &DirectoryUser) {
-        let had_name = |user: &&DirectoryUser| user.earlier_name(&successor.name).is_some_and(|earlier| !earlier.is_taken);
+        let had_name = |user: &&DirectoryUser| {
+            user.earlier_name(&successor.name).is_some_and(|earlier| !earlier.is_taken)
+        };
         let ids: Vec<String> =
             self.directory_users.values().filter(had_name).map(|user| user.id.clone()).collect();
         for id in ids {

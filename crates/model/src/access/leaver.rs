@@ -72,10 +72,12 @@ impl State {
                 other.id != user.id && current_names.iter().any(|name| other.earlier_name(name).is_some())
             };
             let predecessors = self.existing_directory_users().filter(is_predecessor);
-            reassigned_names.extend(predecessors.flat_map(DirectoryUser::names).map(|name| (name.to_owned(), Time(0))));
+            reassigned_names
+                .extend(predecessors.flat_map(DirectoryUser::names).map(|name| (name.to_owned(), Time(0))));
             reassigned_names.retain(|(other, _)| !current_names.iter().any(|name| is_same_name(name, other)));
         }
-        let mut seen: BTreeSet<String> = reassigned_names.iter().map(|(name, _)| name.to_lowercase()).collect();
+        let mut seen: BTreeSet<String> =
+            reassigned_names.iter().map(|(name, _)| name.to_lowercase()).collect();
         let mut names: Vec<String> = current_names.iter().flat_map(|name| self.names_of(name)).collect();
         names.retain(|name| seen.insert(name.to_lowercase()));
         DepartedPerson { names, reassigned_names }
@@ -101,8 +103,14 @@ impl State {
             Role::Consumer | Role::Workload | Role::Backup => {
                 let names_machine = token.acts_under_own_name()
                     || token.is_exchanged()
-                    || token.consumer.as_ref().is_some_and(|consumer| is_same_name(consumer.as_str(), principal))
-                    || token.identity.as_ref().is_some_and(|identity| is_same_name(identity.as_str(), principal));
+                    || token
+                        .consumer
+                        .as_ref()
+                        .is_some_and(|consumer| is_same_name(consumer.as_str(), principal))
+                    || token
+                        .identity
+                        .as_ref()
+                        .is_some_and(|identity| is_same_name(identity.as_str(), principal));
                 !names_machine && self.has_known_person(token)
             }
             Role::Worker => false,
@@ -120,7 +128,10 @@ impl State {
         principal.contains('@')
             || self.people.contains(&principal.to_lowercase())
             || self.tokens.values().any(is_their_other_token)
-            || self.grants.values().any(|grant| grant.lease.is_none() && is_same_name(&grant.requester, principal))
+            || self
+                .grants
+                .values()
+                .any(|grant| grant.lease.is_none() && is_same_name(&grant.requester, principal))
     }
 }
 

@@ -71,8 +71,9 @@ impl State {
     pub fn departure_name_of(&self, account: &ProviderAccount) -> Option<String> {
         // A successor's departure under an earlier address does not concern this person.
         let user = self.directory_user_known_as(&account.address);
-        let is_reassigned =
-            |name: &str| user.and_then(|user| user.earlier_name(name)).is_some_and(|earlier| earlier.is_taken);
+        let is_reassigned = |name: &str| {
+            user.and_then(|user| user.earlier_name(name)).is_some_and(|earlier| earlier.is_taken)
+        };
         let names = self.people.values().filter(|person| person.has_account(account)).map(Person::name);
         let names = names.filter(|name| !is_reassigned(name));
         names.chain([account.address.clone(), self.principal_of(account)]).find(|name| self.has_left(name))
@@ -101,12 +102,13 @@ impl State {
     /// Returns `name`, followed by all other names of the people who have it as their name or address.
     pub(crate) fn names_of(&self, name: &str) -> Vec<String> {
         let key = normalize_name(name);
-        let is_match = |(person_key, person): &(&String, &Person)| **person_key == key || normalize_name(&person.address) == key;
+        let is_match = |(person_key, person): &(&String, &Person)| {
+            **person_key == key || normalize_name(&person.address) == key
+        };
         let matching: Vec<&Person> = self.people.iter().filter(is_match).map(|(_, person)| person).collect();
-        let others = self
-            .people
-            .iter()
-            .filter(|(person_key, person)| **person_key != key && matching.iter().any(|one| one.shares_account_with(person)));
+        let others = self.people.iter().filter(|(person_key, person)| {
+            **person_key != key && matching.iter().any(|one| one.shares_account_with(person))
+        });
         std::iter::once(name.to_owned()).chain(others.map(|(_, person)| person.name())).collect()
     }
 
@@ -121,11 +123,14 @@ impl State {
             let holders = self.people.values().filter(|person| is_same_name(&person.address, address));
             holders.max_by_key(|person| person.holder)
         };
-        last_holder(address).filter(|holder| holder.seen > since).is_some_and(|holder| match last_holder(person) {
-            Some(known) => {
-                !known.shares_account_with(holder) && known.accounts.keys().any(|provider| holder.accounts.contains_key(provider))
+        last_holder(address).filter(|holder| holder.seen > since).is_some_and(|holder| {
+            match last_holder(person) {
+                Some(known) => {
+                    !known.shares_account_with(holder)
+                        && known.accounts.keys().any(|provider| holder.accounts.contains_key(provider))
+                }
+                None => holder.holder > 1,
             }
-            None => holder.holder > 1,
         })
     }
 
@@ -141,15 +146,20 @@ impl State {
             return refuse(Code::Conflict, format!("another account has just signed in as `{principal}`"));
         }
         let key = normalize_name(principal);
-        let mut names: BTreeSet<&String> =
-            self.people.iter().filter(|(_, person)| person.has_account(account)).map(|(name, _)| name).collect();
+        let mut names: BTreeSet<&String> = self
+            .people
+            .iter()
+            .filter(|(_, person)| person.has_account(account))
+            .map(|(name, _)| name)
+            .collect();
         names.insert(&key);
         check::max_count("addresses of one account", names.len(), caps::MAX_ACCOUNT_ADDRESSES)?;
         let mut accounts = self.people.get(&key).map(|person| person.accounts.clone()).unwrap_or_default();
         accounts.insert(account.provider.clone(), account.subject.clone());
         self.people.put(key, Person { address: account.address.clone(), holder, accounts, seen: self.now() });
         if self.people.len() > caps::MAX_PEOPLE
-            && let Some(oldest) = self.people.iter().min_by_key(|(_, person)| person.seen).map(|entry| entry.0.clone())
+            && let Some(oldest) =
+                self.people.iter().min_by_key(|(_, person)| person.seen).map(|entry| entry.0.clone())
         {
             self.people.remove(&oldest);
         }

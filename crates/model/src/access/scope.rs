@@ -38,7 +38,8 @@ impl Token {
     }
 
     fn covers_identity(&self, identity: &Identity) -> bool {
-        matches_filter(&self.environments, &identity.environment) && matches_filter(&self.owners, &identity.owner)
+        matches_filter(&self.environments, &identity.environment)
+            && matches_filter(&self.owners, &identity.owner)
     }
 }
 
@@ -100,11 +101,19 @@ impl State {
     }
 
     pub(crate) fn scopes_of_schedule(&self, name: &ScheduleName) -> Vec<ChangeScope<'_>> {
-        self.schedules.get(name).map(|schedule| ChangeScope::Credential(&schedule.credential)).into_iter().collect()
+        self.schedules
+            .get(name)
+            .map(|schedule| ChangeScope::Credential(&schedule.credential))
+            .into_iter()
+            .collect()
     }
 
     pub(crate) fn scopes_of_rotation(&self, id: RotationId) -> Vec<ChangeScope<'_>> {
-        self.rotations.get(&id).map(|rotation| ChangeScope::Credential(&rotation.credential)).into_iter().collect()
+        self.rotations
+            .get(&id)
+            .map(|rotation| ChangeScope::Credential(&rotation.credential))
+            .into_iter()
+            .collect()
     }
 
     pub(crate) fn scopes_of_grant(&self, id: GrantId) -> Vec<ChangeScope<'_>> {
@@ -112,7 +121,9 @@ impl State {
     }
 
     pub(crate) fn scopes_of_consumer(&self, name: &ConsumerName) -> Vec<ChangeScope<'_>> {
-        self.consumers.get(name).map_or_else(Vec::new, |consumer| scopes_of_subscription(&consumer.subscription))
+        self.consumers
+            .get(name)
+            .map_or_else(Vec::new, |consumer| scopes_of_subscription(&consumer.subscription))
     }
 
     pub(crate) fn scopes_of_subject<'a>(&'a self, subject: &'a RevocationSubject) -> Vec<ChangeScope<'a>> {

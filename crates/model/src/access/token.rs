@@ -367,7 +367,9 @@ impl State {
         let before = self.tokens.range(..token.name.clone()).rev().take(caps::EXCHANGED_TOKEN_SCAN_LIMIT);
         let after = self.tokens.range(token.name.clone()..).take(caps::EXCHANGED_TOKEN_SCAN_LIMIT);
         let other = before.chain(after).find_map(|(_, other_token)| match &other_token.terms {
-            TokenTerms::Exchanged { proof: other_proof, from: other, .. } if other_proof == proof && other != from => {
+            TokenTerms::Exchanged { proof: other_proof, from: other, .. }
+                if other_proof == proof && other != from =>
+            {
                 Some(other)
             }
             TokenTerms::Exchanged { .. }

@@ -199,7 +199,9 @@ impl State {
     #[must_use]
     pub fn workers_at(&self, node: NodeId) -> BTreeMap<NetworkName, BTreeSet<TokenName>> {
         let networks = self.networks.iter();
-        networks.filter_map(|(name, network)| Some((name.clone(), network.workers.get(&node)?.clone()))).collect()
+        networks
+            .filter_map(|(name, network)| Some((name.clone(), network.workers.get(&node)?.clone())))
+            .collect()
     }
 
     /// The nodes that a worker is connected to. Unreachable nodes are omitted, because their reports may be stale.
@@ -247,7 +249,8 @@ impl State {
             let Some(disconnected) =
                 disconnected.min_by_key(|token| token.expires).map(|token| token.name.clone())
             else {
-                let message = format!("invitation `{name}` has reached its limit of {max_workers} workers at a time");
+                let message =
+                    format!("invitation `{name}` has reached its limit of {max_workers} workers at a time");
                 return refuse(Code::InUse, message);
             };
             self.revoke_worker(
@@ -272,7 +275,10 @@ impl State {
             self.networks.put(name.clone(), WorkerNetwork { workers: BTreeMap::new(), changed });
         }
         let is_referenced = |name| self.targets.values().any(|target| target.network.as_ref() == Some(name));
-        let unused = self.networks.iter().filter(|(name, network)| network.workers.is_empty() && !is_referenced(*name));
+        let unused = self
+            .networks
+            .iter()
+            .filter(|(name, network)| network.workers.is_empty() && !is_referenced(*name));
         for name in unused.map(|(name, _)| name.clone()).collect::<Vec<_>>() {
             self.networks.remove(&name);
         }

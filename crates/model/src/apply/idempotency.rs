@@ -36,12 +36,13 @@ impl State {
     pub(super) fn apply_idempotent(&mut self, stamped: &StampedCommand, key: &str) -> CommandOutcome {
         let (day, caller) = (day_number(self.now()), split_actor(&stamped.actor).0);
         let command: [u8; 32] = {
-            let unstamped = StampedCommand { at: Time(0), actor: String::new(), command: stamped.command.clone() };
+            let unstamped =
+                StampedCommand { at: Time(0), actor: String::new(), command: stamped.command.clone() };
             Sha256::digest(unstamped.encode()).into()
         };
         let row_key = |day| (day, caller.to_owned(), key.to_owned());
         for day in [day, day.saturating_sub(1)] {
-            let Some(earlier) = self.answered.get(&row_key(day)) else { continue };
+            let Some(earlier) = self.idempotency_records.get(&row_key(day)) else { continue };
             if earlier.command == command {
                 return Ok(earlier.applied.clone());
             }
@@ -49,11 +50,11 @@ impl State {
             return refuse(Code::Conflict, message);
         }
         let applied = super::apply_without_key(self, stamped)?;
-        self.answered.put(row_key(day), IdempotencyRecord { command, applied: applied.clone() });
-        let expired = self.answered.range(..(day.saturating_sub(1), String::new(), String::new()));
+        self.idempotency_records.put(row_key(day), IdempotencyRecord { command, applied: applied.clone() });
+        let expired = self.idempotency_records.range(..(day.saturating_sub(1), String::new(), String::new()));
         let expired: Vec<_> = expired.take(PRUNE_BATCH_SIZE).map(|(key, _)| key.clone()).collect();
         for key in expired {
-            self.answered.remove(&key);
+            self.idempotency_records.remove(&key);
         }
         Ok(applied)
     }
@@ -106,6 +107,6 @@ mod tests {
         put(&mut state, DAY_MS - 1, &alice, "a").unwrap();
         assert_eq!(put(&mut state, 2 * DAY_MS - 2, &alice, "a"), Ok(CommandEffect::Changed));
         put(&mut state, 4 * DAY_MS, &with_idempotency_key("alice", "k2"), "a").unwrap();
-        assert_eq!(state.answered.len(), 1);
+        assert_eq!(state.idempotency_records.len(), 1);
     }
 }

@@ -237,7 +237,9 @@ pub(crate) fn join_with_spaces<T: std::fmt::Display>(items: impl Iterator<Item =
 
 fn describe_effect(effect: &CommandEffect) -> String {
     match effect {
-        CommandEffect::Changed | CommandEffect::Unchanged | CommandEffect::Answered { .. } => String::new(),
+        CommandEffect::Changed | CommandEffect::Unchanged | CommandEffect::Acknowledged { .. } => {
+            String::new()
+        }
         CommandEffect::Started(id) => id.to_string(),
         CommandEffect::Begun { fence } => format!("attempt {fence}"),
         CommandEffect::Revoked { id, revisions } => {

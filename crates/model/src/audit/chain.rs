@@ -179,7 +179,8 @@ pub(super) fn read_outline(bytes: &[u8]) -> Option<GroupOutline> {
             if !has_predecessor && link_flags != HAS_BEFORE_HASH | HAS_PREVIOUS_HASH {
                 return None;
             }
-            hash_count += 1 + (flags & (HAS_BEFORE_HASH | HAS_PREVIOUS_HASH | HAS_OWN_HASH)).count_ones() as usize;
+            hash_count +=
+                1 + (flags & (HAS_BEFORE_HASH | HAS_PREVIOUS_HASH | HAS_OWN_HASH)).count_ones() as usize;
             AuditFields::decode(text)?.at
         };
         has_predecessor = *flags != UNABRIDGED;
@@ -215,7 +216,11 @@ mod tests {
         assert_eq!(expand_verified(&abridged).unwrap(), records.clone().into_iter().collect::<Vec<_>>());
         let full_size: usize = records.values().map(Vec::len).sum();
         // Each record saves three hashes and adds a few bytes of flags.
-        assert!(abridged.len() < full_size - 200 * 3 * HASH_BYTES + 200 * 4, "{} of {full_size}", abridged.len());
+        assert!(
+            abridged.len() < full_size - 200 * 3 * HASH_BYTES + 200 * 4,
+            "{} of {full_size}",
+            abridged.len()
+        );
     }
 
     #[test]

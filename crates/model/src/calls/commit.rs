@@ -118,15 +118,20 @@ impl CommitSegment {
 
     fn add_summaries(&self, state: &mut State) {
         let mut changed = BTreeMap::new();
-        for (index, summary) in
-            self.summaries.iter().enumerate().filter(|(_, summary)| state.gate_may_record(&self.gate, summary))
+        for (index, summary) in self
+            .summaries
+            .iter()
+            .enumerate()
+            .filter(|(_, summary)| state.gate_may_record(&self.gate, summary))
         {
             let (key, run) = self.find_run(state, &changed, summary);
             let stored = state.task_calls.get(&key);
             // After a chain was pruned, the gate commits it again from the start. Do not count those calls twice.
             let is_counted = |head: &RunChainHead| head.chain == self.chain && head.last >= self.number;
             let is_idle = summary.is_daily && summary.totals.calls() == 0;
-            if stored.map_or(is_idle && !changed.contains_key(&key), |calls| calls.heads.iter().any(is_counted)) {
+            if stored
+                .map_or(is_idle && !changed.contains_key(&key), |calls| calls.heads.iter().any(is_counted))
+            {
                 continue;
             }
             let last = self.to_cluster_time(state, summary.last);
@@ -153,8 +158,9 @@ impl CommitSegment {
             return (key(Time(summary.first.0 - summary.first.0 % Span::days(1).0)), RunKind::Daily);
         }
         let grant = summary.lease.and_then(|id| state.grants.get(&id));
-        let grant = grant
-            .filter(|grant| grant.lease.as_ref().is_some_and(|lease| lease.identity == *identity && lease.task == task));
+        let grant = grant.filter(|grant| {
+            grant.lease.as_ref().is_some_and(|lease| lease.identity == *identity && lease.task == task)
+        });
         let at = grant.map_or_else(|| self.to_cluster_time(state, summary.first), |grant| grant.requested);
         if let Some(started) = state.declared_run_start(identity, task, at) {
             return (key(started), RunKind::Declared);
@@ -176,7 +182,9 @@ impl CommitSegment {
         if summary.has_ended && calls.closed.len() < caps::MAX_CLOSED_LEASES {
             calls.closed.extend(summary.lease);
         }
-        if calls.heads.len() < caps::MAX_CHAIN_HEADS && calls.heads.iter().all(|head| head.chain != self.chain) {
+        if calls.heads.len() < caps::MAX_CHAIN_HEADS
+            && calls.heads.iter().all(|head| head.chain != self.chain)
+        {
             calls.heads.push(RunChainHead {
                 gate: self.gate.clone(),
                 chain: self.chain,
@@ -229,14 +237,17 @@ impl State {
                 .values()
                 .any(|template| template.gates.contains(gate) && template.identities.contains(identity))
             || summary.is_daily
-                && credentials.any(|credential| consumer.subscription.covers_credential(&credential.name, &credential.target))
+                && credentials.any(|credential| {
+                    consumer.subscription.covers_credential(&credential.name, &credential.target)
+                })
     }
 
     /// Makes room for a new chain of `gate`, and drops the chains of removed consumers.
     fn prune_chains(&mut self, gate: &ConsumerName) {
         let gate_chains = || self.chains.iter().filter(|(key, _)| key.0 == *gate);
-        let oldest =
-            gate_chains().min_by_key(|(_, chain)| chain.committed).filter(|_| gate_chains().count() >= caps::MAX_CHAINS_PER_GATE);
+        let oldest = gate_chains()
+            .min_by_key(|(_, chain)| chain.committed)
+            .filter(|_| gate_chains().count() >= caps::MAX_CHAINS_PER_GATE);
         let orphaned = self.chains.keys().filter(|key| !self.consumers.contains(&key.0));
         for key in orphaned.chain(oldest.map(|(key, _)| key)).cloned().collect::<Vec<_>>() {
             self.chains.remove(&key);

@@ -118,7 +118,7 @@ impl State {
     pub fn gate_admissions(
         &self,
     ) -> impl Iterator<Item = (&(IdentityName, String, ConsumerName), Time, Time)> {
-        self.gate_callers.iter().map(|(key, caller)| (key, caller.since, caller.last))
+        self.gate_callers.iter().map(|(key, caller)| (key, caller.since, caller.last_admitted_at))
     }
 
     /// Calls of `identity` may have been pruned for runs that began up to the returned time.
@@ -139,13 +139,16 @@ impl State {
     /// that uses the most storage.
     pub(crate) fn prune_calls(&mut self, max_bytes: u64) {
         while self.call_retentions.values().map(|retention| retention.0.bytes).sum::<u64>() > max_bytes {
-            let Some((identity, largest)) = self.call_retentions.iter().max_by_key(|(_, retention)| retention.0.bytes) else {
+            let Some((identity, largest)) =
+                self.call_retentions.iter().max_by_key(|(_, retention)| retention.0.bytes)
+            else {
                 return;
             };
             let (identity, mut retention) = (identity.clone(), largest.0.clone());
             let all = self.task_calls.range((identity.clone(), String::new(), Time(0))..);
             let identity_runs = all.take_while(|(key, _)| key.0 == identity);
-            let mut runs: Vec<(Time, RunKey)> = identity_runs.map(|(key, calls)| (calls.last, key.clone())).collect();
+            let mut runs: Vec<(Time, RunKey)> =
+                identity_runs.map(|(key, calls)| (calls.last, key.clone())).collect();
             if runs.is_empty() {
                 return;
             }

@@ -12,12 +12,10 @@ pub enum CallOutcome {
     Refused,
     /// The call was stopped while in progress.
     #[serde(rename = "Cut")]
-    #[deprecated(note = "Cut=>Interrupted")]
-    Cut,
+    Interrupted,
     /// The call was forwarded without authorization checks.
     #[serde(rename = "Passed")]
-    #[deprecated(note = "Passed=>Unchecked")]
-    Passed,
+    Unchecked,
 }
 
 /// Totals over all calls, including those that are not listed.
@@ -54,7 +52,7 @@ pub struct CallGroup {
 }
 
 impl CallOutcome {
-    pub const ALL: [Self; 5] = [Self::Done, Self::Failed, Self::Refused, Self::Cut, Self::Passed];
+    pub const ALL: [Self; 5] = [Self::Done, Self::Failed, Self::Refused, Self::Interrupted, Self::Unchecked];
 
     #[must_use]
     pub const fn as_str(self) -> &'static str {
@@ -62,8 +60,8 @@ impl CallOutcome {
             Self::Done => "done",
             Self::Failed => "failed",
             Self::Refused => "refused",
-            Self::Cut => "cut",
-            Self::Passed => "passed",
+            Self::Interrupted => "cut",
+            Self::Unchecked => "passed",
         }
     }
 }
@@ -97,8 +95,8 @@ impl CallGroup {
     /// `databases` runs parallel to `groups`, as in [`super::TaskCalls::databases`].
     pub fn merge_into(&self, database: &str, groups: &mut Vec<Self>, databases: &mut Vec<String>) {
         let (new, database) = (self.truncated(), truncate_str(database, caps::NAME_BYTES));
-        let position =
-            with_databases(groups, databases).position(|(group, group_database)| group.key() == new.key() && group_database == database);
+        let position = with_databases(groups, databases)
+            .position(|(group, group_database)| group.key() == new.key() && group_database == database);
         if let Some(existing) = position.and_then(|index| groups.get_mut(index)) {
             existing.count = existing.count.saturating_add(new.count);
             existing.rows = existing.rows.saturating_add(new.rows);
@@ -106,7 +104,8 @@ impl CallGroup {
             return;
         }
         let same_category = || groups.iter().filter(|group| group.category() == new.category());
-        let same_rule = same_category().filter(|group| group.is_stopped() && group.reason == new.reason).count();
+        let same_rule =
+            same_category().filter(|group| group.is_stopped() && group.reason == new.reason).count();
         if same_category().count() < caps::MAX_CALL_GROUPS && same_rule < caps::MAX_CALL_GROUPS_PER_RULE {
             if !database.is_empty() {
                 databases.resize(groups.len(), String::new());
@@ -141,7 +140,7 @@ impl CallGroup {
     }
 
     const fn is_stopped(&self) -> bool {
-        matches!(self.outcome, CallOutcome::Refused | CallOutcome::Cut)
+        matches!(self.outcome, CallOutcome::Refused | CallOutcome::Interrupted)
     }
 }
 

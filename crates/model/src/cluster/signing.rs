@@ -83,7 +83,8 @@ impl Apply for RotateSigningKey {
             return refuse(Code::Conflict, "the signing key was replaced meanwhile");
         }
         let key_to_keep = state.active_signing_key().filter(|_| !self.immediately);
-        for id in state.signing_keys.keys().copied().filter(|id| Some(*id) != key_to_keep).collect::<Vec<_>>() {
+        for id in state.signing_keys.keys().copied().filter(|id| Some(*id) != key_to_keep).collect::<Vec<_>>()
+        {
             state.signing_keys.remove(&id);
         }
         state.signing_keys.put(self.id, SigningKey { sealed: self.sealed.clone(), created: state.now() });

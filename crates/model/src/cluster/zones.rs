@@ -39,14 +39,14 @@ impl TimeZoneSource for State {
 impl State {
     /// The rules for evaluating schedules.
     #[must_use]
-    #[deprecated(note = "clock=>cron_rules")]
-    pub fn clock(&self) -> CronRules<'_> {
+    pub fn cron_rules(&self) -> CronRules<'_> {
         CronRules { zones: self, fires_in_repeated_hour: self.level() >= Level::SECOND }
     }
 
     /// The zones of schedules and freezes for which the cluster has no rules of `release` or a later one.
     pub fn outdated_zones<'a>(&'a self, release: &'a str) -> impl Iterator<Item = &'a str> {
-        let freeze_zones = self.freezes.values().map(|freeze| freeze.zone.as_str()).filter(|zone| *zone != "UTC");
+        let freeze_zones =
+            self.freezes.values().map(|freeze| freeze.zone.as_str()).filter(|zone| *zone != "UTC");
         self.index.zones().chain(freeze_zones).filter(move |zone| {
             self.zones.get(&(*zone).to_owned()).is_none_or(|rules| rules.release.as_str() < release)
         })
@@ -99,7 +99,7 @@ impl Apply for SetZones {
         for name in affected_schedules {
             let Some(mut schedule) = state.schedules.get(&name).cloned() else { continue };
             if schedule.next.is_some_and(|next| next > now) {
-                schedule.next = schedule.next_nominal_time(state.clock(), now);
+                schedule.next = schedule.next_nominal_time(state.cron_rules(), now);
                 state.write_schedule(schedule);
             }
         }

@@ -166,11 +166,13 @@ impl State {
         if consumer.has_settled(revision) {
             return AwaitedInstances::default();
         }
-        let has_enforced =
-            |name: &str| consumer.instance_enforced.get(name).is_some_and(|enforced| enforced.contains(revision));
+        let has_enforced = |name: &str| {
+            consumer.instance_enforced.get(name).is_some_and(|enforced| enforced.contains(revision))
+        };
         let is_awaited = |name: &&str| !has_enforced(name) && self.follows_event(consumer, name, revision);
         let running: Vec<&str> = self.running_instances(&consumer.name).filter(is_awaited).collect();
-        let enforced = consumer.instance_enforced.values().filter(|enforced| enforced.contains(revision)).count();
+        let enforced =
+            consumer.instance_enforced.values().filter(|enforced| enforced.contains(revision)).count();
         let missing = consumer.expected_instances().saturating_sub(enforced + running.len());
         AwaitedInstances { running, missing }
     }
@@ -180,12 +182,15 @@ impl State {
         let subject = self.events.get(&revision).map(|event| &event.about);
         let Some(EventSubject::Version { credential, .. }) = subject else { return true };
         let running = self.instances.get(&(consumer.name.clone(), instance.to_owned()));
-        running.is_none_or(|instance| instance.credentials.is_empty() || instance.credentials.contains(credential))
+        running.is_none_or(|instance| {
+            instance.credentials.is_empty() || instance.credentials.contains(credential)
+        })
     }
 
     /// Whether the receipt of `instance` alone settles an event for its consumer.
     pub(super) fn is_only_instance(&self, consumer: &Consumer, instance: &str) -> bool {
-        consumer.expected_instances() == 1 && self.running_instances(&consumer.name).all(|name| name == instance)
+        consumer.expected_instances() == 1
+            && self.running_instances(&consumer.name).all(|name| name == instance)
     }
 
     /// Marks each of `revisions` as enforced by the consumer if no instance is still awaited for it.
@@ -197,7 +202,8 @@ impl State {
         for revision in revisions {
             // Below level 4 running instances are unknown, so only the number of receipts counts.
             let is_complete = if self.level() < Level::FOURTH || consumer.waived.contains(&revision) {
-                let enforced = consumer.instance_enforced.values().filter(|enforced| enforced.contains(revision));
+                let enforced =
+                    consumer.instance_enforced.values().filter(|enforced| enforced.contains(revision));
                 enforced.count() >= consumer.expected_instances()
             } else {
                 self.awaited_instances(consumer, revision) == AwaitedInstances::default()

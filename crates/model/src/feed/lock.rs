@@ -99,7 +99,8 @@ impl Apply for UnlockIdentity {
             LiftRevocation { id, reason: self.reason.clone() }.apply(state, actor)?;
         }
         let credentials = state.credentials.values().filter(|credential| credential.identity == self.name);
-        let credentials: Vec<CredentialName> = credentials.map(|credential| credential.name.clone()).collect();
+        let credentials: Vec<CredentialName> =
+            credentials.map(|credential| credential.name.clone()).collect();
         for credential in credentials {
             state.rotate_after_unlock(&credential, locked_at);
         }

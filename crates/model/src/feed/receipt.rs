@@ -31,8 +31,7 @@ pub struct RecordDelivery {
 pub struct AcknowledgeEvents {
     /// The acknowledgements, in order of arrival.
     #[serde(rename = "answers")]
-    #[deprecated(note = "answers=>acks")]
-    pub answers: Vec<ConsumerAck>,
+    pub acks: Vec<ConsumerAck>,
     /// The instance that sent each acknowledgement. Empty if none names an instance.
     pub instances: Vec<String>,
 }
@@ -63,8 +62,7 @@ pub enum Receipt {
         detail: String,
         /// Whether the receiver itself reported that it is gone.
         #[serde(rename = "said_so")]
-        #[deprecated(note = "said_so=>reported_by_receiver")]
-        said_so: bool,
+        reported_by_receiver: bool,
     },
 }
 
@@ -102,11 +100,11 @@ impl Apply for AcknowledgeEvents {
             Receipt::Undelivered { .. } => Level::SECOND,
             Receipt::Gone { .. } => Level::THIRD,
         };
-        self.answers.iter().map(required_level).fold(Level::FIRST, Level::max)
+        self.acks.iter().map(required_level).fold(Level::FIRST, Level::max)
     }
 
     fn object(&self) -> String {
-        format!("{} answers", self.answers.len())
+        format!("{} answers", self.acks.len())
     }
 
     fn detail(&self) -> String {
@@ -114,7 +112,7 @@ impl Apply for AcknowledgeEvents {
     }
 
     fn record_more(&self, state: &mut State, actor: &str, outcome: &CommandOutcome) {
-        if let Ok(CommandEffect::Answered { refused }) = outcome {
+        if let Ok(CommandEffect::Acknowledged { refused }) = outcome {
             state.audit_refused_acks(actor, self, refused);
         }
     }
@@ -124,13 +122,13 @@ impl Apply for AcknowledgeEvents {
         let mut refused = Vec::new();
         let announced = state.awaited_announcements();
         let instances = self.instances.iter().map(String::as_str).chain(std::iter::repeat(""));
-        for ((index, ack), instance) in (0..).zip(&self.answers).zip(instances) {
+        for ((index, ack), instance) in (0..).zip(&self.acks).zip(instances) {
             if let Err(refusal) = state.apply_ack(ack, instance, &announced) {
                 refused.push((index, refusal));
             }
         }
         state.check_drains();
-        Ok(CommandEffect::Answered { refused })
+        Ok(CommandEffect::Acknowledged { refused })
     }
 }
 
@@ -170,7 +168,7 @@ impl State {
         refused: &[(u32, Refusal)],
     ) {
         for (index, refusal) in refused {
-            let claimed = usize::try_from(*index).ok().and_then(|index| command.answers.get(index));
+            let claimed = usize::try_from(*index).ok().and_then(|index| command.acks.get(index));
             let object = claimed.map(|ack| format!("consumer/{}", ack.consumer)).unwrap_or_default();
             let digest = self.content_digest();
             self.append_audit_record(
@@ -203,7 +201,9 @@ impl State {
         let consumer = self.require_consumer(&ack.consumer)?.clone();
         match &ack.receipt {
             Receipt::Undelivered { detail } => self.record_delivery_failure(consumer, detail),
-            Receipt::Gone { detail, said_so: reported_by_receiver } => self.record_receiver_gone(consumer, detail, *reported_by_receiver),
+            Receipt::Gone { detail, reported_by_receiver } => {
+                self.record_receiver_gone(consumer, detail, *reported_by_receiver)
+            }
             Receipt::Received | Receipt::Enforced | Receipt::Failed { .. } => {
                 self.apply_receipt(consumer, ack, instance, announced)
             }
@@ -228,12 +228,7 @@ impl State {
         if let Receipt::Failed { detail } = &ack.receipt {
             check::optional_text("detail", detail)?;
         }
-        self.update_rollout(
-            &mut consumer,
-            ack,
-            instance,
-            announced.iter().map(|(revision, ..)| *revision),
-        );
+        self.update_rollout(&mut consumer, ack, instance, announced.iter().map(|(revision, ..)| *revision));
         for &(first, last) in &ack.ranges {
             self.record_ack_latency(&mut consumer, &ack.receipt, last);
             consumer.received.insert_range(first, last);
@@ -389,7 +384,7 @@ fn describe_acks(command: &crate::command::AcknowledgeEvents) -> String {
     };
     join_with_spaces(
         command
-            .answers
+            .acks
             .iter()
             .map(|ack| format!("{} {} {}", ack.consumer, receipt(&ack.receipt), ranges(&ack.ranges))),
     )

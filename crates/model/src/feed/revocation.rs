@@ -76,7 +76,10 @@ impl Apply for LiftRevocation {
     }
 
     fn scopes<'a>(&'a self, state: &'a State) -> Vec<ChangeScope<'a>> {
-        state.revocations.get(&self.id).map_or_else(Vec::new, |revocation| state.scopes_of_subject(&revocation.subject))
+        state
+            .revocations
+            .get(&self.id)
+            .map_or_else(Vec::new, |revocation| state.scopes_of_subject(&revocation.subject))
     }
 
     fn apply(&self, state: &mut State, actor: &str) -> CommandOutcome {
@@ -134,7 +137,12 @@ impl CreateRevocation {
 
 impl State {
     /// Records and enforces a revocation. With `record_if_empty`, records it even if nothing is live.
-    pub(super) fn revoke(&mut self, actor: &str, command: &CreateRevocation, record_if_empty: bool) -> CommandOutcome {
+    pub(super) fn revoke(
+        &mut self,
+        actor: &str,
+        command: &CreateRevocation,
+        record_if_empty: bool,
+    ) -> CommandOutcome {
         command.check_fields()?;
         if let RevocationSubject::Grant(id) = command.subject {
             return self.revoke_grant(id, actor, command);
@@ -160,8 +168,10 @@ impl State {
         let blocks_access = !leases.is_empty() || !callers.is_empty() || may_lease && existing.is_none();
         let is_repeat = existing.as_ref().is_some_and(|revocation| revocation.code == command.code);
         let blocks_access = blocks_access || !is_repeat && self.ends_fixed_password(command);
-        let nothing_new =
-            versions.is_empty() && obsolete.is_empty() && !blocks_access && !(record_if_empty && existing.is_none());
+        let nothing_new = versions.is_empty()
+            && obsolete.is_empty()
+            && !blocks_access
+            && !(record_if_empty && existing.is_none());
         let announced = match existing {
             Some(existing) if nothing_new || is_hold && leases.is_empty() => {
                 return Ok(CommandEffect::Revoked { id: existing.id, revisions: existing.revisions });
@@ -198,7 +208,9 @@ impl State {
     /// The newest hold, or the newest final revocation, of `subject` that has not been lifted.
     fn revocation_in_force(&self, subject: &RevocationSubject, is_hold: bool) -> Option<&Revocation> {
         self.revocations.values().rev().find(|revocation| {
-            revocation.subject == *subject && revocation.lifted.is_none() && (revocation.code == ReasonCode::Hold) == is_hold
+            revocation.subject == *subject
+                && revocation.lifted.is_none()
+                && (revocation.code == ReasonCode::Hold) == is_hold
         })
     }
 
@@ -208,8 +220,10 @@ impl State {
         versions: &BTreeMap<CredentialName, Vec<u32>>,
     ) -> Result<(), Refusal> {
         let is_in_use = |(name, numbers): &(&CredentialName, &Vec<u32>)| {
-            let admin_login = self.credentials.get(*name).filter(|credential| credential.is_admin_of_own_target());
-            admin_login.is_some_and(|credential| numbers.iter().any(|number| Some(*number) >= credential.current))
+            let admin_login =
+                self.credentials.get(*name).filter(|credential| credential.is_admin_of_own_target());
+            admin_login
+                .is_some_and(|credential| numbers.iter().any(|number| Some(*number) >= credential.current))
         };
         let Some(name) = versions.iter().find(is_in_use).map(|(name, _)| name.clone()) else { return Ok(()) };
         let next_step = format!(
@@ -325,7 +339,7 @@ impl State {
     fn reorder_for_revocation(&mut self, id: RotationId, order: RotationOrder, numbers: Vec<u32>) {
         let Some(mut rotation) = self.rotations.get(&id).cloned() else { return };
         let cancelled = rotation.progress.attempt.take();
-        let mut completed_stages = rotation.passed;
+        let mut completed_stages = rotation.completed_stages;
         if cancelled.as_ref().is_some_and(|attempt| attempt.step == Step::Install) {
             completed_stages = completed_stages.with(RotationStage::Uncertain);
         }
@@ -366,21 +380,25 @@ impl State {
         let retiring: Vec<u32> = rotation.retiring.iter().chain(others).copied().filter(is_revoked).collect();
         rotation.retiring = retiring;
         rotation.order = order;
-        let Ok((stage, completed_stages)) = transition(rotation.stage, RotationEvent::Reordered, order, completed_stages) else {
+        let Ok((stage, completed_stages)) =
+            transition(rotation.stage, RotationEvent::Reordered, order, completed_stages)
+        else {
             return;
         };
         self.add_history_entry(&mut rotation, "turned around by a revocation".to_owned());
         rotation.progress.retry = rotation.progress.retry.after_cancelling(cancelled);
-        rotation.refuted = 0;
+        rotation.failed_retirements = 0;
         rotation.drain_until = None;
-        rotation.passed = completed_stages;
+        rotation.completed_stages = completed_stages;
         self.enter_rotation_stage(rotation, stage);
     }
 
     /// A rollback may have removed the candidate at the target, so withdraw it until it is published again.
     fn withdraw_candidate(&mut self, rotation: &Rotation) {
         let Some(to) = rotation.to else { return };
-        self.credentials.update(&rotation.credential, |credential| credential.current = credential.current.filter(|current| *current != to));
+        self.credentials.update(&rotation.credential, |credential| {
+            credential.current = credential.current.filter(|current| *current != to)
+        });
         self.update_versions(rotation, Some(to), |version| {
             if version.state == VersionState::Active {
                 version.state = VersionState::Tainted;
@@ -402,9 +420,12 @@ impl State {
             RevocationSubject::Credential(name) => {
                 self.credentials.get(name).and_then(repair).into_iter().collect()
             }
-            RevocationSubject::Identity(name) => {
-                self.credentials.values().filter(|credential| &credential.identity == name).filter_map(repair).collect()
-            }
+            RevocationSubject::Identity(name) => self
+                .credentials
+                .values()
+                .filter(|credential| &credential.identity == name)
+                .filter_map(repair)
+                .collect(),
             RevocationSubject::Credentials(names) => {
                 names.iter().filter_map(|name| self.credentials.get(name).and_then(repair)).collect()
             }
@@ -416,7 +437,7 @@ impl State {
     pub(super) fn change_rotation_order(&mut self, id: RotationId, order: RotationOrder, note: &str) {
         let Some(mut rotation) = self.rotations.get(&id).cloned() else { return };
         let Ok((stage, completed_stages)) =
-            transition(rotation.stage, RotationEvent::Reordered, order, rotation.passed)
+            transition(rotation.stage, RotationEvent::Reordered, order, rotation.completed_stages)
         else {
             return;
         };
@@ -424,7 +445,7 @@ impl State {
         if stage != rotation.stage {
             rotation.progress.cancel_attempt();
         }
-        (rotation.order, rotation.passed) = (order, completed_stages);
+        (rotation.order, rotation.completed_stages) = (order, completed_stages);
         self.enter_rotation_stage(rotation, stage);
     }
 

@@ -131,10 +131,12 @@ impl State {
             return SwitchPermission::Now;
         }
         // From level 4 on, an overdue turn halts the rollout too.
-        let is_halted =
-            consumer.instance_failures.iter().any(|(name, failure)| name != instance && failure.revision == revision)
-                || self.level() >= Level::FOURTH
-                    && consumer.turns.values().any(|turn| is_for_event(turn) && turn.is_overdue(self.now()));
+        let is_halted = consumer
+            .instance_failures
+            .iter()
+            .any(|(name, failure)| name != instance && failure.revision == revision)
+            || self.level() >= Level::FOURTH
+                && consumer.turns.values().any(|turn| is_for_event(turn) && turn.is_overdue(self.now()));
         let is_other = |(name, turn): &(&String, &Turn)| *name != instance && self.is_turn_held(turn);
         let others = consumer.turns.iter().filter(is_other).count();
         let max_turns = self.instance_count(consumer) / caps::INSTANCES_PER_TURN;
@@ -149,11 +151,14 @@ impl State {
         now: Time,
     ) -> impl Iterator<Item = HaltingInstance<'a>> {
         // Rollouts halt from level 4 on.
-        let announced =
-            rotation.published_revision.filter(|revision| self.level() >= Level::FOURTH && self.is_in_overlap(*revision));
+        let announced = rotation
+            .published_revision
+            .filter(|revision| self.level() >= Level::FOURTH && self.is_in_overlap(*revision));
         self.awaited_consumers(rotation).flat_map(move |consumer| {
-            let failures =
-                consumer.instance_failures.iter().filter(move |(_, failure)| Some(failure.revision) == announced);
+            let failures = consumer
+                .instance_failures
+                .iter()
+                .filter(move |(_, failure)| Some(failure.revision) == announced);
             let failed = failures.map(move |(name, failure)| HaltingInstance {
                 consumer,
                 name,
@@ -203,8 +208,10 @@ impl State {
                     .insert(instance.to_owned(), InstanceFailure { revision, at, detail });
             } else if ack.receipt == Receipt::Enforced && !is_known {
                 // After an abort, the instances that never switched need no turn either.
-                let is_rollback =
-                    self.events.get(&revision).is_some_and(|event| event.kind == EventKind::CredentialRestored);
+                let is_rollback = self
+                    .events
+                    .get(&revision)
+                    .is_some_and(|event| event.kind == EventKind::CredentialRestored);
                 consumer.replace_stuck_instance(revision, |turn| !is_rollback || turn.is_overdue(self.now()));
             }
         }
@@ -229,14 +236,18 @@ impl State {
         let Some(EventSubject::Version { credential, version }) = event.map(|event| &event.about) else {
             return false;
         };
-        let Some(stored) = self.credentials.get(credential).filter(|credential| credential.strategy.has_overlap()) else {
+        let Some(stored) =
+            self.credentials.get(credential).filter(|credential| credential.strategy.has_overlap())
+        else {
             return false;
         };
         let rotation = stored.rotation.and_then(|id| self.rotations.get(&id));
-        let is_rolling_back =
-            rotation.is_some_and(|rotation| rotation.stage == RotationStage::Rollback && rotation.to == Some(*version));
+        let is_rolling_back = rotation.is_some_and(|rotation| {
+            rotation.stage == RotationStage::Rollback && rotation.to == Some(*version)
+        });
         // Below level 4, instances may still switch to such a version.
-        self.level() >= Level::FOURTH && (is_rolling_back || stored.current.is_some_and(|current| current < *version))
+        self.level() >= Level::FOURTH
+            && (is_rolling_back || stored.current.is_some_and(|current| current < *version))
     }
 
     /// Whether the previous version still works while the event's version is rolled out.

@@ -7,9 +7,10 @@ impl<'a> FindingSearch<'a> {
     /// Omits the call's arguments, because findings are sent to chat channels and every role can read them.
     pub(super) fn approvals_waiting(self) -> impl Iterator<Item = Finding> + 'a {
         let approvals = self.state.approvals.values();
-        approvals.filter(move |approval| approval.stage == ApprovalStage::Waiting && approval.is_open(self.now)).filter_map(
-            move |approval| {
-                let GatedCall { identity, task, listener, target, what, .. } = &approval.call;
+        approvals
+            .filter(move |approval| approval.stage == ApprovalStage::Waiting && approval.is_open(self.now))
+            .filter_map(move |approval| {
+                let GatedCall { identity, task, listener, target, operation: what, .. } = &approval.call;
                 let targets = &self.selector.targets;
                 let is_at_target = targets.is_empty() || targets.iter().any(|name| name.as_str() == target);
                 let owner = &self
@@ -23,13 +24,14 @@ impl<'a> FindingSearch<'a> {
                 let text = format!(
                     "`{identity}` requests approval for one call at `{listener}` for task `{task}`: {what}"
                 );
-                let (object, next_step) =
-                    (format!("approval/{}", approval.id), format!("revolve approval approve {}", approval.id));
+                let (object, next_step) = (
+                    format!("approval/{}", approval.id),
+                    format!("revolve approval approve {}", approval.id),
+                );
                 Some(
                     Finding::new(Kind::ApprovalWaiting, object, approval.requested, text, next_step)
                         .with_owners([owner.clone()]),
                 )
-            },
-        )
+            })
     }
 }

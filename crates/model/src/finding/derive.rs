@@ -35,17 +35,19 @@ impl<'a> FindingSearch<'a> {
     #[expect(clippy::too_many_lines, reason = "it is a table")]
     pub(super) fn findings_of_kind(self, kind: Kind) -> Findings<'a> {
         match kind {
-            Kind::GrantWaiting => Box::new(self.open_grants().filter_map(move |grant| self.grant_waiting(grant))),
+            Kind::GrantWaiting => {
+                Box::new(self.open_grants().filter_map(move |grant| self.grant_waiting(grant)))
+            }
             Kind::ApprovalWaiting => Box::new(self.approvals_waiting()),
-            Kind::ReceiptOverdue => {
-                Box::new(self.state.consumers.values().filter_map(move |consumer| self.receipt_overdue(consumer)))
-            }
-            Kind::ConsumerSilent => {
-                Box::new(self.state.consumers.values().filter_map(move |consumer| self.consumer_silent(consumer)))
-            }
-            Kind::RotationQuarantined => {
-                Box::new(self.open_rotations().filter_map(move |rotation| self.rotation_quarantined(rotation)))
-            }
+            Kind::ReceiptOverdue => Box::new(
+                self.state.consumers.values().filter_map(move |consumer| self.receipt_overdue(consumer)),
+            ),
+            Kind::ConsumerSilent => Box::new(
+                self.state.consumers.values().filter_map(move |consumer| self.consumer_silent(consumer)),
+            ),
+            Kind::RotationQuarantined => Box::new(
+                self.open_rotations().filter_map(move |rotation| self.rotation_quarantined(rotation)),
+            ),
             Kind::RotationByHand => {
                 Box::new(self.open_rotations().filter_map(move |rotation| self.manual_step_waiting(rotation)))
             }
@@ -94,7 +96,8 @@ impl<'a> FindingSearch<'a> {
                 Box::new(self.open_rotations().filter_map(move |rotation| self.rollout_halted(rotation)))
             }
             Kind::ReplacementMissing => {
-                let missing = self.open_rotations().filter_map(move |rotation| self.replacement_missing(rotation));
+                let missing =
+                    self.open_rotations().filter_map(move |rotation| self.replacement_missing(rotation));
                 Box::new(missing.chain(self.revoked_gate_passwords(kind)))
             }
             Kind::StoreOutdated => Box::new(self.stores_outdated()),
@@ -130,7 +133,8 @@ impl<'a> FindingSearch<'a> {
     }
 
     fn grant_waiting(self, grant: &Grant) -> Option<Finding> {
-        let owners = (grant.stage == GrantStage::Requested).then(|| self.selected_owners_at(&grant.target))??;
+        let owners =
+            (grant.stage == GrantStage::Requested).then(|| self.selected_owners_at(&grant.target))??;
         let Grant { id, target, role, duration, .. } = grant;
         let (requester, role) = (sanitize_line(&grant.requester), sanitize_line(role));
         let reason = format!("{} ({})", sanitize_line(&grant.reason), sanitize_line(&grant.ticket));
@@ -168,8 +172,8 @@ impl<'a> FindingSearch<'a> {
         let next_step = format!("revolve consumer get {name}");
         let object = format!("consumer/{name}");
         let since = consumer.deadline(first);
-        let finding =
-            Finding::new(Kind::ReceiptOverdue, object, since, text, next_step).with_owners([consumer.owner.clone()]);
+        let finding = Finding::new(Kind::ReceiptOverdue, object, since, text, next_step)
+            .with_owners([consumer.owner.clone()]);
         Some(Finding { is_about_revocation: self.is_late_with_revocation(consumer), ..finding })
     }
 
@@ -209,19 +213,22 @@ impl<'a> FindingSearch<'a> {
         );
         let next_step = format!("revolve consumer get {name}");
         let object = format!("consumer/{name}/silent");
-        Some(Finding::new(Kind::ConsumerSilent, object, since, text, next_step).with_owners([consumer.owner.clone()]))
+        Some(
+            Finding::new(Kind::ConsumerSilent, object, since, text, next_step)
+                .with_owners([consumer.owner.clone()]),
+        )
     }
 
     fn rotation_quarantined(self, rotation: &Rotation) -> Option<Finding> {
-        let owner =
-            (rotation.stage == RotationStage::Quarantined).then(|| self.selected_owner_of(&rotation.credential))??;
+        let owner = (rotation.stage == RotationStage::Quarantined)
+            .then(|| self.selected_owner_of(&rotation.credential))??;
         let (id, credential) = (rotation.id, &rotation.credential);
-        let reason = match &rotation.progress.retry.last {
+        let reason = match &rotation.progress.retry.last_failure {
             Some(failure) => sanitize_line(&failure.message),
             None => {
                 let note = rotation.history.last().map(|last| sanitize_line(&last.note)).unwrap_or_default();
                 // After the drain stage, the old login was already retired and was then seen to still work.
-                let old = rotation.from.filter(|_| !rotation.passed.contains(RotationStage::Drain));
+                let old = rotation.from.filter(|_| !rotation.completed_stages.contains(RotationStage::Drain));
                 let old = old.map_or_else(String::new, |from| {
                     format!(
                         ". `revolve revocation create version {credential}@{from} --reason-code superseded` ends the old login, and \
@@ -231,7 +238,8 @@ impl<'a> FindingSearch<'a> {
                 format!("{note}{old}")
             }
         };
-        let has_login = self.state.credentials.get(credential).is_some_and(|credential| credential.current.is_some());
+        let has_login =
+            self.state.credentials.get(credential).is_some_and(|credential| credential.current.is_some());
         let login = if has_login { "its login still works" } else { "it has no login" };
         let text = format!("the rotation of `{credential}` has stopped, and {login}: {reason}");
         let next_step = format!("revolve rotation get {id}");
@@ -273,8 +281,10 @@ impl<'a> FindingSearch<'a> {
             let due = if is_late { "it was due" } else { "due" };
             format!("; {due} by {}", format_to_second(until))
         });
-        let text =
-            format!("the rotation of `{}` waits for {assignee}: {instruction}{deadline}", rotation.credential);
+        let text = format!(
+            "the rotation of `{}` waits for {assignee}: {instruction}{deadline}",
+            rotation.credential
+        );
         let next_step = format!("revolve rotation confirm {id} --evidence TICKET{secret}");
         // The key includes the step and lateness, so each new wait and each missed deadline notifies again.
         let late = if is_late { "/late" } else { "" };
@@ -290,7 +300,8 @@ impl<'a> FindingSearch<'a> {
             let (owner, name) = (self.selected_owner_of(&check.credential)?, &check.credential);
             let text =
                 format!("the current login of `{name}` no longer works: {}", sanitize_line(&check.note));
-            let (object, next_step) = (format!("credential/{name}"), format!("revolve credential check {name}"));
+            let (object, next_step) =
+                (format!("credential/{name}"), format!("revolve credential check {name}"));
             Some(Finding::new(Kind::LoginRefused, object, check.at, text, next_step).with_owners([owner]))
         })
     }
@@ -300,20 +311,24 @@ impl<'a> FindingSearch<'a> {
             let (owner, name) = (self.selected_owner_of(&check.credential)?, &check.credential);
             let text =
                 format!("a store of `{name}` is outdated or not writable: {}", sanitize_line(&check.stores));
-            let (object, next_step) = (format!("credential/{name}"), format!("revolve credential check {name}"));
+            let (object, next_step) =
+                (format!("credential/{name}"), format!("revolve credential check {name}"));
             Some(Finding::new(Kind::StoreOutdated, object, check.at, text, next_step).with_owners([owner]))
         })
     }
 
     fn tokens_expiring(self) -> impl Iterator<Item = Finding> + 'a {
-        let live = || self.state.tokens.values().filter(|token| token.revoked.is_none() && !token.is_exchanged());
+        let live =
+            || self.state.tokens.values().filter(|token| token.revoked.is_none() && !token.is_exchanged());
         live().filter_map(move |token| {
             let expires = self.expires_soon(token.issued, token.expires).then_some(token.expires)??;
             let is_successor = |other: &Token| {
                 let is_similar = other.principal == token.principal
                     && other.role == token.role
                     && other.terms.invitation().is_none();
-                is_similar && other.consumer == token.consumer && other.expires.is_none_or(|other_expiry| other_expiry > expires)
+                is_similar
+                    && other.consumer == token.consumer
+                    && other.expires.is_none_or(|other_expiry| other_expiry > expires)
             };
             let needs_replacement = self.selects_person(&token.principal) && !live().any(is_successor);
             let (name, principal) = (&token.name, sanitize_line(&token.principal));
@@ -330,7 +345,9 @@ impl<'a> FindingSearch<'a> {
     fn certificates_expiring(self) -> impl Iterator<Item = Finding> + 'a {
         // If several certificates have the same name, use the one that expires last.
         let mut latest_by_name: BTreeMap<&CertificateName, &Certificate> = BTreeMap::new();
-        for certificate in self.state.certificates.values().filter(|certificate| certificate.revoked.is_none()) {
+        for certificate in
+            self.state.certificates.values().filter(|certificate| certificate.revoked.is_none())
+        {
             if let Some(name) = &certificate.name {
                 let latest = latest_by_name.entry(name).or_insert(certificate);
                 if latest.expires < certificate.expires {
@@ -339,9 +356,12 @@ impl<'a> FindingSearch<'a> {
             }
         }
         latest_by_name.into_iter().filter_map(move |(name, certificate)| {
-            let expires = self.expires_soon(certificate.recorded, certificate.expires).then_some(certificate.expires)??;
+            let expires = self
+                .expires_soon(certificate.recorded, certificate.expires)
+                .then_some(certificate.expires)??;
             self.selects_person(name.as_str()).then(|| {
-                let text = format!("the client certificate of `{name}` expires at {}", format_to_second(expires));
+                let text =
+                    format!("the client certificate of `{name}` expires at {}", format_to_second(expires));
                 let (object, next_step) =
                     (format!("certificate/{}", certificate.serial), "revolve certificate renew".to_owned());
                 Finding::new(Kind::AccessEnding, object, expiry_warning_start(expires), text, next_step)
@@ -370,8 +390,13 @@ impl<'a> FindingSearch<'a> {
                 let is_selected = self.selects_identity(identity) && self.selector.targets.is_empty();
                 let text = format!("identity `{name}` is overdue for review");
                 let next_step = format!("revolve identity get {name}");
-                let finding =
-                    Finding::new(Kind::ReviewOverdue, subject.to_string(), identity.review_by, text, next_step);
+                let finding = Finding::new(
+                    Kind::ReviewOverdue,
+                    subject.to_string(),
+                    identity.review_by,
+                    text,
+                    next_step,
+                );
                 is_selected.then(|| finding.with_owners([identity.owner.clone()]))
             }
             ReviewSubject::Credential(name) => {
@@ -379,28 +404,36 @@ impl<'a> FindingSearch<'a> {
                 let _ = self.selected_owner_of(name)?;
                 let text = format!("the sharing exception of `{name}` has expired");
                 let next_step = format!("revolve credential get {name}");
-                let finding = Finding::new(Kind::ReviewOverdue, subject.to_string(), shared.ends, text, next_step);
+                let finding =
+                    Finding::new(Kind::ReviewOverdue, subject.to_string(), shared.ends, text, next_step);
                 Some(finding.with_owners([shared.owner.clone()]))
             }
         })
     }
 
     fn grant_reviews(self, kind: Kind) -> impl Iterator<Item = Finding> + 'a {
-        self.open_grants().filter(|grant| grant.stage == GrantStage::AwaitingReview).filter_map(move |grant| {
-            let (_, ended_at) = grant.ended.as_ref()?;
-            let due = ended_at.plus(caps::GRANT_REVIEW_DEADLINE);
-            let (actual_kind, since) =
-                if due <= self.now { (Kind::ReviewOverdue, due) } else { (Kind::GrantUnreviewed, *ended_at) };
-            let owners = (actual_kind == kind).then(|| self.selected_owners_at(&grant.target))??;
-            let (id, requester) = (grant.id, sanitize_line(&grant.requester));
-            let mut text =
-                format!("{id} of {requester} at `{}` has ended, and nobody has reviewed it", grant.target);
-            if grant.envelope.is_some() && grant.opened_at().is_none() {
-                text.push_str("; its printed envelope no longer works, so seal another");
-            }
-            let next_step = format!("revolve breakglass review {id} --note NOTE");
-            Some(Finding::new(kind, format!("grant/{id}"), since, text, next_step).with_owners(owners))
-        })
+        self.open_grants().filter(|grant| grant.stage == GrantStage::AwaitingReview).filter_map(
+            move |grant| {
+                let (_, ended_at) = grant.ended.as_ref()?;
+                let due = ended_at.plus(caps::GRANT_REVIEW_DEADLINE);
+                let (actual_kind, since) = if due <= self.now {
+                    (Kind::ReviewOverdue, due)
+                } else {
+                    (Kind::GrantUnreviewed, *ended_at)
+                };
+                let owners = (actual_kind == kind).then(|| self.selected_owners_at(&grant.target))??;
+                let (id, requester) = (grant.id, sanitize_line(&grant.requester));
+                let mut text = format!(
+                    "{id} of {requester} at `{}` has ended, and nobody has reviewed it",
+                    grant.target
+                );
+                if grant.envelope.is_some() && grant.opened_at().is_none() {
+                    text.push_str("; its printed envelope no longer works, so seal another");
+                }
+                let next_step = format!("revolve breakglass review {id} --note NOTE");
+                Some(Finding::new(kind, format!("grant/{id}"), since, text, next_step).with_owners(owners))
+            },
+        )
     }
 
     pub(super) fn open_rotations(self) -> impl Iterator<Item = &'a Rotation> {
@@ -419,7 +452,8 @@ impl<'a> FindingSearch<'a> {
     }
 
     pub(super) fn selects_identity(self, identity: &Identity) -> bool {
-        self.selector.matches_environment(&identity.environment) && self.selector.matches_owner(&identity.owner)
+        self.selector.matches_environment(&identity.environment)
+            && self.selector.matches_owner(&identity.owner)
     }
 
     /// The owner of a credential, if it is selected.
@@ -435,8 +469,10 @@ impl<'a> FindingSearch<'a> {
         let credentials = self.state.index.credentials_at(target);
         let identities = credentials
             .filter_map(|name| self.state.identities.get(&self.state.credentials.get(name)?.identity));
-        let owners: Vec<String> =
-            identities.filter(|identity| self.selects_identity(identity)).map(|identity| identity.owner.clone()).collect();
+        let owners: Vec<String> = identities
+            .filter(|identity| self.selects_identity(identity))
+            .map(|identity| identity.owner.clone())
+            .collect();
         let is_for_all = self.selector.environments.is_empty() && self.selector.owners.is_empty();
         (self.selector.matches_target(target) && (is_for_all || !owners.is_empty())).then_some(owners)
     }
@@ -446,7 +482,8 @@ impl<'a> FindingSearch<'a> {
             || match &event.about {
                 EventSubject::Version { credential, .. } => {
                     let stored = self.state.credentials.get(credential);
-                    let identity = stored.and_then(|credential| self.state.identities.get(&credential.identity));
+                    let identity =
+                        stored.and_then(|credential| self.state.identities.get(&credential.identity));
                     identity.is_some_and(|identity| self.selector.matches_environment(&identity.environment))
                 }
                 EventSubject::Grant(_) => self.selected_owners_at(&event.target).is_some(),
@@ -464,7 +501,9 @@ impl<'a> FindingSearch<'a> {
     fn expires_soon(self, issued_at: Time, end: Option<Time>) -> bool {
         let warning_period = caps::ACCESS_EXPIRY_WARNING;
         end.is_some_and(|end| {
-            end.since(issued_at) > Span(2 * warning_period.0) && end.since(self.now) <= warning_period && self.now.since(end) <= warning_period
+            end.since(issued_at) > Span(2 * warning_period.0)
+                && end.since(self.now) <= warning_period
+                && self.now.since(end) <= warning_period
         })
     }
 }

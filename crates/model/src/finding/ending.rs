@@ -29,8 +29,10 @@ impl<'a> FindingSearch<'a> {
     }
 
     fn version_still_live(self, rotation: &Rotation) -> Option<Finding> {
-        let is_ending =
-            matches!(rotation.stage, RotationStage::Retire | RotationStage::Sever | RotationStage::ProveRefused);
+        let is_ending = matches!(
+            rotation.stage,
+            RotationStage::Retire | RotationStage::Sever | RotationStage::ProveRefused
+        );
         let owner = is_ending.then(|| self.selected_owner_of(&rotation.credential))??;
         let version = |number: &u32| self.state.versions.get(&(rotation.credential.clone(), *number));
         let retiring = || rotation.retiring.iter().filter_map(version);
@@ -95,7 +97,8 @@ impl<'a> FindingSearch<'a> {
     ) -> String {
         let accounts =
             users.into_iter().filter_map(|user| self.state.accounts.get(&(target.clone(), user.clone())));
-        let clients: BTreeSet<&str> = accounts.flat_map(|account| &account.clients).map(String::as_str).collect();
+        let clients: BTreeSet<&str> =
+            accounts.flat_map(|account| &account.clients).map(String::as_str).collect();
         if clients.is_empty() {
             return "; open sessions may continue".to_owned();
         }
@@ -128,7 +131,8 @@ impl<'a> FindingSearch<'a> {
         let next_step = format!("revolve rotation get {}", rotation.id);
         let object = format!("rotation/{}/used", rotation.id);
         Some(
-            Finding::new(Kind::OldLoginUsed, object, rotation.stage_entered_at(), text, next_step).with_owners([owner]),
+            Finding::new(Kind::OldLoginUsed, object, rotation.stage_entered_at(), text, next_step)
+                .with_owners([owner]),
         )
     }
 }
@@ -137,19 +141,24 @@ impl<'a> FindingSearch<'a> {
 /// so that case is reported only when it is seen repeatedly.
 fn describe_still_live(rotation: &Rotation) -> Option<String> {
     let is_overlap_end = rotation.order == RotationOrder::OverlapFirst;
-    if rotation.refuted < if is_overlap_end { STILL_LIVE_ROUNDS } else { 1 } {
+    if rotation.failed_retirements < if is_overlap_end { STILL_LIVE_ROUNDS } else { 1 } {
         return None;
     }
-    let still_live_index = rotation.history.iter().rposition(|entry| entry.note.starts_with(STILL_LIVE_PREFIX))?;
-    let retired = rotation.history[..still_live_index].iter().rfind(|entry| entry.stage == RotationStage::Retire);
+    let still_live_index =
+        rotation.history.iter().rposition(|entry| entry.note.starts_with(STILL_LIVE_PREFIX))?;
+    let retired =
+        rotation.history[..still_live_index].iter().rfind(|entry| entry.stage == RotationStage::Retire);
     let retired = retired.map_or_else(String::new, |entry| format!(" (`retire` was {})", entry.note));
-    let blocked =
-        if rotation.order == RotationOrder::RevokeFirst { ". No new version is created until then" } else { "" };
+    let blocked = if rotation.order == RotationOrder::RevokeFirst {
+        ". No new version is created until then"
+    } else {
+        ""
+    };
     Some(format!("{}{retired}. Disable it at the target{blocked}", rotation.history[still_live_index].note))
 }
 
 fn last_failure_message(retry: &RetryState) -> Option<String> {
-    retry.last.as_ref().map(|failure| failure.message.clone())
+    retry.last_failure.as_ref().map(|failure| failure.message.clone())
 }
 
 fn describe_place(observation: &PlaceObservation) -> String {

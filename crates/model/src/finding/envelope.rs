@@ -19,7 +19,8 @@ impl<'a> FindingSearch<'a> {
             let mut owners = self.selected_owners_at(&grant.target)?;
             owners.extend(self.state.consumer_owners_at(&grant.target));
             owners.extend(envelope.holders.iter().map(|holder| holder.name.clone()));
-            let (id, evidence) = (grant.id, sanitize_line(&grant.notes[..grant.notes.len().min(2)].join("; ")));
+            let (id, evidence) =
+                (grant.id, sanitize_line(&grant.notes[..grant.notes.len().min(2)].join("; ")));
             let text = format!(
                 "{}, held by {}, was opened: {evidence}",
                 describe_envelope(grant),
@@ -40,11 +41,13 @@ impl<'a> FindingSearch<'a> {
     }
 
     pub(super) fn envelopes_due(self) -> impl Iterator<Item = Finding> + 'a {
-        self.state.open_envelopes().filter(|(grant, _)| grant.is_sealed()).filter_map(move |(grant, envelope)| {
-            let mut owners = self.selected_owners_at(&grant.target)?;
-            owners.extend(envelope.holders.iter().map(|holder| holder.name.clone()));
-            Some(self.envelope_due(grant, envelope)?.with_owners(owners))
-        })
+        self.state.open_envelopes().filter(|(grant, _)| grant.is_sealed()).filter_map(
+            move |(grant, envelope)| {
+                let mut owners = self.selected_owners_at(&grant.target)?;
+                owners.extend(envelope.holders.iter().map(|holder| holder.name.clone()));
+                Some(self.envelope_due(grant, envelope)?.with_owners(owners))
+            },
+        )
     }
 
     fn envelope_due(self, grant: &Grant, envelope: &Envelope) -> Option<Finding> {
@@ -56,10 +59,17 @@ impl<'a> FindingSearch<'a> {
         };
         if let Some(flaw) = self.state.envelope_problem(&grant.target, &grant.role, envelope) {
             let next_step = format!("revolve breakglass end {id} --reason REASON");
-            return due_finding("replace", grant.requested, format!("needs replacing: {}", sanitize_line(&flaw)), next_step);
+            return due_finding(
+                "replace",
+                grant.requested,
+                format!("needs replacing: {}", sanitize_line(&flaw)),
+                next_step,
+            );
         }
-        if let Some(key) =
-            grant.expiring_key.as_ref().filter(|key| key.expires.since(self.now) <= caps::ENVELOPE_EXPIRY_WARNING)
+        if let Some(key) = grant
+            .expiring_key
+            .as_ref()
+            .filter(|key| key.expires.since(self.now) <= caps::ENVELOPE_EXPIRY_WARNING)
         {
             let since =
                 Time(key.expires.0.saturating_sub(caps::ENVELOPE_EXPIRY_WARNING.0)).max(grant.requested);

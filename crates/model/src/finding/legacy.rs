@@ -19,7 +19,8 @@ impl State {
     /// for earlier releases lack the same things.
     #[must_use]
     pub fn legacy_warnings(&self, name: &CredentialName) -> Vec<String> {
-        let Some(credential) = self.credentials.get(name).filter(|credential| self.is_legacy(credential)) else {
+        let Some(credential) = self.credentials.get(name).filter(|credential| self.is_legacy(credential))
+        else {
             return Vec::new();
         };
         let Some(exception) = credential.unrotated.as_deref() else {
@@ -27,7 +28,8 @@ impl State {
         };
         let (now, unreachable_nodes) = (self.now(), BTreeMap::new());
         let is_paged = self.notifications.values().any(|notification| {
-            (notification.settings.events.is_empty() || notification.settings.events.contains(&Kind::LegacyKeyOverdue))
+            (notification.settings.events.is_empty()
+                || notification.settings.events.contains(&Kind::LegacyKeyOverdue))
                 && FindingSearch {
                     state: self,
                     selector: &notification.settings.selector,
@@ -43,7 +45,11 @@ impl State {
                 "nothing makes up for the missing rotation: declare `compensatingControls`",
             ),
             (
-                credential.settings.controls.as_ref().is_some_and(|controls| !controls.has_verifiable_controls()),
+                credential
+                    .settings
+                    .controls
+                    .as_ref()
+                    .is_some_and(|controls| !controls.has_verifiable_controls()),
                 "Revolve sees none of its controls, and reports call them unverified",
             ),
             (exception.ends <= now, "its exit date has passed: replace the key"),
@@ -114,12 +120,16 @@ impl<'a> FindingSearch<'a> {
     /// A control counts only while the target reports on it. The absence of reports proves nothing.
     pub(super) fn controls_unmonitored(self) -> impl Iterator<Item = Finding> + 'a {
         self.legacy_keys().filter(|key| key.credential.watched_controls().is_some()).filter_map(move |key| {
-            let (watch, target) = (self.state.control_watches.get(&key.credential.name), &key.credential.target);
+            let (watch, target) =
+                (self.state.control_watches.get(&key.credential.name), &key.credential.target);
             let (since, when) = match watch.and_then(|watch| watch.seen) {
-                Some(last_report) => {
-                    (last_report.plus(caps::CONTROL_UNSEEN_AFTER), format!("since {}", format_to_second(last_report)))
+                Some(last_report) => (
+                    last_report.plus(caps::CONTROL_UNSEEN_AFTER),
+                    format!("since {}", format_to_second(last_report)),
+                ),
+                None => {
+                    (watch.map_or_else(|| self.state.founded_at(), |watch| watch.since), "yet".to_owned())
                 }
-                None => (watch.map_or_else(|| self.state.founded_at(), |watch| watch.since), "yet".to_owned()),
             };
             let problem =
                 format!("is not monitored: `{target}` has not reported its sessions and rights {when}");

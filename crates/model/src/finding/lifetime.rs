@@ -19,7 +19,8 @@ impl<'a> FindingSearch<'a> {
         live.filter_map(move |token| {
             let grace = if token.role == Role::Workload { Span(0) } else { caps::NON_EXPIRING_TOKEN_GRACE };
             let since = token.issued.plus(grace);
-            let is_endless = token.expires.is_none_or(|end| end.since(self.now) > caps::TOKEN_MAX_WITH_REASON);
+            let is_endless =
+                token.expires.is_none_or(|end| end.since(self.now) > caps::TOKEN_MAX_WITH_REASON);
             if !is_endless || since > self.now || !self.selects_person(&token.principal) {
                 return None;
             }
@@ -40,14 +41,22 @@ impl<'a> FindingSearch<'a> {
         let credentials = self.state.credentials.values().flat_map(move |credential| {
             let exceptions = [("shared", &credential.shared), ("unrotated", &credential.unrotated)];
             exceptions.into_iter().filter_map(move |(field, exception)| {
-                let finding =
-                    self.exception_unbounded("credential", credential.name.as_str(), field, exception.as_ref()?);
+                let finding = self.exception_unbounded(
+                    "credential",
+                    credential.name.as_str(),
+                    field,
+                    exception.as_ref()?,
+                );
                 self.selected_owner_of(&credential.name).and(finding)
             })
         });
         let templates = self.state.templates.values().filter_map(move |template| {
-            let finding =
-                self.exception_unbounded("template", template.name.as_str(), "exception", template.exception.as_ref()?);
+            let finding = self.exception_unbounded(
+                "template",
+                template.name.as_str(),
+                "exception",
+                template.exception.as_ref()?,
+            );
             self.selected_owners_at(&template.target).and(finding)
         });
         credentials.chain(templates).chain(self.reviews_postponed())
@@ -74,9 +83,12 @@ impl<'a> FindingSearch<'a> {
 
     /// Identities that have not been reviewed for a year, and whose `reviewBy` is more than a year away.
     fn reviews_postponed(self) -> impl Iterator<Item = Finding> + 'a {
-        self.state.standings.iter().filter_map(move |(name, activity)| {
-            let since =
-                activity.review.as_ref().map_or(activity.since, |review| review.at).max(self.state.founded_at());
+        self.state.identity_activities.iter().filter_map(move |(name, activity)| {
+            let since = activity
+                .review
+                .as_ref()
+                .map_or(activity.since, |review| review.at)
+                .max(self.state.founded_at());
             let since = since.plus(caps::EXCEPTION_MAX);
             let identity = (since <= self.now).then(|| self.selected_identity(name))??;
             (identity.review_by.since(self.now) > caps::EXCEPTION_MAX).then(|| {

@@ -56,16 +56,7 @@ pub struct Finding {
 impl Finding {
     fn new(kind: Kind, object: String, since: Time, text: String, next_step: String) -> Self {
         let cause = kind.plural().to_owned();
-        Self {
-            kind,
-            object,
-            since,
-            text,
-            owners: Vec::new(),
-            next_step,
-            cause,
-            is_about_revocation: false,
-        }
+        Self { kind, object, since, text, owners: Vec::new(), next_step, cause, is_about_revocation: false }
     }
 
     fn with_owners(self, owners: impl IntoIterator<Item = String>) -> Self {

@@ -19,7 +19,8 @@ impl<'a> FindingSearch<'a> {
         owners.into_iter().filter_map(move |(name, owners)| {
             let worker_network = self.state.networks.get(name)?;
             let nodes = self.state.nodes.values().filter(|node| node.reachable).map(|node| node.id);
-            let (served, unserved): (Vec<_>, Vec<_>) = nodes.partition(|node| worker_network.workers.contains_key(node));
+            let (served, unserved): (Vec<_>, Vec<_>) =
+                nodes.partition(|node| worker_network.workers.contains_key(node));
             let text = match (served.is_empty(), unserved.is_empty()) {
                 (true, _) => format!("network `{name}` has no worker"),
                 (false, false) => {
@@ -28,7 +29,10 @@ impl<'a> FindingSearch<'a> {
                 (false, true) => return None,
             };
             let (object, next_step) = (format!("network/{name}"), "revolve worker list".to_owned());
-            Some(Finding::new(Kind::WorkerMissing, object, worker_network.changed, text, next_step).with_owners(owners))
+            Some(
+                Finding::new(Kind::WorkerMissing, object, worker_network.changed, text, next_step)
+                    .with_owners(owners),
+            )
         })
     }
 }

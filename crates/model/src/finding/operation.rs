@@ -15,8 +15,8 @@ use crate::{
 impl<'a> FindingSearch<'a> {
     pub(super) fn single_admin(self) -> Option<Finding> {
         let tokens = self.state.tokens.values();
-        let mut admins =
-            tokens.filter(|token| token.role == Role::Admin && token.is_live(self.now) && !token.is_exchanged());
+        let mut admins = tokens
+            .filter(|token| token.role == Role::Admin && token.is_live(self.now) && !token.is_exchanged());
         let only = admins.next().filter(|_| admins.next().is_none())?;
         let text = format!("`{}` is the only admin token", only.name);
         self.cluster_finding(
@@ -80,34 +80,52 @@ impl<'a> FindingSearch<'a> {
             let text = format!("the certificate of `{name}` is from a former authority");
             let next_step = format!("revolve certificate issue {name} --out DIR");
             Some(
-                Finding::new(Kind::CertificateOutdated, format!("certificate/{name}"), since, text, next_step)
-                    .with_owners([name.to_string()]),
+                Finding::new(
+                    Kind::CertificateOutdated,
+                    format!("certificate/{name}"),
+                    since,
+                    text,
+                    next_step,
+                )
+                .with_owners([name.to_string()]),
             )
         })
     }
 
     pub(super) fn receipts_pending(self) -> impl Iterator<Item = Finding> + 'a {
-        let consumers =
-            self.state.consumers.values().filter(move |consumer| self.selector.matches_owner(&consumer.owner));
-        consumers.filter(move |consumer| self.receipt_overdue(consumer).is_none()).filter_map(move |consumer| {
-            let (name, first) =
-                (&consumer.name, self.state.outstanding_events(consumer).find(|event| self.selects_event(event))?);
-            let (revision, instances) =
-                (first.revision, self.describe_awaited_instances(consumer, first.revision));
-            let text =
-                format!("consumer `{name}` has unacknowledged events, from revision {revision}{instances}");
-            let is_late = self.state.outstanding_events(consumer).any(|event| consumer.deadline(event) <= self.now);
-            let kind = if is_late { Kind::ReceiptLate } else { Kind::ReceiptPending };
-            let next_step = format!("revolve consumer get {name}");
-            let finding = Finding::new(kind, format!("consumer/{name}"), first.at, text, next_step)
-                .with_owners([consumer.owner.clone()]);
-            Some(Finding { is_about_revocation: self.is_late_with_revocation(consumer), ..finding })
-        })
+        let consumers = self
+            .state
+            .consumers
+            .values()
+            .filter(move |consumer| self.selector.matches_owner(&consumer.owner));
+        consumers.filter(move |consumer| self.receipt_overdue(consumer).is_none()).filter_map(
+            move |consumer| {
+                let (name, first) = (
+                    &consumer.name,
+                    self.state.outstanding_events(consumer).find(|event| self.selects_event(event))?,
+                );
+                let (revision, instances) =
+                    (first.revision, self.describe_awaited_instances(consumer, first.revision));
+                let text = format!(
+                    "consumer `{name}` has unacknowledged events, from revision {revision}{instances}"
+                );
+                let is_late =
+                    self.state.outstanding_events(consumer).any(|event| consumer.deadline(event) <= self.now);
+                let kind = if is_late { Kind::ReceiptLate } else { Kind::ReceiptPending };
+                let next_step = format!("revolve consumer get {name}");
+                let finding = Finding::new(kind, format!("consumer/{name}"), first.at, text, next_step)
+                    .with_owners([consumer.owner.clone()]);
+                Some(Finding { is_about_revocation: self.is_late_with_revocation(consumer), ..finding })
+            },
+        )
     }
 
     pub(super) fn consumers_gone(self) -> impl Iterator<Item = Finding> + 'a {
-        let consumers =
-            self.state.consumers.values().filter(move |consumer| self.selector.matches_owner(&consumer.owner));
+        let consumers = self
+            .state
+            .consumers
+            .values()
+            .filter(move |consumer| self.selector.matches_owner(&consumer.owner));
         consumers.filter(|consumer| consumer.is_gone).filter_map(|consumer| {
             let (name, since) = (&consumer.name, consumer.undelivered_since?);
             let text = format!(
@@ -116,18 +134,24 @@ impl<'a> FindingSearch<'a> {
             );
             let next_step = format!("revolve consumer replay {name} --after {}", consumer.received.cursor());
             let object = format!("consumer/{name}");
-            Some(Finding::new(Kind::ConsumerGone, object, since, text, next_step).with_owners([consumer.owner.clone()]))
+            Some(
+                Finding::new(Kind::ConsumerGone, object, since, text, next_step)
+                    .with_owners([consumer.owner.clone()]),
+            )
         })
     }
 
     pub(super) fn rotations_failing(self) -> impl Iterator<Item = Finding> + 'a {
-        let failing = self
-            .open_rotations()
-            .filter(|rotation| rotation.stage != RotationStage::Quarantined && rotation.progress.retry.count > 0);
+        let failing = self.open_rotations().filter(|rotation| {
+            rotation.stage != RotationStage::Quarantined && rotation.progress.retry.count > 0
+        });
         failing.filter_map(move |rotation| {
-            let (id, retry, owner) = (rotation.id, &rotation.progress.retry, self.selected_owner_of(&rotation.credential)?);
-            let reason =
-                retry.last.as_ref().map_or_else(|| "no response".to_owned(), |failure| sanitize_line(&failure.message));
+            let (id, retry, owner) =
+                (rotation.id, &rotation.progress.retry, self.selected_owner_of(&rotation.credential)?);
+            let reason = retry
+                .last_failure
+                .as_ref()
+                .map_or_else(|| "no response".to_owned(), |failure| sanitize_line(&failure.message));
             let times = if retry.count == 1 { "once".to_owned() } else { format!("{} times", retry.count) };
             let text = format!(
                 "the rotation of `{}` has failed {times} in `{}`: {reason}",
@@ -149,7 +173,7 @@ impl<'a> FindingSearch<'a> {
     /// Sets the finding's cause, so that rotations that fail in the same way at the same target are grouped.
     pub(super) fn with_failure_cause(self, rotation: &Rotation, mut finding: Finding) -> Finding {
         if let (Some(failure), Some(credential)) =
-            (&rotation.progress.retry.last, self.state.credentials.get(&rotation.credential))
+            (&rotation.progress.retry.last_failure, self.state.credentials.get(&rotation.credential))
         {
             finding.cause =
                 format!("{} at `{}`: {}", finding.cause, credential.target, failure.class.as_str());
@@ -165,18 +189,24 @@ impl<'a> FindingSearch<'a> {
                 format!("schedule `{name}` has not started its rotation"),
                 format!("revolve schedule get {name}"),
             );
-            let finding =
-                Finding::new(Kind::ScheduleOverdue, format!("schedule/{name}"), schedule.next?, text, next_step);
+            let finding = Finding::new(
+                Kind::ScheduleOverdue,
+                format!("schedule/{name}"),
+                schedule.next?,
+                text,
+                next_step,
+            );
             Some(finding.with_owners([self.selected_owner_of(&schedule.credential)?]))
         })
     }
 
     pub(super) fn notifications_failing(self) -> impl Iterator<Item = Finding> + 'a {
         self.state.notifications.values().filter_map(move |notification| {
-            let (name, failure) = (&notification.name, notification.failure.as_ref().filter(|_| self.selector.is_empty())?);
+            let (name, failure) =
+                (&notification.name, notification.failure.as_ref().filter(|_| self.selector.is_empty())?);
             let text = format!(
                 "notification `{name}` fails to deliver its messages: {}",
-                sanitize_line(&failure.why)
+                sanitize_line(&failure.error)
             );
             let next_step = format!("revolve notification test {name}");
             Some(Finding::new(
@@ -191,7 +221,7 @@ impl<'a> FindingSearch<'a> {
 
     pub(super) fn grants_stuck(self) -> impl Iterator<Item = Finding> + 'a {
         self.open_grants().filter(|grant| grant.progress.retry.count > 0).filter_map(move |grant| {
-            let ((_, since), failure) = (grant.ended.as_ref()?, grant.progress.retry.last.as_ref()?);
+            let ((_, since), failure) = (grant.ended.as_ref()?, grant.progress.retry.last_failure.as_ref()?);
             let (id, target) = (grant.id, &grant.target);
             let text = format!(
                 "{id} has ended, and its login cannot be removed from `{target}`: {}",

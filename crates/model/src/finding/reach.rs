@@ -31,7 +31,8 @@ impl<'a> FindingSearch<'a> {
                             && self.selector.targets.is_empty()
                 }
             };
-            let times = if recorded.count > 1 { format!(" ({} times)", recorded.count) } else { String::new() };
+            let times =
+                if recorded.count > 1 { format!(" ({} times)", recorded.count) } else { String::new() };
             // This kind describes the privileges before and after the change, so it needs more room.
             let is_long = kind == Kind::PrivilegeGrown;
             let text = if is_long {
@@ -96,7 +97,8 @@ impl<'a> FindingSearch<'a> {
         let all = [approved, revealed, ended].into_iter().flatten();
         let described = all.map(|(step, since, text)| {
             let (object, next_step) = (format!("grant/{id}/{step}"), format!("revolve breakglass get {id}"));
-            Finding::new(Kind::BreakglassUsed, object, since, text, next_step).with_owners(owners.iter().cloned())
+            Finding::new(Kind::BreakglassUsed, object, since, text, next_step)
+                .with_owners(owners.iter().cloned())
         });
         described.collect()
     }
@@ -106,14 +108,17 @@ impl<'a> FindingSearch<'a> {
         let owners = (grant.lease.is_none() && grant.stage == GrantStage::Active && !grant.is_sealed())
             .then(|| self.selected_owners_at(&grant.target))??;
         let reports_grant = |notification: &&Notification| {
-            (notification.settings.events.is_empty() || notification.settings.events.contains(&Kind::BreakglassUsed))
+            (notification.settings.events.is_empty()
+                || notification.settings.events.contains(&Kind::BreakglassUsed))
                 && FindingSearch { selector: &notification.settings.selector, ..self }
                     .selected_owners_at(&grant.target)
                     .is_some()
         };
         let channels = self.state.notifications.values().filter(reports_grant).count();
-        let text =
-            format!("break-glass {} at `{}` is reported on {channels} of two channels", grant.id, grant.target);
+        let text = format!(
+            "break-glass {} at `{}` is reported on {channels} of two channels",
+            grant.id, grant.target
+        );
         let next_step = "declare a notification with the event `breakglass-used`".to_owned();
         let object = format!("grant/{}/channels", grant.id);
         (channels < 2).then(|| {
@@ -140,10 +145,16 @@ impl<'a> FindingSearch<'a> {
 
     /// Consumers that have read logins of several environments, so that a breach of one exposes the others.
     pub(super) fn environments_mixed(self) -> impl Iterator<Item = Finding> + 'a {
-        let mut by_consumer: BTreeMap<&ConsumerName, BTreeMap<String, (&CredentialName, Time)>> = BTreeMap::new();
+        let mut by_consumer: BTreeMap<&ConsumerName, BTreeMap<String, (&CredentialName, Time)>> =
+            BTreeMap::new();
         for credential in self.state.credentials_with_readers() {
             let Some(identity) = self.state.identities.get(&credential.identity) else { continue };
-            let since = self.state.standings.get(&credential.identity).map(|activity| activity.since).unwrap_or_default();
+            let since = self
+                .state
+                .identity_activities
+                .get(&credential.identity)
+                .map(|activity| activity.since)
+                .unwrap_or_default();
             for consumer in self.state.readers_of(credential) {
                 let environment = identity.environment.to_lowercase();
                 by_consumer.entry(consumer).or_default().insert(environment, (&credential.name, since));
@@ -151,8 +162,11 @@ impl<'a> FindingSearch<'a> {
         }
         by_consumer.into_iter().filter(|(_, environments)| environments.len() > 1).filter_map(
             move |(name, environments)| {
-                let consumer =
-                    self.state.consumers.get(name).filter(|consumer| self.selector.matches_owner(&consumer.owner))?;
+                let consumer = self
+                    .state
+                    .consumers
+                    .get(name)
+                    .filter(|consumer| self.selector.matches_owner(&consumer.owner))?;
                 let logins = environments.iter().map(|(environment, (credential, _))| {
                     format!("`{credential}` of {}", sanitize_line(environment))
                 });
@@ -191,17 +205,24 @@ impl<'a> FindingSearch<'a> {
     /// Identities with no recent activity. Reads from external stores are not visible here.
     pub(super) fn identities_unused(self) -> impl Iterator<Item = Finding> + 'a {
         let cutoff = Time(self.now.0.saturating_sub(caps::UNUSED_AFTER.0));
-        let last_uses = self.state.standings.iter().map(|(name, activity)| (name, activity.used.unwrap_or(activity.since)));
+        let last_uses = self
+            .state
+            .identity_activities
+            .iter()
+            .map(|(name, activity)| (name, activity.used.unwrap_or(activity.since)));
         let idle: Vec<_> = last_uses.filter(|(_, last_used)| *last_used <= cutoff).collect();
         // Scan the credentials only if needed: there are many of them, and idle identities are rare.
         let credentials = (!idle.is_empty()).then(|| self.state.credentials.values()).into_iter().flatten();
-        let with_stores: BTreeSet<_> =
-            credentials.filter(|credential| !credential.stores.is_empty()).map(|credential| &credential.identity).collect();
+        let with_stores: BTreeSet<_> = credentials
+            .filter(|credential| !credential.stores.is_empty())
+            .map(|credential| &credential.identity)
+            .collect();
         idle.into_iter().filter(move |(name, _)| !with_stores.contains(name)).filter_map(
             move |(name, last_used)| {
                 let identity = self.selected_identity(name)?;
                 let text = format!("identity `{name}` has had no lease and read no secret since {last_used}");
-                let (object, next_step) = (format!("identity/{name}"), format!("revolve identity remove {name}"));
+                let (object, next_step) =
+                    (format!("identity/{name}"), format!("revolve identity remove {name}"));
                 let since = last_used.plus(caps::UNUSED_AFTER);
                 Some(
                     Finding::new(Kind::IdentityUnused, object, since, text, next_step)
@@ -214,32 +235,45 @@ impl<'a> FindingSearch<'a> {
     /// Logins with neither a schedule nor an exception.
     pub(super) fn never_rotated(self) -> impl Iterator<Item = Finding> + 'a {
         let credentials = self.state.credentials.values();
-        credentials.filter(|credential| self.state.index.schedule_of(&credential.name).is_none()).filter_map(move |credential| {
-            let name = &credential.name;
-            let (since, text) = match &credential.unrotated {
-                Some(exception) => {
-                    (exception.ends, format!("the rotation exception of `{name}` has expired"))
-                }
-                None => {
-                    let first = self.state.versions_of(name).next()?.created;
-                    (first.plus(caps::UNSCHEDULED_CREDENTIAL_GRACE), format!("no schedule rotates `{name}`"))
-                }
-            };
-            let owner = (since <= self.now).then(|| self.selected_owner_of(name))??;
-            let next_step =
-                "declare a schedule, or `rotationException` with an owner, a reason and an expiry date"
-                    .to_owned();
-            let object = format!("credential/{name}");
-            Some(Finding::new(Kind::RotationMissing, object, since, text, next_step).with_owners([owner]))
-        })
+        credentials.filter(|credential| self.state.index.schedule_of(&credential.name).is_none()).filter_map(
+            move |credential| {
+                let name = &credential.name;
+                let (since, text) = match &credential.unrotated {
+                    Some(exception) => {
+                        (exception.ends, format!("the rotation exception of `{name}` has expired"))
+                    }
+                    None => {
+                        let first = self.state.versions_of(name).next()?.created;
+                        (
+                            first.plus(caps::UNSCHEDULED_CREDENTIAL_GRACE),
+                            format!("no schedule rotates `{name}`"),
+                        )
+                    }
+                };
+                let owner = (since <= self.now).then(|| self.selected_owner_of(name))??;
+                let next_step =
+                    "declare a schedule, or `rotationException` with an owner, a reason and an expiry date"
+                        .to_owned();
+                let object = format!("credential/{name}");
+                Some(Finding::new(Kind::RotationMissing, object, since, text, next_step).with_owners([owner]))
+            },
+        )
     }
 
     /// Roles that are requested repeatedly through break-glass access.
     pub(super) fn breakglass_routine(self) -> impl Iterator<Item = Finding> + 'a {
         let window_start = Time(self.now.0.saturating_sub(caps::ROUTINE_GRANT_WINDOW.0));
         let mut requests: BTreeMap<(&TargetName, &str), Vec<Time>> = BTreeMap::new();
-        for grant in self.state.grants.values().filter(|grant| grant.lease.is_none() && grant.requested >= window_start) {
-            if grant.expires.is_some() && grant.envelope.is_none() && self.selector.matches_target(&grant.target) {
+        for grant in self
+            .state
+            .grants
+            .values()
+            .filter(|grant| grant.lease.is_none() && grant.requested >= window_start)
+        {
+            if grant.expires.is_some()
+                && grant.envelope.is_none()
+                && self.selector.matches_target(&grant.target)
+            {
                 requests.entry((&grant.target, &grant.role)).or_default().push(grant.requested);
             }
         }

@@ -89,16 +89,20 @@ impl State {
         let mut owners = self.owners_of(identity);
         if identity.is_none() {
             let credentials = self.index.credentials_at(target).filter_map(|name| self.credentials.get(name));
-            owners = [self.owners_of(credentials.map(|credential| &credential.identity)), self.consumer_owners_at(target)]
-                .concat();
+            owners = [
+                self.owners_of(credentials.map(|credential| &credential.identity)),
+                self.consumer_owners_at(target),
+            ]
+            .concat();
             owners.sort();
             owners.dedup();
             owners.truncate(caps::MAX_LIST_ENTRIES);
         }
         self.record_finding(kind, object.to_owned(), text, owners);
         if let Some(id) = self.recorded_finding(kind, object).map(|finding| finding.id) {
-            self.findings
-                .update(&id, |finding| (finding.target, finding.identity) = (Some(target.clone()), identity.cloned()));
+            self.findings.update(&id, |finding| {
+                (finding.target, finding.identity) = (Some(target.clone()), identity.cloned())
+            });
         }
     }
 
@@ -108,7 +112,11 @@ impl State {
             subscription.targets.contains(target)
                 || self.index.credentials_at(target).any(|name| subscription.covers_credential(name, target))
         };
-        self.consumers.values().filter(|consumer| reads(&consumer.subscription)).map(|consumer| consumer.owner.clone()).collect()
+        self.consumers
+            .values()
+            .filter(|consumer| reads(&consumer.subscription))
+            .map(|consumer| consumer.owner.clone())
+            .collect()
     }
 
     /// Records a finding. Repeats with the same kind and object merge until it is closed.

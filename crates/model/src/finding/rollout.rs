@@ -13,7 +13,8 @@ const MAX_NAMED_INSTANCES: usize = 8;
 
 impl FindingSearch<'_> {
     pub(super) fn rollout_halted(self, rotation: &Rotation) -> Option<Finding> {
-        let halting = self.state.halting_instances(rotation, self.now).min_by_key(|instance| instance.since)?;
+        let halting =
+            self.state.halting_instances(rotation, self.now).min_by_key(|instance| instance.since)?;
         let (id, credential, consumer) = (rotation.id, &rotation.credential, &halting.consumer.name);
         let instance = match halting.name {
             "" => format!("consumer `{consumer}`"),
@@ -33,27 +34,42 @@ impl FindingSearch<'_> {
         };
         let owners = [self.selected_owner_of(credential)?, halting.consumer.owner.clone()];
         Some(
-            Finding::new(Kind::RolloutHalted, format!("rotation/{id}/rollout"), halting.since, text, next_step)
-                .with_owners(owners),
+            Finding::new(
+                Kind::RolloutHalted,
+                format!("rotation/{id}/rollout"),
+                halting.since,
+                text,
+                next_step,
+            )
+            .with_owners(owners),
         )
     }
 
     /// Reports that a revocation disabled the last login, and an attempt to create its replacement failed.
     pub(super) fn replacement_missing(self, rotation: &Rotation) -> Option<Finding> {
-        let is_replacing =
-            rotation.order == RotationOrder::RevokeFirst && rotation.passed.contains(RotationStage::ProveRefused);
-        let failure = rotation.progress.retry.last.as_ref().filter(|_| is_replacing)?;
-        let credential = self.state.credentials.get(&rotation.credential).filter(|credential| credential.current.is_none())?;
+        let is_replacing = rotation.order == RotationOrder::RevokeFirst
+            && rotation.completed_stages.contains(RotationStage::ProveRefused);
+        let failure = rotation.progress.retry.last_failure.as_ref().filter(|_| is_replacing)?;
+        let credential = self
+            .state
+            .credentials
+            .get(&rotation.credential)
+            .filter(|credential| credential.current.is_none())?;
         let text = format!(
             "`{}` was revoked, and its replacement fails in `{}`: {}",
             credential.name,
             rotation.stage.as_str(),
             sanitize_line(&failure.message)
         );
-        let (object, next_step) =
-            (format!("rotation/{}/replacement", rotation.id), format!("revolve rotation get {}", rotation.id));
+        let (object, next_step) = (
+            format!("rotation/{}/replacement", rotation.id),
+            format!("revolve rotation get {}", rotation.id),
+        );
         let finding = Finding::new(Kind::ReplacementMissing, object, rotation.started, text, next_step);
-        Some(self.with_failure_cause(rotation, finding.with_owners([self.selected_owner_of(&rotation.credential)?])))
+        Some(self.with_failure_cause(
+            rotation,
+            finding.with_owners([self.selected_owner_of(&rotation.credential)?]),
+        ))
     }
 
     /// Returns a message suffix that names the instances that have yet to enforce an event.

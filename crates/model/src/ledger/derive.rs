@@ -12,7 +12,7 @@ use crate::{
 impl State {
     /// Takes the entries created since the last call, in order.
     pub fn drain_ledger(&mut self) -> Vec<LedgerEntry> {
-        std::mem::take(&mut self.stated)
+        std::mem::take(&mut self.pending_ledger_entries)
     }
 
     #[must_use]
@@ -40,12 +40,12 @@ impl State {
                 at: self.now(),
                 actor: actor.to_owned(),
                 action: stamped.command.action().to_owned(),
-                why: reason.to_owned(),
-                what: fact,
+                reason: reason.to_owned(),
+                fact,
             };
             let entry = LedgerEntry::new_after(head, &statement);
             head = entry.head();
-            self.stated.push(entry);
+            self.pending_ledger_entries.push(entry);
         }
         self.ledger.put(0, head);
     }
@@ -87,9 +87,13 @@ impl State {
         }
         self.collect_consumer_facts(&mut facts);
         for (key, old) in self.restoration.take_previous_rows() {
-            if let Some(restore) = self.restoration.get(&key).filter(|restore| old.is_none_or(|old| old.at != restore.at))
+            if let Some(restore) =
+                self.restoration.get(&key).filter(|restore| old.is_none_or(|old| old.at != restore.at))
             {
-                facts.push(LedgerFact::Restored { backup: restore.backup, next_revision: self.revision() + 1 });
+                facts.push(LedgerFact::Restored {
+                    backup: restore.backup,
+                    next_revision: self.revision() + 1,
+                });
             }
         }
         facts

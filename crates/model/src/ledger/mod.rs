@@ -128,11 +128,9 @@ pub struct LedgerStatement {
     /// The command's action, such as `revocation.create`.
     pub action: String,
     #[serde(rename = "why")]
-    #[deprecated(note = "why=>reason")]
-    pub why: String,
+    pub reason: String,
     #[serde(rename = "what")]
-    #[deprecated(note = "what=>fact")]
-    pub what: LedgerFact,
+    pub fact: LedgerFact,
 }
 
 /// The content of a statement. The variant indices are persisted.

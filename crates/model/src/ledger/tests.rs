@@ -6,7 +6,7 @@ fn chain(length: u64) -> Vec<LedgerEntry> {
         .map(|number| {
             let fact = LedgerFact::TokenRevoked(format!("token-{number}").parse().unwrap());
             let (actor, action) = ("alice".to_owned(), "token.revoke".to_owned());
-            let statement = LedgerStatement { at: Time(number), actor, action, why: "left".into(), what: fact };
+            let statement = LedgerStatement { at: Time(number), actor, action, reason: "left".into(), fact };
             let entry = LedgerEntry::new_after(head, &statement);
             head = entry.head();
             entry
@@ -44,7 +44,8 @@ fn every_flipped_bit_of_an_entry_is_detected() {
         flipped[bit / 8] ^= 1 << (bit % 8);
         let decoded =
             postcard::take_from_bytes::<LedgerEntry>(&flipped).ok().filter(|(_, rest)| rest.is_empty());
-        let is_valid = decoded.is_some_and(|(decoded, _)| decoded.verify_after(LedgerHead::default()).is_ok());
+        let is_valid =
+            decoded.is_some_and(|(decoded, _)| decoded.verify_after(LedgerHead::default()).is_ok());
         assert!(!is_valid, "bit {bit}");
     }
 }

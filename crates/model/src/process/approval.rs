@@ -44,8 +44,7 @@ pub struct GatedCall {
     pub target: String,
     /// The method and the tool, without arguments.
     #[serde(rename = "what")]
-    #[deprecated(note = "what=>operation")]
-    pub what: String,
+    pub operation: String,
     /// The full call as shown to approvers. It is erased when the approval is closed.
     pub text: String,
 }

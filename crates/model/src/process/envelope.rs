@@ -31,8 +31,7 @@ pub struct Envelope {
     pub drilled: Option<Time>,
     /// When the cluster last used the login, on creation or in a drill. Such a login does not count as an opening.
     #[serde(rename = "tried")]
-    #[deprecated(note = "tried=>last_tested_at")]
-    pub tried: Time,
+    pub last_tested_at: Time,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -77,10 +76,9 @@ pub struct DrillEnvelope {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecordEnvelopeOpening {
     pub id: GrantId,
-    /// [`Envelope::tried`] when the target was queried. If it has changed since, the target may have reported a drill.
+    /// [`Envelope::last_tested_at`] when the target was queried. If it has changed since, the target may have reported a drill.
     #[serde(rename = "tried")]
-    #[deprecated(note = "tried=>last_tested_at")]
-    pub tried: Time,
+    pub last_tested_at: Time,
     /// The evidence that the target reported.
     pub evidence: String,
 }
@@ -125,7 +123,7 @@ impl Apply for SealEnvelope {
         check::max_count("envelopes", state.open_envelopes().count() + 1, caps::MAX_ENVELOPES)?;
         self.check_holders()?;
         let (threshold, holders) = (self.threshold, self.holders.clone());
-        let envelope = Envelope { threshold, holders, printed: None, drilled: None, tried: Time(0) };
+        let envelope = Envelope { threshold, holders, printed: None, drilled: None, last_tested_at: Time(0) };
         if let Some(problem) = state.envelope_problem(&self.target, &self.role, &envelope) {
             return refuse(Code::InvalidRequest, problem);
         }
@@ -203,7 +201,7 @@ impl Apply for DrillEnvelope {
 
     fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
         state.update_envelope(self.id, |envelope, now| {
-            envelope.tried = now;
+            envelope.last_tested_at = now;
             envelope.drilled = self.has_passed.then_some(now).or(envelope.drilled);
         })
     }
@@ -224,7 +222,7 @@ impl Apply for RecordEnvelopeOpening {
     /// envelope for the same holders.
     fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
         let (grant, envelope) = state.sealed_envelope(self.id)?;
-        if envelope.tried != self.tried {
+        if envelope.last_tested_at != self.last_tested_at {
             return refuse(Code::Conflict, format!("{} was drilled meanwhile", self.id));
         }
         // An envelope that was never printed cannot have been opened, and replacing it could repeat forever.

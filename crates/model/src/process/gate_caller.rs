@@ -25,8 +25,7 @@ pub struct GateCaller {
     pub since: Time,
     /// When the caller was last admitted.
     #[serde(rename = "last")]
-    #[deprecated(note = "last=>last_admitted_at")]
-    pub last: Time,
+    pub last_admitted_at: Time,
     /// For a task with steps: when it started, and how many steps were entered.
     pub run: Option<(Time, u32)>,
     pub ended: Option<GrantEnd>,
@@ -80,9 +79,10 @@ impl Apply for AdmitCaller {
             .map(task_run_marker);
         state.check_unlocked(&self.identity)?;
         let key = (self.identity.clone(), self.task.clone(), self.gate.clone());
-        let ongoing = state.gate_callers.get(&key).filter(|caller| caller.ended.is_none() && caller.run == run);
+        let ongoing =
+            state.gate_callers.get(&key).filter(|caller| caller.ended.is_none() && caller.run == run);
         let since = ongoing.map_or(now, |caller| caller.since);
-        state.gate_callers.put(key.clone(), GateCaller { since, last: now, run, ended: None });
+        state.gate_callers.put(key.clone(), GateCaller { since, last_admitted_at: now, run, ended: None });
         state.evict_old_callers(&key);
         state.record_identity_use(&self.identity);
         if state.is_off_hours(&self.identity, now) {
@@ -98,7 +98,7 @@ impl Apply for AdmitCaller {
 }
 
 const fn task_run_marker(task: &Task) -> (Time, u32) {
-    (task.started, task.entered)
+    (task.started, task.entered_steps)
 }
 
 impl State {
@@ -133,7 +133,8 @@ impl State {
             return self.gate_callers.contains(&(identity.clone(), task.to_owned(), gate.clone()));
         };
         let lease = self.grants.get(&id).and_then(|grant| grant.lease.as_ref());
-        self.gate_of(id) == Some(gate) && lease.is_some_and(|lease| lease.identity == *identity && lease.task == task)
+        self.gate_of(id) == Some(gate)
+            && lease.is_some_and(|lease| lease.identity == *identity && lease.task == task)
     }
 
     /// Returns why a session without a lease that began at `admitted_at` must end, or `None` if it may continue.
@@ -151,7 +152,7 @@ impl State {
             None if self.restoration.get(&0).is_some_and(|restored| admitted_at < restored.at) => {
                 "the cluster was restored from a backup".to_owned()
             }
-            None if now.since(admitted_at.min(caller.last)) >= caps::LEASE_LIFETIME_MAX => {
+            None if now.since(admitted_at.min(caller.last_admitted_at)) >= caps::LEASE_LIFETIME_MAX => {
                 format!("a session lasts {} at most", caps::LEASE_LIFETIME_MAX)
             }
             None => match self.check_identity_and_task(&Requester::cluster(), identity, task, now) {
@@ -179,7 +180,10 @@ impl State {
 
     /// The identity's callers without a lease that have not been ended.
     pub(crate) fn open_callers_of(&self, identity: &IdentityName) -> Vec<GateCallerKey> {
-        self.callers_of(identity).filter(|(_, caller)| caller.ended.is_none()).map(|(key, _)| key.clone()).collect()
+        self.callers_of(identity)
+            .filter(|(_, caller)| caller.ended.is_none())
+            .map(|(key, _)| key.clone())
+            .collect()
     }
 
     pub(crate) fn end_callers(&mut self, callers: &[GateCallerKey], end: &GrantEnd) {
@@ -198,7 +202,8 @@ impl State {
     pub(crate) fn close_gate(&mut self, gate: &ConsumerName, actor: &str) {
         let leases = self.open_leases().map(|(id, _)| id).filter(|id| self.gate_of(*id) == Some(gate));
         self.end_leases(leases.collect(), &GrantEnd::Ended { by: actor.to_owned() });
-        let callers = self.gate_callers.keys().filter(|(_, _, caller_gate)| caller_gate == gate).cloned().collect();
+        let callers =
+            self.gate_callers.keys().filter(|(_, _, caller_gate)| caller_gate == gate).cloned().collect();
         self.remove_callers(callers);
         self.remove_passwords_of(gate);
     }
@@ -213,7 +218,9 @@ impl State {
     ) -> Result<Option<&Task>, Refusal> {
         self.check_review_current(self.require_identity(identity)?, now)?;
         self.check_declared_task(requester, identity, task)?;
-        let Some(stored_task) = task.parse().ok().and_then(|name| self.tasks.get(&name)) else { return Ok(None) };
+        let Some(stored_task) = task.parse().ok().and_then(|name| self.tasks.get(&name)) else {
+            return Ok(None);
+        };
         if !stored_task.is_open(now) {
             return refuse(Code::TaskOver, format!("task `{task}` is over"));
         }
@@ -258,12 +265,14 @@ impl State {
     fn evict_old_callers(&mut self, newest: &GateCallerKey) {
         let now = self.now();
         let others = || self.callers_of(&newest.0).filter(|(key, _)| *key != newest);
-        let is_expired = |caller: &GateCaller| now.since(caller.last) >= caps::LEASE_LIFETIME_MAX;
+        let is_expired = |caller: &GateCaller| now.since(caller.last_admitted_at) >= caps::LEASE_LIFETIME_MAX;
         let mut evicted: Vec<GateCallerKey> =
             others().filter(|(_, caller)| is_expired(caller)).map(|(key, _)| key.clone()).collect();
         if evicted.is_empty() && others().count() >= caps::MAX_GATE_CALLERS {
             evicted.extend(
-                others().min_by_key(|(_, caller)| (caller.ended.is_none(), caller.last)).map(|(key, _)| key.clone()),
+                others()
+                    .min_by_key(|(_, caller)| (caller.ended.is_none(), caller.last_admitted_at))
+                    .map(|(key, _)| key.clone()),
             );
         }
         self.remove_callers(evicted);

@@ -150,8 +150,12 @@ impl ReportPasswords {
     #[must_use]
     pub fn revoked_listeners(&self, state: &State) -> Vec<(&str, RevocationId)> {
         let merged = self.merged_passwords(state);
-        let ended_by = |reported| merged.iter().find(|password| password.matches_report(reported))?.status.ended_by();
-        self.passwords.iter().filter_map(|reported| Some((reported.listener.as_str(), ended_by(reported)?))).collect()
+        let ended_by =
+            |reported| merged.iter().find(|password| password.matches_report(reported))?.status.ended_by();
+        self.passwords
+            .iter()
+            .filter_map(|reported| Some((reported.listener.as_str(), ended_by(reported)?)))
+            .collect()
     }
 
     /// The gate's passwords after this report. A status changes in only one direction, so that instances with
@@ -170,7 +174,8 @@ impl ReportPasswords {
         // own listener.
         let is_authoritative = |listener: &str| {
             self.is_complete
-                || last_complete.is_none() && self.passwords.iter().any(|reported| reported.listener == listener)
+                || last_complete.is_none()
+                    && self.passwords.iter().any(|reported| reported.listener == listener)
         };
         let mut surplus = merged.len().saturating_sub(MAX_PASSWORDS_PER_GATE);
         merged.retain_mut(|password| {
@@ -222,8 +227,10 @@ impl PasswordEvidence<'_> {
     /// Describes the password, such as `fixed password of listener orders`.
     #[must_use]
     pub fn subject(&self) -> String {
-        self.listener
-            .map_or_else(|| Self::SUBJECT.to_owned(), |listener| format!("{} of listener {listener}", Self::SUBJECT))
+        self.listener.map_or_else(
+            || Self::SUBJECT.to_owned(),
+            |listener| format!("{} of listener {listener}", Self::SUBJECT),
+        )
     }
 }
 
@@ -236,7 +243,9 @@ impl State {
         }
         let mut entries: Vec<PasswordEvidence<'_>> = Vec::new();
         for (gate, password) in self.passwords_of_gates() {
-            let Some((status, refused_at, note)) = self.password_outcome(password, revocation) else { continue };
+            let Some((status, refused_at, note)) = self.password_outcome(password, revocation) else {
+                continue;
+            };
             let listener = Some(password.listener.as_str());
             let evidence = PasswordEvidence { gate, listener, status, refused_at, note };
             // Report a listener's newest password, unless an earlier one may still be accepted.
@@ -276,8 +285,9 @@ impl State {
             return;
         }
         let leaked = self.accepted_fingerprints(&revocation.subject);
-        let is_affected =
-            |password: &FixedPassword| leaked.contains(&password.fingerprint) && password.status.ended_by().is_none();
+        let is_affected = |password: &FixedPassword| {
+            leaked.contains(&password.fingerprint) && password.status.ended_by().is_none()
+        };
         let gates = self.gate_passwords.iter().filter(|(_, row)| row.passwords.iter().any(is_affected));
         for gate in gates.map(|(gate, _)| gate.clone()).collect::<Vec<_>>() {
             self.gate_passwords.update(&gate, |row| {
@@ -342,24 +352,28 @@ impl State {
     /// The status of a password that a listener reports for the first time.
     fn initial_password_status(&self, gate: &ConsumerName, reported: &ReportedPassword) -> PasswordStatus {
         let mut known = self.gate_passwords.values().flat_map(|row| &row.passwords);
-        if let Some(by) =
-            known.find_map(|password| password.status.ended_by().filter(|_| password.fingerprint == reported.fingerprint))
-        {
+        if let Some(by) = known.find_map(|password| {
+            password.status.ended_by().filter(|_| password.fingerprint == reported.fingerprint)
+        }) {
             return PasswordStatus::ended(by);
         }
         let last_report = self.gate_passwords.get(gate).and_then(|row| row.reported);
         // A restore replays revocations from the ledger, but not the reports between them.
-        let restore = self.restoration.get(&0).filter(|restore| last_report.is_some_and(|at| at < restore.at));
+        let restore =
+            self.restoration.get(&0).filter(|restore| last_report.is_some_and(|at| at < restore.at));
         // A gate on standard input had reported the listener's password by then, unless a restore lost that report.
         let has_ended_earlier = |id: RevocationId| {
             let mut gate_passwords = self.gate_passwords.get(gate).into_iter().flat_map(|row| &row.passwords);
             self.restoration.is_empty()
-                && gate_passwords.any(|password| password.listener == reported.listener && password.status.ended_by() == Some(id))
+                && gate_passwords.any(|password| {
+                    password.listener == reported.listener && password.status.ended_by() == Some(id)
+                })
         };
         let is_missed = |revocation: &&Revocation| {
             revocation.code == ReasonCode::KeyCompromise
                 && (last_report.is_none() && !has_ended_earlier(revocation.id)
-                    || restore.is_some_and(|restore| (restore.backup_at..=restore.at).contains(&revocation.at)))
+                    || restore
+                        .is_some_and(|restore| (restore.backup_at..=restore.at).contains(&revocation.at)))
                 && self.consumers.get(gate).is_some_and(|consumer| existed_at(consumer, revocation))
                 && self.subject_covers_credential(&revocation.subject, &reported.credential)
         };
@@ -383,8 +397,12 @@ impl State {
     }
 
     fn accepted_fingerprints(&self, subject: &RevocationSubject) -> BTreeSet<PasswordFingerprint> {
-        let accepted = self.passwords_of_gates().map(|(_, password)| password).filter(|password| password.status.ended_by().is_none());
-        accepted.filter(|password| self.subject_covers_credential(subject, &password.credential))
+        let accepted = self
+            .passwords_of_gates()
+            .map(|(_, password)| password)
+            .filter(|password| password.status.ended_by().is_none());
+        accepted
+            .filter(|password| self.subject_covers_credential(subject, &password.credential))
             .map(|password| password.fingerprint)
             .collect()
     }

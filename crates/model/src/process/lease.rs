@@ -122,7 +122,8 @@ impl Apply for IssueLease {
             return refuse(Code::OutsideStep, format!("task `{}` is not in step `{}`", self.task, self.step));
         }
         state.check_lease_limits(template, &self.identity)?;
-        let origin = requester.origin(declaration.into_iter().flat_map(|declaration| declaration.claims.keys()));
+        let origin =
+            requester.origin(declaration.into_iter().flat_map(|declaration| declaration.claims.keys()));
         let permissions = template.may.clone().map(Box::new);
         let lease = Lease {
             identity: self.identity.clone(),
@@ -293,7 +294,10 @@ impl Apply for EndLeases {
         let leases = ending.iter().filter_map(|id| state.grants.get(id)?.lease.as_ref());
         let names = leases.map(|lease| &lease.task).chain(callers.iter().map(|(_, task, _)| task));
         for name in names.map(String::as_str).chain(task.as_ref().map(TaskName::as_str)) {
-            if state.declared_task(name).is_some_and(|(declared, _)| Some(&declared.identity) == requester.identity()) {
+            if state
+                .declared_task(name)
+                .is_some_and(|(declared, _)| Some(&declared.identity) == requester.identity())
+            {
                 state.check_task_claims(&requester, name)?;
             }
         }

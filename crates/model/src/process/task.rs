@@ -33,8 +33,7 @@ pub struct Task {
     pub steps: Vec<TaskStep>,
     /// How many steps were entered. The last entered step is the current one.
     #[serde(rename = "entered")]
-    #[deprecated(note = "entered=>entered_steps")]
-    pub entered: u32,
+    pub entered_steps: u32,
     /// The parent, if this is a subtask.
     pub parent: Option<TaskName>,
     /// The person for whom the task is performed. May be empty.
@@ -82,7 +81,7 @@ impl Task {
     /// The step that was entered last.
     #[must_use]
     pub fn current_step(&self) -> Option<&TaskStep> {
-        self.steps.get(usize::try_from(self.entered).ok()?.checked_sub(1)?)
+        self.steps.get(usize::try_from(self.entered_steps).ok()?.checked_sub(1)?)
     }
 }
 
@@ -97,8 +96,7 @@ pub struct StartTask {
     pub on_behalf_of: String,
     /// The task's ttl. 0 selects the maximum.
     #[serde(rename = "lasts")]
-    #[deprecated(note = "lasts=>ttl")]
-    pub lasts: Span,
+    pub ttl: Span,
 }
 
 /// Ends the current step with its logins, and enters a later one.
@@ -153,23 +151,24 @@ impl StartTask {
             return refuse(Code::IdentityLocked, format!("identity `{}` is on hold", self.identity));
         }
         check::optional_text("onBehalfOf", &self.on_behalf_of)?;
-        check::span_in_range("lasts", self.lasts, Span(0), caps::TASK_MAX)?;
+        check::span_in_range("lasts", self.ttl, Span(0), caps::TASK_MAX)?;
         self.check_steps(state)?;
         let now = state.now();
         if state.tasks.get(&self.name).is_some_and(|task| task.is_open(now)) {
             return refuse(Code::AlreadyExists, format!("task `{}` is under way", self.name));
         }
         // A workload must not overwrite a task that was declared for it.
-        let replaces_declared = state.declared_task(self.name.as_str()).is_some_and(|(old, _)| old.parent.is_none());
+        let replaces_declared =
+            state.declared_task(self.name.as_str()).is_some_and(|(old, _)| old.parent.is_none());
         if replaces_declared && requester.is_workload() && (declaration.is_none() || self.parent.is_some()) {
             return refuse(Code::AlreadyExists, format!("`{}` is the name of a declared task", self.name));
         }
-        let ttl = if self.lasts == Span(0) { caps::TASK_MAX } else { self.lasts };
+        let ttl = if self.ttl == Span(0) { caps::TASK_MAX } else { self.ttl };
         let mut task = Task {
             name: self.name.clone(),
             identity: self.identity.clone(),
             steps: self.steps.clone(),
-            entered: 0,
+            entered_steps: 0,
             parent: self.parent.clone(),
             on_behalf_of: self.on_behalf_of.clone(),
             started: now,
@@ -268,10 +267,10 @@ impl Apply for EnterStep {
             let message = format!("task `{}` has the steps {}", self.task, steps.join(", "));
             return refuse(Code::OutsideStep, message);
         };
-        if number == task.entered {
+        if number == task.entered_steps {
             return Ok(CommandEffect::Unchanged);
         }
-        if number < task.entered {
+        if number < task.entered_steps {
             let message = format!("step `{}` of task `{}` is over", self.step, self.task);
             return refuse(Code::OutsideStep, message);
         }
@@ -282,7 +281,7 @@ impl Apply for EnterStep {
         let end = GrantEnd::Ended { by: requester.principal.to_owned() };
         state.end_subtasks_of(&self.task, &end);
         state.end_leases(state.leases_of_task(&self.task), &end);
-        task.entered = number;
+        task.entered_steps = number;
         state.tasks.put(self.task.clone(), task);
         Ok(CommandEffect::Changed)
     }
@@ -342,7 +341,8 @@ impl State {
         let mut started = subtask.started;
         // The name of a parent that has ended may have been reused by a newer task.
         let parents = self.task_ancestors(&subtask.name);
-        let parents = parents.take_while(|parent| parent.started <= std::mem::replace(&mut started, parent.started));
+        let parents =
+            parents.take_while(|parent| parent.started <= std::mem::replace(&mut started, parent.started));
         parents.filter(|parent| parent.declaration.is_some()).last()
     }
 

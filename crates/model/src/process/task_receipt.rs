@@ -46,8 +46,7 @@ pub struct LoginRecord {
     pub target: TargetName,
     pub role: String,
     #[serde(rename = "may")]
-    #[deprecated(note = "may=>permissions")]
-    pub may: Option<Box<LeasePermissions>>,
+    pub permissions: Option<Box<LeasePermissions>>,
     pub requester: String,
     pub origin: Option<RequestOrigin>,
     /// `None` if no login was created.
@@ -56,8 +55,7 @@ pub struct LoginRecord {
     pub ended: Option<(GrantEnd, Time)>,
     /// When the login was tested at `places`.
     #[serde(rename = "refused")]
-    #[deprecated(note = "refused=>refused_at")]
-    pub refused: Option<Time>,
+    pub refused_at: Option<Time>,
     pub places: Vec<PlaceObservation>,
     /// Whether nothing is left to do at the target.
     pub is_over: bool,
@@ -67,8 +65,7 @@ pub struct LoginRecord {
     pub usage: Option<ObservedUsage>,
     /// The number of granted rights that `granted` omits.
     #[serde(rename = "unlisted")]
-    #[deprecated(note = "unlisted=>unlisted_rights")]
-    pub unlisted: u64,
+    pub unlisted_rights: u64,
 }
 
 /// The places where a lease's login was tested after it ended. The row is removed with the lease.
@@ -110,7 +107,7 @@ impl Row for ReceiptRetention {
 impl State {
     /// Every recorded run of a declared task, in no particular order.
     pub fn task_records(&self) -> impl Iterator<Item = Cow<'_, TaskRecord>> {
-        let archived = self.kept_records.values().filter_map(|record| match record {
+        let archived = self.archived_records.values().filter_map(|record| match record {
             ArchivedRecord::Task(task) => Some(Cow::Borrowed(&**task)),
             ArchivedRecord::Login(_) => None,
         });
@@ -119,7 +116,7 @@ impl State {
 
     /// The recorded logins of the leases that match `predicate`, ordered by id.
     pub fn login_records(&self, predicate: impl Fn(&Lease) -> bool) -> Vec<Cow<'_, LoginRecord>> {
-        let archived = self.kept_records.values().filter_map(|record| match record {
+        let archived = self.archived_records.values().filter_map(|record| match record {
             ArchivedRecord::Login(login) => predicate(&login.lease).then_some(Cow::Borrowed(&**login)),
             ArchivedRecord::Task(_) => None,
         });
@@ -145,8 +142,10 @@ impl State {
             let earliest = Time(at.0.saturating_sub(caps::TASK_MAX.0 + caps::RUN_IDLE_TIMEOUT.0));
             let keys =
                 (identity.clone(), earliest, String::new())..=(identity.clone(), at, format!("task/{name}"));
-            self.kept_records.range(keys).rev().find_map(|(_, record)| match record {
-                ArchivedRecord::Task(archived_task) => (archived_task.name == name).then_some((archived_task.started, archived_task.ends)),
+            self.archived_records.range(keys).rev().find_map(|(_, record)| match record {
+                ArchivedRecord::Task(archived_task) => {
+                    (archived_task.name == name).then_some((archived_task.started, archived_task.ends))
+                }
                 ArchivedRecord::Login(_) => None,
             })
         };
@@ -158,27 +157,27 @@ impl State {
     /// Finishes a step of a grant, and records where a lease's login was tested.
     pub(super) fn finish_grant_with_places(&mut self, id: GrantId, outcome: &StepOutcome) -> CommandOutcome {
         let is_proof = id.is_lease() && self.known_grant(id)?.stage == GrantStage::ProveRefused;
-        let (true, StepOutcome::Seen { note, places }) = (is_proof, outcome) else {
+        let (true, StepOutcome::Observed { note, places }) = (is_proof, outcome) else {
             return self.finish_grant_step(id, outcome);
         };
         let effect = self.finish_grant_step(id, &StepOutcome::Done { note: note.clone() })?;
         let mut places: Vec<PlaceObservation> =
-            places.iter().map(|observation| observation.at.truncated()).collect();
+            places.iter().map(|observation| observation.observation.truncated()).collect();
         // If the list is truncated, keep the places that did not refuse the login.
         places.sort_by_key(|place| place.found == PlaceStatus::Refused);
         places.truncate(caps::MAX_PLACES);
         for place in places.iter_mut().filter(|place| place.found == PlaceStatus::Refused) {
             place.note = String::new();
         }
-        self.tried_places.put(id, TestedPlaces { places });
+        self.tested_places.put(id, TestedPlaces { places });
         Ok(effect)
     }
 
     /// Archives a lease's login. Must be called before the grant or any of its related rows is removed.
     pub(crate) fn archive_login(&mut self, id: GrantId) {
         let Some(login) = self.grants.get(&id).and_then(|grant| self.login_record(grant)) else { return };
-        if self.tried_places.contains(&id) {
-            self.tried_places.remove(&id);
+        if self.tested_places.contains(&id) {
+            self.tested_places.remove(&id);
         }
         let key = (login.lease.identity.clone(), login.issued, format!("lease/{id}"));
         self.archive_record(key, ArchivedRecord::Login(Box::new(login)));
@@ -193,38 +192,38 @@ impl State {
 
     fn login_record(&self, grant: &Grant) -> Option<LoginRecord> {
         let measured = self.usage_of(grant.id);
-        let failure = grant.progress.retry.last.as_ref().filter(|_| !grant.stage.is_terminal());
+        let failure = grant.progress.retry.last_failure.as_ref().filter(|_| !grant.stage.is_terminal());
         let notes = grant.notes.iter().chain(failure.map(|last| &last.message));
         Some(LoginRecord {
             id: grant.id,
             lease: grant.lease.clone()?,
             target: grant.target.clone(),
             role: grant.role.clone(),
-            may: grant.may.clone(),
+            permissions: grant.may.clone(),
             requester: grant.requester.clone(),
             origin: self.origin_of(grant.id).cloned(),
             username: grant.principal.clone(),
             issued: grant.requested,
             ended: grant.ended.clone(),
-            refused: grant.refused,
-            places: self.tried_places.get(&grant.id).map(|row| row.places.clone()).unwrap_or_default(),
+            refused_at: grant.refused_at,
+            places: self.tested_places.get(&grant.id).map(|row| row.places.clone()).unwrap_or_default(),
             is_over: grant.stage.is_terminal(),
             notes: notes.filter(|note| !note.is_empty()).cloned().collect(),
             granted: measured.map(|measured| measured.granted.clone()).unwrap_or_default(),
             usage: measured.map(|measured| measured.usage.clone()),
-            unlisted: measured.map_or(0, |measured| measured.unlisted),
+            unlisted_rights: measured.map_or(0, |measured| measured.unlisted),
         })
     }
 
     fn archive_record(&mut self, key: <ArchivedRecord as Row>::Key, record: ArchivedRecord) {
         // Records are archived from feature level 3 on.
-        if self.level() < Level::THIRD || self.kept_records.contains(&key) {
+        if self.level() < Level::THIRD || self.archived_records.contains(&key) {
             return;
         }
         let mut retention = self.retentions.get(&key.0).cloned().unwrap_or_default();
         retention.bytes += record.encoded_size();
         self.retentions.put(key.0.clone(), retention);
-        self.kept_records.put(key, record);
+        self.archived_records.put(key, record);
         self.evict_archived_records(caps::RECEIPT_BYTES);
     }
 
@@ -232,15 +231,17 @@ impl State {
     /// that a busy identity cannot evict the records of others.
     pub(crate) fn evict_archived_records(&mut self, max_bytes: u64) {
         while self.retentions.values().map(|retention| retention.bytes).sum::<u64>() > max_bytes {
-            let Some((identity, retention)) = self.retentions.iter().max_by_key(|(_, retention)| retention.bytes) else {
+            let Some((identity, retention)) =
+                self.retentions.iter().max_by_key(|(_, retention)| retention.bytes)
+            else {
                 return;
             };
             let first = (identity.clone(), Time(0), String::new());
-            let oldest = self.kept_records.range(first..).next().filter(|(key, _)| key.0 == *identity);
+            let oldest = self.archived_records.range(first..).next().filter(|(key, _)| key.0 == *identity);
             let Some((key, record)) = oldest else { return };
             let bytes = retention.bytes.saturating_sub(record.encoded_size());
             let (key, forgotten_until) = (key.clone(), retention.forgotten_until.max(Some(key.1)));
-            self.kept_records.remove(&key);
+            self.archived_records.remove(&key);
             if bytes == 0 && !self.identities.contains(&key.0) {
                 self.retentions.remove(&key.0);
             } else {

@@ -39,7 +39,7 @@ impl State {
 
     /// The subset of [`State::ready_work`] that revocations and grants wait for.
     pub fn urgent_work(&self, node: NodeId, now: Time) -> impl Iterator<Item = WorkItem> {
-        self.ready_work_in(&self.pressing, node, now)
+        self.ready_work_in(&self.urgent_jobs, node, now)
     }
 
     fn ready_work_in<'a>(
@@ -56,8 +56,10 @@ impl State {
             let is_allowed = !self.is_observing() || step.is_check_only();
             let assignee = || node::assign_node(*job, failures, reachable.iter().copied());
             let is_unblocked = !step.has_side_effects() || !self.is_blocked_by_other_rotation(*job);
-            let is_assigned =
-                is_allowed && is_unblocked && self.pending_manual_step(*job).is_none() && assignee() == Some(node);
+            let is_assigned = is_allowed
+                && is_unblocked
+                && self.pending_manual_step(*job).is_none()
+                && assignee() == Some(node);
             is_assigned.then(|| WorkItem { job: *job, step, failures, timeout: process.step_timeout() })
         })
     }
@@ -109,7 +111,7 @@ impl State {
     pub(crate) fn remove_from_work_index(&mut self, job: Job) {
         if let Some(at) = self.step_ready_at(job) {
             self.waiting.remove(&(at, job));
-            self.pressing.remove(&(at, job));
+            self.urgent_jobs.remove(&(at, job));
         }
         self.begun.remove(&job);
         if let Job::Rotation(id) = job {
@@ -138,7 +140,7 @@ impl State {
         if let Some(at) = ready_at {
             self.waiting.insert((at, job));
             if is_urgent {
-                self.pressing.insert((at, job));
+                self.urgent_jobs.insert((at, job));
             }
         } else if has_step {
             self.begun.insert(job);
@@ -157,7 +159,7 @@ impl State {
         self.counters = self.meta.get(&0).cloned().unwrap_or_default();
         self.index = SecondaryIndex::default();
         (self.timers, self.open) = (OrdSet::new(), OrdSet::new());
-        (self.waiting, self.pressing, self.begun) = (OrdSet::new(), OrdSet::new(), OrdSet::new());
+        (self.waiting, self.urgent_jobs, self.begun) = (OrdSet::new(), OrdSet::new(), OrdSet::new());
         self.announced = OrdSet::new();
         let rows = self.clone();
         self.extend_derived(&rows);
@@ -170,7 +172,8 @@ impl State {
         }
         every_other_first(part.identities.values()).for_each(|identity| self.index.add_identity(identity));
         every_other_first(part.targets.values()).for_each(|target| self.index.add_target(target));
-        every_other_first(part.credentials.values()).for_each(|credential| self.index.add_credential(credential));
+        every_other_first(part.credentials.values())
+            .for_each(|credential| self.index.add_credential(credential));
         every_other_first(part.schedules.values()).for_each(|schedule| self.index.add_schedule(schedule));
         part.revocations.values().for_each(|revocation| self.index.update_hold(revocation));
         let ended = part.rotations.values().filter(|rotation| rotation.stage.is_terminal());
@@ -242,7 +245,7 @@ impl State {
         assert_eq!(self.timers, rebuilt.timers, "timers do not match the tables");
         assert_eq!(self.open, rebuilt.open, "open jobs do not match the tables");
         assert_eq!(self.waiting, rebuilt.waiting, "waiting jobs do not match the tables");
-        assert_eq!(self.pressing, rebuilt.pressing, "pressing jobs do not match the tables");
+        assert_eq!(self.urgent_jobs, rebuilt.urgent_jobs, "urgent jobs do not match the tables");
         assert_eq!(self.begun, rebuilt.begun, "jobs in flight do not match the tables");
         assert_eq!(
             self.announced, rebuilt.announced,

@@ -158,14 +158,15 @@ impl Apply for SetRisk {
 impl State {
     #[must_use]
     pub fn identity_activity(&self, identity: &IdentityName) -> IdentityActivity {
-        self.standings.get(identity).cloned().unwrap_or_default()
+        self.identity_activities.get(identity).cloned().unwrap_or_default()
     }
 
     /// Returns until when an identity is confirmed as needed: its next review date, or earlier if its owner has left.
     #[must_use]
     pub fn needed_until(&self, identity: &Identity) -> Time {
         let departure = self.departures.get(&identity.owner.to_lowercase());
-        let grace_end = departure.map_or(Time::MAX, |departure| departure.at.plus(caps::ORPHANED_IDENTITY_GRACE));
+        let grace_end =
+            departure.map_or(Time::MAX, |departure| departure.at.plus(caps::ORPHANED_IDENTITY_GRACE));
         identity.review_by.min(grace_end)
     }
 
@@ -173,20 +174,22 @@ impl State {
         // The activity table exists from level 2 on.
         if self.level() >= Level::SECOND {
             let since = self.now();
-            self.standings.put(name.clone(), IdentityActivity { since, ..IdentityActivity::default() });
+            self.identity_activities
+                .put(name.clone(), IdentityActivity { since, ..IdentityActivity::default() });
         }
     }
 
     fn update_activity(&mut self, name: &IdentityName, change: impl FnOnce(&mut IdentityActivity)) {
         let mut activity = self.identity_activity(name);
         change(&mut activity);
-        self.standings.put(name.clone(), activity);
+        self.identity_activities.put(name.clone(), activity);
     }
 
     /// Records that an identity was used, at most once a day.
     pub(crate) fn record_identity_use(&mut self, name: &IdentityName) {
         let now = self.now();
-        let is_stale = self.identity_activity(name).used.is_none_or(|last_used| now.since(last_used) >= Span::days(1));
+        let is_stale =
+            self.identity_activity(name).used.is_none_or(|last_used| now.since(last_used) >= Span::days(1));
         if self.level() >= Level::SECOND && is_stale {
             self.update_activity(name, |activity| activity.used = Some(now));
         }
@@ -198,8 +201,10 @@ impl State {
         let Some(stored) = self.credentials.get(credential).filter(|_| self.level() >= Level::THIRD) else {
             return;
         };
-        let oldest =
-            self.versions_of(credential).find(|version| version.state.is_live()).map_or(version, |version| version.number);
+        let oldest = self
+            .versions_of(credential)
+            .find(|version| version.state.is_live())
+            .map_or(version, |version| version.number);
         self.update_activity(&stored.identity.clone(), |activity| {
             let people = activity.read_by.entry(credential.clone()).or_default();
             people.retain(|_, read_version| *read_version >= oldest);
@@ -215,12 +220,18 @@ impl State {
         if previous_reader.as_ref() == Some(reader) || is_shared {
             return;
         }
-        if let Some(previous_reader) = previous_reader.filter(|previous_reader| self.consumers.contains(previous_reader)) {
-            let text = format!("credential `{credential}` is read by consumer `{previous_reader}` and by `{reader}`");
+        if let Some(previous_reader) =
+            previous_reader.filter(|previous_reader| self.consumers.contains(previous_reader))
+        {
+            let text = format!(
+                "credential `{credential}` is read by consumer `{previous_reader}` and by `{reader}`"
+            );
             let owners = self.owners_of([&identity]);
             self.record_finding(Kind::CredentialShared, format!("credential/{credential}"), text, owners);
             return;
         }
-        self.update_activity(&identity, |activity| drop(activity.readers.insert(credential.clone(), reader.clone())));
+        self.update_activity(&identity, |activity| {
+            drop(activity.readers.insert(credential.clone(), reader.clone()))
+        });
     }
 }

@@ -303,7 +303,8 @@ impl State {
             check::required_text("path", &stored::packed_path(placement), Code::TextRequired)?;
         }
         command.strategy.check()?;
-        let stored = self.credentials.get(&command.name).and_then(|credential| credential.unrotated.as_deref());
+        let stored =
+            self.credentials.get(&command.name).and_then(|credential| credential.unrotated.as_deref());
         if let Some(exception) = command.unrotated.as_ref().filter(|exception| Some(*exception) != stored) {
             exception.check("unrotated", Code::ExceptionRequired, self.now())?;
         }

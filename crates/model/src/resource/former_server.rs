@@ -98,7 +98,9 @@ impl State {
     #[must_use]
     pub fn oldest_login_at(&self, target: &TargetName) -> Option<Time> {
         let versions = self.index.credentials_at(target).flat_map(|name| self.versions_of(name));
-        let versions = versions.filter(|version| version.state != VersionState::Destroyed).map(|version| version.created);
+        let versions = versions
+            .filter(|version| version.state != VersionState::Destroyed)
+            .map(|version| version.created);
         let grants = self.grants.values().filter(|grant| grant.target == *target && grant.sealed.is_some());
         versions.chain(grants.map(|grant| grant.requested)).min()
     }
@@ -112,8 +114,11 @@ impl State {
             return Ok(());
         }
         let oldest = self.oldest_login_at(&old.name).unwrap_or(Time::MAX);
-        let mut servers: Vec<FormerServer> =
-            self.former_servers_of(&old.name, oldest).filter(|server| server.address != to).cloned().collect();
+        let mut servers: Vec<FormerServer> = self
+            .former_servers_of(&old.name, oldest)
+            .filter(|server| server.address != to)
+            .cloned()
+            .collect();
         if has_moved && oldest <= self.now() {
             let (params, network) = (old.params.clone(), old.network.clone());
             servers.push(FormerServer {

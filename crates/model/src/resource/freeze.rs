@@ -182,7 +182,7 @@ fn resolve_periods(
 ) -> Result<Vec<TimePeriod>, DateRangeError> {
     let mut periods = dates
         .iter()
-        .map(|range| range.resolve(zone, state.clock(), state.level()))
+        .map(|range| range.resolve(zone, state.cron_rules(), state.level()))
         .collect::<Result<Vec<_>, _>>()?;
     periods.sort();
     Ok(periods)

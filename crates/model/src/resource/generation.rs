@@ -87,7 +87,10 @@ impl State {
 
     /// The resources, as `kind/name`, that were created, changed or removed since the `earlier` state.
     pub fn resources_changed_since<'a>(&'a self, earlier: &'a Self) -> impl Iterator<Item = &'a str> {
-        self.generations.changed_keys(&earlier.generations).map(String::as_str).filter(|key| *key != REMOVED_KEY)
+        self.generations
+            .changed_keys(&earlier.generations)
+            .map(String::as_str)
+            .filter(|key| *key != REMOVED_KEY)
     }
 
     /// Gives every existing resource its first generation when the cluster reaches feature level 4.
@@ -99,15 +102,19 @@ impl State {
 
     pub(crate) fn advance_generation(&mut self, resource: String) {
         if self.level() >= Level::FOURTH {
-            let previous =
-                self.generations.get(&resource).map_or(self.generation_of(REMOVED_KEY), |generation| generation.number);
+            let previous = self
+                .generations
+                .get(&resource)
+                .map_or(self.generation_of(REMOVED_KEY), |generation| generation.number);
             self.generations.put(resource, Generation { number: previous + 1 });
         }
     }
 
     pub(crate) fn remove_generation(&mut self, resource: &str) {
         let removed = self.generations.remove(&resource.to_owned());
-        if let Some(generation) = removed.filter(|generation| generation.number > self.generation_of(REMOVED_KEY)) {
+        if let Some(generation) =
+            removed.filter(|generation| generation.number > self.generation_of(REMOVED_KEY))
+        {
             self.generations.put(REMOVED_KEY.to_owned(), generation);
         }
     }
@@ -190,7 +197,10 @@ mod tests {
         assert_eq!(apply(&mut state, if_generation(1, store("a", "2"))), Ok(CommandEffect::Changed));
         assert_eq!(state.audit().values().next_back().unwrap().action, "store.put");
         for stale in [0, 1] {
-            assert_eq!(apply(&mut state, if_generation(stale, store("a", "3"))).unwrap_err().code, Code::Conflict);
+            assert_eq!(
+                apply(&mut state, if_generation(stale, store("a", "3"))).unwrap_err().code,
+                Code::Conflict
+            );
         }
         assert_eq!(state.stores().get(&"a".parse().unwrap()), Some(&store("a", "2")));
     }

@@ -120,7 +120,9 @@ impl Identity {
 
     /// Describes how this declaration widens access compared with `old`, if it does.
     fn describe_widening(&self, old: &Self, state: &State) -> Option<&'static str> {
-        let proof = |identity: &Self| identity.authentication.clone().map(|auth| (auth.issuer, auth.claims, auth.certificate));
+        let proof = |identity: &Self| {
+            identity.authentication.clone().map(|auth| (auth.issuer, auth.claims, auth.certificate))
+        };
         let changes = [
             (self.autonomy < old.autonomy, "longer leases, by a lower `autonomy`"),
             (proof(old).zip(proof(self)).is_some_and(|(old, new)| old != new), "another proof"),
@@ -207,8 +209,11 @@ impl Apply for PutIdentity {
                 let lowered = old.filter(|old| self.autonomy < old.autonomy).map(|old| {
                     format!(" (before: {}; after: {})", old.autonomy.as_str(), self.autonomy.as_str())
                 });
-                let text =
-                    format!("{actor} gives identity `{}` {widening}{}", self.name, lowered.unwrap_or_default());
+                let text = format!(
+                    "{actor} gives identity `{}` {widening}{}",
+                    self.name,
+                    lowered.unwrap_or_default()
+                );
                 state.record_finding(
                     Kind::PrivilegeGrown,
                     self.object(),
@@ -288,8 +293,9 @@ impl Apply for RemoveIdentity {
             return refuse(Code::InUse, format!("identity `{}` has {lease}", self.name));
         }
         // A later identity of this name would inherit the right.
-        let lists_as_author =
-            |identity: &&Identity| identity.declared_tasks.as_ref().is_some_and(|tasks| tasks.from.contains(&self.name));
+        let lists_as_author = |identity: &&Identity| {
+            identity.declared_tasks.as_ref().is_some_and(|tasks| tasks.from.contains(&self.name))
+        };
         if let Some(other) = state.identities.values().find(lists_as_author) {
             return refuse(
                 Code::InUse,
@@ -299,8 +305,8 @@ impl Apply for RemoveIdentity {
         if let Some(removed) = state.identities.remove(&self.name) {
             state.index.remove_identity(&removed);
         }
-        state.standings.remove(&self.name);
-        state.habits.remove(&self.name);
+        state.identity_activities.remove(&self.name);
+        state.lease_rates.remove(&self.name);
         state.close_approvals(Some(&self.name));
         state.prune_usage_sums(&self.name);
         state.remove_callers_of(&self.name);

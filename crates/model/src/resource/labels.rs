@@ -151,7 +151,8 @@ impl State {
             let LabelSubscription { labels, named } = &consumer.by_label;
             !labels.is_empty()
                 && !named.contains(credential)
-                && consumer.subscription.credentials.contains(credential) != self.has_labels(credential, labels)
+                && consumer.subscription.credentials.contains(credential)
+                    != self.has_labels(credential, labels)
         };
         let outdated: Vec<ConsumerName> =
             self.consumers.values().filter(is_outdated).map(|consumer| consumer.name.clone()).collect();

@@ -108,18 +108,20 @@ impl State {
     pub(crate) fn resource_scopes(&self, resource: &str) -> Option<Vec<ChangeScope<'_>>> {
         let (kind, name) = resource.split_once('/')?;
         match ResourceKind::named(kind)? {
-            ResourceKind::Identity => {
-                self.identities.get(&name.parse().ok()?).map(|identity| vec![ChangeScope::Identity(&identity.name)])
-            }
+            ResourceKind::Identity => self
+                .identities
+                .get(&name.parse().ok()?)
+                .map(|identity| vec![ChangeScope::Identity(&identity.name)]),
             ResourceKind::Target => {
                 self.targets.get(&name.parse().ok()?).map(|target| vec![ChangeScope::Target(&target.name)])
             }
             ResourceKind::Store => {
                 self.stores.get(&name.parse().ok()?).map(|_| vec![ChangeScope::Shared("a store")])
             }
-            ResourceKind::Credential => {
-                self.credentials.get(&name.parse().ok()?).map(|credential| vec![ChangeScope::Credential(&credential.name)])
-            }
+            ResourceKind::Credential => self
+                .credentials
+                .get(&name.parse().ok()?)
+                .map(|credential| vec![ChangeScope::Credential(&credential.name)]),
             ResourceKind::Schedule => self
                 .schedules
                 .get(&name.parse().ok()?)

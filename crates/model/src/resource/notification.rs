@@ -41,12 +41,10 @@ pub struct Notification {
     pub since: Time,
     /// When each open finding was last sent, by [`Finding::key`].
     #[serde(rename = "told")]
-    #[deprecated(note = "told=>sent")]
-    pub told: BTreeMap<String, Time>,
+    pub sent: BTreeMap<String, Time>,
     /// When the last message was sent.
     #[serde(rename = "last_told")]
-    #[deprecated(note = "last_told=>last_sent")]
-    pub last_told: Option<Time>,
+    pub last_sent: Option<Time>,
     /// Set while delivery fails.
     pub failure: Option<DeliveryFailure>,
     /// The state of findings that may flap, by [`Finding::key`].
@@ -78,8 +76,7 @@ pub struct DeliveryFailure {
     pub at: Time,
     /// The error message. Bounded, and never contains a secret.
     #[serde(rename = "why")]
-    #[deprecated(note = "why=>error")]
-    pub why: String,
+    pub error: String,
     /// The earliest time for the next attempt.
     pub not_before: Time,
 }
@@ -136,12 +133,13 @@ impl Notification {
     #[must_use]
     pub fn pending_changes(&self, findings: Vec<Finding>, now: Time) -> FindingChanges {
         let current_keys: BTreeSet<String> = findings.iter().map(Finding::key).collect();
-        let is_due = |finding: &Finding| match self.told.get(&finding.key()) {
+        let is_due = |finding: &Finding| match self.sent.get(&finding.key()) {
             None => finding.since.plus(finding.kind.notify_delay()) <= now,
             Some(at) => self.repeat_every.is_some_and(|every| at.plus(every) <= now),
         };
-        let counted = self.recurrences.iter().filter(|(_, recurrence)| recurrence.is_open).map(|(key, _)| key);
-        let reported: BTreeSet<&String> = self.told.keys().chain(counted).collect();
+        let counted =
+            self.recurrences.iter().filter(|(_, recurrence)| recurrence.is_open).map(|(key, _)| key);
+        let reported: BTreeSet<&String> = self.sent.keys().chain(counted).collect();
         let cleared = reported.into_iter().filter(|key| !current_keys.contains(*key)).cloned().collect();
         let mut changes = FindingChanges { cleared, ..FindingChanges::default() };
         for finding in findings.into_iter().filter(is_due) {
@@ -150,7 +148,7 @@ impl Notification {
                 None => changes.to_send.push(finding),
                 Some(recurrence)
                     if finding.is_about_revocation
-                        || self.told.contains_key(&key)
+                        || self.sent.contains_key(&key)
                         || !recurrence.is_suppressed(now) =>
                 {
                     changes.to_send.push(recurrence.annotate(finding));
@@ -192,12 +190,10 @@ pub struct RecordNotificationDelivery {
     pub since: Time,
     /// The sent findings, by [`Finding::key`].
     #[serde(rename = "told")]
-    #[deprecated(note = "told=>sent")]
-    pub told: Vec<String>,
+    pub sent: Vec<String>,
     /// The cleared findings.
     #[serde(rename = "over")]
-    #[deprecated(note = "over=>cleared")]
-    pub over: Vec<String>,
+    pub cleared: Vec<String>,
     /// Why delivery failed, and how long to wait before the next attempt.
     pub failure: Option<(String, Span)>,
     /// The findings that recurred and were counted instead of sent.
@@ -208,7 +204,7 @@ impl RecordNotificationDelivery {
     /// Returns a successful result without findings.
     #[must_use]
     pub const fn empty(name: NotificationName, since: Time) -> Self {
-        Self { name, since, told: Vec::new(), over: Vec::new(), failure: None, counted: Vec::new() }
+        Self { name, since, sent: Vec::new(), cleared: Vec::new(), failure: None, counted: Vec::new() }
     }
 }
 
@@ -250,8 +246,8 @@ impl Apply for PutNotification {
             access: self.access.clone().or_else(|| old.and_then(|old| old.access.clone())),
             repeat_every: self.repeat_every,
             since: same_destination.map_or(now, |old| old.since),
-            told: same_destination.map(|old| old.told.clone()).unwrap_or_default(),
-            last_told: old.and_then(|old| old.last_told),
+            sent: same_destination.map(|old| old.sent.clone()).unwrap_or_default(),
+            last_sent: old.and_then(|old| old.last_sent),
             failure: same_destination.and_then(|old| old.failure.clone()),
             recurrences: same_destination.map(|old| old.recurrences.clone()).unwrap_or_default(),
         };
@@ -292,13 +288,13 @@ impl Apply for RecordNotificationDelivery {
     fn detail(&self) -> String {
         match &self.failure {
             Some((error, _)) => format!("not delivered: {error}"),
-            None => format!("told: {}", join_with_spaces(self.told.iter())),
+            None => format!("told: {}", join_with_spaces(self.sent.iter())),
         }
     }
 
     /// Audits only deliveries, because failed attempts repeat without limit.
     fn is_audited(&self) -> bool {
-        !self.told.is_empty()
+        !self.sent.is_empty()
     }
 
     fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
@@ -308,23 +304,23 @@ impl Apply for RecordNotificationDelivery {
             return refuse(Code::Conflict, message);
         }
         let (now, mut notification) = (state.now(), old.clone());
-        for key in &self.over {
-            notification.told.remove(key);
+        for key in &self.cleared {
+            notification.sent.remove(key);
         }
-        notification.told.extend(self.told.iter().map(|key| (key.clone(), now)));
-        check::max_count("told", notification.told.len(), caps::MAX_SENT_FINDINGS)?;
+        notification.sent.extend(self.sent.iter().map(|key| (key.clone(), now)));
+        check::max_count("told", notification.sent.len(), caps::MAX_SENT_FINDINGS)?;
         // Flapping findings are tracked from level 3 on.
         if state.level() >= Level::THIRD {
             notification.update_recurrences(self, now);
         }
-        if !self.told.is_empty() {
-            notification.last_told = Some(now);
+        if !self.sent.is_empty() {
+            notification.last_sent = Some(now);
         }
         let attempts = notification.failure.map_or(0, |failure| failure.attempts);
         notification.failure = self.failure.as_ref().map(|(error, wait)| DeliveryFailure {
             attempts: attempts.saturating_add(1),
             at: now,
-            why: truncate_str(error, caps::TEXT_BYTES).to_owned(),
+            error: truncate_str(error, caps::TEXT_BYTES).to_owned(),
             not_before: now.plus((*wait).min(caps::RETRY_MAX)),
         });
         state.notifications.put(self.name.clone(), notification);

@@ -77,7 +77,8 @@ impl LeasePermissions {
     #[must_use]
     pub fn excess_over(&self, other: &Self) -> Vec<String> {
         let mut excess = Vec::new();
-        for (action, listed, others) in [("read", &self.read, &other.read), ("write", &self.write, &other.write)]
+        for (action, listed, others) in
+            [("read", &self.read, &other.read), ("write", &self.write, &other.write)]
         {
             let new =
                 listed.iter().filter(|object| !others.iter().any(|pattern| pattern_covers(pattern, object)));
@@ -91,7 +92,10 @@ impl LeasePermissions {
         }
         for (table, needed) in other.rows.iter().filter(|(table, _)| has_table(table)) {
             let listed = self.rows.get(table);
-            if !needed.iter().all(|(column, value)| listed.and_then(|listed| listed.get(column)) == Some(value)) {
+            if !needed
+                .iter()
+                .all(|(column, value)| listed.and_then(|listed| listed.get(column)) == Some(value))
+            {
                 excess.push(format!("other rows of {table}"));
             }
         }

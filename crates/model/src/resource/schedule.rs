@@ -261,7 +261,7 @@ impl Apply for PutSchedule {
         let same_timing = old.filter(|old| old.timing == self.timing);
         let next = match same_timing {
             Some(old) => old.next,
-            None => self.timing.next_after_with_rules(state.clock(), state.now()),
+            None => self.timing.next_after_with_rules(state.cron_rules(), state.now()),
         };
         if next.is_none() {
             return refuse(Code::InvalidTiming, format!("schedule `{}` would never fire", self.name));
@@ -300,7 +300,8 @@ impl PutSchedule {
                 return refuse(Code::OutOfRange, "`stagger.atOnce` is 0: write 1 or more");
             }
         }
-        let opens = |window| TimingCache::new(state.clock()).get(window).next_opening(state.now()).is_some();
+        let opens =
+            |window| TimingCache::new(state.cron_rules()).get(window).next_opening(state.now()).is_some();
         if !self.settings.window.as_ref().is_none_or(opens) {
             return refuse(
                 Code::InvalidTiming,
@@ -354,7 +355,9 @@ impl Apply for PauseSchedule {
             return Ok(CommandEffect::Unchanged);
         }
         let now = state.now();
-        if let Some(until) = self.until.filter(|until| *until <= now || until.since(now) > caps::DEFERRAL_SPAN_MAX) {
+        if let Some(until) =
+            self.until.filter(|until| *until <= now || until.since(now) > caps::DEFERRAL_SPAN_MAX)
+        {
             let message = format!("`until` is {until}: name an instant within the coming year");
             return refuse(Code::OutOfRange, message);
         }
@@ -379,7 +382,7 @@ impl Apply for ResumeSchedule {
             return Ok(CommandEffect::Unchanged);
         }
         schedule.paused_until = None;
-        schedule.next = schedule.next_after_pause(state.clock(), state.now().plus(Span(1)));
+        schedule.next = schedule.next_after_pause(state.cron_rules(), state.now().plus(Span(1)));
         state.write_schedule(schedule);
         Ok(CommandEffect::Changed)
     }

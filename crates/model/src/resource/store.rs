@@ -91,7 +91,8 @@ impl Apply for RemoveStore {
     fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
         state.require_store(&self.name)?;
         state.check_has_no_access_credential(&ManagedSystem::Store(self.name.clone()))?;
-        let uses_store = |credential: &&Credential| credential.stores.iter().any(|placement| placement.store == self.name);
+        let uses_store =
+            |credential: &&Credential| credential.stores.iter().any(|placement| placement.store == self.name);
         if let Some(credential) = state.credentials.values().find(uses_store) {
             return refuse(
                 Code::InUse,

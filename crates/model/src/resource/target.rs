@@ -244,7 +244,8 @@ impl Apply for RemoveTarget {
     fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
         state.require_target(&self.name)?;
         state.check_has_no_access_credential(&ManagedSystem::Target(self.name.clone()))?;
-        if let Some(credential) = state.credentials.values().find(|credential| credential.target == self.name) {
+        if let Some(credential) = state.credentials.values().find(|credential| credential.target == self.name)
+        {
             return refuse(
                 Code::InUse,
                 format!("credential `{}` is honoured at target `{}`", credential.name, self.name),

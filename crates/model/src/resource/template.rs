@@ -95,7 +95,8 @@ impl LeaseTemplate {
     fn check_autonomy(&self, identity: &Identity) -> Result<(), Refusal> {
         let (name, autonomy) = (&identity.name, identity.autonomy);
         if autonomy > self.autonomy {
-            let message = format!("identity `{name}` is {}, and the template is not for such", autonomy.as_str());
+            let message =
+                format!("identity `{name}` is {}, and the template is not for such", autonomy.as_str());
             return refuse(Code::NotLeased, message);
         }
         Ok(())
@@ -127,7 +128,8 @@ impl LeaseTemplate {
         let had_exception = state.level() >= Level::THIRD
             && state.templates.get(&self.name).is_some_and(|old| old.has_valid_exception(state.now()));
         let is_wider = |(id, lease): &(GrantId, &Lease)| {
-            let matching = state.grants.get(id).filter(|grant| grant.target == self.target && grant.role == self.role);
+            let matching =
+                state.grants.get(id).filter(|grant| grant.target == self.target && grant.role == self.role);
             let loses_exception = had_exception
                 && lease.template == self.name
                 && state.requires_narrow_role(self, &lease.identity);
@@ -260,8 +262,10 @@ impl Apply for PutLeaseTemplate {
             |old| self.describe_widening(old, state.level()),
         );
         if let Some(description) = widening {
-            let text =
-                format!("{actor} lets template `{}` lease more at `{}`: {description}", self.name, self.target);
+            let text = format!(
+                "{actor} lets template `{}` lease more at `{}`: {description}",
+                self.name, self.target
+            );
             state.record_finding(
                 Kind::PrivilegeGrown,
                 self.object(),

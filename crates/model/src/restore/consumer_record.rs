@@ -128,7 +128,8 @@ impl State {
             .map(|version| version.number)
             .collect();
         for other in others {
-            self.versions.update(&(credential.clone(), other), |version| version.state = VersionState::Tainted);
+            self.versions
+                .update(&(credential.clone(), other), |version| version.state = VersionState::Tainted);
         }
         self.versions.update(key, |version| version.state = VersionState::Active);
         self.credentials.update(credential, |credential| credential.current = Some(*number));
@@ -144,7 +145,9 @@ impl State {
             version.revoked = Some(now);
             version.revoked_revision = revision;
         });
-        self.credentials.update(&key.0, |credential| credential.current = credential.current.filter(|current| *current != key.1));
+        self.credentials.update(&key.0, |credential| {
+            credential.current = credential.current.filter(|current| *current != key.1)
+        });
     }
 
     fn replay_hold(&mut self, key: VersionKey, event: &Event, holds: &mut RecordedHolds) {
@@ -202,7 +205,9 @@ impl State {
             credential: credential.clone(),
             number: *number,
             state: VersionState::Tainted,
-            principal: strategy.map(|strategy| strategy.next_username(previous_user.as_deref()).to_owned()).unwrap_or_default(),
+            principal: strategy
+                .map(|strategy| strategy.next_username(previous_user.as_deref()).to_owned())
+                .unwrap_or_default(),
             sealed: None,
             created: self.now(),
             verified: None,

@@ -57,12 +57,10 @@ pub struct StoreCheckResult {
     pub version: u32,
     /// The remaining problems, or empty if there are none. Truncated like a note.
     #[serde(rename = "wrong")]
-    #[deprecated(note = "wrong=>problems")]
-    pub wrong: String,
+    pub problems: String,
     /// What was repaired.
     #[serde(rename = "mended")]
-    #[deprecated(note = "mended=>repairs")]
-    pub mended: String,
+    pub repairs: String,
 }
 
 impl Apply for RecordBackupStarted {
@@ -119,8 +117,8 @@ impl Apply for RecordLoginChecks {
         let refused = count(Liveness::Refused) + count(Liveness::Absent);
         let (live, unknown) = (count(Liveness::Live), count(Liveness::Unknown));
         let mut detail = format!("{live} log in, {refused} are refused, {unknown} could not be asked");
-        for stores in self.stores.iter().filter(|stores| !stores.mended.is_empty()) {
-            detail.push_str(&format!("; put right for `{}`: {}", stores.credential, stores.mended));
+        for stores in self.stores.iter().filter(|stores| !stores.repairs.is_empty()) {
+            detail.push_str(&format!("; put right for `{}`: {}", stores.credential, stores.repairs));
         }
         detail
     }
@@ -145,9 +143,14 @@ impl Apply for RecordLoginChecks {
                 continue;
             }
             let truncate = |text: &str| truncate_str(text, caps::LOGIN_CHECK_NOTE_BYTES).to_owned();
-            let is_same_version = |check: &&StoreCheckResult| (&check.credential, check.version) == (&key.0, key.1);
-            let stores =
-                self.stores.iter().find(is_same_version).map(|result| truncate(&result.wrong)).unwrap_or_default();
+            let is_same_version =
+                |check: &&StoreCheckResult| (&check.credential, check.version) == (&key.0, key.1);
+            let stores = self
+                .stores
+                .iter()
+                .find(is_same_version)
+                .map(|result| truncate(&result.problems))
+                .unwrap_or_default();
             let (credential, version) = key.clone();
             let (found, note) = (result.found, truncate(&result.note));
             state.login_checks.put(key, LoginCheck { credential, version, at: now, found, note, stores });
@@ -256,6 +259,7 @@ impl State {
 
 /// Whether a restored cluster checks this version. A candidate that no target accepts yet is skipped.
 fn needs_restore_check(version: &Version) -> bool {
-    let may_be_accepted = matches!(version.state, VersionState::Active | VersionState::Tainted | VersionState::Revoked);
+    let may_be_accepted =
+        matches!(version.state, VersionState::Active | VersionState::Tainted | VersionState::Revoked);
     may_be_accepted && version.sealed.is_some()
 }

@@ -150,7 +150,7 @@ impl Apply for ConfirmRestore {
             .cloned()
             .collect();
         for mut schedule in missed {
-            schedule.next = schedule.next_nominal_time(state.clock(), now);
+            schedule.next = schedule.next_nominal_time(state.cron_rules(), now);
             state.schedules.put(schedule.name.clone(), schedule);
         }
         state.flush_and_rebuild_derived();
@@ -185,7 +185,7 @@ impl State {
             now = now.max(statement.at);
             summary.entries += 1;
             tail.push_statement(&statement);
-            self.replay_fact(statement.what, &mut affected);
+            self.replay_fact(statement.fact, &mut affected);
         }
         self.counters.now = now;
         self.ledger.put(0, head);
@@ -244,7 +244,7 @@ impl State {
                 self.counters.reserve_grant_id(grant.id);
                 let existing_secret = self.grants.get(&grant.id).and_then(|old| old.sealed.clone());
                 affected.grants.insert(grant.id);
-                let sealed = existing_secret.filter(|_| grant.refused.is_none());
+                let sealed = existing_secret.filter(|_| grant.refused_at.is_none());
                 self.grants.put(grant.id, Grant { sealed, ..*grant });
             }
             LedgerFact::TokenRevoked(name) => {
@@ -254,7 +254,9 @@ impl State {
             LedgerFact::Removed { kind, name } => self.replay_removal(kind, &name, affected),
             LedgerFact::Cursors(cursors) => cursors.iter().for_each(|cursor| self.replay_cursor(cursor)),
             LedgerFact::Restored { next_revision, .. } => self.advance_revision_to(next_revision),
-            LedgerFact::Departure(departure) => self.departures.put(departure.owner.to_lowercase(), departure),
+            LedgerFact::Departure(departure) => {
+                self.departures.put(departure.owner.to_lowercase(), departure)
+            }
             LedgerFact::Returned { owner } => drop(self.departures.remove(&owner)),
             LedgerFact::DirectoryUser(user) => self.directory_users.put(user.id.clone(), user),
         }
@@ -369,7 +371,8 @@ impl State {
             (rotation.job_wait_until, rotation.deferred_until) = (None, None);
             self.rotations.put(rotation.id, rotation);
         }
-        self.credentials.update(credential, |credential| (credential.rotation, credential.owed) = (None, None));
+        self.credentials
+            .update(credential, |credential| (credential.rotation, credential.owed) = (None, None));
     }
 
     fn restart_retirement(&mut self, credential: &CredentialName, retiring: Vec<u32>) {
@@ -395,7 +398,9 @@ impl State {
     /// Ends a grant named in the ledger if its secret is not in the backup.
     fn reconcile_restored_grant(&mut self, id: crate::name::GrantId, summary: &mut ReplaySummary) {
         let now = self.now();
-        let Some(grant) = self.grants.get(&id).filter(|grant| grant.refused.is_none()).cloned() else { return };
+        let Some(grant) = self.grants.get(&id).filter(|grant| grant.refused_at.is_none()).cloned() else {
+            return;
+        };
         let may_have_login = match grant.stage {
             GrantStage::Install
             | GrantStage::Uncertain
@@ -452,7 +457,7 @@ impl LastCommandEvents {
         if self.command.as_ref() != Some(&command) {
             (self.command, self.events) = (Some(command), Vec::new());
         }
-        if let LedgerFact::Event(event) = &statement.what {
+        if let LedgerFact::Event(event) = &statement.fact {
             self.events.push(event.clone());
         }
     }

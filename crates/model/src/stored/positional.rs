@@ -88,9 +88,9 @@ fn appended_len(value: &dyn Any) -> usize {
 
 /// Only these facts end with a row that had fields appended.
 fn row_of_statement(statement: &LedgerStatement) -> &dyn Any {
-    if let LedgerFact::Version(version) = &statement.what {
+    if let LedgerFact::Version(version) = &statement.fact {
         version
-    } else if let LedgerFact::Grant(grant) = &statement.what {
+    } else if let LedgerFact::Grant(grant) = &statement.fact {
         &**grant
     } else {
         &()

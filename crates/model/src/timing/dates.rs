@@ -61,8 +61,10 @@ impl DateRange {
                 to.day.succ_opt().and_then(|day| Some(to.instants(&zone, day.and_time(NaiveTime::MIN))?.0))
             }
         };
-        let period =
-            start.zip(end).map(|(start, end)| TimePeriod { start, end }).filter(|period| period.start < period.end);
+        let period = start
+            .zip(end)
+            .map(|(start, end)| TimePeriod { start, end })
+            .filter(|period| period.start < period.end);
         period.ok_or_else(|| DateRangeError::Empty {
             from: escape_for_error(&self.from),
             to: escape_for_error(&self.to),
@@ -93,8 +95,9 @@ impl ParsedDate {
     }
 
     fn parse_local(text: &str) -> Option<Self> {
-        let with_time =
-            |form| NaiveDateTime::parse_from_str(text, form).map(|parsed| (parsed.date(), Some(parsed.time())));
+        let with_time = |form| {
+            NaiveDateTime::parse_from_str(text, form).map(|parsed| (parsed.date(), Some(parsed.time())))
+        };
         let parsed = NaiveDate::parse_from_str(text, "%Y-%m-%d")
             .map(|day| (day, None))
             .or_else(|_| with_time("%Y-%m-%dT%H:%M"))
@@ -115,7 +118,9 @@ impl ParsedDate {
     /// Returns the first and the last instant at which `local` occurs, at this date's offset or else in `zone`.
     fn instants(self, zone: &ResolvedZone, local: NaiveDateTime) -> Option<(Time, Time)> {
         let Some(offset) = self.offset else {
-            return zone.instants_of(local).map(|instants| (instants.first, instants.second.unwrap_or(instants.first)));
+            return zone
+                .instants_of(local)
+                .map(|instants| (instants.first, instants.second.unwrap_or(instants.first)));
         };
         let at = Time(local.and_local_timezone(offset).single()?.timestamp_millis().try_into().ok()?);
         Some((at, at))

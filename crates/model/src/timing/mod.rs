@@ -354,8 +354,11 @@ impl ZonedCrontab {
         let until = first.map_or(soon, |first| first.min(soon));
         let elapsed = TimeDelta::milliseconds(i64::try_from(until.since(after).0).ok()?);
         let set_back_by = (elapsed - (self.zone.local_time(until)? - local)).max(TimeDelta::zero());
-        let from =
-            if set_back_by.is_zero() { local } else { local.checked_sub_signed(set_back_by + TimeDelta::minutes(1))? };
+        let from = if set_back_by.is_zero() {
+            local
+        } else {
+            local.checked_sub_signed(set_back_by + TimeDelta::minutes(1))?
+        };
         self.crontab
             .times_after(from)
             .take(REPEATED_MINUTES_MAX + 1)

@@ -286,7 +286,10 @@ fn a_restart_within_the_repeated_hour_does_not_fire_again() {
     assert_eq!(wildcard_hour.next_after(utc("2010-03-04T14:59")).map(minute).unwrap(), "2010-03-04T15:00");
     let first_release_rules = CronRules { fires_in_repeated_hour: false, ..CronRules::default() };
     assert_eq!(
-        wildcard_hour.next_after_with_rules(first_release_rules, utc("2010-03-04T14:59")).map(minute).unwrap(),
+        wildcard_hour
+            .next_after_with_rules(first_release_rules, utc("2010-03-04T14:59"))
+            .map(minute)
+            .unwrap(),
         "2010-03-04T18:00"
     );
 }

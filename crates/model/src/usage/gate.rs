@@ -45,10 +45,9 @@ impl State {
         // A summary does not say which lease of the task made a request.
         let is_sibling = |other: &Grant| {
             other.id != grant.id
-                && other
-                    .lease
-                    .as_ref()
-                    .is_some_and(|other_lease| other_lease.identity == lease.identity && other_lease.task == lease.task)
+                && other.lease.as_ref().is_some_and(|other_lease| {
+                    other_lease.identity == lease.identity && other_lease.task == lease.task
+                })
                 && other.ended.as_ref().is_none_or(|(_, at)| *at >= started)
                 && self.gate_of(other.id).is_some()
         };
@@ -57,7 +56,8 @@ impl State {
             with_databases(&calls.requests, &calls.databases)
                 .filter(|(group, _)| group.outcome != CallOutcome::Refused && group.count > 0)
         };
-        let listed = forwarded().map(|(group, _)| group.count).fold(calls.totals.refused, u64::saturating_add);
+        let listed =
+            forwarded().map(|(group, _)| group.count).fold(calls.totals.refused, u64::saturating_add);
         let pruned_until = self.calls_pruned_until(&lease.identity);
         let gap = if listed < calls.totals.calls() {
             Some(format!("the gate's summary lists only {} distinct requests", caps::MAX_CALL_GROUPS))
@@ -77,7 +77,7 @@ impl State {
         self.lease_to_measure(job).is_some_and(|grant| {
             grant.revealed.is_some()
                 && self.gate_of(grant.id).is_some()
-                && grant.refused.is_some_and(|at| now.since(at) < GATE_CALLS_TIMEOUT)
+                && grant.refused_at.is_some_and(|at| now.since(at) < GATE_CALLS_TIMEOUT)
                 && self.committed_calls(grant).is_none()
         })
     }
@@ -101,8 +101,8 @@ impl ForwardedRequest {
             _ if is_shared => 0,
             CallOutcome::Done => group.count,
             // If several requests failed or were interrupted, the rows may all have come from one of them.
-            CallOutcome::Failed | CallOutcome::Cut => u64::from(group.rows > 0),
-            CallOutcome::Refused | CallOutcome::Passed => 0,
+            CallOutcome::Failed | CallOutcome::Interrupted => u64::from(group.rows > 0),
+            CallOutcome::Refused | CallOutcome::Unchecked => 0,
         };
         let text = (was_parsed && !is_truncated).then(|| group.what.clone());
         Self { protocol: group.protocol.clone(), database: database.to_owned(), text, runs }

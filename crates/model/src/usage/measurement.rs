@@ -40,10 +40,8 @@ impl UsageMeasurement {
             refused: truncate(sum_by_right(usage.refused)),
         };
         if usage.used.len() < used_total {
-            usage.record_gap(&format!(
-                "only {} of the {used_total} rights used are listed",
-                usage.used.len()
-            ));
+            usage
+                .record_gap(&format!("only {} of the {used_total} rights used are listed", usage.used.len()));
         }
         let granted_total = granted.len();
         let mut listed: Vec<AccessRight> = granted.into_iter().filter(fits).collect();

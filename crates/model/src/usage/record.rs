@@ -133,7 +133,11 @@ impl State {
         let long_lived = self.credentials.values().filter(|credential| credential.identity == *identity);
         let leased = leased.map(|template| (AccessSource::Template(template.name.clone()), &template.target));
         leased
-            .chain(long_lived.map(|credential| (AccessSource::Credential(credential.name.clone()), &credential.target)))
+            .chain(
+                long_lived.map(|credential| {
+                    (AccessSource::Credential(credential.name.clone()), &credential.target)
+                }),
+            )
             .collect()
     }
 
@@ -201,7 +205,8 @@ impl State {
     ) -> Option<(&TargetName, &str)> {
         match access {
             AccessSource::Template(name) => {
-                let template = self.templates.get(name).filter(|template| template.identities.contains(identity))?;
+                let template =
+                    self.templates.get(name).filter(|template| template.identities.contains(identity))?;
                 Some((&template.target, template.role.as_str()))
             }
             AccessSource::Credential(name) => self

@@ -48,8 +48,10 @@ impl State {
         let Some(current) = self.templates.get(name) else {
             return refuse(Code::UnknownTemplate, format!("there is no template `{name}`"));
         };
-        let sums =
-            current.identities.iter().map(|identity| self.require_enough_usage(identity, name, threshold, now));
+        let sums = current
+            .identities
+            .iter()
+            .map(|identity| self.require_enough_usage(identity, name, threshold, now));
         let sums: Vec<&UsageSum> = sums.collect::<Result<_, _>>()?;
         let is_unneeded = |right: &AccessRight| sums.iter().all(|sum| sum.is_unneeded(right, threshold, now));
         let gaps =
@@ -58,14 +60,18 @@ impl State {
             format!("tasks up to {at} are left out, and may have needed more, because one was not wholly measured: {gap}")
         }));
         let (granted, to_keep) = match &current.may {
-            Some(permissions) => (permissions.rights(), permissions.rights().into_iter().filter(|right| !is_unneeded(right)).collect()),
+            Some(permissions) => (
+                permissions.rights(),
+                permissions.rights().into_iter().filter(|right| !is_unneeded(right)).collect(),
+            ),
             None => narrow_role(current, &sums, is_unneeded, &mut notes)?,
         };
         if to_keep.is_empty() {
             let message = format!("the leases of `{name}` use none of its rights: remove the template");
             return refuse(Code::NoSuggestion, message);
         }
-        let template = LeaseTemplate { may: Some(build_permissions(&to_keep, current.may.as_ref())), ..current.clone() };
+        let template =
+            LeaseTemplate { may: Some(build_permissions(&to_keep, current.may.as_ref())), ..current.clone() };
         if let Err(refusal) = template.apply(&mut self.clone(), SYSTEM_ACTOR_NAME) {
             notes.push(format!("`apply` refuses it as it is: {}", refusal.message));
         }
@@ -128,9 +134,12 @@ fn narrow_role(
     let (mut to_keep, ungranted): (BTreeSet<AccessRight>, BTreeSet<AccessRight>) =
         used.into_iter().partition(|right| granted.iter().any(|pattern| pattern.covers(right)));
     to_keep.extend(granted.iter().filter(|right| !is_unneeded(right)).cloned());
-    let is_replaced = |pattern: &AccessRight| to_keep.iter().any(|right| right != pattern && pattern.covers(right));
-    let to_keep: BTreeSet<AccessRight> = to_keep.iter().filter(|right| !is_replaced(right)).cloned().collect();
-    let other: Vec<&AccessRight> = to_keep.iter().filter(|right| right.action == AccessAction::Other).collect();
+    let is_replaced =
+        |pattern: &AccessRight| to_keep.iter().any(|right| right != pattern && pattern.covers(right));
+    let to_keep: BTreeSet<AccessRight> =
+        to_keep.iter().filter(|right| !is_replaced(right)).cloned().collect();
+    let other: Vec<&AccessRight> =
+        to_keep.iter().filter(|right| right.action == AccessAction::Other).collect();
     if !other.is_empty() {
         let message =
             format!("`may` cannot give {}: narrow the role `{role}` at `{target}`", format_short_list(other));
@@ -148,8 +157,9 @@ fn narrow_role(
 
 /// Builds the permissions for `rights`, keeping the column and row restrictions of the remaining tables.
 fn build_permissions(rights: &BTreeSet<AccessRight>, before: Option<&LeasePermissions>) -> LeasePermissions {
-    let objects =
-        |action| rights.iter().filter(|right| right.action == action).map(|right| right.object.clone()).collect();
+    let objects = |action| {
+        rights.iter().filter(|right| right.action == action).map(|right| right.object.clone()).collect()
+    };
     let has_object = |object: &String| rights.iter().any(|right| right.object == *object);
     let LeasePermissions { mut columns, mut rows, .. } = before.cloned().unwrap_or_default();
     columns.retain(|table, _| has_object(table));

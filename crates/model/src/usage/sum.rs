@@ -120,7 +120,9 @@ impl UsageSum {
 
     /// Whether the right is granted and has gone unused for long enough and in enough runs.
     pub(crate) fn is_unneeded(&self, right: &AccessRight, threshold: UnusedThreshold, now: Time) -> bool {
-        let (Some((_, streak_start)), Some(usage)) = (self.streak, self.rights.get(right)) else { return false };
+        let (Some((_, streak_start)), Some(usage)) = (self.streak, self.rights.get(right)) else {
+            return false;
+        };
         usage.granted.is_some_and(|since| now.since(since.max(streak_start)) >= threshold.age)
             && usage.idle_runs >= threshold.runs.max(1)
             && usage.last_used < Some(self.lookback_start())
@@ -208,7 +210,8 @@ impl UsageSum {
                 usage.used.iter().filter(|(used, _)| right == used || is_granted && right.covers(used));
             match uses.map(|(_, count)| *count).reduce(u64::saturating_add) {
                 Some(count) => {
-                    (totals.used, totals.last_used, totals.idle_runs) = (totals.used.saturating_add(count), Some(now), 0)
+                    (totals.used, totals.last_used, totals.idle_runs) =
+                        (totals.used.saturating_add(count), Some(now), 0)
                 }
                 None => totals.idle_runs = totals.idle_runs.saturating_add(u64::from(is_granted)),
             }
@@ -218,12 +221,14 @@ impl UsageSum {
     /// Evicts old and excess rights, the used ones last. Returns whether all needed rights were kept.
     fn evict_rights(&mut self) -> bool {
         let from = Some(self.lookback_start());
-        self.rights.retain(|_, usage| usage.granted.is_some() || usage.last_used.max(usage.last_refused) >= from);
+        self.rights
+            .retain(|_, usage| usage.granted.is_some() || usage.last_used.max(usage.last_refused) >= from);
         if self.rights.len() <= caps::MAX_ACCUMULATED_RIGHTS {
             return true;
         }
         let rank = |usage: &RightUsage| (usage.last_used, usage.granted.is_some(), usage.last_refused);
-        let ranked: BTreeSet<_> = self.rights.iter().map(|(right, usage)| (rank(usage), right.clone())).collect();
+        let ranked: BTreeSet<_> =
+            self.rights.iter().map(|(right, usage)| (rank(usage), right.clone())).collect();
         let surplus = ranked.len() - caps::MAX_ACCUMULATED_RIGHTS;
         let mut had_room = true;
         for ((last_used, ..), right) in ranked.into_iter().take(surplus) {

@@ -41,8 +41,7 @@ pub struct AccountReport {
     pub name: String,
     /// `None` if the account no longer exists.
     #[serde(rename = "now")]
-    #[deprecated(note = "now=>account")]
-    pub now: Option<WatchedAccount>,
+    pub account: Option<WatchedAccount>,
     /// Describes the rights that the account has gained. May be empty.
     pub gained: String,
     /// Whether the account was active outside the hours of its identity.
@@ -78,7 +77,7 @@ impl Apply for RecordAccounts {
         }
         for report in &self.reports {
             let key = (target.clone(), report.name.clone());
-            let Some(account) = &report.now else {
+            let Some(account) = &report.account else {
                 state.accounts.remove(&key);
                 continue;
             };
@@ -130,7 +129,11 @@ impl State {
         let from = account.clients.iter().map(String::as_str).collect::<Vec<_>>().join(", ");
         let mut findings = Vec::new();
         let mut note = |kind, description: String| {
-            findings.push((kind, account_object(target, name), format!("`{name}` at `{target}` {description}")))
+            findings.push((
+                kind,
+                account_object(target, name),
+                format!("`{name}` at `{target}` {description}"),
+            ))
         };
         // Roles and temporary logins are reported with rights or sessions. A login that was only listed has neither.
         let is_unknown_login = old.is_none() && owner.is_none() && *account == WatchedAccount::default();
@@ -177,8 +180,10 @@ impl State {
     /// of its users was seen with.
     fn expected_client_count(&self, owner: LoginOwner<'_>) -> u32 {
         let LoginOwner::Credential(credential) = owner else { return 1 };
-        let readers =
-            self.consumers.values().filter(|consumer| consumer.subscription.covers_credential(&credential.name, &credential.target));
+        let readers = self
+            .consumers
+            .values()
+            .filter(|consumer| consumer.subscription.covers_credential(&credential.name, &credential.target));
         let declared = readers.map(|consumer| self.instance_count(consumer)).fold(0, u32::saturating_add);
         let accounts = credential
             .strategy

@@ -62,14 +62,17 @@ impl State {
             let watch = self.control_watches.get(name).cloned().unwrap_or_default();
             let users = credential.strategy.usernames();
             let user_sessions = users.iter().filter_map(|user| sessions.get(&(*user).to_owned())).flatten();
-            let clients = user_sessions.map(|session| truncate_str(&session.client, caps::PLACE_BYTES)).collect();
+            let clients =
+                user_sessions.map(|session| truncate_str(&session.client, caps::PLACE_BYTES)).collect();
             let clients = self.clients_to_report(name, controls, &watch, clients);
             let needs_sessions = !controls.networks.is_empty() || controls.report_use;
             let accounts = accounts.filter(|accounts| !(needs_sessions && accounts.are_sessions_hidden));
             let excess = accounts.map(|accounts| excess_rights(controls, &users, accounts));
             let recorded = watch.excess.as_ref().map_or("", |(rights, _)| rights);
-            let is_stale = watch.seen.is_none_or(|last_report| now.since(last_report) >= caps::CONTROL_RECORD_INTERVAL);
-            let is_new = !clients.is_empty() || excess.as_ref().is_some_and(|excess| is_stale || excess != recorded);
+            let is_stale =
+                watch.seen.is_none_or(|last_report| now.since(last_report) >= caps::CONTROL_RECORD_INTERVAL);
+            let is_new =
+                !clients.is_empty() || excess.as_ref().is_some_and(|excess| is_stale || excess != recorded);
             is_new.then(|| ControlReport { credential: name.clone(), clients, excess })
         };
         credentials.into_iter().filter_map(report).collect()
@@ -90,7 +93,8 @@ impl State {
         let is_unknown = |client: &str| !watch.clients.contains(client);
         let (inside, outside): (Vec<_>, Vec<_>) =
             clients.into_iter().partition(|client| controls.allows_client(client));
-        let outside = outside.into_iter().filter(|client| !is_breach_open || (has_room && is_unknown(client)));
+        let outside =
+            outside.into_iter().filter(|client| !is_breach_open || (has_room && is_unknown(client)));
         let inside = inside
             .into_iter()
             .filter(|client| controls.report_use && is_unknown(client) && (has_room || !is_use_open));
@@ -99,7 +103,9 @@ impl State {
 
     pub(super) fn record_controls(&mut self, target: &TargetName, report: &ControlReport) {
         let (name, now) = (&report.credential, self.now());
-        let Some(credential) = self.credentials.get(name).filter(|credential| credential.target == *target).cloned() else {
+        let Some(credential) =
+            self.credentials.get(name).filter(|credential| credential.target == *target).cloned()
+        else {
             return;
         };
         let Some(controls) = credential.watched_controls() else { return };

@@ -34,7 +34,8 @@ impl State {
             return;
         }
         let (now, object) = (self.now(), format!("identity/{identity}"));
-        let LeaseRate { mut current_minute, mut busiest } = self.habits.get(identity).cloned().unwrap_or_default();
+        let LeaseRate { mut current_minute, mut busiest } =
+            self.lease_rates.get(identity).cloned().unwrap_or_default();
         if now.since(current_minute.0) >= Span::minutes(1) {
             if current_minute.1 >= busiest.1 || now.since(busiest.0) > caps::BASELINE_RETENTION {
                 busiest = current_minute;
@@ -42,7 +43,7 @@ impl State {
             current_minute = (now, 0);
         }
         current_minute.1 = current_minute.1.saturating_add(1);
-        self.habits.put(identity.clone(), LeaseRate { current_minute, busiest });
+        self.lease_rates.put(identity.clone(), LeaseRate { current_minute, busiest });
         let (count, usual) = (current_minute.1, busiest.1);
         if count == usual.saturating_mul(caps::UNUSUAL_FACTOR).max(caps::UNUSUAL_MIN_COUNT) {
             let text = format!(
@@ -58,6 +59,6 @@ impl State {
 
     pub(crate) fn is_off_hours(&self, identity: &IdentityName, at: Time) -> bool {
         let hours = self.identities.get(identity).and_then(|identity| identity.hours.as_ref());
-        hours.is_some_and(|hours| !hours.matches_minute(self.clock(), at))
+        hours.is_some_and(|hours| !hours.matches_minute(self.cron_rules(), at))
     }
 }

@@ -55,11 +55,14 @@ impl State {
     pub fn watched_principals_at(&self, target: &TargetName) -> BTreeSet<String> {
         let credentials = self.index.credentials_at(target).filter_map(|name| self.credentials.get(name));
         let users = credentials.flat_map(|credential| credential.strategy.usernames()).map(str::to_owned);
-        let templates = self.templates.values().filter(|template| template.target == *target && template.may.is_none());
-        let active_leases =
-            self.open_grants_at(target).filter(|grant| grant.may.is_some() && grant.stage == GrantStage::Active);
-        let leased =
-            templates.map(|template| &template.role).chain(active_leases.filter_map(|grant| grant.principal.as_ref()));
+        let templates =
+            self.templates.values().filter(|template| template.target == *target && template.may.is_none());
+        let active_leases = self
+            .open_grants_at(target)
+            .filter(|grant| grant.may.is_some() && grant.stage == GrantStage::Active);
+        let leased = templates
+            .map(|template| &template.role)
+            .chain(active_leases.filter_map(|grant| grant.principal.as_ref()));
         let break_glass = self.targets.get(target).into_iter().flat_map(|target| &target.break_glass_roles);
         users.chain(leased.chain(break_glass).cloned()).collect()
     }
@@ -86,9 +89,13 @@ impl State {
         for session in &survey.sessions {
             sessions.entry(&session.user).or_default().push(session);
         }
-        sessions.retain(|user, _| self.login_owner(target, user).is_some_and(|owner| !self.is_being_tested(owner)));
+        sessions.retain(|user, _| {
+            self.login_owner(target, user).is_some_and(|owner| !self.is_being_tested(owner))
+        });
         let mut names: BTreeSet<&String> = sessions.keys().copied().collect();
-        names.extend(survey.accounts.iter().flat_map(|accounts| accounts.logins.iter().chain(accounts.rights.keys())));
+        names.extend(
+            survey.accounts.iter().flat_map(|accounts| accounts.logins.iter().chain(accounts.rights.keys())),
+        );
         let changed = names.iter().filter(|name| **name != LISTED_MARKER).filter_map(|name| {
             let rights = survey.accounts.as_ref().and_then(|accounts| accounts.rights.get(*name));
             self.account_change(target, name, rights, sessions.get(name).map_or(&[], Vec::as_slice), now)
@@ -103,7 +110,7 @@ impl State {
             if !self.has_listed_logins(target) {
                 reports.push(AccountReport {
                     name: LISTED_MARKER.to_owned(),
-                    now: Some(WatchedAccount::default()),
+                    account: Some(WatchedAccount::default()),
                     ..AccountReport::default()
                 });
             }
@@ -159,7 +166,7 @@ impl State {
         }
         (is_off_hours || old != Some(&new)).then(|| AccountReport {
             name: name.to_owned(),
-            now: Some(new),
+            account: Some(new),
             gained,
             is_off_hours,
         })
@@ -175,7 +182,9 @@ impl WatchedAccount {
             .map(|right| right_fingerprint(right));
         let count = saturating_u32(rights.len());
         match self.rights.replace((count, fingerprints.collect())) {
-            Some((previous_count, previous)) if previous_count <= saturating_u32(caps::MAX_ACCOUNT_RIGHTS) => {
+            Some((previous_count, previous))
+                if previous_count <= saturating_u32(caps::MAX_ACCOUNT_RIGHTS) =>
+            {
                 let new: Vec<&str> = rights
                     .iter()
                     .map(String::as_str)
@@ -183,7 +192,9 @@ impl WatchedAccount {
                     .collect();
                 truncate_str(&new.join("; "), caps::TEXT_BYTES).to_owned()
             }
-            Some((previous_count, _)) if count > previous_count => format!("rights: {count} instead of {previous_count}"),
+            Some((previous_count, _)) if count > previous_count => {
+                format!("rights: {count} instead of {previous_count}")
+            }
             Some(_) | None => String::new(),
         }
     }

@@ -211,7 +211,11 @@ mod tests {
         ] {
             let auth = authentication("https://issuer.example", &declared);
             assert_eq!(claims.matches_claims(&auth), expected, "{declared:?}");
-            assert_eq!(claims.compare(&auth).iter().all(|comparison| comparison.fits), expected, "{declared:?}");
+            assert_eq!(
+                claims.compare(&auth).iter().all(|comparison| comparison.fits),
+                expected,
+                "{declared:?}"
+            );
         }
     }
 

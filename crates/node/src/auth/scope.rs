@@ -49,7 +49,8 @@ impl TokenScope {
 
     /// Checks that this scope allows `action`. No scope allows reading a secret.
     pub fn check_allows(self, action: Action, request: &Extensions) -> Result<(), CallError> {
-        let manage_scope = matches!(action, Action::ManageStream | Action::Acknowledge).then_some(Self::Manage);
+        let manage_scope =
+            matches!(action, Action::ManageStream | Action::Acknowledge).then_some(Self::Manage);
         let read_scope = (action == Action::ReadStatusList).then_some(Self::Read);
         let remedy = match request.get::<Self>().copied().or(manage_scope).or(read_scope) {
             Some(required) if required <= self => return Ok(()),

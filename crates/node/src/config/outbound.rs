@@ -47,7 +47,11 @@ impl NodeConfig {
             let (listen, client) = (&self.listen, self.listen.client);
             let scheme = if listen.client_tls == ClientTls::Off { "http" } else { "https" };
             let listen_address = (!client.ip().is_unspecified()).then(|| client.to_string());
-            return Ok(listen.advertise.clone().or(listen_address).map(|address| format!("{scheme}://{address}/ui")));
+            return Ok(listen
+                .advertise
+                .clone()
+                .or(listen_address)
+                .map(|address| format!("{scheme}://{address}/ui")));
         };
         let is_plain = url.bytes().all(|byte| byte.is_ascii_graphic() && !b"?#".contains(&byte));
         if check_url(url).is_err() || !is_plain || url.len() > MAX_DASHBOARD_URL_BYTES {

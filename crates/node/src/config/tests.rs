@@ -36,7 +36,8 @@ fn paths_are_relative_to_the_directory_of_the_file() {
 fn nodes_can_share_a_file_and_take_their_id_from_the_environment() {
     let shared = VALID_CONFIG.replace("node = 1", "");
     assert!(matches!(load(&shared), Err(ConfigError::MissingNodeId)));
-    let environment = [("REVOLVE_NODE", "1"), ("REVOLVE_DATA", "/srv/r"), ("REVOLVE_ADVERTISE", "r-1.r:7800")];
+    let environment =
+        [("REVOLVE_NODE", "1"), ("REVOLVE_DATA", "/srv/r"), ("REVOLVE_ADVERTISE", "r-1.r:7800")];
     let config = load_in(&shared, &environment).unwrap();
     assert_eq!((config.node, config.data.to_str().unwrap()), (1, "/srv/r"));
     assert_eq!(config.listen.advertise.as_deref(), Some("r-1.r:7800"));
@@ -102,8 +103,9 @@ fn a_node_outside_its_peers_and_an_unknown_field_are_refused() {
 fn a_parse_error_names_its_line_and_does_not_quote_it() {
     let number = VALID_CONFIG.lines().count() + 2;
     for line in ["proxy_password = \"hunter2\"", "proxy_password = \"hunter2"] {
-        let message =
-            load(&format!("{}\n[outbound]\n{line}\n", VALID_CONFIG.trim_end_matches('\n'))).unwrap_err().to_string();
+        let message = load(&format!("{}\n[outbound]\n{line}\n", VALID_CONFIG.trim_end_matches('\n')))
+            .unwrap_err()
+            .to_string();
         assert!(
             message.contains(&format!("line {number}")) && message.contains("`proxy_password`"),
             "{message}"
@@ -128,7 +130,8 @@ fn invalid_outbound_settings_are_refused_without_showing_a_password() {
         let error = loaded.and_then(|config| config.load_outbound()).unwrap_err().to_string();
         assert!(error.contains(expected) && !error.contains("hunter2"), "{error}");
     }
-    load(&format!("{VALID_CONFIG}\n[outbound]\n{proxy}\nno_proxy = [\".svc\", \"*.corp\", \"fd00::/8\"]")).unwrap();
+    load(&format!("{VALID_CONFIG}\n[outbound]\n{proxy}\nno_proxy = [\".svc\", \"*.corp\", \"fd00::/8\"]"))
+        .unwrap();
 }
 
 #[test]
@@ -141,7 +144,9 @@ fn the_dashboard_url_defaults_to_the_advertised_address() {
     assert_eq!(url(&named).unwrap().unwrap(), "https://r.example:1/ui");
     let with_dashboard_url = |value: &str| url(&format!("dashboard_url = \"{value}\"\n{VALID_CONFIG}"));
     assert_eq!(with_dashboard_url("https://r.example/ui/").unwrap().unwrap(), "https://r.example/ui");
-    assert!(with_dashboard_url("r.example").is_err() && with_dashboard_url("https://r.example/ui?a b").is_err());
+    assert!(
+        with_dashboard_url("r.example").is_err() && with_dashboard_url("https://r.example/ui?a b").is_err()
+    );
 }
 
 #[test]

@@ -11,8 +11,7 @@ use super::{Consensus, ConsensusError};
 #[derive(Clone)]
 pub struct LinearizedState {
     /// Everything committed before this instant is in the state.
-    #[deprecated(note = "at=>as_of")]
-    pub at: Time,
+    pub as_of: Time,
     pub state: Arc<State>,
 }
 
@@ -36,7 +35,7 @@ impl SharedRead {
             return result.clone();
         }
         let (started_at, as_of) = (Instant::now(), self.consensus.now());
-        let result = self.consensus.read().await.map(|state| LinearizedState { at: as_of, state });
+        let result = self.consensus.read().await.map(|state| LinearizedState { as_of, state });
         *last = Some((started_at, result.clone()));
         result
     }

@@ -120,12 +120,21 @@ mod tests {
             ..ClusterView::default()
         };
         let known_leader = Some(NodeId(1));
-        assert!(!view(known_leader, reachable(Some(true))).can_reach(&cluster.local(), other), "not committed yet");
+        assert!(
+            !view(known_leader, reachable(Some(true))).can_reach(&cluster.local(), other),
+            "not committed yet"
+        );
         cluster.apply("test", ReportReachable { nodes: [NodeId(1), other].into() }.into()).unwrap();
         let state = cluster.local();
         assert!(view(known_leader, reachable(Some(true))).can_reach(&state, other));
-        assert!(view(known_leader, reachable(None)).can_reach(&state, other), "the leader has not reported yet");
-        assert!(!view(known_leader, reachable(Some(false))).can_reach(&state, other), "unresponsive since the commit");
+        assert!(
+            view(known_leader, reachable(None)).can_reach(&state, other),
+            "the leader has not reported yet"
+        );
+        assert!(
+            !view(known_leader, reachable(Some(false))).can_reach(&state, other),
+            "unresponsive since the commit"
+        );
         assert!(!view(None, reachable(None)).can_reach(&state, other));
         assert!(view(None, reachable(None)).can_reach(&state, NodeId(1)), "a node always reaches itself");
     }

@@ -21,9 +21,9 @@ pub(super) fn describe_all(
     scheduled: &BTreeSet<String>,
     findings: &[v1::Finding],
 ) -> Vec<String> {
-    let credentials = resources
-        .iter()
-        .filter_map(|resource| if let Some(Wire::Credential(key)) = &resource.kind { Some(key) } else { None });
+    let credentials = resources.iter().filter_map(|resource| {
+        if let Some(Wire::Credential(key)) = &resource.kind { Some(key) } else { None }
+    });
     credentials.filter(|key| is_legacy(key, scheduled)).map(|key| describe_key(key, findings).1).collect()
 }
 
@@ -40,8 +40,9 @@ pub fn describe_key(key: &v1::Credential, findings: &[v1::Finding]) -> (bool, St
         return (false, format!("`{}`: no owner, control or exit date", key.name));
     };
     let objects = [format!("credential/{}", key.name), format!("credential/{}/use", key.name)];
-    let has_finding =
-        |kind: &&str| findings.iter().any(|finding| finding.kind == *kind && objects.contains(&finding.object));
+    let has_finding = |kind: &&str| {
+        findings.iter().any(|finding| finding.kind == *kind && objects.contains(&finding.object))
+    };
     let violations: Vec<&str> =
         VIOLATION_KINDS.map(finding::Kind::as_str).into_iter().filter(has_finding).collect();
     let controls = key.compensating_controls.clone().unwrap_or_default();

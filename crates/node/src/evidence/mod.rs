@@ -72,7 +72,8 @@ impl EvidenceReport {
             .templates
             .retain(|resource| matches!(&resource.kind, Some(Wire::LeaseTemplate(template)) if template.identities.contains(&name)));
         sources.leases.retain(|lease| lease.identity == name);
-        let names: BTreeSet<&str> = sources.credentials.iter().filter_map(|resource| Some(resource.key()?.1)).collect();
+        let names: BTreeSet<&str> =
+            sources.credentials.iter().filter_map(|resource| Some(resource.key()?.1)).collect();
         let schedules = sources.schedules.iter().filter_map(|resource| match &resource.kind {
             Some(Wire::Schedule(schedule)) if names.contains(schedule.credential.as_str()) => Some(schedule),
             _ => None,
@@ -166,7 +167,8 @@ mod tests {
     #[test]
     fn objects_match_parts_and_lists_but_not_longer_names() {
         let objects = AuditObjectSet(["credential/db", "version/db"].map(str::to_owned).into());
-        for matching in ["credential/db", "credential/db/use", "version/db@3", "credentials/a,db and 2 more"] {
+        for matching in ["credential/db", "credential/db/use", "version/db@3", "credentials/a,db and 2 more"]
+        {
             assert!(objects.contains(matching), "{matching}");
         }
         for other in ["credential/db2", "target/db", "version/db2@3", "credentials/a,db2", ""] {

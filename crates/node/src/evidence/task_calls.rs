@@ -96,7 +96,10 @@ impl From<v1::GetTaskCallsResponse> for TaskCalls {
             wire.totals.unwrap_or_default();
         let totals = CallTotals { done, failed, refused, cut, passed, approved, rows, bytes };
         let calls = GateCalls {
-            unlisted: wire.requests.iter().fold(totals.calls(), |rest, group| rest.saturating_sub(group.count)),
+            unlisted: wire
+                .requests
+                .iter()
+                .fold(totals.calls(), |rest, group| rest.saturating_sub(group.count)),
             totals,
             requests: wire.requests.into_iter().map(CallGroup::from).collect(),
             heads: wire.heads.into_iter().map(RecordsHead::from).collect(),

@@ -49,7 +49,8 @@ impl SignedJoinRequest {
             return Err(JoinRequestError::InvalidAddress(peer_address.to_owned()));
         }
         if let Some(expected) = token.and_then(JoinToken::authority_fingerprint) {
-            let local_authority = authority(root).map_err(|error| JoinRequestError::RootKey(error.to_string()))?;
+            let local_authority =
+                authority(root).map_err(|error| JoinRequestError::RootKey(error.to_string()))?;
             if local_authority.fingerprint() != expected {
                 return Err(JoinRequestError::WrongRootKey);
             }

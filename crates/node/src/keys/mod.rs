@@ -103,7 +103,8 @@ impl Keyring {
     /// The root keys that are not retired: the active one first, then the others in the order of the configuration.
     #[must_use]
     pub fn root_keys(&self, state: &State) -> Vec<Arc<RootKey>> {
-        let key_state = |root: &Arc<RootKey>| state.root_keys().get(&root.id()).map(|stored_key| stored_key.state);
+        let key_state =
+            |root: &Arc<RootKey>| state.root_keys().get(&root.id()).map(|stored_key| stored_key.state);
         let mut roots = self.lock_roots().clone();
         roots.retain(|root| key_state(root) != Some(RootKeyState::Retired));
         roots.sort_by_key(|root| key_state(root) != Some(RootKeyState::Active));
@@ -157,8 +158,9 @@ impl Keyring {
     ) -> Result<SecretString, KeyError> {
         let key_id = DataKey::required_key_id(sealed)?;
         let stored_key = state.data_keys().values().find(|stored_key| stored_key.id == key_id);
-        let stored_key =
-            stored_key.filter(|stored_key| stored_key.state != DataKeyState::Destroyed).ok_or(KeyError::DataKeyGone(key_id))?;
+        let stored_key = stored_key
+            .filter(|stored_key| stored_key.state != DataKeyState::Destroyed)
+            .ok_or(KeyError::DataKeyGone(key_id))?;
         Ok(self.cached_data_key(stored_key)?.open(sealed, associated)?)
     }
 
@@ -243,11 +245,18 @@ fn check_unwrappable(roots: &[Arc<RootKey>], state: &State) -> Result<(), KeyErr
 }
 
 /// Unwraps a data key, and also returns the root key that unwrapped it.
-fn unwrap_data_key(roots: &[Arc<RootKey>], stored_key: &StoredDataKey) -> Result<(DataKey, Arc<RootKey>), KeyError> {
+fn unwrap_data_key(
+    roots: &[Arc<RootKey>],
+    stored_key: &StoredDataKey,
+) -> Result<(DataKey, Arc<RootKey>), KeyError> {
     let candidates = roots.iter().filter(|root| stored_key.root.is_none_or(|required| root.id() == required));
-    let opened = candidates.map(|root| Ok((DataKey::unwrap(stored_key.id, &stored_key.wrapped, root)?, Arc::clone(root))));
-    let wrong_root_key =
-        || KeyError::WrongRootKey { data_key: stored_key.id, required: stored_key.root, available: format_ids(roots) };
+    let opened = candidates
+        .map(|root| Ok((DataKey::unwrap(stored_key.id, &stored_key.wrapped, root)?, Arc::clone(root))));
+    let wrong_root_key = || KeyError::WrongRootKey {
+        data_key: stored_key.id,
+        required: stored_key.root,
+        available: format_ids(roots),
+    };
     let mut results = opened.collect::<Vec<Result<_, SealError>>>();
     match results.iter().position(Result::is_ok) {
         Some(index) => Ok(results.swap_remove(index)?),

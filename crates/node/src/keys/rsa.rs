@@ -138,9 +138,9 @@ mod tests {
         let (place, sealed) =
             (SecretLocation::SigningKey(first), &state.signing_keys().get(&first).unwrap().sealed);
         let value = model::command::ResealedValue {
-            was: sealed.digest(),
+            old_digest: sealed.digest(),
             sealed: keys.reseal(&state, &place, sealed).unwrap(),
-            place,
+            location: place,
         };
         cluster.apply("test", model::command::ResealValues { from: 1, values: vec![value] }.into()).unwrap();
         let state = cluster.local();

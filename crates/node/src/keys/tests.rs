@@ -66,7 +66,7 @@ fn a_secret_opens_before_during_and_after_its_key_is_replaced() {
     let sealed = state.sealed_value_at(&location()).unwrap().clone();
     let resealed = keys.reseal(&state, &location(), &sealed).unwrap();
     assert_eq!((sealed.data_key_id(), resealed.data_key_id()), (Some(1), Some(2)));
-    let value = ResealedValue { place: location(), was: sealed.digest(), sealed: resealed };
+    let value = ResealedValue { location: location(), old_digest: sealed.digest(), sealed: resealed };
     apply(&mut state, ResealValues { from: 1, values: vec![value] });
     apply(&mut state, DestroyDataKey { id: 1 });
     keys.evict_destroyed(&state);

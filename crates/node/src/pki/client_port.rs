@@ -88,7 +88,8 @@ impl ClientPortTls {
         let server_certificate = CertificateResolver::new(server_certificate)?;
         let connections = ConnectionTracker::default();
         let trust = TrustStore::new(&authorities, connections.revocation_list().clone())?;
-        let server = |clients| server_config(server_certificate.clone(), clients, &clock, &[&TLS13, &TLS12], &ALPN);
+        let server =
+            |clients| server_config(server_certificate.clone(), clients, &clock, &[&TLS13, &TLS12], &ALPN);
         let is_mutual = matches!(config.listen.client_tls, ClientTls::Mutual);
         let config = match config.listen.client_tls {
             ClientTls::Mutual => Some(server(Some(trust.clone()))?),

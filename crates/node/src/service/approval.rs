@@ -51,7 +51,7 @@ async fn request_approval(
 ) -> Result<v1::AskApprovalResponse, CallError> {
     let v1::AskApprovalRequest { identity, task, listener, target, what, call: text } = request;
     let identity = api::parse("identity", &identity)?;
-    let gated = GatedCall { identity, task, listener, target, what, text };
+    let gated = GatedCall { identity, task, listener, target, operation: what, text };
     call.record_object("identity", gated.identity.as_str());
     for _ in 0..MAX_ATTEMPTS {
         let state = call.current_state().await?;

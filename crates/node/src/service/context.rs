@@ -205,7 +205,15 @@ impl ServiceContext {
                     let (actor, _) = split_actor(actor);
                     // A pipeline's token is gone once its job ends, so this line is the only record of what was wrong.
                     let detail = (refusal.code == Code::InvalidProof).then_some(refusal.message.as_str());
-                    tracing::info!(request = request_id, actor, action, object, code, why = detail, "refused");
+                    tracing::info!(
+                        request = request_id,
+                        actor,
+                        action,
+                        object,
+                        code,
+                        why = detail,
+                        "refused"
+                    );
                 }
             }
             CallError::Keys(_) | CallError::Internal(_) => {

@@ -73,7 +73,9 @@ async fn measure_due_credentials(context: &ServiceContext, not_before: &mut BTre
 }
 
 fn last_measured_at(state: &State, credential: &Credential) -> Option<Time> {
-    state.usage_sum(&credential.identity, &AccessSource::Credential(credential.name.clone())).map(|sum| sum.at)
+    state
+        .usage_sum(&credential.identity, &AccessSource::Credential(credential.name.clone()))
+        .map(|sum| sum.at)
 }
 
 /// Returns how long to wait before measuring each credential again. A failed attempt loses no data, because the target
@@ -100,7 +102,11 @@ async fn measure_at_target(
     waits
 }
 
-async fn measure_credential(context: &ServiceContext, state: &State, credential: &Credential) -> Result<(), Fault> {
+async fn measure_credential(
+    context: &ServiceContext,
+    state: &State,
+    credential: &Credential,
+) -> Result<(), Fault> {
     let check = task::build_check(state, &*context.keys, &credential.target, None);
     let check = check.map_err(|error| Fault::permanent(error.to_string()))?;
     let mut per_user = Vec::new();

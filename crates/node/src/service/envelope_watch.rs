@@ -99,9 +99,9 @@ pub(super) async fn check_for_opening(
     id: GrantId,
 ) -> Result<(), CallError> {
     let (grant, envelope) = state.sealed_envelope(id).map_err(CallError::Refused)?;
-    let (last_tested_at, tools) = (envelope.tried, Arc::clone(&context.tools));
+    let (last_tested_at, tools) = (envelope.last_tested_at, Arc::clone(&context.tools));
     let found = find_opening(
-        envelope_login_trial(context, state, grant)?,
+        envelope_login_probe(context, state, grant)?,
         last_tested_at,
         context.consensus.now(),
         tools,
@@ -110,14 +110,13 @@ pub(super) async fn check_for_opening(
     .await;
     let found = found.map_err(|fault| CallError::refused(Code::TargetUnready, fault.message))?;
     let Some(evidence) = found else { return Ok(()) };
-    let command = RecordEnvelopeOpening { id, tried: last_tested_at, evidence };
+    let command = RecordEnvelopeOpening { id, last_tested_at, evidence };
     let outcome = context.consensus.propose("system".to_owned(), command.into()).await?;
     outcome.map(drop).map_err(CallError::RefusedByModel)
 }
 
 /// Returns an envelope's login together with its target and the admin access to that target.
-#[deprecated(note = "envelope_login_trial=>envelope_login_probe")]
-pub(super) fn envelope_login_trial(
+pub(super) fn envelope_login_probe(
     context: &ServiceContext,
     state: &State,
     grant: &Grant,

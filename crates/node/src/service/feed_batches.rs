@@ -88,7 +88,8 @@ impl FeedBatches {
 
     /// Commits that `consumer` is about to be sent everything up to `upto`.
     pub async fn record_delivery(&self, consumer: &ConsumerName, upto: u64) -> Result<(), CallError> {
-        let delivered = self.consensus.local().consumers().get(consumer).map_or(0, |consumer| consumer.delivered);
+        let delivered =
+            self.consensus.local().consumers().get(consumer).map_or(0, |consumer| consumer.delivered);
         if upto <= delivered {
             return Ok(());
         }
@@ -99,7 +100,11 @@ impl FeedBatches {
     }
 
     /// Commits an acknowledgement. Returns the revision up to which the consumer has enforced every event.
-    pub async fn acknowledge(&self, acknowledgement: ConsumerAck, instance: String) -> Result<u64, CallError> {
+    pub async fn acknowledge(
+        &self,
+        acknowledgement: ConsumerAck,
+        instance: String,
+    ) -> Result<u64, CallError> {
         let (done, result) = oneshot::channel();
         self.acknowledgements
             .sender
@@ -183,9 +188,9 @@ impl FeedBatches {
         if instances.iter().all(String::is_empty) {
             instances.clear();
         }
-        let command = AcknowledgeEvents { answers, instances }.into();
+        let command = AcknowledgeEvents { acks: answers, instances }.into();
         let mut refusals = match self.propose(command).await.map_err(CallError::Consensus) {
-            Ok(Ok(CommandEffect::Answered { refused: refusals })) => {
+            Ok(Ok(CommandEffect::Acknowledged { refused: refusals })) => {
                 refusals.into_iter().collect::<BTreeMap<u32, Refusal>>()
             }
             Ok(Ok(other)) => return fail_all(batch, &CallError::unexpected_effect(&other)),

@@ -54,8 +54,12 @@ impl JoinHandler {
         }
     }
 
-    pub fn grpc_server(context: Arc<ServiceContext>, admission_mode: AdmissionPolicy) -> JoinServiceServer<Self> {
-        JoinServiceServer::new(Self::new(context, admission_mode)).max_decoding_message_size(MAX_REQUEST_BYTES)
+    pub fn grpc_server(
+        context: Arc<ServiceContext>,
+        admission_mode: AdmissionPolicy,
+    ) -> JoinServiceServer<Self> {
+        JoinServiceServer::new(Self::new(context, admission_mode))
+            .max_decoding_message_size(MAX_REQUEST_BYTES)
     }
 
     async fn admit_node(&self, request: &v1::JoinRequest) -> Result<v1::JoinResponse, CallError> {
@@ -65,8 +69,9 @@ impl JoinHandler {
             CallError::refused(Code::RootKeyDiffers, message)
         })?;
         let invitation = self.verify_join_token(request).await?;
-        let actor =
-            invitation.as_ref().map_or_else(|| ROOT_KEY_ACTOR.to_owned(), |verified| token_actor(&verified.token));
+        let actor = invitation
+            .as_ref()
+            .map_or_else(|| ROOT_KEY_ACTOR.to_owned(), |verified| token_actor(&verified.token));
         let command = AdmitNode {
             invitation,
             storage,
@@ -285,7 +290,11 @@ mod tests {
         assert_eq!(refusal_code(&service, signed(&root, Some(&unknown), 1).to_wire()).await, "join_token");
         let mut elsewhere = signed(&root, Some(&token), 1).to_wire();
         elsewhere.peer_address = "m:1".into();
-        assert_eq!(refusal_code(&service, elsewhere).await, "root_key_differs", "the request was tampered with");
+        assert_eq!(
+            refusal_code(&service, elsewhere).await,
+            "root_key_differs",
+            "the request was tampered with"
+        );
         let mut malformed = signed(&root, Some(&token), 1).to_wire();
         malformed.storage.pop();
         assert_eq!(refusal_code(&service, malformed).await, "invalid_request");

@@ -56,7 +56,7 @@ pub async fn run(context: &ServiceContext) {
 fn decision_inputs(state: &State) -> [StateDigest; 4] {
     [
         state.policies().digest(),
-        state.standings().digest(),
+        state.identity_activities().digest(),
         state.identities().digest(),
         state.templates().digest(),
     ]

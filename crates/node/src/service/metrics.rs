@@ -29,7 +29,9 @@ pub fn render_node_metrics(call: &ApiCall, status: &ClusterNodeStatus) -> String
     let (state, now, load) = (call.local_state(), call.now(), context.current_load());
     let tls = (context.tls.certificate_expiry(), context.tls.certificate_lifetime());
     let findings = finding::current_findings(call, &state, Kind::ALL);
-    run_blocking(|| render_metrics(status, context.shutdown.is_cancelled(), &state, now, &load, &findings, tls))
+    run_blocking(|| {
+        render_metrics(status, context.shutdown.is_cancelled(), &state, now, &load, &findings, tls)
+    })
 }
 
 fn render_metrics(
@@ -189,7 +191,8 @@ fn register_storage(metrics: &mut GaugeRegistry, status: &ClusterNodeStatus) {
     metrics.set("storage_free_bytes", "Free space on this node's disk", status.free_bytes);
     let help = "Whether this node could find its cluster again if its disk were replaced";
     metrics.set("members_kept", help, status.members_file_writable.into());
-    let clock_offset = Duration::from_millis(status.clock_offset_ms.unwrap_or_default().unsigned_abs()).as_secs_f64();
+    let clock_offset =
+        Duration::from_millis(status.clock_offset_ms.unwrap_or_default().unsigned_abs()).as_secs_f64();
     metrics.set_float(
         "clock_off_seconds",
         "Offset of the wall clock while this node does not follow it",
@@ -260,7 +263,8 @@ fn register_jobs(metrics: &mut GaugeRegistry, state: &State, now: Time) {
         (name.to_owned(), to_u64(rotations.iter().filter(|stage| stage.as_str() == name).count()))
     });
     metrics.set_labelled("rotations_in_stage", "Rotations that have not ended, by stage", "stage", by_stage);
-    let count_in_stage = |expected: GrantStage| to_u64(grants.iter().filter(|grant| grant.stage == expected).count());
+    let count_in_stage =
+        |expected: GrantStage| to_u64(grants.iter().filter(|grant| grant.stage == expected).count());
     metrics.set("grants_active", "Active break-glass grants", count_in_stage(GrantStage::Active));
     let past_end = grants
         .iter()
@@ -316,12 +320,14 @@ fn register_consumers(metrics: &mut GaugeRegistry, state: &State, now: Time) {
     metrics.set_labelled("consumer_overdue_events", help, "consumer", late);
     let consumers = || state.consumers().values();
     let help = "Latency of the last event that the consumer received";
-    let latencies =
-        consumers().map(|consumer| (consumer.name.to_string(), Duration::from_millis(consumer.received_after.0).as_secs_f64()));
+    let latencies = consumers().map(|consumer| {
+        (consumer.name.to_string(), Duration::from_millis(consumer.received_after.0).as_secs_f64())
+    });
     metrics.set_labelled_floats("consumer_received_after_seconds", help, "consumer", latencies);
     let help = "Latency of the last event that the consumer enforced";
-    let latencies =
-        consumers().map(|consumer| (consumer.name.to_string(), Duration::from_millis(consumer.enforced_after.0).as_secs_f64()));
+    let latencies = consumers().map(|consumer| {
+        (consumer.name.to_string(), Duration::from_millis(consumer.enforced_after.0).as_secs_f64())
+    });
     metrics.set_labelled_floats("consumer_enforced_after_seconds", help, "consumer", latencies);
 }
 
@@ -379,7 +385,8 @@ mod tests {
             (None, Span::days(30)),
         );
         assert!(
-            with_offset.contains("\nrevolve_clock_off_seconds 1.5\n") && with_offset.contains("\nrevolve_ready 0.0\n"),
+            with_offset.contains("\nrevolve_clock_off_seconds 1.5\n")
+                && with_offset.contains("\nrevolve_ready 0.0\n"),
             "{with_offset}"
         );
         assert!(text.ends_with("# EOF\n"));

@@ -80,7 +80,7 @@ impl PolicyEvaluator {
         for request in &requests {
             verdict = match &policies {
                 Ok(policies) => policies.authorize(request),
-                Err(error) => DecisionVerdict::Denied { why: error.to_string() },
+                Err(error) => DecisionVerdict::Denied { reason: error.to_string() },
             };
             if matches!(verdict, DecisionVerdict::Denied { .. }) {
                 break;
@@ -100,7 +100,7 @@ impl PolicyEvaluator {
         let check = |action, ttl| match active_lease_request(state, action, lease, ttl, now)
             .map(|request| policies.authorize(&request))
         {
-            Some(DecisionVerdict::Denied { why: reason }) => Err(LeasePolicyError::Denied { reason }),
+            Some(DecisionVerdict::Denied { reason }) => Err(LeasePolicyError::Denied { reason }),
             Some(DecisionVerdict::Allowed { .. }) | None => Ok(()),
         };
         let remaining = lease.expires.unwrap_or_default().since(now.max(state.now()));
@@ -160,7 +160,9 @@ fn policy_requests(state: &State, caller: &Caller, command: &Command, now: Time)
     if let Command::RecordSecretRead(read) = command {
         let credential = state.credentials().get(&read.credential);
         return credential
-            .map(|credential| PolicyRequest::new(Action::Read, person(), credential_entity(state, credential), now))
+            .map(|credential| {
+                PolicyRequest::new(Action::Read, person(), credential_entity(state, credential), now)
+            })
             .into_iter()
             .collect();
     }
@@ -207,7 +209,10 @@ fn lease_command_request(
             target_entity(state, &issue.target),
             now,
         );
-        return Some(PolicyRequest { context: with_declared_task(state, &issue.identity, context), ..request });
+        return Some(PolicyRequest {
+            context: with_declared_task(state, &issue.identity, context),
+            ..request
+        });
     }
     let Command::RenewLease(renewal) = command else { return None };
     let grant = state.grants().get(&renewal.id)?;
@@ -285,8 +290,9 @@ fn task_on_behalf_of(state: &State, task: &str) -> String {
 }
 
 fn revoked_entities(state: &State, subject: &RevocationSubject) -> Vec<PolicyEntity> {
-    let by_name =
-        |name: &CredentialName| state.credentials().get(name).map(|credential| credential_entity(state, credential));
+    let by_name = |name: &CredentialName| {
+        state.credentials().get(name).map(|credential| credential_entity(state, credential))
+    };
     match subject {
         RevocationSubject::Credential(name) | RevocationSubject::Version(name, _) => {
             by_name(name).into_iter().collect()
@@ -358,7 +364,7 @@ pub(crate) fn replay_recorded_requests(
 ) -> (u32, Vec<ChangedDecision>) {
     let cutoff = Time(now.0.saturating_sub(since.0));
     let (mut evaluated, mut changed) = (0, Vec::new());
-    for recorded in state.asked().values().filter(|recorded| recorded.at >= cutoff) {
+    for recorded in state.recorded_requests().values().filter(|recorded| recorded.at >= cutoff) {
         let Some(request) = rebuild_recorded_request(state, &recorded.request, recorded.at) else { continue };
         evaluated += 1;
         let verdict = policies.authorize(&request);

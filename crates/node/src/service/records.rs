@@ -122,8 +122,9 @@ fn databases_by_summary(summaries: &[v1::CallSummary]) -> Vec<Vec<String>> {
         items.truncate(items.iter().rposition(|item| *item != T::default()).map_or(0, |last| last + 1));
         items
     }
-    let of_summary =
-        |summary: &v1::CallSummary| trimmed(summary.requests.iter().map(|group| group.database.replace('\0', "")));
+    let of_summary = |summary: &v1::CallSummary| {
+        trimmed(summary.requests.iter().map(|group| group.database.replace('\0', "")))
+    };
     trimmed(summaries.iter().map(of_summary))
 }
 

@@ -185,7 +185,8 @@ async fn issue_token(call: &ApiCall, invitation: &Token, name: TokenName) -> Res
     let bearer = BearerToken::generate(name.clone());
     call.propose(EnrollWorker { name, hash: bearer.hash() }).await?;
     // The command refers to the invitation by name, and a new invitation may have replaced it during this call.
-    if call.local_state().tokens().get(&invitation.name).is_none_or(|token| token.issued != invitation.issued) {
+    if call.local_state().tokens().get(&invitation.name).is_none_or(|token| token.issued != invitation.issued)
+    {
         return Err(CallError::refused(
             Code::TokenDead,
             format!("invitation `{}` was replaced", invitation.name),

@@ -57,7 +57,8 @@ fn admin_credential<'a>(
     secrets: &dyn SecretCipher,
     target: &'a Target,
 ) -> Result<Option<&'a Credential>, TaskError> {
-    let credential_for = |target: &Target| state.access_credential(&ManagedSystem::Target(target.name.clone()));
+    let credential_for =
+        |target: &Target| state.access_credential(&ManagedSystem::Target(target.name.clone()));
     if let Some(admin_login) = credential_for(target) {
         return Ok(Some(admin_login));
     }
@@ -120,8 +121,10 @@ fn declared_access(
     secrets: &dyn SecretCipher,
     target: &Target,
 ) -> Result<Option<Material>, TaskError> {
-    let opened =
-        target.admin.as_ref().map(|sealed| open_secret(state, secrets, sealed, &associated::target(&target.name)));
+    let opened = target
+        .admin
+        .as_ref()
+        .map(|sealed| open_secret(state, secrets, sealed, &associated::target(&target.name)));
     Ok(opened.transpose()?.map(Material::from_text))
 }
 
@@ -131,8 +134,10 @@ pub(super) fn store_access(
     secrets: &dyn SecretCipher,
     store: &Store,
 ) -> Result<Option<SecretString>, TaskError> {
-    let declared =
-        store.access.as_ref().map(|sealed| open_secret(state, secrets, sealed, &associated::store(&store.name)));
+    let declared = store
+        .access
+        .as_ref()
+        .map(|sealed| open_secret(state, secrets, sealed, &associated::store(&store.name)));
     let declared = declared.transpose()?;
     let Some(admin_login) = state.access_credential(&ManagedSystem::Store(store.name.clone())) else {
         return Ok(declared);
@@ -150,7 +155,8 @@ pub(super) fn store_access(
         candidate_versions(state, admin_login).first().copied(),
     )?;
     Ok(access.map(|access| {
-        let fields: BTreeMap<_, _> = access.iter().map(|(name, secret)| (name, secret.expose_secret())).collect();
+        let fields: BTreeMap<_, _> =
+            access.iter().map(|(name, secret)| (name, secret.expose_secret())).collect();
         serde_json::to_string(&fields).expect("strings serialize to JSON").into()
     }))
 }
@@ -187,9 +193,12 @@ pub async fn perform_with_valid_access(
         for number in numbers.into_iter().map(Some).chain([None]) {
             let access = access_with_version(state, secrets, declared.clone(), admin_login, number)?;
             let (Some(material), Some(link)) = (&access, &admin_login.settings.access_for) else { continue };
-            let login =
-                Login::new(admin_login.strategy.next_username(None), SecretString::from(material.get(&link.field)));
-            let probe_request = LoginProbeRequest { target: task.target.clone(), access: access.clone(), login };
+            let login = Login::new(
+                admin_login.strategy.next_username(None),
+                SecretString::from(material.get(&link.field)),
+            );
+            let probe_request =
+                LoginProbeRequest { target: task.target.clone(), access: access.clone(), login };
             if workers::try_login(probe_request, Arc::clone(tools), timeout / 6).await.0 == Liveness::Live {
                 task.access = access;
                 break;
@@ -212,7 +221,9 @@ pub async fn perform_with_valid_access(
 fn candidate_versions(state: &State, admin_login: &Credential) -> Vec<u32> {
     let rotation = admin_login.rotation.and_then(|id| state.rotations().get(&id));
     let order = match rotation.filter(|_| matches!(admin_login.strategy, Strategy::SingleUser { .. })) {
-        Some(rotation) if rotation.passed.contains(RotationStage::Install) => [rotation.to, state.version_in_use(rotation)],
+        Some(rotation) if rotation.completed_stages.contains(RotationStage::Install) => {
+            [rotation.to, state.version_in_use(rotation)]
+        }
         Some(rotation) => [admin_login.current, rotation.to],
         None => [admin_login.current, None],
     };
@@ -226,13 +237,22 @@ fn access_with_version(
     admin_login: &Credential,
     number: Option<u32>,
 ) -> Result<Option<Material>, TaskError> {
-    let version = number.map(|number| open_version(state, secrets, &admin_login.name, number)).transpose()?.flatten();
+    let version =
+        number.map(|number| open_version(state, secrets, &admin_login.name, number)).transpose()?.flatten();
     let login = version.map(|version| version.login).filter(|login| !login.material.is_empty());
     let (Some(login), Some(access)) = (login, &admin_login.settings.access_for) else { return Ok(declared) };
-    let mut fields: BTreeMap<_, _> =
-        declared.iter().flat_map(Material::iter).map(|(name, secret)| (name.to_owned(), secret.clone())).collect();
+    let mut fields: BTreeMap<_, _> = declared
+        .iter()
+        .flat_map(Material::iter)
+        .map(|(name, secret)| (name.to_owned(), secret.clone()))
+        .collect();
     let value = [access.field.as_str(), PASSWORD].map(|name| login.material.get(name));
-    fields.extend(value.into_iter().find(|secret| !secret.is_empty()).map(|secret| (access.field.clone(), secret.into())));
+    fields.extend(
+        value
+            .into_iter()
+            .find(|secret| !secret.is_empty())
+            .map(|secret| (access.field.clone(), secret.into())),
+    );
     // An AWS key changes its id with its secret.
     if access.field == "secret_access_key" {
         fields.insert("access_key_id".to_owned(), login.principal.into());

@@ -116,7 +116,8 @@ pub fn build_login_probe(
     number: u32,
 ) -> Result<LoginProbeRequest, TaskError> {
     let not_found = |object: String| TaskError::NotFound(object);
-    let credential = state.credentials().get(name).ok_or_else(|| not_found(format!("credential `{name}`")))?;
+    let credential =
+        state.credentials().get(name).ok_or_else(|| not_found(format!("credential `{name}`")))?;
     let target = credential_target(state, credential)?;
     let access = access::target_access(state, secrets, &target)?;
     let opened =
@@ -136,7 +137,8 @@ fn rotation_subject(
         state.credentials().get(name).ok_or_else(|| TaskError::NotFound(format!("credential `{name}`")))?;
     let open = |number: u32| open_version(state, secrets, name, number);
     let candidate = rotation.to.map(open).transpose()?.flatten();
-    let installed = candidate.as_ref().filter(|_| rotation.passed.contains(RotationStage::Install)).cloned();
+    let installed =
+        candidate.as_ref().filter(|_| rotation.completed_stages.contains(RotationStage::Install)).cloned();
     let current = credential.current.filter(|current| !rotation.retiring.contains(current));
     let survivor = match installed {
         Some(installed) => Some(installed),
@@ -173,7 +175,7 @@ fn rotation_subject(
 }
 
 fn install_progress(rotation: &rotation::Rotation) -> InstallProgress {
-    if rotation.passed.contains(RotationStage::Install) {
+    if rotation.completed_stages.contains(RotationStage::Install) {
         InstallProgress::Installed
     } else if rotation.target_change == TargetChange::NotYet {
         InstallProgress::NotInstalled
@@ -193,8 +195,8 @@ fn stored_principals(state: &State, credential: &CredentialName) -> Vec<String> 
 pub(crate) fn stored_principals_for_check(state: &State, credential: &Credential) -> Option<Vec<String>> {
     let is_manual = state.targets().get(&credential.target).is_some_and(|target| target.is_manual());
     let rotation = credential.rotation.and_then(|id| state.rotations().get(&id));
-    let is_issuing =
-        rotation.is_some_and(|rotation| matches!(rotation.stage, RotationStage::Install | RotationStage::Uncertain));
+    let is_issuing = rotation
+        .is_some_and(|rotation| matches!(rotation.stage, RotationStage::Install | RotationStage::Uncertain));
     (!is_manual && !is_issuing).then(|| stored_principals(state, &credential.name))
 }
 
@@ -234,8 +236,8 @@ pub fn build_check(
     target: &TargetName,
     credential: Option<&Credential>,
 ) -> Result<TargetCheck, TaskError> {
-    let mut target =
-        credential.map_or_else(|| find_target(state, target), |credential| credential_target(state, credential))?;
+    let mut target = credential
+        .map_or_else(|| find_target(state, target), |credential| credential_target(state, credential))?;
     let access = access::target_access(state, secrets, &target)?;
     let Some(credential) = credential else {
         return Ok(TargetCheck {
@@ -269,7 +271,7 @@ pub fn build_check(
 pub(crate) fn template_access(state: &State, template: &LeaseTemplate) -> TemplateAccess {
     let is_confined =
         template.identities.iter().any(|identity| state.requires_narrow_role(template, identity));
-    TemplateAccess { role: template.role.clone(), may: template.may.clone(), is_confined }
+    TemplateAccess { role: template.role.clone(), permissions: template.may.clone(), is_confined }
 }
 
 fn grant_subject(
@@ -288,7 +290,7 @@ fn grant_subject(
     let subject = GrantContext {
         id,
         role: grant.role.clone(),
-        may: grant.may.as_deref().cloned(),
+        permissions: grant.may.as_deref().cloned(),
         is_confined: state.lease_requires_narrow_role(grant),
         login,
         valid_until: grant.expires.unwrap_or(Time(0)),
@@ -344,7 +346,8 @@ fn secret_claims(state: &State) -> SecretOwnership {
             return versions.range(first..).next().is_none_or(|((other, _), _)| *other != name);
         };
         credential.stores.iter().any(|placement| {
-            let kind = stores.get(&placement.store).and_then(|store| store::find_store_kind(&store.kind).ok());
+            let kind =
+                stores.get(&placement.store).and_then(|store| store::find_store_kind(&store.kind).ok());
             kind.is_some_and(|kind| kind.may_be_same_secret(&placement.path, path))
         })
     })

@@ -28,7 +28,10 @@ fn a_level_2_policy_that_is_invalid_at_gates_still_works_elsewhere_and_denies_at
     assert_eq!(policies.authorize(&issue("production", "reader")), allowed(""));
     assert_eq!(policies.authorize(&approve()), denied("policy `old` forbids it"));
     let verdict = policies.authorize(&at_gate(Action::Query, json!({})));
-    assert!(matches!(&verdict, DecisionVerdict::Denied { why: message } if message.contains("old")), "{verdict:?}");
+    assert!(
+        matches!(&verdict, DecisionVerdict::Denied { reason: message } if message.contains("old")),
+        "{verdict:?}"
+    );
 }
 
 #[test]
@@ -82,7 +85,10 @@ fn omitting_an_argument_does_not_bypass_a_policy() {
     let forbid = on_calls(&[("forbid", r#"when { context.arguments.getTag("country") == "US" }"#)]);
     assert_eq!(forbid.authorize(&with_country("DE")), allowed(""));
     assert_eq!(forbid.authorize(&with_country("US")), denied("policy `it` forbids it"));
-    assert_eq!(forbid.authorize(&without_country), denied("policy `it` forbids it without the argument `country`"));
+    assert_eq!(
+        forbid.authorize(&without_country),
+        denied("policy `it` forbids it without the argument `country`")
+    );
 
     let permits = on_calls(&[
         ("permit", r#"when { context.arguments.getTag("country") != "US" }"#),
@@ -97,7 +103,10 @@ fn omitting_an_argument_does_not_bypass_a_policy() {
 
     let both =
         on_calls(&[("permit", ""), ("forbid", r#"unless { context.arguments.getTag("country") == "DE" }"#)]);
-    assert_eq!(both.authorize(&without_country), denied("policy `it#2` forbids it without the argument `country`"));
+    assert_eq!(
+        both.authorize(&without_country),
+        denied("policy `it#2` forbids it without the argument `country`")
+    );
 
     let optional =
         r#"when { context.arguments.hasTag("country") && context.arguments.getTag("country") == "US" }"#;

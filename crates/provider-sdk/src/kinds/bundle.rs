@@ -89,7 +89,11 @@ impl Bundle {
         self.fill_keys(keys, &self.target_address().map(|(key, _)| key))
     }
 
-    fn fill_keys(&self, keys: &BTreeMap<String, String>, optional_fields: &[&str]) -> Result<Self, BundleKeyError> {
+    fn fill_keys(
+        &self,
+        keys: &BTreeMap<String, String>,
+        optional_fields: &[&str],
+    ) -> Result<Self, BundleKeyError> {
         let plain = Self { extra_keys: Material::default(), ..self.clone() };
         let mut fields = parse_json_object(Some(&plain.to_json()));
         fields.retain(|key, value| key != KEPT_KEYS && !value.is_null());
@@ -148,7 +152,8 @@ impl Bundle {
         }
         let unrelated = serde_json::to_string(&unrelated).expect("what was read as JSON can be written");
         // Concatenate the two objects.
-        let (bundle_json, unrelated) = (bundle_json.expose_secret().trim_end_matches('}'), unrelated.trim_start_matches('{'));
+        let (bundle_json, unrelated) =
+            (bundle_json.expose_secret().trim_end_matches('}'), unrelated.trim_start_matches('{'));
         format!("{bundle_json},{unrelated}").into()
     }
 

@@ -68,8 +68,10 @@ pub fn check_access(kind: &dyn NotifierKind, access: &Material) -> Result<(), Ac
     let names = access.iter().map(|(name, _)| name);
     description.check_access(names)?;
     let is_missing = |name: &str| access.get(name).trim().is_empty();
-    let missing =
-        description.access.iter().find(|secret| secret.requiredness == Requiredness::Required && is_missing(secret.name));
+    let missing = description
+        .access
+        .iter()
+        .find(|secret| secret.requiredness == Requiredness::Required && is_missing(secret.name));
     match missing {
         Some(missing) => Err(AccessError::Missing { name: missing.name, help: missing.help }),
         None => kind.check_access(access),

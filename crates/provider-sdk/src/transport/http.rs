@@ -134,8 +134,7 @@ impl OutboundHttpClient {
                 .pool_idle_timeout(IDLE_TIMEOUT);
         }
         let client = builder.build().map_err(|error| Fault::permanent(describe_request_error(&error)))?;
-        let http =
-            Self { client, address_guard, proxied: None, tls: Arc::new(config), timeout: time_limit };
+        let http = Self { client, address_guard, proxied: None, tls: Arc::new(config), timeout: time_limit };
         Ok(match OutboundSettings::installed().proxy.clone() {
             Some(proxy) => http.with_proxy(proxy),
             None => http,
@@ -171,7 +170,9 @@ impl OutboundHttpClient {
         let request = request.build().map_err(|error| Fault::unreachable(describe_request_error(&error)))?;
         if let Some(address_guard) = &self.address_guard {
             // An IP literal bypasses the resolver.
-            address_guard.check_host(request.url().host_str().unwrap_or_default()).map_err(Fault::rejected)?;
+            address_guard
+                .check_host(request.url().host_str().unwrap_or_default())
+                .map_err(Fault::rejected)?;
         }
         let max_bytes =
             if self.address_guard.is_some() { MAX_UNTRUSTED_RESPONSE_BYTES } else { MAX_RESPONSE_BYTES };
@@ -265,7 +266,8 @@ pub fn check_url(url: &str) -> Result<(), UrlError> {
         Some(rest) => rest.split(']').next().unwrap_or_default(),
         None => authority.split(':').next().unwrap_or_default(),
     };
-    let is_loopback = host == "localhost" || host.parse::<IpAddr>().is_ok_and(|address| address.is_loopback());
+    let is_loopback =
+        host == "localhost" || host.parse::<IpAddr>().is_ok_and(|address| address.is_loopback());
     match scheme {
         _ if host.is_empty() => Err(UrlError::NoHost),
         "https" => Ok(()),

@@ -216,7 +216,11 @@ pub fn load_trusted_cas(ca_file: Option<&Path>) -> Result<Vec<CertificateDer<'st
         |reason: String| Fault::permanent(format!("cannot use `ca_file` `{}`: {reason}", file.display()));
     let read = CertificateDer::pem_file_iter(file).and_then(Iterator::collect::<Result<Vec<_>, _>>);
     let certificates = read.map_err(|error| unusable(error.to_string()))?;
-    if certificates.is_empty() { Err(unusable("it contains no certificate".into())) } else { Ok(certificates) }
+    if certificates.is_empty() {
+        Err(unusable("it contains no certificate".into()))
+    } else {
+        Ok(certificates)
+    }
 }
 
 /// Fully verified TLS that trusts the CAs of `ca_file`, or else the system's and the node's.

@@ -144,9 +144,10 @@ impl ServiceState {
         let now = now();
         let state = self.state();
         let passwords = state.users.get(user).map(Vec::as_slice).unwrap_or_default();
-        passwords
-            .iter()
-            .any(|password| constant_time_eq(&password.digest, digest) && password.expires_at.is_none_or(|expires_at| now < expires_at))
+        passwords.iter().any(|password| {
+            constant_time_eq(&password.digest, digest)
+                && password.expires_at.is_none_or(|expires_at| now < expires_at)
+        })
     }
 
     /// Adds a session to the table.
@@ -197,7 +198,9 @@ async fn accept_loop(listener: TcpListener, shared: Arc<ServiceState>) {
 async fn serve_connection(stream: TcpStream, shared: Arc<ServiceState>) -> io::Result<()> {
     let (reader, mut writer) = stream.into_split();
     let mut reader = BufReader::new(reader);
-    let Ok(first_line) = tokio::time::timeout(LOGIN_TIMEOUT, read_line(&mut reader)).await else { return Ok(()) };
+    let Ok(first_line) = tokio::time::timeout(LOGIN_TIMEOUT, read_line(&mut reader)).await else {
+        return Ok(());
+    };
     let Some(first_line) = first_line? else { return Ok(()) };
     let mut words = first_line.splitn(3, ' ');
     let (Some("LOGIN"), Some(user), Some(password)) = (words.next(), words.next(), words.next()) else {

@@ -73,8 +73,9 @@ impl TargetKind for Exec {
             ExecSettings::parse(&target.params).map_err(|error| invalid_target_fault(target, &error))?;
         let common_input =
             [("target".to_owned(), json!(target.name.as_str())), ("params".to_owned(), json!(target.params))];
-        let programs = ProgramDirectory::new(node, &settings.programs, common_input.into_iter().collect(), access)
-            .map_err(|fault| fault.with_context(&format!("target `{}`", target.name)))?;
+        let programs =
+            ProgramDirectory::new(node, &settings.programs, common_input.into_iter().collect(), access)
+                .map_err(|fault| fault.with_context(&format!("target `{}`", target.name)))?;
         Ok(Box::new(ExecProvider { programs, values: settings.values }))
     }
 }

@@ -243,7 +243,7 @@ impl HttpProvider {
                     "`{name}` is not ended: `retire` got HTTP 404, but it still logs in; most likely {NOT_FOUND_CAUSES}"
                 )
             }
-            Some(Probe::Unknown(_) | Probe::Unasked(_)) | None => {
+            Some(Probe::Unknown(_) | Probe::Untestable(_)) | None => {
                 format!(
                     "`retire` got HTTP 404 for `{name}`: either it was already gone, or {NOT_FOUND_CAUSES}"
                 )
@@ -300,7 +300,8 @@ impl HttpProvider {
         account: &str,
         body: &Value,
     ) -> Result<(usize, Vec<String>), Fault> {
-        let missing = |expected_part: &str| Fault::rejected(format!("`list`: the response has no {expected_part}"));
+        let missing =
+            |expected_part: &str| Fault::rejected(format!("`list`: the response has no {expected_part}"));
         let pointers = &request.response;
         let items = body.pointer(&pointers.items).and_then(Value::as_array);
         let items = items.ok_or_else(|| missing(&format!("list at `{}`", pointers.items)))?;
@@ -407,7 +408,8 @@ impl Provider for HttpProvider {
 impl KeyIssuer for HttpProvider {
     async fn issue_key(&self, account: &str, idempotency_key: &str) -> Result<Login, Fault> {
         let request = self.request(RequestVerb::Issue)?;
-        let reply = self.client.send_checked(request, &[("account", account), ("key", idempotency_key)]).await?;
+        let reply =
+            self.client.send_checked(request, &[("account", account), ("key", idempotency_key)]).await?;
         let body: Value = reply.json().map_err(|fault| Fault::response_lost(fault.message))?;
         let extract = |pointer: &str| {
             let value = body.pointer(pointer).and_then(scalar_to_string).filter(|text| !text.is_empty());

@@ -200,28 +200,31 @@ impl<'a> RequestParser<'a> {
         };
         let path = self.parse_path(&field_path("path"), &raw.path)?;
         let mut headers = self.parse_headers(&field_path("headers"), raw.headers)?;
-        let mut basic = raw.basic.map(|text| self.parse_basic_auth(&field_path("basic"), &text)).transpose()?;
+        let mut basic =
+            raw.basic.map(|text| self.parse_basic_auth(&field_path("basic"), &text)).transpose()?;
         let has_authorization = headers.iter().any(|(name, _)| *name == AUTHORIZATION) || basic.is_some();
         // The admin credentials must not make a probe succeed.
         let is_inherited = |template: &TextTemplate| {
             verb != RequestVerb::Probe || !template.placeholders().any(is_access_placeholder)
         };
         for (name, template) in defaults.headers.iter().filter(|(_, template)| is_inherited(template)) {
-            let is_overridden =
-                headers.iter().any(|(header_name, _)| header_name == name) || (has_authorization && *name == AUTHORIZATION);
+            let is_overridden = headers.iter().any(|(header_name, _)| header_name == name)
+                || (has_authorization && *name == AUTHORIZATION);
             if !is_overridden {
                 headers.push((name.clone(), template.clone()));
             }
         }
         if !has_authorization {
-            basic =
-                defaults.basic.clone().filter(|(user, password)| is_inherited(user) && is_inherited(password));
+            basic = defaults
+                .basic
+                .clone()
+                .filter(|(user, password)| is_inherited(user) && is_inherited(password));
         }
         let inherited =
             headers.iter().map(|(_, template)| template).chain(basic.iter().flat_map(|(a, b)| [a, b]));
         self.placeholders.extend(inherited.flat_map(TextTemplate::placeholders).map(str::to_owned));
         let body = raw.body.map(|body| self.parse_body(&field_path("body"), "", body)).transpose()?;
-        let conditions = raw.only.unwrap_or_default().into_iter();
+        let conditions = raw.conditions.unwrap_or_default().into_iter();
         let conditions = conditions.map(|(pointer, text)| match pointer.starts_with('/') {
             true => Ok((pointer, self.parse_template(&field_path("where"), &text)?)),
             false => Err(RequestSpecError::InvalidPointerKey { field: field_path("where"), key: pointer }),
@@ -386,7 +389,7 @@ fn check_fields(verb: RequestVerb, raw: &RawRequestSpec) -> Result<(), RequestSp
             Some(_) | None => {}
         }
     }
-    if raw.only.is_some() && !matches!(verb, RequestVerb::List | RequestVerb::Probe) {
+    if raw.conditions.is_some() && !matches!(verb, RequestVerb::List | RequestVerb::Probe) {
         return Err(misplaced("where", "`list` or `probe`"));
     }
     if raw.refused.is_some() && verb != RequestVerb::Probe {

@@ -47,8 +47,7 @@ pub struct RawRequestSpec {
     pub id: Option<String>,
     /// The values that a list item or a probe's response must have, by JSON pointer.
     #[serde(rename = "where")]
-    #[deprecated(note = "only=>conditions")]
-    pub only: Option<BTreeMap<String, String>>,
+    pub conditions: Option<BTreeMap<String, String>>,
 }
 
 /// Parses the `requests` parameter.
@@ -73,7 +72,9 @@ fn redact_yaml_error(error: &serde_saphyr::Error) -> RequestSpecError {
         _ => YamlError::Other,
     };
     match error.location().filter(|location| location.line() > 0) {
-        Some(location) => RequestSpecError::YamlAt { line: location.line(), column: location.column(), error: redacted },
+        Some(location) => {
+            RequestSpecError::YamlAt { line: location.line(), column: location.column(), error: redacted }
+        }
         None => RequestSpecError::Yaml(redacted),
     }
 }

@@ -154,7 +154,10 @@ mod tests {
             "/a%2Fb/x%3Fy%23z%20%C3%A9?t=s"
         );
         assert_eq!(fill_template("{{{org}}}", str::to_owned).unwrap(), "{a/b}");
-        assert!(fill_template("{none}", str::to_owned).is_err() && fill_template("{access.other}", str::to_owned).is_err());
+        assert!(
+            fill_template("{none}", str::to_owned).is_err()
+                && fill_template("{access.other}", str::to_owned).is_err()
+        );
     }
 
     #[test]

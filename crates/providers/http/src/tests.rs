@@ -153,7 +153,8 @@ async fn retire_explains_a_404_and_protects_the_admin_token() {
     let target = target(&url, ISSUED, &[("value", "issued"), ("plan", "x")]);
     let access = Material::new([("token".to_owned(), "own".into())]);
     let service = HttpTarget.connect(&target, access, &NodeSettings::default()).unwrap();
-    let [leaked, admin_login] = ["leaked", "own"].map(|token| Login::new("7", secrecy::SecretString::from(token)));
+    let [leaked, admin_login] =
+        ["leaked", "own"].map(|token| Login::new("7", secrecy::SecretString::from(token)));
 
     for (probe_status, expected) in [(200, "still logs in; most likely"), (401, "was already gone:")] {
         let request = RetireRequest { login: &leaked, survivor: None };

@@ -132,7 +132,8 @@ mod tests {
                 .contains("ca.crt")
         );
         fs::write(directory.path().join("ca.crt"), "").unwrap();
-        let pod = ClusterConnection::from_service_account(directory.path(), env_with_host("fd00::1")).unwrap();
+        let pod =
+            ClusterConnection::from_service_account(directory.path(), env_with_host("fd00::1")).unwrap();
         assert_eq!(pod.server, "https://[fd00::1]:443");
         for token in ["first", "second"] {
             fs::write(directory.path().join("token"), format!("{token}\n")).unwrap();

@@ -48,11 +48,7 @@ impl TargetKind for Ldap {
     fn capabilities(&self, target: &Target) -> Capabilities {
         let expires_users = LdapSettings::parse(target)
             .is_ok_and(|settings| settings.directory == DirectoryKind::ActiveDirectory);
-        Capabilities {
-            origin: ValueOrigin::Generated,
-            distinguishes_sessions: false,
-            expires_users,
-        }
+        Capabilities { origin: ValueOrigin::Generated, distinguishes_sessions: false, expires_users }
     }
 
     fn address(&self, target: &Target) -> Result<TargetAddress, ParamError> {

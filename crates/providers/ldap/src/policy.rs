@@ -116,7 +116,9 @@ impl EntryPolicies {
             }
         }
         let expiry_by_age = match &self.policies[..] {
-            [policy] => policy.max_age.zip(self.changed_at).map(|((age, _), changed_at)| changed_at.plus(age)),
+            [policy] => {
+                policy.max_age.zip(self.changed_at).map(|((age, _), changed_at)| changed_at.plus(age))
+            }
             _ => None,
         };
         if let (Some(now), Some(expiry)) = (now, self.expires_at.or(expiry_by_age)) {
@@ -206,10 +208,12 @@ async fn read_openldap_policies(session: &mut LdapSession, dn: &str) -> Result<E
         policy_entries.extend(session.read_entry(&policy_dn, ANY_OBJECT, &["*"]).await?);
     } else {
         for context in session.root_dse_values("namingContexts").await? {
-            policy_entries.extend(session.search(&context, Scope::Subtree, "(objectClass=pwdPolicy)", &["*"]).await?);
+            policy_entries
+                .extend(session.search(&context, Scope::Subtree, "(objectClass=pwdPolicy)", &["*"]).await?);
         }
     }
-    let mut policies: Vec<PasswordPolicy> = policy_entries.iter().map(PasswordPolicy::from_openldap).collect();
+    let mut policies: Vec<PasswordPolicy> =
+        policy_entries.iter().map(PasswordPolicy::from_openldap).collect();
     if policies.iter().any(|policy| policy.may_force_change.is_some())
         && must_change::may_clear_pwd_reset(session, dn).await?
     {
@@ -262,7 +266,8 @@ async fn read_active_directory_policies(session: &mut LdapSession, dn: &str) -> 
     };
     let domain = session.root_dse_values("defaultNamingContext").await?.first().cloned().unwrap_or_default();
     let policy_dn = first_value(&entry, "msDS-ResultantPSO").map_or(domain, str::to_owned);
-    let policy_attributes = ["maxPwdAge", "msDS-MaximumPasswordAge", "lockoutThreshold", "msDS-LockoutThreshold"];
+    let policy_attributes =
+        ["maxPwdAge", "msDS-MaximumPasswordAge", "lockoutThreshold", "msDS-LockoutThreshold"];
     // Revolve may not be allowed to read a group's own policy, but the entry still shows the resulting expiry.
     let policy = session.read_entry(&policy_dn, ANY_OBJECT, &policy_attributes).await.ok().flatten();
     let last_set = number_value(&entry, "pwdLastSet").filter(|last_set| *last_set > 0);

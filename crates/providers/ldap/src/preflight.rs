@@ -63,8 +63,10 @@ pub async fn compare_groups(
         );
         PreflightIssue::refused(message).with_fix(join_group_command(settings, group, non_member))
     };
-    let second_lacks = first_groups.difference(&second_groups).map(|group| membership_issue(first, second, group));
-    let first_lacks = second_groups.difference(&first_groups).map(|group| membership_issue(second, first, group));
+    let second_lacks =
+        first_groups.difference(&second_groups).map(|group| membership_issue(first, second, group));
+    let first_lacks =
+        second_groups.difference(&first_groups).map(|group| membership_issue(second, first, group));
     Ok(second_lacks.chain(first_lacks).collect())
 }
 

@@ -66,7 +66,8 @@ async fn domain_controllers(session: &mut LdapSession) -> Result<Vec<ReplicaAddr
         let entries =
             session.search(&domain, Scope::Subtree, DOMAIN_CONTROLLER_FILTER, &["dNSHostName"]).await?;
         let hosts = entries.iter().filter_map(|computer| first_value(computer, "dNSHostName"));
-        let others = hosts.filter(|host| !own_hosts.iter().any(|own_host| own_host.eq_ignore_ascii_case(host)));
+        let others =
+            hosts.filter(|host| !own_hosts.iter().any(|own_host| own_host.eq_ignore_ascii_case(host)));
         reported.extend(others.map(|host| ReplicaAddress { host: host.to_owned(), port: None }));
     }
     Ok(reported)
@@ -78,7 +79,8 @@ async fn replication_agreements(session: &mut LdapSession) -> Result<Vec<Replica
     let filter = "(objectClass=nsds5replicationagreement)";
     let entries = session.search("cn=mapping tree,cn=config", Scope::Subtree, filter, &ATTRIBUTES).await?;
     let read = |agreement: &SearchEntry| {
-        let is_tls = first_value(agreement, ATTRIBUTES[2]).is_some_and(|transport| ["SSL", "LDAPS"].contains(&transport));
+        let is_tls = first_value(agreement, ATTRIBUTES[2])
+            .is_some_and(|transport| ["SSL", "LDAPS"].contains(&transport));
         let port = first_value(agreement, ATTRIBUTES[1]).and_then(|port| port.parse().ok());
         let host = first_value(agreement, ATTRIBUTES[0])?.to_owned();
         Some(ReplicaAddress { host, port: port.map(|port| (port, is_tls)) })
@@ -89,7 +91,8 @@ async fn replication_agreements(session: &mut LdapSession) -> Result<Vec<Replica
 /// Returns the servers that OpenLDAP's configuration lists as members of the directory or as replication sources.
 async fn openldap_replicas(session: &mut LdapSession) -> Result<Vec<ReplicaAddress>, Fault> {
     let filter = "(|(olcServerID=*)(olcSyncrepl=*))";
-    let entries = session.search("cn=config", Scope::Subtree, filter, &["olcServerID", "olcSyncrepl"]).await?;
+    let entries =
+        session.search("cn=config", Scope::Subtree, filter, &["olcServerID", "olcSyncrepl"]).await?;
     let members = entries
         .iter()
         .flat_map(|entry| attribute_values(entry, "olcServerID"))

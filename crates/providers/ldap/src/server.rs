@@ -230,7 +230,7 @@ impl LdapProvider {
                 entries::remove_foreign_password(session, dn, passwords).await
             }
             Probe::Unknown(fault) => Err(fault),
-            Probe::Unasked(reason) => Err(Fault::permanent(reason)),
+            Probe::Untestable(reason) => Err(Fault::permanent(reason)),
         }
     }
 }

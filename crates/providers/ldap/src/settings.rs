@@ -145,7 +145,10 @@ impl DirectoryKind {
 }
 
 /// Reads the network settings. The default port depends on TLS, and the default for TLS depends on the host.
-fn read_network(raw_params: &BTreeMap<String, String>, start_tls: bool) -> Result<NetworkSettings, ParamError> {
+fn read_network(
+    raw_params: &BTreeMap<String, String>,
+    start_tls: bool,
+) -> Result<NetworkSettings, ParamError> {
     let network = NetworkSettings::read(Params::read(raw_params, &DESCRIPTION)?)?;
     if !network.tls.is_enabled() || start_tls || raw_params.contains_key("port") {
         return Ok(network);
@@ -218,7 +221,10 @@ mod tests {
     fn an_account_is_a_dn_or_a_name_below_a_known_base() {
         let without_people = parse(&[], &["cn=operators,ou=groups"]).unwrap();
         assert_eq!(without_people.account_dn("uid=app,ou=people").as_deref(), Ok("uid=app,ou=people"));
-        assert_eq!(without_people.account_dn("revolve_bg_1_x").as_deref(), Ok("uid=revolve_bg_1_x,ou=groups"));
+        assert_eq!(
+            without_people.account_dn("revolve_bg_1_x").as_deref(),
+            Ok("uid=revolve_bg_1_x,ou=groups")
+        );
         assert!(without_people.account_dn("app").is_err());
         let with_people = parse(&[("people", "ou=people")], &["cn=operators,ou=groups"]).unwrap();
         assert_eq!(with_people.account_dn("a,b").as_deref(), Ok(r"uid=a\2cb,ou=people"));

@@ -54,8 +54,10 @@ pub async fn read_server_info(session: &mut MySqlSession) -> Result<ServerInfo, 
     let dialect = if version.contains("MariaDB") { Dialect::MariaDb } else { Dialect::MySql };
     let (mut validation_plugins, mut max_failed_logins) = (None, None);
     if dialect == Dialect::MariaDb {
-        validation_plugins = session.query(VALIDATION_PLUGINS).await.map_err(read_fault)?.into_iter().next().flatten();
-        max_failed_logins = session.query("SELECT @@max_password_errors").await.map_err(read_fault)?.into_iter().next();
+        validation_plugins =
+            session.query(VALIDATION_PLUGINS).await.map_err(read_fault)?.into_iter().next().flatten();
+        max_failed_logins =
+            session.query("SELECT @@max_password_errors").await.map_err(read_fault)?.into_iter().next();
     }
     let mut numbers = version.split('.').map(|text| text.parse().unwrap_or_default());
     let version = (numbers.next().unwrap_or_default(), numbers.next().unwrap_or_default());
@@ -137,7 +139,8 @@ impl MySqlAccount {
         }
         let keeps_others = !self.is_locked && self.supports_multiple_passwords();
         let mut methods = vec![AuthMethod::from_password(self.plugin(), password)];
-        methods.extend(self.methods.iter().filter(|method| keeps_others || method.is_passwordless()).cloned());
+        methods
+            .extend(self.methods.iter().filter(|method| keeps_others || method.is_passwordless()).cloned());
         methods
     }
 
@@ -182,14 +185,18 @@ pub async fn read_accounts(
             rows.into_iter().map(|(host, text)| parse_global_priv(host, &text)).collect()
         }
         Dialect::MySql => {
-            let rows: Vec<MySqlUserRow> = session.query_with_params(MYSQL, (name,)).await.map_err(read_fault)?;
+            let rows: Vec<MySqlUserRow> =
+                session.query_with_params(MYSQL, (name,)).await.map_err(read_fault)?;
             Ok(rows.into_iter().map(MySqlAccount::from).collect())
         }
     }
 }
 
 /// Splits accounts into the one for the declared host and the others.
-pub fn split_declared(mut accounts: Vec<MySqlAccount>, host: &str) -> (Option<MySqlAccount>, Vec<MySqlAccount>) {
+pub fn split_declared(
+    mut accounts: Vec<MySqlAccount>,
+    host: &str,
+) -> (Option<MySqlAccount>, Vec<MySqlAccount>) {
     let index = accounts.iter().position(|account| account.host.eq_ignore_ascii_case(host));
     (index.map(|index| accounts.remove(index)), accounts)
 }
@@ -201,7 +208,17 @@ type MySqlUserRow =
 
 impl From<MySqlUserRow> for MySqlAccount {
     fn from(
-        (host, is_locked, tls, password_lifetime_days, plugin, hash, previous_hash, is_marked, max_failed_logins): MySqlUserRow,
+        (
+            host,
+            is_locked,
+            tls,
+            password_lifetime_days,
+            plugin,
+            hash,
+            previous_hash,
+            is_marked,
+            max_failed_logins,
+        ): MySqlUserRow,
     ) -> Self {
         let second = previous_hash.map(|stored| AuthMethod::new(plugin.clone(), stored));
         Self {

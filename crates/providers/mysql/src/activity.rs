@@ -95,7 +95,8 @@ pub async fn recent_clients(
             .query_with_params(OPEN, (username,))
             .await
             .map_err(|error| errors::classify_read_error(&error))?;
-        let max_id = *initial_max_id.get_or_insert_with(|| open.iter().map(|row| row.0).max().unwrap_or_default());
+        let max_id =
+            *initial_max_id.get_or_insert_with(|| open.iter().map(|row| row.0).max().unwrap_or_default());
         for (id, user, client, is_idle, seconds) in open {
             let is_recent =
                 !is_idle || id > max_id || u64::try_from(seconds).is_ok_and(|idle| idle < elapsed_secs);

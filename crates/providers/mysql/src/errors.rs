@@ -48,7 +48,7 @@ pub fn classify_login_error(error: &Error) -> Probe {
         return Probe::Unknown(Fault::rejected(reason));
     }
     if let Error::Driver(DriverError::UnknownAuthPlugin { .. }) = error {
-        return Probe::Unasked(client_message(error));
+        return Probe::Untestable(client_message(error));
     }
     let Error::Server(server_error) = error else { return Probe::Unknown(classify_connect_error(error)) };
     let reason = server_message(server_error);

@@ -49,7 +49,9 @@ impl GrantSet {
                 continue;
             };
             let is_grantable = has_option(" GRANT OPTION");
-            for privilege in privileges.into_iter().filter(|privilege| privilege.name != USAGE || is_grantable) {
+            for privilege in
+                privileges.into_iter().filter(|privilege| privilege.name != USAGE || is_grantable)
+            {
                 *set.privileges.entry(privilege).or_default() |= is_grantable;
             }
         }
@@ -69,14 +71,16 @@ impl GrantSet {
     pub fn can_grant(&self, ObjectPrivilege { object, name }: &ObjectPrivilege) -> bool {
         let is_in_scope =
             |scope: &str| scope == GLOBAL_SCOPE || scope == object || is_database_of(scope, object);
-        let in_scope: Vec<_> = self.privileges.iter().filter(|(granted, _)| is_in_scope(&granted.object)).collect();
+        let in_scope: Vec<_> =
+            self.privileges.iter().filter(|(granted, _)| is_in_scope(&granted.object)).collect();
         let has_privilege = |name: &str| in_scope.iter().any(|(granted, _)| granted.name == name);
         let on_all_columns = name.split(" (").next().unwrap_or(name);
         let is_granted = match on_all_columns {
             USAGE => true,
             "PROXY" => has_privilege(name),
             ALL_PRIVILEGES => {
-                has_privilege(ALL_PRIVILEGES) || (object != GLOBAL_SCOPE && ALL_ON_DATABASE.split(',').all(has_privilege))
+                has_privilege(ALL_PRIVILEGES)
+                    || (object != GLOBAL_SCOPE && ALL_ON_DATABASE.split(',').all(has_privilege))
             }
             _ => has_privilege(ALL_PRIVILEGES) || has_privilege(name) || has_privilege(on_all_columns),
         };

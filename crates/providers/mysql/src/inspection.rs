@@ -93,7 +93,9 @@ fn parse_rights(line: &str, account: &str) -> Vec<String> {
     let (before, after) = split_grant_line(line, &format!(" TO {account}"));
     // Skips the lines of other accounts, which are read when those accounts are queried.
     let grant = before.strip_prefix("GRANT ").filter(|_| before != line);
-    let Some((privileges, object)) = grant.and_then(|text| text.split_once(" ON ")) else { return Vec::new() };
+    let Some((privileges, object)) = grant.and_then(|text| text.split_once(" ON ")) else {
+        return Vec::new();
+    };
     let mut is_in_list = false;
     let names = privileges.split(|c| {
         is_in_list = c == '(' || is_in_list && c != ')';
@@ -101,7 +103,8 @@ fn parse_rights(line: &str, account: &str) -> Vec<String> {
     });
     let names = names.map(str::trim).chain(after.contains("GRANT OPTION").then_some("GRANT OPTION"));
     // `USAGE` stands for the account itself, and the server omits it if the account has other privileges.
-    let rights = names.filter(|name| *name != "USAGE").map(|name| format!("{name} on {object} for {account}"));
+    let rights =
+        names.filter(|name| *name != "USAGE").map(|name| format!("{name} on {object} for {account}"));
     rights.chain([format!("account {account}")]).collect()
 }
 
@@ -112,8 +115,8 @@ mod tests {
     #[test]
     fn grants_are_read_right_by_right_and_without_the_password() {
         let line = "GRANT SELECT (`a`, `b`), INSERT ON `s`.`t` TO `u`@`%` IDENTIFIED BY PASSWORD '*9F' WITH GRANT OPTION";
-        let rights =
-            ["SELECT (`a`, `b`)", "INSERT", "GRANT OPTION"].map(|name| format!("{name} on `s`.`t` for `u`@`%`"));
+        let rights = ["SELECT (`a`, `b`)", "INSERT", "GRANT OPTION"]
+            .map(|name| format!("{name} on `s`.`t` for `u`@`%`"));
         assert_eq!(parse_rights(line, "`u`@`%`")[..3], rights);
         assert_eq!(parse_rights(line, "`other`@`%`"), [""; 0]);
         assert_eq!(

@@ -275,7 +275,7 @@ impl MySqlProvider {
         let mut session = opened.map_err(|error| match errors::classify_login_error(&error) {
             Probe::Unknown(fault) => fault,
             Probe::Refused(reason) | Probe::Admitted(reason) => Fault::retryable(reason),
-            Probe::Live | Probe::Unasked(_) => Fault::retryable("failed to open a session"),
+            Probe::Live | Probe::Untestable(_) => Fault::retryable("failed to open a session"),
         })?;
         let statement = format!("SET DEFAULT ROLE {}", quote_identifier(&temporary.role));
         session.execute(&statement).await.map_err(|error| errors::classify_write_error(&error))
@@ -300,8 +300,7 @@ impl Provider for MySqlProvider {
     }
 
     async fn preflight(&self, requirements: Requirements<'_>) -> Result<(), Fault> {
-        let PreflightReport { issues, live_users, comparison } =
-            self.run_checks(requirements).await?;
+        let PreflightReport { issues, live_users, comparison } = self.run_checks(requirements).await?;
         fail_if_blocking(&issues)?;
         for name in live_users {
             self.check_wrong_password_refused(&name, requirements).await?;
@@ -410,10 +409,10 @@ impl TemporaryUsers for MySqlProvider {
     }
 
     async fn install_user(&self, temporary: &TemporaryUser) -> Result<String, Fault> {
-        if let Some(permissions) = &temporary.may {
+        if let Some(permissions) = &temporary.permissions {
             fail_if_blocking(&self.check_permissions(permissions).await?)?;
-            let grants =
-                TableGrant::from_permissions(permissions).expect("`check_permissions` has validated the grants");
+            let grants = TableGrant::from_permissions(permissions)
+                .expect("`check_permissions` has validated the grants");
             return self.user_manager().await?.install_with_grants(temporary, &grants).await;
         }
         let roles = std::slice::from_ref(&temporary.role);

@@ -73,7 +73,9 @@ impl<'a> TableGrant<'a> {
             return Err(TableGrantError::SystemTable { object: object.to_owned() });
         }
         let column_limit = permissions.columns.get(object);
-        if column_limit.is_some_and(|columns| columns.is_empty() || !columns.iter().all(|column| is_valid_name(column))) {
+        if column_limit
+            .is_some_and(|columns| columns.is_empty() || !columns.iter().all(|column| is_valid_name(column)))
+        {
             return Err(TableGrantError::InvalidColumns { object: object.to_owned() });
         }
         let (reads, writes) = (permissions.read.contains(object), permissions.write.contains(object));
@@ -101,7 +103,9 @@ impl<'a> TableGrant<'a> {
 
     pub fn privileges(&self) -> Vec<DataPrivilege> {
         let columns = if self.columns.is_empty() { &[""][..] } else { &self.columns };
-        let for_verb = |verb| columns.iter().map(move |column| DataPrivilege::new(self.database, self.table, column, verb));
+        let for_verb = |verb| {
+            columns.iter().map(move |column| DataPrivilege::new(self.database, self.table, column, verb))
+        };
         self.verbs.iter().copied().flat_map(for_verb).collect()
     }
 
@@ -124,7 +128,8 @@ pub async fn check_grants(
     grants: &[TableGrant<'_>],
 ) -> Result<Vec<PreflightIssue>, Fault> {
     let dialect = admin.server_info.dialect;
-    let admin_privileges = privileges::effective_privileges(session, dialect, vec![admin.account_id.clone()]).await?;
+    let admin_privileges =
+        privileges::effective_privileges(session, dialect, vec![admin.account_id.clone()]).await?;
     let account = quote_account(&admin.account_id.0, &admin.account_id.1);
     let mut issues = check_public_privileges(session, dialect, grants).await?;
     for grant in grants {
@@ -153,8 +158,11 @@ async fn can_grant(
     admin_privileges: &BTreeSet<DataPrivilege>,
     grant: &TableGrant<'_>,
 ) -> Result<bool, Fault> {
-    let patterns: BTreeSet<&str> =
-        admin_privileges.iter().filter(|privilege| privilege.table.is_empty()).map(|privilege| privilege.database.as_str()).collect();
+    let patterns: BTreeSet<&str> = admin_privileges
+        .iter()
+        .filter(|privilege| privilege.table.is_empty())
+        .map(|privilege| privilege.database.as_str())
+        .collect();
     let mut matching = BTreeSet::from([""]);
     for pattern in patterns {
         let query = format!("SELECT {} LIKE {}", quote_literal(grant.database), quote_literal(pattern));
@@ -166,7 +174,8 @@ async fn can_grant(
         "" => matching.contains(privilege.database.as_str()),
         table => privilege.database == grant.database && table == grant.table && privilege.column.is_empty(),
     };
-    let verbs: BTreeSet<&str> = admin_privileges.iter().filter(covers).map(|privilege| privilege.verb.as_str()).collect();
+    let verbs: BTreeSet<&str> =
+        admin_privileges.iter().filter(covers).map(|privilege| privilege.verb.as_str()).collect();
     Ok(verbs.contains("GRANT") && grant.verbs.iter().all(|verb| verbs.contains(verb)))
 }
 
@@ -285,7 +294,8 @@ mod tests {
     #[test]
     fn patterns_and_system_tables_are_rejected() {
         for object in ["orders", "shop.*", "*.*", ".orders", "shop.a\nb", "mysql.user", "MySQL.db", "sys.x"] {
-            let permissions = LeasePermissions { read: [object.to_owned()].into(), ..LeasePermissions::default() };
+            let permissions =
+                LeasePermissions { read: [object.to_owned()].into(), ..LeasePermissions::default() };
             assert!(TableGrant::from_permissions(&permissions).is_err(), "{object}");
         }
     }
@@ -293,12 +303,21 @@ mod tests {
     #[test]
     fn names_are_quoted_and_a_column_limit_excludes_delete() {
         let object = "s.t` TO x; --".to_owned();
-        let mut permissions = LeasePermissions { write: [object.clone()].into(), ..LeasePermissions::default() };
-        let statement = |permissions: &LeasePermissions| TableGrant::from_permissions(permissions).unwrap()[0].statement("u");
+        let mut permissions =
+            LeasePermissions { write: [object.clone()].into(), ..LeasePermissions::default() };
+        let statement = |permissions: &LeasePermissions| {
+            TableGrant::from_permissions(permissions).unwrap()[0].statement("u")
+        };
         assert_eq!(statement(&permissions), "GRANT INSERT, UPDATE, DELETE ON `s`.`t`` TO x; --` TO u");
         permissions.columns.insert(object.clone(), ["a`".to_owned()].into());
-        assert_eq!(statement(&permissions), "GRANT INSERT (`a```), UPDATE (`a```) ON `s`.`t`` TO x; --` TO u");
+        assert_eq!(
+            statement(&permissions),
+            "GRANT INSERT (`a```), UPDATE (`a```) ON `s`.`t`` TO x; --` TO u"
+        );
         permissions.columns.insert(object, BTreeSet::new());
-        assert!(TableGrant::from_permissions(&permissions).is_err(), "an empty list must not mean all columns");
+        assert!(
+            TableGrant::from_permissions(&permissions).is_err(),
+            "an empty list must not mean all columns"
+        );
     }
 }

@@ -74,7 +74,7 @@ impl MySqlProvider {
     async fn check_place(&self, server: &Endpoint) -> TargetPlace {
         let reason =
             self.connector.open_admin_session(server, &self.admin).await.err().map(|fault| fault.message);
-        TargetPlace { name: server.to_string(), kind: PlaceKind::Server, hindrance: reason }
+        TargetPlace { name: server.to_string(), kind: PlaceKind::Server, unavailable_reason: reason }
     }
 
     async fn probe_at(&self, server: &Endpoint, login: &Login) -> (String, Probe) {
@@ -85,7 +85,7 @@ impl MySqlProvider {
     /// password with the stored hashes instead. MySQL also requests such plugins for unknown user names.
     async fn try_login(&self, server: &Endpoint, login: &Login) -> Probe {
         let probe = self.connector.probe(server, login).await;
-        if !matches!(probe, Probe::Unasked(_)) {
+        if !matches!(probe, Probe::Untestable(_)) {
             return probe;
         }
         self.probe_by_stored_hash(server, login)
@@ -122,7 +122,8 @@ impl MySqlProvider {
             join_all(members.endpoints.iter().map(|server| self.probe_at(server, login))).await
         {
             // The target reports it as running, so the route to it is missing.
-            let probe = if let Probe::Unknown(fault) = probe { Probe::Unasked(fault.message) } else { probe };
+            let probe =
+                if let Probe::Unknown(fault) = probe { Probe::Untestable(fault.message) } else { probe };
             probes.push((place, probe));
         }
         probes.extend(accounts);
@@ -140,7 +141,8 @@ impl MySqlProvider {
         let user_accounts = accounts::read_accounts(&mut session, dialect, &login.principal).await?;
         let (declared, others) = accounts::split_declared(user_accounts, self.user_host());
         let probes = others.iter().filter_map(|other| {
-            let is_rotated_together = declared.as_ref().is_some_and(|declared| declared.rotates_with(other, None));
+            let is_rotated_together =
+                declared.as_ref().is_some_and(|declared| declared.rotates_with(other, None));
             let name = format!("{}@{}", login.principal, other.host);
             Some((name, probe_from_hashes(other, login.password(), is_rotated_together)?))
         });
@@ -201,7 +203,8 @@ impl MySqlProvider {
     ) -> Result<ClosedSessions, Fault> {
         let discovered = self.discover_members().await?.endpoints;
         let servers = self.connector.servers().iter().chain(&discovered);
-        let selected: Vec<&Endpoint> = servers.filter(|server| places.contains(&server.to_string())).collect();
+        let selected: Vec<&Endpoint> =
+            servers.filter(|server| places.contains(&server.to_string())).collect();
         let results =
             join_all(selected.iter().map(|server| self.terminate_sessions_at(server, username))).await;
         Ok(selected.iter().map(ToString::to_string).zip(results).collect())
@@ -261,7 +264,7 @@ impl MySqlProvider {
         let places = join_all(members.endpoints.iter().map(|server| self.check_place(server))).await;
         let mut warnings: Vec<String> = places
             .into_iter()
-            .filter_map(|place| place.hindrance)
+            .filter_map(|place| place.unavailable_reason)
             .map(|reason| format!("sessions at an unreachable server are not terminated: {reason}"))
             .collect();
         warnings.extend(members.unlocated_warning());
@@ -315,7 +318,7 @@ fn probe_from_hashes(account: &MySqlAccount, password: &str, is_rotated_together
         Some(true) => Some(Probe::Admitted("the server holds the hash of this password".into())),
         Some(false) => is_rotated_together
             .then(|| Probe::Refused("the server holds the hash of another password".into())),
-        None => Some(Probe::Unasked(format!(
+        None => Some(Probe::Untestable(format!(
             "the account is for other hosts, and the value that `{}` stores cannot be compared",
             account.unknown_plugin().unwrap_or("its plugin")
         ))),
@@ -337,7 +340,7 @@ mod tests {
         assert!(matches!(probe_from_hashes(&leaked, "leaked", true), Some(Probe::Admitted(_))));
         assert!(matches!(probe_from_hashes(&leaked, "the next", true), Some(Probe::Refused(_))));
         assert_eq!(probe_from_hashes(&leaked, "the next", false), None, "an unrelated account");
-        let Some(Probe::Unasked(reason)) =
+        let Some(Probe::Untestable(reason)) =
             probe_from_hashes(&account(AuthMethod::new("pam", "mariadb")), "leaked", false)
         else {
             panic!("the result should be unknown");

@@ -54,7 +54,8 @@ pub async fn read_admin_info(session: &mut MySqlSession) -> Result<AdminInfo, Fa
         session.query("SELECT CURRENT_USER()").await.map_err(|error| errors::classify_read_error(&error))?;
     let (name, host) = name.first().and_then(|name| name.rsplit_once('@')).unwrap_or_default();
     let grants = session.query("SHOW GRANTS").await.map_err(|error| errors::classify_read_error(&error))?;
-    let replication_users = session.query(REPLICATION_USERS).await.map_err(|error| errors::classify_read_error(&error))?;
+    let replication_users =
+        session.query(REPLICATION_USERS).await.map_err(|error| errors::classify_read_error(&error))?;
     let procedures: Vec<u64> =
         session.query(RDS_KILL).await.map_err(|error| errors::classify_read_error(&error))?;
     Ok(AdminInfo {
@@ -272,7 +273,11 @@ pub fn check_password_lifetime(
 }
 
 /// Checks that the server's password handling allows setting a password, and keeping two if `overlaps` is set.
-pub fn check_password_policy(server_info: &ServerInfo, overlaps: bool, is_private: bool) -> Option<PreflightIssue> {
+pub fn check_password_policy(
+    server_info: &ServerInfo,
+    overlaps: bool,
+    is_private: bool,
+) -> Option<PreflightIssue> {
     const FIX: &str = "SET GLOBAL strict_password_validation = OFF";
     let plugins = server_info.validation_plugins.as_ref();
     if server_info.dialect == Dialect::MySql {
@@ -443,10 +448,16 @@ mod tests {
         assert_eq!(lockout_issue(Some(3), &alternating), Some((IssueSeverity::Missing, true)));
         assert_eq!(lockout_issue(Some(10), &overlapping), Some((IssueSeverity::Notice, false)));
         assert_eq!((lockout_issue(Some(10), &alternating), lockout_issue(None, &overlapping)), (None, None));
-        let by_server = check_lockout("app", &MySqlAccount::default(), &server_info(Some(2)), &alternating).unwrap();
+        let by_server =
+            check_lockout("app", &MySqlAccount::default(), &server_info(Some(2)), &alternating).unwrap();
         assert!(by_server.fix.unwrap().contains("max_password_errors"));
         assert_eq!(
-            check_lockout("app", &MySqlAccount::default(), &server_info(Some(u64::from(u32::MAX))), &overlapping),
+            check_lockout(
+                "app",
+                &MySqlAccount::default(),
+                &server_info(Some(u64::from(u32::MAX))),
+                &overlapping
+            ),
             None
         );
     }

@@ -40,7 +40,8 @@ impl DataPrivilege {
             "INSERT" | "UPDATE" | "DELETE" | "ALTER" | "DROP" => AccessAction::Write,
             _ => return None,
         };
-        let [database, table] = [&self.database, &self.table].map(|name| if name.is_empty() { "*" } else { name });
+        let [database, table] =
+            [&self.database, &self.table].map(|name| if name.is_empty() { "*" } else { name });
         Some(AccessRight::new(action, format!("{database}.{table}")))
     }
 }

@@ -148,7 +148,9 @@ impl UserComparison {
             // Otherwise `GRANT` would recreate a user that was dropped meanwhile, without a password.
             session.execute("SET SESSION sql_mode = 'NO_AUTO_CREATE_USER'").await.map_err(read_fault)?;
         }
-        for AccountDifference { statement, .. } in self.differences.iter().filter(|difference| difference.blocker.is_none()) {
+        for AccountDifference { statement, .. } in
+            self.differences.iter().filter(|difference| difference.blocker.is_none())
+        {
             let advice = format!("to repair the second user, run: {statement}");
             session
                 .execute(statement)
@@ -189,8 +191,9 @@ impl DifferenceCollector {
             }
             Dialect::MySql => {
                 let known = template.methods.iter().find(|method| method.is_known());
-                let plugin =
-                    known.map(|method| format!("WITH {} ", quote_identifier(&method.plugin))).unwrap_or_default();
+                let plugin = known
+                    .map(|method| format!("WITH {} ", quote_identifier(&method.plugin)))
+                    .unwrap_or_default();
                 format!(
                     "IDENTIFIED {plugin}BY RANDOM PASSWORD ACCOUNT LOCK ATTRIBUTE '{{\"revolve\": \"ended\"}}'"
                 )
@@ -248,11 +251,14 @@ impl DifferenceCollector {
             }
         }
         for ((object, is_grantable), privileges) in by_object {
-            let names = privileges.iter().map(|privilege| privilege.name.as_str()).collect::<Vec<_>>().join(", ");
+            let names =
+                privileges.iter().map(|privilege| privilege.name.as_str()).collect::<Vec<_>>().join(", ");
             let option = if is_grantable { " WITH GRANT OPTION" } else { "" };
             let is_allowed = privileges.iter().all(|privilege| self.admin.can_grant(privilege));
             self.add(
-                format!("{destination_account} lacks {names} ON {object}{option}, which {source_account} has"),
+                format!(
+                    "{destination_account} lacks {names} ON {object}{option}, which {source_account} has"
+                ),
                 format!("GRANT {names} ON {object} TO {destination_account}{option}"),
                 blocker.or((!is_allowed).then_some(NO_RIGHT_BLOCKER)),
             );
@@ -262,7 +268,9 @@ impl DifferenceCollector {
                 let option = if *is_admin { " WITH ADMIN OPTION" } else { "" };
                 let is_allowed = self.admin.can_grant_role(role);
                 self.add(
-                    format!("{destination_account} lacks the role {role}{option}, which {source_account} has"),
+                    format!(
+                        "{destination_account} lacks the role {role}{option}, which {source_account} has"
+                    ),
                     format!("GRANT {role} TO {destination_account}{option}"),
                     blocker.or((!is_allowed).then_some(NO_RIGHT_BLOCKER)),
                 );
@@ -276,11 +284,15 @@ impl DifferenceCollector {
             let (name, object) = (&privilege.name, &privilege.object);
             let no_right = (!self.admin.can_grant(privilege)).then_some(NO_RIGHT_BLOCKER);
             if first.grants.revoked.contains(privilege) {
-                let message = format!("{name} ON {object} is revoked from {first_account}, but not from {second_account}");
+                let message = format!(
+                    "{name} ON {object} is revoked from {first_account}, but not from {second_account}"
+                );
                 let blocker = no_right.or(self.is_in_use.then_some(IN_USE_BLOCKER));
                 self.add(message, format!("REVOKE {name} ON {object} FROM {second_account}"), blocker);
             } else if first.grants.has(GLOBAL_SCOPE, name, false) {
-                let message = format!("{name} ON {object} is revoked from {second_account}, but not from {first_account}");
+                let message = format!(
+                    "{name} ON {object} is revoked from {second_account}, but not from {first_account}"
+                );
                 self.add(message, format!("GRANT {name} ON {object} TO {second_account}"), no_right);
             }
         }
@@ -306,7 +318,9 @@ impl DifferenceCollector {
             .or((!is_allowed).then_some(NO_RIGHT_BLOCKER))
             .or(is_restricting.then_some(IN_USE_BLOCKER));
         self.add(
-            format!("{source_account} logs in with the default role {roles}, but {destination_account} does not"),
+            format!(
+                "{source_account} logs in with the default role {roles}, but {destination_account} does not"
+            ),
             statement,
             blocker,
         );

@@ -50,8 +50,8 @@ impl MySqlConnector {
     pub async fn open_admin_session(&self, server: &Endpoint, admin: &Login) -> Result<MySqlSession, Fault> {
         let with_server = |fault: Fault| fault.with_context(&server.to_string());
         let opened = self.open(server, admin, None).await;
-        let mut session =
-            opened.map_err(|error| with_server(errors::classify_admin_login_error(&error, &admin.principal)))?;
+        let mut session = opened
+            .map_err(|error| with_server(errors::classify_admin_login_error(&error, &admin.principal)))?;
         // Force backslash escapes and bound lock waits.
         let seconds = self.settings.network.statement_timeout.as_secs().max(1);
         let setup = format!("SET SESSION sql_mode = '', lock_wait_timeout = {seconds}");

@@ -106,7 +106,10 @@ mod tests {
     #[test]
     fn omitted_parameters_have_defaults() {
         let settings = parse(&[("host", "db"), ("admin_user", "revolve"), ("endpoints", "db-2")]).unwrap();
-        assert_eq!((settings.user_host.as_str(), settings.max_connections, &settings.database), ("%", 4, &None));
+        assert_eq!(
+            (settings.user_host.as_str(), settings.max_connections, &settings.database),
+            ("%", 4, &None)
+        );
         assert_eq!(settings.network.servers[1].port, 3306);
         assert_eq!(settings.consumer_address().engine, "mysql");
         let long = "x".repeat(81);

@@ -62,8 +62,9 @@ impl MySqlProvider {
         }
         coverage_gaps.insert(0, PER_ACCOUNT_GAP.to_owned());
         let sources: BTreeSet<&str> = per_server.iter().map(|counters| counters.source).collect();
-        let refused =
-            per_server.iter().map(|counters| (AccessRight::new(AccessAction::Other, "statements"), counters.refused));
+        let refused = per_server
+            .iter()
+            .map(|counters| (AccessRight::new(AccessAction::Other, "statements"), counters.refused));
         Ok(ObservedUsage {
             coverage: UsageCoverage::Partial,
             source: Vec::from_iter(sources).join(", "),

@@ -178,8 +178,11 @@ impl UserManager<'_> {
     /// they accept the same login.
     pub async fn check_no_other_account(&mut self, name: &str) -> Result<(), Fault> {
         let (_, others) = self.read_accounts(name).await?;
-        let unlocked: Vec<String> =
-            others.iter().filter(|account| !account.is_locked).map(|account| quote_account(name, &account.host)).collect();
+        let unlocked: Vec<String> = others
+            .iter()
+            .filter(|account| !account.is_locked)
+            .map(|account| quote_account(name, &account.host))
+            .collect();
         if unlocked.is_empty() {
             Ok(())
         } else {
@@ -340,7 +343,8 @@ impl UserManager<'_> {
         &mut self,
         name: &str,
     ) -> Result<(Option<MySqlAccount>, Vec<MySqlAccount>), Fault> {
-        let user_accounts = accounts::read_accounts(&mut self.session, self.server_info.dialect, name).await?;
+        let user_accounts =
+            accounts::read_accounts(&mut self.session, self.server_info.dialect, name).await?;
         Ok(accounts::split_declared(user_accounts, self.host))
     }
 
@@ -360,7 +364,10 @@ impl UserManager<'_> {
         if lifetime <= 0 || lifetime.unsigned_abs() >= needed_days {
             return (String::new(), String::new());
         }
-        (format!(" PASSWORD EXPIRE INTERVAL {needed_days} DAY"), format!(", which expires after {needed_days} days"))
+        (
+            format!(" PASSWORD EXPIRE INTERVAL {needed_days} DAY"),
+            format!(", which expires after {needed_days} days"),
+        )
     }
 
     /// Returns the days until `time` by the server's clock, rounded up.

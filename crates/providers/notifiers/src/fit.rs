@@ -12,7 +12,9 @@ pub(super) fn render_within<T: ToString>(
     render: impl Fn(usize) -> T,
 ) -> T {
     let mut candidates = (2..=message.notes.len().min(MAX_SHOWN_NOTES)).rev().map(&render);
-    candidates.find(|rendered| rendered.to_string().len() <= max_bytes).unwrap_or_else(|| render(message.notes.len().min(1)))
+    candidates
+        .find(|rendered| rendered.to_string().len() <= max_bytes)
+        .unwrap_or_else(|| render(message.notes.len().min(1)))
 }
 
 #[cfg(test)]

@@ -140,6 +140,10 @@ mod tests {
         assert_eq!(raised["payload"]["custom_details"]["severity"], "notice");
         assert_eq!(raised["payload"]["custom_details"]["cause"], "test");
         let other = NotificationMessage::test(&"ops".parse().unwrap(), "c2".into(), model::time::Time(7));
-        assert_ne!(build_events(&other, "info")[0]["dedup_key"], raised["dedup_key"], "each cluster has its own keys");
+        assert_ne!(
+            build_events(&other, "info")[0]["dedup_key"],
+            raised["dedup_key"],
+            "each cluster has its own keys"
+        );
     }
 }

@@ -160,7 +160,7 @@ pub(super) fn build_mail(
         |error: lettre::error::Error| Fault::permanent(format!("failed to build the mail: {error}"));
     // Suppresses out-of-office replies (RFC 3834).
     let automatic = HeaderName::new_from_ascii_str("Auto-Submitted");
-    let date = SystemTime::UNIX_EPOCH + Duration::from_millis(message.at.0);
+    let date = SystemTime::UNIX_EPOCH + Duration::from_millis(message.created_at.0);
     to.into_iter()
         .fold(Mail::builder(), |mail, recipient| mail.to(recipient))
         .from(from)
@@ -207,7 +207,8 @@ mod tests {
         assert!(parse(&[("tls", "disable")]).is_ok_and(|settings| settings.port == 587));
         assert!(parse(&[("tls", "disable"), ("user", "r")]).is_err());
         assert!(
-            parse(&[("host", "localhost"), ("user", "r")]).is_ok_and(|settings| settings.tls == SmtpTlsMode::Disable)
+            parse(&[("host", "localhost"), ("user", "r")])
+                .is_ok_and(|settings| settings.tls == SmtpTlsMode::Disable)
         );
         assert!(parse(&[("tls", "implicit")]).is_ok_and(|settings| settings.port == 465));
         assert!(parse(&[("to", "Ada <a@example.com>, b@example.com")]).is_ok());

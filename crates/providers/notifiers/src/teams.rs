@@ -71,7 +71,8 @@ fn adaptive_card(message: &NotificationMessage, shown: usize) -> Value {
     let overflow = message.overflow_line(shown);
     blocks.extend(overflow.iter().map(|overflow| rich_text_block(&[("", overflow)], "Medium")));
     let link = overflow.and(message.link.as_ref());
-    let open_action = link.map(|url| json!({ "type": "Action.OpenUrl", "title": "All findings", "url": url }));
+    let open_action =
+        link.map(|url| json!({ "type": "Action.OpenUrl", "title": "All findings", "url": url }));
     let card = json!({
         "$schema": "http://adaptivecards.io/schemas/adaptive-card.json",
         "type": "AdaptiveCard",

@@ -88,8 +88,9 @@ impl NotifierKind for WebhookNotifier {
     ) -> Result<String, Fault> {
         let settings =
             WebhookNotifierSettings::parse(params).map_err(|error| Fault::permanent(error.to_string()))?;
-        let (body, timestamp) = (render_body(message), message.at.0 / 1_000);
-        let mut headers = vec![("webhook-id", message.id.clone()), ("webhook-timestamp", timestamp.to_string())];
+        let (body, timestamp) = (render_body(message), message.created_at.0 / 1_000);
+        let mut headers =
+            vec![("webhook-id", message.id.clone()), ("webhook-timestamp", timestamp.to_string())];
         if let Some(key) = signing_key(access).map_err(Fault::permanent)? {
             headers.push(("webhook-signature", signature(&key, &message.id, timestamp, &body.to_string())));
         }
@@ -105,8 +106,12 @@ impl NotifierKind for WebhookNotifier {
 }
 
 fn note_to_json(note: &FindingNote) -> Value {
-    let owners: Vec<String> =
-        note.owners.iter().take(MAX_LISTED_OWNERS).map(|owner| truncate_line(owner, MAX_OWNER_BYTES)).collect();
+    let owners: Vec<String> = note
+        .owners
+        .iter()
+        .take(MAX_LISTED_OWNERS)
+        .map(|owner| truncate_line(owner, MAX_OWNER_BYTES))
+        .collect();
     json!({
         "event": note.event,
         "severity": note.severity,
@@ -124,7 +129,7 @@ pub(super) fn render_body(message: &NotificationMessage) -> Value {
     let conditions: Vec<Value> = message.notes.iter().map(note_to_json).collect();
     json!({
         "type": "notification",
-        "timestamp": message.at.to_string(),
+        "timestamp": message.created_at.to_string(),
         "data": { "notification": message.name.as_str(), "conditions": conditions },
     })
 }
@@ -145,7 +150,8 @@ fn signing_key(access: &Material) -> Result<Option<Zeroizing<Vec<u8>>>, AccessEr
 }
 
 fn signature(key: &[u8], id: &str, timestamp: u64, body: &str) -> String {
-    let signed = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, key), format!("{id}.{timestamp}.{body}").as_bytes());
+    let signed =
+        hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, key), format!("{id}.{timestamp}.{body}").as_bytes());
     format!("v1,{}", BASE64.encode(signed.as_ref()))
 }
 

@@ -76,8 +76,11 @@ impl PostgresProvider {
         }
         if gaps.is_empty() {
             let unchecked = self.list_places().await?.into_iter();
-            let unchecked = unchecked.filter(|place| place.kind == PlaceKind::Server && !places.contains(&place.name));
-            gaps.extend(unchecked.map(|place| format!("{} was not checked: add it to `standbys`", place.name)));
+            let unchecked =
+                unchecked.filter(|place| place.kind == PlaceKind::Server && !places.contains(&place.name));
+            gaps.extend(
+                unchecked.map(|place| format!("{} was not checked: add it to `standbys`", place.name)),
+            );
         }
         let database = self.connector.settings().database.as_str();
         // Rollbacks in other databases are not read, so only the gate may know that the login used one.
@@ -97,7 +100,8 @@ impl PostgresProvider {
                 None => source = SOURCE_WITH_GATE,
             }
         }
-        let all_statements: Vec<&ParsedStatement> = statements.iter().chain(&recorded).map(|(statement, _)| statement).collect();
+        let all_statements: Vec<&ParsedStatement> =
+            statements.iter().chain(&recorded).map(|(statement, _)| statement).collect();
         let mut tally = UsageTally::new(&client, login, &all_statements).await?;
         tally.gaps.extend(gaps);
         for (statement, calls) in &statements {
@@ -145,21 +149,26 @@ fn recorded_statements(
     database: &str,
     has_used_other_database: bool,
 ) -> Vec<(ParsedStatement, u64)> {
-    let requests =
-        gate.requests.iter().filter(|request| request.protocol == GATE_PROTOCOL && !ran_elsewhere(request, database));
+    let requests = gate
+        .requests
+        .iter()
+        .filter(|request| request.protocol == GATE_PROTOCOL && !ran_elsewhere(request, database));
     let texts = requests.filter_map(|request| {
         let is_uncertain = request.database.is_empty() && has_used_other_database;
         Some((request.text.as_deref()?, if is_uncertain { 0 } else { request.runs }))
     });
     texts
-        .flat_map(|(text, runs)| ParsedStatement::parse_recorded(text).into_iter().map(move |statement| (statement, runs)))
+        .flat_map(|(text, runs)| {
+            ParsedStatement::parse_recorded(text).into_iter().map(move |statement| (statement, runs))
+        })
         .collect()
 }
 
 /// Returns why the gate's records cannot replace the statements that a server has lost.
 fn gap_at_gate(gate: &GateEvidence) -> Option<&str> {
     // An MCP or HTTP server is given the login, and connects to the database by itself.
-    let is_relayed = !gate.requests.is_empty() && gate.requests.iter().all(|request| request.protocol == GATE_PROTOCOL);
+    let is_relayed =
+        !gate.requests.is_empty() && gate.requests.iter().all(|request| request.protocol == GATE_PROTOCOL);
     if gate.gap.is_none() && !is_relayed {
         return Some(
             "the gate may have passed the login to an MCP or HTTP server, whose statements it does not see",
@@ -185,8 +194,11 @@ impl UsageTally {
                 current_setting('server_version_num')::int \
              FROM held JOIN pg_class AS class USING (oid) WHERE held.relname = ANY($2::text[])"
         );
-        let names: BTreeSet<&str> =
-            statements.iter().flat_map(|statement| &statement.mentions).map(|mention| mention.table.as_str()).collect();
+        let names: BTreeSet<&str> = statements
+            .iter()
+            .flat_map(|statement| &statement.mentions)
+            .map(|mention| mention.table.as_str())
+            .collect();
         let mut tally = Self::default();
         for row in query(client, &text, &[&login, &Vec::from_iter(names)]).await? {
             let (oid, schema, is_data) = (row.get(1), row.get(2), row.get(3));
@@ -222,7 +234,9 @@ impl UsageTally {
         let mut rights = BTreeSet::new();
         for TableMention { schema, table, action, certainty } in &statement.mentions {
             let same_name = self.relations.get(table).map_or(&[][..], Vec::as_slice);
-            let right = |relation: &CandidateRelation| AccessRight::new(*action, format!("{}.{table}", relation.schema));
+            let right = |relation: &CandidateRelation| {
+                AccessRight::new(*action, format!("{}.{table}", relation.schema))
+            };
             let candidates: Vec<&CandidateRelation> = match schema {
                 Some(schema) => same_name.iter().filter(|relation| relation.schema == *schema).collect(),
                 None => same_name.iter().filter(|relation| relation.allows(*action)).collect(),
@@ -237,9 +251,16 @@ impl UsageTally {
                         "a statement names a table that is gone, renamed or no longer granted".into(),
                     );
                 }
-                (MentionCertainty::Named, [relation]) => rights.extend(relation.is_data.then(|| right(relation))),
-                (MentionCertainty::Implied, [relation]) => rights.extend(is_granted(relation).then(|| right(relation))),
-                (MentionCertainty::Named | MentionCertainty::Implied | MentionCertainty::Possible, matching) => {
+                (MentionCertainty::Named, [relation]) => {
+                    rights.extend(relation.is_data.then(|| right(relation)))
+                }
+                (MentionCertainty::Implied, [relation]) => {
+                    rights.extend(is_granted(relation).then(|| right(relation)))
+                }
+                (
+                    MentionCertainty::Named | MentionCertainty::Implied | MentionCertainty::Possible,
+                    matching,
+                ) => {
                     self.possibly_used.extend(matching.iter().copied().filter(is_granted).map(right));
                 }
             }
@@ -303,7 +324,9 @@ impl UsageTally {
             let count = used.entry(right).or_default();
             *count = runs.max(*count);
         }
-        for AccessRight { action, object } in self.possibly_used.iter().filter(|right| !used.contains_key(right)) {
+        for AccessRight { action, object } in
+            self.possibly_used.iter().filter(|right| !used.contains_key(right))
+        {
             self.gaps.insert(format!("a statement may have needed to {} `{object}`", action.as_str()));
         }
         let coverage = if self.gaps.is_empty() { UsageCoverage::Whole } else { UsageCoverage::Partial };

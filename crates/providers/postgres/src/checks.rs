@@ -68,7 +68,9 @@ impl PostgresProvider {
                 UserPair { server: self, primary, admin: &admin, usernames, current, database: &database };
             let mut problems = pair.check(mode).await?;
             // The admin user often lacks the same privileges for both roles.
-            problems.retain(|issue| issue.fix.is_none() || !issues.iter().any(|reported| reported.fix == issue.fix));
+            problems.retain(|issue| {
+                issue.fix.is_none() || !issues.iter().any(|reported| reported.fix == issue.fix)
+            });
             issues.extend(problems);
             roles.extend(preflight::read_role_info(client, &usernames[1]).await?);
         }

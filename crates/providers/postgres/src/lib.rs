@@ -111,8 +111,9 @@ impl TargetKind for Postgres {
 
     /// Empty if consumers connect through a pooler or another address, which has to follow a failover itself.
     fn standbys(&self, target: &Target) -> Vec<String> {
-        let direct =
-            PostgresSettings::parse(&target.params).ok().filter(|settings| settings.consumer_endpoint() == settings.endpoint());
+        let direct = PostgresSettings::parse(&target.params)
+            .ok()
+            .filter(|settings| settings.consumer_endpoint() == settings.endpoint());
         direct.iter().flat_map(|settings| &settings.standbys).map(ToString::to_string).collect()
     }
 
@@ -246,7 +247,8 @@ impl Provider for PostgresProvider {
         let topology = self.topology(SessionSource::Cached).await;
         let mut notes = Vec::new();
         for primary in topology.all_primaries()? {
-            let installed = roles::set_password(&primary.session, login, form, needed_until, is_own_login).await;
+            let installed =
+                roles::set_password(&primary.session, login, form, needed_until, is_own_login).await;
             let is_partial = !notes.is_empty();
             notes.push(
                 installed
@@ -366,7 +368,7 @@ impl TemporaryUsers for PostgresProvider {
 
     async fn install_user(&self, temporary: &TemporaryUser) -> Result<String, Fault> {
         self.topology(SessionSource::Cached).await.require_one_primary()?;
-        match &temporary.may {
+        match &temporary.permissions {
             Some(permissions) => self.install_with_permissions(temporary, permissions).await,
             None => self.install_member(temporary).await,
         }

@@ -39,7 +39,7 @@ impl PostgresProvider {
                 | Probe::Admitted(_)
                 | Probe::Refused(_)
                 | Probe::Unknown(_)
-                | Probe::Unasked(_)) => return probe,
+                | Probe::Untestable(_)) => return probe,
             }
         }
         Probe::Unknown(fault)
@@ -79,7 +79,7 @@ impl PostgresProvider {
         let settings = self.connector.settings();
         let (place, consumer) = settings.consumer_settings()?;
         if is_loopback(&consumer.host) && !is_loopback(&settings.host) {
-            return Some((place, Probe::Unasked("the address is local to each consumer's host".into())));
+            return Some((place, Probe::Untestable("the address is local to each consumer's host".into())));
         }
         let is_host = consumer.endpoint() == settings.endpoint();
         let certificate = ClientCertificate::from_access(&self.admin.material);
@@ -96,7 +96,7 @@ impl PostgresProvider {
             (Probe::Unknown(fault), _)
                 if is_host && fault.class == FailureClass::Unreachable && !settings.standbys.is_empty() =>
             {
-                Probe::Unasked(fault.message)
+                Probe::Untestable(fault.message)
             }
             (probe, _) => probe,
         };

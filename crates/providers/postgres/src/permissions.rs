@@ -100,7 +100,8 @@ impl GrantPlan {
         const IS_OTHER_DATABASE: &str =
             "SELECT FROM pg_database WHERE datname = $1 AND datname <> current_database()";
         let (database, consumer_database) = (&settings.database, &settings.consumer_database);
-        if consumer_database != database && !query(client, IS_OTHER_DATABASE, &[consumer_database]).await?.is_empty()
+        if consumer_database != database
+            && !query(client, IS_OTHER_DATABASE, &[consumer_database]).await?.is_empty()
         {
             self.issues.push(PreflightIssue::refused(format!(
                 "`may` grants in `{database}`, and consumers are sent to `{consumer_database}`: declare it as the target's `database`"
@@ -144,7 +145,9 @@ impl GrantPlan {
         let GrantedTable { name, quoted, .. } = table;
         let columns = permissions.columns.get(name);
         let filtered = permissions.rows.get(name).into_iter().flat_map(BTreeMap::keys);
-        for column in columns.into_iter().flatten().chain(filtered).filter(|column| !table.columns.contains(column)) {
+        for column in
+            columns.into_iter().flatten().chain(filtered).filter(|column| !table.columns.contains(column))
+        {
             self.issues
                 .push(blocking_issue(format!("`{name}` has no column `{column}`: add it, or correct `may`")));
         }
@@ -154,7 +157,10 @@ impl GrantPlan {
             self.issues.push(PreflightIssue::refused(message));
         }
         let list = columns.map_or(String::new(), |columns| {
-            format!(" ({})", columns.iter().map(|column| escape_identifier(column)).collect::<Vec<_>>().join(", "))
+            format!(
+                " ({})",
+                columns.iter().map(|column| escape_identifier(column)).collect::<Vec<_>>().join(", ")
+            )
         });
         let mut needed = table_privileges(permissions, name);
         self.grants.extend(needed.iter().map(|privilege| format!("{privilege}{list} ON TABLE {quoted}")));
@@ -246,8 +252,11 @@ impl GrantPlan {
                 FROM counters JOIN pg_class ON oid = seqrelid \
                 WHERE relnamespace <> ALL($2) AND NOT has_schema_privilege(relnamespace, 'USAGE')"
         );
-        let written: Vec<u32> =
-            tables.iter().filter(|table| permissions.write.contains(&table.name)).map(|table| table.oid).collect();
+        let written: Vec<u32> = tables
+            .iter()
+            .filter(|table| permissions.write.contains(&table.name))
+            .map(|table| table.oid)
+            .collect();
         let schemas: Vec<u32> = tables.iter().map(|table| table.schema).collect();
         for row in query(client, &text, &[&written, &schemas]).await? {
             let grant: String = row.get(0);
@@ -302,7 +311,9 @@ fn check_syntax(permissions: &LeasePermissions) -> Vec<PreflightIssue> {
         ));
     }
     let columns = permissions.columns.iter().map(|(table, columns)| (table, columns.is_empty()));
-    for (table, is_empty) in columns.chain(permissions.rows.iter().map(|(table, rows)| (table, rows.is_empty()))) {
+    for (table, is_empty) in
+        columns.chain(permissions.rows.iter().map(|(table, rows)| (table, rows.is_empty())))
+    {
         if is_empty || table_privileges(permissions, table).is_empty() {
             issues.push(PreflightIssue::refused(format!(
                 "the limit on `{table}` needs at least one column, and the table must be in `read` or `write`"

@@ -50,7 +50,8 @@ pub async fn set_password(
     let (password, format_note) = password_literal(client, login, form).await?;
     // From PostgreSQL 16 on, a role may change its own password but not its attributes.
     let enable = if is_own_login { "" } else { " LOGIN" };
-    let statement = Zeroizing::new(format!("ALTER ROLE {role}{enable} PASSWORD {}{valid_until_clause}", *password));
+    let statement =
+        Zeroizing::new(format!("ALTER ROLE {role}{enable} PASSWORD {}{valid_until_clause}", *password));
     client.batch_execute(&statement).await.map_err(|error| classify_password_error(&error, login, form))?;
     let expiry_note = if is_extended { format!(", valid until {needed_until}") } else { String::new() };
     Ok(format!("`{name}` has a new password{format_note}{expiry_note}"))
@@ -111,8 +112,10 @@ async fn terminate_lock_holders(client: &AdminSession, username: &str) -> Result
             AND held.mode <> 'AccessShareLock' AND session.pid <> pg_backend_pid() \
             AND (session.usename = $1 OR session.xact_start IS NULL \
                 OR session.xact_start < clock_timestamp() - interval '400 ms')";
-    let holders =
-        client.query(LOCK_HOLDERS, &[&username]).await.map_err(|error| errors::classify_read_error(&error))?;
+    let holders = client
+        .query(LOCK_HOLDERS, &[&username])
+        .await
+        .map_err(|error| errors::classify_read_error(&error))?;
     let mut terminated = 0;
     for holder in &holders {
         let (pid, user): (i32, Option<String>) = (holder.get(0), holder.get(1));

@@ -150,7 +150,8 @@ impl UserPair<'_> {
             issues.append(&mut access_losses);
         }
         let repairable = !self.is_managed() && !is_second_in_use;
-        if let Some(blocking) = issues.iter_mut().find(|issue| repairable && issue.severity > IssueSeverity::Notice)
+        if let Some(blocking) =
+            issues.iter_mut().find(|issue| repairable && issue.severity > IssueSeverity::Notice)
         {
             blocking.message = format!("{} ({MANAGE_SECOND_USER_HINT})", blocking.message);
         }

@@ -137,7 +137,7 @@ impl PostgresProvider {
         let trusted_probes = discovered.trusted.iter().map(|server| async move {
             let mut probe = server.probe(login).await;
             if let Probe::Unknown(fault) = probe {
-                probe = Probe::Unasked(format!("{UNDECLARED_STANDBY}: {fault}"));
+                probe = Probe::Untestable(format!("{UNDECLARED_STANDBY}: {fault}"));
             }
             (server.place_name(), probe)
         });
@@ -146,7 +146,7 @@ impl PostgresProvider {
             discovered
                 .untrusted
                 .into_iter()
-                .map(|place| (place, Probe::Unasked(UNDECLARED_STANDBY.to_owned()))),
+                .map(|place| (place, Probe::Untestable(UNDECLARED_STANDBY.to_owned()))),
         );
         probes
     }
@@ -154,7 +154,7 @@ impl PostgresProvider {
     /// Lists each server and the consumers' address, with the reason if one is unavailable. Cascading standbys are
     /// included.
     pub async fn list_places(&self) -> Result<Vec<TargetPlace>, Fault> {
-        let server = |name, reason| TargetPlace { name, kind: PlaceKind::Server, hindrance: reason };
+        let server = |name, reason| TargetPlace { name, kind: PlaceKind::Server, unavailable_reason: reason };
         let results = self.run_at_all_servers(|client| async move { query_standbys(&client).await }).await?;
         let (mut places, mut reported) = (Vec::new(), ReportedStandbys::default());
         for (name, result) in results {
@@ -176,7 +176,7 @@ impl PostgresProvider {
         if let Some((name, consumer)) = self.connector.settings().consumer_settings() {
             let reached = check_reachable(&consumer.endpoint(), consumer.connect_timeout).await;
             let reason = reached.err().map(|error| error.to_string());
-            places.push(TargetPlace { name, kind: PlaceKind::ForConsumers, hindrance: reason });
+            places.push(TargetPlace { name, kind: PlaceKind::ForConsumers, unavailable_reason: reason });
         }
         Ok(if places.len() > 1 { places } else { Vec::new() })
     }
@@ -218,7 +218,8 @@ async fn query_standbys(client: &AdminSession) -> Result<ReportedStandbys, Fault
     let row = client.query_one(QUERY, &[]).await.map_err(|error| errors::classify_read_error(&error))?;
     let addresses = row.get::<_, Vec<Option<String>>>(0);
     let addresses = addresses.iter().map(|text| text.as_deref()?.parse().ok()).collect();
-    let readers = rds::list_aurora_instances(client).await?.map(|instances| instances.readers).unwrap_or_default();
+    let readers =
+        rds::list_aurora_instances(client).await?.map(|instances| instances.readers).unwrap_or_default();
     Ok(ReportedStandbys { addresses, readers })
 }
 
@@ -235,7 +236,8 @@ async fn unmatched_addresses(
     let mut unmatched = 0;
     for standby in standbys {
         let declared = resolve_addresses(standby, settings).await;
-        match connected.iter().position(|address| address.is_some_and(|address| declared.contains(&address))) {
+        match connected.iter().position(|address| address.is_some_and(|address| declared.contains(&address)))
+        {
             Some(index) => drop(connected.swap_remove(index)),
             None => unmatched += 1,
         }

@@ -258,7 +258,8 @@ mod tests {
             ("consumer_port", "6432"),
         ])
         .unwrap();
-        let standbys: Vec<(&str, u16)> = settings.standbys.iter().map(|standby| (standby.host.as_str(), standby.port)).collect();
+        let standbys: Vec<(&str, u16)> =
+            settings.standbys.iter().map(|standby| (standby.host.as_str(), standby.port)).collect();
         assert_eq!(standbys, [("db-2", 6000), ("db-3", 6001), ("::1", 7), ("::2", 6000)]);
         assert_eq!(
             (settings.consumer_address().host.as_deref(), settings.consumer_address().port),
@@ -281,10 +282,16 @@ mod tests {
         assert_eq!(probed_address(&[("consumer_host", "db"), ("consumer_port", "5432")]), None);
         let address = |place: &str, tls| Some((place.to_owned(), tls));
         assert_eq!(probed_address(&[("consumer_host", "pool")]), address("pool:5432", TlsMode::VerifyFull));
-        assert_eq!(probed_address(&[("consumer_port", "6432"), ("tls", "require")]), address("db:6432", TlsMode::Require));
+        assert_eq!(
+            probed_address(&[("consumer_port", "6432"), ("tls", "require")]),
+            address("db:6432", TlsMode::Require)
+        );
         let in_the_clear = [("consumer_host", "pool"), ("consumer_tls", "disable")];
         assert_eq!(probed_address(&in_the_clear), address("pool:5432", TlsMode::Disable));
-        assert_eq!(probed_address(&[("consumer_database", "orders")]), address("db:5432/orders", TlsMode::VerifyFull));
+        assert_eq!(
+            probed_address(&[("consumer_database", "orders")]),
+            address("db:5432/orders", TlsMode::VerifyFull)
+        );
     }
 
     #[test]

@@ -267,8 +267,9 @@ impl<'a> StatementParser<'a> {
 
     /// `COPY table TO` reads, and `COPY table FROM` writes.
     fn copy_operation(&self) -> TableOperation {
-        let direction =
-            (0..self.tokens.len()).map(|index| self.word_at(index)).find(|word| matches!(*word, "to" | "from"));
+        let direction = (0..self.tokens.len())
+            .map(|index| self.word_at(index))
+            .find(|word| matches!(*word, "to" | "from"));
         if direction == Some("to") { TableOperation::Read } else { TableOperation::Insert }
     }
 
@@ -401,7 +402,8 @@ mod tests {
             let statement = ParsedStatement::parse(text);
             assert!(!statement.is_opaque, "{text}");
             assert_eq!(
-                rights_with_certainty(&statement, |certainty| certainty != MentionCertainty::Possible).join(", "),
+                rights_with_certainty(&statement, |certainty| certainty != MentionCertainty::Possible)
+                    .join(", "),
                 expected,
                 "{text}"
             );
@@ -416,7 +418,9 @@ mod tests {
             ("WITH t AS (SELECT * FROM t) TABLE t", "read t"),
             ("WITH RECURSIVE r AS (SELECT $1) CYCLE a SET b USING c UPDATE t SET a = $2", "write t"),
         ] {
-            let possible = rights_with_certainty(&ParsedStatement::parse(text), |certainty| certainty == MentionCertainty::Possible);
+            let possible = rights_with_certainty(&ParsedStatement::parse(text), |certainty| {
+                certainty == MentionCertainty::Possible
+            });
             assert!(possible.iter().any(|candidate| candidate == right), "{text}: {possible:?}");
         }
         for text in
@@ -434,10 +438,15 @@ mod tests {
     fn a_request_that_a_gate_recorded_is_split_into_its_statements() {
         let text = "begin; select * from a where b = '?' and c in ($?,$?); table \"d;e\"; rollback to f;";
         let statements = ParsedStatement::parse_recorded(text);
-        let tables: Vec<_> =
-            statements.iter().flat_map(|statement| rights_with_certainty(statement, |certainty| certainty == MentionCertainty::Named)).collect();
+        let tables: Vec<_> = statements
+            .iter()
+            .flat_map(|statement| {
+                rights_with_certainty(statement, |certainty| certainty == MentionCertainty::Named)
+            })
+            .collect();
         assert_eq!(tables, ["read a", "read d;e"]);
-        let marks: Vec<_> = statements.iter().map(|statement| (statement.is_opaque, statement.is_rollback)).collect();
+        let marks: Vec<_> =
+            statements.iter().map(|statement| (statement.is_opaque, statement.is_rollback)).collect();
         assert_eq!(marks, [(false, false), (false, false), (false, false), (false, true)]);
     }
 
@@ -446,11 +455,15 @@ mod tests {
         fuzzing::survives_text(fuzzing::INPUTS, &CASES.map(|(text, _)| text), crate::fuzz::statement);
     }
 
-    fn rights_with_certainty(statement: &ParsedStatement, is_included: fn(MentionCertainty) -> bool) -> Vec<String> {
-        let rights = statement.mentions.iter().filter(|mention| is_included(mention.certainty)).map(|mention| {
-            let schema = mention.schema.as_ref().map_or(String::new(), |schema| format!("{schema}."));
-            format!("{} {schema}{}", mention.action.as_str(), mention.table)
-        });
+    fn rights_with_certainty(
+        statement: &ParsedStatement,
+        is_included: fn(MentionCertainty) -> bool,
+    ) -> Vec<String> {
+        let rights =
+            statement.mentions.iter().filter(|mention| is_included(mention.certainty)).map(|mention| {
+                let schema = mention.schema.as_ref().map_or(String::new(), |schema| format!("{schema}."));
+                format!("{} {schema}{}", mention.action.as_str(), mention.table)
+            });
         Vec::from_iter(rights.collect::<BTreeSet<_>>())
     }
 }

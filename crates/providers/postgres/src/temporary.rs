@@ -60,7 +60,10 @@ impl PostgresProvider {
         grants::execute_with_retry(&client, &statement)
             .await
             .map_err(|error| classify_change_error(&error, name))?;
-        let rights = permissions.rights().into_iter().map(|right| format!("{} `{}`", right.action.as_str(), right.object));
+        let rights = permissions
+            .rights()
+            .into_iter()
+            .map(|right| format!("{} `{}`", right.action.as_str(), right.object));
         let note =
             format!("`{name}` may {} until {}", summarize_list(rights.collect()), temporary.valid_until);
         if plan.public_rights.is_empty() {
@@ -91,7 +94,7 @@ impl PostgresProvider {
         let (verb, comment) = if role_exists(client, name).await? {
             ("ALTER", String::new())
         } else {
-            let label = new_role_label(client, temporary.may.is_some()).await?;
+            let label = new_role_label(client, temporary.permissions.is_some()).await?;
             ("CREATE", format!("COMMENT ON ROLE {user} IS {}; ", label.to_sql_literal()))
         };
         let (password, _) =
@@ -152,7 +155,8 @@ impl PostgresProvider {
                 ))));
             }
             all_objects.extend(objects);
-            let revoke_functions = revoke_functions_statements(&session, name).await.map_err(with_database)?;
+            let revoke_functions =
+                revoke_functions_statements(&session, name).await.map_err(with_database)?;
             let revoke = if has_may {
                 grants::revoke_statements(&session, name).await.map_err(with_database)?
             } else {
@@ -211,7 +215,11 @@ fn classify_change_error(error: &tokio_postgres::Error, name: &str) -> Fault {
 fn summarize_list(mut items: Vec<String>) -> String {
     let unlisted_count = items.len().saturating_sub(MAX_LISTED);
     items.truncate(MAX_LISTED);
-    if unlisted_count > 0 { format!("{} and {unlisted_count} more", items.join(", ")) } else { items.join(", ") }
+    if unlisted_count > 0 {
+        format!("{} and {unlisted_count} more", items.join(", "))
+    } else {
+        items.join(", ")
+    }
 }
 
 /// Describes the objects that a role owns in this database.

@@ -168,8 +168,9 @@ impl PostgresProvider {
     async fn find_topology(&self, source: SessionSource) -> ServerTopology {
         let declared = self.declared_servers();
         let responses = self.query_all_statuses(&declared, source).await;
-        let has_primary =
-            responses.iter().any(|response| matches!(response, Some(Ok(ServerStatus { is_writable: true, .. }))));
+        let has_primary = responses
+            .iter()
+            .any(|response| matches!(response, Some(Ok(ServerStatus { is_writable: true, .. }))));
         let mut topology = ServerTopology::default();
         for (server, response) in declared.into_iter().zip(responses) {
             match response {
@@ -239,12 +240,18 @@ impl PostgresProvider {
     ) {
         let ServerStatus { session, is_writable, started_at } = response;
         if is_writable && !topology.primaries.iter().any(|primary| primary.started_at == started_at) {
-            topology.primaries.push(PrimaryServer { connector: server, session: Arc::new(session), started_at });
+            topology.primaries.push(PrimaryServer {
+                connector: server,
+                session: Arc::new(session),
+                started_at,
+            });
             return;
         }
         if !has_primary {
             match query_upstream(&session, &server).await {
-                Ok(Some(upstream)) if !topology.upstreams.contains(&upstream) => topology.upstreams.push(upstream),
+                Ok(Some(upstream)) if !topology.upstreams.contains(&upstream) => {
+                    topology.upstreams.push(upstream)
+                }
                 Ok(_) => {}
                 Err(fault) => tracing::debug!(%fault, "failed to read where a standby replicates from"),
             }

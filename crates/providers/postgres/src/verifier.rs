@@ -26,7 +26,8 @@ fn scram_verifier_with_salt(password: &str, iterations: NonZeroU32, salt: [u8; S
     let key = hmac::Key::new(hmac::HMAC_SHA256, &*salted);
     let stored = digest::digest(&digest::SHA256, hmac::sign(&key, b"Client Key").as_ref());
     let server = hmac::sign(&key, b"Server Key");
-    let [salt, stored, server] = [&salt[..], stored.as_ref(), server.as_ref()].map(|bytes| STANDARD.encode(bytes));
+    let [salt, stored, server] =
+        [&salt[..], stored.as_ref(), server.as_ref()].map(|bytes| STANDARD.encode(bytes));
     format!("SCRAM-SHA-256${iterations}:{salt}${stored}:{server}")
 }
 

@@ -178,7 +178,12 @@ impl ManagementApi {
 
     /// Creates or updates a user with a password, or with none that works. The API replaces the tags, so those of
     /// `template` are sent again.
-    pub async fn put_user(&self, name: &str, password: Option<&str>, template: &BrokerUser) -> Result<(), Fault> {
+    pub async fn put_user(
+        &self,
+        name: &str,
+        password: Option<&str>,
+        template: &BrokerUser,
+    ) -> Result<(), Fault> {
         let hash = password.map(hash_password).unwrap_or_default();
         let algorithm = "rabbit_password_hashing_sha256";
         let body = json!({ "password_hash": *hash, "hashing_algorithm": algorithm, "tags": template.tags });

@@ -103,9 +103,9 @@ pub async fn sample_activity(api: &ManagementApi, user: &str, since: Time) -> Re
         };
         let since = since.0.saturating_add_signed(skew_ms);
         let mut clients = ClientCounts::default();
-        for connection in
-            stats.iter().filter(|connection| connection.connected_at > since && connection.client_name() != OWN_CONNECTION_NAME)
-        {
+        for connection in stats.iter().filter(|connection| {
+            connection.connected_at > since && connection.client_name() != OWN_CONNECTION_NAME
+        }) {
             clients.add(connection.client_name(), &connection.peer_host);
         }
         // These connections may have closed before the statistics recorded them.

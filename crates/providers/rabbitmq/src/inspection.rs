@@ -33,9 +33,12 @@ pub async fn list_rights(api: &ManagementApi, names: &BTreeSet<String>) -> Resul
         let Some(user) = api.user(name).await? else { continue };
         let mut user_rights: BTreeSet<String> = user.tags().iter().map(|tag| format!("tag {tag}")).collect();
         for permission in api.permissions(name).await? {
-            let patterns = [("configure", permission.configure), ("write", permission.write), ("read", permission.read)];
+            let patterns =
+                [("configure", permission.configure), ("write", permission.write), ("read", permission.read)];
             let granting = patterns.iter().filter(|(_, pattern)| !matches!(pattern.as_str(), "" | "^$"));
-            user_rights.extend(granting.map(|(verb, pattern)| format!("{verb} `{pattern}` in `{}`", permission.vhost)));
+            user_rights.extend(
+                granting.map(|(verb, pattern)| format!("{verb} `{pattern}` in `{}`", permission.vhost)),
+            );
         }
         rights.insert(name.clone(), user_rights);
     }

@@ -78,19 +78,28 @@ pub fn compare_accounts(first: &BrokerAccount, second: &BrokerAccount) -> Vec<Pr
     let first_tags = tags(first);
     if first_tags != tags(second) {
         let (first_name, second_name) = (&first.user.name, &second.user.name);
-        let message = format!("`{first_name}` has the tags ({}), `{second_name}` has others", first_tags.join(", "));
-        let command = format!("rabbitmqctl set_user_tags {} {}", shell_quote(second_name), first_tags.join(" "));
+        let message =
+            format!("`{first_name}` has the tags ({}), `{second_name}` has others", first_tags.join(", "));
+        let command =
+            format!("rabbitmqctl set_user_tags {} {}", shell_quote(second_name), first_tags.join(" "));
         issues.push(difference_issue(&message, command.trim_end().to_owned()));
     }
     issues
 }
 
 /// Reports what `source` has and `destination` does not. Unless `only_new` is set, also reports values that differ.
-fn find_differences(source: &BrokerAccount, destination: &BrokerAccount, only_new: bool) -> Vec<PreflightIssue> {
+fn find_differences(
+    source: &BrokerAccount,
+    destination: &BrokerAccount,
+    only_new: bool,
+) -> Vec<PreflightIssue> {
     let (source_name, destination_name) = (&source.user.name, &destination.user.name);
     let mut issues = Vec::new();
     let mut report_difference = |description: String, command: String| {
-        issues.push(difference_issue(&format!("`{source_name}` has {description}, `{destination_name}` does not"), command));
+        issues.push(difference_issue(
+            &format!("`{source_name}` has {description}, `{destination_name}` does not"),
+            command,
+        ));
     };
     for permission in &source.permissions {
         let existing = destination.permissions.iter().find(|other| other.vhost == permission.vhost);
@@ -99,8 +108,10 @@ fn find_differences(source: &BrokerAccount, destination: &BrokerAccount, only_ne
         }
     }
     for topic in &source.topics {
-        let existing =
-            destination.topics.iter().find(|other| (&other.vhost, &other.exchange) == (&topic.vhost, &topic.exchange));
+        let existing = destination
+            .topics
+            .iter()
+            .find(|other| (&other.vhost, &other.exchange) == (&topic.vhost, &topic.exchange));
         if existing.is_none() || (!only_new && existing != Some(topic)) {
             report_difference(topic.describe(), topic.set_command(destination_name));
         }

@@ -173,7 +173,7 @@ impl Topology for RabbitMqProvider {
         let nodes = self.api.nodes().await?.into_iter().map(|node| TargetPlace {
             name: node.name,
             kind: PlaceKind::Server,
-            hindrance: (!node.running).then(|| NODE_DOWN.to_owned()),
+            unavailable_reason: (!node.running).then(|| NODE_DOWN.to_owned()),
         });
         let mut places: Vec<TargetPlace> = nodes.collect();
         if let Some((consumer, _)) = self.settings.consumer_endpoint() {
@@ -181,7 +181,7 @@ impl Topology for RabbitMqProvider {
             places.push(TargetPlace {
                 name: consumer.to_string(),
                 kind: PlaceKind::ForConsumers,
-                hindrance: reached.err().map(|error| error.to_string()),
+                unavailable_reason: reached.err().map(|error| error.to_string()),
             });
         }
         Ok(if places.len() > 1 { places } else { Vec::new() })
@@ -206,7 +206,7 @@ impl Topology for RabbitMqProvider {
         let (consumer, tls) = self.settings.consumer_endpoint()?;
         let place = consumer.to_string();
         if is_loopback(&consumer.host) && !is_loopback(&self.settings.amqp.host) {
-            return Some((place, Probe::Unasked("the address is local to each consumer's host".into())));
+            return Some((place, Probe::Untestable("the address is local to each consumer's host".into())));
         }
         let tls = ClientCertificate::from_access(&self.access)
             .and_then(|certificate| tls.client_config(certificate.as_ref()));

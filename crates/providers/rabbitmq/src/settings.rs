@@ -147,7 +147,10 @@ mod tests {
         assert_eq!(probed_address(&[]), None);
         assert_eq!(probed_address(&[("consumer_port", "7000")]), Some(("localhost:7000".into(), false)));
         assert_eq!(probed_address(&[("consumer_host", "mq")]), Some(("mq:5672".into(), true)));
-        assert_eq!(probed_address(&[("consumer_host", "mq"), ("tls", "disable")]), Some(("mq:5672".into(), false)));
+        assert_eq!(
+            probed_address(&[("consumer_host", "mq"), ("tls", "disable")]),
+            Some(("mq:5672".into(), false))
+        );
     }
 
     #[test]

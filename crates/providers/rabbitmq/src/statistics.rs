@@ -16,7 +16,11 @@ const OPEN_CHANNELS_GAP: &str =
 pub async fn granted_rights(api: &ManagementApi, user: &str) -> Result<BTreeSet<AccessRight>, Fault> {
     let permissions = api.permissions(user).await?;
     let actions = [AccessAction::Read, AccessAction::Write, AccessAction::Other];
-    Ok(permissions.iter().flat_map(|permission| actions.map(|action| to_right(permission, action))).flatten().collect())
+    Ok(permissions
+        .iter()
+        .flat_map(|permission| actions.map(|action| to_right(permission, action)))
+        .flatten()
+        .collect())
 }
 
 /// A user has one pattern per action in a virtual host, so each message counts as a use of that pattern.

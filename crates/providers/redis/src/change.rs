@@ -61,7 +61,8 @@ pub async fn retire_login(server: &RedisServer, request: &RetireRequest<'_>) -> 
         }
     }
     if let Some((survivor_name, survivor_hash)) = survivor.filter(|(survivor_name, _)| *survivor_name != name)
-        && let Some(user) = session.read_user(survivor_name).await?.filter(|user| !user.accepts_hash(&survivor_hash))
+        && let Some(user) =
+            session.read_user(survivor_name).await?.filter(|user| !user.accepts_hash(&survivor_hash))
     {
         session.set_user(survivor_name, &user.rules_to_add_password(&survivor_hash, None)).await?;
     }
@@ -88,7 +89,7 @@ pub async fn create_temporary_user(
 ) -> Result<(), Fault> {
     let session = server.session()?;
     let missing = || Fault::rejected(format!("there is no user `{}` at {}", temporary.role, session.place));
-    let granted = match &temporary.may {
+    let granted = match &temporary.permissions {
         Some(permissions) => permissions::to_acl_rules(permissions, session.info.is_clustered),
         None => session.read_user(&temporary.role).await?.ok_or_else(missing)?.rules,
     };

@@ -91,7 +91,9 @@ pub async fn sample_activity(
             let Some(clients) = listed? else { continue };
             is_listed = true;
             let now = now();
-            let active = clients.into_iter().filter(|client| client.user == user && client.is_active_after(since, now));
+            let active = clients
+                .into_iter()
+                .filter(|client| client.user == user && client.is_active_after(since, now));
             seen.extend(active.map(|client| ((server, client.id), client)));
         }
         if !is_listed || Instant::now() >= deadline {

@@ -12,10 +12,15 @@ use crate::{clients, permissions, servers::RedisServer, user::AclUser};
 pub async fn list_sessions(servers: &[RedisServer]) -> Result<Vec<TargetSession>, Fault> {
     let permission_fault = || Fault::rejected("the administrative user lacks `+client|list`");
     let lists = join_all(
-        servers.iter().map(|server| async { clients::list(server.session()?).await?.ok_or_else(permission_fault) }),
+        servers
+            .iter()
+            .map(|server| async { clients::list(server.session()?).await?.ok_or_else(permission_fault) }),
     );
-    let clients = merge_server_lists(lists.await)?.into_iter().filter(|client| client.internal_purpose().is_none());
-    Ok(clients.map(|client| TargetSession { user: client.user, client: client.host, idle: client.idle }).collect())
+    let clients =
+        merge_server_lists(lists.await)?.into_iter().filter(|client| client.internal_purpose().is_none());
+    Ok(clients
+        .map(|client| TargetSession { user: client.user, client: client.host, idle: client.idle })
+        .collect())
 }
 
 /// The keys that a user may read and write at any server.

@@ -38,7 +38,11 @@ pub fn validate(permissions: &LeasePermissions) -> Vec<PreflightIssue> {
     }
     // The server writes patterns unquoted to its files, and would not start again.
     let is_syntax = |c: char| c.is_whitespace() || c.is_control() || "()\"'".contains(c);
-    for pattern in permissions.read.union(&permissions.write).filter(|pattern| pattern.is_empty() || pattern.contains(is_syntax)) {
+    for pattern in permissions
+        .read
+        .union(&permissions.write)
+        .filter(|pattern| pattern.is_empty() || pattern.contains(is_syntax))
+    {
         issues.push(PreflightIssue::refused(format!(
             "`{}` cannot be a key pattern: write `?` for each space, quote or parenthesis",
             pattern.escape_debug()
@@ -56,11 +60,14 @@ pub fn to_acl_rules(permissions: &LeasePermissions, is_clustered: bool) -> Vec<S
         rules.extend(allow_rules(CLUSTER_COMMANDS));
     }
     if !permissions.read.is_empty() {
-        rules
-            .extend(permissions.read.iter().map(|pattern| format!("%R~{pattern}")).chain(allow_rules(READ_COMMANDS)));
+        rules.extend(
+            permissions.read.iter().map(|pattern| format!("%R~{pattern}")).chain(allow_rules(READ_COMMANDS)),
+        );
     }
     if !permissions.write.is_empty() {
-        let key = |pattern: &String| if permissions.read.contains(pattern) { format!("~{pattern}") } else { format!("%W~{pattern}") };
+        let key = |pattern: &String| {
+            if permissions.read.contains(pattern) { format!("~{pattern}") } else { format!("%W~{pattern}") }
+        };
         let mut selector: Vec<String> = permissions.write.iter().map(key).collect();
         // The server accepts no further pattern after `~*`.
         if selector.iter().any(|rule| rule == "~*") {
@@ -77,7 +84,8 @@ pub fn to_acl_rules(permissions: &LeasePermissions, is_clustered: bool) -> Vec<S
 pub fn rights_from_rules(rules: &[String]) -> BTreeSet<AccessRight> {
     let (selectors, root): (Vec<&str>, Vec<&str>) =
         rules.iter().map(String::as_str).partition(|rule| rule.starts_with('('));
-    let selectors = selectors.into_iter().map(|selector| selector.trim_matches(['(', ')']).split(' ').collect());
+    let selectors =
+        selectors.into_iter().map(|selector| selector.trim_matches(['(', ')']).split(' ').collect());
     selectors.chain([root]).flat_map(|selector: Vec<&str>| selector_rights(&selector)).collect()
 }
 
@@ -129,7 +137,8 @@ mod tests {
     #[test]
     fn a_pattern_cannot_become_a_rule() {
         for pattern in ["", "a +@all", "a)", "(a", "a\nb", "a\"", "a'"] {
-            let permissions = LeasePermissions { write: [pattern.to_owned()].into(), ..LeasePermissions::default() };
+            let permissions =
+                LeasePermissions { write: [pattern.to_owned()].into(), ..LeasePermissions::default() };
             assert_eq!(validate(&permissions).len(), 1, "{pattern}");
         }
     }

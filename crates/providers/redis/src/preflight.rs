@@ -349,11 +349,9 @@ pub async fn check_replication_logins(
         {
             // A replica's configuration takes precedence over its connection, which may be older.
             let purpose = client.internal_purpose().filter(|_| !client.is_replica || !all_reported);
-            issues.extend(
-                purpose.map(|purpose| {
-                    shared_login_issue(&format!("{purpose} {} as `{}`", session.place, client.user))
-                }),
-            );
+            issues.extend(purpose.map(|purpose| {
+                shared_login_issue(&format!("{purpose} {} as `{}`", session.place, client.user))
+            }));
         }
     }
     let mut reported = BTreeSet::new();

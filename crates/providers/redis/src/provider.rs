@@ -87,7 +87,8 @@ impl RedisProvider {
             return Err(fault.clone());
         }
         if is_urgent && issues.iter().any(|result| fail_if_blocking(result).is_ok()) {
-            let missing = issues.iter_mut().flatten().filter(|issue| issue.severity == IssueSeverity::Missing);
+            let missing =
+                issues.iter_mut().flatten().filter(|issue| issue.severity == IssueSeverity::Missing);
             missing.for_each(|issue| issue.severity = IssueSeverity::Notice);
         }
         let mut issues: Vec<PreflightIssue> = issues.into_iter().flatten().collect();
@@ -121,7 +122,7 @@ impl RedisProvider {
                         format!("`{}` is refused at {}: {reason}", login.principal, server.endpoint);
                     return Err(Fault::retryable(message));
                 }
-                other @ (Probe::Admitted(_) | Probe::Unknown(_) | Probe::Unasked(_)) => return Ok(other),
+                other @ (Probe::Admitted(_) | Probe::Unknown(_) | Probe::Untestable(_)) => return Ok(other),
             }
         }
         self.check_wrong_password_refused(server, login).await.map(|()| Probe::Live)
@@ -134,7 +135,7 @@ impl RedisProvider {
                 "{} accepts any password for `{}`: rotating it would prove nothing",
                 server.endpoint, login.principal
             ))),
-            Probe::Refused(_) | Probe::Unasked(_) => Ok(()),
+            Probe::Refused(_) | Probe::Untestable(_) => Ok(()),
             Probe::Unknown(fault) => Err(fault),
         }
     }
@@ -216,7 +217,7 @@ impl Provider for RedisProvider {
         if live_count == 0 {
             let unknown = places.into_iter().find_map(|(_, probe)| match probe {
                 Probe::Unknown(fault) => Some(fault),
-                Probe::Live | Probe::Admitted(_) | Probe::Refused(_) | Probe::Unasked(_) => None,
+                Probe::Live | Probe::Admitted(_) | Probe::Refused(_) | Probe::Untestable(_) => None,
             });
             return Err(
                 unknown.unwrap_or_else(|| Fault::retryable("no server was available to verify the login"))
@@ -284,7 +285,7 @@ impl Topology for RedisProvider {
         let place = |server: &RedisServer| TargetPlace {
             name: server.endpoint.to_string(),
             kind: PlaceKind::Server,
-            hindrance: server.session().err().map(|fault| fault.message),
+            unavailable_reason: server.session().err().map(|fault| fault.message),
         };
         Ok(if servers.len() == 1 { Vec::new() } else { servers.iter().map(place).collect() })
     }
@@ -334,7 +335,9 @@ impl TemporaryUsers for RedisProvider {
     async fn right_to_all_data(&self, role: &str) -> Result<Option<String>, Fault> {
         let is_every_key = |rule: &str| {
             let pattern = rule.trim_end_matches(')').split_once('~').map(|(_, pattern)| pattern);
-            pattern.is_some_and(|pattern| pattern.contains('*') && pattern.chars().all(|c| matches!(c, '*' | '?')))
+            pattern.is_some_and(|pattern| {
+                pattern.contains('*') && pattern.chars().all(|c| matches!(c, '*' | '?'))
+            })
         };
         let rights = self.list_rights(&[role.to_owned()].into()).await?;
         Ok(rights.into_values().flatten().find(|right| right.split(' ').any(is_every_key)))
@@ -343,7 +346,7 @@ impl TemporaryUsers for RedisProvider {
     async fn install_user(&self, temporary: &TemporaryUser) -> Result<String, Fault> {
         let name = check_temporary_name(&temporary.login.principal)?;
         let role = &temporary.role;
-        let (roles, source) = match &temporary.may {
+        let (roles, source) = match &temporary.permissions {
             Some(permissions) => {
                 fail_if_blocking(&permissions::validate(permissions))?;
                 (&[][..], "may")

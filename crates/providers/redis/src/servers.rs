@@ -37,7 +37,9 @@ impl RedisServer {
     /// Whether both are the same server under different addresses.
     fn is_same_server(&self, other: &Self) -> bool {
         match (&self.session, &other.session) {
-            (Ok(session), Ok(other_session)) => !session.info.run_id.is_empty() && session.info.run_id == other_session.info.run_id,
+            (Ok(session), Ok(other_session)) => {
+                !session.info.run_id.is_empty() && session.info.run_id == other_session.info.run_id
+            }
             _ => false,
         }
     }
@@ -93,7 +95,9 @@ impl RedisConnector {
         let mut sentinels = self.sentinels();
         while !next.is_empty() {
             let mut reported = Vec::new();
-            for (server, others) in join_all(next.into_iter().map(|candidate| self.connect_to(candidate, admin))).await {
+            for (server, others) in
+                join_all(next.into_iter().map(|candidate| self.connect_to(candidate, admin))).await
+            {
                 reported.extend(others);
                 match servers.iter_mut().find(|known| known.is_same_server(&server)) {
                     Some(same) => {
@@ -134,7 +138,8 @@ impl RedisConnector {
         for sentinel in sentinels {
             match self.list_monitored_servers(sentinel).await {
                 Ok(mut groups) => {
-                    let is_found = |candidate: &ReportedServer| servers.iter().any(|server| server.matches(candidate));
+                    let is_found =
+                        |candidate: &ReportedServer| servers.iter().any(|server| server.matches(candidate));
                     let is_only_group = groups.len() == 1;
                     groups.retain(|group| is_only_group || group.iter().any(is_found));
                     return groups.into_iter().flatten().collect();
@@ -170,17 +175,7 @@ impl RedisConnector {
             Err(fault) => (Err(fault.with_context(&endpoint.to_string())), Vec::new()),
         };
         let id = session.as_ref().ok().and_then(|session| session.info.id.clone()).or(id);
-        (
-            RedisServer {
-                endpoint,
-                id,
-                is_required,
-                is_down,
-                is_reported: false,
-                session,
-            },
-            others,
-        )
+        (RedisServer { endpoint, id, is_required, is_down, is_reported: false, session }, others)
     }
 
     /// A loopback target never sends a password unencrypted to another host, whatever address a server reports.
@@ -214,7 +209,7 @@ impl RedisConnector {
                 let message = format!("`{}` logs in there, and cannot be changed: {fault}", login.principal);
                 Probe::Unknown(Fault { message, ..fault.clone() })
             }
-            (Probe::Unknown(_), Err(fault)) if !server.is_down => Probe::Unasked(fault.message.clone()),
+            (Probe::Unknown(_), Err(fault)) if !server.is_down => Probe::Untestable(fault.message.clone()),
             (probe, _) => probe,
         }
     }

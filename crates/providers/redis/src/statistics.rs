@@ -41,7 +41,10 @@ pub async fn measure_usage(servers: &[RedisServer], admin: &str, name: &str) -> 
         return ObservedUsage::unmeasured(coverage_gaps.join("; "));
     }
     let [reads, writes] = [AccessAction::Read, AccessAction::Write].map(|action| {
-        let calls = per_server.iter().flat_map(|counters| &counters.calls).filter(|(call_action, _)| *call_action == action);
+        let calls = per_server
+            .iter()
+            .flat_map(|counters| &counters.calls)
+            .filter(|(call_action, _)| *call_action == action);
         calls.fold(0_u64, |sum, (_, count)| sum.saturating_add(*count))
     });
     let shared_counters_gap = format!(
@@ -88,7 +91,9 @@ fn parse_refusal(entry: &BTreeMap<String, Value>, name: &str) -> Option<(AccessR
     };
     let object = text("object").filter(|_| text("username").as_deref() == Some(name))?;
     let object = match text("reason")?.as_str() {
-        "command" if !DRIVER_SETUP_COMMANDS.split(' ').any(|command| command == object) => format!("command {object}"),
+        "command" if !DRIVER_SETUP_COMMANDS.split(' ').any(|command| command == object) => {
+            format!("command {object}")
+        }
         reason @ ("key" | "channel") if !object.starts_with(DRIVER_NAME_PREFIX) => {
             format!("{reason} {}", key_prefix_pattern(&object))
         }

@@ -36,12 +36,8 @@ pub fn parse_info(text: &str) -> (ServerInfo, Vec<ReportedServer>) {
         is_replica: field_equals("role", "slave"),
         has_config_file: info_field(text, "config_file").is_some_and(|path| !path.is_empty()),
     };
-    let without_id = |endpoint, is_required, is_down| ReportedServer {
-        endpoint,
-        id: None,
-        is_required,
-        is_down,
-    };
+    let without_id =
+        |endpoint, is_required, is_down| ReportedServer { endpoint, id: None, is_required, is_down };
     let primary = info_field(text, "master_host").zip(info_field(text, "master_port"));
     let primary = primary.and_then(|(host, port)| parse_endpoint(host, port));
     let mut others: Vec<_> = primary
@@ -173,8 +169,14 @@ f6 ::1:7@8 master - 0 0 2 connected";
         let (own, others) = parse_cluster_nodes(nodes, false);
         assert_eq!(own.as_deref(), Some("a1"));
         assert_eq!(names(&others), ["10.0.0.2:6379", "10.0.0.3:6379", "10.0.0.4:6379", "[::1]:7"]);
-        assert_eq!(others.iter().map(|server| server.is_required).collect::<Vec<_>>(), [true, true, false, false]);
-        assert_eq!(others.iter().map(|server| server.is_down).collect::<Vec<_>>(), [false, true, false, false]);
+        assert_eq!(
+            others.iter().map(|server| server.is_required).collect::<Vec<_>>(),
+            [true, true, false, false]
+        );
+        assert_eq!(
+            others.iter().map(|server| server.is_down).collect::<Vec<_>>(),
+            [false, true, false, false]
+        );
         assert_eq!(names(&parse_cluster_nodes(nodes, true).1)[..2], ["cache-2:6379", "10.0.0.3:6379"]);
     }
 }

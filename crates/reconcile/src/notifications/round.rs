@@ -49,15 +49,16 @@ impl<'a> DeliveryRound<'a> {
         now: Time,
     ) -> Self {
         let kind = notify::find_notifier_kind(&notification.kind).ok();
-        let is_reported =
-            |key: &String| kind.is_some_and(|notifier| notifier.reports_resolved()) && notification.told.contains_key(key);
+        let is_reported = |key: &String| {
+            kind.is_some_and(|notifier| notifier.reports_resolved()) && notification.sent.contains_key(key)
+        };
         let (resolved, cleared_keys): (Vec<_>, Vec<_>) = changes.cleared.into_iter().partition(is_reported);
         let mut parts: Vec<MessagePart> =
             resolved.into_iter().take(MAX_RESOLVED).map(MessagePart::Resolved).collect();
         NotificationMessage::sort(&mut changes.to_send);
         parts.extend((!changes.to_send.is_empty()).then_some(MessagePart::Findings(changes.to_send)));
         let record = RecordNotificationDelivery {
-            over: cleared_keys,
+            cleared: cleared_keys,
             counted: changes.counted,
             ..RecordNotificationDelivery::empty(notification.name.clone(), notification.since)
         };
@@ -86,10 +87,10 @@ impl<'a> DeliveryRound<'a> {
         let Some(part) = self.parts.pop() else { return };
         match (part, result) {
             (MessagePart::Findings(findings), Ok(())) => {
-                self.record.told.extend(findings.iter().map(Finding::key))
+                self.record.sent.extend(findings.iter().map(Finding::key))
             }
-            (MessagePart::WithoutText(finding), Ok(())) => self.record.told.push(finding.key()),
-            (MessagePart::Resolved(key), Ok(())) => self.record.over.push(key),
+            (MessagePart::WithoutText(finding), Ok(())) => self.record.sent.push(finding.key()),
+            (MessagePart::Resolved(key), Ok(())) => self.record.cleared.push(key),
             (_, Err(fault)) if fault.class != FailureClass::RejectedByTarget => {
                 self.parts.clear();
                 self.fault = Some(fault);
@@ -114,7 +115,9 @@ impl<'a> DeliveryRound<'a> {
     }
 
     fn build_message(&self, part: &MessagePart) -> NotificationMessage {
-        let new = |to_send, cleared_keys| NotificationMessage::new(self.notification, to_send, cleared_keys, &self.sender, self.now);
+        let new = |to_send, cleared_keys| {
+            NotificationMessage::new(self.notification, to_send, cleared_keys, &self.sender, self.now)
+        };
         match part {
             MessagePart::Findings(findings) => new(findings, &[]),
             MessagePart::WithoutText(finding) => new(std::slice::from_ref(finding), &[]).without_details(),
@@ -165,10 +168,11 @@ mod tests {
     #[test]
     fn a_rejected_text_is_omitted_and_the_others_arrive_in_full() {
         for kind in ["slack", "pagerduty", "webhook"] {
-            let service_result =
-                |message: &NotificationMessage| reject_if(message.notes.iter().any(|note| note.text == "text 3"));
+            let service_result = |message: &NotificationMessage| {
+                reject_if(message.notes.iter().any(|note| note.text == "text 3"))
+            };
             let (record, delivered) = run(&notification_of_kind(kind), new_findings(9), service_result);
-            assert_eq!((record.told.len(), record.failure), (9, None), "{kind}");
+            assert_eq!((record.sent.len(), record.failure), (9, None), "{kind}");
             let texts: Vec<&str> =
                 delivered.iter().flat_map(|message| &message.notes).map(|note| note.text.as_str()).collect();
             assert_eq!(texts[3], "grant-waiting of grant/3; the details were refused");
@@ -178,16 +182,20 @@ mod tests {
 
     #[test]
     fn permanently_rejected_findings_do_not_starve_the_others() {
-        let service_result =
-            |message: &NotificationMessage| reject_if(message.notes.iter().any(|note| note.object != "grant/29"));
+        let service_result = |message: &NotificationMessage| {
+            reject_if(message.notes.iter().any(|note| note.object != "grant/29"))
+        };
         for kind in ["slack", "pagerduty"] {
             let is_delivered = (0..30).any(|attempts| {
                 let failure =
-                    DeliveryFailure { attempts, at: Time(0), why: String::new(), not_before: Time(0) };
-                let (record, _) =
-                    run(&Notification { failure: Some(failure), ..notification_of_kind(kind) }, new_findings(30), service_result);
+                    DeliveryFailure { attempts, at: Time(0), error: String::new(), not_before: Time(0) };
+                let (record, _) = run(
+                    &Notification { failure: Some(failure), ..notification_of_kind(kind) },
+                    new_findings(30),
+                    service_result,
+                );
                 assert!(record.failure.is_some_and(|(_, wait)| wait <= MAX_REJECTED_DELAY));
-                record.told == ["grant-waiting grant/29"]
+                record.sent == ["grant-waiting grant/29"]
             });
             assert!(is_delivered, "{kind}");
         }
@@ -200,20 +208,21 @@ mod tests {
             _ => Ok(()),
         };
         let (record, delivered) = run(&notification_of_kind("pagerduty"), new_findings(9), fails);
-        assert_eq!((record.told.len(), delivered.len()), (2, 2));
+        assert_eq!((record.sent.len(), delivered.len()), (2, 2));
         assert_eq!(record.failure.unwrap().0, "unreachable");
     }
 
     #[test]
     fn a_pager_gets_urgent_findings_first_and_resolutions_only_for_those_it_received() {
         let mut notification = notification_of_kind("pagerduty");
-        notification.told.insert("sent".into(), Time(0));
-        let mut changes = FindingChanges { cleared: vec!["sent".into(), "counted".into()], ..new_findings(40) };
+        notification.sent.insert("sent".into(), Time(0));
+        let mut changes =
+            FindingChanges { cleared: vec!["sent".into(), "counted".into()], ..new_findings(40) };
         changes.to_send[39].kind = Event::LoginRefused;
         let (record, delivered) = run(&notification, changes, |_| Ok(()));
-        assert_eq!((record.told.len(), record.told[0].as_str()), (MAX_MESSAGES, "login-refused grant/39"));
+        assert_eq!((record.sent.len(), record.sent[0].as_str()), (MAX_MESSAGES, "login-refused grant/39"));
         assert_eq!(delivered.iter().flat_map(|message| &message.resolved).collect::<Vec<_>>(), ["sent"]);
-        assert_eq!(record.over, ["counted", "sent"]);
+        assert_eq!(record.cleared, ["counted", "sent"]);
     }
 
     /// Returns the record, and the messages that `service` has accepted.
@@ -260,8 +269,8 @@ mod tests {
             access: None,
             repeat_every: None,
             since: Time(0),
-            told: [].into(),
-            last_told: None,
+            sent: [].into(),
+            last_sent: None,
             failure: None,
             recurrences: [].into(),
         }

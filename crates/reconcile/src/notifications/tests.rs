@@ -48,10 +48,13 @@ impl StepExecutor for FakeNotifier {
                 return pending().await;
             }
             let sent_keys: Vec<String> = changes.to_send.iter().map(Finding::key).collect();
-            self.sent.lock().unwrap().extend(sent_keys.iter().map(|key| format!("{}: {key}", notification.name)));
+            self.sent
+                .lock()
+                .unwrap()
+                .extend(sent_keys.iter().map(|key| format!("{}: {key}", notification.name)));
             RecordNotificationDelivery {
-                told: sent_keys,
-                over: changes.cleared,
+                sent: sent_keys,
+                cleared: changes.cleared,
                 ..RecordNotificationDelivery::empty(notification.name.clone(), notification.since)
             }
         })
@@ -110,7 +113,7 @@ async fn lead_until(cluster: &Arc<FakeCluster>, notifier: &Arc<FakeNotifier>, co
     let shutdown = CancellationToken::new();
     let running = tokio::spawn(run(context(cluster, notifier), shutdown.clone()));
     let mut changes = cluster.watch();
-    let sent_count = || cluster.local().notifications().get(&"ops".parse().unwrap()).unwrap().told.len();
+    let sent_count = || cluster.local().notifications().get(&"ops".parse().unwrap()).unwrap().sent.len();
     while sent_count() < count {
         changes.changed().await.unwrap();
     }
@@ -127,7 +130,7 @@ async fn each_finding_is_sent_once_across_leaders_and_a_dead_server_blocks_no_ot
     let sent_messages = notifier.sent.lock().unwrap().clone();
     assert_eq!(sent_messages, ["ops: grant-waiting grant/bg-1", "ops: grant-waiting grant/bg-2"]);
     let dead = cluster.local().notifications().get(&"dead".parse().unwrap()).unwrap().clone();
-    assert!(dead.told.is_empty(), "undelivered findings are not recorded");
+    assert!(dead.sent.is_empty(), "undelivered findings are not recorded");
 }
 
 #[test]

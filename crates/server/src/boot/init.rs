@@ -39,8 +39,7 @@ const PLAINTEXT_SETTING: &str = "# Plain text, allowed on loopback only: remove 
 #[derive(Clone, Debug)]
 pub struct InitPlan {
     /// Created if it does not exist.
-    #[deprecated(note = "folder=>dir")]
-    pub folder: PathBuf,
+    pub dir: PathBuf,
     /// Node 1 first.
     pub nodes: Vec<NodeAddresses>,
 }
@@ -58,7 +57,10 @@ impl NodeAddresses {
         let loopback_address = |port: u16| SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), port);
         (0..count)
             .map(|n| first_port.saturating_add(n.saturating_mul(2)))
-            .map(|port| Self { client: loopback_address(port), peer: loopback_address(port.saturating_add(1)) })
+            .map(|port| Self {
+                client: loopback_address(port),
+                peer: loopback_address(port.saturating_add(1)),
+            })
             .collect()
     }
 }
@@ -75,12 +77,12 @@ pub enum InitError {
 
 /// Creates the files of a cluster and returns their paths. Files created before an error are left in place.
 pub fn init(plan: &InitPlan) -> Result<Vec<PathBuf>, InitError> {
-    let dir = &plan.folder;
+    let dir = &plan.dir;
     create_for_owner(dir, |error| file_error(dir)(error), || create_cluster_files(plan))
 }
 
 fn create_cluster_files(plan: &InitPlan) -> Result<Vec<PathBuf>, InitError> {
-    let dir = &plan.folder;
+    let dir = &plan.dir;
     let (_, mut created) = create_secrets(dir)?;
     for number in 1..=plan.nodes.len() {
         let path = dir.join(format!("node-{number}.toml"));
@@ -190,8 +192,7 @@ fn write_private_file(path: &Path, text: &str) -> Result<(), InitError> {
 #[derive(Clone, Debug)]
 pub struct JoinedNodeLayout {
     /// The directory of the configuration file.
-    #[deprecated(note = "folder=>dir")]
-    pub folder: PathBuf,
+    pub dir: PathBuf,
     /// The data directory. A relative path is resolved against `dir`.
     pub data: String,
     pub root_key_file: PathBuf,
@@ -218,7 +219,7 @@ pub fn write_configuration(layout: &JoinedNodeLayout, assignment: &NodeAssignmen
     ]
     .into_iter()
     .collect();
-    let path = layout.folder.join(format!("{}.toml", assignment.node));
+    let path = layout.dir.join(format!("{}.toml", assignment.node));
     let text = format!(
         "# {}, admitted by the cluster. See `revolve help configuration` for every setting.\n{table}",
         assignment.node
@@ -237,7 +238,7 @@ mod tests {
     use super::*;
 
     fn plan(dir: &Path) -> InitPlan {
-        InitPlan { folder: dir.join("cluster"), nodes: NodeAddresses::loopback(3, 7_800) }
+        InitPlan { dir: dir.join("cluster"), nodes: NodeAddresses::loopback(3, 7_800) }
     }
 
     #[test]
@@ -291,7 +292,7 @@ mod tests {
     fn the_configuration_of_a_joined_node_loads_and_is_never_overwritten() {
         let dir = tempfile::tempdir().unwrap();
         let layout = JoinedNodeLayout {
-            folder: dir.path().to_owned(),
+            dir: dir.path().to_owned(),
             data: "data".into(),
             root_key_file: "/etc/revolve/root.key".into(),
             client: "127.0.0.1:7800".parse().unwrap(),

@@ -120,7 +120,11 @@ fn reload_root_keys(node: &NodeContext, files: &mut RootKeyFiles, state: &State)
 /// Reports the root keys that this node holds, unless the cluster already has that information.
 async fn announce_root_keys(node: &NodeContext, state: &State) {
     let (id, held) = (node.node, node.keys.root_key_ids());
-    let announced = state.root_keys().values().filter(|root_key| root_key.holders.contains(&id)).map(|root_key| root_key.id);
+    let announced = state
+        .root_keys()
+        .values()
+        .filter(|root_key| root_key.holders.contains(&id))
+        .map(|root_key| root_key.id);
     if state.active_data_key().is_none()
         || announced.collect::<BTreeSet<_>>() == held
         || !can_announce(node, state)

@@ -149,7 +149,9 @@ impl FeedLine {
                 })
             }
             Self::Snapshot { revision, versions } => {
-                let listed = versions.into_iter().map(|entry| ((entry.credential.0, entry.version), entry.state.into()));
+                let listed = versions
+                    .into_iter()
+                    .map(|entry| ((entry.credential.0, entry.version), entry.state.into()));
                 record.add_snapshot(revision, listed.collect::<RecordedSnapshot>())
             }
             Self::Heartbeat { revision } => record.raise_revision(revision),

@@ -70,7 +70,9 @@ pub enum RestoreError {
     Io(#[from] io::Error),
     #[error(transparent)]
     Ledger(#[from] LedgerChainError),
-    #[error("no ledger was found that continues from entry {head}, the last one in the backup{searched_paths}")]
+    #[error(
+        "no ledger was found that continues from entry {head}, the last one in the backup{searched_paths}"
+    )]
     NoLedger {
         /// The last ledger entry in the backup.
         head: u64,
@@ -169,7 +171,11 @@ fn check_loss(
 ) -> Result<RestoreParams, RestoreError> {
     let complete_up_to = consumer_records.complete_up_to(last_known);
     let problem = if complete_up_to < consumer_records.revision() {
-        Some(RestoreError::MissingEvents { found: last_known, seen: consumer_records.revision(), missing: complete_up_to + 1 })
+        Some(RestoreError::MissingEvents {
+            found: last_known,
+            seen: consumer_records.revision(),
+            missing: complete_up_to + 1,
+        })
     } else if complete_up_to < plan.seen_revision {
         Some(RestoreError::LedgerTooOld { found: complete_up_to, seen: plan.seen_revision })
     } else {
@@ -294,7 +300,7 @@ fn last_continuing_entry(path: &Path, head: LedgerHead) -> Result<Option<LedgerH
 fn last_revision(newest: &LedgerSource, head: LedgerHead) -> Result<u64, RestoreError> {
     let mut revision = 0;
     for entry in newest.entries_after(head)? {
-        match entry?.statement()?.what {
+        match entry?.statement()?.fact {
             LedgerFact::Event(event) => revision = event.revision,
             LedgerFact::Restored { next_revision, .. } => revision = next_revision.saturating_sub(1),
             LedgerFact::Version(_)

@@ -70,7 +70,7 @@ impl<'a> ConsumerRecordSet<'a> {
         }
         let Some(newest) = newest else { return Ok(()) };
         for entry in newest.entries_after(LedgerHead::default())? {
-            if let LedgerFact::Event(event) = entry?.statement()?.what {
+            if let LedgerFact::Event(event) = entry?.statement()?.fact {
                 self.check_event(&event, || quote_path(&newest.path))?;
             }
         }

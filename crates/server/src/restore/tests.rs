@@ -210,7 +210,11 @@ async fn events_that_a_consumer_saw_after_the_ledgers_end_are_applied() {
     fixture.revoke("c-2");
     fixture.revoke("c-3");
     let ledger_only = fixture.restore(&ledger, &[], None).unwrap();
-    assert_eq!((ledger_only.revision, ledger_only.summary.from_consumers), (1, 0), "no record shows later events");
+    assert_eq!(
+        (ledger_only.revision, ledger_only.summary.from_consumers),
+        (1, 0),
+        "no record shows later events"
+    );
 
     let record = fixture.record("edge.jsonl", &[2, 3], unchanged);
     let report = fixture.restore(&ledger, &[record], None).unwrap();
@@ -242,7 +246,8 @@ async fn a_missing_revision_requires_accepting_the_loss() {
     // A heartbeat shows that there were more events, but no record has them.
     let heartbeat = fixture.path("beat");
     fs::write(&heartbeat, "{\"type\":\"heartbeat\",\"revision\":2}\n").unwrap();
-    let error = fixture.restore(&ledger, &[ConsumerRecord { consumer: None, path: heartbeat }], None).unwrap_err();
+    let error =
+        fixture.restore(&ledger, &[ConsumerRecord { consumer: None, path: heartbeat }], None).unwrap_err();
     assert!(matches!(error, RestoreError::MissingEvents { found: 1, seen: 2, missing: 2 }), "{error}");
 }
 
@@ -253,7 +258,10 @@ async fn a_consumer_record_does_not_replace_the_ledger() {
     let error = fixture.restore(&[], std::slice::from_ref(&record), None).unwrap_err();
     assert!(matches!(error, RestoreError::NoLedger { .. }), "{error}");
     let report = fixture.restore(&[], &[record], Some("the disks are gone")).unwrap();
-    assert!(report.loss_accepted && report.summary.from_consumers == 1 && report.revision > 1_000_000, "{report:?}");
+    assert!(
+        report.loss_accepted && report.summary.from_consumers == 1 && report.revision > 1_000_000,
+        "{report:?}"
+    );
 }
 
 #[tokio::test]
@@ -304,7 +312,9 @@ async fn a_rebuilt_chain_lacks_the_signature_of_the_cluster() {
         let lines = entries.iter().map(|entry| json!(ledger_file::LedgerLine::from(wire(entry))).to_string());
         lines.collect::<Vec<_>>().join("\r\n")
     };
-    let check = |text: &str| ledger_file::check_signed(text.as_bytes(), &cluster_signer.public_key().parse().unwrap());
+    let check = |text: &str| {
+        ledger_file::check_signed(text.as_bytes(), &cluster_signer.public_key().parse().unwrap())
+    };
     let good = export(&|hash| cluster_signer.sign(hash));
     check(&good).unwrap();
     for (text, expected) in [

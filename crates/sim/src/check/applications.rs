@@ -21,8 +21,7 @@ use crate::{
 };
 
 /// The login that the required consumer uses for a credential with two users.
-#[deprecated(note = "HeldLogin=>ConsumerLogin")]
-pub(super) struct HeldLogin {
+pub(super) struct ConsumerLogin {
     version: u32,
     user: String,
     secret: Secret,
@@ -36,12 +35,13 @@ pub(super) fn switch_to_current(history: &mut CheckerHistory, credential: &Crede
         .filter(|row| matches!(row.strategy, Strategy::AlternatingUsers { .. }))
         .and_then(|row| state.versions().get(&(credential.clone(), row.current?)))
         .filter(|version| version.state == VersionState::Active);
-    let Some((version, (user, secret))) = version.and_then(|version| Some((version.number, login(version)?))) else {
+    let Some((version, (user, secret))) = version.and_then(|version| Some((version.number, login(version)?)))
+    else {
         return;
     };
     if history
-        .held
-        .insert(credential.clone(), HeldLogin { version, user, secret })
+        .consumer_logins
+        .insert(credential.clone(), ConsumerLogin { version, user, secret })
         .is_some_and(|previous| previous.version != version)
     {
         history.count_situation("consumer-switches-user");
@@ -49,13 +49,19 @@ pub(super) fn switch_to_current(history: &mut CheckerHistory, credential: &Crede
 }
 
 /// Forgets the consumer's logins that a revocation, a waiver or the overlap policy is allowed to break.
-#[deprecated(note = "excuse=>forget_abandoned_logins")]
-pub(super) fn excuse(history: &mut CheckerHistory, before: &State, after: &State, command: &Command) {
-    history.held.retain(|credential, consumer_login| {
+pub(super) fn forget_abandoned_logins(
+    history: &mut CheckerHistory,
+    before: &State,
+    after: &State,
+    command: &Command,
+) {
+    history.consumer_logins.retain(|credential, consumer_login| {
         let version = after.versions().get(&(credential.clone(), consumer_login.version));
-        let is_revoked =
-            matches!(command, Command::CreateRevocation(_)) && version.is_none_or(|version| !version.state.is_live());
-        !is_revoked && !is_waived(after, command, credential) && !was_overlap_cut_short(before, after, credential)
+        let is_revoked = matches!(command, Command::CreateRevocation(_))
+            && version.is_none_or(|version| !version.state.is_live());
+        !is_revoked
+            && !is_waived(after, command, credential)
+            && !was_overlap_cut_short(before, after, credential)
     });
 }
 
@@ -65,7 +71,8 @@ pub(super) fn check_target(
     contents: &TargetContents,
 ) -> InvariantResult {
     let keeps_working = |user: &str, secret| {
-        let is_severed = matches!(request, TargetRequest::Sever { user: severed_user, .. } if severed_user == user);
+        let is_severed =
+            matches!(request, TargetRequest::Sever { user: severed_user, .. } if severed_user == user);
         contents.accepts(user, secret) && !is_severed
     };
     ensure(keeps_working(ADMIN, ADMIN_SECRET), Invariant::AdminStaysEnabled, || {
@@ -83,15 +90,20 @@ pub(super) fn check_target(
             },
         )?;
     }
-    for (credential, consumer_login) in &history.held {
+    for (credential, consumer_login) in &history.consumer_logins {
         // Before level 4, an abort ends the new version without waiting for its users.
-        let is_excused = state.level() < Level::FOURTH && is_rolled_back(state, credential, consumer_login.version);
-        ensure(keeps_working(&consumer_login.user, consumer_login.secret) || is_excused, Invariant::ConsumersKeepLogins, || {
-            format!(
-                "the consumer uses version {} of `{credential}`, and is locked out by {request:?}",
-                consumer_login.version
-            )
-        })?;
+        let is_excused =
+            state.level() < Level::FOURTH && is_rolled_back(state, credential, consumer_login.version);
+        ensure(
+            keeps_working(&consumer_login.user, consumer_login.secret) || is_excused,
+            Invariant::ConsumersKeepLogins,
+            || {
+                format!(
+                    "the consumer uses version {} of `{credential}`, and is locked out by {request:?}",
+                    consumer_login.version
+                )
+            },
+        )?;
     }
     if let TargetRequest::Restore { credential, .. } = request {
         count_rollback(history, credential, contents);
@@ -132,7 +144,7 @@ fn is_rolled_back(state: &State, credential: &CredentialName, version: u32) -> b
     state.rotations().values().any(|rotation| {
         rotation.credential == *credential
             && rotation.to == Some(version)
-            && rotation.passed.contains(RotationStage::Rollback)
+            && rotation.completed_stages.contains(RotationStage::Rollback)
     })
 }
 

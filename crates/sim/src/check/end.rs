@@ -34,10 +34,12 @@ fn check_final_target(state: &State, contents: &TargetContents) -> InvariantResu
             format!("the active version of `{user}` does not log in")
         })?;
     }
-    let accepted_logins = contents.users.iter().flat_map(|(user, secrets)| secrets.iter().map(move |s| (user, *s)));
+    let accepted_logins =
+        contents.users.iter().flat_map(|(user, secrets)| secrets.iter().map(move |s| (user, *s)));
     for (user, secret) in accepted_logins {
         let is_unmanaged = user == ADMIN || contents.unadopted.get(user) == Some(&secret);
-        let is_expected = is_unmanaged || expected_logins.iter().any(|(name, value)| name == user && *value == secret);
+        let is_expected =
+            is_unmanaged || expected_logins.iter().any(|(name, value)| name == user && *value == secret);
         ensure(is_expected, Invariant::TargetAgrees, || format!("`{user}` still logs in with {secret}"))?;
     }
     for credential in state.credentials().values() {

@@ -10,10 +10,12 @@ use model::{
 use super::{CheckerHistory, Invariant, InvariantResult, ensure};
 
 /// A change of the membership was committed.
-#[deprecated(note = "changed=>on_membership_committed")]
-pub(super) fn changed(history: &mut CheckerHistory, membership: &SimMembership) -> InvariantResult {
+pub(super) fn on_membership_committed(
+    history: &mut CheckerHistory,
+    membership: &SimMembership,
+) -> InvariantResult {
     for node in &membership.members {
-        ensure(!history.gone.contains(node), Invariant::RemovedStayOut, || {
+        ensure(!history.departed_nodes.contains(node), Invariant::RemovedStayOut, || {
             format!("{node} was removed but is a member again")
         })?;
     }
@@ -22,14 +24,13 @@ pub(super) fn changed(history: &mut CheckerHistory, membership: &SimMembership) 
     }
     let departed = history.membership.members.difference(&membership.members);
     let removed = departed.filter(|node| history.reference.removal_of(**node).is_some());
-    history.gone.extend(removed.copied().collect::<Vec<_>>());
+    history.departed_nodes.extend(removed.copied().collect::<Vec<_>>());
     history.membership = membership.clone();
     Ok(())
 }
 
 /// A command was applied.
-#[deprecated(note = "decided=>on_command_applied")]
-pub(super) fn decided(
+pub(super) fn on_command_applied(
     history: &mut CheckerHistory,
     command: &Command,
     outcome: &CommandOutcome,
@@ -38,20 +39,24 @@ pub(super) fn decided(
         return Ok(());
     };
     let storage = *history.admitted.entry(*node).or_insert(admit.storage);
-    let is_new = storage == admit.storage && !history.founders.contains(node) && !history.gone.contains(node);
-    ensure(is_new, Invariant::NumbersNeverReused, || format!("the id of {node} was already assigned to another node"))
+    let is_new = storage == admit.storage
+        && !history.founders.contains(node)
+        && !history.departed_nodes.contains(node);
+    ensure(is_new, Invariant::NumbersNeverReused, || {
+        format!("the id of {node} was already assigned to another node")
+    })
 }
 
 /// Checks that the first leader seen in a term was elected by a majority of the current members. Votes count once they
 /// are on disk, whether or not they arrive.
-#[deprecated(note = "elected=>check_election")]
-pub(super) fn elected(history: &CheckerHistory, leader: NodeId, term: u64) -> InvariantResult {
-    ensure(!history.gone.contains(&leader), Invariant::RemovedStayOut, || {
+pub(super) fn check_election(history: &CheckerHistory, leader: NodeId, term: u64) -> InvariantResult {
+    ensure(!history.departed_nodes.contains(&leader), Invariant::RemovedStayOut, || {
         format!("{leader} was removed but is the leader in term {term}")
     })?;
     let votes = history.votes.get(&term);
     let voted_for_leader = |voter: &NodeId| {
-        *voter == leader || votes.and_then(|votes| votes.get(voter)).is_some_and(|candidate| *candidate == leader)
+        *voter == leader
+            || votes.and_then(|votes| votes.get(voter)).is_some_and(|candidate| *candidate == leader)
     };
     let configurations = &history.membership.voters;
     let has_majority = configurations
@@ -92,33 +97,46 @@ mod tests {
     #[test]
     fn a_removed_node_cannot_lead_and_its_vote_does_not_count() {
         let mut history = CheckerHistory::default();
-        changed(&mut history, &membership(&[&[1, 2, 3, 4]])).unwrap();
+        on_membership_committed(&mut history, &membership(&[&[1, 2, 3, 4]])).unwrap();
         let command = RemoveNode { node: NodeId(4), reason: "a test".into(), highest: NodeId(4) }.into();
         let remove = StampedCommand { at: Time(1), actor: "test".into(), command };
         history.reference.apply(&remove).unwrap();
-        changed(&mut history, &membership(&[&[1, 2, 3, 4], &[1, 2, 3]])).unwrap();
-        assert!(history.gone.is_empty(), "a removed node takes part until it has left the membership");
-        changed(&mut history, &membership(&[&[1, 2, 3]])).unwrap();
+        on_membership_committed(&mut history, &membership(&[&[1, 2, 3, 4], &[1, 2, 3]])).unwrap();
+        assert!(
+            history.departed_nodes.is_empty(),
+            "a removed node takes part until it has left the membership"
+        );
+        on_membership_committed(&mut history, &membership(&[&[1, 2, 3]])).unwrap();
 
         let vote = |voters: &[u64]| ids(voters).map(|voter| (voter, NodeId(1))).collect();
         history.votes = BTreeMap::from([(7, vote(&[1, 4])), (8, vote(&[2, 4]))]);
-        assert_eq!(violated_invariant(elected(&history, NodeId(1), 7)), Some(Invariant::MajorityChooses));
-        assert_eq!(violated_invariant(elected(&history, NodeId(1), 8)), None);
-        assert_eq!(violated_invariant(elected(&history, NodeId(4), 9)), Some(Invariant::RemovedStayOut));
-        let readmitted = changed(&mut history, &membership(&[&[1, 2, 3, 4]]));
+        assert_eq!(
+            violated_invariant(check_election(&history, NodeId(1), 7)),
+            Some(Invariant::MajorityChooses)
+        );
+        assert_eq!(violated_invariant(check_election(&history, NodeId(1), 8)), None);
+        assert_eq!(
+            violated_invariant(check_election(&history, NodeId(4), 9)),
+            Some(Invariant::RemovedStayOut)
+        );
+        let readmitted = on_membership_committed(&mut history, &membership(&[&[1, 2, 3, 4]]));
         assert_eq!(violated_invariant(readmitted), Some(Invariant::RemovedStayOut));
     }
 
     #[test]
     fn a_node_id_is_assigned_only_once() {
         let mut history = CheckerHistory::default();
-        changed(&mut history, &membership(&[&[1, 2, 3]])).unwrap();
+        on_membership_committed(&mut history, &membership(&[&[1, 2, 3]])).unwrap();
         let mut admit = |number, storage| {
             let peer_address = "n:1".into();
             let highest = NodeId(3);
             let command =
                 AdmitNode { invitation: None, storage: [storage; 16], peer_address, learner: false, highest };
-            violated_invariant(decided(&mut history, &command.into(), &Ok(CommandEffect::Admitted(NodeId(number)))))
+            violated_invariant(on_command_applied(
+                &mut history,
+                &command.into(),
+                &Ok(CommandEffect::Admitted(NodeId(number))),
+            ))
         };
         assert_eq!((admit(4, 1), admit(4, 1)), (None, None), "a repeated admission gets the same id");
         assert_eq!(admit(4, 2), Some(Invariant::NumbersNeverReused));

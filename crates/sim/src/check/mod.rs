@@ -65,11 +65,9 @@ struct NodeObservation {
 struct CheckerHistory {
     reference: State,
     /// The index of the next entry the reference applies.
-    #[deprecated(note = "next=>next_index")]
-    next: u64,
+    next_index: u64,
     /// Term and digest after each entry.
-    #[deprecated(note = "passed=>applied_entries")]
-    passed: BTreeMap<u64, (u64, StateDigest)>,
+    applied_entries: BTreeMap<u64, (u64, StateDigest)>,
     nodes: BTreeMap<NodeId, NodeObservation>,
     leaders: BTreeMap<u64, NodeId>,
     /// The votes cast, by term.
@@ -81,33 +79,24 @@ struct CheckerHistory {
     /// The nodes that were there before any was admitted.
     founders: BTreeSet<NodeId>,
     /// The number of voter changes that were started, and the leader that started the last one.
-    #[deprecated(note = "changes=>voter_changes")]
-    changes: u64,
-    #[deprecated(note = "changing=>voter_change_leader")]
-    changing: Option<NodeId>,
+    voter_changes: u64,
+    voter_change_leader: Option<NodeId>,
     /// Removed nodes that have left the membership.
-    #[deprecated(note = "gone=>departed_nodes")]
-    gone: BTreeSet<NodeId>,
+    departed_nodes: BTreeSet<NodeId>,
     /// Every entry seen in any log, by index and term: the payload's checksum and the previous entry's term.
     entries: BTreeMap<(u64, u64), (u64, Option<u64>)>,
     /// Intents by fence.
-    #[deprecated(note = "begun=>intents")]
-    begun: BTreeMap<u64, (Job, Step)>,
+    intents: BTreeMap<u64, (Job, Step)>,
     /// Rotations started for a due instant.
-    #[deprecated(note = "fired=>fired_schedules")]
-    fired: BTreeSet<(ScheduleName, Time)>,
+    fired_schedules: BTreeSet<(ScheduleName, Time)>,
     /// The logins of versions that were proven refused.
-    #[deprecated(note = "destroyed=>destroyed_logins")]
-    destroyed: BTreeSet<(String, Secret)>,
+    destroyed_logins: BTreeSet<(String, Secret)>,
     /// The logins that the required consumer uses.
-    #[deprecated(note = "held=>consumer_logins")]
-    held: BTreeMap<CredentialName, applications::HeldLogin>,
+    consumer_logins: BTreeMap<CredentialName, applications::ConsumerLogin>,
     /// The audit log position of each client write, by its unique actor, and whether it was refused.
-    #[deprecated(note = "written=>committed_writes")]
-    written: BTreeMap<String, (u64, bool)>,
+    committed_writes: BTreeMap<String, (u64, bool)>,
     /// The audit log position of the last acknowledged write.
-    #[deprecated(note = "acknowledged=>last_acknowledged_sequence")]
-    acknowledged: u64,
+    last_acknowledged_sequence: u64,
     acks: Vec<(String, u64)>,
     /// Writes that were reported as not proposed.
     unproposed: BTreeSet<String>,
@@ -172,7 +161,7 @@ impl Checker {
 
     /// Whether a node was removed and has left the membership.
     pub(crate) fn is_gone(&self, node: NodeId) -> bool {
-        lock(&self.0.history).gone.contains(&node)
+        lock(&self.0.history).departed_nodes.contains(&node)
     }
 
     /// Records a violation. Only the first one is kept.
@@ -181,22 +170,19 @@ impl Checker {
     }
 
     /// A node restarts, and may have lost what it had applied.
-    #[deprecated(note = "started=>on_node_started")]
-    pub(crate) fn started(&self, node: NodeId) {
+    pub(crate) fn on_node_started(&self, node: NodeId) {
         lock(&self.0.history).nodes.entry(node).or_default().applied = None;
     }
 
     /// A node has lost its disk, and with it its term.
-    #[deprecated(note = "wiped=>on_disk_wiped")]
-    pub(crate) fn wiped(&self, node: NodeId) {
+    pub(crate) fn on_disk_wiped(&self, node: NodeId) {
         lock(&self.0.history).nodes.remove(&node);
     }
 
     /// Starts from a restored state, which replaces all entries up to `index`.
-    #[deprecated(note = "begins_with=>start_from_restored_state")]
-    pub(crate) fn begins_with(&self, state: State, index: u64) {
+    pub(crate) fn start_from_restored_state(&self, state: State, index: u64) {
         let mut history = lock(&self.0.history);
-        (history.reference, history.next) = (state, index + 1);
+        (history.reference, history.next_index) = (state, index + 1);
     }
 
     /// The membership that was committed last.
@@ -205,10 +191,9 @@ impl Checker {
     }
 
     /// Records that a client's write was acknowledged. `actor` is unique to that write.
-    #[deprecated(note = "acknowledged=>on_write_acknowledged")]
-    pub(crate) fn acknowledged(&self, actor: &str, outcome: &CommandOutcome) {
+    pub(crate) fn on_write_acknowledged(&self, actor: &str, outcome: &CommandOutcome) {
         self.0.run_check(|history| {
-            let Some(&(sequence, was_refused)) = history.written.get(actor) else {
+            let Some(&(sequence, was_refused)) = history.committed_writes.get(actor) else {
                 return violated(
                     Invariant::AcknowledgedSurvive,
                     format!("{actor} was acknowledged but never committed"),
@@ -217,7 +202,7 @@ impl Checker {
             ensure(was_refused == outcome.is_err(), Invariant::AcknowledgedSurvive, || {
                 format!("{actor} received {outcome:?}, which differs from the committed outcome")
             })?;
-            history.acknowledged = history.acknowledged.max(sequence);
+            history.last_acknowledged_sequence = history.last_acknowledged_sequence.max(sequence);
             history.acks.push((actor.to_owned(), sequence));
             Ok(())
         });
@@ -230,41 +215,39 @@ impl Checker {
     }
 
     /// Waits until a leader starts to change the voters, and returns that leader. Supports a single waiter.
-    #[deprecated(note = "change_begun=>wait_for_voter_change")]
-    pub(crate) async fn change_begun(&self) -> NodeId {
-        let before = lock(&self.0.history).changes;
+    pub(crate) async fn wait_for_voter_change(&self) -> NodeId {
+        let before = lock(&self.0.history).voter_changes;
         loop {
             self.0.voter_change_started.notified().await;
             let history = lock(&self.0.history);
-            if let Some(leader) = history.changing.filter(|_| history.changes > before) {
+            if let Some(leader) = history.voter_change_leader.filter(|_| history.voter_changes > before) {
                 return leader;
             }
         }
     }
 
     /// A client learned that its write was not proposed.
-    #[deprecated(note = "unproposed=>on_write_not_proposed")]
-    pub(crate) fn unproposed(&self, actor: &str) {
+    pub(crate) fn on_write_not_proposed(&self, actor: &str) {
         self.0.run_check(|history| {
             history.unproposed.insert(actor.to_owned());
-            let committed = history.written.contains_key(actor);
+            let committed = history.committed_writes.contains_key(actor);
             ensure(!committed, Invariant::RefusedStayOut, || format!("{actor} was committed"))
         });
     }
 
     /// Returns the audit log position that a read starting now must include.
-    #[deprecated(note = "freshness=>last_acknowledged_sequence")]
-    pub(crate) fn freshness(&self) -> u64 {
-        lock(&self.0.history).acknowledged
+    pub(crate) fn last_acknowledged_sequence(&self) -> u64 {
+        lock(&self.0.history).last_acknowledged_sequence
     }
 
     /// Checks that the `state` from a linearizable read includes the audit record `required_sequence`.
-    #[deprecated(note = "read=>check_read")]
-    pub(crate) fn read(&self, required_sequence: u64, state: &State) {
+    pub(crate) fn check_read(&self, required_sequence: u64, state: &State) {
         let read_sequence = state.audit_head().sequence;
         self.0.run_check(|_| {
             ensure(read_sequence >= required_sequence, Invariant::ReadsAreFresh, || {
-                format!("a read showed record {read_sequence}, but {required_sequence} was acknowledged before")
+                format!(
+                    "a read showed record {read_sequence}, but {required_sequence} was acknowledged before"
+                )
             })
         });
     }
@@ -280,8 +263,13 @@ impl Checker {
     }
 
     /// Checks a request that the target has executed, leaving it with `contents`.
-    #[deprecated(note = "effect=>check_target_request")]
-    pub(crate) fn effect(&self, job: Job, fence: u64, request: &TargetRequest, contents: &TargetContents) {
+    pub(crate) fn check_target_request(
+        &self,
+        job: Job,
+        fence: u64,
+        request: &TargetRequest,
+        contents: &TargetContents,
+    ) {
         self.0.run_check(|history| {
             target::check(history, job, fence, request, contents)?;
             applications::check_target(history, request, contents)
@@ -289,14 +277,12 @@ impl Checker {
     }
 
     /// The required consumer begins to use the current value of a credential.
-    #[deprecated(note = "consumer_switches=>on_consumer_switched")]
-    pub(crate) fn consumer_switches(&self, credential: &CredentialName) {
+    pub(crate) fn on_consumer_switched(&self, credential: &CredentialName) {
         applications::switch_to_current(&mut lock(&self.0.history), credential);
     }
 
     /// Checks the final `states` of all nodes.
-    #[deprecated(note = "ended=>check_final_states")]
-    pub(crate) fn ended(&self, states: &[(NodeId, Arc<State>)], contents: &TargetContents) {
+    pub(crate) fn check_final_states(&self, states: &[(NodeId, Arc<State>)], contents: &TargetContents) {
         self.0.run_check(|history| end::check(history, states, contents));
     }
 }
@@ -316,7 +302,7 @@ impl CheckerState {
 
 impl NodeObserver for CheckerState {
     fn on_appended(&self, node: NodeId, entry: AppendedEntry) {
-        self.run_check(|history| raft::appended(history, node, entry));
+        self.run_check(|history| raft::check_appended(history, node, entry));
         if entry.begins_change {
             self.voter_change_started.notify_one();
         }
@@ -328,7 +314,7 @@ impl NodeObserver for CheckerState {
         applied: StateChange,
         entries: &dyn Fn(u64, u64) -> Vec<CommittedEntry>,
     ) {
-        self.run_check(|history| raft::applied(history, &self.trace, node, &applied, entries));
+        self.run_check(|history| raft::check_applied(history, &self.trace, node, &applied, entries));
     }
 
     fn on_voted(&self, node: NodeId, term: u64, candidate: NodeId) {

@@ -9,25 +9,32 @@ use crate::trace::Trace;
 /// The prefix of clients' actor names. Each name is used for a single write.
 pub(crate) const CLIENT_ACTOR_PREFIX: &str = "client-";
 
-#[deprecated(note = "appended=>check_appended")]
-pub(super) fn appended(history: &mut CheckerHistory, node: NodeId, entry: AppendedEntry) -> InvariantResult {
+pub(super) fn check_appended(
+    history: &mut CheckerHistory,
+    node: NodeId,
+    entry: AppendedEntry,
+) -> InvariantResult {
     let AppendedEntry { index, term, previous_term, checksum, begins_change } = entry;
     let Some((known_checksum, known_previous_term)) = history.entries.get_mut(&(index, term)) else {
         history.entries.insert((index, term), (checksum, previous_term));
         // The entry appears in the leader's log first.
         if begins_change {
-            history.changes += 1;
-            history.changing = Some(node);
+            history.voter_changes += 1;
+            history.voter_change_leader = Some(node);
         }
         return Ok(());
     };
-    let is_same_entry = *known_checksum == checksum && (previous_term.is_none() || known_previous_term.is_none() || *known_previous_term == previous_term);
+    let is_same_entry = *known_checksum == checksum
+        && (previous_term.is_none()
+            || known_previous_term.is_none()
+            || *known_previous_term == previous_term);
     *known_previous_term = known_previous_term.or(previous_term);
-    ensure(is_same_entry, Invariant::LogsMatch, || format!("{node} has a different entry {index} of term {term}"))
+    ensure(is_same_entry, Invariant::LogsMatch, || {
+        format!("{node} has a different entry {index} of term {term}")
+    })
 }
 
-#[deprecated(note = "applied=>check_applied")]
-pub(super) fn applied(
+pub(super) fn check_applied(
     history: &mut CheckerHistory,
     trace: &Trace,
     node: NodeId,
@@ -41,18 +48,18 @@ pub(super) fn applied(
     ensure(before.is_none_or(|before| before <= index), Invariant::AppliedNeverBack, || {
         format!("{node} had applied {before:?} and went back to {index}")
     })?;
-    if history.next <= index {
-        for entry in entries(history.next, index) {
+    if history.next_index <= index {
+        for entry in entries(history.next_index, index) {
             advance(history, trace, &entry)?;
         }
-        if history.next <= index {
+        if history.next_index <= index {
             return violated(
                 Invariant::SameEntries,
-                format!("{node} applied {index}, but {} is in no log any more", history.next),
+                format!("{node} applied {index}, but {} is in no log any more", history.next_index),
             );
         }
     }
-    let Some((term, digest)) = history.passed.get(&index) else { return Ok(()) };
+    let Some((term, digest)) = history.applied_entries.get(&index) else { return Ok(()) };
     ensure(*term == applied.term, Invariant::SameEntries, || {
         format!("{node} applied entry {index} of term {}, others that of term {term}", applied.term)
     })?;
@@ -63,8 +70,8 @@ pub(super) fn applied(
 
 /// Applies one more entry to the reference state.
 fn advance(history: &mut CheckerHistory, trace: &Trace, entry: &CommittedEntry) -> InvariantResult {
-    ensure(entry.index == history.next, Invariant::SameEntries, || {
-        format!("entry {} came after {}", entry.index, history.next)
+    ensure(entry.index == history.next_index, Invariant::SameEntries, || {
+        format!("entry {} came after {}", entry.index, history.next_index)
     })?;
     for stamped in &entry.commands {
         let before = history.reference.clone();
@@ -88,10 +95,10 @@ fn advance(history: &mut CheckerHistory, trace: &Trace, entry: &CommittedEntry) 
     }
     if let Some(membership) = &entry.membership {
         trace.line(format_args!("{} {} {membership:?}", entry.term, entry.index));
-        members::changed(history, membership)?;
+        members::on_membership_committed(history, membership)?;
     }
-    history.passed.insert(entry.index, (entry.term, history.reference.digest()));
-    history.next += 1;
+    history.applied_entries.insert(entry.index, (entry.term, history.reference.digest()));
+    history.next_index += 1;
     Ok(())
 }
 
@@ -102,22 +109,26 @@ fn record_write(
     outcome: &outcome::CommandOutcome,
 ) -> InvariantResult {
     if let (Command::BeginAttempt(begin), Ok(outcome::CommandEffect::Begun { fence })) = (command, outcome) {
-        let last = history.begun.last_key_value().map_or(0, |(last, _)| *last);
+        let last = history.intents.last_key_value().map_or(0, |(last, _)| *last);
         ensure(*fence > last, Invariant::FencesGrow, || format!("{fence} after {last}"))?;
-        history.begun.insert(*fence, (begin.job, begin.step));
+        history.intents.insert(*fence, (begin.job, begin.step));
     }
-    members::decided(history, command, outcome)?;
+    members::on_command_applied(history, command, outcome)?;
     if actor.starts_with(CLIENT_ACTOR_PREFIX) {
         ensure(!history.unproposed.contains(actor), Invariant::RefusedStayOut, || {
             format!("{actor} was reported as not proposed, but was committed")
         })?;
         let sequence = history.reference.audit_head().sequence;
-        history.written.insert(actor.to_owned(), (sequence, outcome.is_err()));
+        history.committed_writes.insert(actor.to_owned(), (sequence, outcome.is_err()));
     }
     Ok(())
 }
 
-pub(super) fn check_status(history: &mut CheckerHistory, node: NodeId, status: RaftStatus) -> InvariantResult {
+pub(super) fn check_status(
+    history: &mut CheckerHistory,
+    node: NodeId,
+    status: RaftStatus,
+) -> InvariantResult {
     let observed = history.nodes.entry(node).or_default();
     let before = observed.term;
     observed.term = before.max(status.term);
@@ -128,7 +139,7 @@ pub(super) fn check_status(history: &mut CheckerHistory, node: NodeId, status: R
         return Ok(());
     }
     if !history.leaders.contains_key(&status.term) {
-        members::elected(history, node, status.term)?;
+        members::check_election(history, node, status.term)?;
     }
     let leader = *history.leaders.entry(status.term).or_insert(node);
     ensure(leader == node, Invariant::OneLeaderPerTerm, || {

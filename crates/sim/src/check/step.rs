@@ -29,7 +29,7 @@ pub(super) fn check(
     if outcome.is_err() {
         return Ok(());
     }
-    applications::excuse(history, before, after, &stamped.command);
+    applications::forget_abandoned_logins(history, before, after, &stamped.command);
     check_revisions(before, after)?;
     check_cursors(before, after)?;
     check_attempts(before, after)?;
@@ -50,7 +50,9 @@ pub(super) fn check(
     waiting::check(history, before, after, &stamped.command)?;
     let due = after.next_due().filter(|due| *due <= after.now());
     let is_tick = matches!(stamped.command, Command::Tick(_));
-    ensure(!is_tick || due.is_none(), Invariant::TicksLeaveNothing, || format!("{due:?} is still due after a tick"))
+    ensure(!is_tick || due.is_none(), Invariant::TicksLeaveNothing, || {
+        format!("{due:?} is still due after a tick")
+    })
 }
 
 /// Checks that new audit records follow the old ones, each chained to its predecessor.
@@ -60,7 +62,9 @@ fn check_audit_chain(before: &State, after: &State) -> InvariantResult {
         let is_chained = record.sequence == last.sequence + 1
             && record.previous == last.hash
             && record.expected_hash() == record.hash;
-        ensure(is_chained, Invariant::AuditVerifies, || format!("record {} is not chained to its predecessor", record.sequence))?;
+        ensure(is_chained, Invariant::AuditVerifies, || {
+            format!("record {} is not chained to its predecessor", record.sequence)
+        })?;
         last.sequence = record.sequence;
         last.hash = record.hash;
     }
@@ -112,20 +116,21 @@ fn progress(state: &State, job: Job) -> Option<&StepProgress> {
 /// Returns the fences of the attempt in flight and of the cancelled one.
 fn fences(state: &State, job: Job) -> [Option<u64>; 2] {
     let in_flight = attempt(state, job).map(|attempt| attempt.fence);
-    let cancelled = progress(state, job).and_then(|progress| progress.retry.called_off);
+    let cancelled = progress(state, job).and_then(|progress| progress.retry.cancelled_fence);
     [in_flight, cancelled]
 }
 
 fn check_rotations(history: &mut CheckerHistory, before: &State, after: &State) -> InvariantResult {
     for (id, old) in before.rotations().iter() {
         let new = after.rotations().get(id);
-        let is_preserved = if old.stage.is_terminal() { new.is_none_or(|new| new == old) } else { new.is_some() };
+        let is_preserved =
+            if old.stage.is_terminal() { new.is_none_or(|new| new == old) } else { new.is_some() };
         ensure(is_preserved, Invariant::EndsAreFinal, || format!("{old:?} became {new:?}"))?;
     }
     for (id, new) in after.rotations().iter() {
         let Some(old) = before.rotations().get(id) else {
             if let RotationCause::Due { schedule, at } = &new.cause {
-                let is_first = history.fired.insert((schedule.clone(), *at));
+                let is_first = history.fired_schedules.insert((schedule.clone(), *at));
                 ensure(is_first, Invariant::OneEffectPerInstant, || format!("`{schedule}` at {at} again"))?;
             }
             let others = after
@@ -138,17 +143,26 @@ fn check_rotations(history: &mut CheckerHistory, before: &State, after: &State) 
         };
         // An abort after publication runs the overlap in reverse, with the two versions swapped.
         let is_swapped = old.reverting.is_some() && (new.from, new.to) == (old.to, old.from);
-        if let Some(old_candidate) = old.to.filter(|old_candidate| new.to != Some(*old_candidate) && !is_swapped) {
+        if let Some(old_candidate) =
+            old.to.filter(|old_candidate| new.to != Some(*old_candidate) && !is_swapped)
+        {
             let old_candidate = after.versions().get(&(new.credential.clone(), old_candidate));
-            ensure(old_candidate.is_none_or(|old_candidate| !old_candidate.state.is_live()), Invariant::OneCandidate, || {
-                format!("{id} dropped its live candidate {old_candidate:?}")
-            })?;
+            ensure(
+                old_candidate.is_none_or(|old_candidate| !old_candidate.state.is_live()),
+                Invariant::OneCandidate,
+                || format!("{id} dropped its live candidate {old_candidate:?}"),
+            )?;
         }
     }
     Ok(())
 }
 
-fn check_versions(history: &mut CheckerHistory, before: &State, after: &State, command: &Command) -> InvariantResult {
+fn check_versions(
+    history: &mut CheckerHistory,
+    before: &State,
+    after: &State,
+    command: &Command,
+) -> InvariantResult {
     for (key, old) in before.versions().iter() {
         let Some(new) = after.versions().get(key) else {
             return violated(Invariant::RevokedStayDead, format!("{key:?} was forgotten"));
@@ -162,12 +176,14 @@ fn check_versions(history: &mut CheckerHistory, before: &State, after: &State, c
             VersionState::Revoked => new.state > VersionState::Revoked,
             VersionState::Destroyed => false,
         };
-        ensure(is_legal, Invariant::RevokedStayDead, || format!("{key:?}: {:?} to {:?}", old.state, new.state))?;
+        ensure(is_legal, Invariant::RevokedStayDead, || {
+            format!("{key:?}: {:?} to {:?}", old.state, new.state)
+        })?;
         if old.state.is_live() && !new.state.is_live() {
             check_version_end(before, new, command)?;
         }
         if new.state == VersionState::Destroyed {
-            history.destroyed.extend(login(old));
+            history.destroyed_logins.extend(login(old));
         }
     }
     Ok(())
@@ -206,7 +222,9 @@ fn check_grants(before: &State, after: &State, command: &Command) -> InvariantRe
         let old = before.grants().get(id);
         let is_revived = old.is_some_and(|old| old.ended.is_some()) && new.stage <= GrantStage::Active;
         let changed_after_end = old.is_some_and(|old| old.stage.is_terminal() && old != new);
-        ensure(!outlives_expiry && !is_revived, Invariant::GrantsEnd, || format!("{id} is {:?} after its end", new.stage))?;
+        ensure(!outlives_expiry && !is_revived, Invariant::GrantsEnd, || {
+            format!("{id} is {:?} after its end", new.stage)
+        })?;
         ensure(!changed_after_end, Invariant::EndsAreFinal, || format!("{id} was over and has changed"))?;
     }
     Ok(())

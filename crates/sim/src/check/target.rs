@@ -19,25 +19,30 @@ pub(super) fn check(
     request: &TargetRequest,
     contents: &TargetContents,
 ) -> InvariantResult {
-    let Some((intended_job, step)) = history.begun.get(&fence) else {
+    let Some((intended_job, step)) = history.intents.get(&fence) else {
         return violated(
             Invariant::IntentBeforeEffect,
             format!("{request:?} under {fence}, for which no intent was committed"),
         );
     };
-    ensure(*intended_job == job && is_allowed_in_step(*step, request), Invariant::IntentBeforeEffect, || {
-        format!("{request:?} for {job} under {fence}, which is `{}` of {intended_job}", step.as_str())
-    })?;
+    ensure(
+        *intended_job == job && is_allowed_in_step(*step, request),
+        Invariant::IntentBeforeEffect,
+        || format!("{request:?} for {job} under {fence}, which is `{}` of {intended_job}", step.as_str()),
+    )?;
     something_logs_in(&history.reference, contents, request)?;
     waiting::check_target(&history.reference, request, contents)?;
-    let revived_login = history.destroyed.iter().find(|(user, secret)| contents.accepts(user, *secret));
+    let revived_login =
+        history.destroyed_logins.iter().find(|(user, secret)| contents.accepts(user, *secret));
     ensure(revived_login.is_none(), Invariant::DestroyedIsRefused, || {
         format!("{revived_login:?} logs in after {request:?}")
     })?;
     let has_no_session = |login: &&(String, Secret)| !contents.sessions.contains_key(*login);
-    ensure(history.destroyed.iter().all(|login| has_no_session(&login)), Invariant::SessionsAreCut, || {
-        format!("a session of a version that was proven refused is still open after {request:?}")
-    })?;
+    ensure(
+        history.destroyed_logins.iter().all(|login| has_no_session(&login)),
+        Invariant::SessionsAreCut,
+        || format!("a session of a version that was proven refused is still open after {request:?}"),
+    )?;
     if let TargetRequest::Publish { credential, secret } = request {
         let was_verified = history.reference.versions_of(credential).any(|version| {
             version.sealed.as_ref().and_then(unseal) == Some(*secret)

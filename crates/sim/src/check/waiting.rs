@@ -81,9 +81,11 @@ fn check_rotation(
             format!("{id} starts at {} although {blocker:?}", state.now())
         })?;
     }
-    let is_revoking =
-        new.order != RotationOrder::OverlapFirst && !new.passed.contains(RotationStage::ProveRefused);
-    ensure(!(waits_for_job && is_revoking), Invariant::RevocationsNeverWait, || format!("{new:?} waits for a job"))?;
+    let is_revoking = new.order != RotationOrder::OverlapFirst
+        && !new.completed_stages.contains(RotationStage::ProveRefused);
+    ensure(!(waits_for_job && is_revoking), Invariant::RevocationsNeverWait, || {
+        format!("{new:?} waits for a job")
+    })?;
     if waits_for_job && old.is_none_or(|old| old.job_wait_until.is_none()) {
         history.count_situation(if new.stage == RotationStage::Drain {
             "job-extends-overlap"
@@ -91,8 +93,9 @@ fn check_rotation(
             "job-defers"
         });
     }
-    let wait_has_ended =
-        !waits_for_job && old.is_some_and(|old| old.job_wait_until.is_some()) && new.stage == RotationStage::Prepare;
+    let wait_has_ended = !waits_for_job
+        && old.is_some_and(|old| old.job_wait_until.is_some())
+        && new.stage == RotationStage::Prepare;
     if wait_has_ended
         && matches!(new.cause, RotationCause::Due { .. })
         && start_blocker(state, &new.credential).is_some()
@@ -105,8 +108,8 @@ fn check_rotation(
         let declared = state.schedule_of(&new.credential).map(|row| row.job_wait);
         let wait = declared.filter(|wait| *wait > Span(0)).unwrap_or(caps::JOB_WAIT);
         let current = state.credentials().get(&new.credential).and_then(|row| row.current);
-        let job =
-            running_jobs(state).find(|(job, _)| job.credential == new.credential && Some(job.version) == current);
+        let job = running_jobs(state)
+            .find(|(job, _)| job.credential == new.credential && Some(job.version) == current);
         ensure(job.is_none() || new.started.plus(wait) <= state.now(), Invariant::JobsKeepLogins, || {
             format!("{id} has not waited {wait} for {job:?}")
         })?;
@@ -159,7 +162,8 @@ fn check_revocation(
         history.count_situation("revocation-during-a-job");
     }
     let rotation = after.credentials().get(credential).and_then(|row| after.rotations().get(&row.rotation?));
-    let is_rotation_running = rotation.is_some_and(|row| row.job_wait_until.is_none() && row.stage.step().is_some());
+    let is_rotation_running =
+        rotation.is_some_and(|row| row.job_wait_until.is_none() && row.stage.step().is_some());
     let has_ended = !after.versions_of(credential).any(|row| is_named(&row));
     ensure(is_rotation_running && has_ended, Invariant::RevocationsNeverWait, || {
         format!("{revoke:?} leaves {rotation:?}")
@@ -173,7 +177,8 @@ fn check_job_keeps_login(
     command: &Command,
 ) -> InvariantResult {
     let has_ended = matches!(command, Command::EndJob(end) if end.name == job.name);
-    let is_still_running = running_jobs(after).any(|(row, _)| row.name == job.name && row.version == job.version);
+    let is_still_running =
+        running_jobs(after).any(|(row, _)| row.name == job.name && row.version == job.version);
     if is_still_running || has_ended {
         return Ok(());
     }

@@ -63,8 +63,10 @@ pub async fn post(
         .header("revolve-checkpoint", checkpoint)
         .body(token);
     if let Some(text) = authorization {
-        request = request
-            .header(AUTHORIZATION, sensitive_header(text).map_err(|reason| DeliveryError::new(reason.into()))?);
+        request = request.header(
+            AUTHORIZATION,
+            sensitive_header(text).map_err(|reason| DeliveryError::new(reason.into()))?,
+        );
     }
     let reply =
         http.send(request).await.map_err(|fault| DeliveryError::new(sanitize_text(&fault.message)))?;
@@ -136,7 +138,10 @@ mod tests {
         }
         let rejected = |reason: &str| Ok(PushResponse::Rejected(reason.to_owned()));
         let body = r#"{"err": "invalid_issuer", "description": "who\nis that"}"#;
-        assert_eq!(post_to_mock(&bad_request(body)).await.1, rejected("HTTP 400: invalid_issuer: who is that"));
+        assert_eq!(
+            post_to_mock(&bad_request(body)).await.1,
+            rejected("HTTP 400: invalid_issuer: who is that")
+        );
         for body in ["<html>nginx</html>", r#"{"title": "gateway"}"#, r#"{"err": "invalid_key"}"#] {
             assert!(post_to_mock(&bad_request(body)).await.1.is_err(), "{body}");
         }

@@ -43,8 +43,9 @@ impl PublicKey {
             return Ok(Self::Pgp(lines.join("\n") + "\n"));
         }
         // `age` takes the name of a plugin to run from the recipient, so that must not be a path.
-        let is_plain =
-            |line: &str| line.bytes().all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-');
+        let is_plain = |line: &str| {
+            line.bytes().all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-')
+        };
         let mut keys = lines.into_iter().filter(|line| !line.is_empty() && !line.starts_with('#'));
         match (keys.next(), keys.next()) {
             (Some(key), None) if key.starts_with("age1") && is_plain(key) => Ok(Self::Age(key.to_owned())),

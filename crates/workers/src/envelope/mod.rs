@@ -257,7 +257,8 @@ impl ParsedEnvelope {
         let EnvelopeHeader { id, threshold, holders, .. } = &self.header;
         if points.len() < usize::from(*threshold) {
             let (holder_names, share_count) = (holders.join(", "), points.len());
-            let message = format!("{id} needs {threshold} of {}, and has {share_count}", holder_names.escape_debug());
+            let message =
+                format!("{id} needs {threshold} of {}, and has {share_count}", holder_names.escape_debug());
             return Err(invalid(message));
         }
         Sharks(*threshold).recover(points.values()).map(Zeroizing::new).map_err(invalid)

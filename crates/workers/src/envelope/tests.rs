@@ -39,9 +39,13 @@ fn an_envelope_opens_only_with_a_threshold_of_distinct_holders() {
         assert_eq!(password.expose_secret(), PASSWORD);
     }
     let few = shares(&plain, &[0, 1, 1], SharePurpose::Opening);
-    assert_eq!(error_message(envelope.recover_password(&few)), "bg-7 needs 3 of ann, bob, carol, dan, and has 2");
+    assert_eq!(
+        error_message(envelope.recover_password(&few)),
+        "bg-7 needs 3 of ann, bob, carol, dan, and has 2"
+    );
     // Two shares are not enough even if the threshold in the header is ignored.
-    let points: Vec<blahaj::Share> = few[..2].iter().map(|share| share.point[..].try_into().unwrap()).collect();
+    let points: Vec<blahaj::Share> =
+        few[..2].iter().map(|share| share.point[..].try_into().unwrap()).collect();
     assert_ne!(Sharks(2).recover(&points).unwrap(), PASSWORD.as_bytes());
 }
 
@@ -52,7 +56,8 @@ fn drill_shares_yield_the_proof_but_not_the_password() {
     assert_eq!(envelope.drill_proof(&drill).unwrap(), drill_proof(&PASSWORD.into()));
     assert!(error_message(envelope.recover_password(&drill)).contains("opens nothing"));
     assert!(
-        error_message(envelope.drill_proof(&shares(&plain, &[0, 2, 3], SharePurpose::Opening))).contains("--drill")
+        error_message(envelope.drill_proof(&shares(&plain, &[0, 2, 3], SharePurpose::Opening)))
+            .contains("--drill")
     );
 }
 
@@ -91,11 +96,16 @@ fn typos_and_missing_lines_are_reported_with_their_line() {
         for (column, symbol) in line.char_indices().skip(4).filter(|(_, symbol)| *symbol != ' ') {
             for wrong in [if symbol == 'x' { "y" } else { "x" }, "", "ü"] {
                 let typed = [&line[..column], wrong, &line[column + 1..]].concat();
-                assert_eq!(error_with_line(typed), EnvelopeError::Typo { line: index + 1, label: label.clone() });
+                assert_eq!(
+                    error_with_line(typed),
+                    EnvelopeError::Typo { line: index + 1, label: label.clone() }
+                );
             }
         }
         assert_eq!(error_with_line(String::new()), EnvelopeError::Missing(label));
-        assert!(error_with_line(line[5..].to_owned()).to_string().starts_with(&format!("line {} of", index + 1)));
+        assert!(
+            error_with_line(line[5..].to_owned()).to_string().starts_with(&format!("line {} of", index + 1))
+        );
     }
     let other = paper::write(HEADER, &EnvelopeHeader { serial: [0; 4], ..header() });
     assert_eq!(ParsedEnvelope::read(&(page() + &other)).unwrap_err(), EnvelopeError::Mixed("0.01".into()));

@@ -141,7 +141,7 @@ async fn mark_opened(
         Probe::Live | Probe::Admitted(_) => Ok((sealed, Some(fault.message))),
         Probe::Refused(reason) => Err(Fault::wrong_credential(reason)),
         Probe::Unknown(fault) => Err(fault),
-        Probe::Unasked(reason) => Err(Fault::permanent(reason)),
+        Probe::Untestable(reason) => Err(Fault::permanent(reason)),
     }
 }
 

@@ -32,9 +32,7 @@ pub(super) fn write(value: &impl Serialize) -> Payload {
 /// The parser's own message is left out: it may quote a secret.
 pub(super) fn decode_response<T: DeserializeOwned>(response: &Payload) -> Result<T, Fault> {
     serde_json::from_slice::<Result<T, Fault>>(&response.0).unwrap_or_else(|_| {
-        Err(Fault::response_lost(
-            "failed to parse the worker's response: run the same version as the nodes",
-        ))
+        Err(Fault::response_lost("failed to parse the worker's response: run the same version as the nodes"))
     })
 }
 

@@ -38,7 +38,12 @@ const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
 pub trait Relay: Send + Sync {
     /// Sends the call to one worker. A call that changes the target fails only once no worker can still be executing
     /// it.
-    async fn call(&self, network: &NetworkName, call: Payload, changes_target: bool) -> Result<Payload, Fault>;
+    async fn call(
+        &self,
+        network: &NetworkName,
+        call: Payload,
+        changes_target: bool,
+    ) -> Result<Payload, Fault>;
 }
 
 /// A call or its response, as JSON. It may hold secrets.

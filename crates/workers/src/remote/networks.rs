@@ -122,7 +122,12 @@ impl WorkerRegistry {
 
 #[async_trait]
 impl Relay for WorkerRegistry {
-    async fn call(&self, network: &NetworkName, call: Payload, changes_target: bool) -> Result<Payload, Fault> {
+    async fn call(
+        &self,
+        network: &NetworkName,
+        call: Payload,
+        changes_target: bool,
+    ) -> Result<Payload, Fault> {
         let deadline = deadline::current().unwrap_or_else(|| Instant::now() + DEFAULT_CALL_TIMEOUT);
         let link = self.choose(network)?;
         if let Some(response) = link.call(call.clone(), deadline).await? {

@@ -104,7 +104,11 @@ async fn only_a_worker_of_its_own_network_reaches_a_target() {
     assert!(fault.message.contains("no worker of network `dmz`"), "{fault}");
     assert!(!fixture.can_log_in(&app).await, "the node must not call the target directly");
     let consumer_probe = remote.probe_for_consumers(&app).await;
-    assert_eq!(consumer_probe, Some((String::new(), Probe::Unknown(fault))), "a failed call differs from a target without a consumer address");
+    assert_eq!(
+        consumer_probe,
+        Some((String::new(), Probe::Unknown(fault))),
+        "a failed call differs from a target without a consumer address"
+    );
 
     fixture.start_worker("dmz", "one").await;
     remote.install(&InstallRequest::initial(&app)).await.unwrap();
@@ -157,7 +161,7 @@ async fn permissions_and_usage_pass_through_a_worker_unchanged() {
             let operation = call::ProviderCall::read(&call)?.operation;
             assert!(changes);
             assert!(
-                matches!(operation, Operation::InstallTemporary(user) if user.view().may.as_ref() == Some(&self.0))
+                matches!(operation, Operation::InstallTemporary(user) if user.view().permissions.as_ref() == Some(&self.0))
             );
             Ok(br#"{"Ok": "made"}"#.to_vec().into())
         }
@@ -194,7 +198,7 @@ async fn permissions_and_usage_pass_through_a_worker_unchanged() {
     let temporary = TemporaryUser {
         login: login("app", "first"),
         role: "shop".into(),
-        may: Some(permissions),
+        permissions: Some(permissions),
         valid_until: Time::MAX,
     };
     assert_eq!(read.temporary_users().install_user(&temporary).await.unwrap(), "made");

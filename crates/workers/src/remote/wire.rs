@@ -230,7 +230,7 @@ impl Argument for SentRetire {
 
 impl From<&TemporaryUser> for SentTemporary {
     fn from(temporary: &TemporaryUser) -> Self {
-        let TemporaryUser { login, role, may, valid_until } = temporary.clone();
+        let TemporaryUser { login, role, permissions: may, valid_until } = temporary.clone();
         Self { login: SentLogin(login), role, may, valid_until }
     }
 }
@@ -240,7 +240,7 @@ impl Argument for SentTemporary {
 
     fn view(&self) -> TemporaryUser {
         let (login, role, may) = (self.login.0.clone(), self.role.clone(), self.may.clone());
-        TemporaryUser { login, role, may, valid_until: self.valid_until }
+        TemporaryUser { login, role, permissions: may, valid_until: self.valid_until }
     }
 
     fn secrets(&self) -> Vec<&Material> {

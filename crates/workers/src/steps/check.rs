@@ -128,7 +128,7 @@ async fn run_checks(check: &TargetCheck, tools: &dyn StepTools) -> Result<Vec<Pr
                 login.principal
             ))),
             Probe::Unknown(fault) => return Err(fault),
-            Probe::Unasked(reason) => issues.push(PreflightIssue::notice(reason)),
+            Probe::Untestable(reason) => issues.push(PreflightIssue::notice(reason)),
         }
     }
     Ok(issues)
@@ -138,7 +138,7 @@ async fn check_template(
     provider: &dyn Provider,
     template: &TemplateAccess,
 ) -> Result<Vec<PreflightIssue>, Fault> {
-    if let Some(permissions) = &template.may {
+    if let Some(permissions) = &template.permissions {
         return provider.temporary_users().check_permissions(permissions).await;
     }
     // The role must exist, as for break-glass.
@@ -189,7 +189,7 @@ async fn probe_login(
             let liveness = probe.liveness();
             match probe {
                 Probe::Live => (liveness, String::new()),
-                Probe::Admitted(reason) | Probe::Refused(reason) | Probe::Unasked(reason) => {
+                Probe::Admitted(reason) | Probe::Refused(reason) | Probe::Untestable(reason) => {
                     (liveness, reason)
                 }
                 Probe::Unknown(fault) => (liveness, fault.message),

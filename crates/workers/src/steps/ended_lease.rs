@@ -21,7 +21,8 @@ pub(super) async fn refusal_outcome(
     match timeout(CONSUMER_PROBE_TIMEOUT, provider.probe_for_consumers(login)).await {
         Ok(Some((place, probe))) if place.is_empty() => probes.push((CONSUMER_PLACE.to_owned(), probe)),
         Ok(consumer_probe) => probes.extend(consumer_probe),
-        Err(_) => probes.push((CONSUMER_PLACE.to_owned(), Probe::Unasked("it did not answer in time".to_owned()))),
+        Err(_) => probes
+            .push((CONSUMER_PLACE.to_owned(), Probe::Untestable("it did not answer in time".to_owned()))),
     }
     let to_observation = |(place, probe): (String, Probe)| {
         let (found, note) = match probe {
@@ -30,9 +31,9 @@ pub(super) async fn refusal_outcome(
             Probe::Admitted(reason) => (PlaceStatus::Works, reason),
             // Not `NotReached`, which would leave the place pending.
             Probe::Unknown(fault) => (PlaceStatus::CannotBeAsked, fault.message),
-            Probe::Unasked(reason) => (PlaceStatus::CannotBeAsked, reason),
+            Probe::Untestable(reason) => (PlaceStatus::CannotBeAsked, reason),
         };
-        VersionObservation { version: 0, at: PlaceObservation { place, found, note } }
+        VersionObservation { version: 0, observation: PlaceObservation { place, found, note } }
     };
-    StepOutcome::Seen { note, places: probes.into_iter().map(to_observation).collect() }
+    StepOutcome::Observed { note, places: probes.into_iter().map(to_observation).collect() }
 }

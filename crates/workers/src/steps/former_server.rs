@@ -14,8 +14,7 @@ use crate::{deadline::timeout, task::LoginProbeRequest, thread_pool};
 #[derive(Clone, Debug)]
 pub struct FormerLogin {
     /// The login, and the target as it was declared for that server.
-    #[deprecated(note = "trial=>probe_request")]
-    pub trial: LoginProbeRequest,
+    pub probe_request: LoginProbeRequest,
     /// False if the access in `probe_request` is a placeholder: then the login is only tried, not ended.
     pub can_administer: bool,
     /// The logins of the same credential that stay in use.
@@ -31,8 +30,8 @@ pub async fn end_at_former_server(
     within: Duration,
 ) -> Result<String, Fault> {
     let timed_out = move |_| Fault::unreachable(format!("no answer within {} ms", within.as_millis()));
-    let logins = former.survivors.iter().chain([&former.trial.login]).map(|login| &login.material);
-    let secrets = former.trial.access.iter().chain(logins).cloned().collect();
+    let logins = former.survivors.iter().chain([&former.probe_request.login]).map(|login| &login.material);
+    let secrets = former.probe_request.access.iter().chain(logins).cloned().collect();
     thread_pool::run(secrets, async move {
         timeout(within, retire_login(&former, &*tools)).await.map_err(timed_out)?
     })
@@ -40,7 +39,7 @@ pub async fn end_at_former_server(
 }
 
 async fn retire_login(former: &FormerLogin, tools: &dyn StepTools) -> Result<String, Fault> {
-    let LoginProbeRequest { target, access, login } = &former.trial;
+    let LoginProbeRequest { target, access, login } = &former.probe_request;
     let provider = tools.provider(target, access.as_ref())?;
     let provider = provider.as_ref();
     let survivor = former.survivors.iter().find(|survivor| survivor.principal == login.principal);
@@ -88,7 +87,7 @@ async fn probe_refusal(provider: &dyn Provider, login: &Login) -> Result<Option<
             Probe::Live | Probe::Admitted(_) => return Ok(None),
             Probe::Refused(reason) => refusal = Ok(Some(reason)),
             Probe::Unknown(fault) => last_fault = Some(fault),
-            Probe::Unasked(_) => {}
+            Probe::Untestable(_) => {}
         }
     }
     last_fault.map_or(refusal, Err)

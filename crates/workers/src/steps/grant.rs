@@ -47,7 +47,7 @@ pub(super) async fn step(
             let temporary = TemporaryUser {
                 login: login.clone(),
                 role: grant.role.clone(),
-                may: grant.may.clone(),
+                permissions: grant.permissions.clone(),
                 valid_until: grant.valid_until,
             };
             let note = provider.temporary_users().install_user(&temporary).await?;
@@ -93,13 +93,15 @@ async fn prove_refused(
     for (place, probe) in probes.clone() {
         let place_suffix = if place.is_empty() { place } else { format!(" at {place}") };
         let message = match probe {
-            Probe::Refused(reason) | Probe::Unasked(reason) => {
+            Probe::Refused(reason) | Probe::Untestable(reason) => {
                 notes.push(format!("`{name}`{place_suffix}: {reason}"));
                 continue;
             }
             Probe::Unknown(fault) => return Err(fault),
             Probe::Live => format!("`{name}` still logs in{place_suffix}"),
-            Probe::Admitted(reason) => format!("the password of `{name}` is still accepted{place_suffix}: {reason}"),
+            Probe::Admitted(reason) => {
+                format!("the password of `{name}` is still accepted{place_suffix}: {reason}")
+            }
         };
         let retry_after = retry_delay(task, tools, FailureClass::Retryable);
         return Ok(StepOutcome::StillLive { message, retry_after });

@@ -24,10 +24,10 @@ pub(super) async fn retire_users(
         return Ok(outcome);
     }
     let (mut notes, mut places) = (Vec::new(), Vec::new());
-    if let StepOutcome::Seen { places: observed, .. } = &outcome {
+    if let StepOutcome::Observed { places: observed, .. } = &outcome {
         places.clone_from(observed);
     }
-    if let StepOutcome::Seen { note, .. } | StepOutcome::Done { note } = outcome
+    if let StepOutcome::Observed { note, .. } | StepOutcome::Done { note } = outcome
         && !rotation.retiring.is_empty()
     {
         notes.push(note);
@@ -58,18 +58,21 @@ pub(super) async fn retire_users(
                     found: PlaceStatus::NotReached,
                     note: fault.message,
                 };
-                places.push(VersionObservation { version: INHERITED_VERSION, at: observation });
+                places.push(VersionObservation { version: INHERITED_VERSION, observation });
             }
         }
     }
     let note = notes.join("; ");
-    Ok(if places.is_empty() { done(note) } else { StepOutcome::Seen { note, places } })
+    Ok(if places.is_empty() { done(note) } else { StepOutcome::Observed { note, places } })
 }
 
 async fn close(provider: &dyn Provider, placeholder: &Login) -> Result<String, Fault> {
     let note = provider.accounts().close_user(placeholder).await?;
     let servers = provider.places().await?.into_iter().filter(|place| place.kind == PlaceKind::Server);
-    require_all_places(note, servers.filter_map(|place| Some((place.name, place.hindrance?))).collect())
+    require_all_places(
+        note,
+        servers.filter_map(|place| Some((place.name, place.unavailable_reason?))).collect(),
+    )
 }
 
 /// Closes the user's open sessions.

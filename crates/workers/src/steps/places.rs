@@ -74,14 +74,15 @@ pub(super) async fn verify(
             Probe::Unknown(fault) => {
                 notes.push(format!("{place}, where consumers connect, could not be tried: {fault}"))
             }
-            Probe::Unasked(reason) => {
+            Probe::Untestable(reason) => {
                 notes.push(format!("{place}, where consumers connect, could not be tried: {reason}"))
             }
         }
         places.retain(|(known, _)| *known != place);
         places.push((place, probe));
     }
-    let observations = places.into_iter().map(|(place, probe)| to_observation(version, place, probe)).collect();
+    let observations =
+        places.into_iter().map(|(place, probe)| to_observation(version, place, probe)).collect();
     Ok(outcome_with_places(join_notes(notes), observations))
 }
 
@@ -137,9 +138,16 @@ pub(super) fn sever_outcome(
             found: PlaceStatus::NotReached,
             note: format!("what was open may go on: {}", strip_place_prefix(reason, place)),
         };
-        closed.missed.iter().map(move |missed_place| VersionObservation { version: number, at: not_reached(missed_place) }).collect::<Vec<_>>()
+        closed
+            .missed
+            .iter()
+            .map(move |missed_place| VersionObservation {
+                version: number,
+                observation: not_reached(missed_place),
+            })
+            .collect::<Vec<_>>()
     };
-    StepOutcome::Seen { note: notes.join("; "), places: retiring.iter().flat_map(missed).collect() }
+    StepOutcome::Observed { note: notes.join("; "), places: retiring.iter().flat_map(missed).collect() }
 }
 
 /// Tries each version at each place; all must refuse it. An unreachable place stays pending, provided that others answered.
@@ -156,7 +164,7 @@ pub(super) async fn prove_refused(
         if probes.iter().all(is_unreachable) {
             let fault = probes.into_iter().find_map(|(_, probe)| match probe {
                 Probe::Unknown(fault) => Some(fault),
-                Probe::Live | Probe::Admitted(_) | Probe::Refused(_) | Probe::Unasked(_) => None,
+                Probe::Live | Probe::Admitted(_) | Probe::Refused(_) | Probe::Untestable(_) => None,
             });
             return Err(fault.unwrap_or_else(|| Fault::permanent("the target names no place to try")));
         }
@@ -173,9 +181,13 @@ pub(super) async fn prove_refused(
                     observations.push(to_observation(version, place, probe));
                     continue;
                 }
-                Probe::Unknown(_) | Probe::Unasked(_) => {
+                Probe::Unknown(_) | Probe::Untestable(_) => {
                     let observation = to_observation(version, place, probe);
-                    notes.push(format!("`{name}`{place_suffix}: {}, {}", observation.at.found.as_str(), observation.at.note));
+                    notes.push(format!(
+                        "`{name}`{place_suffix}: {}, {}",
+                        observation.observation.found.as_str(),
+                        observation.observation.note
+                    ));
                     observations.push(observation);
                     continue;
                 }
@@ -189,8 +201,8 @@ pub(super) async fn prove_refused(
 
 /// Builds the outcome. A target's only place has no name, and is not recorded separately.
 fn outcome_with_places(note: String, mut places: Vec<VersionObservation>) -> StepOutcome {
-    places.retain(|observation| !observation.at.place.is_empty());
-    if places.is_empty() { done(note) } else { StepOutcome::Seen { note, places } }
+    places.retain(|observation| !observation.observation.place.is_empty());
+    if places.is_empty() { done(note) } else { StepOutcome::Observed { note, places } }
 }
 
 fn to_observation(version: &OpenedVersion, place: String, probe: Probe) -> VersionObservation {
@@ -199,8 +211,8 @@ fn to_observation(version: &OpenedVersion, place: String, probe: Probe) -> Versi
         Probe::Admitted(reason) => (PlaceStatus::Works, reason),
         Probe::Refused(reason) => (PlaceStatus::Refused, reason),
         Probe::Unknown(fault) => (PlaceStatus::NotReached, fault.message),
-        Probe::Unasked(reason) => (PlaceStatus::CannotBeAsked, reason),
+        Probe::Untestable(reason) => (PlaceStatus::CannotBeAsked, reason),
     };
     let note = strip_place_prefix(&note, &place).to_owned();
-    VersionObservation { version: version.number, at: PlaceObservation { place, found, note } }
+    VersionObservation { version: version.number, observation: PlaceObservation { place, found, note } }
 }

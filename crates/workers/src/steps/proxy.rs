@@ -46,7 +46,7 @@ pub(super) async fn verify(
         Probe::Unknown(fault) if is_lagging || fault.class == FailureClass::RejectedByTarget => fault.message,
         Probe::Unknown(fault) if place.is_empty() => return Err(fault),
         // Consumers may be able to reach an address that this node cannot.
-        Probe::Unknown(Fault { message: reason, .. }) | Probe::Unasked(reason) => {
+        Probe::Unknown(Fault { message: reason, .. }) | Probe::Untestable(reason) => {
             return Ok(Some(format!("{place}, where consumers connect, could not be tried: {reason}")));
         }
     };

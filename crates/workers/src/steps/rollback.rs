@@ -72,7 +72,7 @@ pub(super) async fn rollback(
             return Err(Fault::retryable(format!("`{}` still logs in", candidate.login.principal)));
         }
         Probe::Unknown(fault) => return Err(fault),
-        Probe::Unasked(reason) => return Err(Fault::permanent(reason)),
+        Probe::Untestable(reason) => return Err(Fault::permanent(reason)),
     }
     notes.push(match current {
         Some(version) => format!("version {} logs in", version.number),
@@ -144,7 +144,7 @@ async fn is_accepted(
         match probe {
             Probe::Live | Probe::Admitted(_) => is_live = true,
             Probe::Unknown(fault) => last_fault = Some(fault),
-            Probe::Refused(_) | Probe::Unasked(_) => {}
+            Probe::Refused(_) | Probe::Untestable(_) => {}
         }
     }
     if !is_live {
@@ -156,7 +156,7 @@ async fn is_accepted(
     );
     match provider.probe(&wrong).await {
         Probe::Live | Probe::Admitted(_) => Ok(false),
-        Probe::Refused(_) | Probe::Unasked(_) => Ok(true),
+        Probe::Refused(_) | Probe::Untestable(_) => Ok(true),
         Probe::Unknown(fault) => Err(fault),
     }
 }

@@ -79,7 +79,10 @@ fn prepare(task: &StepTask, rotation: &RotationContext, tools: &dyn StepTools) -
             password = tools.generate_password(&task.target.secrets);
         }
     }
-    Ok(StepOutcome::Prepared { principal: user.to_owned(), sealed: task.seal(&password.into(), &associated_data)? })
+    Ok(StepOutcome::Prepared {
+        principal: user.to_owned(),
+        sealed: task.seal(&password.into(), &associated_data)?,
+    })
 }
 
 /// Ensures that every value at the target is recorded. An unrecorded one found later then comes from an attempt whose
@@ -99,8 +102,10 @@ pub(super) async fn check_unrecorded_keys(
     provider: &dyn Provider,
 ) -> Result<Option<PreflightIssue>, Fault> {
     let unrecorded = list_unrecorded_keys(recorded, account, provider).await?;
-    let removals: Vec<_> =
-        unrecorded.iter().filter_map(|principal| provider.issuer().removal_command(account, principal)).collect();
+    let removals: Vec<_> = unrecorded
+        .iter()
+        .filter_map(|principal| provider.issuer().removal_command(account, principal))
+        .collect();
     Ok((!unrecorded.is_empty()).then(|| PreflightIssue {
         severity: IssueSeverity::Missing,
         message: format!(
@@ -238,7 +243,7 @@ async fn spare_admin(login: &Login, provider: &dyn Provider) -> Result<String, F
             Ok(format!("`{name}` is the administrative user and does not have this value; it is unchanged"))
         }
         Probe::Unknown(fault) => Err(fault),
-        Probe::Live | Probe::Admitted(_) | Probe::Unasked(_) => Err(admin_not_disabled(name)),
+        Probe::Live | Probe::Admitted(_) | Probe::Untestable(_) => Err(admin_not_disabled(name)),
     }
 }
 

@@ -67,7 +67,9 @@ pub async fn check_stores(
             let location = format!("store `{}`, secret `{}`", placement.store.name, placement.path);
             match status.map_err(timed_out).flatten() {
                 Ok(StoreStatus::InSync) => {}
-                Ok(StoreStatus::Repaired(description)) => report.repaired.push(format!("{location}: {description}")),
+                Ok(StoreStatus::Repaired(description)) => {
+                    report.repaired.push(format!("{location}: {description}"))
+                }
                 Ok(StoreStatus::Problem(issue)) => {
                     report
                         .issues
@@ -166,8 +168,9 @@ fn find_undeclared_key(bundle: &Bundle, login: &Login, stored_fields: &Map<Strin
                 || (secret.len() >= MIN_SUBSTRING_BYTES && (text.contains(secret) || text.contains(&encoded)))
         })
     };
-    let found =
-        stored_fields.iter().find(|(key, value)| !bundle.owns_key(key) && value.as_str().is_some_and(contains_secret));
+    let found = stored_fields
+        .iter()
+        .find(|(key, value)| !bundle.owns_key(key) && value.as_str().is_some_and(contains_secret));
     found.map(|(key, _)| key.escape_debug().to_string())
 }
 
@@ -376,7 +379,11 @@ mod tests {
         (service, published)
     }
 
-    async fn run_check(published: &Publication, memory: &MemoryStore, repair_mode: RepairMode) -> StoreCheckReport {
+    async fn run_check(
+        published: &Publication,
+        memory: &MemoryStore,
+        repair_mode: RepairMode,
+    ) -> StoreCheckReport {
         check_stores(published.clone(), Arc::new(memory.clone()), TIMEOUT, repair_mode).await
     }
 
@@ -399,7 +406,10 @@ mod tests {
             let report = run_check(&published, &memory, RepairMode::WhereSafe).await;
             assert!(report.issues.is_empty() && report.repaired.len() == 1, "{report:?}");
             assert_eq!((memory.get("password"), memory.get("sslmode")), ("second-one".into(), "on".into()));
-            assert_eq!(run_check(&published, &memory, RepairMode::WhereSafe).await, StoreCheckReport::default());
+            assert_eq!(
+                run_check(&published, &memory, RepairMode::WhereSafe).await,
+                StoreCheckReport::default()
+            );
         }
     }
 

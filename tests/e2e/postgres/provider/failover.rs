@@ -20,7 +20,7 @@ fn lease() -> GrantContext {
     GrantContext {
         id: GrantId(7),
         role: "orders".into(),
-        may: None,
+        permissions: None,
         is_confined: false,
         login: Some(Login::new("revolve_bg_7_test", SecretString::from("of-the-temporary-user"))),
         valid_until: Time(4_000_000_000_000),
@@ -56,10 +56,10 @@ async fn steps_use_the_new_primary_after_a_switchover() {
     expect_success(&stage.perform(Step::Retire, &retirement).await);
     expect_success(&stage.perform(Step::Sever, &retirement).await);
     assert!(!is_session_alive(&session).await && !can_log_in(&standby, &first).await);
-    let StepOutcome::Seen { places, .. } = stage.perform(Step::ProveRefused, &retirement).await else {
+    let StepOutcome::Observed { places, .. } = stage.perform(Step::ProveRefused, &retirement).await else {
         panic!()
     };
-    let found: Vec<_> = places.iter().map(|place| place.at.found).collect();
+    let found: Vec<_> = places.iter().map(|place| place.observation.found).collect();
     assert_eq!(
         found,
         [PlaceStatus::NotReached, PlaceStatus::Refused],
@@ -171,7 +171,7 @@ async fn verification_waits_until_a_standby_has_replayed_the_password() {
 
     control.batch_execute("SELECT pg_wal_replay_resume()").await.unwrap();
     eventually("every verification to pass", POLL_TIMEOUT, async || {
-        verify_all().await.iter().all(|outcome| matches!(outcome, StepOutcome::Seen { .. }))
+        verify_all().await.iter().all(|outcome| matches!(outcome, StepOutcome::Observed { .. }))
     })
     .await;
 

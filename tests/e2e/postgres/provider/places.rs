@@ -45,12 +45,12 @@ async fn login_refused_by_a_pooler_is_not_published() {
     assert!(refused.to_string().contains("where consumers connect"), "{refused}");
 
     stage.set_param("consumer_port", query_pooler.port());
-    let StepOutcome::Seen { note, places } = stage.perform(Step::Verify, &run).await else { panic!() };
+    let StepOutcome::Observed { note, places } = stage.perform(Step::Verify, &run).await else { panic!() };
     assert!(note.contains("where consumers connect"), "{note}");
     assert_eq!(places.len(), 1, "{places:?}");
     // A consumer address that Revolve cannot reach says nothing about the login.
     stage.set_param("consumer_port", port::free());
-    assert!(matches!(stage.perform(Step::Verify, &run).await, StepOutcome::Seen { .. }));
+    assert!(matches!(stage.perform(Step::Verify, &run).await, StepOutcome::Observed { .. }));
 }
 
 #[tokio::test]
@@ -90,7 +90,8 @@ async fn undeclared_standby_is_reported_and_severed_only_once_trusted() {
     assert!(message.contains("sessions there are not terminated: 127.0.0.2"), "{message}");
     assert!(is_session_alive(&session).await);
     let places = stage.provider().places().await.unwrap();
-    let named: Vec<_> = places.iter().map(|place| (place.name.as_str(), place.hindrance.is_some())).collect();
+    let named: Vec<_> =
+        places.iter().map(|place| (place.name.as_str(), place.unavailable_reason.is_some())).collect();
     assert_eq!(named, [(stage.proxy.address().to_string().as_str(), false), ("127.0.0.2", true)]);
 
     stage.set_param("port", stage.postgres.port());

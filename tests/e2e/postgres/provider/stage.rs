@@ -250,7 +250,7 @@ pub async fn is_session_alive(client: &Client) -> bool {
 
 /// Returns the note of a successful step, and panics on any other outcome.
 pub fn expect_success(outcome: &StepOutcome) -> &str {
-    let (StepOutcome::Done { note } | StepOutcome::Seen { note, .. }) = outcome else {
+    let (StepOutcome::Done { note } | StepOutcome::Observed { note, .. }) = outcome else {
         panic!("the step did not succeed: {outcome:?}")
     };
     note

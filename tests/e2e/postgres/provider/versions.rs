@@ -36,7 +36,7 @@ async fn check_temporary_user(stage: &ProviderFixture, version: i32) {
     let mut grant = GrantContext {
         id: GrantId(7),
         role: "orders".into(),
-        may: None,
+        permissions: None,
         is_confined: false,
         login: None,
         valid_until: Time(4_000_000_000_000),

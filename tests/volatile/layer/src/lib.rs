@@ -112,8 +112,8 @@ pub unsafe extern "C" fn pwrite64(
     let Some(length) = permitted_length(fd, Some(offset), length) else { return -1 };
     // SAFETY: the caller upholds this function's contract.
     let write = || unsafe { real::pwrite64(fd, data, length, offset) };
-    // SAFETY: `count` is at most `length`.
     record_write(fd, Some(offset), write, |count| {
+        // SAFETY: `count` is at most `length`.
         unsafe { slice::from_raw_parts(data.cast(), count) }.to_vec()
     })
 }

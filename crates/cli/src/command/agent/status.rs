@@ -52,7 +52,7 @@ pub fn print_status(output: &Output, state_dir: &Path, max_age: Option<Span>) ->
     let status = AgentStatus {
         running: state::is_locked(state_dir),
         confirmed: Timestamp(state.confirmed_ms),
-        revision: state.place,
+        revision: state.cursor,
         credentials: rows.collect(),
     };
     output.print_view(&status)?;

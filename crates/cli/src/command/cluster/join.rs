@@ -67,7 +67,7 @@ pub async fn run(app: &App, args: &JoinArgs) -> CommandResult {
     let prepare_error =
         |error| CommandError::from(anyhow::Error::new(error).context("failed to prepare the directory"));
     create_for_owner(&args.dir, prepare_error, || ensure_unused_dir(&args.dir))?;
-    let data_dir = args.listen_args.state().unwrap_or_else(|| args.dir.join(DATA_DIR_NAME));
+    let data_dir = args.listen_args.systemd_data_dir().unwrap_or_else(|| args.dir.join(DATA_DIR_NAME));
     let storage = create_for_owner(&data_dir, prepare_error, || init_storage(&data_dir))?;
     let request = SignedJoinRequest::new(&root, Some(&token), storage, &peer_address, args.learner)
         .map_err(join_request_error)?;
@@ -75,10 +75,10 @@ pub async fn run(app: &App, args: &JoinArgs) -> CommandResult {
         Client::connect(root_key_client_options(app, &args.server, &root)?)?.join(request.to_wire()).await?;
     let assignment = request.verify(&response).map_err(join_request_error)?;
     let layout = JoinedNodeLayout {
-        folder: args.dir.clone(),
+        dir: args.dir.clone(),
         data: args
             .listen_args
-            .state()
+            .systemd_data_dir()
             .map_or_else(|| DATA_DIR_NAME.to_owned(), |dir| dir.display().to_string()),
         // The systemd unit provides the key under this name, next to the configuration.
         root_key_file: if args.listen_args.systemd {

@@ -44,8 +44,7 @@ pub struct ListenArgs {
 
 impl ListenArgs {
     /// Returns the node's data directory if `--systemd` is set.
-    #[deprecated(note = "state=>systemd_data_dir")]
-    pub fn state(&self) -> Option<PathBuf> {
+    pub fn systemd_data_dir(&self) -> Option<PathBuf> {
         self.systemd
             .then(|| env_variable("REVOLVE_DATA").unwrap_or_else(|| SYSTEMD_DATA_DIR.to_owned()).into())
     }

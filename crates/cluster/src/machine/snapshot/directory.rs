@@ -57,7 +57,9 @@ impl SnapshotDir {
         if newest.is_none() {
             newest = recover_set_aside(&dir)?;
         }
-        transfer::remove_partial(&dir, |header| newest.as_ref().is_none_or(|newest| is_ahead(header, newest)))?;
+        transfer::remove_partial(&dir, |header| {
+            newest.as_ref().is_none_or(|newest| is_ahead(header, newest))
+        })?;
         Ok(Self { dir, newest: Mutex::new(newest), space: None, transfers: Arc::default() })
     }
 
@@ -102,7 +104,8 @@ impl SnapshotDir {
         on_error: impl FnOnce(&RestoreError) + Send + 'static,
     ) -> SnapshotReceiver {
         let dir = Arc::clone(self);
-        let begin = move || SnapshotWriter::resume(&dir.dir, header, after, dir.space.clone(), &dir.transfers);
+        let begin =
+            move || SnapshotWriter::resume(&dir.dir, header, after, dir.space.clone(), &dir.transfers);
         SnapshotReceiver::start(begin, on_error)
     }
 
@@ -156,8 +159,9 @@ fn list_files(dir: &Path) -> io::Result<Vec<PathBuf>> {
 /// Moves an intact snapshot that was set aside back into place. A version that does not support the cluster's feature
 /// level mistakes intact snapshots for damaged ones.
 fn recover_set_aside(dir: &Path) -> io::Result<Option<SnapshotFile>> {
-    for damaged_path in
-        list_files(dir)?.into_iter().filter(|path| path.extension().is_some_and(|extension| extension == DAMAGED_EXTENSION))
+    for damaged_path in list_files(dir)?
+        .into_iter()
+        .filter(|path| path.extension().is_some_and(|extension| extension == DAMAGED_EXTENSION))
     {
         if let Ok(mut file) = SnapshotFile::open(damaged_path.clone())
             && file.load().is_ok()

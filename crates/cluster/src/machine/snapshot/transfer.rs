@@ -37,8 +37,7 @@ const PARTIAL_SUFFIX: &str = ".part";
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct PartialSnapshot {
     /// The body of the first frame; empty when nothing was received.
-    #[deprecated(note = "head=>header")]
-    pub(crate) head: Bytes,
+    pub(crate) header: Bytes,
     /// The number of frames after the header.
     pub(crate) frames: u64,
     /// The offset at which the last frame ends.
@@ -113,7 +112,7 @@ impl SnapshotWriter {
     ) -> io::Result<Self> {
         let path = dir.join(format!("{}{PARTIAL_SUFFIX}", partial_file_stem(&header)));
         // Read outside the lock: this may be slow, and would block the previous transfer on the network threads.
-        let partial = read_partial(&path, after)?.filter(|partial| partial.head == header);
+        let partial = read_partial(&path, after)?.filter(|partial| partial.header == header);
         let number = transfers.begin();
         let guard = transfers.lock_if_current(number)?;
         for other in partial_files(dir)?.filter(|other| *other != path) {
@@ -134,7 +133,8 @@ impl SnapshotWriter {
         let loader = Some(StateLoader::start()?);
         let mut writer = Self { file: Some(file), path, space, transfer, loader, unsynced_bytes: 0 };
         if is_new {
-            writer.write(|file| file.write_all(MAGIC).and_then(|()| SnapshotFrame::new(header).write(file)))?;
+            writer
+                .write(|file| file.write_all(MAGIC).and_then(|()| SnapshotFrame::new(header).write(file)))?;
         } else {
             let existing = FrameReader::new(Arc::new(File::open(&writer.path)?))?;
             for frame in existing.skip(1) {
@@ -299,7 +299,7 @@ fn read_partial(path: &Path, max_frames: u64) -> io::Result<Option<PartialSnapsh
     };
     let Some(mut frames) = none_if_damaged(FrameReader::new(Arc::new(file)))? else { return Ok(None) };
     let Some(header) = frames.next().map(none_if_damaged).transpose()?.flatten() else { return Ok(None) };
-    let mut partial = PartialSnapshot { head: header.body, frames: 0, end: frames.offset() };
+    let mut partial = PartialSnapshot { header: header.body, frames: 0, end: frames.offset() };
     while partial.frames < max_frames
         && let Some(frame) = frames.next()
         && none_if_damaged(frame)?.is_some()
@@ -324,7 +324,7 @@ fn none_if_damaged<T>(read: io::Result<T>) -> io::Result<Option<T>> {
 /// Removes partial snapshots that are not newer than the newest snapshot.
 pub(super) fn remove_partial(dir: &Path, is_ahead: impl Fn(&[u8]) -> bool) -> io::Result<()> {
     for path in partial_files(dir)? {
-        if !read_partial(&path, 0)?.is_some_and(|partial| is_ahead(&partial.head)) {
+        if !read_partial(&path, 0)?.is_some_and(|partial| is_ahead(&partial.header)) {
             remove_if_exists(&path)?;
         }
     }

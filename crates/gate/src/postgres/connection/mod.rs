@@ -64,8 +64,7 @@ enum CloseReason {
     /// The caller sent Terminate or disconnected.
     CallerLeft,
     UpstreamLost(UpstreamError),
-    #[deprecated(note = "Cut=>Aborted")]
-    Cut(SqlError),
+    Aborted(SqlError),
 }
 
 pub(super) struct ProxyConnection {
@@ -91,7 +90,8 @@ impl ProxyConnection {
         login: UpstreamLogin,
         upstream: UpstreamConnection,
     ) -> Self {
-        let (session, stopping) = (db_session.session.clone(), db_session.shared.handle.shutdown_token().clone());
+        let (session, stopping) =
+            (db_session.session.clone(), db_session.shared.handle.shutdown_token().clone());
         let backend = Arc::new(BackendHandle::new(Arc::clone(session.caller()), upstream.canceller.clone()));
         // Subscribe to rule changes before choosing the mode, so that no change is missed.
         let events = PendingEvents::from_iter([
@@ -99,12 +99,13 @@ impl ProxyConnection {
             async move { cut_event(session.ended().await) }.boxed(),
             backend
                 .terminated()
-                .map(|()| ConnectionEvent::Ended(CloseReason::Cut(terminated_error())))
+                .map(|()| ConnectionEvent::Ended(CloseReason::Aborted(terminated_error())))
                 .boxed(),
             stopping.cancelled_owned().map(|()| ConnectionEvent::Stopping).boxed(),
             delayed_event(COUNT_INTERVAL, ConnectionEvent::CountDue(Instant::now())),
         ]);
-        let (mode, record_literals) = (db_session.relay_mode(), db_session.shared.handle.listener().record_literals);
+        let (mode, record_literals) =
+            (db_session.relay_mode(), db_session.shared.handle.listener().record_literals);
         Self {
             relay: ProtocolRelay::new(db_session, mode, record_literals),
             parameters,
@@ -137,15 +138,16 @@ impl ProxyConnection {
                 ConnectionEvent::RelayStopped(StopReason::Paused)
                     if self.relay.pause == PauseRequest::ToStop =>
                 {
-                    break CloseReason::Cut(stopping_refusal().into());
+                    break CloseReason::Aborted(stopping_refusal().into());
                 }
                 ConnectionEvent::RelayStopped(StopReason::Paused) => {
                     outcome = Box::pin(self.try_to_move()).await
                 }
                 ConnectionEvent::RelayStopped(StopReason::NeedsAnalysis(text)) => {
                     let db_session = self.relay.guard.clone();
-                    self.events
-                        .push(async move { ConnectionEvent::Analyzed(db_session.analyze(&text).await) }.boxed());
+                    self.events.push(
+                        async move { ConnectionEvent::Analyzed(db_session.analyze(&text).await) }.boxed(),
+                    );
                 }
                 ConnectionEvent::RelayStopped(StopReason::NeedsInput(_) | StopReason::Waiting) => {}
                 ConnectionEvent::Analyzed(statement) => self.relay.set_analysis(statement),
@@ -153,7 +155,7 @@ impl ProxyConnection {
                     self.events.push(next_rules_change(&self.relay.guard.session));
                     outcome = Box::pin(self.apply_rules())
                         .await
-                        .map_err(|refusal| CloseReason::Cut(refusal.into()));
+                        .map_err(|refusal| CloseReason::Aborted(refusal.into()));
                 }
                 ConnectionEvent::Stopping => {
                     self.relay.pause = PauseRequest::ToStop;
@@ -187,7 +189,7 @@ impl ProxyConnection {
     /// Completes the caller's startup, up to the first ReadyForQuery.
     async fn complete_startup(&mut self) -> Result<(), CloseReason> {
         if self.is_replication() {
-            self.apply_rules().await.map_err(|refusal| CloseReason::Cut(refusal.into()))?;
+            self.apply_rules().await.map_err(|refusal| CloseReason::Aborted(refusal.into()))?;
         } else if self.relay.guard.is_former_process_id(self.backend.process_id()) {
             self.replace_first_upstream().await?;
         }
@@ -304,7 +306,7 @@ impl ProxyConnection {
             if upstream.output.len() < BATCH_BYTES {
                 let stop = relay.relay_requests(&mut caller.input, &mut upstream.output);
                 flush(upstream);
-                match stop.map_err(CloseReason::Cut)? {
+                match stop.map_err(CloseReason::Aborted)? {
                     StopReason::NeedsInput(_) if self.is_caller_gone => {
                         return Poll::Ready(Err(CloseReason::CallerLeft));
                     }
@@ -318,7 +320,7 @@ impl ProxyConnection {
 
             // Requests sent before a Terminate still run. If the caller disconnects without one, the running request is
             // cancelled.
-            if self.is_caller_gone && !relay.has_left && !caller.input.bytes().ends_with(TERMINATE) {
+            if self.is_caller_gone && !relay.has_caller_left && !caller.input.bytes().ends_with(TERMINATE) {
                 return Poll::Ready(Err(CloseReason::CallerLeft));
             }
             if !self.is_caller_gone
@@ -338,7 +340,7 @@ impl ProxyConnection {
     fn forward_startup_messages(&mut self) -> Result<(), CloseReason> {
         self.relay
             .handle_new_upstream(&mut self.upstream.deferred, &mut self.caller.output)
-            .map_err(CloseReason::Cut)
+            .map_err(CloseReason::Aborted)
     }
 
     async fn close(self, close_reason: CloseReason) {
@@ -348,7 +350,7 @@ impl ProxyConnection {
         let is_running = relay.is_running() && !matches!(close_reason, CloseReason::UpstreamLost(_));
         let error = match close_reason {
             CloseReason::CallerLeft => None,
-            CloseReason::Cut(error) | CloseReason::UpstreamLost(UpstreamError::Sql(error)) => Some(error),
+            CloseReason::Aborted(error) | CloseReason::UpstreamLost(UpstreamError::Sql(error)) => Some(error),
             CloseReason::UpstreamLost(UpstreamError::Io(error)) => Some(SqlError::fatal(
                 "08006",
                 format!("the gate has lost its upstream: {error}"),
@@ -394,7 +396,7 @@ fn close_reason_for(error: SqlError) -> CloseReason {
     if error.code == ADMIN_SHUTDOWN {
         CloseReason::UpstreamLost(error.into())
     } else {
-        CloseReason::Cut(error)
+        CloseReason::Aborted(error)
     }
 }
 
@@ -403,7 +405,7 @@ fn delayed_event(delay: Duration, event: ConnectionEvent) -> BoxFuture<'static, 
 }
 
 fn cut_event(reason: Refusal) -> ConnectionEvent {
-    ConnectionEvent::Ended(CloseReason::Cut(reason.into()))
+    ConnectionEvent::Ended(CloseReason::Aborted(reason.into()))
 }
 
 fn stopping_refusal() -> Refusal {

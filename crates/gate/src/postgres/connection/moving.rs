@@ -90,7 +90,7 @@ impl ProxyConnection {
         self.backend.begin_move();
         let outcome = tokio::select! {
             outcome = self.perform_move() => outcome?,
-            reason = session.ended() => return Err(CloseReason::Cut(reason.into())),
+            reason = session.ended() => return Err(CloseReason::Aborted(reason.into())),
         };
         self.end_move();
         if let MoveOutcome::Postponed { reason, retry_after } = outcome {
@@ -113,7 +113,7 @@ impl ProxyConnection {
         self.backend.begin_move();
         tokio::select! {
             moved = self.replace_upstream(snapshot) => moved?.map_err(CloseReason::UpstreamLost)?,
-            reason = session.ended() => return Err(CloseReason::Cut(reason.into())),
+            reason = session.ended() => return Err(CloseReason::Aborted(reason.into())),
         }
         self.end_move();
         Ok(())
@@ -141,7 +141,7 @@ impl ProxyConnection {
     async fn perform_move(&mut self) -> Result<MoveOutcome, CloseReason> {
         let snapshot = tokio::select! {
             snapshot = SessionSnapshot::capture(&mut self.upstream, self.login.username(), &self.relay) => snapshot,
-            reason = self.login.ended() => return Err(CloseReason::Cut(reason.into())),
+            reason = self.login.ended() => return Err(CloseReason::Aborted(reason.into())),
         };
         self.forward_deferred()?;
         let error = match snapshot {
@@ -213,14 +213,15 @@ impl ProxyConnection {
         // A session with `LISTEN` would miss notifications while reconnecting, so its caller must see the disconnect.
         self.relay.upstream_status =
             if snapshot.is_listening() { UpstreamStatus::Used } else { UpstreamStatus::UnusedSinceMove };
-        self.moves = MoveProgress { last_snapshot: Some(snapshot), is_single_user, ..MoveProgress::default() };
+        self.moves =
+            MoveProgress { last_snapshot: Some(snapshot), is_single_user, ..MoveProgress::default() };
         self.forward_startup_messages().map(Ok)
     }
 
     fn forward_deferred(&mut self) -> Result<(), CloseReason> {
         self.relay
             .relay_responses(&mut self.upstream.deferred, &mut self.caller.output)
-            .map_err(CloseReason::Cut)
+            .map_err(CloseReason::Aborted)
     }
 
     fn log_blocked_move(&mut self, reason: &str) {

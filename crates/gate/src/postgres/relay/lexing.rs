@@ -36,7 +36,9 @@ impl TextSettings {
     pub fn is_utf8(&self) -> bool {
         // With `SQL_ASCII` the bytes reach the server as they are.
         self.is_server_encoding_safe
-            && [&b"UTF8\0"[..], b"SQL_ASCII\0"].iter().any(|encoding| self.client_encoding.starts_with(encoding))
+            && [&b"UTF8\0"[..], b"SQL_ASCII\0"]
+                .iter()
+                .any(|encoding| self.client_encoding.starts_with(encoding))
     }
 
     fn set(&mut self, name: &[u8], value: &[u8]) {

@@ -201,8 +201,7 @@ pub(super) struct ProtocolRelay<G> {
 
     pending: VecDeque<PendingResponse>,
     /// The number of the last message that expects a response.
-    #[deprecated(note = "sent=>last_message_number")]
-    sent: u64,
+    last_message_number: u64,
     batch: BatchState,
     request_remainder: MessageRemainder,
     response_remainder: MessageRemainder,
@@ -211,14 +210,12 @@ pub(super) struct ProtocolRelay<G> {
     /// return now.
     current_shape: Option<RowShape>,
     /// Whether new requests are held back until all pending ones have their response.
-    #[deprecated(note = "is_held=>is_holding_requests")]
-    is_held: bool,
+    is_holding_requests: bool,
     is_flushed: bool,
     is_copying_in: bool,
     is_in_transaction: bool,
     /// Whether the caller has sent Terminate.
-    #[deprecated(note = "has_left=>has_caller_left")]
-    pub has_left: bool,
+    pub has_caller_left: bool,
     /// Whether the upstream's fatal error was already forwarded to the caller.
     pub has_failed: bool,
     /// The next request was cancelled while it waited for a move.
@@ -273,17 +270,17 @@ impl<G: RelayGuard> ProtocolRelay<G> {
             mode,
             keeps_literals: mode != RelayMode::Counted && keeps_literals,
             pending: VecDeque::new(),
-            sent: 0,
+            last_message_number: 0,
             batch: BatchState::Closed,
             request_remainder: MessageRemainder::default(),
             response_remainder: MessageRemainder::default(),
             analysis: AnalysisState::Idle,
             current_shape: None,
-            is_held: false,
+            is_holding_requests: false,
             is_flushed: true,
             is_copying_in: false,
             is_in_transaction: false,
-            has_left: false,
+            has_caller_left: false,
             has_failed: false,
             is_cancelled: false,
             signals: Vec::new(),

@@ -85,10 +85,13 @@ impl<G: RelayGuard> ProtocolRelay<G> {
         let pending = self.pending.iter().filter_map(PendingResponse::prepared);
         let portals = self.portals.iter().map(|(_, portal)| &portal.prepared);
         let prepared = self.statements.iter().map(|(_, prepared)| prepared).chain(portals).chain(pending);
-        let prepared = prepared.filter_map(|prepared| Some((prepared.statement.as_ref()?, prepared.standard_text()?)));
+        let prepared =
+            prepared.filter_map(|prepared| Some((prepared.statement.as_ref()?, prepared.standard_text()?)));
         let sent =
             self.policy.uncommitted.statements_after(0).chain(self.policy.unresolved.statements_after(0));
-        let sent = sent.filter(|statement| !statement.text.ends_with('…')).map(|statement| (statement, &*statement.text));
+        let sent = sent
+            .filter(|statement| !statement.text.ends_with('…'))
+            .map(|statement| (statement, &*statement.text));
         let mut seen = HashSet::new();
         prepared
             .chain(sent)
@@ -110,7 +113,9 @@ impl<G: RelayGuard> ProtocolRelay<G> {
             analyzed.into_iter().map(|pair| (Arc::as_ptr(&pair.0).addr(), pair)).collect();
         let mut resumable = ResumableStatements::default();
         let mut has_lost_track = self.has_untracked_names || self.policy.unresolved.dropped_until.is_some();
-        for statement in self.policy.unresolved.statements_after(0).map(|statement| self.latest_analysis(statement)) {
+        for statement in
+            self.policy.unresolved.statements_after(0).map(|statement| self.latest_analysis(statement))
+        {
             has_lost_track |= !self.guard.can_authorize(statement);
             resumable.track(statement)?;
         }
@@ -160,8 +165,7 @@ impl<G: RelayGuard> ProtocolRelay<G> {
         if self.checks_policies() {
             self.authorize_statement(statement)?;
             let resolved = Arc::clone(self.latest_analysis(statement));
-            let PolicyState { resumable, unresolved_resumable, .. } =
-                &mut self.policy;
+            let PolicyState { resumable, unresolved_resumable, .. } = &mut self.policy;
             if statement.depth == SqlDepth::Resolved { resumable } else { unresolved_resumable }
                 .track(&resolved)?;
         }
@@ -196,10 +200,11 @@ impl<G: RelayGuard> ProtocolRelay<G> {
         let statement = self.latest_analysis(statement);
         self.guard.authorize(statement)?;
         let portals = self.portals.iter().map(|(_, portal)| &portal.prepared);
-        let prepared = self.statements.named.values().chain(portals).filter_map(|prepared| prepared.statement.as_ref());
-        self.policy
-            .resumable
-            .authorize(statement, prepared, |statement| self.guard.authorize(self.latest_analysis(statement)))?;
+        let prepared =
+            self.statements.named.values().chain(portals).filter_map(|prepared| prepared.statement.as_ref());
+        self.policy.resumable.authorize(statement, prepared, |statement| {
+            self.guard.authorize(self.latest_analysis(statement))
+        })?;
         self.policy
             .unresolved_resumable
             .authorize(statement, std::iter::empty(), |statement| self.guard.authorize(statement))

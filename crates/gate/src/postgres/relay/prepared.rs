@@ -89,7 +89,8 @@ impl PreparedStatement {
 
     /// Returns the text, if the upstream parsed it with the settings that the gate assumes.
     pub(super) fn standard_text(&self) -> Option<&str> {
-        let is_standard = !self.parse.is_empty() && self.text_settings.is_none_or(|settings| settings.is_standard());
+        let is_standard =
+            !self.parse.is_empty() && self.text_settings.is_none_or(|settings| settings.is_standard());
         str::from_utf8(self.text()).ok().filter(|_| is_standard)
     }
 
@@ -114,7 +115,8 @@ impl<G: RelayGuard> ProtocolRelay<G> {
 
     /// Whether the upstream would parse the statement now as it did the first time.
     pub fn can_repeat(&self, prepared: &PreparedStatement) -> bool {
-        !prepared.parse.is_empty() && prepared.text_settings.is_none_or(|settings| self.lexing.matches(settings))
+        !prepared.parse.is_empty()
+            && prepared.text_settings.is_none_or(|settings| self.lexing.matches(settings))
     }
 
     /// Like [`Self::can_repeat`], for a `PREPARE` whose text comes from the upstream.
@@ -133,7 +135,8 @@ impl<G: RelayGuard> ProtocolRelay<G> {
     }
 
     pub(super) fn set_portal(&mut self, name: &PreparedName, portal: Option<Portal>) {
-        let is_untracked = portal.is_some() && !self.checks_policies() && self.check_portal_limit(name).is_err();
+        let is_untracked =
+            portal.is_some() && !self.checks_policies() && self.check_portal_limit(name).is_err();
         self.has_untracked_names |= is_untracked;
         self.portals.set(name, portal.filter(|_| !is_untracked));
     }

@@ -50,8 +50,11 @@ impl CallAggregates {
 
     /// Adds a call to its statement's aggregate. Returns false if there is no room for another statement.
     fn add(&mut self, statement: &Arc<AnalyzedStatement>, rows: u64, bytes: u64) -> bool {
-        if let Some(aggregate) = self.entries.iter_mut().find(|aggregate| Arc::ptr_eq(&aggregate.statement, statement)) {
-            (aggregate.count, aggregate.rows, aggregate.bytes) = (aggregate.count + 1, aggregate.rows + rows, aggregate.bytes + bytes);
+        if let Some(aggregate) =
+            self.entries.iter_mut().find(|aggregate| Arc::ptr_eq(&aggregate.statement, statement))
+        {
+            (aggregate.count, aggregate.rows, aggregate.bytes) =
+                (aggregate.count + 1, aggregate.rows + rows, aggregate.bytes + bytes);
         } else if self.entries.len() < MAX_AGGREGATES {
             self.entries.push(CallAggregate { statement: Arc::clone(statement), count: 1, rows, bytes });
         } else {
@@ -71,7 +74,7 @@ impl<G: RelayGuard> ProtocolRelay<G> {
         let started_at = self.aggregates.window_started_at.take().unwrap_or_else(Instant::now);
         self.aggregates.single_calls = 0;
         for CallAggregate { statement, count, rows, bytes } in self.aggregates.entries.drain(..) {
-            let call = instant_call(Arc::clone(&statement.text), RequestOutcome::Summed(count));
+            let call = instant_call(Arc::clone(&statement.text), RequestOutcome::Aggregated(count));
             self.guard.record(GateCall { started_at, rows, bytes, ..call });
         }
     }
@@ -88,7 +91,7 @@ impl<G: RelayGuard> ProtocolRelay<G> {
                 started_at,
                 rows,
                 bytes,
-                ..instant_call(Arc::default(), RequestOutcome::Passed(count))
+                ..instant_call(Arc::default(), RequestOutcome::Unchecked(count))
             });
         }
     }
@@ -97,14 +100,14 @@ impl<G: RelayGuard> ProtocolRelay<G> {
     pub fn record_cut(&mut self, reason: &str) {
         self.record_aggregates();
         if self.mode == RelayMode::Counted && self.is_running() {
-            self.guard.record(instant_call(Arc::default(), RequestOutcome::Cut(reason.to_owned())));
+            self.guard.record(instant_call(Arc::default(), RequestOutcome::Aborted(reason.to_owned())));
         }
         while let Some(pending) = self.pending.pop_front() {
             if let PendingResponse::Execute(request)
             | PendingResponse::Query(request)
             | PendingResponse::Function(request) = pending
             {
-                self.record_request(request, RequestOutcome::Cut(reason.to_owned()));
+                self.record_request(request, RequestOutcome::Aborted(reason.to_owned()));
             }
         }
     }
@@ -119,12 +122,13 @@ impl<G: RelayGuard> ProtocolRelay<G> {
     }
 
     pub(super) fn record_request(&mut self, request: InFlightRequest, outcome: RequestOutcome) {
-        let InFlightRequest { statement: Some(statement), started_at, literals, rows, bytes, .. } =
-            request
+        let InFlightRequest { statement: Some(statement), started_at, literals, rows, bytes, .. } = request
         else {
             return;
         };
-        if started_at.is_none() && outcome == RequestOutcome::Done && self.aggregates.add(&statement, rows, bytes)
+        if started_at.is_none()
+            && outcome == RequestOutcome::Done
+            && self.aggregates.add(&statement, rows, bytes)
         {
             return;
         }

@@ -42,8 +42,7 @@ pub(super) enum UnsentMessage {
     /// The message fails with this error, and the connection stays open.
     Refused(Box<(SqlError, GateCall)>),
     /// The connection ends, which rolls its transaction back.
-    #[deprecated(note = "Cut=>CloseConnection")]
-    Cut(Box<SqlError>),
+    CloseConnection(Box<SqlError>),
 }
 
 impl UnsentMessage {
@@ -68,7 +67,7 @@ impl UnsentMessage {
 
 impl From<ProtocolError> for UnsentMessage {
     fn from(error: ProtocolError) -> Self {
-        Self::Cut(Box::new(error.into()))
+        Self::CloseConnection(Box::new(error.into()))
     }
 }
 
@@ -99,7 +98,7 @@ impl<G: RelayGuard> ProtocolRelay<G> {
                 Ok(()) => true,
                 Err(UnsentMessage::Dropped) => false,
                 Err(UnsentMessage::Deferred) => {
-                    self.is_held = true;
+                    self.is_holding_requests = true;
                     continue;
                 }
                 Err(UnsentMessage::NeedsAnalysis(text)) => {
@@ -112,7 +111,7 @@ impl<G: RelayGuard> ProtocolRelay<G> {
                     self.send_failing_message(tag, body, error, output);
                     false
                 }
-                Err(UnsentMessage::Cut(error)) => return Err(*error),
+                Err(UnsentMessage::CloseConnection(error)) => return Err(*error),
             };
             (self.analysis, self.current_shape) = (AnalysisState::Idle, None);
             self.request_remainder = MessageRemainder { bytes: length, is_forwarded };
@@ -121,17 +120,17 @@ impl<G: RelayGuard> ProtocolRelay<G> {
 
     fn check_stop(&mut self, output: &mut MessageBuffer) -> Option<StopReason> {
         if self.is_copying_in {
-            return self.has_left.then_some(StopReason::CallerLeft);
+            return self.has_caller_left.then_some(StopReason::CallerLeft);
         }
-        self.is_held =
-            self.is_running() && (self.is_held || self.has_left || self.pending.len() >= MAX_PIPELINE_DEPTH);
-        if self.is_held {
+        self.is_holding_requests = self.is_running()
+            && (self.is_holding_requests || self.has_caller_left || self.pending.len() >= MAX_PIPELINE_DEPTH);
+        if self.is_holding_requests {
             if !std::mem::replace(&mut self.is_flushed, true) {
                 output.put_message(b'H', &[]);
             }
             return Some(StopReason::Waiting);
         }
-        if self.has_left {
+        if self.has_caller_left {
             return Some(StopReason::CallerLeft);
         }
         if matches!(self.analysis, AnalysisState::Requested)
@@ -164,12 +163,12 @@ impl<G: RelayGuard> ProtocolRelay<G> {
         let is_cancelled = std::mem::take(&mut self.is_cancelled);
         match tag {
             b'X' => {
-                self.has_left = true;
+                self.has_caller_left = true;
                 Err(UnsentMessage::Dropped)
             }
             b'S' if body.0.is_empty() => {
                 self.check_commit(None)?;
-                self.expect_response(PendingResponse::Sync(self.sent + 1), BatchState::Closed);
+                self.expect_response(PendingResponse::Sync(self.last_message_number + 1), BatchState::Closed);
                 Ok(())
             }
             // Leftovers of a failed COPY.
@@ -199,7 +198,7 @@ impl<G: RelayGuard> ProtocolRelay<G> {
         match tag {
             b'd' => Ok(()),
             b'c' | b'f' => {
-                (self.is_copying_in, self.is_held) = (false, true);
+                (self.is_copying_in, self.is_holding_requests) = (false, true);
                 self.is_flushed = self.batch == BatchState::Closed;
                 Ok(())
             }
@@ -207,7 +206,7 @@ impl<G: RelayGuard> ProtocolRelay<G> {
             // which happened.
             b'S' | b'H' => Err(UnsentMessage::Dropped),
             b'X' => {
-                self.has_left = true;
+                self.has_caller_left = true;
                 Err(UnsentMessage::Dropped)
             }
             _ => Err(ProtocolError("the caller sent an unexpected message during a COPY").into()),
@@ -282,7 +281,7 @@ impl<G: RelayGuard> ProtocolRelay<G> {
         if let Some(statement) = statement.as_ref().filter(|_| self.checks_policies()) {
             self.check_commit(Some((self.latest_analysis(statement), hints)))?;
         }
-        let number = self.sent + 1;
+        let number = self.last_message_number + 1;
         let verdict = self.guard.count_request().and_then(|()| match &statement {
             Some(statement) => self.authorize_and_track(statement, hints, number),
             None => Ok(()),
@@ -300,7 +299,7 @@ impl<G: RelayGuard> ProtocolRelay<G> {
             }
             None => {}
         }
-        self.is_held |= hints.is_barrier || (self.checks_policies() && hints.may_reassign_name);
+        self.is_holding_requests |= hints.is_barrier || (self.checks_policies() && hints.may_reassign_name);
         self.lexing.may_change |= hints.may_change_lexing;
         if hints.reads_sequence {
             self.sequences.inserts_remaining = SequenceTracker::INSERTS_AFTER_READ;
@@ -328,8 +327,8 @@ impl<G: RelayGuard> ProtocolRelay<G> {
 
     fn cut_connection(&self, error: SqlError, statement: Option<&AnalyzedStatement>) -> UnsentMessage {
         let text = statement.map(|statement| Arc::clone(&statement.text)).unwrap_or_default();
-        self.guard.record(instant_call(text, RequestOutcome::Cut(error.message.clone())));
-        UnsentMessage::Cut(Box::new(error))
+        self.guard.record(instant_call(text, RequestOutcome::Aborted(error.message.clone())));
+        UnsentMessage::CloseConnection(Box::new(error))
     }
 
     /// Sends a failing message in place of a refused one, so that the transaction is aborted as after any other error.
@@ -360,13 +359,13 @@ impl<G: RelayGuard> ProtocolRelay<G> {
         self.lexing.is_stale = true;
         self.upstream_status = UpstreamStatus::Used;
         self.pending.push_back(pending);
-        self.sent += 1;
+        self.last_message_number += 1;
         if (self.batch, batch) != (BatchState::Open, BatchState::Preparing) {
             self.batch = batch;
         }
         self.is_flushed = batch == BatchState::Closed;
         if batch == BatchState::Closed {
-            self.policy.last_sync = self.sent;
+            self.policy.last_sync = self.last_message_number;
         }
     }
 }

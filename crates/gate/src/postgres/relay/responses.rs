@@ -172,7 +172,10 @@ impl<G: RelayGuard> ProtocolRelay<G> {
             }
             (b'Z', PendingResponse::Refused { is_query: true, .. }) => {
                 self.set_statement(&PreparedName::UNNAMED, None);
-                self.handle_ready_for_query(body, if self.is_running() { 0 } else { self.sent });
+                self.handle_ready_for_query(
+                    body,
+                    if self.is_running() { 0 } else { self.last_message_number },
+                );
             }
             (_, pending) => {
                 self.pending.push_front(pending);
@@ -297,7 +300,9 @@ impl<G: RelayGuard> ProtocolRelay<G> {
         self.guard.charge_usage(rows, bytes)?;
         let (all_rows, all_bytes) = match self.pending.front_mut() {
             Some(
-                PendingResponse::Execute(request) | PendingResponse::Query(request) | PendingResponse::Function(request),
+                PendingResponse::Execute(request)
+                | PendingResponse::Query(request)
+                | PendingResponse::Function(request),
             ) if request.statement.is_some() => (&mut request.rows, &mut request.bytes),
             _ => (&mut self.unrecorded_rows, &mut self.unrecorded_bytes),
         };

@@ -75,7 +75,9 @@ fn tags(mut buffer: MessageBuffer) -> String {
 fn a_refusal_keeps_its_position_in_a_pipeline_and_fails_the_batch_upstream() {
     let mut peers = SimulatedPeers::new(RelayMode::Checked);
     assert_eq!(
-        peers.caller(&format!("P|a|||, {BIND_EXECUTE}, P|secret|||, {BIND_EXECUTE}, P|b|||, {BIND_EXECUTE}, S, Qc|")),
+        peers.caller(&format!(
+            "P|a|||, {BIND_EXECUTE}, P|secret|||, {BIND_EXECUTE}, P|b|||, {BIND_EXECUTE}, S, Qc|"
+        )),
         "PBECCDSQ"
     );
     assert_eq!(peers.upstream("1, 2, CINSERT 0 1|, 3, 3, EC34000||, ZI, CSET|, ZI"), "12CE42501ZCZ");
@@ -262,7 +264,10 @@ fn a_statement_is_refused_after_prepare_reuses_its_name() {
 #[test]
 fn a_cursor_is_declared_and_described_by_the_extended_protocol() {
     let mut peers = SimulatedPeers::new(RelayMode::Checked);
-    assert_eq!(peers.caller(&format!("P|declare c cursor|||, {BIND_EXECUTE}, S, DPc|, S, Qfetch c|")), "PBEH");
+    assert_eq!(
+        peers.caller(&format!("P|declare c cursor|||, {BIND_EXECUTE}, S, DPc|, S, Qfetch c|")),
+        "PBEH"
+    );
     peers.upstream("1, 2, CDECLARE CURSOR|");
     assert_eq!(peers.caller(""), "SDSQ");
     assert_eq!(peers.upstream("ZT, T||, ZT, T||, CFETCH 0|, ZT"), "ZTZTCZ");
@@ -345,7 +350,10 @@ fn a_connection_that_has_only_prepared_moves_without_a_sync() {
         peers.upstream(responses);
         peers.relay.pause = PauseRequest::ToMove;
         peers.caller("");
-        assert_eq!((peers.stop == StopReason::Paused, peers.relay.busy_reason().is_none()), (can_move, can_move));
+        assert_eq!(
+            (peers.stop == StopReason::Paused, peers.relay.busy_reason().is_none()),
+            (can_move, can_move)
+        );
     }
 }
 

@@ -129,7 +129,8 @@ impl SessionSnapshot {
     }
 
     fn from_rows<G: RelayGuard>(rows: Vec<ResultRow>, username: &str, relay: &ProtocolRelay<G>) -> Self {
-        let (mut snapshot, mut roles, mut listed) = (Self::default(), Vec::new(), ListedStatements::default());
+        let (mut snapshot, mut roles, mut listed) =
+            (Self::default(), Vec::new(), ListedStatements::default());
         for [kind, name, value] in rows.into_iter().filter_map(|row| <[Vec<u8>; 3]>::try_from(row).ok()) {
             match kind.as_slice() {
                 // The other values are in this encoding.

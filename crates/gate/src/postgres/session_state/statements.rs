@@ -117,7 +117,8 @@ impl CapturedStatements {
             )
             .into());
         }
-        let (with_shape, mut missing): (Vec<_>, Vec<_>) = self.statements.iter().partition(|statement| statement.shape.is_some());
+        let (with_shape, mut missing): (Vec<_>, Vec<_>) =
+            self.statements.iter().partition(|statement| statement.shape.is_some());
         let descriptions = describe_all(new, &with_shape, CapturedStatement::prepare).await?;
         let mut restored = Vec::new();
         for (statement, StatementDescription { types, shape }) in with_shape.into_iter().zip(descriptions) {
@@ -132,7 +133,9 @@ impl CapturedStatements {
         for description in describe_all(new, &missing, CapturedStatement::prepare_placeholder).await? {
             description.shape?;
         }
-        restored.extend(missing.iter().filter_map(|statement| Some((statement.name, statement.to_prepared(true)?))));
+        restored.extend(
+            missing.iter().filter_map(|statement| Some((statement.name, statement.to_prepared(true)?))),
+        );
         Ok(restored)
     }
 

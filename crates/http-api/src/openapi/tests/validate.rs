@@ -11,7 +11,8 @@ pub(super) fn validate(root: &Value, schema: &Value, value: &Value) -> Result<()
         Some(_) | None => Ok(()),
     };
     let list = |keyword: &str| schema[keyword].as_array().into_iter().flatten();
-    let count_matching = |keyword| list(keyword).filter(|option| validate(root, option, value).is_ok()).count();
+    let count_matching =
+        |keyword| list(keyword).filter(|option| validate(root, option, value).is_ok()).count();
     if schema.get("$ref").is_some() {
         validate(root, resolve(root, schema), value)?;
     }

@@ -39,7 +39,11 @@ fn an_approval_can_be_used_only_once() {
     machine.refused(Code::ApprovalOver, UseApproval { id });
     machine.refused(Code::ApprovalOver, ApproveCall { id });
     assert_eq!(machine.state.approvals.get(&id).unwrap().call.text, "");
-    assert_ne!(request_approval(&mut machine, request("secret-argument")), id, "even in the same millisecond");
+    assert_ne!(
+        request_approval(&mut machine, request("secret-argument")),
+        id,
+        "even in the same millisecond"
+    );
 
     let details: Vec<String> = machine.state.audit().values().map(|record| record.detail.clone()).collect();
     assert!(details.iter().any(|detail| detail.contains(&request("secret-argument").call.digest())));
@@ -60,7 +64,7 @@ fn an_approval_applies_only_to_an_identical_call() {
         GatedCall { task: "other".into(), ..call() },
         GatedCall { listener: "other".into(), ..call() },
         GatedCall { target: "other".into(), ..call() },
-        GatedCall { what: "other".into(), ..call() },
+        GatedCall { operation: "other".into(), ..call() },
     ] {
         assert_eq!(machine.state.open_approval_for(&other, machine.now), None);
     }
@@ -85,7 +89,8 @@ fn a_denial_withdraws_an_approval_and_stands_until_it_expires() {
 #[test]
 fn requests_and_approvals_expire() {
     let mut machine = machine();
-    let (ignored, unused) = (request_approval(&mut machine, request("1")), request_approval(&mut machine, request("2")));
+    let (ignored, unused) =
+        (request_approval(&mut machine, request("1")), request_approval(&mut machine, request("2")));
     machine.wait(Span::minutes(30));
     machine.ok(ApproveCall { id: unused });
     machine.wait(Span::minutes(30));
@@ -108,8 +113,9 @@ fn oversized_or_unprintable_calls_are_refused() {
 #[test]
 fn one_identity_cannot_crowd_out_the_others() {
     let mut machine = machine();
-    let ids: Vec<_> =
-        (0..caps::MAX_APPROVALS_PER_IDENTITY).map(|number| request_approval(&mut machine, request(&number.to_string()))).collect();
+    let ids: Vec<_> = (0..caps::MAX_APPROVALS_PER_IDENTITY)
+        .map(|number| request_approval(&mut machine, request(&number.to_string())))
+        .collect();
     machine.ok(DenyCall { id: ids[0], reason: "no".into() });
     machine.refused(Code::TooManyApprovals, request("more"));
     assert_eq!(request_approval(&mut machine, request("1")), ids[1]);
@@ -205,7 +211,7 @@ fn request(text: &str) -> RequestApproval {
         task: "nightly".into(),
         listener: "tools".into(),
         target: "db".into(),
-        what: "tools/call refund".into(),
+        operation: "tools/call refund".into(),
         text: text.into(),
     };
     RequestApproval { gate: name("gate"), call }

@@ -61,7 +61,7 @@ fn long_failure_messages_are_truncated() {
         outcome,
     );
     let rotation = machine.rotation(id);
-    assert!(rotation.progress.retry.last.unwrap().message.len() <= crate::caps::TEXT_BYTES);
+    assert!(rotation.progress.retry.last_failure.unwrap().message.len() <= crate::caps::TEXT_BYTES);
     assert!(rotation.history.last().unwrap().note.len() <= crate::caps::TEXT_BYTES);
 }
 

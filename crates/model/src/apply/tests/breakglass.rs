@@ -96,7 +96,10 @@ fn a_grant_goes_from_request_to_review() {
     assert_eq!(grant(&machine).ended, Some((GrantEnd::Expired, expires)));
     perform(&mut machine, &TEARDOWN);
     let ended = grant(&machine);
-    assert_eq!((ended.stage, ended.sealed, ended.refused), (GrantStage::AwaitingReview, None, Some(expires)));
+    assert_eq!(
+        (ended.stage, ended.sealed, ended.refused_at),
+        (GrantStage::AwaitingReview, None, Some(expires))
+    );
     assert_eq!((machine.feed(), ended.ended_revision), (vec![EventKind::GrantEnded], Some(1)));
     assert_eq!(machine.event(1).reason, ReasonCode::BreakGlassEnded);
     let review = ReviewGrant { id: ID, note: "as told".into() };

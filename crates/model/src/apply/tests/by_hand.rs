@@ -55,8 +55,12 @@ fn a_manual_rotation_needs_confirmation_of_install_and_retire() {
     assert_eq!(machine.state.pending_manual_step(job), Some(Step::Retire));
     machine.refused(Code::InvalidRequest, confirm(id, Some("key-3")));
     machine.ok_by("bob", confirm(id, None));
-    assert_eq!((machine.stage(id), machine.version_state(1)), (RotationStage::Settled, VersionState::Destroyed));
-    let is_confirmation = |entry: &crate::process::rotation::HistoryEntry| entry.note.contains("bob says so: INC-1");
+    assert_eq!(
+        (machine.stage(id), machine.version_state(1)),
+        (RotationStage::Settled, VersionState::Destroyed)
+    );
+    let is_confirmation =
+        |entry: &crate::process::rotation::HistoryEntry| entry.note.contains("bob says so: INC-1");
     assert!(machine.rotation(id).history.iter().any(is_confirmation));
     machine.refused(Code::RotationEnded, confirm(id, None));
 }

@@ -86,8 +86,9 @@ fn a_gate_records_only_for_identities_that_it_serves() {
 fn a_flood_of_varied_requests_hides_no_refusal_and_no_approval() {
     let mut machine = machine();
     let now = machine.now;
-    let flood =
-        |outcome, reason: &'static str| (0..500).map(move |number| group(&format!("q{number}"), outcome, reason));
+    let flood = |outcome, reason: &'static str| {
+        (0..500).map(move |number| group(&format!("q{number}"), outcome, reason))
+    };
     let mut requests: Vec<_> =
         flood(CallOutcome::Done, "").chain(flood(CallOutcome::Refused, "noise")).collect();
     requests.push(group(&"ä".repeat(500), CallOutcome::Refused, "no-salaries"));
@@ -116,7 +117,7 @@ fn calls_are_assigned_to_their_run_despite_clock_skew_at_the_gate() {
             steps: vec![TaskStep { name: "only".into(), logins: [].into() }],
             parent: None,
             on_behalf_of: String::new(),
-            lasts: Span(0),
+            ttl: Span(0),
         });
         summaries.push(summary("nightly", behind(machine.now)));
         machine.ok(end_task("nightly"));

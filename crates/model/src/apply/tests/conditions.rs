@@ -82,7 +82,10 @@ fn send_pending(machine: &mut Machine, text: &str) -> Vec<String> {
     if !changes.is_empty() {
         let (empty, over, counted) =
             (RecordNotificationDelivery::empty(row.name, row.since), changes.cleared, changes.counted);
-        machine.ok_by("system", RecordNotificationDelivery { told: told.clone(), over, counted, ..empty });
+        machine.ok_by(
+            "system",
+            RecordNotificationDelivery { sent: told.clone(), cleared: over, counted, ..empty },
+        );
     }
     told
 }
@@ -108,14 +111,20 @@ fn each_notification_sends_a_finding_once_unless_it_repeats() {
     machine.ok(PutNotification { repeat_every: Some(Span::minutes(10)), ..notification("loud") });
     machine.ok(request());
     let key = ["grant-waiting grant/bg-1".to_owned()];
-    assert_eq!((send_pending(&mut machine, "ops"), send_pending(&mut machine, "loud")), (key.to_vec(), key.to_vec()));
+    assert_eq!(
+        (send_pending(&mut machine, "ops"), send_pending(&mut machine, "loud")),
+        (key.to_vec(), key.to_vec())
+    );
     // Another leader has the same state.
     assert_eq!((send_pending(&mut machine, "ops"), send_pending(&mut machine, "loud")), (vec![], vec![]));
     machine.wait(Span::minutes(10));
-    assert_eq!((send_pending(&mut machine, "ops"), send_pending(&mut machine, "loud")), (vec![], key.to_vec()));
+    assert_eq!(
+        (send_pending(&mut machine, "ops"), send_pending(&mut machine, "loud")),
+        (vec![], key.to_vec())
+    );
     machine.ok_by("bob", DenyGrant { id: GrantId(1), reason: "not now".into() });
     send_pending(&mut machine, "ops");
-    assert!(row(&machine, "ops").told.is_empty(), "resolved findings are removed");
+    assert!(row(&machine, "ops").sent.is_empty(), "resolved findings are removed");
     assert_eq!(machine.audit_count("notification.tell"), 3);
 }
 
@@ -133,8 +142,8 @@ fn a_failed_delivery_is_retried_and_a_new_address_gets_all_findings() {
         );
     }
     let failed = row(&machine, "ops").failure.unwrap();
-    assert_eq!((failed.attempts, failed.why.as_str()), (2, "no connection"));
-    assert!(!row(&machine, "ops").is_ready(machine.now) && row(&machine, "ops").told.is_empty());
+    assert_eq!((failed.attempts, failed.error.as_str()), (2, "no connection"));
+    assert!(!row(&machine, "ops").is_ready(machine.now) && row(&machine, "ops").sent.is_empty());
     machine.wait(Span::seconds(2));
     assert!(row(&machine, "ops").is_ready(machine.now));
     assert_eq!(send_pending(&mut machine, "ops").len(), 1);
@@ -144,7 +153,7 @@ fn a_failed_delivery_is_retried_and_a_new_address_gets_all_findings() {
     let params = BTreeMap::from([("host".to_owned(), "another".to_owned())]);
     machine.ok(PutNotification { params, ..notification("ops") });
     let late = RecordNotificationDelivery {
-        told: vec!["x".into()],
+        sent: vec!["x".into()],
         ..RecordNotificationDelivery::empty(name, since)
     };
     machine.refused_by("system", Code::Conflict, late);
@@ -216,7 +225,7 @@ fn quarantined_rotations_refused_logins_and_outdated_stores_are_findings() {
     assert!(found.text.ends_with("no such user"), "{found:?}");
 
     let (credential, wrong) = (name("orders-db"), "store `vault`: the token has ended".to_owned());
-    let stores = vec![StoreCheckResult { credential, version: 1, wrong, mended: String::new() }];
+    let stores = vec![StoreCheckResult { credential, version: 1, problems: wrong, repairs: String::new() }];
     let login_check = LoginCheckResult {
         credential: name("orders-db"),
         version: 1,
@@ -261,7 +270,9 @@ fn overdue_receipts_overdue_reviews_and_expiring_access_are_findings() {
     machine.ok(revoke(RevocationSubject::Version(name("orders-db"), 1), ReasonCode::Hold));
     assert_eq!(findings_of(&machine, Kind::ReceiptOverdue), []);
     machine.wait(Span::minutes(5));
-    let [found] = &findings_of(&machine, Kind::ReceiptOverdue)[..] else { panic!("one, the other is optional") };
+    let [found] = &findings_of(&machine, Kind::ReceiptOverdue)[..] else {
+        panic!("one, the other is optional")
+    };
     assert!(found.text.starts_with("consumer `edge` has not acknowledged 1 events"), "{found:?}");
     assert_eq!(found.owners, ["edge team"]);
 
@@ -285,7 +296,10 @@ fn overdue_receipts_overdue_reviews_and_expiring_access_are_findings() {
     machine.ok(request());
     machine.ok_by("bob", ApproveGrant { id: GrantId(1) });
     machine.ok(PutIdentity { review_by: machine.now.plus(Span::days(1)), ..identity("old") });
-    assert_eq!((findings_of(&machine, Kind::AccessEnding).len(), findings_of(&machine, Kind::ReviewOverdue).len()), (0, 0));
+    assert_eq!(
+        (findings_of(&machine, Kind::AccessEnding).len(), findings_of(&machine, Kind::ReviewOverdue).len()),
+        (0, 0)
+    );
     machine.wait(Span::days(80));
     let ending: Vec<String> = findings_of(&machine, Kind::AccessEnding).iter().map(Finding::key).collect();
     assert_eq!(ending, ["access-ending token/ci", "access-ending certificate/4f"]);
@@ -320,7 +334,10 @@ fn a_node_is_reported_only_after_a_minute_of_silence() {
     let sent_count = |now: Time| {
         row.pending_changes(machine.state.findings_for_notification(&row, now, &silent), now).to_send.len()
     };
-    assert_eq!((sent_count(START.plus(Span::seconds(59))), sent_count(START.plus(Span::seconds(60)))), (0, 1));
+    assert_eq!(
+        (sent_count(START.plus(Span::seconds(59))), sent_count(START.plus(Span::seconds(60)))),
+        (0, 1)
+    );
 }
 
 #[test]
@@ -335,7 +352,7 @@ fn notification_secrets_are_resealed_under_a_new_data_key() {
     assert_eq!(location.to_string(), "notification/ops/access");
     let was = machine.state.sealed_value_at(&location).unwrap().digest();
     assert_eq!(machine.state.sealed_values_after(Some(&SecretLocation::Grant(GrantId(9)))).count(), 1);
-    let values = vec![ResealedValue { place: location, was, sealed: super::keys::sealed_under(2, 5) }];
+    let values = vec![ResealedValue { location, old_digest: was, sealed: super::keys::sealed_under(2, 5) }];
     machine.ok(ResealValues { from: 1, values });
     assert_eq!((machine.state.count_sealed_under(1), machine.state.count_sealed_under(2)), (0, 1));
 }
@@ -370,7 +387,9 @@ fn raise_and_clear(machine: &mut Machine, kind: Kind, open_for: Span) -> Vec<Str
         is_about_revocation: false,
     };
     let mut sent = Vec::new();
-    for (open, wait) in [(vec![finding.clone()], open_for), (vec![finding], Span(1)), (vec![], Span::hours(1))] {
+    for (open, wait) in
+        [(vec![finding.clone()], open_for), (vec![finding], Span(1)), (vec![], Span::hours(1))]
+    {
         let row = row(machine, "ops");
         let changes = row.pending_changes(open, machine.now);
         let (told, over, counted) =
@@ -378,8 +397,8 @@ fn raise_and_clear(machine: &mut Machine, kind: Kind, open_for: Span) -> Vec<Str
         machine.ok_by(
             "system",
             RecordNotificationDelivery {
-                told,
-                over,
+                sent: told,
+                cleared: over,
                 counted,
                 ..RecordNotificationDelivery::empty(row.name, row.since)
             },
@@ -403,7 +422,11 @@ fn a_flapping_finding_is_sent_twice_and_then_daily_with_its_count() {
     let lasting = raise_and_clear(&mut machine, Kind::ReceiptOverdue, caps::RECURRENCE_NOTIFY_AFTER);
     assert!(matches!(&lasting[..], [one] if one.contains(" 31 times ")), "{lasting:?}");
     machine.wait(caps::RECURRENCE_QUIET);
-    assert_eq!(raise_and_clear(&mut machine, Kind::ReceiptOverdue, Span(1)), ["late"], "the recurrence count was reset");
+    assert_eq!(
+        raise_and_clear(&mut machine, Kind::ReceiptOverdue, Span(1)),
+        ["late"],
+        "the recurrence count was reset"
+    );
 }
 
 #[test]

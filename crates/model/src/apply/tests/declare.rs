@@ -42,7 +42,11 @@ fn an_identity_has_one_owner_purpose_workload_environment_and_review_date() {
     machine.refused(Code::InvalidRequest, PutIdentity { purpose: "a\u{1b}[31m".into(), ..put() });
     assert_eq!(machine.ok(put()), CommandEffect::Changed);
     machine.wait(Span::days(400));
-    assert_eq!(machine.ok(put()), CommandEffect::Unchanged, "an unchanged declaration is accepted after its review date");
+    assert_eq!(
+        machine.ok(put()),
+        CommandEffect::Unchanged,
+        "an unchanged declaration is accepted after its review date"
+    );
 }
 
 #[test]
@@ -168,8 +172,10 @@ fn two_credentials_cannot_share_a_user_or_a_store_path() {
         machine.refused(Code::TakenByAnother, credential("second", strategy));
     }
     let second = || credential("second", overlapping());
-    machine
-        .refused(Code::TakenByAnother, PutCredential { stores: vec![placement("files", "orders")], ..second() });
+    machine.refused(
+        Code::TakenByAnother,
+        PutCredential { stores: vec![placement("files", "orders")], ..second() },
+    );
     machine.ok(target("other"));
     let elsewhere = Strategy::SingleUser { username: "orders_a".into() };
     machine.ok(PutCredential { target: name("other"), ..credential("third", elsewhere) });

@@ -3,7 +3,7 @@
 use super::{
     Machine,
     access::token,
-    lease::{end_task, issue, lease, machine, create_login, template},
+    lease::{create_login, end_task, issue, lease, machine, template},
     machine::identity,
     name,
 };
@@ -261,7 +261,7 @@ fn start(task: &str, by: &str, parent: Option<&str>, role: &str) -> StartTask {
         steps: vec![step("read", role)],
         parent: parent.map(name),
         on_behalf_of: String::new(),
-        lasts: Span(0),
+        ttl: Span(0),
     }
 }
 

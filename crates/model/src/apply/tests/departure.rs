@@ -3,7 +3,7 @@
 use super::{
     Machine,
     access::token,
-    findings::{findings_of, finding_objects},
+    findings::{finding_objects, findings_of},
     machine::{alternating, credential, single},
     name,
 };

@@ -2,7 +2,7 @@
 
 use super::{
     Machine,
-    findings::{findings_of, finding_objects},
+    findings::{finding_objects, findings_of},
     machine::prepared_for,
     name,
 };
@@ -69,8 +69,8 @@ fn printed() -> Machine {
 }
 
 fn opening(machine: &Machine, id: GrantId) -> RecordEnvelopeOpening {
-    let tried = machine.state.sealed_envelope(id).unwrap().1.tried;
-    RecordEnvelopeOpening { id, tried, evidence: "a session".into() }
+    let tried = machine.state.sealed_envelope(id).unwrap().1.last_tested_at;
+    RecordEnvelopeOpening { id, last_tested_at: tried, evidence: "a session".into() }
 }
 
 #[test]
@@ -116,7 +116,10 @@ fn an_opened_envelope_is_a_finding_until_reviewed_and_is_replaced_once() {
     machine.ok(report.clone());
     machine.refused(Code::WrongStage, report);
     machine.wait(Span(caps::ENVELOPE_GRACE.0 - 1));
-    assert!(machine.state.grants().get(&ID).unwrap().is_live(machine.now), "the login works during the grace period");
+    assert!(
+        machine.state.grants().get(&ID).unwrap().is_live(machine.now),
+        "the login works during the grace period"
+    );
     assert!(findings_of(&machine, Kind::EnvelopeOpened)[0].text.contains("its login works until"));
     machine.wait(Span(1));
     perform(&mut machine, ID, &[Step::Retire, Step::Sever, Step::ProveRefused, Step::Remove]);
@@ -167,7 +170,8 @@ fn a_drill_does_not_count_as_an_opening() {
 #[test]
 fn an_envelope_outlives_its_requester_and_needs_replacing_when_a_holder_leaves() {
     let mut machine = printed();
-    let departure = |owner: &str| RecordDeparture { owner: owner.into(), has_left: true, reason: "why".into() };
+    let departure =
+        |owner: &str| RecordDeparture { owner: owner.into(), has_left: true, reason: "why".into() };
     machine.ok(departure("ann"));
     assert!(machine.state.sealed_envelope(ID).is_ok());
     machine.ok(departure("dan"));

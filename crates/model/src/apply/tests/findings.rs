@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
     Machine,
-    lease::{issue_lease, issue, lease, machine, create_login, template},
+    lease::{create_login, issue, issue_lease, lease, machine, template},
     machine::{START, adopt, consumer, credential, identity, target},
     name,
 };
@@ -38,8 +38,8 @@ pub(super) fn findings_of(machine: &Machine, kind: Kind) -> Vec<Finding> {
         access: None,
         repeat_every: None,
         since: START,
-        told: BTreeMap::new(),
-        last_told: None,
+        sent: BTreeMap::new(),
+        last_sent: None,
         failure: None,
         recurrences: BTreeMap::new(),
     };
@@ -65,7 +65,11 @@ fn privilege_growth_is_a_finding_until_it_is_closed() {
     machine.refused(Code::UnknownFinding, CloseFinding { id: FindingId(1), reason: "seen".into() });
     assert_eq!(finding_objects(&machine, Kind::PrivilegeGrown), ["target/db"]);
     machine.ok(PutLeaseTemplate { max_ttl: Span::hours(1), ..template() });
-    assert_eq!(finding_objects(&machine, Kind::PrivilegeGrown), ["target/db"], "reducing privileges raises no finding");
+    assert_eq!(
+        finding_objects(&machine, Kind::PrivilegeGrown),
+        ["target/db"],
+        "reducing privileges raises no finding"
+    );
 }
 
 #[test]

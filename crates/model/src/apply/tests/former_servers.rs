@@ -35,7 +35,11 @@ fn an_old_server_is_kept_for_the_logins_that_existed_there_until_it_is_forgotten
     assert_eq!(former_servers(&machine, 2), []);
 
     machine.ok(PutTarget { admin: Some(sealed(3)), ..target("db") });
-    assert_eq!(former_servers(&machine, 1), [("new.internal:5432".to_owned(), false)], "the original host is back, with another admin secret");
+    assert_eq!(
+        former_servers(&machine, 1),
+        [("new.internal:5432".to_owned(), false)],
+        "the original host is back, with another admin secret"
+    );
     machine.ok(ForgetOldServers { name: name("db"), reason: "it was shut down".into() });
     assert_eq!(former_servers(&machine, 1), []);
 }

@@ -4,7 +4,7 @@ use super::{
     Machine,
     access::token,
     declared_task::{declare, with_declarer},
-    lease::{issue_lease, end_task, issue, lease, machine, create_login, template},
+    lease::{create_login, end_task, issue, issue_lease, lease, machine, template},
     machine::{consumer, identity, revoke},
     name,
 };
@@ -53,7 +53,10 @@ fn a_template_names_only_gates_and_cannot_be_bypassed_by_a_duplicate() {
     machine.ok(consumer("edge", true));
     machine.refused(Code::UnknownConsumer, gated_template(&["nobody"]));
     machine.refused(Code::InvalidRequest, gated_template(&["edge"]));
-    machine.refused(Code::TakenByAnother, PutLeaseTemplate { name: name("twin"), ..gated_template(&["gate-1"]) });
+    machine.refused(
+        Code::TakenByAnother,
+        PutLeaseTemplate { name: name("twin"), ..gated_template(&["gate-1"]) },
+    );
     machine.ok(gated_template(&["gate-1"]));
     machine.refused(Code::TakenByAnother, PutLeaseTemplate { name: name("a-twin"), ..template() });
     machine.ok(identity("job"));
@@ -81,7 +84,8 @@ fn changing_the_gates_of_a_template_ends_leases_from_other_gates() {
     let direct = issue_lease(&mut machine, issue("direct"));
     machine.ok(gated_template(&["gate-1", "gate-2"]));
     assert!(!is_open(&machine, direct));
-    let [first, second] = ["gate-1", "gate-2"].map(|gate| issue_lease(&mut machine, issue_through(gate, "nightly")));
+    let [first, second] =
+        ["gate-1", "gate-2"].map(|gate| issue_lease(&mut machine, issue_through(gate, "nightly")));
     machine.ok(gated_template(&["gate-2"]));
     assert!(!is_open(&machine, first) && is_open(&machine, second) && !is_grown(&machine));
     machine.ok(template());
@@ -107,14 +111,19 @@ fn leases_and_sessions_end_when_a_consumer_stops_being_a_gate() {
 fn only_its_gate_renews_a_lease_also_in_a_task_that_is_bound_to_a_run() {
     let (machine, report, queue) = with_declarer();
     let mut machine = with_gates(machine);
-    machine.ok(PutLeaseTemplate { identities: [name("report"), name("other")].into(), ..gated_template(&["gate-1"]) });
+    machine.ok(PutLeaseTemplate {
+        identities: [name("report"), name("other")].into(),
+        ..gated_template(&["gate-1"])
+    });
     let [issuing_gate, other_gate] = ["gate-1", "gate-2"].map(|gate| {
         machine.ok(IssueToken { consumer: Some(name(gate)), ..token(gate, Role::Consumer) });
         actor_with_token(gate, &name(gate))
     });
     machine.ok_by(&queue, bound_task("nightly", "7"));
     machine.ok_by(&report, enter_step("nightly", "read"));
-    let CommandEffect::Requested(id) = machine.ok_by(&report, issue_through("gate-1", "nightly")) else { panic!() };
+    let CommandEffect::Requested(id) = machine.ok_by(&report, issue_through("gate-1", "nightly")) else {
+        panic!()
+    };
     create_login(&mut machine, id);
     machine.wait(Span::minutes(1));
     let renew = || RenewLease { id, ttl: Span(0), from: String::new() };
@@ -193,7 +202,11 @@ fn an_ended_session_stays_ended_after_the_caller_is_readmitted() {
         assert_eq!(end_reason(&machine, admitted), None, "{reason}");
         machine.wait(Span::seconds(1));
         machine.ok(ending);
-        assert!(end_reason(&machine, admitted).unwrap().contains(reason), "{reason}: {:?}", end_reason(&machine, admitted));
+        assert!(
+            end_reason(&machine, admitted).unwrap().contains(reason),
+            "{reason}: {:?}",
+            end_reason(&machine, admitted)
+        );
         if let Some(undoing) = undoing {
             machine.ok(undoing);
         }
@@ -215,7 +228,10 @@ fn a_session_ends_with_its_step_its_task_and_after_a_day() {
     machine.ok_by(&report, enter_step("nightly", "write"));
     assert!(end_reason(&machine, "nightly", reading).unwrap().contains("another step"));
     let writing = enter_gate(&mut machine, "report", "nightly");
-    assert!(end_reason(&machine, "nightly", reading).is_some() && end_reason(&machine, "nightly", writing).is_none());
+    assert!(
+        end_reason(&machine, "nightly", reading).is_some()
+            && end_reason(&machine, "nightly", writing).is_none()
+    );
     machine.wait(Span::hours(1));
     assert!(end_reason(&machine, "nightly", writing).unwrap().contains("is over"));
     machine.ok_by(&queue, declare("nightly"));
@@ -264,7 +280,9 @@ pub(super) fn write_golden_rows(into: &mut Machine) {
     (caller.run, caller.ended) = (Some((Time(3), 2)), Some(GrantEnd::Revoked));
     into.state.gate_callers.put(key, caller);
     into.state.consumers.put(name("gate-1"), source.consumer("gate-1"));
-    into.state.templates.put(name("gated"), PutLeaseTemplate { name: name("gated"), ..gated_template(&["gate-1"]) });
+    into.state
+        .templates
+        .put(name("gated"), PutLeaseTemplate { name: name("gated"), ..gated_template(&["gate-1"]) });
     into.state.origins.put(GrantId::lease(2), source.state.origin_of(id).unwrap().clone());
 }
 

@@ -121,7 +121,9 @@ fn a_restore_invalidates_known_passwords_and_marks_others_unverified() {
         skipped_revisions: 0,
         consumer_records: Default::default(),
     };
-    restored.restore(machine.state.drain_ledger().into_iter().map(Ok::<_, LedgerChainError>), &params).unwrap();
+    restored
+        .restore(machine.state.drain_ledger().into_iter().map(Ok::<_, LedgerChainError>), &params)
+        .unwrap();
     machine.state = restored;
     assert_eq!(report(1, false).revoked_listeners(&machine.state), [("legacy", FIRST)]);
     machine.ok(report(2, false));
@@ -148,7 +150,8 @@ fn the_rows_keep_their_numbers_and_fields() {
     let password =
         FixedPassword { listener: "l".into(), credential: name("c"), fingerprint: [7; 16], status: ended };
     let passwords = GatePasswords { reported: Some(Time(2)), passwords: vec![password] };
-    let counter = LimitCounter { id: 1, used: LimitUse { rows: 2, bytes: 3, requests: 4 }, at: Time(5) };
+    let counter =
+        LimitCounter { id: 1, used: LimitUse { rows: 2, bytes: 3, requests: 4 }, updated_at: Time(5) };
     let all = (
         passwords,
         PasswordStatus::Accepted,
@@ -204,5 +207,8 @@ fn evidence(machine: &Machine) -> Vec<(Option<&str>, PlaceStatus)> {
 fn findings(machine: &Machine) -> Vec<Kind> {
     let kinds = [Kind::EndOutstanding, Kind::ReplacementMissing];
     let all = machine.state.findings_of_kinds(kinds, &ResourceSelector::default(), machine.now, &[].into());
-    all.into_iter().filter(|finding| finding.object.starts_with("consumer/")).map(|finding| finding.kind).collect()
+    all.into_iter()
+        .filter(|finding| finding.object.starts_with("consumer/"))
+        .map(|finding| finding.kind)
+        .collect()
 }

@@ -7,8 +7,8 @@ use std::{collections::BTreeSet, fmt::Write as _};
 use serde::Serialize;
 
 use commands::{
-    admission, certificate, commands, join_token, notification, policy, sign_in, stream, stream_changes,
-    backup_completed, task, template, token, revoke_certificate,
+    admission, backup_completed, certificate, commands, join_token, notification, policy, revoke_certificate,
+    sign_in, stream, stream_changes, task, template, token,
 };
 
 use super::machine::{
@@ -298,7 +298,7 @@ fn enums_with_content_keep_their_numbers() {
         Receipt::Enforced,
         Receipt::Failed { detail: user() },
         Receipt::Undelivered { detail: user() },
-        Receipt::Gone { detail: user(), said_so: true },
+        Receipt::Gone { detail: user(), reported_by_receiver: true },
     ]);
 }
 
@@ -316,7 +316,7 @@ fn timings_and_effects_keep_their_numbers() {
         CommandEffect::Begun { fence: 1 },
         CommandEffect::Revoked { id: RevocationId(1), revisions: vec![1] },
         CommandEffect::Requested(GrantId(1)),
-        CommandEffect::Answered { refused: vec![(0, Refusal::new(Code::TextRequired, "x"))] },
+        CommandEffect::Acknowledged { refused: vec![(0, Refusal::new(Code::TextRequired, "x"))] },
         CommandEffect::Admitted(NodeId(1)),
     ]);
 }
@@ -355,7 +355,7 @@ fn an_envelope_keeps_its_fields_and_their_order() {
     use crate::process::envelope::{Envelope, EnvelopeKeyHolder};
     let holders = vec![EnvelopeKeyHolder { name: "a".into(), key: "b".into(), fingerprint: "c".into() }];
     let (printed, drilled) = (Some(Time(3)), Some(Time(4)));
-    let envelope = Envelope { threshold: 2, holders, printed, drilled, tried: Time(5) };
+    let envelope = Envelope { threshold: 2, holders, printed, drilled, last_tested_at: Time(5) };
     assert_eq!(hex(&postcard::to_stdvec(&envelope).unwrap()), "02010161016201630103010405");
 }
 
@@ -412,7 +412,7 @@ fn rows_keep_their_fields_and_their_order() {
     let told = vec!["grant-waiting grant/bg-1".to_owned()];
     let failure = Some(("no answer".to_owned(), Span::seconds(5)));
     let empty = RecordNotificationDelivery::empty(name("ops"), machine.now);
-    machine.ok(RecordNotificationDelivery { told, failure, ..empty });
+    machine.ok(RecordNotificationDelivery { sent: told, failure, ..empty });
     super::windows::write_golden_rows(&mut machine);
     super::permissions::write_golden_rows(&mut machine);
     super::declared_task::write_golden_rows(&mut machine);

@@ -67,7 +67,7 @@ impl Rollout {
     fn send_receipt(&mut self, instance: &str, receipt: Receipt) {
         let answer = ConsumerAck { consumer: name("edge"), receipt, ranges: vec![(1, self.revision())] };
         self.machine
-            .ok_by("edge", AcknowledgeEvents { answers: vec![answer], instances: vec![instance.into()] });
+            .ok_by("edge", AcknowledgeEvents { acks: vec![answer], instances: vec![instance.into()] });
     }
 
     pub(super) fn enforce(&mut self, instance: &str) {

@@ -2,7 +2,7 @@
 
 use super::{
     Machine,
-    findings::{findings_of, finding_objects},
+    findings::{finding_objects, findings_of},
     machine::{START, adopt, alternating, consumer, credential, identity, single},
     name,
 };

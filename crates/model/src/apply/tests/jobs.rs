@@ -59,7 +59,10 @@ fn after_job_wait_both_versions_work_and_due_rotations_are_skipped() {
         assert_eq!(machine.run(id), TO_PUBLISH);
         machine.refused(Code::RotationInFlight, TriggerSchedule { name: name("nightly") });
         machine.wait(Span::days(1));
-        assert_eq!((machine.stage(id), machine.version_state(1)), (RotationStage::Drain, VersionState::Tainted));
+        assert_eq!(
+            (machine.stage(id), machine.version_state(1)),
+            (RotationStage::Drain, VersionState::Tainted)
+        );
         assert_eq!((machine.audit_count("schedule.due"), machine.state.rotations().len()), (1, 1));
         assert!(machine.state.next_due() > Some(machine.now));
         machine.ok(end("import"));

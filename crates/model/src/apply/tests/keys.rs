@@ -51,10 +51,11 @@ pub(super) fn rewrap_keys(state: &State, nodes: &[u64]) -> RewrapDataKeys {
 
 /// Everything under `from`, resealed under `to`.
 pub(super) fn reseal_values(state: &State, from: u32, to: u32) -> ResealValues {
-    let sealed_values = state.sealed_values_after(None).filter(|(_, sealed)| sealed.data_key_id() == Some(from));
+    let sealed_values =
+        state.sealed_values_after(None).filter(|(_, sealed)| sealed.data_key_id() == Some(from));
     let values = sealed_values.map(|(place, sealed)| ResealedValue {
-        place,
-        was: sealed.digest(),
+        location: place,
+        old_digest: sealed.digest(),
         sealed: sealed_under(to, sealed.as_bytes().last().copied().unwrap_or_default()),
     });
     ResealValues { from, values: values.collect() }
@@ -111,7 +112,7 @@ fn resealing_skips_a_value_that_changed_concurrently() {
     machine.ok(PutTarget { admin: Some(sealed_under(1, 99)), ..target("db") });
     let only = |place: &SecretLocation| ResealValues {
         from: 1,
-        values: read.values.iter().filter(|value| value.place == *place).cloned().collect(),
+        values: read.values.iter().filter(|value| value.location == *place).cloned().collect(),
     };
     machine.refused(Code::Conflict, only(&SecretLocation::Target(name("db"))));
     machine.ok(read.clone());
@@ -130,7 +131,8 @@ fn values_are_resealed_only_under_the_active_key() {
     machine.refused(Code::StaleKey, reseal_values(&machine.state, 1, 1));
     machine.refused(Code::StaleKey, reseal_values(&machine.state, 1, 3));
     machine.refused(Code::Conflict, reseal_values(&machine.state, 2, 2));
-    let many = vec![reseal_values(&machine.state, 1, 2).values[0].clone(); crate::caps::MAX_RESEALED_VALUES + 1];
+    let many =
+        vec![reseal_values(&machine.state, 1, 2).values[0].clone(); crate::caps::MAX_RESEALED_VALUES + 1];
     machine.refused(Code::TooLong, ResealValues { from: 1, values: many });
 }
 
@@ -165,7 +167,11 @@ fn a_key_stays_while_an_attempt_may_still_seal_under_it() {
     machine.ok(reseal_values(&machine.state, 1, 2));
     machine.refused(Code::InUse, DestroyDataKey { id: 1 });
     let StepOutcome::Prepared { principal, .. } = machine.prepared(id) else { panic!("a candidate") };
-    machine.finish(Job::Rotation(id), fence, StepOutcome::Prepared { principal, sealed: sealed_under(1, 77) });
+    machine.finish(
+        Job::Rotation(id),
+        fence,
+        StepOutcome::Prepared { principal, sealed: sealed_under(1, 77) },
+    );
     machine.refused(Code::InUse, DestroyDataKey { id: 1 });
     machine.ok(reseal_values(&machine.state, 1, 2));
     machine.ok(DestroyDataKey { id: 1 });
@@ -265,7 +271,8 @@ fn sealed_values_are_listed_in_order_from_any_location() {
     let id = GrantId(1);
     machine.ok_by("bob", ApproveGrant { id });
     machine.attempt(Job::Grant(id), Step::Prepare, prepared_for("bg_x"));
-    let all: Vec<SecretLocation> = machine.state.sealed_values_after(None).map(|(location, _)| location).collect();
+    let all: Vec<SecretLocation> =
+        machine.state.sealed_values_after(None).map(|(location, _)| location).collect();
     let shown: Vec<String> = all.iter().map(ToString::to_string).collect();
     assert_eq!(
         shown,

@@ -42,7 +42,10 @@ fn without_consumers_the_old_version_works_for_the_whole_overlap() {
     assert_eq!(machine.stage(id), RotationStage::Drain);
     machine.wait(Span(1));
     assert_eq!(machine.run(id), TO_PROOF);
-    assert_eq!((machine.stage(id), machine.version_state(1)), (RotationStage::Settled, VersionState::Destroyed));
+    assert_eq!(
+        (machine.stage(id), machine.version_state(1)),
+        (RotationStage::Settled, VersionState::Destroyed)
+    );
 }
 
 #[test]
@@ -50,7 +53,10 @@ fn one_user_has_no_overlap_to_wait_for() {
     let mut machine = machine(single());
     let id = machine.trigger();
     machine.run(id);
-    assert_eq!((machine.stage(id), machine.version_state(1)), (RotationStage::Settled, VersionState::Destroyed));
+    assert_eq!(
+        (machine.stage(id), machine.version_state(1)),
+        (RotationStage::Settled, VersionState::Destroyed)
+    );
 }
 
 #[test]
@@ -63,12 +69,21 @@ fn the_next_rotation_takes_over_an_overlap_without_consumers() {
         (machine.stage(first), machine.stage(second)),
         (RotationStage::Settled, RotationStage::Retire)
     );
-    assert_eq!((machine.version_state(1), machine.version_state(2)), (VersionState::Tainted, VersionState::Active));
+    assert_eq!(
+        (machine.version_state(1), machine.version_state(2)),
+        (VersionState::Tainted, VersionState::Active)
+    );
     machine.perform(second, &TO_PROOF);
-    assert_eq!((machine.version_state(1), machine.version_state(2)), (VersionState::Destroyed, VersionState::Active));
+    assert_eq!(
+        (machine.version_state(1), machine.version_state(2)),
+        (VersionState::Destroyed, VersionState::Active)
+    );
     machine.perform(second, &TO_PUBLISH);
     assert_eq!(machine.version(3).principal, machine.version(1).principal);
-    assert_eq!((machine.stage(second), machine.version_state(2)), (RotationStage::Drain, VersionState::Tainted));
+    assert_eq!(
+        (machine.stage(second), machine.version_state(2)),
+        (RotationStage::Drain, VersionState::Tainted)
+    );
     // A schedule that falls due does the same.
     machine.wait(Span::hours(1));
     machine.run(second);
@@ -121,7 +136,10 @@ fn overlap_min_applies_even_if_all_consumers_have_switched() {
         if is_acknowledged {
             machine.perform(id, &[Step::Watch]);
         }
-        assert_eq!(machine.stage(id), if is_acknowledged { RotationStage::Retire } else { RotationStage::Drain });
+        assert_eq!(
+            machine.stage(id),
+            if is_acknowledged { RotationStage::Retire } else { RotationStage::Drain }
+        );
         if !is_acknowledged {
             machine.enforce("edge", revision);
         }
@@ -254,9 +272,12 @@ fn a_consumer_has_switched_when_all_its_instances_have() {
     machine.deliver("edge");
     let revision = machine.rotation(id).published_revision.unwrap();
     let enforce = |machine: &mut Machine, instance: &str| {
-        let ack =
-            ConsumerAck { consumer: name("edge"), receipt: Receipt::Enforced, ranges: vec![(revision, revision)] };
-        machine.ok_by("edge", AcknowledgeEvents { answers: vec![ack], instances: vec![instance.into()] });
+        let ack = ConsumerAck {
+            consumer: name("edge"),
+            receipt: Receipt::Enforced,
+            ranges: vec![(revision, revision)],
+        };
+        machine.ok_by("edge", AcknowledgeEvents { acks: vec![ack], instances: vec![instance.into()] });
     };
     for _ in 0..3 {
         enforce(&mut machine, "pod-a");
@@ -267,7 +288,10 @@ fn a_consumer_has_switched_when_all_its_instances_have() {
     enforce(&mut machine, "pod-b");
     machine.perform(id, &[Step::Watch]);
     assert_eq!(machine.stage(id), RotationStage::Retire);
-    assert!(machine.consumer("edge").instance_enforced.is_empty(), "receipts that all instances share are dropped");
+    assert!(
+        machine.consumer("edge").instance_enforced.is_empty(),
+        "receipts that all instances share are dropped"
+    );
 }
 
 #[test]
@@ -278,8 +302,8 @@ fn a_failed_store_check_is_reported_and_repeated_soon() {
         let stores = StoreCheckResult {
             credential: credential.clone(),
             version,
-            wrong: wrong.into(),
-            mended: mended.into(),
+            problems: wrong.into(),
+            repairs: mended.into(),
         };
         let login = LoginCheckResult { credential, version, found: Liveness::Live, note };
         machine.ok_by("system", RecordLoginChecks { login_checks: vec![login], stores: vec![stores] });

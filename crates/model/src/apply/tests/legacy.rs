@@ -76,7 +76,8 @@ fn controls_need_an_exception_an_exit_within_a_year_and_a_real_network() {
     let mut machine = machine(None);
     let good = legacy_key(&machine, 100, network_controls("10.2.0.0/16"));
     machine.refused(Code::ExceptionRequired, PutCredential { unrotated: None, ..good.clone() });
-    machine.refused(Code::ExceptionRequired, legacy_key(&machine, 100, Some(CompensatingControls::default())));
+    machine
+        .refused(Code::ExceptionRequired, legacy_key(&machine, 100, Some(CompensatingControls::default())));
     machine.refused(Code::OutOfRange, legacy_key(&machine, 400, network_controls("10.2.0.0/16")));
     for network in ["0.0.0.0/0", "::/0", "10.2.0.0/33", "office"] {
         machine.refused(Code::OutOfRange, legacy_key(&machine, 100, network_controls(network)));
@@ -112,8 +113,9 @@ fn missing_controls_paging_or_schedule_produce_warnings() {
 #[test]
 fn the_exit_date_warns_ahead_and_pages_until_the_key_is_revoked() {
     let mut machine = machine(None);
-    let counts =
-        |machine: &Machine| [Kind::LegacyKeyDue, Kind::LegacyKeyOverdue].map(|kind| findings_of(machine, kind).len());
+    let counts = |machine: &Machine| {
+        [Kind::LegacyKeyDue, Kind::LegacyKeyOverdue].map(|kind| findings_of(machine, kind).len())
+    };
     for (days, expected) in [(69, [0, 0]), (1, [1, 0]), (30, [0, 1])] {
         machine.wait(Span::days(days));
         assert_eq!(counts(&machine), expected);
@@ -136,7 +138,10 @@ fn use_from_outside_the_allowed_networks_is_reported_again_after_closing() {
     let outside = ["`erp` at `db` is used from outside its networks: 10.3.0.1"];
     record_survey(&mut machine, &["10.2.0.1", "10.3.0.1"], &[]);
     assert_eq!(texts(&machine, Kind::ControlBreached), outside);
-    assert!(!record_survey(&mut machine, &["10.2.0.1", "10.3.0.1"], &[]), "an identical survey writes nothing");
+    assert!(
+        !record_survey(&mut machine, &["10.2.0.1", "10.3.0.1"], &[]),
+        "an identical survey writes nothing"
+    );
     close(&mut machine, Kind::ControlBreached);
     record_survey(&mut machine, &["10.2.0.1"], &[]);
     assert_eq!(texts(&machine, Kind::ControlBreached), NONE);
@@ -152,7 +157,8 @@ fn each_new_address_is_reported_once_and_the_list_is_capped() {
     assert_eq!(texts(&machine, Kind::LegacyKeyUsed), ["`erp` at `db` is used from a new address: a"]);
     close(&mut machine, Kind::LegacyKeyUsed);
     assert!(!record_survey(&mut machine, &["a"], &[]));
-    let many: Vec<String> = (0..2 * caps::MAX_CONTROL_ENTRIES).map(|number| format!("host-{number}")).collect();
+    let many: Vec<String> =
+        (0..2 * caps::MAX_CONTROL_ENTRIES).map(|number| format!("host-{number}")).collect();
     let many: Vec<&str> = many.iter().map(String::as_str).collect();
     assert!((0..many.len()).any(|_| !record_survey(&mut machine, &many, &[])));
     assert_eq!(

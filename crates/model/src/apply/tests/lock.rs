@@ -2,7 +2,7 @@
 
 use super::{
     Machine,
-    lease::{issue_lease, issue, lease, machine, create_login, template},
+    lease::{create_login, issue, issue_lease, lease, machine, template},
     machine::{START, identity, revoke, schedule},
     name,
 };
@@ -126,7 +126,8 @@ fn a_review_answers_all_questions_and_sets_the_next_one() {
 #[test]
 fn an_identity_whose_owner_has_left_is_suspended_unless_another_takes_it() {
     let mut machine = machine();
-    let departure = |has_left| RecordDeparture { owner: "Payments".into(), has_left, reason: "directory".into() };
+    let departure =
+        |has_left| RecordDeparture { owner: "Payments".into(), has_left, reason: "directory".into() };
     machine.ok(departure(true));
     assert_eq!(machine.ok(departure(true)), CommandEffect::Unchanged);
     issue_lease(&mut machine, issue("t"));

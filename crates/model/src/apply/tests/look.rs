@@ -36,7 +36,8 @@ fn an_older_backup_does_not_replace_the_newest() {
     assert_eq!(machine.ok_by("bob", backup_completed(10)), CommandEffect::Unchanged);
     let last = machine.state.last_backup().unwrap();
     assert_eq!((last.at, last.by.as_str(), last.applied), (Time(20), "alice", 7));
-    machine.refused(Code::TextRequired, RecordBackupCompleted { reason: String::new(), ..backup_completed(30) });
+    machine
+        .refused(Code::TextRequired, RecordBackupCompleted { reason: String::new(), ..backup_completed(30) });
     assert_eq!(machine.audit_count("cluster.snapshot.taken"), 3);
 }
 
@@ -46,9 +47,15 @@ fn login_checks_of_known_versions_are_kept_until_the_restore_is_confirmed() {
     machine.ok(login_checks(Liveness::Refused, &"é".repeat(caps::LOGIN_CHECK_NOTE_BYTES)));
     assert_eq!(machine.state.login_checks().len(), 1, "there is no version 9");
     let login_check = machine.state.login_checks().get(&(name("orders-db"), 1)).unwrap().clone();
-    assert_eq!((login_check.found, login_check.note.len()), (Liveness::Refused, caps::LOGIN_CHECK_NOTE_BYTES));
+    assert_eq!(
+        (login_check.found, login_check.note.len()),
+        (Liveness::Refused, caps::LOGIN_CHECK_NOTE_BYTES)
+    );
     let many = RecordLoginChecks {
-        login_checks: vec![login_checks(Liveness::Live, "").login_checks[0].clone(); caps::MAX_LOGIN_CHECKS + 1],
+        login_checks: vec![
+            login_checks(Liveness::Live, "").login_checks[0].clone();
+            caps::MAX_LOGIN_CHECKS + 1
+        ],
         stores: vec![],
     };
     machine.refused(Code::TooLong, many);

@@ -257,11 +257,15 @@ impl Machine {
         self.ok_by("system", RecordDelivery { upto });
     }
 
-    pub(super) fn send_receipt(&mut self, consumer: &str, receipt: Receipt, ranges: &[(u64, u64)]) -> Vec<Code> {
+    pub(super) fn send_receipt(
+        &mut self,
+        consumer: &str,
+        receipt: Receipt,
+        ranges: &[(u64, u64)],
+    ) -> Vec<Code> {
         let ack = ConsumerAck { consumer: name(consumer), receipt, ranges: ranges.to_vec() };
-        let effect =
-            self.ok_by(consumer, AcknowledgeEvents { answers: vec![ack], instances: Vec::new() });
-        let CommandEffect::Answered { refused } = effect else { panic!("{effect:?}") };
+        let effect = self.ok_by(consumer, AcknowledgeEvents { acks: vec![ack], instances: Vec::new() });
+        let CommandEffect::Acknowledged { refused } = effect else { panic!("{effect:?}") };
         refused.into_iter().map(|(_, refusal)| refusal.code).collect()
     }
 

@@ -3,7 +3,7 @@
 use super::{
     Machine,
     findings::findings_of,
-    lease::{issue_lease, issue, lease, machine, create_login, template},
+    lease::{create_login, issue, issue_lease, lease, machine, template},
     machine::{identity, target},
     name,
 };
@@ -41,7 +41,9 @@ fn invalid_permissions_are_refused() {
         ("cache", reads(&["a:* +@all"]), "has a blank"),
         ("cache", rows(reads(&["shop.orders"]), "eu"), "is for tables"),
     ] {
-        let refusal = machine.send("ann", PutLeaseTemplate { target: name(target_name), ..template_with(permissions) }).unwrap_err();
+        let refusal = machine
+            .send("ann", PutLeaseTemplate { target: name(target_name), ..template_with(permissions) })
+            .unwrap_err();
         assert!(refusal.message.contains(expected), "{expected}: {refusal}");
     }
     let twin = PutLeaseTemplate { name: name("twin"), ..template_with(reads(&["shop.orders"])) };
@@ -96,8 +98,10 @@ fn widening_a_template_is_a_finding_and_narrowing_it_ends_wider_leases() {
     ] {
         let mut machine = machine();
         let exception = Some(exception(&machine));
-        let put =
-            |permissions: &LeasePermissions| PutLeaseTemplate { exception: exception.clone(), ..template_with(permissions.clone()) };
+        let put = |permissions: &LeasePermissions| PutLeaseTemplate {
+            exception: exception.clone(),
+            ..template_with(permissions.clone())
+        };
         let by_role = issue_lease(&mut machine, issue("t"));
         machine.ok(put(&narrow));
         assert!(lease(&machine, by_role).ended.is_some());
@@ -143,7 +147,9 @@ fn changing_the_autonomy_of_an_identity_restricts_its_leases() {
     assert!(lease(&machine, excused).ended.is_some(), "the exception was withdrawn");
 
     machine.ok(identity("report"));
-    assert!(growth_texts(&machine).iter().any(|text| text.ends_with("(before: autonomous; after: scripted)")));
+    assert!(
+        growth_texts(&machine).iter().any(|text| text.ends_with("(before: autonomous; after: scripted)"))
+    );
     machine.ok(PutLeaseTemplate { autonomy: Autonomy::Scripted, ..template() });
     machine.ok(PutIdentity { autonomy: Autonomy::SemiAutonomous, ..identity("report") });
     machine.refused(Code::NotLeased, issue("t"));
@@ -191,9 +197,13 @@ fn a_first_permit_of_execute_is_found_from_level_4() {
 pub(super) fn write_golden_rows(machine: &mut Machine) {
     let read = rows(columns(reads(&["shop.orders"]), &["id"]), "eu");
     let permissions = LeasePermissions { write: ["shop.items".to_owned()].into(), ..read };
-    let grant = Grant { id: GrantId(9), may: Some(Box::new(permissions.clone())), ..lease(machine, GrantId(1)) };
+    let grant =
+        Grant { id: GrantId(9), may: Some(Box::new(permissions.clone())), ..lease(machine, GrantId(1)) };
     machine.state.grants.put(grant.id, grant);
-    machine.state.templates.put(name("shop"), PutLeaseTemplate { name: name("shop"), ..template_with(permissions) });
+    machine
+        .state
+        .templates
+        .put(name("shop"), PutLeaseTemplate { name: name("shop"), ..template_with(permissions) });
 }
 
 fn reads(objects: &[&str]) -> LeasePermissions {

@@ -29,9 +29,9 @@ fn machine(strategy: Strategy) -> Machine {
 fn observed(places: &[(&str, PlaceStatus)]) -> StepOutcome {
     let observation = |(place, found): &(&str, PlaceStatus)| {
         let at = PlaceObservation { place: (*place).to_owned(), found: *found, note: "no answer".into() };
-        VersionObservation { version: 1, at }
+        VersionObservation { version: 1, observation: at }
     };
-    StepOutcome::Seen { note: String::new(), places: places.iter().map(observation).collect() }
+    StepOutcome::Observed { note: String::new(), places: places.iter().map(observation).collect() }
 }
 
 /// Revokes the credential, with version 1 ended at `a` and with no answer from `b`.
@@ -58,7 +58,10 @@ fn finding_texts(machine: &Machine, kind: Kind) -> Vec<String> {
 fn a_replacement_is_created_while_a_retirement_is_pending_at_one_place() {
     let mut machine = machine(overlapping());
     let id = revoke_partially(&mut machine);
-    assert_eq!((machine.stage(id), machine.version_state(1)), (RotationStage::Prepare, VersionState::Revoked));
+    assert_eq!(
+        (machine.stage(id), machine.version_state(1)),
+        (RotationStage::Prepare, VersionState::Revoked)
+    );
     assert!(machine.version(1).sealed.is_some() && machine.version(1).refused.is_none());
     assert_eq!(machine.state.version_in_use(&machine.rotation(id)), None, "a revoked version is not in use");
     machine.perform(id, &RENEWAL);
@@ -77,7 +80,10 @@ fn a_replacement_is_created_while_a_retirement_is_pending_at_one_place() {
     machine.perform(follow_up, &[Step::Retire, Step::Sever]);
     let all = observed(&[("a", PlaceStatus::Refused), ("b", PlaceStatus::Refused)]);
     machine.attempt(Job::Rotation(follow_up), Step::ProveRefused, all);
-    assert_eq!((machine.stage(follow_up), machine.version_state(1)), (RotationStage::Settled, VersionState::Destroyed));
+    assert_eq!(
+        (machine.stage(follow_up), machine.version_state(1)),
+        (RotationStage::Settled, VersionState::Destroyed)
+    );
     assert_eq!(machine.version(1).refused, Some(machine.now));
     assert_eq!((machine.credential().owed, finding_texts(&machine, Kind::EndOutstanding)), (None, vec![]));
 }
@@ -151,7 +157,10 @@ fn use_of_the_old_login_extends_the_drain_despite_acknowledgements() {
     assert_eq!((machine.stage(id), machine.rotation(id).history), (RotationStage::Drain, rotation.history));
     machine.wait_for_retry(id);
     machine.attempt(Job::Rotation(id), Step::Watch, idle());
-    assert_eq!((machine.stage(id), finding_texts(&machine, Kind::OldLoginUsed)), (RotationStage::Retire, vec![]));
+    assert_eq!(
+        (machine.stage(id), finding_texts(&machine, Kind::OldLoginUsed)),
+        (RotationStage::Retire, vec![])
+    );
 }
 
 #[test]
@@ -166,7 +175,10 @@ fn an_overlap_ends_by_its_policy_though_the_old_login_is_used() {
     machine.attempt(Job::Rotation(id), Step::Watch, in_use);
     machine.wait_until(machine.rotation(id).drain_until.unwrap());
     let rotation = machine.rotation(id);
-    assert!(rotation.history.iter().any(|entry| entry.note.contains("in use (5 from 10.0.0.7)")), "{rotation:#?}");
+    assert!(
+        rotation.history.iter().any(|entry| entry.note.contains("in use (5 from 10.0.0.7)")),
+        "{rotation:#?}"
+    );
     assert_ne!(rotation.stage, RotationStage::Drain);
 }
 
@@ -184,7 +196,8 @@ fn a_revoked_login_that_still_works_and_a_failed_replacement_are_findings() {
         machine.perform(id, &[step]);
     }
     assert_eq!(
-        finding_texts(&machine, Kind::EndOutstanding).len() + finding_texts(&machine, Kind::ReplacementMissing).len(),
+        finding_texts(&machine, Kind::EndOutstanding).len()
+            + finding_texts(&machine, Kind::ReplacementMissing).len(),
         0
     );
     let rejected = super::machine::failed(crate::process::attempt::FailureClass::RejectedByTarget, Span(0));

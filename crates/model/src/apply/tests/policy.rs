@@ -20,7 +20,7 @@ fn actor_with_decision(machine: &Machine, verdict: DecisionVerdict) -> String {
 }
 
 fn denied() -> DecisionVerdict {
-    DecisionVerdict::Denied { why: "policy `night` forbids it".into() }
+    DecisionVerdict::Denied { reason: "policy `night` forbids it".into() }
 }
 
 fn policy(text: &str) -> PutPolicy {
@@ -43,7 +43,7 @@ fn a_refusal_by_policy_names_it_and_changes_nothing() {
     let last = machine.state.audit().values().next_back().unwrap();
     assert_eq!((last.actor.as_str(), last.action.as_str()), ("alice", "lease.issue"));
     assert_eq!(last.detail, "policy `night` forbids it");
-    assert!(machine.state.asked().values().all(|row| row.denied && row.request == r#"{"a":1}"#));
+    assert!(machine.state.recorded_requests().values().all(|row| row.denied && row.request == r#"{"a":1}"#));
 
     let allowed = actor_with_decision(&machine, DecisionVerdict::Allowed { by: "policy `day`".into() });
     machine.ok_by(&allowed, stamped);
@@ -89,8 +89,8 @@ fn identical_requests_are_recorded_once_an_hour() {
     };
     send_request(&mut machine);
     send_request(&mut machine);
-    assert_eq!(machine.state.asked().len(), 1);
+    assert_eq!(machine.state.recorded_requests().len(), 1);
     machine.wait(Span::hours(1));
     send_request(&mut machine);
-    assert_eq!(machine.state.asked().len(), 2);
+    assert_eq!(machine.state.recorded_requests().len(), 2);
 }

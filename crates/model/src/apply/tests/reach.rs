@@ -72,7 +72,8 @@ fn a_scoped_token_changes_only_resources_in_its_scope() {
         reason: "r".into(),
     };
     assert_eq!(violation(&machine, request.clone().into()), None, "everything at the target is theirs");
-    let own_certificate = RecordCertificate { serial: "4f0c".parse().unwrap(), name: name("ops"), expires: START };
+    let own_certificate =
+        RecordCertificate { serial: "4f0c".parse().unwrap(), name: name("ops"), expires: START };
     assert_eq!(violation(&machine, own_certificate.into()), None, "everybody renews their certificate");
     let outside: [Command; 4] = [
         PutIdentity { owner: "others".into(), ..identity("orders") }.into(),
@@ -104,7 +105,8 @@ fn a_person_is_matched_across_tokens_and_letter_case() {
         machine.refused_by(same, Code::OwnGrant, approve.clone());
     }
     machine.ok_by("bob", approve);
-    let audit_record = machine.state.audit().values().find(|record| record.action == "breakglass.request").unwrap();
+    let audit_record =
+        machine.state.audit().values().find(|record| record.action == "breakglass.request").unwrap();
     assert_eq!(split_actor(&audit_record.actor), ("alice", Some("alice-operator")));
     assert_eq!(machine.state.grants().get(&GrantId(1)).unwrap().requester, "alice");
 }

@@ -97,8 +97,8 @@ fn one_refused_receipt_does_not_block_the_others() {
         ranges: ranges.to_vec(),
     };
     let acks = vec![ack("core", &[(1, 1)]), ack("edge", &[(1, 5)]), ack("nobody", &[(1, 1)])];
-    let effect = machine.ok(AcknowledgeEvents { answers: acks, instances: Vec::new() });
-    let CommandEffect::Answered { refused } = effect else { panic!("{effect:?}") };
+    let effect = machine.ok(AcknowledgeEvents { acks, instances: Vec::new() });
+    let CommandEffect::Acknowledged { refused } = effect else { panic!("{effect:?}") };
     let codes: Vec<_> = refused.iter().map(|(index, refusal)| (*index, refusal.code)).collect();
     assert_eq!(codes, [(0, Code::NeverDelivered), (2, Code::UnknownConsumer)]);
     assert_eq!(machine.consumer("edge").enforced.cursor(), 5);

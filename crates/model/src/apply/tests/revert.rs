@@ -37,7 +37,10 @@ fn reverted() -> Rollout {
 fn the_aborted_version_works_until_every_instance_has_switched_back() {
     let mut rollout = reverted();
     let machine = &rollout.machine;
-    assert_eq!((machine.version_state(1), machine.version_state(2)), (VersionState::Active, VersionState::Tainted));
+    assert_eq!(
+        (machine.version_state(1), machine.version_state(2)),
+        (VersionState::Active, VersionState::Tainted)
+    );
     assert_eq!(machine.feed(), [CredentialRotated, CredentialRestored]);
     assert_eq!(abort(&mut rollout), CommandEffect::Unchanged);
     rollout.enforce("b");

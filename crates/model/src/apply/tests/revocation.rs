@@ -38,7 +38,10 @@ fn revoked(effect: CommandEffect) -> (RevocationId, Vec<u64>) {
 #[test]
 fn a_compromised_credential_is_retired_first_and_then_replaced() {
     let mut machine = Machine::alternating();
-    assert_eq!(revoked(machine.ok(revoke(whole_credential(), ReasonCode::KeyCompromise))), (RevocationId(1), vec![1]));
+    assert_eq!(
+        revoked(machine.ok(revoke(whole_credential(), ReasonCode::KeyCompromise))),
+        (RevocationId(1), vec![1])
+    );
     assert_eq!((machine.version_state(1), machine.credential().current), (VersionState::Revoked, None));
     assert_eq!(machine.feed(), [EventKind::CredentialRevoked], "the event precedes any change at the target");
     assert_eq!(machine.event(1).deadline, START.plus(Span::minutes(5)));
@@ -47,7 +50,11 @@ fn a_compromised_credential_is_retired_first_and_then_replaced() {
     assert_eq!(machine.run(id), [&RETIREMENT[..], &REPLACEMENT].concat());
     assert_eq!((machine.stage(id), machine.credential().current), (RotationStage::Settled, Some(2)));
     assert_eq!(machine.version_state(1), VersionState::Destroyed);
-    assert_eq!(machine.feed(), [EventKind::CredentialRevoked, EventKind::CredentialRotated], "the revocation is announced once");
+    assert_eq!(
+        machine.feed(),
+        [EventKind::CredentialRevoked, EventKind::CredentialRotated],
+        "the revocation is announced once"
+    );
 }
 
 #[test]
@@ -114,10 +121,12 @@ fn an_unknown_subject_or_invalid_input_is_refused() {
     machine.refused(Code::UnknownVersion, revoke(version(7), ReasonCode::KeyCompromise));
     let missing = RevocationSubject::Identity(name("nobody"));
     machine.refused(Code::UnknownIdentity, revoke(missing, ReasonCode::KeyCompromise));
-    let without_reason = CreateRevocation { reason: String::new(), ..revoke(whole_credential(), ReasonCode::KeyCompromise) };
+    let without_reason =
+        CreateRevocation { reason: String::new(), ..revoke(whole_credential(), ReasonCode::KeyCompromise) };
     machine.refused(Code::TextRequired, without_reason);
     machine.refused(Code::OutOfRange, revoke(whole_credential(), ReasonCode::BreakGlassEnded));
-    let zero_deadline = CreateRevocation { ack_within: Span(0), ..revoke(whole_credential(), ReasonCode::KeyCompromise) };
+    let zero_deadline =
+        CreateRevocation { ack_within: Span(0), ..revoke(whole_credential(), ReasonCode::KeyCompromise) };
     machine.refused(Code::OutOfRange, zero_deadline);
 }
 
@@ -180,7 +189,10 @@ fn revoking_the_candidate_leaves_the_old_version_working() {
         machine.ok(revoke(version(2), ReasonCode::KeyCompromise));
         assert_eq!(machine.rotation(id).retiring, [2]);
         assert_eq!(machine.run(id), [&RETIREMENT[..], &REPLACEMENT].concat());
-        assert_eq!((machine.version_state(2), machine.credential().current), (VersionState::Destroyed, Some(3)));
+        assert_eq!(
+            (machine.version_state(2), machine.credential().current),
+            (VersionState::Destroyed, Some(3))
+        );
         assert_eq!(machine.stage(id), RotationStage::Drain, "the unrevoked old version drains normally");
         assert_eq!(
             (machine.version_state(1), machine.rotation(id).retiring.clone()),
@@ -314,7 +326,11 @@ fn a_hold_and_its_lifting_emit_events_and_retire_nothing() {
     assert_eq!(machine.feed(), [EventKind::CredentialRevoked, EventKind::HoldLifted]);
     machine.refused(Code::AlreadyLifted, lift);
     machine.refused(Code::UnknownRevocation, LiftRevocation { id: RevocationId(9), reason: "?".into() });
-    assert_ne!(revoked(machine.ok(revoke(whole_credential(), ReasonCode::Hold))).0, id, "a new hold gets a new id");
+    assert_ne!(
+        revoked(machine.ok(revoke(whole_credential(), ReasonCode::Hold))).0,
+        id,
+        "a new hold gets a new id"
+    );
 }
 
 #[test]

@@ -181,7 +181,10 @@ fn an_abort_after_publication_tells_consumers_to_go_back() {
     machine.ok(abort(id));
     machine.perform(id, &[Step::Rollback]);
     assert_eq!(machine.stage(id), RotationStage::Aborted);
-    assert_eq!((machine.version_state(1), machine.version_state(2)), (VersionState::Active, VersionState::Destroyed));
+    assert_eq!(
+        (machine.version_state(1), machine.version_state(2)),
+        (VersionState::Active, VersionState::Destroyed)
+    );
     assert_eq!(machine.credential().current, Some(1));
     let announced =
         [EventKind::CredentialRotated, EventKind::CredentialRevoked, EventKind::CredentialRestored];
@@ -333,11 +336,14 @@ fn an_old_version_that_still_logs_in_is_retired_again_until_the_attempts_are_use
     for round in 1..=3 {
         machine.perform(id, &[Step::Retire, Step::Sever]);
         machine.attempt(job, Step::ProveRefused, still_live());
-        assert_eq!(machine.rotation(id).refuted, round);
+        assert_eq!(machine.rotation(id).failed_retirements, round);
         machine.refused(if round < 3 { Code::NotYet } else { Code::WrongStep }, begin(job, Step::Retire));
         machine.wait(Span::seconds(3));
     }
-    assert_eq!((machine.stage(id), machine.version_state(1)), (RotationStage::Quarantined, VersionState::Revoked));
+    assert_eq!(
+        (machine.stage(id), machine.version_state(1)),
+        (RotationStage::Quarantined, VersionState::Revoked)
+    );
     machine.ok(RetryRotation { id });
     assert_eq!(machine.run(id), TO_PROOF);
     assert_eq!(machine.stage(id), RotationStage::Settled);

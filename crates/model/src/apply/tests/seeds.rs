@@ -3,8 +3,8 @@
 
 use super::{
     Machine,
-    findings::{findings_of, finding_objects},
-    lease::{issue_lease, end_task, issue, lease, machine, create_login, template},
+    findings::{finding_objects, findings_of},
+    lease::{create_login, end_task, issue, issue_lease, lease, machine, template},
     machine::{START, alternating, consumer, credential, identity, revoke, single, target},
     name,
 };
@@ -111,7 +111,7 @@ fn a_subtask_uses_its_own_identity_within_the_limits_of_its_parent() {
         steps: step("db"),
         parent: None,
         on_behalf_of: "ann".into(),
-        lasts: Span(0),
+        ttl: Span(0),
     };
     let part = StartTask {
         name: name("part"),
@@ -174,7 +174,10 @@ fn a_silent_consumer_does_not_delay_revoking_a_leaked_login() {
     let rotation = machine.credential().rotation.unwrap();
     let leaked_at = machine.now;
     machine.perform(rotation, &[Step::Retire, Step::Sever, Step::ProveRefused]);
-    assert!(machine.version(1).refused.is_some_and(|at| at >= leaked_at), "the time of the refused login is recorded");
+    assert!(
+        machine.version(1).refused.is_some_and(|at| at >= leaked_at),
+        "the time of the refused login is recorded"
+    );
     machine.wait(Span::minutes(5));
     assert_eq!(finding_objects(&machine, Kind::ReceiptOverdue), ["consumer/vendor"]);
 }
@@ -203,7 +206,11 @@ fn the_old_version_works_until_a_required_consumer_has_switched() {
     machine.perform(rotation, &[Step::Prepare, Step::Install, Step::Verify, Step::Publish]);
     assert_eq!(machine.stage(rotation), RotationStage::Drain);
     machine.wait(Span::minutes(10));
-    assert_eq!(machine.version_state(1), VersionState::Tainted, "the old version works until the job has switched");
+    assert_eq!(
+        machine.version_state(1),
+        VersionState::Tainted,
+        "the old version works until the job has switched"
+    );
     machine.deliver("job");
     machine.enforce("job", 1);
     assert_eq!(machine.stage(rotation), RotationStage::Retire);

@@ -93,7 +93,7 @@ fn a_paused_stream_resumes_and_a_disabled_one_needs_a_snapshot() {
 fn a_stream_whose_receiver_is_gone_stops_until_either_side_resumes_it() {
     let mut machine = with_stream();
     machine.ok(RaiseLevel { to: Level::THIRD });
-    let gone = |said_so| Receipt::Gone { detail: "away".into(), said_so };
+    let gone = |reported_by_receiver| Receipt::Gone { detail: "away".into(), reported_by_receiver };
     let stream_state = |machine: &Machine| {
         let row = machine.consumer("partner");
         (stream(machine).status, row.is_gone, row.needs_snapshot)
@@ -131,10 +131,17 @@ fn a_signing_key_is_published_before_and_after_it_signs() {
     let mut machine = with_stream();
     machine.ok(RaiseLevel { to: Level::THIRD });
     machine.ok(add_data_key(1));
-    let rotate =
-        |id, immediately| RotateSigningKey { id, sealed: sealed_under(1, 6), immediately, reason: "r".into() };
+    let rotate = |id, immediately| RotateSigningKey {
+        id,
+        sealed: sealed_under(1, 6),
+        immediately,
+        reason: "r".into(),
+    };
     let keys = |machine: &Machine| {
-        (machine.state.active_signing_key().unwrap(), machine.state.published_signing_keys().collect::<Vec<_>>())
+        (
+            machine.state.active_signing_key().unwrap(),
+            machine.state.published_signing_keys().collect::<Vec<_>>(),
+        )
     };
     machine.ok(AddSigningKey { sealed: sealed_under(1, 6) });
     machine.ok(rotate(2, false));
@@ -152,8 +159,10 @@ fn a_signing_key_is_published_before_and_after_it_signs() {
 fn secrets_of_streams_and_signing_keys_move_to_a_new_data_key() {
     let mut machine = with_stream();
     machine.ok(add_data_key(1));
-    let delivery =
-        StreamDelivery::Push { url: "https://partner.example/".into(), authorization: Some(sealed_under(1, 5)) };
+    let delivery = StreamDelivery::Push {
+        url: "https://partner.example/".into(),
+        authorization: Some(sealed_under(1, 5)),
+    };
     machine.ok(change(StreamChange::Put(StreamSettings { delivery, ..polled() })));
     machine.ok(AddSigningKey { sealed: sealed_under(1, 6) });
     assert_eq!(machine.ok(AddSigningKey { sealed: sealed_under(1, 7) }), CommandEffect::Unchanged);

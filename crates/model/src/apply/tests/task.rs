@@ -2,7 +2,7 @@
 
 use super::{
     Machine,
-    lease::{issue_lease, end_task, issue, lease, machine, create_login, template},
+    lease::{create_login, end_task, issue, issue_lease, lease, machine, template},
     machine::{identity, revoke, target},
     name,
 };
@@ -30,7 +30,7 @@ fn task(text: &str, by: &str, steps: Vec<TaskStep>) -> StartTask {
         steps,
         parent: None,
         on_behalf_of: "ann".into(),
-        lasts: Span(0),
+        ttl: Span(0),
     }
 }
 
@@ -122,7 +122,7 @@ fn a_subtask_is_limited_to_its_parent_step_and_ends_with_its_parent() {
 #[test]
 fn a_lease_expires_no_later_than_its_task() {
     let mut machine = with_task();
-    let short = StartTask { lasts: Span::minutes(5), ..task("short", "report", vec![step("s", "db")]) };
+    let short = StartTask { ttl: Span::minutes(5), ..task("short", "report", vec![step("s", "db")]) };
     machine.ok(short);
     machine.refused(Code::AlreadyExists, task("short", "report", vec![step("s", "db")]));
     machine.ok(enter("short", "s"));

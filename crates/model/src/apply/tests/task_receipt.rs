@@ -2,7 +2,7 @@
 
 use super::{
     Machine,
-    lease::{issue_lease, end_task, done, issue, lease, machine, create_login, template},
+    lease::{create_login, done, end_task, issue, issue_lease, lease, machine, template},
     machine::identity,
     name,
 };
@@ -30,16 +30,25 @@ fn use_once(machine: &mut Machine, command: IssueLease, places: Vec<PlaceObserva
     let id = issue_lease(machine, command);
     create_login(machine, id);
     machine.ok(end);
-    let places = places.into_iter().map(|at| VersionObservation { version: 0, at }).collect();
+    let places = places.into_iter().map(|at| VersionObservation { version: 0, observation: at }).collect();
     machine.attempt(Job::Grant(id), Step::Retire, done());
     machine.attempt(Job::Grant(id), Step::Sever, done());
-    machine.attempt(Job::Grant(id), Step::ProveRefused, StepOutcome::Seen { note: String::new(), places });
+    machine.attempt(
+        Job::Grant(id),
+        Step::ProveRefused,
+        StepOutcome::Observed { note: String::new(), places },
+    );
     machine.attempt(Job::Grant(id), Step::Remove, done());
     id
 }
 
 fn logins_of(machine: &Machine, task: &str) -> Vec<LoginRecord> {
-    machine.state.login_records(|lease| lease.task == task).into_iter().map(|login| login.into_owned()).collect()
+    machine
+        .state
+        .login_records(|lease| lease.task == task)
+        .into_iter()
+        .map(|login| login.into_owned())
+        .collect()
 }
 
 /// Ends so many new leases that the earlier ones are pruned.
@@ -56,13 +65,14 @@ fn prune_earlier_leases(machine: &mut Machine) {
 #[test]
 fn the_record_of_a_login_outlasts_its_lease_unchanged() {
     let mut machine = machine();
-    let places = vec![observation("db-2", PlaceStatus::CannotBeAsked), observation("db-1", PlaceStatus::Refused)];
+    let places =
+        vec![observation("db-2", PlaceStatus::CannotBeAsked), observation("db-1", PlaceStatus::Refused)];
     let id = use_once(&mut machine, issue("nightly"), places.clone());
     let before = logins_of(&machine, "nightly");
-    assert_eq!((&before[0].places, before[0].is_over, before[0].refused.is_some()), (&places, true, true));
+    assert_eq!((&before[0].places, before[0].is_over, before[0].refused_at.is_some()), (&places, true, true));
     assert!(before[0].origin.is_some());
     prune_earlier_leases(&mut machine);
-    assert!(!machine.state.grants().contains(&id) && !machine.state.tried_places.contains(&id));
+    assert!(!machine.state.grants().contains(&id) && !machine.state.tested_places.contains(&id));
     assert_eq!(logins_of(&machine, "nightly"), before);
     assert_eq!(machine.state.receipts_evicted_until(&name("report")), None);
 }
@@ -88,13 +98,16 @@ fn a_second_run_archives_the_first() {
             steps: vec![TaskStep { name: "only".into(), logins: [].into() }],
             parent: None,
             on_behalf_of: String::new(),
-            lasts: Span(0),
+            ttl: Span(0),
         });
         starts.push((machine.now, machine.now));
         machine.ok(end_task("nightly"));
         machine.wait(Span::hours(1));
     }
-    assert_eq!(machine.state.task_records().map(|task| (task.started, task.ends)).collect::<Vec<_>>(), starts);
+    assert_eq!(
+        machine.state.task_records().map(|task| (task.started, task.ends)).collect::<Vec<_>>(),
+        starts
+    );
 }
 
 #[test]
@@ -115,8 +128,12 @@ fn eviction_removes_records_of_the_busiest_identity_and_records_the_cutoff() {
     machine.state.evict_archived_records(max_bytes);
     assert!(bytes(&machine) <= max_bytes);
     assert_eq!(logins_of(&machine, "quiet").len(), 1);
-    assert_eq!(logins_of(&machine, "noisy").iter().map(|login| login.issued).collect::<Vec<_>>(), issued[2..]);
-    let evicted_until = ["report", "agent"].map(|identity| machine.state.receipts_evicted_until(&name(identity)));
+    assert_eq!(
+        logins_of(&machine, "noisy").iter().map(|login| login.issued).collect::<Vec<_>>(),
+        issued[2..]
+    );
+    let evicted_until =
+        ["report", "agent"].map(|identity| machine.state.receipts_evicted_until(&name(identity)));
     assert_eq!(evicted_until, [None, Some(issued[1])]);
 }
 
@@ -144,19 +161,19 @@ fn records_keep_their_numbers_and_fields() {
         lease: Lease { identity: name("i"), template: name("m"), task, step, issued_to },
         target: name("g"),
         role: "r".into(),
-        may: None,
+        permissions: None,
         requester: "q".into(),
         origin: None,
         username: Some("u".into()),
         issued: Time(3),
         ended: Some((GrantEnd::Revoked, Time(4))),
-        refused: Some(Time(5)),
+        refused_at: Some(Time(5)),
         places,
         is_over: true,
         notes: vec!["n".into()],
         granted: [].into(),
         usage: None,
-        unlisted: 6,
+        unlisted_rights: 6,
     }));
     let lease = b"\x01\x07\x01i\x01m\x01t\x01s\x01h\x01g\x01r\x00\x01q\x00\x01\x01u\x03".as_slice();
     let end = b"\x01\x02\x04\x01\x05\x01\x01p\x01\x00\x01\x01\x01n\x00\x00\x06".as_slice();

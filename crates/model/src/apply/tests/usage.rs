@@ -5,7 +5,7 @@ mod gate_evidence;
 use super::{
     Machine,
     findings::findings_of,
-    lease::{issue_lease, end_task, done, issue, machine, create_login, template},
+    lease::{create_login, done, end_task, issue, issue_lease, machine, template},
     machine::{begin, failed, identity},
     name,
 };
@@ -211,8 +211,10 @@ fn a_standing_login_counts_counter_increases_and_treats_a_reset_as_a_gap() {
     machine.ok(RaiseLevel { to: Level::NEWEST });
     let mut record_count = |count| {
         machine.now = machine.now.plus(Span::days(1));
-        machine
-            .ok(RecordUsage { credential: name("orders-db"), measured: fully_measured(&["s.a"], &[("s.a", count)]) });
+        machine.ok(RecordUsage {
+            credential: name("orders-db"),
+            measured: fully_measured(&["s.a"], &[("s.a", count)]),
+        });
         let sum =
             machine.state.usage_sum(&name("orders"), &AccessSource::Credential(name("orders-db"))).unwrap();
         let right = &sum.rights[&read("s.a")];

@@ -4,8 +4,8 @@ use super::{
     Machine,
     access::token,
     conditions::{notification, request},
-    findings::{findings_of, finding_objects},
-    lease::{self, issue_lease, issue, create_login, template},
+    findings::{finding_objects, findings_of},
+    lease::{self, create_login, issue, issue_lease, template},
     machine::{consumer, credential, identity, single, target},
     name,
 };
@@ -188,7 +188,9 @@ fn an_identity_grows_when_it_accepts_more_proofs() {
         authorities: "ours".into(),
     };
     let mut machine = lease::machine();
-    for authentication in [authentication.clone(), WorkloadAuthentication { authorities: "theirs".into(), ..authentication }] {
+    for authentication in
+        [authentication.clone(), WorkloadAuthentication { authorities: "theirs".into(), ..authentication }]
+    {
         machine.ok_by("ann", PutIdentity { authentication: Some(authentication), ..identity("report") });
     }
     let both = "ann gives identity `report` a proof with which workloads get its leases; \

@@ -63,7 +63,7 @@ fn a_delivery_error_is_kept_until_the_next_receipt_and_moves_no_cursor() {
     machine.send_receipt("core", undelivered.clone(), &[]);
     assert_eq!(machine.consumer("core").undelivered, "", "a feed consumer has no delivery errors");
     let ack = ConsumerAck { consumer: name("partner"), receipt: undelivered, ranges: Vec::new() };
-    let command = Command::from(AcknowledgeEvents { answers: vec![ack], instances: Vec::new() });
+    let command = Command::from(AcknowledgeEvents { acks: vec![ack], instances: Vec::new() });
     assert_eq!(command.level().0, 2);
 }
 
@@ -81,7 +81,11 @@ fn a_webhook_that_is_gone_is_a_finding_until_somebody_resumes_it() {
     machine.send_receipt("partner", undelivered("HTTP 502"), &[]);
     assert_eq!((machine.consumer("partner").undelivered_since, findings(&machine)), (Some(since), vec![]));
 
-    machine.send_receipt("partner", Receipt::Gone { detail: "HTTP 410".into(), said_so: true }, &[]);
+    machine.send_receipt(
+        "partner",
+        Receipt::Gone { detail: "HTTP 410".into(), reported_by_receiver: true },
+        &[],
+    );
     machine.send_receipt("partner", Receipt::Received, &[(1, 2)]);
     assert_eq!(machine.consumer("partner").delivery_problem(), "posting has stopped: HTTP 410");
     let [finding] = findings(&machine).try_into().unwrap();

@@ -305,7 +305,7 @@ fn the_forecast_matches_the_actual_runs() {
     machine.ok(PauseSchedule { name: name("app-3"), reason: "a move".into(), until: Some(day(4, 0)) });
     let (state, end) = (machine.state.clone(), day(7, 12));
     let horizon = ForecastHorizon { from: START, until: end, max_per_schedule: 100 };
-    let planned = state.forecast(state.clock(), START, horizon, state.schedules().values());
+    let planned = state.forecast(state.cron_rules(), START, horizon, state.schedules().values());
     for by in [DeferredBy::Window, DeferredBy::Stagger, DeferredBy::Freeze(name("sale"))] {
         assert!(planned.iter().any(|run| run.deferred_by.as_ref() == Some(&by)), "nothing waits for {by}");
     }
@@ -390,11 +390,13 @@ mod suite_scale {
 
         let started_at = std::time::Instant::now();
         let horizon = ForecastHorizon { from: START, until: day(31, 0), max_per_schedule: 100 };
-        let planned = state.forecast(state.clock(), START, horizon, state.schedules().values());
+        let planned = state.forecast(state.cron_rules(), START, horizon, state.schedules().values());
         let elapsed = started_at.elapsed();
         println!("{} rotations planned in {elapsed:?}", planned.len());
         assert!(planned.len() > 30_000, "{}", planned.len());
-        assert!(planned.iter().all(|run| frozen.iter().all(|(start, end)| run.at < *start || *end <= run.at)));
+        assert!(
+            planned.iter().all(|run| frozen.iter().all(|(start, end)| run.at < *start || *end <= run.at))
+        );
         // An unoptimised build on a busy machine gets ten.
         assert!(elapsed.as_secs() < if cfg!(debug_assertions) { 10 } else { 1 }, "{elapsed:?}");
     }

@@ -40,12 +40,10 @@ pub struct ResealValues {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ResealedValue {
     #[serde(rename = "place")]
-    #[deprecated(note = "place=>location")]
-    pub place: SecretLocation,
+    pub location: SecretLocation,
     /// The digest of the ciphertext that was read.
     #[serde(rename = "was")]
-    #[deprecated(note = "was=>old_digest")]
-    pub was: [u8; 32],
+    pub old_digest: [u8; 32],
     /// The same value, sealed under the active key for the same location.
     pub sealed: Ciphertext,
 }
@@ -128,12 +126,12 @@ impl Apply for AddDataKey {
 impl Apply for ResealValues {
     fn level(&self) -> Level {
         // A value needs the level that introduced its kind of location.
-        if self.values.iter().any(|value| matches!(value.place, SecretLocation::SignIn(_))) {
+        if self.values.iter().any(|value| matches!(value.location, SecretLocation::SignIn(_))) {
             return Level::THIRD;
         }
         let needs_level_2 = |value: &ResealedValue| {
             matches!(
-                value.place,
+                value.location,
                 SecretLocation::Notification(_) | SecretLocation::Stream(_) | SecretLocation::SigningKey(_)
             )
         };
@@ -155,7 +153,7 @@ impl Apply for ResealValues {
         }
         let active = state.active_data_key().map(|key| key.id);
         if let Some(mismatched) = self.values.iter().find(|value| value.sealed.data_key_id() != active) {
-            let message = format!("{} is not sealed under the active data key", mismatched.place);
+            let message = format!("{} is not sealed under the active data key", mismatched.location);
             return refuse(Code::StaleKey, message);
         }
         let mut replaced = 0;
@@ -324,24 +322,30 @@ impl State {
 
     /// Replaces a stored ciphertext with its resealed form. Returns `false` if it has changed since it was read.
     fn replace_sealed(&mut self, from: u32, value: &ResealedValue) -> bool {
-        let stored = self.sealed_value_at(&value.place);
-        if !stored.is_some_and(|stored| stored.data_key_id() == Some(from) && stored.digest() == value.was) {
+        let stored = self.sealed_value_at(&value.location);
+        if !stored
+            .is_some_and(|stored| stored.data_key_id() == Some(from) && stored.digest() == value.old_digest)
+        {
             return false;
         }
         let resealed = &value.sealed;
         let sealed = Some(resealed.clone());
-        match &value.place {
+        match &value.location {
             SecretLocation::Target(name) => self.targets.update(name, |target| target.admin = sealed),
             SecretLocation::Store(name) => self.stores.update(name, |store| store.access = sealed),
             SecretLocation::Version(name, number) => {
                 self.versions.update(&(name.clone(), *number), |version| version.sealed = sealed)
             }
             SecretLocation::Grant(id) => self.grants.update(id, |grant| grant.sealed = sealed),
-            SecretLocation::Notification(name) => self.notifications.update(name, |notification| notification.access = sealed),
+            SecretLocation::Notification(name) => {
+                self.notifications.update(name, |notification| notification.access = sealed)
+            }
             SecretLocation::Stream(consumer) => {
                 self.consumers.update(consumer, |consumer| consumer.channel.replace_sealed(resealed))
             }
-            SecretLocation::SignIn(name) => self.sign_ins.update(name, |sign_in| sign_in.client_secret = sealed),
+            SecretLocation::SignIn(name) => {
+                self.sign_ins.update(name, |sign_in| sign_in.client_secret = sealed)
+            }
             SecretLocation::SigningKey(id) => {
                 self.signing_keys.update(id, |key| key.sealed = resealed.clone())
             }

@@ -80,8 +80,11 @@ impl Apply for AdmitNode {
         let has_same_storage = |membership: &&Membership| {
             membership.admission.as_ref().is_some_and(|admission| admission.storage == self.storage)
         };
-        let existing =
-            state.memberships.values().find(has_same_storage).map(|membership| (membership.id, membership.removal.is_some()));
+        let existing = state
+            .memberships
+            .values()
+            .find(has_same_storage)
+            .map(|membership| (membership.id, membership.removal.is_some()));
         if let Some(existing) = existing {
             return state.readmit_node(existing, self);
         }
@@ -232,7 +235,8 @@ impl State {
     fn check_invitation(&self, invitation: &Invitation) -> Result<(), Refusal> {
         let reject =
             |reason: String| refuse(Code::JoinToken, format!("join token `{}` {reason}", invitation.token));
-        let Some(token) = self.join_tokens.get(&invitation.token).filter(|token| token.hash == invitation.hash)
+        let Some(token) =
+            self.join_tokens.get(&invitation.token).filter(|token| token.hash == invitation.hash)
         else {
             return refuse(Code::JoinToken, unknown_join_token(&invitation.token));
         };

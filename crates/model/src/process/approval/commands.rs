@@ -43,13 +43,15 @@ pub struct UseApproval {
 impl RequestApproval {
     /// Validates the request. Nodes call this before proposing it, so that a retrying caller does not fill the log.
     pub fn check(&self, state: &State, now: Time) -> Result<(), Refusal> {
-        let GatedCall { identity, task, listener, target, what: operation, text } = &self.call;
+        let GatedCall { identity, task, listener, target, operation, text } = &self.call;
         state.check_restore_confirmed("approvals")?;
         state.require_identity(identity)?;
         if state.is_locked(identity) {
             return refuse(Code::IdentityLocked, format!("identity `{identity}` is locked"));
         }
-        for (field, value) in [("task", task), ("listener", listener), ("target", target), ("what", operation)] {
+        for (field, value) in
+            [("task", task), ("listener", listener), ("target", target), ("what", operation)]
+        {
             check::required_text(field, value, Code::TextRequired)?;
         }
         check::max_length("call", text, caps::APPROVAL_CALL_BYTES)?;
@@ -61,10 +63,14 @@ impl RequestApproval {
             return Ok(());
         }
         let unexpired = state.approvals.values().filter(|approval| now < approval.expires);
-        let open_count = unexpired.clone().filter(|approval| approval.is_open(now) && approval.call.identity == *identity).count();
+        let open_count = unexpired
+            .clone()
+            .filter(|approval| approval.is_open(now) && approval.call.identity == *identity)
+            .count();
         if open_count >= caps::MAX_APPROVALS_PER_IDENTITY {
-            let message =
-                format!("identity `{identity}` has {open_count} calls that wait, are approved or were denied");
+            let message = format!(
+                "identity `{identity}` has {open_count} calls that wait, are approved or were denied"
+            );
             return refuse(Code::TooManyApprovals, message);
         }
         if unexpired.count() >= caps::MAX_APPROVALS {
@@ -88,7 +94,9 @@ impl Apply for RequestApproval {
 
     fn context(&self, state: &State) -> String {
         let approval = state.open_approval_for(&self.call, state.now());
-        approval.map(|approval| format!("{}: {}", approval.id, describe_call(&approval.call))).unwrap_or_default()
+        approval
+            .map(|approval| format!("{}: {}", approval.id, describe_call(&approval.call)))
+            .unwrap_or_default()
     }
 
     fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
@@ -175,7 +183,11 @@ impl Apply for UseApproval {
     }
 
     fn context(&self, state: &State) -> String {
-        state.approvals.get(&self.id).map(|approval| format!("approved by {}", approval.decided_by)).unwrap_or_default()
+        state
+            .approvals
+            .get(&self.id)
+            .map(|approval| format!("approved by {}", approval.decided_by))
+            .unwrap_or_default()
     }
 
     fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
@@ -187,7 +199,11 @@ impl Apply for UseApproval {
 
 impl State {
     fn scopes_of_approval(&self, id: ApprovalId) -> Vec<ChangeScope<'_>> {
-        self.approvals.get(&id).map(|approval| ChangeScope::Identity(&approval.call.identity)).into_iter().collect()
+        self.approvals
+            .get(&id)
+            .map(|approval| ChangeScope::Identity(&approval.call.identity))
+            .into_iter()
+            .collect()
     }
 
     fn check_approval(&self, id: ApprovalId, stages: &[ApprovalStage]) -> Result<(), Refusal> {
@@ -220,6 +236,6 @@ impl State {
 }
 
 fn describe_call(call: &GatedCall) -> String {
-    let GatedCall { identity, task, listener, what: operation, .. } = call;
+    let GatedCall { identity, task, listener, operation, .. } = call;
     format!("{operation} by {identity} at {listener}, task {task}, sha256 {}", call.digest())
 }

@@ -74,7 +74,9 @@ impl Apply for BeginAttempt {
         if state.defer_if_untouched(job) {
             return Ok(CommandEffect::Changed);
         }
-        if let (Some(measured), Some(id)) = (&self.measured, state.lease_to_measure(job).map(|lease| lease.id)) {
+        if let (Some(measured), Some(id)) =
+            (&self.measured, state.lease_to_measure(job).map(|lease| lease.id))
+        {
             state.record_lease_usage(id, measured);
         }
         state.counters.fence += 1;
@@ -90,7 +92,7 @@ impl Apply for FinishAttempt {
     fn level(&self) -> Level {
         match self.outcome {
             StepOutcome::Reserved { .. } | StepOutcome::Issued { .. } => Level::SECOND,
-            StepOutcome::Seen { .. } | StepOutcome::InUse { .. } => Level::THIRD,
+            StepOutcome::Observed { .. } | StepOutcome::InUse { .. } => Level::THIRD,
             StepOutcome::Prepared { .. }
             | StepOutcome::Done { .. }
             | StepOutcome::Failed { .. }
@@ -111,7 +113,7 @@ impl Apply for FinishAttempt {
     fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
         let process = state.job_process(self.job).filter(|process| process.step().is_some());
         let progress = process.map(JobProcess::progress).cloned().unwrap_or_default();
-        if progress.attempt.is_none() && progress.retry.called_off == Some(self.fence) {
+        if progress.attempt.is_none() && progress.retry.cancelled_fence == Some(self.fence) {
             let is_recorded = state.record_attempt_ended(self.job, self.fence, &self.outcome);
             // A failed request may still reach the target or store, so wait for the deadline.
             return Ok(match (self.outcome.is_uncertain(), is_recorded) {
@@ -143,7 +145,7 @@ impl State {
         let now = self.now();
         self.update_progress(job, |progress| {
             let retry = &mut progress.retry;
-            retry.called_off = None;
+            retry.cancelled_fence = None;
             retry.not_before = retry.not_before.min(now).max(retry.settled_by);
         });
         CommandEffect::Changed

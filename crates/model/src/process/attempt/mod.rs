@@ -99,19 +99,16 @@ pub struct RetryState {
     pub count: u32,
     /// The attempts that count against the policy's limit. Excludes unreachable targets and unknown outcomes.
     #[serde(rename = "spent")]
-    #[deprecated(note = "spent=>counted_failures")]
-    pub spent: u32,
+    pub counted_failures: u32,
     /// The earliest time for the next attempt.
     pub not_before: Time,
     /// Why the last attempt failed.
     #[serde(rename = "last")]
-    #[deprecated(note = "last=>last_failure")]
-    pub last: Option<StepFailure>,
+    pub last_failure: Option<StepFailure>,
     /// The fencing number of a cancelled attempt that may still be running. `not_before` is its deadline, and a
     /// conclusive outcome ends the wait early.
     #[serde(rename = "called_off")]
-    #[deprecated(note = "called_off=>cancelled_fence")]
-    pub called_off: Option<u64>,
+    pub cancelled_fence: Option<u64>,
     /// An attempt with an unknown outcome may take effect until this time. No conflicting step starts earlier.
     pub settled_by: Time,
 }
@@ -122,10 +119,10 @@ impl RetryState {
     pub(crate) fn after_cancelling(&self, attempt: Option<Attempt>) -> Self {
         let (until, cancelled_fence) = match attempt.filter(|attempt| attempt.step.has_side_effects()) {
             Some(attempt) => (attempt.deadline, Some(attempt.fence)),
-            None if self.called_off.is_some() => (self.not_before, self.called_off),
+            None if self.cancelled_fence.is_some() => (self.not_before, self.cancelled_fence),
             None => (self.settled_by, None),
         };
-        Self { not_before: until.max(self.settled_by), called_off: cancelled_fence, ..self.reset() }
+        Self { not_before: until.max(self.settled_by), cancelled_fence, ..self.reset() }
     }
 
     pub(crate) fn reset(&self) -> Self {
@@ -134,8 +131,10 @@ impl RetryState {
 
     /// Records that `attempt` may take effect until its deadline, if it has side effects and `outcome` is uncertain.
     pub(crate) fn with_uncertain_until(mut self, attempt: Option<&Attempt>, outcome: &StepOutcome) -> Self {
-        let uncertain_attempt = attempt.filter(|attempt| attempt.step.has_side_effects() && outcome.is_uncertain());
-        self.settled_by = uncertain_attempt.map_or(self.settled_by, |attempt| self.settled_by.max(attempt.deadline));
+        let uncertain_attempt =
+            attempt.filter(|attempt| attempt.step.has_side_effects() && outcome.is_uncertain());
+        self.settled_by =
+            uncertain_attempt.map_or(self.settled_by, |attempt| self.settled_by.max(attempt.deadline));
         self
     }
 
@@ -152,19 +151,19 @@ impl RetryState {
     /// Counts a failed attempt.
     pub(crate) fn after_failure(&self, failure: &StepFailure, now: Time, delay: Span) -> Self {
         let counted_failures = match failure.class {
-            FailureClass::Unreachable => self.spent,
+            FailureClass::Unreachable => self.counted_failures,
             FailureClass::Retryable
             | FailureClass::RejectedByTarget
             | FailureClass::WrongCredential
-            | FailureClass::Permanent => self.spent.saturating_add(1),
+            | FailureClass::Permanent => self.counted_failures.saturating_add(1),
         };
-        Self { spent: counted_failures, last: Some(failure.clone()), ..self.after_inconclusive(now, delay) }
+        Self { counted_failures, last_failure: Some(failure.clone()), ..self.after_inconclusive(now, delay) }
     }
 
     /// Counts an attempt without spending the policy's budget.
     pub(crate) fn after_inconclusive(&self, now: Time, delay: Span) -> Self {
         let not_before = now.plus(delay.min(caps::RETRY_MAX));
-        Self { count: self.count.saturating_add(1), not_before, called_off: None, ..self.clone() }
+        Self { count: self.count.saturating_add(1), not_before, cancelled_fence: None, ..self.clone() }
     }
 
     /// Backoff for lost attempts, where no worker supplies one: zero at first, then doubling.
@@ -263,8 +262,7 @@ pub enum StepOutcome {
     },
     /// The step took effect at the places that responded.
     #[serde(rename = "Seen")]
-    #[deprecated(note = "Seen=>Observed")]
-    Seen {
+    Observed {
         note: String,
         /// The status of the versions at each place. For `Sever`, only the places where no session was terminated.
         places: Vec<VersionObservation>,
@@ -282,8 +280,7 @@ pub enum StepOutcome {
 pub struct VersionObservation {
     pub version: u32,
     #[serde(rename = "at")]
-    #[deprecated(note = "at=>observation")]
-    pub at: PlaceObservation,
+    pub observation: PlaceObservation,
 }
 
 /// The status of a version at one place: a server, account or consumer address where a login works.
@@ -336,7 +333,7 @@ impl StepOutcome {
             | Self::Done { .. }
             | Self::Probed(_)
             | Self::StillLive { .. }
-            | Self::Seen { .. }
+            | Self::Observed { .. }
             | Self::InUse { .. } => false,
         }
     }
@@ -346,10 +343,13 @@ impl StepOutcome {
     #[must_use]
     pub fn downgrade_to(self, level: Level) -> Self {
         match self {
-            Self::Seen { note, places } if level < Level::THIRD => {
-                match places.into_iter().find(|observation| observation.at.found == PlaceStatus::NotReached) {
+            Self::Observed { note, places } if level < Level::THIRD => {
+                match places
+                    .into_iter()
+                    .find(|observation| observation.observation.found == PlaceStatus::NotReached)
+                {
                     None => Self::Done { note },
-                    Some(VersionObservation { at, .. }) => {
+                    Some(VersionObservation { observation: at, .. }) => {
                         let message = format!("{}: {}", at.place, at.note);
                         let failure = StepFailure { class: FailureClass::Unreachable, message };
                         Self::Failed { failure, retry_after: Span::seconds(5) }
@@ -364,7 +364,7 @@ impl StepOutcome {
             | Self::StillLive { .. }
             | Self::Reserved { .. }
             | Self::Issued { .. }
-            | Self::Seen { .. }
+            | Self::Observed { .. }
             | Self::InUse { .. } => self,
         }
     }
@@ -377,7 +377,7 @@ impl StepOutcome {
             Self::Done { .. } => !matches!(step, Step::Prepare | Step::Probe),
             Self::Probed(_) => matches!(step, Step::Probe),
             Self::StillLive { .. } => matches!(step, Step::ProveRefused),
-            Self::Seen { .. } => {
+            Self::Observed { .. } => {
                 matches!(step, Step::Verify | Step::Retire | Step::Sever | Step::ProveRefused)
             }
             Self::InUse { .. } => matches!(step, Step::Watch),
@@ -394,7 +394,7 @@ impl StepOutcome {
             | Self::Unknown { .. }
             | Self::Probed(_)
             | Self::StillLive { .. }
-            | Self::Seen { .. }
+            | Self::Observed { .. }
             | Self::InUse { .. } => None,
         }
     }
@@ -415,7 +415,7 @@ impl std::fmt::Display for StepOutcome {
                 write!(f, "candidate {}, current {}", probed.candidate.as_str(), probed.current.as_str())
             }
             Self::StillLive { message, .. } => write!(f, "{STILL_LIVE_PREFIX}{message}"),
-            Self::Seen { note, .. } => write!(f, "done: {note}"),
+            Self::Observed { note, .. } => write!(f, "done: {note}"),
             Self::InUse { by, .. } => write!(f, "still in use: {by}"),
         }
     }

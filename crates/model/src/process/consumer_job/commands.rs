@@ -74,7 +74,8 @@ impl Apply for StartJob {
         }
         let now = state.now();
         let is_repeated = |existing: &&ConsumerJob| {
-            state.is_job_version_live(existing) && self.version.is_none_or(|version| version == existing.version)
+            state.is_job_version_live(existing)
+                && self.version.is_none_or(|version| version == existing.version)
         };
         let (version, started) = match existing.filter(is_repeated) {
             Some(existing) => (existing.version, existing.started),
@@ -146,7 +147,8 @@ impl State {
     ) -> Result<&Credential, Refusal> {
         let subscription = &self.require_consumer(consumer)?.subscription;
         let is_readable = |credential: &&Credential| {
-            credential.settings.access_for.is_none() && subscription.covers_credential(name, &credential.target)
+            credential.settings.access_for.is_none()
+                && subscription.covers_credential(name, &credential.target)
         };
         self.credentials.get(name).filter(is_readable).ok_or_else(|| {
             let message = format!("credential `{name}` is not covered by the subscription");

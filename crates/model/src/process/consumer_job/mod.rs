@@ -71,7 +71,9 @@ impl State {
     /// Whether the job's version is still live. A job whose version was revoked does not delay rotations.
     #[must_use]
     pub fn is_job_version_live(&self, job: &ConsumerJob) -> bool {
-        self.versions.get(&(job.credential.clone(), job.version)).is_some_and(|version| version.state.is_live())
+        self.versions
+            .get(&(job.credential.clone(), job.version))
+            .is_some_and(|version| version.state.is_live())
     }
 
     /// Expires a job that has sent no heartbeat within its `ttl`.
@@ -104,7 +106,8 @@ impl State {
         let before = self.content_digest();
         self.remove_job(job);
         if self.is_job_version_live(job) {
-            let mut owners = self.owners_of(self.credentials.get(&job.credential).map(|credential| &credential.identity));
+            let mut owners =
+                self.owners_of(self.credentials.get(&job.credential).map(|credential| &credential.identity));
             owners.extend(self.consumers.get(&job.consumer).map(|consumer| consumer.owner.clone()));
             // Each run may have a different name. The object omits it, so that all runs share one finding.
             let object = format!("consumer/{}/{}", job.consumer, job.credential);

@@ -225,7 +225,8 @@ impl Apply for ReviewGrant {
         check::required_text("note", &self.note, Code::TextRequired)?;
         let mut grant = state.grant_of_other_requester(actor, self.id, "reviews")?;
         let mut holders = grant.envelope.iter().flat_map(|envelope| &envelope.holders);
-        if grant.opened_at().is_some() && holders.any(|holder| state.may_be_same_person(&holder.name, actor)) {
+        if grant.opened_at().is_some() && holders.any(|holder| state.may_be_same_person(&holder.name, actor))
+        {
             return refuse(
                 Code::OwnGrant,
                 format!("`{actor}` holds {}; no holder reviews its opening", self.id),
@@ -331,8 +332,11 @@ impl State {
                     .as_ref()
                     .is_some_and(|(_, at)| at.plus(caps::GRANT_REVIEW_DEADLINE) <= self.now())
         };
-        let overdue =
-            self.grants.values().filter(is_overdue).find(|grant| self.is_same_person(&grant.requester, actor));
+        let overdue = self
+            .grants
+            .values()
+            .filter(is_overdue)
+            .find(|grant| self.is_same_person(&grant.requester, actor));
         overdue.map_or(Ok(()), |grant| {
             let message = format!("{} was yours and has ended, and nobody has reviewed it", grant.id);
             refuse(Code::ReviewMissing, message)

@@ -55,8 +55,7 @@ pub struct Grant {
     pub ended: Option<(GrantEnd, Time)>,
     /// When a test login was refused.
     #[serde(rename = "refused")]
-    #[deprecated(note = "refused=>refused_at")]
-    pub refused: Option<Time>,
+    pub refused_at: Option<Time>,
     /// The revision of the event that announced the grant's end.
     pub ended_revision: Option<u64>,
     /// The revocation that ended the grant, if any.
@@ -144,7 +143,7 @@ impl Grant {
             revealed: None,
             progress: StepProgress::default(),
             ended: None,
-            refused: None,
+            refused_at: None,
             ended_revision: None,
             revocation: None,
             review: None,

@@ -42,7 +42,7 @@ impl State {
             }
             StepOutcome::Probed(probed) => GrantEvent::Probed(probed.candidate),
             StepOutcome::StillLive { .. } => GrantEvent::StillLive,
-            StepOutcome::Seen { .. } | StepOutcome::InUse { .. } => {
+            StepOutcome::Observed { .. } | StepOutcome::InUse { .. } => {
                 return refuse(Code::OutcomeMismatch, "a grant has one version alone".to_owned());
             }
         };
@@ -59,7 +59,7 @@ impl State {
         }
         grant.sealed = outcome.sealed().cloned().or(grant.sealed);
         if let (GrantStage::Active, Some(envelope)) = (grant.stage, &mut grant.envelope) {
-            envelope.tried = self.now();
+            envelope.last_tested_at = self.now();
         }
         if matches!(outcome, StepOutcome::Failed { .. })
             && grant.stage == GrantStage::Retire
@@ -94,7 +94,7 @@ impl State {
 
     /// Erases the secret and notifies consumers, unless a revocation already did.
     fn mark_grant_refused(&mut self, grant: &mut Grant) {
-        grant.refused = Some(self.now());
+        grant.refused_at = Some(self.now());
         grant.sealed = None;
         if grant.ended_revision.is_none() {
             let ack_within = RotationPolicy::default().ack_within;
@@ -114,10 +114,12 @@ impl State {
                 old.after_failure(&truncate_failure(failure), now, *retry_after)
             }
             StepOutcome::Failed { failure, .. } => {
-                RetryState { last: Some(truncate_failure(failure)), ..old.reset() }
+                RetryState { last_failure: Some(truncate_failure(failure)), ..old.reset() }
             }
             StepOutcome::StillLive { retry_after, .. } => old.after_inconclusive(now, *retry_after),
-            StepOutcome::Unknown { .. } if grant.stage != previous_stage => old.after_inconclusive(now, Span(0)),
+            StepOutcome::Unknown { .. } if grant.stage != previous_stage => {
+                old.after_inconclusive(now, Span(0))
+            }
             StepOutcome::Unknown { .. } => old.after_inconclusive(now, old.lost_attempt_backoff()),
             StepOutcome::Probed(probed) => match probed.candidate {
                 Liveness::Live => old.reset(),
@@ -130,7 +132,7 @@ impl State {
             | StepOutcome::Reserved { .. }
             | StepOutcome::Issued { .. }
             | StepOutcome::Done { .. }
-            | StepOutcome::Seen { .. }
+            | StepOutcome::Observed { .. }
             | StepOutcome::InUse { .. } => old.reset(),
         }
     }

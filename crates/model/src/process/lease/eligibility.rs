@@ -28,7 +28,7 @@ impl State {
         let until = self.check_review_current(identity_row, now)?;
         self.check_unlocked(identity)?;
         let template = self.find_lease_template(identity, target, role)?;
-        if !template.is_in_window(self.clock(), now) {
+        if !template.is_in_window(self.cron_rules(), now) {
             return refuse(
                 Code::OffSchedule,
                 format!("template `{}` has no leases at this time", template.name),
@@ -58,7 +58,9 @@ impl State {
         now: Time,
     ) -> Span {
         let template = self.find_lease_template(identity, &login.target, &login.role).ok();
-        let Some((identity_row, template)) = self.identities.get(identity).zip(template) else { return requested };
+        let Some((identity_row, template)) = self.identities.get(identity).zip(template) else {
+            return requested;
+        };
         let ttl = if requested == Span(0) { template.max_ttl_for(identity_row, now) } else { requested };
         let task_end = self.step_for_login(task, identity, login).ok().flatten().map(|(task, _)| task.ends);
         let ends = task_end.into_iter().chain([self.needed_until(identity_row)]);
@@ -96,7 +98,8 @@ impl State {
         target: &TargetName,
         role: &str,
     ) -> Result<&LeaseTemplate, Refusal> {
-        let templates = || self.templates.values().filter(|template| template.target == *target && template.role == role);
+        let templates =
+            || self.templates.values().filter(|template| template.target == *target && template.role == role);
         templates().find(|template| template.identities.contains(identity)).ok_or_else(|| {
             let message = match templates().next() {
                 Some(other) => format!("template `{}` is not for identity `{identity}`", other.name),

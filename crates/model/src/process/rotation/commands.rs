@@ -53,14 +53,17 @@ impl Apply for AbortRotation {
         if rotation.stage == RotationStage::Rollback || rotation.is_reverted() {
             return Ok(CommandEffect::Unchanged);
         }
-        let Ok((next, completed)) =
-            transition(rotation.stage, RotationEvent::AbortRequested, rotation.order, rotation.passed)
-        else {
+        let Ok((next, completed)) = transition(
+            rotation.stage,
+            RotationEvent::AbortRequested,
+            rotation.order,
+            rotation.completed_stages,
+        ) else {
             let message = format!("{} is in `{}` and cannot go back", self.id, rotation.stage.as_str());
             return refuse(Code::PastAbort, message);
         };
         rotation.progress.cancel_attempt();
-        rotation.passed = completed;
+        rotation.completed_stages = completed;
         state.add_history_entry(&mut rotation, format!("abort asked for: {}", self.reason));
         state.enter_rotation_stage(rotation, next);
         Ok(CommandEffect::Changed)
@@ -82,15 +85,18 @@ impl Apply for RetryRotation {
             state.override_deferral(rotation);
             return Ok(CommandEffect::Changed);
         }
-        let Ok((next, completed)) =
-            transition(rotation.stage, RotationEvent::RetryRequested, rotation.order, rotation.passed)
-        else {
+        let Ok((next, completed)) = transition(
+            rotation.stage,
+            RotationEvent::RetryRequested,
+            rotation.order,
+            rotation.completed_stages,
+        ) else {
             let message = format!("{} is in `{}`, not quarantined", self.id, rotation.stage.as_str());
             return refuse(Code::NotQuarantined, message);
         };
         rotation.progress.retry = rotation.progress.retry.reset();
-        rotation.refuted = 0;
-        rotation.passed = completed;
+        rotation.failed_retirements = 0;
+        rotation.completed_stages = completed;
         state.add_history_entry(&mut rotation, "asked to go on".to_owned());
         state.enter_rotation_stage(rotation, next);
         Ok(CommandEffect::Changed)
@@ -119,9 +125,9 @@ impl State {
             to: None,
             retiring,
             stage: RotationStage::Prepare,
-            passed: CompletedStages::default(),
+            completed_stages: CompletedStages::default(),
             progress: StepProgress::default(),
-            refuted: 0,
+            failed_retirements: 0,
             published_revision: None,
             drain_until: None,
             policy,
@@ -147,10 +153,10 @@ impl State {
                 RotationStage::Sever,
                 RotationStage::ProveRefused,
             ] {
-                rotation.passed = rotation.passed.with(stage);
+                rotation.completed_stages = rotation.completed_stages.with(stage);
             }
         }
-        rotation.stage = order.next_stage(rotation.passed);
+        rotation.stage = order.next_stage(rotation.completed_stages);
         self.credentials.update(credential, |credential| credential.rotation = Some(id));
         self.write_rotation(rotation);
         self.update_job_wait(id);
@@ -207,11 +213,11 @@ impl State {
         }
         rotation.order = RotationOrder::OverlapFirst;
         rotation.retiring = live_versions;
-        rotation.refuted = 0;
+        rotation.failed_retirements = 0;
         for stage in
             [RotationStage::Drain, RotationStage::Retire, RotationStage::Sever, RotationStage::ProveRefused]
         {
-            rotation.passed = rotation.passed.without(stage);
+            rotation.completed_stages = rotation.completed_stages.without(stage);
         }
         true
     }

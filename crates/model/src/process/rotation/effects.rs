@@ -53,15 +53,21 @@ impl State {
         self.lost.remove(&rotation.credential);
         let subject = EventSubject::Version { credential: rotation.credential.clone(), version: to };
         let ack_within = rotation.policy.ack_within;
-        rotation.published_revision =
-            self.append_event(EventKind::CredentialRotated, subject, ReasonCode::Superseded, None, ack_within);
+        rotation.published_revision = self.append_event(
+            EventKind::CredentialRotated,
+            subject,
+            ReasonCode::Superseded,
+            None,
+            ack_within,
+        );
     }
 
     /// Erases the secrets of the old versions and notifies consumers, once the versions are proven to be refused.
     fn destroy_retired_versions(&mut self, rotation: &Rotation) {
         let now = self.now();
         // A person's confirmation does not count as proof.
-        let is_probed = self.target_of_job(Job::Rotation(rotation.id)).is_none_or(|target| !target.is_manual());
+        let is_probed =
+            self.target_of_job(Job::Rotation(rotation.id)).is_none_or(|target| !target.is_manual());
         for number in &rotation.retiring {
             let key = (rotation.credential.clone(), *number);
             if self.versions.get(&key).is_some_and(Version::needs_cleanup) {
@@ -74,7 +80,13 @@ impl State {
             } else {
                 let subject = EventSubject::Version { credential: key.0.clone(), version: *number };
                 let ack_within = rotation.policy.ack_within;
-                self.append_event(EventKind::CredentialRevoked, subject, ReasonCode::Superseded, None, ack_within)
+                self.append_event(
+                    EventKind::CredentialRevoked,
+                    subject,
+                    ReasonCode::Superseded,
+                    None,
+                    ack_within,
+                )
             };
             self.versions.update(&key, |version| {
                 version.state = VersionState::Destroyed;
@@ -138,11 +150,13 @@ impl State {
                 .iter()
                 .filter(|observation| observation.version == version.number)
                 .take(caps::MAX_PLACES);
-            version.places = observed.map(|observation| observation.at.truncated()).collect();
-            for current in version.places.iter_mut().filter(|current| is_proof && current.found == PlaceStatus::Refused) {
-                if let Some(previous) =
-                    previous.iter().find(|earlier| earlier.place == current.place && earlier.found == PlaceStatus::NotReached)
-                {
+            version.places = observed.map(|observation| observation.observation.truncated()).collect();
+            for current in
+                version.places.iter_mut().filter(|current| is_proof && current.found == PlaceStatus::Refused)
+            {
+                if let Some(previous) = previous.iter().find(|earlier| {
+                    earlier.place == current.place && earlier.found == PlaceStatus::NotReached
+                }) {
                     current.clone_from(previous);
                 }
             }

@@ -34,15 +34,18 @@ impl State {
         let rotation = self.open_rotation_of(credential)?;
         let overlaps = credential.strategy.has_overlap()
             && (rotation.stage == RotationStage::Drain || is_held_in_drain(rotation));
-        let number =
-            self.version_in_use(rotation).filter(|version| overlaps && !self.is_held(&credential.name, *version))?;
+        let number = self
+            .version_in_use(rotation)
+            .filter(|version| overlaps && !self.is_held(&credential.name, *version))?;
         self.versions.get(&(credential.name.clone(), number))
     }
 
     /// Extends an expired overlap once, if it waits only for gates that can use the new version. Returns whether it
     /// was extended.
     pub(super) fn extend_overlap_for_gates(&mut self, id: RotationId) -> bool {
-        let Some(rotation) = self.rotations.get(&id).filter(|rotation| rotation.stage == RotationStage::Drain) else {
+        let Some(rotation) =
+            self.rotations.get(&id).filter(|rotation| rotation.stage == RotationStage::Drain)
+        else {
             return false;
         };
         let can_close = |consumer: &Consumer| {
@@ -78,5 +81,5 @@ impl State {
 
 fn is_held_in_drain(rotation: &Rotation) -> bool {
     rotation.stage == RotationStage::Quarantined
-        && rotation.order.next_stage(rotation.passed) == RotationStage::Drain
+        && rotation.order.next_stage(rotation.completed_stages) == RotationStage::Drain
 }

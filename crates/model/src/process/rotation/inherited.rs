@@ -37,22 +37,30 @@ impl State {
             }
             RevocationSubject::Version(..) | RevocationSubject::Grant(_) => Vec::new(),
         };
-        let users_by_credential = credentials.into_iter().map(|row| (row.name.clone(), self.inherited_users(row)));
+        let users_by_credential =
+            credentials.into_iter().map(|row| (row.name.clone(), self.inherited_users(row)));
         users_by_credential.filter(|(_, users)| !users.is_empty()).collect()
     }
 
     fn inherited_users(&self, credential: &Credential) -> Vec<String> {
         // A released version or a rolled-back candidate says nothing about which password works now.
-        let is_relevant =
-            |version: &&Version| version.state != VersionState::Destroyed || version.revoked_revision.is_some();
+        let is_relevant = |version: &&Version| {
+            version.state != VersionState::Destroyed || version.revoked_revision.is_some()
+        };
         let users = credential.strategy.usernames();
         // Values that a target issues have their own names, and a rotation refuses to start while others exist.
-        if self.versions_of(&credential.name).filter(is_relevant).any(|version| !users.contains(&version.principal.as_str())) {
+        if self
+            .versions_of(&credential.name)
+            .filter(is_relevant)
+            .any(|version| !users.contains(&version.principal.as_str()))
+        {
             return Vec::new();
         }
         let is_known = |user: &str| {
-            let mut versions = self.versions_of(&credential.name).filter(|version| version.principal == user).rev();
-            versions.next().as_ref().is_some_and(is_relevant) || versions.any(|version| version.state.is_live())
+            let mut versions =
+                self.versions_of(&credential.name).filter(|version| version.principal == user).rev();
+            versions.next().as_ref().is_some_and(is_relevant)
+                || versions.any(|version| version.state.is_live())
         };
         users.into_iter().filter(|user| !is_known(user)).map(str::to_owned).collect()
     }
@@ -94,10 +102,16 @@ impl State {
         let Some(credential) = self.credentials.get(&rotation.credential).cloned() else { return };
         for observation in observations.iter().filter(|observation| observation.version == INHERITED_VERSION)
         {
-            let PlaceObservation { place, note, .. } = observation.at.truncated();
+            let PlaceObservation { place, note, .. } = observation.observation.truncated();
             let text = format!("`{place}` may still log in at `{}`, end it there: {note}", credential.target);
             let object = format!("credential/{}/{place}", credential.name);
-            self.record_finding_at(&credential.target, Some(&credential.identity), Kind::EndOutstanding, &object, text);
+            self.record_finding_at(
+                &credential.target,
+                Some(&credential.identity),
+                Kind::EndOutstanding,
+                &object,
+                text,
+            );
         }
     }
 

@@ -55,8 +55,9 @@ impl State {
     }
 
     fn retires_user_of(&self, rotation: &Rotation, version: u32) -> bool {
-        let user =
-            |number| self.versions.get(&(rotation.credential.clone(), number)).map(|version| &version.principal);
+        let user = |number| {
+            self.versions.get(&(rotation.credential.clone(), number)).map(|version| &version.principal)
+        };
         rotation.retiring.iter().any(|old| user(*old) == user(version))
     }
 
@@ -69,8 +70,11 @@ impl State {
 
     /// Must be called after `jobWait` may have changed.
     pub(crate) fn recheck_job_wait(&mut self, credential: &CredentialName) {
-        let rotation = self.credentials.get(credential).and_then(|credential| self.rotations.get(&credential.rotation?));
-        if let Some(id) = rotation.filter(|rotation| rotation.stage == RotationStage::Prepare).map(|rotation| rotation.id) {
+        let rotation =
+            self.credentials.get(credential).and_then(|credential| self.rotations.get(&credential.rotation?));
+        if let Some(id) =
+            rotation.filter(|rotation| rotation.stage == RotationStage::Prepare).map(|rotation| rotation.id)
+        {
             self.update_job_wait(id);
         }
     }
@@ -141,18 +145,26 @@ impl State {
             rotation.stage == RotationStage::Drain && has_time && !has_no_overlap(credential)
         };
         let overlap = rotation.filter(overlaps);
-        let is_behind = |rotation: &&Rotation| self.awaited_consumers(rotation).any(|awaited| awaited.name == *consumer);
-        let consumer_version = overlap.filter(is_behind).and_then(|rotation| self.version_in_use(rotation)).or(credential.current);
+        let is_behind =
+            |rotation: &&Rotation| self.awaited_consumers(rotation).any(|awaited| awaited.name == *consumer);
+        let consumer_version = overlap
+            .filter(is_behind)
+            .and_then(|rotation| self.version_in_use(rotation))
+            .or(credential.current);
         let Some(version) = read_version.or(consumer_version) else {
             return refuse(Code::NoSecret, format!("credential `{name}` has no active version"));
         };
-        if credential.current != Some(version) && !overlap.is_some_and(|rotation| rotation.retiring.contains(&version))
+        if credential.current != Some(version)
+            && !overlap.is_some_and(|rotation| rotation.retiring.contains(&version))
         {
             let message = format!("version {version} of `{name}` is not in use: read the current one");
             return refuse(Code::NoSecret, message);
         }
-        if let Some(rotation) = rotation.filter(|rotation| self.is_about_to_interrupt(credential, rotation, version)) {
-            let message = format!("{} is changing the login of `{name}`: start the job in a moment", rotation.id);
+        if let Some(rotation) =
+            rotation.filter(|rotation| self.is_about_to_interrupt(credential, rotation, version))
+        {
+            let message =
+                format!("{} is changing the login of `{name}`: start the job in a moment", rotation.id);
             return refuse(Code::RotationInFlight, message);
         }
         Ok(version)
@@ -176,7 +188,7 @@ impl State {
             | RotationStage::Aborted => false,
         };
         let is_stuck = rotation.progress.retry.count > 0
-            || rotation.refuted > 0
+            || rotation.failed_retirements > 0
             || rotation.deferred_until.is_some()
             || self.is_observing();
         interrupts && !is_stuck && self.pending_manual_step(Job::Rotation(rotation.id)).is_none()

@@ -55,13 +55,11 @@ pub struct Rotation {
     pub retiring: Vec<u32>,
     pub stage: RotationStage,
     #[serde(rename = "passed")]
-    #[deprecated(note = "passed=>completed_stages")]
-    pub passed: CompletedStages,
+    pub completed_stages: CompletedStages,
     pub progress: StepProgress,
     /// How often a retired version was found to still log in.
     #[serde(rename = "refuted")]
-    #[deprecated(note = "refuted=>failed_retirements")]
-    pub refuted: u32,
+    pub failed_retirements: u32,
     /// The revision of the event that announced the candidate.
     pub published_revision: Option<u64>,
     /// When the overlap expires, regardless of consumers.
@@ -346,7 +344,9 @@ pub fn transition(
 
         (S::Install, E::Lost) => Ok((S::Uncertain, completed.with(S::Uncertain))),
         (working, E::Lost) if working.step().is_some() => Ok((stage, completed)),
-        (S::Uncertain, E::Probed(Liveness::Live)) => advance(completed.with(S::Install).without(S::Uncertain)),
+        (S::Uncertain, E::Probed(Liveness::Live)) => {
+            advance(completed.with(S::Install).without(S::Uncertain))
+        }
         (S::Uncertain, E::Probed(Liveness::Refused | Liveness::Absent)) => {
             advance(completed.without(S::Uncertain))
         }
@@ -376,11 +376,15 @@ pub fn transition(
         } else {
             (S::Aborted, completed)
         }),
-        (S::Quarantined, E::RetryRequested) if completed.contains(S::Rollback) => Ok((S::Rollback, completed)),
-        (S::Quarantined, E::RetryRequested) => advance(completed),
-        (open, E::Reordered) if !open.is_terminal() => {
-            advance(if completed.contains(S::Rollback) { after_interrupted_rollback(completed) } else { completed })
+        (S::Quarantined, E::RetryRequested) if completed.contains(S::Rollback) => {
+            Ok((S::Rollback, completed))
         }
+        (S::Quarantined, E::RetryRequested) => advance(completed),
+        (open, E::Reordered) if !open.is_terminal() => advance(if completed.contains(S::Rollback) {
+            after_interrupted_rollback(completed)
+        } else {
+            completed
+        }),
         _ => Err(IllegalTransitionError),
     }
 }

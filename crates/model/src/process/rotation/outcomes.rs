@@ -25,14 +25,16 @@ impl State {
         if let StepOutcome::Prepared { principal, .. } | StepOutcome::Reserved { principal } = outcome {
             self.check_candidate(&rotation, principal)?;
         }
-        if let StepOutcome::Seen { places, .. } = outcome {
+        if let StepOutcome::Observed { places, .. } = outcome {
             self.record_place_statuses(&rotation, places);
         } else if rotation.stage == RotationStage::Sever && matches!(outcome, StepOutcome::Done { .. }) {
             self.record_place_statuses(&rotation, &[]);
         }
         let event = self.prevent_giving_up(&rotation, self.rotation_event_for(&rotation, outcome));
         let stage = rotation.stage;
-        let Ok((mut next, mut completed)) = transition(stage, event, rotation.order, rotation.passed) else {
+        let Ok((mut next, mut completed)) =
+            transition(stage, event, rotation.order, rotation.completed_stages)
+        else {
             return refuse(
                 Code::OutcomeMismatch,
                 format!("that cannot happen while {id} is in `{}`", stage.as_str()),
@@ -45,7 +47,7 @@ impl State {
         }
         self.apply_outcome(&mut rotation, outcome);
         if stage == RotationStage::Rollback && rotation.is_reverted() {
-            (next, completed) = (RotationStage::Drain, rotation.passed);
+            (next, completed) = (RotationStage::Drain, rotation.completed_stages);
         }
         rotation.progress.retry = if event == RotationEvent::AbortRequested {
             self.add_history_entry(
@@ -63,17 +65,19 @@ impl State {
         }
         .with_uncertain_until(attempt.as_ref(), outcome);
         if matches!(event, RotationEvent::StillLive { .. } | RotationEvent::PlaceUnreachable) {
-            rotation.refuted = rotation.refuted.saturating_add(1);
+            rotation.failed_retirements = rotation.failed_retirements.saturating_add(1);
             // Repeated retirements back off from feature level 3 on.
             if self.level() >= Level::THIRD && next == RotationStage::Retire {
-                rotation.progress.retry =
-                    rotation.progress.retry.no_sooner_than(self.now().plus(retire_backoff(rotation.refuted)));
+                rotation.progress.retry = rotation
+                    .progress
+                    .retry
+                    .no_sooner_than(self.now().plus(retire_backoff(rotation.failed_retirements)));
             }
         }
         if event == RotationEvent::Drained {
             (rotation.is_acknowledged, rotation.used_by) = (false, String::new());
         }
-        rotation.passed = completed;
+        rotation.completed_stages = completed;
         self.enter_rotation_stage(rotation, next);
         Ok(CommandEffect::Changed)
     }
@@ -92,7 +96,7 @@ impl State {
                 })
             }
             StepOutcome::Done { .. } => self.apply_stage_effects(rotation, stage),
-            StepOutcome::Seen { places, .. } => {
+            StepOutcome::Observed { places, .. } => {
                 self.raise_inherited_login_findings(rotation, places);
                 self.apply_stage_effects(rotation, stage);
             }
@@ -121,7 +125,8 @@ impl State {
                 rotation.from.is_some() || rotation.cause == RotationCause::Revoked
             }
             RotationStage::Prepare | RotationStage::Install | RotationStage::Uncertain => {
-                let current = self.credentials.get(&rotation.credential).and_then(|credential| credential.current);
+                let current =
+                    self.credentials.get(&rotation.credential).and_then(|credential| credential.current);
                 // A rotation that a revocation has reordered keeps its original cause. From feature level 3 on, it
                 // must finish too.
                 let is_reordered =
@@ -140,13 +145,13 @@ impl State {
         match event {
             RotationEvent::Failed { class, .. }
                 if !class.is_transient()
-                    && rotation.progress.retry.spent + 1 >= caps::MAX_PERMANENT_FAILURES
+                    && rotation.progress.retry.counted_failures + 1 >= caps::MAX_PERMANENT_FAILURES
                     && rotation.from.is_some()
                     && transition(
                         rotation.stage,
                         RotationEvent::AbortRequested,
                         rotation.order,
-                        rotation.passed,
+                        rotation.completed_stages,
                     )
                     .is_ok() =>
             {
@@ -195,12 +200,12 @@ impl State {
                     RotationEvent::Drained
                 }
             }
-            StepOutcome::Seen { .. }
+            StepOutcome::Observed { .. }
                 if rotation.stage == RotationStage::ProveRefused && self.must_retry_retirement(rotation) =>
             {
                 RotationEvent::PlaceUnreachable
             }
-            StepOutcome::Seen { .. } => RotationEvent::Done,
+            StepOutcome::Observed { .. } => RotationEvent::Done,
             StepOutcome::InUse { .. } => RotationEvent::InUse,
             StepOutcome::Prepared { .. }
             | StepOutcome::Reserved { .. }
@@ -208,12 +213,12 @@ impl State {
             | StepOutcome::Done { .. } => RotationEvent::Done,
             StepOutcome::Failed { failure, .. } => RotationEvent::Failed {
                 class: failure.class,
-                exhausted: is_last_attempt(rotation.progress.retry.spent),
+                exhausted: is_last_attempt(rotation.progress.retry.counted_failures),
             },
             StepOutcome::Unknown { .. } => RotationEvent::Lost,
             StepOutcome::Probed(probed) => RotationEvent::Probed(probed.candidate),
             StepOutcome::StillLive { .. } => {
-                RotationEvent::StillLive { exhausted: is_last_attempt(rotation.refuted) }
+                RotationEvent::StillLive { exhausted: is_last_attempt(rotation.failed_retirements) }
             }
         }
     }
@@ -235,7 +240,7 @@ impl State {
                     return retry;
                 }
                 let failure = StepFailure { class: FailureClass::Retryable, message: message.clone() };
-                RetryState { last: Some(truncate_failure(&failure)), ..retry }
+                RetryState { last_failure: Some(truncate_failure(&failure)), ..retry }
             }
             StepOutcome::Probed(probed) => match probed.candidate {
                 Liveness::Live => old.reset(),
@@ -248,7 +253,7 @@ impl State {
             | StepOutcome::Reserved { .. }
             | StepOutcome::Issued { .. }
             | StepOutcome::Done { .. }
-            | StepOutcome::Seen { .. } => old.reset(),
+            | StepOutcome::Observed { .. } => old.reset(),
         }
     }
 

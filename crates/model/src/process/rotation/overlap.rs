@@ -53,7 +53,9 @@ impl State {
         if self.update_job_wait(id) || self.extend_overlap_for_gates(id) {
             return;
         }
-        let Some(rotation) = self.rotations.get(&id).filter(|rotation| rotation.stage == RotationStage::Drain) else {
+        let Some(rotation) =
+            self.rotations.get(&id).filter(|rotation| rotation.stage == RotationStage::Drain)
+        else {
             return;
         };
         let missing: Vec<String> =
@@ -100,13 +102,15 @@ impl State {
         };
         let before = self.content_digest();
         let mut rotation = rotation.clone();
-        let Ok((next, completed)) = transition(rotation.stage, event, rotation.order, rotation.passed) else {
+        let Ok((next, completed)) =
+            transition(rotation.stage, event, rotation.order, rotation.completed_stages)
+        else {
             return;
         };
         self.add_history_entry(&mut rotation, note.clone());
         rotation.progress.cancel_attempt();
         (rotation.is_acknowledged, rotation.used_by) = (false, String::new());
-        rotation.passed = completed;
+        rotation.completed_stages = completed;
         let rolls_back = event == RotationEvent::AbortRequested;
         rotation.progress.retry = if rolls_back {
             rotation.progress.retry.after_cancelling(None)
@@ -121,12 +125,17 @@ impl State {
     /// queried for them from feature level 3 on.
     fn can_detect_old_version_use(&self, rotation: &Rotation) -> bool {
         self.level() >= Level::THIRD
-            && self.credentials.get(&rotation.credential).is_some_and(|credential| credential.strategy.has_overlap())
+            && self
+                .credentials
+                .get(&rotation.credential)
+                .is_some_and(|credential| credential.strategy.has_overlap())
     }
 
     /// Starts querying the target for users of the old version, once every required consumer has acknowledged.
     fn start_watching_old_version(&mut self, id: RotationId) {
-        let Some(mut rotation) = self.rotations.get(&id).filter(|rotation| !rotation.is_acknowledged).cloned() else {
+        let Some(mut rotation) =
+            self.rotations.get(&id).filter(|rotation| !rotation.is_acknowledged).cloned()
+        else {
             return;
         };
         self.add_history_entry(&mut rotation, ALL_SWITCHED_NOTE.to_owned());
@@ -181,7 +190,7 @@ impl State {
         for stage in
             [RotationStage::Drain, RotationStage::Retire, RotationStage::Sever, RotationStage::ProveRefused]
         {
-            rotation.passed = rotation.passed.with(stage);
+            rotation.completed_stages = rotation.completed_stages.with(stage);
         }
         (rotation.stage, rotation.ended, rotation.held_until) =
             (RotationStage::Settled, Some(self.now()), None);
@@ -207,8 +216,9 @@ impl State {
 
     /// Rechecks every rotation that waits for consumers.
     pub(crate) fn check_drains(&mut self) {
-        let is_draining =
-            |id: &&RotationId| self.rotations.get(id).is_some_and(|rotation| rotation.stage == RotationStage::Drain);
+        let is_draining = |id: &&RotationId| {
+            self.rotations.get(id).is_some_and(|rotation| rotation.stage == RotationStage::Drain)
+        };
         let waiting: Vec<RotationId> = self.announced.iter().filter(is_draining).copied().collect();
         for id in waiting {
             self.check_drain(id);

@@ -49,9 +49,9 @@ impl State {
             to: None,
             retiring: numbers,
             stage: RotationStage::Retire,
-            passed: CompletedStages::default(),
+            completed_stages: CompletedStages::default(),
             progress: StepProgress::default(),
-            refuted: 0,
+            failed_retirements: 0,
             published_revision: None,
             drain_until: None,
             started: self.now(),
@@ -87,8 +87,10 @@ impl State {
     /// Whether the other rotation of the same credential has an attempt with side effects in flight.
     pub(in crate::process) fn is_blocked_by_other_rotation(&self, job: Job) -> bool {
         let Job::Rotation(id) = job else { return false };
-        let credential = self.rotations.get(&id).and_then(|rotation| self.credentials.get(&rotation.credential));
-        let others = credential.into_iter().flat_map(|credential| [credential.rotation, credential.owed]).flatten();
+        let credential =
+            self.rotations.get(&id).and_then(|rotation| self.credentials.get(&rotation.credential));
+        let others =
+            credential.into_iter().flat_map(|credential| [credential.rotation, credential.owed]).flatten();
         let mut others = others.filter(|other| *other != id).filter_map(|other| self.rotations.get(&other));
         others.any(|other| {
             other.progress().attempt.as_ref().is_some_and(|attempt| attempt.step.has_side_effects())
@@ -96,7 +98,9 @@ impl State {
     }
 
     fn is_follow_up_rotation(&self, rotation: &Rotation) -> bool {
-        self.credentials.get(&rotation.credential).is_some_and(|credential| credential.owed == Some(rotation.id))
+        self.credentials
+            .get(&rotation.credential)
+            .is_some_and(|credential| credential.owed == Some(rotation.id))
     }
 
     fn versions_pending_retirement(&self, rotation: &Rotation) -> impl Iterator<Item = u32> {

@@ -22,7 +22,7 @@ impl State {
         // Below feature level 4, an abort always retires the new version immediately.
         self.level() >= Level::FOURTH
             && credential.strategy.has_overlap()
-            && rotation.passed.contains(RotationStage::Verify)
+            && rotation.completed_stages.contains(RotationStage::Verify)
             && self.version_in_use(rotation).is_some()
             && (!credential.stores.is_empty() || !self.consumers_that_may_have_switched(rotation).is_empty())
     }
@@ -52,11 +52,13 @@ impl State {
         rotation.reverting = Some(self.consumers_that_may_have_switched(rotation));
         let subject = EventSubject::Version { credential: rotation.credential.clone(), version: previous };
         let (kind, ack_within) = (EventKind::CredentialRestored, rotation.policy.ack_within);
-        rotation.published_revision = self.append_event(kind, subject, ReasonCode::Unspecified, None, ack_within);
+        rotation.published_revision =
+            self.append_event(kind, subject, ReasonCode::Unspecified, None, ack_within);
         (rotation.from, rotation.to) = (Some(aborted), Some(previous));
         rotation.retiring.retain(|number| *number != previous);
         rotation.retiring.push(aborted);
-        rotation.passed = rotation.passed.without(RotationStage::Rollback).with(RotationStage::Publish);
+        rotation.completed_stages =
+            rotation.completed_stages.without(RotationStage::Rollback).with(RotationStage::Publish);
         rotation.overlap_min = Span(0);
         (rotation.is_acknowledged, rotation.used_by, rotation.last_used) = (false, String::new(), None);
     }
@@ -66,7 +68,7 @@ impl Rotation {
     /// Whether an abort has restored the previous version, and the aborted one has yet to be retired.
     #[must_use]
     pub const fn is_reverted(&self) -> bool {
-        self.reverting.is_some() && !self.passed.contains(RotationStage::Rollback)
+        self.reverting.is_some() && !self.completed_stages.contains(RotationStage::Rollback)
     }
 
     /// Finishes the abort once the aborted version is retired. Swaps `from` and `to` back to their original values.

@@ -91,7 +91,13 @@ fn cell(
     }
 }
 
-fn row(text: &mut String, label: &str, stage: RotationStage, order: RotationOrder, completed: CompletedStages) {
+fn row(
+    text: &mut String,
+    label: &str,
+    stage: RotationStage,
+    order: RotationOrder,
+    completed: CompletedStages,
+) {
     write!(text, "{label:<26}").unwrap();
     for (_, event) in COLUMNS {
         write!(text, " {:<13}", cell(stage, event, order, completed)).unwrap();

@@ -42,7 +42,8 @@ impl TargetChange {
 impl State {
     /// Manual targets are not tracked, because a person may change one at any time without notifying Revolve.
     pub(super) fn initial_target_change(&self, credential: &CredentialName) -> TargetChange {
-        let target = self.credentials.get(credential).and_then(|credential| self.targets.get(&credential.target));
+        let target =
+            self.credentials.get(credential).and_then(|credential| self.targets.get(&credential.target));
         let is_tracked = self.level() >= Level::FOURTH && target.is_some_and(|target| !target.is_manual());
         if is_tracked { TargetChange::NotYet } else { TargetChange::Possible }
     }
@@ -68,7 +69,9 @@ impl State {
 
     fn update_target_change(&mut self, job: Job, next: impl FnOnce(TargetChange) -> TargetChange) -> bool {
         let Job::Rotation(id) = job else { return false };
-        let Some(before) = self.rotations.get(&id).map(|rotation| rotation.target_change) else { return false };
+        let Some(before) = self.rotations.get(&id).map(|rotation| rotation.target_change) else {
+            return false;
+        };
         let after = next(before);
         if after != before {
             self.rotations.update(&id, |rotation| rotation.target_change = after);
@@ -83,7 +86,9 @@ impl State {
         let Some(rotation) = self.rotations.get(&id).filter(|rotation| self.respects_window(rotation)) else {
             return false;
         };
-        let Some((opens_at, reason)) = self.rotation_blocked_until(&rotation.credential) else { return false };
+        let Some((opens_at, reason)) = self.rotation_blocked_until(&rotation.credential) else {
+            return false;
+        };
         let (mut rotation, until) = (rotation.clone(), opens_at.min(self.now().plus(RECHECK_AFTER)));
         let note = format!(
             "deferred to {until} by {reason}, because nothing was changed yet; `revolve rotation retry {id}` runs it now"

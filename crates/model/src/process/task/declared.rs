@@ -73,7 +73,7 @@ impl Apply for DeclareTask {
         let by = state.resolve_declarer(&requester, &self.identity, false)?;
         self.check_claims(state)?;
         let Self { name, identity, steps, on_behalf_of, ttl, claims } = self.clone();
-        let start = StartTask { name, identity, steps, parent: None, on_behalf_of, lasts: ttl };
+        let start = StartTask { name, identity, steps, parent: None, on_behalf_of, ttl };
         start.begin(state, &requester, Some(TaskDeclaration { by, claims }))
     }
 
@@ -85,7 +85,9 @@ impl Apply for DeclareTask {
 impl DeclareTask {
     fn check_claims(&self, state: &State) -> Result<(), Refusal> {
         let authentication = state.require_identity(&self.identity)?.authentication.as_ref();
-        if !self.claims.is_empty() && authentication.is_none_or(|authentication| authentication.issuer.is_empty()) {
+        if !self.claims.is_empty()
+            && authentication.is_none_or(|authentication| authentication.issuer.is_empty())
+        {
             let message = format!(
                 "identity `{}` has no `authentication.issuer`, so its proofs have no claims",
                 self.identity
@@ -192,7 +194,10 @@ impl State {
 
     /// This is rechecked whenever the task is used, so that withdrawing the right also invalidates the declared tasks.
     fn check_declarer(&self, declarer: &IdentityName, identity: &IdentityName) -> Result<(), Refusal> {
-        let problem = if !self.declared_task_settings(identity).is_some_and(|settings| settings.from.contains(declarer)) {
+        let problem = if !self
+            .declared_task_settings(identity)
+            .is_some_and(|settings| settings.from.contains(declarer))
+        {
             "it is not in `tasksFrom`"
         } else if self.is_locked(declarer) {
             "it is on hold"
@@ -236,9 +241,10 @@ impl State {
     pub(super) fn check_task_access(&self, requester: &Requester<'_>, task: &str) -> Result<(), Refusal> {
         let owner = self.declared_task(task).map(|(task, _)| &task.identity);
         match (requester.identity(), owner) {
-            (Some(requester_identity), Some(owner)) if requester_identity != owner => {
-                refuse(Code::OutsideTask, format!("nobody has declared `{task}` for identity `{requester_identity}`"))
-            }
+            (Some(requester_identity), Some(owner)) if requester_identity != owner => refuse(
+                Code::OutsideTask,
+                format!("nobody has declared `{task}` for identity `{requester_identity}`"),
+            ),
             (Some(identity), _) | (None, Some(identity)) => {
                 self.check_declared_task(requester, identity, task)
             }

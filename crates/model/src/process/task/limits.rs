@@ -40,8 +40,7 @@ pub struct LimitCounter {
     pub id: u64,
     pub used: LimitUse,
     #[serde(rename = "at")]
-    #[deprecated(note = "at=>updated_at")]
-    pub at: Time,
+    pub updated_at: Time,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -81,12 +80,18 @@ impl Apply for ReportLimitUse {
         let now = state.now();
         for ReportedUse { task, counter: id, used } in &self.counters {
             let mut counters = state.live_counters(task, now).to_vec();
-            let previous = counters.iter().position(|counter| counter.id == *id).map(|index| counters.remove(index).used);
+            let previous = counters
+                .iter()
+                .position(|counter| counter.id == *id)
+                .map(|index| counters.remove(index).used);
             // Reports that go through different nodes can arrive out of order.
             let previous = previous.unwrap_or_default();
-            let used =
-                LimitUse { rows: used.rows.max(previous.rows), bytes: used.bytes.max(previous.bytes), ..*used };
-            counters.push(LimitCounter { id: *id, used, at: now });
+            let used = LimitUse {
+                rows: used.rows.max(previous.rows),
+                bytes: used.bytes.max(previous.bytes),
+                ..*used
+            };
+            counters.push(LimitCounter { id: *id, used, updated_at: now });
             if counters.len() > MAX_COUNTERS_PER_TASK {
                 let oldest = counters.remove(1);
                 counters[0] = LimitCounter {
@@ -107,7 +112,7 @@ impl ReportedUse {
     #[must_use]
     pub fn is_due(&self, state: &State, now: Time) -> bool {
         match state.live_counters(&self.task, now).iter().find(|counter| counter.id == self.counter) {
-            Some(stored) => stored.used != self.used && now.since(stored.at) >= WRITE_INTERVAL,
+            Some(stored) => stored.used != self.used && now.since(stored.updated_at) >= WRITE_INTERVAL,
             None => self.used != LimitUse::default(),
         }
     }
@@ -153,10 +158,17 @@ impl State {
         let key = self.limit_key(identity, task);
         let (mut rows, mut bytes) = self.committed_gate_usage(&key.0, &key.1, now);
         if self.declared_task(&key.1).is_some() {
-            let subtasks =
-                self.tasks.values().filter(|subtask| subtask.parent.is_some() && subtask.name.as_str() != key.1);
-            for subtask in subtasks.filter(|subtask| self.limit_key(&subtask.identity, subtask.name.as_str()) == key) {
-                let more = self.recorded_use(&(subtask.identity.clone(), subtask.name.to_string(), subtask.started), now);
+            let subtasks = self
+                .tasks
+                .values()
+                .filter(|subtask| subtask.parent.is_some() && subtask.name.as_str() != key.1);
+            for subtask in
+                subtasks.filter(|subtask| self.limit_key(&subtask.identity, subtask.name.as_str()) == key)
+            {
+                let more = self.recorded_use(
+                    &(subtask.identity.clone(), subtask.name.to_string(), subtask.started),
+                    now,
+                );
                 (rows, bytes) = (rows.saturating_add(more.0), bytes.saturating_add(more.1));
             }
         }
@@ -168,9 +180,9 @@ impl State {
         let calls = if key.2 == Time(0) {
             let newest =
                 self.task_calls.range(key.clone()..=(key.0.clone(), key.1.clone(), Time::MAX)).next_back();
-            newest
-                .map(|(_, calls)| calls)
-                .filter(|calls| calls.run == RunKind::Named && now.since(calls.last) <= caps::RUN_IDLE_TIMEOUT)
+            newest.map(|(_, calls)| calls).filter(|calls| {
+                calls.run == RunKind::Named && now.since(calls.last) <= caps::RUN_IDLE_TIMEOUT
+            })
         } else {
             self.task_calls.get(key)
         };
@@ -192,7 +204,8 @@ impl State {
             return;
         }
         let is_open = |(identity, task, started): &RunKey| {
-            self.task_of(identity, task).is_some_and(|task| task.started == *started && task.is_open(self.now()))
+            self.task_of(identity, task)
+                .is_some_and(|task| task.started == *started && task.is_open(self.now()))
         };
         let mut eviction_order: Vec<_> = self
             .limit_counters
@@ -208,13 +221,13 @@ impl State {
 
 impl LimitCounters {
     fn last_written_at(&self) -> Time {
-        self.0.last().map_or(Time(0), |counter| counter.at)
+        self.0.last().map_or(Time(0), |counter| counter.updated_at)
     }
 }
 
 fn sum_counters<'a>(counters: impl Iterator<Item = &'a LimitCounter>, now: Time) -> LimitUse {
     counters.fold(LimitUse::default(), |sum, counter| {
-        let is_recent = now.since(counter.at) < Span::minutes(1);
+        let is_recent = now.since(counter.updated_at) < Span::minutes(1);
         sum.plus(LimitUse { requests: if is_recent { counter.used.requests } else { 0 }, ..counter.used })
     })
 }

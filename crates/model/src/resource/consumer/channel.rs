@@ -110,7 +110,8 @@ impl State {
 
     /// Refuses to release or remove a credential that signs a consumer's webhook requests.
     pub(crate) fn check_not_webhook_signer(&self, credential: &CredentialName) -> Result<(), Refusal> {
-        let is_signed_by_credential = |consumer: &&Consumer| consumer.channel.signing_credential() == Some(credential);
+        let is_signed_by_credential =
+            |consumer: &&Consumer| consumer.channel.signing_credential() == Some(credential);
         match self.consumers.values().find(is_signed_by_credential) {
             None => Ok(()),
             Some(consumer) => refuse(

@@ -51,16 +51,21 @@ impl State {
     /// Returns the consumers that have read a credential and are still allowed to.
     #[must_use]
     pub fn readers_of(&self, credential: &Credential) -> BTreeSet<&ConsumerName> {
-        let first_reader = self.standings.get(&credential.identity).and_then(|activity| activity.readers.get(&credential.name));
+        let first_reader = self
+            .identity_activities
+            .get(&credential.identity)
+            .and_then(|activity| activity.readers.get(&credential.name));
         let all = self.readers.get(&credential.name).into_iter().flat_map(|readers| readers.consumers.keys());
-        let is_still_allowed =
-            |name: &&ConsumerName| self.consumers.get(name).is_some_and(|consumer| consumer.may_read(credential));
+        let is_still_allowed = |name: &&ConsumerName| {
+            self.consumers.get(name).is_some_and(|consumer| consumer.may_read(credential))
+        };
         all.chain(first_reader).filter(is_still_allowed).collect()
     }
 
     /// The credentials that some consumer has read.
     pub(crate) fn credentials_with_readers(&self) -> impl Iterator<Item = &Credential> {
-        let with_first_reader = self.standings.values().flat_map(|activity| activity.readers.keys());
+        let with_first_reader =
+            self.identity_activities.values().flat_map(|activity| activity.readers.keys());
         let names: BTreeSet<&CredentialName> = self.readers.keys().chain(with_first_reader).collect();
         names.into_iter().filter_map(|name| self.credentials.get(name))
     }
@@ -70,7 +75,8 @@ impl State {
     #[must_use]
     pub fn unenforced_credentials<'a>(&'a self, consumer: &'a Consumer) -> BTreeSet<&'a CredentialName> {
         let waived = consumer.waived.iter().filter(|revision| !consumer.enforced.contains(**revision));
-        let events = self.outstanding_events(consumer).chain(waived.filter_map(|revision| self.events.get(revision)));
+        let events =
+            self.outstanding_events(consumer).chain(waived.filter_map(|revision| self.events.get(revision)));
         let credentials = events.filter_map(|event| match &event.about {
             super::EventSubject::Version { credential, .. } => Some(credential),
             super::EventSubject::Grant(_) => None,
@@ -82,10 +88,12 @@ impl State {
     #[must_use]
     pub fn sharing_warning(&self, put: &PutConsumer) -> Option<String> {
         let named = put.subscription.credentials.iter().filter_map(|name| self.credentials.get(name));
-        named.filter(|credential| !put.settings.listen_only && !self.has_sharing_exception(credential)).find_map(|credential| {
-            let other = self.readers_of(credential).into_iter().find(|name| **name != put.name)?;
-            Some(sharing_message(credential, other, &put.name))
-        })
+        named
+            .filter(|credential| !put.settings.listen_only && !self.has_sharing_exception(credential))
+            .find_map(|credential| {
+                let other = self.readers_of(credential).into_iter().find(|name| **name != put.name)?;
+                Some(sharing_message(credential, other, &put.name))
+            })
     }
 
     /// Refuses a declaration that adds a credential of another environment or of another consumer.
@@ -212,8 +220,10 @@ impl State {
         credential: &'a Credential,
     ) -> impl Iterator<Item = &'a Consumer> {
         let readers = self.readers_of(credential);
-        let others =
-            self.consumers.values().filter(move |other| other.name != *consumer && !other.settings.listen_only);
+        let others = self
+            .consumers
+            .values()
+            .filter(move |other| other.name != *consumer && !other.settings.listen_only);
         others.filter(move |other| other.lists_credential(&credential.name) || readers.contains(&other.name))
     }
 }

@@ -35,7 +35,10 @@ impl CompensatingControls {
     /// A client that the target reports by host name matches no network, because the client's owner chooses that name.
     pub(crate) fn allows_client(&self, client: &str) -> bool {
         let is_within = |address: IpAddr| {
-            self.networks.iter().filter_map(|text| parse_network(text)).any(|network| network.contains(&address))
+            self.networks
+                .iter()
+                .filter_map(|text| parse_network(text))
+                .any(|network| network.contains(&address))
         };
         self.networks.is_empty() || parse_client_address(client).is_some_and(is_within)
     }

@@ -62,17 +62,18 @@ impl Recurrence {
 impl Notification {
     pub(super) fn update_recurrences(&mut self, delivery: &RecordNotificationDelivery, now: Time) {
         self.recurrences.retain(|_, recurrence| recurrence.is_recent(now));
-        for key in &delivery.over {
+        for key in &delivery.cleared {
             if let Some(cleared) = self.recurrences.get_mut(key) {
                 (cleared.is_open, cleared.changed) = (false, now);
             }
         }
-        let sent = delivery.told.iter().map(|key| (key, true));
+        let sent = delivery.sent.iter().map(|key| (key, true));
         for (key, was_sent) in sent.chain(delivery.counted.iter().map(|key| (key, false))) {
             let kind = key.split(' ').next();
             let has_room =
                 self.recurrences.len() < caps::MAX_SENT_FINDINGS || self.recurrences.contains_key(key);
-            if !has_room || !SUPPRESSIBLE_KINDS.iter().any(|suppressible| Some(suppressible.as_str()) == kind) {
+            if !has_room || !SUPPRESSIBLE_KINDS.iter().any(|suppressible| Some(suppressible.as_str()) == kind)
+            {
                 continue;
             }
             let first = Recurrence { since: now, times: 0, is_open: false, changed: now, announced: None };

@@ -46,7 +46,12 @@ pub(super) struct StartConstraints<'a> {
 
 impl<'a> StartConstraints<'a> {
     /// The result is valid for times at or after `from`.
-    pub(super) fn new(state: &'a State, cache: &mut TimingCache<'a>, schedule: &'a Schedule, from: Time) -> Self {
+    pub(super) fn new(
+        state: &'a State,
+        cache: &mut TimingCache<'a>,
+        schedule: &'a Schedule,
+        from: Time,
+    ) -> Self {
         let window = schedule.settings.window.as_ref().map(|window| cache.get(window));
         Self { window, freezes: state.freezes_of(&schedule.credential, from) }
     }
@@ -57,12 +62,14 @@ impl<'a> StartConstraints<'a> {
         let mut deferred_by = None;
         // Terminates because each iteration moves past the end of a freeze period.
         loop {
-            let opens_at = self.window.as_ref().map_or(at, |window| window.next_opening(at).unwrap_or(Time::MAX));
+            let opens_at =
+                self.window.as_ref().map_or(at, |window| window.next_opening(at).unwrap_or(Time::MAX));
             if opens_at > at {
                 deferred_by = deferred_by.or(Some(DeferredBy::Window));
             }
             let frozen = self.freezes.iter().find_map(|freeze| {
-                let period = freeze.periods.iter().find(|period| period.start <= opens_at && opens_at < period.end)?;
+                let period =
+                    freeze.periods.iter().find(|period| period.start <= opens_at && opens_at < period.end)?;
                 Some((&freeze.name, period.end))
             });
             let Some((name, end)) = frozen else { return (opens_at, deferred_by) };
@@ -83,7 +90,8 @@ impl RecentStarts {
         let (Some(shortest), Some(longest)) = (gaps().min(), gaps().max()) else { return Self::default() };
         let mut starts = Vec::new();
         for name in state.credentials_at(target) {
-            let open = state.credentials.get(name).and_then(|credential| state.rotations.get(&credential.rotation?));
+            let open =
+                state.credentials.get(name).and_then(|credential| state.rotations.get(&credential.rotation?));
             starts.extend(open.map(|rotation| {
                 let is_running = rotation.stage.step().is_some() && rotation.deferred_until.is_none();
                 let is_slow = is_running && rotation.started.plus(shortest) <= now;
@@ -122,7 +130,8 @@ impl State {
     #[must_use]
     pub fn next_start(&self, schedule: &Schedule, now: Time) -> Option<(Time, Option<DeferredBy>)> {
         let fires_at = schedule.fires_at()?;
-        let constraints = StartConstraints::new(self, &mut TimingCache::new(self.clock()), schedule, now);
+        let constraints =
+            StartConstraints::new(self, &mut TimingCache::new(self.cron_rules()), schedule, now);
         match constraints.earliest_start(fires_at.max(now)) {
             (_, None) => Some((fires_at, schedule.active_deferral().map(|deferral| deferral.by.clone()))),
             (Time::MAX, _) => None,
@@ -133,8 +142,9 @@ impl State {
     /// If the window or a freeze currently blocks a credential's rotation, returns until when and why.
     pub(crate) fn rotation_blocked_until(&self, credential: &CredentialName) -> Option<(Time, DeferredBy)> {
         let (schedule, now) = (self.schedule_of(credential)?, self.now());
-        let (opens, reason) = StartConstraints::new(self, &mut TimingCache::new(self.clock()), schedule, now)
-            .earliest_start(now);
+        let (opens, reason) =
+            StartConstraints::new(self, &mut TimingCache::new(self.cron_rules()), schedule, now)
+                .earliest_start(now);
         Some((opens, reason?))
     }
 

@@ -49,16 +49,19 @@ impl State {
     /// Decides what to do with `schedule`. A staggered schedule is decided together with all due schedules at its
     /// target, most overdue first.
     fn decide_due_actions(&self, schedule: &Schedule) -> Vec<(Schedule, DueAction)> {
-        let (now, mut cache) = (self.now(), TimingCache::new(self.clock()));
+        let (now, mut cache) = (self.now(), TimingCache::new(self.cron_rules()));
         let target =
             schedule.settings.stagger.and_then(|_| Some(&self.credentials.get(&schedule.credential)?.target));
         let mut candidates = target.map_or_else(Vec::new, |target| self.schedules_at(target));
         candidates.retain(|other| other.name != schedule.name);
         candidates.push(schedule);
-        let mut starts = target
-            .map_or_else(RecentStarts::default, |target| RecentStarts::for_target(self, target, &candidates, now));
-        let mut due: Vec<(Time, &Schedule)> =
-            candidates.into_iter().filter_map(|schedule| Some((schedule.due_at().filter(|at| *at <= now)?, schedule))).collect();
+        let mut starts = target.map_or_else(RecentStarts::default, |target| {
+            RecentStarts::for_target(self, target, &candidates, now)
+        });
+        let mut due: Vec<(Time, &Schedule)> = candidates
+            .into_iter()
+            .filter_map(|schedule| Some((schedule.due_at().filter(|at| *at <= now)?, schedule)))
+            .collect();
         due.sort_by_key(|&(at, schedule)| (schedule.settings.stagger.is_some(), at, &schedule.name));
 
         let (mut actions, mut earliest) = (Vec::new(), now);
@@ -90,7 +93,7 @@ impl State {
         let Some(nominal) = schedule.next else { return };
         let (before, now) = (self.content_digest(), self.now());
         schedule.last = Some(nominal);
-        schedule.next = schedule.next_nominal_time(self.clock(), now);
+        schedule.next = schedule.next_nominal_time(self.cron_rules(), now);
         schedule.deferral = None;
         let (name, credential) = (schedule.name.clone(), schedule.credential.clone());
         let policy = schedule.policy.clone();
@@ -135,7 +138,7 @@ impl State {
     fn end_pause(&mut self, mut schedule: Schedule) {
         let (before, end) = (self.content_digest(), schedule.paused_until.unwrap_or(self.now()));
         let object = format!("schedule/{}", schedule.name);
-        schedule.next = schedule.next_after_pause(self.clock(), end);
+        schedule.next = schedule.next_after_pause(self.cron_rules(), end);
         (schedule.paused, schedule.paused_until) = (None, None);
         self.write_schedule(schedule);
         self.audit_system_change(before, "schedule.resume", object, format!("the pause ended at {end}"));
@@ -160,7 +163,8 @@ impl State {
             self.resume_deferred_rotation(id);
         }
         let now = self.now();
-        let is_waiting = |schedule: &&Schedule| schedule.active_deferral().is_some_and(|deferral| deferral.until > now);
+        let is_waiting =
+            |schedule: &&Schedule| schedule.active_deferral().is_some_and(|deferral| deferral.until > now);
         let Some(mut schedule) = self.schedule_of(credential).filter(is_waiting).cloned() else { return };
         schedule.deferral = schedule.deferral.map(|deferral| Deferral { until: now, ..deferral });
         self.write_schedule(schedule);
@@ -168,7 +172,12 @@ impl State {
 }
 
 /// A run counts as missed only if its rotation could have started when it was due.
-fn decide_due_action(schedule: &Schedule, constraints: &StartConstraints<'_>, due: Time, now: Time) -> DueAction {
+fn decide_due_action(
+    schedule: &Schedule,
+    constraints: &StartConstraints<'_>,
+    due: Time,
+    now: Time,
+) -> DueAction {
     let is_late = now.since(due) > caps::MISFIRE_GRACE && schedule.active_deferral().is_none();
     if schedule.misfire == MisfirePolicy::Skip && is_late && constraints.earliest_start(due).0 == due {
         return DueAction::Skip;

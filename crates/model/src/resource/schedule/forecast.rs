@@ -101,8 +101,14 @@ impl State {
     pub(crate) fn late_rotations(&self, now: Time) -> impl Iterator<Item = PlannedRotation<'_>> {
         let horizon =
             ForecastHorizon { from: now, until: now.plus(caps::DELAY_FORECAST_HORIZON), max_per_schedule: 1 };
-        let soon = self.schedules.values().filter(|schedule| schedule.next.is_some_and(|next| next < horizon.until));
-        let planned = self.forecast(self.clock(), now, horizon, soon.filter(|schedule| self.may_defer(schedule, now)));
+        let soon =
+            self.schedules.values().filter(|schedule| schedule.next.is_some_and(|next| next < horizon.until));
+        let planned = self.forecast(
+            self.cron_rules(),
+            now,
+            horizon,
+            soon.filter(|schedule| self.may_defer(schedule, now)),
+        );
         planned.into_iter().filter(PlannedRotation::is_late)
     }
 }

@@ -63,7 +63,8 @@ impl State {
         // The identity may have become more autonomous since the template was declared.
         template.check_autonomy(identity)?;
         let naming = self.require_target(&template.target)?.profile().naming;
-        let expiry = template.exception.as_ref().map(|exception| exception.ends).filter(|ends| *ends > self.now());
+        let expiry =
+            template.exception.as_ref().map(|exception| exception.ends).filter(|ends| *ends > self.now());
         match (template.may.as_ref().map(|permissions| permissions.too_broad_reason(naming)), expiry) {
             (Some(Some(reason)), None) => {
                 let message = format!(

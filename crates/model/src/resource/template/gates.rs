@@ -45,8 +45,8 @@ impl LeaseTemplate {
                 && other.name != self.name
                 && (&other.target, &other.role) == (&self.target, &self.role)
         });
-        let mut shared =
-            conflicting.filter_map(|other| Some((other, other.identities.intersection(&self.identities).next()?)));
+        let mut shared = conflicting
+            .filter_map(|other| Some((other, other.identities.intersection(&self.identities).next()?)));
         shared.next().map_or(Ok(()), |(conflicting, identity)| {
             let message = format!(
                 "template `{}` lends `{}/{}` to `{identity}` already, with other `gates`: name the identity in one of them",
@@ -72,7 +72,10 @@ impl LeaseTemplate {
         let is_disallowed = |(id, lease): &(GrantId, &Lease)| {
             !self.allows_gate(state.gate_of(*id))
                 && self.identities.contains(&lease.identity)
-                && state.grants.get(id).is_some_and(|grant| grant.target == self.target && grant.role == self.role)
+                && state
+                    .grants
+                    .get(id)
+                    .is_some_and(|grant| grant.target == self.target && grant.role == self.role)
         };
         let disallowed = state.open_leases().filter(is_disallowed).map(|(id, _)| id).collect();
         state.end_leases(disallowed, &GrantEnd::Ended { by: actor.to_owned() });

@@ -44,7 +44,9 @@ pub fn build_receipt(state: &State, run: &TaskRun<'_>, now: Time) -> TaskReceipt
     }
     let omitted_count = subtask_gaps.len().saturating_sub(MAX_SUBTASK_GAPS);
     gaps.extend(subtask_gaps.into_iter().take(MAX_SUBTASK_GAPS));
-    gaps.extend((omitted_count > 0).then(|| format!("the receipts of its subtasks have {omitted_count} more gaps")));
+    gaps.extend(
+        (omitted_count > 0).then(|| format!("the receipts of its subtasks have {omitted_count} more gaps")),
+    );
     TaskReceipt {
         task: run.task.clone(),
         identity: run.identity.to_string(),
@@ -93,13 +95,13 @@ fn login_gaps(login: &LoginRecord) -> Vec<String> {
         return vec![format!("{id} has not ended")];
     }
     if !login.is_over {
-        let pending = if login.refused.is_some() { "removed" } else { "seen to be refused" };
+        let pending = if login.refused_at.is_some() { "removed" } else { "seen to be refused" };
         return vec![format!("{id} is ending, and was not {pending} yet")];
     }
     if login.username.is_none() {
         return Vec::new();
     }
-    if login.refused.is_none() || login.places.is_empty() {
+    if login.refused_at.is_none() || login.places.is_empty() {
         return vec![format!("it is not on record where {id} was tried")];
     }
     let gap_at_place = |observation: &PlaceObservation| {
@@ -128,8 +130,8 @@ fn missing_record_gaps(state: &State, run: &TaskRun<'_>) -> Vec<String> {
         ));
     }
     let last_restore = state.restoration().get(&0);
-    if let Some(restore) =
-        last_restore.filter(|restore| run.started <= restore.at && restore.backup_at.since(run.ends) <= run.time_margin())
+    if let Some(restore) = last_restore
+        .filter(|restore| run.started <= restore.at && restore.backup_at.since(run.ends) <= run.time_margin())
     {
         gaps.push(format!(
             "logins may be missing: the cluster was restored from a backup of {}",
@@ -140,7 +142,7 @@ fn missing_record_gaps(state: &State, run: &TaskRun<'_>) -> Vec<String> {
 }
 
 fn to_receipt_login(login: &LoginRecord) -> ReceiptLogin {
-    let access = login.may.as_deref().cloned().unwrap_or_default();
+    let access = login.permissions.as_deref().cloned().unwrap_or_default();
     let granted: BTreeSet<ReceiptRight> =
         access.rights().iter().chain(&login.granted).map(to_receipt_right).collect();
     let to_receipt_place = |observation: &PlaceObservation| ReceiptPlace {
@@ -155,7 +157,7 @@ fn to_receipt_login(login: &LoginRecord) -> ReceiptLogin {
         step: non_empty(&login.lease.step),
         target: login.target.to_string(),
         template: login.lease.template.to_string(),
-        role: login.may.is_none().then(|| login.role.clone()),
+        role: login.permissions.is_none().then(|| login.role.clone()),
         username: login.username.clone(),
         requester: login.requester.clone(),
         origin: login.origin.as_ref().map(to_receipt_origin),
@@ -163,7 +165,7 @@ fn to_receipt_login(login: &LoginRecord) -> ReceiptLogin {
         ended: login.ended.as_ref().map(|(_, at)| to_date(*at)),
         end_reason: login.ended.as_ref().map(|(end, _)| end_reason(end)),
         granted: granted.into_iter().collect(),
-        unlisted: login.unlisted,
+        unlisted: login.unlisted_rights,
         columns: access
             .columns
             .into_iter()
@@ -174,7 +176,7 @@ fn to_receipt_login(login: &LoginRecord) -> ReceiptLogin {
             || ObservedUsage::unmeasured(unmeasured_reason),
             ObservedUsage::downgrade_legacy_coverage,
         )),
-        tried: login.refused.filter(|_| login.username.is_some()).map(to_date),
+        tried: login.refused_at.filter(|_| login.username.is_some()).map(to_date),
         places: login.places.iter().map(to_receipt_place).collect(),
         notes: login.notes.clone(),
     }
@@ -182,7 +184,9 @@ fn to_receipt_login(login: &LoginRecord) -> ReceiptLogin {
 
 fn to_receipt_usage(usage: &ObservedUsage) -> ReceiptUsage {
     let counts = |all: &[(AccessRight, u64)]| -> Vec<ReceiptCount> {
-        all.iter().map(|(right, count)| ReceiptCount { right: to_receipt_right(right), count: *count }).collect()
+        all.iter()
+            .map(|(right, count)| ReceiptCount { right: to_receipt_right(right), count: *count })
+            .collect()
     };
     ReceiptUsage {
         coverage: match usage.coverage {

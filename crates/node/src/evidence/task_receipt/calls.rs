@@ -48,8 +48,10 @@ pub(crate) fn summarize_calls(state: &State, run: &TaskRun<'_>) -> v1::GetTaskCa
 pub(super) fn find_gaps(state: &State, run: &TaskRun<'_>) -> Vec<CallGap> {
     let mut gaps = uncommitted_session_gaps(state, run);
     let mut add_permanent_gap = |text| gaps.push(CallGap { text, pending_until: Time(0) });
-    let total_calls = run.calls.iter().map(|call_summary| call_summary.totals.calls()).fold(0, u64::saturating_add);
-    let calls_without_head = merged_heads(run).iter().fold(total_calls, |rest, head| rest.saturating_sub(head.calls));
+    let total_calls =
+        run.calls.iter().map(|call_summary| call_summary.totals.calls()).fold(0, u64::saturating_add);
+    let calls_without_head =
+        merged_heads(run).iter().fold(total_calls, |rest, head| rest.saturating_sub(head.calls));
     if calls_without_head > 0 {
         add_permanent_gap(format!(
             "{calls_without_head} calls have no head: a run keeps those of {} chains",

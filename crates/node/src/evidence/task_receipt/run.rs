@@ -62,8 +62,10 @@ pub fn find_runs(state: &State, include: impl Fn(&IdentityName, &str) -> bool) -
         }
     }
     for run in runs.values_mut() {
-        let later =
-            subtasks.get(&run.task).into_iter().flat_map(|by_start| by_start.range((run.started, String::new())..));
+        let later = subtasks
+            .get(&run.task)
+            .into_iter()
+            .flat_map(|by_start| by_start.range((run.started, String::new())..));
         let during_run = later.take_while(|((started, _), _)| *started <= run.ends);
         run.subtasks = during_run.map(|(_, text)| text.clone()).collect();
     }
@@ -79,8 +81,10 @@ pub fn find_runs(state: &State, include: impl Fn(&IdentityName, &str) -> bool) -
         runs.entry(key.clone()).or_insert_with(|| TaskRun::empty(key)).add_login(login);
     }
     activities.for_each(|(key, activity)| add_gate_activity(&mut runs, key, activity));
-    let days =
-        state.task_calls().iter().filter(|(key, summary)| summary.run == RunKind::Daily && include(&key.0, &key.1));
+    let days = state
+        .task_calls()
+        .iter()
+        .filter(|(key, summary)| summary.run == RunKind::Daily && include(&key.0, &key.1));
     let days = days.map(|(key, summary)| TaskRun {
         ends: TaskCalls::end_of_day(key.2),
         calls: vec![summary],
@@ -106,7 +110,9 @@ pub(super) fn subtask_runs<'a>(state: &'a State, run: &TaskRun<'_>) -> Vec<TaskR
     let mut subtask_keys: BTreeSet<RunKey> = BTreeSet::new();
     let mut parents = vec![(run.task.clone(), run.started..=run.ends)];
     while let Some((parent, lifetime)) = parents.pop() {
-        for task in by_parent.get(&parent).into_iter().flatten().filter(|subtask| lifetime.contains(&subtask.started)) {
+        for task in
+            by_parent.get(&parent).into_iter().flatten().filter(|subtask| lifetime.contains(&subtask.started))
+        {
             if subtask_keys.insert((task.identity.clone(), task.name.to_string(), task.started)) {
                 parents.push((task.name.to_string(), task.started..=task.ends));
             }
@@ -114,7 +120,15 @@ pub(super) fn subtask_runs<'a>(state: &'a State, run: &TaskRun<'_>) -> Vec<TaskR
     }
     let names: BTreeSet<&str> = subtask_keys.iter().map(|(_, name, _)| name.as_str()).collect();
     let named = find_runs(state, |_, name| names.contains(name)).into_iter().rev();
-    named.filter(|subtask_run| subtask_keys.contains(&(subtask_run.identity.clone(), subtask_run.task.clone(), subtask_run.started))).collect()
+    named
+        .filter(|subtask_run| {
+            subtask_keys.contains(&(
+                subtask_run.identity.clone(),
+                subtask_run.task.clone(),
+                subtask_run.started,
+            ))
+        })
+        .collect()
 }
 
 /// Returns the calls and admissions at gates, oldest first. Each key includes the start time.
@@ -122,9 +136,12 @@ fn gate_activity(
     state: &State,
     include: impl Fn(&IdentityName, &str) -> bool,
 ) -> Vec<(RunKey, GateActivity<'_>)> {
-    let calls =
-        state.task_calls().iter().filter(|(key, summary)| summary.run != RunKind::Daily && include(&key.0, &key.1));
-    let mut activities: Vec<_> = calls.map(|(key, summary)| (key.clone(), GateActivity::Calls(summary))).collect();
+    let calls = state
+        .task_calls()
+        .iter()
+        .filter(|(key, summary)| summary.run != RunKind::Daily && include(&key.0, &key.1));
+    let mut activities: Vec<_> =
+        calls.map(|(key, summary)| (key.clone(), GateActivity::Calls(summary))).collect();
     for ((identity, task, gate), since, last) in
         state.gate_admissions().filter(|(run_key, ..)| include(&run_key.0, &run_key.1))
     {
@@ -138,7 +155,11 @@ fn gate_activity(
     activities
 }
 
-fn add_gate_activity<'a>(runs: &mut BTreeMap<RunKey, TaskRun<'a>>, new_key: RunKey, activity: GateActivity<'a>) {
+fn add_gate_activity<'a>(
+    runs: &mut BTreeMap<RunKey, TaskRun<'a>>,
+    new_key: RunKey,
+    activity: GateActivity<'a>,
+) {
     let existing =
         runs.range(..=&new_key).next_back().filter(|(_, run)| run.covers(&new_key.0, &new_key.1, new_key.2));
     let key = existing.map(|(key, _)| key.clone()).unwrap_or(new_key);

@@ -85,8 +85,11 @@ async fn a_receipt_is_ended_only_when_all_nested_subtask_logins_have_ended() {
 
         remove(&node, id, places);
         let finished = receipt(&node, "job").await;
-        let subtasks: Vec<_> =
-            finished.subtask_results.iter().map(|subtask| (&*subtask.task, subtask.result, subtask.logins)).collect();
+        let subtasks: Vec<_> = finished
+            .subtask_results
+            .iter()
+            .map(|subtask| (&*subtask.task, subtask.result, subtask.logins))
+            .collect();
         assert_eq!(subtasks.len(), 2, "an earlier run has subtasks of its own: {subtasks:?}");
         assert!(subtasks.contains(&("detail", expected, 1)), "{subtasks:?}");
         assert_eq!((finished.result, receipt(&node, "part").await.result), (expected, expected));
@@ -117,7 +120,9 @@ async fn receipts_are_listed_once_per_run_with_its_logins_and_subtasks() {
             v1::ListTaskReceiptsRequest { identity: "orders".into(), from_ms: 0, limit: 4, page_token };
         let page =
             node.admin().list_task_receipts(node.request("auditor", request)).await.unwrap().into_inner();
-        receipts.extend(page.receipts.iter().map(|signed| SignedTaskReceipt::from(signed).parse_content().unwrap()));
+        receipts.extend(
+            page.receipts.iter().map(|signed| SignedTaskReceipt::from(signed).parse_content().unwrap()),
+        );
         page_token = page.next_page_token;
         if page_token.is_empty() {
             break;
@@ -157,9 +162,12 @@ async fn altered_receipts_and_foreign_keys_are_rejected() {
         altered[index] ^= 1;
         assert!(verify_receipts(&String::from_utf8(altered).unwrap(), &keys).is_err(), "byte {index}");
     }
-    for altered in
-        [format!("{original}A"), format!("{original}="), format!("{original}\n{original}"), original[..original.len() - 1].into()]
-    {
+    for altered in [
+        format!("{original}A"),
+        format!("{original}="),
+        format!("{original}\n{original}"),
+        original[..original.len() - 1].into(),
+    ] {
         assert!(verify_receipts(&altered, &keys).is_err(), "{altered}");
     }
     assert_eq!(
@@ -174,7 +182,8 @@ async fn altered_receipts_and_foreign_keys_are_rejected() {
 
     let public = URL_SAFE_NO_PAD.decode(&verify_receipts(&original, &keys).unwrap()[0].key).unwrap();
     let header = Header { typ: Some(RECEIPT_JWS_TYPE.into()), ..Header::new(Algorithm::HS256) };
-    let hmac_signed = jsonwebtoken::encode(&header, &claims, &EncodingKey::from_secret(&public).unwrap()).unwrap();
+    let hmac_signed =
+        jsonwebtoken::encode(&header, &claims, &EncodingKey::from_secret(&public).unwrap()).unwrap();
     assert_eq!(verify_receipts(&hmac_signed, &keys).unwrap_err(), ReceiptError::Algorithm);
     let none = URL_SAFE_NO_PAD.encode(json!({ "alg": "none", "typ": RECEIPT_JWS_TYPE }).to_string());
     assert!(verify_receipts(&format!("{none}.{}.", original.split('.').nth(1).unwrap()), &keys).is_err());
@@ -241,7 +250,7 @@ fn start(node: &TestNode, name: &str, parent: Option<&str>) {
         steps: vec![TaskStep { name: "read".into(), logins }],
         parent: parent.map(|name| name.parse().unwrap()),
         on_behalf_of: "ann".into(),
-        lasts: Span(0),
+        ttl: Span(0),
     };
     apply(node, task);
 }
@@ -279,9 +288,10 @@ fn end(node: &TestNode, task: &str) {
 fn remove(node: &TestNode, id: GrantId, places: &[(&str, PlaceStatus)]) {
     let observation = |(place, found): &(&str, PlaceStatus)| VersionObservation {
         version: 0,
-        at: PlaceObservation { place: (*place).into(), found: *found, note: "why".into() },
+        observation: PlaceObservation { place: (*place).into(), found: *found, note: "why".into() },
     };
-    let probe_outcome = StepOutcome::Seen { note: String::new(), places: places.iter().map(observation).collect() };
+    let probe_outcome =
+        StepOutcome::Observed { note: String::new(), places: places.iter().map(observation).collect() };
     attempt(node, id, Step::Retire, done());
     attempt(node, id, Step::Sever, done());
     attempt(node, id, Step::ProveRefused, probe_outcome);

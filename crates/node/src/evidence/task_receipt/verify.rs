@@ -75,10 +75,11 @@ pub fn verify_receipts(text: &str, keys: &TrustedKeys) -> Result<Vec<VerifiedRec
     if entries.is_empty() {
         return Err(ReceiptError::Empty);
     }
-    let verify_entry = |entry: &Value| match (entry["jws"].as_str(), entry.as_object().map(|fields| fields.len())) {
-        (Some(jws), Some(2)) => verify_jws(jws, Some(&entry["receipt"]), keys),
-        _ => Err(ReceiptError::Malformed),
-    };
+    let verify_entry =
+        |entry: &Value| match (entry["jws"].as_str(), entry.as_object().map(|fields| fields.len())) {
+            (Some(jws), Some(2)) => verify_jws(jws, Some(&entry["receipt"]), keys),
+            _ => Err(ReceiptError::Malformed),
+        };
     entries.iter().map(verify_entry).collect()
 }
 

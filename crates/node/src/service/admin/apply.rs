@@ -132,7 +132,8 @@ async fn simulate_on_state(
     planned: &[(PlannedChange, Command)],
 ) -> Result<ApplySimulation, CallError> {
     let (mut state, at) = (before.clone(), call.now());
-    let (mut outcomes, mut labels_changed) = (Vec::with_capacity(planned.len()), Vec::with_capacity(planned.len()));
+    let (mut outcomes, mut labels_changed) =
+        (Vec::with_capacity(planned.len()), Vec::with_capacity(planned.len()));
     let mut yield_timer = YieldTimer::new();
     for (change, command) in planned {
         let refused = |refusal| {
@@ -229,9 +230,16 @@ fn full_change(
     let (kind, name) = (planned.kind, planned.name.as_str());
     let after_state = after;
     let [before, after] = [before, after].map(|state| kind.get(state, name, now));
-    let fire_times = planned.timing.as_ref().map(|timing| schedule::next_fire_times(after_state, timing, now));
-    let fire_times = fire_times.unwrap_or_default().into_iter().map(|fire| with_jitter(fire, planned.jitter)).collect();
-    Ok(v1::ResourceChange { before: before?, after: after?, next: fire_times, ..brief_change(planned, effect) })
+    let fire_times =
+        planned.timing.as_ref().map(|timing| schedule::next_fire_times(after_state, timing, now));
+    let fire_times =
+        fire_times.unwrap_or_default().into_iter().map(|fire| with_jitter(fire, planned.jitter)).collect();
+    Ok(v1::ResourceChange {
+        before: before?,
+        after: after?,
+        next: fire_times,
+        ..brief_change(planned, effect)
+    })
 }
 
 /// Adds the schedule's jitter.

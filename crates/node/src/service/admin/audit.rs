@@ -52,5 +52,7 @@ pub async fn verify_audit(
             head: head.hash.to_vec(),
         }
     });
-    verification.await.map_err(|error| CallError::Internal(format!("failed to verify the audit log: {error}")))
+    verification
+        .await
+        .map_err(|error| CallError::Internal(format!("failed to verify the audit log: {error}")))
 }

@@ -80,7 +80,8 @@ pub(super) async fn save_snapshot(
         }
         let is_last = records.peek().is_none();
         let count = chunk.len() as u64;
-        let plaintext = postcard::to_stdvec(&chunk).map_err(|error| CallError::Internal(error.to_string()))?;
+        let plaintext =
+            postcard::to_stdvec(&chunk).map_err(|error| CallError::Internal(error.to_string()))?;
         let data = writer.encrypt_chunk(Zeroizing::new(plaintext), is_last).map_err(backup_error)?;
         sender.send(v1::SaveSnapshotResponse { data, records: count, total }).await?;
         if is_last {

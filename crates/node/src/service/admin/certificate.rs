@@ -62,8 +62,9 @@ pub(super) async fn get_authorities(
     let root = active_root_key(call, &call.local_state())?;
     let active = authority(&root).map_err(|error| CallError::Internal(error.to_string()))?;
     let (ca_pem, now) = (call.context.tls.authorities_pem(), Duration::from_millis(call.now().0));
-    let is_from =
-        |authorities: &str| call.certificate.as_ref().is_some_and(|presented| presented.0.is_issued_by(authorities, now));
+    let is_from = |authorities: &str| {
+        call.certificate.as_ref().is_some_and(|presented| presented.0.is_issued_by(authorities, now))
+    };
     Ok(v1::GetAuthoritiesResponse { must_renew: is_from(&ca_pem) && !is_from(active.pem()), ca_pem })
 }
 

@@ -120,17 +120,20 @@ async fn check_templates(
         .values()
         .filter(|template| kind == Kind::Target && template.target == target_check.target.name);
     let accesses = templates.map(|template| (template.name.clone(), task::template_access(state, template)));
-    let checks = accesses.filter(|(_, access)| access.may.is_some() || access.is_confined).map(|(name, access)| async move {
-        let remaining = deadline.saturating_duration_since(Instant::now());
-        let check = TargetCheck { template: Some(access), ..target_check.clone() };
-        let issues = match remaining.is_zero() {
-            true => Err(Fault::unreachable("the check timed out")),
-            false => workers::check(check, Arc::clone(&call.context.tools), remaining).await,
-        };
-        let issues =
-            issues.unwrap_or_else(|fault| vec![PreflightIssue::notice(format!("not checked: {}", fault.message))]);
-        issues.into_iter().map(|issue| (name.clone(), issue)).collect::<Vec<_>>()
-    });
+    let checks = accesses.filter(|(_, access)| access.permissions.is_some() || access.is_confined).map(
+        |(name, access)| async move {
+            let remaining = deadline.saturating_duration_since(Instant::now());
+            let check = TargetCheck { template: Some(access), ..target_check.clone() };
+            let issues = match remaining.is_zero() {
+                true => Err(Fault::unreachable("the check timed out")),
+                false => workers::check(check, Arc::clone(&call.context.tools), remaining).await,
+            };
+            let issues = issues.unwrap_or_else(|fault| {
+                vec![PreflightIssue::notice(format!("not checked: {}", fault.message))]
+            });
+            issues.into_iter().map(|issue| (name.clone(), issue)).collect::<Vec<_>>()
+        },
+    );
     let checks: Vec<_> = checks.collect();
     stream::iter(checks).buffered(MAX_CONCURRENT_TEMPLATES).concat().await
 }
@@ -143,7 +146,9 @@ async fn inspect_stores(
     name: &str,
 ) -> Result<StoreCheckReport, CallError> {
     let credential = name.parse().ok().and_then(|name| state.credentials().get(&name));
-    let Some(credential) = credential.filter(|credential| kind == Kind::Credential && !credential.stores.is_empty()) else {
+    let Some(credential) =
+        credential.filter(|credential| kind == Kind::Credential && !credential.stores.is_empty())
+    else {
         return Ok(StoreCheckReport::default());
     };
     let publication = task::build_publication(state, &*call.context.keys, credential);
@@ -194,7 +199,8 @@ async fn record_login_check(
     store_problems: String,
 ) -> Result<(), CallError> {
     let credential = name.parse().ok().and_then(|name| state.credentials().get(&name));
-    let Some((credential, version)) = credential.and_then(|credential| Some((credential.name.clone(), credential.current?)))
+    let Some((credential, version)) =
+        credential.and_then(|credential| Some((credential.name.clone(), credential.current?)))
     else {
         return Ok(());
     };
@@ -215,8 +221,8 @@ async fn record_login_check(
         let stores = (!store_problems.is_empty()).then(|| StoreCheckResult {
             credential: credential.clone(),
             version,
-            wrong: store_problems,
-            mended: String::new(),
+            problems: store_problems,
+            repairs: String::new(),
         });
         let login_checks = vec![LoginCheckResult { credential, version, found: liveness, note }];
         call.propose(RecordLoginChecks { login_checks, stores: stores.into_iter().collect() }).await?;
@@ -235,7 +241,7 @@ fn issue_to_wire(issue: &PreflightIssue) -> v1::Obstacle {
 }
 
 fn place_to_wire(place: &TargetPlace) -> v1::Place {
-    let problem = place.hindrance.clone().unwrap_or_default();
+    let problem = place.unavailable_reason.clone().unwrap_or_default();
     let kind = match place.kind {
         PlaceKind::Server => EndpointKind::Server,
         PlaceKind::Account => EndpointKind::Account,

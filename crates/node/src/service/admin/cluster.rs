@@ -85,7 +85,10 @@ fn admitted_nodes<'a>(state: &'a State, view: &ClusterView) -> impl Iterator<Ite
     // Members of the backed-up cluster never join the restored one.
     let restored_at = state.restoration().get(&0).map(|restore| restore.at);
     rows.filter_map(move |membership| {
-        Some((membership.id, state.admission_of(membership.id).filter(|admitted| Some(admitted.at) > restored_at)?))
+        Some((
+            membership.id,
+            state.admission_of(membership.id).filter(|admitted| Some(admitted.at) > restored_at)?,
+        ))
     })
     .map(|(id, admission)| v1::Member {
         id: id.0,

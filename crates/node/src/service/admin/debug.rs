@@ -88,8 +88,14 @@ fn state_summary(state: &State, now: Time) -> Value {
     let versions = count_by(state.versions().values().map(|version| version.state.as_str()));
     let grants = count_by(state.grants().values().map(|grant| grant.stage.as_str()));
     let open = state.open_jobs().count();
-    let oldest = state.rotations().values().filter(|rotation| rotation.ended.is_none()).map(|rotation| rotation.started).min();
-    let outstanding = state.consumers().values().map(|consumer| state.outstanding_events(consumer).count()).max();
+    let oldest = state
+        .rotations()
+        .values()
+        .filter(|rotation| rotation.ended.is_none())
+        .map(|rotation| rotation.started)
+        .min();
+    let outstanding =
+        state.consumers().values().map(|consumer| state.outstanding_events(consumer).count()).max();
     json!({
         "digest": state.digest().to_string(),
         "revision": state.revision(),

@@ -79,8 +79,9 @@ pub(super) async fn print_envelope(
     let id = parse_grant_id(call, &request.id)?;
     let state = call.current_state().await?;
     let (grant, sealed) = state.sealed_envelope(id).map_err(CallError::Refused)?;
-    let probe_request = envelope_watch::envelope_login_trial(&call.context, &state, grant)?;
-    let text = envelope::print(grant, sealed, &probe_request.target, &probe_request.login.password().into()).await;
+    let probe_request = envelope_watch::envelope_login_probe(&call.context, &state, grant)?;
+    let text =
+        envelope::print(grant, sealed, &probe_request.target, &probe_request.login.password().into()).await;
     let text = text.map_err(|error| CallError::refused(Code::InvalidRequest, error.to_string()))?;
     call.propose(PrintEnvelope { id }).await?;
     Ok(v1::PrintEnvelopeResponse { text })
@@ -94,7 +95,7 @@ pub(super) async fn drill_envelope(
     let state = call.current_state().await?;
     let (grant, _) = state.sealed_envelope(id).map_err(CallError::Refused)?;
     call.check_token_scope(&state, &DrillEnvelope { id, has_passed: false }.into())?;
-    let probe_request = envelope_watch::envelope_login_trial(&call.context, &state, grant)?;
+    let probe_request = envelope_watch::envelope_login_probe(&call.context, &state, grant)?;
     let proof = envelope::drill_proof(&probe_request.login.password().into());
     if aws_lc_rs::constant_time::verify_slices_are_equal(proof.as_bytes(), request.proof.as_bytes()).is_err()
     {
@@ -104,7 +105,8 @@ pub(super) async fn drill_envelope(
     // Check for an opening first, because the drill's login would overwrite the trace of an earlier login.
     envelope_watch::check_for_opening(&call.context, &state, id).await?;
     call.propose(DrillEnvelope { id, has_passed: false }).await?;
-    let (liveness, reason) = workers::try_login(probe_request, Arc::clone(&call.context.tools), LOGIN_TIMEOUT).await;
+    let (liveness, reason) =
+        workers::try_login(probe_request, Arc::clone(&call.context.tools), LOGIN_TIMEOUT).await;
     if liveness != Liveness::Live {
         return Err(CallError::refused(
             Code::TargetUnready,

@@ -46,8 +46,9 @@ pub fn current_findings(
 ) -> Vec<v1::Finding> {
     let unreachable = unreachable_nodes(&call.context.consensus.view(), call.now());
     // Several kinds scan every credential, which in a large cluster takes longer than the heartbeat timeout.
-    let findings =
-        run_blocking(|| state.findings_of_kinds(kinds, &ResourceSelector::default(), call.now(), &unreachable));
+    let findings = run_blocking(|| {
+        state.findings_of_kinds(kinds, &ResourceSelector::default(), call.now(), &unreachable)
+    });
     findings.into_iter().map(Into::into).collect()
 }
 

@@ -98,11 +98,15 @@ pub(super) async fn list_grants(
     request: v1::ListGrantsRequest,
 ) -> Result<v1::ListGrantsResponse, CallError> {
     let state = call.current_state().await?;
-    let is_listed = |grant: &Grant| grant.lease.is_none() && (!request.open_only || !grant.stage.is_terminal());
-    let page =
-        page::paginate_newest_first(state.grants(), request.limit, &request.page_token, is_listed, |grant| {
-            grant.into()
-        })?;
+    let is_listed =
+        |grant: &Grant| grant.lease.is_none() && (!request.open_only || !grant.stage.is_terminal());
+    let page = page::paginate_newest_first(
+        state.grants(),
+        request.limit,
+        &request.page_token,
+        is_listed,
+        |grant| grant.into(),
+    )?;
     Ok(v1::ListGrantsResponse { grants: page.rows, next_page_token: page.next_token })
 }
 

@@ -66,8 +66,12 @@ pub(super) async fn record_departure(
     let (after, mut response) = (call.local_state(), v1::RecordDepartureResponse::default());
     for token in before.tokens_of_owner(&owner).into_iter().filter(|_| !returned) {
         match after.tokens().get(&token.name) {
-            Some(current) if current.revoked.is_some() => response.revoked_tokens.push(current.name.to_string()),
-            Some(current) if current.is_live(call.now()) => response.kept_tokens.push(current.name.to_string()),
+            Some(current) if current.revoked.is_some() => {
+                response.revoked_tokens.push(current.name.to_string())
+            }
+            Some(current) if current.is_live(call.now()) => {
+                response.kept_tokens.push(current.name.to_string())
+            }
             Some(_) | None => {}
         }
     }

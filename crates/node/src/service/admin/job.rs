@@ -69,7 +69,9 @@ pub(super) async fn list_jobs(
     let rows = state.consumer_jobs().range((after, Bound::Unbounded)).map(|(_, job)| job);
     let rows = rows
         .filter(|job| credential.as_ref().is_none_or(|name| *name == job.credential))
-        .filter(|job| call.caller.consumer.as_ref().is_none_or(|consumer_name| *consumer_name == job.consumer))
+        .filter(|job| {
+            call.caller.consumer.as_ref().is_none_or(|consumer_name| *consumer_name == job.consumer)
+        })
         .map(|job| (format!("{}/{}", job.credential, job.name), consumer_job::to_wire(&state, job)));
     let page = page::paginate(rows, request.limit);
     Ok(v1::ListJobsResponse { jobs: page.rows, next_page_token: page.next_token })

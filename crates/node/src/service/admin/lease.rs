@@ -121,7 +121,9 @@ pub(super) async fn end_leases(
     }
     let state = call.current_state().await?;
     let declared = state.declared_task(&request.task);
-    if let Some((task, _)) = declared.filter(|(_, declaration)| declaration.by.is_some() && declaration.by == call.caller.identity) {
+    if let Some((task, _)) =
+        declared.filter(|(_, declaration)| declaration.by.is_some() && declaration.by == call.caller.identity)
+    {
         // The author of a task may cancel it.
         request.identity = task.identity.to_string();
     } else if call.caller.role == Role::Workload {
@@ -161,12 +163,12 @@ fn check_selection_matches(state: &State, command: &EndLeases) -> Result<(), Cal
         ("step", step),
         ("identity", identity.as_ref().map_or("", |name| name.as_str())),
     ];
-    let selectors: Vec<String> =
-        selectors.iter().filter(|(_, value)| !value.is_empty()).map(|(field, value)| format!("{field} `{value}`")).collect();
-    Err(CallError::refused(
-        Code::UnknownLease,
-        format!("found no lease of {}", selectors.join(" and ")),
-    ))
+    let selectors: Vec<String> = selectors
+        .iter()
+        .filter(|(_, value)| !value.is_empty())
+        .map(|(field, value)| format!("{field} `{value}`"))
+        .collect();
+    Err(CallError::refused(Code::UnknownLease, format!("found no lease of {}", selectors.join(" and "))))
 }
 
 pub(super) async fn list_leases(

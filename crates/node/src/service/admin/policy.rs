@@ -16,7 +16,8 @@ pub(super) async fn simulate_policies(
 ) -> Result<v1::SimulatePoliciesResponse, CallError> {
     let state = call.current_state().await?;
     let v1::SimulatePoliciesRequest { policies, without, since_ms } = request;
-    let is_known = |name: &&String| state.policies().values().any(|policy| policy.name.as_str() == name.as_str());
+    let is_known =
+        |name: &&String| state.policies().values().any(|policy| policy.name.as_str() == name.as_str());
     if let Some(unknown) = without.iter().find(|name| !is_known(name)) {
         return Err(CallError::refused(Code::UnknownPolicy, format!("there is no policy `{unknown}`")));
     }
@@ -24,7 +25,10 @@ pub(super) async fn simulate_policies(
     let (evaluated_count, changed) = run_blocking(|| {
         policy_evaluator::replay_recorded_requests(&state, &proposed, Span(since_ms), call.now())
     });
-    Ok(v1::SimulatePoliciesResponse { judged: evaluated_count, changed: changed.into_iter().map(decision_to_wire).collect() })
+    Ok(v1::SimulatePoliciesResponse {
+        judged: evaluated_count,
+        changed: changed.into_iter().map(decision_to_wire).collect(),
+    })
 }
 
 /// The current policies with the requested additions, replacements and removals.
@@ -33,8 +37,9 @@ fn proposed_policies(
     put: &[v1::Policy],
     without: &[String],
 ) -> Result<PolicyEngine, FieldError> {
-    let is_retained =
-        |name: &str| !without.iter().any(|removed| removed == name) && !put.iter().any(|policy| policy.name == name);
+    let is_retained = |name: &str| {
+        !without.iter().any(|removed| removed == name) && !put.iter().any(|policy| policy.name == name)
+    };
     let current = state.policies().values().map(|policy| (policy.name.as_str(), policy.text.as_str()));
     let put = put.iter().map(|policy| (policy.name.as_str(), policy.policy.as_str()));
     PolicyEngine::parse_strict(put.clone())
@@ -47,7 +52,7 @@ fn decision_to_wire(changed: ChangedDecision) -> v1::ChangedAnswer {
     let (denied, reason) = match changed.verdict {
         DecisionVerdict::Allowed { by } if by.is_empty() => (false, "the role allows it".to_owned()),
         DecisionVerdict::Allowed { by } => (false, by),
-        DecisionVerdict::Denied { why: reason } => (true, reason),
+        DecisionVerdict::Denied { reason } => (true, reason),
     };
     v1::ChangedAnswer {
         at_ms: changed.at.0,

@@ -98,7 +98,8 @@ pub(super) async fn watch_resources(
     require_generations(&sent_state)?;
     let mut page_token = String::new();
     loop {
-        let page = page::paginate(kind.list(&sent_state, &page_token, call.now()).map_err(CallError::from)?, 0);
+        let page =
+            page::paginate(kind.list(&sent_state, &page_token, call.now()).map_err(CallError::from)?, 0);
         for resource in page.rows {
             send(Event::Resource(resource)).await?;
         }

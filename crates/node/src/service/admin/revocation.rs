@@ -85,7 +85,7 @@ pub(super) async fn lift_revocation(
         | CommandEffect::Begun { .. }
         | CommandEffect::Requested(_)
         | CommandEffect::Admitted(_)
-        | CommandEffect::Answered { .. }) => Err(CallError::unexpected_effect(&other)),
+        | CommandEffect::Acknowledged { .. }) => Err(CallError::unexpected_effect(&other)),
     }
 }
 

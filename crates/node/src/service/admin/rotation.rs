@@ -82,7 +82,8 @@ pub(super) async fn confirm_rotation(
     let mut sealed = None;
     if !secret.expose_secret().is_empty() {
         let state = call.current_state().await?;
-        let candidate = state.rotations().get(&id).and_then(|rotation| Some((rotation.credential.clone(), rotation.to?)));
+        let candidate =
+            state.rotations().get(&id).and_then(|rotation| Some((rotation.credential.clone(), rotation.to?)));
         let version = candidate.and_then(|candidate| state.versions().get(&candidate));
         let version = version.ok_or_else(|| {
             CallError::refused(Code::WrongStep, format!("`{id}` is not waiting for a new value"))
@@ -105,11 +106,15 @@ pub(super) async fn confirm_rotation(
 
 /// A webhook signing secret must have a valid format.
 fn check_signing_format(state: &State, candidate: &Version, secret: &SecretString) -> Result<(), CallError> {
-    let signs_with_candidate = |consumer: &Consumer| consumer.channel.signing_credential() == Some(&candidate.credential);
-    let Some(consumer) = state.consumers().values().find(|consumer| signs_with_candidate(consumer)) else { return Ok(()) };
+    let signs_with_candidate =
+        |consumer: &Consumer| consumer.channel.signing_credential() == Some(&candidate.credential);
+    let Some(consumer) = state.consumers().values().find(|consumer| signs_with_candidate(consumer)) else {
+        return Ok(());
+    };
     let parsed = SigningKey::read(secret.expose_secret()).map(drop);
     parsed.map_err(|error| {
-        let message = format!("the value would sign for the webhook of consumer `{}`, and {error}", consumer.name);
+        let message =
+            format!("the value would sign for the webhook of consumer `{}`, and {error}", consumer.name);
         CallError::refused(Code::InvalidRequest, message)
     })
 }
@@ -128,11 +133,14 @@ fn check_value_is_new(
             return true;
         }
         let associated_data = associated::version(&version.credential, version.number);
-        let opened =
-            version.sealed.as_ref().and_then(|sealed| call.context.keys.open(state, sealed, &associated_data).ok());
+        let opened = version
+            .sealed
+            .as_ref()
+            .and_then(|sealed| call.context.keys.open(state, sealed, &associated_data).ok());
         opened.is_some_and(|earlier| earlier.expose_secret() == secret.expose_secret())
     };
-    let others = state.versions_of(&candidate.credential).filter(|version| version.number != candidate.number);
+    let others =
+        state.versions_of(&candidate.credential).filter(|version| version.number != candidate.number);
     match others.into_iter().find(|version| is_same(version)) {
         None => Ok(()),
         Some(version) => Err(CallError::refused(

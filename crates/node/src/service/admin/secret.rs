@@ -123,7 +123,9 @@ pub(crate) fn find_readable_credential<'a>(
         }
         return credential
             .filter(|credential| credential.settings.access_for.is_none())
-            .filter(|credential| consumer.is_some_and(|c| c.subscription.covers_credential(name, &credential.target)))
+            .filter(|credential| {
+                consumer.is_some_and(|c| c.subscription.covers_credential(name, &credential.target))
+            })
             .ok_or_else(|| {
                 let message = format!("credential `{name}` is not covered by the subscription");
                 CallError::refused(Code::PermissionDenied, message)

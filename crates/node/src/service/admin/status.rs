@@ -52,13 +52,15 @@ pub(super) async fn get_status(
 }
 
 fn status_summary(state: &Arc<State>, now: Time) -> v1::GetStatusResponse {
-    let open_rotations: Vec<&Rotation> = state.open_jobs().filter_map(|job| rotation_of_job(state, job)).collect();
+    let open_rotations: Vec<&Rotation> =
+        state.open_jobs().filter_map(|job| rotation_of_job(state, job)).collect();
     let grants: Vec<&Grant> = state.open_jobs().filter_map(|job| grant_of_job(state, job)).collect();
     let to_wire = |rotation: &&Rotation| api::document::rotation::to_wire(state, rotation);
     let is_quarantined = |rotation: &&&Rotation| matches!(rotation.stage, RotationStage::Quarantined);
     let is_manual = |rotation: &&&Rotation| state.pending_manual_step(Job::Rotation(rotation.id)).is_some();
-    let is_failing =
-        |rotation: &&&Rotation| !matches!(rotation.stage, RotationStage::Quarantined) && rotation.progress.retry.count > 0;
+    let is_failing = |rotation: &&&Rotation| {
+        !matches!(rotation.stage, RotationStage::Quarantined) && rotation.progress.retry.count > 0
+    };
     let unacknowledged = state
         .consumers()
         .values()
@@ -199,8 +201,14 @@ fn overdue_reviews(state: &State, now: Time) -> Vec<String> {
 }
 
 fn failing_notifications(state: &State) -> Vec<String> {
-    let failing = state.notifications().values().filter_map(|notification| Some((notification, notification.failure.as_ref()?)));
-    failing.take(MAX_ROWS).map(|(notification, failure)| format!("{}: {}", notification.name, failure.why)).collect()
+    let failing = state
+        .notifications()
+        .values()
+        .filter_map(|notification| Some((notification, notification.failure.as_ref()?)));
+    failing
+        .take(MAX_ROWS)
+        .map(|(notification, failure)| format!("{}: {}", notification.name, failure.error))
+        .collect()
 }
 
 fn to_u32(count: usize) -> u32 {

@@ -136,7 +136,9 @@ pub(super) async fn list_tasks(
 fn check_task_owner(call: &ApiCall, state: &State, name: &TaskName) -> Result<(), CallError> {
     let caller_identity = call.caller.identity.as_ref();
     let is_own = |task: &Task| caller_identity.is_none_or(|identity| *identity == task.identity);
-    if caller_identity.is_some_and(|identity| state.needs_declared_tasks(identity)) || state.tasks().get(name).is_some_and(is_own) {
+    if caller_identity.is_some_and(|identity| state.needs_declared_tasks(identity))
+        || state.tasks().get(name).is_some_and(is_own)
+    {
         Ok(())
     } else {
         Err(unknown_task(name))

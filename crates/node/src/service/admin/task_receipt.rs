@@ -115,7 +115,10 @@ fn unknown_run(state: &State, request: &v1::GetTaskReceiptRequest, others: &[Tas
     let evicted_until = |name: &IdentityName| state.receipts_evicted_until(name);
     let (of_identity, until) = match identity.parse::<IdentityName>() {
         Ok(name) => (format!(" of `{name}`"), evicted_until(&name)),
-        Err(_) => (String::new(), state.identities().values().filter_map(|identity| evicted_until(&identity.name)).max()),
+        Err(_) => (
+            String::new(),
+            state.identities().values().filter_map(|identity| evicted_until(&identity.name)).max(),
+        ),
     };
     let mut message = if others.is_empty() {
         format!("no task `{task}`{of_identity} is on record")

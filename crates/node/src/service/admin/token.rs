@@ -99,7 +99,8 @@ pub(super) async fn list_tokens(
     let state = call.current_state().await?;
     let rows =
         state.tokens().range((page::parse_page_token::<TokenName>(&request.page_token)?, Bound::Unbounded));
-    let page = page::page_or_all(rows.map(|(name, token)| (name, v1::Token::from(token))), request.page_size)?;
+    let page =
+        page::page_or_all(rows.map(|(name, token)| (name, v1::Token::from(token))), request.page_size)?;
     Ok(v1::ListTokensResponse { tokens: page.rows, next_page_token: page.next_token })
 }
 

@@ -44,7 +44,11 @@ impl Default for KeyCache {
 impl KeyCache {
     pub(super) fn cached_keys(&self) -> Option<Arc<KeySet>> {
         let status = self.status.borrow();
-        status.keys.as_ref().filter(|(fetched_at, _)| fetched_at.elapsed() < KEYS_TTL).map(|(_, keys)| Arc::clone(keys))
+        status
+            .keys
+            .as_ref()
+            .filter(|(fetched_at, _)| fetched_at.elapsed() < KEYS_TTL)
+            .map(|(_, keys)| Arc::clone(keys))
     }
 
     /// Returns the cached keys if they include `key_id`, and otherwise waits for the next fetch.
@@ -85,7 +89,11 @@ impl KeyCache {
         let mut start_at = None;
         self.status.send_if_modified(|status| {
             if !std::mem::replace(&mut status.is_fetching, true) {
-                start_at = Some(status.last_fetch_at.map_or_else(Instant::now, |fetched_at| fetched_at + MIN_FETCH_INTERVAL));
+                start_at = Some(
+                    status
+                        .last_fetch_at
+                        .map_or_else(Instant::now, |fetched_at| fetched_at + MIN_FETCH_INTERVAL),
+                );
             }
             // Wake waiting callers only when a fetch finishes.
             false
@@ -130,7 +138,8 @@ mod tests {
 
     fn advance_time(cache: &KeyCache, time: Duration) {
         cache.status.send_if_modified(|status| {
-            let times = status.keys.iter_mut().map(|(fetched_at, _)| fetched_at).chain(&mut status.last_fetch_at);
+            let times =
+                status.keys.iter_mut().map(|(fetched_at, _)| fetched_at).chain(&mut status.last_fetch_at);
             times.for_each(|fetched_at| *fetched_at -= time);
             false
         });
@@ -175,11 +184,17 @@ mod tests {
     async fn cached_keys_survive_an_outage_until_their_ttl() {
         let (cache, outage) = (cache_with_key("one").await, || ready(Err(issuer_unavailable("unreachable"))));
         advance_time(&cache, KEYS_TTL - RETRY_AFTER * 6);
-        assert_eq!(cache.get_or_fetch(Some("two"), outage()).await.unwrap_err(), issuer_unavailable("unreachable"));
+        assert_eq!(
+            cache.get_or_fetch(Some("two"), outage()).await.unwrap_err(),
+            issuer_unavailable("unreachable")
+        );
         cache.get_or_fetch(Some("one"), outage()).await.unwrap();
         advance_time(&cache, RETRY_AFTER * 6);
         assert!(cache.is_refresh_due());
-        assert_eq!(cache.get_or_fetch(Some("one"), outage()).await.unwrap_err(), issuer_unavailable("unreachable"));
+        assert_eq!(
+            cache.get_or_fetch(Some("one"), outage()).await.unwrap_err(),
+            issuer_unavailable("unreachable")
+        );
     }
 
     #[tokio::test]
@@ -189,7 +204,9 @@ mod tests {
         let earliest = cache.status.borrow().last_fetch_at.unwrap() + MIN_FETCH_INTERVAL;
         let fetched = cache.get_or_fetch(Some("two"), ready(keys("two"))).await.unwrap();
         assert!(Instant::now() >= earliest);
-        assert!(fetched.find(Some("two")).is_some() && cache.cached_keys().unwrap().find(Some("one")).is_none());
+        assert!(
+            fetched.find(Some("two")).is_some() && cache.cached_keys().unwrap().find(Some("one")).is_none()
+        );
     }
 
     #[tokio::test]

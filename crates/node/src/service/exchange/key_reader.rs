@@ -233,7 +233,8 @@ impl KeyReader {
         if file.is_empty() {
             return Ok(None);
         }
-        if self.files.as_ref().is_some_and(|files| files.settings.check_store_file(Path::new(file)).is_err()) {
+        if self.files.as_ref().is_some_and(|files| files.settings.check_store_file(Path::new(file)).is_err())
+        {
             return Err(invalid_proof("`keysFrom.tokenFile` is not among the `store_files` of the node"));
         }
         let token = Zeroizing::new(read_file("tokenFile", file)?);
@@ -293,10 +294,7 @@ impl LatestBundle {
     fn new(dir: &Path, source: &IssuerKeySource, declared: &str) -> Self {
         let KeySource { url, ca_file, spiffe_id, .. } = &source.location;
         let name = hex::encode(Sha256::digest(format!("{spiffe_id}\n{url}\n{ca_file}")));
-        Self {
-            path: dir.join(name + ".pem"),
-            ca_file_digest: hex::encode(Sha256::digest(declared)) + "\n",
-        }
+        Self { path: dir.join(name + ".pem"), ca_file_digest: hex::encode(Sha256::digest(declared)) + "\n" }
     }
 
     fn read(&self) -> Option<String> {
@@ -342,7 +340,8 @@ mod tests {
                 NodeSettings { store_files: Some(vec![allowed.clone()]), ..NodeSettings::default() };
             let files = Some(KeyFetchFiles { settings, bundle_dir: PathBuf::new() });
             let source = IssuerKeySource { issuer: String::new(), location };
-            let reader = KeyReader { source, address_guard: AddressGuard::default(), files, cache: Arc::default() };
+            let reader =
+                KeyReader { source, address_guard: AddressGuard::default(), files, cache: Arc::default() };
             reader.read_token_file().map_err(|error| error.to_string())
         };
         assert_eq!(token("allowed/token", Some(JWT)).unwrap().unwrap().as_str(), JWT);

@@ -24,7 +24,8 @@ pub async fn run(context: Arc<ServiceContext>) {
         drop(state);
         // A TLS handshake cannot wait, so bundles are fetched eagerly. JWT keys are first fetched when a token needs
         // them.
-        let bundles: Vec<_> = declared.bundles.iter().map(|source| context.issuers.key_cache(source)).collect();
+        let bundles: Vec<_> =
+            declared.bundles.iter().map(|source| context.issuers.key_cache(source)).collect();
         for (source, cache) in context.issuers.retain_declared(&declared.sources) {
             if cache.is_refresh_due() {
                 cache.start_fetch(KeyReader::new(&context, &source).read());

@@ -37,8 +37,11 @@ impl KeySet {
         let authorities =
             keys.iter().filter(|key| key["use"] == "x509-svid").filter_map(authority_pem).collect();
         let is_signing_key = |key: &Value| matches!(key["use"].as_str(), None | Some("sig" | "jwt-svid"));
-        let keys =
-            keys.into_iter().filter(is_signing_key).filter_map(|key| serde_json::from_value(key).ok()).collect();
+        let keys = keys
+            .into_iter()
+            .filter(is_signing_key)
+            .filter_map(|key| serde_json::from_value(key).ok())
+            .collect();
         let seconds = spiffe_refresh_hint.filter(|hint| (1..REFRESH_SECONDS).contains(hint));
         Some(Self {
             keys,

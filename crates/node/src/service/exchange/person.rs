@@ -34,8 +34,10 @@ pub async fn sign_in(context: &ServiceContext, proof: &str) -> Option<Result<Exc
         Ok(linearized) => linearized.state,
         Err(error) => return Some(Err(error.into())),
     };
-    let configs =
-        state.sign_ins().values().filter(|config| config.issuer == issuer && has_audience(&claims, &config.client_id));
+    let configs = state
+        .sign_ins()
+        .values()
+        .filter(|config| config.issuer == issuer && has_audience(&claims, &config.client_id));
     // For all other sign-ins, only the nodes ever receive ID tokens.
     let accepts_client_token =
         |config: &SignIn| config.allows_flow(SignInFlow::Device) && config.client_secret.is_none();
@@ -58,7 +60,8 @@ pub async fn sign_in_with(
         let Ok(_permit) = context.issuers.sign_in_permits.try_acquire() else {
             return Err(CallError::Overloaded("concurrent sign-ins"));
         };
-        let trusted = TrustedIssuer { issuer: &config.issuer, audience: &config.client_id, keys: &config.keys };
+        let trusted =
+            TrustedIssuer { issuer: &config.issuer, audience: &config.client_id, keys: &config.keys };
         verify_jwt(context, proof, trusted).await?;
         let claims = insecure_decode_claims(proof).map_err(|_| invalid_proof("it is not a JWT"))?;
         let state = context.shared_read.read().await?.state;

@@ -306,14 +306,16 @@ fn candidate_identities<'a>(
     }
     let claims = JwtClaims::parse_unverified(proof).ok_or_else(|| invalid_proof("it is not a JWT"))?;
     let is_candidate = |declared: &&Identity| {
-        declared.authentication
+        declared
+            .authentication
             .as_ref()
             .is_some_and(|auth| claims.matches_issuer(auth) && claims.matches_claims(auth))
             && identity_filter.allows(&declared.name)
     };
     let mut candidates: Vec<_> = state.identities().values().filter(is_candidate).collect();
-    let matches_audience =
-        |declared: &&Identity| declared.authentication.as_ref().is_some_and(|auth| claims.matches_audience(auth));
+    let matches_audience = |declared: &&Identity| {
+        declared.authentication.as_ref().is_some_and(|auth| claims.matches_audience(auth))
+    };
     // If no audience matches, keep all candidates, so that the refusal can name the declared audience.
     if candidates.iter().any(matches_audience) {
         candidates.retain(matches_audience);

@@ -57,8 +57,11 @@ pub fn cached_checkpoint(context: &ServiceContext, revision: u64, at: Time) -> R
     if let Some(signed) = context.checkpoints.get(revision, second) {
         return Ok(signed);
     }
-    let signed =
-        sign_checkpoint(&context.keys, &LinearizedState { at, state: context.consensus.local() }, revision)?;
+    let signed = sign_checkpoint(
+        &context.keys,
+        &LinearizedState { as_of: at, state: context.consensus.local() },
+        revision,
+    )?;
     context.checkpoints.insert(revision, second, signed.clone());
     Ok(signed)
 }
@@ -73,7 +76,7 @@ pub fn sign_checkpoint(
     Ok(keys.sign(
         &linearized.state,
         MEDIA_TYPE,
-        &CheckpointClaims { revision, hash, iat: linearized.at.0 / 1_000 },
+        &CheckpointClaims { revision, hash, iat: linearized.as_of.0 / 1_000 },
     )?)
 }
 

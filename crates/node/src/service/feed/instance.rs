@@ -32,7 +32,8 @@ pub(super) fn instance_report<M>(request: &Request<M>, view: &FeedView) -> Optio
     // Without a valid list, rotations of every credential wait for this instance, which is the safe default.
     let credentials: Option<Vec<CredentialName>> =
         list.and_then(|list| list.split(',').map(|name| name.parse().ok()).collect());
-    let credentials = credentials.filter(|names| names.len() <= caps::MAX_INSTANCE_CREDENTIALS).unwrap_or_default();
+    let credentials =
+        credentials.filter(|names| names.len() <= caps::MAX_INSTANCE_CREDENTIALS).unwrap_or_default();
     Some(ReportInstance { consumer: consumer.clone(), instance, credentials })
 }
 

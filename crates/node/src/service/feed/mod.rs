@@ -224,7 +224,8 @@ async fn acknowledge_events(
 }
 
 fn is_own_feed(caller: &Caller, request: &v1::WatchRequest) -> bool {
-    let names_itself = || caller.consumer.as_ref().is_some_and(|consumer| consumer.as_str() == request.consumer);
+    let names_itself =
+        || caller.consumer.as_ref().is_some_and(|consumer| consumer.as_str() == request.consumer);
     matches!(caller.role, Role::Consumer) && !request.all && (request.consumer.is_empty() || names_itself())
 }
 

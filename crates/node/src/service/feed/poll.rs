@@ -52,13 +52,13 @@ pub(super) async fn poll_events(
             }
             let checkpoint = super::checkpoint::sign_checkpoint(&context.keys, &linearized, up_to)?;
             let subscription = subscription_digest(&view.visible_events(&linearized.state)?.subscription());
-            return Ok(PollResult { events, up_to, at: linearized.at, subscription, checkpoint });
+            return Ok(PollResult { events, up_to, at: linearized.as_of, subscription, checkpoint });
         }
         tokio::select! {
             changed = revisions.changed() => {
                 changed.map_err(|_| CallError::ShuttingDown)?;
                 let state = context.consensus.local();
-                linearized = LinearizedState { at: state.now(), state };
+                linearized = LinearizedState { as_of: state.now(), state };
             }
             () = tokio::time::sleep_until(deadline) => linearized = context.shared_read.read().await?,
             () = context.shutdown.cancelled() => return Err(CallError::ShuttingDown),

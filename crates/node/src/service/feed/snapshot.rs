@@ -10,25 +10,30 @@ use model::{
 pub fn build_snapshot(state: &State, subscription: &Subscription) -> v1::Snapshot {
     let credentials = state.credentials();
     let covered: Vec<_> = if subscription.all || !subscription.targets.is_empty() {
-        credentials.values().filter(|credential| subscription.covers_credential(&credential.name, &credential.target)).collect()
+        credentials
+            .values()
+            .filter(|credential| subscription.covers_credential(&credential.name, &credential.target))
+            .collect()
     } else {
         subscription.credentials.iter().filter_map(|name| credentials.get(name)).collect()
     };
-    let versions = covered.into_iter().flat_map(|credential| state.versions_of(&credential.name)).filter_map(|version| {
-        let status = match version.state {
-            VersionState::Prepared | VersionState::Revoked | VersionState::Destroyed => return None,
-            VersionState::Active | VersionState::Tainted
-                if state.is_held(&version.credential, version.number) =>
-            {
-                api::document::event::HELD
-            }
-            VersionState::Active | VersionState::Tainted => version.state.as_str(),
-        };
-        Some(v1::VersionStanding {
-            credential: version.credential.to_string(),
-            version: version.number,
-            state: status.to_owned(),
-        })
-    });
+    let versions = covered.into_iter().flat_map(|credential| state.versions_of(&credential.name)).filter_map(
+        |version| {
+            let status = match version.state {
+                VersionState::Prepared | VersionState::Revoked | VersionState::Destroyed => return None,
+                VersionState::Active | VersionState::Tainted
+                    if state.is_held(&version.credential, version.number) =>
+                {
+                    api::document::event::HELD
+                }
+                VersionState::Active | VersionState::Tainted => version.state.as_str(),
+            };
+            Some(v1::VersionStanding {
+                credential: version.credential.to_string(),
+                version: version.number,
+                state: status.to_owned(),
+            })
+        },
+    );
     v1::Snapshot { revision: state.revision(), versions: versions.collect() }
 }

@@ -110,7 +110,8 @@ fn may_read(state: &State, caller: &Caller, name: &CredentialName) -> bool {
         return true;
     }
     let consumer = caller.consumer.as_ref().and_then(|consumer| state.consumers().get(consumer));
-    let covers = |target| consumer.is_some_and(|consumer| consumer.subscription.covers_credential(name, target));
+    let covers =
+        |target| consumer.is_some_and(|consumer| consumer.subscription.covers_credential(name, target));
     state.credentials().get(name).is_none_or(|credential| covers(&credential.target))
 }
 

@@ -62,8 +62,11 @@ fn node_with(limits: ServiceLimits) -> TestNode {
     .into());
     for name in ["first", "second"] {
         let associated_data = model::sealed::associated::version(&name.parse().unwrap(), 1);
-        let sealed =
-            node.context.keys.seal(&node.context.consensus.local(), &"adopted".into(), &associated_data).unwrap();
+        let sealed = node
+            .context
+            .keys
+            .seal(&node.context.consensus.local(), &"adopted".into(), &associated_data)
+            .unwrap();
         put(PutCredential {
             name: name.parse().unwrap(),
             identity: "orders".parse().unwrap(),
@@ -173,7 +176,9 @@ async fn events_arrive_in_order_with_the_previous_revision() {
         seen.push((event.previous_revision, event.revision));
     }
     assert_eq!(seen, [(0, 1), (1, 2), (2, 5), (5, 6)]);
-    let Message::Heartbeat(heartbeat) = next(&mut stream).await.unwrap() else { panic!("expected a heartbeat") };
+    let Message::Heartbeat(heartbeat) = next(&mut stream).await.unwrap() else {
+        panic!("expected a heartbeat")
+    };
     assert_eq!(heartbeat.revision, 6);
 
     hold_and_lift(&node, "second");
@@ -298,7 +303,9 @@ async fn acknowledgements_share_one_log_entry_and_are_refused_individually() {
     let before = acknowledgement_entry_count(&node);
     let acknowledgements = names.iter().enumerate().map(|(n, name)| {
         let node = &node;
-        async move { acknowledge(node, name, v1::ReceiptStage::Enforced, &[(3, if n == 7 { 9 } else { 4 })]).await }
+        async move {
+            acknowledge(node, name, v1::ReceiptStage::Enforced, &[(3, if n == 7 { 9 } else { 4 })]).await
+        }
     });
     for (n, result) in futures::future::join_all(acknowledgements).await.into_iter().enumerate() {
         match result {
@@ -355,7 +362,8 @@ async fn a_forged_acknowledgement_is_refused_and_audited() {
     hold_and_lift(&node, "first");
     let never_sent = acknowledge(&node, "gate", v1::ReceiptStage::Enforced, &[(1, 1)]).await.unwrap_err();
     assert_eq!(reason(&never_sent), "never_delivered");
-    let not_a_consumer = acknowledge(&node, "operator", v1::ReceiptStage::Enforced, &[(1, 1)]).await.unwrap_err();
+    let not_a_consumer =
+        acknowledge(&node, "operator", v1::ReceiptStage::Enforced, &[(1, 1)]).await.unwrap_err();
     assert_eq!(not_a_consumer.code(), Code::PermissionDenied);
     let audited = || {
         let state = node.context.consensus.local();

@@ -78,7 +78,7 @@ impl FeedWatcher<'_> {
                     if Instant::now() >= heartbeat_due {
                         self.send(Message::Heartbeat(v1::Heartbeat {
                             revision: self.cursor.revision(),
-                            at_ms: linearized.at.0,
+                            at_ms: linearized.as_of.0,
                         }))
                         .await?;
                         heartbeat_due = Instant::now() + heartbeat;
@@ -99,7 +99,7 @@ impl FeedWatcher<'_> {
         let context = &self.call.context;
         let local = || {
             let state = context.consensus.local();
-            LinearizedState { at: state.now(), state }
+            LinearizedState { as_of: state.now(), state }
         };
         // Mark the revision as seen before reading the state, so that an event in between wakes the loop again.
         if *revisions.borrow_and_update() > self.cursor.revision() {

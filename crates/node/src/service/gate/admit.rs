@@ -104,8 +104,9 @@ fn allowed_identities(
 ) -> Result<Vec<String>, CallError> {
     let TaskLogin { target, role } = login;
     let templates = state.templates().values();
-    let matching =
-        templates.filter(|template| template.target == *target && template.role == *role && template.gates.contains(gate));
+    let matching = templates.filter(|template| {
+        template.target == *target && template.role == *role && template.gates.contains(gate)
+    });
     let names = matching.flat_map(|template| &template.identities).map(ToString::to_string);
     let names: Vec<String> =
         names.filter(|name| listener_identities.is_empty() || listener_identities.contains(name)).collect();
@@ -123,7 +124,8 @@ fn allowed_identities(
 /// Describes the logins that templates issue through the gate, for a refusal.
 fn describe_gate_logins(state: &State, gate: &ConsumerName) -> String {
     let templates = state.templates().values().filter(|template| template.gates.contains(gate));
-    let logins: BTreeSet<String> = templates.map(|template| format!("`{}/{}`", template.target, template.role)).collect();
+    let logins: BTreeSet<String> =
+        templates.map(|template| format!("`{}/{}`", template.target, template.role)).collect();
     if logins.is_empty() {
         return "no template issues a login through this gate".to_owned();
     }
@@ -133,7 +135,8 @@ fn describe_gate_logins(state: &State, gate: &ConsumerName) -> String {
 }
 
 fn check_not_suspended(state: &State, gate: &ConsumerName) -> Result<(), CallError> {
-    let Some(event) = state.consumers().get(gate).and_then(|consumer| state.suspending_event(consumer, state.now()))
+    let Some(event) =
+        state.consumers().get(gate).and_then(|consumer| state.suspending_event(consumer, state.now()))
     else {
         return Ok(());
     };
@@ -182,7 +185,7 @@ fn enter_first_step_command(
     task: &str,
     login: &TaskLogin,
 ) -> Option<EnterStep> {
-    let task = find_task(state, task).filter(|task| task.identity == *identity && task.entered == 0)?;
+    let task = find_task(state, task).filter(|task| task.identity == *identity && task.entered_steps == 0)?;
     let step = task.steps.first().filter(|step| step.logins.contains(login))?;
     Some(EnterStep { task: task.name.clone(), step: step.name.clone() })
 }

@@ -57,8 +57,12 @@ impl GateReports {
         let now = call.now().max(state.now());
         let counters: Vec<_> =
             self.limit_usage.counters.iter().filter(|report| report.is_due(&state, now)).cloned().collect();
-        let mut commands: Vec<Command> =
-            self.passwords.iter().filter(|report| report.changes_state(&state)).map(|report| report.clone().into()).collect();
+        let mut commands: Vec<Command> = self
+            .passwords
+            .iter()
+            .filter(|report| report.changes_state(&state))
+            .map(|report| report.clone().into())
+            .collect();
         if !counters.is_empty() {
             commands.push(ReportLimitUse { gate: self.limit_usage.gate.clone(), counters }.into());
         }

@@ -63,12 +63,8 @@ pub(super) async fn review_sessions(
     let credentials: Vec<&Credential> =
         request.credentials.iter().filter_map(|name| subscribed_credential(&state, &gate, name)).collect();
     let credential_identities = credentials.iter().map(|credential| credential.identity.clone()).collect();
-    let review = SessionReview {
-        state: &state,
-        gate: &gate,
-        now: call.now().max(state.now()),
-        credential_identities,
-    };
+    let review =
+        SessionReview { state: &state, gate: &gate, now: call.now().max(state.now()), credential_identities };
     let (mut identities, mut ended) = (review.credential_identities.clone(), BTreeMap::new());
     let mut yield_timer = YieldTimer::new();
     for session in &request.sessions {
@@ -82,7 +78,8 @@ pub(super) async fn review_sessions(
     let policy_version = state.policies().digest().to_string();
     let mut policies = BTreeMap::new();
     if policy_version != request.policy_version {
-        policies.extend(state.policies().values().map(|policy| (policy.name.to_string(), policy.text.clone())));
+        policies
+            .extend(state.policies().values().map(|policy| (policy.name.to_string(), policy.text.clone())));
     }
     Ok(v1::ReviewResponse {
         gate: gate.to_string(),
@@ -112,8 +109,16 @@ pub(super) fn subscribed_credential<'a>(
     gate: &ConsumerName,
     name: &str,
 ) -> Option<&'a Credential> {
-    let credential = state.credentials().get(&name.parse().ok()?).filter(|credential| credential.settings.access_for.is_none())?;
-    state.consumers().get(gate)?.subscription.covers_credential(&credential.name, &credential.target).then_some(credential)
+    let credential = state
+        .credentials()
+        .get(&name.parse().ok()?)
+        .filter(|credential| credential.settings.access_for.is_none())?;
+    state
+        .consumers()
+        .get(gate)?
+        .subscription
+        .covers_credential(&credential.name, &credential.target)
+        .then_some(credential)
 }
 
 impl SessionReview<'_> {
@@ -151,7 +156,8 @@ impl SessionReview<'_> {
 
     fn check_lease(&self, identity: &IdentityName, id: GrantId) -> Result<(), SessionReviewError> {
         let grant = self.state.grants().get(&id).filter(|_| self.state.gate_of(id) == Some(self.gate));
-        let grant = grant.filter(|grant| grant.lease.as_ref().is_some_and(|lease| lease.identity == *identity));
+        let grant =
+            grant.filter(|grant| grant.lease.as_ref().is_some_and(|lease| lease.identity == *identity));
         let grant = grant.ok_or(SessionReviewError::UnknownSession)?;
         match &grant.ended {
             Some((GrantEnd::Revoked, _)) if self.state.is_locked(identity) => {
@@ -170,7 +176,9 @@ impl SessionReview<'_> {
     ) -> Result<(), SessionReviewError> {
         if !session.token.is_empty() {
             let token = session.token.parse().ok().and_then(|name| self.state.tokens().get(&name));
-            if !token.is_some_and(|token| token.identity.as_ref() == Some(identity) && token.is_live(self.now)) {
+            if !token
+                .is_some_and(|token| token.identity.as_ref() == Some(identity) && token.is_live(self.now))
+            {
                 return Err(SessionReviewError::TokenInvalid);
             }
         }
@@ -199,7 +207,11 @@ fn gate_credential(state: &State, credential: &Credential) -> v1::GateCredential
         name: credential.name.to_string(),
         identity: credential.identity.to_string(),
         target: credential.target.to_string(),
-        provider: state.targets().get(&credential.target).map(|target| target.provider.clone()).unwrap_or_default(),
+        provider: state
+            .targets()
+            .get(&credential.target)
+            .map(|target| target.provider.clone())
+            .unwrap_or_default(),
         strategy: credential.strategy.as_str().to_owned(),
         connection: credential_target(state, credential)
             .map(|target| gate_connection_params(&target))

@@ -82,7 +82,10 @@ impl Bundle {
             }
         }
         if !kept_descriptions.is_empty() {
-            notices.push(format!("rotations keep its {}; edit the secret to change that", kept_descriptions.join(", ")));
+            notices.push(format!(
+                "rotations keep its {}; edit the secret to change that",
+                kept_descriptions.join(", ")
+            ));
         }
         notices
     }
@@ -171,8 +174,10 @@ mod tests {
 
     fn secret_after_rotation(bundle: &Bundle, stored: &Value) -> Value {
         let stored = SecretString::from(stored.to_string());
-        parse_json_object(Some(&bundle.keeping_address_of(Some(&stored)).unwrap().to_json_merged(Some(&stored))))
-            .into()
+        parse_json_object(Some(
+            &bundle.keeping_address_of(Some(&stored)).unwrap().to_json_merged(Some(&stored)),
+        ))
+        .into()
     }
 
     fn address(secret: &Value) -> Value {
@@ -199,7 +204,11 @@ mod tests {
         ] {
             let first = secret_after_rotation(&bundle(&[]), &stored);
             assert_eq!(address(&first), expected, "{stored}");
-            assert_eq!(secret_after_rotation(&bundle(&[]), &first), first, "the next rotation after {stored}");
+            assert_eq!(
+                secret_after_rotation(&bundle(&[]), &first),
+                first,
+                "the next rotation after {stored}"
+            );
         }
     }
 

@@ -37,8 +37,7 @@ pub struct NotificationMessage {
     pub cluster: String,
     /// The URL of the page that lists all findings.
     pub link: Option<String>,
-    #[deprecated(note = "at=>created_at")]
-    pub at: Time,
+    pub created_at: Time,
     pub notes: Vec<FindingNote>,
     /// The keys of resolved findings.
     pub resolved: Vec<String>,
@@ -95,7 +94,10 @@ impl NotificationMessage {
         hash.update(format!("\0{}\0{}\0{}\0", sender.cluster, notification.name, notification.since.0));
         for finding in &findings {
             let key = finding.key();
-            let last_sent_at = notification.told.get(&key).or(notification.recurrences.get(&key).map(|recurrence| &recurrence.changed));
+            let last_sent_at = notification
+                .sent
+                .get(&key)
+                .or(notification.recurrences.get(&key).map(|recurrence| &recurrence.changed));
             hash.update(format!("{key}\0{}\0{}\0", finding.since.0, last_sent_at.map_or(0, |time| time.0)));
         }
         resolved.iter().for_each(|key| hash.update(format!("{key}\0over\0")));
@@ -104,7 +106,7 @@ impl NotificationMessage {
             name: notification.name.clone(),
             cluster: sender.cluster.clone(),
             link: sender.link.clone(),
-            at: now,
+            created_at: now,
             notes: findings.iter().map(FindingNote::from).collect(),
             resolved: resolved.to_vec(),
         }
@@ -147,7 +149,7 @@ impl NotificationMessage {
             name: name.clone(),
             cluster,
             link: None,
-            at: now,
+            created_at: now,
             resolved: vec![note.key.clone()],
             notes: vec![note],
         }

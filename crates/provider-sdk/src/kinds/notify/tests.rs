@@ -16,8 +16,8 @@ fn notification() -> Notification {
         access: None,
         repeat_every: None,
         since: Time(1),
-        told: BTreeMap::new(),
-        last_told: None,
+        sent: BTreeMap::new(),
+        last_sent: None,
         failure: None,
         recurrences: BTreeMap::new(),
     }
@@ -38,7 +38,8 @@ fn finding(object: &str) -> Finding {
 
 #[test]
 fn a_message_lists_the_worst_first_and_groups_by_cause() {
-    let finding_with = |object: &str, kind, cause: &str| Finding { kind, cause: cause.into(), ..finding(object) };
+    let finding_with =
+        |object: &str, kind, cause: &str| Finding { kind, cause: cause.into(), ..finding(object) };
     let findings = [
         finding_with("1", Event::GrantWaiting, "a"),
         finding_with("2", Event::RotationQuarantined, "b"),
@@ -60,8 +61,11 @@ fn only_a_resent_message_has_the_same_id() {
     assert_eq!(first, id(&declared, "grant/bg-1", 20));
     assert_ne!(first, id(&declared, "grant/bg-2", 10));
     let other_cluster = SenderInfo { unique_id: vec![1], ..SenderInfo::default() };
-    assert_ne!(first, NotificationMessage::new(&declared, &[finding("grant/bg-1")], &[], &other_cluster, Time(10)).id);
+    assert_ne!(
+        first,
+        NotificationMessage::new(&declared, &[finding("grant/bg-1")], &[], &other_cluster, Time(10)).id
+    );
     assert_ne!(first, id(&Notification { since: Time(2), ..notification() }, "grant/bg-1", 10));
-    declared.told.insert(finding("grant/bg-1").key(), Time(30));
+    declared.sent.insert(finding("grant/bg-1").key(), Time(30));
     assert_ne!(first, id(&declared, "grant/bg-1", 40), "a reminder is a new message");
 }

@@ -170,10 +170,12 @@ impl FromStr for IpNetwork {
 
     fn from_str(text: &str) -> Result<Self, NetworkError> {
         let invalid = || NetworkError(text.to_owned());
-        let (base, prefix_len) = text.split_once('/').map_or((text, None), |(base, prefix_len)| (base, Some(prefix_len)));
+        let (base, prefix_len) =
+            text.split_once('/').map_or((text, None), |(base, prefix_len)| (base, Some(prefix_len)));
         let base: IpAddr = base.parse().map_err(|_| invalid())?;
         let max_prefix_len = if base.is_ipv4() { 32 } else { 128 };
-        let prefix_len = prefix_len.map_or(Ok(max_prefix_len), |prefix_len| prefix_len.parse().map_err(|_| invalid()))?;
+        let prefix_len =
+            prefix_len.map_or(Ok(max_prefix_len), |prefix_len| prefix_len.parse().map_err(|_| invalid()))?;
         if prefix_len > max_prefix_len { Err(invalid()) } else { Ok(Self::new(base, prefix_len)) }
     }
 }

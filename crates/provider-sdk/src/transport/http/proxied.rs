@@ -48,7 +48,8 @@ impl ProxiedClient {
         time_limit: Duration,
     ) -> Self {
         // Tunnels time out before the request does, so that the error names the proxy.
-        let tunnels = TunnelConnector { proxy: Arc::clone(&proxy), address_guard, timeout: time_limit * 3 / 4 };
+        let tunnels =
+            TunnelConnector { proxy: Arc::clone(&proxy), address_guard, timeout: time_limit * 3 / 4 };
         let client = Client::builder(TokioExecutor::new())
             .pool_timer(TokioTimer::new())
             .pool_idle_timeout(IDLE_TIMEOUT)

@@ -76,7 +76,8 @@ impl OutboundProxy {
         if url.scheme() != "http" || !is_bare || url.as_str().parse::<Uri>().is_err() {
             return Err(FORM);
         }
-        let exceptions: Vec<&str> = exceptions.iter().map(|exception| exception.trim_start_matches('*')).collect();
+        let exceptions: Vec<&str> =
+            exceptions.iter().map(|exception| exception.trim_start_matches('*')).collect();
         let matcher = Matcher::builder().https(url.to_string()).no(exceptions.join(",")).build();
         Ok(Self { matcher, login: None, resolves_names: false, no_proxy_setting: "outbound.no_proxy" })
     }
@@ -135,7 +136,9 @@ impl OutboundProxy {
         let route =
             self.route(host).ok_or_else(|| Fault::permanent("no proxy is configured for this host"))?;
         let hosts = match address_guard {
-            Some(address_guard) => self.checked_destinations(unbracketed(host), address_guard, &route).await?,
+            Some(address_guard) => {
+                self.checked_destinations(unbracketed(host), address_guard, &route).await?
+            }
             None => vec![bracketed(host)],
         };
         // Split the time, so that an unresponsive address leaves some for the others.
@@ -143,7 +146,8 @@ impl OutboundProxy {
         let mut last_error = TunnelError::Loopback { setting: self.no_proxy_setting };
         for host in hosts {
             let destination = format!("{host}:{port}");
-            let result = timeout(time_limit, self.connect(&route, &destination, address_guard.is_some())).await;
+            let result =
+                timeout(time_limit, self.connect(&route, &destination, address_guard.is_some())).await;
             match result {
                 Ok(Ok(stream)) => return Ok(stream),
                 Ok(Err(error)) => last_error = error,
@@ -186,18 +190,27 @@ impl OutboundProxy {
         })?;
         let mut addresses = address_guard.filter_allowed(addresses).map_err(to_fault)?;
         addresses.sort_by_key(IpAddr::is_ipv6);
-        let addresses =
-            addresses.iter().map(ToString::to_string).filter(|address| is_reachable_via_proxy(route, address));
+        let addresses = addresses
+            .iter()
+            .map(ToString::to_string)
+            .filter(|address| is_reachable_via_proxy(route, address));
         Ok(addresses.take(MAX_ADDRESSES).map(|address| bracketed(&address)).collect())
     }
 
-    async fn connect(&self, route: &Intercept, destination: &str, is_guarded: bool) -> Result<TcpStream, TunnelError> {
+    async fn connect(
+        &self,
+        route: &Intercept,
+        destination: &str,
+        is_guarded: bool,
+    ) -> Result<TcpStream, TunnelError> {
         let uri = route.uri();
         if uri.scheme_str() != Some("http") {
             return Err(TunnelError::UnsupportedScheme);
         }
-        let mut request = Zeroizing::new(format!("CONNECT {destination} HTTP/1.1\r\nHost: {destination}\r\n"));
-        let from_url = route.basic_auth().and_then(|header| header.to_str().ok()).map(|header| header.to_owned().into());
+        let mut request =
+            Zeroizing::new(format!("CONNECT {destination} HTTP/1.1\r\nHost: {destination}\r\n"));
+        let from_url =
+            route.basic_auth().and_then(|header| header.to_str().ok()).map(|header| header.to_owned().into());
         let from_file = self.login.as_ref().map(|(user, file)| basic_auth_header(user, file)).transpose();
         if let Some(login) = from_file.map_err(TunnelError::PasswordFile)?.or(from_url) {
             request.extend(["Proxy-Authorization: ", login.as_str(), "\r\n"]);

@@ -192,7 +192,9 @@ mod tests {
             |names: &[&str]| Material::new(names.iter().map(|name| ((*name).to_owned(), "hunter2".into())));
         assert!(AwsCredentials::from_material(&access_with(&[])).unwrap().is_none());
         assert!(
-            AwsCredentials::from_material(&access_with(&["access_key_id", "secret_access_key"])).unwrap().is_some()
+            AwsCredentials::from_material(&access_with(&["access_key_id", "secret_access_key"]))
+                .unwrap()
+                .is_some()
         );
         let fault = AwsCredentials::from_material(&access_with(&["access_key_id"])).unwrap_err();
         assert_eq!(fault.message, "the access lacks `secret_access_key`");

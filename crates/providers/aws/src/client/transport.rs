@@ -33,7 +33,8 @@ pub(super) fn custom_http_client(
     let http = OutboundHttpClient::new(None, connect_timeout).map(|http| http.with_proxy(proxy));
     Some(http_client_fn(move |settings, _| {
         // The providers of ambient credentials have short timeouts of their own.
-        let sdk_timeout = settings.read_timeout().map(|read| read + settings.connect_timeout().unwrap_or_default());
+        let sdk_timeout =
+            settings.read_timeout().map(|read| read + settings.connect_timeout().unwrap_or_default());
         SharedHttpConnector::new(OutboundConnector {
             http: http.clone(),
             timeout: sdk_timeout.unwrap_or(operation_timeout),

@@ -93,14 +93,17 @@ impl IamProvider {
             ignore_missing(remove_request.send().await.map(drop))?;
         }
         let attached = ignore_missing(client.list_attached_user_policies().user_name(name).send().await)?;
-        for policy in attached.into_iter().flat_map(|response| response.attached_policies.unwrap_or_default()) {
-            let detach_request = client.detach_user_policy().user_name(name).set_policy_arn(policy.policy_arn);
+        for policy in attached.into_iter().flat_map(|response| response.attached_policies.unwrap_or_default())
+        {
+            let detach_request =
+                client.detach_user_policy().user_name(name).set_policy_arn(policy.policy_arn);
             ignore_missing(detach_request.send().await.map(drop))?;
         }
         let devices = ignore_missing(client.list_mfa_devices().user_name(name).send().await)?;
         for device in devices.into_iter().flat_map(|response| response.mfa_devices) {
             let serial = device.serial_number;
-            let deactivate_result = client.deactivate_mfa_device().user_name(name).serial_number(&serial).send().await;
+            let deactivate_result =
+                client.deactivate_mfa_device().user_name(name).serial_number(&serial).send().await;
             ignore_missing(deactivate_result.map(drop))?;
             ignore_missing(client.delete_virtual_mfa_device().serial_number(serial).send().await.map(drop))?;
         }
@@ -151,7 +154,9 @@ async fn delete_other_credentials(client: &Client, user: &str) -> Result<(), Fau
     }
     let credentials =
         ignore_missing(client.list_service_specific_credentials().user_name(user).send().await)?;
-    for credential in credentials.and_then(|response| response.service_specific_credentials).unwrap_or_default() {
+    for credential in
+        credentials.and_then(|response| response.service_specific_credentials).unwrap_or_default()
+    {
         let delete = client.delete_service_specific_credential().user_name(user);
         let delete = delete.service_specific_credential_id(credential.service_specific_credential_id);
         ignore_missing(delete.send().await.map(drop))?;

@@ -43,7 +43,9 @@ impl IamProvider {
         let mut used = BTreeSet::from_iter(last_service);
         let (source, coverage_gap) = match self.last_accessed_report(&user).await {
             Ok(services) => {
-                used.extend(services.iter().filter(|service| service.last_authenticated.is_some()).map(service_right));
+                used.extend(
+                    services.iter().filter(|service| service.last_authenticated.is_some()).map(service_right),
+                );
                 ("IAM last accessed", LAST_ACCESSED_GAP.to_owned())
             }
             Err(fault) => {
@@ -68,23 +70,24 @@ impl IamProvider {
         if principal.starts_with(TEMPORARY_PREFIX) {
             return Ok(Some((principal.to_owned(), None)));
         }
-        let response = match self.client().await.get_access_key_last_used().access_key_id(principal).send().await
-        {
-            Ok(response) => response,
-            Err(error) if client::has_error_code(&error, NO_SUCH_ENTITY) => return Ok(None),
-            Err(error) => return Err(client::classify_error(&error)),
-        };
+        let response =
+            match self.client().await.get_access_key_last_used().access_key_id(principal).send().await {
+                Ok(response) => response,
+                Err(error) if client::has_error_code(&error, NO_SUCH_ENTITY) => return Ok(None),
+                Err(error) => return Err(client::classify_error(&error)),
+            };
         let last_service = response.access_key_last_used.filter(|last_use| last_use.last_used_date.is_some());
-        Ok(response
-            .user_name
-            .map(|user| (user, last_service.map(|last_use| AccessRight::new(AccessAction::Other, last_use.service_name)))))
+        Ok(response.user_name.map(|user| {
+            (user, last_service.map(|last_use| AccessRight::new(AccessAction::Other, last_use.service_name)))
+        }))
     }
 
     async fn last_accessed_report(&self, user: &str) -> Result<Vec<ServiceLastAccessed>, Fault> {
         let client = self.client().await;
         let response =
             client.get_user().user_name(user).send().await.map_err(|error| client::classify_error(&error))?;
-        let request = client.generate_service_last_accessed_details().set_arn(response.user.map(|info| info.arn));
+        let request =
+            client.generate_service_last_accessed_details().set_arn(response.user.map(|info| info.arn));
         let job = request.send().await.map_err(|error| client::classify_error(&error))?.job_id;
         let (mut services, mut marker) = (Vec::new(), None);
         for _ in 0..MAX_POLLS {

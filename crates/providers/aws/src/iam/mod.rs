@@ -237,7 +237,7 @@ impl Provider for IamProvider {
         match self.probe_login_profile(login).await {
             Probe::Refused(reason) => Err(Fault::retryable(reason)),
             Probe::Unknown(fault) => Err(fault),
-            Probe::Unasked(reason) => Err(Fault::permanent(reason)),
+            Probe::Untestable(reason) => Err(Fault::permanent(reason)),
             Probe::Live | Probe::Admitted(_) => {
                 let note =
                     format!("IAM has the password of `{}`; AWS lets no program try it", login.principal);
@@ -334,12 +334,19 @@ impl Inspector for IamProvider {
             Err(error) if client::has_error_code(&error, NO_SUCH_ENTITY) => None,
             Err(error) => return Err(client::classify_error(&error)),
         };
-        let Some((last_use, last_used_at)) = last_use.and_then(|last_use| Some((last_use.clone(), last_use.last_used_date?))) else {
+        let Some((last_use, last_used_at)) =
+            last_use.and_then(|last_use| Some((last_use.clone(), last_use.last_used_date?)))
+        else {
             return Ok(LoginActivity::Idle);
         };
-        let last_used_at = Time(last_used_at.to_millis().ok().and_then(|millis| u64::try_from(millis).ok()).unwrap_or_default());
+        let last_used_at = Time(
+            last_used_at.to_millis().ok().and_then(|millis| u64::try_from(millis).ok()).unwrap_or_default(),
+        );
         Ok(if last_used_at > since {
-            LoginActivity::Active(format!("{} in {}, last at {last_used_at}", last_use.service_name, last_use.region))
+            LoginActivity::Active(format!(
+                "{} in {}, last at {last_used_at}",
+                last_use.service_name, last_use.region
+            ))
         } else if last_used_at.plus(LAST_USED_GRANULARITY) > since {
             LoginActivity::Unsupported
         } else {

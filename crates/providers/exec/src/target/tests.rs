@@ -72,7 +72,8 @@ async fn exec_folder_may_be_a_relative_path() {
 #[tokio::test]
 async fn a_failure_has_its_class_and_shows_no_secret() {
     let failing_script = r#"cat >/dev/null; echo '{"failed":"no such user, not even with hunter2","class":"rejected-by-target"}'"#;
-    let directory = programs(&[("install", failing_script), ("retire", "cat >&2; exit 3"), ("sever", "echo nonsense")]);
+    let directory =
+        programs(&[("install", failing_script), ("retire", "cat >&2; exit 3"), ("sever", "echo nonsense")]);
     let (provider, login) = (connect(directory.path(), &[]), login());
     let request = RetireRequest { login: &login, survivor: None };
     let fault = provider.install(&InstallRequest::initial(&login)).await.unwrap_err();
@@ -90,8 +91,10 @@ async fn a_failure_has_its_class_and_shows_no_secret() {
 #[tokio::test]
 async fn shortening_the_error_output_leaves_no_part_of_a_secret() {
     let long_error_script = format!("printf '{}hunter2' >&2; exit 1", "x".repeat((8 << 10) - 6));
-    let directory =
-        programs(&[("install", &long_error_script), ("retire", r"printf 'bad key: first\nsecond\n' >&2; exit 1")]);
+    let directory = programs(&[
+        ("install", &long_error_script),
+        ("retire", r"printf 'bad key: first\nsecond\n' >&2; exit 1"),
+    ]);
     let provider = connect(directory.path(), &[]);
     let fault = provider.install(&InstallRequest::initial(&login())).await.unwrap_err();
     assert_eq!(
@@ -113,7 +116,8 @@ async fn output_is_redacted_and_preflight_finds_missing_programs() {
     let fault = provider.issuer().issue_key("app", "key").await.unwrap_err();
     assert!(fault.message.contains("not shown") && !fault.message.contains("s3cret"), "{fault}");
     let missing = provider.check(Requirements::default()).await.unwrap();
-    let missing: Vec<_> = missing.iter().map(|issue| issue.message.split('`').nth(1).unwrap_or_default()).collect();
+    let missing: Vec<_> =
+        missing.iter().map(|issue| issue.message.split('`').nth(1).unwrap_or_default()).collect();
     assert_eq!(missing, ["retire", "list"]);
 }
 
@@ -149,7 +153,8 @@ async fn a_program_that_others_could_change_is_not_run() {
         panic!("the program should not have run")
     };
     assert!(fault.message.contains("could be changed by others"), "{fault}");
-    let missing = connect(directory.path(), &[]).install(&InstallRequest::initial(&login())).await.unwrap_err();
+    let missing =
+        connect(directory.path(), &[]).install(&InstallRequest::initial(&login())).await.unwrap_err();
     assert!(missing.message.contains("there is no program `install`"), "{missing}");
 }
 

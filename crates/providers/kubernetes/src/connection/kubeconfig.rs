@@ -82,7 +82,9 @@ fn without_content(error: ReadError, file: &Path) -> KubeconfigError {
         return KubeconfigError::Io(error);
     }
     let ReadError::Parse(error) = error else { return KubeconfigError::Invalid };
-    let Some(location) = error.location().filter(|location| location.line() > 0) else { return KubeconfigError::Invalid };
+    let Some(location) = error.location().filter(|location| location.line() > 0) else {
+        return KubeconfigError::Invalid;
+    };
     let text = Zeroizing::new(fs::read_to_string(file).unwrap_or_default());
     let line = usize::try_from(location.line() - 1).ok().and_then(|index| text.lines().nth(index));
     let has_tab = |line: &str| line.chars().take_while(|c| c.is_whitespace()).any(|c| c == '\t');
@@ -206,7 +208,9 @@ users:
 
     #[test]
     fn the_current_context_is_the_default() {
-        for text in [TWO_CONTEXTS.to_owned(), TWO_CONTEXTS.replace('\n', "\r\n"), format!("\u{feff}{TWO_CONTEXTS}")] {
+        for text in
+            [TWO_CONTEXTS.to_owned(), TWO_CONTEXTS.replace('\n', "\r\n"), format!("\u{feff}{TWO_CONTEXTS}")]
+        {
             let dev = read_text(&text, None).unwrap();
             assert_eq!(
                 (dev.server.as_str(), dev.authorities.as_deref()),

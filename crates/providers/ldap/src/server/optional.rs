@@ -24,7 +24,7 @@ impl Topology for LdapProvider {
         Ok(join_all(servers.iter().map(async |server| {
             let reason =
                 self.connector.open_admin_session(server, &self.admin).await.err().map(|fault| fault.message);
-            TargetPlace { name: server.to_string(), kind: PlaceKind::Server, hindrance: reason }
+            TargetPlace { name: server.to_string(), kind: PlaceKind::Server, unavailable_reason: reason }
         }))
         .await)
     }
@@ -117,12 +117,14 @@ impl Inspector for LdapProvider {
         let replies: Vec<_> = results.iter().filter_map(|result| result.as_ref().ok()).collect();
         // Some servers record whole seconds, so a login in the same second may have been earlier.
         let is_later = |last_login: Time| last_login.0 > since.plus(Span::seconds(1)).0;
-        let recent_login = replies
-            .iter()
-            .find_map(|(server, last_login)| last_login.filter(|last_login| is_later(*last_login)).map(|last_login| (server, last_login)));
+        let recent_login = replies.iter().find_map(|(server, last_login)| {
+            last_login.filter(|last_login| is_later(*last_login)).map(|last_login| (server, last_login))
+        });
         Ok(match recent_login {
             Some((server, last_login)) => LoginActivity::Active(format!("a login at {server}, {last_login}")),
-            None if replies.len() == results.len() && replies.iter().all(|(_, last_login)| last_login.is_some()) => {
+            None if replies.len() == results.len()
+                && replies.iter().all(|(_, last_login)| last_login.is_some()) =>
+            {
                 LoginActivity::Idle
             }
             None => LoginActivity::Unsupported,

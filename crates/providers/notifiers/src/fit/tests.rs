@@ -34,7 +34,8 @@ fn every_message_is_within_the_limits_of_slack() {
         let body = slack::render_body(&message);
         let blocks = body["blocks"].as_array().unwrap();
         assert!(blocks.len() <= 50 && body.to_string().len() <= 12_000, "seed {seed}");
-        let contexts: Vec<&Vec<Value>> = blocks.iter().filter_map(|block| block["elements"].as_array()).collect();
+        let contexts: Vec<&Vec<Value>> =
+            blocks.iter().filter_map(|block| block["elements"].as_array()).collect();
         assert!(contexts.iter().all(|elements| (1..=10).contains(&elements.len())), "seed {seed}");
         let objects = blocks.iter().map(|block| &block["text"]).chain(contexts.iter().copied().flatten());
         for object in objects.filter(|object| object["type"] == "plain_text").chain([&body]) {
@@ -61,7 +62,8 @@ fn every_message_is_within_the_limits_of_teams() {
 fn every_event_is_within_the_limits_of_pagerduty() {
     for (seed, message) in messages() {
         let events = pagerduty::build_events(&message, "error");
-        let keys: std::collections::BTreeSet<_> = events.iter().map(|event| event["dedup_key"].as_str()).collect();
+        let keys: std::collections::BTreeSet<_> =
+            events.iter().map(|event| event["dedup_key"].as_str()).collect();
         assert_eq!(keys.len(), message.notes.len(), "seed {seed}: shortened keys stay distinct");
         for event in &events {
             assert!(event["dedup_key"].as_str().unwrap().len() <= 255, "seed {seed}");

@@ -36,8 +36,9 @@ impl RollbackStats {
         let Some(now) = self.current else {
             return Some("only PostgreSQL 15 and later, with `track_counts`, show that there were none");
         };
-        let baseline =
-            label.and_then(|label| label.rollbacks).filter(|baseline| baseline.server_started_ms == now.server_started_ms);
+        let baseline = label
+            .and_then(|label| label.rollbacks)
+            .filter(|baseline| baseline.server_started_ms == now.server_started_ms);
         if self.reset_ms.is_some_and(|reset_ms| label.is_none_or(|label| reset_ms > label.created_ms)) {
             Some("the database's statistics were reset")
         } else if now.count != baseline.map_or(0, |baseline| baseline.count) {

@@ -79,8 +79,10 @@ async fn rights_on_relations(
         let risk = if let Some(GrantedTable { name, oid: table_oid, .. }) =
             tables.iter().find(|table| Some(table.oid) == root)
         {
-            let fits_columns =
-                permissions.columns.get(name).is_none_or(|allowed| column.is_some_and(|column| allowed.contains(column)));
+            let fits_columns = permissions
+                .columns
+                .get(name)
+                .is_none_or(|allowed| column.is_some_and(|column| allowed.contains(column)));
             // A table's policies do not apply to queries that name its partitions directly.
             let fits_rows = *table_oid == oid || !permissions.rows.contains_key(name);
             if fits_columns && fits_rows && table_privileges(permissions, name).contains(&privilege) {

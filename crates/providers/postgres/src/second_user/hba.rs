@@ -80,7 +80,7 @@ async fn is_rejected(pair: &UserPair<'_>, user: &str, database: &str) -> Result<
     match pair.primary.connector.probe_in_database(&random_login(user), database).await {
         Probe::Unknown(fault) if fault.class.is_transient() => Err(fault),
         Probe::Unknown(fault) => Ok(fault.class == FailureClass::RejectedByTarget),
-        Probe::Live | Probe::Admitted(_) | Probe::Refused(_) | Probe::Unasked(_) => Ok(false),
+        Probe::Live | Probe::Admitted(_) | Probe::Refused(_) | Probe::Untestable(_) => Ok(false),
     }
 }
 

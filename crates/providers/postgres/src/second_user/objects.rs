@@ -183,12 +183,14 @@ impl ObjectComparison<'_> {
         let mut issues = Vec::new();
         let cannot_use = format!("in the database `{database}`, `{}` cannot use", to.name);
         if !owned.is_empty() {
-            let message = format!("{cannot_use} what `{from_role}` owns: {}", summarize_objects(owned.clone()));
+            let message =
+                format!("{cannot_use} what `{from_role}` owns: {}", summarize_objects(owned.clone()));
             issues.push(PreflightIssue::missing(message, self.shared_role_statements()));
         }
         if !granted.is_empty() {
             grants.truncate(MAX_STATEMENTS);
-            let message = format!("{cannot_use} what is granted to `{from_role}`: {}", summarize_objects(granted));
+            let message =
+                format!("{cannot_use} what is granted to `{from_role}`: {}", summarize_objects(granted));
             issues.push(PreflightIssue::missing(message, grants.join("; ")));
         }
         for row in query(session, FUTURE_OBJECTS_QUERY, &[&from_role, &to_role]).await? {
@@ -222,8 +224,10 @@ impl ObjectComparison<'_> {
         let notice = format!("Revolve cannot inspect the database `{database}`: {refusal}");
         let mut issues = vec![PreflightIssue::notice(notice).with_fix(grant_connect.clone())];
         if tables > 0 {
-            let message =
-                format!("in the database `{database}`, `{}` cannot use {tables} tables of `{from_role}`", to.name);
+            let message = format!(
+                "in the database `{database}`, `{}` cannot use {tables} tables of `{from_role}`",
+                to.name
+            );
             issues.push(PreflightIssue::missing(
                 message,
                 if from.owns_objects(database) { self.shared_role_statements() } else { grant_connect },
@@ -250,7 +254,11 @@ impl ObjectComparison<'_> {
             }
             if user.acts_as(self.database) != self.shared_role {
                 let database_setting = RoleSetting::role(Some(self.database));
-                let setting = if user.settings.contains_key(&database_setting) { database_setting } else { RoleSetting::role(None) };
+                let setting = if user.settings.contains_key(&database_setting) {
+                    database_setting
+                } else {
+                    RoleSetting::role(None)
+                };
                 settings.push(user.alter_setting_statement(&setting, Some(self.shared_role)));
             }
         }
@@ -266,5 +274,9 @@ fn summarize_objects(mut objects: Vec<String>) -> String {
     objects.dedup();
     let unlisted_count = objects.len().saturating_sub(MAX_NAMED);
     objects.truncate(MAX_NAMED);
-    if unlisted_count > 0 { format!("{} and {unlisted_count} more", objects.join(", ")) } else { objects.join(", ") }
+    if unlisted_count > 0 {
+        format!("{} and {unlisted_count} more", objects.join(", "))
+    } else {
+        objects.join(", ")
+    }
 }

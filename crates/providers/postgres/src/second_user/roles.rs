@@ -55,7 +55,8 @@ pub fn check_settings(UserSwitch { from, to }: UserSwitch<'_>) -> Vec<PreflightI
 }
 
 pub fn check_connect(UserSwitch { from, to }: UserSwitch<'_>) -> Vec<PreflightIssue> {
-    let inaccessible = from.databases.keys().filter(|database| from.can_connect(database) && !to.can_connect(database));
+    let inaccessible =
+        from.databases.keys().filter(|database| from.can_connect(database) && !to.can_connect(database));
     inaccessible
         .map(|database| {
             PreflightIssue::missing(
@@ -104,7 +105,8 @@ async fn compare_memberships(
     for row in query(session, QUERY, &[&from_role, &to_role, &kind]).await? {
         let (role, is_member, inherits_by_grant): (&str, bool, bool) = (row.get(0), row.get(1), row.get(2));
         let grant = format!("GRANT {} TO {}", escape_identifier(role), escape_identifier(to_role));
-        let not_inherited = format!("`{from_role}` inherits the privileges of `{role}`, and `{to_role}` does not");
+        let not_inherited =
+            format!("`{from_role}` inherits the privileges of `{role}`, and `{to_role}` does not");
         let (message, fix) = match (is_member, inherits_by_grant) {
             (false, _) => (format!("`{from_role}` is a member of `{role}`, and `{to_role}` is not"), grant),
             (true, true) => (not_inherited, format!("{grant} WITH INHERIT TRUE")),

@@ -44,7 +44,7 @@ impl<G: RelayGuard> ProtocolRelay<G> {
                 },
             )?;
         }
-        self.is_held |= body.0.len() > MAX_PIPELINED_PARSE_BYTES;
+        self.is_holding_requests |= body.0.len() > MAX_PIPELINED_PARSE_BYTES;
         let prepared = Arc::new(PreparedStatement {
             parse: if is_whole { body.0.into() } else { Box::default() },
             shape: OnceLock::new(),
@@ -74,8 +74,11 @@ impl<G: RelayGuard> ProtocolRelay<G> {
         }
         let setting_bits = prepared.hints.setting_parameters;
         if setting_bits != 0 {
-            let names =
-                body.bind_parameters().take(64).enumerate().filter(|(index, _)| setting_bits >> index & 1 == 1);
+            let names = body
+                .bind_parameters()
+                .take(64)
+                .enumerate()
+                .filter(|(index, _)| setting_bits >> index & 1 == 1);
             names.for_each(|(_, name)| self.custom_settings.track(name.unwrap_or_default()));
         }
         let literals = self.keeps_literals.then(|| text_with_parameters(&prepared, body).into());
@@ -125,7 +128,10 @@ impl<G: RelayGuard> ProtocolRelay<G> {
         } else {
             // Some drivers describe only the portal, right after its Bind. They do not use the unnamed statement again.
             let portal = self.pending.back().and_then(|last| last.portal_update(&name)).flatten();
-            portal.map(|portal| &portal.prepared).filter(|prepared| !prepared.parse.starts_with(&[0])).cloned()
+            portal
+                .map(|portal| &portal.prepared)
+                .filter(|prepared| !prepared.parse.starts_with(&[0]))
+                .cloned()
         };
         self.expect_response(
             PendingResponse::Describe(described.filter(|prepared| prepared.shape.get().is_none())),

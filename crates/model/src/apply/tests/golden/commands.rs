@@ -40,7 +40,7 @@ fn envelopes() -> Vec<Command> {
         crate::apply::tests::envelope::seal().into(),
         PrintEnvelope { id }.into(),
         DrillEnvelope { id, has_passed: true }.into(),
-        RecordEnvelopeOpening { id, tried: Time(2), evidence: "e".into() }.into(),
+        RecordEnvelopeOpening { id, last_tested_at: Time(2), evidence: "e".into() }.into(),
         RecordExpiringKey { id, key: ExpiringKey { holder: "dan".into(), expires: Time(3) } }.into(),
     ]
 }
@@ -103,7 +103,7 @@ fn operations() -> Vec<Command> {
         consumer("edge", true).into(),
         RemoveConsumer { name: name("edge") }.into(),
         RecordDelivery { upto: [(name("edge"), 6)].into() }.into(),
-        AcknowledgeEvents { answers: vec![ack], instances: Vec::new() }.into(),
+        AcknowledgeEvents { acks: vec![ack], instances: Vec::new() }.into(),
         WaiveReceipt { consumer: name("edge"), revision: 6, reason: reason(), lasts: Span(0) }.into(),
         ReplayConsumer { name: name("edge"), after: 4 }.into(),
         stream(stream_changes().swap_remove(0)).into(),
@@ -182,8 +182,8 @@ fn notifications() -> Vec<Command> {
         RecordNotificationDelivery {
             name: name("ops"),
             since: START,
-            told,
-            over: vec!["o".into()],
+            sent: told,
+            cleared: vec!["o".into()],
             failure,
             counted: vec![],
         }
@@ -225,7 +225,7 @@ pub(super) fn task() -> StartTask {
         steps: vec![TaskStep { name: "load".into(), logins: [login].into() }],
         parent: None,
         on_behalf_of: "ann".into(),
-        lasts: Span::hours(1),
+        ttl: Span::hours(1),
     }
 }
 
@@ -279,7 +279,7 @@ fn identities() -> Vec<Command> {
             target: name("db"),
             reports: vec![watch::AccountReport {
                 name: "app".into(),
-                now: Some(watch::WatchedAccount {
+                account: Some(watch::WatchedAccount {
                     rights: Some((1, [7].into())),
                     clients: ["h".into()].into(),
                     most_clients: 2,
@@ -336,8 +336,8 @@ pub(super) fn notification() -> PutNotification {
 
 fn key_commands() -> Vec<Command> {
     let value = ResealedValue {
-        place: SecretLocation::Version(name("orders-db"), 2),
-        was: [9; 32],
+        location: SecretLocation::Version(name("orders-db"), 2),
+        old_digest: [9; 32],
         sealed: sealed_under(2, 5),
     };
     let (nodes, reason) = ([NodeId(1), NodeId(2)].into(), "why".to_owned());
@@ -349,7 +349,8 @@ fn key_commands() -> Vec<Command> {
         announce_keys(2, &[OLD, NEW]).into(),
         FinishRootKey { id: OLD, nodes: [NodeId(1)].into(), reason: "why".into() }.into(),
         AddSigningKey { sealed: sealed_under(1, 9) }.into(),
-        RotateSigningKey { id: 2, sealed: sealed_under(1, 9), immediately: true, reason: "why".into() }.into(),
+        RotateSigningKey { id: 2, sealed: sealed_under(1, 9), immediately: true, reason: "why".into() }
+            .into(),
         RecoverAdmin {
             name: name("recovered"),
             principal: "eva".into(),

@@ -244,7 +244,10 @@ fn check_certificates(before: &State, after: &State) {
     for serial in before.revoked_serials() {
         let row = before.certificates().get(serial).expect("a row of the same table");
         let is_over = row.expires.is_some_and(|end| end < after.now());
-        assert!(is_over || after.revoked_serials().any(|other| other == serial), "{serial} is no longer revoked");
+        assert!(
+            is_over || after.revoked_serials().any(|other| other == serial),
+            "{serial} is no longer revoked"
+        );
     }
     assert!(before.revoked_nodes().iter().all(|(node, row)| after.revoked_nodes().get(node) == Some(row)));
 }
@@ -261,7 +264,7 @@ fn check_grant(state: &State, grant: &Grant) {
         assert_ne!(review.by, grant.requester);
     }
     if matches!(grant.stage, GrantStage::Remove | GrantStage::AwaitingReview | GrantStage::Reviewed) {
-        assert!(grant.sealed.is_none() && grant.refused.is_some() && grant.ended_revision.is_some());
+        assert!(grant.sealed.is_none() && grant.refused_at.is_some() && grant.ended_revision.is_some());
     }
 }
 

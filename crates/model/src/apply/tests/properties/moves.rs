@@ -193,12 +193,15 @@ impl Move {
         let rotation = state.rotations().get(&id).unwrap();
         let observation = |version: &u32, place: &str, found| VersionObservation {
             version: *version,
-            at: PlaceObservation { place: place.into(), found, note: String::new() },
+            observation: PlaceObservation { place: place.into(), found, note: String::new() },
         };
         let places = rotation.retiring.iter().chain(&rotation.to).flat_map(|version| {
-            [observation(version, "a", PlaceStatus::Refused), observation(version, "b", pick(&PLACE_STATUSES, self.a))]
+            [
+                observation(version, "a", PlaceStatus::Refused),
+                observation(version, "b", pick(&PLACE_STATUSES, self.a)),
+            ]
         });
-        StepOutcome::Seen { note: String::new(), places: places.collect() }
+        StepOutcome::Observed { note: String::new(), places: places.collect() }
     }
 
     fn clock(&self, state: &State, now: &mut Time) -> Command {
@@ -259,8 +262,12 @@ impl Move {
             1 => {
                 let told = vec!["a b".into()];
                 let counted = if self.b.is_multiple_of(2) { vec!["node-away b".into()] } else { Vec::new() };
-                RecordNotificationDelivery { told, counted, ..RecordNotificationDelivery::empty(name, since) }
-                    .into()
+                RecordNotificationDelivery {
+                    sent: told,
+                    counted,
+                    ..RecordNotificationDelivery::empty(name, since)
+                }
+                .into()
             }
             _ => PutNotification {
                 name,
@@ -361,38 +368,34 @@ impl Move {
         revoke(subject, code).into()
     }
 
+    fn put_consumer(&self, state: &State) -> Command {
+        let credentials = [chosen(&CREDENTIALS, self.c)].into();
+        let subscription = match self.c % 4 {
+            0 => Subscription { credentials, ..Subscription::default() },
+            1 => Subscription::default(),
+            _ => Subscription { all: true, ..Subscription::default() },
+        };
+        let put = consumer(pick(&CONSUMERS, self.b), self.c.is_multiple_of(2));
+        let sign_with = (!self.a.is_multiple_of(3)).then(|| chosen(&CREDENTIALS, self.c));
+        let webhook = || Webhook { url: "https://edge".into(), sign_with };
+        let channel = if self.c.is_multiple_of(3) { Channel::Feed } else { Channel::Webhook(webhook()) };
+        let is_third = state.level() >= Level::THIRD;
+        let environment = if is_third { pick(&["", "", "production", "staging"], self.b / 4) } else { "" };
+        let listen_only = is_third && self.b.is_multiple_of(7);
+        PutConsumer {
+            subscription,
+            channel,
+            settings: ConsumerSettings { environment: environment.into(), listen_only, ..put.settings },
+            ..put
+        }
+        .into()
+    }
+
     fn feed(&self, state: &State) -> Command {
         let who = || chosen(&CONSUMERS, self.b);
         let (first, last) = (u64::from(self.c % 8) + state.revision().saturating_sub(6), state.revision());
         match self.a % 13 {
-            0 | 1 => {
-                let credentials = [chosen(&CREDENTIALS, self.c)].into();
-                let subscription = match self.c % 4 {
-                    0 => Subscription { credentials, ..Subscription::default() },
-                    1 => Subscription::default(),
-                    _ => Subscription { all: true, ..Subscription::default() },
-                };
-                let put = consumer(pick(&CONSUMERS, self.b), self.c.is_multiple_of(2));
-                let sign_with = (!self.a.is_multiple_of(3)).then(|| chosen(&CREDENTIALS, self.c));
-                let webhook = || Webhook { url: "https://edge".into(), sign_with };
-                let channel =
-                    if self.c.is_multiple_of(3) { Channel::Feed } else { Channel::Webhook(webhook()) };
-                let is_third = state.level() >= Level::THIRD;
-                let environment =
-                    if is_third { pick(&["", "", "production", "staging"], self.b / 4) } else { "" };
-                let listen_only = is_third && self.b.is_multiple_of(7);
-                PutConsumer {
-                    subscription,
-                    channel,
-                    settings: ConsumerSettings {
-                        environment: environment.into(),
-                        listen_only,
-                        ..put.settings
-                    },
-                    ..put
-                }
-                .into()
-            }
+            0 | 1 => self.put_consumer(state),
             2 => RemoveConsumer { name: who() }.into(),
             3..=5 => RecordDelivery { upto: [(who(), last + u64::from(self.c == 0))].into() }.into(),
             6 if self.c.is_multiple_of(4) => ReplayConsumer { name: who(), after: first }.into(),
@@ -400,13 +403,15 @@ impl Move {
                 let receipt = match self.c % 4 {
                     0 => Receipt::Received,
                     1 => Receipt::Enforced,
-                    2 if self.a.is_multiple_of(3) => Receipt::Gone { detail: "410".into(), said_so: true },
+                    2 if self.a.is_multiple_of(3) => {
+                        Receipt::Gone { detail: "410".into(), reported_by_receiver: true }
+                    }
                     2 => Receipt::Undelivered { detail: "away".into() },
                     _ => Receipt::Failed { detail: "no".into() },
                 };
                 let ranges = vec![(first, if self.a.is_multiple_of(2) { first } else { last })];
                 AcknowledgeEvents {
-                    answers: vec![ConsumerAck { consumer: who(), receipt, ranges }],
+                    acks: vec![ConsumerAck { consumer: who(), receipt, ranges }],
                     instances: if self.b < 128 { Vec::new() } else { vec![pick(&PODS, self.a).into()] },
                 }
                 .into()
@@ -478,7 +483,8 @@ fn grant(state: &State, number: u8) -> GrantId {
 
 /// Reseals every secret in the command under `key`, keeping the contents.
 pub(super) fn keyed(command: Command, key: u32) -> Command {
-    let reseal = |sealed: &Ciphertext| sealed_under(key, sealed.as_bytes().last().copied().unwrap_or_default());
+    let reseal =
+        |sealed: &Ciphertext| sealed_under(key, sealed.as_bytes().last().copied().unwrap_or_default());
     let mut command = command;
     if let Command::PutTarget(put) = &mut command {
         put.admin = put.admin.as_ref().map(reseal);

@@ -136,7 +136,8 @@ fn check_versions(truth: &State, state: &State) {
         );
         let lost = state.lost().get(&credential.name).map(|lost| lost.version);
         assert_eq!(credential.current.or(lost), expected.current, "a lost version is recorded as lost");
-        let active = state.versions_of(&credential.name).filter(|version| version.state == VersionState::Active);
+        let active =
+            state.versions_of(&credential.name).filter(|version| version.state == VersionState::Active);
         let active: Vec<u32> = active.map(|version| version.number).collect();
         assert_eq!(active, credential.current.into_iter().collect::<Vec<_>>());
     }
@@ -148,7 +149,10 @@ fn check_other_tables(truth: &State, backup: &State, state: &State) {
         assert!(known.stage >= GrantStage::Retire && known.ended.is_some(), "{id} has come back to life");
     }
     for (name, token) in truth.tokens().iter().filter(|(_, token)| token.revoked.is_some()) {
-        assert!(state.tokens().get(name).is_none_or(|restored| restored.revoked.is_some()), "`{name}`: {token:?}");
+        assert!(
+            state.tokens().get(name).is_none_or(|restored| restored.revoked.is_some()),
+            "`{name}`: {token:?}"
+        );
     }
     assert!(truth.departures().iter().eq(state.departures().iter()), "departures");
     assert!(truth.directory_users().iter().eq(state.directory_users().iter()), "directory users");

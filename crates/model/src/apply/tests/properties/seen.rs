@@ -33,7 +33,7 @@ fn scene(moves: &[Move], cut: usize, end: prop::sample::Index) -> Scene {
     let (truth, backup, mut entries, now) = history(moves, cut);
     entries.truncate(end.index(entries.len() + 1));
     let mut reported = entries.iter().filter_map(|entry| {
-        let LedgerFact::Event(event) = entry.statement().unwrap().what else { return None };
+        let LedgerFact::Event(event) = entry.statement().unwrap().fact else { return None };
         Some(event.revision)
     });
     let known = reported.next_back().unwrap_or_default().max(backup.revision());
@@ -44,8 +44,9 @@ impl Scene {
     fn restore(&self, records: FeedRecord) -> (State, u64) {
         let mut state = self.backup.clone();
         let entries = self.entries.iter().cloned().map(Ok::<_, LedgerChainError>);
-        let summary =
-            state.restore(entries, &RestoreParams { consumer_records: records, ..self.params.clone() }).unwrap();
+        let summary = state
+            .restore(entries, &RestoreParams { consumer_records: records, ..self.params.clone() })
+            .unwrap();
         (state, summary.from_consumers)
     }
 }
@@ -56,7 +57,7 @@ impl Scene {
         let mut states: BTreeMap<_, _> =
             self.backup.versions().iter().map(|(key, row)| (key.clone(), row.state)).collect();
         for entry in &self.entries {
-            if let LedgerFact::Version(row) = entry.statement().unwrap().what {
+            if let LedgerFact::Version(row) = entry.statement().unwrap().fact {
                 states.insert((row.credential, row.number), row.state);
             }
         }

@@ -3,7 +3,7 @@
 use crate::apply::tests::{
     Machine,
     calls::{group, machine, segment, summary},
-    lease::{issue_lease, end_task, done, issue, lease, create_login},
+    lease::{create_login, done, end_task, issue, issue_lease, lease},
     name,
 };
 use crate::{
@@ -42,16 +42,17 @@ fn only_requests_that_certainly_ran_with_this_login_are_counted() {
     let first = refused_lease(&mut machine, "t");
     let groups = vec![
         CallGroup { count: 3, ..group("done", CallOutcome::Done, "") },
-        group("cut with rows", CallOutcome::Cut, "limit"),
+        group("cut with rows", CallOutcome::Interrupted, "limit"),
         CallGroup { rows: 0, ..group("failed", CallOutcome::Failed, "42501") },
         group("refused", CallOutcome::Refused, "policy"),
         group(&"x".repeat(caps::CALL_TEXT_BYTES + 1), CallOutcome::Done, ""),
         group("shortened…", CallOutcome::Done, ""),
-        group("", CallOutcome::Passed, ""),
+        group("", CallOutcome::Unchecked, ""),
     ];
     commit(&mut machine, 1, first, groups, 0);
     let first_evidence = evidence(&machine, first);
-    let requests: Vec<_> = first_evidence.requests.iter().map(|request| (request.text.as_deref(), request.runs)).collect();
+    let requests: Vec<_> =
+        first_evidence.requests.iter().map(|request| (request.text.as_deref(), request.runs)).collect();
     let known = [(Some("done"), 3), (Some("cut with rows"), 1), (Some("failed"), 0)];
     assert_eq!(requests, [known, [(None, 1), (None, 1), (None, 0)]].concat());
     assert_eq!(first_evidence.gap, None);

@@ -100,7 +100,10 @@ fn secret_exposure_reason(before: &State, command: &Command) -> Option<String> {
         if before.identities().get(&put.name).is_some_and(|old| put.has_more_task_authors_than(old)) {
             return Some(format!("more authors could declare the tasks of identity `{}`", put.name));
         }
-        let old = before.identities().get(&put.name).map(|identity| (&identity.authentication, &identity.keys_from));
+        let old = before
+            .identities()
+            .get(&put.name)
+            .map(|identity| (&identity.authentication, &identity.keys_from));
         let changes_authentication =
             put.authentication.is_some() && old != Some((&put.authentication, &put.keys_from));
         return changes_authentication
@@ -123,7 +126,8 @@ fn consumer_exposure_reason(before: &State, put: &PutConsumer) -> Option<String>
     let existing = before.consumers().get(&put.name)?;
     let (old, new) = (&existing.subscription, &put.subscription);
     let loses_restriction = (existing.settings.listen_only && !put.settings.listen_only)
-        || (!existing.settings.environment.is_empty() && existing.settings.environment != put.settings.environment);
+        || (!existing.settings.environment.is_empty()
+            && existing.settings.environment != put.settings.environment);
     let target_of = |name| before.credentials().get(name).map(|credential| &credential.target);
     let is_new = |name| !target_of(name).is_some_and(|target| old.covers_credential(name, target));
     let covers_more = !old.all

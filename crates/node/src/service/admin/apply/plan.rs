@@ -311,7 +311,9 @@ impl ResourceParser<'_> {
         }
         for placement in &put.stores {
             let existing_store = self.state.stores().get(&placement.store);
-            if let Some(kind) = existing_store.and_then(|existing_store| store::find_store_kind(&existing_store.kind).ok()) {
+            if let Some(kind) =
+                existing_store.and_then(|existing_store| store::find_store_kind(&existing_store.kind).ok())
+            {
                 kind.check_path(&placement.path).map_err(|error| FieldError::new("stores", error))?;
             }
         }
@@ -341,7 +343,8 @@ impl ResourceParser<'_> {
             let problem = format!("name an access field after `#`, one of: {}", fields.join(", "));
             return Err(FieldError::new("accessFor", problem));
         }
-        let Some(target) = self.find_target(&put.target).filter(|target| access.is_target(&target.name)) else {
+        let Some(target) = self.find_target(&put.target).filter(|target| access.is_target(&target.name))
+        else {
             return Ok(());
         };
         let has_value = put.adopt.is_some()
@@ -367,7 +370,9 @@ impl ResourceParser<'_> {
         const FIELD: &str = "webhook.signWith";
         let in_request = self.credentials.get(name);
         let declared = self.state.credentials().get(name);
-        let Some(target) = in_request.map(|(target, _)| target).or(declared.map(|credential| &credential.target)) else {
+        let Some(target) =
+            in_request.map(|(target, _)| target).or(declared.map(|credential| &credential.target))
+        else {
             // The model reports a missing credential.
             return Ok(());
         };
@@ -376,7 +381,8 @@ impl ResourceParser<'_> {
         if let Some((_, value)) = in_request.filter(|(_, value)| !value.expose_secret().is_empty()) {
             SigningKey::read(value.expose_secret()).map_err(cannot_sign)?;
         }
-        let current = declared.and_then(|credential| self.state.versions().get(&(name.clone(), credential.current?)));
+        let current =
+            declared.and_then(|credential| self.state.versions().get(&(name.clone(), credential.current?)));
         let sealed = current.and_then(|version| Some((version.sealed.as_ref()?, version.number)));
         if let Some((sealed, number)) = sealed {
             let associated_data = associated::version(name, number);

@@ -40,7 +40,8 @@ pub fn check(call: &ApiCall, before: &State, planned: &[(PlannedChange, Command)
         };
         if let Some(SecretRedirect { proof_field, cause }) = redirect {
             call.record_object(change.kind.as_str(), &change.name);
-            let problem = format!("{cause}: provide the current secrets unchanged, or let an admin declare it");
+            let problem =
+                format!("{cause}: provide the current secrets unchanged, or let an admin declare it");
             return Err(FieldError::new(proof_field, problem).within(&change.position).into());
         }
     }
@@ -53,14 +54,16 @@ fn admin_only_redirect(before: &State, command: &Command) -> Option<FieldError> 
         let server = |address: Option<&ConsumerAddress>| {
             address.map(|address| (address.host.clone(), address.port)).unwrap_or_default()
         };
-        let old = before.credentials().get(&put.name).and_then(|credential| credential.settings.address.as_deref());
+        let old =
+            before.credentials().get(&put.name).and_then(|credential| credential.settings.address.as_deref());
         let problem = "decides where the credential's secret is sent: let an admin declare it";
         return (server(old) != server(put.settings.address.as_deref()))
             .then(|| FieldError::new("consumerHost", problem));
     }
     let Command::PutTarget(put) = command else { return None };
-    let has_own_login =
-        |candidate: &&PutTarget| before.access_credential(&ManagedSystem::Target(candidate.name.clone())).is_some();
+    let has_own_login = |candidate: &&PutTarget| {
+        before.access_credential(&ManagedSystem::Target(candidate.name.clone())).is_some()
+    };
     let owner = before.targets_with_same_admin(put).find(has_own_login)?;
     let kind = target::find_target_kind(&put.provider).ok()?.description();
     let is_unchanged = before.targets().get(&put.name).is_some_and(|old| {
@@ -96,8 +99,7 @@ fn target_redirect(before: &State, put: &PutTarget, knows_secret: bool) -> Optio
     // Applications receive this address, and their logins are tested there.
     let has_logins = before.credentials().values().any(|credential| credential.target == put.name);
     let reuses_access = old?.admin.is_some() && put.admin.is_none();
-    ((has_logins || reuses_access) && !knows_secret)
-        .then_some(SecretRedirect { proof_field, cause })
+    ((has_logins || reuses_access) && !knows_secret).then_some(SecretRedirect { proof_field, cause })
 }
 
 fn store_redirect(before: &State, put: &PutStore, knows_secret: bool) -> Option<SecretRedirect> {
@@ -114,7 +116,10 @@ fn store_redirect(before: &State, put: &PutStore, knows_secret: bool) -> Option<
     if kind.uses_ambient_credentials(put, has_access) && changed.as_ref().is_none_or(Option::is_some) {
         return Some(ambient_credentials_redirect("access"));
     }
-    let is_used = before.credentials().values().any(|credential| credential.stores.iter().any(|placement| placement.store == put.name));
+    let is_used = before
+        .credentials()
+        .values()
+        .any(|credential| credential.stores.iter().any(|placement| placement.store == put.name));
     // Different access secrets may log in to a different account at the same address.
     if is_used && put.access.is_some() {
         return Some(SecretRedirect {
@@ -127,8 +132,7 @@ fn store_redirect(before: &State, put: &PutStore, knows_secret: bool) -> Option<
         return Some(SecretRedirect { proof_field: "access", cause });
     }
     let reuses_access = old?.access.is_some() && put.access.is_none();
-    ((is_used || reuses_access) && !knows_secret)
-        .then_some(SecretRedirect { proof_field: "access", cause })
+    ((is_used || reuses_access) && !knows_secret).then_some(SecretRedirect { proof_field: "access", cause })
 }
 
 fn notification_redirect(
@@ -211,9 +215,13 @@ mod tests {
                 network: None,
                 profile: None,
             };
-            assert_redirects_are_refused(kind, put([].into(), Some(sealed())).into(), |state, params, knows_secret| {
-                target_redirect(state, &put(params, None), knows_secret).is_some()
-            });
+            assert_redirects_are_refused(
+                kind,
+                put([].into(), Some(sealed())).into(),
+                |state, params, knows_secret| {
+                    target_redirect(state, &put(params, None), knows_secret).is_some()
+                },
+            );
         }
         for kind in store::store_kinds().into_iter().map(store::StoreKind::description) {
             let put = |params, access| PutStore {
@@ -222,9 +230,13 @@ mod tests {
                 params,
                 access,
             };
-            assert_redirects_are_refused(kind, put([].into(), Some(sealed())).into(), |state, params, knows_secret| {
-                store_redirect(state, &put(params, None), knows_secret).is_some()
-            });
+            assert_redirects_are_refused(
+                kind,
+                put([].into(), Some(sealed())).into(),
+                |state, params, knows_secret| {
+                    store_redirect(state, &put(params, None), knows_secret).is_some()
+                },
+            );
         }
         for kind in notify::notifier_kinds().into_iter().map(notify::NotifierKind::description) {
             let put = |params, access| PutNotification {
@@ -236,9 +248,13 @@ mod tests {
                 access,
                 repeat_every: None,
             };
-            assert_redirects_are_refused(kind, put([].into(), Some(sealed())).into(), |state, params, knows_secret| {
-                notification_redirect(state, &put(params, None), knows_secret).is_some()
-            });
+            assert_redirects_are_refused(
+                kind,
+                put([].into(), Some(sealed())).into(),
+                |state, params, knows_secret| {
+                    notification_redirect(state, &put(params, None), knows_secret).is_some()
+                },
+            );
         }
     }
 }

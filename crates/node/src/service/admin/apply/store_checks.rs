@@ -39,7 +39,8 @@ pub(super) async fn check_stores(
         let is_credential =
             matches!(command, Command::PutCredential(_)) && *outcome != CommandEffect::Unchanged;
         let name = is_credential.then(|| change.name.parse::<CredentialName>().ok()).flatten();
-        name.and_then(|name| after.credentials().get(&name)).filter(|credential| !credential.stores.is_empty())
+        name.and_then(|name| after.credentials().get(&name))
+            .filter(|credential| !credential.stores.is_empty())
     });
     let changed: Vec<Option<&Credential>> = changed.collect();
     check_no_shared_secrets(call, after, planned, &simulation.outcomes, &changed)?;
@@ -48,7 +49,8 @@ pub(super) async fn check_stores(
         changed.into_iter().map(|credential| inspect_stores(call, after, credential, deadline)).collect();
     let inspections: Vec<_> = stream::iter(inspections).buffered(MAX_CONCURRENT_CHECKS).collect().await;
     for (((change, _), inspection), notes) in planned.iter().zip(inspections).zip(notes) {
-        if let Some(refused) = inspection.issues.iter().find(|issue| issue.severity == IssueSeverity::Refused) {
+        if let Some(refused) = inspection.issues.iter().find(|issue| issue.severity == IssueSeverity::Refused)
+        {
             call.record_object(change.kind.as_str(), &change.name);
             let problem = format!("credential `{}`: {}", change.name, refused.message);
             return Err(CallError::refused(Code::TakenByAnother, problem));
@@ -87,7 +89,8 @@ fn check_no_shared_secrets(
             .filter(|_| *outcome != CommandEffect::Unchanged)
     });
     let changed_stores: BTreeSet<&StoreName> = changed_stores.collect();
-    let changed: BTreeSet<&CredentialName> = changed.iter().flatten().map(|credential| &credential.name).collect();
+    let changed: BTreeSet<&CredentialName> =
+        changed.iter().flatten().map(|credential| &credential.name).collect();
     if changed_stores.is_empty() && changed.is_empty() {
         return Ok(());
     }

@@ -55,7 +55,9 @@ pub(super) async fn try_adopted_passwords(
         if let Command::PutCredential(put) = command
             && put.adopt.is_some()
         {
-            return Box::pin(async move { Some(try_password(call, state, all_planned, put, deadline).await) });
+            return Box::pin(
+                async move { Some(try_password(call, state, all_planned, put, deadline).await) },
+            );
         }
         Box::pin(ready(None))
     });
@@ -175,7 +177,8 @@ async fn only_issued_id(
     let mut ids = Vec::new();
     for account in accounts {
         let tools = Arc::clone(&call.context.tools);
-        let listed = workers::steps::list_issued(probe_request.clone(), account.clone(), tools, TIMEOUT).await;
+        let listed =
+            workers::steps::list_issued(probe_request.clone(), account.clone(), tools, TIMEOUT).await;
         ids.extend(listed?);
     }
     let accounts = accounts.join("` or `");
@@ -335,7 +338,7 @@ fn preflight_check_for(
         target.break_glass_roles.clear();
     }
     // Some kinds validate their settings against the roles that they grant.
-    if let Some(template) = template.as_ref().filter(|template| template.may.is_none()) {
+    if let Some(template) = template.as_ref().filter(|template| template.permissions.is_none()) {
         target.break_glass_roles = vec![template.role.clone()];
     }
     let lifetime = rotated.and_then(|credential| task::required_lifetime(after, credential));
@@ -407,7 +410,8 @@ fn no_consumer_warning(state: &State, put: &PutSchedule) -> Option<String> {
     let credential = state.credentials().get(&put.credential)?;
     let has_required_consumer = |credential: &Credential| {
         let mut consumers = state.consumers().values().filter(|consumer| consumer.required);
-        consumers.any(|consumer| consumer.subscription.covers_credential(&credential.name, &credential.target))
+        consumers
+            .any(|consumer| consumer.subscription.covers_credential(&credential.name, &credential.target))
     };
     if has_required_consumer(credential) || credential.settings.access_for.is_some() {
         return None;

@@ -34,7 +34,11 @@ pub(super) fn fire_times(
 ) -> Vec<v1::FireTime> {
     let zones = ClusterTimeZones(state);
     let formatter = &LocalTimeFormatter::new(CronRules { zones: &zones, ..CronRules::default() });
-    state.forecast(formatter.clock, now, horizon, [schedule]).iter().map(|rotation| fire_time(rotation, formatter)).collect()
+    state
+        .forecast(formatter.clock, now, horizon, [schedule])
+        .iter()
+        .map(|rotation| fire_time(rotation, formatter))
+        .collect()
 }
 
 /// Adjusts the fire times of declared schedules for deferrals, and notes which rotations each changed freeze defers.
@@ -50,7 +54,12 @@ pub(in crate::service::admin) fn annotate_deferrals(
     let horizon =
         ForecastHorizon { from: now, until: Time::MAX, max_per_schedule: DEFAULT_PREVIEW_COUNT as usize };
     let mut planned: BTreeMap<&str, Vec<PlannedRotation<'_>>> = BTreeMap::new();
-    for rotation in state.forecast(formatter.clock, now, horizon, schedules.filter(|schedule| state.may_defer(schedule, now))) {
+    for rotation in state.forecast(
+        formatter.clock,
+        now,
+        horizon,
+        schedules.filter(|schedule| state.may_defer(schedule, now)),
+    ) {
         planned.entry(rotation.schedule.name.as_str()).or_default().push(rotation);
     }
     planned.retain(|_, rotations| rotations.iter().any(|rotation| rotation.deferred_by.is_some()));
@@ -69,7 +78,12 @@ pub(in crate::service::admin) fn annotate_deferrals(
             && let Some(rotations) = planned.get(change.name.as_str())
         {
             change.next = rotations.iter().map(|rotation| fire_time(rotation, formatter)).collect();
-            change.notes.extend(rotations.iter().find(|rotation| rotation.is_late()).map(|rotation| describe_deferral(rotation, formatter)));
+            change.notes.extend(
+                rotations
+                    .iter()
+                    .find(|rotation| rotation.is_late())
+                    .map(|rotation| describe_deferral(rotation, formatter)),
+            );
         }
     }
 }
@@ -83,7 +97,8 @@ fn freeze_deferral_notes(
     budget: usize,
 ) -> Vec<String> {
     let Some(first) = freeze.periods_from(now).next() else { return vec!["its dates are over".to_owned()] };
-    let schedules = state.schedules().values().filter(|schedule| state.freeze_applies_to(freeze, &schedule.credential));
+    let schedules =
+        state.schedules().values().filter(|schedule| state.freeze_applies_to(freeze, &schedule.credential));
     let schedules: Vec<&Schedule> = schedules.collect();
     if schedules.is_empty() {
         return vec!["its selector matches no credential with a schedule".to_owned()];
@@ -97,13 +112,17 @@ fn freeze_deferral_notes(
     };
     let planned = state.forecast(formatter.clock, now, horizon, schedules.iter().copied());
     let mut deferred: Vec<_> = planned.iter().filter(|rotation| rotation.deferred_by.is_some()).collect();
-    deferred.retain(|rotation| periods.iter().any(|period| rotation.due < period.end && period.end <= rotation.at));
+    deferred.retain(|rotation| {
+        periods.iter().any(|period| rotation.due < period.end && period.end <= rotation.at)
+    });
     deferred.sort_by_key(|rotation| (!rotation.is_late(), rotation.at));
     let mut seen = BTreeSet::new();
     deferred.retain(|rotation| seen.insert(&rotation.schedule.name));
 
     let mut notes = vec![format!("it moves {} of {} selected schedules", deferred.len(), schedules.len())];
-    notes.extend(deferred.iter().take(MAX_LISTED_SCHEDULES).map(|rotation| describe_deferral(rotation, formatter)));
+    notes.extend(
+        deferred.iter().take(MAX_LISTED_SCHEDULES).map(|rotation| describe_deferral(rotation, formatter)),
+    );
     if deferred.len() > MAX_LISTED_SCHEDULES {
         notes.push(format!("and {} more", deferred.len() - MAX_LISTED_SCHEDULES));
     }
@@ -119,15 +138,19 @@ fn freeze_deferral_notes(
 }
 
 fn describe_deferral(rotation: &PlannedRotation<'_>, formatter: &LocalTimeFormatter<'_>) -> String {
-    let (due, at) =
-        (format_local_time(rotation.schedule, formatter, rotation.due), format_local_time(rotation.schedule, formatter, rotation.at));
+    let (due, at) = (
+        format_local_time(rotation.schedule, formatter, rotation.due),
+        format_local_time(rotation.schedule, formatter, rotation.at),
+    );
     format!("schedule `{}` moves from {due} to {at}{}", rotation.schedule.name, lateness_suffix(rotation))
 }
 
 fn fire_time(rotation: &PlannedRotation<'_>, formatter: &LocalTimeFormatter<'_>) -> v1::FireTime {
     let due = || format_local_time(rotation.schedule, formatter, rotation.due);
-    let note =
-        rotation.deferred_by.as_ref().map(|by| format!("moved from {} by {by}{}", due(), lateness_suffix(rotation)));
+    let note = rotation
+        .deferred_by
+        .as_ref()
+        .map(|by| format!("moved from {} by {by}{}", due(), lateness_suffix(rotation)));
     let at_ms = if rotation.at == Time::MAX { 0 } else { rotation.at.0 };
     v1::FireTime {
         at_ms,
@@ -149,6 +172,7 @@ fn format_local_time(schedule: &Schedule, formatter: &LocalTimeFormatter<'_>, at
     if at == Time::MAX {
         return "never".to_owned();
     }
-    let window = schedule.settings.window.as_ref().filter(|_| matches!(schedule.timing, Timing::Every { .. }));
+    let window =
+        schedule.settings.window.as_ref().filter(|_| matches!(schedule.timing, Timing::Every { .. }));
     formatter.format(window.unwrap_or(&schedule.timing).zone(), Time(at.0 - at.0 % 1_000))
 }

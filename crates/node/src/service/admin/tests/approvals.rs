@@ -22,7 +22,11 @@ async fn with_gates() -> TestNode {
     node
 }
 
-async fn request_approval(node: &TestNode, token: &str, call: &str) -> Result<v1::AskApprovalResponse, String> {
+async fn request_approval(
+    node: &TestNode,
+    token: &str,
+    call: &str,
+) -> Result<v1::AskApprovalResponse, String> {
     let request = v1::AskApprovalRequest {
         identity: "orders".into(),
         task: "nightly".into(),
@@ -32,7 +36,11 @@ async fn request_approval(node: &TestNode, token: &str, call: &str) -> Result<v1
         call: call.into(),
     };
     let service = crate::service::approval::ApprovalHandler::new(Arc::clone(&node.context));
-    service.ask(node.request(token, request)).await.map(Response::into_inner).map_err(|status| reason(&status))
+    service
+        .ask(node.request(token, request))
+        .await
+        .map(Response::into_inner)
+        .map_err(|status| reason(&status))
 }
 
 async fn approve(node: &TestNode, token: &str, id: &str) -> Result<(), String> {
@@ -52,16 +60,25 @@ async fn exactly_one_of_several_concurrent_calls_consumes_an_approval() {
     assert_eq!(first.answer(), ApprovalAnswer::Waiting);
     approve(&node, "approver", &first.id).await.unwrap();
 
-    let responses = futures::future::try_join_all(["one", "two", "one", "two"].map(|gate| request_approval(&node, gate, "{}")));
-    let (granted, others): (Vec<_>, Vec<_>) =
-        responses.await.unwrap().into_iter().partition(|response| response.answer() == ApprovalAnswer::Granted);
+    let responses = futures::future::try_join_all(
+        ["one", "two", "one", "two"].map(|gate| request_approval(&node, gate, "{}")),
+    );
+    let (granted, others): (Vec<_>, Vec<_>) = responses
+        .await
+        .unwrap()
+        .into_iter()
+        .partition(|response| response.answer() == ApprovalAnswer::Granted);
     let [granted] = &granted[..] else { panic!("{granted:?}") };
     assert_eq!((&granted.id, granted.decided_by.as_str()), (&first.id, "approver"));
     let [new_request] = &list(&node, "approver").await.unwrap()[..] else {
         panic!("expected one new approval request")
     };
     assert_ne!(new_request.id, first.id);
-    assert!(others.iter().all(|response| response.answer() == ApprovalAnswer::Waiting && response.id == new_request.id));
+    assert!(
+        others
+            .iter()
+            .all(|response| response.answer() == ApprovalAnswer::Waiting && response.id == new_request.id)
+    );
 }
 
 #[tokio::test]

@@ -31,7 +31,11 @@ async fn an_update_from_a_stale_generation_is_refused_and_changes_nothing() {
     for (owner, stale) in [("c", 0), ("c", 1), ("b", 1)] {
         assert_eq!(reason(&put(&node, owned_by(owner, Some(stale))).await.unwrap_err()), "conflict");
     }
-    assert_eq!(put(&node, owned_by("b", None)).await.unwrap(), 2, "an unchanged resource keeps its generation");
+    assert_eq!(
+        put(&node, owned_by("b", None)).await.unwrap(),
+        2,
+        "an unchanged resource keeps its generation"
+    );
     let proposed = node.cluster.proposed_commands();
     assert_eq!(proposed.iter().filter(|(_, command)| matches!(command, Command::IfGeneration(_))).count(), 2);
 }

@@ -50,8 +50,11 @@ async fn a_consumer_lists_only_its_own_jobs_and_an_auditor_lists_all() {
 async fn a_job_is_ended_by_its_consumer_or_by_an_operator_with_a_reason() {
     let node = with_jobs().await;
     let end = async |token: &str, name: &str, reason_text: &str| {
-        let request =
-            v1::EndJobRequest { credential: "orders-db".into(), name: name.into(), reason: reason_text.into() };
+        let request = v1::EndJobRequest {
+            credential: "orders-db".into(),
+            name: name.into(),
+            reason: reason_text.into(),
+        };
         node.admin().end_job(node.request(token, request)).await.map(drop).map_err(|status| reason(&status))
     };
     assert_eq!(end("batch", "a", "").await.unwrap_err(), "unknown_job");

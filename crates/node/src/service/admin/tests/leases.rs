@@ -41,7 +41,9 @@ async fn on_behalf_of_is_verified_only_if_that_person_starts_the_task() {
 async fn only_an_admin_can_add_task_authors_to_an_identity() {
     let node = TestNode::start_upgraded();
     let declare = async |token: &str, tasks: &str, authors: &[&str]| {
-        let Some(v1::resource::Kind::Identity(plain)) = identity().kind else { panic!("expected an identity") };
+        let Some(v1::resource::Kind::Identity(plain)) = identity().kind else {
+            panic!("expected an identity")
+        };
         let tasks_from = authors.iter().map(ToString::to_string).collect();
         let resources = vec![v1::Identity { tasks: tasks.into(), tasks_from, ..plain }.into()];
         let request = node.request(token, v1::ApplyRequest { resources, ..Default::default() });

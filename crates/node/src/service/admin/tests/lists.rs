@@ -51,7 +51,9 @@ async fn revoked_nodes_are_listed_after_certificates() {
             let request = node.request("auditor", v1::ListCertificatesRequest { page_size, page_token });
             let page = node.admin().list_certificates(request).await.unwrap().into_inner();
             assert!(page_size == 0 || page.certificates.len() <= page_size as usize);
-            entries.extend(page.certificates.into_iter().map(|certificate| (certificate.serial, certificate.node)));
+            entries.extend(
+                page.certificates.into_iter().map(|certificate| (certificate.serial, certificate.node)),
+            );
             page_token = page.next_page_token;
             if page_token.is_empty() {
                 break;

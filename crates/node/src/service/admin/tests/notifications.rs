@@ -41,7 +41,10 @@ async fn a_test_notification_reports_why_delivery_failed() {
     apply(&node, vec![smtp_notification(&params, CANARY)], false).await.unwrap();
     let test = |name: &str| node.request("operator", v1::TestNotificationRequest { name: name.into() });
     let response = node.admin().test_notification(test("ops")).await.unwrap().into_inner();
-    assert!(!response.delivered && !response.answer.is_empty() && !response.answer.contains(CANARY), "{response:?}");
+    assert!(
+        !response.delivered && !response.answer.is_empty() && !response.answer.contains(CANARY),
+        "{response:?}"
+    );
     let unknown = node.admin().test_notification(test("none")).await.unwrap_err();
     assert_eq!(reason(&unknown), "unknown_notification");
 }

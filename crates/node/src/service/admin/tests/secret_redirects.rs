@@ -104,7 +104,8 @@ async fn a_limited_token_cannot_take_over_an_unowned_login() {
         usernames: vec!["billing".into()],
         ..Default::default()
     };
-    let request = v1::ApplyRequest { resources: vec![staging_identity.into(), takeover.into()], ..Default::default() };
+    let request =
+        v1::ApplyRequest { resources: vec![staging_identity.into(), takeover.into()], ..Default::default() };
     let error = node.admin().apply(node.request("narrow", request.clone())).await.unwrap_err();
     assert!(error.message().contains("may belong to someone else"), "{error:?}");
     node.admin().apply(node.request("operator", request)).await.unwrap();

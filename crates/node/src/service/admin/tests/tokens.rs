@@ -42,7 +42,8 @@ async fn using_a_token_without_a_fixed_ttl_renews_it() {
     let mut request = Request::new(v1::GetLedgerRequest {});
     request.metadata_mut().insert("authorization", format!("Bearer {}", issued.token).parse().unwrap());
     node.admin().get_ledger(request).await.unwrap();
-    let expiry = || node.context.consensus.local().tokens().get(&"old-script".parse().unwrap()).unwrap().expires;
+    let expiry =
+        || node.context.consensus.local().tokens().get(&"old-script".parse().unwrap()).unwrap().expires;
     while expiry().unwrap().0 < issued.expires_ms + Span::days(80).0 {
         tokio::time::timeout(std::time::Duration::from_secs(30), changes.changed()).await.unwrap().unwrap();
     }

@@ -11,7 +11,10 @@ async fn reach_reports_usage_within_the_window_and_measurement_gaps() {
     apply(&node, everything(), false).await.unwrap();
     let reach = async |name: &str, window: Span| {
         let request = v1::GetReachRequest { name: name.into(), window_ms: window.0 };
-        node.admin().get_reach(node.request("auditor", request)).await.map(|response| response.into_inner().accesses)
+        node.admin()
+            .get_reach(node.request("auditor", request))
+            .await
+            .map(|response| response.into_inner().accesses)
     };
     assert!(reach("orders", Span(0)).await.unwrap()[0].gap.contains("has not responded yet"));
     let read = |object| AccessRight::new(usage::AccessAction::Read, object);

@@ -21,7 +21,11 @@ pub(super) fn read_address<'a>(sign_in: &SignIn, claims: &'a Value) -> Result<&'
         Value::String(text) => text.eq_ignore_ascii_case("true"),
         Value::Bool(false) | Value::Number(_) | Value::Array(_) | Value::Object(_) => false,
     };
-    if !is_verified && [&sign_in.name_claim, &sign_in.groups_claim].iter().any(|claim_name| to_json_pointer(claim_name) == "/email") {
+    if !is_verified
+        && [&sign_in.name_claim, &sign_in.groups_claim]
+            .iter()
+            .any(|claim_name| to_json_pointer(claim_name) == "/email")
+    {
         return Err(invalid_proof("its provider has not verified the address"));
     }
     check_principal(address)?;
@@ -32,8 +36,9 @@ pub(super) fn read_address<'a>(sign_in: &SignIn, claims: &'a Value) -> Result<&'
 pub(super) fn read_account(sign_in: &SignIn, claims: &Value, address: &str) -> Option<ProviderAccount> {
     let text = |name: &str| claims[name].as_str().filter(|text| !text.is_empty());
     // At Entra `sub` differs between applications, and `oid` does not. Its issuer contains the tenant.
-    let is_entra =
-        text("oid").and(text("tid")).is_some_and(|tenant| sign_in.issuer.split('/').any(|part| part == tenant));
+    let is_entra = text("oid")
+        .and(text("tid"))
+        .is_some_and(|tenant| sign_in.issuer.split('/').any(|part| part == tenant));
     let claim = if is_entra { "oid" } else { "sub" };
     Some(ProviderAccount {
         provider: format!("{claim} of {}", sign_in.issuer),
@@ -76,7 +81,8 @@ pub(super) fn groups_to_store(state: &State, sign_in: &SignIn, mut groups: Vec<&
     if groups.iter().map(bytes).sum::<usize>() > caps::GROUP_BYTES {
         groups.sort_by_cached_key(|group| {
             let quoted = format!("\"{group}\"");
-            !sign_in.roles.contains_key(*group) && !state.policies().values().any(|policy| policy.text.contains(&quoted))
+            !sign_in.roles.contains_key(*group)
+                && !state.policies().values().any(|policy| policy.text.contains(&quoted))
         });
     }
     let mut used_bytes = 0;

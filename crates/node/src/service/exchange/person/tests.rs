@@ -102,8 +102,12 @@ async fn a_refusal_names_its_cause() {
 #[tokio::test]
 async fn a_role_assigned_by_email_does_not_pass_to_another_account() {
     let (node, config) = (TestNode::start_upgraded(), with_groups_in("email"));
-    assert_eq!(sign_in_with_claims(&node, &config, json!({ "sub": "1", "email": MAIL })).await.unwrap().0, MAIL);
-    let refusal = sign_in_with_claims(&node, &config, json!({ "sub": "2", "email": MAIL })).await.err().unwrap();
+    assert_eq!(
+        sign_in_with_claims(&node, &config, json!({ "sub": "1", "email": MAIL })).await.unwrap().0,
+        MAIL
+    );
+    let refusal =
+        sign_in_with_claims(&node, &config, json!({ "sub": "2", "email": MAIL })).await.err().unwrap();
     assert!(refusal.contains("none of the groups of `ann@corp.example#2`"), "{refusal}");
 }
 

@@ -79,7 +79,10 @@ mod tests {
             (Some(SessionRevoked), true)
         );
         assert_eq!(selected_type(&[CredentialChange], revoked, compromised), (Some(CredentialChange), false));
-        assert_eq!(selected_type(&[CredentialCompromise], revoked, compromised), (Some(CredentialCompromise), false));
+        assert_eq!(
+            selected_type(&[CredentialCompromise], revoked, compromised),
+            (Some(CredentialCompromise), false)
+        );
         assert_eq!(selected_type(&[], revoked, superseded), (Some(CredentialChange), false));
         assert_eq!(selected_type(&[SessionRevoked], revoked, superseded), (Some(SessionRevoked), false));
         assert_eq!(selected_type(&[CredentialCompromise], revoked, superseded), (None, false));

@@ -23,10 +23,13 @@ pub(in super::super) async fn push_tokens(
         return Err(DeliveryError::new("the receiver has switched to poll delivery".to_owned()));
     };
     let key_error = |error: KeyError| DeliveryError::new(error.to_string());
-    let (consumer, associated_data) = (&recipient.row.name, associated::stream(&recipient.row.name));
+    let (consumer, associated_data) =
+        (&recipient.consumer.name, associated::stream(&recipient.consumer.name));
     let secret = authorization.as_ref().map(|sealed| keys.open(recipient.state, sealed, &associated_data));
     let secret = secret.transpose().map_err(key_error)?;
-    for token_id in [content.primary_token(recipient), content.companion_token(recipient)].into_iter().flatten() {
+    for token_id in
+        [content.primary_token(recipient), content.companion_token(recipient)].into_iter().flatten()
+    {
         if responses.contains_key(&token_id.jti) {
             continue;
         }

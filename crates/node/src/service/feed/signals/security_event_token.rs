@@ -39,8 +39,7 @@ pub enum SignalContent<'a> {
 #[derive(Clone, Copy)]
 pub struct SignalRecipient<'a> {
     pub state: &'a State,
-    #[deprecated(note = "row=>consumer")]
-    pub row: &'a Consumer,
+    pub consumer: &'a Consumer,
     pub stream: &'a SignalsStream,
 }
 
@@ -61,7 +60,8 @@ pub enum SecurityEventId {
 impl SignalRecipient<'_> {
     /// A digest of the subscription, so that acknowledging a snapshot has no effect once the subscription has changed.
     pub fn subscription_digest(self) -> u64 {
-        let text = serde_json::to_vec(&self.row.subscription).expect("a subscription serializes to JSON");
+        let text =
+            serde_json::to_vec(&self.consumer.subscription).expect("a subscription serializes to JSON");
         u64::from_be_bytes(*Sha256::digest(text).first_chunk().expect("a digest has at least 8 bytes"))
     }
 }
@@ -70,7 +70,8 @@ impl SecurityEventId {
     /// Returns a unique id. It includes the random stream id and the time of the last restore, which may reuse numbers.
     /// Snapshots need more fields, because one revision can have several.
     pub fn jti(self, SignalRecipient { state, stream, .. }: SignalRecipient<'_>) -> String {
-        let restore_suffix = state.restoration().get(&0).map(|restore| format!(".{}", restore.at.0)).unwrap_or_default();
+        let restore_suffix =
+            state.restoration().get(&0).map(|restore| format!(".{}", restore.at.0)).unwrap_or_default();
         let origin = format!("{}{restore_suffix}", stream.id);
         match self {
             Self::Event(revision) => format!("event-{revision}.{origin}"),
@@ -123,8 +124,10 @@ impl SignalContent<'_> {
             ),
             Self::Verification(number, _) => (SecurityEventId::Verification(*number), VERIFICATION),
             Self::Event(event) => {
-                let kind =
-                    SignalEventType::for_event(event, &delivered_event_types(&recipient.stream.settings.events))?;
+                let kind = SignalEventType::for_event(
+                    event,
+                    &delivered_event_types(&recipient.stream.settings.events),
+                )?;
                 (SecurityEventId::Event(event.revision), kind.uri())
             }
         };
@@ -134,12 +137,11 @@ impl SignalContent<'_> {
     /// The RISC token that accompanies the CAEP token of a key compromise.
     pub fn companion_token(&self, recipient: SignalRecipient<'_>) -> Option<TokenIdentity> {
         let Self::Event(event) = self else { return None };
-        SignalEventType::needs_companion(event, &delivered_event_types(&recipient.stream.settings.events)).then(
-            || TokenIdentity {
+        SignalEventType::needs_companion(event, &delivered_event_types(&recipient.stream.settings.events))
+            .then(|| TokenIdentity {
                 jti: SecurityEventId::Companion(event.revision).jti(recipient),
                 type_uri: SignalEventType::CredentialCompromise.uri(),
-            },
-        )
+            })
     }
 
     pub fn sign(
@@ -148,7 +150,7 @@ impl SignalContent<'_> {
         keys: &Keyring,
         recipient: SignalRecipient<'_>,
     ) -> Result<String, KeyError> {
-        let (SignalRecipient { state, row: consumer, stream }, type_uri) = (recipient, token_id.type_uri);
+        let (SignalRecipient { state, consumer, stream }, type_uri) = (recipient, token_id.type_uri);
         let issuer = &stream.settings.issuer;
         let (at, subject, payload) = match self {
             Self::Event(event) => {

@@ -99,7 +99,11 @@ fn sealed_keys<'a>(state: &'a State, channel: &'a Channel) -> Vec<&'a Ciphertext
     published.map(|key| &key.sealed).collect()
 }
 
-fn signing_keys(state: &State, keys: &Keyring, consumer: &Consumer) -> Result<Vec<SigningKey>, WebhookKeyError> {
+fn signing_keys(
+    state: &State,
+    keys: &Keyring,
+    consumer: &Consumer,
+) -> Result<Vec<SigningKey>, WebhookKeyError> {
     if let Some(credential) = consumer.channel.signing_credential() {
         return credential_signing_keys(state, keys, credential);
     }

@@ -109,8 +109,9 @@ impl PushSender {
             }
             Some((consumer, Channel::Signals(stream))) => {
                 let _slot = slots.acquire().await;
-                let recipient = signals::SignalRecipient { state, row: consumer, stream };
-                signals::push_tokens(&self.context.keys, http, recipient, content, checkpoint, responses).await
+                let recipient = signals::SignalRecipient { state, consumer, stream };
+                signals::push_tokens(&self.context.keys, http, recipient, content, checkpoint, responses)
+                    .await
             }
             Some((_, Channel::Feed)) | None => {
                 Err(DeliveryError::new("the consumer no longer has a webhook".to_owned()))
@@ -138,7 +139,7 @@ impl PushSender {
                 || sanitize_text(&format!("it has failed for {GIVE_UP_AFTER}: {}", error.reason));
             let detail = if error.is_gone { GONE_DETAIL.to_owned() } else { outage_detail() };
             tracing::warn!(%consumer, message, why = detail, "stopped delivery to a receiver");
-            self.record_receipt(Receipt::Gone { detail, said_so: error.is_gone }).await?;
+            self.record_receipt(Receipt::Gone { detail, reported_by_receiver: error.is_gone }).await?;
             self.stuck_at.store(stored_consumer.received.cursor() + 1, Ordering::SeqCst);
             // The delivery loop now aborts this sender, or replaces it if a user has resumed delivery meanwhile.
             return std::future::pending().await;
@@ -150,7 +151,9 @@ impl PushSender {
         if failures < REPORT_AFTER_FAILURES && stored_consumer.undelivered.is_empty() {
             return Ok(());
         }
-        if stored_consumer.undelivered != error.reason || tracks_outages && stored_consumer.undelivered_since.is_none() {
+        if stored_consumer.undelivered != error.reason
+            || tracks_outages && stored_consumer.undelivered_since.is_none()
+        {
             tracing::warn!(%consumer, message, why = error.reason, "webhook delivery fails; retrying");
             self.record_receipt(Receipt::Undelivered { detail: error.reason }).await?;
         }
@@ -177,7 +180,8 @@ impl PushSender {
     fn outage_duration(&self, started_at: Time) -> Duration {
         let state = self.context.consensus.local();
         let Some(consumer) = state.consumers().get(&self.consumer) else { return Duration::ZERO };
-        let revoked_at = newest_revocation(&state, consumer, consumer.received.cursor()).map(|event| event.at);
+        let revoked_at =
+            newest_revocation(&state, consumer, consumer.received.cursor()).map(|event| event.at);
         let since = consumer.undelivered_since.unwrap_or(started_at).max(revoked_at.unwrap_or_default());
         Duration::from_millis(self.context.consensus.now().since(since).0)
     }

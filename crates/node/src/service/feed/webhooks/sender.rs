@@ -83,8 +83,11 @@ impl PushSender {
     async fn post_verifications(&self, stream: &SignalsStream) -> Result<(), CallError> {
         for (number, verification) in &stream.verifications {
             let consensus = &self.context.consensus;
-            let received =
-                consensus.local().consumers().get(&self.consumer).map_or(0, |consumer| consumer.received.cursor());
+            let received = consensus
+                .local()
+                .consumers()
+                .get(&self.consumer)
+                .map_or(0, |consumer| consumer.received.cursor());
             self.post_with_retries(
                 SignalContent::Verification(*number, verification),
                 received,
@@ -102,8 +105,11 @@ impl PushSender {
     async fn deliver_events(&self) -> Result<Infallible, CallError> {
         let (consensus, batches) = (&self.context.consensus, &self.context.feed_batches);
         let mut revisions = batches.watch_revisions();
-        let received =
-            consensus.local().consumers().get(&self.consumer).map_or(0, |consumer| consumer.received.cursor());
+        let received = consensus
+            .local()
+            .consumers()
+            .get(&self.consumer)
+            .map_or(0, |consumer| consumer.received.cursor());
         let mut cursor = FeedCursor::new(FeedView::Pushed(self.consumer.clone()), received);
         let mut pending = None;
         loop {
@@ -168,7 +174,8 @@ impl PushSender {
 
     async fn commit_receipts(&self, pending: Option<PendingReceipts>) -> Result<(), CallError> {
         let Some(PendingReceipts { receipt, first, last, .. }) = pending else { return Ok(()) };
-        let acknowledgement = ConsumerAck { consumer: self.consumer.clone(), receipt, ranges: vec![(first, last)] };
+        let acknowledgement =
+            ConsumerAck { consumer: self.consumer.clone(), receipt, ranges: vec![(first, last)] };
         self.context.feed_batches.acknowledge(acknowledgement, String::new()).await?;
         self.committed_revision.store(last, Ordering::SeqCst);
         Ok(())

@@ -127,10 +127,15 @@ async fn a_revocation_or_a_replay_skips_a_long_backoff() {
 
 #[tokio::test]
 async fn delivery_to_a_gone_receiver_stops_until_a_replay_and_loses_no_event() {
-    for (days, status, expected_detail) in [(0, 410, "it is gone (HTTP 410)"), (7, 503, "failed for 7d: HTTP 503")] {
+    for (days, status, expected_detail) in
+        [(0, 410, "it is gone (HTTP 410)"), (7, 503, "failed for 7d: HTTP 503")]
+    {
         let (node, receiver) = failing_for(Span::days(days), status).await;
         let gone = wait_for_consumer(&node, |consumer| consumer.is_gone).await;
-        assert!(gone.delivery_problem().ends_with(expected_detail) && !needs_push_delivery(&gone), "{gone:?}");
+        assert!(
+            gone.delivery_problem().ends_with(expected_detail) && !needs_push_delivery(&gone),
+            "{gone:?}"
+        );
         hold_and_lift(&node);
         receiver.respond_with(&[(204, "")]);
         replay(&node, 0);
@@ -235,7 +240,7 @@ async fn failing_for(span: Span, status: u16) -> (TestNode, TestReceiver) {
     hold_and_lift(&node);
     let receipt = Receipt::Undelivered { detail: "no answer".into() };
     let answers = vec![ConsumerAck { consumer: partner(), receipt, ranges: Vec::new() }];
-    apply(&node, AcknowledgeEvents { answers, instances: Vec::new() });
+    apply(&node, AcknowledgeEvents { acks: answers, instances: Vec::new() });
     node.cluster.advance(span);
     (node, receiver)
 }
@@ -291,7 +296,12 @@ fn restore(node: &TestNode) {
 }
 
 async fn ids(receiver: &TestReceiver, count: usize) -> Vec<String> {
-    receiver.wait_for_requests(count).await.iter().map(|request| request.headers["webhook-id"].clone()).collect()
+    receiver
+        .wait_for_requests(count)
+        .await
+        .iter()
+        .map(|request| request.headers["webhook-id"].clone())
+        .collect()
 }
 
 /// The prefixes of the message ids.

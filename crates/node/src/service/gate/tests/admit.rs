@@ -32,8 +32,15 @@ async fn each_kind_of_proof_gets_a_lease_whose_origin_names_the_gate() {
         assert_eq!(admitted.proof_expires_ms > admitted.expires_ms, identity != "job");
         let (state, id) = (fixture.state(), session.lease.parse().unwrap());
         let recorded_origin = state.origin_of(id).unwrap();
-        assert!(recorded_origin.proof.starts_with(origin) && recorded_origin.proof.ends_with("through gate gate-1"), "{recorded_origin:?}");
-        assert_eq!((recorded_origin.by.as_str(), recorded_origin.claims.contains_key("run_id")), (identity, identity == "agent"));
+        assert!(
+            recorded_origin.proof.starts_with(origin)
+                && recorded_origin.proof.ends_with("through gate gate-1"),
+            "{recorded_origin:?}"
+        );
+        assert_eq!(
+            (recorded_origin.by.as_str(), recorded_origin.claims.contains_key("run_id")),
+            (identity, identity == "agent")
+        );
         assert_eq!(state.grants().get(&id).unwrap().lease.as_ref().unwrap().issued_to, "10.1.2.3");
     }
 }
@@ -206,8 +213,10 @@ async fn a_declared_step_with_a_gated_login_works_and_shows_no_password() {
 #[tokio::test]
 async fn misuse_detection_applies_at_a_gate() {
     let fixture = GateFixture::start();
-    let from = |address: &str| v1::AdmitRequest { address: address.into(), ..without_lease(&fixture.jwt("7")) };
-    let is_reused = || fixture.state().findings().values().any(|finding| finding.kind == Kind::CredentialReused);
+    let from =
+        |address: &str| v1::AdmitRequest { address: address.into(), ..without_lease(&fixture.jwt("7")) };
+    let is_reused =
+        || fixture.state().findings().values().any(|finding| finding.kind == Kind::CredentialReused);
     for same_host in ["127.0.0.1", "::ffff:127.0.0.1", "192.0.2.1"] {
         fixture.admit(from(same_host)).await.unwrap();
     }

@@ -125,9 +125,12 @@ async fn policies_are_sent_whenever_their_texts_differ() {
 async fn a_review_is_bounded_writes_nothing_and_needs_a_leader() {
     let fixture = GateFixture::start();
     let session = fixture.session(without_lease(&fixture.token)).await;
-    let with_sessions = |count| v1::ReviewRequest { sessions: vec![session.clone(); count], ..Default::default() };
+    let with_sessions =
+        |count| v1::ReviewRequest { sessions: vec![session.clone(); count], ..Default::default() };
     let proposed = fixture.node.cluster.proposed_commands().len();
-    assert!(fixture.review_at("gate-1", with_sessions(caps::MAX_GATE_SESSIONS)).await.unwrap().ended.is_empty());
+    assert!(
+        fixture.review_at("gate-1", with_sessions(caps::MAX_GATE_SESSIONS)).await.unwrap().ended.is_empty()
+    );
     assert_eq!(fixture.node.cluster.proposed_commands().len(), proposed);
     assert_refused(
         fixture.review_at("gate-1", with_sessions(caps::MAX_GATE_SESSIONS + 1)).await,

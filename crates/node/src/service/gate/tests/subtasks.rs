@@ -104,7 +104,8 @@ async fn a_token_as_a_name_is_refused_before_anything_is_proposed() {
             task: "nightly".into(),
             ..Default::default()
         };
-        let mut refusals = vec![fixture.admit(for_task(&token, with_lease(&fixture.token))).await.unwrap_err()];
+        let mut refusals =
+            vec![fixture.admit(for_task(&token, with_lease(&fixture.token))).await.unwrap_err()];
         for request in [
             v1::IssueLeaseRequest { task: token.clone(), ..lease.clone() },
             v1::IssueLeaseRequest { step: token.clone(), ..lease.clone() },
@@ -123,8 +124,9 @@ async fn a_token_as_a_name_is_refused_before_anything_is_proposed() {
             v1::StartTaskRequest { on_behalf_of: token.clone(), ..task.clone() },
             v1::StartTaskRequest { steps, ..task },
         ] {
-            refusals
-                .push(into_result(admin.start_task(fixture.node.request("admin", request)).await).unwrap_err());
+            refusals.push(
+                into_result(admin.start_task(fixture.node.request("admin", request)).await).unwrap_err(),
+            );
         }
         for (code, message) in refusals {
             assert!(code == "invalid_request" && !api::contains_token(&message), "{code}: {message}");
@@ -160,7 +162,7 @@ fn start_subtask(fixture: &GateFixture, name: &str, parent: &str, identity: &str
         steps: steps("notify"),
         parent: Some(parent.parse().unwrap()),
         on_behalf_of: String::new(),
-        lasts: Span(0),
+        ttl: Span(0),
     });
     enter(fixture, name, "notify");
 }

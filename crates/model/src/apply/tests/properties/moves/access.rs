@@ -5,7 +5,7 @@ use super::*;
 impl Move {
     pub(super) fn break_glass(&self, state: &State) -> Command {
         let (id, reason) = (grant(state, self.b), "why".to_owned());
-        let tested_at = state.sealed_envelope(id).map(|(_, envelope)| envelope.tried);
+        let tested_at = state.sealed_envelope(id).map(|(_, envelope)| envelope.last_tested_at);
         match self.a % 12 {
             0 if self.c.is_multiple_of(3) && state.level() >= Level::THIRD => {
                 crate::apply::tests::envelope::seal().into()
@@ -19,9 +19,12 @@ impl Move {
                     crate::process::envelope::ExpiringKey { holder: "dan".into(), expires: state.now() };
                 crate::command::RecordExpiringKey { id, key }.into()
             }
-            4 | 8 if tested_at.is_ok() => {
-                crate::command::RecordEnvelopeOpening { id, tried: tested_at.unwrap(), evidence: reason }.into()
+            4 | 8 if tested_at.is_ok() => crate::command::RecordEnvelopeOpening {
+                id,
+                last_tested_at: tested_at.unwrap(),
+                evidence: reason,
             }
+            .into(),
             0 => RequestGrant {
                 target: chosen(&["db", "cache"], self.b),
                 role: pick(&["reader", "reader", "reader", "owner"], self.b).into(),
@@ -50,7 +53,7 @@ impl Move {
                 let mut reseal = reseal_values(state, retiring, to);
                 reseal.values.truncate(usize::from(self.b % 16));
                 if let Some(value) = reseal.values.first_mut().filter(|_| self.c.is_multiple_of(8)) {
-                    value.was[0] ^= 1;
+                    value.old_digest[0] ^= 1;
                 }
                 reseal.into()
             }
