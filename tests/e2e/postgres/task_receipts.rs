@@ -46,19 +46,7 @@ async fn receipt_records_observations_and_verifies_offline_after_key_rotation() 
     assert_contains_all(&shown, &facts);
     assert_contains_all(&shown, &[&login.username, "read public.items", &consumers]);
 
-    let foreign =
-        expect_exit_code(&stage.cluster.cli_as(Path::new(&other), ["task", "receipt", "nightly"]), 5);
-    assert_contains_all(&foreign, &["no task `nightly` of `other`"]);
-    let foreign = fs::read_to_string(&other).unwrap();
-    for route in
-        ["/v1/tasks/nightly/receipt?identity=nightly-report", "/v1/identities/nightly-report/receipts"]
-    {
-        assert_eq!(
-            json_request(&stage.cluster, 1, route, foreign.trim(), None).await.unwrap().0,
-            403,
-            "{route}"
-        );
-    }
+    assert_receipts_are_hidden_from(&stage, &other).await;
 
     let token = fs::read_to_string(&own).unwrap();
     let request = json!({ "target": POOLED, "role": GROUP, "task": "ad/hoc" });
@@ -186,5 +174,22 @@ fn expect_exit_code(output: &Output, code: i32) -> String {
 fn assert_contains_all(text: &str, parts: &[&str]) {
     for part in parts {
         assert!(text.contains(part), "`{part}` is not in:\n{text}");
+    }
+}
+
+/// Checks that the token in the file `other` can read no receipt of this identity.
+async fn assert_receipts_are_hidden_from(stage: &Stage, other: &str) {
+    let foreign =
+        expect_exit_code(&stage.cluster.cli_as(Path::new(other), ["task", "receipt", "nightly"]), 5);
+    assert_contains_all(&foreign, &["no task `nightly` of `other`"]);
+    let foreign = fs::read_to_string(other).unwrap();
+    for route in
+        ["/v1/tasks/nightly/receipt?identity=nightly-report", "/v1/identities/nightly-report/receipts"]
+    {
+        assert_eq!(
+            json_request(&stage.cluster, 1, route, foreign.trim(), None).await.unwrap().0,
+            403,
+            "{route}"
+        );
     }
 }
