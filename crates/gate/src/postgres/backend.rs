@@ -1,8 +1,12 @@
 //! A handle for cancelling or terminating a caller's connection. It stays valid when the upstream connection is
 //! replaced.
 
-use std::sync::{Arc, Mutex};
+use std::{
+    sync::{Arc, Mutex},
+    time::Duration,
+};
 
+use tokio::{sync::watch, time::timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::{lock, upstream::QueryCanceller};
@@ -10,6 +14,8 @@ use crate::Caller;
 
 /// How many process ids identify a connection: the one from its login, and those of its latest upstreams.
 const MAX_PROCESS_IDS: usize = 32;
+/// How long a cancel request waits for a move. It bounds the wait if the connection closes during the move.
+const MAX_CANCEL_DELAY: Duration = Duration::from_secs(10);
 
 pub(super) struct BackendHandle {
     caller: Arc<Caller>,
@@ -22,13 +28,32 @@ struct CurrentUpstream {
     /// The process ids of earlier upstreams, which the caller may have seen. Oldest first.
     former_ids: Vec<i32>,
     is_moving: bool,
-    is_cancelled: bool,
+    held_cancel: Option<HeldCancel>,
+}
+
+/// The cancel requests that arrived during a move. They complete when this is dropped.
+///
+/// Drivers wait for their cancel request to complete before they send the next query. If it completed during the move,
+/// that query would be taken for the cancelled one.
+#[derive(Default)]
+pub(super) struct HeldCancel(watch::Sender<()>);
+
+impl HeldCancel {
+    fn released(&self) -> impl Future<Output = ()> + use<> {
+        let mut receiver = self.0.subscribe();
+        async move {
+            // Nothing is ever sent, so `changed` returns only when the sender is dropped.
+            if timeout(MAX_CANCEL_DELAY, receiver.changed()).await.is_err() {
+                tracing::debug!("stopped waiting for a move to handle a cancel request");
+            }
+        }
+    }
 }
 
 impl BackendHandle {
     pub fn new(caller: Arc<Caller>, canceller: QueryCanceller) -> Self {
         let upstream =
-            CurrentUpstream { canceller, former_ids: Vec::new(), is_moving: false, is_cancelled: false };
+            CurrentUpstream { canceller, former_ids: Vec::new(), is_moving: false, held_cancel: None };
         Self { caller, terminated: CancellationToken::new(), upstream: Mutex::new(upstream) }
     }
 
@@ -65,23 +90,24 @@ impl BackendHandle {
         lock(&self.upstream).is_moving = true;
     }
 
-    /// Returns whether a cancel request arrived during the move.
-    pub fn end_move(&self) -> bool {
+    /// Returns the cancel requests that arrived during the move, if there are any.
+    pub fn end_move(&self) -> Option<HeldCancel> {
         let mut upstream = lock(&self.upstream);
         upstream.is_moving = false;
-        std::mem::take(&mut upstream.is_cancelled)
+        upstream.held_cancel.take()
     }
 
     pub async fn cancel(&self) {
-        let canceller = {
+        let (canceller, released) = {
             let mut upstream = lock(&self.upstream);
-            if upstream.is_moving {
-                upstream.is_cancelled = true;
-                return;
-            }
-            upstream.canceller.clone()
+            let released =
+                upstream.is_moving.then(|| upstream.held_cancel.get_or_insert_default().released());
+            (upstream.canceller.clone(), released)
         };
-        canceller.cancel().await;
+        match released {
+            Some(released) => released.await,
+            None => canceller.cancel().await,
+        }
     }
 
     pub fn terminate(&self) {
@@ -95,4 +121,22 @@ impl BackendHandle {
 
 pub(super) fn process_id_of(canceller: &QueryCanceller) -> i32 {
     i32::from_be_bytes(canceller.key.first_chunk().copied().unwrap_or_default())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+
+    use futures::poll;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_cancel_request_completes_only_when_the_move_has_handled_it() {
+        let held = HeldCancel::default();
+        let mut released = pin!(held.released());
+        assert!(poll!(&mut released).is_pending());
+        drop(held);
+        assert!(poll!(&mut released).is_ready());
+    }
 }

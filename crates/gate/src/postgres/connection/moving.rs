@@ -131,7 +131,7 @@ impl ProxyConnection {
     /// Ends a move. A request that was sent and cancelled during the move has not reached any upstream, so the relay
     /// must fail it.
     fn end_move(&mut self) {
-        if self.backend.end_move() {
+        if let Some(_held_cancel) = self.backend.end_move() {
             self.is_caller_gone |= matches!(self.caller.read().now_or_never(), Some(Err(_)));
             self.relay.is_cancelled = !self.caller.input.is_empty();
         }
