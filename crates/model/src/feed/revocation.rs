@@ -159,7 +159,7 @@ impl State {
         for (name, users) in &inherited {
             versions.entry(name.clone()).or_insert_with(|| self.add_inherited_versions(name, users));
         }
-        // A revocation also blocks the leases of an identity that has no credential of its own.
+        // Revoking an identity also ends its leases, even if it has no credential of its own. Only a hold blocks new ones.
         let (leases, callers, may_lease) = if let RevocationSubject::Identity(name) = &command.subject {
             (self.leases_of(name), self.open_callers_of(name), self.has_lease_template(name))
         } else {

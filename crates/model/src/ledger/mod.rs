@@ -49,7 +49,7 @@ pub struct LedgerEntry {
     pub previous: [u8; 32],
     /// The hash of `sequence`, `previous` and `body`.
     pub hash: [u8; 32],
-    /// The statement, encoded with postcard.
+    /// The statement in its stored encoding.
     pub body: Vec<u8>,
 }
 

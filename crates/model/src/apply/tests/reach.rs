@@ -31,7 +31,7 @@ fn limited(environments: &[&str], owners: &[&str]) -> IssueToken {
     }
 }
 
-/// Two identities in `test`, of which the second one's owner is `others`, with a credential each at one target.
+/// Two identities in the environment `test`, one target and one credential. `others` owns the second identity.
 fn machine() -> Machine {
     let mut machine = Machine::new();
     machine.ok(RaiseLevel { to: Level::NEWEST });
