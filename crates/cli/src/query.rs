@@ -26,3 +26,12 @@ pub async fn fetch_all_resources(client: &Client, kind: Kind) -> Result<Vec<v1::
 pub fn unexpected_response() -> Error {
     Error::Failed { message: "the response is empty or comes from a newer version".to_owned() }
 }
+
+pub async fn fetch_credential(client: &Client, name: &str) -> Result<v1::Credential, CommandError> {
+    let request = v1::GetResourceRequest { kind: v1::ResourceKind::Credential.into(), name: name.to_owned() };
+    let resource = client.resource(request).await?.resource;
+    let Some(v1::resource::Kind::Credential(credential)) = resource.and_then(|resource| resource.kind) else {
+        return Err(unexpected_response().into());
+    };
+    Ok(credential)
+}

@@ -1,15 +1,15 @@
 //! `--wait`: polls until done, prints each change once, and survives a leader change.
 
-use std::time::Duration;
+use std::{sync::LazyLock, time::Duration};
 
 use api::document::Span;
-use indicatif::{ProgressBar, ProgressStyle};
+use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
 use tokio::time::{Instant, sleep};
 
 use crate::{
     app,
     exit::{CommandError, ExitKind},
-    output::Output,
+    output::{self, Output},
 };
 
 /// The polling interval starts short, since most operations are quick.
@@ -17,6 +17,9 @@ const MIN_POLL_INTERVAL: Duration = Duration::from_millis(100);
 const MAX_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How often the spinner turns.
 const SPINNER_TICK: Duration = Duration::from_millis(120);
+
+/// Owns the spinner, so that other lines can be printed while it turns.
+static PROGRESS: LazyLock<MultiProgress> = LazyLock::new(MultiProgress::new);
 
 /// Default of `--timeout`.
 pub const DEFAULT_TIMEOUT: &str = "5m";
@@ -63,6 +66,11 @@ pub async fn poll_until<T>(
     }
 }
 
+/// Prints a line that stays, above the spinner if there is one.
+pub fn print_step(line: &str) {
+    PROGRESS.suspend(|| output::write_stderr_line(line.trim_end()));
+}
+
 /// Shows progress: a spinner on a terminal, otherwise a line per change.
 struct ProgressReporter<'a> {
     output: &'a Output,
@@ -74,7 +82,7 @@ impl<'a> ProgressReporter<'a> {
     fn new(output: &'a Output) -> Self {
         let spinner = output.can_animate().then(|| {
             let style = ProgressStyle::with_template("{spinner} {msg} ({elapsed})");
-            let spinner = ProgressBar::new_spinner();
+            let spinner = PROGRESS.add(ProgressBar::new_spinner());
             spinner.set_style(style.unwrap_or_else(|_| ProgressStyle::default_spinner()));
             spinner.enable_steady_tick(SPINNER_TICK);
             spinner
@@ -89,6 +97,7 @@ impl<'a> ProgressReporter<'a> {
         status.clone_into(&mut self.last_status);
         match &self.spinner {
             Some(spinner) => spinner.set_message(self.last_status.clone()),
+            None if status.is_empty() => {}
             None => self.output.print_note(status),
         }
     }

@@ -5,6 +5,7 @@
 //! builds a [`Provider`] for it. A [`store::StoreKind`] describes a system from which applications read secrets. A
 //! [`notify::NotifierKind`] sends notifications. The [`KindRegistry`] lists the kinds that a binary was built with.
 
+pub mod adoption;
 pub mod certificate;
 pub mod clients;
 pub mod fault;

@@ -2,8 +2,9 @@
 
 use std::{collections::BTreeSet, fmt::Write as _};
 
+use adopt::{first_review_date, quote_yaml, unique_resource_name};
 use api::{document::ExistingLogin, resource::Kind, v1::ListLoginsRequest};
-use model::time::{Span, Time};
+use model::time::Time;
 
 use super::non_empty;
 use crate::{
@@ -11,9 +12,6 @@ use crate::{
     exit::{CommandError, CommandResult, ExitKind},
     query,
 };
-
-/// Time until the first review of the new identities.
-const REVIEW_AFTER: Span = Span::days(365);
 
 #[derive(Debug, clap::Args)]
 pub struct ImportArgs {
@@ -69,11 +67,11 @@ async fn names_in_use(app: &App) -> Result<BTreeSet<String>, CommandError> {
 }
 
 fn generate_yaml(args: &ImportArgs, now: Time, mut taken: BTreeSet<String>) -> String {
-    let review_by = now.plus(REVIEW_AFTER).to_string();
-    let review_by = review_by.split('T').next().unwrap_or_default();
+    let review_by = first_review_date(now);
     let mut text = String::new();
     for login in &args.logins {
-        let name = unique_resource_name(login, &mut taken);
+        let name = unique_resource_name(login, |name| taken.contains(name));
+        taken.insert(name.clone());
         let [login, target, owner, environment] =
             [login, &args.target, &args.owner, &args.environment].map(|text| quote_yaml(text));
         write!(
@@ -112,24 +110,6 @@ spec:
     }
     text.truncate(text.len() - "---\n".len());
     text
-}
-
-/// Quotes an arbitrary string for YAML.
-fn quote_yaml(text: &str) -> String {
-    serde_json::to_string(text).expect("serializing a string cannot fail")
-}
-
-/// Derives a valid, unused resource name from a login name, which may contain any characters.
-fn unique_resource_name(login: &str, taken: &mut BTreeSet<String>) -> String {
-    let sanitize = |c: char| if c.is_ascii_alphanumeric() { c.to_ascii_lowercase() } else { '-' };
-    let name: String = login.chars().map(sanitize).take(50).collect();
-    let name = name.split('-').filter(|part| !part.is_empty()).collect::<Vec<_>>().join("-");
-    let name = if name.is_empty() { "login".to_owned() } else { name };
-    let candidates = (1..).map(|number| if number == 1 { name.clone() } else { format!("{name}-{number}") });
-    let name =
-        candidates.into_iter().find(|name| !taken.contains(name)).expect("there is always a next number");
-    taken.insert(name.clone());
-    name
 }
 
 #[cfg(test)]

@@ -1,5 +1,6 @@
 //! Defines and dispatches the `revolve <noun> <verb>` commands. Each noun has its own file.
 
+mod adopt;
 mod agent;
 mod apply;
 mod approval;
@@ -35,6 +36,8 @@ mod prune;
 mod report;
 mod resource;
 mod revocation;
+mod revoke;
+mod rotate;
 mod rotation;
 mod schedule;
 mod schema;
@@ -112,6 +115,12 @@ enum Command {
 /// Commands that use the client settings.
 #[derive(Debug, Subcommand)]
 enum ClientCommand {
+    /// Take over a database login that an application already uses
+    Adopt(Box<adopt::AdoptArgs>),
+    /// Replace a credential now, without an outage
+    Rotate(rotate::RotateArgs),
+    /// End a leaked credential at once, and replace it
+    Revoke(revoke::RevokeArgs),
     /// Show the cluster's state and what needs attention
     Status,
     /// Declare resources from YAML
@@ -276,6 +285,9 @@ async fn run_client_command(flags: &GlobalFlags, command: ClientCommand) -> Comm
     let settings = Settings::resolve(flags)?;
     let app = App { output: Output::new(settings.format, app::now()), settings };
     match command {
+        ClientCommand::Adopt(args) => adopt::run(&app, *args).await,
+        ClientCommand::Rotate(args) => rotate::run(&app, args).await,
+        ClientCommand::Revoke(args) => revoke::run(&app, args).await,
         ClientCommand::Status => status::run(&app).await,
         ClientCommand::Apply(args) => apply::run(&app, args).await,
         ClientCommand::Plan(args) => apply::run_plan(&app, args).await,

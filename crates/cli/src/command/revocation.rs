@@ -1,6 +1,6 @@
 //! `revolve revocation`: revokes access and tracks enforcement.
 
-mod dependents;
+pub mod dependents;
 
 use api::document::{Revocation, RevocationResult, RevocationStatus, Span};
 use clap::{Subcommand, ValueEnum, builder::PossibleValuesParser};
@@ -84,7 +84,7 @@ pub struct CreateRevocationArgs {
 }
 
 #[derive(Debug, Clone, Copy, ValueEnum)]
-enum SubjectKindArg {
+pub enum SubjectKindArg {
     /// Every version
     Credential,
     /// One version
@@ -253,7 +253,7 @@ fn print_status(app: &App, status: &RevocationStatus) -> CommandResult {
     Ok(if status.revocation.acked && status.is_carried_out() { ExitKind::Done } else { ExitKind::Attention })
 }
 
-fn parse_subject(kind: SubjectKindArg, name: &str) -> Result<Subject, CommandError> {
+pub fn parse_subject(kind: SubjectKindArg, name: &str) -> Result<Subject, CommandError> {
     let name = name.to_owned();
     Ok(match kind {
         SubjectKindArg::Credential => Subject::Credential(name),
@@ -282,7 +282,7 @@ fn is_revoked_by(subject: &Subject, credential: &api::v1::Credential) -> bool {
 }
 
 /// Returns the reason codes that a user may give. Only the cluster uses the code for an ended grant.
-fn allowed_reason_codes() -> Vec<&'static str> {
+pub fn allowed_reason_codes() -> Vec<&'static str> {
     let allowed = ReasonCode::ALL.into_iter().filter(|code| *code != ReasonCode::BreakGlassEnded);
     allowed.map(ReasonCode::as_str).collect()
 }

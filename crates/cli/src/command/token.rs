@@ -164,7 +164,7 @@ async fn issue_token(app: &App, args: IssueTokenArgs) -> CommandResult {
     Ok(ExitKind::Done)
 }
 
-fn create_token_file(path: &Path) -> Result<fs::File, CommandError> {
+pub fn create_token_file(path: &Path) -> Result<fs::File, CommandError> {
     let opened = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path);
     opened.map_err(|error| {
         CommandError::usage(

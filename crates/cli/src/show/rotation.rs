@@ -60,7 +60,7 @@ pub fn summarize_progress(rotation: &Rotation) -> String {
 }
 
 /// Lists what a rotation is waiting for: consumers with their instances, jobs, or its window.
-fn waiting_for_text(rotation: &Rotation) -> String {
+pub fn waiting_for_text(rotation: &Rotation) -> String {
     let jobs = rotation.waiting_for_jobs.iter().map(|job| format!("job {} of {}", job.name, job.consumer));
     let consumers = rotation.waiting_for.iter().map(|consumer| {
         let prefix = format!("{consumer}/");

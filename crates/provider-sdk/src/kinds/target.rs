@@ -13,6 +13,7 @@ use model::{
 
 use crate::{
     Fault, Material, NodeSettings, Provider, RetireRequest,
+    adoption::Adoptable,
     kinds::registry,
     params::{KindDescription, ParamError},
 };
@@ -113,6 +114,11 @@ pub trait TargetKind: Send + Sync {
     /// Returns the parameters that are needed to log in, if every user can change their own password at the target. A
     /// break-glass envelope prints them. Opening it changes the password, which is how the cluster detects the opening.
     fn self_service_params(&self) -> Option<&'static [&'static str]> {
+        None
+    }
+
+    /// Returns `self` if `revolve adopt` can prepare a server of this kind.
+    fn adoptable(&self) -> Option<&dyn Adoptable> {
         None
     }
 

@@ -6,6 +6,7 @@
 
 mod accounts;
 mod activity;
+mod adoption;
 mod auth_method;
 mod errors;
 mod grants;
@@ -46,6 +47,7 @@ use provider_sdk::{
     RightsByName, TargetAddress, TargetPlace, TemporaryUser, TemporaryUsers, Topology, ValueOrigin,
     Verification,
     network::Endpoint,
+    adoption::Adoptable,
     params::{KindDescription, ParamError},
     preflight::fail_if_blocking,
     provider::{check_wrong_password_refused, verify},
@@ -73,6 +75,10 @@ impl TargetKind for MySql {
 
     fn check_strategy(&self, _: &Target, strategy: &Strategy) -> Result<(), StrategyError> {
         check_strategy(strategy)
+    }
+
+    fn adoptable(&self) -> Option<&dyn Adoptable> {
+        Some(self)
     }
 
     fn can_list_sessions(&self) -> bool {

@@ -126,6 +126,19 @@ impl AdminInfo {
             || self.has_rds_kill
     }
 
+    fn kill_privilege(&self) -> &'static str {
+        match self.server_info.dialect {
+            Dialect::MariaDb if self.server_info.version < (10, 5) => "SUPER",
+            Dialect::MariaDb => "CONNECTION ADMIN",
+            Dialect::MySql => "CONNECTION_ADMIN",
+        }
+    }
+
+    /// The global privileges that an admin user needs at this server.
+    pub fn needed_global_privileges(&self) -> Vec<&'static str> {
+        ["CREATE USER", "PROCESS"].into_iter().chain((!self.has_rds_kill).then(|| self.kill_privilege())).collect()
+    }
+
     /// Reports a read-only server, and the privileges that the admin user lacks.
     pub fn check_privileges(&self) -> Vec<PreflightIssue> {
         let mut issues = Vec::new();
@@ -133,11 +146,7 @@ impl AdminInfo {
             let message = "the server is read-only: declare the primary as `host`";
             issues.push(PreflightIssue { fix: None, ..PreflightIssue::missing(message, "") });
         }
-        let kill_privilege = match self.server_info.dialect {
-            Dialect::MariaDb if self.server_info.version < (10, 5) => "SUPER",
-            Dialect::MariaDb => "CONNECTION ADMIN",
-            Dialect::MySql => "CONNECTION_ADMIN",
-        };
+        let kill_privilege = self.kill_privilege();
         let has = |right| self.grants.has_any("*.*", &[right, "ALL PRIVILEGES"]);
         let needed = [
             ("CREATE USER", "change accounts", has("CREATE USER")),

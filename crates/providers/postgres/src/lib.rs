@@ -7,6 +7,7 @@
 
 mod access_stats;
 mod admin_session;
+mod adoption;
 mod catalog;
 mod checks;
 mod counters;
@@ -53,6 +54,7 @@ use provider_sdk::{
     RightsByName, TargetAddress, TargetPlace, TemporaryUser, TemporaryUsers, ValueOrigin, Verification,
     certificate::{CLIENT_CERTIFICATE, ClientCertificate},
     clients::ClientCounts,
+    adoption::Adoptable,
     params::{KindDescription, ParamError},
     preflight::fail_if_blocking,
     provider,
@@ -87,6 +89,10 @@ impl TargetKind for Postgres {
 
     fn self_service_params(&self) -> Option<&'static [&'static str]> {
         Some(&["host", "port", "database", "tls", "ca_file", "ca_cert", "password_form"])
+    }
+
+    fn adoptable(&self) -> Option<&dyn Adoptable> {
+        Some(self)
     }
 
     fn can_list_sessions(&self) -> bool {

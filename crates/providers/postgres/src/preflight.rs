@@ -7,7 +7,7 @@ use crate::admin_session::AdminSession;
 use crate::errors;
 
 /// From this version on, altering a role needs ADMIN OPTION on it in addition to CREATEROLE.
-const ADMIN_OPTION_SINCE: i32 = 160_000;
+pub const ADMIN_OPTION_SINCE: i32 = 160_000;
 /// Roles with access to the server's host.
 const HOST_ACCESS_ROLES: [&str; 3] =
     ["pg_execute_server_program", "pg_read_server_files", "pg_write_server_files"];

@@ -9,7 +9,8 @@ mod profile;
 mod repair;
 mod roles;
 
-use profile::RoleProfile;
+pub use profile::RoleProfile;
+pub use repair::repair_statements;
 use provider_sdk::{Fault, IssueSeverity, PreflightIssue, network::MANAGE_SECOND_USER_HINT};
 
 use crate::{PostgresProvider, admin_session::AdminSession, preflight, topology::PrimaryServer};

@@ -1,6 +1,7 @@
 //! Redis (tested with 7.0) and Valkey. A user can have several passwords. Revolve sends hashes, and the password itself
 //! only to log in. Users are not replicated, so every change goes to each declared server, cluster member and replica.
 
+mod adoption;
 mod change;
 mod clients;
 mod errors;
@@ -22,6 +23,7 @@ use model::resource::{
 use provider::RedisProvider;
 use provider_sdk::{
     Capabilities, Fault, Login, Material, NodeSettings, Provider, TargetAddress, ValueOrigin,
+    adoption::Adoptable,
     params::{KindDescription, ParamError},
     target::{AccountNameError, OwnLoginError, StrategyError, TargetKind, invalid_target_fault},
 };
@@ -58,6 +60,10 @@ impl TargetKind for Redis {
         } else {
             Err(OwnLoginError::NeedsOverlapping { product: "Redis" })
         }
+    }
+
+    fn adoptable(&self) -> Option<&dyn Adoptable> {
+        Some(self)
     }
 
     fn can_list_sessions(&self) -> bool {

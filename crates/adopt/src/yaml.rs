@@ -1,0 +1,100 @@
+//! Writes the resources of an adopted login as YAML, and chooses their names.
+
+use std::{collections::BTreeMap, fmt::Write as _};
+
+use model::time::{Span, Time};
+
+/// Time until the first review of a new identity.
+const REVIEW_AFTER: Span = Span::days(365);
+/// Leaves room for a number within the limit of a resource name.
+const MAX_NAME_CHARS: usize = 50;
+
+/// The values that the YAML is built from.
+pub(crate) struct Declarations<'a> {
+    pub name: &'a str,
+    pub target: &'a str,
+    /// The provider and parameters of the target, unless it exists already.
+    pub new_target: Option<(&'a str, &'a BTreeMap<String, String>)>,
+    /// The credential's database, if it differs from the target's.
+    pub database: Option<&'a str>,
+    pub usernames: [&'a str; 2],
+    pub owner: &'a str,
+    pub environment: &'a str,
+    pub every: &'a str,
+    pub now: Time,
+}
+
+impl Declarations<'_> {
+    pub fn to_yaml(&self) -> String {
+        let [name, target, owner, environment, every] =
+            [self.name, self.target, self.owner, self.environment, self.every].map(quote_yaml);
+        let [first, second] = self.usernames.map(quote_yaml);
+        let mut documents = Vec::new();
+        let mut add = |kind: &str, name: &str, spec: String| {
+            documents.push(format!("apiVersion: revolve/v1\nkind: {kind}\nmetadata: {{name: {name}}}\nspec:\n{spec}"));
+        };
+        if let Some((provider, params)) = self.new_target {
+            let mut spec = format!("  provider: {provider}\n  params:\n");
+            for (key, value) in params {
+                writeln!(spec, "    {}: {}", quote_yaml(key), quote_yaml(value)).expect("a string accepts any text");
+            }
+            add("Target", &target, spec);
+        }
+        let purpose = quote_yaml(&format!("logs in at {} as {}", self.target, self.usernames[0]));
+        let review_by = first_review_date(self.now);
+        let identity = format!(
+            "  owner: {owner}\n  purpose: {purpose}\n  workload: {name}\n  environment: {environment}\n  reviewBy: {review_by}\n"
+        );
+        add("Identity", &name, identity);
+        let database = self.database.map(|name| format!("  database: {}\n", quote_yaml(name))).unwrap_or_default();
+        let credential = format!(
+            "  identity: {name}\n  target: {target}\n{database}  strategy: alternating-users\n  usernames: [{first}, {second}]\n"
+        );
+        add("Credential", &name, credential);
+        add("Schedule", &name, format!("  credential: {name}\n  timing: {{every: {every}}}\n"));
+        let consumer =
+            format!("  owner: {owner}\n  environment: {environment}\n  subscription: {{credentials: [{name}]}}\n");
+        add("Consumer", &name, consumer);
+        let header = "# This file contains no secret and can be kept in Git. The cluster holds the passwords.\n";
+        format!("{header}{}", documents.join("---\n"))
+    }
+}
+
+/// The date by which a new identity must be reviewed.
+#[must_use]
+pub fn first_review_date(now: Time) -> String {
+    now.plus(REVIEW_AFTER).to_string().split('T').next().unwrap_or_default().to_owned()
+}
+
+/// Writes any text as a YAML string, with quotes unless it is a plain word.
+#[must_use]
+pub fn quote_yaml(text: &str) -> String {
+    const KEYWORDS: [&str; 9] = ["true", "false", "null", "yes", "no", "on", "off", "y", "n"];
+    let is_plain = text.starts_with(|c: char| c.is_ascii_alphabetic())
+        && text.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c))
+        && !KEYWORDS.contains(&text.to_ascii_lowercase().as_str());
+    if is_plain { text.to_owned() } else { serde_json::Value::from(text).to_string() }
+}
+
+/// Derives a valid resource name from any text, and numbers it while it is taken.
+pub fn unique_resource_name(text: &str, is_taken: impl Fn(&str) -> bool) -> String {
+    let sanitize = |c: char| if c.is_ascii_alphanumeric() { c.to_ascii_lowercase() } else { '-' };
+    let name: String = text.chars().map(sanitize).take(MAX_NAME_CHARS).collect();
+    let name = name.split('-').filter(|part| !part.is_empty()).collect::<Vec<_>>().join("-");
+    let name = if name.is_empty() { "login".to_owned() } else { name };
+    let mut candidates = (1..).map(|number| if number == 1 { name.clone() } else { format!("{name}-{number}") });
+    candidates.find(|name| !is_taken(name)).expect("there is always a next number")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn any_text_stays_the_same_string_in_yaml() {
+        for text in ["app", "no", "5432", "a: b", "ü'\"\n: {x}", "", "-", "#x", "db.example.com", "1e3"] {
+            let parsed: Vec<serde_json::Value> = serde_saphyr::from_str(&format!("[{}]", quote_yaml(text))).unwrap();
+            assert_eq!(parsed, [text]);
+        }
+    }
+}

@@ -1,0 +1,129 @@
+//! Collects what `revolve adopt` needs from its flags and files, and asks for the rest on a terminal.
+
+use std::{
+    collections::BTreeMap,
+    io::{self, BufRead as _},
+    path::Path,
+};
+
+use adopt::{AdoptRequest, DEFAULT_ADMIN_USER, LoginUrl};
+use provider_sdk::Login;
+use secrecy::{ExposeSecret as _, SecretString};
+
+use super::AdoptArgs;
+use crate::{
+    app::App,
+    confirm::can_prompt,
+    environment::env_variable,
+    exit::CommandError,
+    output::escape_line,
+    settings::read_secret,
+};
+
+pub fn parse_url(app: &App, args: &AdoptArgs) -> Result<LoginUrl, CommandError> {
+    let url = LoginUrl::parse(&args.url).map_err(|error| CommandError::usage(error.to_string(), ""))?;
+    if url.password.is_some() {
+        app.output.print_note(
+            "warning: other users of this host can see a password in a command line, so rotate this one soon",
+        );
+    }
+    Ok(url)
+}
+
+pub fn complete_request(app: &App, args: &AdoptArgs, url: LoginUrl) -> Result<AdoptRequest, CommandError> {
+    let params = read_params(args)?;
+    let read = |file: Option<&Path>| file.map(read_secret).transpose();
+    let admin = read(args.admin_password_file.as_deref())?;
+    let superuser_password = read(args.superuser_password_file.as_deref())?;
+    let password = match read(args.password_file.as_deref())?.or_else(|| url.password.clone()) {
+        Some(password) => password,
+        None if can_prompt(&app.output) => ask_secret(&format!("Current password of `{}`: ", escape_line(&url.user)))?,
+        None => return Err(missing_flag("the application's current password", "--password-file FILE")),
+    };
+    let mut superuser = args.superuser.clone().unwrap_or_else(|| url.conventions().superuser.to_owned());
+    let superuser_password = match superuser_password {
+        None if can_prompt(&app.output) && admin.is_none() => {
+            app.output.print_note("A superuser can prepare the server for you. Revolve does not store its password.");
+            if args.superuser.is_none() {
+                superuser = ask_with_default(app, "Superuser", &superuser)?;
+            }
+            let question = format!("Password of `{superuser}` (Enter to run the statements yourself): ");
+            Some(ask_secret(&question)?).filter(|password| !password.expose_secret().is_empty())
+        }
+        password => password,
+    };
+    let owner = match &args.owner {
+        Some(owner) => owner.clone(),
+        None if can_prompt(&app.output) => {
+            let default = env_variable("USER").unwrap_or_else(|| "admin".to_owned());
+            ask_with_default(app, "Team or person that owns this login", &default)?
+        }
+        None => return Err(missing_flag("the team or person that owns the login", "--owner NAME")),
+    };
+    Ok(AdoptRequest {
+        url,
+        password,
+        superuser: superuser_password.map(|password| Login::new(superuser, password)),
+        admin: admin.map(|password| Login::new(args.admin_user.as_deref().unwrap_or(DEFAULT_ADMIN_USER), password)),
+        name: args.name.clone(),
+        owner,
+        environment: args.environment.clone(),
+        every: args.every.to_string(),
+        params,
+    })
+}
+
+pub fn confirm_statements(app: &App) -> Result<(), CommandError> {
+    if !can_prompt(&app.output) {
+        return Err(missing_flag("a confirmation of the statements", "--yes"));
+    }
+    match ask(app, "Run them now? [y/N] ")?.to_lowercase().as_str() {
+        "y" | "yes" => Ok(()),
+        _ => Err(CommandError::failed("nothing was changed", "`--dry-run` also shows the YAML")),
+    }
+}
+
+/// Reads one line from the terminal. The end of the input cancels the command.
+pub fn ask(app: &App, question: &str) -> Result<String, CommandError> {
+    app.output.prompt(question);
+    let mut line = String::new();
+    if io::stdin().lock().read_line(&mut line)? == 0 {
+        return Err(CommandError::failed("the input ended before an answer", ""));
+    }
+    Ok(line.trim().to_owned())
+}
+
+fn ask_with_default(app: &App, question: &str, default: &str) -> Result<String, CommandError> {
+    let answer = ask(app, &format!("{question} [{default}]: "))?;
+    Ok(if answer.is_empty() { default.to_owned() } else { answer })
+}
+
+fn ask_secret(question: &str) -> Result<SecretString, CommandError> {
+    rpassword::prompt_password(question).map(Into::into).map_err(|error| {
+        CommandError::failed(format!("failed to read the password: {error}"), "give it in a file; see `--help`")
+    })
+}
+
+fn missing_flag(what: &str, flag: &str) -> CommandError {
+    CommandError::usage(format!("{what} is needed, and there is no terminal to ask on"), format!("add `{flag}`"))
+}
+
+fn read_params(args: &AdoptArgs) -> Result<BTreeMap<String, String>, CommandError> {
+    let mut params = BTreeMap::new();
+    for param in &args.param {
+        let invalid = || CommandError::usage("`--param` takes NAME=VALUE", "write it as `--param tls=disable`");
+        let (name, value) = param.split_once('=').ok_or_else(invalid)?;
+        params.insert(name.to_owned(), value.to_owned());
+    }
+    if let Some(path) = &args.server_ca {
+        let pem = server::text::read(path)
+            .map_err(|error| CommandError::usage(format!("failed to read `{}`: {error}", path.display()), ""))?;
+        // The text goes into the YAML, which is meant for Git.
+        if pem.contains("PRIVATE KEY") {
+            let message = format!("`{}` contains a private key", path.display());
+            return Err(CommandError::usage(message, "give a file with only the CA's certificate"));
+        }
+        params.insert("ca_cert".to_owned(), pem);
+    }
+    Ok(params)
+}

@@ -1,0 +1,134 @@
+//! `revolve revoke`: revokes a credential or one version, and follows it until it is refused and replaced.
+
+use api::{
+    document::{RevocationStatus, Span},
+    v1::{self, CreateRevocationRequest, GetRevocationRequest, ListRotationsRequest, RevocationSubject},
+};
+use clap::builder::PossibleValuesParser;
+use client::Client;
+
+use super::{
+    non_empty,
+    revocation::{SubjectKindArg, allowed_reason_codes, dependents, parse_subject, wait_until_enforced},
+    rotate::follow_rotation,
+};
+use crate::{
+    app::App,
+    confirm::confirm,
+    exit::{CommandError, CommandResult, ExitKind},
+    output::escape_line,
+    query,
+    show::revocation::summarize_acknowledgements,
+    wait::{self, PollStatus},
+};
+
+/// How long to wait for acknowledgements once the target has refused the login and a replacement exists.
+const ACKNOWLEDGEMENT_WAIT: Span = Span(30_000);
+
+#[derive(Debug, clap::Args)]
+pub struct RevokeArgs {
+    /// Credential name, or NAME@NUMBER for one version
+    #[arg(value_parser = non_empty())]
+    name: String,
+    /// Reason, for the audit log
+    #[arg(long, value_parser = non_empty(), default_value = "no reason given")]
+    reason: String,
+    /// RFC 5280 reason code
+    #[arg(long, value_name = "CODE", default_value = "key-compromise",
+        value_parser = PossibleValuesParser::new(allowed_reason_codes().into_iter().filter(|code| *code != "hold")))]
+    reason_code: String,
+    /// Stop watching after this time; the revocation continues
+    #[arg(long, default_value = wait::DEFAULT_TIMEOUT, value_name = "SPAN")]
+    timeout: Span,
+    /// Skip confirmation
+    #[arg(long)]
+    yes: bool,
+}
+
+pub async fn run(app: &App, args: RevokeArgs) -> CommandResult {
+    let RevokeArgs { name, reason, reason_code, timeout, yes } = args;
+    let (credential, kind) = match name.split_once('@') {
+        Some((credential, _)) => (credential, SubjectKindArg::Version),
+        None => (name.as_str(), SubjectKindArg::Credential),
+    };
+    let subject = Some(RevocationSubject { subject: Some(parse_subject(kind, &name)?) });
+    let client = app.client()?;
+    let before = query::fetch_credential(&client, credential).await?;
+    dependents::print_dependents(app, &client, yes, |other| other.name == credential).await;
+    confirm(&app.output, yes, &format!("revoking `{name}` without waiting for its applications"), &name)?;
+    let request = CreateRevocationRequest { subject, reason_code, reason, ack_within_ms: 0 };
+    let id = client.create_revocation(request).await?.id;
+    app.output.print_note(&format!("Revoking `{name}` ({id})"));
+    let mut status = fetch_status(&client, &id).await?;
+    if !status.evidence.is_empty() {
+        status = wait_until_enforced(app, &client, &id, timeout).await?;
+    }
+    for evidence in &status.evidence {
+        let result = if evidence.refused.0 > 0 { "the target refuses it" } else { "no test was possible" };
+        app.output.print_note(&format!("  {:<24} {}: {result}", "end the login", escape_line(&evidence.subject)));
+    }
+    if let Some(rotation) = find_replacement(&client, credential, status.revocation.at.0).await? {
+        follow_rotation(app, &client, &rotation.id, timeout).await?;
+    }
+    let status = wait_for_acknowledgements(app, &client, &id, timeout.min(ACKNOWLEDGEMENT_WAIT)).await?;
+    let after = query::fetch_credential(&client, credential).await?;
+    let (sentence, exit) = conclude(&name, &status, &before, &after);
+    app.output.print_text(&status, &format!("{sentence}\n"))?;
+    Ok(exit)
+}
+
+async fn fetch_status(client: &Client, id: &str) -> Result<RevocationStatus, CommandError> {
+    Ok((&client.get_revocation(GetRevocationRequest { id: id.to_owned() }).await?).into())
+}
+
+/// Returns the rotation that the revocation started, if it started one.
+async fn find_replacement(client: &Client, credential: &str, revoked_ms: u64) -> Result<Option<v1::Rotation>, CommandError> {
+    let request = ListRotationsRequest { credential: credential.to_owned(), ..Default::default() };
+    let rotations = client.rotations(request).await?.rotations;
+    Ok(rotations.into_iter().find(|rotation| rotation.cause == "revoked" && rotation.started_ms >= revoked_ms))
+}
+
+/// A consumer that does not respond must not hide the result, so a timeout only ends the wait.
+async fn wait_for_acknowledgements(
+    app: &App,
+    client: &Client,
+    id: &str,
+    timeout: Span,
+) -> Result<RevocationStatus, CommandError> {
+    let resume = format!("revolve revocation status {id}");
+    let polling = wait::poll_until(&app.output, timeout, &resume, async || {
+        let status = fetch_status(client, id).await?;
+        Ok(match status.revocation.acked {
+            true => PollStatus::Done(status),
+            false => PollStatus::Pending(format!("  {}", summarize_acknowledgements(&status))),
+        })
+    });
+    match polling.await {
+        Err(CommandError::Local { exit: ExitKind::TimedOut, .. }) => fetch_status(client, id).await,
+        result => result,
+    }
+}
+
+/// States the outcome in one sentence.
+fn conclude(name: &str, status: &RevocationStatus, before: &v1::Credential, after: &v1::Credential) -> (String, ExitKind) {
+    let proof = match status.evidence.as_slice() {
+        [] => "it had no working login",
+        _ if status.is_refused() => "the target refuses the revoked login",
+        _ => "no test could show that the target refuses it",
+    };
+    let active = after.versions.iter().find(|version| version.state == "active").map(|version| version.number);
+    let replacement = match active {
+        Some(number) if number == before.current_version => format!("version {number} stays in use"),
+        Some(number) => format!("version {number} replaces it"),
+        None => "there is no replacement yet".to_owned(),
+    };
+    let sentence = format!("`{name}` is revoked: {proof}, and {replacement}");
+    let details = format!("see `revolve revocation status {}`", status.revocation.id);
+    if !status.revocation.acked {
+        (format!("{sentence}, but some consumers have not acknowledged; {details}."), ExitKind::Attention)
+    } else if status.is_carried_out() && active.is_some() {
+        (format!("{sentence}."), ExitKind::Done)
+    } else {
+        (format!("{sentence}; {details}."), ExitKind::Attention)
+    }
+}

@@ -1,0 +1,108 @@
+//! Prepares a server so that Revolve can take over a login that an application already uses.
+
+use std::collections::BTreeMap;
+
+use async_trait::async_trait;
+
+use crate::{Fault, Login};
+
+/// The number of names that are tried for a new user.
+const MAX_NAME_CANDIDATES: u32 = 20;
+
+/// A kind of target that `revolve adopt` supports.
+#[async_trait]
+pub trait Adoptable: Send + Sync {
+    fn conventions(&self) -> &'static UrlConventions;
+
+    /// Inspects the server, and returns the statements that create the administrative user and the application's second
+    /// user. Runs them only if [`SetupRequest::is_approved`] says so. No statement changes a user that someone else uses.
+    async fn set_up(&self, request: &SetupRequest<'_>) -> Result<ServerSetup, Fault>;
+}
+
+/// How applications write the connection URL of a kind of server.
+#[derive(Debug)]
+pub struct UrlConventions {
+    /// The URL schemes, each with the `tls` parameter that it implies.
+    pub schemes: &'static [(&'static str, Option<&'static str>)],
+    /// The user of a URL that names none.
+    pub default_user: Option<&'static str>,
+    /// The user that usually administers the server.
+    pub superuser: &'static str,
+    /// Whether the path of the URL is the target's `database` parameter.
+    pub is_path_database: bool,
+    /// The environment variable from which applications usually read the URL.
+    pub variable: &'static str,
+}
+
+/// What to prepare at a server.
+#[derive(Debug)]
+pub struct SetupRequest<'a> {
+    /// The target's parameters. `admin_user` names the inspector.
+    pub params: &'a BTreeMap<String, String>,
+    /// The login that inspects the server and runs the statements.
+    pub inspector: &'a Login,
+    /// The application's current login.
+    pub login: &'a Login,
+    pub admin: &'a AdminUser,
+    /// The statements that the user has seen and agreed to.
+    pub approved: Option<&'a [String]>,
+}
+
+/// The user with which Revolve changes other users.
+#[derive(Clone, Debug)]
+pub enum AdminUser {
+    /// A user to create. It gets a numbered name if its name is taken.
+    New(Login),
+    Existing(String),
+}
+
+/// The result of inspecting a server.
+#[derive(Clone, Debug, Default)]
+pub struct ServerSetup {
+    /// The product and its version, such as `PostgreSQL 17.2`.
+    pub product: String,
+    pub admin_user: String,
+    /// The user that alternates with the application's current one.
+    pub second_user: String,
+    /// Further parameters that the target needs.
+    pub params: BTreeMap<String, String>,
+    /// The statements for display, with `…` in place of a password.
+    pub statements: Vec<String>,
+    /// The same statements in a form that a person can run, if the server accepts a hash that is safe to show.
+    pub manual_statements: Option<Vec<String>>,
+}
+
+impl SetupRequest<'_> {
+    /// Whether `statements` are to be run. Fails if the user approved different ones.
+    pub fn is_approved(&self, statements: &[String]) -> Result<bool, Fault> {
+        match self.approved {
+            Some(approved) if approved != statements => Err(Fault::rejected(
+                "the server's users have changed since it was inspected, so no statement was run",
+            )),
+            approved => Ok(approved.is_some()),
+        }
+    }
+
+    /// Chooses the administrative user's name. `exists` tells whether the server has a user of that name.
+    pub fn admin_name(&self, exists: impl Fn(&str) -> bool) -> Result<String, Fault> {
+        match self.admin {
+            AdminUser::New(login) => first_available_name(&login.principal, |name| !exists(name)),
+            AdminUser::Existing(name) if exists(name) => Ok(name.clone()),
+            AdminUser::Existing(name) => {
+                Err(Fault::rejected(format!("the administrative user `{name}` does not exist")))
+            }
+        }
+    }
+
+    /// Chooses the second user's name. `is_available` accepts a name that is free, or that an earlier attempt prepared.
+    pub fn second_user_name(&self, is_available: impl Fn(&str) -> bool) -> Result<String, Fault> {
+        first_available_name(&format!("{}_b", self.login.principal), is_available)
+    }
+}
+
+fn first_available_name(base: &str, is_available: impl Fn(&str) -> bool) -> Result<String, Fault> {
+    let numbered = (2..=MAX_NAME_CANDIDATES).map(|number| format!("{base}{number}"));
+    std::iter::once(base.to_owned()).chain(numbered).find(|name| is_available(name)).ok_or_else(|| {
+        Fault::rejected(format!("the users `{base}` to `{base}{MAX_NAME_CANDIDATES}` all exist already"))
+    })
+}

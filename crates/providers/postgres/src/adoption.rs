@@ -1,0 +1,134 @@
+//! Creates the administrative role and the second role for a login that Revolve takes over.
+
+use async_trait::async_trait;
+use postgres_protocol::escape::{escape_identifier, escape_literal};
+use provider_sdk::{
+    Fault,
+    adoption::{AdminUser, Adoptable, ServerSetup, SetupRequest, UrlConventions},
+    secret::redact_secrets,
+};
+use zeroize::Zeroizing;
+
+use crate::{
+    Postgres,
+    admin_session::AdminSession,
+    catalog::query,
+    check_role_name, errors,
+    preflight::ADMIN_OPTION_SINCE,
+    second_user::{RoleProfile, repair_statements},
+    session::PostgresConnector,
+    settings::{PasswordForm, PostgresSettings},
+    verifier,
+};
+
+/// The roles that let the administrative role see and terminate sessions.
+const SESSION_ROLES: [&str; 2] = ["pg_signal_backend", "pg_read_all_stats"];
+
+#[async_trait]
+impl Adoptable for Postgres {
+    fn conventions(&self) -> &'static UrlConventions {
+        &UrlConventions {
+            schemes: &[("postgres", None), ("postgresql", None)],
+            default_user: None,
+            superuser: "postgres",
+            is_path_database: true,
+            variable: "DATABASE_URL",
+        }
+    }
+
+    async fn set_up(&self, request: &SetupRequest<'_>) -> Result<ServerSetup, Fault> {
+        let settings = PostgresSettings::parse(request.params).map_err(Fault::permanent)?;
+        let password_form = settings.password_form;
+        let session =
+            PostgresConnector::new(settings, None)?.open_admin_session(request.inspector, None).await?;
+        let mut setup = choose_roles(&session, request).await?;
+        let grants = grant_statements(&session, &request.login.principal, &setup).await?;
+        let AdminUser::New(admin) = request.admin else {
+            setup.manual_statements = Some(grants.clone());
+            setup.statements = grants;
+            if request.is_approved(&setup.statements)? {
+                run_in_transaction(&session, &setup.statements).await?;
+            }
+            return Ok(setup);
+        };
+        let role = escape_identifier(&setup.admin_user);
+        let with_password = |password: &str| {
+            let create = format!("CREATE ROLE {role} LOGIN CREATEROLE PASSWORD {}", escape_literal(password));
+            std::iter::once(create).chain(grants.iter().cloned()).collect::<Vec<_>>()
+        };
+        setup.statements = with_password("…");
+        setup.manual_statements = (password_form == PasswordForm::Hashed)
+            .then(|| with_password(&verifier::scram_verifier(admin.password(), verifier::DEFAULT_ITERATIONS)));
+        if request.is_approved(&setup.statements)? {
+            let statements = setup.manual_statements.clone().unwrap_or_else(|| with_password(admin.password()));
+            run_in_transaction(&session, &Zeroizing::new(statements))
+                .await
+                .map_err(|fault| Fault { message: redact_secrets(&fault.message, [&admin.material]), ..fault })?;
+        }
+        Ok(setup)
+    }
+}
+
+async fn choose_roles(session: &AdminSession, request: &SetupRequest<'_>) -> Result<ServerSetup, Fault> {
+    const SERVER: &str = "SELECT split_part(current_setting('server_version'), ' ', 1), pg_is_in_recovery(), \
+        coalesce((SELECT rolsuper FROM pg_roles WHERE rolname = $1), false)";
+    // A role that cannot log in and acts as the application's is the second role of an earlier attempt.
+    const ROLES: &str = "SELECT rolname::text, NOT rolcanlogin AND pg_has_role(oid, $1::text::name, 'MEMBER') \
+        AND coalesce('role=' || $1::text = ANY(rolconfig), false) FROM pg_roles";
+    let user = &request.login.principal;
+    let server = session.query_one(SERVER, &[user]).await.map_err(|error| errors::classify_read_error(&error))?;
+    if server.get(1) {
+        return Err(Fault::rejected("the server is a standby: use the primary's address"));
+    }
+    if server.get(2) {
+        return Err(Fault::rejected(format!(
+            "`{user}` is a superuser, and a rotation would disable its login: give the application a role of its own first"
+        )));
+    }
+    let roles = query(session, ROLES, &[user]).await?;
+    let find = |name: &str| roles.iter().find(|role| role.get::<_, &str>(0) == name);
+    let second_user = request.second_user_name(|name| find(name).is_none_or(|role| role.get(1)))?;
+    check_role_name(&second_user).map_err(Fault::rejected)?;
+    Ok(ServerSetup {
+        product: format!("PostgreSQL {}", server.get::<_, &str>(0)),
+        admin_user: request.admin_name(|name| find(name).is_some())?,
+        second_user,
+        ..ServerSetup::default()
+    })
+}
+
+/// Returns the statements that create the second role, and that give the administrative role what it lacks.
+async fn grant_statements(session: &AdminSession, user: &str, setup: &ServerSetup) -> Result<Vec<String>, Fault> {
+    const ADMIN: &str = "SELECT current_setting('server_version_num')::int, current_database()::text, \
+        has_database_privilege(coalesce(admin.rolname, 'public'), current_database(), 'CONNECT'), \
+        ARRAY(SELECT rolname::text FROM pg_roles WHERE pg_has_role(admin.oid, oid, 'USAGE')), \
+        ARRAY(SELECT rolname::text FROM pg_roles WHERE pg_has_role(admin.oid, oid, 'MEMBER WITH ADMIN OPTION')) \
+        FROM (SELECT) AS one LEFT JOIN pg_roles AS admin ON admin.rolname = $1";
+    let row = session.query_one(ADMIN, &[&setup.admin_user]).await;
+    let row = row.map_err(|error| errors::classify_read_error(&error))?;
+    let (usable, administered): (Vec<&str>, Vec<&str>) = (row.get(3), row.get(4));
+    let admin = escape_identifier(&setup.admin_user);
+    let mut statements = Vec::new();
+    let missing: Vec<&str> = SESSION_ROLES.into_iter().filter(|role| !usable.contains(role)).collect();
+    if !missing.is_empty() {
+        statements.push(format!("GRANT {} TO {admin}", missing.join(", ")));
+    }
+    if !row.get::<_, bool>(2) {
+        statements.push(format!("GRANT CONNECT ON DATABASE {} TO {admin}", escape_identifier(row.get(1))));
+    }
+    let first = RoleProfile::read(session, user).await?;
+    let first = first.ok_or_else(|| Fault::rejected(format!("role `{user}` does not exist")))?;
+    let second = RoleProfile::read(session, &setup.second_user).await?;
+    statements.extend(repair_statements(&first, &setup.second_user, second.as_ref()));
+    if row.get::<_, i32>(0) >= ADMIN_OPTION_SINCE {
+        let roles = [user, &setup.second_user].into_iter().filter(|role| !administered.contains(role));
+        statements.extend(roles.map(|role| format!("GRANT {} TO {admin} WITH ADMIN OPTION", escape_identifier(role))));
+    }
+    Ok(statements)
+}
+
+async fn run_in_transaction(session: &AdminSession, statements: &[String]) -> Result<(), Fault> {
+    // The statements of one message form one transaction.
+    let batch = Zeroizing::new(statements.join("; "));
+    session.batch_execute(&batch).await.map_err(|error| errors::classify_write_error(&error))
+}
