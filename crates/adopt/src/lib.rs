@@ -17,7 +17,7 @@ use std::collections::BTreeMap;
 
 use api::{
     document::{Declaration, SecretRef},
-    resource::{Kind, ResourceMessage as _},
+    resource::Kind,
     v1::{self, resource::Kind as Message},
 };
 pub use login_url::{LoginUrl, LoginUrlError};
@@ -39,7 +39,8 @@ use secrecy::{ExposeSecret as _, SecretString};
 pub use yaml::{first_review_date, quote_yaml, unique_resource_name};
 
 /// The kinds of the resources that [`Adoption::inspect`] must be given.
-pub const DECLARED_KINDS: [Kind; 5] = [Kind::Target, Kind::Identity, Kind::Credential, Kind::Schedule, Kind::Consumer];
+pub const DECLARED_KINDS: [Kind; 5] =
+    [Kind::Target, Kind::Identity, Kind::Credential, Kind::Schedule, Kind::Consumer];
 /// The name of the administrative user, unless the caller names another.
 pub const DEFAULT_ADMIN_USER: &str = "revolve";
 /// The default interval between rotations.
@@ -101,7 +102,11 @@ pub struct Adoption {
 
 impl Adoption {
     /// Inspects the server without changing it. `existing` holds the cluster's resources of the [`DECLARED_KINDS`].
-    pub async fn inspect(request: AdoptRequest, existing: &[v1::Resource], now: Time) -> Result<Self, AdoptError> {
+    pub async fn inspect(
+        request: AdoptRequest,
+        existing: &[v1::Resource],
+        now: Time,
+    ) -> Result<Self, AdoptError> {
         let url = &request.url;
         let login = Login::new(url.user.clone(), request.password.clone());
         let inspector = request.superuser.as_ref().or(request.admin.as_ref()).unwrap_or(&login).clone();
@@ -122,11 +127,14 @@ impl Adoption {
         let reused = targets.first().filter(|_| request.admin.is_none());
         let admin = match (reused, &request.admin) {
             (Some(target), _) => {
-                let name = target.params.get("admin_user").map_or(url.conventions().superuser, String::as_str);
+                let name =
+                    target.params.get("admin_user").map_or(url.conventions().superuser, String::as_str);
                 AdminUser::Existing(name.to_owned())
             }
             (None, Some(admin)) => AdminUser::Existing(admin.principal.clone()),
-            (None, None) => AdminUser::New(Login::new(DEFAULT_ADMIN_USER, Password::generate(&SecretPolicy::default()))),
+            (None, None) => {
+                AdminUser::New(Login::new(DEFAULT_ADMIN_USER, Password::generate(&SecretPolicy::default())))
+            }
         };
         let mut adoption = Self {
             request,
@@ -193,14 +201,19 @@ impl Adoption {
     /// The identity alone, which can be validated before the server is prepared.
     #[must_use]
     pub fn identity(&self) -> Vec<v1::Resource> {
-        self.resources.iter().filter(|resource| matches!(resource.kind, Some(Message::Identity(_)))).cloned().collect()
+        self.resources
+            .iter()
+            .filter(|resource| matches!(resource.kind, Some(Message::Identity(_))))
+            .cloned()
+            .collect()
     }
 
     /// The resources with their secrets, as requests to apply in this order. A new target comes first and alone, so that
     /// the cluster holds the generated password even if the rest is refused.
     #[must_use]
     pub fn batches(&self) -> Vec<Vec<v1::Resource>> {
-        let admin = if let AdminUser::New(login) = &self.admin { Some(login) } else { self.request.admin.as_ref() };
+        let admin =
+            if let AdminUser::New(login) = &self.admin { Some(login) } else { self.request.admin.as_ref() };
         let (mut targets, mut others) = (Vec::new(), Vec::new());
         for mut resource in self.resources.iter().cloned() {
             if let Some(Message::Target(target)) = &mut resource.kind {
@@ -220,7 +233,12 @@ impl Adoption {
     #[must_use]
     pub fn token_request(&self) -> v1::IssueTokenRequest {
         let name = self.name.clone();
-        v1::IssueTokenRequest { consumer: name.clone(), name, role: "consumer".to_owned(), ..Default::default() }
+        v1::IssueTokenRequest {
+            consumer: name.clone(),
+            name,
+            role: "consumer".to_owned(),
+            ..Default::default()
+        }
     }
 
     /// The command line that starts the application, with `YOUR-APPLICATION` in place of its command.
@@ -252,14 +270,20 @@ impl Adoption {
         let target = reused.map(|target| target.name.to_string()).unwrap_or_else(|| {
             let host = url.host.split('.').next().filter(|label| label.starts_with(char::is_alphabetic));
             let name = format!("{}-{}", url.provider(), host.unwrap_or("main"));
-            unique_resource_name(&name, |name| existing.iter().any(|other| other.key() == Some((Kind::Target, name))))
+            unique_resource_name(&name, |name| {
+                existing.iter().any(|other| other.key() == Some((Kind::Target, name)))
+            })
         });
-        let reused_database = reused.and_then(|target| url.kind.address(target).ok()).map(|address| address.database);
+        let reused_database =
+            reused.and_then(|target| url.kind.address(target).ok()).map(|address| address.database);
         yaml::Declarations {
             name: &self.name,
             target: &target,
             new_target: reused.is_none().then_some((url.provider(), &params)),
-            database: url.database.as_deref().filter(|_| reused_database.is_some_and(|other| other != url.database)),
+            database: url
+                .database
+                .as_deref()
+                .filter(|_| reused_database.is_some_and(|other| other != url.database)),
             usernames: [&url.user, &self.setup.second_user],
             owner,
             environment,
@@ -276,7 +300,8 @@ fn to_target(message: v1::Target) -> Result<Target, AdoptError> {
 
 /// Returns the declared targets that lead to the same server, directly or through their address for consumers.
 fn targets_for_server(url: &LoginUrl, server: &Target, existing: &[v1::Resource]) -> Vec<Target> {
-    let wanted = (server.server_key().1, url.kind.server_address(server).ok().and_then(|address| address.port));
+    let wanted =
+        (server.server_key().1, url.kind.server_address(server).ok().and_then(|address| address.port));
     let messages = existing.iter().filter_map(|resource| {
         if let Some(Message::Target(target)) = &resource.kind { Some(target.clone()) } else { None }
     });
@@ -296,7 +321,10 @@ fn refuse_managed_login(user: &str, targets: &[Target], existing: &[v1::Resource
             && targets.iter().any(|target| target.name.as_str() == credential.target)
             && credential.usernames.iter().any(|name| name == user)
         {
-            return Err(AdoptError::AlreadyManaged { user: user.to_owned(), credential: credential.name.clone() });
+            return Err(AdoptError::AlreadyManaged {
+                user: user.to_owned(),
+                credential: credential.name.clone(),
+            });
         }
     }
     Ok(())
@@ -304,12 +332,17 @@ fn refuse_managed_login(user: &str, targets: &[Target], existing: &[v1::Resource
 
 fn choose_name(request: &AdoptRequest, existing: &[v1::Resource]) -> Result<String, AdoptError> {
     let is_taken = |name: &str| {
-        existing.iter().filter_map(|resource| resource.key()).any(|key| key.0 != Kind::Target && key.1 == name)
+        existing
+            .iter()
+            .filter_map(|resource| resource.key())
+            .any(|key| key.0 != Kind::Target && key.1 == name)
     };
     match &request.name {
         Some(name) if is_taken(name) => Err(AdoptError::NameTaken(name.clone())),
         Some(name) => Ok(name.parse::<CredentialName>()?.to_string()),
-        None => Ok(unique_resource_name(request.url.database.as_ref().unwrap_or(&request.url.user), is_taken)),
+        None => {
+            Ok(unique_resource_name(request.url.database.as_ref().unwrap_or(&request.url.user), is_taken))
+        }
     }
 }
 
@@ -317,8 +350,10 @@ fn choose_name(request: &AdoptRequest, existing: &[v1::Resource]) -> Result<Stri
 async fn test_login(url: &LoginUrl, server: &Target, login: &Login) -> Result<(), AdoptError> {
     let mut server = server.clone();
     server.params.insert("admin_user".to_owned(), login.principal.clone());
-    let provider =
-        url.kind.connect(&server, login.material.clone(), &NodeSettings::default()).map_err(AdoptError::Inspection)?;
+    let provider = url
+        .kind
+        .connect(&server, login.material.clone(), &NodeSettings::default())
+        .map_err(AdoptError::Inspection)?;
     let wrong = Login::new(login.principal.clone(), Password::generate(&SecretPolicy::default()));
     match provider.probe(login).await {
         Probe::Live => check_wrong_password_refused(&*provider, &wrong).await.map_err(AdoptError::Inspection),

@@ -83,11 +83,17 @@ impl LoginUrl {
             kind,
             adoptable,
             port: url.port(),
-            tls: query("sslmode").or_else(|| query("ssl-mode")).and_then(|mode| tls_mode(&mode)).or(scheme_tls),
+            tls: query("sslmode")
+                .or_else(|| query("ssl-mode"))
+                .and_then(|mode| tls_mode(&mode))
+                .or(scheme_tls),
             is_jdbc,
             scheme: url.scheme().to_owned(),
             path: url.path().to_owned(),
-            options: options.filter(|option| !option.is_empty() && !is_login(option)).map(str::to_owned).collect(),
+            options: options
+                .filter(|option| !option.is_empty() && !is_login(option))
+                .map(str::to_owned)
+                .collect(),
         })
     }
 
@@ -180,7 +186,8 @@ mod tests {
 
     #[test]
     fn the_login_and_address_are_read_from_urls_as_applications_write_them() {
-        let url = LoginUrl::parse(" \"postgres://my%20app:p%40ss@[::1]:6432/shop?sslmode=verify-full\"\n").unwrap();
+        let url =
+            LoginUrl::parse(" \"postgres://my%20app:p%40ss@[::1]:6432/shop?sslmode=verify-full\"\n").unwrap();
         assert_eq!((url.user.as_str(), url.password.as_ref().unwrap().expose_secret()), ("my app", "p@ss"));
         let expected = [("database", "shop"), ("host", "::1"), ("port", "6432"), ("tls", "verify-full")];
         assert_eq!(url.params(), expected.map(|(name, value)| (name.to_owned(), value.to_owned())).into());
@@ -198,7 +205,10 @@ mod tests {
                 "postgresql+psycopg://app@db/shop",
                 "'DATABASE_URL=postgresql+psycopg://{{username|url}}:{{password|url}}@{{host}}:{{port}}/shop'",
             ),
-            ("rediss://app@cache/2", "'REDIS_URL=rediss://{{username|url}}:{{password|url}}@{{host}}:{{port}}/2'"),
+            (
+                "rediss://app@cache/2",
+                "'REDIS_URL=rediss://{{username|url}}:{{password|url}}@{{host}}:{{port}}/2'",
+            ),
         ] {
             assert_eq!(LoginUrl::parse(url).unwrap().env_argument(), expected);
         }

@@ -31,12 +31,15 @@ impl Declarations<'_> {
         let [first, second] = self.usernames.map(quote_yaml);
         let mut documents = Vec::new();
         let mut add = |kind: &str, name: &str, spec: String| {
-            documents.push(format!("apiVersion: revolve/v1\nkind: {kind}\nmetadata: {{name: {name}}}\nspec:\n{spec}"));
+            documents.push(format!(
+                "apiVersion: revolve/v1\nkind: {kind}\nmetadata: {{name: {name}}}\nspec:\n{spec}"
+            ));
         };
         if let Some((provider, params)) = self.new_target {
             let mut spec = format!("  provider: {provider}\n  params:\n");
             for (key, value) in params {
-                writeln!(spec, "    {}: {}", quote_yaml(key), quote_yaml(value)).expect("a string accepts any text");
+                writeln!(spec, "    {}: {}", quote_yaml(key), quote_yaml(value))
+                    .expect("a string accepts any text");
             }
             add("Target", &target, spec);
         }
@@ -46,16 +49,19 @@ impl Declarations<'_> {
             "  owner: {owner}\n  purpose: {purpose}\n  workload: {name}\n  environment: {environment}\n  reviewBy: {review_by}\n"
         );
         add("Identity", &name, identity);
-        let database = self.database.map(|name| format!("  database: {}\n", quote_yaml(name))).unwrap_or_default();
+        let database =
+            self.database.map(|name| format!("  database: {}\n", quote_yaml(name))).unwrap_or_default();
         let credential = format!(
             "  identity: {name}\n  target: {target}\n{database}  strategy: alternating-users\n  usernames: [{first}, {second}]\n"
         );
         add("Credential", &name, credential);
         add("Schedule", &name, format!("  credential: {name}\n  timing: {{every: {every}}}\n"));
-        let consumer =
-            format!("  owner: {owner}\n  environment: {environment}\n  subscription: {{credentials: [{name}]}}\n");
+        let consumer = format!(
+            "  owner: {owner}\n  environment: {environment}\n  subscription: {{credentials: [{name}]}}\n"
+        );
         add("Consumer", &name, consumer);
-        let header = "# This file contains no secret and can be kept in Git. The cluster holds the passwords.\n";
+        let header =
+            "# This file contains no secret and can be kept in Git. The cluster holds the passwords.\n";
         format!("{header}{}", documents.join("---\n"))
     }
 }
@@ -82,7 +88,8 @@ pub fn unique_resource_name(text: &str, is_taken: impl Fn(&str) -> bool) -> Stri
     let name: String = text.chars().map(sanitize).take(MAX_NAME_CHARS).collect();
     let name = name.split('-').filter(|part| !part.is_empty()).collect::<Vec<_>>().join("-");
     let name = if name.is_empty() { "login".to_owned() } else { name };
-    let mut candidates = (1..).map(|number| if number == 1 { name.clone() } else { format!("{name}-{number}") });
+    let mut candidates =
+        (1..).map(|number| if number == 1 { name.clone() } else { format!("{name}-{number}") });
     candidates.find(|name| !is_taken(name)).expect("there is always a next number")
 }
 
@@ -93,7 +100,8 @@ mod tests {
     #[test]
     fn any_text_stays_the_same_string_in_yaml() {
         for text in ["app", "no", "5432", "a: b", "ü'\"\n: {x}", "", "-", "#x", "db.example.com", "1e3"] {
-            let parsed: Vec<serde_json::Value> = serde_saphyr::from_str(&format!("[{}]", quote_yaml(text))).unwrap();
+            let parsed: Vec<serde_json::Value> =
+                serde_saphyr::from_str(&format!("[{}]", quote_yaml(text))).unwrap();
             assert_eq!(parsed, [text]);
         }
     }

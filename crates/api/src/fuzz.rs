@@ -116,6 +116,7 @@ mod tests {
             resources: vec![identity.clone().into(), target.clone().into()],
             dry_run: true,
             brief: true,
+            compare_only: false,
         };
         let seeds = vec![
             seed(0, &identity),

@@ -18,7 +18,26 @@ const TOKEN_EXCHANGE_GRANT: &str = "urn:ietf:params:oauth:grant-type:token-excha
 const CLIENT_CREDENTIALS_GRANT: &str = "client_credentials";
 const MANUAL_HINT: &str = "see `revolve help leases`";
 const EXPLAIN_HINT: &str = "an operator can diagnose the mismatch with `revolve identity explain FILE`; see `revolve help pipelines`";
+const API_SCOPE: &str = "revolve.manage";
 const JWT_TOKEN_TYPE: &str = "urn:ietf:params:oauth:token-type:jwt";
+
+/// Flags with which a pipeline authenticates instead of using a stored token.
+#[derive(Debug, clap::Args)]
+pub struct PipelineArgs {
+    /// Authenticate with a pipeline's OIDC token in this file; its identity needs `apiAccess`
+    #[arg(long, value_name = "FILE")]
+    proof: Option<PathBuf>,
+    /// With --proof: the identity, if the token matches several
+    #[arg(long, value_name = "NAME", requires = "proof")]
+    identity: Option<String>,
+}
+
+impl PipelineArgs {
+    pub async fn client(&self, app: &App) -> Result<Client, CommandError> {
+        let Some(proof) = &self.proof else { return app.client() };
+        ClientFactory::new(app, None, self.identity.clone()).client_from_proof(proof, Some(API_SCOPE)).await
+    }
+}
 
 /// Creates clients that use either the configured token or one obtained by exchange.
 pub struct ClientFactory<'a> {
@@ -46,7 +65,7 @@ impl<'a> ClientFactory<'a> {
             return Ok(client.clone());
         }
         let client = match &self.proof {
-            Some(path) => self.client_from_proof(path).await?,
+            Some(path) => self.client_from_proof(path, None).await?,
             None => {
                 let mut form = vec![("grant_type", CLIENT_CREDENTIALS_GRANT)];
                 form.extend(self.identity.as_deref().map(|name| ("client_id", name)));
@@ -70,7 +89,7 @@ impl<'a> ClientFactory<'a> {
         }
     }
 
-    async fn client_from_proof(&self, path: &Path) -> Result<Client, CommandError> {
+    async fn client_from_proof(&self, path: &Path, scope: Option<&str>) -> Result<Client, CommandError> {
         // The file's mode is not checked, because Kubernetes makes it readable by everyone in the pod.
         let proof: SecretString = std::fs::read_to_string(path)
             .map_err(|error| CommandError::failed(format!("cannot read `{}`: {error}", path.display()), ""))?
@@ -81,6 +100,7 @@ impl<'a> ClientFactory<'a> {
             ("subject_token", proof.expose_secret().trim()),
         ];
         form.extend(self.identity.as_deref().map(|name| ("audience", name)));
+        form.extend(scope.map(|scope| ("scope", scope)));
         self.client_with_token(oauth::request_token(self.app, &form, EXPLAIN_HINT).await?)
     }
 

@@ -114,6 +114,7 @@ mod tests {
             hours: None,
             keys_from: None,
             declared_tasks: None,
+            api_access: None,
         };
         let stamped = |at, command: Command| StampedCommand { at: Time(at), actor: "system".into(), command };
         vec![stamped(1, Tick {}.into()), stamped(2, identity.into()), stamped(3, Tick {}.into())]

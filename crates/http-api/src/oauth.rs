@@ -37,6 +37,8 @@ const SUBJECT_TOKEN_TYPES: [&str; 2] =
 const ISSUED_TOKEN_TYPE: &str = "urn:ietf:params:oauth:token-type:access_token";
 /// The scopes that Shared Signals receivers request.
 const RECEIVER_SCOPES: &str = "ssf.manage ssf.read";
+/// The scope with which a workload asks for its `apiAccess`.
+const API_SCOPE: &str = "revolve.manage";
 const MAX_FORM_BYTES: usize = 64 << 10;
 /// Limits how many forms are read concurrently. Further requests are rejected without reading their body.
 static FORM_READ_PERMITS: Semaphore = Semaphore::const_new(1_024);
@@ -163,7 +165,10 @@ async fn exchange_subject_token(
     if let Some(signed_in) = person::sign_in(context, proof).await {
         return exchange_response(signed_in);
     }
-    exchange_response(workload::exchange_jwt(context, proof, &form.audiences, connection.get()).await)
+    let for_api = form.scope.as_deref().is_some_and(|scope| scope.split(' ').any(|scope| scope == API_SCOPE));
+    exchange_response(
+        workload::exchange_jwt(context, proof, &form.audiences, for_api, connection.get()).await,
+    )
 }
 
 /// Authenticates a workload by its client certificate instead of a secret (RFC 8705, section 2).

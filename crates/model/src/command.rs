@@ -262,6 +262,7 @@ crate::resource::commands_with_resources! {
     162 "notification.tell" RecordNotificationDelivery in resource::notification;
     170 "resource.label" SetLabels in resource::labels;
     171 "resource.update" IfGeneration in resource::generation;
+    540 "resource.source" RecordSources in resource::generation;
     182 "lease.issue" IssueLease in process::lease;
     183 "lease.renew" RenewLease in process::lease;
     184 "lease.end" EndLeases in process::lease;

@@ -73,6 +73,7 @@ mod tests {
             hours: None,
             keys_from: None,
             declared_tasks: None,
+            api_access: None,
         };
         RowRecord {
             table: Identity::TAG,

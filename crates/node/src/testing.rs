@@ -282,6 +282,7 @@ pub fn declare_credentials(cluster: &FakeCluster, keys: &Keyring, names: impl In
         hours: None,
         keys_from: None,
         declared_tasks: None,
+        api_access: None,
     }
     .into());
     put(PutTarget {

@@ -428,6 +428,7 @@ mod tests {
                 hours: None,
                 keys_from: None,
                 declared_tasks: None,
+                api_access: None,
             }
             .into(),
             PutTarget {

@@ -127,6 +127,7 @@ impl SimClient {
             hours: None,
             keys_from: None,
             declared_tasks: None,
+            api_access: None,
         }
         .into()
     }

@@ -53,6 +53,7 @@ pub(crate) fn commands(rng: &mut SeededRng) -> Vec<Command> {
             hours: None,
             keys_from: None,
             declared_tasks: None,
+            api_access: None,
         }
         .into(),
         target().into(),

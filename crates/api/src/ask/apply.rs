@@ -28,6 +28,9 @@ pub struct ApplyBody {
     /// Report what would change, without changing anything
     #[serde(default)]
     pub dry_run: bool,
+    /// With `dryRun`: only compare with the cluster's state, which needs no secrets and only the right to read
+    #[serde(default)]
+    pub compare_only: bool,
 }
 
 /// Deserializes the declarations, and includes the index of an invalid one in the error. Numbers and booleans in
@@ -62,12 +65,16 @@ impl Ask<v1::ApplyRequest> for ApplyBody {
                 "the server cannot read your files: write `{env: NAME}` and put the value here",
             )),
         };
+        let secrets = |reference: &SecretRef| {
+            if self.compare_only { Ok(SecretString::default()) } else { secrets(reference) }
+        };
         let resources = self.resources.into_iter();
         let resources = resources.map(|declared| declared.into_message(|name| name, &secrets));
         Ok(v1::ApplyRequest {
             resources: resources.collect::<Result<_, _>>()?,
             dry_run: self.dry_run,
             brief: false,
+            compare_only: self.compare_only,
         })
     }
 }

@@ -9,7 +9,7 @@ use model::{
     refusal::Code,
     resource::{
         activity::{CompletedReview, ReviewAnswers, RiskLevel},
-        identity::{Autonomy, DeclaredTasks, Identity, KeySource, WorkloadAuthentication},
+        identity::{ApiAccess, Autonomy, DeclaredTasks, Identity, KeySource, WorkloadAuthentication},
     },
     table::Table,
     time::Time,
@@ -62,6 +62,25 @@ document! {
         /// The identities that may declare its tasks, in addition to admins and operators
         #[serde(skip_serializing_if = "Vec::is_empty")]
         tasks_from: Vec<String>,
+        /// Lets the workload manage Revolve with its proof, as a GitOps pipeline does; only an admin may set it
+        #[serde(skip_serializing_if = "Option::is_none")]
+        api_access: Option<ApiAccessSpec>,
+    }
+}
+
+document! {
+    /// The role and limits of the tokens with which a workload manages Revolve
+    #[serde(default)]
+    struct ApiAccessSpec declares v1::ApiAccess {
+        /// The role of the tokens
+        #[schemars(extend("enum" = ["admin", "operator", "auditor"]))]
+        role: String,
+        /// For role `operator`: only allow changes in these environments
+        #[serde(skip_serializing_if = "Vec::is_empty")]
+        environments: Vec<String>,
+        /// For role `operator`: only allow changes to resources of these owners
+        #[serde(skip_serializing_if = "Vec::is_empty")]
+        owners: Vec<String>,
     }
 }
 
@@ -174,7 +193,12 @@ conversions! {
         keys_from = (read_keys_from, write_keys_from),
         autonomy = [autonomy unless Autonomy::Scripted],
         hours,
+        api_access,
     }
+}
+
+conversions! {
+    ApiAccess <=> v1::ApiAccess { role, environments, owners, }
 }
 
 conversions! {

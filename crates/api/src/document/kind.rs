@@ -239,7 +239,13 @@ fn get<M: ResourceMessage>(
 
 fn with_labels(kind: Kind, state: &State, name: &str, resource: v1::Resource) -> v1::Resource {
     let id = format!("{kind}/{name}");
-    v1::Resource { labels: state.labels_of(&id).clone(), generation: state.generation_of(&id), ..resource }
+    let source = Some(state.source_of(&id).to_owned()).filter(|source| !source.is_empty());
+    v1::Resource {
+        labels: state.labels_of(&id).clone(),
+        generation: state.generation_of(&id),
+        source,
+        ..resource
+    }
 }
 
 fn list<'a, M: ResourceMessage>(

@@ -97,26 +97,37 @@ pub async fn run(app: &App, args: AdoptArgs) -> CommandResult {
     let name = adoption.name();
     let [yaml_file, token_file] = ["yaml", "token"].map(|extension| output_path(&args.dir, name, extension));
     let command = adoption.exec_command(&token_file.to_string_lossy());
-    let result = AdoptResult { credential: name, statements: adoption.statements(), yaml: adoption.yaml(), command };
-    app.output.print_note(&format!("Connected to {}. The password of `{user}` works.", adoption.setup().product));
+    let result =
+        AdoptResult { credential: name, statements: adoption.statements(), yaml: adoption.yaml(), command };
+    app.output
+        .print_note(&format!("Connected to {}. The password of `{user}` works.", adoption.setup().product));
     if args.dry_run {
         print_statements(app, &adoption, adoption.statements());
         app.output.print_text(&result, adoption.yaml())?;
         return Ok(ExitKind::Done);
     }
     check_writable(&args.dir, [&yaml_file, &token_file])?;
-    client.apply_resources(ApplyRequest { resources: adoption.identity(), dry_run: true, ..Default::default() }).await?;
+    client
+        .apply_resources(ApplyRequest { resources: adoption.identity(), dry_run: true, ..Default::default() })
+        .await?;
     prepare_server(app, &adoption, args.yes).await?;
     apply_resources(app, &client, &adoption).await?;
     fs::write(&yaml_file, adoption.yaml()).map_err(|error| {
-        let message = format!("`{name}` is adopted, but `{}` could not be written: {error}", yaml_file.display());
+        let message =
+            format!("`{name}` is adopted, but `{}` could not be written: {error}", yaml_file.display());
         CommandError::failed(message, "`revolve export` prints the resources")
     })?;
-    app.output.print_note(&format!("Applied `{}`. It contains no secret, so you can commit it.", yaml_file.display()));
+    app.output.print_note(&format!(
+        "Applied `{}`. It contains no secret, so you can commit it.",
+        yaml_file.display()
+    ));
     let exit = issue_token(app, &client, &adoption, &token_file).await?;
     app.output.print_note("\nThe application's login has not changed. Start the application like this:\n");
     app.output.print_text(&result, &format!("  {}\n", result.command))?;
-    app.output.print_note(&format!("\nThen run `revolve rotate {name}`. Revolve also rotates the login every {}.", args.every));
+    app.output.print_note(&format!(
+        "\nThen run `revolve rotate {name}`. Revolve also rotates the login every {}.",
+        args.every
+    ));
     Ok(exit)
 }
 
@@ -183,7 +194,9 @@ async fn apply_resources(app: &App, client: &Client, adoption: &Adoption) -> Res
     for resources in adoption.batches() {
         let response = client.apply_resources(ApplyRequest { resources, ..Default::default() }).await;
         let response = response.inspect_err(|_| {
-            app.output.print_note("The application's login has not changed. Fix the cause and repeat this command.");
+            app.output.print_note(
+                "The application's login has not changed. Fix the cause and repeat this command.",
+            );
         })?;
         for change in response.changes.iter().map(Change::from) {
             prefixed_notes(&change).for_each(|note| app.output.print_note(&format!("note: {note}")));
@@ -197,7 +210,10 @@ async fn issue_token(app: &App, client: &Client, adoption: &Adoption, path: &Pat
     match client.create_token(adoption.token_request()).await {
         Ok(response) => {
             writeln!(create_token_file(path)?, "{}", response.token)?;
-            app.output.print_note(&format!("Saved the application's token in `{}`. Keep it out of Git.", path.display()));
+            app.output.print_note(&format!(
+                "Saved the application's token in `{}`. Keep it out of Git.",
+                path.display()
+            ));
             Ok(ExitKind::Done)
         }
         Err(error) => {
@@ -218,7 +234,9 @@ impl From<AdoptError> for CommandError {
             AdoptError::AlreadyManaged { credential, .. } => {
                 Self::refused(message, format!("`revolve rotate {credential}` rotates it"))
             }
-            AdoptError::NameTaken(_) | AdoptError::InvalidName(_) => Self::usage(message, "set another `--name`"),
+            AdoptError::NameTaken(_) | AdoptError::InvalidName(_) => {
+                Self::usage(message, "set another `--name`")
+            }
             AdoptError::InvalidParam(_) | AdoptError::InvalidResources(_) => {
                 Self::usage(message, "`revolve target explain KIND` lists the parameters that `--param` sets")
             }
@@ -227,11 +245,12 @@ impl From<AdoptError> for CommandError {
             }
             AdoptError::Inspection(_) => Self::failed(
                 message,
-                "nothing was changed; `revolve help adopt-a-login` explains the superuser and the TLS options",
+                "nothing was changed; `revolve help adopt.md` explains the superuser and the TLS options",
             ),
-            AdoptError::Setup(_) => {
-                Self::failed(message, "the application's login has not changed; fix the cause and repeat this command")
-            }
+            AdoptError::Setup(_) => Self::failed(
+                message,
+                "the application's login has not changed; fix the cause and repeat this command",
+            ),
         }
     }
 }

@@ -6,14 +6,19 @@ use api::{
     document::{self, Change},
     v1::ApplyRequest,
 };
+use client::Client;
 use model::caps;
 
 use super::prune::PruneArgs;
 use crate::{
     app::App,
     exit::{CommandError, CommandResult, ExitKind},
-    resource::source::{self, LocatedResource},
+    resource::{
+        git,
+        source::{self, LocatedResource},
+    },
     show::change::{prefixed_notes, render_diff},
+    token_exchange::PipelineArgs,
 };
 
 /// Limits of one batch, in resources and in bytes. A full batch takes a few tenths of a second on a slow host.
@@ -34,6 +39,8 @@ pub struct ApplyArgs {
     dry_run: bool,
     #[command(flatten)]
     prune: PruneArgs,
+    #[command(flatten)]
+    pipeline: PipelineArgs,
     /// Prune without confirmation
     #[arg(long, requires = "prune")]
     yes: bool,
@@ -44,16 +51,27 @@ pub struct PlanArgs {
     /// YAML file, directory (read recursively), or - for stdin
     #[arg(short = 'f', long = "file", value_name = "FILE", required = true)]
     files: Vec<PathBuf>,
+    /// Only compare with the cluster's state: read no secret and contact no target. A read-only token implies this
+    #[arg(long)]
+    compare_only: bool,
     #[command(flatten)]
     prune: PruneArgs,
+    #[command(flatten)]
+    pipeline: PipelineArgs,
 }
 
 pub async fn run(app: &App, args: ApplyArgs) -> CommandResult {
     if args.dry_run {
-        return run_plan(app, PlanArgs { files: args.files, prune: args.prune }).await;
+        return run_plan(
+            app,
+            PlanArgs { files: args.files, compare_only: false, prune: args.prune, pipeline: args.pipeline },
+        )
+        .await;
     }
-    let declared = source::read_all(&args.files)?;
-    let changes = send_resources(app, &declared, false).await?;
+    let mut declared = source::read_all(&args.files)?;
+    git::set_sources(&mut declared);
+    let client = args.pipeline.client(app).await?;
+    let changes = send_resources(app, &client, &declared, SendMode::Apply).await?;
     app.output.print_list(&changes)?;
     let notes: Vec<String> = changes.iter().flat_map(prefixed_notes).collect();
     notes.iter().take(MAX_NOTES).for_each(|note| app.output.print_note(note));
@@ -63,16 +81,32 @@ pub async fn run(app: &App, args: ApplyArgs) -> CommandResult {
             notes.len() - MAX_NOTES
         ));
     }
-    let undeclared = args.prune.find_undeclared(&app.client()?, &declared).await?;
-    args.prune.remove_undeclared(app, undeclared, args.yes).await?;
+    let undeclared = args.prune.find_undeclared(&client, &declared).await?;
+    args.prune.remove_undeclared(app, &client, undeclared, args.yes).await?;
     Ok(ExitKind::Done)
 }
 
 /// Shows what `apply` would change. Exits with 2 if there are changes.
 pub async fn run_plan(app: &App, args: PlanArgs) -> CommandResult {
-    let declared = source::read_all(&args.files)?;
-    let changes = send_resources(app, &declared, true).await?;
-    let undeclared = args.prune.find_undeclared(&app.client()?, &declared).await?;
+    let (declared, missing_secret) = source::read_for_plan(&args.files, !args.compare_only)?;
+    let client = args.pipeline.client(app).await?;
+    let mut limitation =
+        missing_secret.filter(|_| !args.compare_only).map(|name| format!("`{name}` is not available"));
+    let mode =
+        if args.compare_only || limitation.is_some() { SendMode::CompareOnly } else { SendMode::DryRun };
+    let changes = match send_resources(app, &client, &declared, mode).await {
+        Err(CommandError::Client(client::Error::PermissionDenied(refused)))
+            if is_role_refusal(&refused) && mode == SendMode::DryRun =>
+        {
+            limitation = Some("this token may not apply".to_owned());
+            send_resources(app, &client, &declared, SendMode::CompareOnly).await?
+        }
+        result => result?,
+    };
+    if let Some(reason) = limitation {
+        app.output.print_note(&format!("{reason}, so secrets are not compared and targets are not checked"));
+    }
+    let undeclared = args.prune.find_undeclared(&client, &declared).await?;
     let mut text = String::new();
     for change in &changes {
         text.push_str(&render_diff(change, app.output.now())?);
@@ -91,25 +125,41 @@ pub async fn run_plan(app: &App, args: PlanArgs) -> CommandResult {
     Ok(if changed + undeclared.len() > 0 { ExitKind::Attention } else { ExitKind::Done })
 }
 
+/// Whether the caller's role may not apply at all, as opposed to a refusal of one resource.
+fn is_role_refusal(refused: &client::Refused) -> bool {
+    refused.message.contains("may not perform resource.apply")
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum SendMode {
+    Apply,
+    DryRun,
+    CompareOnly,
+}
+
 /// Sends a dry run as one request, and a real run in batches that fit the timeout.
 async fn send_resources(
     app: &App,
+    client: &Client,
     declared: &[LocatedResource],
-    dry_run: bool,
+    mode: SendMode,
 ) -> Result<Vec<Change>, CommandError> {
-    let (client, batches) = (app.client()?, split_into_batches(declared, dry_run)?);
+    let (dry_run, compare_only) = (mode != SendMode::Apply, mode == SendMode::CompareOnly);
+    let batches = split_into_batches(declared, dry_run)?;
     // Report errors in later batches before applying the first.
     if let Ok(single_batch) = split_into_batches(declared, true)
         && batches.len() > 1
     {
         let resources = single_batch.concat().into_iter().map(|located| located.resource).collect();
-        let validated = client.apply_resources(ApplyRequest { resources, dry_run: true, brief: true }).await;
+        let validated = client
+            .apply_resources(ApplyRequest { resources, dry_run: true, brief: true, compare_only })
+            .await;
         validated.map_err(|error| locate_refusal(error, declared, 0, declared.len()))?;
     }
     let mut changes = Vec::with_capacity(declared.len());
     for batch in batches {
         let resources = batch.iter().map(|located| located.resource.clone()).collect();
-        let request = ApplyRequest { resources, dry_run, brief: false };
+        let request = ApplyRequest { resources, dry_run, brief: false, compare_only };
         let response = client
             .apply_resources(request)
             .await
@@ -223,6 +273,7 @@ mod tests {
         let resource = |line: usize| LocatedResource {
             resource: api::v1::Resource::default(),
             location: format!("f.yaml:{line}"),
+            file: None,
         };
         (0..count).map(resource).collect()
     }

@@ -71,6 +71,7 @@ impl PruneArgs {
     pub async fn remove_undeclared(
         &self,
         app: &App,
+        client: &Client,
         undeclared: Vec<ResourceKey>,
         yes: bool,
     ) -> Result<(), CommandError> {
@@ -81,7 +82,6 @@ impl PruneArgs {
         app.output.print_note(&format!("no longer declared: {}", names.join(", ")));
         let count = names.len().to_string();
         confirm(&app.output, yes, &format!("removing {count} of them"), &count)?;
-        let client = app.client()?;
         let mut refusals = Vec::new();
         for ((kind, name), display_name) in undeclared.into_iter().zip(names) {
             let request = RemoveResourceRequest { kind: ResourceKind::from(kind).into(), name };

@@ -23,7 +23,7 @@ use crate::{
 };
 
 /// How long to wait for acknowledgements once the target has refused the login and a replacement exists.
-const ACKNOWLEDGEMENT_WAIT: Span = Span(30_000);
+const ACKNOWLEDGEMENT_WAIT_MS: u64 = 30_000;
 
 #[derive(Debug, clap::Args)]
 pub struct RevokeArgs {
@@ -65,12 +65,17 @@ pub async fn run(app: &App, args: RevokeArgs) -> CommandResult {
     }
     for evidence in &status.evidence {
         let result = if evidence.refused.0 > 0 { "the target refuses it" } else { "no test was possible" };
-        app.output.print_note(&format!("  {:<24} {}: {result}", "end the login", escape_line(&evidence.subject)));
+        app.output.print_note(&format!(
+            "  {:<24} {}: {result}",
+            "end the login",
+            escape_line(&evidence.subject)
+        ));
     }
     if let Some(rotation) = find_replacement(&client, credential, status.revocation.at.0).await? {
         follow_rotation(app, &client, &rotation.id, timeout).await?;
     }
-    let status = wait_for_acknowledgements(app, &client, &id, timeout.min(ACKNOWLEDGEMENT_WAIT)).await?;
+    let status =
+        wait_for_acknowledgements(app, &client, &id, Span(timeout.0.min(ACKNOWLEDGEMENT_WAIT_MS))).await?;
     let after = query::fetch_credential(&client, credential).await?;
     let (sentence, exit) = conclude(&name, &status, &before, &after);
     app.output.print_text(&status, &format!("{sentence}\n"))?;
@@ -82,10 +87,16 @@ async fn fetch_status(client: &Client, id: &str) -> Result<RevocationStatus, Com
 }
 
 /// Returns the rotation that the revocation started, if it started one.
-async fn find_replacement(client: &Client, credential: &str, revoked_ms: u64) -> Result<Option<v1::Rotation>, CommandError> {
+async fn find_replacement(
+    client: &Client,
+    credential: &str,
+    revoked_ms: u64,
+) -> Result<Option<v1::Rotation>, CommandError> {
     let request = ListRotationsRequest { credential: credential.to_owned(), ..Default::default() };
     let rotations = client.rotations(request).await?.rotations;
-    Ok(rotations.into_iter().find(|rotation| rotation.cause == "revoked" && rotation.started_ms >= revoked_ms))
+    Ok(rotations
+        .into_iter()
+        .find(|rotation| rotation.cause == "revoked" && rotation.started_ms >= revoked_ms))
 }
 
 /// A consumer that does not respond must not hide the result, so a timeout only ends the wait.
@@ -110,13 +121,19 @@ async fn wait_for_acknowledgements(
 }
 
 /// States the outcome in one sentence.
-fn conclude(name: &str, status: &RevocationStatus, before: &v1::Credential, after: &v1::Credential) -> (String, ExitKind) {
+fn conclude(
+    name: &str,
+    status: &RevocationStatus,
+    before: &v1::Credential,
+    after: &v1::Credential,
+) -> (String, ExitKind) {
     let proof = match status.evidence.as_slice() {
         [] => "it had no working login",
         _ if status.is_refused() => "the target refuses the revoked login",
         _ => "no test could show that the target refuses it",
     };
-    let active = after.versions.iter().find(|version| version.state == "active").map(|version| version.number);
+    let active =
+        after.versions.iter().find(|version| version.state == "active").map(|version| version.number);
     let replacement = match active {
         Some(number) if number == before.current_version => format!("version {number} stays in use"),
         Some(number) => format!("version {number} replaces it"),

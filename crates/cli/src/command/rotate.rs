@@ -2,7 +2,7 @@
 
 use api::{
     document::{Rotation, Span},
-    resource::Kind,
+    resource::{Kind, ResourceMessage as _},
     v1::{self, GetRotationRequest, TriggerScheduleRequest, resource::Kind as Message},
 };
 use client::Client;
@@ -43,12 +43,16 @@ pub async fn run(app: &App, args: RotateArgs) -> CommandResult {
 /// Returns the schedule of the credential `name`, or else the schedule of that name.
 async fn find_schedule(client: &Client, name: &str) -> Result<String, CommandError> {
     let schedules = query::fetch_all_resources(client, Kind::Schedule).await?;
-    let schedules: Vec<v1::Schedule> = schedules
-        .into_iter()
-        .filter_map(|resource| if let Some(Message::Schedule(schedule)) = resource.kind { Some(schedule) } else { None })
-        .collect();
+    let schedules: Vec<v1::Schedule> =
+        schedules
+            .into_iter()
+            .filter_map(|resource| {
+                if let Some(Message::Schedule(schedule)) = resource.kind { Some(schedule) } else { None }
+            })
+            .collect();
     let of_credential = schedules.iter().find(|schedule| schedule.credential == name);
-    if let Some(schedule) = of_credential.or_else(|| schedules.iter().find(|schedule| schedule.name == name)) {
+    if let Some(schedule) = of_credential.or_else(|| schedules.iter().find(|schedule| schedule.name == name))
+    {
         return Ok(schedule.name.clone());
     }
     query::fetch_credential(client, name).await?;
@@ -59,20 +63,31 @@ async fn find_schedule(client: &Client, name: &str) -> Result<String, CommandErr
 }
 
 /// Prints each step of a rotation once. Returns when the rotation has ended or will wait for a long time.
-pub async fn follow_rotation(app: &App, client: &Client, id: &str, timeout: Span) -> Result<v1::Rotation, CommandError> {
+pub async fn follow_rotation(
+    app: &App,
+    client: &Client,
+    id: &str,
+    timeout: Span,
+) -> Result<v1::Rotation, CommandError> {
     let mut printed: Vec<v1::Passage> = Vec::new();
     wait::poll_until(&app.output, timeout, &format!("revolve rotation get {id}"), async || {
         let rotation = client.get_rotation(GetRotationRequest { id: id.to_owned() }).await?.rotation;
         let rotation = rotation.ok_or_else(unexpected_response)?;
         for passage in rotation.history.iter().filter(|passage| !printed.contains(passage)) {
-            wait::print_step(&format!("  {:<24} {}", describe_stage(&passage.stage), escape_line(&passage.note)));
+            wait::print_step(&format!(
+                "  {:<24} {}",
+                describe_stage(&passage.stage),
+                escape_line(&passage.note)
+            ));
         }
         printed.clone_from(&rotation.history);
         let awaited = waiting_for_text(&Rotation::from(&rotation));
         let has_ended = ["settled", "aborted", "quarantined"].contains(&rotation.stage.as_str());
         let waits_long = !rotation.by_hand.is_empty()
             || rotation.deferred_until_ms > 0
-            || (rotation.stage == "drain" && awaited.is_empty() && is_overlap_long(client, &rotation).await?);
+            || (rotation.stage == "drain"
+                && awaited.is_empty()
+                && is_overlap_long(client, &rotation).await?);
         Ok(if has_ended || waits_long {
             PollStatus::Done(rotation)
         } else if !rotation.failure.is_empty() {
@@ -95,11 +110,18 @@ async fn is_overlap_long(client: &Client, rotation: &v1::Rotation) -> Result<boo
     let has_required_consumer = consumers.iter().any(|resource| {
         matches!(&resource.kind, Some(Message::Consumer(consumer)) if consumer.required && consumer.concerns(&credential))
     });
-    let overlap_min_ms = query::fetch_all_resources(client, Kind::Schedule).await?.iter().find_map(|resource| {
-        let Some(Message::Schedule(schedule)) = &resource.kind else { return None };
-        schedule.policy.as_ref().filter(|_| schedule.credential == rotation.credential).map(|policy| policy.overlap_min_ms)
-    });
-    Ok(!has_required_consumer || !rotation.used_by.is_empty() || overlap_min_ms.is_some_and(|min| min > WATCH_MS))
+    let overlap_min_ms =
+        query::fetch_all_resources(client, Kind::Schedule).await?.iter().find_map(|resource| {
+            let Some(Message::Schedule(schedule)) = &resource.kind else { return None };
+            schedule
+                .policy
+                .as_ref()
+                .filter(|_| schedule.credential == rotation.credential)
+                .map(|policy| policy.overlap_min_ms)
+        });
+    Ok(!has_required_consumer
+        || !rotation.used_by.is_empty()
+        || overlap_min_ms.is_some_and(|min| min > WATCH_MS))
 }
 
 /// Describes what a rotation does in a stage.
@@ -124,32 +146,47 @@ fn describe_stage(stage: &str) -> &str {
 /// States the outcome in one sentence.
 fn conclude(rotation: &v1::Rotation, credential: &v1::Credential) -> (String, ExitKind) {
     let v1::Rotation { id, credential: name, from_version: old, to_version: new, .. } = rotation;
-    let is_refused = credential.versions.iter().any(|version| version.number == *old && version.refused_ms > 0);
+    let is_refused =
+        credential.versions.iter().any(|version| version.number == *old && version.refused_ms > 0);
     let rotated = format!("`{name}` now uses version {new}");
     let until = format_utc(Time(rotation.drain_until_ms));
     let details = format!("see `revolve rotation get {id}`");
     match rotation.stage.as_str() {
         "settled" if *old == 0 => (format!("{rotated}."), ExitKind::Done),
-        "settled" if is_refused => (format!("{rotated}, and the target refuses version {old}."), ExitKind::Done),
-        "settled" => (format!("{rotated}, but no test could show that version {old} is refused; {details}."), ExitKind::Done),
+        "settled" if is_refused => {
+            (format!("{rotated}, and the target refuses version {old}."), ExitKind::Done)
+        }
+        "settled" => (
+            format!("{rotated}, but no test could show that version {old} is refused; {details}."),
+            ExitKind::Done,
+        ),
         "quarantined" => (
-            format!("The rotation of `{name}` has stopped; fix the cause above and run `revolve rotation retry {id}`."),
+            format!(
+                "The rotation of `{name}` has stopped; fix the cause above and run `revolve rotation retry {id}`."
+            ),
             ExitKind::Attention,
         ),
         "aborted" => (format!("The rotation of `{name}` was aborted; {details}."), ExitKind::Failed),
         _ if !rotation.by_hand.is_empty() => {
             (format!("The rotation of `{name}` is waiting for {}.", rotation.by_hand), ExitKind::Attention)
         }
-        "drain" if rotation.used_by.is_empty() => {
-            (format!("{rotated}, and version {old} keeps working during the overlap, at most until {until}."), ExitKind::Done)
-        }
+        "drain" if rotation.used_by.is_empty() => (
+            format!("{rotated}, and version {old} keeps working during the overlap, at most until {until}."),
+            ExitKind::Done,
+        ),
         "drain" => (
-            format!("{rotated}, and version {old} keeps working because it is still in use ({}).", rotation.used_by),
+            format!(
+                "{rotated}, and version {old} keeps working because it is still in use ({}).",
+                rotation.used_by
+            ),
             ExitKind::Attention,
         ),
         _ => {
             let start = format_utc(Time(rotation.deferred_until_ms));
-            (format!("The rotation of `{name}` waits for its window or a freeze until {start}."), ExitKind::Attention)
+            (
+                format!("The rotation of `{name}` waits for its window or a freeze until {start}."),
+                ExitKind::Attention,
+            )
         }
     }
 }

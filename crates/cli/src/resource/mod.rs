@@ -4,6 +4,7 @@ pub mod blank_fields;
 pub mod document;
 #[cfg(test)]
 mod fuzz;
+pub mod git;
 pub mod source;
 
 /// Maximum number of resources declared at once.

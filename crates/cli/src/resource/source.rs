@@ -1,6 +1,7 @@
 //! Reads documents from files, directory trees and standard input.
 
 use std::{
+    cell::OnceCell,
     collections::BTreeSet,
     fs,
     io::{self, Read},
@@ -18,15 +19,48 @@ use super::{
 };
 use crate::{environment, exit::CommandError, settings};
 
+const STDIN_NAME: &str = "<stdin>";
+
 #[derive(Clone, Debug)]
 pub struct LocatedResource {
     pub resource: v1::Resource,
     /// The file and the line.
     pub location: String,
+    /// The file, unless the resource came from standard input.
+    pub file: Option<PathBuf>,
 }
 
 /// Reads all `paths` in dependency order; `-` is stdin. Fails if they declare nothing.
 pub fn read_all(paths: &[PathBuf]) -> Result<Vec<LocatedResource>, CommandError> {
+    read_with(paths, &read_secret)
+}
+
+/// Like [`read_all`], but leaves out the secrets that this host does not have, and returns the name of the first. Without
+/// `reads_secrets`, it leaves out all.
+pub fn read_for_plan(
+    paths: &[PathBuf],
+    reads_secrets: bool,
+) -> Result<(Vec<LocatedResource>, Option<String>), CommandError> {
+    let missing = OnceCell::new();
+    let declared = read_with(paths, &|reference, dir| {
+        let (is_available, name) = match reference {
+            SecretRef::File(path) => {
+                (fs::File::open(dir.join(path)).is_ok(), dir.join(path).display().to_string())
+            }
+            SecretRef::Env(name) => (environment::env_variable(name).is_some(), format!("${name}")),
+        };
+        if reads_secrets && is_available {
+            return read_secret(reference, dir);
+        }
+        missing.get_or_init(|| name);
+        Ok(SecretString::default())
+    })?;
+    Ok((declared, missing.into_inner()))
+}
+
+type SecretReader<'a> = &'a dyn Fn(&SecretRef, &Path) -> Result<SecretString, CommandError>;
+
+fn read_with(paths: &[PathBuf], read_secret: SecretReader<'_>) -> Result<Vec<LocatedResource>, CommandError> {
     let (mut declared, mut seen_keys) = (Vec::new(), BTreeSet::new());
     for path in paths {
         for file in list_yaml_files(path)? {
@@ -40,7 +74,8 @@ pub fn read_all(paths: &[PathBuf]) -> Result<Vec<LocatedResource>, CommandError>
     let read = declared.into_iter().map(|LocatedDocument { document, file, dir }| {
         let location = format!("{file}:{}", document.name.referenced.line());
         let secrets = |reference: &SecretRef| read_secret(reference, &dir);
-        Ok(LocatedResource { resource: document.into_message(|name| name.value, &secrets)?, location })
+        let file = (&*file != STDIN_NAME).then(|| PathBuf::from(&*file));
+        Ok(LocatedResource { resource: document.into_message(|name| name.value, &secrets)?, location, file })
     });
     read.collect()
 }
@@ -59,7 +94,7 @@ fn read_documents(
     let (text, file_name, dir) = if file == Path::new("-") {
         let mut bytes = Vec::new();
         let read = io::stdin().read_to_end(&mut bytes).and_then(|_| text::decode(bytes));
-        (read.map_err(|error| read_error(file, &error))?, "<stdin>".to_owned(), PathBuf::from("."))
+        (read.map_err(|error| read_error(file, &error))?, STDIN_NAME.to_owned(), PathBuf::from("."))
     } else {
         let text = text::read(file).map_err(|error| read_error(file, &error))?;
         (text, file.display().to_string(), file.parent().unwrap_or(Path::new(".")).to_owned())

@@ -143,6 +143,7 @@ mod tests {
             hours: None,
             keys_from: None,
             declared_tasks: None,
+            api_access: None,
         };
         // Encode it as a table does, which omits trailing fields that have default values.
         let mut value = postcard::to_stdvec(&identity).unwrap();

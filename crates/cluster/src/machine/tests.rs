@@ -73,6 +73,7 @@ fn put(name: &str) -> StampedCommand {
         hours: None,
         keys_from: None,
         declared_tasks: None,
+        api_access: None,
     };
     StampedCommand { at: Time(1_000), actor: "test".into(), command: command.into() }
 }
@@ -412,6 +413,7 @@ fn a_state_and_its_index_are_read_together() {
                 hours: None,
                 keys_from: None,
                 declared_tasks: None,
+                api_access: None,
             };
             state
                 .apply(&StampedCommand { at: Time(number), actor: "test".into(), command: command.into() })

@@ -223,6 +223,7 @@ pub fn put_identity(name: &str) -> Command {
         hours: None,
         keys_from: None,
         declared_tasks: None,
+        api_access: None,
     }
     .into()
 }

@@ -181,6 +181,7 @@ pub fn long_row(row: usize, purpose: String, workload: String, environment: Stri
         hours: None,
         keys_from: None,
         declared_tasks: None,
+        api_access: None,
     }
     .into()
 }

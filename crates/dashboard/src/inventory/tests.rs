@@ -301,6 +301,7 @@ impl Fleet {
             hours: None,
             keys_from: None,
             declared_tasks: None,
+            api_access: None,
         });
     }
 

@@ -216,6 +216,7 @@ async fn the_first_steps_follow_the_state() {
         hours: None,
         keys_from: None,
         declared_tasks: None,
+        api_access: None,
     });
     fleet.credential("app", "erp");
     expect("credential: 'app'").await;

@@ -127,7 +127,7 @@ impl<'a> Requester<'a> {
 }
 
 fn describe_proof(token: &Token) -> String {
-    match (token.is_exchanged(), token.role == Role::Workload) {
+    match (token.is_exchanged(), token.identity.is_some()) {
         (true, true) => format!("{WORKLOAD_PROOF}: {}", token.reason),
         (true, false) => format!("{}: {}", token.issued_by, token.reason),
         (false, _) => format!("token {}", token.name),

@@ -171,7 +171,7 @@ impl Token {
     #[must_use]
     pub fn is_exchanged(&self) -> bool {
         let name = self.name.as_str();
-        self.role == Role::Workload && name.starts_with(EXCHANGED_TOKEN_PREFIX)
+        self.identity.is_some() && name.starts_with(EXCHANGED_TOKEN_PREFIX)
             || name.starts_with(SIGN_IN_TOKEN_PREFIX) && self.issued_by.starts_with("sign-in/")
     }
 }
@@ -347,6 +347,9 @@ impl IssueToken {
             (None, Role::Workload) => {
                 return refuse(Code::IdentityBinding, "a token with role `workload` must name its identity");
             }
+            (Some(identity), role)
+                if matches!(self.terms, TokenTerms::Exchanged { .. })
+                    && state.usable_api_access(identity).is_some_and(|access| access.role == role) => {}
             (Some(_), role) => {
                 let message = format!("a token with role `{}` is for no identity", role.as_str());
                 return refuse(Code::IdentityBinding, message);

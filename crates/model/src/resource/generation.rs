@@ -1,13 +1,17 @@
-//! Generations count the changes to each resource's declaration, for optimistic updates and watches.
+//! Generations count the changes to each resource's declaration, for optimistic updates and watches. The same row records
+//! the Git file from which the resource was last applied.
+
+use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
 use crate::{
     State,
-    apply::Apply,
+    access::scope::ChangeScope,
+    apply::{Apply, check},
     command::Command,
     level::Level,
-    outcome::CommandOutcome,
+    outcome::{CommandEffect, CommandOutcome},
     refusal::{Code, Refusal},
     table::Row,
 };
@@ -16,9 +20,12 @@ use crate::{
 /// is removed and created again never repeats a generation.
 const REMOVED_KEY: &str = "";
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Generation {
     pub number: u64,
+    /// The Git repository and file from which the resource was last applied. Empty if it came from elsewhere.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub source: String,
 }
 
 impl Row for Generation {
@@ -26,6 +33,41 @@ impl Row for Generation {
     type Key = String;
     const TAG: u8 = 182;
     const SINCE: Level = Level::FOURTH;
+}
+
+/// Records where resources were applied from. This does not change their declarations or generations.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RecordSources {
+    /// The source of each `kind/name`. An empty one removes the recorded source.
+    pub sources: BTreeMap<String, String>,
+}
+
+impl Apply for RecordSources {
+    const SINCE: Level = Level::FOURTH;
+
+    fn object(&self) -> String {
+        self.sources.keys().next().cloned().unwrap_or_default()
+    }
+
+    fn detail(&self) -> String {
+        let first = self.sources.values().next().filter(|source| !source.is_empty());
+        format!("{}; resources: {}", first.map_or("not from Git", String::as_str), self.sources.len())
+    }
+
+    fn scopes<'a>(&'a self, state: &'a State) -> Vec<ChangeScope<'a>> {
+        self.sources.keys().flat_map(|resource| state.resource_scopes(resource).unwrap_or_default()).collect()
+    }
+
+    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+        self.sources.values().try_for_each(|source| check::optional_text("source", source))?;
+        for (resource, source) in self.sources.iter().filter(|(resource, _)| *resource != REMOVED_KEY) {
+            // The resource may have been removed since it was applied.
+            if let Some(number) = state.generations.get(resource).map(|generation| generation.number) {
+                state.generations.put(resource.clone(), Generation { number, source: source.clone() });
+            }
+        }
+        Ok(CommandEffect::Changed)
+    }
 }
 
 /// Applies `command` only if the resource has this generation. Generation 0 means that it must not exist.
@@ -68,6 +110,12 @@ impl State {
         self.generations.get(&resource.to_owned()).map_or(0, |generation| generation.number)
     }
 
+    /// The Git repository and file from which `kind/name` was last applied, or an empty string.
+    #[must_use]
+    pub fn source_of(&self, resource: &str) -> &str {
+        self.generations.get(&resource.to_owned()).map_or("", |generation| &generation.source)
+    }
+
     /// Refuses with [`Code::Conflict`] unless the resource has the `expected` generation.
     pub fn check_generation(&self, resource: &str, expected: u64) -> Result<(), Refusal> {
         if self.generation_of(resource) == expected {
@@ -96,7 +144,7 @@ impl State {
     /// Gives every existing resource its first generation when the cluster reaches feature level 4.
     pub(crate) fn start_generations(&mut self) {
         for resource in self.resource_ids() {
-            self.generations.put(resource, Generation { number: 1 });
+            self.generations.put(resource, Generation { number: 1, source: String::new() });
         }
     }
 
@@ -106,7 +154,8 @@ impl State {
                 .generations
                 .get(&resource)
                 .map_or(self.generation_of(REMOVED_KEY), |generation| generation.number);
-            self.generations.put(resource, Generation { number: previous + 1 });
+            let source = self.source_of(&resource).to_owned();
+            self.generations.put(resource, Generation { number: previous + 1, source });
         }
     }
 
@@ -115,7 +164,7 @@ impl State {
         if let Some(generation) =
             removed.filter(|generation| generation.number > self.generation_of(REMOVED_KEY))
         {
-            self.generations.put(REMOVED_KEY.to_owned(), generation);
+            self.generations.put(REMOVED_KEY.to_owned(), Generation { source: String::new(), ..generation });
         }
     }
 }
@@ -189,6 +238,20 @@ mod tests {
             apply(&mut state, command).unwrap();
             assert_eq!(state.generation_of("store/a"), generation);
         }
+    }
+
+    #[test]
+    fn a_source_outlives_edits_but_not_the_resource() {
+        let mut state = upgraded_with_store();
+        let sources =
+            ["store/a", "store/missing"].map(|resource| (resource.to_owned(), "git:ops//a.yaml".to_owned()));
+        apply(&mut state, RecordSources { sources: sources.into() }).unwrap();
+        assert_eq!((state.generation_of("store/a"), state.source_of("store/missing")), (1, ""));
+        apply(&mut state, store("a", "2")).unwrap();
+        assert_eq!(state.source_of("store/a"), "git:ops//a.yaml");
+        apply(&mut state, crate::command::RemoveStore { name: "a".parse().unwrap() }).unwrap();
+        apply(&mut state, store("a", "3")).unwrap();
+        assert_eq!(state.source_of("store/a"), "");
     }
 
     #[test]

@@ -6,7 +6,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     State,
-    access::scope::ChangeScope,
+    access::{
+        scope::ChangeScope,
+        token::{Role, Token},
+    },
     apply::{Apply, check, refuse},
     caps,
     finding::Kind,
@@ -14,6 +17,7 @@ use crate::{
     name::IdentityName,
     outcome::{CommandEffect, CommandOutcome},
     refusal::{Code, Refusal},
+    stored,
     table::Row,
     time::{Span, Time},
     timing::Timing,
@@ -39,6 +43,17 @@ pub struct Identity {
     pub keys_from: Option<Box<KeySource>>,
     /// Set if the identity may work only in tasks that others have declared.
     pub declared_tasks: Option<Box<DeclaredTasks>>,
+    /// Set if the workload may exchange its proof for a token that manages the cluster.
+    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_4")]
+    pub api_access: Option<Box<ApiAccess>>,
+}
+
+/// The role and limits of the tokens with which a workload, such as a GitOps pipeline, manages the cluster.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ApiAccess {
+    pub role: Role,
+    pub environments: Vec<String>,
+    pub owners: Vec<String>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -124,6 +139,7 @@ impl Identity {
             identity.authentication.clone().map(|auth| (auth.issuer, auth.claims, auth.certificate))
         };
         let changes = [
+            (self.api_access.is_some() && self.api_access != old.api_access, "other `apiAccess`"),
             (self.autonomy < old.autonomy, "longer leases, by a lower `autonomy`"),
             (proof(old).zip(proof(self)).is_some_and(|(old, new)| old != new), "another proof"),
             (old.authentication.is_some() && self.changes_key_source(old), "keys from another place"),
@@ -194,6 +210,7 @@ impl Apply for PutIdentity {
         self.authentication.as_ref().map_or(Ok(()), WorkloadAuthentication::check)?;
         self.keys_from.as_deref().map_or(Ok(()), KeySource::check)?;
         self.declared_tasks.as_ref().map_or(Ok(()), |tasks| tasks.check(&self.name))?;
+        self.api_access.as_ref().map_or(Ok(()), |access| access.check(self))?;
         let identity = self.clone();
         let old = state.identities.get(&self.name);
         if old == Some(&identity) {
@@ -251,6 +268,27 @@ impl WorkloadAuthentication {
             check::required_text(name, value, Code::TextRequired)?;
         }
         check::max_length("authentication.keys", &self.keys, caps::SEALED_BYTES)
+    }
+}
+
+impl ApiAccess {
+    fn check(&self, identity: &Identity) -> Result<(), Refusal> {
+        if identity.authentication.as_ref().is_none_or(|authentication| authentication.issuer.is_empty()) {
+            return refuse(Code::InvalidRequest, "`apiAccess` needs `authentication` with an `issuer`");
+        }
+        if !matches!(self.role, Role::Admin | Role::Operator | Role::Auditor) {
+            return refuse(Code::OutOfRange, "`apiAccess.role` must be `admin`, `operator` or `auditor`");
+        }
+        for (field, texts) in
+            [("apiAccess.environments", &self.environments), ("apiAccess.owners", &self.owners)]
+        {
+            if !texts.is_empty() && self.role != Role::Operator {
+                return refuse(Code::OutOfRange, format!("`{field}` limits only the role `operator`"));
+            }
+            check::max_count(field, texts.len(), caps::MAX_LIST_ENTRIES)?;
+            texts.iter().try_for_each(|text| check::required_text(field, text, Code::TextRequired))?;
+        }
+        Ok(())
     }
 }
 
@@ -315,6 +353,25 @@ impl Apply for RemoveIdentity {
 }
 
 impl State {
+    /// The API access of an identity, unless the identity is locked or its review is overdue.
+    #[must_use]
+    pub fn usable_api_access(&self, name: &IdentityName) -> Option<&ApiAccess> {
+        let identity = self.identities.get(name)?;
+        identity.api_access.as_deref().filter(|_| !self.is_locked(name) && identity.review_by > self.now())
+    }
+
+    /// Whether a token was issued for the API access of an identity that no longer has that access.
+    #[must_use]
+    pub fn has_lost_api_access(&self, token: &Token) -> bool {
+        let Some(identity) = token.identity.as_ref().filter(|_| token.role != Role::Workload) else {
+            return false;
+        };
+        self.usable_api_access(identity).is_none_or(|access| {
+            (access.role, &access.environments, &access.owners)
+                != (token.role, &token.environments, &token.owners)
+        })
+    }
+
     pub(crate) fn write_identity(&mut self, identity: Identity) {
         let old = self.identities.get(&identity.name);
         let has_moved =

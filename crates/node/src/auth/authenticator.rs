@@ -75,7 +75,11 @@ impl Caller {
     /// Fails if the token has expired, was revoked, or was replaced by another token with the same name.
     pub fn check_token_valid(&self, state: &State, now: Time) -> Result<(), CallError> {
         match state.tokens().get(&self.token) {
-            Some(token) if token.hash == self.hash && token.is_live(now) => Ok(()),
+            Some(token)
+                if token.hash == self.hash && token.is_live(now) && !state.has_lost_api_access(token) =>
+            {
+                Ok(())
+            }
             Some(_) | None => Err(dead_token_error(&self.token)),
         }
     }
@@ -223,7 +227,7 @@ impl Authenticator {
             }
         }
         self.record_use(token);
-        Some((caller, token.is_live(now)))
+        Some((caller, token.is_live(now) && !state.has_lost_api_access(token)))
     }
 }
 

@@ -62,7 +62,8 @@ impl Adoptable for MySql {
             ];
         }
         let users = [user, &setup.second_user];
-        let comparison = second_user::compare(&mut session, &inspector, users, &host, Some(request.login)).await?;
+        let comparison =
+            second_user::compare(&mut session, &inspector, users, &host, Some(request.login)).await?;
         setup.statements.extend(comparison.to_issues(false).into_iter().filter_map(|issue| issue.fix));
         if request.is_approved(&setup.statements)? {
             let mut remaining = setup.statements.as_slice();
@@ -101,7 +102,8 @@ async fn choose_users(
     host: &str,
 ) -> Result<ServerSetup, Fault> {
     let dialect = inspector.server_info.dialect;
-    let users: Vec<String> = session.query("SELECT DISTINCT User FROM mysql.user").await.map_err(read_fault)?;
+    let users: Vec<String> =
+        session.query("SELECT DISTINCT User FROM mysql.user").await.map_err(read_fault)?;
     // A user whose accounts are all marked as retired is the second user of an earlier attempt.
     let mut prepared = BTreeSet::new();
     for name in users.iter().filter(|name| name.starts_with(&request.login.principal)) {

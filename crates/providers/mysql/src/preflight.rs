@@ -136,7 +136,10 @@ impl AdminInfo {
 
     /// The global privileges that an admin user needs at this server.
     pub fn needed_global_privileges(&self) -> Vec<&'static str> {
-        ["CREATE USER", "PROCESS"].into_iter().chain((!self.has_rds_kill).then(|| self.kill_privilege())).collect()
+        ["CREATE USER", "PROCESS"]
+            .into_iter()
+            .chain((!self.has_rds_kill).then(|| self.kill_privilege()))
+            .collect()
     }
 
     /// Reports a read-only server, and the privileges that the admin user lacks.

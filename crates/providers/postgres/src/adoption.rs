@@ -57,13 +57,16 @@ impl Adoptable for Postgres {
             std::iter::once(create).chain(grants.iter().cloned()).collect::<Vec<_>>()
         };
         setup.statements = with_password("…");
-        setup.manual_statements = (password_form == PasswordForm::Hashed)
-            .then(|| with_password(&verifier::scram_verifier(admin.password(), verifier::DEFAULT_ITERATIONS)));
+        setup.manual_statements = (password_form == PasswordForm::Hashed).then(|| {
+            with_password(&verifier::scram_verifier(admin.password(), verifier::DEFAULT_ITERATIONS))
+        });
         if request.is_approved(&setup.statements)? {
-            let statements = setup.manual_statements.clone().unwrap_or_else(|| with_password(admin.password()));
-            run_in_transaction(&session, &Zeroizing::new(statements))
-                .await
-                .map_err(|fault| Fault { message: redact_secrets(&fault.message, [&admin.material]), ..fault })?;
+            let statements =
+                setup.manual_statements.clone().unwrap_or_else(|| with_password(admin.password()));
+            run_in_transaction(&session, &Zeroizing::new(statements)).await.map_err(|fault| Fault {
+                message: redact_secrets(&fault.message, [&admin.material]),
+                ..fault
+            })?;
         }
         Ok(setup)
     }
@@ -76,7 +79,8 @@ async fn choose_roles(session: &AdminSession, request: &SetupRequest<'_>) -> Res
     const ROLES: &str = "SELECT rolname::text, NOT rolcanlogin AND pg_has_role(oid, $1::text::name, 'MEMBER') \
         AND coalesce('role=' || $1::text = ANY(rolconfig), false) FROM pg_roles";
     let user = &request.login.principal;
-    let server = session.query_one(SERVER, &[user]).await.map_err(|error| errors::classify_read_error(&error))?;
+    let server =
+        session.query_one(SERVER, &[user]).await.map_err(|error| errors::classify_read_error(&error))?;
     if server.get(1) {
         return Err(Fault::rejected("the server is a standby: use the primary's address"));
     }
@@ -98,7 +102,11 @@ async fn choose_roles(session: &AdminSession, request: &SetupRequest<'_>) -> Res
 }
 
 /// Returns the statements that create the second role, and that give the administrative role what it lacks.
-async fn grant_statements(session: &AdminSession, user: &str, setup: &ServerSetup) -> Result<Vec<String>, Fault> {
+async fn grant_statements(
+    session: &AdminSession,
+    user: &str,
+    setup: &ServerSetup,
+) -> Result<Vec<String>, Fault> {
     const ADMIN: &str = "SELECT current_setting('server_version_num')::int, current_database()::text, \
         has_database_privilege(coalesce(admin.rolname, 'public'), current_database(), 'CONNECT'), \
         ARRAY(SELECT rolname::text FROM pg_roles WHERE pg_has_role(admin.oid, oid, 'USAGE')), \
@@ -122,7 +130,9 @@ async fn grant_statements(session: &AdminSession, user: &str, setup: &ServerSetu
     statements.extend(repair_statements(&first, &setup.second_user, second.as_ref()));
     if row.get::<_, i32>(0) >= ADMIN_OPTION_SINCE {
         let roles = [user, &setup.second_user].into_iter().filter(|role| !administered.contains(role));
-        statements.extend(roles.map(|role| format!("GRANT {} TO {admin} WITH ADMIN OPTION", escape_identifier(role))));
+        statements.extend(
+            roles.map(|role| format!("GRANT {} TO {admin} WITH ADMIN OPTION", escape_identifier(role))),
+        );
     }
     Ok(statements)
 }

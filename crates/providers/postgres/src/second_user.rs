@@ -10,8 +10,8 @@ mod repair;
 mod roles;
 
 pub use profile::RoleProfile;
-pub use repair::repair_statements;
 use provider_sdk::{Fault, IssueSeverity, PreflightIssue, network::MANAGE_SECOND_USER_HINT};
+pub use repair::repair_statements;
 
 use crate::{PostgresProvider, admin_session::AdminSession, preflight, topology::PrimaryServer};
 

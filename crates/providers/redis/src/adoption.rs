@@ -49,16 +49,20 @@ impl Adoptable for Redis {
         let first = users.iter().find(|user| user.name == *name);
         let first = first.ok_or_else(|| Fault::rejected(format!("there is no user `{name}`")))?;
         // A disabled copy without a password is the second user of an earlier attempt.
-        let is_prepared = |user: &AclUser| !user.is_enabled && user.hashes.is_empty() && user.rules == first.rules;
-        let second_user =
-            request.second_user_name(|name| users.iter().filter(|user| user.name == name).all(is_prepared))?;
+        let is_prepared =
+            |user: &AclUser| !user.is_enabled && user.hashes.is_empty() && user.rules == first.rules;
+        let second_user = request
+            .second_user_name(|name| users.iter().filter(|user| user.name == name).all(is_prepared))?;
         let admin_user = request.admin_name(|name| users.iter().any(|user| user.name == name))?;
 
         let (mut statements, mut changes) = (Vec::new(), Vec::new());
         if let AdminUser::New(admin) = request.admin {
             statements.push(format!("ACL SETUSER {admin_user} on >… {ADMIN_RULES}"));
             let login = ["on".to_owned(), format!("#{}", hash_password(admin.password()))];
-            changes.push((&admin_user, login.into_iter().chain(ADMIN_RULES.split(' ').map(str::to_owned)).collect()));
+            changes.push((
+                &admin_user,
+                login.into_iter().chain(ADMIN_RULES.split(' ').map(str::to_owned)).collect(),
+            ));
         }
         if users.iter().filter(|user| user.name == second_user).count() < sessions.len() {
             statements.push(format!("ACL SETUSER {second_user} off {}", first.rules.join(" ")));

@@ -12,11 +12,7 @@ use secrecy::{ExposeSecret as _, SecretString};
 
 use super::AdoptArgs;
 use crate::{
-    app::App,
-    confirm::can_prompt,
-    environment::env_variable,
-    exit::CommandError,
-    output::escape_line,
+    app::App, confirm::can_prompt, environment::env_variable, exit::CommandError, output::escape_line,
     settings::read_secret,
 };
 
@@ -37,13 +33,17 @@ pub fn complete_request(app: &App, args: &AdoptArgs, url: LoginUrl) -> Result<Ad
     let superuser_password = read(args.superuser_password_file.as_deref())?;
     let password = match read(args.password_file.as_deref())?.or_else(|| url.password.clone()) {
         Some(password) => password,
-        None if can_prompt(&app.output) => ask_secret(&format!("Current password of `{}`: ", escape_line(&url.user)))?,
+        None if can_prompt(&app.output) => {
+            ask_secret(&format!("Current password of `{}`: ", escape_line(&url.user)))?
+        }
         None => return Err(missing_flag("the application's current password", "--password-file FILE")),
     };
     let mut superuser = args.superuser.clone().unwrap_or_else(|| url.conventions().superuser.to_owned());
     let superuser_password = match superuser_password {
         None if can_prompt(&app.output) && admin.is_none() => {
-            app.output.print_note("A superuser can prepare the server for you. Revolve does not store its password.");
+            app.output.print_note(
+                "A superuser can prepare the server for you. Revolve does not store its password.",
+            );
             if args.superuser.is_none() {
                 superuser = ask_with_default(app, "Superuser", &superuser)?;
             }
@@ -64,7 +64,8 @@ pub fn complete_request(app: &App, args: &AdoptArgs, url: LoginUrl) -> Result<Ad
         url,
         password,
         superuser: superuser_password.map(|password| Login::new(superuser, password)),
-        admin: admin.map(|password| Login::new(args.admin_user.as_deref().unwrap_or(DEFAULT_ADMIN_USER), password)),
+        admin: admin
+            .map(|password| Login::new(args.admin_user.as_deref().unwrap_or(DEFAULT_ADMIN_USER), password)),
         name: args.name.clone(),
         owner,
         environment: args.environment.clone(),
@@ -100,24 +101,32 @@ fn ask_with_default(app: &App, question: &str, default: &str) -> Result<String, 
 
 fn ask_secret(question: &str) -> Result<SecretString, CommandError> {
     rpassword::prompt_password(question).map(Into::into).map_err(|error| {
-        CommandError::failed(format!("failed to read the password: {error}"), "give it in a file; see `--help`")
+        CommandError::failed(
+            format!("failed to read the password: {error}"),
+            "give it in a file; see `--help`",
+        )
     })
 }
 
 fn missing_flag(what: &str, flag: &str) -> CommandError {
-    CommandError::usage(format!("{what} is needed, and there is no terminal to ask on"), format!("add `{flag}`"))
+    CommandError::usage(
+        format!("{what} is needed, and there is no terminal to ask on"),
+        format!("add `{flag}`"),
+    )
 }
 
 fn read_params(args: &AdoptArgs) -> Result<BTreeMap<String, String>, CommandError> {
     let mut params = BTreeMap::new();
     for param in &args.param {
-        let invalid = || CommandError::usage("`--param` takes NAME=VALUE", "write it as `--param tls=disable`");
+        let invalid =
+            || CommandError::usage("`--param` takes NAME=VALUE", "write it as `--param tls=disable`");
         let (name, value) = param.split_once('=').ok_or_else(invalid)?;
         params.insert(name.to_owned(), value.to_owned());
     }
     if let Some(path) = &args.server_ca {
-        let pem = server::text::read(path)
-            .map_err(|error| CommandError::usage(format!("failed to read `{}`: {error}", path.display()), ""))?;
+        let pem = server::text::read(path).map_err(|error| {
+            CommandError::usage(format!("failed to read `{}`: {error}", path.display()), "")
+        })?;
         // The text goes into the YAML, which is meant for Git.
         if pem.contains("PRIVATE KEY") {
             let message = format!("`{}` contains a private key", path.display());

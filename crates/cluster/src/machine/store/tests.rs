@@ -26,6 +26,7 @@ fn long_record(name: &str, length: usize) -> RowRecord {
         hours: None,
         keys_from: None,
         declared_tasks: None,
+        api_access: None,
     };
     // Encode it as a table does, which omits trailing fields that have default values.
     let mut value = postcard::to_stdvec(&identity).unwrap();

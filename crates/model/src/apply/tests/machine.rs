@@ -299,6 +299,7 @@ pub(super) fn identity(text: &str) -> PutIdentity {
         hours: None,
         keys_from: None,
         declared_tasks: None,
+        api_access: None,
     }
 }
 

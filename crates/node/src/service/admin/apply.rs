@@ -16,11 +16,12 @@ use api::v1;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use model::{
     State,
-    command::{Command, StampedCommand},
+    command::{Command, RecordSources, StampedCommand},
+    level::Level,
     outcome::CommandEffect,
     time::{Span, Time},
 };
-use plan::{PlannedChange, SuppliedSecret, plan_changes, with_position};
+use plan::{PlannedChange, SecretUse, SuppliedSecret, plan_changes, with_position};
 
 use super::schedule;
 use crate::cooperative::YieldTimer;
@@ -31,7 +32,10 @@ use crate::service::call::ApiCall;
 const MAX_CONCURRENT_PROPOSALS: usize = 256;
 
 pub(super) async fn apply(call: &ApiCall, request: v1::ApplyRequest) -> Result<v1::ApplyResponse, CallError> {
-    let v1::ApplyRequest { resources, dry_run, brief } = request;
+    let v1::ApplyRequest { resources, dry_run, brief, compare_only } = request;
+    if compare_only {
+        return compare(call, resources, dry_run, brief).await;
+    }
     let (before, mut planned) = plan_request(call, resources, dry_run).await?;
     secret_redirects::check(call, &before, &planned)?;
     let notes = target_checks::try_adopted_passwords(call, &before, &mut planned).await?;
@@ -43,21 +47,65 @@ pub(super) async fn apply(call: &ApiCall, request: v1::ApplyRequest) -> Result<v
         (Arc::clone(&simulation.after), simulation.effects_with_labels().collect())
     } else {
         let effects = commit_plan(call, &planned, &simulation).await?;
+        record_sources(call, &planned).await?;
         (call.local_state(), effects)
     };
+    build_response(call, planned, effects, notes, [&before, &after], brief)
+}
+
+/// Reports the changes without using a secret or contacting another system, so that any reader may ask for them.
+async fn compare(
+    call: &ApiCall,
+    resources: Vec<v1::Resource>,
+    dry_run: bool,
+    brief: bool,
+) -> Result<v1::ApplyResponse, CallError> {
+    if !dry_run {
+        return Err(api::FieldError::new("compare_only", "requires `dry_run`").into());
+    }
+    let before = call.current_state().await?;
+    let planned = plan_changes(call, &before, resources, SecretUse::Ignore).await?;
+    let simulation = simulate_on_state(call, &before, &planned).await?;
+    let (effects, notes) = (simulation.effects_with_labels().collect(), vec![Vec::new(); planned.len()]);
+    build_response(call, planned, effects, notes, [&before, &simulation.after], brief)
+}
+
+/// Records the Git files that the resources came from. A limited token leaves those outside its scope as they are.
+async fn record_sources(call: &ApiCall, planned: &[(PlannedChange, Command)]) -> Result<(), CallError> {
+    let state = call.local_state();
+    let changed = planned.iter().filter_map(|(change, command)| {
+        let (resource, source) = (format!("{}/{}", change.kind, change.name), change.source.clone()?);
+        let is_changed = state.level() >= Level::FOURTH && state.source_of(&resource) != source;
+        (is_changed && call.check_token_scope(&state, command).is_ok()).then_some((resource, source))
+    });
+    for batch in changed.collect::<Vec<_>>().chunks(MAX_CONCURRENT_PROPOSALS) {
+        let command = RecordSources { sources: batch.iter().cloned().collect() };
+        call.propose(command).await.map_err(CallError::after_partial_commit)?;
+    }
+    Ok(())
+}
+
+fn build_response(
+    call: &ApiCall,
+    planned: Vec<(PlannedChange, Command)>,
+    effects: Vec<CommandEffect>,
+    notes: Vec<Vec<String>>,
+    [before, after]: [&State; 2],
+    brief: bool,
+) -> Result<v1::ApplyResponse, CallError> {
     let results: Vec<_> = planned.into_iter().map(|(planned, _)| planned).zip(effects).collect();
     let now = call.now();
     let changes = results.into_iter().zip(notes).map(|((planned, effect), notes)| {
         let change = if brief {
             brief_change(planned, &effect)
         } else {
-            full_change(planned, &effect, &before, &after, now)?
+            full_change(planned, &effect, before, after, now)?
         };
         Ok::<_, CallError>(v1::ResourceChange { notes, ..change })
     });
     let mut changes: Vec<_> = changes.collect::<Result<_, _>>()?;
     if !brief {
-        schedule::annotate_deferrals(&after, now, &mut changes);
+        schedule::annotate_deferrals(after, now, &mut changes);
     }
     Ok(v1::ApplyResponse { changes })
 }
@@ -76,13 +124,13 @@ async fn plan_request(
         local.schedules().get(&put.name).is_none_or(|old| old.timing != put.timing)
     };
     if !dry_run
-        && let Ok(planned) = plan_changes(call, &local, resources.clone()).await
+        && let Ok(planned) = plan_changes(call, &local, resources.clone(), SecretUse::Seal).await
         && !planned.iter().any(changes_timing)
     {
         return Ok((local, planned));
     }
     let current = call.current_state().await?;
-    let planned = plan_changes(call, &current, resources).await?;
+    let planned = plan_changes(call, &current, resources, SecretUse::Seal).await?;
     Ok((current, planned))
 }
 

@@ -61,6 +61,12 @@ impl AdminHandler {
     }
 }
 
+/// Comparing resources with the state only reads, although it is a form of `Apply`.
+fn required_action(request: &dyn std::any::Any, declared: Action) -> Action {
+    let apply = request.downcast_ref::<v1::ApplyRequest>();
+    if apply.is_some_and(|apply| apply.dry_run && apply.compare_only) { Action::Read } else { declared }
+}
+
 /// Each row names an RPC, its messages, the action that the caller's role must allow, and the module of the handler.
 macro_rules! service {
     (
@@ -70,7 +76,7 @@ macro_rules! service {
         #[tonic::async_trait]
         impl AdminService for AdminHandler {
             $(async fn $call(&self, request: Request<v1::$request>) -> Result<Response<v1::$response>, Status> {
-                let call = self.context.authorize(&request, Action::$action).await?;
+                let call = self.context.authorize(&request, required_action(request.get_ref(), Action::$action)).await?;
                 call.respond($module::$call(&call, request.into_inner()).await)
             })*
 

@@ -87,7 +87,8 @@ async fn apply(
     resources: Vec<v1::Resource>,
     dry_run: bool,
 ) -> Result<v1::ApplyResponse, Status> {
-    let request = node.request("operator", v1::ApplyRequest { resources, dry_run, brief: false });
+    let request =
+        node.request("operator", v1::ApplyRequest { resources, dry_run, brief: false, compare_only: false });
     node.admin().apply(request).await.map(Response::into_inner)
 }
 
@@ -230,7 +231,7 @@ async fn no_secret_is_in_any_response_command_or_record() {
     }
     assert_free_of_secrets(&format!(
         "{:?}",
-        v1::ApplyRequest { resources: everything(), dry_run: true, brief: false }
+        v1::ApplyRequest { resources: everything(), dry_run: true, brief: false, compare_only: false }
     ));
 }
 

@@ -115,6 +115,8 @@ fn person_token_spec(
     };
     Ok(TokenSpec {
         name_prefix: SIGN_IN_TOKEN_PREFIX,
+        environments: Vec::new(),
+        owners: Vec::new(),
         principal,
         role,
         identity: None,

@@ -89,11 +89,12 @@ impl IdentityFilter<'_> {
 }
 
 /// Verifies a workload's JWT and issues a token for its identity. If `requested` is not empty, only those identities
-/// are considered.
+/// are considered. With `for_api`, the token has the identity's `apiAccess` instead of the role `workload`.
 pub async fn exchange_jwt(
     context: &ServiceContext,
     proof: &str,
     requested: &[String],
+    for_api: bool,
     client_address: Option<&ClientAddress>,
 ) -> Result<ExchangedToken, CallError> {
     let _permit = context
@@ -110,12 +111,16 @@ pub async fn exchange_jwt(
     )
     .await;
     let identity = identity.inspect_err(|error| audit_refusal(context, error))?;
-    issue_token(
-        context,
-        identity.to_string(),
-        workload_token_spec(&identity, describe_subject(proof), jwt_terms(&state, proof, client_address)),
-    )
-    .await
+    let mut spec =
+        workload_token_spec(&identity, describe_subject(proof), jwt_terms(&state, proof, client_address));
+    if for_api {
+        let problem =
+            format!("identity `{identity}` has no `apiAccess`, is locked, or is overdue for its review");
+        let access = state.usable_api_access(&identity).ok_or_else(|| invalid_proof(&problem));
+        let access = access.inspect_err(|error| audit_refusal(context, error))?.clone();
+        (spec.role, spec.environments, spec.owners) = (access.role, access.environments, access.owners);
+    }
+    issue_token(context, identity.to_string(), spec).await
 }
 
 /// Like [`exchange_jwt`], for the client certificate of the connection (RFC 8705).
@@ -176,6 +181,8 @@ fn workload_token_spec(identity: &IdentityName, reason: String, terms: TokenTerm
         name_prefix: EXCHANGED_TOKEN_PREFIX,
         principal: identity.to_string(),
         role: Role::Workload,
+        environments: Vec::new(),
+        owners: Vec::new(),
         identity: Some(identity.clone()),
         ttl: model::caps::EXCHANGED_TOKEN_TTL,
         reason,
@@ -188,6 +195,8 @@ pub(super) struct TokenSpec {
     pub(super) name_prefix: &'static str,
     pub(super) principal: String,
     pub(super) role: Role,
+    pub(super) environments: Vec<String>,
+    pub(super) owners: Vec<String>,
     pub(super) identity: Option<IdentityName>,
     pub(super) ttl: Span,
     pub(super) reason: String,
@@ -199,7 +208,7 @@ pub(super) async fn issue_token(
     actor: String,
     spec: TokenSpec,
 ) -> Result<ExchangedToken, CallError> {
-    let TokenSpec { name_prefix, principal, role, identity, ttl, reason, terms } = spec;
+    let TokenSpec { name_prefix, principal, role, environments, owners, identity, ttl, reason, terms } = spec;
     let expires = context.consensus.now().plus(ttl);
     let name = format!("{name_prefix}{:013}.{:08x}", expires.0, rand::random::<u32>());
     let bearer = BearerToken::generate(api::parse("name", &name)?);
@@ -211,8 +220,8 @@ pub(super) async fn issue_token(
         hash: bearer.hash(),
         expires: Some(expires),
         reason,
-        environments: Vec::new(),
-        owners: Vec::new(),
+        environments,
+        owners,
         identity,
         terms,
     };

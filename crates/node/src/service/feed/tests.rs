@@ -47,6 +47,7 @@ fn node_with(limits: ServiceLimits) -> TestNode {
         hours: None,
         keys_from: None,
         declared_tasks: None,
+        api_access: None,
     }
     .into());
     put(PutTarget {

@@ -97,6 +97,10 @@ fn secret_exposure_reason(before: &State, command: &Command) -> Option<String> {
         return Some(format!("sign-in `{}` assigns roles to users", put.name));
     }
     if let Command::PutIdentity(put) = command {
+        let old_access = before.identities().get(&put.name).and_then(|old| old.api_access.as_ref());
+        if put.api_access.is_some() && put.api_access.as_ref() != old_access {
+            return Some(format!("`apiAccess` lets identity `{}` manage the cluster", put.name));
+        }
         if before.identities().get(&put.name).is_some_and(|old| put.has_more_task_authors_than(old)) {
             return Some(format!("more authors could declare the tasks of identity `{}`", put.name));
         }

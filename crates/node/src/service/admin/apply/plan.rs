@@ -36,6 +36,8 @@ pub struct PlannedChange {
     pub kind: Kind,
     pub name: String,
     pub labels: Option<SetLabels>,
+    /// The Git file that it came from, if the request says.
+    pub(super) source: Option<String>,
     pub(super) is_new: bool,
     pub(super) expected_generation: Option<u64>,
     pub timing: Option<Timing>,
@@ -62,7 +64,15 @@ pub enum SuppliedSecret {
     Changed,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum SecretUse {
+    Seal,
+    /// Neither required nor compared with the stored ones, because a reader could otherwise test guesses.
+    Ignore,
+}
+
 struct ResourceParser<'a> {
+    secrets: SecretUse,
     call: &'a ApiCall,
     state: &'a State,
     /// The targets in the request, which credentials in the same request may refer to.
@@ -77,6 +87,7 @@ pub(super) async fn plan_changes(
     call: &ApiCall,
     state: &State,
     resources: Vec<v1::Resource>,
+    secrets: SecretUse,
 ) -> Result<Vec<(PlannedChange, Command)>, CallError> {
     if resources.len() > caps::MAX_RESOURCES {
         let problem =
@@ -97,6 +108,7 @@ pub(super) async fn plan_changes(
         }
     }
     let mut parser = ResourceParser {
+        secrets,
         call,
         state,
         targets: BTreeMap::new(),
@@ -109,7 +121,7 @@ pub(super) async fn plan_changes(
         call.record_object(kind.as_str(), &name);
         let position = format!("{position} ({kind} `{name}`)");
         let labels = set_labels_command(state, kind, &name, &resource);
-        let expected_generation = resource.expected_generation;
+        let (expected_generation, source) = (resource.expected_generation, resource.source.clone());
         if expected_generation.is_some() {
             crate::service::admin::resource::require_generations(state)?;
         }
@@ -126,6 +138,7 @@ pub(super) async fn plan_changes(
             kind,
             name,
             labels,
+            source,
             is_new,
             expected_generation,
             timing,
@@ -242,7 +255,7 @@ impl ResourceParser<'_> {
         self.store_kinds.insert(put.name.clone(), put.kind.clone());
         let kind = store::find_store_kind(&put.kind).map_err(|error| FieldError::new("kind", error))?;
         kind.check(&put).map_err(|error| FieldError::new("params", error))?;
-        if !access.expose_secret().is_empty() {
+        if self.secrets == SecretUse::Seal && !access.expose_secret().is_empty() {
             kind.check_access(&access).map_err(|error| FieldError::new("access", error))?;
         }
         let stored = self.state.stores().get(&put.name).and_then(|store| store.access.as_ref());
@@ -259,7 +272,7 @@ impl ResourceParser<'_> {
         kind.check(&put.params).map_err(|error| FieldError::new("params", error))?;
         let old = self.state.notifications().get(&put.name);
         let stored = old.and_then(|notification| notification.access.as_ref());
-        if stored.is_none() || !access.is_empty() {
+        if self.secrets == SecretUse::Seal && (stored.is_none() || !access.is_empty()) {
             notify::check_access(kind, &access).map_err(|error| FieldError::new("access", error))?;
         }
         let text = if access.is_empty() { SecretString::default() } else { access.to_text() };
@@ -348,6 +361,7 @@ impl ResourceParser<'_> {
             return Ok(());
         };
         let has_value = put.adopt.is_some()
+            || self.secrets == SecretUse::Ignore
             || self.state.credentials().get(&put.name).is_some_and(|credential| credential.current.is_some());
         target::check_own_login(target, &put.strategy, has_value)
             .map_err(|error| FieldError::new("accessFor", error))
@@ -437,7 +451,7 @@ impl ResourceParser<'_> {
         stored: Option<&Ciphertext>,
         associated_data: &[u8],
     ) -> Result<(Option<Ciphertext>, SuppliedSecret), CallError> {
-        if supplied.expose_secret().is_empty() {
+        if supplied.expose_secret().is_empty() || self.secrets == SecretUse::Ignore {
             return Ok((None, SuppliedSecret::Absent));
         }
         let keys = &self.call.context.keys;
