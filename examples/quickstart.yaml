@@ -1,4 +1,4 @@
-# Two roles of a PostgreSQL on this machine, used in turn by one service. The README walks through it.
+# Two roles of a PostgreSQL on this machine, used in turn by one service. The README has the commands.
 apiVersion: revolve/v1
 kind: Identity
 metadata: {name: orders}

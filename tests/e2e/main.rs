@@ -4,6 +4,7 @@
 //! `cargo xtask test --list` describes the suites.
 #![expect(clippy::unwrap_used, reason = "test helpers may unwrap, like the tests themselves")]
 
+mod adoption;
 mod aws;
 mod cluster;
 mod dashboard;
@@ -12,6 +13,7 @@ mod faults;
 mod gate;
 mod http_api;
 mod integrations;
+mod mariadb;
 mod no_outage;
 mod operations;
 mod own_logins;

@@ -1,6 +1,7 @@
 //! Rotations, revocations, grants and leases against a real PostgreSQL server.
 
 mod abort;
+mod adopt;
 mod break_glass;
 mod crash;
 mod declared_tasks;
@@ -20,4 +21,5 @@ mod split;
 mod target_down;
 mod task_receipts;
 mod templates;
+mod tutorials;
 mod windows;

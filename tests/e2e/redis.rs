@@ -1,3 +1,4 @@
-//! A workflow that uses Redis and PostgreSQL together.
+//! Taking over a Redis login, and a workflow that uses Redis and PostgreSQL together.
 
+mod adopt;
 mod nightly_job;

@@ -1,5 +1,6 @@
 //! The declarations in docs/guides/pipelines.md authenticate the intended jobs, even many at once, and reject all others.
 
+mod gitops;
 mod publisher;
 mod spiffe;
 mod tokens;

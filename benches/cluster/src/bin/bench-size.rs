@@ -195,12 +195,7 @@ fn bytes_in(path: &Path) -> u64 {
 
 async fn declare(client: &Client, resources: Vec<v1::Resource>) {
     for part in resources.chunks(3 * BATCH_SIZE) {
-        let request = || v1::ApplyRequest {
-            resources: part.to_vec(),
-            dry_run: false,
-            brief: true,
-            compare_only: false,
-        };
+        let request = || v1::ApplyRequest { resources: part.to_vec(), dry_run: false, brief: true };
         retry_expecting_success("the resources", TIMEOUT, async || client.apply(request()).await).await;
     }
 }

@@ -60,7 +60,7 @@ pub const SUITES: &[Suite] = &[
     Suite::new("http-api", E2E, &[tools::SCHEMATHESIS, tools::BROWSER, tools::IPROUTE], "The HTTP API under schemathesis, and from another origin"),
     Suite::new("aws", BOTH, &[tools::MOTO, tools::POSTGRES], "AWS access keys and Secrets Manager at the moto emulator; searches for leaks"),
     Suite::new("stores", BOTH, &[tools::OPENBAO, tools::PYTHON, tools::REDIS], "Vault, Kubernetes and `exec` stores"),
-    Suite::new("mysql", CONFORMANCE, &[tools::MYSQL], "The `mysql` kind at MySQL"),
+    Suite::new("mysql", BOTH, &[tools::MYSQL], "The `mysql` kind at MySQL"),
     Suite::new("rabbitmq", CONFORMANCE, &[tools::RABBITMQ], "The `rabbitmq` kind"),
     Suite::new("ldap", CONFORMANCE, &[tools::OPENLDAP], "The `ldap` kind at OpenLDAP"),
     Suite::new("topologies", BOTH,

@@ -1,6 +1,7 @@
 //! The admin service as its callers see it, over the real model.
 
 mod approvals;
+mod compare;
 mod generations;
 mod jobs;
 mod keys;

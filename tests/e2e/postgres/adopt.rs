@@ -1,0 +1,100 @@
+//! `revolve adopt` at PostgreSQL, as scripts use it. The tutorials cover its questions.
+
+use harness::Postgres;
+
+use crate::adoption::{Adopter, OLD_PASSWORD};
+
+async fn create_login(postgres: &Postgres, user: &str, database: &str) -> String {
+    let admin = postgres.admin().await;
+    for statement in [
+        format!("CREATE ROLE \"{user}\" LOGIN PASSWORD '{OLD_PASSWORD}'"),
+        format!("CREATE DATABASE {database} OWNER \"{user}\""),
+        format!("REVOKE CONNECT ON DATABASE {database} FROM PUBLIC"),
+    ] {
+        admin.batch_execute(&statement).await.unwrap();
+    }
+    let application = postgres.client(user, OLD_PASSWORD, database).await.unwrap();
+    application.batch_execute("CREATE SCHEMA own; CREATE TABLE own.orders (id int)").await.unwrap();
+    format!("postgres://{user}@127.0.0.1:{}/{database}", postgres.port())
+}
+
+async fn two_logins_share_a_target_and_keep_their_tables(postgres: Postgres) {
+    let adopter = Adopter::start(postgres.password()).await;
+    postgres
+        .admin()
+        .await
+        .batch_execute("CREATE ROLE revolve LOGIN PASSWORD 'another-cluster'")
+        .await
+        .unwrap();
+    for (user, database) in [("app", "shop"), ("Billing-App", "billing")] {
+        let url = create_login(&postgres, user, database).await;
+        let logins = adopter.adopt_rotate_and_revoke(&url, database, "").await;
+        let (current, older) = logins.split_last().unwrap();
+        for (user, password) in older {
+            assert!(postgres.client(user, password, database).await.is_err(), "`{user}` still logs in");
+        }
+        assert_eq!(current.0, format!("{user}_b"));
+        let client = postgres.client(&current.0, &current.1, database).await.unwrap();
+        client.batch_execute("ALTER TABLE own.orders ADD total int").await.unwrap();
+    }
+    assert_eq!(adopter.node.run("revolve target list -o name"), "postgres-main\n");
+    postgres.try_login("revolve", "another-cluster").await.unwrap();
+}
+
+#[tokio::test]
+async fn adopted_logins_share_a_target_and_keep_their_tables() {
+    two_logins_share_a_target_and_keep_their_tables(Postgres::start().await).await;
+}
+
+#[tokio::test]
+async fn nothing_changes_without_confirmation_or_after_a_mistake() {
+    let postgres = Postgres::start().await;
+    let url = create_login(&postgres, "app", "shop").await;
+    let adopter = Adopter::start(postgres.password()).await;
+    let (node, roles) = (&adopter.node, postgres.roles().await);
+    assert!(node.run(&Adopter::command(&url, "--dry-run")).contains("usernames: [app, app_b]"));
+    node.assert_refused(&Adopter::command(&url, ""), "add `--yes`");
+    node.assert_refused(&Adopter::command(&url, "--yes --name Shop!"), "the name is not valid");
+    node.assert_refused(&Adopter::command(&url, "--yes --dir missing"), "cannot write to `missing`");
+    node.assert_refused(
+        &Adopter::command(&url, "--yes").replace("--owner team", "--owner a,b"),
+        "more than one owner",
+    );
+    node.assert_refused(
+        &Adopter::command(&url.replace("app@", "other@"), "--yes"),
+        "refuses the login of `other`",
+    );
+    node.assert_refused(
+        &format!("revolve adopt {url} --owner team --password-file app.password"),
+        "no superuser was given",
+    );
+    let superuser = format!("postgres://postgres@127.0.0.1:{}/shop", postgres.port());
+    node.assert_refused(
+        &Adopter::command(&superuser, "--yes").replace("app.password", "superuser.password"),
+        "is a superuser",
+    );
+    node.run("revolve token issue reader --role auditor --out reader.token");
+    node.assert_refused(&Adopter::command(&url, "--yes --token-file reader.token"), "role `auditor`");
+    assert_eq!(postgres.roles().await, roles);
+    assert_eq!(node.run("revolve identity list -o name"), "");
+
+    node.run(&Adopter::command(&url, "--yes"));
+    node.assert_refused(
+        &Adopter::command(&url.replace("127.0.0.1", "localhost"), "--yes"),
+        "already managed as credential `shop`",
+    );
+    // No application acknowledges, so the old login must keep working.
+    node.assert_refused("revolve rotate shop --timeout 5s", "waiting for shop");
+    postgres.client("app", OLD_PASSWORD, "shop").await.unwrap();
+}
+
+mod suite_topologies {
+    use harness::{Postgres, surroundings};
+
+    /// From version 16 on, the administrative role needs `ADMIN OPTION` on both roles.
+    #[tokio::test]
+    async fn adoption_works_at_the_newest_version() {
+        let newest = surroundings::other_postgres().pop().unwrap();
+        super::two_logins_share_a_target_and_keep_their_tables(Postgres::start_version(&newest).await).await;
+    }
+}

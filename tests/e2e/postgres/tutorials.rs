@@ -1,0 +1,199 @@
+//! The console blocks of the tutorials run as written, against `revolve dev` and a real PostgreSQL.
+
+use std::{
+    fs,
+    io::Write as _,
+    process::{Command, Stdio},
+};
+
+use harness::{
+    Child, Postgres,
+    console::{ConsoleCommand, page},
+    dev::Dev,
+    eventually,
+    stage::WITHIN,
+    surroundings,
+};
+use snapbox::IntoData as _;
+use tempfile::TempDir;
+
+const FIRST_ROTATION: &str = include_str!("../../../docs/tutorials/first-rotation.md");
+const YOUR_APPLICATION: &str = include_str!("../../../docs/tutorials/your-application.md");
+const RESPOND_TO_A_LEAK: &str = include_str!("../../../docs/tutorials/respond-to-a-leak.md");
+const EXAMPLES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../examples");
+
+#[tokio::test]
+async fn the_tutorials_run_as_written() {
+    let mut reader = Reader::start().await;
+    reader.follow(FIRST_ROTATION).await;
+    reader.follow(YOUR_APPLICATION).await;
+    let application = reader.application.as_ref().unwrap();
+    assert_eq!(application.stdout(), "shop: connected as app\nshop: connected as app_b\n", "no order failed");
+    reader.follow(RESPOND_TO_A_LEAK).await;
+    let mut application = reader.application.take().unwrap();
+    eventually("the replacement", WITHIN, async || application.stdout().ends_with("connected as app\n"))
+        .await;
+    application.stop(WITHIN).await;
+}
+
+#[tokio::test]
+async fn without_a_superuser_adopt_waits_until_its_statements_have_been_run() {
+    let reader = Reader::start().await;
+    let admin = reader.postgres.admin().await;
+    admin.batch_execute("CREATE ROLE app LOGIN PASSWORD 'old-password'").await.unwrap();
+    let mut terminal = Terminal::open(
+        &reader,
+        "revolve adopt postgres://app@127.0.0.1:5432/postgres --owner team --name app",
+    );
+    for (question, answer) in
+        [("password of `app`: ", "old-password"), ("]: ", ""), ("yourself): ", ""), ("Enter: ", "")]
+    {
+        terminal.answer(question, answer).await;
+    }
+    eventually("the reminder", WITHIN, async || terminal.screen().contains("not there yet")).await;
+    let screen = terminal.screen();
+    let statements: String = screen.lines().filter(|line| line.ends_with(';')).collect();
+    admin.batch_execute(&statements).await.unwrap();
+    terminal.answer("all statements, then press Enter: ", "").await;
+    let (code, screen) = terminal.finish().await;
+    assert_eq!(code, Some(0), "{screen}");
+    let check = reader.shell("revolve credential check app").output().unwrap();
+    assert!(check.status.success(), "{check:?}");
+}
+
+/// The host of someone who follows the tutorials.
+struct Reader {
+    /// What runs in the second terminal.
+    application: Option<Child>,
+    postgres: Postgres,
+    dev: Dev,
+    directory: TempDir,
+}
+
+impl Reader {
+    async fn start() -> Self {
+        let directory = tempfile::Builder::new().prefix("revolve-reader-").tempdir().unwrap();
+        let revolve = fs::canonicalize(surroundings::revolve_bin()).unwrap();
+        std::os::unix::fs::symlink(revolve, directory.path().join("revolve")).unwrap();
+        std::os::unix::fs::symlink(EXAMPLES, directory.path().join("examples")).unwrap();
+        Self { application: None, postgres: Postgres::start().await, dev: Dev::start(&[]).await, directory }
+    }
+
+    async fn follow(&mut self, tutorial: &str) {
+        for ConsoleCommand { machine, command, code, output: expected } in page(tutorial) {
+            if !machine.is_empty() {
+                let child =
+                    Child::spawn(&machine, self.directory.path(), self.shell(&format!("exec {command}")));
+                eventually(command, WITHIN, async || child.stdout() == expected).await;
+                let client = self
+                    .postgres
+                    .client(self.postgres.superuser(), self.postgres.password(), "shop")
+                    .await
+                    .unwrap();
+                eventually("an order", WITHIN, async || {
+                    !client.query("TABLE orders", &[]).await.unwrap().is_empty()
+                })
+                .await;
+                self.application = Some(child);
+                continue;
+            }
+            let (actual_code, output) = self.run(&command).await;
+            assert_eq!(actual_code, Some(code), "`{command}`\n{output}");
+            if !expected.is_empty() {
+                let comparison =
+                    snapbox::Assert::new().try_eq(Some(&command), output.into_data(), expected.into_data());
+                comparison.unwrap_or_else(|difference| panic!("`{command}`\n{difference}"));
+            }
+        }
+    }
+
+    /// Runs a command, on a terminal if it asks questions.
+    async fn run(&self, command: &str) -> (Option<i32>, String) {
+        let answers = if command.starts_with("revolve adopt") {
+            vec![
+                ("password of `app`: ", "old-password"),
+                ("[postgres]: ", ""),
+                ("yourself): ", self.postgres.password()),
+                ("owns this login [reader]: ", "team-shop"),
+                ("[y/N] ", "y"),
+            ]
+        } else if command.starts_with("revolve revoke") {
+            vec![("applications: ", "shop")]
+        } else {
+            let output = self.shell(&format!("exec 2>&1; {command}")).output().unwrap();
+            return (output.status.code(), String::from_utf8(output.stdout).unwrap());
+        };
+        let mut terminal = Terminal::open(self, command);
+        for (question, answer) in answers {
+            terminal.answer(question, answer).await;
+        }
+        terminal.finish().await
+    }
+
+    fn shell(&self, command: &str) -> Command {
+        let port = self.postgres.port().to_string();
+        let mut shell = Command::new("sh");
+        shell.args(["-c", &command.replace("5432", &port)]).current_dir(self.directory.path());
+        shell.env("PATH", format!("{}:{}", self.directory.path().display(), std::env::var("PATH").unwrap()));
+        shell.envs(["REVOLVE_ADDR", "REVOLVE_TOKEN_FILE"].map(|name| (name, self.dev.variable(name))));
+        shell.envs([
+            ("PGHOST", self.postgres.host()),
+            ("PGPORT", &port),
+            ("PGUSER", self.postgres.superuser()),
+        ]);
+        shell.envs([("PGPASSWORD", self.postgres.password()), ("PGDATABASE", "postgres")]);
+        shell.envs([("USER", "reader"), ("TERM", "dumb"), ("SHELL", "/bin/sh")]);
+        shell
+    }
+}
+
+/// A command that runs on a pseudo-terminal, which `script` provides.
+struct Terminal {
+    process: tokio::process::Child,
+    keyboard: std::io::PipeWriter,
+    directory: std::path::PathBuf,
+}
+
+impl Terminal {
+    fn open(reader: &Reader, command: &str) -> Self {
+        let directory = reader.directory.path().to_owned();
+        fs::write(directory.join("screen"), "").unwrap();
+        let quoted = provider_sdk::shell::shell_quote(&format!("tty > tty; exec {command}"));
+        let mut shell = reader.shell(&format!("exec script -qec {quoted} /dev/null > screen"));
+        let (input, keyboard) = std::io::pipe().unwrap();
+        shell.stdin(Stdio::from(input));
+        Self {
+            process: tokio::process::Command::from(shell).kill_on_drop(true).spawn().unwrap(),
+            keyboard,
+            directory,
+        }
+    }
+
+    fn screen(&self) -> String {
+        fs::read_to_string(self.directory.join("screen")).unwrap().replace('\r', "")
+    }
+
+    async fn answer(&mut self, question: &str, answer: &str) {
+        eventually(question.to_owned(), WITHIN, async || {
+            let screen = self.screen();
+            // A password is typed only once the terminal has stopped echoing.
+            let is_password = screen.lines().last().is_some_and(|line| line.contains("assword of"));
+            if screen.ends_with(question) && !(is_password && self.echoes()) { Ok(()) } else { Err(screen) }
+        })
+        .await;
+        writeln!(self.keyboard, "{answer}").unwrap();
+    }
+
+    fn echoes(&self) -> bool {
+        let device = fs::read_to_string(self.directory.join("tty")).unwrap();
+        let settings = Command::new("stty").args(["-a", "-F", device.trim()]).output().unwrap().stdout;
+        String::from_utf8(settings).unwrap().split_whitespace().any(|setting| setting == "echo")
+    }
+
+    async fn finish(mut self) -> (Option<i32>, String) {
+        let status = tokio::time::timeout(WITHIN, self.process.wait()).await;
+        let status =
+            status.unwrap_or_else(|_| panic!("the command did not exit:\n{}", self.screen())).unwrap();
+        (status.code(), self.screen().lines().flat_map(|line| [line.trim_end(), "\n"]).collect())
+    }
+}
