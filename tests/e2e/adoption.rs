@@ -9,8 +9,9 @@ pub const OLD_PASSWORD: &str = "old-Passw0rd";
 
 /// A cluster of one node, with the files `app.password` and `superuser.password`.
 pub struct Adopter {
-    pub node: SingleNode,
+    // Dropped first, while its log files exist.
     _process: Child,
+    pub node: SingleNode,
 }
 
 impl Adopter {
@@ -20,7 +21,7 @@ impl Adopter {
         node.run(&format!(
             "echo {OLD_PASSWORD} > app.password; echo '{superuser_password}' > superuser.password"
         ));
-        Self { node, _process: process }
+        Self { _process: process, node }
     }
 
     /// Returns the command line that adopts `url` as a script would.
@@ -30,7 +31,7 @@ impl Adopter {
         )
     }
 
-    /// Adopts `url` as `name`, starts an application with the printed line, rotates twice and revokes. Returns the four
+    /// Adopts `url` as `name`, starts an application with the printed line, rotates, revokes and rotates. Returns the four
     /// logins that the application had, oldest first.
     pub async fn adopt_rotate_and_revoke(&self, url: &str, name: &str, flags: &str) -> Vec<(String, String)> {
         let node = &self.node;
@@ -50,20 +51,16 @@ impl Adopter {
             .await;
         };
         wait_for_logins(1).await;
-        for version in [2, 3] {
-            let sentence = format!(
-                "`{name}` now uses version {version}, and the target refuses version {}.\n",
-                version - 1
-            );
+        let rotate = |version: u32| {
+            let sentence = format!("`{name}` now uses version {version}, and the target refuses version {}.\n", version - 1);
             let output = node.run(&format!("revolve rotate {name}"));
             assert!(output.starts_with(&sentence), "{output}");
-        }
+        };
+        rotate(2);
         let output = node.run(&format!("revolve revoke {name} --yes"));
-        assert!(
-            output.contains("the target refuses the revoked login, and version 4 replaces it.\n"),
-            "{output}"
-        );
-        wait_for_logins(4).await;
+        assert!(output.contains("the target refuses the revoked login, and version 3 replaces it.\n"), "{output}");
+        wait_for_logins(3).await;
+        rotate(4);
         let logins = process.stdout();
         process.stop(WITHIN).await;
         let split =

@@ -6,6 +6,7 @@ use api::{
 };
 use clap::builder::PossibleValuesParser;
 use client::Client;
+use model::feed::event::ReasonCode;
 
 use super::{
     non_empty,
@@ -16,14 +17,13 @@ use crate::{
     app::App,
     confirm::confirm,
     exit::{CommandError, CommandResult, ExitKind},
-    output::escape_line,
     query,
     show::revocation::summarize_acknowledgements,
     wait::{self, PollStatus},
 };
 
-/// How long to wait for acknowledgements once the target has refused the login and a replacement exists.
-const ACKNOWLEDGEMENT_WAIT_MS: u64 = 30_000;
+/// Once the target has refused the login: how long to wait for a replacement to start, and for acknowledgements.
+const SHORT_WAIT_MS: u64 = 30_000;
 
 #[derive(Debug, clap::Args)]
 pub struct RevokeArgs {
@@ -59,23 +59,15 @@ pub async fn run(app: &App, args: RevokeArgs) -> CommandResult {
     let request = CreateRevocationRequest { subject, reason_code, reason, ack_within_ms: 0 };
     let id = client.create_revocation(request).await?.id;
     app.output.print_note(&format!("Revoking `{name}` ({id})"));
-    let mut status = fetch_status(&client, &id).await?;
+    let status = fetch_status(&client, &id).await?;
     if !status.evidence.is_empty() {
-        status = wait_until_enforced(app, &client, &id, timeout).await?;
+        wait_until_enforced(app, &client, &id, timeout).await?;
     }
-    for evidence in &status.evidence {
-        let result = if evidence.refused.0 > 0 { "the target refuses it" } else { "no test was possible" };
-        app.output.print_note(&format!(
-            "  {:<24} {}: {result}",
-            "end the login",
-            escape_line(&evidence.subject)
-        ));
+    let short_timeout = Span(timeout.0.min(SHORT_WAIT_MS));
+    if let Some(rotation) = wait_for_replacement(app, &client, credential, &status, short_timeout).await? {
+        follow_rotation(app, &client, &rotation, timeout).await?;
     }
-    if let Some(rotation) = find_replacement(&client, credential, status.revocation.at.0).await? {
-        follow_rotation(app, &client, &rotation.id, timeout).await?;
-    }
-    let status =
-        wait_for_acknowledgements(app, &client, &id, Span(timeout.0.min(ACKNOWLEDGEMENT_WAIT_MS))).await?;
+    let status = wait_for_acknowledgements(app, &client, &id, short_timeout).await?;
     let after = query::fetch_credential(&client, credential).await?;
     let (sentence, exit) = conclude(&name, &status, &before, &after);
     app.output.print_text(&status, &format!("{sentence}\n"))?;
@@ -86,17 +78,36 @@ async fn fetch_status(client: &Client, id: &str) -> Result<RevocationStatus, Com
     Ok((&client.get_revocation(GetRevocationRequest { id: id.to_owned() }).await?).into())
 }
 
-/// Returns the rotation that the revocation started, if it started one.
-async fn find_replacement(
+/// Returns the id of the rotation that the revocation starts, if it starts one. A rotation in progress has to end first.
+async fn wait_for_replacement(
+    app: &App,
     client: &Client,
     credential: &str,
-    revoked_ms: u64,
-) -> Result<Option<v1::Rotation>, CommandError> {
-    let request = ListRotationsRequest { credential: credential.to_owned(), ..Default::default() };
-    let rotations = client.rotations(request).await?.rotations;
-    Ok(rotations
-        .into_iter()
-        .find(|rotation| rotation.cause == "revoked" && rotation.started_ms >= revoked_ms))
+    status: &RevocationStatus,
+    timeout: Span,
+) -> Result<Option<String>, CommandError> {
+    let revocation = &status.revocation;
+    let is_replaced = revocation.reason_code.parse().is_ok_and(ReasonCode::needs_replacement);
+    let resume = format!("revolve rotation list --credential {credential}");
+    let polling = wait::poll_until(&app.output, timeout, &resume, async || {
+        let has_value = active_version(&query::fetch_credential(client, credential).await?).is_some();
+        let request = ListRotationsRequest { credential: credential.to_owned(), ..Default::default() };
+        let mut rotations = client.rotations(request).await?.rotations.into_iter();
+        let rotation = rotations.find(|rotation| rotation.cause == "revoked" && rotation.started_ms >= revocation.at.0);
+        Ok(if rotation.is_some() || has_value || !is_replaced {
+            PollStatus::Done(rotation.map(|rotation| rotation.id))
+        } else {
+            PollStatus::Pending("  waiting for the replacement to start".to_owned())
+        })
+    });
+    match polling.await {
+        Err(CommandError::Local { exit: ExitKind::TimedOut, .. }) => Ok(None),
+        result => result,
+    }
+}
+
+fn active_version(credential: &v1::Credential) -> Option<u32> {
+    credential.versions.iter().find(|version| version.state == "active").map(|version| version.number)
 }
 
 /// A consumer that does not respond must not hide the result, so a timeout only ends the wait.
@@ -132,8 +143,7 @@ fn conclude(
         _ if status.is_refused() => "the target refuses the revoked login",
         _ => "no test could show that the target refuses it",
     };
-    let active =
-        after.versions.iter().find(|version| version.state == "active").map(|version| version.number);
+    let active = active_version(after);
     let replacement = match active {
         Some(number) if number == before.current_version => format!("version {number} stays in use"),
         Some(number) => format!("version {number} replaces it"),

@@ -74,11 +74,7 @@ pub async fn follow_rotation(
         let rotation = client.get_rotation(GetRotationRequest { id: id.to_owned() }).await?.rotation;
         let rotation = rotation.ok_or_else(unexpected_response)?;
         for passage in rotation.history.iter().filter(|passage| !printed.contains(passage)) {
-            wait::print_step(&format!(
-                "  {:<24} {}",
-                describe_stage(&passage.stage),
-                escape_line(&passage.note)
-            ));
+            wait::print_step(&describe_step(passage));
         }
         printed.clone_from(&rotation.history);
         let awaited = waiting_for_text(&Rotation::from(&rotation));
@@ -122,6 +118,13 @@ async fn is_overlap_long(client: &Client, rotation: &v1::Rotation) -> Result<boo
     Ok(!has_required_consumer
         || !rotation.used_by.is_empty()
         || overlap_min_ms.is_some_and(|min| min > WATCH_MS))
+}
+
+/// Describes a step with its result, unless the result only repeats the step.
+fn describe_step(passage: &v1::Passage) -> String {
+    let note = passage.note.trim_start_matches("done: ");
+    let is_redundant = note == "candidate sealed" || note.starts_with("no stores beside");
+    format!("  {:<24} {}", describe_stage(&passage.stage), escape_line(if is_redundant { "done" } else { note }))
 }
 
 /// Describes what a rotation does in a stage.
