@@ -11,6 +11,8 @@ const CACHE_FOREVER: (HeaderName, &str) = (header::CACHE_CONTROL, "public, max-a
 pub(super) async fn serve_stylesheet() -> impl IntoResponse {
     let sheets = concat!(
         include_str!("assets/style.css"),
+        include_str!("assets/frame.css"),
+        include_str!("assets/forms.css"),
         include_str!("assets/now.css"),
         include_str!("assets/pictures.css"),
         include_str!("assets/history.css"),

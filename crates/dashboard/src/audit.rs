@@ -48,7 +48,7 @@ pub(super) async fn audit_page(request: PageRequest) -> PageResult {
             let message = error.to_string();
             let mut page = render_page(
                 &request,
-                "Audit",
+                "Audit log",
                 &html! { (render_filter_form(&request)) p.bad role="alert" { (render_message(&message)) } },
             )?;
             *page.status_mut() = StatusCode::BAD_REQUEST;
@@ -78,15 +78,15 @@ pub(super) async fn audit_page(request: PageRequest) -> PageResult {
         @if let Some((sequence, _)) = found.stopped_at {
             p { a.button href=(url_with_param(&request, "before", &sequence.to_string())) { "Older" } }
         }
-        h2 { "Take it with you" }
+        h2 { "Export" }
         p {
-            "Every record that matches, on this page or not: "
+            "Download all matching records: "
             a href=(url_with_param(&request, "format", "csv")) { "CSV" } " · " a href=(url_with_param(&request, "format", "json")) { "JSON" }
-            ". For all that is on record of one identity, see " a href="/ui/evidence" { "Evidence" } "."
+            ". For the full history of one identity, see " a href="/ui/evidence" { "Evidence" } "."
         }
         (render_chain_section(&request).await?)
     };
-    render_page(&request, "Audit", &body)
+    render_page(&request, "Audit log", &body)
 }
 
 /// Returns the user's time zone, or UTC until the browser has reported one.
@@ -112,7 +112,7 @@ fn render_filter_form(request: &PageRequest) -> Markup {
     };
     html! {
         form.audit-filter role="search" action="/ui/audit" {
-            (labelled_field("search", "Words", &html! {
+            (labelled_field("search", "Search", &html! {
                 input id="search" name="q" type="search" value=(request.param("q")) placeholder="ada approved";
             }))
             (text("when", "When", "3h, or 2027-01-31"))
@@ -126,7 +126,7 @@ fn render_filter_form(request: &PageRequest) -> Markup {
             (text("object", "Object", "credential/orders-db"))
             label.with-nodes {
                 input type="checkbox" name="nodes" value="yes" checked[!request.param("nodes").is_empty()];
-                " Also nodes and programs"
+                " Include nodes and services"
             }
             button { "Show" }
         }
@@ -150,14 +150,14 @@ fn render_result_summary(
     html! {
         p role="status" {
             strong { @match found.records.len() { 0 => "No records", 1 => "1 record", many => { (many) " records" } } }
-            @if !includes_machines { " of people" }
+            @if !includes_machines { " by people" }
             @if period.from > Time(0) { " from " (render_time(period.from.0, request.now)) }
             @if period.until < Time::MAX { " until " (render_time(period.until.0, request.now)) }
             "."
-            @if let Some((_, oldest_time)) = found.stopped_at { " Looked back to " (render_time(oldest_time.0, request.now)) "; there may be older ones." }
-            @if period != TimePeriod::ALWAYS { " " small { "Days and nights are those of " (zone.iana_name().unwrap_or("UTC")) "." } }
+            @if let Some((_, oldest_time)) = found.stopped_at { " The oldest record searched was written " (render_time(oldest_time.0, request.now)) ". There may be older matches." }
+            @if period != TimePeriod::ALWAYS { " " small { "Dates in the filter use the time zone " (zone.iana_name().unwrap_or("UTC")) "." } }
             @if found.records.is_empty() && !includes_machines {
-                " " a href=(url_with_param(request, "nodes", "yes")) { "Look among nodes and programs too" }
+                " " a href=(url_with_param(request, "nodes", "yes")) { "Include nodes and services" }
             }
         }
     }

@@ -41,7 +41,7 @@ changes! {
     Trigger = "trigger", "Rotate now", ControlSchedule, None;
     Pause = "pause", "Pause", ControlSchedule, REASON;
     Resume = "resume", "Resume", ControlSchedule, None;
-    Check = "check", "Check what is missing", Check, None;
+    Check = "check", "Run checks", Check, None;
     Abort = "abort", "Roll back", ControlRotation, REASON;
     Retry = "retry", "Retry", ControlRotation, None;
     Confirm = "confirm", "Confirm", ControlRotation, Some("What you verified (never the secret)");
@@ -54,10 +54,10 @@ changes! {
     Deny = "deny", "Deny", DecideGrant, REASON;
     Withdraw = "withdraw", "Withdraw", EndGrant, REASON;
     End = "end", "End now", EndGrant, REASON;
-    Review = "review", "Record the review", DecideGrant, Some("What you found");
-    EndLease = "end-lease", "End the lease", EndLease, REASON;
+    Review = "review", "Submit review", DecideGrant, Some("What you found");
+    EndLease = "end-lease", "Revoke lease", EndLease, REASON;
     Close = "close", "Close", ManageIdentity, REASON;
-    Lock = "lock", "Lock: end every login it has", ManageIdentity, REASON;
+    Lock = "lock", "Lock and revoke all logins", ManageIdentity, REASON;
     Unlock = "unlock", "Unlock", ManageIdentity, REASON;
 }
 

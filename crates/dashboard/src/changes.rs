@@ -103,15 +103,15 @@ fn render_confirmation_fields(change: Change, word: &str, code: &str) -> Markup 
     html! {
         @if change == Change::Revoke {
             p {
-                "Revolve notifies the consumers and ends the logins. With " code { "hold" } " a login keeps working, but nobody can \
-                 read it until somebody lifts the hold."
+                "Revolve notifies the consumers and revokes the logins. With " code { "hold" } " a login keeps working, but consumers cannot \
+                 read it until the hold is lifted."
             }
             (labelled_field(&code_id, "Kind of revocation", &html! {
                 select id=(code_id) name="code" { @for reason_code in OFFERED_REASON_CODES { option selected[reason_code.as_str() == code] { (reason_code.as_str()) } } }
             }))
         }
         @if change == Change::Lock {
-            p { "Revolve revokes every credential and ends every lease. Unlocking makes new values; the old ones stay dead." }
+            p { "Revolve revokes every credential and lease. Unlocking creates new secrets, and the old ones stay revoked." }
         }
         @if change.needs_confirmation() {
             (labelled_field(&confirm_id, &format!("Type {word} to confirm"), &html! { input id=(confirm_id) name="sure" required autocomplete="off"; }))
@@ -328,23 +328,23 @@ async fn check_result_page(request: &PageRequest, form: &FormData) -> PageResult
     let issues = response.obstacles;
     let unreachable = response.places.iter().filter(|place| !place.hindrance.is_empty()).count();
     let body = html! {
-        @if issues.is_empty() && unreachable == 0 { p { "Nothing is missing: " (resource_link(kind, name)) " is ready." } }
-        @else if issues.is_empty() { p { "Nothing is missing where " (resource_link(kind, name)) " answers; " (unreachable) " of its places do not." } }
+        @if issues.is_empty() && unreachable == 0 { p { "All checks passed: " (resource_link(kind, name)) " is ready." } }
+        @else if issues.is_empty() { p { "The checks passed wherever " (resource_link(kind, name)) " is reachable, but " (unreachable) " of its servers could not be reached." } }
         @else {
             ul { @for issue in &issues { li { (render_message(&issue.what)) @if !issue.mend.is_empty() { ". Run: " code { (issue.mend) } } } } }
             p { "Back to " (resource_link(kind, name)) }
         }
         @if !response.places.is_empty() {
-            (table("Servers that accept its logins", &["Place", "Kind", "State"], &html! {
+            (table("Servers that accept its logins", &["Server", "Kind", "State"], &html! {
                 @for place in &response.places {
                     tr {
                         td { (place.name) }
                         td { (place.kind) }
-                        td { @if place.hindrance.is_empty() { (badge(Tone::Good, "answers")) } @else { (badge(Tone::Warn, "not reached")) " " (place.hindrance) } }
+                        td { @if place.hindrance.is_empty() { (badge(Tone::Good, "healthy")) } @else { (badge(Tone::Warn, "unreachable")) " " (place.hindrance) } }
                     }
                 }
             }))
         }
     };
-    render_page(request, &format!("What {kind} {name} lacks"), &body)
+    render_page(request, &format!("Checks of {kind} {name}"), &body)
 }

@@ -17,13 +17,13 @@ pub(super) async fn cluster_page(request: PageRequest) -> PageResult {
     let rows = html! {
         @for member in &cluster.members {
             @let (tone, state) = match (member.leader, member.reachable, member.awaited) {
-                (true, ..) => (Tone::Good, "leads"),
-                (false, true, _) => (Tone::Good, "answers"),
+                (true, ..) => (Tone::Good, "leader"),
+                (false, true, _) => (Tone::Good, "healthy"),
                 (false, false, true) => (Tone::Plain, "has not joined yet"),
-                (false, false, false) => (Tone::Bad, "does not answer"),
+                (false, false, false) => (Tone::Bad, "unreachable"),
             };
             tr id={ "node-" (member.id) } {
-                th scope="row" { "node " (member.id) @if member.id == cluster.node { " (this one)" } }
+                th scope="row" { "node " (member.id) @if member.id == cluster.node { " (this node)" } }
                 td { (badge(tone, state)) }
                 td { @if member.voter { "voter" } @else { "non-voter" } }
                 td { @match member.lag { Some(lag) => { (lag) " entries" }, None => "–" } }
@@ -34,11 +34,11 @@ pub(super) async fn cluster_page(request: PageRequest) -> PageResult {
     };
     let backup = cluster.last_backup.as_ref();
     let body = html! {
-        (table("Nodes", &["Node", "State", "Vote", "Behind", "Address", "Version"], &rows))
+        (table("Nodes", &["Node", "State", "Role", "Lag", "Address", "Version"], &rows))
         dl {
             dt { "Term" } dd { (cluster.term) }
             dt { "Entries applied" } dd { (cluster.applied) " of " (cluster.last_log) }
-            @if let Some(offset_ms) = cluster.clock_off_ms { dt { "Clock of this node" } dd { (offset_ms) " ms off" } }
+            @if let Some(offset_ms) = cluster.clock_off_ms { dt { "Clock offset" } dd { (offset_ms) " ms" } }
             dt { "Last backup" } dd {
                 @match backup {
                     Some(backup) => { (render_time(backup.at_ms, request.now)) " by " (backup.by) },
@@ -46,7 +46,7 @@ pub(super) async fn cluster_page(request: PageRequest) -> PageResult {
                 }
             }
             @if cluster.client_certificate_expires_ms > 0 {
-                dt { "Certificate of this port" } dd { "ends " (render_time(cluster.client_certificate_expires_ms, request.now)) }
+                dt { "TLS certificate" } dd { "expires " (render_time(cluster.client_certificate_expires_ms, request.now)) }
             }
             @for reason in &cluster.unready { dt { "This node" } dd { (badge(Tone::Bad, "not ready")) " " (render_message(reason)) } }
         }

@@ -4,7 +4,7 @@ use std::time::UNIX_EPOCH;
 
 use api::{document::Tone, resource::Kind};
 use maud::{Markup, PreEscaped, html};
-use model::time::{Span, Time};
+use model::time::Time;
 use serde_json::Value;
 
 /// Document fields whose keys are user-defined and must be shown verbatim.
@@ -21,25 +21,30 @@ pub(super) fn badge(tone: Tone, text: &str) -> Markup {
     html! { span class={ "badge " (class) } { span aria-hidden="true" { (symbol) } " " (text) } }
 }
 
-/// Renders a timestamp and the time relative to `now`, or a dash if `at_ms` is 0.
-/// The page's script converts it to the user's time zone and keeps the relative time up to date.
+/// Renders a time relative to `now`, with the exact time on hover, or a dash if `at_ms` is 0.
+/// The page's script keeps it up to date.
 pub(super) fn render_time(at_ms: u64, now: Time) -> Markup {
-    let at = Time(at_ms);
-    let whole_seconds = |span: Span| Span(span.0 - span.0 % 1_000);
-    let distance = if at > now {
-        format!("in {}", whole_seconds(at.since(now)))
-    } else {
-        format!("{} ago", whole_seconds(now.since(at)))
-    };
-    html! {
-        @if at_ms == 0 { "–" } @else { (time_element(at)) " " small.distance { "(" (distance) ")" } }
-    }
+    html! { @if at_ms == 0 { "–" } @else { (time_element(Time(at_ms), Some(now))) } }
 }
 
-fn time_element(at: Time) -> Markup {
+/// Without `now`, the element shows the exact time until the page's script makes it relative.
+fn time_element(at: Time, now: Option<Time>) -> Markup {
     let text = at.to_string();
     let (Some(day), Some(clock)) = (text.get(..10), text.get(11..19)) else { return html! { (text) } };
-    html! { time datetime=(text) { (day) " " (clock) " UTC" } }
+    let exact = format!("{day} {clock} UTC");
+    let shown = now.map_or_else(|| exact.clone(), |now| format_relative_time(at, now));
+    html! { time datetime=(text) title=(exact) { (shown) } }
+}
+
+/// Uses the largest unit that fits twice, so that 119 minutes do not become "1 hour". `times.js` does the same.
+fn format_relative_time(at: Time, now: Time) -> String {
+    const UNITS: [(u64, &str); 4] = [(86_400, "days"), (3_600, "hours"), (60, "minutes"), (1, "seconds")];
+    let seconds = at.0.abs_diff(now.0) / 1_000;
+    match UNITS.into_iter().find(|(size, _)| seconds >= 2 * size) {
+        None => "just now".to_owned(),
+        Some((size, unit)) if at > now => format!("in {} {unit}", seconds / size),
+        Some((size, unit)) => format!("{} {unit} ago", seconds / size),
+    }
 }
 
 /// Renders a message, turning text between backticks into `<code>`.
@@ -148,7 +153,7 @@ fn render_value(value: &Value, is_verbatim: bool) -> Markup {
             Value::String(text) if text.contains('\n') => pre { (text) },
             Value::String(text) if is_verbatim => (text),
             Value::String(text) => {
-                @if let Some(at) = parse_time(text) { (time_element(at)) } @else { (render_message(text)) }
+                @if let Some(at) = parse_time(text) { (time_element(at, None)) } @else { (render_message(text)) }
             },
             Value::Bool(flag) if !is_verbatim => { @if *flag { "yes" } @else { "no" } },
             Value::Null | Value::Bool(_) | Value::Number(_) => (value.to_string()),
@@ -214,12 +219,18 @@ mod tests {
     }
 
     #[test]
-    fn times_show_the_zone_and_the_relative_time() {
+    fn times_are_relative_with_the_exact_time_on_hover() {
         let now = Time(1_700_000_000_000);
         let text = |at| render_time(at, now).into_string();
-        assert!(text(now.0 + 90_000).contains("2023-11-14 22:14:50 UTC</time>"));
-        assert!(text(now.0 + 90_000).ends_with("(in 1m 30s)</small>"));
-        assert!(text(now.0 - 5_000).ends_with("(5s ago)</small>"));
+        assert!(text(now.0 + 90_000).ends_with(r#"title="2023-11-14 22:14:50 UTC">in 90 seconds</time>"#));
+        for (ago_ms, shown) in [
+            (1_999, "just now"),
+            (7_199_000, "119 minutes ago"),
+            (7_200_000, "2 hours ago"),
+            (259_200_000, "3 days ago"),
+        ] {
+            assert_eq!(format_relative_time(Time(now.0 - ago_ms), now), shown);
+        }
         assert_eq!(text(0), "–");
     }
 

@@ -6,12 +6,12 @@ use axum::{
 };
 use maud::{DOCTYPE, Markup, html};
 
-use crate::HOME;
+use crate::menu::render_brand;
 
 /// Renders a page without navigation, for sign-in and errors.
 pub(super) fn render_bare_page(status: StatusCode, title: &str, body: &Markup) -> Response {
     let inner = html! {
-        header { a.brand href=(HOME) { "Revolve" } }
+        header { (render_brand()) }
         main.narrow id="main" tabindex="-1" { h1 { (title) } (body) }
     };
     render_html_document(status, title, &inner)

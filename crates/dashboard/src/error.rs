@@ -64,7 +64,7 @@ impl IntoResponse for PageError {
         let title = match status {
             StatusCode::NOT_FOUND => "Not found",
             StatusCode::FORBIDDEN | StatusCode::UNAUTHORIZED => "Not allowed",
-            _ => "That did not work",
+            _ => "The request failed",
         };
         let body = html! {
             (explanation)

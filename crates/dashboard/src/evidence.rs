@@ -40,7 +40,7 @@ const RECEIPTS_SECTION: &str = "Task receipts";
 const SECTIONS: [&str; 9] = [
     "Credentials",
     "Legacy keys",
-    "May lease",
+    "Lease templates",
     "Rotations",
     "Revocations",
     "Leases",
@@ -221,9 +221,11 @@ fn evidence_rows(evidence: &EvidenceReport) -> Vec<EvidenceRow> {
         });
     };
     let identity = std::slice::from_ref(&evidence.identity);
-    for (section, resources) in
-        [("Identity", identity), ("Credentials", &evidence.credentials), ("May lease", &evidence.templates)]
-    {
+    for (section, resources) in [
+        ("Identity", identity),
+        ("Credentials", &evidence.credentials),
+        ("Lease templates", &evidence.templates),
+    ] {
         for resource in resources {
             let object = format!("{}/{}", resource.kind, resource.metadata.name);
             add(section, 0, ["", &object, &resource.summary.state, &resource.summary.about]);
@@ -306,8 +308,8 @@ fn render_evidence(request: &PageRequest, evidence: &EvidenceReport) -> Markup {
     html! {
         (render_form(request))
         p {
-            "Identity " (resource_link(Kind::Identity, name)) ", with its records since " (render_time(evidence.from.0, request.now))
-            ". All of it: " (render_download_links(name, request.param("from")))
+            "Identity " (resource_link(Kind::Identity, name)) ", with records that start " (render_time(evidence.from.0, request.now))
+            ". Download everything: " (render_download_links(name, request.param("from")))
         }
         (audit::render_chain_status(&evidence.chain))
         (crate::components::render_document(&serde_json::to_value(&evidence.identity.spec).unwrap_or_default()))
@@ -315,9 +317,9 @@ fn render_evidence(request: &PageRequest, evidence: &EvidenceReport) -> Markup {
             @let rows: Vec<&EvidenceRow> = lines.iter().filter(|line| line.section == section).collect();
             h2 { (section) " " small { (rows.len()) } }
             @if rows.is_empty() { p { "None." } } @else { (render_section_table(request, section, &rows[..rows.len().min(MAX_ROWS_PER_SECTION)])) }
-            @if rows.len() > MAX_ROWS_PER_SECTION { p { "and " (rows.len() - MAX_ROWS_PER_SECTION) " more, in the files" } }
+            @if rows.len() > MAX_ROWS_PER_SECTION { p { "and " (rows.len() - MAX_ROWS_PER_SECTION) " more in the download" } }
         }
-        p { a href=(audit_url(&[("object", &format!("identity/{name}"))])) { "What people did to this identity" } }
+        p { a href=(audit_url(&[("object", &format!("identity/{name}"))])) { "Manual actions on this identity" } }
     }
 }
 

@@ -1,4 +1,4 @@
-//! The owner and severity filters of the Now, Findings and Rotations pages. A token's limits always apply as well.
+//! The owner and severity filters of the Overview, Findings and Rotations pages. A token's limits always apply as well.
 
 use maud::{Markup, html};
 use model::{State, finding::Severity, resource::notification::ResourceSelector};

@@ -97,9 +97,9 @@ pub(super) async fn render_object_findings(request: &PageRequest, name: &str) ->
 pub(super) fn render_staleness_warning(request: &PageRequest, summary: Option<&FindingsSummary>) -> Markup {
     html! {
         @match summary {
-            None => p { (badge(Tone::Warn, "not known yet")) " The findings are being worked out. They follow in a moment." },
+            None => p { (badge(Tone::Warn, "not known yet")) " The findings are being computed and will appear shortly." },
             Some(summary) if request.now.since(summary.computed_at) > STALE_AFTER => p {
-                (badge(Tone::Warn, "outdated")) " These findings are from " (render_time(summary.computed_at.0, request.now)) ". Newer ones follow in a moment."
+                (badge(Tone::Warn, "outdated")) " These findings were computed " (render_time(summary.computed_at.0, request.now)) ". They will update shortly."
             },
             Some(_) => {},
         }
@@ -124,7 +124,7 @@ pub(super) fn render_card(request: &PageRequest, state: &State, cause: &FindingC
                     (render_items(request, cause, rows))
                 }
             }
-            p { small { "Since " (render_time(cause.since.0, request.now)) " · " (render_owners(request, cause)) } }
+            p { small { "First seen " (render_time(cause.since.0, request.now)) " · " (render_owners(request, cause)) } }
         }
     }
 }
@@ -162,7 +162,7 @@ fn render_heading(cause: &FindingCause) -> Markup {
 
 fn render_owners(request: &PageRequest, cause: &FindingCause) -> Markup {
     html! {
-        @if cause.owners.is_empty() { "For whoever runs the cluster" }
+        @if cause.owners.is_empty() { "For the cluster's administrators" }
         @else if cause.owners.len() == 1 { "Owner: " } @else { "Owners: " }
         @for (index, owner) in cause.owners.iter().take(MAX_OWNERS).enumerate() {
             @if index > 0 { ", " }
@@ -176,9 +176,9 @@ fn render_owners(request: &PageRequest, cause: &FindingCause) -> Markup {
 /// Renders the links for a cause that has only one item.
 fn render_item_links(cause: &FindingCause, item: &CauseItem) -> Markup {
     let grant_link = match item.object.split_once('/') {
-        Some(("grant", id)) if cause.kind() == Kind::GrantWaiting => Some((id, "See the request")),
+        Some(("grant", id)) if cause.kind() == Kind::GrantWaiting => Some((id, "Review request")),
         Some(("grant", id)) if item.next_step.starts_with("revolve breakglass review") => {
-            Some((id, "See what to review"))
+            Some((id, "Review access"))
         }
         Some(_) | None => None,
     };
@@ -245,7 +245,7 @@ fn render_items(request: &PageRequest, cause: &FindingCause, rows: usize) -> Mar
     };
     let rest = cause.total.saturating_sub(rows);
     html! {
-        (table(&format!("{}: {}", cause.kind(), cause.title.replace('`', "")), &["Object", "What", "Owner", "Since"], &shown))
+        (table(&format!("{}: {}", cause.kind(), cause.title.replace('`', "")), &["Object", "Finding", "Owner", "First seen"], &shown))
         @if rest > 0 && rows < FULL_CARD_ROWS { p { a href=(cause_url(request, cause)) { "And " (rest) " more" } } }
         @else if rest > 0 { p { "And " (rest) " more: choose an owner to see them." } }
         @else if cause.is_truncated { p { "There are more: choose an owner to see them." } }

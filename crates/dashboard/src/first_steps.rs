@@ -71,7 +71,7 @@ pub(super) fn render_guide(request: &PageRequest, state: &State) -> Markup {
         section #first-steps {
             h2 { "Your first rotation" }
             p {
-                "Run the commands where " code { "revolve status" } " answers; this page follows."
+                "Run the commands where " code { "revolve status" } " works. This page updates as you go."
                 @if !request.is_allowed(Action::Apply) { " They need the token of an admin or operator." }
             }
             ol.first-steps {
@@ -91,7 +91,7 @@ fn render_target_step() -> Markup {
     html! {
         p {
             "A target is a system that accepts logins. This example takes a PostgreSQL; " code { "revolve target explain --help" }
-            " names the other kinds. Make a role for Revolve, and one to try it on:"
+            " names the other kinds. Create a role for Revolve and a test role:"
         }
         pre { code { (EXAMPLE_ROLES_SCRIPT) } }
         p { "Then declare it, with the host and port at which the nodes reach it:" }
@@ -123,7 +123,7 @@ spec:
     );
     html! {
         p {
-            "A credential is a login at the target, and its identity says who answers for it. Name a user that exists there and that \
+            "A credential is a login at the target, and its identity says who owns it. Name a user that exists there and that \
              nothing depends on: its password will change."
         }
         (render_apply_command(&documents))
@@ -145,9 +145,9 @@ spec:
 fn render_rotation_step(request: &PageRequest, credential: &Credential, schedule: &str) -> Markup {
     html! {
         @if let Some(id) = credential.rotation {
-            p { "It has begun: follow " (link(&format!("/ui/rotations/{id}"), &id.to_string())) "." }
+            p { "The rotation has started: follow " (link(&format!("/ui/rotations/{id}"), &id.to_string())) "." }
         } @else {
-            p { "See that nothing is missing, then rotate without waiting for the schedule:" }
+            p { "Check the setup, then rotate without waiting for the schedule:" }
             pre { code { "revolve credential check " (credential.name) "\nrevolve schedule trigger " (schedule) " --wait" } }
             (change_button(request, Change::Trigger, schedule))
         }

@@ -72,12 +72,12 @@ pub(super) async fn list_page(request: PageRequest) -> PageResult {
             }
         }
     };
-    let headers = ["Grant", "Who", "Where", "Reason", "State", "Requested", "Ends"];
+    let headers = ["Grant", "Who", "Target", "Reason", "State", "Requested", "Expires"];
     let body = html! {
         (search::render_form(&request, &[]))
         (live_region(&request, &html! {
-            @if !found.is_empty() { div.records { (table("Break-glass grants, the open ones first", &headers, &rows)) } }
-            @else if text.is_empty() { p { "Nobody has requested access." } }
+            @if !found.is_empty() { div.records { (table("Break-glass grants, open grants first", &headers, &rows)) } }
+            @else if text.is_empty() { p { "There are no access requests yet." } }
             @else { p { "No grant matches." } }
             @if more > 0 { p { "and " (more) " more: search to find them" } }
         }))
@@ -98,7 +98,7 @@ fn render_request_form(request: &PageRequest, state: &State) -> Markup {
     html! {
         h2 { "Request access" }
         @if roles.is_empty() {
-            p { "No target has break-glass yet: name its " code { "breakGlassRoles" } " where you declare it." }
+            p { "No target allows break-glass access yet. Set " code { "breakGlassRoles" } " in the target's definition." }
         } @else {
             (change_form(request, Change::Ask, "", &html! {
                 (labelled_field("login", "Target and role", &html! {
@@ -117,18 +117,18 @@ fn status_badge(grant: &Grant) -> Markup {
     let is_withdrawn = matches!(&grant.ended, Some((GrantEnd::Ended { .. }, _)));
     let (tone, text) = match grant.stage {
         GrantStage::Lapsed if is_withdrawn => (Tone::Plain, "withdrawn"),
-        GrantStage::Requested => (Tone::Warn, "to approve"),
-        GrantStage::Prepare | GrantStage::Install | GrantStage::Uncertain => (Tone::Plain, "being made"),
+        GrantStage::Requested => (Tone::Warn, "awaiting approval"),
+        GrantStage::Prepare | GrantStage::Install | GrantStage::Uncertain => (Tone::Plain, "being created"),
         GrantStage::Active if grant.is_sealed() => (Tone::Good, "sealed"),
         GrantStage::Active => (Tone::Warn, "active"),
         GrantStage::Retire | GrantStage::Sever | GrantStage::ProveRefused | GrantStage::Remove => {
             (Tone::Warn, "ending")
         }
-        GrantStage::AwaitingReview => (Tone::Warn, "to review"),
+        GrantStage::AwaitingReview => (Tone::Warn, "awaiting review"),
         GrantStage::Reviewed if grant.review.is_none() => (Tone::Plain, "ended"),
         GrantStage::Reviewed => (Tone::Good, "reviewed"),
         GrantStage::Denied => (Tone::Plain, "denied"),
-        GrantStage::Lapsed => (Tone::Plain, "nobody decided"),
+        GrantStage::Lapsed => (Tone::Plain, "request expired"),
     };
     badge(tone, text)
 }
@@ -166,8 +166,8 @@ fn render_details(request: &PageRequest, grant: &Grant) -> Markup {
         dl id="facts" {
             dt { "State" } dd { (status_badge(grant)) }
             dt { "Who" } dd { (wire.requester) }
-            dt { "Where" } dd { (wire.role) " at " (resource_link(Kind::Target, &wire.target)) }
-            dt { "For" } dd { (Span(wire.duration_ms)) @if request_expires_at.is_some() { " from the approval on" } }
+            dt { "Target" } dd { (wire.role) " at " (resource_link(Kind::Target, &wire.target)) }
+            dt { "For" } dd { (Span(wire.duration_ms)) @if request_expires_at.is_some() { " after approval" } }
             @if let Some(lease) = &grant.lease {
                 dt { "Identity" } dd { (resource_link(Kind::Identity, lease.identity.as_str())) }
                 dt { "Template" } dd { (resource_link(Kind::LeaseTemplate, lease.template.as_str())) }
@@ -178,12 +178,12 @@ fn render_details(request: &PageRequest, grant: &Grant) -> Markup {
             @if wire.threshold > 0 { dt { "Envelope" } dd { (wire.threshold) " of its holders open it together" } }
             @for holder in &wire.holders { dt { "Holder" } dd { (holder) } }
             dt { "Requested" } dd { (render_time(wire.requested_ms, now)) }
-            @if let Some(at) = request_expires_at { dt { "Request ends" } dd { (render_time(at.0, now)) ", unless somebody decides" } }
+            @if let Some(at) = request_expires_at { dt { "Request expires" } dd { (render_time(at.0, now)) ", unless it is approved or denied" } }
             @if wire.decided_ms > 0 && grant.lease.is_none() {
                 dt { @if grant.stage == GrantStage::Denied { "Denied" } @else { "Approved" } }
                 dd { "by " (wire.decided_by) ", " (render_time(wire.decided_ms, now)) }
             }
-            @if wire.expires_ms > 0 && wire.ended_ms == 0 { dt { "Ends" } dd { (render_time(wire.expires_ms, now)) } }
+            @if wire.expires_ms > 0 && wire.ended_ms == 0 { dt { "Expires" } dd { (render_time(wire.expires_ms, now)) } }
             @if wire.revealed_ms > 0 { dt { "Login shown" } dd { "to " (wire.requester) ", " (render_time(wire.revealed_ms, now)) } }
             @if wire.ended_ms > 0 { dt { "Ended" } dd { (wire.end_reason) ", " (render_time(wire.ended_ms, now)) } }
             @if wire.refused_ms > 0 { dt { "Login refused" } dd { (render_time(wire.refused_ms, now)) } }
@@ -245,7 +245,7 @@ fn render_actions(request: &PageRequest, state: &State, grant: &Grant, blocker: 
         }
         @if may_end { (change_button(request, Change::End, &id)) }
         @if grant.stage == GrantStage::Active && is_own_request && grant.revealed.is_none() && !grant.is_sealed() {
-            p { "The login is shown once, and on no page: " code { "revolve breakglass reveal " (id) } }
+            p { "The login is shown only once. To reveal it, run " code { "revolve breakglass reveal " (id) } }
         }
     }
 }

@@ -46,9 +46,9 @@ pub(super) async fn render_object_history(request: &PageRequest, object: &str) -
     });
     html! {
         section.history id="history" aria-labelledby="history-title" {
-            h2 id="history-title" { "Who did what" }
-            (render_entries(request, &state, "history", found.await, "Nobody has changed it by hand."))
-            (audit_link(request, &[("object", object), ("nodes", "yes")], "All its records in the audit log"))
+            h2 id="history-title" { "Change history" }
+            (render_entries(request, &state, "history", found.await, "There are no manual changes."))
+            (audit_link(request, &[("object", object), ("nodes", "yes")], "View all records in the audit log"))
         }
     }
 }
@@ -69,11 +69,11 @@ pub(super) async fn render_since_last_visit(request: &PageRequest) -> Markup {
     html! {
         section.history id="since" aria-labelledby="since-title" {
             h2 id="since-title" {
-                @if let Some(last_visit_end) = last_visit_end { "Since you were last here " small { (render_time(last_visit_end.0, request.now)) } }
-                @else { "What others did in the last 24 hours" }
+                @if let Some(last_visit_end) = last_visit_end { "Changes since your last visit " small { (render_time(last_visit_end.0, request.now)) } }
+                @else { "Changes by others in the last 24 hours" }
             }
-            (render_entries(request, &state, "since", found.await, "Nobody else has changed anything."))
-            (audit_link(request, &[("when", &period)], "This time in the audit log"))
+            (render_entries(request, &state, "since", found.await, "There are no changes by other users."))
+            (audit_link(request, &[("when", &period)], "View this period in the audit log"))
         }
     }
 }
@@ -141,7 +141,7 @@ fn render_entries(
             details id={ (id) "-more" } { summary { "and " (more.len()) " more" } (lines(more)) }
         }
         @if let Some((_, at)) = stopped_at {
-            p { small { "Looked back to " (render_time(at.0, request.now)) ". Earlier actions are not listed." } }
+            p { small { "The oldest record searched was written " (render_time(at.0, request.now)) ". Earlier actions are not listed." } }
         }
     }
 }

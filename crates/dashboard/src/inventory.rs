@@ -63,7 +63,7 @@ pub(super) async fn list_page(request: PageRequest, Path(plural): Path<String>) 
         labels: resources.iter().any(|resource| !resource.metadata.labels.is_empty()),
     };
     let rows = html! { @for resource in &resources { (render_row(&state, resource, columns, now)) } };
-    let headers = ["Name", "About", "State"].into_iter();
+    let headers = ["Name", "Description", "State"].into_iter();
     let headers = headers.chain(columns.when.then_some("When")).chain(columns.labels.then_some("Labels"));
     let body = html! {
         (search::render_resource_form(&request, kind, &[]))
@@ -181,11 +181,11 @@ pub(super) async fn detail_page(
         div id="about-findings" { (findings) }
         div id="beside" { (details) }
         div id="about-history" { (history) }
-        h2 { "Declaration" }
+        h2 { "Configuration" }
         @if !item.metadata.labels.is_empty() { p { "Labels: " (format_labels(&item)) } }
         @if let Some(spec) = non_null(spec) { (render_document(&spec)) }
         @if let Some(status) = non_null(status).filter(|_| shows_generic_status) {
-            details id="status" { summary { "Status in full" } (render_document(&status)) }
+            details id="status" { summary { "Full status" } (render_document(&status)) }
         }
     };
     render_page(&request, &format!("{} {name}", capitalize(kind.as_str())), &live_region(&request, &body))
@@ -240,11 +240,11 @@ fn render_identity_details(request: &PageRequest, state: &State, identity: &Iden
             @if let Some(lock) = lock { dt { "Locked" } dd { (render_hold(request, lock)) } }
             dt { "Purpose" } dd { (identity.purpose) }
             dt { "Review by" } dd { (render_time(identity.review_by.0, request.now)) }
-            dt { "Leases" } dd { a href={ "/ui/leases?q=" (name) } { "Its leases" } }
+            dt { "Leases" } dd { a href={ "/ui/leases?q=" (name) } { "View leases" } }
         }
         div.actions id="actions" {
             @if lock.is_some() { (change_button(request, Change::Unlock, name)) }
-            @else { (collapsed_change_form(request, Change::Lock, name, "Lock it")) }
+            @else { (collapsed_change_form(request, Change::Lock, name, "Lock this identity")) }
         }
     }
 }

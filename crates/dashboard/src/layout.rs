@@ -20,6 +20,7 @@ use crate::{
 };
 
 /// Renders a full page with navigation. For a live refresh, renders only the parts that can change.
+/// If `body` starts with a `div.page-actions`, its buttons are shown next to the title.
 #[expect(clippy::unnecessary_wraps, reason = "handlers return its result directly")]
 pub(super) fn render_page(request: &PageRequest, title: &str, body: &Markup) -> PageResult {
     let count = menu::attention_count(request);
@@ -32,10 +33,11 @@ pub(super) fn render_page(request: &PageRequest, title: &str, body: &Markup) -> 
     }
     let (notices, cookies) = notice::take_notices(request);
     let inner = html! {
-        header data-now=(request.now.0) {
-            a.brand href=(HOME) { "Revolve" }
+        header.top data-now=(request.now.0) {
+            (menu::render_brand())
             (menu::render_menu(request, count))
             (render_status_line(request))
+            button id="exact-times" type="button" aria-pressed="false" { "Exact times" }
             form.me method="post" action="/ui/leave" {
                 span { (request.caller.principal) " (" (request.caller.role.as_str()) ")" }
                 button { "Sign out" }

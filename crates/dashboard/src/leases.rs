@@ -36,7 +36,7 @@ pub(super) async fn list_page(request: PageRequest) -> PageResult {
         leases.by_ref().take(MAX_ROWS).filter_map(|grant| Some((grant, v1::Lease::of(grant)?))).collect();
     let more = leases.count();
     let may_end = request.is_allowed(Action::EndLease);
-    let headers = ["Lease", "Identity", "Where", "Task", "State", "Ends"].into_iter();
+    let headers = ["Lease", "Identity", "Target", "Task", "State", "Expires"].into_iter();
     let headers: Vec<&str> = headers.chain(may_end.then_some("Action")).collect();
     let rows = html! {
         @for (grant, lease) in &found {
@@ -53,10 +53,10 @@ pub(super) async fn list_page(request: PageRequest) -> PageResult {
     };
     let body = html! {
         (search::render_form(&request, &[("state", "State", &["open"])]))
-        @if found.is_empty() && text.is_empty() && !only_open { p { "No lease was issued yet." } }
+        @if found.is_empty() && text.is_empty() && !only_open { p { "No leases have been issued yet." } }
         @else if found.is_empty() { p { "No leases match." } }
         @else {
-            (table("Leases, the newest first", &headers, &rows))
+            (table("Leases, newest first", &headers, &rows))
             @if more > 0 { p { "and " (more) " more: search to find them" } }
         }
     };

@@ -26,8 +26,8 @@ use crate::{
 
 /// The header with the cluster's time, because the browser's clock may be wrong.
 const CLUSTER_TIME_HEADER: &str = "revolve-now";
-/// The opening tag of a relative time, as `components.rs` renders it.
-const RELATIVE_TIME_TAG: &str = r#"<small class="distance">"#;
+/// The start of a relative time, as `components.rs` renders it.
+const RELATIVE_TIME_TAG: &str = "<time ";
 const MAX_PAGE_BYTES: usize = 64 << 20;
 
 /// Wraps content that is refreshed while the page is open. The script matches rows and sections by their `id`.
@@ -53,7 +53,7 @@ pub(super) fn render_frame_parts(request: &PageRequest, count: usize) -> Markup 
 /// Renders the time at which the page was loaded. The script updates it from then on.
 pub(super) fn render_status_line(request: &PageRequest) -> Markup {
     let now = request.now.to_string();
-    html! { span.beat id="beat" { "as of " (now.get(11..19).unwrap_or_default()) " UTC" } }
+    html! { span.beat id="beat" { "Loaded at " (now.get(11..19).unwrap_or_default()) " UTC" } }
 }
 
 /// Renders the warnings for a page that may be out of date. The script fills in and shows the `silence` element when
@@ -72,7 +72,7 @@ pub(super) fn render_connection_warnings(request: &PageRequest) -> Markup {
             p id="silence" role="alert" hidden {}
             (render_no_leader_warning(request))
             p id="signed-out" hidden {
-                a href=(sign_in_url(address)) target="_blank" { "Sign in again in a new tab" } ". What you typed here stays."
+                a href=(sign_in_url(address)) target="_blank" { "Sign in again in a new tab" } ". Your input on this page is kept."
             }
             @if !others.is_empty() {
                 p.others {
@@ -93,7 +93,7 @@ fn render_no_leader_warning(request: &PageRequest) -> Markup {
     let has_no_leader = request.is_unconfirmed() || request.context().consensus.view().leader.is_none();
     html! {
         p id="cut-off" role="alert" hidden[!has_no_leader] {
-            @if has_no_leader { (badge(Tone::Warn, "This node reaches no leader.")) " What it shows may be out of date." }
+            @if has_no_leader { (badge(Tone::Warn, "This node cannot reach a leader.")) " This page may be out of date." }
         }
     }
 }
@@ -137,7 +137,8 @@ fn strip_relative_times(page: &str) -> String {
     let mut parts = page.split(RELATIVE_TIME_TAG);
     let mut stripped = parts.next().unwrap_or_default().to_owned();
     for part in parts {
-        stripped.extend([RELATIVE_TIME_TAG, &part[part.find('<').unwrap_or(0)..]]);
+        let (attributes, rest) = part.split_once('>').unwrap_or((part, ""));
+        stripped.extend([RELATIVE_TIME_TAG, attributes, ">", &rest[rest.find('<').unwrap_or(0)..]]);
     }
     stripped
 }

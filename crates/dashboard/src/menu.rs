@@ -1,4 +1,6 @@
-//! The navigation menu: a row with the most used pages, and a "More" dropdown with all pages by group.
+//! The sidebar, which lists all pages by group. On a narrow screen it is a popover, which works without scripts.
+
+mod icons;
 
 use api::resource::Kind;
 use maud::{Markup, html};
@@ -9,27 +11,25 @@ use crate::{HOME, causes, components::camel_case_to_words, filter, request::Page
 /// These two pages require permission to read the audit log.
 const AUDIT_PATH: &str = "/ui/audit";
 const EVIDENCE_PATH: &str = "/ui/evidence";
-const WATCH_PAGES: [(&str, &str); 6] = [
-    (HOME, "Now"),
-    ("/ui/findings", "Findings"),
-    ("/ui/timeline", "Calendar"),
-    (AUDIT_PATH, "Audit"),
-    (EVIDENCE_PATH, "Evidence"),
-    ("/ui/cluster", "Cluster"),
-];
-const ACTIVITY_PAGES: [(&str, &str); 4] = [
+const MONITOR_PAGES: &[(&str, &str)] =
+    &[(HOME, "Overview"), ("/ui/findings", "Findings"), ("/ui/timeline", "Calendar")];
+const ACTIVITY_PAGES: &[(&str, &str)] = &[
     ("/ui/rotations", "Rotations"),
     ("/ui/revocations", "Revocations"),
     ("/ui/grants", "Break-glass"),
     ("/ui/leases", "Leases"),
 ];
-/// The pages in the top row, to which the current page is added. Narrow screens show only the first and the current.
-const TOP_ROW_PATHS: [&str; 6] =
-    [HOME, "/ui/timeline", AUDIT_PATH, "/ui/credentials", "/ui/revocations", "/ui/grants"];
+const ADMINISTRATION_PAGES: &[(&str, &str)] =
+    &[(AUDIT_PATH, "Audit log"), (EVIDENCE_PATH, "Evidence"), ("/ui/cluster", "Cluster")];
 
 struct MenuEntry {
     path: String,
     name: String,
+}
+
+/// Renders the product's name and logo as a link to the home page.
+pub(super) fn render_brand() -> Markup {
+    html! { a.brand href=(HOME) { img src="/ui/icon.svg" alt="" width="24" height="24"; "Revolve" } }
 }
 
 pub(super) fn render_menu(request: &PageRequest, count: usize) -> Markup {
@@ -37,26 +37,17 @@ pub(super) fn render_menu(request: &PageRequest, count: usize) -> Markup {
     let is_current = |entry: &MenuEntry| {
         entry.path == path || entry.path != HOME && path.starts_with(&format!("{}/", entry.path))
     };
-    let groups = menu_groups(request);
     html! {
-        nav.menu aria-label="Pages" {
-            @for (_, entries) in &groups {
-                span.group {
-                    @for entry in entries.iter().filter(|entry| is_current(entry) || TOP_ROW_PATHS.contains(&entry.path.as_str())) {
-                        a href=(entry.path) aria-current=[is_current(entry).then_some("page")] {
+        button.menu-toggle type="button" popovertarget="menu" { (icons::render_icon("menu")) "Menu" }
+        nav.menu id="menu" popover="auto" aria-label="Pages" {
+            @for (name, entries) in &menu_groups(request) {
+                b aria-hidden="true" { (name) }
+                ul aria-label=(name) {
+                    @for entry in entries {
+                        li { a href=(entry.path) aria-current=[is_current(entry).then_some("page")] {
+                            (icons::render_icon(entry.path.rsplit('/').next().unwrap_or_default()))
                             (entry.name) @if entry.path == HOME { (render_attention_count(count)) }
-                        }
-                    }
-                }
-            }
-            details id="more" {
-                summary { "More" }
-                div.groups {
-                    @for (name, entries) in &groups {
-                        div {
-                            b { (name) }
-                            ul aria-label=(name) { @for entry in entries { li { a href=(entry.path) { (entry.name) } } } }
-                        }
+                        } }
                     }
                 }
             }
@@ -68,12 +59,12 @@ pub(super) fn render_menu(request: &PageRequest, count: usize) -> Markup {
 pub(super) fn render_attention_count(count: usize) -> Markup {
     html! {
         span.n id="count" data-count=(count) hidden[count == 0] {
-            span.hidden { ", to look into: " } (count)
+            span.hidden { ", issues that need attention: " } (count)
         }
     }
 }
 
-fn menu_groups(request: &PageRequest) -> [(&'static str, Vec<MenuEntry>); 3] {
+fn menu_groups(request: &PageRequest) -> [(&'static str, Vec<MenuEntry>); 4] {
     let entries = |pages: &[(&str, &str)]| -> Vec<MenuEntry> {
         let allowed = pages.iter().filter(|(path, _)| {
             ![AUDIT_PATH, EVIDENCE_PATH].contains(path) || request.is_allowed(Action::ReadAudit)
@@ -85,7 +76,14 @@ fn menu_groups(request: &PageRequest) -> [(&'static str, Vec<MenuEntry>); 3] {
         let (first, rest) = plural.split_at(1);
         MenuEntry { path: format!("/ui/{plural}"), name: camel_case_to_words(first) + rest }
     });
-    [("Watch", entries(&WATCH_PAGES)), ("Resources", kinds.into()), ("Activity", entries(&ACTIVITY_PAGES))]
+    let mut kinds = Vec::from(kinds);
+    kinds.sort_by_key(|entry| (entry.path != "/ui/credentials", entry.path != "/ui/targets"));
+    [
+        ("Monitor", entries(MONITOR_PAGES)),
+        ("Activity", entries(ACTIVITY_PAGES)),
+        ("Resources", kinds),
+        ("Administration", entries(ADMINISTRATION_PAGES)),
+    ]
 }
 
 /// Returns the number of causes that need attention.

@@ -83,7 +83,7 @@ pub(super) fn take_notices(request: &PageRequest) -> (Markup, Vec<HeaderValue>) 
     let code = request.cookie(&draft);
     let notices = html! {
         @if let Some(change) = change {
-            p.done role="status" { (badge(Tone::Good, "accepted")) " “" (change.label()) "”. This page shows what has come of it." }
+            p.done role="status" { (badge(Tone::Good, "accepted")) " “" (change.label()) "”. This page shows the result." }
         }
         @if let Some(code) = code { (render_draft_notice(context.pending_sign_ins.drafts.take(code).as_ref())) }
     };
@@ -99,7 +99,7 @@ fn render_draft_notice(draft: Option<&FormDraft>) -> Markup {
     html! {
         div.cause.warn id="draft" {
             p role="alert" {
-                (badge(Tone::Warn, "Nothing was done:")) " your session had ended. "
+                (badge(Tone::Warn, "Nothing was done:")) " your session had expired. "
                 @if draft.is_some() { "Check the form and send it again." } @else { "The form could not be kept: fill it in again." }
             }
             @if let Some(draft) = draft { (render_draft_form(draft)) }
@@ -115,7 +115,7 @@ fn render_draft_form(draft: &FormDraft) -> Markup {
             dl { @for (name, value) in &fixed { dt { (camel_case_to_words(name)) } dd { (value) } } }
             @for (name, value) in &fixed { input type="hidden" name=(name) value=(value); }
             @if let Some((name, value)) = editable.last() {
-                (labelled_field("draft-text", "What you wrote", &html! { input id="draft-text" name=(name) value=(value) required; }))
+                (labelled_field("draft-text", "Your input", &html! { input id="draft-text" name=(name) value=(value) required; }))
             }
             button { (change.map_or("Send it again", Change::label)) }
         }

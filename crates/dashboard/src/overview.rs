@@ -1,4 +1,4 @@
-//! The home page, "Now": problems that need attention, grouped by cause and most severe first, followed by the work in
+//! The home page, "Overview": problems that need attention, grouped by cause and most severe first, followed by the work in
 //! progress.
 
 #[cfg(test)]
@@ -54,7 +54,7 @@ pub(super) async fn overview_page(request: PageRequest) -> PageResult {
         (live_region(&request, &body))
         (history::render_since_last_visit(&request).await)
     };
-    render_page(&request, "Now", &body)
+    render_page(&request, "Overview", &body)
 }
 
 fn render_health(request: &PageRequest, state: &State) -> Markup {
@@ -63,11 +63,11 @@ fn render_health(request: &PageRequest, state: &State) -> Markup {
     let (voter_count, reachable_count) =
         (voters.clone().count(), voters.filter(|voter| view.can_reach(state, voter.id)).count());
     let (tone, text) = match view.leader {
-        None => (Tone::Bad, "no leader: nothing rotates".to_owned()),
-        Some(id) if reachable_count < voter_count => {
-            (Tone::Warn, format!("node {} leads, only {reachable_count} of {voter_count} answer", id.0))
+        None => (Tone::Bad, "No leader: rotations are suspended".to_owned()),
+        Some(_) if reachable_count < voter_count => {
+            (Tone::Warn, format!("Cluster degraded: {reachable_count} of {voter_count} nodes"))
         }
-        Some(id) => (Tone::Good, format!("node {} leads, {reachable_count} of {voter_count} answer", id.0)),
+        Some(_) => (Tone::Good, format!("Cluster healthy: {reachable_count} of {voter_count} nodes")),
     };
     let sizes = [
         (state.credentials().len(), Kind::Credential),
@@ -116,9 +116,9 @@ fn render_tiles(request: &PageRequest, summary: &FindingsSummary) -> Markup {
         ),
         (consumer_causes.iter().map(|cause| cause.total).sum(), "consumer(s) behind", "bad", worst),
         (summary.total_of_kind(Finding::GrantWaiting), "access request(s)", "warn", "/ui/grants".to_owned()),
-        (open, "rotation(s) under way", "", rotations("open")),
-        (activity.settled, "settled in a day", "good", rotations("settled")),
-        (activity.aborted, "rolled back in a day", "warn", rotations("aborted")),
+        (open, "rotation(s) in progress", "", rotations("open")),
+        (activity.settled, "completed in 24h", "good", rotations("settled")),
+        (activity.aborted, "rolled back in 24h", "warn", rotations("aborted")),
     ];
     html! {
         ul.tiles.totals {
@@ -138,9 +138,9 @@ fn render_causes(request: &PageRequest, state: &State, summary: &FindingsSummary
     html! {
         h2 #causes {
             @match urgent.len() {
-                0 => "Nothing needs a person",
-                1 => "1 cause needs a person",
-                many => { (many) " causes need a person" },
+                0 => "Nothing needs attention",
+                1 => "1 issue needs attention",
+                many => { (many) " issues need attention" },
             }
             @if filter::is_set(request) { " in this selection" }
         }
@@ -149,7 +149,7 @@ fn render_causes(request: &PageRequest, state: &State, summary: &FindingsSummary
             p { a href=(filter::filtered_url(request, "/ui/findings", &[])) { "And " (urgent.len() - MAX_CARDS) " more" } }
         }
         @if !rest.is_empty() {
-            h2 #notices { "Worth knowing" }
+            h2 #notices { "Notices" }
             ul.notices { @for cause in rest { li { a href=(findings::cause_url(request, cause)) { (render_message(&cause.title)) } } } }
         }
     }
@@ -160,7 +160,7 @@ fn render_in_progress(request: &PageRequest, state: &State, summary: &FindingsSu
     let in_progress = activity.in_progress.iter().take(MAX_ROWS).filter_map(|id| state.rotations().get(id));
     let open = filter::filtered_url(request, "/ui/rotations", &[("state", "open"), ("severity", "")]);
     html! {
-        @if activity.in_overlap > 0 || !activity.in_progress.is_empty() { h2 #under-way { "Under way" } }
+        @if activity.in_overlap > 0 || !activity.in_progress.is_empty() { h2 #under-way { "In progress" } }
         @for rotation in in_progress { (render_rotation(request, state, rotation)) }
         @if activity.in_progress.len() > MAX_ROWS { p { a href=(open) { "And " (activity.in_progress.len() - MAX_ROWS) " more" } } }
         @if activity.in_overlap > 0 {
@@ -168,9 +168,9 @@ fn render_in_progress(request: &PageRequest, state: &State, summary: &FindingsSu
                 a href=(filter::filtered_url(request, "/ui/rotations", &[("state", "drain"), ("severity", "")])) {
                     (pluralize(activity.in_overlap, "rotation"))
                 }
-                @if activity.in_overlap == 1 { " only waits for the end of its overlap" }
-                @else { " only wait for the end of their overlap" }
-                @if let Some(end) = activity.next_overlap_end { "; the next ends by " (render_time(end.0, request.now)) }
+                @if activity.in_overlap == 1 { " is waiting for its overlap to end" }
+                @else { " are waiting for their overlap to end" }
+                @if let Some(end) = activity.next_overlap_end { "; the next deadline is " (render_time(end.0, request.now)) }
                 "."
             }
         }
@@ -192,7 +192,7 @@ fn render_paused_schedules(state: &State, summary: &FindingsSummary) -> Markup {
         @if !summary.paused_schedules.is_empty() {
             h2 #paused { "Paused" }
             p {
-                "Nothing rotates by " (pluralize(summary.paused_schedules.len(), "schedule")) ": "
+                "No rotations start for " (pluralize(summary.paused_schedules.len(), "schedule")) ": "
                 @for (index, name) in summary.paused_schedules.iter().take(MAX_CARDS).enumerate() {
                     @if index > 0 { ", " }
                     (resource_link(Kind::Schedule, name.as_str()))
@@ -246,7 +246,7 @@ fn render_active_grants(request: &PageRequest, state: &State) -> Markup {
     html! {
         @if !grants.is_empty() {
             h2 #inside { "Break-glass access" }
-            (table("Active grants", &["Grant", "Who", "Where", "Ends"], &rows))
+            (table("Active grants", &["Grant", "Who", "Target", "Expires"], &rows))
         }
         @if grants.len() > MAX_GRANTS { p { a href="/ui/grants" { "And " (grants.len() - MAX_GRANTS) " more" } } }
     }

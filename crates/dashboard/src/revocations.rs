@@ -152,7 +152,7 @@ fn render_tiles(report: &RevocationReport<'_>) -> Markup {
     html! {
         ul.tiles id="tiles" {
             @if !places.is_empty() {
-                li class=(class(report.proof.tone)) { b { (refused) " of " (places.len()) } "places refuse the login" }
+                li class=(class(report.proof.tone)) { b { (refused) " of " (places.len()) } "servers refuse the login" }
             }
             @if !required.is_empty() {
                 li class=(class(if deadline.is_some() { Tone::Warn } else { Tone::Good })) {
@@ -172,7 +172,7 @@ fn render_lift_action(request: &PageRequest, revocation: &Revocation) -> Markup 
     html! {
         @if revocation.code == ReasonCode::Hold && revocation.lifted.is_none() {
             @if let RevocationSubject::Identity(name) = &revocation.subject {
-                p { "It is the lock of an identity: unlock " (resource_link(Kind::Identity, name.as_str())) "." }
+                p { "This revocation locked an identity. To undo the lock, unlock " (resource_link(Kind::Identity, name.as_str())) "." }
             } @else {
                 (change_button(request, Change::Lift, &revocation.id.to_string()))
             }
@@ -200,7 +200,7 @@ fn render_checks(report: &RevocationReport<'_>) -> Markup {
         }
     };
     html! {
-        @if !checks.is_empty() { (table("Checks at the target", &["Login", "Place", "Result", "Seen at"], &rows)) }
+        @if !checks.is_empty() { (table("Checks at the target", &["Login", "Server", "Result", "Seen at"], &rows)) }
         @if checks.len() > MAX_ROWS { p { "and " (checks.len() - MAX_ROWS) " more" } }
     }
 }

@@ -74,7 +74,7 @@ pub(super) async fn list_page(request: PageRequest) -> PageResult {
     let body = html! {
         @if !credential.is_empty() { p { "Credential: " (resource_link(Kind::Credential, credential)) } }
         @if stopped.len() > 1 { (changes::bulk_button(&request, Change::Retry, &stopped, &format!("Retry the {} stopped ones", stopped.len()))) }
-        @if state.rotations().is_empty() { p { "Nothing has rotated yet. " a href="/ui" { "Now" } " shows the first steps." } }
+        @if state.rotations().is_empty() { p { "Nothing has rotated yet. " a href="/ui" { "Overview" } " shows the first steps." } }
         @else if !rows.is_empty() { (render_rotation_table(&rows, &request)) }
         @else if older.is_some() { p { "None of the newest rotations matches." } }
         @else { p { "No rotations match." } }
@@ -201,11 +201,7 @@ pub(super) fn render_rotation_table(rows: &[v1::Rotation], request: &PageRequest
             }
         }
     };
-    table(
-        "The newest rotations first",
-        &["Rotation", "Credential", "Stage", "Cause", "Started", "Ended"],
-        &rows,
-    )
+    table("Rotations, newest first", &["Rotation", "Credential", "Stage", "Cause", "Started", "Ended"], &rows)
 }
 
 fn stage_badge(rotation: &v1::Rotation) -> Markup {
@@ -242,7 +238,7 @@ pub(super) async fn detail_page(request: PageRequest, Path(id): Path<String>) ->
         (findings::render_object_findings(&request, &object).await)
         @if !rotation.history.is_empty() {
             h2 #steps { "Steps" }
-            (table("The oldest step first", &["When", "Stage", "What was seen"], &step_rows))
+            (table("Steps, oldest first", &["When", "Stage", "Details"], &step_rows))
         }
         (activity::render_object_history(&request, &object).await)
     };
@@ -278,7 +274,7 @@ fn render_details(request: &PageRequest, state: &State, rotation: &Rotation) -> 
                     RotationCause::Due { schedule, .. } => { "due by schedule " (resource_link(Kind::Schedule, schedule.as_str())) },
                     RotationCause::Triggered { schedule } => { "on request, ahead of schedule " (resource_link(Kind::Schedule, schedule.as_str())) },
                     RotationCause::Revoked => { "by a " a href="/ui/revocations" { "revocation" } },
-                    RotationCause::Departure => "because somebody who knows the value has left",
+                    RotationCause::Departure => "because a person who knows the secret has left",
                 }
             }
             @if let Some(ended) = rotation.ended { dt { "Ended" } dd { (render_time(ended.0, request.now)) } }
@@ -297,7 +293,7 @@ fn render_actions(request: &PageRequest, rotation: &Rotation) -> Markup {
         change_button(request, Change::Abort, &id)
     };
     html! {
-        @if !continue_forms.0.is_empty() || !rollback_form.0.is_empty() { h2 #actions { "What you can do" } div { (continue_forms) } }
+        @if !continue_forms.0.is_empty() || !rollback_form.0.is_empty() { h2 #actions { "Actions" } div { (continue_forms) } }
         @if !rollback_form.0.is_empty() {
             p {
                 @match rotation.from {

@@ -367,7 +367,7 @@ pub(super) fn render_empty_message(request: &PageRequest, state: &State, kind: K
         } @else if let Some(owners) = token_owner_limit(request, state) {
             p { "There are none of " (owners.join(", ")) "." }
         } @else {
-            p { "No " (kind.plural()) " are declared yet. The " a href="/ui" { "first page" } " shows how to begin." }
+            p { "No " (kind.plural()) " are declared yet. The " a href="/ui" { "overview" } " shows how to begin." }
         }
     }
 }

@@ -34,7 +34,7 @@ pub(super) async fn calendar_page(request: PageRequest) -> PageResult {
     let content = html! {
         @match &calendar {
             Some(calendar) => (render_calendar(&request, &state, &query, calendar)),
-            None => p role="status" { "The calendar is being worked out. It appears here when it is ready." },
+            None => p role="status" { "The calendar is being computed and will appear shortly." },
         }
     };
     if query.selected_column.is_none() {
@@ -71,7 +71,7 @@ fn render_view_choices(request: &PageRequest, query: &CalendarQuery) -> Markup {
             nav.choices aria-label="Period" {
                 @for period in CalendarPeriod::ALL { (choice(CalendarQuery { period, ..query.clone() }, period.value_and_label().1)) }
             }
-            nav.choices aria-label="Lanes" {
+            nav.choices aria-label="Group by" {
                 (choice(CalendarQuery { by_owner: false, ..query.clone() }, "By target"))
                 (choice(CalendarQuery { by_owner: true, ..query.clone() }, "By owner"))
             }
@@ -104,7 +104,7 @@ fn render_calendar(
             (render_schedule_table("In the same minute as another at the same target", &calendar.colliding, rows, now))
             (render_schedule_table("Next rotation of each credential", &calendar.starting, rows, now))
         }
-        p { small { "Worked out " (render_time(calendar.computed_at.0, now)) ". Changes show within a minute." } }
+        p { small { "Computed " (render_time(calendar.computed_at.0, now)) ". Changes appear within a minute." } }
     }
 }
 

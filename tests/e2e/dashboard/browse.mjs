@@ -17,10 +17,10 @@ const seen = (text) => page.locator("main", { hasText: text }).waitFor();
 const step = (text) => console.log(text);
 
 await page.goto(link);
-await page.getByRole("heading", { name: "Now", exact: true }).waitFor();
+await page.getByRole("heading", { name: "Overview", exact: true }).waitFor();
 const home = `${follower}/ui`;
 await page.goto(home);
-await seen("Waits for demo-reports");
+await seen("Waiting for demo-reports");
 for (const scheme of ["light", "dark"]) {
   await page.emulateMedia({ colorScheme: scheme });
   await page.screenshot({ path: `${pictures}/dashboard-${scheme}.png` });
@@ -39,14 +39,14 @@ const forged = await context.request.post(`${home}/do/pause`, {
 if (forged.status() !== 403) faults.push(`a forged request is answered with ${forged.status()}`);
 
 await page.goto(home);
-await page.getByRole("link", { name: /^See the request/ }).click();
+await page.getByRole("link", { name: /^Review request/ }).click();
 await page.getByRole("button", { name: "Approve" }).click();
 await seen("active");
 step("grant approved");
 
 await page.goto(home);
 await page.getByRole("link", { name: /rot-\d+ demo-reports/ }).click();
-await seen("to say that the new value is in use");
+await seen("to confirm that the new secret is in use");
 const rotation = page.url();
 await onAPhone({ browser, context, examine }, home);
 const turnsGrey = await watchLeader({ context, examine }, home);
@@ -68,7 +68,7 @@ await seen("settled");
 step("rotation followed to its end");
 
 await page.goto(`${home}/credentials/demo`);
-await page.getByText("Revoke it").click();
+await page.getByText("Revoke this credential").click();
 await page.getByLabel("Type demo to confirm").fill("demo");
 await page.locator("#revoke-demo").fill("seen in a log");
 await page.getByRole("button", { name: "Revoke" }).click();
@@ -80,7 +80,7 @@ step("credential revoked");
 const plain = await browser.newContext({ javaScriptEnabled: false, storageState: await context.storageState() });
 const read = await plain.newPage();
 await read.goto(home);
-await read.getByRole("heading", { name: /needs? a person/ }).waitFor();
+await read.getByRole("heading", { name: /needs? attention/ }).waitFor();
 step("read without scripts");
 
 await finish();

@@ -15,7 +15,7 @@ await page.goto(`${address}/ui`);
 await examine();
 await page.getByLabel("Token").fill(token);
 await page.keyboard.press("Enter");
-await page.getByRole("heading", { name: "Now", exact: true }).waitFor();
+await page.getByRole("heading", { name: "Overview", exact: true }).waitFor();
 await visit(`${address}/ui`, PAGES);
 console.log(`${PAGES.length} pages examined`);
 await finish();

@@ -1,4 +1,4 @@
-//! The first steps on the Now page work as written: they lead from an empty cluster to a rotated login on a real PostgreSQL.
+//! The first steps on the Overview page work as written: they lead from an empty cluster to a rotated login on a real PostgreSQL.
 
 use std::{
     io::{Read as _, Write as _},
@@ -38,7 +38,7 @@ async fn the_first_steps_lead_to_a_rotation_as_written() {
         assert!(output.status.success(), "{script}\n{stdout}\n{stderr}");
     }
     let page = fetch_now_page(&cluster);
-    assert!(page.contains("settled in a day <b>1</b>") && !page.contains("Your first rotation"), "{page}");
+    assert!(page.contains("completed in 24h <b>1</b>") && !page.contains("Your first rotation"), "{page}");
 }
 
 fn fetch_now_page(cluster: &Cluster) -> String {

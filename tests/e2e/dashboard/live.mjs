@@ -8,17 +8,17 @@ const refresh = (page) => page.evaluate(() => document.dispatchEvent(new Event("
 export async function watchLeader({ context, examine }, home) {
   const page = await context.newPage();
   await page.goto(`${home}/cluster`);
-  const address = await page.getByRole("row", { name: /leads/ }).locator("[data-label=Address]").innerText();
+  const address = await page.getByRole("row", { name: /leader/ }).locator("[data-label=Address]").innerText();
   await page.goto(`http://${address}/ui/cluster`);
-  await page.locator("#beat.current", { hasText: /live, \d\d:/ }).waitFor();
+  await page.locator("#beat.current", { hasText: /^Live$/ }).waitFor();
   return async () => {
     await page.bringToFront();
-    await page.getByRole("alert").filter({ hasText: /No answer since \d\d:.*cannot be reached/ }).waitFor();
-    assert.match(await page.locator("#beat").innerText(), /^not live, \d.* old$/);
+    await page.getByRole("alert").filter({ hasText: /No response since \d\d:.*cannot be reached/ }).waitFor();
+    assert.match(await page.locator("#beat").innerText(), /^Not live, updated (just now|\d+ \w+ ago)$/);
     assert.equal(await page.locator("#content").evaluate((it) => getComputedStyle(it).filter), "grayscale(1)");
     await examine(page);
     await page.getByRole("link", { name: /^node \d/ }).first().click();
-    await page.getByRole("row", { name: /this one/ }).filter({ hasNotText: address }).waitFor();
+    await page.getByRole("row", { name: /this node/ }).filter({ hasNotText: address }).waitFor();
     await page.close();
   };
 }
@@ -31,10 +31,22 @@ export async function onAPhone({ browser, context, examine }, home) {
   await formComesBack(page, home, storageState.cookies);
   await examine(page);
   await page.goto(`${home}/cluster`);
-  assert.ok(await page.locator(".menu [aria-current]").isVisible());
+  await menuOpensByKeyboard(page, examine);
   assert.ok(await page.locator(".scroll").evaluate((it) => it.scrollWidth <= it.clientWidth), "a row is a card");
   await refreshKeepsWhatTheReaderDoes(page);
   await phone.close();
+}
+
+async function menuOpensByKeyboard(page, examine) {
+  const current = page.locator(".menu [aria-current]");
+  assert.ok(await current.isHidden());
+  await page.getByRole("button", { name: "Menu" }).press("Enter");
+  await current.waitFor();
+  await page.keyboard.press("Tab");
+  assert.equal(await page.locator(".menu a:focus").getAttribute("href"), "/ui");
+  await examine(page);
+  await page.keyboard.press("Escape");
+  await current.waitFor({ state: "hidden" });
 }
 
 async function formComesBack(page, home, cookies) {
@@ -59,11 +71,11 @@ async function refreshKeepsWhatTheReaderDoes(page) {
     <details><summary>Act</summary><form action="/ui/do/pause"><input type="hidden" name="name" value="${name}">
     <input name="text" aria-label="Reason for ${name}"><input type="checkbox" aria-label="Tick ${name}"></form></details></li>`;
   let body = "";
-  const headers = { "revolve-now": String(Date.parse("2030-01-01T23:01:30Z")) };
+  const headers = { "revolve-now": String(Date.parse("2030-01-01T23:05:00Z")) };
   await page.route("**/ui/cluster", (route) => route.fulfill({ body, headers, contentType: "text/html" }));
   const show = async (names, count) => {
     body = `<span id="count" data-count="${count}">${count}</span><div id="content"><h1>Cluster</h1><div class="live" data-stage="">
-      <time datetime="2030-01-01T23:00:00.000Z">2030-01-01 23:00:00 UTC</time> <small class="distance"></small>
+      <time datetime="2030-01-01T23:00:00.000Z" title="2030-01-01 23:00:00 UTC"></time>
       <ul>${names.map((name) => row(name, count)).join("")}</ul><div class="scroll"><svg width="2000" height="2000"></svg></div></div></div>`;
     await refresh(page);
     await page.locator("#count", { hasText: String(count) }).waitFor();
@@ -85,6 +97,9 @@ async function refreshKeepsWhatTheReaderDoes(page) {
   const kept = await page.evaluate(() => [String(getSelection()), scrollY, document.querySelector(".scroll").scrollLeft]);
   assert.deepEqual(kept, ["no space left at a", 900, 300]);
   assert.equal(await page.title(), "(73) Cluster · Revolve");
-  assert.equal(await page.getByTitle("2030-01-01 23:00:00 UTC").innerText(), "2030-01-02 08:00:00 GMT+9");
-  assert.match(await page.locator(".distance").innerText(), /^\(1m 3\ds ago\)$/);
+  const time = page.getByTitle("2030-01-01 23:00:00 UTC");
+  assert.equal(await time.innerText(), "5 minutes ago");
+  await page.getByRole("button", { name: "Exact times" }).click();
+  await show(["a"], 74);
+  assert.equal(await time.innerText(), "2030-01-02 08:00:00 GMT+9");
 }

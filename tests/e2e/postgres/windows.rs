@@ -96,7 +96,7 @@ async fn assert_deferral_is_reported(stage: &Stage) {
     let page = eventually("the calendar to be computed", WITHIN, async || {
         let (code, _, page) = get_with_headers(&stage.cluster, 1, "/ui/timeline?span=month", &cookie).await;
         assert_eq!(code, 200);
-        if page.contains("being worked out") { Err("it is not ready") } else { Ok(page) }
+        if page.contains("being computed") { Err("it is not ready") } else { Ok(page) }
     })
     .await;
     for part in ["Moved rotations", "2090-01-01 01:00:00 UTC", "later than maxDelay", "&lt;b&gt;sale"] {

@@ -1,22 +1,16 @@
-// Keys, the menu, and a form that comes back after signing in.
+// Keyboard shortcuts, the sidebar's scroll position, and a form that is restored after signing in.
 
-const more = document.querySelector("details#more");
+const menu = document.getElementById("menu");
+const currentEntry = menu?.querySelector("[aria-current]");
+if (menu && currentEntry) menu.scrollTop = currentEntry.getBoundingClientRect().bottom + 48 - innerHeight;
 
 document.addEventListener("keydown", (event) => {
-  if (event.key === "Escape" && more?.hasAttribute("open")) {
-    more.removeAttribute("open");
-    more.querySelector("summary")?.focus();
-  }
   const isTyping = event.target instanceof Element && event.target.matches("input:not([type=checkbox]), textarea, select");
   const search = document.getElementById("search");
   if (event.key !== "/" || isTyping || event.ctrlKey || event.metaKey || event.altKey || !search) return;
   event.preventDefault();
   search.focus();
 });
-
-for (const kind of ["click", "focusin"]) {
-  document.addEventListener(kind, ({ target }) => target instanceof Node && !more?.contains(target) && more?.removeAttribute("open"));
-}
 
 /** Moves the values into the form that they were typed in. @param {HTMLFormElement} draft */
 function restore(draft) {

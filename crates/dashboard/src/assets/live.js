@@ -26,7 +26,7 @@ async function refresh() {
   if (isAsking) return;
   isAsking = true;
   clearTimeout(timer);
-  const late = setTimeout(() => report("The node is slow to answer."), LATE_MS);
+  const late = setTimeout(() => report("The node is responding slowly."), LATE_MS);
   const isWhole = isLive() && !document.hidden;
   let wait = isWhole ? EVERY_MS : PULSE_EVERY_MS;
   try {
@@ -51,9 +51,9 @@ async function ask(address) {
   const answer = await fetch(address, { headers, signal: AbortSignal.timeout(TIMEOUT_MS) }).catch(unreachable);
   const page = new DOMParser().parseFromString(await answer.text().catch(unreachable), "text/html");
   byId("signed-out").hidden = answer.status !== 401;
-  if (answer.status === 401) throw new Error("Your session has ended.");
+  if (answer.status === 401) throw new Error("Your session has expired.");
   if (!answer.ok || !answer.headers.has("revolve-now")) {
-    throw new Error(`The node answers with status ${answer.status}: ${page.querySelector("[role=alert]")?.textContent ?? "not this page"}.`);
+    throw new Error(`The node returned status ${answer.status}: ${page.querySelector("[role=alert]")?.textContent ?? "not this page"}.`);
   }
   skew = Number(answer.headers.get("revolve-now")) - Date.now();
   if (answer.status === 204) return 0;
@@ -80,7 +80,7 @@ function show(page) {
 function report(why) {
   silence = why;
   byId("silence").hidden = !why;
-  setText(byId("silence"), why && `No answer since ${CLOCK.format(answeredAt)}. ${why} This is how it was.`);
+  setText(byId("silence"), why && `No response since ${CLOCK.format(answeredAt)}. ${why} This page may be out of date.`);
   tick();
 }
 
@@ -89,13 +89,21 @@ function tick() {
   const age = Math.max(0, clusterNow() - contentAt);
   const isCurrent = isLive() && !silence && byId("cut-off").hidden && age < SLOWEST_MS + LATE_MS;
   byId("beat").classList.toggle("current", isCurrent);
-  setText(byId("beat"), isCurrent ? `live, ${CLOCK.format(contentAt)}` : `${isLive() ? "not live, " : "loaded "}${spanOf(age)} ${isLive() ? "old" : "ago"}`);
-  // A page that has fallen silent stays as it was, distances too.
-  if (!silence) showTimes(document, clusterNow());
+  setText(byId("beat"), isCurrent ? "Live" : `${isLive() ? "Not live, updated" : "Loaded"} ${relativeTime(-age)}`);
+  showTimes(document, clusterNow());
+}
+
+/** @param {boolean} isExact */
+function useExactTimes(isExact) {
+  byId("exact-times").ariaPressed = String(isExact);
+  // biome-ignore lint/suspicious/noDocumentCookie: the Cookie Store API needs HTTPS.
+  document.cookie = `revolve_times=exact; Path=/ui; Max-Age=${isExact ? 31_536_000 : 0}; SameSite=Strict`;
+  tick();
 }
 
 if (loadedAt) {
-  tick();
+  byId("exact-times").addEventListener("click", () => useExactTimes(byId("exact-times").ariaPressed !== "true"));
+  useExactTimes(document.cookie.includes("revolve_times=exact"));
   setInterval(tick, 1_000);
   timer = setTimeout(refresh, isLive() ? EVERY_MS : PULSE_EVERY_MS);
   document.addEventListener("visibilitychange", () => document.hidden || refresh());

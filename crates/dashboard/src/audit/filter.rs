@@ -26,7 +26,7 @@ pub(super) const RECORD_KINDS: [(&str, &str, &[&str]); 9] = [
     ),
     ("breakglass", "Break-glass", &["breakglass."]),
     ("secret", "Secrets read", &["secret.", "breakglass.reveal", "breakglass.print"]),
-    ("declaration", "Declared or removed", &["resource.", "credential.release"]),
+    ("declaration", "Resource changes", &["resource.", "credential.release"]),
     ("lease", "Leases, tasks and jobs", &["lease.", "task.", "job."]),
     ("access", "Tokens and sign-ins", &["token.", "certificate.", "sign-in", "join-token.", "owner."]),
     ("cluster", "Cluster and keys", &["cluster.", "node.", "key.", "debug."]),

@@ -105,21 +105,21 @@ fn cause_key(consumer: &Consumer, urgency: CauseUrgency, is_late: bool) -> Cause
 const fn advice_for(urgency: CauseUrgency) -> &'static str {
     match urgency {
         CauseUrgency::FailedOnLeak | CauseUrgency::FailedOnRevocation => {
-            "The revoked login may still be accepted or used there. Have the owner mend the error and answer again, or waive \
-             the answer if you have seen to it another way."
+            "The revoked login may still be accepted or used there. Ask the owner to fix the error and acknowledge again, or waive \
+             the acknowledgement if you have resolved it another way."
         }
         CauseUrgency::FailedOnRotation => {
-            "The old version may still be in use there. Have the owner mend the error and answer again, or waive the answer."
+            "The old version may still be in use there. Ask the owner to fix the error and acknowledge again, or waive the acknowledgement."
         }
         CauseUrgency::LateWithRevocation => {
-            "The revoked login may still be accepted or used there. Ask the owner. A consumer that is gone holds up every \
+            "The revoked login may still be accepted or used there. Contact the owner. A consumer that no longer exists delays every \
              event until it is removed: `revolve consumer remove`."
         }
         CauseUrgency::LateWithRotation => {
-            "The old version may still be in use there. Ask the owner. A consumer that is gone holds up every event until \
+            "The old version may still be in use there. Contact the owner. A consumer that no longer exists delays every event until \
              it is removed: `revolve consumer remove`."
         }
-        CauseUrgency::Other => "There is still time to answer.",
+        CauseUrgency::Other => "The deadline has not passed yet.",
     }
 }
 
@@ -133,9 +133,9 @@ fn cause_title(cause: &FindingCause) -> String {
         CauseUrgency::FailedOnLeak => format!("{subject} failed to act on a leak"),
         CauseUrgency::FailedOnRevocation => format!("{subject} failed to act on a revocation"),
         CauseUrgency::FailedOnRotation => format!("{subject} failed to act on a rotation"),
-        CauseUrgency::LateWithRevocation => format!("{subject} {has} not answered a revocation in time"),
-        CauseUrgency::LateWithRotation => format!("{subject} {has} not answered a rotation in time"),
-        CauseUrgency::Other => format!("{subject} {has} events to answer"),
+        CauseUrgency::LateWithRevocation => format!("{subject} {has} not acknowledged a revocation in time"),
+        CauseUrgency::LateWithRotation => format!("{subject} {has} not acknowledged a rotation in time"),
+        CauseUrgency::Other => format!("{subject} {has} events to acknowledge"),
     }
 }
 
@@ -149,10 +149,10 @@ fn consumer_item(state: &State, consumer: &Consumer, event: &Event, outstanding:
     let event_label = format!("event {} ({} of `{name}`)", event.revision, event.kind.as_str());
     let mut sentences = vec![match consumer.failed.get(&event.revision) {
         Some(reason) => format!("It failed on {event_label}: “{reason}”."),
-        None => format!("It has not answered {event_label}."),
+        None => format!("It has not acknowledged {event_label}."),
     }];
     if outstanding > 1 {
-        sentences.push(format!("{outstanding} of its events are open; the button waives this one."));
+        sentences.push(format!("{outstanding} of its events are pending. The button waives only this one."));
     }
     if !consumer.undelivered.is_empty() {
         sentences.push(format!("Delivery fails: “{}”.", consumer.undelivered));

@@ -147,26 +147,26 @@ impl<'a> RotationProblem<'a> {
             }
             Self::Target(name, FailureClass::RejectedByTarget) => format!("`{name}` rejects the change"),
             Self::Target(name, FailureClass::Unreachable) => format!("`{name}` cannot be reached"),
-            Self::Target(name, FailureClass::Retryable) => format!("Attempts at `{name}` fail"),
+            Self::Target(name, FailureClass::Retryable) => format!("Requests to `{name}` are failing"),
             Self::Target(name, FailureClass::Permanent) => format!("The change cannot be made at `{name}`"),
             Self::Store(name) => format!("New logins of `{name}` cannot be written to their store"),
-            Self::OverlapExpired => "The overlap ran out before all consumers had moved".to_owned(),
+            Self::OverlapExpired => "The overlap expired before all consumers had switched".to_owned(),
             Self::OldLoginWorks(name) => format!("`{name}` still accepts old logins"),
         }
     }
 
     const fn advice(self, is_stopped: bool) -> &'static str {
         match self {
-            _ if !is_stopped => "Revolve tries again by itself. Mend what the error names.",
+            _ if !is_stopped => "Revolve retries automatically. Fix the cause of the error.",
             Self::Target(_, FailureClass::WrongCredential) => {
-                "A stopped rotation waits for a person. Make that login work again at the target, or apply the target with a new \
+                "A stopped rotation needs a manual retry. Restore that login at the target, or apply the target with a new \
                  secret; then retry."
             }
             Self::Target(..) | Self::Store(_) | Self::OldLoginWorks(_) => {
-                "A stopped rotation waits for a person. Mend what the error names, then retry."
+                "A stopped rotation needs a manual retry. Fix the cause of the error first."
             }
             Self::OverlapExpired => {
-                "The old version has not been ended. Get the consumers to answer, or waive their answers; a retry starts the overlap again."
+                "The old version is still valid. Get the consumers to acknowledge, or waive their acknowledgements. A retry restarts the overlap."
             }
         }
     }
@@ -177,7 +177,7 @@ fn describe_failure(rotation: &Rotation, has_login: bool) -> String {
         Some(failure) => failure.message.as_str(),
         None => rotation.history.last().map_or("", |last| last.note.as_str()),
     };
-    let login = if has_login { "" } else { ", which has no login meanwhile" };
+    let login = if has_login { "" } else { ", which currently has no working login" };
     format!("“{reason}” in `{}` of `{}`{login}.", effective_stage(rotation).as_str(), rotation.credential)
 }
 

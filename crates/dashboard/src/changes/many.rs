@@ -192,7 +192,7 @@ fn confirmation_page(
     let id = format!("{}-{}", request.now.0, CONFIRMATION_COUNTER.fetch_add(1, Ordering::Relaxed));
     let body = html! {
         @if !error.is_empty() { p role="alert" { (error) } }
-        @if names.is_empty() && skipped.is_empty() { p { "Nothing is selected. Tick at least one row." } }
+        @if names.is_empty() && skipped.is_empty() { p { "Nothing is selected. Select at least one row." } }
         @if !names.is_empty() {
             ul.named { @for name in names { li { (render_object_name(&state, change, name)) } } }
             form.again method="post" action={ "/ui/do/" (change.path()) } {
@@ -210,7 +210,7 @@ fn confirmation_page(
             }
         }
         @if !skipped.is_empty() {
-            h2 { "Left out" }
+            h2 { "Skipped" }
             ul { @for (name, reason) in skipped { li { (name) ": " (refusal::link_ids(reason)) } } }
         }
         p { a href=(back) { "Cancel" } }
@@ -339,14 +339,15 @@ pub(crate) async fn bulk_report_page(request: PageRequest, Path(id): Path<String
                                 (badge(Tone::Bad, if problem.status().is_server_error() { "failed" } else { "refused" }))
                                 " " (refusal::render_reason(problem.clone()))
                             },
-                            None => { (badge(Tone::Warn, "not tried")) " the cluster did not answer for the others" },
+                            None => { (badge(Tone::Warn, "not tried")) " the cluster stopped responding" },
                         }
                     }
                 }
             }
         }
     };
-    let body = html! { (table("The result for each", &["Name", "Result"], &rows)) p { a href=(report.return_url) { "Back" } } };
+    let body =
+        html! { (table("Results", &["Name", "Result"], &rows)) p { a href=(report.return_url) { "Back" } } };
     render_page(
         &request,
         &format!("{}: {} of {} accepted", change.label(), accepted.len(), report.results.len()),

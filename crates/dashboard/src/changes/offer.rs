@@ -60,12 +60,12 @@ pub(super) fn refusal_reason(
         Change::Resume => (schedule()?.paused.is_none(), "it is not paused"),
         Change::Abort => (
             !allows(find_rotation(state, name)?, RotationEvent::AbortRequested),
-            "it cannot go back any more",
+            "it can no longer be rolled back",
         ),
         Change::Retry => {
             (find_rotation(state, name)?.stage != RotationStage::Quarantined, "it has not stopped")
         }
-        Change::Confirm => (pending_manual_step(state, name).is_none(), "it waits for no person"),
+        Change::Confirm => (pending_manual_step(state, name).is_none(), "it is not waiting for confirmation"),
         Change::Revoke => {
             let credential = state.credentials().get(&name.parse().ok()?)?;
             let has_no_live_version = state.versions_of(&credential.name).next().is_some()
@@ -85,7 +85,7 @@ pub(super) fn render_secret_instructions(state: &State, id: &str) -> Option<Mark
     (pending_manual_step(state, id) == Some(Step::Install)).then(|| {
         html! {
             p {
-                "It waits for the new value, which no page takes. Save the value in a file and run "
+                "The rotation needs the new secret, which you cannot enter in the dashboard. Save it in a file and run "
                 code { "revolve rotation confirm " (id) " --evidence TICKET --secret-file FILE" }
             }
         }

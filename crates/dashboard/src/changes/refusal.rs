@@ -41,7 +41,7 @@ pub(super) fn refusal_page(
         @if let Some(instructions) = instructions { (instructions) } @else if is_correctable { (render_retry_form(change, form)) }
         p { a href=(back_url) { @if name.is_empty() { "Back" } @else { "Back to " (name) } } }
     };
-    let mut page = render_page(request, "That did not work", &body)?;
+    let mut page = render_page(request, "The request failed", &body)?;
     *page.status_mut() = status;
     Ok(page)
 }
@@ -89,12 +89,12 @@ fn render_next_step(request: &PageRequest, change: Change, name: &str, problem: 
     }
     let help_link = match problem.code.as_str() {
         _ if status == StatusCode::SERVICE_UNAVAILABLE => {
-            Some(("/ui/cluster", "Nothing was changed. See how the cluster is"))
+            Some(("/ui/cluster", "Nothing was changed. Check the cluster's health"))
         }
         "identity_locked" | "no_secret" | "nothing_to_revoke" => {
             Some(("/ui/revocations", "See the revocations"))
         }
-        "review_missing" => Some(("/ui/grants", "Ask somebody else to review it")),
+        "review_missing" => Some(("/ui/grants", "Ask another approver to review it")),
         "denied_by_policy" => Some(("/ui/policies", "See the policies, and ask their owner")),
         "target_unready" => Some(("/ui/targets", "Check the target")),
         _ => None,

@@ -94,7 +94,7 @@ pub(super) async fn render_context(
         .values()
         .find(|finding| finding.kind == Kind::PrivilegeGrown && finding.object == object);
     Ok(html! {
-        h2 { "What it opens" }
+        h2 { "Requested access" }
         dl id="opens" {
             @if let Some(tenants) = &tenants {
                 dt { "Environment" } dd { strong { (render_names(&tenants.environments)) } }
@@ -102,9 +102,9 @@ pub(super) async fn render_context(
             } @else {
                 dt { "Environment" } dd { "Unknown: no identity has a credential or a lease template at this target." }
             }
-            @if may_decide { dt { "The role may" } dd { (render_rights(RoleRightsCache::get_or_fetch(request.context(), &grant.target, &grant.role))) } }
+            @if may_decide { dt { "Privileges" } dd { (render_rights(RoleRightsCache::get_or_fetch(request.context(), &grant.target, &grant.role))) } }
             @if let Some(privilege_finding) = privilege_finding {
-                dt { "Changed" } dd { (badge(Tone::Warn, "more rights")) " " (render_message(&privilege_finding.text)) ", " (render_time(privilege_finding.since.0, request.now)) }
+                dt { "Changed" } dd { (badge(Tone::Warn, "privileges increased")) " " (render_message(&privilege_finding.text)) ", " (render_time(privilege_finding.since.0, request.now)) }
             }
         }
         (render_earlier_grants(request, state, grant))
@@ -114,10 +114,10 @@ pub(super) async fn render_context(
 fn render_rights(status: RightsStatus) -> Markup {
     html! {
         @match status {
-            RightsStatus::Pending => "The target is being asked. Its answer appears here in a moment.",
-            RightsStatus::NotReported => "The target does not list the rights of this role. Ask its owners.",
-            RightsStatus::Failed(error) => { (badge(Tone::Warn, "unknown")) " The target did not say: " (render_message(&error)) },
-            RightsStatus::Available(rights) if rights.is_empty() => "The target lists no rights for it.",
+            RightsStatus::Pending => "Loading the privileges from the target.",
+            RightsStatus::NotReported => "The target does not list the privileges of this role. Ask its owners.",
+            RightsStatus::Failed(error) => { (badge(Tone::Warn, "unknown")) " Failed to read the privileges: " (render_message(&error)) },
+            RightsStatus::Available(rights) if rights.is_empty() => "The target lists no privileges for this role.",
             RightsStatus::Available(rights) => ul.rights {
                 @for right in rights.iter().take(MAX_RIGHTS) { li { code { (right) } } }
                 @if rights.len() > MAX_RIGHTS { li { "and " (rights.len() - MAX_RIGHTS) " more" } }
@@ -144,14 +144,14 @@ fn render_earlier_grants(request: &PageRequest, state: &State, row: &Grant) -> M
         }
     };
     html! {
-        h2 { "Earlier access of " (row.requester) }
-        @if previous.is_empty() { p { "None is on record." } }
+        h2 { "Previous access by " (row.requester) }
+        @if previous.is_empty() { p { "There are no previous requests." } }
         @else {
             p {
                 (previous.len()) " on record, " (recent) " in the last 30 days: " (count(GrantStage::Denied)) " denied, "
                 (count(GrantStage::AwaitingReview)) " not reviewed."
             }
-            div.records { (table("Earlier requests", &["Grant", "Requested", "Where", "Reason", "State"], &rows)) }
+            div.records { (table("Earlier requests", &["Grant", "Requested", "Target", "Reason", "State"], &rows)) }
             @if previous.len() > MAX_EARLIER_GRANTS { p { "and " (previous.len() - MAX_EARLIER_GRANTS) " more" } }
         }
     }

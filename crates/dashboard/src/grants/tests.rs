@@ -65,7 +65,7 @@ async fn an_approver_decides_with_context() {
     for expected in [
         "<dt>Environment</dt><dd><strong>test</strong>",
         "<dt>Owners</dt><dd>team-orders",
-        "<dt>Request ends</dt>",
+        "<dt>Request expires</dt>",
         "The target is being asked.",
         "1 on record, 1 in the last 30 days: 1 denied",
         "curious",
@@ -94,7 +94,7 @@ async fn users_who_cannot_decide_see_the_reason_and_no_button() {
     ] {
         let page = site.read(reader, "/ui/grants/bg-3").await;
         assert!(
-            page.contains(reason) && !page.contains("/ui/do/approve") && !page.contains("The role may"),
+            page.contains(reason) && !page.contains("/ui/do/approve") && !page.contains("Privileges"),
             "{page}"
         );
     }

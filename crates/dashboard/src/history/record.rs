@@ -44,7 +44,7 @@ const ACTION_PHRASES: [(&str, &str); 28] = [
     ("breakglass.approve", "approved"),
     ("breakglass.deny", "denied"),
     ("breakglass.end", "ended"),
-    ("breakglass.reveal", "saw the login of"),
+    ("breakglass.reveal", "revealed the login of"),
     ("breakglass.review", "reviewed"),
     ("identity.lock", "locked"),
     ("identity.unlock", "unlocked"),

@@ -42,7 +42,7 @@ impl AckStatus {
         match self {
             Self::Failed => badge(Tone::Bad, "failed"),
             Self::Overdue => badge(Tone::Bad, "overdue"),
-            Self::Pending => badge(Tone::Warn, "no answer yet"),
+            Self::Pending => badge(Tone::Warn, "not acknowledged yet"),
         }
     }
 }
@@ -61,7 +61,7 @@ pub(super) fn render_details(request: &PageRequest, state: &State, consumer: &Co
         (AckStatus::for_event(consumer, event, request.now), event.revocation.is_none())
     });
     let may_waive = is_offered(request, state, Change::Waive, name);
-    let headers = ["Event", "What", "Answer", "Since", "Due"].into_iter().chain(may_waive.then_some("Waive"));
+    let headers = ["Event", "Type", "Status", "Since", "Due"].into_iter().chain(may_waive.then_some("Waive"));
     let rows = html! {
         @for event in outstanding.iter().take(MAX_DETAIL_ROWS) {
             tr id={ "event-" (event.revision) } {
@@ -85,7 +85,7 @@ pub(super) fn render_details(request: &PageRequest, state: &State, consumer: &Co
         consumer.waived.iter().rev().take(MAX_DETAIL_ROWS).map(u64::to_string).collect();
     html! {
         dl id="facts" {
-            dt { "Last answer" } dd { (render_time(consumer.last_answer.map_or(0, |at| at.0), request.now)) }
+            dt { "Last acknowledgement" } dd { (render_time(consumer.last_answer.map_or(0, |at| at.0), request.now)) }
             @if !consumer.silence.contact.is_empty() { dt { "Contact" } dd { (consumer.silence.contact) } }
             @if !consumer.undelivered.is_empty() { dt { "Delivery" } dd { (badge(Tone::Bad, "not delivered")) " " (consumer.undelivered) } }
             @if !waived.is_empty() {
@@ -97,7 +97,7 @@ pub(super) fn render_details(request: &PageRequest, state: &State, consumer: &Co
         @else {
             @if consumer.channel.webhook().is_some() { div.actions id="actions" { (change_button(request, Change::Wake, name)) } }
             h2 { "Unacknowledged events" }
-            (table("Events that it has not acted on, the worst first", &headers.collect::<Vec<_>>(), &rows))
+            (table("Unacknowledged events, most severe first", &headers.collect::<Vec<_>>(), &rows))
             @if outstanding.len() > MAX_DETAIL_ROWS { p { "and " (outstanding.len() - MAX_DETAIL_ROWS) " more" } }
         }
     }

@@ -47,7 +47,7 @@ pub(super) async fn render_details(
         div.actions id="actions" {
             @if let Some(schedule) = state.schedule_of(&credential.name) { (render_schedule_actions(request, schedule)) }
             (render_check_form(request, Kind::Credential, credential.name.as_str()))
-            (collapsed_change_form(request, Change::Revoke, credential.name.as_str(), "Revoke it"))
+            (collapsed_change_form(request, Change::Revoke, credential.name.as_str(), "Revoke this credential"))
         }
         (render_versions(request, state, credential))
         @if !recent.is_empty() { h2 { "Rotations" } (render_rotation_table(&recent, request)) }
@@ -133,7 +133,7 @@ fn render_versions(request: &PageRequest, state: &State, credential: &Credential
     html! {
         @if !shown.is_empty() {
             h2 { "Versions" }
-            (table("Versions, the newest first", &["Version", "State", "User", "Made", "Test login"], &rows))
+            (table("Versions, newest first", &["Version", "State", "User", "Created", "Test login"], &rows))
         }
         @if more > 0 && show_all { p { "and " (more) " more" } }
         @else if more > 0 { p { a href={ "/ui/credentials/" (credential.name) "?versions=all" } { "and " (more) " more" } } }

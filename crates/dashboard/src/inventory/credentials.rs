@@ -94,7 +94,7 @@ pub(super) async fn render_embedded_list(
             (render_table(request, state, &found.names, false))
             p {
                 a href={ "/ui/credentials?" (kind.as_str()) "=" (name) "&sort=state" } {
-                    @if more > 0 { "and " (more) " more" } @else { "Open them in the list" }
+                    @if more > 0 { "and " (more) " more" } @else { "View all" }
                 }
             }
         }
@@ -191,7 +191,7 @@ pub(super) fn render_status(state: &State, holds: &ActiveHolds<'_>, credential: 
     let (tone, text) = match holds.credential_health(state, credential) {
         CredentialHealth::Stopped => (Tone::Bad, "stopped"),
         CredentialHealth::Failing => (Tone::Warn, "failing"),
-        CredentialHealth::WaitsForPerson => (Tone::Warn, "waits for a person"),
+        CredentialHealth::WaitsForPerson => (Tone::Warn, "needs attention"),
         CredentialHealth::OnHold if state.is_locked(&credential.identity) => (Tone::Bad, "locked"),
         CredentialHealth::OnHold => (Tone::Warn, "on hold"),
         CredentialHealth::NoValue => (Tone::Warn, "no value"),

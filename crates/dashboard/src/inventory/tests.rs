@@ -224,7 +224,7 @@ async fn a_consumer_page_lists_failed_events_before_overdue_ones() {
             ack_within: Span::minutes(1),
         });
     }
-    assert!(fleet.read("operator", "/ui/consumers/gate").await.contains("no answer yet"));
+    assert!(fleet.read("operator", "/ui/consumers/gate").await.contains("not acknowledged yet"));
     fleet.apply(model::command::RecordDelivery { upto: [("gate".parse().unwrap(), 2)].into() });
     let receipt = Receipt::Failed { detail: "no space left".into() };
     let ack = ConsumerAck { consumer: "gate".parse().unwrap(), receipt, ranges: vec![(2, 2)] };

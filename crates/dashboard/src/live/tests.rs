@@ -29,7 +29,7 @@ async fn a_refresh_is_empty_if_only_the_time_has_changed() {
         (later.status(), header_str(later.headers(), CLUSTER_TIME_HEADER)),
         (StatusCode::NO_CONTENT, Some("90000"))
     );
-    assert!(text(refresh(digest, 90_000, "done").await).await.ends_with("</small>done"));
+    assert!(text(refresh(digest, 90_000, "done").await).await.ends_with("</time>done"));
 }
 
 #[tokio::test]
@@ -59,7 +59,7 @@ async fn the_menu_has_every_kind_and_shows_the_current_one() {
     let cookie = format!("revolve={}", token(&node, "ann"));
     for path in Kind::ALL.map(|kind| format!("/ui/{}", kind.plural())) {
         let page = text(get(&pages, &path, &cookie).await).await;
-        let row = page.split(r#"<details id="more">"#).next().unwrap();
+        let row = page.split("</nav>").next().unwrap();
         assert!(row.contains(&format!(r#"<a href="{path}" aria-current="page">"#)), "{path}: {row}");
     }
 }

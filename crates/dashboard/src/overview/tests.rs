@@ -1,4 +1,4 @@
-//! Tests of the Now, Findings and rotation pages on a cluster with injected failures.
+//! Tests of the Overview, Findings and rotation pages on a cluster with injected failures.
 
 use std::time::{Duration, Instant};
 
@@ -49,7 +49,7 @@ async fn rotations_stopped_by_the_same_error_share_a_cause_and_a_bulk_retry() {
         assert!(overview.contains(expected), "{expected}: {overview}");
     }
     assert!(
-        overview.contains("1 cause needs a person")
+        overview.contains("1 issue needs attention")
             && overview.contains("<title>(1)")
             && !overview.contains("<b>token")
     );
@@ -85,7 +85,8 @@ async fn a_consumer_that_failed_on_a_leak_is_listed_before_late_consumers() {
     assert_eq!(answered, CommandEffect::Acknowledged { refused: Vec::new() });
     let early = fleet.read("operator", "/ui").await;
     assert!(
-        early.contains("failed to act on a leak") && early.contains("119 consumers have events to answer")
+        early.contains("failed to act on a leak")
+            && early.contains("119 consumers have events to acknowledge")
     );
 
     fleet.node.cluster.advance(Span::minutes(2));
@@ -93,7 +94,7 @@ async fn a_consumer_that_failed_on_a_leak_is_listed_before_late_consumers() {
     let order = [
         "failed to act on a leak",
         "no space left on device",
-        "119 consumers have not answered a revocation in time",
+        "119 consumers have not acknowledged a revocation in time",
         "And 114 more",
         "1 rotation stopped",
     ];
@@ -136,7 +137,7 @@ async fn filters_and_the_limits_of_a_token_narrow_all_three_pages() {
             assert_eq!(shown.contains("token&lt;/b&gt; expired"), is_shown, "{reader} at {page}?{query}");
         }
     }
-    assert!(!fleet.read("staging", "/ui/rotations/rot-1").await.contains("What you can do"));
+    assert!(!fleet.read("staging", "/ui/rotations/rot-1").await.contains("Actions"));
 }
 
 #[tokio::test]
@@ -169,13 +170,13 @@ async fn a_rotation_offers_only_possible_actions() {
     {
         assert!(page.contains(expected), "{expected}: {page}");
     }
-    assert!(!page.contains("still works") && !page.contains("end the old value"), "{page}");
-    assert!(!fleet.read("approver", "/ui/rotations/rot-1").await.contains("What you can do"));
+    assert!(!page.contains("still works") && !page.contains("revoke the old secret"), "{page}");
+    assert!(!fleet.read("approver", "/ui/rotations/rot-1").await.contains("Actions"));
 
     fleet.apply(AbortRotation { id, reason: "wrong user".into() });
     let page = fleet.read("operator", "/ui/rotations/rot-1").await;
     assert!(page.contains("rollback: now") && page.contains("wrong user"), "{page}");
-    assert!(!page.contains("What you can do"), "{page}");
+    assert!(!page.contains("Actions"), "{page}");
 }
 
 #[tokio::test]

@@ -30,7 +30,7 @@ const FONT: &str = "system-ui, sans-serif";
 pub(super) fn render_inline(report: &RevocationReport<'_>) -> Markup {
     let (chart, height) = render_shapes(report);
     html! {
-        svg.picture role="img" aria-label={ (report.title()) ". The tables below have the same facts." }
+        svg.picture role="img" aria-label={ (report.title()) ". The tables below contain the same data." }
             viewBox={ "0 0 " (WIDTH) " " (height) } font-size="13" { (chart) }
     }
 }

@@ -97,8 +97,8 @@ impl<'a> RefusalCheck<'a> {
         match self.place_status {
             Some(PlaceStatus::Refused) => (Tone::Good, "login refused"),
             Some(PlaceStatus::Works) => (Tone::Bad, "worked when last tried"),
-            Some(PlaceStatus::NotReached) => (Tone::Bad, "not reached"),
-            Some(PlaceStatus::CannotBeAsked) => (Tone::Warn, "cannot be asked"),
+            Some(PlaceStatus::NotReached) => (Tone::Bad, "unreachable"),
+            Some(PlaceStatus::CannotBeAsked) => (Tone::Warn, "cannot be checked"),
             None => (Tone::Warn, "no refusal seen"),
         }
     }
@@ -121,7 +121,7 @@ impl<'a> RefusalCheck<'a> {
         if version.places.is_empty() {
             let is_untested = version.state == VersionState::Destroyed && version.refused.is_none();
             return vec![Self {
-                note: if is_untested { "it was ended without a test" } else { "" },
+                note: if is_untested { "it was revoked without a test" } else { "" },
                 ..target_check()
             }];
         }
@@ -254,7 +254,7 @@ fn compute_verdict(
     let tone =
         if unrefused.iter().any(|check| check.status().0 == Tone::Bad) { Tone::Bad } else { Tone::Warn };
     let reason = match unrefused.as_slice() {
-        [] if is_dead => return (Tone::Plain, "no login to end".to_owned()),
+        [] if is_dead => return (Tone::Plain, "no login to revoke".to_owned()),
         [] if pruned_logins > 0 => format!("no record is left of {pruned_logins} of its logins"),
         [] => "the last test is not finished".to_owned(),
         [one] if one.place_status.is_none() => format!("no refusal seen at {}", one.place),

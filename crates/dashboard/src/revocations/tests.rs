@@ -30,8 +30,8 @@ const TEXT_REPORT_URL: &str = "/ui/revocations/rev-1?as=text";
 async fn the_title_says_dead_only_when_every_place_refuses() {
     for (second, title) in [
         (PlaceStatus::Refused, "app: dead after 10s"),
-        (PlaceStatus::NotReached, "app: not proven dead (db-2 not reached)"),
-        (PlaceStatus::CannotBeAsked, "app: not proven dead (db-2 cannot be asked)"),
+        (PlaceStatus::NotReached, "app: not proven dead (db-2 unreachable)"),
+        (PlaceStatus::CannotBeAsked, "app: not proven dead (db-2 cannot be checked)"),
     ] {
         let site = RevocationFixture::revoked(0, ReasonCode::KeyCompromise, "leaked");
         assert!(

@@ -22,18 +22,18 @@ const MAX_NAMES: usize = 20;
 type StepLabels = &'static [(RotationStage, &'static str)];
 
 const CREATE_STEPS: StepLabels = &[
-    (RotationStage::Prepare, "make a new value"),
+    (RotationStage::Prepare, "generate a secret"),
     (RotationStage::Install, "set it at the target"),
-    (RotationStage::Verify, "log in with it"),
-    (RotationStage::Publish, "hand it out"),
+    (RotationStage::Verify, "test the login"),
+    (RotationStage::Publish, "publish it"),
 ];
-const OVERLAP_STEPS: StepLabels = &[(RotationStage::Drain, "wait out the overlap")];
+const OVERLAP_STEPS: StepLabels = &[(RotationStage::Drain, "wait for consumers")];
 const RETIRE_STEPS: StepLabels = &[
-    (RotationStage::Retire, "end the old value"),
-    (RotationStage::Sever, "cut its sessions"),
-    (RotationStage::ProveRefused, "see it refused"),
+    (RotationStage::Retire, "revoke the old secret"),
+    (RotationStage::Sever, "close its sessions"),
+    (RotationStage::ProveRefused, "verify the revocation"),
 ];
-const ROLLBACK_STEPS: StepLabels = &[(RotationStage::Rollback, "take the new value back")];
+const ROLLBACK_STEPS: StepLabels = &[(RotationStage::Rollback, "revoke the new secret")];
 
 /// Renders the steps of the rotation in the order in which it runs them.
 pub(crate) fn render_steps(rotation: &Rotation) -> Markup {
@@ -89,28 +89,28 @@ pub(crate) fn render_wait_reasons(request: &PageRequest, state: &State, rotation
     html! {
         @if !awaited.is_empty() {
             p {
-                "Waits for "
+                "Waiting for "
                 @for (index, consumer) in awaited.iter().take(MAX_NAMES).enumerate() {
                     @if index > 0 { ", " }
                     (resource_link(Kind::Consumer, consumer.name.as_str()))
                 }
                 @if awaited.len() > MAX_NAMES { " and " (awaited.len() - MAX_NAMES) " more" }
-                " to say that the new value is in use."
+                " to confirm that the new secret is in use."
             }
         } @else if rotation.stage == RotationStage::Drain && state.required_consumers_of(rotation).next().is_none() {
-            p { "The new version is in use. No required consumer can say that it has moved, so the overlap runs to its end." }
+            p { "The new version is in use. No required consumer can confirm the switch, so the full overlap applies." }
         } @else if rotation.stage == RotationStage::Drain {
-            p { "Every required consumer has moved." @if rotation.used_by.is_empty() { " The old version ends after the shortest overlap." } }
+            p { "Every required consumer has switched." @if rotation.used_by.is_empty() { " The old version is revoked after the minimum overlap." } }
         }
         @if is_draining && !rotation.used_by.is_empty() { p { "The old login is still used: " (rotation.used_by) } }
-        @for job in jobs { p { "Waits for job " (job.name) " of " (resource_link(Kind::Consumer, &job.consumer)) "." } }
+        @for job in jobs { p { "Waiting for job " (job.name) " of " (resource_link(Kind::Consumer, &job.consumer)) "." } }
         @if state.pending_manual_step(Job::Rotation(rotation.id)).is_some() {
-            p { "Waits for a person: " (render_message(&api::document::rotation::to_wire(state, rotation).by_hand)) "." }
+            p { "Waiting for a manual step: " (render_message(&api::document::rotation::to_wire(state, rotation).by_hand)) "." }
         }
         @if let Some(until) = rotation.deferred_until {
-            p { "Nothing was changed yet, so it waits for its window or for the end of a freeze, until " (render_time(until.0, request.now)) "." }
+            p { "Nothing has changed yet. The rotation is waiting for its window or for a freeze to end, and continues " (render_time(until.0, request.now)) "." }
         }
-        @if rotation.is_reverted() { p { "It was aborted. The aborted version ends when its users have switched back." } }
-        @if let Some(wait_deadline) = wait_deadline { p { "The wait ends by " (render_time(wait_deadline.0, request.now)) "." } }
+        @if rotation.is_reverted() { p { "The rotation was aborted. The new version is revoked when its users have switched back." } }
+        @if let Some(wait_deadline) = wait_deadline { p { "The deadline is " (render_time(wait_deadline.0, request.now)) "." } }
     }
 }

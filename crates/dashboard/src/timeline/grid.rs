@@ -37,7 +37,7 @@ pub(super) fn render_grid(
     html! {
         div.calendar-frame id="calendar" tabindex="0" role="region" aria-label="Calendar" {
             table.calendar {
-                caption { "Rotations that start, by " @if is_hourly(columns) { "hour" } @else { "day" } " in UTC" }
+                caption { "Scheduled rotations by " @if is_hourly(columns) { "hour" } @else { "day" } " in UTC" }
                 thead { tr {
                     th scope="col" { @if query.by_owner { "Owner" } @else { "Target" } }
                     @for column in 0..columns.count { th scope="col" { (render_column_header(columns, column)) } }
@@ -49,9 +49,9 @@ pub(super) fn render_grid(
             }
         }
         p { small {
-            "Open a cell for its rotations. ! some start in the same minute at one target · "
-            "→ some are moved to later by a window, freeze or stagger · ❄ a freeze."
-            @if calendar.hidden_lanes > 0 { " All includes " (calendar.hidden_lanes) " quieter lanes that are not shown." }
+            "Select a cell to see its rotations. ! some start in the same minute at one target · "
+            "→ some are postponed by a window, freeze or stagger · ❄ a freeze."
+            @if calendar.hidden_lanes > 0 { " All includes " (calendar.hidden_lanes) " less active rows that are not shown." }
         } }
     }
 }
@@ -105,7 +105,7 @@ fn cell_text(cell: &CalendarCell) -> String {
 }
 
 fn cell_tooltip(cell: &CalendarCell) -> String {
-    let moved = format!(", {} moved to later", cell.deferred);
+    let moved = format!(", {} postponed", cell.deferred);
     let marks = [
         (cell.collides, ", some in the same minute"),
         (cell.deferred > 0, moved.as_str()),
