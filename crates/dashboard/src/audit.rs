@@ -128,7 +128,7 @@ fn render_filter_form(request: &PageRequest) -> Markup {
                 input type="checkbox" name="nodes" value="yes" checked[!request.param("nodes").is_empty()];
                 " Include nodes and services"
             }
-            button { "Show" }
+            button { "Filter" }
         }
         ul.shortcuts aria-label="Times" {
             @for time in PERIOD_SHORTCUTS {

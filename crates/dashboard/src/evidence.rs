@@ -357,7 +357,7 @@ fn render_form(request: &PageRequest) -> Markup {
             (labelled_field("from", "Records since", &html! {
                 input id="from" name="from" value=(request.param("from")) placeholder="90d, or 2027-01-31";
             }))
-            button { "Show" }
+            button { "Filter" }
         }
     }
 }

@@ -81,7 +81,7 @@ pub(super) fn render_form(request: &PageRequest, path: &str, extra_fields: &Mark
                 }
             }
             label { input type="checkbox" name="mine" value="1" checked[is_mine_checked(request)]; " Mine" }
-            button { "Show" }
+            button { "Filter" }
             @if is_filtered { a href=(path) { "Show all" } }
         }
     }

@@ -49,7 +49,7 @@ pub(super) async fn findings_page(request: PageRequest) -> PageResult {
     let cards = html! {
         (render_staleness_warning(&request, summary.as_deref()))
         @if summary.is_some() {
-            h2 { @if shown.is_empty() { "No findings" } @else { (causes::pluralize(shown.len(), "cause")) } }
+            h2 { @if shown.is_empty() { "No findings" } @else { (causes::pluralize(shown.len(), "issue")) } }
         }
         @for cause in shown.iter().take(MAX_CARDS) { (render_card(&request, &state, cause, rows)) }
         @if shown.len() > MAX_CARDS { p { "And " (shown.len() - MAX_CARDS) " more: choose a kind or an owner." } }

@@ -77,8 +77,8 @@ pub(super) async fn list_page(request: PageRequest) -> PageResult {
         (search::render_form(&request, &[]))
         (live_region(&request, &html! {
             @if !found.is_empty() { div.records { (table("Break-glass grants, open grants first", &headers, &rows)) } }
-            @else if text.is_empty() { p { "There are no access requests yet." } }
-            @else { p { "No grant matches." } }
+            @else if text.is_empty() { p.empty { "There are no access requests yet." } }
+            @else { p.empty { "No grant matches." } }
             @if more > 0 { p { "and " (more) " more: search to find them" } }
         }))
         (render_request_form(&request, &state))

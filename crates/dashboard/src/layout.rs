@@ -1,5 +1,6 @@
 //! The page frame, and the response to an unknown path.
 
+use api::resource::Kind;
 use axum::{
     extract::Request,
     http::{HeaderValue, StatusCode, header},
@@ -24,7 +25,12 @@ use crate::{
 #[expect(clippy::unnecessary_wraps, reason = "handlers return its result directly")]
 pub(super) fn render_page(request: &PageRequest, title: &str, body: &Markup) -> PageResult {
     let count = menu::attention_count(request);
-    let content = html! { h1 { (title) } (hide_repeated_caption(title, body)) };
+    let description = describe_page(request.path_and_query.split('?').next().unwrap_or(HOME));
+    let body = hide_repeated_caption(description.unwrap_or(title), &hide_repeated_caption(title, body));
+    let content = html! {
+        div.page-title { h1 { (title) } @if let Some(description) = description { p { (description) } } }
+        (body)
+    };
     if request.is_refresh {
         return Ok(html_response(
             StatusCode::OK,
@@ -51,6 +57,21 @@ pub(super) fn render_page(request: &PageRequest, title: &str, body: &Markup) -> 
         response.headers_mut().append(header::SET_COOKIE, cookie);
     }
     Ok(response)
+}
+
+/// Returns the line below the title of a page in the sidebar.
+fn describe_page(path: &str) -> Option<&'static str> {
+    Some(match path.strip_prefix("/ui/")? {
+        "findings" => "Problems and risks that Revolve has detected, grouped by cause",
+        "timeline" => "Upcoming rotations, maintenance windows and freezes",
+        "rotations" => "Each rotation replaces a secret and retires the previous one",
+        "revocations" => "Revoked logins, with proof that their targets refuse them",
+        "grants" => "Temporary emergency access for people",
+        "leases" => "Short-lived logins for tasks",
+        "audit" => "A tamper-evident record of who did what, and why",
+        "cluster" => "The health of the nodes that run Revolve",
+        plural => Kind::ALL.into_iter().find(|kind| kind.plural() == plural)?.about(),
+    })
 }
 
 /// Visually hides a table caption that repeats the page title. Screen readers still read it.

@@ -53,8 +53,8 @@ pub(super) async fn list_page(request: PageRequest) -> PageResult {
     };
     let body = html! {
         (search::render_form(&request, &[("state", "State", &["open"])]))
-        @if found.is_empty() && text.is_empty() && !only_open { p { "No leases have been issued yet." } }
-        @else if found.is_empty() { p { "No leases match." } }
+        @if found.is_empty() && text.is_empty() && !only_open { p.empty { "No leases have been issued yet." } }
+        @else if found.is_empty() { p.empty { "No leases match." } }
         @else {
             (table("Leases, newest first", &headers, &rows))
             @if more > 0 { p { "and " (more) " more: search to find them" } }

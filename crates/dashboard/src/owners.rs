@@ -56,7 +56,7 @@ pub(super) fn render_form(request: &PageRequest, preserved: &[&str]) -> Markup {
             }
             label { "Owner " input name="owner" value=(request.param("owner")); }
             label { input type="checkbox" name="mine" value="1" checked[is_mine_checked(request)]; " Mine" }
-            button { "Show" }
+            button { "Filter" }
         }
     }
 }

@@ -73,11 +73,11 @@ pub(super) async fn list_page(request: PageRequest) -> PageResult {
     });
     let body = html! {
         @if !credential.is_empty() { p { "Credential: " (resource_link(Kind::Credential, credential)) } }
-        @if stopped.len() > 1 { (changes::bulk_button(&request, Change::Retry, &stopped, &format!("Retry the {} stopped ones", stopped.len()))) }
-        @if state.rotations().is_empty() { p { "Nothing has rotated yet. " a href="/ui" { "Overview" } " shows the first steps." } }
+        @if stopped.len() > 1 { (changes::bulk_button(&request, Change::Retry, &stopped, &format!("Retry the {} stopped rotations", stopped.len()))) }
+        @if state.rotations().is_empty() { p.empty { "Nothing has rotated yet. " a href="/ui" { "Overview" } " shows the first steps." } }
         @else if !rows.is_empty() { (render_rotation_table(&rows, &request)) }
-        @else if older.is_some() { p { "None of the newest rotations matches." } }
-        @else { p { "No rotations match." } }
+        @else if older.is_some() { p.empty { "None of the newest rotations matches." } }
+        @else { p.empty { "No rotations match." } }
         @if let Some(older) = older { p { a href=(older) { "Older rotations" } } }
     };
     let fields = html! {

@@ -332,7 +332,7 @@ fn render_form_with(
     html! {
         form.search role="search" {
             label.find {
-                "Find "
+                "Search "
                 input id="search" name="q" type="search" value=(request.param("q")) placeholder=(hint) aria-keyshortcuts="/";
             }
             @for (field, label, options) in choices {
@@ -350,7 +350,7 @@ fn render_form_with(
                 }
             }
             (extra_fields)
-            button { "Show" }
+            button { "Filter" }
         }
     }
 }
@@ -360,14 +360,14 @@ pub(super) fn render_empty_message(request: &PageRequest, state: &State, kind: K
     let is_filtered = request.query.iter().any(|(name, value)| !value.is_empty() && name != "done");
     html! {
         @if is_filtered {
-            p { "Nothing matches. " a href={ "/ui/" (kind.plural()) } { "Show all " (kind.plural()) } }
+            p.empty { "No results. " a href={ "/ui/" (kind.plural()) } { "Show all " (kind.plural()) } }
             @if is_mine_checked(request) && token_owner_limit(request, state).is_none() {
                 p { "“Mine” looks for these owners: " (user_owner_names(request, state).collect::<Vec<_>>().join(", ")) "." }
             }
         } @else if let Some(owners) = token_owner_limit(request, state) {
-            p { "There are none of " (owners.join(", ")) "." }
+            p.empty { "No " (kind.plural()) " belong to " (owners.join(", ")) "." }
         } @else {
-            p { "No " (kind.plural()) " are declared yet. The " a href="/ui" { "overview" } " shows how to begin." }
+            p.empty { "No " (kind.plural()) " exist yet. The " a href="/ui" { "overview" } " shows how to begin." }
         }
     }
 }

@@ -94,14 +94,14 @@ fn render_calendar(
                 (calendar.incomplete) " of the schedules. Choose a shorter period."
             }
         }
-        @if calendar.lanes.is_empty() { p { "No rotations are scheduled in this period." } }
+        @if calendar.lanes.is_empty() { p.empty { "No rotations are scheduled in this period." } }
         @else if query.selected_column.is_none() { (grid::render_grid(request, query, calendar)) }
         @if query.selected_column.is_some() { (render_schedule_table("Credentials that rotate", &calendar.starting, rows, now)) }
         (render_freezes(state, calendar.columns, now))
         (render_windows(calendar))
         (render_deferred_table(&calendar.deferred, rows, now))
         @if query.selected_column.is_none() {
-            (render_schedule_table("In the same minute as another at the same target", &calendar.colliding, rows, now))
+            (render_schedule_table("Rotations that start in the same minute at one target", &calendar.colliding, rows, now))
             (render_schedule_table("Next rotation of each credential", &calendar.starting, rows, now))
         }
         p { small { "Computed " (render_time(calendar.computed_at.0, now)) ". Changes appear within a minute." } }
@@ -114,7 +114,7 @@ fn render_schedule_table(caption: &str, list: &ScheduleList, max_rows: usize, no
             tr {
                 td { (resource_link(Kind::Credential, entry.credential.as_str())) }
                 td { (render_time(entry.first_start.0, now)) }
-                td { (entry.starts) @if entry.collides { " " (badge(Tone::Warn, "another in the same minute")) } }
+                td { (entry.starts) @if entry.collides { " " (badge(Tone::Warn, "concurrent")) } }
                 td { (resource_link(Kind::Target, entry.target.as_str())) }
                 td { (entry.owner) }
             }

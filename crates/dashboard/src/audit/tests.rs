@@ -94,7 +94,7 @@ async fn records_of_machines_are_hidden_by_default() {
     let before = first.split("before=").nth(1).unwrap().split('"').next().unwrap();
     let second = site.read("auditor", &format!("/ui/audit?kind=refused&nodes=yes&before={before}")).await;
     assert_eq!([&first, &second].map(|page| page.matches("credential/noise").count()), [100, 50]);
-    assert!(first.contains("Looked back to") && !second.contains("before="));
+    assert!(first.contains("The oldest record searched") && !second.contains("before="));
 }
 
 #[tokio::test]

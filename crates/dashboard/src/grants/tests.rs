@@ -66,7 +66,7 @@ async fn an_approver_decides_with_context() {
         "<dt>Environment</dt><dd><strong>test</strong>",
         "<dt>Owners</dt><dd>team-orders",
         "<dt>Request expires</dt>",
-        "The target is being asked.",
+        "Loading the privileges",
         "1 on record, 1 in the last 30 days: 1 denied",
         "curious",
         "<strong>olga</strong> requested break-glass",
@@ -76,7 +76,7 @@ async fn an_approver_decides_with_context() {
     }
     assert!(!page.contains("unrelated"), "{page}");
     let query_failed = async {
-        while !site.read("approver", "/ui/grants/bg-3").await.contains("The target did not say") {
+        while !site.read("approver", "/ui/grants/bg-3").await.contains("Failed to read the privileges") {
             tokio::task::yield_now().await;
         }
     };

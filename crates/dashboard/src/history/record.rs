@@ -32,7 +32,7 @@ const MACHINE_ACTIONS: [&str; 10] = [
 const ACTION_PHRASES: [(&str, &str); 28] = [
     ("schedule.pause", "paused"),
     ("schedule.resume", "resumed"),
-    ("schedule.trigger", "started a rotation by"),
+    ("schedule.trigger", "triggered"),
     ("rotation.abort", "rolled back"),
     ("rotation.retry", "retried"),
     ("rotation.confirm", "confirmed"),

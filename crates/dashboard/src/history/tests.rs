@@ -98,8 +98,8 @@ async fn the_home_page_shows_what_others_did_since_the_last_visit() {
     );
     site.node.issue_token("newcomer", Role::Admin, None, None);
     let since = section(&text(site.get("operator", "/ui", visit_cookie).await).await, "since");
-    assert!(since.contains("Since you were last here") && since.contains("during the night"), "{since}");
-    for hidden in ["before the visit", "started a rotation", "newcomer"] {
+    assert!(since.contains("Changes since your last visit") && since.contains("during the night"), "{since}");
+    for hidden in ["before the visit", "triggered", "newcomer"] {
         assert!(!since.contains(hidden), "{hidden} in {since}");
     }
 }

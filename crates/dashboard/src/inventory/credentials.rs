@@ -267,7 +267,7 @@ fn render_consumer_count(state: &State, credential: &Credential) -> Markup {
         .values()
         .filter(|consumer| consumer.subscription.covers_credential(&credential.name, &credential.target));
     html! {
-        @if required > 0 { (required - pending) " of " (required) " moved" }
+        @if required > 0 { (required - pending) " of " (required) " switched" }
         @else { @match subscribers.count() { 0 => "none", count => (count), } }
     }
 }

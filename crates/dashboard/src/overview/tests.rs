@@ -153,7 +153,7 @@ async fn rotations_in_overlap_are_summarized_in_one_line() {
     }
     let overview = fleet.read("operator", "/ui").await;
     assert!(
-        overview.contains("12 rotations</a> only wait") && !overview.contains("class=\"steps\""),
+        overview.contains("12 rotations</a> are waiting") && !overview.contains("class=\"steps\""),
         "{overview}"
     );
     assert!(fleet.read("operator", "/ui/rotations/rot-13").await.contains("No required consumer can say"));
@@ -223,7 +223,7 @@ async fn the_first_steps_follow_the_state() {
     fleet.schedule("app");
     expect("revolve schedule trigger app --wait").await;
     let id = fleet.begin_rotation("app");
-    expect("It has begun").await;
+    expect("The rotation has started").await;
     for step in [Step::Install, Step::Verify, Step::Publish] {
         fleet.finish_step(id, step, StepOutcome::Done { note: "done".into() });
     }

@@ -36,8 +36,8 @@ pub(crate) async fn list_page(request: PageRequest) -> PageResult {
         let lines = html! { @for revocation in &revocations { (render_row(&state, &logins, revocation, request.now)) } };
         let content = html! {
             @if !revocations.is_empty() { (table("Newest first", &["Proof", "What", "Consumers", "When", "Why"], &lines)) }
-            @else if state.revocations().is_empty() { p { "There are no revocations yet." } }
-            @else { p { "No revocation matches." } }
+            @else if state.revocations().is_empty() { p.empty { "There are no revocations yet." } }
+            @else { p.empty { "No revocation matches." } }
             @if let Some(last) = last {
                 p { a href=(owners::filtered_url(&request, PATH, &[("before", last.to_string().as_str())])) { "Older" } }
             }

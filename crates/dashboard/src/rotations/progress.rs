@@ -25,7 +25,7 @@ const CREATE_STEPS: StepLabels = &[
     (RotationStage::Prepare, "generate a secret"),
     (RotationStage::Install, "set it at the target"),
     (RotationStage::Verify, "test the login"),
-    (RotationStage::Publish, "publish it"),
+    (RotationStage::Publish, "notify consumers"),
 ];
 const OVERLAP_STEPS: StepLabels = &[(RotationStage::Drain, "wait for consumers")];
 const RETIRE_STEPS: StepLabels = &[

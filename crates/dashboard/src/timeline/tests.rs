@@ -23,7 +23,7 @@ use crate::{
     tests::{get, text, token},
 };
 
-const COMPUTING_TEXT: &str = "is being worked out";
+const COMPUTING_TEXT: &str = "is being computed";
 const UNLIMITED_BUDGET: usize = usize::MAX;
 
 #[tokio::test]
@@ -120,9 +120,7 @@ async fn a_cell_opens_to_its_rotations_and_shows_freezes_and_windows() {
         assert!(week.contains(shown), "{shown} in {week}");
     }
     let (busy, frozen) = (read_when_ready(&node, &cell(2)).await, read_when_ready(&node, &cell(4)).await);
-    for shown in
-        [format!("{}T09:00:00", day(2)).as_str(), "app-1", "another in the same minute", "its window"]
-    {
+    for shown in [format!("{}T09:00:00", day(2)).as_str(), "app-1", "concurrent", "its window"] {
         assert!(busy.contains(shown), "{shown} in {busy}");
     }
     assert!(frozen.contains("Moved rotations") && !frozen.contains("Credentials that rotate"), "{frozen}");
