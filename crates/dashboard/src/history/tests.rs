@@ -57,7 +57,7 @@ async fn object_history_shows_only_changes_that_people_made_to_the_object() {
     }
     let rotation = site.read_section("operator", "/ui/rotations/rot-1", "history").await;
     assert!(
-        rotation.contains("<strong>olga</strong> started a rotation") && !rotation.contains("paused"),
+        rotation.contains("<strong>olga</strong> triggered") && !rotation.contains("paused"),
         "{rotation}"
     );
     let identity = site.read_section("auditor", "/ui/identities/orders", "history").await;

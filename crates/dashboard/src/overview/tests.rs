@@ -156,7 +156,9 @@ async fn rotations_in_overlap_are_summarized_in_one_line() {
         overview.contains("12 rotations</a> are waiting") && !overview.contains("class=\"steps\""),
         "{overview}"
     );
-    assert!(fleet.read("operator", "/ui/rotations/rot-13").await.contains("No required consumer can say"));
+    assert!(
+        fleet.read("operator", "/ui/rotations/rot-13").await.contains("No required consumer can confirm")
+    );
 }
 
 #[tokio::test]
