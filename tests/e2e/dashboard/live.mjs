@@ -78,7 +78,7 @@ async function refreshKeepsWhatTheReaderDoes(page) {
       <time datetime="2030-01-01T23:00:00.000Z" title="2030-01-01 23:00:00 UTC"></time>
       <ul>${names.map((name) => row(name, count)).join("")}</ul><div class="scroll"><svg width="2000" height="2000"></svg></div></div></div>`;
     await refresh(page);
-    await page.locator("#count", { hasText: String(count) }).waitFor();
+    await page.locator("#count", { hasText: String(count) }).waitFor({ state: "attached" });
   };
   await show(["a", "b", "c"], 71);
   await page.locator(".live summary").nth(2).click();
