@@ -69,6 +69,7 @@ fn describe_page(path: &str) -> Option<&'static str> {
         "grants" => "Temporary emergency access for people",
         "leases" => "Short-lived logins for tasks",
         "audit" => "A tamper-evident record of who did what, and why",
+        "evidence" => "A report for auditors on one identity: its credentials, rotations and revocations",
         "cluster" => "The health of the nodes that run Revolve",
         plural => Kind::ALL.into_iter().find(|kind| kind.plural() == plural)?.about(),
     })
