@@ -1,5 +1,6 @@
 //! The page frame, and the response to an unknown path.
 
+use api::resource::Kind;
 use axum::{
     extract::Request,
     http::{HeaderValue, StatusCode, header},
@@ -20,10 +21,16 @@ use crate::{
 };
 
 /// Renders a full page with navigation. For a live refresh, renders only the parts that can change.
+/// If `body` starts with a `div.page-actions`, its buttons are shown next to the title.
 #[expect(clippy::unnecessary_wraps, reason = "handlers return its result directly")]
 pub(super) fn render_page(request: &PageRequest, title: &str, body: &Markup) -> PageResult {
     let count = menu::attention_count(request);
-    let content = html! { h1 { (title) } (hide_repeated_caption(title, body)) };
+    let description = describe_page(request.path_and_query.split('?').next().unwrap_or(HOME));
+    let body = hide_repeated_caption(description.unwrap_or(title), &hide_repeated_caption(title, body));
+    let content = html! {
+        div.page-title { h1 { (title) } @if let Some(description) = description { p { (description) } } }
+        (body)
+    };
     if request.is_refresh {
         return Ok(html_response(
             StatusCode::OK,
@@ -32,10 +39,11 @@ pub(super) fn render_page(request: &PageRequest, title: &str, body: &Markup) -> 
     }
     let (notices, cookies) = notice::take_notices(request);
     let inner = html! {
-        header data-now=(request.now.0) {
-            a.brand href=(HOME) { "Revolve" }
+        header.top data-now=(request.now.0) {
+            (menu::render_brand())
             (menu::render_menu(request, count))
             (render_status_line(request))
+            button id="exact-times" type="button" aria-pressed="false" { "Exact times" }
             form.me method="post" action="/ui/leave" {
                 span { (request.caller.principal) " (" (request.caller.role.as_str()) ")" }
                 button { "Sign out" }
@@ -49,6 +57,22 @@ pub(super) fn render_page(request: &PageRequest, title: &str, body: &Markup) -> 
         response.headers_mut().append(header::SET_COOKIE, cookie);
     }
     Ok(response)
+}
+
+/// Returns the line below the title of a page in the sidebar.
+fn describe_page(path: &str) -> Option<&'static str> {
+    Some(match path.strip_prefix("/ui/")? {
+        "findings" => "Problems and risks that Revolve has detected, grouped by cause",
+        "timeline" => "Upcoming rotations, maintenance windows and freezes",
+        "rotations" => "Each rotation replaces a secret and retires the previous one",
+        "revocations" => "Revoked logins, with proof that their targets refuse them",
+        "grants" => "Temporary emergency access for people",
+        "leases" => "Short-lived logins for tasks",
+        "audit" => "A tamper-evident record of who did what, and why",
+        "evidence" => "A report for auditors on one identity: its credentials, rotations and revocations",
+        "cluster" => "The health of the nodes that run Revolve",
+        plural => Kind::ALL.into_iter().find(|kind| kind.plural() == plural)?.about(),
+    })
 }
 
 /// Visually hides a table caption that repeats the page title. Screen readers still read it.
