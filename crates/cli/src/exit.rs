@@ -305,7 +305,7 @@ const COMMAND_SUGGESTIONS: [(&[&str], &str); 8] = [
     (&["create", "add", "declare"], "revolve apply -f FILE"),
     (
         &["delete", "remove", "rm"],
-        "revolve credential remove NAME, and the same for every kind that `apply` declares",
+        "revolve credential delete NAME, and the same for every kind that `apply` declares",
     ),
     (&["login", "config", "configure"], "revolve context save NAME --addr URL --token-file FILE …"),
     (&["logs", "log", "history"], "revolve audit tail"),
@@ -330,7 +330,6 @@ pub fn report_clap_error(error: &clap::Error) -> ExitCode {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use clap::CommandFactory as _;
     use client::{Error, Refused};
 
     #[test]
@@ -367,7 +366,7 @@ mod tests {
 
     #[test]
     fn the_suggested_verbs_exist_for_every_declared_kind() {
-        let root = crate::command::Cli::command();
+        let root = crate::command::catalog::definition();
         for verb in ["get", "list", "remove"] {
             let (_, next) = COMMAND_SUGGESTIONS.iter().find(|(words, _)| words.contains(&verb)).unwrap();
             assert!(next.ends_with("for every kind that `apply` declares"), "{next}");

@@ -33,7 +33,6 @@ mod worker;
 
 use std::process::ExitCode;
 
-use clap::Parser;
 use exit::ExitKind;
 use providers as _;
 
@@ -51,9 +50,9 @@ fn main() -> ExitCode {
         output::write_stderr_line("error: a TLS provider is installed already");
         return ExitKind::Failed.into();
     }
-    let cli = match command::Cli::try_parse() {
+    let cli = match command::Cli::parse_arguments() {
         Ok(cli) => cli,
-        Err(error) => return exit::report_clap_error(&error),
+        Err(code) => return code,
     };
     output::init_logging(cli.log_filter().as_deref(), cli.flags.log_format());
     let runtime = match build_runtime() {

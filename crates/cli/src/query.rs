@@ -4,7 +4,7 @@ use api::{
     resource::Kind,
     v1::{self, ListResourcesRequest},
 };
-use client::{Client, Error};
+use client::{Client, Error, Refused};
 
 use crate::exit::CommandError;
 
@@ -19,6 +19,30 @@ pub async fn fetch_all_resources(client: &Client, kind: Kind) -> Result<Vec<v1::
         if page_token.is_empty() {
             return Ok(resources);
         }
+    }
+}
+
+/// Returns the only item of a list that matched `name`, for nouns that the API can only list.
+pub fn single_match<T>(
+    noun: &str,
+    name: &str,
+    matches: impl IntoIterator<Item = T>,
+) -> Result<T, CommandError> {
+    let mut matches = matches.into_iter();
+    match (matches.next(), matches.next()) {
+        (Some(item), None) => Ok(item),
+        (Some(_), Some(_)) => Err(CommandError::usage(
+            format!("more than one {noun} matches `{name}`"),
+            format!(
+                "see them with `revolve {noun} list`, and how to select one with `revolve {noun} get --help`"
+            ),
+        )),
+        (None, _) => Err(Error::Refused(Refused {
+            code: format!("unknown_{noun}"),
+            message: format!("there is no {noun} `{name}`"),
+            remedy: format!("list them with `revolve {noun} list`"),
+        })
+        .into()),
     }
 }
 

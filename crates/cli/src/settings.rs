@@ -46,7 +46,7 @@ pub struct GlobalFlags {
     /// Your client certificate, PEM [REVOLVE_CLIENT_CERT]
     #[arg(long, global = true, value_name = "FILE")]
     pub client_cert: Option<PathBuf>,
-    /// Its key, PEM [REVOLVE_CLIENT_KEY]
+    /// Private key of your client certificate, PEM [REVOLVE_CLIENT_KEY]
     #[arg(long, global = true, value_name = "FILE")]
     pub client_key: Option<PathBuf>,
     /// Timeout per request, such as 10s [REVOLVE_TIMEOUT]

@@ -15,11 +15,17 @@ use crate::exit::CommandResult;
 use crate::exit::ExitKind;
 use crate::output::escape_line;
 use crate::output::time_format;
+use crate::query::single_match;
 
 #[derive(Debug, Subcommand)]
 pub enum ApprovalCommand {
     /// List pending, approved and denied calls
     List,
+    /// Show a call and its state
+    Get {
+        /// Approval id, such as call-1797822000123
+        id: ApprovalId,
+    },
     /// Show a call and approve it, so that it is allowed once when retried
     Approve {
         /// Approval id, such as call-1797822000123
@@ -49,6 +55,12 @@ pub async fn run(app: &App, verb: ApprovalCommand) -> CommandResult {
             if approvals.is_empty() {
                 app.output.print_note("no call waits for approval");
             }
+        }
+        ApprovalCommand::Get { id } => {
+            let (id, approvals) = (id.to_string(), list_open_approvals(app).await?);
+            let approval =
+                single_match("approval", &id, approvals.iter().filter(|approval| approval.id == id))?;
+            app.output.print_text(approval, &render_approval(approval, now))?;
         }
         ApprovalCommand::Approve { id, yes } => {
             let id = id.to_string();

@@ -9,7 +9,7 @@ use client::Error;
 
 use crate::{
     app::App,
-    exit::{CommandResult, ExitKind},
+    exit::{CommandError, CommandResult, ExitKind},
 };
 
 #[derive(Debug, Subcommand)]
@@ -31,6 +31,12 @@ pub enum AuditCommand {
         /// Maximum number to show
         #[arg(short = 'n', long, default_value_t = 1_000)]
         limit: usize,
+    },
+    /// Show one record
+    Get {
+        /// Sequence number of the record
+        #[arg(value_parser = clap::value_parser!(u64).range(1..))]
+        sequence: u64,
     },
     /// Check that no record was changed, removed or reordered; exit 1 otherwise
     Verify,
@@ -58,6 +64,19 @@ pub async fn run(app: &App, verb: AuditCommand) -> CommandResult {
                 listed_records.extend(response.record.as_ref().map(AuditRecord::from));
             }
             app.output.print_list(&listed_records)?;
+        }
+        AuditCommand::Get { sequence } => {
+            let request = WatchAuditRequest { after_sequence: sequence - 1, last: 0, follow: false };
+            let first = client.watch_audit(request).await?.message().await.map_err(stream_error)?;
+            let record =
+                first.and_then(|response| response.record).filter(|record| record.sequence == sequence);
+            let record = record.ok_or_else(|| {
+                CommandError::refused(
+                    format!("there is no audit record {sequence}"),
+                    "see `revolve audit tail`",
+                )
+            })?;
+            app.output.print_item(&AuditRecord::from(&record))?;
         }
         AuditCommand::Verify => {
             let response = client.verify_audit(VerifyAuditRequest {}).await?;

@@ -31,7 +31,8 @@ use crate::confirm::confirm;
 use crate::exit::CommandError;
 use crate::exit::CommandResult;
 use crate::exit::ExitKind;
-use crate::output::time_format;
+use crate::output::{TableRow as _, time_format};
+use crate::query::single_match;
 
 pub const DEFAULT_TTL: Span = Span::days(90);
 
@@ -47,10 +48,16 @@ pub enum CertificateCommand {
     },
     /// List client certificates and revoked nodes
     List,
+    /// Show a client certificate or a revoked node
+    Get {
+        /// Serial number, client name if it has only one certificate, or a node such as node-4
+        #[arg(value_parser = non_empty())]
+        name: String,
+    },
     /// Revoke a certificate or a node permanently, and close its connections
     Revoke {
         /// Serial number, or a node such as node-4
-        #[arg(value_parser = non_empty())]
+        #[arg(value_name = "SERIAL|NODE", value_parser = non_empty())]
         party: String,
         /// RFC 5280 reason code
         #[arg(long, value_name = "CODE", default_value = "unspecified",
@@ -97,6 +104,17 @@ pub async fn run(app: &App, verb: CertificateCommand) -> CommandResult {
             let certificates =
                 app.client()?.certificates(api::v1::ListCertificatesRequest::default()).await?.certificates;
             app.output.print_list(&certificates.iter().map(Certificate::from).collect::<Vec<_>>())?;
+            Ok(ExitKind::Done)
+        }
+        CertificateCommand::Get { name } => {
+            let certificates =
+                app.client()?.certificates(api::v1::ListCertificatesRequest::default()).await?.certificates;
+            let serial = name.parse::<CertificateSerial>().ok().map(|serial| serial.to_string());
+            let matches = certificates.iter().map(Certificate::from).filter(|certificate| {
+                let id = certificate.name();
+                id == name || serial.as_ref() == Some(&id) || certificate.name.as_ref() == Some(&name)
+            });
+            app.output.print_item(&single_match("certificate", &name, matches)?)?;
             Ok(ExitKind::Done)
         }
         CertificateCommand::Revoke { party, reason_code, reason, yes } => {

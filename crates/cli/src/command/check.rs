@@ -29,7 +29,7 @@ pub enum TargetCommand {
         /// Target name
         #[arg(value_parser = non_empty())]
         name: String,
-        /// List only its places: the servers, accounts or addresses that accept its logins
+        /// List only the servers, accounts or addresses that accept its logins
         #[arg(long)]
         places: bool,
     },
@@ -49,7 +49,7 @@ pub enum TargetCommand {
     Test(target_test::TargetTestArgs),
     /// List the kinds of targets
     Kinds,
-    /// Show a kind's parameters and an example
+    /// Show the parameters of one kind, with example YAML
     Explain {
         /// The kind
         #[arg(value_parser = kind::kind_name_parser(&kind::target_kinds()))]

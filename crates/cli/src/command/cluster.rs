@@ -25,7 +25,7 @@ use crate::{
 
 #[derive(Debug, Subcommand)]
 pub enum ClusterCommand {
-    /// Show the leader, term, progress, digest and nodes; exit 2 when degraded
+    /// Show the leader and each node's replication state; exit 2 if the cluster is degraded
     Status,
     /// List the nodes
     Members,
@@ -43,7 +43,7 @@ pub enum ClusterCommand {
     RevokeInvitation(invite::RevokeInvitationArgs),
     /// Join this host to a cluster, with the token in --token-file (- for stdin) or REVOLVE_JOIN_TOKEN
     Join(join::JoinArgs),
-    /// Promote a learner to voter
+    /// Let a node that only replicates (a learner) vote
     Promote(NodeActionArgs),
     /// Remove a node permanently; its id is never reused
     Remove(NodeActionArgs),

@@ -1,9 +1,8 @@
 //! `revolve completion`: prints shell completion scripts.
 
-use clap::CommandFactory;
 use clap_complete::Shell;
 
-use super::Cli;
+use super::catalog;
 use crate::{
     exit::{CommandResult, ExitKind},
     output,
@@ -11,14 +10,14 @@ use crate::{
 
 #[derive(Debug, clap::Args)]
 pub struct CompletionArgs {
-    /// The shell
+    /// The shell to complete in
     #[arg(value_enum)]
     shell: Shell,
 }
 
 pub fn run(args: &CompletionArgs) -> CommandResult {
     let mut script = Vec::new();
-    clap_complete::generate(args.shell, &mut Cli::command(), "revolve", &mut script);
+    clap_complete::generate(args.shell, &mut catalog::definition(), "revolve", &mut script);
     output::write_stdout(&String::from_utf8_lossy(&script))?;
     Ok(ExitKind::Done)
 }

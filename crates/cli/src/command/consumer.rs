@@ -28,7 +28,7 @@ pub enum ConsumerCommand {
     Resource(resource::ResourceCommand),
     /// Register a consumer
     Register(RegisterConsumerArgs),
-    /// Waive a consumer's acknowledgement
+    /// Stop waiting for a consumer's acknowledgement
     Waive {
         /// The consumer
         #[arg(value_parser = non_empty())]

@@ -18,6 +18,12 @@ use crate::{
 pub enum ContextCommand {
     /// List contexts and mark the current one
     List,
+    /// Show a context and its addresses
+    Get {
+        /// Context name
+        #[arg(value_parser = non_empty())]
+        name: String,
+    },
     /// Save the address, certificate and token file in use as a context, and switch to it
     Save {
         /// Context name, such as staging
@@ -30,7 +36,8 @@ pub enum ContextCommand {
         #[arg(value_parser = non_empty(), allow_hyphen_values = true)]
         name: String,
     },
-    /// Remove a context, but keep the files it refers to
+    /// Delete a context, but keep the files it refers to
+    #[command(name = "delete", visible_alias = "remove")]
     Remove {
         /// Context name
         #[arg(value_parser = non_empty())]
@@ -70,6 +77,12 @@ pub fn run(app: &App, verb: ContextCommand) -> CommandResult {
                 Ok(ContextRow { current: current.as_ref() == Some(&name), name, addresses })
             });
             app.output.print_list(&rows.collect::<Result<Vec<_>, CommandError>>()?)?;
+        }
+        ContextCommand::Get { name } => {
+            existing_context_file(&name)?;
+            let addresses = app.settings.context_addresses(&name)?;
+            let current = contexts::current_context().as_ref() == Some(&name);
+            app.output.print_item(&ContextRow { name, current, addresses })?;
         }
         ContextCommand::Save { name } => {
             // Validate before saving.

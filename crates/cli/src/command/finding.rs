@@ -11,6 +11,7 @@ use super::non_empty;
 use crate::{
     app::App,
     exit::{CommandResult, ExitKind},
+    query::single_match,
 };
 
 #[derive(Debug, Subcommand)]
@@ -18,6 +19,15 @@ pub enum FindingCommand {
     /// List the findings that need attention; exit 2 unless all are notices
     List {
         /// Only findings of this kind
+        #[arg(long, value_parser = PossibleValuesParser::new(Kind::ALL.map(Kind::as_str)), hide_possible_values = true)]
+        kind: Option<String>,
+    },
+    /// Show a finding and its next step
+    Get {
+        /// Finding id such as find-3, or the affected object such as identity/orders
+        #[arg(value_parser = non_empty())]
+        name: String,
+        /// Kind of the finding, if the object has several
         #[arg(long, value_parser = PossibleValuesParser::new(Kind::ALL.map(Kind::as_str)), hide_possible_values = true)]
         kind: Option<String>,
     },
@@ -42,6 +52,16 @@ pub async fn run(app: &App, verb: FindingCommand) -> CommandResult {
                 return Ok(ExitKind::Attention);
             }
             app.output.print_note("nothing needs a person");
+        }
+        FindingCommand::Get { name, kind } => {
+            let request = ListFindingsRequest { kind: kind.unwrap_or_default() };
+            let findings = app.client()?.list_findings(request).await?.findings;
+            // Only findings that a person closes have an id, which the API reports in their next step.
+            let close_command = format!("finding close {name} ");
+            let matches = findings
+                .iter()
+                .filter(|finding| finding.object == name || finding.next.contains(&close_command));
+            app.output.print_item(&Finding::from(single_match("finding", &name, matches)?))?;
         }
         FindingCommand::Close { id, reason } => {
             app.client()?.close_finding(CloseFindingRequest { id: id.clone(), reason }).await?;

@@ -3,9 +3,8 @@
 use std::{fs, path::Path};
 
 use anyhow::Context as _;
-use clap::CommandFactory;
 
-use super::Cli;
+use super::catalog;
 use crate::{
     exit::{CommandError, CommandResult, ExitKind},
     manual, output,
@@ -21,9 +20,9 @@ const EXIT_CODES_HELP: &str = "\
 Exit codes
     0  success
     1  failure
-    2  success, but something needs attention: acks outstanding, degraded, plan has changes
+    2  success, but something needs attention: missing acknowledgements, a plan with changes
     3  no leader, or no node is reachable
-    4  not authenticated or not authorised
+    4  not authenticated or not authorized
     5  refused: precondition, policy, conflict
     6  a node has stopped to protect its data; read its log before you restart it
    64  usage: the command, a setting or a file is invalid
@@ -48,7 +47,7 @@ Settings, in order of precedence: flag, environment variable, file, default
 The file is $XDG_CONFIG_HOME/revolve/config.toml, or ~/.config/revolve/config.toml.
 REVOLVE_ADDR may list several comma-separated addresses, which are tried in order.
 REVOLVE_JOIN_TOKEN holds the token for `revolve cluster join` if --token-file is not given.
-A token cannot be passed as a flag. NO_COLOR and TERM=dumb disable colour.
+A token cannot be passed as a flag. NO_COLOR and TERM=dumb disable color.
 ";
 
 pub fn run(args: &HelpArgs) -> CommandResult {
@@ -67,15 +66,14 @@ pub fn run(args: &HelpArgs) -> CommandResult {
 }
 
 pub fn write_man_pages(dir: &Path) -> CommandResult {
-    let root = Cli::command().mut_subcommands(|command| command.hide(false));
     fs::create_dir_all(dir)
-        .and_then(|()| clap_mangen::generate_to(root, dir))
+        .and_then(|()| clap_mangen::generate_to(catalog::definition(), dir))
         .with_context(|| format!("failed to write to `{}`", dir.display()))?;
     Ok(ExitKind::Done)
 }
 
 fn command_help(words: &[&str]) -> Result<String, CommandError> {
-    let mut root = Cli::command();
+    let mut root = catalog::definition();
     root.build();
     let mut command = &mut root;
     for word in words {

@@ -36,7 +36,7 @@ pub enum IdentityCommand {
         #[arg(long, value_name = "NAME", value_parser = non_empty())]
         identity: Option<String>,
     },
-    /// Compare the rights granted to an identity with those it has used
+    /// Compare the privileges granted to an identity with those it has used
     Reach {
         /// Identity name
         #[arg(value_parser = non_empty())]
@@ -133,7 +133,7 @@ pub struct ReviewIdentityArgs {
 
 #[derive(Debug, Subcommand)]
 pub enum OwnerCommand {
-    /// Offboard an owner: revoke their access and rotate what they know; reassign their identities within 14 days
+    /// Revoke an owner's access and rotate the secrets they know; reassign their identities within 14 days
     Leave {
         /// Owner, as written in identities
         #[arg(value_parser = non_empty())]

@@ -6,12 +6,13 @@ use api::{
     v1::{EndJobRequest, ListJobsRequest, RenewJobRequest, StartJobRequest},
 };
 use clap::Subcommand;
+use client::Client;
 
 use super::non_empty;
 use crate::{
     app::App,
     exit::{CommandResult, ExitKind},
-    query::unexpected_response,
+    query::{single_match, unexpected_response},
 };
 
 #[derive(Debug, Subcommand)]
@@ -37,6 +38,15 @@ pub enum JobCommand {
     /// List running jobs
     List {
         /// Only jobs that use this credential
+        #[arg(long, value_parser = non_empty())]
+        credential: Option<String>,
+    },
+    /// Show a running job
+    Get {
+        /// Job name
+        #[arg(value_parser = non_empty())]
+        name: String,
+        /// The credential that the job uses, if several jobs have this name
         #[arg(long, value_parser = non_empty())]
         credential: Option<String>,
     },
@@ -70,20 +80,24 @@ pub async fn run(app: &App, verb: JobCommand) -> CommandResult {
             client.end_job(request).await?;
             app.output.print_note(&format!("job `{name}` has ended"));
         }
-        JobCommand::List { credential } => {
-            let mut request =
-                ListJobsRequest { credential: credential.unwrap_or_default(), ..Default::default() };
-            let mut jobs = Vec::new();
-            loop {
-                let page = client.list_jobs(request.clone()).await?;
-                jobs.extend(page.jobs.iter().map(ConsumerJob::from));
-                request.page_token = page.next_page_token;
-                if request.page_token.is_empty() {
-                    break;
-                }
-            }
-            app.output.print_list(&jobs)?;
+        JobCommand::List { credential } => app.output.print_list(&fetch_jobs(&client, credential).await?)?,
+        JobCommand::Get { name, credential } => {
+            let jobs = fetch_jobs(&client, credential).await?;
+            app.output.print_item(single_match("job", &name, jobs.iter().filter(|job| job.name == name))?)?;
         }
     }
     Ok(ExitKind::Done)
+}
+
+async fn fetch_jobs(client: &Client, credential: Option<String>) -> Result<Vec<ConsumerJob>, client::Error> {
+    let mut request = ListJobsRequest { credential: credential.unwrap_or_default(), ..Default::default() };
+    let mut jobs = Vec::new();
+    loop {
+        let page = client.list_jobs(request.clone()).await?;
+        jobs.extend(page.jobs.iter().map(ConsumerJob::from));
+        request.page_token = page.next_page_token;
+        if request.page_token.is_empty() {
+            return Ok(jobs);
+        }
+    }
 }

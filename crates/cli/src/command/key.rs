@@ -40,11 +40,11 @@ pub enum KeyCommand {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum KeyKindArg {
-    /// The key that seals secrets
+    /// The key that encrypts secrets
     Data,
-    /// The key that wraps the data key, given to each node in a file
+    /// The key that encrypts the data key, given to each node in a file
     Root,
-    /// The RSA key that signs for partners
+    /// The RSA key that signs tokens and events for other systems
     Signing,
 }
 
@@ -58,7 +58,7 @@ pub struct RotateKeyArgs {
     /// Skip confirmation
     #[arg(long)]
     yes: bool,
-    /// For the data key: wait until all secrets are resealed and the old key is destroyed
+    /// For the data key: wait until all secrets are re-encrypted and the old key is destroyed
     #[arg(long)]
     wait: bool,
     /// For the signing key, after a leak: withdraw the old key now
@@ -71,7 +71,7 @@ pub struct RotateKeyArgs {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum RootKeyKindArg {
-    /// The key that wraps the data key
+    /// The key that encrypts the data key
     Root,
 }
 

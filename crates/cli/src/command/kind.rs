@@ -17,7 +17,7 @@ pub enum StoreCommand {
     Resource(resource::ResourceCommand),
     /// List the kinds of stores
     Kinds,
-    /// Show a kind's parameters and an example
+    /// Show the parameters of one kind, with example YAML
     Explain {
         /// The kind
         #[arg(value_parser = kind_name_parser(&store_kinds()))]
@@ -37,7 +37,7 @@ pub enum NotificationCommand {
     },
     /// List the kinds of notifications
     Kinds,
-    /// Show a kind's parameters and an example
+    /// Show the parameters of one kind, with example YAML
     Explain {
         /// The kind
         #[arg(value_parser = kind_name_parser(&notification_kinds()))]

@@ -8,6 +8,7 @@ use super::{non_empty, note_if_truncated};
 use crate::{
     app::App,
     exit::{CommandResult, ExitKind},
+    query::single_match,
 };
 
 #[derive(Debug, Subcommand)]
@@ -23,7 +24,7 @@ pub enum LeaseCommand {
         #[arg(long, value_name = "SPAN", value_parser = Span::parse_nonzero)]
         ttl: Option<Span>,
     },
-    /// End the leases that match all filters
+    /// Revoke a lease, or all leases that match the filters
     #[command(group = clap::ArgGroup::new("which").required(true).multiple(true))]
     End {
         /// Lease id
@@ -51,6 +52,12 @@ pub enum LeaseCommand {
         #[arg(short = 'n', long, default_value_t = 100)]
         limit: u32,
     },
+    /// Show a lease, without its password
+    Get {
+        /// Lease id, such as lease-7
+        #[arg(value_parser = non_empty())]
+        id: String,
+    },
 }
 
 #[derive(Debug, clap::Args)]
@@ -61,7 +68,7 @@ pub struct IssueLeaseArgs {
     /// Role at the target, as named in a template
     #[arg(long, value_parser = non_empty())]
     role: String,
-    /// Task that the lease ends with
+    /// Task that the lease belongs to; the lease ends with it
     #[arg(long, value_parser = non_empty())]
     task: String,
     #[command(flatten)]
@@ -74,7 +81,7 @@ pub struct LeaseOptions {
     /// Identity that holds the lease [default: your token's]
     #[arg(long, value_parser = non_empty())]
     pub identity: Option<String>,
-    /// Task step that the lease ends with
+    /// Step of the task that the lease belongs to; the lease ends with it
     #[arg(long, value_parser = non_empty())]
     pub step: Option<String>,
     /// Lifetime [default: the template's maximum]
@@ -123,6 +130,18 @@ pub async fn run(app: &App, verb: LeaseCommand) -> CommandResult {
             let page = client.list_leases(request).await?;
             app.output.print_list(&page.leases.iter().map(Lease::from).collect::<Vec<_>>())?;
             note_if_truncated(app, &page.next_page_token);
+        }
+        LeaseCommand::Get { id } => {
+            let mut request = ListLeasesRequest::default();
+            let lease = loop {
+                let page = client.list_leases(request.clone()).await?;
+                let found = page.leases.iter().find(|lease| lease.id == id).map(Lease::from);
+                if found.is_some() || page.next_page_token.is_empty() {
+                    break found;
+                }
+                request.page_token = page.next_page_token;
+            };
+            app.output.print_item(&single_match("lease", &id, lease)?)?;
         }
     }
     Ok(ExitKind::Done)

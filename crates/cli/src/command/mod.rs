@@ -5,6 +5,7 @@ mod apply;
 mod approval;
 mod audit;
 mod breakglass;
+pub mod catalog;
 pub mod certificate;
 mod check;
 mod cluster;
@@ -15,6 +16,7 @@ mod debug;
 mod doctor;
 mod envelope;
 mod exec;
+mod export;
 mod feed;
 mod finding;
 mod health;
@@ -51,12 +53,12 @@ mod ui;
 
 use std::process::ExitCode;
 
-use clap::{Parser, Subcommand, builder::NonEmptyStringValueParser};
+use clap::{FromArgMatches as _, Parser, Subcommand, builder::NonEmptyStringValueParser};
 
 use crate::{
     app::{self, App},
     dev,
-    exit::{CommandError, CommandResult, ExitKind},
+    exit::{self, CommandError, CommandResult, ExitKind},
     output::{self, Output},
     server,
     settings::{GlobalFlags, Settings},
@@ -67,9 +69,6 @@ use crate::{
 #[derive(Debug, Parser)]
 #[command(name = "revolve", version = crate::VERSION, max_term_width = 100)]
 #[command(disable_help_subcommand = true, disable_help_flag = true, disable_version_flag = true)]
-#[command(
-    after_help = "More: ui, login, context, job, freeze, worker, task, template, approval, policy, finding, report,\n      owner, sign-in, key, health, ledger, receipt, listen, debug, completion, schema,\n      help manual|exit-codes|environment"
-)]
 pub struct Cli {
     /// Flags that every command accepts.
     #[command(flatten)]
@@ -86,26 +85,24 @@ enum Command {
     Agent(Box<agent::AgentArgs>),
     /// Run a program with credentials in its environment
     Exec(Box<exec::ExecArgs>),
-    /// Proxy connections so that applications and agents never see their login
+    /// Run a proxy that logs in for applications, so that they never see a password
     Gate(Box<crate::gate::GateArgs>),
     /// Run one node of a cluster
     Server(server::ServerArgs),
     /// Run a local development cluster with a demo
     Dev(dev::DevArgs),
-    // Hidden commands keep the root help within one screen. Its footer lists them.
-    /// Run a worker that connects to targets in a private network for the cluster
-    #[command(hide = true)]
+    /// Run and manage workers, which reach targets in private networks
     Worker(Box<worker::WorkerArgs>),
-    // Print a completion script
-    #[command(hide = true)]
+    /// Print a completion script for a shell
     Completion(completion::CompletionArgs),
     /// Print the JSON Schema of resource files, for editors
-    #[command(hide = true)]
     Schema,
     /// Write the man pages to a directory
-    #[command(hide = true)]
-    Man { dir: std::path::PathBuf },
-    /// Print help on a command or topic
+    Man {
+        /// Directory for the pages; created if missing
+        dir: std::path::PathBuf,
+    },
+    /// Show help on a command, or a page of the manual
     Help(help::HelpArgs),
 }
 
@@ -114,60 +111,58 @@ enum Command {
 enum ClientCommand {
     /// Show the cluster's state and what needs attention
     Status,
-    /// Declare resources from YAML
+    /// Create or update resources from YAML files
     Apply(apply::ApplyArgs),
-    /// Preview what `apply` would change, and the next fire times
+    /// Show what `apply` would change, without changing anything
     Plan(apply::PlanArgs),
+    /// Print resources as YAML that `apply` accepts, without secrets
+    Export(export::ExportArgs),
     #[command(flatten)]
     Resource(noun::ResourceKindCommand),
     /// Inspect, confirm, retry and abort rotations
     #[command(subcommand)]
     Rotation(rotation::RotationCommand),
-    /// Revoke credentials and track enforcement
+    /// Revoke access, and check that it no longer works
     #[command(subcommand)]
     Revocation(revocation::RevocationCommand),
-    /// Watch and acknowledge the revocation feed
+    /// Watch and acknowledge the events about rotations and revocations
     #[command(subcommand)]
     Feed(feed::FeedCommand),
-    // Hidden commands keep the root help within one screen. Its footer lists them.
-    /// Forward the feed to a local webhook receiver
-    #[command(hide = true)]
+    /// Forward events to a local webhook receiver, for development
     Listen(listen::ForwardFeedArgs),
-    /// Temporary emergency access for people
+    /// Request, approve and review emergency access for people
     #[command(subcommand)]
     Breakglass(breakglass::BreakglassCommand),
-    /// Temporary logins for machine tasks
+    /// Issue and revoke leases: temporary logins for automated tasks
     #[command(subcommand)]
     Lease(lease::LeaseCommand),
-    // Manage multi-step tasks, with separate logins for each step
-    #[command(subcommand, hide = true)]
+    /// Manage multi-step tasks, with separate logins for each step
+    #[command(subcommand)]
     Task(task::TaskCommand),
-    /// Manage jobs: work that must not lose its login, so rotations wait for it
-    #[command(subcommand, hide = true)]
+    /// Manage jobs: long-running work that rotations wait for
+    #[command(subcommand)]
     Job(job::JobCommand),
     /// Approve or deny individual calls that agents make through a gate
-    #[command(subcommand, hide = true)]
+    #[command(subcommand)]
     Approval(approval::ApprovalCommand),
-    /// List and close findings
-    #[command(subcommand, hide = true)]
+    /// Review findings: problems and risks that Revolve has detected
+    #[command(subcommand)]
     Finding(finding::FindingCommand),
-    /// Compliance reports and evidence for auditors
-    #[command(subcommand, hide = true)]
+    /// Create compliance reports and evidence for auditors
+    #[command(subcommand)]
     Report(report::ReportCommand),
-    /// Record that an owner has left or returned
-    #[command(subcommand, hide = true)]
+    /// Offboard the owner of identities, or record their return
+    #[command(subcommand)]
     Owner(identity::OwnerCommand),
-    /// Sign in with your organisation's identity provider
-    #[command(hide = true)]
+    /// Sign in with your organization's identity provider
     Login(login::LoginArgs),
     /// Print a sign-in link for the dashboard
-    #[command(hide = true)]
     Ui,
     /// Manage API tokens
     #[command(subcommand)]
     Token(token::TokenCommand),
-    /// Switch between clusters
-    #[command(subcommand, hide = true)]
+    /// Save connection settings, and switch between clusters
+    #[command(subcommand)]
     Context(context::ContextCommand),
     /// Manage client certificates
     #[command(subcommand)]
@@ -175,11 +170,11 @@ enum ClientCommand {
     /// Read and verify the audit log
     #[command(subcommand)]
     Audit(audit::AuditCommand),
-    // Export and verify the revocation ledger
-    #[command(subcommand, hide = true)]
+    /// Export and verify the ledger, which keeps revocations in force after a restore
+    #[command(subcommand)]
     Ledger(ledger::LedgerCommand),
     /// Verify the signed receipts of tasks
-    #[command(subcommand, hide = true)]
+    #[command(subcommand)]
     Receipt(task_receipt::TaskReceiptCommand),
     /// Read a credential's current value
     #[command(subcommand)]
@@ -188,18 +183,16 @@ enum ClientCommand {
     #[command(subcommand)]
     Cluster(cluster::ClusterCommand),
     /// Manage encryption and signing keys
-    #[command(subcommand, hide = true)]
+    #[command(subcommand)]
     Key(key::KeyCommand),
     /// Diagnose problems and suggest next steps
     Doctor(doctor::DoctorArgs),
     /// Collect diagnostics for a bug report
-    #[command(subcommand, hide = true)]
+    #[command(subcommand)]
     Debug(debug::DebugCommand),
-    /// Probe one node's health; exit 0 or 1
-    #[command(hide = true)]
+    /// Check whether one node is ready or alive, for health probes
     Health(health::HealthArgs),
     /// Print the version
-    #[command(hide = true)]
     Version,
 }
 
@@ -207,6 +200,16 @@ enum ClientCommand {
 const DEFAULT_LOG_FILTER: &str = "info,openraft=warn,chunked_wal=warn";
 
 impl Cli {
+    /// Parses the arguments of the process. If there is nothing to run, prints help or an error and returns the exit code.
+    pub fn parse_arguments() -> Result<Self, ExitCode> {
+        let matches =
+            catalog::definition().try_get_matches().map_err(|error| exit::report_clap_error(&error))?;
+        if let Some(refusal) = catalog::verbs::refusal(&matches) {
+            return Err(refusal.report().into());
+        }
+        Self::from_arg_matches(&matches).map_err(|error| exit::report_clap_error(&error))
+    }
+
     /// Returns the log filter: the configured one, or else the command's default. `None` disables logging.
     pub fn log_filter(&self) -> Option<String> {
         let logs_by_default = match &self.command {
@@ -279,6 +282,7 @@ async fn run_client_command(flags: &GlobalFlags, command: ClientCommand) -> Comm
         ClientCommand::Status => status::run(&app).await,
         ClientCommand::Apply(args) => apply::run(&app, args).await,
         ClientCommand::Plan(args) => apply::run_plan(&app, args).await,
+        ClientCommand::Export(args) => export::run(&app, args).await,
         ClientCommand::Resource(noun) => noun::run(&app, noun).await,
         ClientCommand::Rotation(verb) => rotation::run(&app, verb).await,
         ClientCommand::Revocation(verb) => revocation::run(&app, verb).await,
@@ -330,16 +334,9 @@ async fn exit_on_interrupt() {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use clap::CommandFactory;
 
     #[test]
     fn the_clap_definition_is_valid() {
-        Cli::command().debug_assert();
-    }
-
-    #[test]
-    fn the_root_help_fits_a_screen() {
-        let help = Cli::command().render_help().to_string();
-        assert!(help.lines().count() <= 50, "{} lines", help.lines().count());
+        catalog::definition().debug_assert();
     }
 }

@@ -1,14 +1,10 @@
-//! Generates one subcommand per resource kind. Each has `list`, `get` and `remove`, and some have extra verbs.
+//! Generates one subcommand per resource kind. Each has `list`, `get` and `delete`, and some have extra verbs.
 
 use api::resource::Kind;
 use clap::{ArgMatches, Command, FromArgMatches, Subcommand, error::ErrorKind};
 
 use super::{check, consumer, identity, kind, policy, resource, schedule, template};
 use crate::{app::App, exit::CommandResult};
-
-/// Display order offset that lists `consumer` and `notification` after `rotation` in the help. `rotation` is the next
-/// command after the resource kinds, and belongs next to `schedule`.
-const AFTER_ROTATION_OFFSET: usize = 5;
 
 /// A resource kind and the verb to run on it.
 #[derive(Debug)]
@@ -40,11 +36,7 @@ pub enum ExtendedKindCommand {
     Template(template::TemplateCommand),
 }
 
-/// Kinds that appear only in the footer of the root help, so that it fits on one screen.
-const HIDDEN_KINDS: [Kind; 4] = [Kind::LeaseTemplate, Kind::Policy, Kind::SignIn, Kind::Freeze];
-
 impl Subcommand for ResourceKindCommand {
-    #[expect(clippy::wildcard_enum_match_arm, reason = "a new kind needs nothing here")]
     fn augment_subcommands(command: Command) -> Command {
         let extended = ExtendedKindCommand::augment_subcommands(Command::new("special"));
         Kind::ALL.into_iter().fold(command, |command, kind| {
@@ -53,14 +45,7 @@ impl Subcommand for ResourceKindCommand {
                 resource::ResourceCommand::augment_subcommands(noun)
             };
             let noun = extended.find_subcommand(kind.as_str()).cloned().unwrap_or_else(common);
-            let last = command.get_subcommands().last().map_or(0, Command::get_display_order);
-            let order = match kind {
-                Kind::Consumer => Some(last + AFTER_ROTATION_OFFSET),
-                Kind::Notification => Some(last),
-                _ => None,
-            };
-            let noun = noun.about(kind.about()).long_about(None).display_order(order);
-            command.subcommand(noun.hide(HIDDEN_KINDS.contains(&kind)))
+            command.subcommand(name_kind_in_verbs(noun.about(kind.about()).long_about(None), kind))
         })
     }
 
@@ -89,7 +74,17 @@ impl FromArgMatches for ResourceKindCommand {
     }
 }
 
-fn parse_kind(name: &str) -> Option<Kind> {
+/// Replaces "resource" in the descriptions of the common verbs.
+fn name_kind_in_verbs(noun: Command, kind: Kind) -> Command {
+    noun.mut_subcommands(|verb| match verb.get_name() {
+        "list" => verb.about(format!("List {}, optionally filtered", kind.plural())),
+        "get" => verb.about(format!("Show one {kind} with its status")),
+        "delete" => verb.about(format!("Delete one {kind}, unless another resource depends on it")),
+        _ => verb,
+    })
+}
+
+pub fn parse_kind(name: &str) -> Option<Kind> {
     Kind::ALL.into_iter().find(|kind| kind.as_str() == name)
 }
 

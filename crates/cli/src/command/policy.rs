@@ -44,7 +44,7 @@ pub enum PolicyCommand {
         #[arg(long, value_name = "SPAN", default_value = "7d", value_parser = Span::parse_nonzero)]
         since: Span,
     },
-    /// Print the policy schema
+    /// Print the Cedar schema that policies are validated against
     Schema,
 }
 

@@ -14,7 +14,7 @@ use crate::{
 
 #[derive(Debug, Subcommand)]
 pub enum ReportCommand {
-    /// Show measurements by framework control, with the command behind each
+    /// Show how the cluster measures up to the controls of compliance frameworks
     Controls {
         /// Only this framework
         #[arg(long, value_parser = PossibleValuesParser::new(FRAMEWORKS))]

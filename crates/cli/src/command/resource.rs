@@ -1,4 +1,4 @@
-//! The `list`, `get` and `remove` verbs that every resource kind has.
+//! The `list`, `get` and `delete` verbs that every resource kind has.
 
 use api::{
     document::Resource,
@@ -24,13 +24,14 @@ pub enum ResourceCommand {
     List(ListFilter),
     /// Show a resource as YAML that `apply` accepts
     Get {
-        /// Name
+        /// Name of the resource
         #[arg(value_parser = non_empty())]
         name: String,
     },
-    /// Remove a resource that nothing depends on
+    /// Delete a resource that nothing depends on
+    #[command(name = "delete", visible_alias = "remove")]
     Remove {
-        /// Name
+        /// Name of the resource
         #[arg(value_parser = non_empty())]
         name: String,
         /// Skip confirmation

@@ -29,7 +29,7 @@ use crate::{
 pub enum RevocationCommand {
     /// Revoke a credential, version, identity or grant
     Create(CreateRevocationArgs),
-    /// Show acknowledgements and probes; exit 2 while any are outstanding
+    /// Show which consumers have acknowledged and which test logins were refused; exit 2 until all have
     Status {
         /// Revocation id, such as rev-3
         #[arg(value_parser = non_empty())]
@@ -41,7 +41,7 @@ pub enum RevocationCommand {
         #[arg(short = 'n', long, default_value_t = 100)]
         limit: u32,
     },
-    /// Lift a hold
+    /// Undo a revocation that has the reason code `hold`
     Lift {
         /// Revocation id, such as rev-3
         #[arg(value_parser = non_empty())]
@@ -99,7 +99,7 @@ enum SubjectKindArg {
 enum WaitCondition {
     /// Every required consumer has enforced it
     Acked,
-    /// A login with each revoked version was refused at every place of its target
+    /// A login with each revoked version was refused at every server of its target
     Refused,
 }
 

@@ -42,7 +42,7 @@ pub enum RotationCommand {
         #[arg(long, default_value = wait::DEFAULT_TIMEOUT, value_name = "SPAN")]
         timeout: Span,
     },
-    /// Roll back to the old version
+    /// Abort a rotation and roll back to the old version
     Abort {
         /// Rotation id, such as rot-42
         #[arg(value_parser = non_empty())]
@@ -69,7 +69,7 @@ pub enum RotationCommand {
         #[arg(long, requires = "secret_file", value_parser = non_empty())]
         principal: Option<String>,
     },
-    /// Retry a quarantined rotation
+    /// Retry a quarantined rotation: one that has stopped after a failure
     Retry {
         /// Rotation id, such as rot-42
         #[arg(value_parser = non_empty())]

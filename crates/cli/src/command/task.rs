@@ -20,6 +20,7 @@ use crate::exit::CommandError;
 use crate::exit::CommandResult;
 use crate::exit::ExitKind;
 use crate::exit::GATED_LOGINS_HINT;
+use crate::query::single_match;
 use crate::token_exchange::ClientFactory;
 
 #[derive(Debug, Subcommand)]
@@ -39,7 +40,7 @@ pub enum TaskCommand {
         #[command(flatten)]
         proof: ProofArgs,
     },
-    /// End a task with its logins and subtasks
+    /// Complete a task and its subtasks, and revoke their logins
     Complete {
         /// The task
         #[arg(value_parser = non_empty())]
@@ -50,7 +51,7 @@ pub enum TaskCommand {
         #[command(flatten)]
         proof: ProofArgs,
     },
-    /// Print the signed receipt of a task; exit 2 unless the end of each login is proven
+    /// Print the signed receipt of a task; exit 2 unless each login is proven to be revoked
     Receipt(super::task_receipt::GetReceiptArgs),
     /// Show the calls that a task made through gates
     Calls(calls::TaskCallsArgs),
@@ -59,6 +60,12 @@ pub enum TaskCommand {
         /// Only open tasks
         #[arg(long)]
         open: bool,
+    },
+    /// Show a task and its steps
+    Get {
+        /// Task name
+        #[arg(value_parser = non_empty())]
+        name: String,
     },
 }
 
@@ -73,7 +80,7 @@ pub struct StartTaskArgs {
     /// Identity that runs the task [default: your token's]
     #[arg(long, value_parser = non_empty())]
     identity: Option<String>,
-    /// One of your own tasks, part of which this task delegates
+    /// Start it as a subtask of this task of yours
     #[arg(long = "parent", alias = "part-of", value_name = "TASK", value_parser = non_empty(), requires = "identity")]
     parent: Option<String>,
     /// The person on whose behalf the task runs
@@ -187,22 +194,26 @@ pub async fn run(app: &App, verb: TaskCommand) -> CommandResult {
         }
         TaskCommand::Receipt(args) => return super::task_receipt::run_get(app, args).await,
         TaskCommand::Calls(args) => return calls::run(app, args).await,
-        TaskCommand::List { open } => {
-            let client = app.client()?;
-            let (mut tasks, mut page_token) = (Vec::new(), String::new());
-            loop {
-                let page =
-                    client.list_tasks(ListTasksRequest { open_only: open, limit: 0, page_token }).await?;
-                tasks.extend(page.tasks.iter().map(Task::from));
-                page_token = page.next_page_token;
-                if page_token.is_empty() {
-                    break;
-                }
-            }
-            app.output.print_list(&tasks)?;
+        TaskCommand::List { open } => app.output.print_list(&fetch_tasks(app, open).await?)?,
+        TaskCommand::Get { name } => {
+            let matches = fetch_tasks(app, false).await?.into_iter().filter(|task| task.name == name);
+            app.output.print_item(&single_match("task", &name, matches)?)?;
         }
     }
     Ok(ExitKind::Done)
+}
+
+async fn fetch_tasks(app: &App, open_only: bool) -> Result<Vec<Task>, CommandError> {
+    let client = app.client()?;
+    let (mut tasks, mut page_token) = (Vec::new(), String::new());
+    loop {
+        let page = client.list_tasks(ListTasksRequest { open_only, limit: 0, page_token }).await?;
+        tasks.extend(page.tasks.iter().map(Task::from));
+        page_token = page.next_page_token;
+        if page_token.is_empty() {
+            return Ok(tasks);
+        }
+    }
 }
 
 async fn declare_task(app: &App, args: DeclareTaskArgs) -> Result<(), CommandError> {

@@ -30,7 +30,7 @@ use crate::{
 
 #[derive(Debug, Subcommand)]
 pub enum TaskReceiptCommand {
-    /// Verify and show saved receipts, offline; exit 1 if one is not genuine, 2 if a login is not proven to have ended
+    /// Verify and show saved receipts, offline; exit 1 if one is not genuine, 2 if a login is not proven to be revoked
     Verify(VerifyReceiptArgs),
 }
 

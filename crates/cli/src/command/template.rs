@@ -18,7 +18,7 @@ use crate::{
 pub enum TemplateCommand {
     #[command(flatten)]
     Resource(resource::ResourceCommand),
-    /// Print a template with only the rights that were used, as YAML that `apply` accepts
+    /// Print a template with only the privileges that were used, as YAML that `apply` accepts
     Suggest {
         /// Template name
         #[arg(value_parser = non_empty())]

@@ -21,6 +21,7 @@ use crate::{
     app::App,
     confirm::confirm,
     exit::{CommandError, CommandResult, ExitKind},
+    query::single_match,
 };
 
 #[derive(Debug, Subcommand)]
@@ -29,6 +30,12 @@ pub enum TokenCommand {
     Issue(IssueTokenArgs),
     /// List tokens, without their secrets
     List,
+    /// Show a token, without its secret
+    Get {
+        /// Token name
+        #[arg(value_parser = non_empty())]
+        name: String,
+    },
     /// Renew your consumer token in the last third of its lifetime, as `revolve agent` does
     Renew,
     /// Revoke a token
@@ -90,6 +97,12 @@ pub async fn run(app: &App, verb: TokenCommand) -> CommandResult {
         TokenCommand::List => {
             let tokens = app.client()?.tokens(api::v1::ListTokensRequest::default()).await?.tokens;
             app.output.print_list(&tokens.iter().map(Token::from).collect::<Vec<_>>())?;
+            Ok(ExitKind::Done)
+        }
+        TokenCommand::Get { name } => {
+            let tokens = app.client()?.tokens(api::v1::ListTokensRequest::default()).await?.tokens;
+            let token = single_match("token", &name, tokens.iter().filter(|token| token.name == name))?;
+            app.output.print_item(&Token::from(token))?;
             Ok(ExitKind::Done)
         }
         TokenCommand::Renew => {

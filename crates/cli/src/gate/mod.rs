@@ -54,7 +54,7 @@ pub struct GateArgs {
 
 #[derive(Debug, Subcommand)]
 enum GateCommand {
-    /// Check the configuration, that the cluster accepts the gate, and that its logins work at the callers' databases
+    /// Check a gate's configuration, its access to the cluster and its database logins
     Check {
         /// The gate's configuration file
         #[arg(long, value_name = "FILE")]

@@ -1,16 +1,19 @@
-//! `revolve worker list`.
+//! `revolve worker list`, `get` and `delete`.
 
-use api::document::Timestamp;
+use api::{document::Timestamp, v1::RevokeTokenRequest};
 use model::{name::NodeId, time::Time};
 use serde::Serialize;
 
 use crate::app::App;
+use crate::confirm::confirm;
+use crate::exit::CommandError;
 use crate::exit::CommandResult;
 use crate::exit::ExitKind;
 use crate::output::TableCell;
 use crate::output::TableRow;
 use crate::output::Tone;
 use crate::output::time_format;
+use crate::query::single_match;
 
 #[derive(Serialize)]
 struct WorkerRow {
@@ -29,6 +32,32 @@ struct WorkerRow {
 }
 
 pub(super) async fn run(app: &App) -> CommandResult {
+    app.output.print_list(&fetch_workers(app).await?)?;
+    Ok(ExitKind::Done)
+}
+
+pub(super) async fn get(app: &App, name: &str) -> CommandResult {
+    app.output.print_item(&fetch_worker(app, name).await?)?;
+    Ok(ExitKind::Done)
+}
+
+pub(super) async fn delete(app: &App, name: String, reason: String, yes: bool) -> CommandResult {
+    // Workers share their names with all other tokens, which this command must not revoke.
+    let action = match fetch_worker(app, &name).await?.max_workers {
+        Some(_) => format!("revoking invitation `{name}` and all of its workers"),
+        None => format!("revoking worker `{name}`"),
+    };
+    confirm(&app.output, yes, &action, &name)?;
+    app.client()?.revoke_token(RevokeTokenRequest { name: name.clone(), reason }).await?;
+    app.output.print_note(&format!("worker `{name}` is revoked"));
+    Ok(ExitKind::Done)
+}
+
+async fn fetch_worker(app: &App, name: &str) -> Result<WorkerRow, CommandError> {
+    single_match("worker", name, fetch_workers(app).await?.into_iter().filter(|worker| worker.name == name))
+}
+
+async fn fetch_workers(app: &App) -> Result<Vec<WorkerRow>, CommandError> {
     let workers = app.client()?.workers().await?.into_iter().map(|wire| WorkerRow {
         state: match (wire.enrolled, wire.nodes.is_empty()) {
             (false, _) if wire.max_workers > 0 => "reusable",
@@ -43,8 +72,7 @@ pub(super) async fn run(app: &App) -> CommandResult {
         invitation: wire.invitation,
         max_workers: Some(wire.max_workers).filter(|max| *max > 0),
     });
-    app.output.print_list(&workers.collect::<Vec<_>>())?;
-    Ok(ExitKind::Done)
+    Ok(workers.collect())
 }
 
 impl TableRow for WorkerRow {

@@ -15,7 +15,7 @@ use std::{
 
 use agent::certificates;
 use anyhow::Context as _;
-use clap::Subcommand;
+use clap::{Subcommand, builder::NonEmptyStringValueParser};
 use provider_sdk::NodeSettings;
 use tokio::{
     signal::unix::{SignalKind, signal},
@@ -59,6 +59,24 @@ enum WorkerCommand {
     Invite(invitation::InviteWorkerArgs),
     /// List workers, and the nodes that they are connected to
     List,
+    /// Show a worker or an invitation
+    Get {
+        /// Name of the worker or the invitation
+        #[arg(value_parser = NonEmptyStringValueParser::new())]
+        name: String,
+    },
+    /// Revoke a worker's token, or an invitation and every worker that enrolled with it
+    Delete {
+        /// Name of the worker or the invitation
+        #[arg(value_parser = NonEmptyStringValueParser::new())]
+        name: String,
+        /// Reason, for the audit log
+        #[arg(long, value_parser = NonEmptyStringValueParser::new())]
+        reason: String,
+        /// Skip confirmation
+        #[arg(long)]
+        yes: bool,
+    },
 }
 
 impl WorkerArgs {
@@ -73,6 +91,10 @@ pub async fn run(flags: &GlobalFlags, mut args: WorkerArgs) -> CommandResult {
             return invitation::create_invitation(&build_app(flags)?, invite).await;
         }
         (Some(WorkerCommand::List), _) => return list::run(&build_app(flags)?).await,
+        (Some(WorkerCommand::Get { name }), _) => return list::get(&build_app(flags)?, &name).await,
+        (Some(WorkerCommand::Delete { name, reason, yes }), _) => {
+            return list::delete(&build_app(flags)?, name, reason, yes).await;
+        }
         (None, Some(dir)) => dir,
         (None, None) => unreachable!("clap requires --dir without a subcommand"),
     };

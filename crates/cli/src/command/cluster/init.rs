@@ -45,6 +45,9 @@ pub fn run(app: &App, args: &InitClusterArgs) -> CommandResult {
     }
     let (dir, configuration) = (args.dir.display(), args.dir.join("node-1.toml"));
     args.listen_args.link_systemd_config(&configuration)?;
+    if let Some(warning) = args.listen_args.loopback_warning() {
+        app.output.print_note(&warning);
+    }
     if args.keep_root_key {
         app.output.print_note(&format!(
             "next: revolve cluster snapshot restore FILE --config {} --ledger FILE",

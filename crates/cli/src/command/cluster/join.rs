@@ -64,6 +64,9 @@ pub async fn run(app: &App, args: &JoinArgs) -> CommandResult {
         CommandError::usage(error.to_string(), "ask an admin to create one with `revolve cluster invite`")
     })?;
     let peer_address = args.listen_args.peer_address()?;
+    if let Some(warning) = args.listen_args.loopback_warning() {
+        app.output.print_note(&warning);
+    }
     let prepare_error =
         |error| CommandError::from(anyhow::Error::new(error).context("failed to prepare the directory"));
     create_for_owner(&args.dir, prepare_error, || ensure_unused_dir(&args.dir))?;

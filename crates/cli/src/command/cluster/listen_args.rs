@@ -2,7 +2,7 @@
 
 use std::{
     io,
-    net::SocketAddr,
+    net::{IpAddr, SocketAddr},
     os::unix::fs::symlink,
     path::{Path, PathBuf},
 };
@@ -65,6 +65,29 @@ impl ListenArgs {
         format!("revolve server --config {}", configuration.display())
     }
 
+    /// Returns a warning if the node advertises a host at which its loopback listeners cannot be reached.
+    pub fn loopback_warning(&self) -> Option<String> {
+        let host = self.advertise.as_deref()?;
+        let ip = host.trim_matches(['[', ']']).parse::<IpAddr>();
+        if host.eq_ignore_ascii_case("localhost") || ip.is_ok_and(|ip| ip.is_loopback()) {
+            return None;
+        }
+        let listeners = [("--listen-client", self.listen_client), ("--listen-peer", self.listen_peer)];
+        let (addresses, flags): (Vec<_>, Vec<_>) = listeners
+            .into_iter()
+            .filter(|(_, address)| address.ip().is_loopback())
+            .map(|(flag, address)| (address.to_string(), format!("{flag} 0.0.0.0:{}", address.port())))
+            .unzip();
+        (!flags.is_empty()).then(|| {
+            format!(
+                "warning: the node advertises `{host}` but listens on loopback ({}), where other hosts cannot reach it; \
+                 change the listen addresses in its configuration file, or start again with {}",
+                addresses.join(", "),
+                flags.join(" ")
+            )
+        })
+    }
+
     /// Returns the address advertised to clients, if `--advertise` is set.
     pub fn client_address(&self) -> Option<String> {
         self.advertise.as_deref().map(|host| with_port(host, self.listen_client.port()))
@@ -102,6 +125,22 @@ mod tests {
             listen_peer: peer.parse().unwrap(),
             advertise: advertise.map(str::to_owned),
         }
+    }
+
+    #[test]
+    fn advertising_another_host_while_listening_on_loopback_is_reported() {
+        let warning = |peer, advertise| listen_args(peer, advertise).loopback_warning();
+        let both = warning("127.0.0.1:7801", Some("node-1.example")).unwrap();
+        assert!(both.ends_with("--listen-client 0.0.0.0:7800 --listen-peer 0.0.0.0:7801"), "{both}");
+        assert!(!warning("0.0.0.0:7801", Some("10.0.0.4")).unwrap().contains("--listen-peer"));
+        for local in [None, Some("localhost"), Some("127.0.0.2"), Some("::1"), Some("[::1]")] {
+            assert_eq!(warning("127.0.0.1:7801", local), None);
+        }
+        let listen_client = "0.0.0.0:7800".parse().unwrap();
+        assert_eq!(
+            ListenArgs { listen_client, ..listen_args("[::]:7801", Some("a")) }.loopback_warning(),
+            None
+        );
     }
 
     #[test]
