@@ -112,7 +112,7 @@ fn declarations(url: &str) -> Vec<Value> {
         (
             "Credential",
             "fixed",
-            json!({ "identity": "007", "target": TARGET, "usernames": ["123"], "unrotated": exception }),
+            json!({ "identity": "007", "target": TARGET, "strategy": "overlapping", "usernames": ["123"], "unrotated": exception }),
         ),
         ("Consumer", "api", json!({ "owner": "shop", "subscription": { "credentials": [CREDENTIAL] } })),
         (
