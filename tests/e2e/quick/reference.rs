@@ -19,7 +19,9 @@ fn the_reference_of_resource_fields_is_up_to_date() {
         "# Resource fields\n\n{GENERATED}\n\n\
          This page lists every field that `revolve apply` accepts. It follows the JSON Schema that `revolve schema` prints.\n\
          [Resources](resources.md) explains how the fields work together, and [Kinds](kinds.md) lists the contents of `params` and `access`.\n\n\
-         A nested field is required only if its parent is present. A `secret` is written as `{{file: PATH}}` or `{{env: VARIABLE}}`, a `duration`\n\
+         The column \"required\" marks the fields without which a file does not parse; for a nested field, that holds if its parent is present.\n\
+         The cluster requires some more, such as the `owner` of an identity, and `revolve plan` reports them.\n\n\
+         A `secret` is written as `{{file: PATH}}` or `{{env: VARIABLE}}`, a `duration`\n\
          like `30d` or `1h 30m`, and a `date` like `2027-01-31` or `2027-01-31T18:00:00Z`.\n\n\
          ## Every resource\n{}",
         tables.field_table(&root)

@@ -66,7 +66,9 @@ impl<'a> SchemaTables<'a> {
             names.extend(alternatives(schema).map(|choice| self.type_name(choice)));
         }
         // In a declaration, `null` is the same as leaving the field out.
-        names.retain(|name| self.nested == Nested::Linked || name != "null");
+        if self.nested == Nested::Inline && names.len() > 1 {
+            names.retain(|name| name != "null");
+        }
         names.dedup();
         if names.is_empty() { "any".to_owned() } else { names.join(" or ") }
     }
