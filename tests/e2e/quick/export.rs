@@ -8,6 +8,7 @@ use harness::{
     stage::{
         CREDENTIAL, TARGET,
         demo::{ADMIN_PASSWORD, DemoStage},
+        issuer::LOOPBACK,
     },
 };
 use secrecy::ExposeSecret as _;
@@ -26,7 +27,8 @@ const SECRET: &str = "a-write-only-secret";
 
 #[tokio::test]
 async fn an_export_plans_no_change_and_fills_an_empty_cluster() {
-    let stage = DemoStage::with_credential(Setup::default()).await;
+    let setup = || Setup { configuration: LOOPBACK.to_owned(), ..Setup::default() };
+    let stage = DemoStage::with_credential(setup()).await;
     let (cluster, dir) = (&stage.cluster, tempfile::tempdir().unwrap());
     // The address of the store, the notification and the identity provider.
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -64,7 +66,7 @@ async fn an_export_plans_no_change_and_fills_an_empty_cluster() {
     write("store-vault.token", SECRET);
     write("notification-chat.url", &format!("{url}/{SECRET}"));
     write("sign-in-corp.secret", SECRET);
-    let empty = Cluster::start().await;
+    let empty = Cluster::start_with(setup()).await;
     succeed(&empty, &["apply", "-f", &write("complete.yaml", &with_secrets(&export, dir.path()))]);
     // Whether the adopted version is current yet changes only the comments.
     let declared =
