@@ -9,6 +9,7 @@ mod cluster;
 mod dashboard;
 mod drivers;
 mod faults;
+mod frameworks;
 mod gate;
 mod http_api;
 mod integrations;

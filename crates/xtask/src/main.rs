@@ -7,6 +7,7 @@ mod cargo;
 mod chaos;
 mod deny;
 mod deploy;
+mod docs;
 mod fix;
 mod package;
 mod release;
@@ -20,6 +21,8 @@ mod verify;
 use std::process::ExitCode;
 
 use clap::Parser;
+
+use crate::steps::exit_code;
 
 /// Tests, lints, benchmarks and packages the workspace.
 #[derive(Parser)]
@@ -40,7 +43,7 @@ enum Task {
     Chaos(chaos::ChaosArgs),
     /// Simulate whole clusters in virtual time under seeded faults, and check every invariant at every step.
     Sim(sim::SimArgs),
-    /// Check formatting, lints, dependencies, documentation, deploy/ and the GitHub workflows. Never writes.
+    /// Check formatting, lints, dependencies, documentation, links, deploy/ and the GitHub workflows. Changes no sources.
     Verify {
         /// Skip lints and documentation, which need a build.
         #[arg(long)]
@@ -48,6 +51,18 @@ enum Task {
     },
     /// Check the files in deploy/. `verify` includes this check.
     Deploy,
+    /// Build the manual as a site in target/site, and check its links. `verify` includes this check.
+    Docs {
+        /// Serve the site on localhost instead, and rebuild it when a page changes.
+        #[arg(long)]
+        serve: bool,
+    },
+    /// The preprocessor that book.toml names.
+    #[command(hide = true)]
+    DocsPreprocessor {
+        /// mdBook first passes `supports RENDERER`, to which success means yes.
+        query: Vec<String>,
+    },
     /// Format the code, and apply the automatic lint fixes.
     Fix,
 }
@@ -62,6 +77,10 @@ fn main() -> ExitCode {
         Task::Sim(sim) => sim::run(&sim),
         Task::Verify { quick } => verify::run(quick),
         Task::Deploy => verify::run_deploy_check(),
+        Task::Docs { serve: true } => exit_code(docs::serve()),
+        Task::Docs { serve: false } => exit_code(docs::build_and_check()),
+        Task::DocsPreprocessor { query } if query.is_empty() => exit_code(docs::preprocessor::run()),
+        Task::DocsPreprocessor { .. } => ExitCode::SUCCESS,
         Task::Fix => fix::run(),
     }
 }

@@ -5,6 +5,7 @@
 mod apt;
 pub mod catalog;
 mod conda;
+mod go;
 mod maven;
 mod npm;
 mod source;
@@ -19,6 +20,7 @@ use anyhow::{Context, Result, bail, ensure};
 
 pub use self::apt::{DebianPackage, find_on_path, is_root};
 pub use self::conda::CondaEnvironment;
+pub use self::go::GoModules;
 pub use self::maven::MavenJars;
 pub use self::npm::NpmPackages;
 pub use self::source::{SourceOrigin, SourceTree};
@@ -45,6 +47,8 @@ pub enum Tool {
     Npm(&'static str, &'static NpmPackages),
     /// Java libraries; the variable receives the directory of their jars.
     Maven(&'static str, &'static MavenJars),
+    /// Go modules, which must follow [`catalog::GO`] in a list of tools; the variable receives their directory.
+    Go(&'static str, &'static GoModules),
     /// Environments from conda-forge; the variable receives a list with the given path in each. Setting the variable
     /// beforehand chooses other installations.
     Conda(&'static str, &'static [CondaEnvironment], &'static str),
@@ -124,6 +128,9 @@ impl InstallPlan {
                 self.add(catalog::MAVEN);
                 self.local.insert(format!("the Java libraries `{}`", jars.name));
             }
+            Tool::Go(_, modules) if !modules.is_ready() => {
+                self.local.insert(format!("the Go modules `{}`", modules.name));
+            }
             Tool::Conda(variable, environments, _) => {
                 for environment in environments.iter().filter(|it| !it.is_ready()) {
                     self.local.insert(environment.description());
@@ -144,7 +151,7 @@ impl InstallPlan {
                      build files, and run: sudo -E env PATH=\"$PATH\" cargo xtask {arguments}"
                 ));
             }
-            Tool::Python(..) | Tool::Maven(..) | Tool::Source(..) | Tool::Root(_) => {}
+            Tool::Python(..) | Tool::Maven(..) | Tool::Go(..) | Tool::Source(..) | Tool::Root(_) => {}
         }
     }
 }
@@ -182,6 +189,11 @@ pub fn prepare(tools: &[Tool]) -> Result<TestVariables> {
             }
             Tool::Maven(variable, jars) => {
                 variables.insert(variable, jars.prepare()?.into());
+            }
+            Tool::Go(variable, modules) => {
+                let go =
+                    variables.get(catalog::GO_VARIABLE).context("Go must be listed before its modules")?;
+                variables.insert(variable, modules.prepare(go)?.into());
             }
             Tool::Conda(variable, environments, path) => {
                 let paths = environments.iter().map(|it| Ok(it.prepare()?.join(path)));

@@ -1,4 +1,4 @@
-//! `cargo xtask verify`: everything that can be checked without running the tests. It never writes.
+//! `cargo xtask verify`: everything that can be checked without running the tests. It changes no sources.
 
 use std::process::ExitCode;
 
@@ -7,7 +7,7 @@ use anyhow::Result;
 use crate::cargo::{cargo, clean_command, run_checked, workspace_root};
 use crate::steps::{StepCoverage, StepRunner, exit_code};
 use crate::tools::{self, catalog};
-use crate::{deny, deploy};
+use crate::{deny, deploy, docs};
 
 /// Runs every check, even after one has failed. With `quick`, skips the checks that build the whole workspace.
 pub fn run(quick: bool) -> ExitCode {
@@ -47,6 +47,7 @@ fn checks_without_build() -> StepRunner {
     steps.run("dependencies", deny::check_rules);
     steps.run("advisories", deny::check_advisories);
     steps.run("deploy", || deploy::check().map(|()| StepCoverage::Complete));
+    steps.run("site", || docs::build_and_check().map(|()| StepCoverage::Complete));
     steps.run("workflows", check_workflows);
     steps
 }

@@ -56,6 +56,8 @@ pub const SUITES: &[Suite] = &[
     Suite::new("drivers", E2E,
         &[tools::POSTGRES, tools::MARIADB, tools::MYSQL, tools::REDIS, tools::DRIVER_TESTS, tools::PSYCOPG, tools::JDBC, tools::NODE_DRIVERS],
         "The tests of asyncpg and psycopg2 through a rotating gate, and the recorded use of real drivers"),
+    Suite::new("frameworks", E2E, &[tools::POSTGRES, tools::FRAMEWORKS],
+        "The guide's snippets for Django, Rails, Spring, Node.js and Go, under traffic through rotations and a revocation"),
     Suite::new("psycopg", E2E, &[tools::POSTGRES, tools::PSYCOPG_TESTS], "The tests of psycopg 3 through a rotating gate"),
     Suite::new("http-api", E2E, &[tools::SCHEMATHESIS, tools::BROWSER, tools::IPROUTE], "The HTTP API under schemathesis, and from another origin"),
     Suite::new("aws", BOTH, &[tools::MOTO, tools::POSTGRES], "AWS access keys and Secrets Manager at the moto emulator; searches for leaks"),

@@ -1,6 +1,8 @@
-//! Every server and tool, with where it comes from. Versions from PyPI, npm and Maven are pinned in `crates/xtask/pins`.
+//! Every server and tool, with where it comes from. Versions of libraries are pinned in `crates/xtask/pins`.
 
-use super::{CondaEnvironment, DebianPackage, MavenJars, NpmPackages, SourceOrigin, SourceTree, Tool, Venv};
+use super::{
+    CondaEnvironment, DebianPackage, GoModules, MavenJars, NpmPackages, SourceOrigin, SourceTree, Tool, Venv,
+};
 
 macro_rules! venv {
     ($name:literal) => {
@@ -120,6 +122,31 @@ pub const JDBC: Tools = &[
 ];
 /// ioredis and mysql2.
 pub const NODE_DRIVERS: Tools = &[NODE[0], Tool::Npm("REVOLVE_TEST_DRIVER_MODULES", npm!("drivers"))];
+/// Django, Rails, Spring Boot, node-postgres and pgx, with the servers and compilers that they need.
+pub const FRAMEWORKS: Tools = &[
+    Tool::Python("REVOLVE_TEST_GUNICORN", venv!("django"), "gunicorn"),
+    program("puma", "puma"),
+    program("/usr/share/rubygems-integration/all/gems/*/lib/rails.rb", "ruby-railties"),
+    program("/usr/share/rubygems-integration/all/gems/*/lib/active_record.rb", "ruby-activerecord"),
+    program("/usr/lib/ruby/vendor_ruby/pg.rb", "ruby-pg"),
+    JDBC[0],
+    JDBC[1],
+    Tool::Maven(
+        "REVOLVE_TEST_SPRING_JARS",
+        &MavenJars { name: "spring", artifacts: include_str!("../../pins/maven-spring.txt") },
+    ),
+    NODE[0],
+    Tool::Npm("REVOLVE_TEST_PG_MODULES", npm!("pg")),
+    GO,
+    Tool::Go(
+        "REVOLVE_TEST_PGX_MODULES",
+        &GoModules {
+            name: "pgx",
+            go_mod: include_str!("../../pins/go-pgx.mod"),
+            go_sum: include_str!("../../pins/go-pgx.sum"),
+        },
+    ),
+];
 /// The libraries with which partners verify webhooks, shared signals and status lists.
 pub const WEBHOOK_LIBRARIES: Tools = &[
     Tool::Python("REVOLVE_TEST_WEBHOOKS_PYTHON", venv!("webhooks"), "python"),
@@ -143,6 +170,9 @@ pub const MCP: Tools = &[
 pub const PYTHON: Tools = &[program("python3", "python3")];
 pub const NODE: Tools = &[program("node", "nodejs"), program("npm", "npm")];
 pub const MAVEN: Tool = program("mvn", "maven");
+pub const GO_VARIABLE: &str = "REVOLVE_TEST_GO";
+pub const GO: Tool =
+    Tool::Conda(GO_VARIABLE, &[CondaEnvironment { name: "go", package: "go-nocgo=1.26" }], "bin/go");
 /// The tools that build, lint and test the Python client.
 pub const PYTHON_CLIENT_TOOLS: Tools = &[Tool::Python(
     "REVOLVE_TEST_CLIENT_PYTHON",
@@ -167,7 +197,24 @@ pub const DEPLOY_VENV: &Venv = venv!("deploy");
 pub const PACKAGE_VENV: &Venv = venv!("package");
 pub const SYSTEMD_ANALYZE: Tools = &[program("systemd-analyze", "systemd")];
 pub const ACTIONLINT_VARIABLE: &str = "REVOLVE_TEST_ACTIONLINT";
+pub const MDBOOK_VARIABLE: &str = "REVOLVE_TEST_MDBOOK";
+pub const LYCHEE_VARIABLE: &str = "REVOLVE_TEST_LYCHEE";
+/// The tools that build the manual's site and check its links.
+pub const SITE: Tools = &[
+    Tool::Conda(
+        MDBOOK_VARIABLE,
+        &[CondaEnvironment { name: "mdbook", package: "mdbook=0.5.2" }],
+        "bin/mdbook",
+    ),
+    Tool::Conda(
+        LYCHEE_VARIABLE,
+        &[CondaEnvironment { name: "lychee", package: "lychee=0.23.0" }],
+        "bin/lychee",
+    ),
+];
 pub const LINTERS: Tools = &[
+    SITE[0],
+    SITE[1],
     Tool::Python("REVOLVE_TEST_CARGO_DENY", CARGO_DENY_VENV, "cargo-deny"),
     Tool::Python("REVOLVE_TEST_HADOLINT", DEPLOY_VENV, "hadolint"),
     PACKAGING[0],

@@ -1,0 +1,2 @@
+environment "production"
+bind "tcp://127.0.0.1:#{ENV.fetch("PORT")}"
