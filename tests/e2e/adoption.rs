@@ -52,13 +52,19 @@ impl Adopter {
         };
         wait_for_logins(1).await;
         let rotate = |version: u32| {
-            let sentence = format!("`{name}` now uses version {version}, and the target refuses version {}.\n", version - 1);
+            let sentence = format!(
+                "`{name}` now uses version {version}, and the target refuses version {}.\n",
+                version - 1
+            );
             let output = node.run(&format!("revolve rotate {name}"));
             assert!(output.starts_with(&sentence), "{output}");
         };
         rotate(2);
         let output = node.run(&format!("revolve revoke {name} --yes"));
-        assert!(output.contains("the target refuses the revoked login, and version 3 replaces it.\n"), "{output}");
+        assert!(
+            output.contains("the target refuses the revoked login, and version 3 replaces it.\n"),
+            "{output}"
+        );
         wait_for_logins(3).await;
         rotate(4);
         let logins = process.stdout();

@@ -27,8 +27,10 @@ impl Dev {
         })
         .await;
         // The variables follow in the last lines of the introduction.
-        eventually("the variables to be printed", WITHIN, async || process.stdout().contains("--wait=acked"))
-            .await;
+        eventually("the variables to be printed", WITHIN, async || {
+            process.stdout().contains("revolve adopt")
+        })
+        .await;
         Self { process, _folder: folder }
     }
 

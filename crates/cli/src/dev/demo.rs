@@ -294,10 +294,9 @@ impl DemoScript {
         print_line("Try, in another terminal:")?;
         print_line(&format!("  export REVOLVE_ADDR={addresses} REVOLVE_TOKEN_FILE={}", token.display()))?;
         print_line("  revolve status")?;
-        print_line("  revolve schedule trigger demo --wait")?;
-        print_line(
-            "  revolve revocation create credential demo --reason-code key-compromise --reason test --yes --wait=acked",
-        )?;
+        print_line("  revolve rotate demo")?;
+        print_line("  revolve revoke demo")?;
+        print_line("  revolve adopt postgres://USER@127.0.0.1/DATABASE")?;
         match &self.gate {
             Some(gate) => print_line(&gate.example_commands())?,
             None => print_line(
