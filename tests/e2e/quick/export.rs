@@ -6,9 +6,8 @@ use api::resource::Kind;
 use harness::{
     Cluster, Setup,
     stage::{
-        CREDENTIAL, TARGET,
+        CREDENTIAL, LOOPBACK, TARGET,
         demo::{ADMIN_PASSWORD, DemoStage},
-        issuer::LOOPBACK,
     },
 };
 use secrecy::ExposeSecret as _;
