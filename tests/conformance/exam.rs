@@ -43,6 +43,7 @@ impl TestTarget<'_> {
             break_glass_roles: self.role.map(str::to_owned).into_iter().collect(),
             network: None,
             profile: None,
+            without_approver: None,
         }
     }
 

@@ -34,6 +34,8 @@ fn main() -> Result<()> {
         .bytes(".revolve.v1.PeerSnapshotHead")
         .bytes(".revolve.v1.PeerHoldSnapshotRequest")
         .bytes(".revolve.v1.PeerFetchSnapshotRequest")
+        // The released type has these traits, and prost omits them for a message with a list of messages.
+        .type_attribute(".revolve.v1.Schedule", "#[derive(Eq, Hash)]")
         .skip_debug(redact::messages_with_secrets(&pool).map(|message| format!(".{}", message.full_name())))
         .compile_fds(compiler.file_descriptor_set())?;
     Ok(())

@@ -77,6 +77,25 @@ released! {
         reason: String,
     }
 
+    /// Requests break-glass access that begins when it is approved.
+    RequestGrantRequest {
+        /// The target's name.
+        #[prost(string, tag = "1")]
+        target: String,
+        /// One of the target's `breakGlassRoles`.
+        #[prost(string, tag = "2")]
+        role: String,
+        /// How long the access is valid after approval, at most `4h`.
+        #[prost(uint64, tag = "3")]
+        duration_ms: u64,
+        /// A reference to the incident or change.
+        #[prost(string, tag = "4")]
+        ticket: String,
+        /// Why the access is needed.
+        #[prost(string, tag = "5")]
+        reason: String,
+    }
+
     /// Previews fire times.
     PreviewScheduleRequest {
         /// The timing to preview.

@@ -305,6 +305,7 @@ fn build_grant_request(form: &FormData) -> Result<v1::RequestGrantRequest, Probl
         duration_ms: duration.0,
         ticket: form.get("ticket").to_owned(),
         reason: form.get("text").to_owned(),
+        ..Default::default()
     })
 }
 

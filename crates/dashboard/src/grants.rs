@@ -117,7 +117,9 @@ fn status_badge(grant: &Grant) -> Markup {
     let is_withdrawn = matches!(&grant.ended, Some((GrantEnd::Ended { .. }, _)));
     let (tone, text) = match grant.stage {
         GrantStage::Lapsed if is_withdrawn => (Tone::Plain, "withdrawn"),
+        GrantStage::Lapsed if grant.decided.is_some() => (Tone::Plain, "not started"),
         GrantStage::Requested => (Tone::Warn, "to approve"),
+        GrantStage::Scheduled => (Tone::Plain, "scheduled"),
         GrantStage::Prepare | GrantStage::Install | GrantStage::Uncertain => (Tone::Plain, "being made"),
         GrantStage::Active if grant.is_sealed() => (Tone::Good, "sealed"),
         GrantStage::Active => (Tone::Warn, "active"),
@@ -167,7 +169,9 @@ fn render_details(request: &PageRequest, grant: &Grant) -> Markup {
             dt { "State" } dd { (status_badge(grant)) }
             dt { "Who" } dd { (wire.requester) }
             dt { "Where" } dd { (wire.role) " at " (resource_link(Kind::Target, &wire.target)) }
-            dt { "For" } dd { (Span(wire.duration_ms)) @if request_expires_at.is_some() { " from the approval on" } }
+            dt { "For" } dd { (Span(wire.duration_ms)) @if request_expires_at.is_some() && grant.starts.is_none() { " from the approval on" } }
+            @if wire.starts_ms > 0 { dt { "Starts" } dd { (render_time(wire.starts_ms, now)) } }
+            @if wire.without_approver { dt { "Approved" } dd { (badge(Tone::Warn, "without an approver")) } }
             @if let Some(lease) = &grant.lease {
                 dt { "Identity" } dd { (resource_link(Kind::Identity, lease.identity.as_str())) }
                 dt { "Template" } dd { (resource_link(Kind::LeaseTemplate, lease.template.as_str())) }
@@ -224,7 +228,8 @@ pub(super) fn token_covers_grant(request: &PageRequest, state: &State, grant: &G
 fn render_actions(request: &PageRequest, state: &State, grant: &Grant, blocker: Option<&str>) -> Markup {
     let (id, is_own_request) =
         (grant.id.to_string(), state.is_same_person(&grant.requester, &request.caller.principal));
-    let may_end = grant.stage == GrantStage::Active && token_covers_grant(request, state, grant);
+    let may_end = matches!(grant.stage, GrantStage::Active | GrantStage::Scheduled)
+        && token_covers_grant(request, state, grant);
     if grant.lease.is_some() {
         return html! { @if may_end { (change_button(request, Change::EndLease, &id)) } };
     }

@@ -68,6 +68,16 @@ pub const SECRET_MAX: u16 = 256;
 pub const GRANT_MAX: Span = Span::hours(4);
 /// Shortest break-glass grant.
 pub const GRANT_MIN: Span = Span::seconds(1);
+/// How far ahead the start of a break-glass grant may be.
+pub const GRANT_LEAD_MAX: Span = Span::days(14);
+/// Default limit of a target for a grant without an approver.
+pub const UNAPPROVED_GRANT_TTL: Span = Span::minutes(30);
+/// Highest limit that a target may set for a grant without an approver.
+pub const UNAPPROVED_GRANT_MAX: Span = Span::hours(1);
+/// Most grants without an approver that one person may have taken and that are not yet reviewed.
+pub const MAX_UNAPPROVED_GRANTS: usize = 3;
+/// Most windows of one schedule.
+pub const MAX_WINDOWS: usize = 16;
 /// Default lifetime of an envelope.
 pub const ENVELOPE_TTL: Span = Span::days(730);
 /// Longest lifetime of an envelope.

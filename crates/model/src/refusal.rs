@@ -170,6 +170,8 @@ codes! {
     /// The approval was already decided or used, or has expired.
     ApprovalOver = "approval_over", "list the open approvals with `revolve approval list`";
     TooManyApprovals = "too_many_approvals", "retry the approved calls, or wait until others expire";
+    /// The target does not allow this grant without an approver.
+    ApproverRequired = "approver_required", "stay within the target's `breakGlassWithoutApprover`, or send an ordinary request and ask an approver";
 }
 
 #[cfg(test)]

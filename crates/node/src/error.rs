@@ -185,6 +185,7 @@ fn grpc_code(code: Code) -> tonic::Code {
         | Code::NotSubscribed
         | Code::NotLeased
         | Code::ReviewMissing
+        | Code::ApproverRequired
         | Code::DeniedByPolicy
         | Code::OutsideStep
         | Code::OutsideTask

@@ -293,6 +293,7 @@ pub fn declare_credentials(cluster: &FakeCluster, keys: &Keyring, names: impl In
         break_glass_roles: Vec::new(),
         network: None,
         profile: None,
+        without_approver: None,
     }
     .into());
     for name in names {

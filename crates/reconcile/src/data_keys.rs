@@ -148,6 +148,7 @@ mod tests {
                 break_glass_roles: Vec::new(),
                 network: None,
                 profile: None,
+                without_approver: None,
             };
             cluster.apply("test", target.into()).unwrap();
         }
@@ -236,6 +237,7 @@ mod tests {
             break_glass_roles: Vec::new(),
             network: None,
             profile: None,
+            without_approver: None,
         };
         cluster.apply("test", put.into()).unwrap();
         let (context, mut cursor) = (context(&cluster, &keys), None);

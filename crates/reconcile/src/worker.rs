@@ -439,6 +439,7 @@ mod tests {
                 break_glass_roles: Vec::new(),
                 network: None,
                 profile: None,
+                without_approver: None,
             }
             .into(),
             PutCredential {

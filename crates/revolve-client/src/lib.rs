@@ -59,8 +59,8 @@ pub mod v1 {
         released::{
             ApplyRequest, ApplyResponse, GetResourceResponse, IssueTokenRequest, ListCertificatesRequest,
             ListGrantsRequest, ListResourcesResponse, ListRevocationsRequest, ListRotationsRequest,
-            ListTokensRequest, PauseScheduleRequest, PreviewScheduleRequest, Resource, ResourceChange,
-            WaiveReceiptRequest, resource,
+            ListTokensRequest, PauseScheduleRequest, PreviewScheduleRequest, RequestGrantRequest, Resource,
+            ResourceChange, WaiveReceiptRequest, resource,
         },
         v1::*,
     };

@@ -189,6 +189,8 @@ impl SimClient {
                     duration: Span::seconds(self.rng.number(2..=20)),
                     ticket: "T-1".into(),
                     reason: "an incident".into(),
+                    starts: None,
+                    without_approver: false,
                 }
                 .into(),
             ),

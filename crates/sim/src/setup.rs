@@ -102,6 +102,7 @@ pub(crate) fn target() -> PutTarget {
         break_glass_roles: vec![ROLE.into()],
         network: None,
         profile: None,
+        without_approver: None,
     }
 }
 

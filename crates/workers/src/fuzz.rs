@@ -72,6 +72,7 @@ pub fn params(text: &str) {
             break_glass_roles: Vec::new(),
             network: None,
             profile: None,
+            without_approver: None,
         });
     }
     for kind in store::store_kinds() {

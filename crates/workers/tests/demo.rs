@@ -219,6 +219,7 @@ impl Fixture {
             break_glass_roles: vec!["operators".into()],
             network: None,
             profile: None,
+            without_approver: None,
         };
         target::find_target_kind("demo").unwrap().check(&target).unwrap();
         Self { service, target, key: Arc::new(DataKey::generate(1)) }

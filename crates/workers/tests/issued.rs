@@ -94,6 +94,7 @@ impl Fixture {
             break_glass_roles: Vec::new(),
             network: None,
             profile: None,
+            without_approver: None,
         };
         let (subject, key) = (StepSubject::Rotation(rotation), Arc::clone(&self.key) as Arc<_>);
         let task = StepTask { step, subject, target, access: None, key, failures: 0 };

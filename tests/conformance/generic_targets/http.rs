@@ -137,6 +137,7 @@ fn every_example_declares_a_valid_target() {
             break_glass_roles: spec.break_glass_roles,
             network: None,
             profile: None,
+            without_approver: None,
         };
         let http = find_target_kind(&target.provider).unwrap();
         assert_eq!(http.check(&target), Ok(()), "{path:?}");

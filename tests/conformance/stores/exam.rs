@@ -71,6 +71,7 @@ pub fn bundle(version: u32) -> Bundle {
         break_glass_roles: Vec::new(),
         network: None,
         profile: None,
+        without_approver: None,
     };
     let login = Login::new("app", SecretString::from(format!("password\"-{version}")));
     Bundle::new(&"orders-db".parse().unwrap(), version, &target, &login).unwrap()

@@ -390,6 +390,7 @@ fn target(port: &str) -> Target {
         break_glass_roles: Vec::new(),
         network: None,
         profile: None,
+        without_approver: None,
     }
 }
 

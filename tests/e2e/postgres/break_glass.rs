@@ -1,9 +1,12 @@
 //! A break-glass grant expires on time, whatever happens to the leader and even while the whole cluster is down.
 
-use client::v1;
+use client::{Client, proto, v1};
 use harness::stage::break_glass::{People, SHORT_GRANT_MS, grant, wait_for_grant_end};
-use harness::stage::{GROUP, ROLES, Setup, Stage, WITHIN, alternating_users, is_session_alive};
-use harness::{eventually, refusal_code};
+use harness::stage::demo::now_ms;
+use harness::stage::{
+    GROUP, Login, ROLES, Setup, Stage, TARGET, WITHIN, alternating_users, is_session_alive,
+};
+use harness::{Hook, eventually, refusal_code};
 
 #[tokio::test]
 async fn grant_expires_although_the_leader_is_killed() {
@@ -70,6 +73,98 @@ async fn grant_expires_during_a_cluster_outage_and_is_removed_afterwards() {
     assert_eq!(expired.end_reason, "expired");
     assert!(!is_session_alive(&session).await);
     assert_eq!(stage.postgres.roles().await, ROLES);
+}
+
+#[tokio::test]
+async fn scheduled_grant_has_no_role_before_its_start_and_starts_under_a_new_leader() {
+    let mut stage = start_fixture().await;
+    let people = People::create(&stage).await;
+    let starts_ms = now_ms() + SHORT_GRANT_MS;
+    let id =
+        people.alice.create_grant(proto::RequestGrantRequest { starts_ms, ..request() }).await.unwrap().id;
+    people.bob.approve_grant(v1::ApproveGrantRequest { id: id.clone() }).await.unwrap();
+    assert_eq!(grant(&people.bob, &id).await.unwrap().stage, "scheduled");
+    assert_eq!(stage.postgres.roles().await, ROLES);
+    let early = people.alice.reveal_grant(v1::RevealGrantRequest { id: id.clone() }).await;
+    assert_eq!(refusal_code(early), "wrong_stage");
+
+    let leader = stage.cluster.leader().await;
+    stage.cluster.kill_node(leader);
+    let login = reveal_when_active(&people.alice, &id).await;
+    assert!(now_ms() >= starts_ms && login.works(&stage.postgres).await);
+    assert_eq!(grant(&people.bob, &id).await.unwrap().expires_ms, starts_ms + request().duration_ms);
+}
+
+#[tokio::test]
+async fn grant_without_an_approver_needs_an_admins_policy_and_alerts_an_unrelated_channel() {
+    let (stage, chat) = (start_fixture().await, Hook::start().await);
+    let people = People::create(&stage).await;
+    let alone = || proto::RequestGrantRequest { without_approver: true, ..request() };
+    assert_eq!(refusal_code(people.alice.create_grant(alone()).await), "approver_required");
+
+    let policy = proto::WithoutApproverPolicy { roles: vec![GROUP.into()], max_ttl_ms: 0 };
+    let target = proto::Target {
+        break_glass_without_approver: Some(policy),
+        ..api::released::as_version(&stage.target(""))
+    };
+    let channel = proto::Notification {
+        name: "backups".into(),
+        owner: "storage".into(),
+        kind: "slack".into(),
+        events: vec!["backup-old".into()],
+        access: [("url".into(), chat.url())].into(),
+        ..Default::default()
+    };
+    let apply = |resources| proto::ApplyRequest { resources, ..Default::default() };
+    let by_operator = people.alice.apply_resources(apply(vec![target.clone().into()])).await;
+    assert_eq!(refusal_code(by_operator), "permission_denied");
+    stage.client.apply_resources(apply(vec![target.into(), channel.into()])).await.unwrap();
+
+    let id = people.alice.create_grant(alone()).await.unwrap().id;
+    let login = reveal_when_active(&people.alice, &id).await;
+    let session = login.session(&stage.postgres).await;
+    let alert = eventually("the alert", WITHIN, async || chat.posted().pop()).await.to_string();
+    assert!(alert.contains("without an approver"), "{alert}");
+
+    let revoke = [
+        "revocation",
+        "create",
+        "grant",
+        &id,
+        "--reason-code",
+        "key-compromise",
+        "--reason",
+        "misuse",
+        "--yes",
+    ];
+    let revoked = stage.cluster.cli(revoke);
+    assert!(revoked.status.success(), "{revoked:?}");
+    assert!(wait_for_grant_end(&stage, &people.bob, &id).await.without_approver);
+    assert!(!is_session_alive(&session).await && !login.works(&stage.postgres).await);
+    let findings = || String::from_utf8(stage.cluster.cli(["finding", "list", "-o", "json"]).stdout).unwrap();
+    assert!(findings().contains("breakglass-unapproved"));
+    people.bob.review_grant(v1::ReviewGrantRequest { id, note: "revoked in time".into() }).await.unwrap();
+    assert!(!findings().contains("breakglass-unapproved"));
+}
+
+fn request() -> proto::RequestGrantRequest {
+    proto::RequestGrantRequest {
+        target: TARGET.into(),
+        role: GROUP.into(),
+        duration_ms: 600_000,
+        ticket: "INC-4711".into(),
+        reason: "orders are stuck".into(),
+        ..Default::default()
+    }
+}
+
+async fn reveal_when_active(requester: &Client, id: &str) -> Login {
+    eventually("the grant to be active", WITHIN, async || {
+        grant(requester, id).await.is_ok_and(|grant| grant.stage == "active")
+    })
+    .await;
+    let secret = requester.reveal_grant(v1::RevealGrantRequest { id: id.into() }).await.unwrap();
+    Login { version: 0, username: secret.username, password: secret.password }
 }
 
 async fn start_fixture() -> Stage {

@@ -27,9 +27,11 @@ document! {
         duration: Span = duration_ms,
         ticket: String,
         reason: String,
-        /// Such as `requested`, `active`, `sealed`, `awaiting-review`
+        /// Such as `requested`, `scheduled`, `active`, `sealed`, `awaiting-review`
         #[schemars(extend("enum" = names!(grant::GrantStage; SEALED)))]
         stage: String,
+        /// Whether the requester took it without an approver
+        without_approver: bool,
         decided_by: Option<String>,
         username: Option<String>,
         end_reason: Option<String>,
@@ -46,6 +48,8 @@ document! {
         holders: Vec<String>,
         requested: Timestamp = requested_ms,
         decided: Timestamp = decided_ms,
+        /// When the access begins, if it was requested for a later time
+        starts: Timestamp = starts_ms,
         expires: Timestamp = expires_ms,
         revealed: Timestamp = revealed_ms,
         ended: Timestamp = ended_ms,
@@ -79,6 +83,8 @@ impl TryFrom<v1::RequestGrantRequest> for RequestGrant {
             duration: time::Span(wire.duration_ms),
             ticket: wire.ticket,
             reason: wire.reason,
+            starts: (wire.starts_ms > 0).then_some(time::Time(wire.starts_ms)),
+            without_approver: wire.without_approver,
         })
     }
 }
@@ -101,6 +107,8 @@ impl From<&grant::Grant> for v1::Grant {
             stage: if grant.is_sealed() { SEALED } else { grant.stage.as_str() }.to_owned(),
             decided_by: decided_by.unwrap_or_default(),
             decided_ms: or_zero(decided_at),
+            starts_ms: or_zero(grant.starts),
+            without_approver: grant.without_approver,
             expires_ms: or_zero(grant.expires),
             username: grant.principal.clone().unwrap_or_default(),
             revealed_ms: or_zero(grant.revealed),

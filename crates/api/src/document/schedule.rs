@@ -48,6 +48,9 @@ document! {
         /// When a due rotation may start; always by default
         #[serde(default, skip_serializing_if = "Option::is_none")]
         window: Option<WindowSpec>,
+        /// Several windows, instead of `window`; a due rotation may start in any of them
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        windows: Vec<WindowSpec>,
         #[serde(default, skip_serializing_if = "Option::is_none")]
         stagger: Option<StaggerSpec>,
         /// Raise a finding if the window, the stagger or a freeze would defer a rotation for longer; `7d` by default
@@ -242,6 +245,7 @@ conversions! {
     ScheduleSettings <=> v1::Schedule {
         overlap_min = { policy.overlap_min_ms },
         window,
+        windows,
         stagger,
         max_delay = max_delay_ms,
         overlap_quiet = { policy.overlap_quiet_ms },

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 
 use model::{
-    State,
+    State, caps,
     command::{Command, PutTarget, RemoveTarget},
     name::TargetName,
     refusal::Code,
-    resource::target::{Alphabet, SecretPolicy, Target},
+    resource::target::{Alphabet, SecretPolicy, Target, WithoutApproverPolicy},
     table::Table,
     time::Time,
 };
@@ -43,9 +43,23 @@ document! {
         /// Roles that break-glass grants may request
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         break_glass_roles: Vec<String>,
+        /// Allows short break-glass grants without an approver; only an admin can turn this on or widen it
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        break_glass_without_approver: Option<WithoutApproverSpec>,
         /// The private network whose remote workers connect to the target; by default the nodes connect directly
         #[serde(default, skip_serializing_if = "String::is_empty")]
         network: String,
+    }
+}
+
+document! {
+    /// The break-glass access that needs no approver
+    struct WithoutApproverSpec declares v1::WithoutApproverPolicy {
+        /// The roles that may be taken; each must also be in `breakGlassRoles`
+        roles: Vec<String>,
+        /// Maximum lifetime of such a grant, at most `1h`; `30m` by default
+        #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "scalar::nonzero_option")]
+        max_ttl: Option<scalar::Span> = max_ttl_ms,
     }
 }
 
@@ -79,6 +93,7 @@ conversions! {
         admin = (sealed_later, |row, wire| wire.has_admin_password = row.admin.is_some()),
         secrets,
         break_glass_roles,
+        without_approver = break_glass_without_approver,
         network,
         // The server fills this in from the provider.
         profile = (|_| Ok(None), |_, _| ()),
@@ -89,6 +104,13 @@ conversions! {
     SecretPolicy <=> v1::SecretPolicy {
         length = (read_length, |row, wire| wire.length = row.length.into()),
         alphabet = [alphabet or SecretPolicy::default().alphabet],
+    }
+}
+
+conversions! {
+    WithoutApproverPolicy <=> v1::WithoutApproverPolicy {
+        roles,
+        max_ttl = [max_ttl_ms or caps::UNAPPROVED_GRANT_TTL],
     }
 }
 

@@ -1,20 +1,25 @@
 //! `revolve breakglass`: requests, approves and reviews emergency access.
 
-use api::document::{Grant, GrantReference, Login, Span};
-use clap::Subcommand;
+use api::{
+    document::{Date, Grant, GrantReference, Login, Span},
+    v1::{GetClusterRequest, RequestGrantRequest},
+};
+use clap::{Args, Subcommand};
 use client::{
     Client,
     v1::{
-        ApproveGrantRequest, DenyGrantRequest, EndGrantRequest, GetGrantRequest, RequestGrantRequest,
-        RevealGrantRequest, ReviewGrantRequest,
+        ApproveGrantRequest, DenyGrantRequest, EndGrantRequest, GetGrantRequest, RevealGrantRequest,
+        ReviewGrantRequest,
     },
 };
+use model::{level::Level, time::Time};
 
 use super::{envelope, non_empty, note_if_truncated};
 use crate::{
     app::App,
     confirm::confirm,
     exit::{CommandError, CommandResult, ExitKind},
+    output::time_format::format_utc,
     query::unexpected_response,
     wait::{self, PollStatus},
 };
@@ -25,30 +30,14 @@ const LOGIN_CREATION_TIMEOUT: Span = Span(60_000);
 #[derive(Debug, Subcommand)]
 pub enum BreakglassCommand {
     /// Request emergency access
-    Request {
-        /// Target name
-        #[arg(long, value_parser = non_empty())]
-        target: String,
-        /// A role listed under breakGlassRoles of the target
-        #[arg(long, value_parser = non_empty())]
-        role: String,
-        /// Lifetime from approval, at most 4h
-        #[arg(long = "ttl", alias = "duration", value_name = "SPAN")]
-        duration: Span,
-        /// Ticket reference
-        #[arg(long, value_parser = non_empty())]
-        ticket: String,
-        /// Reason, for the audit log
-        #[arg(long, value_parser = non_empty())]
-        reason: String,
-    },
+    Request(RequestArgs),
     /// Approve someone else's request
     Approve {
         /// Grant id, such as bg-7
         #[arg(value_parser = non_empty())]
         id: String,
     },
-    /// Deny a request
+    /// Deny a request, or an approved grant that has not started
     Deny {
         /// Grant id, such as bg-7
         #[arg(value_parser = non_empty())]
@@ -115,6 +104,31 @@ pub enum BreakglassCommand {
     Drill(envelope::ShareSourceArgs),
 }
 
+#[derive(Debug, Args)]
+pub struct RequestArgs {
+    /// Target name
+    #[arg(long, value_parser = non_empty())]
+    target: String,
+    /// A role listed under breakGlassRoles of the target
+    #[arg(long, value_parser = non_empty())]
+    role: String,
+    /// Lifetime from approval, or from --at; at most 4h
+    #[arg(long = "ttl", alias = "duration", value_name = "SPAN")]
+    duration: Span,
+    /// Ticket reference
+    #[arg(long, value_parser = non_empty())]
+    ticket: String,
+    /// Reason, for the audit log
+    #[arg(long, value_parser = non_empty())]
+    reason: String,
+    /// Start at this time within the next 14 days, such as 2027-01-31T22:00:00+01:00
+    #[arg(long, value_name = "INSTANT")]
+    at: Option<Date>,
+    /// Take the access now, if the target allows it; alerts everyone and must be reviewed
+    #[arg(long, conflicts_with = "at")]
+    without_approver: bool,
+}
+
 /// Waits until the login of an approved grant has been created.
 pub(super) async fn wait_for_login(
     app: &App,
@@ -137,16 +151,8 @@ pub(super) async fn wait_for_login(
 
 pub async fn run(app: &App, verb: BreakglassCommand) -> CommandResult {
     match verb {
-        BreakglassCommand::Request { target, role, duration, ticket, reason } => {
-            let request = RequestGrantRequest { target, role, duration_ms: duration.0, ticket, reason };
-            let id = app.client()?.request_grant(request).await?.id;
-            app.output.print_text(&GrantReference { id: id.clone() }, &format!("{id}\n"))?;
-            app.output.print_note(&format!("waiting for `revolve breakglass approve {id}` by someone else"));
-        }
-        BreakglassCommand::Approve { id } => {
-            app.client()?.approve_grant(ApproveGrantRequest { id: id.clone() }).await?;
-            app.output.print_note(&format!("grant `{id}` is approved"));
-        }
+        BreakglassCommand::Request(args) => run_request(app, args).await?,
+        BreakglassCommand::Approve { id } => run_approve(app, id).await?,
         BreakglassCommand::Deny { id, reason } => {
             app.client()?.deny_grant(DenyGrantRequest { id: id.clone(), reason }).await?;
             app.output.print_note(&format!("grant `{id}` is denied"));
@@ -186,4 +192,61 @@ pub async fn run(app: &App, verb: BreakglassCommand) -> CommandResult {
         BreakglassCommand::Drill(args) => envelope::run_drill(app, &args).await?,
     }
     Ok(ExitKind::Done)
+}
+
+async fn run_request(app: &App, args: RequestArgs) -> Result<(), CommandError> {
+    let RequestArgs { target, role, duration, ticket, reason, at, without_approver } = args;
+    let client = app.client()?;
+    if at.is_some() || without_approver {
+        check_level_4(&client, if without_approver { "`--without-approver`" } else { "`--at`" }).await?;
+    }
+    // In the API, 0 means no start time. Send the epoch as 1, so that it still counts as a time in the past.
+    let starts_ms = at.map_or(0, |at| at.0.max(1));
+    let request = RequestGrantRequest {
+        target,
+        role,
+        duration_ms: duration.0,
+        ticket,
+        reason,
+        starts_ms,
+        without_approver,
+    };
+    let id = client.create_grant(request).await?.id;
+    app.output.print_text(&GrantReference { id: id.clone() }, &format!("{id}\n"))?;
+    app.output.print_note(&if without_approver {
+        format!(
+            "granted without an approver: every notification channel is alerted, and someone else must review it; \
+             get the login with `revolve breakglass reveal {id}`"
+        )
+    } else {
+        let deadline = at.map(|at| format!(", before its start at {}", format_utc(Time(at.0))));
+        format!("waiting for `revolve breakglass approve {id}` by someone else{}", deadline.unwrap_or_default())
+    });
+    Ok(())
+}
+
+async fn run_approve(app: &App, id: String) -> Result<(), CommandError> {
+    let client = app.client()?;
+    client.approve_grant(ApproveGrantRequest { id: id.clone() }).await?;
+    // The approval is committed, so a failure to read it back must not fail the command.
+    let grant = client.get_grant(GetGrantRequest { id: id.clone() }).await.ok().and_then(|found| found.grant);
+    let period = grant
+        .filter(|grant| grant.starts_ms > 0)
+        .map(|grant| format!(" for {} from {}", Span(grant.duration_ms), format_utc(Time(grant.starts_ms))));
+    app.output.print_note(&format!("grant `{id}` is approved{}", period.unwrap_or_default()));
+    Ok(())
+}
+
+/// Refuses `feature` if the responding node, or any node that it knows, is of an older version. Such a node would
+/// ignore the fields that it does not know, and accept the rest of the request.
+pub(super) async fn check_level_4(client: &Client, feature: &str) -> Result<(), CommandError> {
+    let cluster = client.get_cluster(GetClusterRequest::default()).await?;
+    let oldest = cluster.members.iter().filter_map(|member| member.known_feature_level).min();
+    if Level(oldest.unwrap_or_default().max(cluster.feature_level)) >= Level::FOURTH {
+        return Ok(());
+    }
+    Err(CommandError::refused(
+        format!("{feature} needs feature level {}, and some nodes run an older version", Level::FOURTH),
+        "upgrade the nodes that `revolve cluster status` names",
+    ))
 }

@@ -175,8 +175,9 @@ async fn request_access(nodes: &DevCluster, admin: &Client) -> anyhow::Result<()
         duration_ms: 900_000,
         ticket: "DEMO-1".into(),
         reason: "see why the nightly report is empty".into(),
+        ..Default::default()
     };
-    nodes.client(token.into())?.request_grant(request).await.map(drop).context("failed to request access")
+    nodes.client(token.into())?.create_grant(request).await.map(drop).context("failed to request access")
 }
 
 /// Wakes the consumer when a user replays its events.

@@ -274,12 +274,16 @@ impl Inventory {
         let recent = recent.filter(|grant| grant.stage != "sealed");
         let unreviewed = self.grants.iter().filter(|grant| grant.stage == "awaiting-review").count();
         let routine = self.count_findings(&["breakglass-routine"]);
+        let unapproved = match recent.clone().filter(|grant| grant.without_approver).count() {
+            0 => String::new(),
+            count => format!(" ({count} without an approver)"),
+        };
         let found = format!(
-            "people asked for break-glass {} times in 30 days, {unreviewed} are not reviewed",
+            "people asked for break-glass {} times in 30 days{unapproved}, {unreviewed} are not reviewed",
             recent.count()
         );
         ComplianceMeasure {
-            good: unreviewed == 0 && routine == 0,
+            good: unreviewed == 0 && routine == 0 && self.count_findings(&["breakglass-unapproved"]) == 0,
             found,
             evidence: "revolve breakglass list",
         }

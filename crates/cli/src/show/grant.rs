@@ -9,8 +9,18 @@ use crate::output::Tone;
 use crate::output::time_format;
 
 impl TableRow for Grant {
-    const HEADERS: &'static [&'static str] =
-        &["id", "requester", "target", "role", "duration", "stage", "expires", "ticket"];
+    const HEADERS: &'static [&'static str] = &[
+        "id",
+        "requester",
+        "target",
+        "role",
+        "duration",
+        "stage",
+        "approval",
+        "starts",
+        "expires",
+        "ticket",
+    ];
     const WIDE_HEADERS: &'static [&'static str] =
         &["requested", "decided by", "username", "ended", "refused", "reason"];
 
@@ -26,6 +36,8 @@ impl TableRow for Grant {
             self.role.clone().into(),
             self.duration.to_string().into(),
             TableCell::with_tone(self.stage.clone(), stage_tone(&self.stage)),
+            approval_cell(self),
+            time_format::format_with_relative(self.starts.0, now).into(),
             time_format::format_with_relative(self.expires.0, now).into(),
             self.ticket.clone().into(),
         ]
@@ -43,9 +55,16 @@ impl TableRow for Grant {
     }
 }
 
+fn approval_cell(grant: &Grant) -> TableCell {
+    if grant.without_approver {
+        return TableCell::with_tone("without-approver".to_owned(), Tone::Warn);
+    }
+    grant.decided_by.clone().filter(|_| grant.stage != "denied").unwrap_or_default().into()
+}
+
 fn stage_tone(stage: &str) -> Tone {
     match stage {
-        "sealed" | "reviewed" | "denied" | "lapsed" => Tone::Plain,
+        "sealed" | "scheduled" | "reviewed" | "denied" | "lapsed" => Tone::Plain,
         "active" => Tone::Good,
         _ => Tone::Warn,
     }

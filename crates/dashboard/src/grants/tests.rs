@@ -23,6 +23,7 @@ fn site_with_repeat_request() -> DashboardFixture {
         break_glass_roles: vec!["dba".into()],
         network: None,
         profile: None,
+        without_approver: None,
     };
     site.apply_as("admin", target);
     let state = site.node.context.consensus.local();
@@ -51,6 +52,8 @@ fn site_with_repeat_request() -> DashboardFixture {
                 duration: Span::hours(1),
                 ticket: "INC-1".into(),
                 reason: reason.into(),
+                starts: None,
+                without_approver: false,
             },
         );
     }

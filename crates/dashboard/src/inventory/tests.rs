@@ -272,6 +272,7 @@ impl Fleet {
             break_glass_roles: vec!["dba".into()],
             network: None,
             profile: None,
+            without_approver: None,
         });
         fleet.credential("cart", "checkout", "db", "Checkout0");
         fleet.credential("till", "checkout", "erp", "till");

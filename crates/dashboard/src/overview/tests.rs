@@ -291,6 +291,7 @@ impl Fleet {
             break_glass_roles: Vec::new(),
             network: None,
             profile: None,
+            without_approver: None,
         });
     }
 

@@ -148,8 +148,10 @@ impl RotationCalendar {
     fn add_schedule(&mut self, row: &ScheduleCounts<'_>) {
         add_cells(&mut self.total, &row.cells);
         self.incomplete += usize::from(row.is_incomplete);
-        if let Some(Timing::Cron { expression, zone }) = &row.schedule.settings.window {
-            *self.windows.entry((expression.clone(), zone.clone())).or_default() += 1;
+        for window in row.schedule.settings.all_windows() {
+            if let Timing::Cron { expression, zone } = window {
+                *self.windows.entry((expression.clone(), zone.clone())).or_default() += 1;
+            }
         }
         let entry = ScheduleEntry {
             credential: row.schedule.credential.clone(),

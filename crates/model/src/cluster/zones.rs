@@ -53,10 +53,10 @@ impl State {
     }
 }
 
-/// The time zones of a schedule's timing and window, except UTC, which needs no rules.
+/// The time zones of a schedule's timing and windows, except UTC, which needs no rules.
 pub(crate) fn zones_of(schedule: &Schedule) -> impl Iterator<Item = &str> {
     std::iter::once(&schedule.timing)
-        .chain(&schedule.settings.window)
+        .chain(schedule.settings.all_windows())
         .map(Timing::zone)
         .filter(|zone| *zone != "UTC")
 }

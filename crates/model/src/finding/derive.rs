@@ -107,6 +107,9 @@ impl<'a> FindingSearch<'a> {
                     .flat_map(move |grant| self.breakglass_used(grant))
                     .chain(self.recorded_findings(kind)),
             ),
+            Kind::BreakglassUnapproved => {
+                Box::new(self.open_grants().filter_map(move |grant| self.breakglass_unapproved(grant)))
+            }
             Kind::SingleAdmin => Box::new(self.single_admin().into_iter()),
             Kind::CertificateOutdated => Box::new(self.certificates_outdated()),
             Kind::ReceiptPending | Kind::ReceiptLate => {
@@ -135,7 +138,8 @@ impl<'a> FindingSearch<'a> {
     fn grant_waiting(self, grant: &Grant) -> Option<Finding> {
         let owners =
             (grant.stage == GrantStage::Requested).then(|| self.selected_owners_at(&grant.target))??;
-        let Grant { id, target, role, duration, .. } = grant;
+        let Grant { id, target, role, .. } = grant;
+        let period = describe_period(grant);
         let (requester, role) = (sanitize_line(&grant.requester), sanitize_line(role));
         let reason = format!("{} ({})", sanitize_line(&grant.reason), sanitize_line(&grant.ticket));
         let holders = grant
@@ -144,7 +148,7 @@ impl<'a> FindingSearch<'a> {
             .map(|envelope| format!(", in an envelope for {}", sanitize_line(&envelope.describe_quorum())));
         let holders = holders.unwrap_or_default();
         let text =
-            format!("{requester} requests the role `{role}` at `{target}` for {duration}{holders}: {reason}");
+            format!("{requester} requests the role `{role}` at `{target}` {period}{holders}: {reason}");
         let next_step = format!("revolve breakglass approve {id}");
         Some(
             Finding::new(Kind::GrantWaiting, format!("grant/{id}"), grant.requested, text, next_step)
@@ -511,6 +515,12 @@ impl<'a> FindingSearch<'a> {
 /// When the expiry warning starts.
 const fn expiry_warning_start(end: Time) -> Time {
     Time(end.0.saturating_sub(caps::ACCESS_EXPIRY_WARNING.0))
+}
+
+/// How long a grant is valid, and from when if it starts later.
+pub(super) fn describe_period(grant: &Grant) -> String {
+    let start = grant.starts.map(|at| format!(" from {}", format_to_second(at)));
+    format!("for {}{}", grant.duration, start.unwrap_or_default())
 }
 
 /// Formats a time with a precision of one second.

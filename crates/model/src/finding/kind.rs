@@ -192,6 +192,8 @@ kinds! {
         "An instance is down or cannot use the new login. The others keep the old one.";
     ReplacementMissing = "replacement-missing", Critical, "revoked logins have no replacement",
         "Applications have no login that works.";
+    BreakglassUnapproved = "breakglass-unapproved", Critical, "grants were taken without an approver",
+        "A person took emergency access alone, and nobody has reviewed it yet.";
 }
 
 impl Kind {

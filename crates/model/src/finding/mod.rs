@@ -83,10 +83,21 @@ impl State {
         unreachable_nodes: &BTreeMap<NodeId, Time>,
     ) -> Vec<Finding> {
         let events = &notification.settings.events;
+        // Alerting everyone takes the place of the approval, so no channel can opt out of it.
+        let unfiltered = Kind::BreakglassUnapproved;
         let kinds = Kind::ALL
             .into_iter()
+            .filter(|kind| *kind != unfiltered)
             .filter(|kind| events.is_empty() && kind.is_sent_by_default() || events.contains(kind));
-        self.findings_of_kinds(kinds, &notification.settings.selector, now, unreachable_nodes)
+        let mut findings =
+            self.findings_of_kinds([unfiltered], &ResourceSelector::default(), now, unreachable_nodes);
+        findings.extend(self.findings_of_kinds(
+            kinds,
+            &notification.settings.selector,
+            now,
+            unreachable_nodes,
+        ));
+        findings
     }
 
     /// Like [`Self::findings_for_notification`], for the given kinds and selector.

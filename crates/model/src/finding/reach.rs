@@ -2,7 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Finding, Kind, derive::FindingSearch, sanitize_line, sanitize_line_up_to};
+use super::{
+    Finding, Kind,
+    derive::{FindingSearch, describe_period},
+    sanitize_line, sanitize_line_up_to,
+};
 use crate::{
     caps,
     name::{ConsumerName, CredentialName, IdentityName, TargetName, TemplateName},
@@ -74,27 +78,31 @@ impl<'a> FindingSearch<'a> {
 
     /// One finding per break-glass stage, so that even a short grant reports each.
     pub(super) fn breakglass_used(self, grant: &'a Grant) -> Vec<Finding> {
-        let Some((approver, approved_at)) = grant.decided.as_ref().filter(|_| grant.lease.is_none()) else {
+        if grant.lease.is_some() || grant.decided.is_none() && !grant.without_approver {
             return Vec::new();
-        };
+        }
         let Some(mut owners) = self.selected_owners_at(&grant.target) else { return Vec::new() };
         owners.extend(self.state.consumer_owners_at(&grant.target));
         let (id, requester, target) = (grant.id, sanitize_line(&grant.requester), &grant.target);
         let reason = format!("{} ({})", sanitize_line(&grant.reason), sanitize_line(&grant.ticket));
         let role = sanitize_line(&grant.role);
-        let approval_text = format!(
-            "{} approved access for {requester} to `{target}` as `{role}` for {}: {reason}",
-            sanitize_line(approver),
-            grant.duration
-        );
+        let approved = grant.decided.as_ref().filter(|_| grant.envelope.is_none()).map(|(approver, at)| {
+            let (approver, period) = (sanitize_line(approver), describe_period(grant));
+            let text = format!(
+                "{approver} approved access for {requester} to `{target}` as `{role}` {period}: {reason}"
+            );
+            ("approved", *at, text)
+        });
+        let started = grant.starts.filter(|_| grant.stage != GrantStage::Scheduled);
+        let started =
+            started.map(|at| ("started", at, format!("{id} of {requester} at `{target}` has started")));
         let revealed =
             grant.revealed.map(|at| ("seen", at, format!("{requester} has the login of {id} at `{target}`")));
         let ended = grant.ended.as_ref();
         let ended = ended.map(|(_, at)| {
             ("over", *at, format!("{id} of {requester} at `{target}` has ended and needs a review"))
         });
-        let approved = grant.envelope.is_none().then_some(("approved", *approved_at, approval_text));
-        let all = [approved, revealed, ended].into_iter().flatten();
+        let all = [approved, started, revealed, ended].into_iter().flatten();
         let described = all.map(|(step, since, text)| {
             let (object, next_step) = (format!("grant/{id}/{step}"), format!("revolve breakglass get {id}"));
             Finding::new(Kind::BreakglassUsed, object, since, text, next_step)
@@ -103,16 +111,36 @@ impl<'a> FindingSearch<'a> {
         described.collect()
     }
 
+    /// A grant that was taken without an approver, until it is reviewed.
+    pub(super) fn breakglass_unapproved(self, grant: &Grant) -> Option<Finding> {
+        let owners = grant.without_approver.then(|| self.selected_owners_at(&grant.target))??;
+        let Grant { id, target, duration, .. } = grant;
+        let [requester, role, reason, ticket] =
+            [&grant.requester, &grant.role, &grant.reason, &grant.ticket].map(|text| sanitize_line(text));
+        let text = format!(
+            "{requester} took the role `{role}` at `{target}` for {duration} without an approver: {reason} ({ticket})"
+        );
+        let next_step = if grant.stage == GrantStage::AwaitingReview {
+            format!("revolve breakglass review {id} --note NOTE")
+        } else {
+            format!("revolve breakglass get {id}")
+        };
+        let finding =
+            Finding::new(Kind::BreakglassUnapproved, format!("grant/{id}"), grant.requested, text, next_step);
+        Some(finding.with_owners(owners))
+    }
+
     /// Break-glass access should be reported on two channels, so that one broken or muted channel cannot hide it.
     pub(super) fn breakglass_underreported(self, grant: &Grant) -> Option<Finding> {
         let owners = (grant.lease.is_none() && grant.stage == GrantStage::Active && !grant.is_sealed())
             .then(|| self.selected_owners_at(&grant.target))??;
         let reports_grant = |notification: &&Notification| {
-            (notification.settings.events.is_empty()
-                || notification.settings.events.contains(&Kind::BreakglassUsed))
-                && FindingSearch { selector: &notification.settings.selector, ..self }
-                    .selected_owners_at(&grant.target)
-                    .is_some()
+            grant.without_approver
+                || (notification.settings.events.is_empty()
+                    || notification.settings.events.contains(&Kind::BreakglassUsed))
+                    && FindingSearch { selector: &notification.settings.selector, ..self }
+                        .selected_owners_at(&grant.target)
+                        .is_some()
         };
         let channels = self.state.notifications.values().filter(reports_grant).count();
         let text = format!(

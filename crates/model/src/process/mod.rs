@@ -151,7 +151,7 @@ impl State {
                 .get(&id)
                 .is_some_and(|grant| grant.stage_expires_at().is_some_and(|end| end <= now))
         {
-            return self.expire_grant(id);
+            return self.expire_grant_stage(id);
         }
         let attempt = self.job_process(job).and_then(|process| process.progress().attempt.as_ref());
         if attempt.is_some_and(|attempt| attempt.deadline <= now) {

@@ -55,7 +55,7 @@ pub struct Schedule {
 pub struct ScheduleSettings {
     /// Minimum overlap, even if all consumers have switched.
     pub overlap_min: Span,
-    /// The minutes in which a due rotation may start. `None` means any time.
+    /// The minutes in which a due rotation may start. Read it through [`ScheduleSettings::all_windows`].
     pub window: Option<Timing>,
     pub stagger: Option<Stagger>,
     /// A rotation that is deferred for longer raises a finding. Zero means [`caps::MAX_DELAY`].
@@ -63,6 +63,16 @@ pub struct ScheduleSettings {
     /// How long an old version that was seen in use must be idle; zero for [`caps::OVERLAP_QUIET`].
     #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_4")]
     pub overlap_quiet: Span,
+    /// Several windows, declared instead of `window`.
+    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_4")]
+    pub windows: Vec<Timing>,
+}
+
+impl ScheduleSettings {
+    /// A due rotation may start while any of these is open, or at any time if there are none.
+    pub fn all_windows(&self) -> impl Iterator<Item = &Timing> {
+        self.window.iter().chain(&self.windows)
+    }
 }
 
 /// A run that is due but may not start yet.
@@ -300,15 +310,17 @@ impl PutSchedule {
                 return refuse(Code::OutOfRange, "`stagger.atOnce` is 0: write 1 or more");
             }
         }
-        let opens =
-            |window| TimingCache::new(state.cron_rules()).get(window).next_opening(state.now()).is_some();
-        if !self.settings.window.as_ref().is_none_or(opens) {
-            return refuse(
-                Code::InvalidTiming,
-                format!("the window of schedule `{}` never opens", self.name),
-            );
+        let ScheduleSettings { window, windows, .. } = &self.settings;
+        if window.is_some() && !windows.is_empty() {
+            let message = "`window` cannot be combined with `windows`: move it into the list";
+            return refuse(Code::InvalidRequest, message);
         }
-        Ok(())
+        check::max_count("windows", windows.len(), caps::MAX_WINDOWS)?;
+        let never_opens =
+            |window| TimingCache::new(state.cron_rules()).get(window).next_opening(state.now()).is_none();
+        let Some(index) = self.settings.all_windows().position(never_opens) else { return Ok(()) };
+        let which = if window.is_some() { "the window".to_owned() } else { format!("`windows[{index}]`") };
+        refuse(Code::InvalidTiming, format!("{which} of schedule `{}` never opens", self.name))
     }
 }
 

@@ -1,6 +1,6 @@
 //! Targets: systems that accept credentials, reached through a provider.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, fmt};
 
 use serde::{Deserialize, Serialize};
 
@@ -13,11 +13,12 @@ use crate::{
     level::Level,
     name::{NetworkName, TargetName},
     outcome::{CommandEffect, CommandOutcome},
-    refusal::Code,
+    refusal::{Code, Refusal},
     resource::{credential::ManagedSystem, permissions::ObjectNaming},
     sealed::Ciphertext,
     stored,
     table::Row,
+    time::Span,
 };
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -37,6 +38,23 @@ pub struct Target {
     /// Access it through [`Target::profile`] and [`Target::set_profile`].
     #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_4")]
     pub profile: Option<ProviderProfile>,
+    /// The break-glass access that needs no approver. If `None`, every grant needs one.
+    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_4")]
+    pub without_approver: Option<Box<WithoutApproverPolicy>>,
+}
+
+/// The limits within which a target allows break-glass without an approver.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WithoutApproverPolicy {
+    /// Each of them is also one of the target's break-glass roles.
+    pub roles: Vec<String>,
+    pub max_ttl: Span,
+}
+
+impl fmt::Display for WithoutApproverPolicy {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "break-glass without an approver as {} for up to {}", self.roles.join(", "), self.max_ttl)
+    }
 }
 
 /// What the state machine must know of a target's provider. It is stored with the target, so that nodes with
@@ -74,6 +92,20 @@ impl Target {
     #[must_use]
     pub fn is_manual(&self) -> bool {
         self.profile().is_manual
+    }
+
+    /// Returns the policy if it allows something without an approver that `old` did not: another role, a longer time,
+    /// or the same roles under other connection settings, which may lead to other data.
+    #[must_use]
+    pub fn widened_without_approver(&self, old: Option<&Self>) -> Option<&WithoutApproverPolicy> {
+        let same_place = old.filter(|old| old.params == self.params && old.network == self.network);
+        let before = same_place.and_then(|old| old.without_approver.as_deref());
+        self.without_approver.as_deref().filter(|policy| {
+            before.is_none_or(|before| {
+                policy.max_ttl > before.max_ttl
+                    || policy.roles.iter().any(|role| !before.roles.contains(role))
+            })
+        })
     }
 
     /// Identifies the target's server. Two targets may point to the same one.
@@ -149,7 +181,8 @@ impl Apply for PutTarget {
 
     fn detail(&self) -> String {
         let network = self.network.as_ref().map(|network| format!(" in network {network}"));
-        format!("provider {}{}", self.provider, network.unwrap_or_default())
+        let policy = self.without_approver.as_ref().map(|policy| format!("; allows {policy}"));
+        format!("provider {}{}{}", self.provider, network.unwrap_or_default(), policy.unwrap_or_default())
     }
 
     fn scopes<'a>(&'a self, _: &'a State) -> Vec<ChangeScope<'a>> {
@@ -160,10 +193,7 @@ impl Apply for PutTarget {
         check::required_text("provider", &self.provider, Code::TextRequired)?;
         check::params(state.level(), &self.params)?;
         state.check_data_key_usable(self.admin.as_ref())?;
-        check::max_count("breakGlassRoles", self.break_glass_roles.len(), caps::MAX_LIST_ENTRIES)?;
-        for role in &self.break_glass_roles {
-            check::required_text("breakGlassRoles", role, Code::TextRequired)?;
-        }
+        self.check_break_glass()?;
         let length = self.secrets.length;
         if !(caps::SECRET_MIN..=caps::SECRET_MAX).contains(&length) {
             let (min, max) = (caps::SECRET_MIN, caps::SECRET_MAX);
@@ -189,6 +219,7 @@ impl Apply for PutTarget {
             break_glass_roles: self.break_glass_roles.clone(),
             network: self.network.clone(),
             profile: None,
+            without_approver: self.without_approver.clone(),
         };
         let added_roles = self.added_break_glass_roles(state);
         if let Some(old) = old {
@@ -204,6 +235,10 @@ impl Apply for PutTarget {
             );
             state.record_finding(Kind::PrivilegeGrown, self.object(), text, Vec::new());
         }
+        if let Some(policy) = old.and_then(|old| self.widened_without_approver(Some(old))) {
+            let text = format!("{actor} allows {policy} at `{}`", self.name);
+            state.record_finding(Kind::PrivilegeGrown, self.object(), text, Vec::new());
+        }
         let effect = put_if_changed(&mut state.targets, self.name.clone(), target);
         state.sync_networks(self.network.as_ref());
         Ok(effect)
@@ -211,6 +246,25 @@ impl Apply for PutTarget {
 }
 
 impl Target {
+    fn check_break_glass(&self) -> Result<(), Refusal> {
+        check::max_count("breakGlassRoles", self.break_glass_roles.len(), caps::MAX_LIST_ENTRIES)?;
+        for role in &self.break_glass_roles {
+            check::required_text("breakGlassRoles", role, Code::TextRequired)?;
+        }
+        let Some(policy) = &self.without_approver else { return Ok(()) };
+        let field = "breakGlassWithoutApprover.roles";
+        check::max_count(field, policy.roles.len(), caps::MAX_LIST_ENTRIES)?;
+        if policy.roles.is_empty() {
+            return refuse(Code::TextRequired, format!("`{field}` must name at least one role"));
+        }
+        if let Some(role) = policy.roles.iter().find(|role| !self.break_glass_roles.contains(role)) {
+            let message = format!("`{field}` names `{role}`, which is not in `breakGlassRoles`");
+            return refuse(Code::InvalidRequest, message);
+        }
+        let (min, max) = (caps::GRANT_MIN, caps::UNAPPROVED_GRANT_MAX);
+        check::span_in_range("breakGlassWithoutApprover.maxTtl", policy.max_ttl, min, max)
+    }
+
     /// Returns the break-glass roles that this declaration adds. A new target is compared with the other targets on
     /// the same server, if there are any.
     fn added_break_glass_roles(&self, state: &State) -> Vec<&str> {

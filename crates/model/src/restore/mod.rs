@@ -120,6 +120,9 @@ impl Apply for RecordRestore {
         state.close_approvals(None);
         state.clear_login_checks();
         state.flush_and_rebuild_derived();
+        if self.accepted_loss.is_some() {
+            state.cancel_scheduled_grants("the restore may have lost its denial, so request it again");
+        }
         Ok(CommandEffect::Changed)
     }
 }
@@ -409,6 +412,7 @@ impl State {
             | GrantStage::Sever
             | GrantStage::ProveRefused => grant.sealed.is_none(),
             GrantStage::Requested
+            | GrantStage::Scheduled
             | GrantStage::Prepare
             | GrantStage::Remove
             | GrantStage::AwaitingReview

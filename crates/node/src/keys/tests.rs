@@ -36,6 +36,7 @@ fn put_target_secret(keys: &Keyring, state: &mut State, secret: &str) {
         break_glass_roles: Vec::new(),
         network: None,
         profile: None,
+        without_approver: None,
     };
     apply(state, target);
 }

@@ -31,6 +31,7 @@ fn target(url: &str, requests: &str, extra_params: &[(&str, &str)]) -> Target {
         break_glass_roles: Vec::new(),
         network: None,
         profile: None,
+        without_approver: None,
     }
 }
 

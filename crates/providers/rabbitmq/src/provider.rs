@@ -350,6 +350,7 @@ mod tests {
             break_glass_roles: Vec::new(),
             network: None,
             profile: None,
+            without_approver: None,
         };
         let access = Material::from(secrecy::SecretString::from("administrator"));
         let server = RabbitMq.connect(&target, access, &NodeSettings::default()).unwrap();

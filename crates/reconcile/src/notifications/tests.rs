@@ -83,6 +83,7 @@ fn cluster() -> Arc<FakeCluster> {
         break_glass_roles: vec!["reader".into()],
         network: None,
         profile: None,
+        without_approver: None,
     };
     cluster.apply("test", target.into()).unwrap();
     for name in ["dead", "ops"] {
@@ -104,7 +105,15 @@ fn cluster() -> Arc<FakeCluster> {
 fn request(cluster: &FakeCluster) {
     let text = || "why".to_owned();
     let (target, duration) = ("db".parse().unwrap(), Span::minutes(5));
-    let command = RequestGrant { target, role: "reader".into(), duration, ticket: text(), reason: text() };
+    let command = RequestGrant {
+        target,
+        role: "reader".into(),
+        duration,
+        ticket: text(),
+        reason: text(),
+        starts: None,
+        without_approver: false,
+    };
     cluster.apply("alice", command.into()).unwrap();
 }
 

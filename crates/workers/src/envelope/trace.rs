@@ -112,6 +112,7 @@ pub async fn open_at_target(
         break_glass_roles: Vec::new(),
         network: None,
         profile: None,
+        without_approver: None,
     };
     let other_secrets = access.iter().map(|(name, secret)| (name.to_owned(), secret.clone()));
     let own_material = Material::new(other_secrets.chain([(PASSWORD.to_owned(), password.clone())]));
@@ -213,6 +214,7 @@ mod tests {
             break_glass_roles: Vec::new(),
             network: None,
             profile: None,
+            without_approver: None,
         };
         assert_eq!(Vec::from_iter(printed_params(&target).unwrap().into_keys()), ["host", "tls"]);
         assert_eq!(connection_params(&target).unwrap()["host"], "db");

@@ -55,6 +55,7 @@ impl Fixture {
             break_glass_roles: Vec::new(),
             network: network.map(|name| name.parse().unwrap()),
             profile: None,
+            without_approver: None,
         };
         let tools = RemoteTools { local: Arc::new(RealTools::default()), relay };
         tools.provider(&target, Some(&login("admin", "of-the-admin").material)).unwrap()

@@ -352,6 +352,7 @@ mod tests {
             break_glass_roles: Vec::new(),
             network: None,
             profile: None,
+            without_approver: None,
         };
         let store = model::resource::store::Store {
             name: "vault".parse().unwrap(),

@@ -67,6 +67,7 @@ impl ProviderFixture {
             break_glass_roles: vec!["orders".into()],
             network: None,
             profile: None,
+            without_approver: None,
         };
         target::find_target_kind("postgres").unwrap().check(&target).unwrap();
         Self { postgres, proxy, target, key: Arc::new(DataKey::generate(1)) }

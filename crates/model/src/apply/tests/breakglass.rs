@@ -1,14 +1,19 @@
 //! Break-glass grants: approved by another person, revealed once, and expired automatically.
 
+mod scheduled;
+pub(super) mod unapproved;
+
 use super::machine::{START, begin, failed, prepared_for, probed, revoke, still_live, target, unknown};
 use super::{Machine, name};
 use crate::{
     caps,
     command::{
-        ApproveGrant, DenyGrant, EndGrant, FinishAttempt, PutTarget, RemoveTarget, RequestGrant, RevealGrant,
-        ReviewGrant,
+        ApproveGrant, DenyGrant, EndGrant, FinishAttempt, PutTarget, RaiseLevel, RemoveTarget, RequestGrant,
+        RevealGrant, ReviewGrant,
     },
     feed::event::{EventKind, ReasonCode, RevocationSubject},
+    finding::Kind,
+    level::Level,
     name::GrantId,
     outcome::CommandEffect,
     process::{
@@ -31,6 +36,8 @@ fn request() -> RequestGrant {
         duration: Span::minutes(45),
         ticket: "INC-7".into(),
         reason: "orders are stuck".into(),
+        starts: None,
+        without_approver: false,
     }
 }
 
@@ -77,6 +84,18 @@ fn grant(machine: &Machine) -> Grant {
 
 fn stage(machine: &Machine) -> GrantStage {
     grant(machine).stage
+}
+
+fn at_level_4() -> Machine {
+    let mut machine = Machine::with_target();
+    machine.ok(RaiseLevel { to: Level::FOURTH });
+    machine
+}
+
+fn findings(machine: &Machine, kind: Kind) -> Vec<String> {
+    let found =
+        machine.state.findings_of_kinds([kind], &Default::default(), machine.now, &Default::default());
+    found.into_iter().map(|finding| finding.text).collect()
 }
 
 fn end() -> EndGrant {

@@ -48,6 +48,8 @@ pub(super) fn request() -> RequestGrant {
         duration: Span::minutes(45),
         ticket: "INC-7".into(),
         reason: "orders are\nstuck".into(),
+        starts: None,
+        without_approver: false,
     }
 }
 

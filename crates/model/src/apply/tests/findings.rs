@@ -95,7 +95,15 @@ fn a_node_away_finding_dates_from_when_the_node_fell_silent() {
 fn a_second_reveal_or_a_renewal_from_another_address_is_a_finding() {
     let mut machine = machine();
     let (role, ticket, reason) = ("reader".to_owned(), "T".to_owned(), "why".to_owned());
-    machine.ok(RequestGrant { target: name("db"), role, duration: Span::hours(1), ticket, reason });
+    machine.ok(RequestGrant {
+        target: name("db"),
+        role,
+        duration: Span::hours(1),
+        ticket,
+        reason,
+        starts: None,
+        without_approver: false,
+    });
     let id = GrantId(1);
     machine.ok_by("bob", ApproveGrant { id });
     create_login(&mut machine, id);
@@ -226,7 +234,15 @@ fn break_glass_that_became_routine_is_found() {
     for number in 1..=3 {
         assert_eq!(findings_of(&machine, Kind::BreakglassRoutine), []);
         let (role, ticket, reason) = ("reader".to_owned(), "T".to_owned(), "why".to_owned());
-        machine.ok(RequestGrant { target: name("db"), role, duration: Span::hours(1), ticket, reason });
+        machine.ok(RequestGrant {
+            target: name("db"),
+            role,
+            duration: Span::hours(1),
+            ticket,
+            reason,
+            starts: None,
+            without_approver: false,
+        });
         machine.ok_by("bob", ApproveGrant { id: GrantId(number) });
         machine.wait(Span::days(1));
     }

@@ -198,8 +198,9 @@ fn plain_enums_keep_their_numbers() {
     assert_eq!([S::Prepare, S::Drain].map(|stage| stage as u8), [0, 5], "also the bits of `CompletedStages`");
     use GrantStage as G;
     assert_numbered(&[G::Requested, G::Prepare, G::Install, G::Uncertain, G::Active, G::Retire, G::Sever]);
-    let stages = [G::ProveRefused, G::Remove, G::AwaitingReview, G::Reviewed, G::Denied, G::Lapsed];
-    assert_eq!(stages.map(|stage| stage as u8), [7, 8, 9, 10, 11, 12]);
+    let stages =
+        [G::ProveRefused, G::Remove, G::AwaitingReview, G::Reviewed, G::Denied, G::Lapsed, G::Scheduled];
+    assert_eq!(stages.map(|stage| stage as u8), [7, 8, 9, 10, 11, 12, 13]);
     use Step as T;
     assert_numbered(&[T::Prepare, T::Install, T::Probe, T::Verify, T::Publish, T::Retire, T::Sever]);
     assert_eq!([T::ProveRefused, T::Rollback, T::Remove].map(|step| step as u8), [7, 8, 9]);
@@ -385,7 +386,15 @@ fn rows_keep_their_fields_and_their_order() {
     machine.perform(rotation, &[Step::Prepare]);
     machine.attempt(Job::Rotation(rotation), Step::Install, failed(FailureClass::Retryable, Span(5)));
     let (role, ticket, reason) = ("reader".to_owned(), "T".to_owned(), "why".to_owned());
-    machine.ok(RequestGrant { target: name("db"), role, duration: Span::minutes(45), ticket, reason });
+    machine.ok(RequestGrant {
+        target: name("db"),
+        role,
+        duration: Span::minutes(45),
+        ticket,
+        reason,
+        starts: None,
+        without_approver: false,
+    });
     machine.ok_by("bob", ApproveGrant { id: GrantId(1) });
     machine.begin(Job::Grant(GrantId(1)), Step::Prepare);
     machine.ok(add_data_key(2));

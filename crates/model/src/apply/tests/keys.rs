@@ -267,7 +267,15 @@ fn sealed_values_are_listed_in_order_from_any_location() {
     let mut machine = machine();
     machine.ok(PutTarget { admin: Some(sealed_under(1, 13)), ..target("cache") });
     let (role, ticket, reason) = ("reader".to_owned(), "T".to_owned(), "why".to_owned());
-    machine.ok(RequestGrant { target: name("db"), role, duration: Span::minutes(45), ticket, reason });
+    machine.ok(RequestGrant {
+        target: name("db"),
+        role,
+        duration: Span::minutes(45),
+        ticket,
+        reason,
+        starts: None,
+        without_approver: false,
+    });
     let id = GrantId(1);
     machine.ok_by("bob", ApproveGrant { id });
     machine.attempt(Job::Grant(id), Step::Prepare, prepared_for("bg_x"));

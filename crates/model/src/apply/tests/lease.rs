@@ -211,6 +211,8 @@ fn leases_and_break_glass_grants_are_pruned_separately() {
         duration: HOUR,
         ticket: "T".into(),
         reason: "why".into(),
+        starts: None,
+        without_approver: false,
     };
     machine.ok(request);
     let lapsed = GrantId(1);

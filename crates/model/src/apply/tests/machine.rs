@@ -312,6 +312,7 @@ pub(super) fn target(text: &str) -> PutTarget {
         break_glass_roles: vec!["reader".into()],
         network: None,
         profile: None,
+        without_approver: None,
     }
 }
 

@@ -47,7 +47,18 @@ pub(super) fn sign_in(machine: &mut Machine, account: ProviderAccount) -> String
 
 fn request(machine: &mut Machine, by: &str) {
     let (role, ticket, reason) = ("reader".into(), "INC-7".into(), "stuck".into());
-    machine.ok_by(by, RequestGrant { target: name("db"), role, duration: Span::hours(1), ticket, reason });
+    machine.ok_by(
+        by,
+        RequestGrant {
+            target: name("db"),
+            role,
+            duration: Span::hours(1),
+            ticket,
+            reason,
+            starts: None,
+            without_approver: false,
+        },
+    );
 }
 
 pub(super) fn departure(owner: &str, has_left: bool) -> RecordDeparture {

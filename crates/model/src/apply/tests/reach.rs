@@ -70,6 +70,8 @@ fn a_scoped_token_changes_only_resources_in_its_scope() {
         duration: Span::minutes(5),
         ticket: "t".into(),
         reason: "r".into(),
+        starts: None,
+        without_approver: false,
     };
     assert_eq!(violation(&machine, request.clone().into()), None, "everything at the target is theirs");
     let own_certificate =
@@ -97,8 +99,15 @@ fn a_scope_is_refused_for_an_auditor_or_with_an_empty_value() {
 fn a_person_is_matched_across_tokens_and_letter_case() {
     let mut machine = machine();
     let (role, reason) = ("reader".to_owned(), "stuck".to_owned());
-    let request =
-        RequestGrant { target: name("db"), role, duration: Span::minutes(5), ticket: "t".into(), reason };
+    let request = RequestGrant {
+        target: name("db"),
+        role,
+        duration: Span::minutes(5),
+        ticket: "t".into(),
+        reason,
+        starts: None,
+        without_approver: false,
+    };
     machine.ok_by(&actor_with_token("alice", &name("alice-operator")), request);
     let approve = ApproveGrant { id: GrantId(1) };
     for same in ["alice", "Alice", &actor_with_token("ALICE", &name("alice-approver"))] {

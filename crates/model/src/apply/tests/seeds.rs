@@ -46,6 +46,8 @@ fn request() -> RequestGrant {
         duration: Span::hours(1),
         ticket: "INC-1".into(),
         reason: "an outage".into(),
+        starts: None,
+        without_approver: false,
     }
 }
 

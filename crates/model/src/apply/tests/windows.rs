@@ -131,6 +131,39 @@ fn a_rotation_starts_when_the_window_opens_by_the_clock_of_its_zone() {
     assert_eq!(starts_until(&mut machine, day(24, 0)), [day(22, 2), day(23, 3)], "summer time has ended");
 }
 
+fn with_windows(windows: Vec<Timing>) -> PutSchedule {
+    PutSchedule { settings: ScheduleSettings { windows, ..Default::default() }, ..nightly() }
+}
+
+#[test]
+fn a_rotation_starts_in_the_first_of_several_windows_as_forecast() {
+    let mut machine = machine();
+    machine.ok(RaiseLevel { to: Level::FOURTH });
+    let in_utc = Timing::Cron { expression: "* 22 * * mon".into(), zone: "UTC".into() };
+    machine.ok(with_windows(vec![in_utc, window("* 4-5 * * sat,sun")]));
+    machine.ok(freeze("sale", "2024-10-06", "2024-10-06"));
+    let expected = [day(1, 2), day(3, 22), day(8, 2)];
+    let horizon = ForecastHorizon { from: START, until: day(9, 0), max_per_schedule: 10 };
+    let state = &machine.state;
+    let planned = state.forecast(state.cron_rules(), START, horizon, state.schedules().values());
+    assert_eq!(planned.iter().map(|it| it.at).take(3).collect::<Vec<_>>(), expected);
+    assert_eq!(Vec::from_iter(state.outdated_zones("2999a")), ["Europe/Prague"]);
+    assert_eq!(starts_until(&mut machine, day(9, 0)), expected);
+}
+
+#[test]
+fn several_windows_need_level_4_and_each_must_open() {
+    let mut machine = machine();
+    machine.ok(RaiseLevel { to: Level::FOURTH });
+    let open = || window("* 2 * * *");
+    let mut both = with_windows(vec![open()]);
+    assert_eq!(Command::from(both.clone()).level(), Level::FOURTH);
+    both.settings.window = Some(open());
+    machine.refused(Code::InvalidRequest, both);
+    machine.refused(Code::InvalidTiming, with_windows(vec![open(), window("* * 31 2 *")]));
+    machine.refused(Code::TooLong, with_windows(vec![open(); crate::caps::MAX_WINDOWS + 1]));
+}
+
 #[test]
 fn a_freeze_defers_to_its_end_once_and_is_neither_overdue_nor_missed() {
     let mut machine = machine();

@@ -20,17 +20,24 @@ use crate::{
     },
     refusal::{Code, Refusal},
     state::Timer,
-    time::Span,
+    stored,
+    time::{Span, Time},
 };
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RequestGrant {
     pub target: TargetName,
     pub role: String,
-    /// How long the grant is valid, counted from its approval.
+    /// How long the grant is valid, counted from `starts` or else from its approval.
     pub duration: Span,
     pub ticket: String,
     pub reason: String,
+    /// When the access begins, if not at the approval.
+    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_4")]
+    pub starts: Option<Time>,
+    /// Whether the access begins at once, under the target's policy for break-glass without an approver.
+    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_4")]
+    pub without_approver: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -67,7 +74,10 @@ impl Apply for RequestGrant {
     }
 
     fn detail(&self) -> String {
-        format!("role {} for {}, ticket {}: {}", self.role, self.duration, self.ticket, self.reason)
+        let Self { role, duration, ticket, reason, .. } = self;
+        let approver = if self.without_approver { "without an approver: " } else { "" };
+        let start = self.starts.map(|at| format!(" from {at}")).unwrap_or_default();
+        format!("{approver}role {role} for {duration}{start}, ticket {ticket}: {reason}")
     }
 
     fn scopes<'a>(&'a self, _: &'a State) -> Vec<ChangeScope<'a>> {
@@ -83,10 +93,19 @@ impl Apply for RequestGrant {
             let message = format!("{} is outside {} to {}", self.duration, caps::GRANT_MIN, caps::GRANT_MAX);
             return refuse(Code::DurationOutOfBounds, message);
         }
+        if self.without_approver {
+            state.check_without_approver(self, actor)?;
+        }
+        self.starts.map_or(Ok(()), |at| state.check_grant_start(at))?;
         state.check_no_overdue_review(actor)?;
         let id = state.next_grant_id();
         let base = Grant::new_request(id, actor, &self.target, &self.role, self.duration, state.now());
-        let grant = Grant { ticket: self.ticket.clone(), reason: self.reason.clone(), ..base };
+        let Self { ticket, reason, starts, without_approver, .. } = self.clone();
+        let mut grant = Grant { ticket, reason, starts, without_approver, ..base };
+        if without_approver {
+            state.transition_grant(&mut grant, GrantEvent::Approved)?;
+            grant.expires = Some(state.now().plus(grant.duration));
+        }
         state.write_grant(grant);
         Ok(CommandEffect::Requested(id))
     }
@@ -95,6 +114,11 @@ impl Apply for RequestGrant {
 impl Apply for ApproveGrant {
     fn object(&self) -> String {
         format!("grant/{}", self.id)
+    }
+
+    fn context(&self, state: &State) -> String {
+        let starts = state.grants.get(&self.id).and_then(|grant| grant.starts);
+        starts.map(|at| format!("starts at {at}")).unwrap_or_default()
     }
 
     fn scopes<'a>(&'a self, state: &'a State) -> Vec<ChangeScope<'a>> {
@@ -107,9 +131,13 @@ impl Apply for ApproveGrant {
         if grant.stage == GrantStage::Requested {
             state.check_grant_request(&grant)?;
         }
-        state.transition_grant(&mut grant, GrantEvent::Approved)?;
+        if grant.starts.is_some() {
+            state.transition_grant(&mut grant, GrantEvent::Scheduled)?;
+        } else {
+            state.transition_grant(&mut grant, GrantEvent::Approved)?;
+            grant.expires = Some(state.now().plus(grant.duration));
+        }
         grant.decided = Some((actor.to_owned(), state.now()));
-        grant.expires = Some(state.now().plus(grant.duration));
         state.write_grant(grant);
         Ok(CommandEffect::Changed)
     }
@@ -187,6 +215,9 @@ impl Apply for RevealGrant {
         // A lease's secret is only returned in the response to its request.
         if let Some(at) = grant.revealed.or(grant.lease.is_some().then_some(grant.requested)) {
             return refuse(Code::AlreadyRevealed, format!("the secret of {} was shown at {at}", grant.id));
+        }
+        if let Some(at) = grant.starts.filter(|_| grant.stage == GrantStage::Scheduled) {
+            return refuse(Code::WrongStage, format!("{} has no login before its start at {at}", grant.id));
         }
         if !grant.is_live(state.now()) {
             return refuse(
@@ -294,9 +325,13 @@ impl State {
         Ok(CommandEffect::Revoked { id: revocation, revisions })
     }
 
-    /// Expires a grant or an undecided request, and cancels any attempt in flight.
-    pub(crate) fn expire_grant(&mut self, id: GrantId) {
+    /// Handles the end of a stage: starts a scheduled grant, or expires a grant or an undecided request and cancels any
+    /// attempt in flight.
+    pub(crate) fn expire_grant_stage(&mut self, id: GrantId) {
         let Some(grant) = self.grants.get(&id).cloned() else { return };
+        if grant.stage == GrantStage::Scheduled {
+            return self.start_scheduled_grant(grant);
+        }
         let before = self.content_digest();
         let event = if grant.stage == GrantStage::Requested { GrantEvent::Lapsed } else { GrantEvent::Ended };
         let Ok(stage) = transition(grant.stage, event) else { return };

@@ -2,6 +2,8 @@
 
 pub(super) mod commands;
 mod outcomes;
+mod scheduled;
+mod unapproved;
 
 use serde::{Deserialize, Serialize};
 
@@ -35,7 +37,7 @@ pub struct Grant {
     pub target: TargetName,
     /// The role at the target that the temporary user is given, unless `may` is set.
     pub role: String,
-    /// How long the grant is valid, counted from its approval.
+    /// How long the grant is valid, counted from `starts` or else from its approval.
     pub duration: Span,
     pub ticket: String,
     pub reason: String,
@@ -75,6 +77,12 @@ pub struct Grant {
     /// The first holder's key to expire, if any expires before the envelope.
     #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_4")]
     pub expiring_key: Option<Box<ExpiringKey>>,
+    /// When the access begins, if it was requested for a later time.
+    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_4")]
+    pub starts: Option<Time>,
+    /// Whether the requester took the grant without an approver. `decided` is then `None`.
+    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_4")]
+    pub without_approver: bool,
 }
 
 impl Row for Grant {
@@ -112,8 +120,9 @@ impl JobProcess for Grant {
         true
     }
 
-    fn next_change_at(&self, _: bool) -> Option<Time> {
-        self.stage_expires_at()
+    fn next_change_at(&self, is_observing: bool) -> Option<Time> {
+        // No grant starts before a restore is confirmed.
+        self.stage_expires_at().filter(|_| !is_observing || self.stage != GrantStage::Scheduled)
     }
 }
 
@@ -153,6 +162,8 @@ impl Grant {
             may: None,
             opened: None,
             expiring_key: None,
+            starts: None,
+            without_approver: false,
         }
     }
 
@@ -181,7 +192,8 @@ impl Grant {
     #[must_use]
     pub fn stage_expires_at(&self) -> Option<Time> {
         match self.stage {
-            GrantStage::Requested => Some(self.requested.plus(caps::GRANT_REQUEST_TTL)),
+            GrantStage::Requested => self.starts.or(Some(self.requested.plus(caps::GRANT_REQUEST_TTL))),
+            GrantStage::Scheduled => self.starts,
             GrantStage::Prepare | GrantStage::Install | GrantStage::Uncertain | GrantStage::Active => {
                 self.expires
             }
@@ -240,8 +252,10 @@ pub enum GrantStage {
     Reviewed,
     /// The request was denied.
     Denied,
-    /// The request expired before anyone decided on it.
+    /// The request expired or was withdrawn before a login existed.
     Lapsed,
+    /// The grant is approved and waits for its start. It has no login yet.
+    Scheduled,
 }
 
 impl GrantStage {
@@ -259,6 +273,7 @@ impl GrantStage {
         Reviewed = "reviewed",
         Denied = "denied",
         Lapsed = "lapsed",
+        Scheduled = "scheduled",
     }
 
     /// The step a worker must perform in this stage.
@@ -273,6 +288,7 @@ impl GrantStage {
             Self::ProveRefused => Some(Step::ProveRefused),
             Self::Remove => Some(Step::Remove),
             Self::Requested
+            | Self::Scheduled
             | Self::Active
             | Self::AwaitingReview
             | Self::Reviewed
@@ -290,6 +306,10 @@ impl GrantStage {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum GrantEvent {
     Approved,
+    /// The request was approved for a later time.
+    Scheduled,
+    /// The start time of a scheduled grant has come.
+    Started,
     Denied,
     Lapsed,
     /// The stage's step took effect.
@@ -322,9 +342,10 @@ pub fn transition(
     use GrantStage as S;
 
     match (stage, event) {
-        (S::Requested, E::Approved) => Ok(S::Prepare),
-        (S::Requested, E::Denied) => Ok(S::Denied),
-        (S::Requested, E::Lapsed | E::Ended) => Ok(S::Lapsed),
+        (S::Requested, E::Scheduled) => Ok(S::Scheduled),
+        (S::Requested, E::Approved) | (S::Scheduled, E::Started) => Ok(S::Prepare),
+        (S::Requested | S::Scheduled, E::Denied) => Ok(S::Denied),
+        (S::Requested | S::Scheduled, E::Lapsed | E::Ended) => Ok(S::Lapsed),
 
         (S::Prepare, E::Done) => Ok(S::Install),
         (S::Install, E::Done) => Ok(S::Active),

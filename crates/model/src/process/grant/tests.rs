@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 
 use super::*;
 
-const STAGES: [GrantStage; 13] = [
+const STAGES: [GrantStage; 14] = [
     GrantStage::Requested,
     GrantStage::Prepare,
     GrantStage::Install,
@@ -18,9 +18,10 @@ const STAGES: [GrantStage; 13] = [
     GrantStage::Reviewed,
     GrantStage::Denied,
     GrantStage::Lapsed,
+    GrantStage::Scheduled,
 ];
 
-const COLUMNS: [(&str, GrantEvent); 18] = [
+const COLUMNS: [(&str, GrantEvent); 20] = [
     ("approved", GrantEvent::Approved),
     ("refused", GrantEvent::Denied),
     ("lapsed", GrantEvent::Lapsed),
@@ -39,6 +40,8 @@ const COLUMNS: [(&str, GrantEvent); 18] = [
     ("over", GrantEvent::Ended),
     ("reviewed", GrantEvent::Reviewed),
     ("renewed", GrantEvent::Renewed),
+    ("scheduled", GrantEvent::Scheduled),
+    ("started", GrantEvent::Started),
 ];
 
 #[test]

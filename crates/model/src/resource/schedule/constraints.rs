@@ -1,4 +1,4 @@
-//! Constraints that defer a due rotation: the schedule's window, freezes, and other rotations at the same target.
+//! Constraints that defer a due rotation: the schedule's windows, freezes, and other rotations at the same target.
 
 use std::{collections::BTreeSet, fmt};
 
@@ -38,9 +38,9 @@ impl fmt::Display for DeferredBy {
     }
 }
 
-/// The window and the freezes of one schedule.
+/// The windows and the freezes of one schedule.
 pub(super) struct StartConstraints<'a> {
-    window: Option<CachedTiming<'a>>,
+    windows: Vec<CachedTiming<'a>>,
     freezes: Vec<&'a Freeze>,
 }
 
@@ -52,8 +52,8 @@ impl<'a> StartConstraints<'a> {
         schedule: &'a Schedule,
         from: Time,
     ) -> Self {
-        let window = schedule.settings.window.as_ref().map(|window| cache.get(window));
-        Self { window, freezes: state.freezes_of(&schedule.credential, from) }
+        let windows = schedule.settings.all_windows().map(|window| cache.get(window)).collect();
+        Self { windows, freezes: state.freezes_of(&schedule.credential, from) }
     }
 
     /// Returns the first time at or after `at` when a rotation may start, and the reason for any delay.
@@ -62,8 +62,8 @@ impl<'a> StartConstraints<'a> {
         let mut deferred_by = None;
         // Terminates because each iteration moves past the end of a freeze period.
         loop {
-            let opens_at =
-                self.window.as_ref().map_or(at, |window| window.next_opening(at).unwrap_or(Time::MAX));
+            let openings = self.windows.iter().map(|window| window.next_opening(at).unwrap_or(Time::MAX));
+            let opens_at = openings.min().unwrap_or(at);
             if opens_at > at {
                 deferred_by = deferred_by.or(Some(DeferredBy::Window));
             }
@@ -120,7 +120,7 @@ impl State {
     /// Whether a window, a stagger or a freeze may defer the schedule's rotations from `now` on.
     #[must_use]
     pub fn may_defer(&self, schedule: &Schedule, now: Time) -> bool {
-        schedule.settings.window.is_some()
+        schedule.settings.all_windows().next().is_some()
             || schedule.settings.stagger.is_some()
             || !self.freezes_of(&schedule.credential, now).is_empty()
     }

@@ -184,6 +184,7 @@ pub const fn may_have_user(grant: &Grant) -> bool {
         | GrantStage::ProveRefused
         | GrantStage::Remove => true,
         GrantStage::Requested
+        | GrantStage::Scheduled
         | GrantStage::AwaitingReview
         | GrantStage::Reviewed
         | GrantStage::Denied

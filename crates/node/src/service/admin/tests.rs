@@ -328,6 +328,7 @@ async fn a_requester_cannot_approve_their_own_grant() {
         duration_ms: 60_000,
         ticket: "INC-1".into(),
         reason: "outage".into(),
+        ..Default::default()
     };
     let id = node.admin().request_grant(node.request("approver", request)).await.unwrap().into_inner().id;
     let approve = |token: &str| {

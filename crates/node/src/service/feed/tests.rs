@@ -58,6 +58,7 @@ fn node_with(limits: ServiceLimits) -> TestNode {
         break_glass_roles: vec![],
         network: None,
         profile: None,
+        without_approver: None,
     }
     .into());
     for name in ["first", "second"] {

@@ -158,6 +158,7 @@ mod tests {
             break_glass_roles: Vec::new(),
             network: None,
             profile: None,
+            without_approver: None,
         };
         let login = Login::new("app", SecretString::from("new"));
         let keys = [("URL".to_owned(), "{{host}}:{{port}}/{{dbname}}".to_owned())].into();

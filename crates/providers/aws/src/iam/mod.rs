@@ -380,6 +380,7 @@ mod tests {
             break_glass_roles: roles.iter().map(|role| (*role).to_owned()).collect(),
             network: None,
             profile: None,
+            without_approver: None,
         }
     }
 

@@ -18,6 +18,7 @@ fn target(params: &[(&str, &str)]) -> Target {
         break_glass_roles: Vec::new(),
         network: None,
         profile: None,
+        without_approver: None,
     }
 }
 

@@ -118,6 +118,8 @@ fn operations() -> Vec<Command> {
             duration: Span::minutes(45),
             ticket: "T".into(),
             reason: reason(),
+            starts: None,
+            without_approver: false,
         }
         .into(),
         ApproveGrant { id: grant }.into(),

@@ -256,9 +256,11 @@ fn check_grant(state: &State, grant: &Grant) {
     let is_expired = grant.expires.is_some_and(|end| end <= state.now());
     assert!(!(is_expired && grant.is_live(state.now())), "{} lives past its end", grant.id);
     if grant.stage == GrantStage::Active {
-        assert!(
-            grant.sealed.is_some() && grant.decided.as_ref().is_some_and(|(by, _)| *by != grant.requester)
-        );
+        let is_approved = grant.decided.as_ref().is_some_and(|(by, _)| *by != grant.requester);
+        assert!(grant.sealed.is_some() && is_approved != grant.without_approver);
+    }
+    if grant.starts.is_some_and(|at| state.now() < at) {
+        assert!(grant.stage.step().is_none() && grant.sealed.is_none(), "{} started early", grant.id);
     }
     if let Some(review) = &grant.review {
         assert_ne!(review.by, grant.requester);

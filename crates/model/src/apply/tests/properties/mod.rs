@@ -168,7 +168,7 @@ fn the_moves_reach_every_stage_and_most_refusals() {
         invariants::check_index(&state);
     }
     assert_eq!(stages.len(), 13, "{stages:?}");
-    assert_eq!(grants.len(), 13, "{grants:?}");
+    assert_eq!(grants.len(), 14, "{grants:?}");
     assert!(actions.len() >= 55, "{actions:?}");
     assert!(codes.len() >= 35, "{} {codes:?}", codes.len());
 }

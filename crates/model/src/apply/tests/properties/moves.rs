@@ -237,6 +237,9 @@ impl Move {
             14 if self.c.is_multiple_of(2) => self.defer(state),
             14 => ResumeSchedule { name: chosen(&SCHEDULES, self.b) }.into(),
             _ if self.c.is_multiple_of(2) => self.notify(state),
+            _ if state.level() >= Level::FOURTH && self.c % 4 == 1 => {
+                super::super::breakglass::unapproved::lenient_target(target_name).into()
+            }
             _ => PutTarget { break_glass_roles: roles(0), ..target(target_name) }.into(),
         }
     }

@@ -90,6 +90,10 @@ fn secret_exposure_reason(before: &State, command: &Command) -> Option<String> {
     if let Command::PutLeaseTemplate(put) = command {
         return Some(format!("template `{}` issues logins at target `{}`", put.name, put.target));
     }
+    if let Command::PutTarget(put) = command {
+        let policy = put.widened_without_approver(before.targets().get(&put.name))?;
+        return Some(format!("target `{}` would allow {policy}", put.name));
+    }
     if let Command::PutPolicy(put) = command {
         return Some(format!("policy `{}` controls what other users may do", put.name));
     }

@@ -214,6 +214,7 @@ mod tests {
                 break_glass_roles: vec![],
                 network: None,
                 profile: None,
+                without_approver: None,
             };
             assert_redirects_are_refused(
                 kind,

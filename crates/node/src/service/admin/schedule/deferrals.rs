@@ -167,12 +167,12 @@ fn lateness_suffix(rotation: &PlannedRotation<'_>) -> String {
     }
 }
 
-/// Formats a time in the schedule's time zone. An interval has no zone, so its window's zone is used.
+/// Formats a time in the schedule's time zone. An interval has no zone, so its first window's zone is used.
 fn format_local_time(schedule: &Schedule, formatter: &LocalTimeFormatter<'_>, at: Time) -> String {
     if at == Time::MAX {
         return "never".to_owned();
     }
     let window =
-        schedule.settings.window.as_ref().filter(|_| matches!(schedule.timing, Timing::Every { .. }));
+        schedule.settings.all_windows().next().filter(|_| matches!(schedule.timing, Timing::Every { .. }));
     formatter.format(window.unwrap_or(&schedule.timing).zone(), Time(at.0 - at.0 % 1_000))
 }

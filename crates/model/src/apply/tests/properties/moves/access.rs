@@ -6,6 +6,7 @@ impl Move {
     pub(super) fn break_glass(&self, state: &State) -> Command {
         let (id, reason) = (grant(state, self.b), "why".to_owned());
         let tested_at = state.sealed_envelope(id).map(|(_, envelope)| envelope.last_tested_at);
+        let is_fourth = state.level() >= Level::FOURTH;
         match self.a % 12 {
             0 if self.c.is_multiple_of(3) && state.level() >= Level::THIRD => {
                 crate::apply::tests::envelope::seal().into()
@@ -31,6 +32,9 @@ impl Move {
                 duration: Span::minutes(u64::from(self.b)),
                 ticket: "INC-7".into(),
                 reason,
+                starts: (is_fourth && self.c % 4 == 1)
+                    .then(|| state.now().plus(Span::hours(u64::from(self.c)))),
+                without_approver: is_fourth && self.c % 4 == 2,
             }
             .into(),
             1..=4 => ApproveGrant { id }.into(),
