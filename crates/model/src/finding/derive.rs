@@ -12,7 +12,7 @@ use crate::{
     name::{CertificateName, CredentialName, GrantId, NodeId, TargetName},
     process::{
         attempt::{Job, Step},
-        grant::{Grant, GrantStage},
+        grant::Grant,
         rotation::{Rotation, RotationStage},
     },
     resource::{consumer::Consumer, identity::Identity, notification::ResourceSelector},
@@ -133,27 +133,6 @@ impl<'a> FindingSearch<'a> {
                 Box::new(self.open_grants().filter_map(move |grant| self.breakglass_underreported(grant)))
             }
         }
-    }
-
-    fn grant_waiting(self, grant: &Grant) -> Option<Finding> {
-        let owners =
-            (grant.stage == GrantStage::Requested).then(|| self.selected_owners_at(&grant.target))??;
-        let Grant { id, target, role, .. } = grant;
-        let period = describe_period(grant);
-        let (requester, role) = (sanitize_line(&grant.requester), sanitize_line(role));
-        let reason = format!("{} ({})", sanitize_line(&grant.reason), sanitize_line(&grant.ticket));
-        let holders = grant
-            .envelope
-            .as_ref()
-            .map(|envelope| format!(", in an envelope for {}", sanitize_line(&envelope.describe_quorum())));
-        let holders = holders.unwrap_or_default();
-        let text =
-            format!("{requester} requests the role `{role}` at `{target}` {period}{holders}: {reason}");
-        let next_step = format!("revolve breakglass approve {id}");
-        Some(
-            Finding::new(Kind::GrantWaiting, format!("grant/{id}"), grant.requested, text, next_step)
-                .with_owners(owners),
-        )
     }
 
     pub(super) fn receipt_overdue(self, consumer: &Consumer) -> Option<Finding> {
@@ -415,31 +394,6 @@ impl<'a> FindingSearch<'a> {
         })
     }
 
-    fn grant_reviews(self, kind: Kind) -> impl Iterator<Item = Finding> + 'a {
-        self.open_grants().filter(|grant| grant.stage == GrantStage::AwaitingReview).filter_map(
-            move |grant| {
-                let (_, ended_at) = grant.ended.as_ref()?;
-                let due = ended_at.plus(caps::GRANT_REVIEW_DEADLINE);
-                let (actual_kind, since) = if due <= self.now {
-                    (Kind::ReviewOverdue, due)
-                } else {
-                    (Kind::GrantUnreviewed, *ended_at)
-                };
-                let owners = (actual_kind == kind).then(|| self.selected_owners_at(&grant.target))??;
-                let (id, requester) = (grant.id, sanitize_line(&grant.requester));
-                let mut text = format!(
-                    "{id} of {requester} at `{}` has ended, and nobody has reviewed it",
-                    grant.target
-                );
-                if grant.envelope.is_some() && grant.opened_at().is_none() {
-                    text.push_str("; its printed envelope no longer works, so seal another");
-                }
-                let next_step = format!("revolve breakglass review {id} --note NOTE");
-                Some(Finding::new(kind, format!("grant/{id}"), since, text, next_step).with_owners(owners))
-            },
-        )
-    }
-
     pub(super) fn open_rotations(self) -> impl Iterator<Item = &'a Rotation> {
         self.state.open_jobs().filter_map(move |job| match job {
             Job::Rotation(id) => self.state.rotations.get(&id),
@@ -515,12 +469,6 @@ impl<'a> FindingSearch<'a> {
 /// When the expiry warning starts.
 const fn expiry_warning_start(end: Time) -> Time {
     Time(end.0.saturating_sub(caps::ACCESS_EXPIRY_WARNING.0))
-}
-
-/// How long a grant is valid, and from when if it starts later.
-pub(super) fn describe_period(grant: &Grant) -> String {
-    let start = grant.starts.map(|at| format!(" from {}", format_to_second(at)));
-    format!("for {}{}", grant.duration, start.unwrap_or_default())
 }
 
 /// Formats a time with a precision of one second.

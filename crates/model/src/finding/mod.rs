@@ -13,6 +13,7 @@ use crate::{
 };
 
 mod approval;
+mod breakglass;
 mod delay;
 mod derive;
 mod ending;

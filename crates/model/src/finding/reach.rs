@@ -1,17 +1,12 @@
-//! Findings about machine identities and break-glass. Each clears when its cause does.
+//! Findings about machine identities. Each clears when its cause does.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{
-    Finding, Kind,
-    derive::{FindingSearch, describe_period},
-    sanitize_line, sanitize_line_up_to,
-};
+use super::{Finding, Kind, derive::FindingSearch, sanitize_line, sanitize_line_up_to};
 use crate::{
     caps,
     name::{ConsumerName, CredentialName, IdentityName, TargetName, TemplateName},
-    process::grant::{Grant, GrantStage},
-    resource::{identity::Identity, notification::Notification},
+    resource::identity::Identity,
     time::Time,
 };
 
@@ -73,84 +68,6 @@ impl<'a> FindingSearch<'a> {
                 let object = format!("credential/{name}");
                 Some(Finding::new(Kind::StandingAccess, object, since, text, next_step).with_owners([identity.owner.clone()]))
             })
-        })
-    }
-
-    /// One finding per break-glass stage, so that even a short grant reports each.
-    pub(super) fn breakglass_used(self, grant: &'a Grant) -> Vec<Finding> {
-        if grant.lease.is_some() || grant.decided.is_none() && !grant.without_approver {
-            return Vec::new();
-        }
-        let Some(mut owners) = self.selected_owners_at(&grant.target) else { return Vec::new() };
-        owners.extend(self.state.consumer_owners_at(&grant.target));
-        let (id, requester, target) = (grant.id, sanitize_line(&grant.requester), &grant.target);
-        let reason = format!("{} ({})", sanitize_line(&grant.reason), sanitize_line(&grant.ticket));
-        let role = sanitize_line(&grant.role);
-        let approved = grant.decided.as_ref().filter(|_| grant.envelope.is_none()).map(|(approver, at)| {
-            let (approver, period) = (sanitize_line(approver), describe_period(grant));
-            let text = format!(
-                "{approver} approved access for {requester} to `{target}` as `{role}` {period}: {reason}"
-            );
-            ("approved", *at, text)
-        });
-        let started = grant.starts.filter(|_| grant.stage != GrantStage::Scheduled);
-        let started =
-            started.map(|at| ("started", at, format!("{id} of {requester} at `{target}` has started")));
-        let revealed =
-            grant.revealed.map(|at| ("seen", at, format!("{requester} has the login of {id} at `{target}`")));
-        let ended = grant.ended.as_ref();
-        let ended = ended.map(|(_, at)| {
-            ("over", *at, format!("{id} of {requester} at `{target}` has ended and needs a review"))
-        });
-        let all = [approved, started, revealed, ended].into_iter().flatten();
-        let described = all.map(|(step, since, text)| {
-            let (object, next_step) = (format!("grant/{id}/{step}"), format!("revolve breakglass get {id}"));
-            Finding::new(Kind::BreakglassUsed, object, since, text, next_step)
-                .with_owners(owners.iter().cloned())
-        });
-        described.collect()
-    }
-
-    /// A grant that was taken without an approver, until it is reviewed.
-    pub(super) fn breakglass_unapproved(self, grant: &Grant) -> Option<Finding> {
-        let owners = grant.without_approver.then(|| self.selected_owners_at(&grant.target))??;
-        let Grant { id, target, duration, .. } = grant;
-        let [requester, role, reason, ticket] =
-            [&grant.requester, &grant.role, &grant.reason, &grant.ticket].map(|text| sanitize_line(text));
-        let text = format!(
-            "{requester} took the role `{role}` at `{target}` for {duration} without an approver: {reason} ({ticket})"
-        );
-        let next_step = if grant.stage == GrantStage::AwaitingReview {
-            format!("revolve breakglass review {id} --note NOTE")
-        } else {
-            format!("revolve breakglass get {id}")
-        };
-        let finding =
-            Finding::new(Kind::BreakglassUnapproved, format!("grant/{id}"), grant.requested, text, next_step);
-        Some(finding.with_owners(owners))
-    }
-
-    /// Break-glass access should be reported on two channels, so that one broken or muted channel cannot hide it.
-    pub(super) fn breakglass_underreported(self, grant: &Grant) -> Option<Finding> {
-        let owners = (grant.lease.is_none() && grant.stage == GrantStage::Active && !grant.is_sealed())
-            .then(|| self.selected_owners_at(&grant.target))??;
-        let reports_grant = |notification: &&Notification| {
-            grant.without_approver
-                || (notification.settings.events.is_empty()
-                    || notification.settings.events.contains(&Kind::BreakglassUsed))
-                    && FindingSearch { selector: &notification.settings.selector, ..self }
-                        .selected_owners_at(&grant.target)
-                        .is_some()
-        };
-        let channels = self.state.notifications.values().filter(reports_grant).count();
-        let text = format!(
-            "break-glass {} at `{}` is reported on {channels} of two channels",
-            grant.id, grant.target
-        );
-        let next_step = "declare a notification with the event `breakglass-used`".to_owned();
-        let object = format!("grant/{}/channels", grant.id);
-        (channels < 2).then(|| {
-            Finding::new(Kind::BreakglassQuiet, object, grant.requested, text, next_step).with_owners(owners)
         })
     }
 
@@ -286,39 +203,6 @@ impl<'a> FindingSearch<'a> {
                 Some(Finding::new(Kind::RotationMissing, object, since, text, next_step).with_owners([owner]))
             },
         )
-    }
-
-    /// Roles that are requested repeatedly through break-glass access.
-    pub(super) fn breakglass_routine(self) -> impl Iterator<Item = Finding> + 'a {
-        let window_start = Time(self.now.0.saturating_sub(caps::ROUTINE_GRANT_WINDOW.0));
-        let mut requests: BTreeMap<(&TargetName, &str), Vec<Time>> = BTreeMap::new();
-        for grant in self
-            .state
-            .grants
-            .values()
-            .filter(|grant| grant.lease.is_none() && grant.requested >= window_start)
-        {
-            if grant.expires.is_some()
-                && grant.envelope.is_none()
-                && self.selector.matches_target(&grant.target)
-            {
-                requests.entry((&grant.target, &grant.role)).or_default().push(grant.requested);
-            }
-        }
-        let is_for_all = self.selector.environments.is_empty() && self.selector.owners.is_empty();
-        let frequent = requests
-            .into_iter()
-            .filter(move |(_, times)| is_for_all && times.len() > caps::ROUTINE_GRANT_THRESHOLD);
-        frequent.map(|((target, role), times)| {
-            let role = sanitize_line(role);
-            let text = format!(
-                "`{role}` at `{target}` was granted through break-glass {} times in 30 days: this is routine use",
-                times.len()
-            );
-            let next_step = "declare a lease template, or provide another way to do this work".to_owned();
-            let since = times.get(caps::ROUTINE_GRANT_THRESHOLD).copied().unwrap_or_default();
-            Finding::new(Kind::BreakglassRoutine, format!("target/{target}/{role}"), since, text, next_step)
-        })
     }
 
     pub(super) fn selected_identity(self, name: &IdentityName) -> Option<&'a Identity> {
