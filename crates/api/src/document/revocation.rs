@@ -146,12 +146,13 @@ impl RevocationStatus {
         !self.evidence.is_empty() && self.evidence.iter().all(|evidence| evidence.refused.0 > 0)
     }
 
-    /// Returns whether every revoked login was refused, or is destroyed or unverified and will get no further evidence.
+    /// Returns whether every revoked login was refused, or is destroyed, unverified or lapsed and will get no further evidence.
     #[must_use]
     pub fn is_ended(&self) -> bool {
         let is_over = |evidence: &Evidence| {
-            evidence.refused.0 > 0
-                || [VersionState::Destroyed.as_str(), UNVERIFIED].contains(&evidence.state.as_str())
+            // A grant that lapsed never had a login.
+            let final_states = [VersionState::Destroyed.as_str(), UNVERIFIED, GrantStage::Lapsed.as_str()];
+            evidence.refused.0 > 0 || final_states.contains(&evidence.state.as_str())
         };
         !self.evidence.is_empty() && self.evidence.iter().all(is_over)
     }

@@ -1,6 +1,7 @@
 //! The moves about grants, keys, tokens, workers and members.
 
 use super::*;
+use crate::process::grant::{Grant, GrantStage};
 
 impl Move {
     pub(super) fn break_glass(&self, state: &State) -> Command {
@@ -32,11 +33,19 @@ impl Move {
                 duration: Span::minutes(u64::from(self.b)),
                 ticket: "INC-7".into(),
                 reason,
-                starts: (is_fourth && self.c % 4 == 1)
-                    .then(|| state.now().plus(Span::hours(u64::from(self.c)))),
+                starts: None,
                 without_approver: is_fourth && self.c % 4 == 2,
             }
             .into(),
+            4 | 8 | 9 if is_fourth => {
+                let is_waiting =
+                    |grant: &&Grant| grant.starts.is_some() && grant.stage == GrantStage::Requested;
+                let starts = Some(state.now().plus(Span::minutes(1 + u64::from(self.b))));
+                match state.grants().values().find(is_waiting) {
+                    Some(grant) => ApproveGrant { id: grant.id }.into(),
+                    None => RequestGrant { starts, ..crate::apply::tests::conditions::request() }.into(),
+                }
+            }
             1..=4 => ApproveGrant { id }.into(),
             5 => DenyGrant { id, reason }.into(),
             6 => EndGrant { id, reason }.into(),
