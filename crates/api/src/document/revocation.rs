@@ -157,10 +157,13 @@ impl RevocationStatus {
         !self.evidence.is_empty() && self.evidence.iter().all(is_over)
     }
 
-    /// Returns whether nothing is left to do at the targets. A hold changes nothing there.
+    /// Returns whether nothing is left to do at the targets. A hold changes nothing there, and neither did a lapsed
+    /// grant.
     #[must_use]
     pub fn is_carried_out(&self) -> bool {
-        self.revocation.reason_code == "hold" || self.evidence.is_empty() || self.is_refused()
+        let is_done =
+            |evidence: &Evidence| evidence.refused.0 > 0 || evidence.state == GrantStage::Lapsed.as_str();
+        self.revocation.reason_code == "hold" || self.evidence.iter().all(is_done)
     }
 }
 
