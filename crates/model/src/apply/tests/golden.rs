@@ -386,15 +386,7 @@ fn rows_keep_their_fields_and_their_order() {
     machine.perform(rotation, &[Step::Prepare]);
     machine.attempt(Job::Rotation(rotation), Step::Install, failed(FailureClass::Retryable, Span(5)));
     let (role, ticket, reason) = ("reader".to_owned(), "T".to_owned(), "why".to_owned());
-    machine.ok(RequestGrant {
-        target: name("db"),
-        role,
-        duration: Span::minutes(45),
-        ticket,
-        reason,
-        starts: None,
-        without_approver: false,
-    });
+    machine.ok(RequestGrant { role, ticket, reason, ..super::conditions::request() });
     machine.ok_by("bob", ApproveGrant { id: GrantId(1) });
     machine.begin(Job::Grant(GrantId(1)), Step::Prepare);
     machine.ok(add_data_key(2));
