@@ -103,6 +103,7 @@ pub(crate) fn target() -> PutTarget {
         break_glass_roles: vec![ROLE.into()],
         network: None,
         profile: None,
+        without_approver: None,
     }
 }
 

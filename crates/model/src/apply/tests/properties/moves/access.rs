@@ -1,11 +1,13 @@
 //! The moves about grants, keys, tokens, workers and members.
 
 use super::*;
+use crate::process::grant::{Grant, GrantStage};
 
 impl Move {
     pub(super) fn break_glass(&self, state: &State) -> Command {
         let (id, reason) = (grant(state, self.b), "why".to_owned());
         let tested_at = state.sealed_envelope(id).map(|(_, envelope)| envelope.last_tested_at);
+        let is_fourth = state.level() >= Level::FOURTH;
         match self.a % 12 {
             0 if self.c.is_multiple_of(3) && state.level() >= Level::THIRD => {
                 crate::apply::tests::envelope::seal().into()
@@ -31,8 +33,19 @@ impl Move {
                 duration: Span::minutes(u64::from(self.b)),
                 ticket: "INC-7".into(),
                 reason,
+                starts: None,
+                without_approver: is_fourth && self.c % 4 == 2,
             }
             .into(),
+            4 | 8 | 9 if is_fourth => {
+                let is_waiting =
+                    |grant: &&Grant| grant.starts.is_some() && grant.stage == GrantStage::Requested;
+                let starts = Some(state.now().plus(Span::minutes(1 + u64::from(self.b))));
+                match state.grants().values().find(is_waiting) {
+                    Some(grant) => ApproveGrant { id: grant.id }.into(),
+                    None => RequestGrant { starts, ..crate::apply::tests::conditions::request() }.into(),
+                }
+            }
             1..=4 => ApproveGrant { id }.into(),
             5 => DenyGrant { id, reason }.into(),
             6 => EndGrant { id, reason }.into(),
