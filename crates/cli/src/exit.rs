@@ -292,17 +292,14 @@ fn server_exit_kind(error: &ServerError) -> ExitKind {
 
 /// Commands that users commonly guess, and the real command to suggest.
 const COMMAND_SUGGESTIONS: [(&[&str], &str); 8] = [
-    (
-        &["revoke", "disable"],
-        "revolve revocation create credential NAME --reason-code key-compromise --reason … --wait=refused",
-    ),
-    (&["rotate", "renew"], "revolve schedule trigger NAME --wait"),
+    (&["disable"], "revolve revoke NAME"),
+    (&["renew"], "revolve rotate NAME"),
     (
         &["get", "show", "describe", "inspect"],
         "revolve credential get NAME, and the same for every kind that `apply` declares",
     ),
     (&["list", "ls"], "revolve credential list, and the same for every kind that `apply` declares"),
-    (&["create", "add", "declare"], "revolve apply -f FILE"),
+    (&["create", "add", "declare"], "revolve adopt URL for a database login, or revolve apply -f FILE"),
     (
         &["delete", "remove", "rm"],
         "revolve credential delete NAME, and the same for every kind that `apply` declares",
