@@ -1,13 +1,6 @@
-//! The manual, embedded in the binary so that it is available during an outage.
+//! Finds pages of the embedded manual, and renders them for a terminal.
 
-struct ManualPage {
-    /// Below `docs/`, without `.md`.
-    path: &'static str,
-    title: &'static str,
-    text: &'static str,
-}
-
-const PAGES: &[ManualPage] = include!(concat!(env!("OUT_DIR"), "/manual.rs"));
+use ::manual::{ManualPage, PAGES};
 
 pub fn table_of_contents() -> String {
     let lines: String = PAGES.iter().map(|page| format!("  {:<28} {}\n", page.path, page.title)).collect();

@@ -1,6 +1,7 @@
 //! The web dashboard, served on every node's client port. Pages are rendered on the server and work without scripts.
 //! They make the same calls as the CLI, with the signed-in user's permissions.
 
+mod approvals;
 mod assets;
 mod audit;
 mod causes;
@@ -15,6 +16,7 @@ mod export;
 mod filter;
 mod findings;
 mod first_steps;
+mod forms;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
 mod grants;
@@ -24,6 +26,7 @@ mod layout;
 mod leases;
 mod live;
 mod login;
+mod manual;
 mod menu;
 mod notice;
 mod oidc;
@@ -31,6 +34,7 @@ mod overview;
 mod owners;
 mod redirects;
 mod request;
+mod reveal;
 mod revocations;
 mod rotations;
 mod search;
@@ -38,6 +42,7 @@ mod sign_in_links;
 #[cfg(test)]
 mod tests;
 mod timeline;
+mod tokens;
 
 use std::{ops::Deref, sync::Arc};
 
@@ -50,6 +55,7 @@ use axum::{
     routing::{get, post},
 };
 use causes::FindingsCache;
+use forms::secrets::HeldSecrets;
 use grants::rights::RoleRightsCache;
 use history::index::AuditIndex;
 pub use layout::handle_unknown_path;
@@ -80,6 +86,7 @@ const SECURITY_HEADERS: [(HeaderName, &str); 5] = [
 pub(crate) struct DashboardContext {
     node: Arc<ServiceContext>,
     pending_sign_ins: PendingSignIns,
+    held_secrets: HeldSecrets,
     calendars: CalendarCache,
     enforcement_times: EnforcementTimes,
     findings_cache: FindingsCache,
@@ -92,6 +99,7 @@ impl DashboardContext {
         Arc::new(Self {
             node: Arc::clone(node),
             pending_sign_ins: PendingSignIns::default(),
+            held_secrets: HeldSecrets::default(),
             calendars: CalendarCache::default(),
             enforcement_times: EnforcementTimes::default(),
             findings_cache: FindingsCache::default(),
@@ -132,12 +140,25 @@ fn router(context: &Arc<DashboardContext>) -> Router {
         .route("/ui/evidence", get(evidence::evidence_page))
         .route("/ui/do/{what}", post(changes::submit_change))
         .route("/ui/done/{id}", get(changes::bulk_report_page))
+        .route("/ui/approvals", get(approvals::list_page))
+        .route("/ui/approvals/{id}", get(approvals::detail_page).post(approvals::submit_decision))
+        .route("/ui/tokens", get(tokens::list_page))
+        .route("/ui/tokens/{name}", get(tokens::revoke_page).post(tokens::submit_revocation))
+        .route("/ui/manual", get(manual::contents_page))
+        .route("/ui/manual/{*path}", get(manual::manual_page))
         .route("/ui/{kind}", get(inventory::list_page))
         .route("/ui/{kind}/{name}", get(inventory::detail_page))
         .route_layer(from_fn_with_state(Arc::clone(context), history::last_visit::record_visit))
         .route_layer(from_fn_with_state(Arc::clone(context), login::require_sign_in))
         // Pages contain no secrets that compression could leak.
         .route_layer(CompressionLayer::new());
+    // These pages receive or show secrets, so they are never compressed.
+    let forms = Router::new()
+        .route("/ui/new/token", get(tokens::create_page).post(tokens::submit_token))
+        .route("/ui/new/{kind}", get(forms::create_page).post(forms::submit_new))
+        .route("/ui/edit/{kind}/{name}", get(forms::edit_page).post(forms::submit_edit))
+        .route("/ui/grants/{id}/reveal", post(reveal::reveal_login))
+        .route_layer(from_fn_with_state(Arc::clone(context), login::require_sign_in));
     let public = Router::new()
         .route("/", get(async || Redirect::to(HOME)))
         .route("/ui/enter", get(login::sign_in_page).post(login::sign_in_with_token))
@@ -149,7 +170,7 @@ fn router(context: &Arc<DashboardContext>) -> Router {
         .route("/ui/style.css", get(assets::serve_stylesheet))
         .route("/ui/icon.svg", get(assets::serve_icon))
         .route("/ui/script.js", get(assets::serve_script));
-    pages.merge(public).layer(from_fn(security_headers_middleware)).with_state(Arc::clone(context))
+    pages.merge(forms).merge(public).layer(from_fn(security_headers_middleware)).with_state(Arc::clone(context))
 }
 
 async fn security_headers_middleware(request: Request, next: Next) -> Response {

@@ -74,6 +74,17 @@ impl PageRequest {
         check_role(self.caller.role, action).is_ok()
     }
 
+    /// Checks the role and the token's scope as the API does, which also audits a refusal.
+    pub(super) async fn require(&self, action: Action) -> Result<(), PageError> {
+        self.context.authorize(&self.service_request(()), action).await?;
+        Ok(())
+    }
+
+    /// Returns the path of the page, without its query string.
+    pub(super) fn path(&self) -> &str {
+        self.path_and_query.split('?').next().unwrap_or_default()
+    }
+
     /// Returns a trimmed query parameter, or an empty string if it is missing.
     pub(super) fn param(&self, name: &str) -> &str {
         self.query.get(name).map_or("", |value| value.trim())

@@ -57,6 +57,12 @@ impl<T> OneTimeStore<T> {
         Some(code)
     }
 
+    /// Drops the values that have expired.
+    pub(super) fn drop_expired(&self) {
+        let now = Instant::now();
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).retain(|_, (expires, _)| now < *expires);
+    }
+
     pub(super) fn take(&self, code: &str) -> Option<T> {
         let mut entries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let (expires, value) = entries.remove(code)?;
