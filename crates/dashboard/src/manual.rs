@@ -55,8 +55,12 @@ fn render_markdown(path: &str, markdown: &str) -> Markup {
     for (index, mut event) in events.iter().cloned().enumerate() {
         let mut is_kept = !is_in_title;
         if let Event::Start(Tag::Heading { level, id, .. }) = &mut event {
-            *id = Some(heading_anchor(&events[index..], &mut anchors).into());
+            let anchor = heading_anchor(&events[index..], &mut anchors);
             is_in_title = *level == HeadingLevel::H1;
+            if is_in_title {
+                kept.push(Event::Html(html! { span id=(anchor) {} }.into_string().into()));
+            }
+            *id = Some(anchor.into());
             is_kept = !is_in_title;
         } else if let Event::Start(Tag::Link { dest_url, .. }) = &mut event {
             let url = resolve_link(path, dest_url);
@@ -123,7 +127,8 @@ mod tests {
     fn raw_html_scripts_and_images_are_dropped() {
         let markdown = "# Title\n\n<script>alert(1)</script>\n\n<b onclick=x>a</b> [b](javascript:alert(1)) \
                         ![c](https://elsewhere/c.png) [d](../../README.md) `<i>`";
-        assert_eq!(render_markdown("guides/x", markdown).0.trim(), "<p>a b c d <code>&lt;i&gt;</code></p>");
+        let expected = "<span id=\"title\"></span>\n<p>a b c d <code>&lt;i&gt;</code></p>\n";
+        assert_eq!(render_markdown("guides/x", markdown).0, expected);
     }
 
     #[test]
