@@ -1,4 +1,4 @@
-//! The owner and severity filters of the Now, Findings and Rotations pages. A token's limits always apply as well.
+//! The owner and severity filters of the Overview, Findings and Rotations pages. A token's limits always apply as well.
 
 use maud::{Markup, html};
 use model::{State, finding::Severity, resource::notification::ResourceSelector};
@@ -81,7 +81,7 @@ pub(super) fn render_form(request: &PageRequest, path: &str, extra_fields: &Mark
                 }
             }
             label { input type="checkbox" name="mine" value="1" checked[is_mine_checked(request)]; " Mine" }
-            button { "Show" }
+            button { "Filter" }
             @if is_filtered { a href=(path) { "Show all" } }
         }
     }

@@ -32,7 +32,7 @@ const MACHINE_ACTIONS: [&str; 10] = [
 const ACTION_PHRASES: [(&str, &str); 28] = [
     ("schedule.pause", "paused"),
     ("schedule.resume", "resumed"),
-    ("schedule.trigger", "started a rotation by"),
+    ("schedule.trigger", "triggered"),
     ("rotation.abort", "rolled back"),
     ("rotation.retry", "retried"),
     ("rotation.confirm", "confirmed"),
@@ -44,7 +44,7 @@ const ACTION_PHRASES: [(&str, &str); 28] = [
     ("breakglass.approve", "approved"),
     ("breakglass.deny", "denied"),
     ("breakglass.end", "ended"),
-    ("breakglass.reveal", "saw the login of"),
+    ("breakglass.reveal", "revealed the login of"),
     ("breakglass.review", "reviewed"),
     ("identity.lock", "locked"),
     ("identity.unlock", "unlocked"),
