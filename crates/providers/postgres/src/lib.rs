@@ -7,6 +7,7 @@
 
 mod access_stats;
 mod admin_session;
+mod adoption;
 mod catalog;
 mod checks;
 mod counters;
@@ -51,6 +52,7 @@ use provider_sdk::{
     AccountControl, Capabilities, ClosedSessions, Fault, Inspector, InstallRequest, Login, LoginActivity,
     Material, NodeSettings, Password, PreflightIssue, Probe, Provider, Requirements, RetireRequest,
     RightsByName, TargetAddress, TargetPlace, TemporaryUser, TemporaryUsers, ValueOrigin, Verification,
+    adoption::Adoptable,
     certificate::{CLIENT_CERTIFICATE, ClientCertificate},
     clients::ClientCounts,
     params::{KindDescription, ParamError},
@@ -87,6 +89,10 @@ impl TargetKind for Postgres {
 
     fn self_service_params(&self) -> Option<&'static [&'static str]> {
         Some(&["host", "port", "database", "tls", "ca_file", "ca_cert", "password_form"])
+    }
+
+    fn adoptable(&self) -> Option<&dyn Adoptable> {
+        Some(self)
     }
 
     fn can_list_sessions(&self) -> bool {

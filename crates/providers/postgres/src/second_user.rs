@@ -9,8 +9,9 @@ mod profile;
 mod repair;
 mod roles;
 
-use profile::RoleProfile;
+pub use profile::RoleProfile;
 use provider_sdk::{Fault, IssueSeverity, PreflightIssue, network::MANAGE_SECOND_USER_HINT};
+pub use repair::repair_statements;
 
 use crate::{PostgresProvider, admin_session::AdminSession, preflight, topology::PrimaryServer};
 
