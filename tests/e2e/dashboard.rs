@@ -1,6 +1,7 @@
 //! Drives the dashboard in a real browser, using only what `revolve dev` prints.
 
 mod first_steps;
+mod forms;
 
 use std::{
     fs::File,

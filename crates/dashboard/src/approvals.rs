@@ -99,7 +99,11 @@ async fn call_page(request: &PageRequest, id: &str, entered: &FormState) -> Page
     entered.render_page(request, &format!("Gate call {id}"), &body)
 }
 
-pub(super) async fn submit_decision(request: PageRequest, Path(id): Path<String>, data: FormData) -> PageResult {
+pub(super) async fn submit_decision(
+    request: PageRequest,
+    Path(id): Path<String>,
+    data: FormData,
+) -> PageResult {
     let (service, reason) = (&request.service, data.get("reason").to_owned());
     let error = match data.get("step") {
         "approve" => {
@@ -115,5 +119,10 @@ pub(super) async fn submit_decision(request: PageRequest, Path(id): Path<String>
     if error.is_none() {
         return Ok(Redirect::to(request.path()).into_response());
     }
-    call_page(&request, &id, &FormState { values: FormValues::submitted(&data), error, ..FormState::default() }).await
+    call_page(
+        &request,
+        &id,
+        &FormState { values: FormValues::submitted(&data), error, ..FormState::default() },
+    )
+    .await
 }

@@ -12,6 +12,7 @@ use model::{
 use node::auth::permission::Action;
 
 use crate::{
+    adopt::may_adopt,
     change_kind::Change,
     changes::change_button,
     components::{link, resource_link},
@@ -67,22 +68,29 @@ pub(super) fn render_guide(request: &PageRequest, state: &State) -> Markup {
         ("Declare a schedule", Kind::Schedule, scheduled.map(|(_, schedule)| schedule.name.as_str())),
         ("Rotate", Kind::Schedule, None),
     ];
+    let by_hand = html! {
+        p {
+            "Run the commands where " code { "revolve status" } " works. This page updates as you go."
+            @if !request.is_allowed(Action::Apply) { " They need the token of an admin or operator." }
+        }
+        ol.first-steps {
+            @for (index, (title, kind, name)) in steps.into_iter().enumerate() {
+                li id={ "first-step-" (index) } aria-current=[(index == current_step).then_some("step")] {
+                    b { (title) }
+                    @if let Some(name) = name { " " span.good { "✓ done" } ": " (resource_link(kind, name)) }
+                    @if index == current_step { (instructions) }
+                }
+            }
+        }
+    };
     html! {
         section #first-steps {
             h2 { "Your first rotation" }
-            p {
-                "Run the commands where " code { "revolve status" } " works. This page updates as you go."
-                @if !request.is_allowed(Action::Apply) { " They need the token of an admin or operator." }
-            }
-            ol.first-steps {
-                @for (index, (title, kind, name)) in steps.into_iter().enumerate() {
-                    li id={ "first-step-" (index) } aria-current=[(index == current_step).then_some("step")] {
-                        b { (title) }
-                        @if let Some(name) = name { " " span.good { "✓ done" } ": " (resource_link(kind, name)) }
-                        @if index == current_step { (instructions) }
-                    }
-                }
-            }
+            @if may_adopt(request) && credential.is_none() {
+                p { "Take over the database login of one of your applications. You need its connection URL and its password." }
+                p { a.button.primary href="/ui/adopt" { "Add a credential" } }
+                details #by-hand open[target.is_some()] { summary { "Or try it step by step on the command line" } (by_hand) }
+            } @else { (by_hand) }
         }
     }
 }

@@ -1,6 +1,7 @@
 //! The forms that create and edit resources of any kind. A form leads to a preview with the plan and the YAML, and only
 //! the preview can apply it.
 
+pub(super) mod buttons;
 pub(super) mod error;
 pub(super) mod plan;
 pub(super) mod render;
@@ -69,7 +70,10 @@ pub(super) async fn create_page(request: PageRequest, Path(noun): Path<String>) 
     form.form_page(&request, &entered)
 }
 
-pub(super) async fn edit_page(request: PageRequest, Path((noun, name)): Path<(String, String)>) -> PageResult {
+pub(super) async fn edit_page(
+    request: PageRequest,
+    Path((noun, name)): Path<(String, String)>,
+) -> PageResult {
     let (kind, state) = open_form(&request, &noun).await?;
     let form = ResourceForm::editing(&request, &state, kind, &name)?;
     form.form_page(&request, &form.initial_state())
@@ -166,7 +170,8 @@ impl ResourceForm {
         let (document, resource) = self.declare(entered)?;
         let name = document["metadata"]["name"].as_str().unwrap_or_default();
         if self.stored.is_none() && self.kind.contains(&request.local_state(), name) == Ok(true) {
-            let message = format!("{} `{name}` exists already: choose another name, or edit it on its page", self.kind);
+            let message =
+                format!("{} `{name}` exists already: choose another name, or edit it on its page", self.kind);
             let mut error = FormError::at("metadata.name", message);
             error.status = StatusCode::CONFLICT;
             return Err(error);
@@ -215,7 +220,8 @@ impl ResourceForm {
                 SecretRef::Env(variable) => writer.variables.get(variable).cloned(),
                 SecretRef::File(_) => None,
             };
-            typed.ok_or_else(|| FormError::new(StatusCode::BAD_REQUEST, "type each secret into its own field"))
+            typed
+                .ok_or_else(|| FormError::new(StatusCode::BAD_REQUEST, "type each secret into its own field"))
         };
         let resource = declaration.into_message(|name| name, &read_secret)?;
         Ok((document, resource))
@@ -241,7 +247,14 @@ impl ResourceForm {
     }
 
     fn render_source_warning(&self) -> Markup {
-        html! {}
+        html! {
+            @if let Some(source) = self.stored.as_ref().and_then(|stored| stored.source.as_deref()) {
+                div.callout.warning {
+                    p { "This " (self.kind) " comes from Git: " code { (source.trim_start_matches("git:")) } "." }
+                    p { "The next " code { "revolve apply" } " from there undoes a change that you make here. Change the file too." }
+                }
+            }
+        }
     }
 }
 

@@ -245,7 +245,7 @@ fn render_actions(request: &PageRequest, state: &State, grant: &Grant, blocker: 
         }
         @if may_end { (change_button(request, Change::End, &id)) }
         @if grant.stage == GrantStage::Active && is_own_request && grant.revealed.is_none() && !grant.is_sealed() {
-            p { "The login is shown only once. To reveal it, run " code { "revolve breakglass reveal " (id) } }
+            (crate::reveal::render_reveal_form(&id))
         }
     }
 }

@@ -30,7 +30,9 @@ use crate::{
     changes::{change_button, change_form, collapsed_change_form},
     components::{badge, render_document, render_time, resource_link, table},
     error::{PageError, PageResult},
-    evidence, findings, history,
+    evidence, findings,
+    forms::{buttons, capitalize},
+    history,
     layout::{live_region, render_page},
     request::PageRequest,
     search,
@@ -66,6 +68,7 @@ pub(super) async fn list_page(request: PageRequest, Path(plural): Path<String>) 
     let headers = ["Name", "Description", "State"].into_iter();
     let headers = headers.chain(columns.when.then_some("When")).chain(columns.labels.then_some("Labels"));
     let body = html! {
+        (buttons::render_add_button(&request, kind))
         (search::render_resource_form(&request, kind, &[]))
         @if resources.is_empty() { (search::render_empty_message(&request, &state, kind)) }
         @else { div.resources { (table(kind.about(), &headers.collect::<Vec<_>>(), &rows)) } }
@@ -110,7 +113,7 @@ fn render_row(state: &State, item: &Resource, columns: VisibleColumns, now: Time
     let Summary { about, moment, .. } = &item.summary;
     html! {
         tr {
-            th scope="row" { (resource_link(item.kind, &item.metadata.name)) }
+            th scope="row" { (resource_link(item.kind, &item.metadata.name)) (buttons::render_git_badge(state, item.kind, &item.metadata.name)) }
             td {
                 div {
                     (about)
@@ -150,11 +153,6 @@ fn format_labels(item: &Resource) -> String {
     item.metadata.labels.iter().map(|(name, value)| format!("{name}={value}")).collect::<Vec<_>>().join(", ")
 }
 
-fn capitalize(text: &str) -> String {
-    let mut letters = text.chars();
-    letters.next().map(|first| first.to_uppercase().chain(letters).collect()).unwrap_or_default()
-}
-
 pub(super) async fn detail_page(
     request: PageRequest,
     Path((plural, name)): Path<(String, String)>,
@@ -178,6 +176,7 @@ pub(super) async fn detail_page(
     let shows_generic_status = kind != Kind::Credential;
     let body = html! {
         @if shows_generic_status { p id="summary" { (item.summary.about) " " (render_status(&state, &item, request.now)) } }
+        (buttons::render_source(&state, kind, &name))
         div id="about-findings" { (findings) }
         div id="beside" { (details) }
         div id="about-history" { (history) }
@@ -188,7 +187,8 @@ pub(super) async fn detail_page(
             details id="status" { summary { "Full status" } (render_document(&status)) }
         }
     };
-    render_page(&request, &format!("{} {name}", capitalize(kind.as_str())), &live_region(&request, &body))
+    let body = html! { (buttons::render_edit_buttons(&request, &state, kind, &name)) (live_region(&request, &body)) };
+    render_page(&request, &format!("{} {name}", capitalize(kind.as_str())), &body)
 }
 
 /// Renders the kind-specific part of a detail page: related objects and available actions.

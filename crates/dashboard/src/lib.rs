@@ -1,6 +1,7 @@
 //! The web dashboard, served on every node's client port. Pages are rendered on the server and work without scripts.
 //! They make the same calls as the CLI, with the signed-in user's permissions.
 
+mod adopt;
 mod approvals;
 mod assets;
 mod audit;
@@ -154,6 +155,7 @@ fn router(context: &Arc<DashboardContext>) -> Router {
         .route_layer(CompressionLayer::new());
     // These pages receive or show secrets, so they are never compressed.
     let forms = Router::new()
+        .route("/ui/adopt", get(adopt::adopt_page).post(adopt::submit_step))
         .route("/ui/new/token", get(tokens::create_page).post(tokens::submit_token))
         .route("/ui/new/{kind}", get(forms::create_page).post(forms::submit_new))
         .route("/ui/edit/{kind}/{name}", get(forms::edit_page).post(forms::submit_edit))
@@ -170,7 +172,11 @@ fn router(context: &Arc<DashboardContext>) -> Router {
         .route("/ui/style.css", get(assets::serve_stylesheet))
         .route("/ui/icon.svg", get(assets::serve_icon))
         .route("/ui/script.js", get(assets::serve_script));
-    pages.merge(forms).merge(public).layer(from_fn(security_headers_middleware)).with_state(Arc::clone(context))
+    pages
+        .merge(forms)
+        .merge(public)
+        .layer(from_fn(security_headers_middleware))
+        .with_state(Arc::clone(context))
 }
 
 async fn security_headers_middleware(request: Request, next: Next) -> Response {

@@ -39,7 +39,8 @@ pub(super) async fn contents_page(request: PageRequest) -> PageResult {
 }
 
 pub(super) async fn manual_page(request: PageRequest, Path(path): Path<String>) -> PageResult {
-    let page = PAGES.iter().find(|page| page.path == path).ok_or_else(|| PageError::not_found("page", &path))?;
+    let page =
+        PAGES.iter().find(|page| page.path == path).ok_or_else(|| PageError::not_found("page", &path))?;
     let body = html! {
         p { a href="/ui/manual" { "All pages of the manual" } }
         article.manual { (render_markdown(page.path, page.text)) }
@@ -83,7 +84,8 @@ fn render_markdown(path: &str, markdown: &str) -> Markup {
     // Wide blocks scroll, which must be possible with the keyboard. Text is escaped, so only tags match.
     let text = text.replace("<pre>", "<pre tabindex=\"0\">").replace("<th></th>", "<td></td>");
     PreEscaped(
-        text.replace("<table>", "<div class=\"scroll\" tabindex=\"0\"><table>").replace("</table>", "</table></div>"),
+        text.replace("<table>", "<div class=\"scroll\" tabindex=\"0\"><table>")
+            .replace("</table>", "</table></div>"),
     )
 }
 

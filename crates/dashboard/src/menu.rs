@@ -8,19 +8,29 @@ use node::auth::permission::Action;
 
 use crate::{HOME, causes, components::camel_case_to_words, filter, request::PageRequest};
 
-/// These two pages require permission to read the audit log.
-const AUDIT_PATH: &str = "/ui/audit";
-const EVIDENCE_PATH: &str = "/ui/evidence";
+/// The pages that not every role may read.
+const RESTRICTED_PAGES: [(&str, Action); 4] = [
+    ("/ui/approvals", Action::DecideApproval),
+    ("/ui/tokens", Action::ListTokens),
+    ("/ui/audit", Action::ReadAudit),
+    ("/ui/evidence", Action::ReadAudit),
+];
 const MONITOR_PAGES: &[(&str, &str)] =
     &[(HOME, "Overview"), ("/ui/findings", "Findings"), ("/ui/timeline", "Calendar")];
 const ACTIVITY_PAGES: &[(&str, &str)] = &[
     ("/ui/rotations", "Rotations"),
     ("/ui/revocations", "Revocations"),
     ("/ui/grants", "Break-glass"),
+    ("/ui/approvals", "Gate calls"),
     ("/ui/leases", "Leases"),
 ];
-const ADMINISTRATION_PAGES: &[(&str, &str)] =
-    &[(AUDIT_PATH, "Audit log"), (EVIDENCE_PATH, "Evidence"), ("/ui/cluster", "Cluster")];
+const ADMINISTRATION_PAGES: &[(&str, &str)] = &[
+    ("/ui/tokens", "Tokens"),
+    ("/ui/audit", "Audit log"),
+    ("/ui/evidence", "Evidence"),
+    ("/ui/cluster", "Cluster"),
+    ("/ui/manual", "Manual"),
+];
 
 struct MenuEntry {
     path: String,
@@ -67,7 +77,9 @@ pub(super) fn render_attention_count(count: usize) -> Markup {
 fn menu_groups(request: &PageRequest) -> [(&'static str, Vec<MenuEntry>); 4] {
     let entries = |pages: &[(&str, &str)]| -> Vec<MenuEntry> {
         let allowed = pages.iter().filter(|(path, _)| {
-            ![AUDIT_PATH, EVIDENCE_PATH].contains(path) || request.is_allowed(Action::ReadAudit)
+            RESTRICTED_PAGES
+                .iter()
+                .all(|(restricted, action)| restricted != path || request.is_allowed(*action))
         });
         allowed.map(|(path, name)| MenuEntry { path: (*path).to_owned(), name: (*name).to_owned() }).collect()
     };

@@ -14,6 +14,7 @@ use crate::{
     DashboardContext, HOME,
     change_kind::Change,
     components::{badge, camel_case_to_words, labelled_field},
+    forms::secrets::SECRET_PREFIX,
     redirects::{safe_redirect_target, sign_in_url},
     request::{FormData, PageRequest, build_cookie, cookie_name, find_cookie, header_str, query_param},
 };
@@ -54,7 +55,11 @@ pub(super) async fn save_draft_and_redirect(context: &Arc<DashboardContext>, req
     };
     // Users may paste the new secret when they confirm a manual step, so that text field is never saved.
     let is_kept = |name: &str| name != "text" || !action.ends_with("/confirm");
-    let fields = form.fields().map(|(name, value)| (name, if is_kept(name) { value } else { "" }));
+    // A draft comes back in a page, so it holds no secret. A connection URL may contain one. Without its `step`, a form
+    // that has a preview returns to that.
+    let is_saved = |name: &str| !name.starts_with(SECRET_PREFIX) && !["url", "step", "held"].contains(&name);
+    let fields = form.fields().filter(|(name, _)| is_saved(name));
+    let fields = fields.map(|(name, value)| (name, if is_kept(name) { value } else { "" }));
     let fields = fields.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
     // If the store is full, the cookie gets a code that matches no draft, and the page reports that the form was lost.
     let code = context.pending_sign_ins.drafts.put(FormDraft { action, fields }, DRAFT_TTL, MAX_DRAFTS);
@@ -112,7 +117,7 @@ fn render_draft_form(draft: &FormDraft) -> Markup {
     let (editable, fixed): (Vec<_>, Vec<_>) = draft.fields.iter().partition(|(name, _)| name == "text");
     html! {
         form.again method="post" action=(draft.action) {
-            dl { @for (name, value) in &fixed { dt { (camel_case_to_words(name)) } dd { (value) } } }
+            dl { @for (name, value) in fixed.iter().filter(|(_, value)| !value.is_empty()) { dt { (camel_case_to_words(name)) } dd { (value) } } }
             @for (name, value) in &fixed { input type="hidden" name=(name) value=(value); }
             @if let Some((name, value)) = editable.last() {
                 (labelled_field("draft-text", "Your input", &html! { input id="draft-text" name=(name) value=(value) required; }))

@@ -23,14 +23,16 @@ pub(super) fn render_reveal_form(id: &str) -> Markup {
 
 pub(super) async fn reveal_login(request: PageRequest, Path(id): Path<String>) -> PageResult {
     let title = format!("Login of grant {id}");
-    let back = html! { p { a.button href=(request.path().trim_end_matches("/reveal")) { "Back to the grant" } } };
-    let login = match request.service.reveal_grant(request.service_request(v1::RevealGrantRequest { id })).await {
-        Ok(response) => response.into_inner(),
-        Err(status) => {
-            let refused = FormState { error: Some(status.into()), ..FormState::default() };
-            return refused.render_page(&request, &title, &back);
-        }
-    };
+    let back =
+        html! { p { a.button href=(request.path().trim_end_matches("/reveal")) { "Back to the grant" } } };
+    let login =
+        match request.service.reveal_grant(request.service_request(v1::RevealGrantRequest { id })).await {
+            Ok(response) => response.into_inner(),
+            Err(status) => {
+                let refused = FormState { error: Some(status.into()), ..FormState::default() };
+                return refused.render_page(&request, &title, &back);
+            }
+        };
     let body = html! {
         div.callout.warning role="status" { p { "Copy the password now. Revolve does not show it again." } }
         dl id="facts" {

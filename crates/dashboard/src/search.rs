@@ -10,6 +10,7 @@ use maud::{Markup, html};
 use model::{State, resource::identity::Identity};
 
 use crate::{
+    adopt::may_adopt,
     error::PageError,
     owners::{eq_ignore_case, is_mine_checked, token_owners, user_owner_names},
     request::PageRequest,
@@ -367,7 +368,11 @@ pub(super) fn render_empty_message(request: &PageRequest, state: &State, kind: K
         } @else if let Some(owners) = token_owner_limit(request, state) {
             p.empty { "No " (kind.plural()) " belong to " (owners.join(", ")) "." }
         } @else {
-            p.empty { "No " (kind.plural()) " exist yet. The " a href="/ui" { "overview" } " shows how to begin." }
+            p.empty { "No " (kind.plural()) " exist yet."
+                @if kind == Kind::Credential && may_adopt(request) {
+                    " " a href="/ui/adopt" { "Take over your application's login" } " to begin."
+                }
+            }
         }
     }
 }

@@ -30,7 +30,8 @@ const PAGE_SIZE: u32 = 100;
 const ROLES: [&str; 7] = ["admin", "operator", "approver", "auditor", "consumer", "workload", "backup"];
 
 pub(super) async fn list_page(request: PageRequest) -> PageResult {
-    let message = v1::ListTokensRequest { page_size: PAGE_SIZE, page_token: request.param("after").to_owned() };
+    let message =
+        v1::ListTokensRequest { page_size: PAGE_SIZE, page_token: request.param("after").to_owned() };
     let page = request.service.list_tokens(request.service_request(message)).await?.into_inner();
     let may_manage = request.is_allowed(Action::ManageTokens);
     let rows = html! { @for token in &page.tokens { (render_row(&request, token, may_manage)) } };
@@ -44,7 +45,8 @@ pub(super) async fn list_page(request: PageRequest) -> PageResult {
 }
 
 fn render_row(request: &PageRequest, token: &v1::Token, may_manage: bool) -> Markup {
-    let limits = [&token.consumer, &token.identity].into_iter().chain(&token.environments).chain(&token.owners);
+    let limits =
+        [&token.consumer, &token.identity].into_iter().chain(&token.environments).chain(&token.owners);
     let limits: Vec<&str> = limits.map(String::as_str).filter(|limit| !limit.is_empty()).collect();
     html! {
         tr {
@@ -69,17 +71,25 @@ fn render_row(request: &PageRequest, token: &v1::Token, may_manage: bool) -> Mar
 fn token_fields() -> Vec<Field> {
     let text = |name, label, hint| Field::new(name, label, Control::Text, hint);
     let limit = |name, label| {
-        Field::new(name, label, Control::Lines, "For operators and approvers: allow changes only to these").advanced()
+        Field::new(name, label, Control::Lines, "For operators and approvers: allow changes only to these")
+            .advanced()
     };
     let roles = Control::Choice(ROLES.map(str::to_owned).into());
     vec![
         text("name", "Name", "A name can be used only once, even after its token is revoked").required(),
-        Field::new("role", "Role", roles, "An application that reads credentials needs `consumer`").required(),
+        Field::new("role", "Role", roles, "An application that reads credentials needs `consumer`")
+            .required(),
         text("consumer", "Consumer", "For the role `consumer`: the consumer that the token acts for"),
-        text("ttl", "Lifetime", "Such as `12h` or `90d`. By default, the token expires after 90 days without use"),
+        text(
+            "ttl",
+            "Lifetime",
+            "Such as `12h` or `90d`. By default, the token expires after 90 days without use",
+        ),
         text("reason", "Reason", "What the token is for"),
-        text("principal", "Used by", "The person or service that uses the token; its name by default").advanced(),
-        text("identity", "Identity", "For the role `workload`: the identity that its leases belong to").advanced(),
+        text("principal", "Used by", "The person or service that uses the token; its name by default")
+            .advanced(),
+        text("identity", "Identity", "For the role `workload`: the identity that its leases belong to")
+            .advanced(),
         limit("environments", "Environments"),
         limit("owners", "Owners"),
     ]
@@ -182,7 +192,11 @@ fn revoke_form_page(request: &PageRequest, name: &str, entered: &FormState) -> P
     entered.render_page(request, &format!("Revoke token {name}"), &body)
 }
 
-pub(super) async fn submit_revocation(request: PageRequest, Path(name): Path<String>, data: FormData) -> PageResult {
+pub(super) async fn submit_revocation(
+    request: PageRequest,
+    Path(name): Path<String>,
+    data: FormData,
+) -> PageResult {
     let message = v1::RevokeTokenRequest { name: name.clone(), reason: data.get("reason").to_owned() };
     match request.service.revoke_token(request.service_request(message)).await {
         Ok(_) => Ok(Redirect::to("/ui/tokens").into_response()),

@@ -18,7 +18,7 @@ function restore(draft) {
   const inputs = (/** @type {HTMLFormElement} */ form) => /** @type {HTMLInputElement[]} */ ([...form.elements]);
   const fits = (/** @type {HTMLFormElement} */ form) =>
     form.getAttribute("action") === draft.getAttribute("action") &&
-    inputs(form).every((it) => it.type !== "hidden" || values.getAll(it.name).includes(it.value)) &&
+    inputs(form).every((it) => it.type !== "hidden" || it.name === "held" || values.getAll(it.name).includes(it.value)) &&
     [...values].every(([name, value]) => inputs(form).some((it) => it.name === name && (!["hidden", "checkbox", "radio"].includes(it.type) || it.value === value)));
   const form = [...document.forms].find((it) => it !== draft && fits(it));
   if (!form) return;

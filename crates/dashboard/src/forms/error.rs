@@ -31,7 +31,8 @@ impl FormError {
         if !self.input.is_empty() {
             return self.input == input;
         }
-        let normalize = |path: &str| format!(".{}", path.trim_end_matches("_ms").replace('_', "").to_lowercase());
+        let normalize =
+            |path: &str| format!(".{}", path.trim_end_matches("_ms").replace('_', "").to_lowercase());
         let input = normalize(input);
         self.status == StatusCode::BAD_REQUEST
             && self.message.split('`').skip(1).step_by(2).any(|quoted| input.ends_with(&normalize(quoted)))

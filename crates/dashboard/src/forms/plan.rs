@@ -20,7 +20,7 @@ pub(crate) async fn apply_resources(
     resources: Vec<v1::Resource>,
     dry_run: bool,
 ) -> Result<Vec<Change>, FormError> {
-    let message = v1::ApplyRequest { resources, dry_run, brief: false };
+    let message = v1::ApplyRequest { resources, dry_run, ..v1::ApplyRequest::default() };
     let response = request.service.apply(request.service_request(message)).await?;
     Ok(response.into_inner().changes.iter().map(Change::from).collect())
 }

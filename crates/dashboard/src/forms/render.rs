@@ -76,6 +76,7 @@ impl FormState {
     /// `is_needed` is false inside anything optional, where the browser must not insist on a value.
     fn render_field(&self, field: &Field, prefix: &str, is_needed: bool) -> Markup {
         let (name, is_required) = (field.input_name(prefix), is_needed && field.is_required);
+        let is_missing = is_required && self.secrets.get(&name).is_none();
         let error = self.error.as_ref().filter(|error| error.concerns(&name));
         let notes = html! {
             div id={ (name) "-notes" } {
@@ -84,10 +85,14 @@ impl FormState {
                 @if let Some(error) = error { p.field-error { (render_message(&error.message)) } }
             }
         };
-        let input = Input { name: &name, text: self.values.get(&name), is_required, is_invalid: error.is_some() };
+        let input = Input {
+            name: &name,
+            text: self.values.get(&name),
+            is_required: is_missing,
+            is_invalid: error.is_some(),
+        };
         let secret_name = format!("{SECRET_PREFIX}{name}");
-        let is_missing = is_required && !self.is_edit && self.secrets.get(&name).is_none();
-        let secret = Input { text: "", is_required: is_missing, ..input };
+        let secret = Input { text: "", is_required: is_missing && !self.is_edit, ..input };
         let fieldset = |content: Markup| html! { fieldset { legend { (field.label) } (notes) (content) } };
         let control = match &field.control {
             Control::Group(members) => return fieldset(self.render_members(members, &name, is_required)),
@@ -130,7 +135,7 @@ impl FormState {
 
     fn hint(&self, field: &Field, name: &str) -> String {
         let usage = match &field.control {
-            Control::Secret | Control::MultilineSecret | Control::SecretPairs if self.secrets.get(name).is_some() => {
+            _ if self.secrets.get(name).is_some() => {
                 "What you typed is held on the node; leave this empty to use it"
             }
             Control::Secret | Control::MultilineSecret | Control::SecretPairs if self.is_edit => {

@@ -8,6 +8,7 @@ use secrecy::SecretString;
 
 use super::error::FormError;
 use crate::{
+    adopt::PendingAdoption,
     request::{FormData, PageRequest},
     sign_in_links::OneTimeStore,
 };
@@ -34,9 +35,13 @@ impl FormOwner {
     }
 }
 
-/// The secrets of one form, by the name of their field.
+/// The secrets of one form.
 #[derive(Clone, Default)]
-pub(crate) struct Secrets(BTreeMap<String, SecretString>);
+pub(crate) struct Secrets {
+    by_field: BTreeMap<String, SecretString>,
+    /// An inspected login, which includes a generated password.
+    pub(crate) adoption: Option<PendingAdoption>,
+}
 
 impl Secrets {
     /// Returns the secrets that earlier steps held, updated with those that were just typed. The error is set if the
@@ -46,7 +51,10 @@ impl Secrets {
         let held = request.context().held_secrets.0.take(code);
         let held = held.filter(|(owner, _)| *owner == FormOwner::of(request)).map(|(_, secrets)| secrets);
         let error = (held.is_none() && !code.is_empty()).then(|| {
-            FormError::new(StatusCode::GONE, "this node no longer holds the secrets that you typed: enter them again")
+            FormError::new(
+                StatusCode::GONE,
+                "this node no longer holds the secrets that you typed: enter them again",
+            )
         });
         let mut secrets = held.unwrap_or_default();
         for (name, text) in form.fields().filter(|(_, text)| !text.is_empty()) {
@@ -58,16 +66,20 @@ impl Secrets {
     }
 
     pub(crate) fn get(&self, name: &str) -> Option<&SecretString> {
-        self.0.get(name)
+        self.by_field.get(name)
     }
 
     pub(crate) fn set(&mut self, name: &str, secret: SecretString) {
-        self.0.insert(name.to_owned(), secret);
+        self.by_field.insert(name.to_owned(), secret);
+    }
+
+    pub(crate) fn remove(&mut self, name: &str) {
+        self.by_field.remove(name);
     }
 
     /// Holds the secrets for the next step, and returns the code with which that step collects them.
     pub(crate) fn hold(&self, request: &PageRequest) -> String {
-        if self.0.is_empty() {
+        if self.by_field.is_empty() {
             return String::new();
         }
         let context = Arc::downgrade(request.context());

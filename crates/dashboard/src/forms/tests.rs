@@ -67,7 +67,8 @@ impl Site {
 
     async fn send(&self, user: &str, request: axum::http::request::Builder, body: String) -> Page {
         let token = if user.is_empty() { String::new() } else { token(&self.node, user) };
-        let request = request.header("cookie", format!("revolve={token}")).header("accept-encoding", "identity");
+        let request =
+            request.header("cookie", format!("revolve={token}")).header("accept-encoding", "identity");
         let request = request.body(Body::from(body)).unwrap();
         let path = request.uri().path().to_owned();
         let response = self.pages.clone().oneshot(request).await.unwrap();
@@ -95,7 +96,12 @@ impl Site {
 impl Page {
     #[track_caller]
     pub(crate) fn assert(&self, status: StatusCode, text: &str) {
-        assert!(self.status == status && self.html.contains(text), "{}, no `{text}`: {}", self.status, self.html);
+        assert!(
+            self.status == status && self.html.contains(text),
+            "{}, no `{text}`: {}",
+            self.status,
+            self.html
+        );
     }
 
     /// Returns what a browser would submit.
@@ -164,7 +170,9 @@ async fn a_preview_shows_the_plan_and_the_yaml_and_changes_nothing() {
     let site = Site::start();
     let form = site.get("operator", "/ui/new/schedule").await;
     let preview = site.submit("operator", &form, "preview", &SCHEDULE).await;
-    for expected in ["create</span> schedule <b>nightly</b>", "The next rotations", "kind: Schedule\n", "maxAttempts: 3"] {
+    for expected in
+        ["create</span> schedule <b>nightly</b>", "The next rotations", "kind: Schedule\n", "maxAttempts: 3"]
+    {
         preview.assert(StatusCode::OK, expected);
     }
     assert_eq!(site.declared(Kind::Schedule, "nightly"), None);
@@ -211,7 +219,9 @@ async fn a_change_after_the_preview_is_a_conflict_that_keeps_the_input() {
 async fn an_error_appears_beside_its_field() {
     let site = Site::start();
     let form = site.get("admin", "/ui/new/schedule").await;
-    for (input, wrong) in [("spec.jitter", "soon"), ("spec.policy.maxAttempts", "x"), ("spec.window.cron", "x")] {
+    for (input, wrong) in
+        [("spec.jitter", "soon"), ("spec.policy.maxAttempts", "x"), ("spec.window.cron", "x")]
+    {
         let mut typed = BTreeMap::from(SCHEDULE);
         typed.insert(input, wrong);
         let page = site.submit("admin", &form, "preview", &typed.into_iter().collect::<Vec<_>>()).await;
@@ -256,7 +266,9 @@ async fn a_form_cannot_make_the_node_read_its_own_files_or_environment() {
     let site = Site::start();
     let form = site.get("admin", "/ui/new/notification?provider=slack").await;
     let typed = [("metadata.name", "chat"), ("spec.owner", "a"), ("spec.access.url", "{env: PATH}")];
-    site.submit("admin", &form, "apply", &typed).await.assert(StatusCode::BAD_REQUEST, "<code>url</code> is missing");
+    site.submit("admin", &form, "apply", &typed)
+        .await
+        .assert(StatusCode::BAD_REQUEST, "<code>url</code> is missing");
 }
 
 #[tokio::test]
@@ -266,6 +278,26 @@ async fn a_limited_token_cannot_change_other_environments() {
     let form = site.get("elsewhere", "/ui/new/schedule").await;
     site.submit("elsewhere", &form, "apply", &SCHEDULE).await.assert(StatusCode::FORBIDDEN, "callout error");
     assert_eq!(site.declared(Kind::Schedule, "nightly"), None);
+}
+
+#[tokio::test]
+async fn a_resource_from_git_is_marked_and_editing_it_warns() {
+    let site = Site::start();
+    site.create("/ui/new/schedule", &SCHEDULE).await;
+    let sources =
+        ["schedule/nightly", "credential/orders-db"].map(|id| (id.to_owned(), format!("git:ops//{MARKUP}")));
+    site.node
+        .cluster
+        .apply("test", model::command::RecordSources { sources: sources.into() }.into())
+        .unwrap();
+    let form = site.get("admin", "/ui/edit/schedule/nightly").await;
+    form.assert(StatusCode::OK, "comes from Git");
+    let preview = site.submit("admin", &form, "preview", &[("spec.jitter", "5m")]).await;
+    preview.assert(StatusCode::OK, "comes from Git");
+    site.submit("admin", &preview, "apply", &[]).await.assert(StatusCode::SEE_OTHER, "");
+    for path in ["/ui/schedules", "/ui/schedules/nightly", "/ui/credentials"] {
+        site.get("auditor", path).await.assert(StatusCode::OK, ">Git</span>");
+    }
 }
 
 #[test]
@@ -280,10 +312,15 @@ fn new_lists_objects_and_unknown_shapes_are_edited_without_loss() {
     let fields = object_fields(&schema, &schema, 0);
     let mut document = json!({ "windows": [{ "cron": "a" }, { "cron": "b", "unknown": 1 }], "other": " x " });
     let mut values = FormValues::showing(&fields, &document);
-    for (name, text) in [("windows.0.cron", ""), ("windows.3.cron", "c"), ("policy.alone", "true"), ("odd", "[1]")] {
+    for (name, text) in
+        [("windows.0.cron", ""), ("windows.3.cron", "c"), ("policy.alone", "true"), ("odd", "[1]")]
+    {
         values.set(name, text);
     }
     DocumentWriter::new(&values, &Secrets::default()).write(&fields, &mut document, "").unwrap();
     let windows = json!([{ "cron": "b", "unknown": 1 }, { "cron": "c" }]);
-    assert_eq!(document, json!({ "windows": windows, "other": " x ", "policy": { "alone": true }, "odd": [1] }));
+    assert_eq!(
+        document,
+        json!({ "windows": windows, "other": " x ", "policy": { "alone": true }, "odd": [1] })
+    );
 }

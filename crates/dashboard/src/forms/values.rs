@@ -94,7 +94,12 @@ impl<'a> DocumentWriter<'a> {
         Self { values, secrets, variables: BTreeMap::new() }
     }
 
-    pub(super) fn write(&mut self, fields: &[Field], object: &mut Value, prefix: &str) -> Result<(), FormError> {
+    pub(super) fn write(
+        &mut self,
+        fields: &[Field],
+        object: &mut Value,
+        prefix: &str,
+    ) -> Result<(), FormError> {
         for field in fields {
             let old = value_at(object, &field.keys);
             let new = self.read_field(field, &field.input_name(prefix), old)?;
@@ -155,7 +160,9 @@ impl<'a> DocumentWriter<'a> {
     /// Returns a reference to `secret` that can also be used in a file for `revolve apply`.
     fn refer_to(&mut self, key: &str, secret: SecretString) -> Value {
         let mut variable = String::from("SECRET_");
-        variable.extend(key.chars().map(|c| if c.is_ascii_alphanumeric() { c.to_ascii_uppercase() } else { '_' }));
+        variable.extend(
+            key.chars().map(|c| if c.is_ascii_alphanumeric() { c.to_ascii_uppercase() } else { '_' }),
+        );
         while self.variables.contains_key(&variable) {
             variable.push('_');
         }
@@ -195,7 +202,9 @@ pub(crate) fn filled_lines(text: &str) -> impl Iterator<Item = &str> {
 }
 
 fn parse_pairs(text: &str) -> Option<Vec<(&str, &str)>> {
-    filled_lines(text).map(|line| line.split_once('=').map(|(key, value)| (key.trim(), value.trim()))).collect()
+    filled_lines(text)
+        .map(|line| line.split_once('=').map(|(key, value)| (key.trim(), value.trim())))
+        .collect()
 }
 
 fn value_at<'a>(object: &'a Value, keys: &[String]) -> &'a Value {

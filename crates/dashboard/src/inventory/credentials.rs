@@ -19,6 +19,7 @@ use crate::{
     changes::MAX_BULK_SIZE,
     components::{badge, render_time, resource_link, table},
     error::{PageError, PageResult},
+    forms::buttons,
     layout::render_page,
     request::PageRequest,
     search,
@@ -57,6 +58,7 @@ pub(super) async fn list_page(request: &PageRequest, state: &Arc<State>) -> Page
     let rows = render_table(request, state, shown, may_change);
     let credential_count = state.credentials().len();
     let body = html! {
+        (buttons::render_add_button(request, Kind::Credential))
         (search::render_resource_form(request, Kind::Credential, &[("state", "State", &STATE_FILTERS)]))
         @if shown.is_empty() { (search::render_empty_message(request, state, Kind::Credential)) }
         @else {
@@ -168,7 +170,7 @@ fn render_table(
                         @if has_checkboxes && changes::is_within_limits(request, state, Change::Revoke, name) {
                             input type="checkbox" name="credential" value=(name) aria-label={ "Select " (name) };
                         }
-                        div { (resource_link(Kind::Credential, name)) small.below { (credential.strategy.usernames().join(", ")) } }
+                        div { (resource_link(Kind::Credential, name)) (buttons::render_git_badge(state, Kind::Credential, name)) small.below { (credential.strategy.usernames().join(", ")) } }
                     }
                 }
                 td { (render_status(state, &holds, credential)) }

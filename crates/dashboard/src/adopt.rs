@@ -1,0 +1,339 @@
+//! "Add a credential": takes over a login that an application already uses, in the same steps as `revolve adopt`.
+
+use std::sync::Arc;
+
+use ::adopt::{AdoptError, AdoptRequest, Adoption, DECLARED_KINDS, DEFAULT_INTERVAL, LoginUrl};
+use api::{
+    document::{Change, Span},
+    v1::{self, admin_service_server::AdminService as _},
+};
+use axum::http::StatusCode;
+use maud::{Markup, html};
+use node::auth::permission::Action;
+use provider_sdk::{Login, params::looks_like_secret_name};
+use secrecy::ExposeSecret as _;
+
+use crate::{
+    components::render_message,
+    error::{PageError, PageResult},
+    forms::{
+        error::FormError,
+        has_generations,
+        plan::{apply_resources, render_code, render_plan},
+        render::FormState,
+        schema::{Control, Field},
+    },
+    layout::render_page,
+    request::{FormData, PageRequest},
+    search,
+};
+
+const TITLE: &str = "Add a credential";
+const TLS_MODES: [&str; 4] = ["verify-full", "verify-ca", "require", "disable"];
+
+/// An inspected login, and how far its takeover has come. A second attempt continues where the first one failed.
+#[derive(Clone)]
+pub(crate) struct PendingAdoption {
+    adoption: Arc<Adoption>,
+    is_server_prepared: bool,
+    applied_batches: usize,
+}
+
+/// Whether the user may declare a new target, which a token that is limited to owners or environments may not.
+pub(super) fn may_adopt(request: &PageRequest) -> bool {
+    let state = request.local_state();
+    request.is_allowed(Action::Apply)
+        && state.tokens().get(&request.caller.token).is_some_and(|token| token.is_unlimited())
+}
+
+/// The node connects to whichever server the form names, so this check comes before anything else.
+async fn require_permission(request: &PageRequest) -> Result<(), PageError> {
+    request.require(Action::Apply).await?;
+    request.state().await?;
+    let message = "your token is limited to certain owners or environments, so it cannot add a server: ask an operator \
+                   without limits, or declare a credential at an existing target";
+    may_adopt(request).then_some(()).ok_or_else(|| PageError::new(StatusCode::FORBIDDEN, message.to_owned()))
+}
+
+pub(super) async fn adopt_page(request: PageRequest) -> PageResult {
+    require_permission(&request).await?;
+    let mut entered = FormState::default();
+    let owner = request.caller.principal.as_str();
+    for (name, text) in [("owner", owner), ("environment", "production"), ("every", DEFAULT_INTERVAL)] {
+        entered.values.set(name, text);
+    }
+    form_page(&request, &entered)
+}
+
+pub(super) async fn submit_step(request: PageRequest, data: FormData) -> PageResult {
+    require_permission(&request).await?;
+    let mut entered = FormState::submitted(&request, &data);
+    hold_url_with_password(&mut entered);
+    let (step, pending) = (data.get("step"), entered.secrets.adoption.take());
+    if entered.error.is_some() || step == "edit" {
+        return form_page(&request, &entered);
+    }
+    let pending = match pending.filter(|_| step != "preview") {
+        Some(mut pending) => match take_over(&request, &mut pending, step == "run").await {
+            Ok(changes) => return result_page(&request, &pending.adoption, &changes).await,
+            Err(error) => {
+                entered.error = Some(error);
+                pending
+            }
+        },
+        None => match inspect(&request, &entered).await {
+            Ok(adoption) => PendingAdoption {
+                adoption: Arc::new(adoption),
+                is_server_prepared: false,
+                applied_batches: 0,
+            },
+            Err(error) => return form_page(&request, &FormState { error: Some(error), ..entered }),
+        },
+    };
+    entered.secrets.adoption = Some(pending.clone());
+    review_page(&request, &entered, &pending)
+}
+
+/// People paste URLs with their password. Such a URL is treated as a secret, and so is one that cannot be parsed.
+fn hold_url_with_password(entered: &mut FormState) {
+    let url = entered.values.get("url").to_owned();
+    if url.is_empty() {
+        return;
+    }
+    let has_secret_option = url.split_once('?').is_some_and(|(_, query)| looks_like_secret_name(query));
+    if LoginUrl::parse(&url).is_ok_and(|parsed| parsed.password.is_none()) && !has_secret_option {
+        entered.secrets.remove("url");
+    } else {
+        entered.secrets.set("url", url.into());
+        entered.values.set("url", "");
+    }
+}
+
+fn adopt_fields() -> Vec<Field> {
+    let text = |name, label, hint| Field::new(name, label, Control::Text, hint);
+    let secret = |name, label, hint| Field::new(name, label, Control::Secret, hint);
+    let tls = Control::Choice(TLS_MODES.map(str::to_owned).into());
+    vec![
+        text("url", "Connection URL", "As your application has it, such as `postgres://app@db.example/shop`. The nodes must be able to reach this address").required(),
+        secret("password", "Application's password", "The current one. It keeps working until you rotate"),
+        text("superuser", "Superuser", "A user that may create users. By default it is `postgres`, `root` or `default`, depending on the server"),
+        secret("superuserPassword", "Superuser's password", "Revolve uses it only for the setup and does not store it. Leave it empty to run the statements yourself"),
+        text("owner", "Owner", "The team or person that is responsible for the login").required(),
+        text("environment", "Environment", "Such as `production` or `staging`").required(),
+        text("every", "Rotate every", "Such as `30d` or `12h`").required(),
+        text("name", "Name", "The name of the credential. By default it is that of the database").advanced(),
+        Field::new("tls", "TLS", tls, "Overrides the TLS mode of the URL").advanced(),
+        Field::new("ca_cert", "CA certificate", Control::Multiline, "In PEM, if the server's certificate comes from a private CA").advanced(),
+        text("admin", "Existing administrative user", "The user with which Revolve changes passwords. By default, Revolve creates one").advanced(),
+        secret("adminPassword", "Administrative user's password", "Revolve stores it encrypted").advanced(),
+    ]
+}
+
+fn form_page(request: &PageRequest, entered: &FormState) -> PageResult {
+    let actions = html! {
+        button.primary name="step" value="preview" { "Inspect the server" }
+        a.button href="/ui/credentials" { "Cancel" }
+    };
+    let body = html! {
+        p {
+            "Take over a login that your application already uses at PostgreSQL, MySQL, MariaDB or Redis. Nothing changes until \
+             you confirm the next page. For other systems, " a href="/ui/new/target" { "add a target" } " and then "
+            a href="/ui/new/credential" { "declare its credential" } "."
+        }
+        (entered.render_form(request, &adopt_fields(), &[], &actions))
+    };
+    entered.render_page(request, TITLE, &body)
+}
+
+fn build_request(entered: &FormState) -> Result<AdoptRequest, FormError> {
+    let (values, secrets) = (&entered.values, &entered.secrets);
+    let given = |name: &str| Some(values.get(name).to_owned()).filter(|text| !text.is_empty());
+    let url = secrets.get("url").map_or(values.get("url"), |url| url.expose_secret());
+    let url = LoginUrl::parse(url).map_err(|error| FormError::at("url", error.to_string()))?;
+    let password = secrets.get("password").or(url.password.as_ref()).cloned();
+    let password =
+        password.ok_or_else(|| FormError::at("password", "enter the application's current password"))?;
+    Span::parse_nonzero(values.get("every")).map_err(|_| {
+        FormError::at("every", "the interval is not a duration: write it like `30d` or `12h`")
+    })?;
+    let superuser = given("superuser").unwrap_or_else(|| url.conventions().superuser.to_owned());
+    let admin = given("admin").map(|name| {
+        let missing = || FormError::at("adminPassword", "enter the administrative user's password");
+        secrets.get("adminPassword").map(|password| Login::new(name, password.clone())).ok_or_else(missing)
+    });
+    Ok(AdoptRequest {
+        password,
+        superuser: secrets.get("superuserPassword").map(|password| Login::new(superuser, password.clone())),
+        admin: admin.transpose()?,
+        name: given("name"),
+        owner: values.get("owner").to_owned(),
+        environment: values.get("environment").to_owned(),
+        every: values.get("every").to_owned(),
+        params: ["tls", "ca_cert"]
+            .into_iter()
+            .filter_map(|name| Some((name.to_owned(), given(name)?)))
+            .collect(),
+        url,
+    })
+}
+
+async fn inspect(request: &PageRequest, entered: &FormState) -> Result<Adoption, FormError> {
+    let (wanted, now) = (build_request(entered)?, request.now);
+    let existing = search::scan_state(&request.local_state(), move |state| {
+        let lists = DECLARED_KINDS.into_iter().filter_map(|kind| kind.list(state, "", now).ok());
+        lists.flatten().map(|(_, resource)| resource).collect::<Vec<v1::Resource>>()
+    });
+    let unavailable =
+        |_| FormError::new(StatusCode::SERVICE_UNAVAILABLE, "failed to read the resources: try again");
+    let existing = existing.await.map_err(unavailable)?;
+    tracing::info!(
+        actor = request.caller.principal,
+        host = wanted.url.host,
+        "inspecting a server to adopt a login"
+    );
+    let adoption = Adoption::inspect(wanted, &existing, now).await?;
+    apply_resources(request, adoption.identity(), true).await?;
+    let needs_superuser = !adoption.statements().is_empty() && adoption.setup().manual_statements.is_none();
+    if needs_superuser && !adoption.can_run_statements() {
+        return Err(FormError::at(
+            "superuserPassword",
+            "this server needs new users: enter a superuser's password",
+        ));
+    }
+    Ok(adoption)
+}
+
+impl From<AdoptError> for FormError {
+    fn from(error: AdoptError) -> Self {
+        let input = match &error {
+            AdoptError::AlreadyManaged { .. } => "url",
+            AdoptError::NameTaken(_) | AdoptError::InvalidName(_) => "name",
+            AdoptError::LoginRefused { .. } => "password",
+            AdoptError::InvalidParam(_)
+            | AdoptError::InvalidResources(_)
+            | AdoptError::Inspection(_)
+            | AdoptError::Setup(_) => "",
+        };
+        Self::at(input, error.to_string())
+    }
+}
+
+fn review_page(request: &PageRequest, entered: &FormState, pending: &PendingAdoption) -> PageResult {
+    let (adoption, setup) = (&pending.adoption, pending.adoption.setup());
+    let needs_setup = !adoption.statements().is_empty() && !pending.is_server_prepared;
+    let manual = setup.manual_statements.as_deref().filter(|_| !adoption.can_run_statements());
+    let actions = html! {
+        @if !needs_setup { button.primary name="step" value="apply" { "Apply" } }
+        @else if adoption.can_run_statements() { button.primary name="step" value="run" { "Run the statements and apply" } }
+        @else { button.primary name="step" value="apply" { "I have run the statements: apply" } }
+    };
+    let resources = adoption.batches().concat();
+    let body = html! {
+        div.callout.success { p { "The login works. The server is " (setup.product) "." } }
+        p {
+            "Revolve will alternate between your application's user and " code { (setup.second_user) } ", so that one of them \
+             always works. It changes their passwords as " code { (setup.admin_user) } "."
+        }
+        @if needs_setup {
+            h2 { "Statements for the server" }
+            p {
+                @if manual.is_some() { "Run these as a superuser within 15 minutes, or go back and enter a superuser's password." }
+                @else { "Revolve runs these as the superuser." }
+                " They do not change your application's login."
+            }
+            div.wrapped { (render_code(&(manual.unwrap_or(adoption.statements()).join(";\n") + ";"))) }
+        }
+        h2 { "Plan" }
+        ul { @for (kind, name) in resources.iter().filter_map(v1::Resource::key) { li { "Create " (kind) " " b { (name) } } } }
+        h2 { "YAML" }
+        (render_code(adoption.yaml()))
+        (entered.render_confirmation(request, &actions))
+    };
+    entered.render_page(request, &format!("Review credential {}", adoption.name()), &body)
+}
+
+async fn take_over(
+    request: &PageRequest,
+    pending: &mut PendingAdoption,
+    runs_statements: bool,
+) -> Result<Vec<Change>, FormError> {
+    let adoption = &pending.adoption;
+    if !pending.is_server_prepared && !adoption.statements().is_empty() {
+        if runs_statements && adoption.can_run_statements() {
+            adoption.run_statements().await?;
+        } else if !adoption.is_prepared().await? {
+            let message =
+                "the new users are not on the server yet: run all of the statements, then apply again";
+            return Err(FormError::new(StatusCode::CONFLICT, message));
+        }
+        pending.is_server_prepared = true;
+    }
+    let expected_generation = has_generations(&request.local_state()).then_some(0);
+    let mut changes = Vec::new();
+    for batch in pending.adoption.batches().into_iter().skip(pending.applied_batches) {
+        let batch =
+            batch.into_iter().map(|resource| v1::Resource { expected_generation, ..resource }).collect();
+        changes.extend(apply_resources(request, batch, false).await?);
+        pending.applied_batches += 1;
+    }
+    Ok(changes)
+}
+
+async fn result_page(request: &PageRequest, adoption: &Adoption, changes: &[Change]) -> PageResult {
+    let name = adoption.name();
+    let token_file = format!("{name}.token");
+    let token = if request.is_allowed(Action::ManageTokens) {
+        let issued = request.service.issue_token(request.service_request(adoption.token_request())).await;
+        issued.map(|issued| issued.into_inner().token).map_err(|status| FormError::from(status).message)
+    } else {
+        Err("only an admin may create tokens".to_owned())
+    };
+    let body = html! {
+        div.callout.success role="status" { p { "Revolve now manages this login. Its password has not changed yet." } }
+        h2 { "1. Save the application's token" }
+        @match &token {
+            Ok(token) => {
+                p { "Save it as " code { (token_file) } " on the application's host, with mode 0600. It is shown only once." }
+                div.wrapped id="token" { (render_code(token)) }
+            },
+            Err(reason) => p {
+                "No token was created: " (render_message(reason)) ". Let an admin "
+                a href={ "/ui/new/token?consumer=" (name) } { "add a token for the consumer " (name) }
+                ", and save it as " code { (token_file) } " with mode 0600."
+            },
+        }
+        h2 { "2. Start the application through Revolve" }
+        p { "Replace " code { "YOUR-APPLICATION" } " with its command. Revolve restarts it with the new login after each rotation." }
+        div.wrapped id="command" { (render_code(&format!("{}{}", connection_settings(request), adoption.exec_command(&token_file)))) }
+        (render_tls_hint(request))
+        h2 { "3. Rotate" }
+        p { "When the application is running, open the credential and choose “Rotate now”. You can revoke it on the same page." }
+        p { a.button.primary href={ "/ui/credentials/" (name) } { "Open the credential" } }
+        details open[changes.iter().any(|change| !change.notes.is_empty())] { summary { "What was applied" } (render_plan(changes)) }
+    };
+    render_page(request, &format!("Credential {name} is ready"), &body)
+}
+
+/// Returns the shell line that tells the command line where the cluster is.
+fn connection_settings(request: &PageRequest) -> String {
+    let (tls, state) = (&request.context().tls, request.local_state());
+    let scheme = if tls.is_plaintext() { "http" } else { "https" };
+    let addresses =
+        state.nodes().values().map(|node| &node.client_address).filter(|address| !address.is_empty());
+    let urls: Vec<String> = addresses.map(|address| format!("{scheme}://{address}")).collect();
+    if urls.is_empty() {
+        return String::new();
+    }
+    format!("export REVOLVE_ADDR={}\n", provider_sdk::shell::shell_quote(&urls.join(",")))
+}
+
+fn render_tls_hint(request: &PageRequest) -> Markup {
+    html! {
+        @if !request.context().tls.is_plaintext() {
+            p {
+                "Also set " code { "REVOLVE_CACERT" } " to a copy of the cluster's " code { "ca.pem" } ". Nodes that require mutual TLS \
+                 need " a href="/ui/manual/operate/certificates" { "a client certificate" } " too."
+            }
+        }
+    }
+}

@@ -1,0 +1,61 @@
+//! The buttons that lead to the forms, and the mark of resources that come from Git.
+
+use api::resource::Kind;
+use maud::{Markup, html};
+use model::State;
+use node::auth::permission::Action;
+
+use crate::{adopt::may_adopt, request::PageRequest};
+
+/// Whether the user's role may declare this kind. The service still decides about each change.
+fn may_declare(request: &PageRequest, kind: Kind) -> bool {
+    let is_admin_only = [Kind::LeaseTemplate, Kind::Policy, Kind::SignIn].contains(&kind);
+    request.is_allowed(Action::Apply) && (!is_admin_only || request.is_allowed(Action::ReadSecret))
+}
+
+/// Renders the button beside the title of a list.
+pub(crate) fn render_add_button(request: &PageRequest, kind: Kind) -> Markup {
+    let is_adopted = kind == Kind::Credential && may_adopt(request);
+    let url = if is_adopted { "/ui/adopt".to_owned() } else { format!("/ui/new/{kind}") };
+    html! {
+        @if may_declare(request, kind) { div.page-actions { a.button.primary href=(url) { (super::create_title(kind)) } } }
+    }
+}
+
+/// Renders the buttons beside the title of a resource's page.
+pub(crate) fn render_edit_buttons(request: &PageRequest, state: &State, kind: Kind, name: &str) -> Markup {
+    let credential = name.parse().ok().filter(|_| kind == Kind::Credential);
+    html! {
+        @if may_declare(request, kind) {
+            div.page-actions {
+                @if let Some(credential) = &credential {
+                    @match state.schedule_of(credential) {
+                        Some(schedule) => a.button href={ "/ui/edit/schedule/" (schedule.name) } { "Edit the schedule" },
+                        None => a.button href={ "/ui/new/schedule?credential=" (name) } { "Add a schedule" },
+                    }
+                    a.button href={ "/ui/new/consumer?credential=" (name) } { "Add a consumer" }
+                }
+                @if kind == Kind::Consumer && request.is_allowed(Action::ManageTokens) {
+                    a.button href={ "/ui/new/token?consumer=" (name) } { "Add a token" }
+                }
+                a.button href={ "/ui/edit/" (kind) "/" (name) } { "Edit" }
+            }
+        }
+    }
+}
+
+/// Marks a resource in a list if it was applied from Git.
+pub(crate) fn render_git_badge(state: &State, kind: Kind, name: &str) -> Markup {
+    let source = state.source_of(&format!("{kind}/{name}"));
+    html! { @if !source.is_empty() { " " span.badge.plain title=(source) { "Git" } } }
+}
+
+/// Names the Git file of a resource on its page.
+pub(crate) fn render_source(state: &State, kind: Kind, name: &str) -> Markup {
+    let source = state.source_of(&format!("{kind}/{name}"));
+    html! {
+        @if !source.is_empty() {
+            p id="source" { (render_git_badge(state, kind, name)) " Applied from " code { (source.trim_start_matches("git:")) } }
+        }
+    }
+}
