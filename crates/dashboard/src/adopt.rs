@@ -179,7 +179,8 @@ fn build_request(entered: &FormState) -> Result<AdoptRequest, FormError> {
 
 async fn inspect(request: &PageRequest, entered: &FormState) -> Result<Adoption, FormError> {
     let (wanted, now) = (build_request(entered)?, request.now);
-    let existing = search::scan_state(&request.local_state(), move |state| {
+    let state = request.local_state();
+    let existing = search::scan_state(&state, move |state| {
         let lists = DECLARED_KINDS.into_iter().filter_map(|kind| kind.list(state, "", now).ok());
         lists.flatten().map(|(_, resource)| resource).collect::<Vec<v1::Resource>>()
     });
