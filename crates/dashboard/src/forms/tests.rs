@@ -72,7 +72,9 @@ impl Site {
         let request = request.body(Body::from(body)).unwrap();
         let path = request.uri().path().to_owned();
         let response = self.pages.clone().oneshot(request).await.unwrap();
-        let (status, headers) = (response.status(), format!("{:?}", response.headers()));
+        // `Debug` would hide the cookies, which are marked as sensitive.
+        let headers: Vec<_> = response.headers().values().map(|value| value.to_str().unwrap()).collect();
+        let (status, headers) = (response.status(), headers.join("\n"));
         let page = Page { status, html: text(response).await, path, headers };
         assert!(page.headers.contains("no-store"), "{}", page.headers);
         assert!(!page.html.contains(SECRET) && !page.headers.contains(SECRET), "{}", page.html);
