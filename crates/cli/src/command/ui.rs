@@ -28,7 +28,8 @@ pub async fn run(app: &App) -> CommandResult {
                 app.output.print_note("open it in a browser: it works once, within 10 minutes");
                 if app.settings.client_certificate_file().is_some() {
                     app.output.print_note(
-                        "the browser needs your client certificate and ca.pem: see `revolve help dashboard`",
+                        "the browser must trust ca.pem, and needs a client certificate unless the node has `client_tls = \"server\"`: \
+                         see `revolve help first-cluster`",
                     );
                 }
                 return Ok(ExitKind::Done);

@@ -45,7 +45,7 @@ pub const SUITES: &[Suite] = &[
     Suite::new("scale", &[], &[], "The unit tests that take long: more simulated worlds, and 100,000 credentials"),
     Suite::new("cluster", E2E, &[], "Agents, membership, restarts, TLS, backup and restore").core(),
     Suite::new("generic-targets", CONFORMANCE, &[], "The `demo`, `exec` and `http` kinds").core(),
-    Suite::new("operations", E2E, &[tools::POSTGRES, tools::PROMTOOL, tools::AGE, tools::GNUPG, tools::IPROUTE],
+    Suite::new("operations", E2E, &[tools::POSTGRES, tools::PROMTOOL, tools::AGE, tools::GNUPG, tools::IPROUTE, tools::CURL],
         "The operator's manual as written, `deploy/`, key rotation, envelopes and remote workers"),
     Suite::new("faults", E2E, &[tools::FAKETIME, tools::POSTGRES, tools::PYTHON, tools::IPROUTE],
         "Wrong clocks, daylight saving time, failing disks, power cuts, partitions and interrupted membership changes"),

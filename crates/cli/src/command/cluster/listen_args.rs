@@ -38,7 +38,7 @@ pub struct ListenArgs {
     )]
     pub listen_peer: SocketAddr,
     /// Name or IP at which clients and other nodes reach this host [default: the listen addresses]
-    #[arg(long, value_name = "HOST")]
+    #[arg(long, value_name = "HOST", value_parser = parse_host)]
     advertise: Option<String>,
 }
 
@@ -106,6 +106,16 @@ impl ListenArgs {
     }
 }
 
+/// Refuses a host with a port, because clients and nodes use different ports.
+fn parse_host(text: &str) -> anyhow::Result<String> {
+    let is_ipv6 = text.trim_matches(['[', ']']).parse::<std::net::Ipv6Addr>().is_ok();
+    anyhow::ensure!(
+        is_ipv6 || !text.contains(':'),
+        "give only the host; the ports are those of the listen addresses"
+    );
+    Ok(text.to_owned())
+}
+
 fn with_port(host: &str, port: u16) -> String {
     if host.contains(':') && !host.starts_with('[') {
         format!("[{host}]:{port}")
@@ -141,6 +151,13 @@ mod tests {
             ListenArgs { listen_client, ..listen_args("[::]:7801", Some("a")) }.loopback_warning(),
             None
         );
+    }
+
+    #[test]
+    fn an_advertised_host_has_no_port() {
+        let accepted = ["node-1", "fd00::1", "[fd00::1]", "node-1:7800", "[fd00::1]:7800"]
+            .map(|host| parse_host(host).is_ok());
+        assert_eq!(accepted, [true, true, true, false, false]);
     }
 
     #[test]
