@@ -299,14 +299,24 @@ fn build_grant_request(form: &FormData) -> Result<v1::RequestGrantRequest, Probl
     let (target, role) = form.get("login").split_once('/').unwrap_or((form.get("login"), ""));
     let invalid = || format!("`{}` is not a valid duration: write it like 30m or 2h", form.get("duration"));
     let duration = Span::parse_nonzero(form.get("duration")).map_err(|_| bad_request(invalid()))?;
+    let starts_ms = match form.get("starts") {
+        "" => 0,
+        text => parse_utc_ms(text).ok_or_else(|| bad_request(format!("`{text}` is not a date and time")))?,
+    };
     Ok(v1::RequestGrantRequest {
         target: target.to_owned(),
         role: role.to_owned(),
         duration_ms: duration.0,
         ticket: form.get("ticket").to_owned(),
         reason: form.get("text").to_owned(),
-        ..Default::default()
+        starts_ms,
+        without_approver: !form.get("without_approver").is_empty(),
     })
+}
+
+/// Reads the value of a `datetime-local` field as UTC. The result is never 0, which would mean no start time.
+fn parse_utc_ms(text: &str) -> Option<u64> {
+    format!("{text}:00Z").parse::<api::document::Date>().ok().map(|date| date.0.max(1))
 }
 
 fn build_revocation_request(name: &str, form: &FormData) -> v1::CreateRevocationRequest {

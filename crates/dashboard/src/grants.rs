@@ -63,7 +63,11 @@ pub(super) async fn list_page(request: PageRequest) -> PageResult {
                     @if let Some(tenants) = tenants.get(&grant.target) { " " small { (context::render_names(&tenants.environments)) } }
                 }
                 td { (grant.reason) }
-                td { (status_badge(grant)) }
+                td {
+                    (status_badge(grant))
+                    @if grant.without_approver { " " (badge(Tone::Warn, "without an approver")) }
+                    @if let Some(starts) = grant.starts.filter(|starts| *starts > request.now) { " starts " (render_time(starts.0, request.now)) }
+                }
                 td { (render_time(grant.requested.0, request.now)) }
                 td {
                     @if let Some((_, at)) = &grant.ended { "ended " (render_time(at.0, request.now)) }
@@ -108,6 +112,10 @@ fn render_request_form(request: &PageRequest, state: &State) -> Markup {
                     input id="duration" name="duration" value="1h" required;
                 }))
                 (labelled_field("ticket", "Ticket", &html! { input id="ticket" name="ticket" required maxlength="200"; }))
+                (labelled_field("starts", "Start in UTC, if not at the approval", &html! { input id="starts" name="starts" type="datetime-local"; }))
+                @if state.targets().values().any(|target| target.without_approver.is_some()) {
+                    label { input name="without_approver" type="checkbox" value="yes"; " Take the access without an approver, and alert everyone" }
+                }
             }))
         }
     }

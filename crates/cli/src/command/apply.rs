@@ -4,12 +4,12 @@ use std::path::PathBuf;
 
 use api::{
     document::{self, Change},
-    v1::ApplyRequest,
+    v1::{ApplyRequest, Resource, resource::Kind as Message},
 };
 use client::Client;
 use model::caps;
 
-use super::prune::PruneArgs;
+use super::{breakglass::check_level_4, prune::PruneArgs};
 use crate::{
     app::App,
     exit::{CommandError, CommandResult, ExitKind},
@@ -146,6 +146,9 @@ async fn send_resources(
 ) -> Result<Vec<Change>, CommandError> {
     let (dry_run, compare_only) = (mode != SendMode::Apply, mode == SendMode::CompareOnly);
     let batches = split_into_batches(declared, dry_run)?;
+    if let Some(field) = declared.iter().find_map(|located| find_level_4_field(&located.resource)) {
+        check_level_4(client, field).await?;
+    }
     // Report errors in later batches before applying the first.
     if let Ok(single_batch) = split_into_batches(declared, true)
         && batches.len() > 1
@@ -171,6 +174,20 @@ async fn send_resources(
     }
     drop_resolved_warnings(&mut changes, declared);
     Ok(changes)
+}
+
+/// Names a field that a node of an earlier release would silently drop.
+fn find_level_4_field(resource: &Resource) -> Option<&'static str> {
+    let kind = resource.kind.as_ref()?;
+    let fields = [
+        (matches!(kind, Message::Schedule(schedule) if !schedule.windows.is_empty()), "`windows`"),
+        (matches!(kind, Message::Identity(identity) if identity.api_access.is_some()), "`apiAccess`"),
+        (
+            matches!(kind, Message::Target(target) if target.break_glass_without_approver.is_some()),
+            "`breakGlassWithoutApprover`",
+        ),
+    ];
+    fields.into_iter().find_map(|(is_set, field)| is_set.then_some(field))
 }
 
 /// Drops the "no schedule" warning of credentials whose schedule came in a later batch.

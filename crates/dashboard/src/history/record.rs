@@ -29,7 +29,7 @@ const MACHINE_ACTIONS: [&str; 10] = [
 ];
 
 /// The phrase for each action, shown between the person's name and the object.
-const ACTION_PHRASES: [(&str, &str); 28] = [
+const ACTION_PHRASES: [(&str, &str); 29] = [
     ("schedule.pause", "paused"),
     ("schedule.resume", "resumed"),
     ("schedule.trigger", "triggered"),
@@ -43,6 +43,7 @@ const ACTION_PHRASES: [(&str, &str); 28] = [
     ("breakglass.request", "requested break-glass at"),
     ("breakglass.approve", "approved"),
     ("breakglass.deny", "denied"),
+    ("breakglass.start", "started"),
     ("breakglass.end", "ended"),
     ("breakglass.reveal", "revealed the login of"),
     ("breakglass.review", "reviewed"),

@@ -254,6 +254,28 @@ async fn a_second_approver_sees_who_already_approved() {
     assert!(!late.contains("revolve breakglass") && !late.contains("/ui/do/approve"), "{late}");
 }
 
+#[tokio::test]
+async fn a_request_can_name_a_start_or_ask_to_skip_the_approver() {
+    let fleet = Fleet::start();
+    let ask = async |field, value| {
+        let form = [
+            ("login", "erp/dba"),
+            ("duration", "10m"),
+            ("ticket", "INC-1"),
+            ("text", "upgrade"),
+            (field, value),
+        ];
+        fleet.post("operator", "ask", &form).await
+    };
+    assert!(text(ask("starts", "soon").await).await.contains("is not a date and time"));
+    assert!(text(ask("without_approver", "yes").await).await.contains("breakGlassWithoutApprover"));
+    let tomorrow = fleet.node.context.consensus.now().plus(Span::days(1));
+    location(&ask("starts", &tomorrow.to_string()[.."2027-01-01T00:00".len()]).await);
+    let state = fleet.node.context.consensus.local();
+    assert_eq!(state.grants().values().next().unwrap().starts.unwrap().0, tomorrow.0 / 60_000 * 60_000);
+    assert!(fleet.read("approver", "/ui/grants").await.contains(" starts <time"));
+}
+
 impl Fleet {
     /// `orders-a` and `orders-b` have a value and a schedule; `cart` and `till` of `checkout` have neither.
     fn start() -> Self {

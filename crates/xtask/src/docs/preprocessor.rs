@@ -3,7 +3,7 @@
 //! Pages link to examples and other files by their paths in the repository. Each such file or directory becomes a page
 //! below `repository/`, so the site is complete wherever it is hosted.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, btree_map::Entry};
 
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
@@ -25,9 +25,8 @@ pub fn run() -> Result<()> {
 
     let (files, mut pages) = (repository_files()?, BTreeMap::new());
     while let Some(path) = linked.pop_first() {
-        if !pages.contains_key(&path) {
-            let content = rewrite_links(&render(&path, &files)?, &path, &mut linked);
-            pages.insert(path, content);
+        if let Entry::Vacant(page) = pages.entry(path.clone()) {
+            page.insert(rewrite_links(&render(&path, &files)?, &path, &mut linked));
         }
     }
     let links = pages.keys().map(|path| format!("- [`{path}`](../{})\n", site_path(path)));

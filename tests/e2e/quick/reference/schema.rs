@@ -33,10 +33,9 @@ impl<'a> SchemaTables<'a> {
     }
 
     pub fn row(&self, name: &str, schema: &'a Value, is_required: bool) -> String {
-        let default = match &schema["default"] {
-            Value::Null => String::new(),
-            default => format!(" The default is {}.", literal(default)),
-        };
+        let default = &schema["default"];
+        let default =
+            if default.is_null() { String::new() } else { format!(" The default is {}.", literal(default)) };
         let (required, about) = (if is_required { "yes" } else { "" }, sentence(&schema["description"]));
         format!("| `{name}` | {} | {required} | {} |\n", self.type_name(schema), (about + &default).trim())
     }
