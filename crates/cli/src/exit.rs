@@ -205,7 +205,9 @@ impl From<AgentError> for CommandError {
             ),
             E::HostName => Self::usage(message, "set `instance`"),
             E::NoProgram => Self::usage(message, "put the program after `--`"),
-            E::Spawn { .. } => Self::usage(message, ""),
+            E::Spawn { .. } => {
+                Self::usage(message, "name an executable in `PATH`, or give its path, such as `./app`")
+            }
             E::Template { .. } | E::Mapping(_) => Self::usage(message, APPLICATIONS_PAGE),
             E::LeaseMapping { available, .. } if available.is_empty() => {
                 Self::usage(message, format!("omit `--env`: {GATED_LOGINS_HINT}"))

@@ -158,7 +158,7 @@ async fn session_activity_keeps_the_old_login_until_it_is_idle() {
     assert!(last_activity.elapsed().as_millis() >= QUIET_MS.into(), "{}", describe_rotation(&rotation));
     assert!(!is_session_alive(&session).await, "an idle session does not delay retirement");
     let history = describe_rotation(&rotation);
-    assert!(history.contains("has been idle since") && !history.contains("nobody was seen"), "{history}");
+    assert!(history.contains("has been idle since") && !history.contains("no further use"), "{history}");
 }
 
 /// A rotation that waits for a consumer.

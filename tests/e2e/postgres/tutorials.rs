@@ -33,7 +33,19 @@ async fn the_tutorials_run_as_written() {
     let mut application = reader.application.take().unwrap();
     eventually("the replacement", WITHIN, async || application.stdout().ends_with("connected as app\n"))
         .await;
+    eventually("a log line", WITHIN, async || application.stderr().contains("started again")).await;
     application.stop(WITHIN).await;
+
+    // The cluster holds the only copy of the password, so stopping it must not remove its data.
+    reader.dev.process.stop(WITHIN).await;
+    let output = reader.dev.output();
+    let data = output.rsplit_once("revolve dev --data ").expect(&output).1.trim();
+    let resumed = Dev::start(&["--data", data]).await;
+    let _stopped = std::mem::replace(&mut reader.dev, resumed);
+    let login =
+        "revolve exec --credential shop --env URL=url -- sh -c 'psql \"$URL\" -Atc \"SELECT session_user\"'";
+    assert_eq!(reader.run(login).await, (Some(0), "app\n".to_owned()));
+    reader.dev.process.stop(WITHIN).await;
 }
 
 #[tokio::test]
@@ -118,7 +130,7 @@ impl Reader {
                 ("[y/N] ", "y"),
             ]
         } else if command.starts_with("revolve revoke") {
-            vec![("applications: ", "shop")]
+            vec![("revoking `shop`: ", "shop")]
         } else {
             let output = self.shell(&format!("exec 2>&1; {command}")).output().unwrap();
             return (output.status.code(), String::from_utf8(output.stdout).unwrap());

@@ -46,6 +46,8 @@ pub struct ProgramSink {
     requests: mpsc::Sender<ChildRequest>,
     values: BTreeMap<String, CredentialValue>,
     is_running: bool,
+    /// Whether the program was stopped for a revocation, and has not been started since.
+    is_suspended: bool,
     /// The values that the program has received. Empty while a request to the supervisor is in flight.
     delivered: BTreeMap<String, CredentialValue>,
     in_use: BTreeMap<String, u32>,
@@ -60,6 +62,7 @@ impl ProgramSink {
             requests,
             values: BTreeMap::new(),
             is_running: false,
+            is_suspended: false,
             delivered: BTreeMap::new(),
             in_use: BTreeMap::new(),
             ready_at: None,
@@ -119,6 +122,10 @@ impl ProgramSink {
             self.request_action(action).await?;
         }
         self.ready_at = Some(Instant::now() + self.delivery.grace);
+        if std::mem::take(&mut self.is_suspended) {
+            // At the level of the message that it stopped, so that the log does not end with an outage.
+            tracing::warn!("the program was started again with a new value");
+        }
         if std::mem::replace(&mut self.is_running, true) {
             let versions: Vec<String> = self.values.values().map(|value| format!("{value:?}")).collect();
             tracing::info!("the program now uses {}", versions.join(", "));
@@ -144,7 +151,7 @@ impl ProgramSink {
                     "the value was revoked; stopping the program until a new one is available"
                 );
                 self.request_action(ChildAction::Stop).await?;
-                self.is_running = false;
+                (self.is_running, self.is_suspended) = (false, true);
             }
             OnRotation::Signal(signal) => self.request_action(ChildAction::Signal(signal)).await?,
             OnRotation::Nothing => {}

@@ -125,7 +125,8 @@ pub async fn run(app: &App, args: AdoptArgs) -> CommandResult {
     app.output.print_note("\nThe application's login has not changed. Start the application like this:\n");
     app.output.print_text(&result, &format!("  {}\n", result.command))?;
     app.output.print_note(&format!(
-        "\nThen run `revolve rotate {name}`. Revolve also rotates the login every {}.",
+        "\nIf it has several replicas, replace them one at a time with this line; rotations restart them in turn.\n\
+         Then run `revolve rotate {name}`. Revolve also rotates the login every {}.",
         args.every
     ));
     Ok(exit)

@@ -55,7 +55,12 @@ pub async fn run(app: &App, args: RevokeArgs) -> CommandResult {
     let client = app.client()?;
     let before = query::fetch_credential(&client, credential).await?;
     dependents::print_dependents(app, &client, yes, |other| other.name == credential).await;
-    confirm(&app.output, yes, &format!("revoking `{name}` without waiting for its applications"), &name)?;
+    if !yes {
+        app.output.print_note(
+            "Applications that use this login lose their access until they have a replacement. `revolve rotate` avoids that.",
+        );
+    }
+    confirm(&app.output, yes, &format!("revoking `{name}`"), &name)?;
     let request = CreateRevocationRequest { subject, reason_code, reason, ack_within_ms: 0 };
     let id = client.create_revocation(request).await?.id;
     app.output.print_note(&format!("Revoking `{name}` ({id})"));

@@ -124,11 +124,10 @@ async fn is_overlap_long(client: &Client, rotation: &v1::Rotation) -> Result<boo
 fn describe_step(passage: &v1::Passage) -> String {
     let note = passage.note.trim_start_matches("done: ");
     let is_redundant = note == "candidate sealed" || note.starts_with("no stores beside");
-    format!(
-        "  {:<24} {}",
-        describe_stage(&passage.stage),
-        escape_line(if is_redundant { "done" } else { note })
-    )
+    // The overlap has two entries: the acknowledgements, and then the result of watching the target.
+    let is_watch = passage.stage == "drain" && note != passage.note;
+    let step = if is_watch { "watch the old login" } else { describe_stage(&passage.stage) };
+    format!("  {step:<24} {}", escape_line(if is_redundant { "done" } else { note }))
 }
 
 /// Describes what a rotation does in a stage.

@@ -10,17 +10,21 @@ mod orders;
 mod pending_work;
 mod target;
 
-use std::{path::PathBuf, process::ExitCode};
+use std::{convert::Infallible, path::PathBuf, process::ExitCode, time::Duration};
 
 use anyhow::Context;
+use api::{resource::Kind, v1::Resource};
 use clap::Args as ClapArgs;
+use client::Client;
 use tokio::signal::unix::{SignalKind, signal};
 
 use demo::DemoScript;
 use nodes::DevCluster;
 use target::DemoTarget;
 
-use crate::output;
+use crate::{output, query};
+
+const TARGET_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Run a demo cluster, target and consumer, and rotate a credential every minute
 #[derive(ClapArgs, Debug)]
@@ -59,14 +63,39 @@ pub async fn run(args: DevArgs) -> anyhow::Result<ExitCode> {
 
     let nodes = DevCluster::start(&dir, args.nodes, args.port, args.log).await?;
     let target = DemoTarget::start().await?;
+    let (admin, mut has_own_target) = (nodes.admin_client()?, false);
     let mut demo = DemoScript::new(nodes, target, is_persistent);
     let result = tokio::select! {
         result = demo.run(args.gate) => result,
         signal = tokio::signal::ctrl_c() => signal.context("cannot wait for Ctrl-C"),
         () = wait_for_sigterm() => Ok(()),
+        never = watch_for_own_target(&admin, &mut has_own_target) => match never {},
     };
     demo.stop().await;
+    if has_own_target && !is_persistent {
+        let dir = scratch.keep().join("cluster");
+        print_line(&format!(
+            "This cluster holds the passwords of your own targets, so its data was kept. Move it to a lasting place, and \
+             continue with:\n  revolve dev --data {}",
+            dir.display()
+        ))?;
+    }
     result.map(|()| ExitCode::SUCCESS)
+}
+
+/// Notices a target that the user has declared. The cluster may then hold the only copy of a real password.
+async fn watch_for_own_target(admin: &Client, has_own_target: &mut bool) -> Infallible {
+    let demo_targets = ["demo".to_owned(), pending_work::signing_target().name];
+    let is_own = |target: &Resource| {
+        target.key().is_some_and(|(_, name)| demo_targets.iter().all(|demo| demo != name))
+    };
+    while !*has_own_target {
+        tokio::time::sleep(TARGET_POLL_INTERVAL).await;
+        // The request fails while a leader is being elected.
+        let targets = query::fetch_all_resources(admin, Kind::Target).await;
+        *has_own_target = targets.is_ok_and(|targets| targets.iter().any(is_own));
+    }
+    std::future::pending().await
 }
 
 /// Waits for SIGTERM. Handling it ensures that the temporary directory is removed.

@@ -96,7 +96,7 @@ fn credential() -> v1::Credential {
 }
 
 /// A manual target for the key that signs the consumer's webhooks.
-fn signing_target() -> v1::Target {
+pub fn signing_target() -> v1::Target {
     let params = [
         ("assignee", REQUESTER),
         ("install", "hand the new key over"),

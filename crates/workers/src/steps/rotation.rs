@@ -303,7 +303,7 @@ async fn watch(rotation: &RotationContext, provider: &dyn Provider) -> Result<St
     Ok(match (users.is_empty(), is_reported, rotation.last_used) {
         (false, _, _) => StepOutcome::InUse { by: users.join("; "), retry_after: caps::WATCH_INTERVAL },
         (true, _, Some(last_used)) => done(format!("the old version has been idle since {last_used}")),
-        (true, true, None) => done("nobody was seen to use the old version since the new one was published"),
+        (true, true, None) => done("the target shows no further use of the old version"),
         (true, false, None) => done("the target does not tell who uses the old version"),
     })
 }
