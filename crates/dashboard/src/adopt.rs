@@ -233,7 +233,7 @@ fn review_page(request: &PageRequest, entered: &FormState, pending: &PendingAdop
         div.callout.success { p { "The login works. The server is " (setup.product) "." } }
         p {
             "Revolve will alternate between your application's user and " code { (setup.second_user) } ", so that one of them \
-             always works. It changes their passwords as " code { (setup.admin_user) } "."
+             always works. To change their passwords, it logs in as " code { (setup.admin_user) } "."
         }
         @if needs_setup {
             h2 { "Statements for the server" }
@@ -246,9 +246,9 @@ fn review_page(request: &PageRequest, entered: &FormState, pending: &PendingAdop
         }
         h2 { "Plan" }
         ul { @for (kind, name) in resources.iter().filter_map(v1::Resource::key) { li { "Create " (kind) " " b { (name) } } } }
+        (entered.render_confirmation(request, &actions))
         h2 { "YAML" }
         (render_code(adoption.yaml()))
-        (entered.render_confirmation(request, &actions))
     };
     entered.render_page(request, &format!("Review credential {}", adoption.name()), &body)
 }
@@ -304,7 +304,9 @@ async fn result_page(request: &PageRequest, adoption: &Adoption, changes: &[Chan
             },
         }
         h2 { "2. Start the application through Revolve" }
-        p { "Replace " code { "YOUR-APPLICATION" } " with its command. Revolve restarts it with the new login after each rotation." }
+        p { "Replace " code { "YOUR-APPLICATION" } " with its command, and leave the rest as it is. Stop the old process first. \
+             Revolve restarts the application with the new login at each rotation." }
+        p { "If it has several replicas, replace them one at a time, all with this line and this token. Rotations restart them in turn." }
         div.wrapped id="command" { (render_code(&format!("{}{}", connection_settings(request), adoption.exec_command(&token_file)))) }
         (render_tls_hint(request))
         h2 { "3. Rotate" }

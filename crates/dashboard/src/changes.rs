@@ -103,7 +103,9 @@ fn render_confirmation_fields(change: Change, word: &str, code: &str) -> Markup 
     html! {
         @if change == Change::Revoke {
             p {
-                "Revolve notifies the consumers and revokes the logins. With " code { "hold" } " a login keeps working, but consumers cannot \
+                "Revolve ends the login at once, without waiting for applications, so their requests fail until they have a replacement. "
+                code { "key-compromise" } " creates that replacement. " code { "cessation-of-operation" } " and "
+                code { "affiliation-changed" } " create none. With " code { "hold" } " the login keeps working, but consumers cannot \
                  read it until the hold is lifted."
             }
             (labelled_field(&code_id, "Kind of revocation", &html! {

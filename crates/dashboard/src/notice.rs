@@ -88,7 +88,7 @@ pub(super) fn take_notices(request: &PageRequest) -> (Markup, Vec<HeaderValue>) 
     let code = request.cookie(&draft);
     let notices = html! {
         @if let Some(change) = change {
-            p.done role="status" { (badge(Tone::Good, "accepted")) " “" (change.label()) "”. This page shows the result." }
+            p.done role="status" { (badge(Tone::Good, "accepted")) " Your request “" (change.label()) "” was accepted." }
         }
         @if let Some(code) = code { (render_draft_notice(context.pending_sign_ins.drafts.take(code).as_ref())) }
     };

@@ -50,6 +50,7 @@ pub(super) async fn overview_page(request: PageRequest) -> PageResult {
         (render_active_grants(&request, &state))
     };
     let body = html! {
+        @if !is_new { (crate::forms::buttons::render_add_button(&request, api::resource::Kind::Credential)) }
         @if !is_new { (filter::render_form(&request, HOME, &html! {})) }
         (live_region(&request, &body))
         (history::render_since_last_visit(&request).await)

@@ -22,6 +22,7 @@ use model::{
     State,
     feed::event::{ReasonCode, Revocation, RevocationSubject},
     name::{CredentialName, IdentityName, RevocationId},
+    resource::credential::VersionState,
 };
 
 pub(crate) use self::enforcement_times::EnforcementTimes;
@@ -67,7 +68,7 @@ pub(super) async fn detail_page(request: PageRequest, Path(id): Path<String>) ->
             _ => render_page(
                 &request,
                 &report.title(),
-                &html! { (live_region(&request, &render_report(&request, &report))) p.copied role="status" {} (history) },
+                &html! { (live_region(&request, &render_report(&request, &state, &report))) p.copied role="status" {} (history) },
             ),
         }
     })
@@ -105,13 +106,26 @@ fn owners_of<'a>(state: &'a State, subject: &RevocationSubject) -> Vec<&'a str> 
     }
 }
 
+/// Says which version a credential uses now, because the title speaks only of the revoked ones.
+fn render_replacement(state: &State, subject: &RevocationSubject) -> Markup {
+    let (RevocationSubject::Credential(name) | RevocationSubject::Version(name, _)) = subject else {
+        return html! {};
+    };
+    let active = state.versions_of(name).rev().find(|version| version.state == VersionState::Active);
+    html! {
+        @if let Some(version) = active {
+            p id="replacement" { "The current version of " (resource_link(Kind::Credential, name.as_str())) " is v" (version.number) "." }
+        }
+    }
+}
+
 fn download_response(content_type: &str, name: &str, content: String) -> Response {
     let disposition = format!("attachment; filename=\"{name}\"");
     ([(header::CONTENT_TYPE, content_type.to_owned()), (header::CONTENT_DISPOSITION, disposition)], content)
         .into_response()
 }
 
-fn render_report(request: &PageRequest, report: &RevocationReport<'_>) -> Markup {
+fn render_report(request: &PageRequest, state: &State, report: &RevocationReport<'_>) -> Markup {
     let revocation = report.revocation;
     let address = |extension: &str| format!("/ui/revocations/{}?as={extension}", revocation.id);
     html! {
@@ -122,6 +136,7 @@ fn render_report(request: &PageRequest, report: &RevocationReport<'_>) -> Markup
         }
         p.revoked-why { (revocation.reason) }
         @if let Some((at, by)) = &revocation.lifted { p { "Lifted by " (by) ", " (render_time(at.0, request.now)) } }
+        (render_replacement(state, &revocation.subject))
         (render_tiles(report))
         div.picture-frame id="picture" tabindex="0" role="region" aria-label="Time since the revocation" {
             (chart::render_inline(report))

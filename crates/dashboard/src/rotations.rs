@@ -226,7 +226,7 @@ pub(super) async fn detail_page(request: PageRequest, Path(id): Path<String>) ->
     let rotation = id.parse().ok().and_then(|id| state.rotations().get(&id)).ok_or_else(unknown)?;
     let step_rows = html! {
         @for entry in &rotation.history {
-            tr { td { (render_time(entry.at.0, request.now)) } td { (stage_label(entry.stage.as_str())) } td { (render_message(&entry.note)) } }
+            tr { td { (render_time(entry.at.0, request.now)) } td { (stage_label(entry.stage.as_str())) } td { (render_message(reword_note(&entry.note))) } }
         }
     };
     let object = format!("rotation/{}", rotation.id);
@@ -303,5 +303,15 @@ fn render_actions(request: &PageRequest, rotation: &Rotation) -> Markup {
             }
             (rollback_form)
         }
+    }
+}
+
+/// Rewords the notes that the state machine stores, and whose stored text therefore cannot change.
+fn reword_note(note: &str) -> &str {
+    match note {
+        "candidate sealed" => "the new value was generated and stored encrypted",
+        "every required consumer has moved" => "every required consumer has switched",
+        "done: no stores beside `builtin`" => "published; the credential has no external store",
+        other => other,
     }
 }

@@ -94,17 +94,28 @@ fn render_properties(request: &PageRequest, state: &State, credential: &Credenti
             dt { "Identity" }
             dd {
                 (resource_link(Kind::Identity, credential.identity.as_str()))
-                @if let Some(identity) = identity { " of " (identity.owner) " in " (identity.environment) }
+                @if let Some(identity) = identity { ", owned by " (identity.owner) ", in " (identity.environment) }
             }
             dt { "Login" } dd { (credential.strategy.usernames().join(", ")) " at " (resource_link(Kind::Target, credential.target.as_str())) }
             dt { "Workloads" } dd { (Vec::from_iter(workloads).join(", ")) }
             dt { "Consumers" }
             dd {
-                @for consumer in consumers.iter().take(MAX_DETAIL_ROWS) { (resource_link(Kind::Consumer, consumer.name.as_str())) " " }
+                @for consumer in consumers.iter().take(MAX_DETAIL_ROWS) {
+                    div { (resource_link(Kind::Consumer, consumer.name.as_str())) (render_instances(state.running_instances(&consumer.name))) }
+                }
                 @if consumers.len() > MAX_DETAIL_ROWS { "and " (consumers.len() - MAX_DETAIL_ROWS) " more" }
                 @if consumers.is_empty() { "none" }
             }
         }
+    }
+}
+
+/// Shows that an application is connected.
+fn render_instances<'a>(instances: impl Iterator<Item = &'a str>) -> Markup {
+    let names: Vec<&str> = instances.collect();
+    html! {
+        @if !names.is_empty() { ", running as " (names[..names.len().min(DEFAULT_ROWS)].join(", ")) }
+        @if names.len() > DEFAULT_ROWS { " and " (names.len() - DEFAULT_ROWS) " more" }
     }
 }
 

@@ -144,7 +144,7 @@ pub(super) struct RevocationProof<'a> {
     /// Checks without a refusal come first.
     pub(super) checks: Vec<RefusalCheck<'a>>,
     pub(super) tone: Tone,
-    /// Such as `dead after 10s`.
+    /// Such as `revoked login refused after 10s`.
     pub(super) verdict: String,
 }
 
@@ -241,14 +241,14 @@ fn compute_verdict(
     }
     if let Some(last_refused_at) = last_refused_at {
         let text = if last_refused_at < revocation.at {
-            "dead already".to_owned()
+            "revoked login already refused".to_owned()
         } else {
-            format!("dead after {}", time_since_revocation(revocation, last_refused_at))
+            format!("revoked login refused after {}", time_since_revocation(revocation, last_refused_at))
         };
         return (Tone::Good, text);
     }
     if revocation.code == ReasonCode::Hold {
-        return (Tone::Plain, "on hold, not proven dead".to_owned());
+        return (Tone::Plain, "on hold, login not disabled".to_owned());
     }
     let unrefused: Vec<_> = checks.iter().filter(|check| !check.is_refused()).collect();
     let tone =
@@ -261,7 +261,7 @@ fn compute_verdict(
         [one] => format!("{} {}", one.place, one.status().1),
         _ => format!("{} of {} checks saw no refusal", unrefused.len(), checks.len()),
     };
-    (tone, format!("not proven dead ({reason})"))
+    (tone, format!("refusal not proven yet ({reason})"))
 }
 
 /// Returns the time from the revocation to `at`, rounded up to whole seconds so that it is never understated.

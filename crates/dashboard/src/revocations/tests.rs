@@ -29,13 +29,15 @@ const TEXT_REPORT_URL: &str = "/ui/revocations/rev-1?as=text";
 #[tokio::test]
 async fn the_title_says_dead_only_when_every_place_refuses() {
     for (second, title) in [
-        (PlaceStatus::Refused, "app: dead after 10s"),
-        (PlaceStatus::NotReached, "app: not proven dead (db-2 unreachable)"),
-        (PlaceStatus::CannotBeAsked, "app: not proven dead (db-2 cannot be checked)"),
+        (PlaceStatus::Refused, "app: revoked login refused after 10s"),
+        (PlaceStatus::NotReached, "app: refusal not proven yet (db-2 unreachable)"),
+        (PlaceStatus::CannotBeAsked, "app: refusal not proven yet (db-2 cannot be checked)"),
     ] {
         let site = RevocationFixture::revoked(0, ReasonCode::KeyCompromise, "leaked");
         assert!(
-            site.read(TEXT_REPORT_URL).await.starts_with("app: not proven dead (no refusal seen at db)\n")
+            site.read(TEXT_REPORT_URL)
+                .await
+                .starts_with("app: refusal not proven yet (no refusal seen at db)\n")
         );
         site.node.cluster.advance(Span(9_500));
         site.finish_probe(&[("db-1", PlaceStatus::Refused), ("db-2", second)]);
@@ -55,7 +57,7 @@ async fn the_title_says_dead_only_when_every_place_refuses() {
 #[tokio::test]
 async fn a_hold_is_not_called_dead_and_can_be_lifted() {
     let page = RevocationFixture::revoked(0, ReasonCode::Hold, "in doubt").read(PAGE_URL).await;
-    assert!(page.contains("app: on hold, not proven dead</h1>") && page.contains("/ui/do/lift"), "{page}");
+    assert!(page.contains("app: on hold, login not disabled</h1>") && page.contains("/ui/do/lift"), "{page}");
 }
 
 #[tokio::test]

@@ -97,6 +97,14 @@ pub(crate) fn render_wait_reasons(request: &PageRequest, state: &State, rotation
                 @if awaited.len() > MAX_NAMES { " and " (awaited.len() - MAX_NAMES) " more" }
                 " to confirm that the new secret is in use."
             }
+            @let instances = api::document::rotation::to_wire(state, rotation).waiting_for_instances;
+            @if !instances.is_empty() {
+                p {
+                    "Instances that have not switched yet: " (instances[..instances.len().min(MAX_NAMES)].join(", "))
+                    @if instances.len() > MAX_NAMES { " and " (instances.len() - MAX_NAMES) " more" }
+                    ". The old login keeps working for them."
+                }
+            }
         } @else if rotation.stage == RotationStage::Drain && state.required_consumers_of(rotation).next().is_none() {
             p { "The new version is in use. No required consumer can confirm the switch, so the full overlap applies." }
         } @else if rotation.stage == RotationStage::Drain {
