@@ -110,16 +110,7 @@ impl Adoption {
         let url = &request.url;
         let login = Login::new(url.user.clone(), request.password.clone());
         let inspector = request.superuser.as_ref().or(request.admin.as_ref()).unwrap_or(&login).clone();
-        let mut params = url.params();
-        params.extend(request.params.clone());
-        params.insert("admin_user".to_owned(), inspector.principal.clone());
-        let server = to_target(v1::Target {
-            name: "adopted".to_owned(),
-            provider: url.provider().to_owned(),
-            params: params.clone(),
-            ..v1::Target::default()
-        })?;
-        url.kind.check(&server)?;
+        let server = describe_server(url, &request.params, &inspector.principal)?;
         let targets = targets_for_server(url, &server, existing);
         refuse_managed_login(&url.user, &targets, existing)?;
         let name = choose_name(&request, existing)?;
@@ -139,7 +130,7 @@ impl Adoption {
         let mut adoption = Self {
             request,
             name,
-            inspection_params: params,
+            inspection_params: server.params,
             inspector,
             admin,
             setup: ServerSetup::default(),
@@ -292,6 +283,35 @@ impl Adoption {
         }
         .to_yaml()
     }
+}
+
+/// Runs the checks of [`Adoption::inspect`] that need only the application's password, so that a mistake in it or in the
+/// URL is reported before further questions.
+pub async fn check_login(
+    url: &LoginUrl,
+    password: &SecretString,
+    params: &BTreeMap<String, String>,
+    existing: &[v1::Resource],
+) -> Result<(), AdoptError> {
+    let server = describe_server(url, params, &url.user)?;
+    refuse_managed_login(&url.user, &targets_for_server(url, &server, existing), existing)?;
+    test_login(url, &server, &Login::new(url.user.clone(), password.clone())).await
+}
+
+/// Returns a target for the URL's server, which `admin_user` connects to.
+fn describe_server(
+    url: &LoginUrl,
+    overrides: &BTreeMap<String, String>,
+    admin_user: &str,
+) -> Result<Target, AdoptError> {
+    let mut params = url.params();
+    params.extend(overrides.clone());
+    params.insert("admin_user".to_owned(), admin_user.to_owned());
+    let provider = url.provider().to_owned();
+    let server =
+        to_target(v1::Target { name: "adopted".to_owned(), provider, params, ..v1::Target::default() })?;
+    url.kind.check(&server)?;
+    Ok(server)
 }
 
 fn to_target(message: v1::Target) -> Result<Target, AdoptError> {

@@ -53,6 +53,14 @@ async fn without_a_superuser_adopt_waits_until_its_statements_have_been_run() {
     let reader = Reader::start().await;
     let admin = reader.postgres.admin().await;
     admin.batch_execute("CREATE ROLE app LOGIN PASSWORD 'old-password'").await.unwrap();
+    let mut mistaken = Terminal::open(&reader, "revolve adopt postgres://app@127.0.0.1:5432/postgres");
+    mistaken.answer("password of `app`: ", "mistyped").await;
+    let (code, screen) = mistaken.finish().await;
+    assert!(
+        code == Some(5) && !screen.contains("Superuser"),
+        "a wrong password is reported before further questions: {screen}"
+    );
+
     let mut terminal = Terminal::open(
         &reader,
         "revolve adopt postgres://app@127.0.0.1:5432/postgres --owner team --name app",

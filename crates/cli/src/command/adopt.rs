@@ -91,7 +91,7 @@ pub async fn run(app: &App, args: AdoptArgs) -> CommandResult {
     for kind in DECLARED_KINDS {
         existing.extend(query::fetch_all_resources(&client, kind).await?);
     }
-    let request = questions::complete_request(app, &args, url)?;
+    let request = questions::complete_request(app, &args, url, &existing).await?;
     let user = escape_line(&request.url.user).to_string();
     let adoption = Adoption::inspect(request, &existing, app.output.now()).await?;
     let name = adoption.name();
@@ -122,11 +122,13 @@ pub async fn run(app: &App, args: AdoptArgs) -> CommandResult {
         yaml_file.display()
     ));
     let exit = issue_token(app, &client, &adoption, &token_file).await?;
-    app.output.print_note("\nThe application's login has not changed. Start the application like this:\n");
+    app.output.print_note(
+        "\nThe application's login has not changed. Stop the application, and start it like this:\n",
+    );
     app.output.print_text(&result, &format!("  {}\n", result.command))?;
     app.output.print_note(&format!(
-        "\nIf it has several replicas, replace them one at a time with this line; rotations restart them in turn.\n\
-         Then run `revolve rotate {name}`. Revolve also rotates the login every {}.",
+        "\nA rotation restarts it. To lose no request, run two or more replicas, and replace them one at a time.\n\
+         Then run `revolve rotate {name}`. Revolve also rotates the login every {}, the first time within that period.",
         args.every
     ));
     Ok(exit)

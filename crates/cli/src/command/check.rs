@@ -123,7 +123,8 @@ pub async fn run_credential(app: &App, verb: CredentialCommand) -> CommandResult
         CredentialCommand::Split(args) => split::run(app, args).await,
         CredentialCommand::Release { name, reason, yes } => {
             let question = format!(
-                "releasing credential `{name}` (its schedule and stored password are deleted; the login keeps working)"
+                "releasing credential `{name}` (its schedule and stored password are deleted, so first save the password with \
+                 `revolve secret get {name}`; the login keeps working)"
             );
             confirm(&app.output, yes, &question, &name)?;
             let request = ReleaseCredentialRequest { name: name.clone(), reason };

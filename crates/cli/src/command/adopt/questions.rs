@@ -7,6 +7,7 @@ use std::{
 };
 
 use adopt::{AdoptRequest, DEFAULT_ADMIN_USER, LoginUrl};
+use api::v1::Resource;
 use provider_sdk::Login;
 use secrecy::{ExposeSecret as _, SecretString};
 
@@ -26,7 +27,12 @@ pub fn parse_url(app: &App, args: &AdoptArgs) -> Result<LoginUrl, CommandError> 
     Ok(url)
 }
 
-pub fn complete_request(app: &App, args: &AdoptArgs, url: LoginUrl) -> Result<AdoptRequest, CommandError> {
+pub async fn complete_request(
+    app: &App,
+    args: &AdoptArgs,
+    url: LoginUrl,
+    existing: &[Resource],
+) -> Result<AdoptRequest, CommandError> {
     let params = read_params(args)?;
     let read = |file: Option<&Path>| file.map(read_secret).transpose();
     let admin = read(args.admin_password_file.as_deref())?;
@@ -38,6 +44,9 @@ pub fn complete_request(app: &App, args: &AdoptArgs, url: LoginUrl) -> Result<Ad
         }
         None => return Err(missing_flag("the application's current password", "--password-file FILE")),
     };
+    if can_prompt(&app.output) {
+        adopt::check_login(&url, &password, &params, existing).await?;
+    }
     let mut superuser = args.superuser.clone().unwrap_or_else(|| url.conventions().superuser.to_owned());
     let superuser_password = match superuser_password {
         None if can_prompt(&app.output) && admin.is_none() => {

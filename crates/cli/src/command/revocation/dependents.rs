@@ -59,7 +59,7 @@ async fn fetch_dependents(
 
 fn describe_dependents(credential: &v1::Credential, consumers: &[v1::Consumer]) -> String {
     let is_reader = |consumer: &&v1::Consumer| credential.readers.contains(&consumer.name);
-    let with_owner = |consumer: &v1::Consumer| format!("{} ({})", consumer.name, consumer.owner);
+    let with_owner = |consumer: &v1::Consumer| format!("{} (owner {})", consumer.name, consumer.owner);
     let subscribers =
         consumers.iter().filter(|consumer| !is_reader(consumer) && consumer.concerns(credential));
     let parts: [(&str, Vec<String>); 4] = [
@@ -77,7 +77,7 @@ fn describe_dependents(credential: &v1::Credential, consumers: &[v1::Consumer]) 
     ];
     let parts = parts.iter().filter(|(_, names)| !names.is_empty());
     let parts: Vec<String> = parts.map(|(label, names)| format!("{label}: {}", names.join(", "))).collect();
-    format!("depending on `{}`: {}", credential.name, parts.join("; "))
+    format!("These depend on `{}`: {}", credential.name, parts.join("; "))
 }
 
 #[cfg(test)]
@@ -102,7 +102,7 @@ mod tests {
                 &credential,
                 &[consumer("api", "db"), consumer("gate", "db"), consumer("other", "cache")]
             ),
-            "depending on `db`: workloads: orders; read by: api (team-api); other subscribers: gate (team-gate)"
+            "These depend on `db`: workloads: orders; read by: api (owner team-api); other subscribers: gate (owner team-gate)"
         );
     }
 }
