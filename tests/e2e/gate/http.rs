@@ -346,7 +346,7 @@ async fn the_gate_commands_that_dev_prints_work() {
 
     let (_, before) = run(printed("curl"));
     assert!(before.starts_with("logged in as app with ********"), "{before}");
-    eventually("a rotation", WITHIN, async || run(printed("schedule trigger")).0).await;
+    eventually("a rotation", WITHIN, async || run(printed("revolve rotate")).0).await;
     let (_, after) = run(printed("curl"));
     assert!(after.starts_with("logged in as app") && after != before, "{after}");
     let (_, refusal) = run(printed("DELETE"));
