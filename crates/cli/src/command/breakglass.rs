@@ -215,8 +215,8 @@ async fn run_request(app: &App, args: RequestArgs) -> Result<(), CommandError> {
     app.output.print_text(&GrantReference { id: id.clone() }, &format!("{id}\n"))?;
     app.output.print_note(&if without_approver {
         format!(
-            "granted without an approver: every notification channel is alerted, and someone else must review it; \
-             get the login with `revolve breakglass reveal {id}`"
+            "granted without an approver: an alert goes to each declared notification, if there is any, and someone \
+             else must review the grant after it has ended; get the login with `revolve breakglass reveal {id}`"
         )
     } else {
         let deadline = at.map(|at| format!(", before its start at {}", format_utc(Time(at.0))));

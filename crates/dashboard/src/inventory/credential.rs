@@ -152,7 +152,9 @@ fn render_versions(request: &PageRequest, state: &State, credential: &Credential
 }
 
 fn render_probe_status(request: &PageRequest, state: &State, version: &Version) -> Markup {
-    let after_restore = state.login_checks().get(&(version.credential.clone(), version.number));
+    let last_check = state.login_checks().get(&(version.credential.clone(), version.number));
+    // A check from before the refusal would read as if the version still worked.
+    let last_check = last_check.filter(|check| version.refused.is_none_or(|refused| check.at > refused));
     html! {
         div {
             @match (version.refused, version.verified) {
@@ -161,7 +163,7 @@ fn render_probe_status(request: &PageRequest, state: &State, version: &Version) 
                 (None, None) => "none yet",
             }
             @for observation in version.places.iter().map(v1::AtPlace::from) { small.below { (observation.place) ": " (observation.found) " " (observation.note) } }
-            @if let Some(check) = after_restore { small.below { "last check: " (check.found.as_str()) " " (check.note) } }
+            @if let Some(check) = last_check { small.below { "last check: " (check.found.as_str()) " " (check.note) } }
         }
     }
 }
