@@ -22,6 +22,7 @@ CHANGED = {
     "nodeSelector": {"disk": "fast"},
     "tolerations": [{"key": "secrets", "operator": "Exists"}],
     "storage": {"className": "fast"},
+    "wrappedRootKey": {"enabled": True, "envSecret": "aws"},
     "clientTls": "server",
     "names": ["revolve.example"],
     "extraConfig": "[limits]\nconcurrent_steps = 8\n",

@@ -11,3 +11,4 @@ mod restore;
 mod rolling_restart;
 mod service;
 mod tls;
+mod wrapped_root_key;

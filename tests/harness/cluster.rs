@@ -199,6 +199,11 @@ impl Cluster {
         *node = Some(Child::spawn(&format!("node-{id}"), self.folder.path(), command));
     }
 
+    /// Sets how far the fake clocks of the nodes that start from now on are ahead.
+    pub fn set_clocks_ahead(&mut self, ahead: Duration) {
+        self.setup.clocks_ahead = ahead;
+    }
+
     /// Kills a node with SIGKILL.
     ///
     /// # Panics

@@ -71,6 +71,8 @@ fn response_conversion(rpc: &Rpc) -> Result<String> {
             let field = field.ok_or_else(|| rpc.needs("a `response_field` that its response has"))?;
             if !field.is_list() {
                 ("to_document", format!("reply.{name}.unwrap_or_default()"))
+            } else if message.get_field_by_name("pruned").is_some() {
+                ("to_history_page", format!("reply.{name}, reply.next_page_token, reply.pruned"))
             } else if message.get_field_by_name("next_page_token").is_some() {
                 ("to_page", format!("reply.{name}, reply.next_page_token"))
             } else {

@@ -3,7 +3,7 @@
 use crate::{
     document::{
         Change, Changes, GrantReference, IssuedToken, Page, RevocationResult, RotationReference, Timestamp,
-        grant::PrintedEnvelope,
+        grant::PrintedEnvelope, page::HistoryPage,
     },
     v1,
 };
@@ -41,6 +41,17 @@ pub fn to_page<Document: FromMessage<Message, Passing>, Message, Passing>(
 ) -> Page<Document> {
     let next = Some(next_page_token).filter(|token| !token.is_empty());
     Page { items: rows.into_iter().map(Document::from_message).collect(), next }
+}
+
+/// Like [`to_page`], for a list from which old entries are pruned.
+#[must_use]
+pub fn to_history_page<Document: FromMessage<Message, Passing>, Message, Passing>(
+    rows: Vec<Message>,
+    next_page_token: String,
+    pruned: Option<v1::PrunedHistory>,
+) -> HistoryPage<Document> {
+    let Page { items, next } = to_page(rows, next_page_token);
+    HistoryPage { items, next, pruned: pruned.as_ref().map(Into::into) }
 }
 
 impl From<v1::ApplyResponse> for Changes {

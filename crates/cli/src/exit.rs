@@ -274,11 +274,13 @@ fn server_exit_kind(error: &ServerError) -> ExitKind {
             ExitKind::Protected
         }
         ServerError::Reload(_) | ServerError::UnusableRootKeys(_) => ExitKind::Refused,
+        ServerError::RootKey(error) if error.is_temporary() => ExitKind::Failed,
         ServerError::Config(_) | ServerError::RootKey(_) | ServerError::BootstrapToken { .. } => {
             ExitKind::Usage
         }
         ServerError::Listen { .. }
         | ServerError::Tls(_)
+        | ServerError::Certificates(_)
         | ServerError::Join(_)
         | ServerError::Serve(_)
         | ServerError::Cluster(

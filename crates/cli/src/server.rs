@@ -9,9 +9,10 @@ use anyhow::Context;
 use clap::{Args as ClapArgs, Subcommand};
 use server::{
     config::{NodeConfig, RejoinConfig},
-    init::{InitPlan, NodeAddresses, init},
+    init::{InitPlan, NodeAddresses, ROOT_KEY_FILE, init},
     node::{NodeListeners, Server, ServerError},
     owner::chown_to_owner,
+    root_key::RootKey,
 };
 use tokio::{
     io::AsyncReadExt,
@@ -19,7 +20,7 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use crate::{exit::CommandError, output, systemd};
+use crate::{command::key::WrapArgs, exit::CommandError, output, systemd};
 
 /// Run one node of a cluster
 #[derive(ClapArgs, Debug)]
@@ -55,19 +56,22 @@ struct InitArgs {
     /// The client port of the first node; each node uses two consecutive ports
     #[arg(long, default_value_t = 7800)]
     port: u16,
+    #[command(flatten)]
+    wrapping: WrapArgs,
 }
 
 pub async fn run(args: ServerArgs) -> anyhow::Result<ExitCode> {
     match (args.verb, args.config) {
-        (Some(ServerCommand::Init(init)), _) => run_init(&init),
+        (Some(ServerCommand::Init(init)), _) => run_init(&init).await,
         (None, Some(config)) => serve(&config, args.rejoin, args.until_stdin_closes).await,
         (None, None) => unreachable!("clap requires --config without a subcommand"),
     }
 }
 
-fn run_init(args: &InitArgs) -> anyhow::Result<ExitCode> {
+async fn run_init(args: &InitArgs) -> anyhow::Result<ExitCode> {
     let plan = InitPlan { dir: args.dir.clone(), nodes: NodeAddresses::loopback(args.nodes, args.port) };
-    for path in init(&plan)? {
+    let root = args.wrapping.prepare(RootKey::generate(), &args.dir.join(ROOT_KEY_FILE)).await?;
+    for path in init(&plan, &root)? {
         output::write_stdout(&format!("{}\n", path.display()))?;
     }
     output::write_stderr_line("Keep root.key safe: without it nothing that the cluster holds can be opened.");
@@ -112,7 +116,17 @@ async fn run_until_stopped(
     let running_config = read_raw_config(path)?;
     let listeners = NodeListeners::bind(&config).await?;
     let shutdown = CancellationToken::new();
-    let mut server = match Server::start(config, listeners, shutdown.clone()).await {
+    // A node may wait for the service that unwraps its root key, or for its admission.
+    let mut starting = Server::start(config, listeners, shutdown.clone());
+    let started = loop {
+        tokio::select! {
+            started = &mut starting => break started,
+            _ = terminate.recv() => shutdown.cancel(),
+            _ = interrupt.recv() => shutdown.cancel(),
+        }
+    };
+    let mut server = match started {
+        Err(ServerError::RootKey(_)) if shutdown.is_cancelled() => return Ok(ExitCode::SUCCESS),
         Err(error) if error.is_refusal() => return Ok(report_refusal(&error)),
         started => started?,
     };

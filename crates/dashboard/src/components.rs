@@ -27,6 +27,15 @@ pub(super) fn render_time(at_ms: u64, now: Time) -> Markup {
     html! { @if at_ms == 0 { "–" } @else { (time_element(Time(at_ms), Some(now))) } }
 }
 
+/// Says that a list is incomplete, if old entries were pruned from it.
+pub(super) fn render_pruned(pruned: Option<impl Into<api::v1::PrunedHistory>>, now: Time) -> Markup {
+    html! {
+        @if let Some(pruned) = pruned.map(Into::into) {
+            p { "Older entries were pruned (" (pruned.count) "). The last of them ended " (render_time(pruned.until_ms, now)) "." }
+        }
+    }
+}
+
 /// Without `now`, the element shows the exact time until the page's script makes it relative.
 fn time_element(at: Time, now: Option<Time>) -> Markup {
     let text = at.to_string();

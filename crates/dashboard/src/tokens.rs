@@ -13,7 +13,7 @@ use node::auth::permission::Action;
 use serde_json::Value;
 
 use crate::{
-    components::{badge, render_message, render_time, table},
+    components::{badge, render_message, render_pruned, render_time, table},
     error::PageResult,
     forms::{
         error::FormError,
@@ -40,6 +40,7 @@ pub(super) async fn list_page(request: PageRequest) -> PageResult {
         @if may_manage { div.page-actions { a.button.primary href="/ui/new/token" { "Add a token" } } }
         (table("Tokens", &["Name", "Used by", "Role", "Expires", "State"], &rows))
         @if !page.next_page_token.is_empty() { p { a href={ "/ui/tokens?" (next) } rel="next" { "More" } } }
+        (render_pruned(page.pruned, request.now))
     };
     render_page(&request, "Tokens", &body)
 }

@@ -238,6 +238,16 @@ pub const ATTEMPTS_MAX: u32 = 1_000;
 pub const USERNAME_BYTES: usize = 63;
 /// Most finished rotations kept per credential; the oldest is dropped first.
 pub const MAX_ENDED_ROTATIONS: usize = 16;
+/// How long versions, revocations and tokens are kept after they have ended. It covers a yearly audit.
+pub const HISTORY_RETENTION: Span = Span::days(400);
+/// The newest versions of a credential that are kept regardless of their age.
+pub const MIN_KEPT_VERSIONS: usize = 20;
+/// Versions of a credential beyond this many are pruned regardless of their age.
+pub const MAX_KEPT_VERSIONS: usize = 1_000;
+/// Revocations beyond this many are pruned regardless of their age.
+pub const MAX_KEPT_REVOCATIONS: usize = 10_000;
+/// Most rows of one table that one command prunes.
+pub const MAX_PRUNED_ROWS: usize = 2_000;
 /// Most ended grants kept; the oldest is dropped first. The audit log keeps them all.
 pub const MAX_ENDED_GRANTS: usize = 1_000;
 /// Most client certificates kept, including expired ones.

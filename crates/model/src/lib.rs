@@ -24,6 +24,7 @@ pub mod process;
 pub mod refusal;
 pub mod resource;
 pub mod restore;
+pub mod retention;
 pub mod sealed;
 pub mod table;
 pub mod time;

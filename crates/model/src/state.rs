@@ -180,6 +180,7 @@ crate::resource::tables_with_resources! {
     /// All data keys, including destroyed ones, keyed by number.
     pub data_keys: DataKey;
     pub root_keys: RootKey;
+    pruned_rows: crate::retention::PrunedRows;
     backups: LastBackup;
     /// Results of test logins, keyed by credential and version.
     pub login_checks: LoginCheck;

@@ -1,9 +1,10 @@
 //! The traits that a provider implements, and the helpers that providers share. A provider crate depends only on this
 //! crate and on the types of `model`.
 //!
-//! There are three extension points. A [`target::TargetKind`] describes a system whose logins Revolve rotates, and
+//! There are four extension points. A [`target::TargetKind`] describes a system whose logins Revolve rotates, and
 //! builds a [`Provider`] for it. A [`store::StoreKind`] describes a system from which applications read secrets. A
-//! [`notify::NotifierKind`] sends notifications. The [`KindRegistry`] lists the kinds that a binary was built with.
+//! [`notify::NotifierKind`] sends notifications. A [`key_wrapper::KeyWrapperKind`] encrypts the root key. The
+//! [`KindRegistry`] lists the kinds that a binary was built with.
 
 pub mod adoption;
 pub mod certificate;
@@ -23,7 +24,7 @@ pub mod values;
 
 pub use fault::{Effect, Fault};
 pub use kinds::{
-    bundle, notify,
+    bundle, key_wrapper, notify,
     registry::KindRegistry,
     store, target,
     target::{Capabilities, TargetAddress, ValueOrigin},

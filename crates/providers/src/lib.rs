@@ -33,6 +33,12 @@ inventory::submit!(KindRegistry {
         &provider_notifiers::teams::Teams,
         &provider_notifiers::webhook::WebhookNotifier,
     ],
+    key_wrappers: &[
+        #[cfg(feature = "aws")]
+        &provider_aws::AwsKms,
+        &provider_exec::CommandKeyWrapper,
+        &provider_vault::VaultTransit,
+    ],
 });
 
 #[cfg(test)]

@@ -1,11 +1,12 @@
-//! Retires a data key. The leader reseals all values under that key in bounded batches, and then destroys it. The loop
-//! keeps no state of its own, so another leader can take over.
+//! Replaces the data key when it is due, and retires the old one: the leader reseals all values under that key in
+//! bounded batches, and then destroys it. The loop keeps no state of its own, so another leader can take over.
 
 use std::time::Duration;
 
 use model::{
     State, caps,
     command::{Command, DestroyDataKey, ResealValues, ResealedValue},
+    level::Level,
     sealed::SecretLocation,
     time::Span,
 };
@@ -23,13 +24,17 @@ const DESTROY_GRACE: Span = Span::seconds(10);
 
 const _: () = assert!(BATCH_VALUES <= caps::MAX_RESEALED_VALUES, "a batch must fit the model's limit");
 
-pub async fn run(context: ReconcileContext, shutdown: CancellationToken) {
+/// Without `key_lifetime`, only an admin starts a rotation.
+pub async fn run(context: ReconcileContext, key_lifetime: Option<Duration>, shutdown: CancellationToken) {
     let mut changes = context.consensus.watch();
     let mut cursor = None;
     loop {
         let is_leader = changes.borrow_and_update().is_leader;
         let mut max_wait = POLL_INTERVAL;
         if is_leader {
+            if let Some(lifetime) = key_lifetime {
+                rotate_if_due(&context, lifetime).await;
+            }
             max_wait = run_once(&context, &mut cursor).await;
         }
         if max_wait.is_zero() && !shutdown.is_cancelled() {
@@ -39,6 +44,28 @@ pub async fn run(context: ReconcileContext, shutdown: CancellationToken) {
             return;
         }
     }
+}
+
+/// Waits while an upgrade can still be rolled back, while a restore is unconfirmed, and while a key is being retired.
+async fn rotate_if_due(context: &ReconcileContext, lifetime: Duration) {
+    let state = context.consensus.local();
+    let Some(active) = state.active_data_key() else { return };
+    let age = Duration::from_millis(context.runtime.now().since(active.created).0);
+    if age < lifetime
+        || state.level() < Level::FOURTH
+        || state.is_observing()
+        || state.retiring_data_key().is_some()
+    {
+        return;
+    }
+    let command = context.executor.new_data_key(&state, "scheduled rotation".to_owned());
+    if let Some(command) = command
+        && propose(context, command.into()).await.is_some()
+    {
+        return;
+    }
+    // A refusal changes the state, which would wake the loop again at once.
+    context.runtime.sleep(POLL_INTERVAL).await;
 }
 
 /// Does one piece of the work, and returns how long to wait for the next.
@@ -94,7 +121,7 @@ fn reseal_batch(
 }
 
 /// Returns `None` if the command was refused or not committed.
-async fn propose(context: &ReconcileContext, command: Command) -> Option<Duration> {
+pub(crate) async fn propose(context: &ReconcileContext, command: Command) -> Option<Duration> {
     let action = command.action();
     match context.consensus.propose(SYSTEM_ACTOR.to_owned(), command).await {
         Ok(Ok(_)) => Some(Duration::ZERO),
@@ -114,7 +141,10 @@ mod tests {
     use std::sync::Arc;
 
     use model::{
-        cluster::key::DataKeyState, command::PutTarget, name::NodeId, resource::target::SecretPolicy,
+        cluster::key::DataKeyState,
+        command::{PutTarget, RaiseLevel},
+        name::NodeId,
+        resource::target::SecretPolicy,
     };
     use node::{consensus::Consensus, keys::Keyring, testing::FakeCluster};
     use secrecy::ExposeSecret as _;
@@ -175,7 +205,7 @@ mod tests {
     async fn all_values_are_resealed_in_bounded_batches_before_the_old_key_is_destroyed() {
         let (cluster, keys) = cluster_with_retiring_key();
         let shutdown = CancellationToken::new();
-        let running = tokio::spawn(run(context(&cluster, &keys), shutdown.clone()));
+        let running = tokio::spawn(run(context(&cluster, &keys), None, shutdown.clone()));
         let mut changes = cluster.watch();
         while cluster.local().data_keys().get(&1).unwrap().state != DataKeyState::Destroyed {
             changes.changed().await.unwrap();
@@ -204,6 +234,31 @@ mod tests {
             retired >= DESTROY_GRACE,
             "{retired} between the new key's creation and the old key's destruction"
         );
+    }
+
+    #[tokio::test]
+    async fn the_key_is_replaced_when_it_is_due_and_the_previous_one_is_destroyed() {
+        const LIFETIME: Span = Span::days(90);
+        let (cluster, keys) = cluster_with_retiring_key();
+        cluster.apply("test", RaiseLevel { to: Level::NEWEST }.into()).unwrap();
+        let (context, mut cursor) = (context(&cluster, &keys), None);
+        let active_key_after = async |span| {
+            cluster.advance(span);
+            rotate_if_due(&context, Duration::from_millis(LIFETIME.0)).await;
+            cluster.local().active_data_key().unwrap().id
+        };
+        assert_eq!(active_key_after(LIFETIME).await, 2, "key 1 is still retiring");
+        while cluster.local().retiring_data_key().is_some() {
+            run_once(&context, &mut cursor).await;
+        }
+        assert_eq!(active_key_after(Span(0)).await, 3);
+        cluster.advance(DESTROY_GRACE);
+        while cluster.local().retiring_data_key().is_some() {
+            run_once(&context, &mut cursor).await;
+        }
+        assert_eq!(cluster.local().count_sealed_under(3), TARGETS as u64);
+        assert_eq!(active_key_after(Span::days(89)).await, 3);
+        assert_eq!(active_key_after(Span::days(1)).await, 4);
     }
 
     #[tokio::test]

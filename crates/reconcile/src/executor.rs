@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use futures::future::BoxFuture;
 use model::{
     State, WorkItem,
-    command::{Command, IssueToken, RecordNotificationDelivery, SetZones},
+    command::{AddDataKey, Command, IssueToken, RecordNotificationDelivery, SetZones},
     name::CredentialName,
     process::{
         attempt::{Liveness, StepOutcome},
@@ -47,10 +47,7 @@ impl StepExecutor for NodeExecutor {
     fn bootstrap_commands(&self, state: &State) -> Vec<Command> {
         let mut commands = Vec::new();
         if state.active_data_key().is_none() {
-            match self.keys.new_data_key(state, FIRST_DATA_KEY_REASON.to_owned()) {
-                Ok(command) => commands.push(command.into()),
-                Err(error) => tracing::error!(%error, "failed to create the cluster's first data key"),
-            }
+            commands.extend(self.new_data_key(state, FIRST_DATA_KEY_REASON.to_owned()).map(Command::from));
         }
         if state.tokens().is_empty() {
             commands.extend(self.bootstrap_token.as_ref().map(first_token_command));
@@ -65,6 +62,11 @@ impl StepExecutor for NodeExecutor {
     fn max_concurrent_steps(&self, target: &Target) -> usize {
         provider_sdk::target::find_target_kind(&target.provider)
             .map_or(1, |kind| kind.max_concurrent_steps(target))
+    }
+
+    fn new_data_key(&self, state: &State, reason: String) -> Option<AddDataKey> {
+        let command = self.keys.new_data_key(state, reason);
+        command.inspect_err(|error| tracing::error!(%error, "failed to create a data key")).ok()
     }
 
     fn reseal(&self, state: &State, place: &SecretLocation, sealed: &Ciphertext) -> Option<Ciphertext> {

@@ -8,6 +8,7 @@ pub mod leader;
 pub mod login_checks;
 pub mod networks;
 pub mod notifications;
+pub mod retention;
 pub mod runtime;
 #[cfg(test)]
 mod testing;
@@ -21,7 +22,7 @@ pub use executor::NodeExecutor;
 use futures::future::BoxFuture;
 use model::{
     State, WorkItem,
-    command::{Command, RecordNotificationDelivery, SetZones},
+    command::{AddDataKey, Command, RecordNotificationDelivery, SetZones},
     name::{CredentialName, NodeId},
     process::{
         attempt::{Liveness, StepOutcome},
@@ -62,6 +63,11 @@ pub trait StepExecutor: Send + Sync + 'static {
     /// The maximum number of concurrent steps that this node may perform at the target.
     fn max_concurrent_steps(&self, _target: &Target) -> usize {
         usize::MAX
+    }
+
+    /// Generates the next data key. Returns `None` if this node cannot wrap it.
+    fn new_data_key(&self, _state: &State, _reason: String) -> Option<AddDataKey> {
+        None
     }
 
     /// Reseals a value under the active data key. Returns `None` if it cannot be opened.

@@ -27,17 +27,19 @@ macro_rules! lists {
                         return Ok(list);
                     }
                     request.$size = PAGE_SIZE.min(limit - fetched);
-                    let page = self
+                    let mut page = self
                         .call(Effect::Read, request.clone(), |channel, request| async move {
                             admin(channel).$name(request).await
                         })
                         .await?;
-                    list.$rows.extend(page.$rows);
-                    list.next_page_token.clone_from(&page.next_page_token);
-                    if page.next_page_token.is_empty() {
+                    // The last page supplies the fields other than the rows.
+                    list.$rows.append(&mut page.$rows);
+                    page.$rows = list.$rows;
+                    list = page;
+                    if list.next_page_token.is_empty() {
                         return Ok(list);
                     }
-                    request.page_token = page.next_page_token;
+                    request.page_token.clone_from(&list.next_page_token);
                 }
             }
         )*}

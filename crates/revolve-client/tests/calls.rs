@@ -40,7 +40,7 @@ impl Admin {
         let end = self.tokens.min(first + size);
         let row = |number: u32| wire::Token { name: number.to_string(), ..Default::default() };
         let next_page_token = if end < self.tokens { end.to_string() } else { String::new() };
-        wire::ListTokensResponse { tokens: (first..end).map(row).collect(), next_page_token }
+        wire::ListTokensResponse { tokens: (first..end).map(row).collect(), next_page_token, pruned: None }
     }
 
     async fn listen(self) -> SocketAddr {

@@ -12,7 +12,7 @@ pub mod restore;
 pub use ::node::{
     auth::claims, config, evidence, files::text, join, keys, ledger_file, logs, pki, time_zones, version,
 };
-pub use boot::{init, node};
+pub use boot::{init, node, probe_certificates};
 pub use cluster::trace::TARGET as TRACE_TARGET;
 #[cfg(test)]
 use providers as _;
@@ -25,6 +25,8 @@ pub mod backup {
         backup::{BackupError, BackupInfo, BackupReader},
     };
 }
+
+pub use workers::root_key;
 
 /// Access to the data directory of a stopped node.
 pub mod offline {

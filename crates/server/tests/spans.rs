@@ -117,7 +117,8 @@ async fn start_node(dir: &std::path::Path) -> (SocketAddr, Server) {
     };
     let address = listeners.client.local_addr().unwrap();
     let addresses = NodeAddresses { client: address, peer: listeners.peer.local_addr().unwrap() };
-    init(&InitPlan { dir: dir.to_owned(), nodes: vec![addresses] }).unwrap();
+    let root = server::root_key::NewRootKeyFile::plain(server::root_key::RootKey::generate());
+    init(&InitPlan { dir: dir.to_owned(), nodes: vec![addresses] }, &root).unwrap();
     let config = NodeConfig::load(&dir.join("node-1.toml")).unwrap();
     (address, Server::start(config, listeners, CancellationToken::new()).await.unwrap())
 }

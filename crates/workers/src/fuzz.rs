@@ -38,7 +38,7 @@ pub fn sealed(blob: &[u8]) {
 
 /// Parses the text as a root key file and as a store's access secret.
 pub fn keys(text: &str) {
-    let _ = RootKey::from_text(text);
+    let _ = crate::root_key::StoredRootKey::from_text(text, std::path::Path::new("."));
     let access = SecretString::from(text.to_owned());
     for kind in store::store_kinds() {
         let _ = kind.check_access(&access);

@@ -1,22 +1,26 @@
 //! The root key: 32 bytes that each node receives from outside the cluster. It wraps the cluster's data keys.
 
+mod file;
+
 use std::{
     fs::File,
-    io::{Read, Write},
-    os::unix::fs::{MetadataExt, OpenOptionsExt},
+    io::Read,
+    os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
 };
 
 use aws_lc_rs::hkdf;
 use base64::{Engine, engine::general_purpose::STANDARD};
-use model::cluster::key::RootKeyId;
+pub use file::{KeyWrapping, NewRootKeyFile, StoredRootKey, WrappedRootKey};
+use model::{cluster::key::RootKeyId, process::attempt::FailureClass};
+use provider_sdk::Fault;
 use secrecy::{ExposeSecret, ExposeSecretMut, SecretBox};
 use zeroize::Zeroizing;
 
 /// Length of a root key, in bytes.
 pub const BYTES: usize = 32;
-/// The maximum size of a key file.
-const MAX_FILE_BYTES: u64 = 256;
+/// The maximum size of a key file. A wrapped key may include CA certificates.
+const MAX_FILE_BYTES: u64 = 256 << 10;
 
 /// The key that wraps the cluster's data keys, and from which keys for other purposes are derived.
 pub struct RootKey {
@@ -42,6 +46,29 @@ pub enum RootKeyError {
     OpenToOthers { path: PathBuf, mode: u32 },
     #[error("a root key is 32 bytes as 44 characters of base64 or 64 of hexadecimal")]
     NotAKey,
+    #[error("the wrapped root key is malformed: {0}")]
+    Malformed(String),
+    /// A wrapped key names programs to run and files to send, so only its reader or root may have written it.
+    #[error("the wrapped root key `{0}` belongs to another user; next: run the command as that user")]
+    ForeignOwner(PathBuf),
+    #[error("failed to wrap the root key with `{kind}`: {fault}")]
+    Wrap { kind: String, fault: Fault },
+    #[error("failed to unwrap root key {id} with `{kind}`: {fault}")]
+    Unwrap { id: RootKeyId, kind: String, fault: Fault },
+}
+
+impl RootKeyError {
+    /// Whether the service that unwraps the key may only be unavailable for a while.
+    #[must_use]
+    pub const fn is_temporary(&self) -> bool {
+        matches!(
+            self,
+            Self::Unwrap {
+                fault: Fault { class: FailureClass::Retryable | FailureClass::Unreachable, .. },
+                ..
+            }
+        )
+    }
 }
 
 /// Returns advice on restricting a secret file's permissions. In Kubernetes, the mode is set on the volume.
@@ -64,38 +91,19 @@ impl RootKey {
 
     /// A new random key, written to a file that only its owner may read. Never overwrites a file.
     pub fn generate_to(path: &Path) -> Result<Self, RootKeyError> {
-        let key = Self::generate();
-        let write = || {
-            let mut file = File::options().write(true).create_new(true).mode(0o600).open(path)?;
-            let mut text = Zeroizing::new(STANDARD.encode(key.key.expose_secret()));
-            text.push('\n');
-            file.write_all(text.as_bytes())?;
-            file.sync_all()?;
-            // Sync the directory entry too: losing the file loses everything sealed under the key.
-            let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty());
-            File::open(dir.unwrap_or(Path::new(".")))?.sync_all()
-        };
-        write().map_err(|source| RootKeyError::NotCreated { path: path.into(), source })?;
-        Ok(key)
+        let file = NewRootKeyFile::plain(Self::generate());
+        file.create(path)?;
+        Ok(file.key)
     }
 
-    /// Reads the key from a file that only its owner may read or write.
+    /// Reads a key that is not wrapped from a file that only its owner may read or write.
     pub fn read_from(path: &Path) -> Result<Self, RootKeyError> {
-        let unreadable = |source| RootKeyError::Unreadable { path: path.into(), source };
-        let file = File::open(path).map_err(unreadable)?;
-        // Check the open file, not the path, so that it cannot be swapped in between.
-        let metadata = file.metadata().map_err(unreadable)?;
-        if !metadata.is_file() {
-            return Err(RootKeyError::NotAFile(path.into()));
-        }
-        let mode = metadata.mode() & 0o7777;
-        if mode & forbidden_mode_bits(metadata.uid(), nix::unistd::geteuid().as_raw()) != 0 {
-            return Err(RootKeyError::OpenToOthers { path: path.into(), mode });
-        }
-        let capacity = usize::try_from(MAX_FILE_BYTES + 1).expect("a small number");
-        let mut text = Zeroizing::new(String::with_capacity(capacity));
-        file.take(MAX_FILE_BYTES + 1).read_to_string(&mut text).map_err(unreadable)?;
-        Self::from_text(&text)
+        Self::from_text(&read_private_file(path)?.0)
+    }
+
+    /// Reads the key from a file that only its owner may read or write, and unwraps it if it is wrapped.
+    pub async fn load(path: &Path) -> Result<Self, RootKeyError> {
+        StoredRootKey::read_from(path)?.open().await
     }
 
     /// Reads the key from text, such as an environment variable: base64 or hexadecimal.
@@ -131,6 +139,34 @@ impl RootKey {
         let id = RootKeyId(*derived.first_chunk().expect("32 bytes begin with 8"));
         Self { key, id }
     }
+}
+
+impl Clone for RootKey {
+    fn clone(&self) -> Self {
+        let key =
+            SecretBox::init_with_mut(|key: &mut [u8; BYTES]| key.copy_from_slice(self.key.expose_secret()));
+        Self { key, id: self.id }
+    }
+}
+
+/// Returns the text and the owner of a key file.
+fn read_private_file(path: &Path) -> Result<(Zeroizing<String>, u32), RootKeyError> {
+    let unreadable = |source| RootKeyError::Unreadable { path: path.into(), source };
+    let file = File::open(path).map_err(unreadable)?;
+    // Check the open file, not the path, so that it cannot be swapped in between.
+    let metadata = file.metadata().map_err(unreadable)?;
+    if !metadata.is_file() {
+        return Err(RootKeyError::NotAFile(path.into()));
+    }
+    let mode = metadata.mode() & 0o7777;
+    if mode & forbidden_mode_bits(metadata.uid(), nix::unistd::geteuid().as_raw()) != 0 {
+        return Err(RootKeyError::OpenToOthers { path: path.into(), mode });
+    }
+    // Growing the string would leave a copy of the key in freed memory.
+    let capacity = usize::try_from(metadata.len().min(MAX_FILE_BYTES) + 1).expect("a small number");
+    let mut text = Zeroizing::new(String::with_capacity(capacity));
+    file.take(MAX_FILE_BYTES).read_to_string(&mut text).map_err(unreadable)?;
+    Ok((text, metadata.uid()))
 }
 
 fn derive(from: &SecretBox<[u8; BYTES]>, purpose: &str) -> Zeroizing<[u8; BYTES]> {

@@ -21,6 +21,12 @@ storage:
 # Secrets that you make before: with `root.key`, and with `admin.token`. The chart never sees their contents.
 rootKeySecret: revolve-root-key
 bootstrapSecret: revolve-bootstrap
+# For a `root.key` that is wrapped by AWS KMS or Vault. The nodes and the backup check then run as the service account
+# `revolve`, which this creates with `serviceAccount.annotations`.
+wrappedRootKey:
+  enabled: false
+  # A Secret with environment variables for both, such as AWS_ACCESS_KEY_ID, if the service account does not log in.
+  envSecret: ""
 
 # `mutual`: clients need a certificate. `server`: a token is enough, as External Secrets Operator needs it.
 clientTls: mutual

@@ -100,7 +100,7 @@ pub async fn run(app: &App, verb: ClusterCommand) -> CommandResult {
             Ok(ExitKind::Done)
         }
         ClusterCommand::Recover(args) => recover::run(app, args).await,
-        ClusterCommand::Init(args) => init::run(app, &args),
+        ClusterCommand::Init(args) => init::run(app, &args).await,
         ClusterCommand::Invite(args) => invite::create_invitation(app, args).await,
         ClusterCommand::Invitations => invite::list_invitations(app).await,
         ClusterCommand::RevokeInvitation(args) => invite::revoke_invitation(app, args).await,

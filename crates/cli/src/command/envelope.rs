@@ -213,6 +213,6 @@ fn parse_file<T>(file: &Path, parse: impl Fn(&str) -> Result<T, EnvelopeError>) 
     parse(&Zeroizing::new(text)).map_err(|error| file_error(error.to_string()))
 }
 
-fn parse_key_value(text: &str) -> Result<(String, String), &'static str> {
+pub(super) fn parse_key_value(text: &str) -> Result<(String, String), &'static str> {
     text.split_once('=').map(|(name, value)| (name.to_owned(), value.to_owned())).ok_or("missing `=`")
 }

@@ -18,9 +18,6 @@ use crate::{
     exit::{CommandError, CommandResult, ExitKind},
 };
 
-/// The name in the client certificate that the probe presents.
-const PROBE_CERTIFICATE_NAME: &str = "health";
-
 #[derive(Debug, clap::Args)]
 pub struct HealthArgs {
     /// Readiness (default): the node participates and knows a leader
@@ -38,7 +35,7 @@ pub struct HealthArgs {
 pub async fn run(app: &App, args: HealthArgs) -> CommandResult {
     let (probe, probe_name) = if args.live { (Probe::Live, "live") } else { (Probe::Ready, "ready") };
     let candidates = match &args.config {
-        Some(path) => local_node_options(app, path)?,
+        Some(path) => local_node_options(app, path).await?,
         None => vec![Options { token: None, ..app.client_options(&app.settings.addresses[..1])? }],
     };
     let mut problems = Vec::new();
@@ -60,7 +57,7 @@ pub async fn run(app: &App, args: HealthArgs) -> CommandResult {
 
 /// Returns the options for connecting to the local node, in fallback order. Unless the settings name a CA, trusts the
 /// root key's CA or the node's own certificate file.
-fn local_node_options(app: &App, path: &Path) -> Result<Vec<Options>, CommandError> {
+async fn local_node_options(app: &App, path: &Path) -> Result<Vec<Options>, CommandError> {
     let config_error = |problem: String| {
         CommandError::usage(problem, "pass the configuration file that the node was started with")
     };
@@ -89,7 +86,7 @@ fn local_node_options(app: &App, path: &Path) -> Result<Vec<Options>, CommandErr
     if let (Some(ca), false) = (&ca, is_mutual) {
         return Ok(vec![Options { server_name: name, ..options_for("https").ca(ca) }]);
     }
-    let certificates = pki::temporary_certificates(&config, PROBE_CERTIFICATE_NAME).map_err(|error| {
+    let certificates = server::probe_certificates::load(&config).await.map_err(|error| {
         let source = std::error::Error::source(&error).map_or_else(String::new, |cause| format!(": {cause}"));
         let next =
             "run it as a user that can read the node's root key: the probe's certificate is derived from it";

@@ -1,6 +1,8 @@
 //! `revolve key`: shows and rotates the data, root and signing keys.
 
-use std::{collections::BTreeSet, path::PathBuf};
+mod file;
+
+use std::collections::BTreeSet;
 
 use api::{
     document::{Keys, Span},
@@ -10,6 +12,8 @@ use api::{
     },
 };
 use clap::{Subcommand, ValueEnum};
+pub use file::WrapArgs;
+use file::{CopyKeyArgs, GenerateKeyArgs, KeyFileArgs, WrapKeyArgs};
 use model::time::Time;
 
 use super::non_empty;
@@ -18,7 +22,6 @@ use crate::confirm::confirm;
 use crate::exit::CommandError;
 use crate::exit::CommandResult;
 use crate::exit::ExitKind;
-use crate::output;
 use crate::output::time_format;
 use crate::show;
 use crate::wait;
@@ -34,8 +37,20 @@ pub enum KeyCommand {
     Rotate(RotateKeyArgs),
     /// Finish a root key rotation: stop accepting the old key
     Finish(FinishKeyArgs),
+    #[command(flatten)]
+    File(KeyFileCommand),
+}
+
+#[derive(Debug, Subcommand)]
+pub enum KeyFileCommand {
     /// Generate a root key file
     Generate(GenerateKeyArgs),
+    /// Copy a root key to a file that is encrypted by AWS KMS, Vault or a program
+    Wrap(WrapKeyArgs),
+    /// Copy a wrapped root key to a file in plain text
+    Unwrap(CopyKeyArgs),
+    /// Check that a root key file can be loaded here, and print the key's id
+    Check(KeyFileArgs),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -88,16 +103,6 @@ pub struct FinishKeyArgs {
     yes: bool,
 }
 
-#[derive(Debug, clap::Args)]
-pub struct GenerateKeyArgs {
-    /// Which key
-    #[arg(value_name = "KIND")]
-    _kind: RootKeyKindArg,
-    /// File to create; never overwritten
-    #[arg(long, value_name = "FILE")]
-    to: PathBuf,
-}
-
 pub async fn run(app: &App, verb: KeyCommand) -> CommandResult {
     match verb {
         KeyCommand::Status => {
@@ -114,20 +119,18 @@ pub async fn run(app: &App, verb: KeyCommand) -> CommandResult {
             KeyKindArg::Root => rotate_root_key(app, args).await,
         },
         KeyCommand::Finish(args) => finish_root_key_rotation(app, args).await,
-        KeyCommand::Generate(args) => run_generate(&args),
+        KeyCommand::File(verb) => run_file_command(&verb).await,
     }
 }
 
-/// Generates a root key. Works without a cluster.
-pub fn run_generate(args: &GenerateKeyArgs) -> CommandResult {
-    let id = server::init::generate_root_key(&args.to).map_err(anyhow::Error::from)?;
-    output::write_stdout(&format!("{id}\n"))?;
-    output::write_stderr_line(&format!(
-        "Root key {id} is in {}, for its owner alone. Bring it to every node as its `next_root_key_file`, and keep a copy \
-         apart from the data.",
-        args.to.display()
-    ));
-    Ok(ExitKind::Done)
+/// Runs a command that needs no cluster.
+pub async fn run_file_command(verb: &KeyFileCommand) -> CommandResult {
+    match verb {
+        KeyFileCommand::Generate(args) => file::generate(args).await,
+        KeyFileCommand::Wrap(args) => file::wrap(args).await,
+        KeyFileCommand::Unwrap(args) => file::unwrap(args).await,
+        KeyFileCommand::Check(args) => file::check(args).await,
+    }
 }
 
 async fn rotate_data_key(app: &App, args: RotateKeyArgs) -> CommandResult {

@@ -25,7 +25,7 @@ mod help;
 mod identity;
 mod import;
 mod job;
-mod key;
+pub mod key;
 pub mod kind;
 mod lease;
 mod ledger;
@@ -277,13 +277,23 @@ fn note_if_truncated(app: &App, next_page_token: &str) {
     }
 }
 
+/// Prints a note if old entries were pruned from the list.
+fn note_if_pruned(app: &App, noun: &str, pruned: Option<api::v1::PrunedHistory>) {
+    if let Some(api::v1::PrunedHistory { count, until_ms }) = pruned {
+        let until = crate::output::time_format::format_utc(model::time::Time(until_ms));
+        app.output.print_note(&format!(
+            "{noun} that ended by {until} were pruned ({count}); the audit log records them"
+        ));
+    }
+}
+
 fn to_exit_code(outcome: anyhow::Result<ExitCode>) -> ExitCode {
     outcome.unwrap_or_else(|error| CommandError::from(error).report().into())
 }
 
 async fn run_client_command(flags: &GlobalFlags, command: ClientCommand) -> CommandResult {
-    if let ClientCommand::Key(key::KeyCommand::Generate(args)) = &command {
-        return key::run_generate(args);
+    if let ClientCommand::Key(key::KeyCommand::File(verb)) = &command {
+        return key::run_file_command(verb).await;
     }
     let settings = Settings::resolve(flags)?;
     let app = App { output: Output::new(settings.format, app::now()), settings };

@@ -117,6 +117,7 @@ pub async fn run(app: &App, verb: RevocationCommand) -> CommandResult {
                 .await?;
             app.output.print_list(&response.revocations.iter().map(Revocation::from).collect::<Vec<_>>())?;
             note_if_truncated(app, &response.next_page_token);
+            super::note_if_pruned(app, "revocations", response.pruned);
             Ok(ExitKind::Done)
         }
         RevocationCommand::Lift { id, reason } => {

@@ -106,8 +106,8 @@ pub struct ConfirmRestoreArgs {
 pub async fn run(app: &App, verb: SnapshotCommand) -> CommandResult {
     match verb {
         SnapshotCommand::Save(args) => save_backup(app, args).await,
-        SnapshotCommand::Inspect(args) => inspect_backup(app, &args),
-        SnapshotCommand::Restore(args) => restore_backup(app, args),
+        SnapshotCommand::Inspect(args) => inspect_backup(app, &args).await,
+        SnapshotCommand::Restore(args) => restore_backup(app, args).await,
         SnapshotCommand::Confirm(args) => {
             let action = "resuming the schedules, rotations and grants of the restored cluster";
             confirm(&app.output, args.yes, action, "confirm")?;
@@ -178,7 +178,7 @@ async fn save_backup_to_file(app: &App, args: SaveSnapshotArgs) -> CommandResult
     Ok(ExitKind::Done)
 }
 
-fn inspect_backup(app: &App, args: &InspectSnapshotArgs) -> CommandResult {
+async fn inspect_backup(app: &App, args: &InspectSnapshotArgs) -> CommandResult {
     let file = if args.file.is_dir() { backup_dir::newest_backup(&args.file)? } else { args.file.clone() };
     let backup = BackupReader::open(&file).map_err(backup_error)?;
     if let Some(path) = &args.root_key_file {
@@ -186,7 +186,8 @@ fn inspect_backup(app: &App, args: &InspectSnapshotArgs) -> CommandResult {
             .root_key()
             .map(|id| path.with_added_extension(id.to_string()))
             .filter(|path| path.exists());
-        let root = RootKey::read_from(retired_key.as_ref().unwrap_or(path))
+        let root = RootKey::load(retired_key.as_ref().unwrap_or(path))
+            .await
             .context("failed to load the root key")?;
         check_root_key(&backup, &root)?;
         restore::load_backup(&file, &root).map_err(|error| restore_error(&error))?;
@@ -220,12 +221,12 @@ fn print_backup(
         .print_view(&Backup { root_key, ..show::backup::describe_backup(file, backup.info(), opened) })?)
 }
 
-fn restore_backup(app: &App, args: RestoreSnapshotArgs) -> CommandResult {
+async fn restore_backup(app: &App, args: RestoreSnapshotArgs) -> CommandResult {
     let config = NodeConfig::load(&args.config).context("failed to load the configuration")?;
     let node = NodeId(config.node);
     let peers = config.peer_addresses().context("failed to load the configuration")?;
     let address = peers.get(&node).cloned().unwrap_or_default();
-    let root = server::node::read_root_key(&config).context("failed to load the root key")?;
+    let root = server::node::read_root_key(&config).await.context("failed to load the root key")?;
     check_root_key(&BackupReader::open(&args.file).map_err(backup_error)?, &root)?;
     if args.accept_loss {
         let action =

@@ -95,8 +95,9 @@ pub async fn run(app: &App, verb: TokenCommand) -> CommandResult {
     match verb {
         TokenCommand::Issue(args) => issue_token(app, args).await,
         TokenCommand::List => {
-            let tokens = app.client()?.tokens(api::v1::ListTokensRequest::default()).await?.tokens;
-            app.output.print_list(&tokens.iter().map(Token::from).collect::<Vec<_>>())?;
+            let response = app.client()?.tokens(api::v1::ListTokensRequest::default()).await?;
+            app.output.print_list(&response.tokens.iter().map(Token::from).collect::<Vec<_>>())?;
+            super::note_if_pruned(app, "tokens", response.pruned);
             Ok(ExitKind::Done)
         }
         TokenCommand::Get { name } => {

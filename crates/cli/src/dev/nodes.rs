@@ -10,6 +10,7 @@ use std::{
 use anyhow::{Context, bail};
 use client::{Client, Options};
 use secrecy::SecretString;
+use server::root_key::{NewRootKeyFile, RootKey};
 use server::{
     config::NodeConfig,
     init::{ADMIN_TOKEN_FILE, InitPlan, NodeAddresses, ROOT_KEY_FILE, init},
@@ -50,7 +51,8 @@ impl DevCluster {
                 bail!("`{}` holds a cluster of {configured} nodes; use --nodes {configured}", dir.display());
             }
         } else {
-            init(&InitPlan { dir: dir.to_owned(), nodes: addresses.clone() })
+            let root = NewRootKeyFile::plain(RootKey::generate());
+            init(&InitPlan { dir: dir.to_owned(), nodes: addresses.clone() }, &root)
                 .with_context(|| format!("cannot set up `{}`", dir.display()))?;
         }
         let dir = fs::canonicalize(dir)?;

@@ -33,6 +33,7 @@ pub(super) const CHECKS: &[(&str, CheckFn)] = &[
     ("versions", check_versions),
     ("certificates", check_certificates),
     ("root-key", check_root_key),
+    ("root-key", check_root_key_files),
     ("ending-access", check_own_certificate),
     ("logins", restored::check_logins),
     ("status", check_status_complete),
@@ -337,6 +338,39 @@ fn check_root_key(observation: &ClusterObservation) -> Vec<CheckProblem> {
             })
         })
         .collect()
+}
+
+/// Every node must be able to load its root keys again, and wrapping protects a key only if every node uses it.
+fn check_root_key_files(observation: &ClusterObservation) -> Vec<CheckProblem> {
+    let failing = observation.responses().filter(|view| !view.root_key_problem.is_empty());
+    let mut problems: Vec<CheckProblem> = failing
+        .map(|view| {
+            problem(
+                Severity::Warning,
+                format!("{} cannot load its root key: {}", node_name(view.node), view.root_key_problem),
+                "the node keeps running with the keys that it has, but it would not start again",
+                "fix that before the node restarts; `revolve key check root --from FILE` tests it on the node's host",
+            )
+        })
+        .collect();
+    let wrappers = || {
+        let views = observation.responses();
+        views.flat_map(|view| view.root_key_wrappers.iter().map(|wrapper| (view.node, wrapper != "none")))
+    };
+    let plain: BTreeSet<u64> =
+        wrappers().filter(|(_, is_wrapped)| !is_wrapped).map(|(node, _)| node).collect();
+    if !plain.is_empty() && wrappers().any(|(_, is_wrapped)| is_wrapped) {
+        problems.push(problem(
+            Severity::Warning,
+            format!(
+                "a root key is stored in plain text on {}",
+                join_truncated(plain.into_iter().map(node_name))
+            ),
+            "other root key files are wrapped, but this disk still opens the cluster's data",
+            "replace the file with the output of `revolve key wrap root`",
+        ));
+    }
+    problems
 }
 
 /// The cluster does not track certificates that were created directly from the root key, such as the first admin's.

@@ -188,6 +188,23 @@ fn reports_nodes_without_the_new_root_key() {
 }
 
 #[test]
+fn reports_root_keys_that_cannot_be_loaded_or_are_only_partly_wrapped() {
+    let with_second_node = |wrapper: &str, second_wrapper: &str, problem: &str| {
+        let view = |id, wrapper: &str, problem: &str| {
+            let (root_key_wrappers, root_key_problem) = (vec![wrapper.to_owned()], problem.to_owned());
+            node(GetClusterResponse { root_key_wrappers, root_key_problem, ..cluster_view(id) })
+        };
+        let nodes = vec![view(1, wrapper, ""), view(2, second_wrapper, problem), view(3, wrapper, "")];
+        diagnose(&ClusterObservation { nodes, ..healthy() })
+    };
+    let key_warning = [("root-key", Severity::Warning)];
+    assert_eq!(with_second_node("none", "none", ""), []);
+    assert_eq!(with_second_node("aws-kms", "command", ""), []);
+    assert_eq!(with_second_node("aws-kms", "none", ""), key_warning);
+    assert_eq!(with_second_node("aws-kms", "aws-kms", "the key is disabled"), key_warning);
+}
+
+#[test]
 fn reports_certificates_that_are_overdue_for_renewal() {
     const DAY_MS: u64 = 24 * 3_600 * 1_000;
     let diagnose_with_lifetime = |lifetime, peer, client| {

@@ -8,13 +8,14 @@ use model::{
     State,
     feed::event::RevocationSubject,
     resource::credential::{Credential, Version, VersionState},
+    retention::HistoryKind,
 };
 
 use super::{MAX_DETAIL_ROWS, credentials, render_check_form, render_hold, render_schedule_actions};
 use crate::{
     change_kind::Change,
     changes::collapsed_change_form,
-    components::{badge, render_time, resource_link, table},
+    components::{badge, render_pruned, render_time, resource_link, table},
     error::PageError,
     request::PageRequest,
     rotations::render_rotation_table,
@@ -52,6 +53,7 @@ pub(super) async fn render_details(
         (render_versions(request, state, credential))
         @if !recent.is_empty() { h2 { "Rotations" } (render_rotation_table(&recent, request)) }
         @if more > 0 { p { a href={ "/ui/rotations?credential=" (credential.name) } { "and " (more) " more" } } }
+        (render_pruned(state.pruned(&HistoryKind::Versions(credential.name.clone())), request.now))
     })
 }
 

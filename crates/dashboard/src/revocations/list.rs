@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, ops::Bound};
 
 use maud::{Markup, html};
-use model::{State, feed::event::Revocation, name::RevocationId, time::Time};
+use model::{State, feed::event::Revocation, name::RevocationId, retention::HistoryKind, time::Time};
 
 use super::{
     owners_of,
@@ -11,7 +11,7 @@ use super::{
     receipts, run_blocking,
 };
 use crate::{
-    components::{badge, link, render_time, table},
+    components::{badge, link, render_pruned, render_time, table},
     error::PageResult,
     layout::{live_region, render_page},
     owners,
@@ -34,13 +34,15 @@ pub(crate) async fn list_page(request: PageRequest) -> PageResult {
         let (revocations, last) = find_revocations(&state, before, owner_filter.as_ref());
         let logins = IdentityLogins::collect(&state, &revocations);
         let lines = html! { @for revocation in &revocations { (render_row(&state, &logins, revocation, request.now)) } };
+        let pruned = state.pruned(&HistoryKind::Revocations);
         let content = html! {
             @if !revocations.is_empty() { (table("Newest first", &["Proof", "What", "Consumers", "When", "Why"], &lines)) }
-            @else if state.revocations().is_empty() { p.empty { "There are no revocations yet." } }
+            @else if state.revocations().is_empty() && pruned.is_none() { p.empty { "There are no revocations yet." } }
             @else { p.empty { "No revocation matches." } }
             @if let Some(last) = last {
                 p { a href=(owners::filtered_url(&request, PATH, &[("before", last.to_string().as_str())])) { "Older" } }
             }
+            (render_pruned(pruned, request.now))
         };
         render_page(&request, "Revocations", &html! { (owners::render_form(&request, &[])) (live_region(&request, &content)) })
     })

@@ -84,7 +84,12 @@ impl State {
 
     pub(crate) fn require_version(&self, name: &CredentialName, number: u32) -> Result<&Version, Refusal> {
         self.versions.get(&(name.clone(), number)).ok_or_else(|| {
-            Refusal::new(Code::UnknownVersion, format!("credential `{name}` has no version {number}"))
+            let message = if self.is_version_pruned(name, number) {
+                format!("version {number} of credential `{name}` is invalid and was pruned")
+            } else {
+                format!("credential `{name}` has no version {number}")
+            };
+            Refusal::new(Code::UnknownVersion, message)
         })
     }
 

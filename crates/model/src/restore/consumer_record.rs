@@ -193,7 +193,7 @@ impl State {
         });
     }
 
-    /// Returns the version, or a placeholder that reserves its number.
+    /// Returns the version, or a placeholder that reserves its number. A pruned version stays destroyed and absent.
     fn ensure_version_row(&mut self, key: &VersionKey) -> Version {
         if let Some(version) = self.versions.get(key) {
             return version.clone();
@@ -216,6 +216,9 @@ impl State {
             revoked_revision: None,
             places: Vec::new(),
         };
+        if self.is_version_pruned(credential, *number) {
+            return Version { state: VersionState::Destroyed, ..version };
+        }
         self.versions.put(key.clone(), version.clone());
         version
     }

@@ -106,6 +106,12 @@ impl NodeConfig {
                 "write 1000 to 86400000, which is a day",
             );
         }
+        let (days, hours) = (self.keys.rotate_data_key_days, self.keys.check_root_key_hours);
+        for (setting, value) in [("keys.rotate_data_key_days", days), ("keys.check_root_key_hours", hours)] {
+            if !(0.0..=10_000.0).contains(&value) {
+                return invalid(setting, &value, "write a number up to 10000, or 0 for never");
+            }
+        }
         if limits.snapshot_every_entries == 0 {
             return invalid("limits.snapshot_every_entries", &0, "write at least 1");
         }

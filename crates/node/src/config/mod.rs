@@ -51,6 +51,8 @@ pub struct NodeConfig {
     #[serde(default)]
     pub certificates: CertificatesConfig,
     #[serde(default)]
+    pub keys: KeysConfig,
+    #[serde(default)]
     pub rejoin: RejoinConfig,
     #[serde(default)]
     pub timing: TimingConfig,
@@ -135,6 +137,38 @@ impl CertificatesConfig {
     pub fn lifetime(&self) -> Duration {
         Duration::try_from_secs_f64(self.lifetime_hours * SECONDS_PER_HOUR).unwrap_or_default()
     }
+}
+
+/// The periodic work on keys. Both values may be fractions, and 0 turns the work off.
+#[derive(Clone, Copy, Debug, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct KeysConfig {
+    /// The age at which the leader replaces the data key.
+    pub rotate_data_key_days: f64,
+    /// How often the node checks that it could still unwrap its root key.
+    pub check_root_key_hours: f64,
+}
+
+impl Default for KeysConfig {
+    fn default() -> Self {
+        Self { rotate_data_key_days: 90.0, check_root_key_hours: 1.0 }
+    }
+}
+
+impl KeysConfig {
+    #[must_use]
+    pub fn data_key_lifetime(self) -> Option<Duration> {
+        positive_hours(self.rotate_data_key_days * 24.0)
+    }
+
+    #[must_use]
+    pub fn root_key_check_interval(self) -> Option<Duration> {
+        positive_hours(self.check_root_key_hours)
+    }
+}
+
+fn positive_hours(hours: f64) -> Option<Duration> {
+    Duration::try_from_secs_f64(hours * SECONDS_PER_HOUR).ok().filter(|duration| !duration.is_zero())
 }
 
 #[derive(Clone, Debug, Deserialize)]

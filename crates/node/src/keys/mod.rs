@@ -1,6 +1,5 @@
 //! Seals and opens secrets, with the data keys that this node's root keys unwrap.
 
-pub mod root_key_files;
 mod rsa;
 mod signing;
 mod webhook;
@@ -29,6 +28,16 @@ pub struct Keyring {
     data_keys: Mutex<BTreeMap<u32, Arc<DataKey>>>,
     /// Cache of decrypted signing keys, by id.
     signing_keys: Mutex<BTreeMap<u32, Arc<rsa::OpenedKey>>>,
+    source: Mutex<RootKeySource>,
+}
+
+/// How this node gets its root keys when it starts.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct RootKeySource {
+    /// The kind of service that wraps each key, or `none`.
+    pub wrappers: Vec<String>,
+    /// Why the keys could not be loaded at the last attempt.
+    pub problem: Option<String>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -92,7 +101,13 @@ impl Keyring {
             roots: Mutex::new(roots.into_iter().map(Arc::new).collect()),
             data_keys: Mutex::default(),
             signing_keys: Mutex::default(),
+            source: Mutex::default(),
         }
+    }
+
+    /// Locks the record of where the root keys come from.
+    pub fn root_key_source(&self) -> MutexGuard<'_, RootKeySource> {
+        self.source.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     #[must_use]

@@ -12,17 +12,13 @@ use tls::{Authority, CertificateClock, CertificateSpec, CertificateWithKey, TlsE
 use workers::RootKey;
 
 use super::authority;
-use crate::{
-    config::NodeConfig,
-    files::create_new,
-    keys::root_key_files::{RootKeyFileError, RootKeyFiles},
-};
+use crate::files::create_new;
 
 /// The CA certificate that clients check servers against.
 const CA_FILE: &str = "ca.pem";
 const TEMPORARY_LIFETIME: Duration = Duration::from_secs(600);
 
-/// A client certificate for a few calls. It is never written to disk.
+/// A client certificate for a few calls.
 #[derive(Clone, Debug)]
 pub struct TemporaryCertificate {
     /// The CA certificates that servers are checked against, PEM.
@@ -32,21 +28,25 @@ pub struct TemporaryCertificate {
 }
 
 pub fn temporary_certificate(root: &RootKey, name: &str) -> Result<TemporaryCertificate, PkiError> {
+    issue_temporary(root, name, TEMPORARY_LIFETIME)
+}
+
+fn issue_temporary(root: &RootKey, name: &str, lifetime: Duration) -> Result<TemporaryCertificate, PkiError> {
     let authority = authority(root)?;
-    let issued = issue_client_certificate(&authority, name, TEMPORARY_LIFETIME)?;
+    let issued = issue_client_certificate(&authority, name, lifetime)?;
     let (certificate, key) = (issued.pem.clone(), issued.key_pem.as_str().into());
     Ok(TemporaryCertificate { ca: authority.pem().to_owned(), certificate, key })
 }
 
-/// Issues one certificate for each configured root key. Try them in turn: while a root key is being replaced, the
+/// Issues one certificate for each root key. Try them in turn: while a root key is being replaced, the
 /// cluster may accept either.
 pub fn temporary_certificates(
-    config: &NodeConfig,
+    roots: &[RootKey],
     name: &str,
+    lifetime: Duration,
 ) -> Result<Vec<TemporaryCertificate>, PkiError> {
-    let roots = RootKeyFiles::new(config).read()?;
     let mut certificates =
-        roots.iter().map(|root| temporary_certificate(root, name)).collect::<Result<Vec<_>, _>>()?;
+        roots.iter().map(|root| issue_temporary(root, name, lifetime)).collect::<Result<Vec<_>, _>>()?;
     let all_authorities: String = certificates.iter().map(|certificate| certificate.ca.as_str()).collect();
     for certificate in &mut certificates {
         certificate.ca.clone_from(&all_authorities);
@@ -67,8 +67,6 @@ pub struct IssuedFiles {
 pub enum PkiError {
     #[error(transparent)]
     Tls(#[from] TlsError),
-    #[error(transparent)]
-    RootKey(#[from] RootKeyFileError),
     #[error("cannot create `{path}`")]
     File { path: PathBuf, source: io::Error },
 }

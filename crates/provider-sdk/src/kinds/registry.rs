@@ -1,7 +1,7 @@
 //! The kinds that a binary was built with.
 
 use crate::{
-    notify,
+    key_wrapper, notify,
     params::{KindDescription, ParamError},
     store, target,
 };
@@ -12,11 +12,12 @@ pub struct KindRegistry {
     pub targets: &'static [&'static dyn target::TargetKind],
     pub stores: &'static [&'static dyn store::StoreKind],
     pub notifiers: &'static [&'static dyn notify::NotifierKind],
+    pub key_wrappers: &'static [&'static dyn key_wrapper::KeyWrapperKind],
 }
 
 inventory::collect!(KindRegistry);
 
-/// Collects the target, store or notifier kinds, as selected by `list`, from every submitted registry.
+/// Collects the kinds that `list` selects from every submitted registry.
 pub(crate) fn collect_kinds<K: ?Sized>(list: fn(&KindRegistry) -> &'static [&'static K]) -> Vec<&'static K> {
     inventory::iter::<KindRegistry>().flat_map(list).copied().collect()
 }

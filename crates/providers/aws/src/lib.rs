@@ -1,8 +1,10 @@
-//! The `aws-iam` target and the `aws-secrets-manager` store.
+//! The `aws-iam` target, the `aws-secrets-manager` store and the `aws-kms` key wrapper.
 
 mod client;
 mod iam;
+mod kms;
 mod secrets_manager;
 
 pub use iam::AwsIam;
+pub use kms::AwsKms;
 pub use secrets_manager::AwsSecretsManager;

@@ -1,8 +1,10 @@
-//! Targets and stores that are reached through the user's own programs.
+//! Targets, stores and key wrappers that are reached through the user's own programs.
 
+mod key_wrapper;
 mod program;
 mod store;
 mod target;
 
+pub use key_wrapper::CommandKeyWrapper;
 pub use store::Exec as ExecStore;
 pub use target::Exec as ExecTarget;

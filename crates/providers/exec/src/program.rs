@@ -110,7 +110,7 @@ impl ProgramDirectory {
     }
 }
 
-fn check_owner(path: &Path, metadata: &Metadata) -> Result<(), Fault> {
+pub(crate) fn check_owner(path: &Path, metadata: &Metadata) -> Result<(), Fault> {
     let has_trusted_owner = [0, geteuid().as_raw()].contains(&metadata.uid());
     if has_trusted_owner && metadata.permissions().mode() & 0o022 == 0 {
         return Ok(());
@@ -128,11 +128,11 @@ pub struct VerbProgram<'a> {
     path: PathBuf,
 }
 
-struct FinishedRun {
-    status: ExitStatus,
-    output: Zeroizing<Vec<u8>>,
+pub(crate) struct FinishedRun {
+    pub status: ExitStatus,
+    pub output: Zeroizing<Vec<u8>>,
     /// `None` if the error output exceeded [`MAX_STDERR_BYTES`].
-    errors: Option<Vec<u8>>,
+    pub errors: Option<Vec<u8>>,
 }
 
 #[derive(Deserialize)]
@@ -262,36 +262,7 @@ impl VerbProgram<'_> {
     async fn run(&self, input: &[u8]) -> Result<FinishedRun, Fault> {
         let mut command = Command::new(&self.path);
         command.env_clear().env("PATH", PATH).env("LANG", "C.UTF-8").current_dir(&self.directory.path);
-        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).process_group(0);
-        let child = command.spawn();
-        let child = child.map_err(|error| {
-            let path = self.path.display();
-            Fault::unreachable(format!("failed to start `{path}`, check its `#!` line: {error}"))
-        })?;
-        let mut running = ProcessGuard(child);
-        let io_fault = |error: io::Error| Fault::response_lost(format!("`{}`: {error}", self.verb));
-        let (mut stdin, stdout, stderr) = running.pipes();
-        let write = async {
-            // A program may close stdin early.
-            let _ = stdin.write_all(input).await;
-            drop(stdin);
-        };
-        let (mut output, mut errors) = (Zeroizing::new(Vec::new()), Vec::new());
-        let ((), output_read, errors_read) = tokio::join!(
-            write,
-            read_limited(stdout, MAX_STDOUT_BYTES, &mut output),
-            read_limited(stderr, MAX_STDERR_BYTES, &mut errors)
-        );
-        let errors = errors_read.map_err(io_fault)?.then_some(errors);
-        if !output_read.map_err(io_fault)? {
-            return Err(Fault::response_lost(format!(
-                "`{}` printed more than {} KiB",
-                self.verb,
-                MAX_STDOUT_BYTES >> 10
-            )));
-        }
-        let status = running.0.wait().await.map_err(io_fault)?;
-        Ok(FinishedRun { status, output, errors })
+        run_to_exit(command, self.verb, input).await
     }
 
     fn reported_fault(&self, report: &FailureReport, sensitive: &[(&str, &dyn SecretInput)]) -> Fault {
@@ -315,6 +286,44 @@ impl VerbProgram<'_> {
             sensitive.iter().flat_map(|(_, secret)| secret.materials()).chain([&self.directory.access]),
         )
     }
+}
+
+/// Runs a program with `input` on stdin and collects its output. Dropping the future kills its process group.
+pub(crate) async fn run_to_exit(
+    mut command: Command,
+    verb: &str,
+    input: &[u8],
+) -> Result<FinishedRun, Fault> {
+    command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).process_group(0);
+    let child = command.spawn();
+    let child = child.map_err(|error| {
+        let path = command.as_std().get_program().display();
+        Fault::unreachable(format!("failed to start `{path}`, check its `#!` line: {error}"))
+    })?;
+    let mut running = ProcessGuard(child);
+    let io_fault = |error: io::Error| Fault::response_lost(format!("`{}`: {error}", verb));
+    let (mut stdin, stdout, stderr) = running.pipes();
+    let write = async {
+        // A program may close stdin early.
+        let _ = stdin.write_all(input).await;
+        drop(stdin);
+    };
+    let (mut output, mut errors) = (Zeroizing::new(Vec::new()), Vec::new());
+    let ((), output_read, errors_read) = tokio::join!(
+        write,
+        read_limited(stdout, MAX_STDOUT_BYTES, &mut output),
+        read_limited(stderr, MAX_STDERR_BYTES, &mut errors)
+    );
+    let errors = errors_read.map_err(io_fault)?.then_some(errors);
+    if !output_read.map_err(io_fault)? {
+        return Err(Fault::response_lost(format!(
+            "`{}` printed more than {} KiB",
+            verb,
+            MAX_STDOUT_BYTES >> 10
+        )));
+    }
+    let status = running.0.wait().await.map_err(io_fault)?;
+    Ok(FinishedRun { status, output, errors })
 }
 
 fn secrets_to_json(material: &Material) -> Value {

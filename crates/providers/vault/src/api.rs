@@ -10,7 +10,7 @@ use provider_sdk::{
 };
 use reqwest::{Method, RequestBuilder, StatusCode};
 use secrecy::{ExposeSecret as _, SecretString};
-use serde::Deserialize;
+use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::{Value, json};
 use zeroize::Zeroizing;
 
@@ -128,7 +128,7 @@ impl VaultClient {
                 Ok(LatestSecret { version: 0, data: None })
             }
             (StatusCode::OK, Err(_)) => Err(self.wrong_engine_fault()),
-            _ => Err(self.classify_error(&reply, path, "\"read\"").await),
+            _ => Err(self.classify_error(&reply, &self.data_path(path), "\"read\"").await),
         }
     }
 
@@ -142,7 +142,7 @@ impl VaultClient {
                 Ok(data.map(|data| SecretString::from(data.to_string())))
             }
             StatusCode::NOT_FOUND => Ok(None),
-            _ => Err(self.classify_error(&reply, path, "\"read\"").await),
+            _ => Err(self.classify_error(&reply, &self.data_path(path), "\"read\"").await),
         }
     }
 
@@ -162,6 +162,16 @@ impl VaultClient {
             false => Ok(()),
             true => Err(Fault::permanent("this server ignores check-and-set")),
         }
+    }
+
+    /// Calls an endpoint of the mount that needs the capability `update`, and returns the `data` of the response.
+    pub async fn update<T: DeserializeOwned>(&self, path: &str, body: &str) -> Result<T, Fault> {
+        let api_path = format!("{}/{path}", self.settings.mount);
+        let reply = self.call(Method::POST, &api_path, Some(body)).await?;
+        if !reply.status.is_success() {
+            return Err(self.classify_error(&reply, &api_path, "\"update\"").await);
+        }
+        Ok(reply.json::<DataResponse<T>>()?.data)
     }
 
     /// Renews a supplied token as far as possible and warns if it expires soon. A short-lived token is left to its
@@ -202,7 +212,7 @@ impl VaultClient {
         {
             return Ok(false);
         }
-        Err(self.classify_error(&reply, path, r#""create", "update""#).await)
+        Err(self.classify_error(&reply, &self.data_path(path), r#""create", "update""#).await)
     }
 
     /// Checks that the mount is a KV version 2 engine. A missing secret could also mean that there is no engine, or an
@@ -327,14 +337,14 @@ impl VaultClient {
     }
 
     /// Classifies an error response. Vault responds in the same way to an expired token and to an unauthorized one.
-    async fn classify_error(&self, reply: &ParsedResponse, path: &str, capabilities: &str) -> Fault {
+    async fn classify_error(&self, reply: &ParsedResponse, api_path: &str, capabilities: &str) -> Fault {
         if reply.status.is_redirection() {
             return Fault::retryable("a standby has responded: `url` must point to the active server");
         }
         if reply.status != StatusCode::FORBIDDEN {
             return reply.to_fault(&error_text(reply));
         }
-        let line = format!(r#"path "{}" {{ capabilities = [{capabilities}] }}"#, self.data_path(path));
+        let line = format!(r#"path "{api_path}" {{ capabilities = [{capabilities}] }}"#);
         match self.call(Method::GET, "auth/token/lookup-self", None).await {
             Ok(lookup) if lookup.status.is_success() => {
                 Fault::rejected(format!("permission denied: the policy of the token lacks `{line}`"))

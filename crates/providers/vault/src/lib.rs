@@ -7,6 +7,7 @@
 mod api;
 mod settings;
 mod tokens;
+mod transit;
 
 use api::VaultClient;
 use async_trait::async_trait;
@@ -21,6 +22,7 @@ use provider_sdk::{
 use secrecy::{ExposeSecret as _, SecretString};
 use serde_json::Value;
 use settings::{DESCRIPTION, VaultAuth, VaultSettings};
+pub use transit::VaultTransit;
 
 /// How many versions Vault keeps by default.
 const DEFAULT_MAX_VERSIONS: usize = 10;

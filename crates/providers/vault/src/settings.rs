@@ -11,38 +11,45 @@ use provider_sdk::{
 };
 use secrecy::SecretString;
 
+pub(super) const URL: Param = Param::required(
+    "url",
+    ParamType::Text,
+    "server URL, such as `https://vault.example.com:8200`; `http` only for a loopback host",
+);
+pub(super) const NAMESPACE: Param =
+    Param::optional("namespace", ParamType::Text, "namespace of the mount, in Vault Enterprise and OpenBao");
+pub(super) const AUTH: Param = Param::default(
+    "auth",
+    ParamType::OneOf(&["token", "approle", "kubernetes"]),
+    "token",
+    "how the node logs in",
+);
+pub(super) const AUTH_MOUNT: Param =
+    Param::optional("auth_mount", ParamType::Text, "mount path of the auth method; defaults to its name");
+pub(super) const ROLE: Param = Param::optional("role", ParamType::Text, "role for `kubernetes` auth");
+pub(super) const JWT_FILE: Param = Param::default(
+    "jwt_file",
+    ParamType::File,
+    "/var/run/secrets/kubernetes.io/serviceaccount/token",
+    "service account token file for `kubernetes` auth",
+);
+pub(super) const TIMEOUT: Param =
+    Param::default("timeout", ParamType::Duration, "15s", "timeout for one request");
+
 pub(super) static DESCRIPTION: KindDescription = KindDescription {
     name: "vault-kv",
     about: "HashiCorp Vault or OpenBao, by the KV engine in version 2",
     params: &[
-        Param::required(
-            "url",
-            ParamType::Text,
-            "server URL, such as `https://vault.example.com:8200`; `http` only for a loopback host",
-        ),
+        URL,
         Param::default("mount", ParamType::Text, "secret", "where the engine is mounted"),
-        Param::optional(
-            "namespace",
-            ParamType::Text,
-            "namespace of the mount, in Vault Enterprise and OpenBao",
-        ),
-        Param::default(
-            "auth",
-            ParamType::OneOf(&["token", "approle", "kubernetes"]),
-            "token",
-            "how the node logs in",
-        ),
-        Param::optional("auth_mount", ParamType::Text, "mount path of the auth method; defaults to its name"),
-        Param::optional("role", ParamType::Text, "role for `kubernetes` auth"),
-        Param::default(
-            "jwt_file",
-            ParamType::File,
-            "/var/run/secrets/kubernetes.io/serviceaccount/token",
-            "service account token file for `kubernetes` auth",
-        ),
+        NAMESPACE,
+        AUTH,
+        AUTH_MOUNT,
+        ROLE,
+        JWT_FILE,
         CA_FILE,
         CA_CERT,
-        Param::default("timeout", ParamType::Duration, "15s", "timeout for one request"),
+        TIMEOUT,
     ],
     access: &[
         Param::optional("token", ParamType::Text, "token for `token` auth"),
@@ -75,7 +82,11 @@ pub enum VaultAuth {
 
 impl VaultSettings {
     pub fn parse(raw_params: &BTreeMap<String, String>) -> Result<Self, ParamError> {
-        let params = Params::read(raw_params, &DESCRIPTION)?;
+        Self::read(Params::read(raw_params, &DESCRIPTION)?)
+    }
+
+    /// Reads the parameters that the store and the key wrapper share.
+    pub fn read(params: Params<'_>) -> Result<Self, ParamError> {
         let url = params.required("url")?;
         check_url(url).map_err(|reason| ParamError::invalid("url", reason))?;
         let namespace = params
@@ -108,7 +119,7 @@ impl VaultSettings {
 }
 
 /// Validates a mount or namespace, and trims the slashes around it.
-fn parse_path_param(name: &'static str, text: &str) -> Result<String, ParamError> {
+pub(super) fn parse_path_param(name: &'static str, text: &str) -> Result<String, ParamError> {
     let text = text.trim_matches('/');
     check_path(text).map_err(|reason| ParamError::invalid(name, reason))?;
     Ok(text.to_owned())

@@ -3,10 +3,9 @@
 use std::{io, net::SocketAddr};
 
 use cluster::StartError;
-use node::{
-    auth::bootstrap_token::BootstrapTokenError, config::ConfigError, keys::root_key_files::RootKeyFileError,
-};
+use node::{auth::bootstrap_token::BootstrapTokenError, config::ConfigError, pki::PkiError};
 use tls::TlsError;
+use workers::root_key::RootKeyError;
 
 use super::join::JoinError;
 
@@ -17,7 +16,9 @@ pub enum ServerError {
     #[error(transparent)]
     Config(#[from] ConfigError),
     #[error(transparent)]
-    RootKey(#[from] RootKeyFileError),
+    RootKey(#[from] RootKeyError),
+    #[error(transparent)]
+    Certificates(#[from] PkiError),
     /// This node's root keys cannot decrypt the cluster's secrets.
     #[error("this node refuses to run: {0}")]
     UnusableRootKeys(String),

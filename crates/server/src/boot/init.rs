@@ -11,7 +11,7 @@ use std::{
     time::Duration,
 };
 
-use model::{cluster::key::RootKeyId, name::TokenName};
+use model::name::TokenName;
 use node::{
     auth::bearer_token::BearerToken,
     files::{create_atomically, create_new},
@@ -19,7 +19,10 @@ use node::{
     pki::{IssuedFiles, PkiError, issue_files},
 };
 use secrecy::ExposeSecret as _;
-use workers::{RootKey, root_key::RootKeyError};
+use workers::{
+    RootKey,
+    root_key::{NewRootKeyFile, RootKeyError},
+};
 
 use super::join::peers_setting;
 use crate::owner::create_for_owner;
@@ -76,14 +79,14 @@ pub enum InitError {
 }
 
 /// Creates the files of a cluster and returns their paths. Files created before an error are left in place.
-pub fn init(plan: &InitPlan) -> Result<Vec<PathBuf>, InitError> {
+pub fn init(plan: &InitPlan, root: &NewRootKeyFile) -> Result<Vec<PathBuf>, InitError> {
     let dir = &plan.dir;
-    create_for_owner(dir, |error| file_error(dir)(error), || create_cluster_files(plan))
+    create_for_owner(dir, |error| file_error(dir)(error), || create_cluster_files(plan, root))
 }
 
-fn create_cluster_files(plan: &InitPlan) -> Result<Vec<PathBuf>, InitError> {
+fn create_cluster_files(plan: &InitPlan, root: &NewRootKeyFile) -> Result<Vec<PathBuf>, InitError> {
     let dir = &plan.dir;
-    let (_, mut created) = create_secrets(dir)?;
+    let mut created = create_secrets(dir, root)?;
     for number in 1..=plan.nodes.len() {
         let path = dir.join(format!("node-{number}.toml"));
         write_private_file(&path, &loopback_configuration(number, &plan.nodes))?;
@@ -101,24 +104,36 @@ pub struct FirstNodeOptions {
     pub advertise: Option<String>,
     /// The address that other nodes will use.
     pub peer_address: String,
-    /// Use the root key that is already in the directory, for a restore.
-    pub keep_root_key: bool,
+}
+
+/// The root key of a first node.
+pub enum FirstRootKey {
+    /// A new cluster, which also gets an admin token.
+    New(NewRootKeyFile),
+    /// The key that is already in the directory, for a restore.
+    Existing(RootKey),
 }
 
 /// Creates the files of the first node, including an admin certificate for its client port, and returns their paths.
 /// Files created before an error are left in place.
-pub fn init_first_node(dir: &Path, node: &FirstNodeOptions) -> Result<Vec<PathBuf>, InitError> {
-    create_for_owner(dir, |error| file_error(dir)(error), || create_first_node_files(dir, node))
+pub fn init_first_node(
+    dir: &Path,
+    node: &FirstNodeOptions,
+    root: &FirstRootKey,
+) -> Result<Vec<PathBuf>, InitError> {
+    create_for_owner(dir, |error| file_error(dir)(error), || create_first_node_files(dir, node, root))
 }
 
-fn create_first_node_files(dir: &Path, node: &FirstNodeOptions) -> Result<Vec<PathBuf>, InitError> {
-    let (root, mut created) = if node.keep_root_key {
-        (RootKey::read_from(&dir.join(ROOT_KEY_FILE))?, Vec::new())
-    } else {
-        create_secrets(dir)?
+fn create_first_node_files(
+    dir: &Path,
+    node: &FirstNodeOptions,
+    root: &FirstRootKey,
+) -> Result<Vec<PathBuf>, InitError> {
+    let (root, mut created) = match root {
+        FirstRootKey::New(file) => (&file.key, create_secrets(dir, file)?),
+        FirstRootKey::Existing(key) => (key, Vec::new()),
     };
-    let IssuedFiles { ca, certificate, key, .. } =
-        issue_files(&root, dir, ADMIN, ADMIN_CERTIFICATE_LIFETIME)?;
+    let IssuedFiles { ca, certificate, key, .. } = issue_files(root, dir, ADMIN, ADMIN_CERTIFICATE_LIFETIME)?;
     created.extend([ca, certificate, key]);
     let path = dir.join("node-1.toml");
     let own_addresses = NodeAddresses { client: node.client, peer: node.peer };
@@ -136,24 +151,24 @@ fn file_error(path: &Path) -> impl FnOnce(io::Error) -> InitError + use<> {
 }
 
 /// Creates the root key and the first admin token.
-fn create_secrets(dir: &Path) -> Result<(RootKey, Vec<PathBuf>), InitError> {
+fn create_secrets(dir: &Path, root: &NewRootKeyFile) -> Result<Vec<PathBuf>, InitError> {
     fs::DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(file_error(dir))?;
 
     let root_key = dir.join(ROOT_KEY_FILE);
-    let root = RootKey::generate_to(&root_key)?;
+    root.create(&root_key)?;
     let mut created = vec![root_key];
 
     let bearer = BearerToken::generate(ADMIN.parse::<TokenName>().expect("the name is well formed"));
     let token = dir.join(ADMIN_TOKEN_FILE);
     write_private_file(&token, bearer.to_text().expose_secret())?;
     created.push(token);
-    Ok((root, created))
+    Ok(created)
 }
 
-/// Writes a new root key to a file that only its owner can read.
-pub fn generate_root_key(path: &Path) -> Result<RootKeyId, InitError> {
+/// Writes a root key to a file that only its owner can read.
+pub fn create_root_key_file(path: &Path, root: &NewRootKeyFile) -> Result<(), InitError> {
     let dir = path.parent().unwrap_or(path);
-    create_for_owner(dir, |error| file_error(path)(error), || Ok(RootKey::generate_to(path)?.id()))
+    create_for_owner(dir, |error| file_error(path)(error), || Ok(root.create(path)?))
 }
 
 fn loopback_configuration(number: usize, nodes: &[NodeAddresses]) -> String {
@@ -237,6 +252,10 @@ mod tests {
 
     use super::*;
 
+    fn new_key() -> NewRootKeyFile {
+        NewRootKeyFile::plain(RootKey::generate())
+    }
+
     fn plan(dir: &Path) -> InitPlan {
         InitPlan { dir: dir.join("cluster"), nodes: NodeAddresses::loopback(3, 7_800) }
     }
@@ -244,7 +263,7 @@ mod tests {
     #[test]
     fn the_created_files_can_be_loaded_and_are_private() {
         let dir = tempfile::tempdir().unwrap();
-        let created = init(&plan(dir.path())).unwrap();
+        let created = init(&plan(dir.path()), &new_key()).unwrap();
         assert_eq!(created.len(), 5);
         for path in &created {
             assert_eq!(fs::metadata(path).unwrap().permissions().mode() & 0o077, 0, "{}", path.display());
@@ -260,13 +279,13 @@ mod tests {
     fn the_first_node_is_configured_with_its_advertised_addresses() {
         let dir = tempfile::tempdir().unwrap();
         let node = FirstNodeOptions {
-            keep_root_key: false,
             client: "127.0.0.1:7800".parse().unwrap(),
             peer: "0.0.0.0:7801".parse().unwrap(),
             advertise: Some("one.example:7800".into()),
             peer_address: "one.example:7801".into(),
         };
-        let created = init_first_node(&dir.path().join("cluster"), &node).unwrap();
+        let created =
+            init_first_node(&dir.path().join("cluster"), &node, &FirstRootKey::New(new_key())).unwrap();
         let config = NodeConfig::load(created.last().unwrap()).unwrap();
         assert_eq!((config.node, config.peers.len()), (1, 1));
         assert_eq!(config.listen.client_tls, ClientTls::Mutual);
@@ -275,16 +294,16 @@ mod tests {
         assert_eq!(names[2..5], ["ca.pem", "admin.pem", "admin.key"]);
         assert_eq!(config.peers["1"], "one.example:7801");
         assert_eq!(config.listen.advertise.as_deref(), Some("one.example:7800"));
-        assert!(init_first_node(&dir.path().join("cluster"), &node).is_err());
+        assert!(init_first_node(&dir.path().join("cluster"), &node, &FirstRootKey::New(new_key())).is_err());
     }
 
     #[test]
     fn nothing_is_overwritten() {
         let dir = tempfile::tempdir().unwrap();
         let plan = plan(dir.path());
-        let created = init(&plan).unwrap();
+        let created = init(&plan, &new_key()).unwrap();
         let before = fs::read(&created[0]).unwrap();
-        assert!(init(&plan).is_err());
+        assert!(init(&plan, &new_key()).is_err());
         assert_eq!(fs::read(&created[0]).unwrap(), before);
     }
 

@@ -1,4 +1,4 @@
-//! Reloads the root key files when they change, reports this node's keys to the cluster, and stops the node when it
+//! Reports this node's root keys to the cluster, issues its certificates under them, and stops the node when it
 //! could no longer decrypt the cluster's secrets.
 
 use std::{collections::BTreeSet, error::Error, sync::Arc, time::Duration};
@@ -9,13 +9,12 @@ use model::{
     cluster::key::{DataKey, RootKeyId},
     command::AnnounceKeys,
 };
-use node::keys::root_key_files::RootKeyFiles;
 use tokio::{sync::watch, time::Instant};
 use tokio_util::sync::CancellationToken;
 
 use super::context::NodeContext;
 
-/// How often the files are checked and a failed announcement or certificate reissue is retried.
+/// How often the keys are checked and a failed announcement or certificate reissue is retried.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Minimum time between two reads of the state.
 const MIN_PAUSE: Duration = Duration::from_millis(20);
@@ -23,7 +22,6 @@ const MIN_PAUSE: Duration = Duration::from_millis(20);
 /// Runs until `shutdown`, or until it sets `key_failure` to the reason why the node must stop.
 pub(super) async fn run(
     node: Arc<NodeContext>,
-    mut files: RootKeyFiles,
     key_failure: watch::Sender<Option<String>>,
     shutdown: CancellationToken,
 ) {
@@ -37,9 +35,6 @@ pub(super) async fn run(
         let is_due = next_check <= Instant::now();
         if is_due {
             next_check = Instant::now() + CHECK_INTERVAL;
-            if files.have_changed() {
-                reload_root_keys(&node, &mut files, &state);
-            }
         }
         let data_keys: Vec<DataKey> = state.data_keys().values().cloned().collect();
         if data_keys != checked_keys {
@@ -95,25 +90,6 @@ impl CertificateReissue {
             Err(error) => tracing::debug!(%error, "failed to issue certificates again; retrying"),
         }
         *self = Self { root_keys: ids, has_failed: result.is_err() };
-    }
-}
-
-/// Keeps the current keys if the new ones are unusable.
-fn reload_root_keys(node: &NodeContext, files: &mut RootKeyFiles, state: &State) {
-    let roots = match files.read() {
-        Ok(roots) => roots,
-        Err(error) => {
-            tracing::error!(%error, "the root key files have changed and cannot be used: keeping the previous keys");
-            return;
-        }
-    };
-    match node.keys.replace_root_keys(roots, state) {
-        Ok(()) => {
-            tracing::info!(root_keys = ?node.keys.root_key_ids(), "the root key files have changed and were reloaded")
-        }
-        Err(error) => {
-            tracing::error!(%error, "the keys in the root key files cannot unwrap the data keys: keeping the previous keys");
-        }
     }
 }
 

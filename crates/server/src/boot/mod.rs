@@ -7,3 +7,6 @@ mod join;
 mod key_watch;
 mod listeners;
 pub mod node;
+pub mod probe_certificates;
+mod root_key_files;
+mod root_key_reload;

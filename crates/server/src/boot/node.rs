@@ -9,7 +9,7 @@ use model::{State, command::AnnounceNode, name::NodeId};
 use node::{
     auth::{authenticator::ANONYMOUS, bootstrap_token::BootstrapToken, refusals::RefusalBatcher},
     config::{ConfigError, NodeConfig},
-    keys::{Keyring, root_key_files::RootKeyFiles},
+    keys::Keyring,
     pki::client_port::ClientPortTls,
     service::{
         context::{NodeInfo, ServiceContext},
@@ -30,6 +30,8 @@ use super::{
     context::{NodeContext, derive_peer_keys},
     join::assign_node_id,
     key_watch,
+    root_key_files::{RootKeyFiles, open_for_command},
+    root_key_reload,
 };
 pub use super::{
     error::ServerError,
@@ -44,8 +46,10 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 const ANNOUNCE_RETRY: Duration = Duration::from_millis(200);
 
 /// Reads the node's current root key, ignoring the next one.
-pub fn read_root_key(config: &NodeConfig) -> Result<workers::RootKey, ServerError> {
-    Ok(RootKeyFiles::new(config).read()?.into_iter().next().ok_or(ConfigError::NoRootKey)?)
+pub async fn read_root_key(config: &NodeConfig) -> Result<workers::RootKey, ServerError> {
+    let mut stored = RootKeyFiles::new(config).read()?;
+    stored.truncate(1);
+    Ok(open_for_command(config, &stored).await?.pop().ok_or(ConfigError::NoRootKey)?)
 }
 
 pub struct Server {
@@ -78,11 +82,13 @@ impl Server {
         // Make new files private to this user, regardless of the inherited umask.
         rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o077));
         let mut key_files = RootKeyFiles::new(&config);
-        let roots = key_files.read()?;
+        let stored_keys = key_files.read()?;
+        let roots = root_key_reload::open_at_start(&stored_keys, &shutdown).await?;
         let current_root = roots.first().ok_or(ConfigError::NoRootKey)?;
         let config = assign_node_id(config, current_root, &shutdown).await?;
         let bootstrap_token = config.bootstrap_token_file.as_deref().map(BootstrapToken::read).transpose()?;
         let keys = Arc::new(Keyring::new(roots));
+        root_key_reload::record_wrappers(&keys, &stored_keys);
         let roots = keys.root_keys(&State::default());
         let peer_keys = derive_peer_keys(&roots);
         let peer_keys: Vec<&[u8; 32]> = peer_keys.iter().map(|key| &**key).collect();
@@ -99,7 +105,8 @@ impl Server {
         let tasks = TaskTracker::new();
         spawn_reconcilers(&node, bootstrap_token.flatten(), &tasks, &shutdown);
         let (key_failure_sender, key_failure) = watch::channel(None);
-        tasks.spawn(key_watch::run(Arc::clone(&node), key_files, key_failure_sender, shutdown.clone()));
+        tasks.spawn(key_watch::run(Arc::clone(&node), key_failure_sender, shutdown.clone()));
+        tasks.spawn(root_key_reload::run(Arc::clone(&node), key_files, shutdown.clone()));
         tasks.spawn(announce_node(Arc::clone(&node), shutdown.clone()));
         let context = spawn_services(&node, &tasks, &shutdown);
 
@@ -124,11 +131,15 @@ impl Server {
     /// Reloads the root keys and the certificate files. Changes nothing if any of them is unusable.
     pub fn reload(&self) -> Result<(), ServerError> {
         let (node, state) = (&self.node, self.node.cluster.local_state());
-        let roots = RootKeyFiles::new(&node.config).read()?;
+        let stored = RootKeyFiles::new(&node.config).read()?;
         node.client_tls.check_files()?;
-        node.keys
-            .replace_root_keys(roots, &state)
-            .map_err(|error| ServerError::Reload(error.to_string_with_remedy()))?;
+        // A new wrapped key is left to the task that watches the files, so that a reload never waits for a service.
+        if let Some(roots) = stored.iter().map(|key| root_key_reload::open_locally(&node.keys, key)).collect()
+        {
+            node.keys
+                .replace_root_keys(roots, &state)
+                .map_err(|error| ServerError::Reload(error.to_string_with_remedy()))?;
+        }
         node.client_tls.reload_files()?;
         node.apply_root_keys(&state)
     }
@@ -192,7 +203,9 @@ fn spawn_reconcilers(
         concurrent_steps: node.config.limits.concurrent_steps,
     };
     tasks.spawn(reconcile::leader::run(context.clone(), shutdown.clone()));
-    tasks.spawn(reconcile::data_keys::run(context.clone(), shutdown.clone()));
+    let key_lifetime = node.config.keys.data_key_lifetime();
+    tasks.spawn(reconcile::data_keys::run(context.clone(), key_lifetime, shutdown.clone()));
+    tasks.spawn(reconcile::retention::run(context.clone(), shutdown.clone()));
     tasks.spawn(reconcile::login_checks::run(context.clone(), shutdown.clone()));
     tasks.spawn(reconcile::notifications::run(context.clone(), shutdown.clone()));
     tasks.spawn(reconcile::networks::run(context.clone(), Arc::clone(&node.networks), shutdown.clone()));

@@ -1,4 +1,4 @@
-{{- if .Values.serviceAccount.enabled }}
+{{- if or .Values.serviceAccount.enabled .Values.wrappedRootKey.enabled }}
 apiVersion: v1
 kind: ServiceAccount
 metadata:

@@ -19,7 +19,10 @@ spec:
             revolve-client: "true"
         spec:
           restartPolicy: OnFailure
-          automountServiceAccountToken: false
+          automountServiceAccountToken: {{ .Values.wrappedRootKey.enabled }}
+          {{- if .Values.wrappedRootKey.enabled }}
+          serviceAccountName: revolve
+          {{- end }}
           enableServiceLinks: false
           {{- with .Values.image.pullSecrets }}
           imagePullSecrets: {{ toJson . }}
@@ -63,6 +66,11 @@ spec:
             - name: check
               image: {{ include "revolve.image" . | quote }}
               args: [cluster, snapshot, inspect, /backups, --root-key-file, /run/secrets/revolve/root.key, --max-age, 26h]
+              {{- with .Values.wrappedRootKey.envSecret }}
+              envFrom:
+                - secretRef:
+                    name: {{ quote . }}
+              {{- end }}
               resources:
                 requests: {cpu: 100m, memory: 128Mi}
                 limits: {memory: 2Gi}

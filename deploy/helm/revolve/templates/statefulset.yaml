@@ -25,8 +25,8 @@ spec:
       annotations:
         checksum/config: {{ include "revolve.config" . | sha256sum }}
     spec:
-      automountServiceAccountToken: {{ .Values.serviceAccount.enabled }}
-      {{- if .Values.serviceAccount.enabled }}
+      automountServiceAccountToken: {{ or .Values.serviceAccount.enabled .Values.wrappedRootKey.enabled }}
+      {{- if or .Values.serviceAccount.enabled .Values.wrappedRootKey.enabled }}
       serviceAccountName: revolve
       {{- end }}
       {{- with .Values.image.pullSecrets }}
@@ -81,6 +81,11 @@ spec:
               value: $(POD_NAME).revolve:7801
             - name: REVOLVE_DATA
               value: /var/lib/revolve/data
+          {{- with .Values.wrappedRootKey.envSecret }}
+          envFrom:
+            - secretRef:
+                name: {{ quote . }}
+          {{- end }}
           ports:
             - {name: client, containerPort: 7800}
             - {name: peer, containerPort: 7801}

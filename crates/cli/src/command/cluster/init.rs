@@ -2,12 +2,16 @@
 
 use std::path::PathBuf;
 
-use server::init::{FirstNodeOptions, init_first_node};
+use server::{
+    init::{FirstNodeOptions, FirstRootKey, ROOT_KEY_FILE, init_first_node},
+    root_key::RootKey,
+};
 
 use crate::command::cluster::listen_args::ListenArgs;
 use crate::command::cluster::listen_args::SYSTEMD_CONFIG_DIR;
 use crate::{
     app::App,
+    command::key::WrapArgs,
     exit::{CommandError, CommandResult, ExitKind},
     output,
 };
@@ -24,22 +28,29 @@ pub struct InitClusterArgs {
     )]
     dir: PathBuf,
     /// Prepare for a restore: use the existing root.key in the directory, and create no token
-    #[arg(long)]
+    #[arg(long, conflicts_with = "wrap")]
     keep_root_key: bool,
+    #[command(flatten)]
+    wrapping: WrapArgs,
     #[command(flatten)]
     listen_args: ListenArgs,
 }
 
-pub fn run(app: &App, args: &InitClusterArgs) -> CommandResult {
+pub async fn run(app: &App, args: &InitClusterArgs) -> CommandResult {
     let node = FirstNodeOptions {
         client: args.listen_args.listen_client,
         peer: args.listen_args.listen_peer,
         advertise: args.listen_args.client_address(),
         peer_address: args.listen_args.peer_address()?,
-        keep_root_key: args.keep_root_key,
     };
-    let created_files =
-        init_first_node(&args.dir, &node).map_err(|error| CommandError::from(anyhow::Error::new(error)))?;
+    let key_path = args.dir.join(ROOT_KEY_FILE);
+    let root = if args.keep_root_key {
+        FirstRootKey::Existing(RootKey::load(&key_path).await.map_err(anyhow::Error::new)?)
+    } else {
+        FirstRootKey::New(args.wrapping.prepare(RootKey::generate(), &key_path).await?)
+    };
+    let created_files = init_first_node(&args.dir, &node, &root)
+        .map_err(|error| CommandError::from(anyhow::Error::new(error)))?;
     for path in created_files {
         output::write_stdout(&format!("{}\n", path.display()))?;
     }

@@ -58,7 +58,7 @@ pub struct JoinArgs {
 
 pub async fn run(app: &App, args: &JoinArgs) -> CommandResult {
     let root_key_path = args.root_key_file.clone().unwrap_or_else(|| args.dir.join(ROOT_KEY_FILE));
-    let root = RootKey::read_from(&root_key_path).map_err(anyhow::Error::new)?;
+    let root = RootKey::load(&root_key_path).await.map_err(anyhow::Error::new)?;
     let token = read_join_token(app)?;
     let token = JoinToken::parse(token.expose_secret().trim()).map_err(|error| {
         CommandError::usage(error.to_string(), "ask an admin to create one with `revolve cluster invite`")

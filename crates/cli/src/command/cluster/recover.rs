@@ -40,7 +40,7 @@ pub struct RecoverArgs {
 }
 
 pub async fn run(app: &App, args: RecoverArgs) -> CommandResult {
-    let root = RootKey::read_from(&args.root_key_file).map_err(anyhow::Error::new)?;
+    let root = RootKey::load(&args.root_key_file).await.map_err(anyhow::Error::new)?;
     let files = ["token", "pem", "key"].map(|extension| args.out.join(format!("{}.{extension}", args.name)));
     if let Some(path) = files.iter().find(|path| path.exists()) {
         return Err(CommandError::usage(

@@ -43,6 +43,7 @@ mod policy;
 mod properties;
 mod reach;
 mod receipts;
+mod retention;
 mod retry;
 mod revert;
 mod revocation;

@@ -3,6 +3,7 @@
 use api::v1;
 use model::{
     State,
+    access::token::Role,
     command::{ChangeCluster, ClusterChange, RemoveNode},
     name::NodeId,
 };
@@ -50,6 +51,9 @@ pub(super) async fn get_cluster(
             known_feature_level: member.level.map(|level| level.0),
         }
     });
+    // The problem may name files and services of the node.
+    let is_staff = matches!(call.caller.role, Role::Admin | Role::Operator | Role::Auditor);
+    let root_keys = call.context.keys.root_key_source().clone();
     Ok(v1::GetClusterResponse {
         node: view.node.0,
         leader: view.leader.map_or(0, |id| id.0),
@@ -72,6 +76,8 @@ pub(super) async fn get_cluster(
         founded_ms: state.founded_at().0,
         unready: view.unready_reasons,
         disk_full: view.disk_full,
+        root_key_wrappers: root_keys.wrappers,
+        root_key_problem: root_keys.problem.filter(|_| is_staff).unwrap_or_default(),
         version: crate::version::current_version().to_owned(),
         changing: view.is_changing_voters,
         feature_level: state.level().0,

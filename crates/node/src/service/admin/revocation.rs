@@ -8,6 +8,7 @@ use model::{
     name::RevocationId,
     outcome::CommandEffect,
     refusal::Code,
+    retention::HistoryKind,
     time::Span,
 };
 
@@ -52,7 +53,8 @@ pub(super) async fn list_revocations(
         |_| true,
         to_wire,
     )?;
-    Ok(v1::ListRevocationsResponse { revocations: page.rows, next_page_token: page.next_token })
+    let pruned = state.pruned(&HistoryKind::Revocations).map(Into::into);
+    Ok(v1::ListRevocationsResponse { revocations: page.rows, next_page_token: page.next_token, pruned })
 }
 
 pub(super) async fn get_revocation(
@@ -101,6 +103,13 @@ pub(super) async fn waive_receipt(
 }
 
 fn find_revocation(state: &State, id: RevocationId) -> Result<&Revocation, CallError> {
-    let unknown = || CallError::refused(Code::UnknownRevocation, format!("there is no revocation `{id}`"));
-    state.revocations().get(&id).ok_or_else(unknown)
+    state.revocations().get(&id).ok_or_else(|| {
+        let message = match state.pruned(&HistoryKind::Revocations) {
+            Some(pruned) if id.0 <= pruned.highest => {
+                format!("revocation `{id}` was completed and pruned: see `revolve audit list`")
+            }
+            Some(_) | None => format!("there is no revocation `{id}`"),
+        };
+        CallError::refused(Code::UnknownRevocation, message)
+    })
 }

@@ -10,6 +10,7 @@ use model::{
     command::{IssueToken, RenewToken, RevokeToken},
     level::Level,
     name::TokenName,
+    retention::HistoryKind,
     time::Span,
 };
 use secrecy::ExposeSecret as _;
@@ -101,7 +102,8 @@ pub(super) async fn list_tokens(
         state.tokens().range((page::parse_page_token::<TokenName>(&request.page_token)?, Bound::Unbounded));
     let page =
         page::page_or_all(rows.map(|(name, token)| (name, v1::Token::from(token))), request.page_size)?;
-    Ok(v1::ListTokensResponse { tokens: page.rows, next_page_token: page.next_token })
+    let pruned = state.pruned(&HistoryKind::Tokens).map(Into::into);
+    Ok(v1::ListTokensResponse { tokens: page.rows, next_page_token: page.next_token, pruned })
 }
 
 pub(super) async fn revoke_token(

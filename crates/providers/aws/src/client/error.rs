@@ -90,9 +90,14 @@ fn transport_fault(error: &dyn std::error::Error) -> Option<&Fault> {
 }
 
 fn classify_service_error<E: ProvideErrorMetadata>(error: &SdkError<E>) -> Fault {
-    let code = error.code().unwrap_or("unnamed error");
-    let message = format!("{code}: {}", error.message().unwrap_or("no message"));
     let is_server_error = error.raw_response().is_some_and(|response| response.status().is_server_error());
+    classify_error_code(error.code(), error.message(), is_server_error)
+}
+
+/// Classifies an error response of a service.
+pub fn classify_error_code(code: Option<&str>, message: Option<&str>, is_server_error: bool) -> Fault {
+    let code = code.unwrap_or("unnamed error");
+    let message = format!("{code}: {}", message.unwrap_or("no message"));
     match code {
         _ if is_server_error => with_unknown_effect(Fault::retryable(message)),
         _ if TRANSIENT_CODES.contains(&code) => Fault::retryable(message),

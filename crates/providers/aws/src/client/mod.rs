@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use aws_config::{BehaviorVersion, Region, SdkConfig, retry::RetryConfig, timeout::TimeoutConfig};
 use aws_sdk_secretsmanager::config::{Credentials, SharedCredentialsProvider};
-pub use error::{classify_error, has_error_code};
+pub use error::{classify_error, classify_error_code, has_error_code};
 use provider_sdk::{
     Fault, Material,
-    http::check_url,
+    http::{OutboundHttpClient, check_url},
     params::{AccessError, Param, ParamError, ParamType, Params},
 };
 use secrecy::{ExposeSecret, SecretString};
@@ -73,6 +73,15 @@ impl AwsSettings {
     /// Overrides the region's endpoint.
     pub fn endpoint_url(&self) -> Option<&str> {
         self.endpoint_url.as_deref()
+    }
+
+    pub fn region(&self) -> &str {
+        &self.region
+    }
+
+    /// A client for requests that are signed without the SDK.
+    pub fn http_client(&self) -> Result<OutboundHttpClient, Fault> {
+        transport::proxied_client(self.operation_timeout)
     }
 
     /// Uses the given credentials, or else ambient ones: environment, profile, container or instance role. Each client

@@ -28,9 +28,7 @@ pub(super) fn custom_http_client(
     if outbound.proxy.is_none() && outbound.ca_file.is_none() {
         return None;
     }
-    // The SDK's default client also honours the proxy environment variables.
-    let proxy = outbound.proxy.clone().unwrap_or_else(|| Arc::new(OutboundProxy::from_environment()));
-    let http = OutboundHttpClient::new(None, connect_timeout).map(|http| http.with_proxy(proxy));
+    let http = proxied_client(connect_timeout);
     Some(http_client_fn(move |settings, _| {
         // The providers of ambient credentials have short timeouts of their own.
         let sdk_timeout =
@@ -40,6 +38,13 @@ pub(super) fn custom_http_client(
             timeout: sdk_timeout.unwrap_or(operation_timeout),
         })
     }))
+}
+
+/// Uses the node's proxy or, like the SDK's default client, the one in the environment.
+pub(super) fn proxied_client(timeout: Duration) -> Result<OutboundHttpClient, Fault> {
+    let proxy = OutboundSettings::installed().proxy.clone();
+    let proxy = proxy.unwrap_or_else(|| Arc::new(OutboundProxy::from_environment()));
+    Ok(OutboundHttpClient::new(None, timeout)?.with_proxy(proxy))
 }
 
 impl HttpConnector for OutboundConnector {

@@ -112,6 +112,7 @@ fn operations() -> Vec<Command> {
             .into(),
         RemoveInstance { consumer: name("edge"), instance: "pod-a".into() }.into(),
         ForgetOldServers { name: name("db"), reason: reason() }.into(),
+        PruneHistory {}.into(),
         RequestGrant {
             target: name("db"),
             role: "reader".into(),

@@ -132,7 +132,11 @@ fn check_feed(before: &State, after: &State, command: &Command) {
 
 fn check_versions(before: &State, after: &State, command: &Command) {
     for (key, old) in before.versions().iter() {
-        let new = after.versions().get(key).expect("versions are never forgotten");
+        let Some(new) = after.versions().get(key) else {
+            assert!(matches!(command, Command::PruneHistory(_)) && old.refused.is_some(), "{old:?} was lost");
+            assert_eq!(before.next_version(&key.0), after.next_version(&key.0), "a number became free");
+            continue;
+        };
         let legal = match old.state {
             VersionState::Prepared => true,
             VersionState::Active | VersionState::Tainted => new.state != VersionState::Prepared,

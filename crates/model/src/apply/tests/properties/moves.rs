@@ -114,6 +114,10 @@ impl Move {
                 crate::apply::tests::calls::any_move(state, self.a, self.b)
             }
             37 if state.level() >= Level::FOURTH => crate::apply::tests::directory::any_move(self.a, self.b),
+            41 if state.level() >= Level::FOURTH && self.b.is_multiple_of(4) => {
+                *now = now.plus(crate::caps::HISTORY_RETENTION);
+                PruneHistory {}.into()
+            }
             0..42 => self.work(state, now),
             42..50 => self.clock(state, now),
             50..58 => self.declare(state),

@@ -7,10 +7,14 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use workers::{RootKey, root_key::RootKeyError};
+use node::config::{ConfigError, NodeConfig};
+use workers::{
+    RootKey,
+    root_key::{RootKeyError, StoredRootKey},
+};
 use zeroize::Zeroizing;
 
-use crate::config::{ConfigError, NodeConfig};
+use super::error::ServerError;
 
 /// The environment variables that hold the keys if there are no files.
 const CURRENT_KEY_VARIABLE: &str = "REVOLVE_ROOT_KEY";
@@ -25,14 +29,6 @@ pub struct RootKeyFiles {
 /// Device, inode, length and change time.
 type FileStamp = (u64, u64, u64, i64, i64);
 
-#[derive(Debug, thiserror::Error)]
-pub enum RootKeyFileError {
-    #[error(transparent)]
-    Config(#[from] ConfigError),
-    #[error(transparent)]
-    RootKey(#[from] RootKeyError),
-}
-
 impl RootKeyFiles {
     pub fn new(config: &NodeConfig) -> Self {
         let with_next_suffix = |path: &PathBuf| {
@@ -45,17 +41,17 @@ impl RootKeyFiles {
         Self { current: config.root_key_file.clone(), next, last_read: [None, None] }
     }
 
-    /// Returns the current key, followed by the next one if there is one.
-    pub fn read(&mut self) -> Result<Vec<RootKey>, RootKeyFileError> {
+    /// Returns the current key, followed by the next one if there is one. Contacts no service.
+    pub fn read(&mut self) -> Result<Vec<StoredRootKey>, ServerError> {
         self.last_read = self.stamps();
         let current = match (&self.current, std::env::var(CURRENT_KEY_VARIABLE)) {
-            (Some(path), _) => RootKey::read_from(path)?,
-            (None, Ok(text)) => RootKey::from_text(&Zeroizing::new(text))?,
+            (Some(path), _) => StoredRootKey::read_from(path)?,
+            (None, Ok(text)) => from_variable(text)?,
             (None, Err(_)) => return Err(ConfigError::NoRootKey.into()),
         };
         let next = match (&self.next, std::env::var(NEXT_KEY_VARIABLE)) {
-            (Some(path), _) if exists(path) => Some(RootKey::read_from(path)?),
-            (_, Ok(text)) => Some(RootKey::from_text(&Zeroizing::new(text))?),
+            (Some(path), _) if exists(path) => Some(StoredRootKey::read_from(path)?),
+            (_, Ok(text)) => Some(from_variable(text)?),
             (_, Err(_)) => None,
         };
         let next = next.filter(|next| next.id() != current.id());
@@ -70,6 +66,26 @@ impl RootKeyFiles {
     fn stamps(&self) -> [Option<FileStamp>; 2] {
         [&self.current, &self.next].map(|path| file_stamp(path.as_deref()?))
     }
+}
+
+/// Unwraps the keys that are wrapped.
+pub(super) async fn open_all(stored: &[StoredRootKey]) -> Result<Vec<RootKey>, RootKeyError> {
+    futures::future::try_join_all(stored.iter().map(StoredRootKey::open)).await
+}
+
+/// Like [`open_all`], for a command that runs beside the node and must use its proxy and CA settings.
+pub(super) async fn open_for_command(
+    config: &NodeConfig,
+    stored: &[StoredRootKey],
+) -> Result<Vec<RootKey>, ServerError> {
+    if stored.iter().any(|key| key.wrapper().is_some()) {
+        config.load_outbound()?.install();
+    }
+    Ok(open_all(stored).await?)
+}
+
+fn from_variable(text: String) -> Result<StoredRootKey, RootKeyError> {
+    StoredRootKey::from_text(&Zeroizing::new(text), Path::new("."))
 }
 
 /// An inaccessible file counts as existing, so that reading it reports the error.
@@ -101,17 +117,17 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let (current, next) = (dir.path().join("root.key"), dir.path().join("root.key.next"));
         let mut files = files(dir.path());
-        assert!(matches!(files.read(), Err(RootKeyFileError::RootKey(RootKeyError::Unreadable { .. }))));
+        assert!(matches!(files.read(), Err(ServerError::RootKey(RootKeyError::Unreadable { .. }))));
         let old = RootKey::generate_to(&current).unwrap().id();
         assert!(files.have_changed());
-        assert_eq!(files.read().unwrap().iter().map(RootKey::id).collect::<Vec<_>>(), [old]);
+        assert_eq!(files.read().unwrap().iter().map(StoredRootKey::id).collect::<Vec<_>>(), [old]);
         assert!(!files.have_changed());
         let new = RootKey::generate_to(&next).unwrap().id();
         assert!(files.have_changed());
-        assert_eq!(files.read().unwrap().iter().map(RootKey::id).collect::<Vec<_>>(), [old, new]);
+        assert_eq!(files.read().unwrap().iter().map(StoredRootKey::id).collect::<Vec<_>>(), [old, new]);
         fs::rename(&next, &current).unwrap();
         assert!(files.have_changed());
-        assert_eq!(files.read().unwrap().iter().map(RootKey::id).collect::<Vec<_>>(), [new]);
+        assert_eq!(files.read().unwrap().iter().map(StoredRootKey::id).collect::<Vec<_>>(), [new]);
         // A next key that equals the current one is ignored.
         fs::copy(&current, &next).unwrap();
         assert_eq!(files.read().unwrap().len(), 1);
@@ -123,6 +139,6 @@ mod tests {
         RootKey::generate_to(&dir.path().join("root.key")).unwrap();
         fs::create_dir(dir.path().join("root.key.next")).unwrap();
         let read = files(dir.path()).read();
-        assert!(matches!(read, Err(RootKeyFileError::RootKey(RootKeyError::NotAFile(_)))), "{read:?}");
+        assert!(matches!(read, Err(ServerError::RootKey(RootKeyError::NotAFile(_)))), "{read:?}");
     }
 }

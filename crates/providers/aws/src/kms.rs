@@ -1,0 +1,160 @@
+//! Wraps the root key with a symmetric key in AWS KMS. The two operations that this needs are signed directly, which
+//! saves compiling the KMS SDK.
+
+use std::time::SystemTime;
+
+use async_trait::async_trait;
+use aws_config::SdkConfig;
+use aws_sdk_secretsmanager::{config::ProvideCredentials as _, error::DisplayErrorContext};
+use aws_sigv4::{
+    http_request::{SignableBody, SignableRequest, SigningSettings, sign},
+    sign::v4,
+};
+use aws_smithy_runtime_api::client::identity::Identity;
+use provider_sdk::{
+    Fault,
+    http::{ParsedResponse, check_url, one_line_excerpt},
+    key_wrapper::{KeyWrapperKind, WrapRequest},
+    params::{KindDescription, Param, ParamType, Params},
+};
+use reqwest::Method;
+use secrecy::{ExposeSecret as _, SecretString};
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use crate::client::{
+    AwsSettings, CONNECT_TIMEOUT, ENDPOINT_URL, OPERATION_TIMEOUT, REGION, classify_error_code,
+};
+
+/// The name in the encryption context under which key policies and CloudTrail see the root key's id.
+const CONTEXT_NAME: &str = "revolve:root-key";
+
+static DESCRIPTION: KindDescription = KindDescription {
+    name: "aws-kms",
+    about: "a symmetric key in AWS KMS, used with the ambient AWS credentials",
+    params: &[
+        Param::required("key_id", ParamType::Text, "id, ARN or alias of the key, such as `alias/revolve`"),
+        REGION,
+        ENDPOINT_URL,
+        CONNECT_TIMEOUT,
+        OPERATION_TIMEOUT,
+    ],
+    access: &[],
+    is_open: false,
+};
+
+/// The `aws-kms` key wrapper.
+pub struct AwsKms;
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct EncryptResponse {
+    ciphertext_blob: String,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct DecryptResponse {
+    plaintext: SecretString,
+}
+
+#[derive(Default, Deserialize)]
+struct ErrorResponse {
+    #[serde(rename = "__type")]
+    code: Option<String>,
+    #[serde(alias = "Message")]
+    message: Option<String>,
+}
+
+#[async_trait]
+impl KeyWrapperKind for AwsKms {
+    fn description(&self) -> &'static KindDescription {
+        &DESCRIPTION
+    }
+
+    async fn wrap_key(&self, request: WrapRequest<'_>, key: &SecretString) -> Result<String, Fault> {
+        let params = Params::read(request.params, &DESCRIPTION).map_err(Fault::permanent)?;
+        let key_id = params.required("key_id").map_err(Fault::permanent)?;
+        let body = json!({ "KeyId": key_id, "Plaintext": key.expose_secret() });
+        Ok(call(request, "Encrypt", body).await?.json::<EncryptResponse>()?.ciphertext_blob)
+    }
+
+    /// The ciphertext names its KMS key, so it still decrypts after an alias has moved to another key.
+    async fn unwrap_key(&self, request: WrapRequest<'_>, ciphertext: &str) -> Result<SecretString, Fault> {
+        let response = call(request, "Decrypt", json!({ "CiphertextBlob": ciphertext })).await?;
+        Ok(response.json::<DecryptResponse>()?.plaintext)
+    }
+}
+
+async fn call(request: WrapRequest<'_>, operation: &str, mut body: Value) -> Result<ParsedResponse, Fault> {
+    let settings = Params::read(request.params, &DESCRIPTION).and_then(AwsSettings::read);
+    let settings = settings.map_err(Fault::permanent)?;
+    let config = settings.sdk_config(None).await;
+    let url = endpoint(settings.region(), settings.endpoint_url().or(config.endpoint_url()))?;
+    let identity = ambient_identity(&config).await?;
+    body["EncryptionContext"] = json!({ CONTEXT_NAME: request.root_key_id });
+    let (body, target) = (body.to_string(), format!("TrentService.{operation}"));
+    let headers = [("content-type", "application/x-amz-json-1.1"), ("x-amz-target", target.as_str())];
+
+    let unsigned = || Fault::permanent("failed to sign the request to AWS KMS");
+    let signing = v4::SigningParams::builder()
+        .identity(&identity)
+        .region(settings.region())
+        .name("kms")
+        .time(SystemTime::now())
+        .settings(SigningSettings::default())
+        .build()
+        .map_err(|_| unsigned())?;
+    let signable =
+        SignableRequest::new("POST", url.as_str(), headers.into_iter(), SignableBody::Bytes(body.as_bytes()));
+    let signed = signable.and_then(|signable| sign(signable, &signing.into())).map_err(|_| unsigned())?;
+    let (signature, _) = signed.into_parts();
+
+    let http = settings.http_client()?;
+    let mut builder = http.request(Method::POST, &url);
+    for (name, value) in headers.into_iter().chain(signature.headers()) {
+        builder = builder.header(name, value);
+    }
+    let response = http.send(builder.body(body)).await?;
+    if response.status.is_success() {
+        return Ok(response);
+    }
+    let ErrorResponse { code, message } = response.json().unwrap_or_default();
+    let Some(code) = code else { return Err(response.to_fault("the response names no error")) };
+    let (code, message) = (code.rsplit('#').next(), message.as_deref().map(one_line_excerpt));
+    let fault = classify_error_code(code, message.as_deref(), response.status.is_server_error());
+    Err(fault.with_context(&format!("`kms:{operation}`")))
+}
+
+fn endpoint(region: &str, configured: Option<&str>) -> Result<String, Fault> {
+    let Some(url) = configured else {
+        let suffix = if region.starts_with("cn-") { ".cn" } else { "" };
+        return Ok(format!("https://kms.{region}.amazonaws.com{suffix}/"));
+    };
+    check_url(url)
+        .map_err(|error| Fault::permanent(format!("the endpoint of AWS KMS is refused: {error}")))?;
+    Ok(format!("{}/", url.trim_end_matches('/')))
+}
+
+/// A failure counts as temporary, because an instance's role may not be available yet at boot.
+async fn ambient_identity(config: &SdkConfig) -> Result<Identity, Fault> {
+    let missing = |cause: String| Fault::unreachable(format!("found no AWS credentials: {cause}"));
+    let provider = config.credentials_provider().ok_or_else(|| missing("there is no provider".to_owned()))?;
+    let credentials = provider.provide_credentials().await;
+    Ok(credentials
+        .map_err(|error| missing(one_line_excerpt(&DisplayErrorContext(error).to_string())))?
+        .into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_endpoint_follows_the_region_and_is_never_plain_text_beyond_loopback() {
+        assert_eq!(endpoint("eu-west-1", None).unwrap(), "https://kms.eu-west-1.amazonaws.com/");
+        assert_eq!(endpoint("cn-north-1", None).unwrap(), "https://kms.cn-north-1.amazonaws.com.cn/");
+        assert_eq!(endpoint("eu-west-1", Some("http://127.0.0.1:5000")).unwrap(), "http://127.0.0.1:5000/");
+        assert!(endpoint("eu-west-1", Some("http://kms.example")).is_err());
+    }
+}
