@@ -60,6 +60,8 @@ struct Inventory {
     findings: Vec<v1::Finding>,
     grants: Vec<v1::Grant>,
     revocations: Vec<v1::Revocation>,
+    /// Old revocations that the cluster no longer lists. All of them were enforced.
+    pruned_revocations: u64,
     leases: usize,
     audit: v1::VerifyAuditResponse,
     now: Time,
@@ -85,6 +87,8 @@ pub async fn collect_measures(
     let as_consumer = |kind| if let Wire::Consumer(consumer) = kind { Some(consumer) } else { None };
     let grants = v1::ListGrantsRequest { limit: SCAN_LIMIT, ..Default::default() };
     let leases = v1::ListLeasesRequest { limit: SCAN_LIMIT, ..Default::default() };
+    let revocations = v1::ListRevocationsRequest { limit: SCAN_LIMIT, ..Default::default() };
+    let revocations = client.revocations(revocations).await?;
     let inventory = Inventory {
         identities: list_resources(Kind::Identity).await?.filter_map(as_identity).collect(),
         credentials: list_resources(Kind::Credential).await?.filter_map(as_credential).collect(),
@@ -94,12 +98,8 @@ pub async fn collect_measures(
         policies: list_resources(Kind::Policy).await?.count(),
         findings: client.list_findings(v1::ListFindingsRequest::default()).await?.findings,
         grants: client.grants(grants).await?.grants,
-        revocations: client
-            .revocations(v1::ListRevocationsRequest { limit: SCAN_LIMIT, ..Default::default() })
-            .await?
-            .revocations
-            .into_iter()
-            .collect(),
+        pruned_revocations: revocations.pruned.map_or(0, |pruned| pruned.count),
+        revocations: revocations.revocations,
         leases: client.list_leases(leases).await?.leases.len(),
         audit: client.verify_audit(v1::VerifyAuditRequest {}).await?,
         now,
@@ -253,7 +253,7 @@ impl Inventory {
                 let still_live = self.count_findings(&["end-outstanding", "secret-exposed"]);
                 let found = format!(
                     "{} revocations, {unacked} not enforced everywhere yet; {still_live} logins should have ended and have not",
-                    self.revocations.len()
+                    self.revocations.len() as u64 + self.pruned_revocations
                 );
                 measure(unacked + still_live == 0, found, "revolve revocation list")
             }),
