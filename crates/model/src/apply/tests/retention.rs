@@ -294,7 +294,7 @@ fn a_backup_from_before_the_pruning_revives_nothing() {
     machine.refused(Code::Observing, PruneHistory {});
     machine.ok(ConfirmRestore { reason: "checked".into() });
     machine.prune_after(Span(0));
-    assert!(machine.missing_versions().contains(&2));
+    assert!(machine.missing_versions().contains(&3), "what the ledger brought back is pruned again");
 }
 
 #[test]
