@@ -177,7 +177,7 @@ impl Site {
         self.wait_until_ready("two").await;
         self.wait_for_log("one", "the root key files were reloaded").await;
         let report = self.admin_until("doctor", Some("node")).await;
-        assert!(!report.contains("root key"), "{report}");
+        assert!(!report.contains("[root-key]"), "{report}");
     }
 
     async fn rotate_root_key(&mut self, wrap: &str) {
@@ -267,10 +267,10 @@ async fn a_running_cluster_is_converted_node_by_node() {
         .await;
     };
     convert(&cluster, 1);
-    wait_for_doctor(&cluster, "plain text on node-2, node-3", true).await;
+    wait_for_doctor(&cluster, "plain text on node-2, node-3 [root-key]", true).await;
     convert(&cluster, 2);
     convert(&cluster, 3);
-    wait_for_doctor(&cluster, "root key", false).await;
+    wait_for_doctor(&cluster, "[root-key]", false).await;
     cluster.stop_node(1, WITHIN).await;
     cluster.start_node(1);
     cluster.ready(1).await;

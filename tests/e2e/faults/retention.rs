@@ -20,7 +20,7 @@ async fn old_tokens_and_revocations_are_pruned_and_the_data_key_is_replaced() {
     let token = stage.cluster.token("nightly", "nightly", "backup").await;
     run(&stage, "token revoke nightly --reason replaced --yes");
     let revoked = run(&stage, &format!("revoke {CREDENTIAL} --reason leaked --yes"));
-    let listed = stage.client.revocations(v1::ListRevocationsRequest::default()).await.unwrap();
+    let listed = stage.client.revocations(client::proto::ListRevocationsRequest::default()).await.unwrap();
     let id = &listed.revocations.first().expect(&revoked).id;
     eventually("a replacement", WITHIN, async || {
         let credential = stage.credential().await;
