@@ -235,6 +235,7 @@ crate::resource::commands_with_resources! {
     71 "node.reachable" ReportReachable in cluster::node;
     90 "access.refused" RecordRefusals in access;
     91 "secret.read" RecordSecretRead in access;
+    640 "secret.read-counts" RecordRepeatedReads in access;
     92 "cluster.change" ChangeCluster in cluster::node;
     93 "debug.collect" RecordDebugCollection in cluster::node;
     110 "certificate.record" RecordCertificate in access::certificate;

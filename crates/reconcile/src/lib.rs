@@ -144,19 +144,27 @@ impl ReconcileContext {
         max_wait: Duration,
         shutdown: &CancellationToken,
     ) -> bool {
+        self.wait_for_next_change(changes, true, max_wait, shutdown).await
+    }
+
+    async fn wait_for_next_change(
+        &self,
+        changes: &mut watch::Receiver<RaftProgress>,
+        coalesces: bool,
+        max_wait: Duration,
+        shutdown: &CancellationToken,
+    ) -> bool {
+        let changed = async {
+            if coalesces {
+                self.runtime.sleep(MIN_PAUSE).await;
+            }
+            changes.changed().await
+        };
         tokio::select! {
             biased;
             () = shutdown.cancelled() => false,
-            changed = self.change_after_pause(changes) => changed.is_ok(),
+            changed = changed => changed.is_ok(),
             () = self.runtime.sleep(max_wait) => true,
         }
-    }
-
-    async fn change_after_pause(
-        &self,
-        changes: &mut watch::Receiver<RaftProgress>,
-    ) -> Result<(), watch::error::RecvError> {
-        self.runtime.sleep(MIN_PAUSE).await;
-        changes.changed().await
     }
 }

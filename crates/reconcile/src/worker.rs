@@ -1,5 +1,6 @@
 //! Performs the pending steps that are assigned to this node. `Begin` is committed before the target is touched.
-//! `Finish` is committed afterwards, with the fencing number that `Begin` returned.
+//! `Finish` is committed afterwards, with the fencing number that `Begin` returned. From feature level 4 on, `Finish`
+//! also begins the job's next step if that is ready.
 
 use std::{
     collections::BTreeMap,
@@ -10,10 +11,12 @@ use std::{
 use model::{
     State, WorkItem, caps,
     command::{BeginAttempt, Command, FinishAttempt},
+    level::Level,
     mutations::{Mutation, is_mutated},
     name::TargetName,
     outcome::{CommandEffect, CommandOutcome},
     process::attempt::{Attempt, FailureClass, Job, Step, StepFailure, StepOutcome},
+    resource::target::Target,
     time::{Span, Time},
     usage::UsageMeasurement,
 };
@@ -26,17 +29,23 @@ use crate::{ReconcileContext, runtime};
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Extra slots beyond all limits, reserved for revocations and for ending grants.
 const RESERVED_SLOTS: usize = 4;
+/// With no more waiting jobs than this, the worker reacts to each change without the usual pause, because the caller of a
+/// lease waits for it.
+const FEW_WAITING_JOBS: usize = 32;
 /// Pause before a failed proposal is retried.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
+
+type RunningJobs = BTreeMap<Job, Option<TargetName>>;
 
 struct StepWorker {
     context: ReconcileContext,
     /// The jobs running in this process, with their targets, so that no job is started twice.
-    running_jobs: Mutex<BTreeMap<Job, Option<TargetName>>>,
+    running_jobs: Mutex<RunningJobs>,
     slots: Arc<Semaphore>,
     /// For urgent steps, when all slots are taken or the target has no free one.
     reserved_slots: Arc<Semaphore>,
     slot_freed: Notify,
+    shutdown: CancellationToken,
 }
 
 /// The slot and the `running_jobs` entry of a running step. Both are released on drop, even after a panic.
@@ -44,6 +53,33 @@ struct StepGuard {
     worker: Arc<StepWorker>,
     job: Job,
     slot: Option<OwnedSemaphorePermit>,
+}
+
+impl StepGuard {
+    /// Whether the job may go on with its next step in this slot. `Prepare` does not count against the target's limit,
+    /// so the step after it has to claim a place there, unless the slot is a reserved one.
+    fn claim_next_step(&self, state: &State) -> bool {
+        let StepWorker { context, reserved_slots, shutdown, .. } = &*self.worker;
+        if state.level() < Level::FOURTH || shutdown.is_cancelled() {
+            return false;
+        }
+        let is_reserved =
+            self.slot.as_ref().is_some_and(|slot| Arc::ptr_eq(slot.semaphore(), reserved_slots));
+        let mut running_jobs = self.worker.lock_running_jobs();
+        if is_reserved || running_jobs.get(&self.job).is_some_and(Option::is_some) {
+            return true;
+        }
+        let Some(target) = state.target_of_job(self.job) else { return false };
+        let has_room = steps_at(&running_jobs, target) < context.executor.max_concurrent_steps(target);
+        if has_room {
+            running_jobs.insert(self.job, Some(target.name.clone()));
+        }
+        has_room
+    }
+}
+
+fn steps_at(running_jobs: &RunningJobs, target: &Target) -> usize {
+    running_jobs.values().flatten().filter(|name| **name == target.name).count()
 }
 
 impl Drop for StepGuard {
@@ -65,15 +101,17 @@ pub async fn run(context: ReconcileContext, shutdown: CancellationToken) {
         slots,
         reserved_slots,
         slot_freed: Notify::new(),
+        shutdown: shutdown.clone(),
     });
     let mut changes = worker.context.consensus.watch();
     let steps = TaskTracker::new();
     loop {
         changes.borrow_and_update();
         let max_wait = worker.run_once(&steps).await;
+        let is_busy = worker.context.consensus.local().waiting_job_count() > FEW_WAITING_JOBS;
         let awake = tokio::select! {
             biased;
-            awake = worker.context.wait_for_change(&mut changes, max_wait, &shutdown) => awake,
+            awake = worker.context.wait_for_next_change(&mut changes, is_busy, max_wait, &shutdown) => awake,
             () = worker.slot_freed.notified() => !shutdown.is_cancelled(),
         };
         if !awake {
@@ -92,28 +130,24 @@ impl StepWorker {
         if !self.orphaned_attempts(&state).is_empty() {
             self.abandon_orphans().await;
         }
-        let mut steps_per_target: BTreeMap<TargetName, usize> = BTreeMap::new();
-        for target in self.lock_running_jobs().values().flatten() {
-            *steps_per_target.entry(target.clone()).or_default() += 1;
-        }
         // Finding a limit parses the target's parameters, and hundreds of steps may wait for one target.
         let mut limits = BTreeMap::new();
         for work in state.ready_work(*node, now) {
-            if self.lock_running_jobs().contains_key(&work.job) || state.awaits_gate_calls(work.job, now) {
+            // Held until the step is counted, because a running job may claim a place at the target too.
+            let running_jobs = self.lock_running_jobs();
+            if running_jobs.contains_key(&work.job) || state.awaits_gate_calls(work.job, now) {
                 continue;
             }
             let target = state.target_of_job(work.job).filter(|_| work.step != Step::Prepare);
             if let Some(target) = target {
                 let limit =
                     *limits.entry(&target.name).or_insert_with(|| executor.max_concurrent_steps(target));
-                let steps = steps_per_target.entry(target.name.clone()).or_default();
-                if *steps >= limit {
+                if steps_at(&running_jobs, target) >= limit {
                     continue;
                 }
-                *steps += 1;
             }
             let Ok(slot) = Arc::clone(&self.slots).try_acquire_owned() else { break };
-            self.start_step(steps, work, target.map(|target| target.name.clone()), slot);
+            self.start_step(steps, running_jobs, work, target.map(|target| target.name.clone()), slot);
         }
         // A revocation or the end of a grant must not wait for rotations, nor for measurements.
         for work in state.urgent_work(*node, now) {
@@ -122,7 +156,7 @@ impl StepWorker {
                 continue;
             }
             let Ok(slot) = Arc::clone(&self.reserved_slots).try_acquire_owned() else { break };
-            self.start_step(steps, work, None, slot);
+            self.start_step(steps, self.lock_running_jobs(), work, None, slot);
         }
         let max_wait =
             state.next_work_at(now).map_or(POLL_INTERVAL, |at| runtime.time_until(at).min(POLL_INTERVAL));
@@ -132,14 +166,16 @@ impl StepWorker {
     fn start_step(
         self: &Arc<Self>,
         steps: &TaskTracker,
+        mut running_jobs: MutexGuard<'_, RunningJobs>,
         work: WorkItem,
         target: Option<TargetName>,
         slot: OwnedSemaphorePermit,
     ) {
-        self.lock_running_jobs().insert(work.job, target);
+        running_jobs.insert(work.job, target);
+        drop(running_jobs);
         let guard = StepGuard { worker: Arc::clone(self), job: work.job, slot: Some(slot) };
         self.context.runtime.spawn(Box::pin(steps.track_future(async move {
-            run_attempt(&guard.worker.context, &work).await;
+            run_attempts(&guard, &work).await;
         })));
     }
 
@@ -160,33 +196,35 @@ impl StepWorker {
         let Ok(state) = self.context.consensus.read().await else { return };
         for (job, attempt) in self.orphaned_attempts(&state) {
             let message = "nobody performs the attempt any more".to_owned();
-            commit_outcome(
-                &self.context,
-                job,
-                attempt.fence,
-                StepOutcome::Unknown { message },
-                attempt.deadline,
-            )
-            .await;
+            let outcome = StepOutcome::Unknown { message };
+            let finish = FinishAttempt { job, fence: attempt.fence, outcome, begin_next_on: None };
+            commit_outcome(&self.context, finish, attempt.deadline).await;
         }
     }
 
-    fn lock_running_jobs(&self) -> MutexGuard<'_, BTreeMap<Job, Option<TargetName>>> {
+    fn lock_running_jobs(&self) -> MutexGuard<'_, RunningJobs> {
         self.running_jobs.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// The timeout starts before `Begin` is proposed, so it expires before the model's timeout, which starts at the commit.
-async fn run_attempt(context: &ReconcileContext, work: &WorkItem) {
-    let measured = measure_before_removal(context, work).await;
-    let uptime_deadline = context.runtime.uptime() + runtime::to_duration(work.timeout);
-    if is_mutated(Mutation::EffectBeforeIntent) {
-        drop(execute_step(context, work, 0, uptime_deadline).await);
+/// Performs a step, and those of its job that are ready right after it. Each timeout starts before the step's intent is
+/// proposed, so it expires before the model's timeout, which starts at the commit.
+async fn run_attempts(guard: &StepGuard, first: &WorkItem) {
+    let (context, job) = (&guard.worker.context, first.job);
+    let measured = measure_before_removal(context, first).await;
+    let mut proposed_at = context.runtime.uptime();
+    if is_mutated(Mutation::EffectBeforeIntent)
+        && let Ok(state) = context.consensus.read().await
+    {
+        drop(context.executor.perform(&state, first, 0, runtime::to_duration(first.timeout)).await);
     }
-    if let Some(fence) = commit_intent(context, work, measured).await {
-        let deadline = context.runtime.now().plus(work.timeout).plus(caps::ATTEMPT_GRACE);
-        let outcome = execute_step(context, work, fence, uptime_deadline).await;
-        commit_outcome(context, work.job, fence, outcome, deadline).await;
+    let mut begun = commit_intent(context, first, measured).await;
+    while let Some(fence) = begun {
+        let deadline = context.runtime.now().plus(first.timeout).plus(caps::ATTEMPT_GRACE);
+        let outcome = execute_step(context, job, fence, proposed_at).await;
+        let begin_next_on = guard.claim_next_step(&context.consensus.local()).then_some(context.node);
+        proposed_at = context.runtime.uptime();
+        begun = commit_outcome(context, FinishAttempt { job, fence, outcome, begin_next_on }, deadline).await;
     }
 }
 
@@ -234,43 +272,50 @@ async fn catch_up(context: &ReconcileContext) {
     context.runtime.sleep(RETRY_PAUSE).await;
 }
 
-/// Performs the step against the current state, which includes the intent.
+/// Performs the step against a state that includes its intent, which was proposed at the uptime `proposed_at`.
 async fn execute_step(
     context: &ReconcileContext,
-    work: &WorkItem,
+    job: Job,
     fence: u64,
-    uptime_deadline: Duration,
+    proposed_at: Duration,
 ) -> StepOutcome {
-    let state = match context.consensus.read().await {
-        Ok(state) => state,
-        Err(error) => return failed_outcome(FailureClass::Retryable, error.to_string()),
+    let mut state = context.consensus.local();
+    // A node has applied its own proposals, unless it lags behind the leader.
+    if state.begun_work(job, fence).is_none() {
+        state = match context.consensus.read().await {
+            Ok(state) => state,
+            Err(error) => return failed_outcome(FailureClass::Retryable, error.to_string()),
+        };
+    }
+    let Some(work) = state.begun_work(job, fence) else {
+        return failed_outcome(FailureClass::Retryable, "it was cancelled before it started".to_owned());
     };
-    let remaining = uptime_deadline.saturating_sub(context.runtime.uptime());
+    let remaining =
+        (proposed_at + runtime::to_duration(work.timeout)).saturating_sub(context.runtime.uptime());
     if remaining.is_zero() {
         return failed_outcome(
             FailureClass::Retryable,
             "no time was left when the intent was committed".to_owned(),
         );
     }
-    context.executor.perform(&state, work, fence, remaining).await.downgrade_to(state.level())
+    context.executor.perform(&state, &work, fence, remaining).await.downgrade_to(state.level())
 }
 
-/// Repeats the proposal until it is committed or refused. A second commit is refused as stale.
-async fn commit_outcome(
-    context: &ReconcileContext,
-    job: Job,
-    fence: u64,
-    outcome: StepOutcome,
-    deadline: Time,
-) {
-    let command: Command = FinishAttempt { job, fence, outcome }.into();
+/// Repeats the proposal until it is committed or refused. A second commit is refused as stale. Returns the fencing number
+/// of the next step, if that has begun.
+async fn commit_outcome(context: &ReconcileContext, finish: FinishAttempt, deadline: Time) -> Option<u64> {
+    let (job, fence, command) = (finish.job, finish.fence, Command::from(finish));
     loop {
         match context.consensus.propose(context.actor(), command.clone()).await {
-            Ok(outcome) => return log_outcome(job, fence, &outcome),
-            Err(ConsensusError::Stopped) => return,
+            Ok(outcome) => {
+                log_outcome(job, fence, &outcome);
+                let Ok(CommandEffect::Begun { fence }) = outcome else { return None };
+                return Some(fence);
+            }
+            Err(ConsensusError::Stopped) => return None,
             Err(error) if context.runtime.now() > deadline => {
                 tracing::warn!(%job, fence, %error, "failed to commit the outcome in time; a probe will determine it");
-                return;
+                return None;
             }
             Err(error) => tracing::debug!(%job, fence, %error, "failed to commit the outcome; retrying"),
         }
@@ -292,213 +337,4 @@ fn failed_outcome(class: FailureClass, message: String) -> StepOutcome {
 }
 
 #[cfg(test)]
-mod tests {
-    use std::sync::atomic::{AtomicU64, Ordering};
-
-    use cluster::RaftProgress;
-    use futures::future::BoxFuture;
-    use model::{
-        command::{
-            AnnounceNode, PutCredential, PutIdentity, PutSchedule, PutTarget, ReportReachable,
-            TriggerSchedule,
-        },
-        name::NodeId,
-        refusal::{Code, Refusal},
-        resource::{
-            credential::Strategy,
-            schedule::{MisfirePolicy, RotationPolicy},
-            target::SecretPolicy,
-        },
-        timing::Timing,
-    };
-    use node::{
-        consensus::{ClusterView, Consensus},
-        testing::FakeCluster,
-    };
-    use tokio::sync::watch;
-
-    use super::*;
-    use crate::{StepExecutor, runtime::ReconcileRuntime};
-
-    /// A runtime whose clock advances only on `sleep`.
-    #[derive(Clone, Default)]
-    struct SleepClock(Arc<AtomicU64>);
-
-    impl SleepClock {
-        async fn wait(self, millis: u64) {
-            self.0.fetch_add(millis, Ordering::SeqCst);
-            tokio::task::yield_now().await;
-        }
-
-        fn waited(&self) -> u64 {
-            self.0.load(Ordering::SeqCst)
-        }
-    }
-
-    impl ReconcileRuntime for SleepClock {
-        fn now(&self) -> Time {
-            FakeCluster::new().now().plus(Span::hours(1)).plus(Span(self.waited()))
-        }
-
-        fn uptime(&self) -> Duration {
-            Duration::from_millis(self.waited())
-        }
-
-        fn sleep(&self, duration: Duration) -> BoxFuture<'static, ()> {
-            Box::pin(self.clone().wait(u64::try_from(duration.as_millis()).unwrap()))
-        }
-
-        fn spawn(&self, task: BoxFuture<'static, ()>) {
-            drop(tokio::spawn(task));
-        }
-    }
-
-    /// A node that sees old work because it is cut off from the others, but not from the leader.
-    struct LaggingConsensus {
-        state: Arc<State>,
-        progress: watch::Sender<RaftProgress>,
-        proposals: AtomicU64,
-        clock: SleepClock,
-    }
-
-    impl Consensus for LaggingConsensus {
-        fn propose(&self, _: String, _: Command) -> BoxFuture<'_, Result<CommandOutcome, ConsensusError>> {
-            self.proposals.fetch_add(1, Ordering::SeqCst);
-            Box::pin(async { Ok(Err(Refusal::new(Code::WrongStep, "it was done"))) })
-        }
-
-        fn read(&self) -> BoxFuture<'_, Result<Arc<State>, ConsensusError>> {
-            Box::pin(async {
-                self.clock.clone().wait(5_000).await;
-                Err(ConsensusError::NoLeader)
-            })
-        }
-
-        fn local(&self) -> Arc<State> {
-            Arc::clone(&self.state)
-        }
-
-        fn watch(&self) -> watch::Receiver<RaftProgress> {
-            self.progress.subscribe()
-        }
-
-        fn view(&self) -> ClusterView {
-            ClusterView::default()
-        }
-
-        fn now(&self) -> Time {
-            self.clock.now()
-        }
-    }
-
-    struct NoExecutor;
-
-    impl StepExecutor for NoExecutor {
-        fn bootstrap_commands(&self, _: &State) -> Vec<Command> {
-            Vec::new()
-        }
-
-        fn perform<'a>(
-            &'a self,
-            _: &'a State,
-            _: &'a WorkItem,
-            _: u64,
-            _: Duration,
-        ) -> BoxFuture<'a, StepOutcome> {
-            unreachable!("nothing is begun")
-        }
-    }
-
-    /// Builds a state in which the first step of a rotation is pending on node 1.
-    fn state_with_pending_step() -> Arc<State> {
-        let cluster = FakeCluster::new();
-        let user = "orders_user".to_owned();
-        let commands: Vec<Command> = vec![
-            AnnounceNode { id: NodeId(1), client_address: "a:1".into(), version: "0".into() }.into(),
-            ReportReachable { nodes: [NodeId(1)].into() }.into(),
-            PutIdentity {
-                name: "orders".parse().unwrap(),
-                owner: "payments".into(),
-                purpose: "takes orders".into(),
-                workload: "api".into(),
-                environment: "test".into(),
-                review_by: Time::MAX,
-                authentication: None,
-                autonomy: model::resource::identity::Autonomy::default(),
-                hours: None,
-                keys_from: None,
-                declared_tasks: None,
-                api_access: None,
-            }
-            .into(),
-            PutTarget {
-                name: "db".parse().unwrap(),
-                provider: "postgres".into(),
-                params: [("host".to_owned(), "db".to_owned())].into(),
-                admin: None,
-                secrets: SecretPolicy::default(),
-                break_glass_roles: Vec::new(),
-                network: None,
-                profile: None,
-                without_approver: None,
-            }
-            .into(),
-            PutCredential {
-                name: "orders-db".parse().unwrap(),
-                identity: "orders".parse().unwrap(),
-                target: "db".parse().unwrap(),
-                strategy: Strategy::SingleUser { username: user },
-                stores: Vec::new(),
-                workloads: Vec::new(),
-                shared: None,
-                adopt: None,
-                unrotated: None,
-                settings: Default::default(),
-            }
-            .into(),
-            PutSchedule {
-                name: "monthly".parse().unwrap(),
-                credential: "orders-db".parse().unwrap(),
-                timing: Timing::Every { period: Span::days(30), phase: Span(0) },
-                jitter: Span(0),
-                misfire: MisfirePolicy::RunOnce,
-                policy: RotationPolicy::default(),
-                settings: Default::default(),
-                job_wait: Span(0),
-            }
-            .into(),
-            TriggerSchedule { name: "monthly".parse().unwrap() }.into(),
-        ];
-        for command in commands {
-            cluster.apply("test", command).unwrap();
-        }
-        cluster.local()
-    }
-
-    #[tokio::test]
-    async fn a_lagging_node_does_not_keep_repeating_a_refused_proposal() {
-        let clock = SleepClock::default();
-        let lagging = Arc::new(LaggingConsensus {
-            state: state_with_pending_step(),
-            progress: watch::Sender::default(),
-            proposals: AtomicU64::default(),
-            clock: clock.clone(),
-        });
-        let context = ReconcileContext {
-            node: NodeId(1),
-            consensus: Arc::clone(&lagging) as Arc<dyn Consensus>,
-            executor: Arc::new(NoExecutor),
-            runtime: Arc::new(clock.clone()),
-            concurrent_steps: 4,
-        };
-        let shutdown = CancellationToken::new();
-        let running = tokio::spawn(run(context, shutdown.clone()));
-        let proposals = || lagging.proposals.load(Ordering::SeqCst);
-        while clock.waited() < 60_000 && proposals() < 1_000 {
-            tokio::task::yield_now().await;
-        }
-        shutdown.cancel();
-        running.await.unwrap();
-        assert!((1..=12).contains(&proposals()), "{} in a minute", proposals());
-    }
-}
+mod tests;

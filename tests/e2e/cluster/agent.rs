@@ -383,7 +383,15 @@ impl AgentEnv {
         let own = |record: &&v1::AuditRecord| {
             record.action == "secret.read" && record.refused.is_empty() && record.actor.contains(CONSUMER)
         };
-        records.await.iter().filter(own).count()
+        let (cluster, mut count) = (&self.stage.cluster, records.await.iter().filter(own).count());
+        // Repeated reads reach the audit log only later.
+        for id in cluster.running() {
+            let token = cluster.admin_token();
+            let (_, metrics) = harness::http::get(cluster, id, "/metrics", Some(token.expose_secret())).await;
+            let pending = metrics.lines().find_map(|line| line.strip_prefix("revolve_secret_reads_pending "));
+            count += pending.unwrap().trim_end_matches(".0").parse::<usize>().unwrap();
+        }
+        count
     }
 }
 

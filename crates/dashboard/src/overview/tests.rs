@@ -371,6 +371,6 @@ impl Fleet {
         let job = Job::Rotation(id);
         let begun = self.apply(BeginAttempt { job, step, node: NodeId(1), measured: None });
         let CommandEffect::Begun { fence } = begun else { panic!("{begun:?}") };
-        self.apply(FinishAttempt { job, fence, outcome });
+        self.apply(FinishAttempt { job, fence, outcome, begin_next_on: None });
     }
 }

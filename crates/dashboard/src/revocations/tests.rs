@@ -224,7 +224,7 @@ impl RevocationFixture {
             else {
                 panic!("{step:?} did not begin");
             };
-            self.apply(FinishAttempt { job, fence, outcome });
+            self.apply(FinishAttempt { job, fence, outcome, begin_next_on: None });
         }
     }
 

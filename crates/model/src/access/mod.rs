@@ -8,9 +8,11 @@ mod leaver;
 pub mod origin;
 pub mod person;
 mod record;
+mod repeated_reads;
 mod role;
 pub mod scope;
 pub mod token;
 pub mod worker;
 
 pub use record::*;
+pub use repeated_reads::*;

@@ -8,6 +8,7 @@ use crate::{
     name::{ConsumerName, CredentialName},
     outcome::{CommandEffect, CommandOutcome},
     refusal::{Code, Refusal},
+    resource::credential::Version,
 };
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -38,6 +39,23 @@ pub struct EdgeRefusal {
     pub count: u32,
 }
 
+impl RecordSecretRead {
+    /// Returns the version if the read is allowed. A repeated read is checked here too, without being proposed.
+    pub(super) fn check<'a>(&self, state: &'a State) -> Result<&'a Version, Refusal> {
+        let version = state.require_version(&self.credential, self.version)?;
+        if state.restoration.get(&0).is_some_and(|restore| restore.accepted_loss.is_some()) {
+            state.check_restore_confirmed("the secret may have been replaced by one that is lost")?;
+        }
+        if version.sealed.is_none() || !version.state.is_live() {
+            let message =
+                format!("version {} of `{}` is {}", self.version, self.credential, version.state.as_str());
+            return Err(Refusal::new(Code::NoSecret, message));
+        }
+        self.reader.as_ref().map_or(Ok(()), |reader| state.check_read(&self.credential, reader))?;
+        Ok(version)
+    }
+}
+
 impl Apply for RecordSecretRead {
     fn object(&self) -> String {
         format!("credential/{}", self.credential)
@@ -48,17 +66,8 @@ impl Apply for RecordSecretRead {
     }
 
     fn apply(&self, state: &mut State, actor: &str) -> CommandOutcome {
-        let version = state.require_version(&self.credential, self.version)?;
-        if state.restoration.get(&0).is_some_and(|restore| restore.accepted_loss.is_some()) {
-            state.check_restore_confirmed("the secret may have been replaced by one that is lost")?;
-        }
-        if version.sealed.is_none() || !version.state.is_live() {
-            let message =
-                format!("version {} of `{}` is {}", self.version, self.credential, version.state.as_str());
-            return Err(Refusal::new(Code::NoSecret, message));
-        }
+        self.check(state)?;
         if let Some(reader) = &self.reader {
-            state.check_read(&self.credential, reader)?;
             state.record_read_address(&self.credential, reader, &self.address);
         }
         if let Some(credential) = state.credentials.get(&self.credential) {

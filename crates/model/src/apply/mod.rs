@@ -13,6 +13,7 @@ use crate::{
     refusal::{Code, Refusal},
     state::Timer,
     table::{Row, Table},
+    time::Time,
 };
 
 pub(crate) mod check;
@@ -103,6 +104,26 @@ fn apply_without_key(state: &mut State, stamped: &StampedCommand) -> CommandOutc
 }
 
 impl State {
+    /// Applies a declaration to a scratch copy of the state, to learn its outcome and the resulting resources. It leaves
+    /// out the audit record and the ledger entries, so the copy must not be stored.
+    pub fn simulate(&mut self, at: Time, actor: &str, command: &Command) -> CommandOutcome {
+        self.counters.now = self.counters.now.max(at);
+        self.transition(command, actor)
+    }
+
+    fn transition(&mut self, command: &Command, actor: &str) -> CommandOutcome {
+        let effect =
+            command.apply(self, if command.needs_requester() { actor } else { split_actor(actor).0 })?;
+        if command.removes() {
+            self.remove_labels(&command.object());
+            self.remove_generation(&command.object());
+        }
+        if command.changes_declaration() && effect == CommandEffect::Changed {
+            self.advance_generation(command.object());
+        }
+        Ok(effect)
+    }
+
     fn apply_and_audit(&mut self, stamped: &StampedCommand) -> CommandOutcome {
         let command = &stamped.command;
         let (actor, decision) = PolicyDecision::detach(&stamped.actor);
@@ -115,15 +136,7 @@ impl State {
         }
         let before = self.content_digest();
         let authorized = decision.as_ref().map_or(Ok(()), |decision| decision.check(self));
-        let caller = if command.needs_requester() { stamped.actor.as_str() } else { split_actor(actor).0 };
-        let outcome = authorized.and_then(|()| command.apply(self, caller));
-        if command.removes() && outcome.is_ok() {
-            self.remove_labels(&command.object());
-            self.remove_generation(&command.object());
-        }
-        if command.changes_declaration() && outcome == Ok(CommandEffect::Changed) {
-            self.advance_generation(command.object());
-        }
+        let outcome = authorized.and_then(|()| self.transition(command, &stamped.actor));
         let mut detail = command.detail();
         let refusal_code = match &outcome {
             Ok(effect) => {

@@ -48,20 +48,37 @@ impl State {
         node: NodeId,
         now: Time,
     ) -> impl Iterator<Item = WorkItem> + 'a {
-        let reachable: Vec<NodeId> =
-            self.nodes.values().filter(|node| node.reachable).map(|node| node.id).collect();
-        waiting.range(..=(now, Job::LAST)).filter_map(move |(_, job)| {
-            let process = self.job_process(*job)?;
-            let (step, failures) = (process.step()?, process.progress().retry.count);
-            let is_allowed = !self.is_observing() || step.is_check_only();
-            let assignee = || node::assign_node(*job, failures, reachable.iter().copied());
-            let is_unblocked = !step.has_side_effects() || !self.is_blocked_by_other_rotation(*job);
-            let is_assigned = is_allowed
-                && is_unblocked
-                && self.pending_manual_step(*job).is_none()
-                && assignee() == Some(node);
-            is_assigned.then(|| WorkItem { job: *job, step, failures, timeout: process.step_timeout() })
-        })
+        waiting.range(..=(now, Job::LAST)).filter_map(move |(_, job)| self.assigned_work(*job, node))
+    }
+
+    /// The job's next step, if it is assigned to `node` and nothing but its start time can hold it back.
+    pub(super) fn assigned_work(&self, job: Job, node: NodeId) -> Option<WorkItem> {
+        let work = self.work_item(job)?;
+        let reachable = self.nodes.values().filter(|node| node.reachable).map(|node| node.id);
+        let is_assigned = node::assign_node(job, work.failures, reachable) == Some(node)
+            && (!self.is_observing() || work.step.is_check_only())
+            && !(work.step.has_side_effects() && self.is_blocked_by_other_rotation(job))
+            && self.pending_manual_step(job).is_none();
+        is_assigned.then_some(work)
+    }
+
+    /// The step that the attempt with this fencing number performs. `None` unless that attempt is in flight.
+    #[must_use]
+    pub fn begun_work(&self, job: Job, fence: u64) -> Option<WorkItem> {
+        let attempt = self.job_process(job)?.progress().attempt.as_ref()?;
+        self.work_item(job).filter(|work| attempt.fence == fence && attempt.step == work.step)
+    }
+
+    fn work_item(&self, job: Job) -> Option<WorkItem> {
+        let process = self.job_process(job)?;
+        let (step, failures) = (process.step()?, process.progress().retry.count);
+        Some(WorkItem { job, step, failures, timeout: process.step_timeout() })
+    }
+
+    /// The number of jobs whose next step has not begun, which [`State::ready_work`] may have to look at.
+    #[must_use]
+    pub fn waiting_job_count(&self) -> usize {
+        self.waiting.len()
     }
 
     /// Collects [`State::ready_work`].

@@ -56,11 +56,12 @@ pub(super) fn encode<T: Serialize + Any>(value: &T) -> Option<Vec<u8>> {
 }
 
 pub(super) fn decode<T: DeserializeOwned + Any>(bytes: &[u8]) -> Option<T> {
-    if let Ok((value, rest)) = postcard::take_from_bytes(bytes) {
-        return rest.is_empty().then_some(value);
-    }
+    // Most values omit bytes, so an attempt without the padding would usually fail at the very end.
     let padded = [bytes, &PADDING].concat();
     let (value, rest): (T, _) = postcard::take_from_bytes(&padded).ok()?;
+    if rest.len() == PADDING.len() {
+        return Some(value);
+    }
     let original_len = (padded.len() - rest.len()).checked_sub(appended_len(&value))?;
     // The original fields are never omitted, so shorter input is corrupt.
     (original_len <= bytes.len() && rest.len() < PADDING.len()).then_some(value)
@@ -82,8 +83,8 @@ pub(crate) fn implied_profile(provider: &str) -> ProviderProfile {
     }
 }
 
-fn appended_len(value: &dyn Any) -> usize {
-    appended_fields(value).iter().map(|(_, bytes)| bytes.len()).sum()
+fn encoded_len(field: &impl Serialize) -> usize {
+    postcard::experimental::serialized_size(field).expect("the value that holds the field has been encoded")
 }
 
 /// Only these facts end with a row that had fields appended.
@@ -106,6 +107,15 @@ macro_rules! appended {
                 return vec![$($((Level($level), crate::table::encode(&value.$($field).+))),+),+];
             })*
             Vec::new()
+        }
+
+        /// The length of those encodings. Every write of a row needs it, so it allocates nothing.
+        fn appended_len(value: &dyn Any) -> usize {
+            let value = value.downcast_ref().map_or(value, row_of_statement);
+            $(if let Some(value) = value.downcast_ref::<$type>() {
+                return 0 $($(+ encoded_len(&value.$($field).+))+)+;
+            })*
+            0
         }
     };
 }

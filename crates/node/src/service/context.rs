@@ -20,6 +20,7 @@ use super::limits::ServiceLimits;
 use super::limits::ServiceLoad;
 use super::limits::StreamLimit;
 use super::policy_evaluator::PolicyEvaluator;
+use super::repeated_reads::SharedReadCounter;
 use crate::service::target_survey;
 use crate::{
     auth::{
@@ -68,6 +69,7 @@ pub struct ServiceParts {
     pub tls: ClientPortTls,
     pub authenticator: Authenticator,
     pub refusals: Arc<RefusalBatcher>,
+    pub(crate) repeated_reads: SharedReadCounter,
     pub feed_batches: FeedBatches,
     pub(crate) issuers: IssuerRegistry,
     pub policy_evaluator: PolicyEvaluator,
@@ -105,6 +107,7 @@ impl ServiceContext {
             issuers: IssuerRegistry::default(),
             policy_evaluator: PolicyEvaluator::default(),
             refusals: Arc::default(),
+            repeated_reads: SharedReadCounter::default(),
             stream_limit: StreamLimit::new(&limits),
             read_limit: ConcurrencyLimit::new(&limits),
             write_limit: ConcurrencyLimit::new(&limits),
@@ -126,6 +129,7 @@ impl ServiceContext {
     pub async fn run_background_tasks(self: &Arc<Self>) {
         tokio::join!(
             self.refusals.run(Arc::clone(&self.consensus), self.shutdown.clone()),
+            self.repeated_reads.run(&*self.consensus, &self.shutdown),
             self.feed_batches.run(&self.shutdown),
             webhooks::run(self),
             lease_reevaluation::run(self),
@@ -185,6 +189,7 @@ impl ServiceContext {
             writes: self.write_limit.running(),
             waiting: self.read_limit.waiting() + self.write_limit.waiting(),
             streams: self.stream_limit.open_count(),
+            counted_secret_reads: self.repeated_reads.lock().pending(),
         }
     }
 

@@ -58,6 +58,7 @@ pub struct ServiceLoad {
     pub(crate) writes: usize,
     pub(crate) waiting: usize,
     pub streams: usize,
+    pub(crate) counted_secret_reads: u64,
 }
 
 /// Limits the number of running calls, and of calls that wait for a slot.

@@ -206,6 +206,8 @@ fn register_service_load(metrics: &mut GaugeRegistry, load: &ServiceLoad) {
     metrics.set("calls_looking", "Read-only calls in progress", to_u64(load.reads));
     metrics.set("calls_changing", "All other calls in progress", to_u64(load.writes));
     metrics.set("calls_waiting", "Calls waiting for a concurrency slot", to_u64(load.waiting));
+    let help = "Repeated reads of secrets that are counted and not yet in the audit log";
+    metrics.set("secret_reads_pending", help, load.counted_secret_reads);
     metrics.set("streams_open", "Open streams", to_u64(load.streams));
 }
 

@@ -16,6 +16,7 @@ pub mod limits;
 pub mod metrics;
 pub(crate) mod policy_evaluator;
 pub mod records;
+pub(crate) mod repeated_reads;
 pub mod stream;
 mod target_survey;
 pub mod worker;

@@ -218,7 +218,7 @@ impl Provider for PostgresProvider {
 
     async fn preflight(&self, requirements: Requirements<'_>) -> Result<(), Fault> {
         let Some(strategy) = requirements.strategy else { return Ok(()) };
-        let topology = self.topology(SessionSource::Fresh).await;
+        let topology = self.topology(SessionSource::CachedAfterLogin).await;
         // The replacement of a revoked login cannot wait for the end of a split brain. It is installed at every
         // primary.
         if requirements.current.is_some() {

@@ -46,6 +46,9 @@ pub enum SessionSource {
     Cached,
     /// A new login proves that the admin password works.
     Fresh,
+    /// A new login proves the same, but a cached session runs the statements if there is one. A new backend process has
+    /// to read the catalogue and plan each query first.
+    CachedAfterLogin,
 }
 
 /// A server that has responded.
@@ -156,13 +159,18 @@ impl PostgresProvider {
         server: &PostgresConnector,
         source: SessionSource,
     ) -> Result<AdminSession, Fault> {
+        let setup = server.setup_statements();
+        let cached = || session_cache::take(server.settings(), &self.admin, &setup);
         if source == SessionSource::Cached
-            && let Some(session) =
-                session_cache::take(server.settings(), &self.admin, &server.setup_statements()).await
+            && let Some(session) = cached().await
         {
             return Ok(session);
         }
-        server.open_admin_session(&self.admin, None).await
+        let fresh = server.open_admin_session(&self.admin, None).await?;
+        Ok(match source {
+            SessionSource::Cached | SessionSource::Fresh => fresh,
+            SessionSource::CachedAfterLogin => cached().await.unwrap_or(fresh),
+        })
     }
 
     async fn find_topology(&self, source: SessionSource) -> ServerTopology {

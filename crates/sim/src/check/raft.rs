@@ -108,11 +108,6 @@ fn record_write(
     command: &Command,
     outcome: &outcome::CommandOutcome,
 ) -> InvariantResult {
-    if let (Command::BeginAttempt(begin), Ok(outcome::CommandEffect::Begun { fence })) = (command, outcome) {
-        let last = history.intents.last_key_value().map_or(0, |(last, _)| *last);
-        ensure(*fence > last, Invariant::FencesGrow, || format!("{fence} after {last}"))?;
-        history.intents.insert(*fence, (begin.job, begin.step));
-    }
     members::on_command_applied(history, command, outcome)?;
     if actor.starts_with(CLIENT_ACTOR_PREFIX) {
         ensure(!history.unproposed.contains(actor), Invariant::RefusedStayOut, || {

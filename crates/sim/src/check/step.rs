@@ -32,7 +32,7 @@ pub(super) fn check(
     applications::forget_abandoned_logins(history, before, after, &stamped.command);
     check_revisions(before, after)?;
     check_cursors(before, after)?;
-    check_attempts(before, after)?;
+    check_attempts(history, before, after, &stamped.command)?;
     if let Command::FinishAttempt(finish) = &stamped.command {
         let is_current_fence = fences(before, finish.job).contains(&Some(finish.fence));
         ensure(is_current_fence, Invariant::StaleOutcomesRefused, || {
@@ -93,11 +93,24 @@ fn check_cursors(before: &State, after: &State) -> InvariantResult {
 }
 
 /// Checks that no open job gets a new attempt while another is in flight.
-fn check_attempts(before: &State, after: &State) -> InvariantResult {
+/// Also records the intents that the command has committed.
+fn check_attempts(
+    history: &mut CheckerHistory,
+    before: &State,
+    after: &State,
+    command: &Command,
+) -> InvariantResult {
     for job in after.open_jobs() {
         let (old, new) = (attempt(before, job), attempt(after, job));
         let Some(new) = new.filter(|new| Some(*new) != old) else { continue };
-        ensure(old.is_none(), Invariant::OneAttempt, || format!("{job} has {old:?} and gets {new:?}"))?;
+        let is_finished =
+            |old: &Attempt| matches!(command, Command::FinishAttempt(finish) if finish.fence == old.fence);
+        ensure(old.is_none_or(is_finished), Invariant::OneAttempt, || {
+            format!("{job} has {old:?} and gets {new:?}")
+        })?;
+        let last = history.intents.last_key_value().map_or(0, |(last, _)| *last);
+        ensure(new.fence > last, Invariant::FencesGrow, || format!("{} after {last}", new.fence))?;
+        history.intents.insert(new.fence, (job, new.step));
     }
     Ok(())
 }

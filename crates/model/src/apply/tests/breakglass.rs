@@ -241,7 +241,7 @@ fn teardown_waits_for_an_install_in_flight() {
     let outcome = StepOutcome::Done { note: String::new() };
     machine.wait_until(Time(deadline.0 - 1));
     machine.refused(Code::NotYet, begin(JOB, Step::Retire));
-    machine.ok_by("node-1", FinishAttempt { job: JOB, fence, outcome });
+    machine.ok_by("node-1", FinishAttempt { job: JOB, fence, outcome, begin_next_on: None });
     assert_eq!(stage(&machine), GrantStage::Retire, "the cancelled attempt's outcome is ignored");
     perform(&mut machine, &TEARDOWN);
 }
@@ -320,7 +320,8 @@ fn an_empty_or_oversized_username_is_refused() {
     let fence = machine.begin(JOB, Step::Prepare);
     for username in [String::new(), "x".repeat(caps::USERNAME_BYTES + 1)] {
         let outcome = prepared_for(&username);
-        machine.refused(Code::OutcomeMismatch, FinishAttempt { job: JOB, fence, outcome });
+        machine
+            .refused(Code::OutcomeMismatch, FinishAttempt { job: JOB, fence, outcome, begin_next_on: None });
     }
 }
 

@@ -153,7 +153,10 @@ fn values_sealed_under_a_destroyed_key_are_refused() {
     let fence = machine.begin(Job::Rotation(id), Step::Prepare);
     let StepOutcome::Prepared { principal, .. } = machine.prepared(id) else { panic!("a candidate") };
     let stale = StepOutcome::Prepared { principal: principal.clone(), sealed: sealed_under(1, 5) };
-    machine.refused(Code::StaleKey, FinishAttempt { job: Job::Rotation(id), fence, outcome: stale });
+    machine.refused(
+        Code::StaleKey,
+        FinishAttempt { job: Job::Rotation(id), fence, outcome: stale, begin_next_on: None },
+    );
     let outcome = StepOutcome::Prepared { principal, sealed: sealed_under(2, 5) };
     machine.finish(Job::Rotation(id), fence, outcome);
 }

@@ -36,7 +36,7 @@ fn an_install_without_outcome_before_its_deadline_is_probed() {
     machine.wait(Span(1));
     assert_eq!(machine.stage(id), RotationStage::Uncertain);
     assert_eq!(machine.audit_count("attempt.lost"), 1);
-    let late = FinishAttempt { job: Job::Rotation(id), fence, outcome: unknown() };
+    let late = FinishAttempt { job: Job::Rotation(id), fence, outcome: unknown(), begin_next_on: None };
     machine.refused(Code::StaleAttempt, late);
 }
 
@@ -131,7 +131,10 @@ fn a_lost_attempt_of_any_other_step_is_retried() {
 fn there_is_never_a_second_candidate() {
     let (mut machine, id, fence) = installing();
     let job = Job::Rotation(id);
-    machine.refused(Code::OutcomeMismatch, FinishAttempt { job, fence, outcome: prepared_for("orders_b") });
+    machine.refused(
+        Code::OutcomeMismatch,
+        FinishAttempt { job, fence, outcome: prepared_for("orders_b"), begin_next_on: None },
+    );
     machine.finish(job, fence, unknown());
     machine.refused(Code::WrongStep, begin(job, Step::Prepare));
     assert_eq!(candidates(&machine), 1);

@@ -166,7 +166,7 @@ impl Machine {
     }
 
     pub(super) fn finish(&mut self, job: Job, fence: u64, outcome: StepOutcome) {
-        self.ok_by("node-1", FinishAttempt { job, fence, outcome });
+        self.ok_by("node-1", FinishAttempt { job, fence, outcome, begin_next_on: None });
     }
 
     /// Begins the step and reports the outcome.

@@ -36,6 +36,7 @@ mod look;
 mod lost;
 mod machine;
 mod membership;
+mod next_step;
 mod people;
 mod permissions;
 mod places;

@@ -146,7 +146,8 @@ fn revoking_the_credential_reorders_the_rotation_in_every_stage() {
                 (RotationStage::Retire, RotationOrder::RevokeFirst)
             );
             if let Some(fence) = fence {
-                let late = FinishAttempt { job: Job::Rotation(id), fence, outcome: unknown() };
+                let late =
+                    FinishAttempt { job: Job::Rotation(id), fence, outcome: unknown(), begin_next_on: None };
                 if all[done].has_side_effects() {
                     machine.refused(Code::NotYet, begin(Job::Rotation(id), Step::Retire));
                     machine.ok_by("node-1", late);

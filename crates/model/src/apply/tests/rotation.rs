@@ -132,12 +132,18 @@ fn attempts_run_one_at_a_time_in_order_with_increasing_fences() {
     let first = machine.begin(job, Step::Prepare);
     machine.refused(Code::AttemptInFlight, begin(job, Step::Prepare));
     let outcome = prepared_for("orders_b");
-    machine.refused(Code::StaleAttempt, FinishAttempt { job, fence: first + 1, outcome: outcome.clone() });
-    machine.refused(Code::OutcomeMismatch, FinishAttempt { job, fence: first, outcome: still_live() });
-    let foreign = FinishAttempt { job, fence: first, outcome: prepared_for("orders_a") };
+    machine.refused(
+        Code::StaleAttempt,
+        FinishAttempt { job, fence: first + 1, outcome: outcome.clone(), begin_next_on: None },
+    );
+    machine.refused(
+        Code::OutcomeMismatch,
+        FinishAttempt { job, fence: first, outcome: still_live(), begin_next_on: None },
+    );
+    let foreign = FinishAttempt { job, fence: first, outcome: prepared_for("orders_a"), begin_next_on: None };
     machine.refused(Code::OutcomeMismatch, foreign);
     machine.finish(job, first, outcome.clone());
-    machine.refused(Code::StaleAttempt, FinishAttempt { job, fence: first, outcome });
+    machine.refused(Code::StaleAttempt, FinishAttempt { job, fence: first, outcome, begin_next_on: None });
     assert!(machine.begin(job, Step::Install) > first);
     machine.refused(Code::UnknownRotation, begin(Job::Rotation(RotationId(77)), Step::Prepare));
 }
@@ -218,7 +224,7 @@ fn a_rollback_waits_for_the_outcome_or_deadline_of_a_cancelled_install() {
         let deadline = machine.rotation(id).progress.attempt.unwrap().deadline;
         machine.ok(abort(id));
         machine.refused(Code::NotYet, begin(job, Step::Rollback));
-        let late = FinishAttempt { job, fence, outcome };
+        let late = FinishAttempt { job, fence, outcome, begin_next_on: None };
         machine.refused(Code::StaleAttempt, FinishAttempt { fence: fence - 1, ..late.clone() });
         machine.ok_by("node-1", late.clone());
         assert_eq!(machine.stage(id), RotationStage::Rollback, "the cancelled attempt's outcome is ignored");
@@ -391,7 +397,10 @@ fn a_value_issued_by_the_target_is_recorded_at_install() {
     assert_eq!((candidate(&machine).state, candidate(&machine).sealed), (VersionState::Prepared, None));
     let fence = machine.begin(job, Step::Install);
     let issued = StepOutcome::Issued { principal: "key-7".into(), sealed: sealed.clone() };
-    assert_eq!(Command::from(FinishAttempt { job, fence, outcome: issued.clone() }).level(), Level::SECOND);
+    assert_eq!(
+        Command::from(FinishAttempt { job, fence, outcome: issued.clone(), begin_next_on: None }).level(),
+        Level::SECOND
+    );
     machine.finish(job, fence, issued);
     assert_eq!((candidate(&machine).principal.as_str(), candidate(&machine).sealed), ("key-7", Some(sealed)));
     assert_eq!(machine.rotation(id).stage, RotationStage::Verify);

@@ -14,6 +14,7 @@ use crate::{
     name::NodeId,
     outcome::{CommandEffect, CommandOutcome},
     refusal::Code,
+    stored,
     usage::UsageMeasurement,
 };
 
@@ -34,6 +35,10 @@ pub struct FinishAttempt {
     /// The fencing number that was assigned when the attempt began.
     pub fence: u64,
     pub outcome: StepOutcome,
+    /// Also begins the job's next step on this node, if the step is ready and assigned to it. The effect is then
+    /// [`CommandEffect::Begun`].
+    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_4")]
+    pub begin_next_on: Option<NodeId>,
 }
 
 impl Apply for BeginAttempt {
@@ -110,6 +115,11 @@ impl Apply for FinishAttempt {
         format!("attempt {}: {}", self.fence, self.outcome)
     }
 
+    fn context(&self, state: &State) -> String {
+        let next = self.begin_next_on.and_then(|_| state.job_process(self.job)?.progress().attempt.as_ref());
+        next.map(|next| format!("next: {} on {}", next.step.as_str(), next.node)).unwrap_or_default()
+    }
+
     fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
         let process = state.job_process(self.job).filter(|process| process.step().is_some());
         let progress = process.map(JobProcess::progress).cloned().unwrap_or_default();
@@ -135,11 +145,21 @@ impl Apply for FinishAttempt {
         state.check_data_key_usable(self.outcome.sealed())?;
         let effect = state.finish_step(self.job, &self.outcome)?;
         state.record_attempt_ended(self.job, self.fence, &self.outcome);
-        Ok(effect)
+        Ok(self.begin_next_on.and_then(|node| state.begin_next_step(self.job, node)).unwrap_or(effect))
     }
 }
 
 impl State {
+    /// Begins a step that `node` would otherwise begin with its next command. Retries are left to the backoff, and the
+    /// removal of a lease's login has to be begun with its measurement.
+    fn begin_next_step(&mut self, job: Job, node: NodeId) -> Option<CommandEffect> {
+        let work = self.assigned_work(job, node)?;
+        if work.failures > 0 || self.lease_to_measure(job).is_some() {
+            return None;
+        }
+        BeginAttempt { job, step: work.step, node, measured: None }.apply(self, "").ok()
+    }
+
     /// Handles the end of a cancelled attempt. Its outcome is ignored, but a new attempt may now begin.
     fn release_cancelled_attempt(&mut self, job: Job) -> CommandEffect {
         let now = self.now();

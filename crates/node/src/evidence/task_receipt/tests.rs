@@ -311,7 +311,7 @@ fn attempt(node: &TestNode, id: GrantId, step: Step, outcome: StepOutcome) {
     else {
         panic!("not begun")
     };
-    apply(node, FinishAttempt { job, fence, outcome });
+    apply(node, FinishAttempt { job, fence, outcome, begin_next_on: None });
 }
 
 fn done() -> StepOutcome {

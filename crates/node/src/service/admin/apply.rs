@@ -16,7 +16,7 @@ use api::v1;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use model::{
     State,
-    command::{Command, RecordSources, StampedCommand},
+    command::{Command, RecordSources},
     level::Level,
     outcome::CommandEffect,
     time::{Span, Time},
@@ -179,7 +179,7 @@ async fn simulate_on_state(
     before: &State,
     planned: &[(PlannedChange, Command)],
 ) -> Result<ApplySimulation, CallError> {
-    let (mut state, at) = (before.clone(), call.now());
+    let (mut state, at, actor) = (before.clone(), call.now(), call.audit_actor(before));
     let (mut outcomes, mut labels_changed) =
         (Vec::with_capacity(planned.len()), Vec::with_capacity(planned.len()));
     let mut yield_timer = YieldTimer::new();
@@ -191,11 +191,9 @@ async fn simulate_on_state(
         if let Some((resource, generation)) = change.precondition() {
             state.check_generation(&resource, generation).map_err(refused)?;
         }
-        let actor = call.audit_actor(before);
-        let mut apply =
-            |command| state.apply(&StampedCommand { at, actor: actor.clone(), command }).map_err(refused);
-        outcomes.push(apply(command.clone())?);
-        let labels = change.labels.clone().map(|set| apply(set.into())).transpose()?;
+        let mut apply = |command: &Command| state.simulate(at, &actor, command).map_err(refused);
+        outcomes.push(apply(command)?);
+        let labels = change.labels.clone().map(|set| apply(&set.into())).transpose()?;
         labels_changed.push(labels.is_some_and(|outcome| outcome != CommandEffect::Unchanged));
         yield_timer.yield_if_due().await;
     }

@@ -22,7 +22,7 @@ use secrecy::ExposeSecret as _;
 
 use crate::{auth::authenticator::Caller, error::CallError, service::call::ApiCall, task};
 
-/// Responds only after the read is recorded in the audit log.
+/// Responds only after the read is recorded in the audit log, unless it repeats one that is.
 pub(super) async fn get_secret(
     call: &ApiCall,
     request: v1::GetSecretRequest,
@@ -50,8 +50,8 @@ pub(crate) async fn read_secret_version(
     let reader = call.caller.consumer.clone().filter(|_| state.level() >= Level::SECOND);
     let records_address = reader.is_some() && state.level() >= Level::THIRD;
     let address = if records_address { call.address.clone() } else { String::new() };
-    call.propose(RecordSecretRead { credential: name.clone(), version: version.number, reader, address })
-        .await?;
+    let read = RecordSecretRead { credential: name.clone(), version: version.number, reader, address };
+    call.context.repeated_reads.record_or_count(call, state, read).await?;
     let is_gate = call.caller.consumer.as_ref().is_some_and(|consumer| state.check_gate(consumer).is_ok());
     let connection = if is_gate { gate_connection_params } else { target_connection_params };
     Ok(v1::GetSecretResponse {

@@ -8,6 +8,7 @@ mod keys;
 mod leases;
 mod lists;
 mod notifications;
+mod repeated_reads;
 mod secret_redirects;
 mod tokens;
 mod usage;

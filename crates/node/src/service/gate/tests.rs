@@ -263,7 +263,7 @@ async fn simulate_worker(context: Arc<ServiceContext>) {
             let begin = BeginAttempt { job, step, node: NodeId(1), measured: None };
             let begun = context.consensus.propose("node-1".into(), begin.into()).await.unwrap();
             let Ok(CommandEffect::Begun { fence }) = begun else { panic!("{begun:?}") };
-            let finish = FinishAttempt { job, fence, outcome };
+            let finish = FinishAttempt { job, fence, outcome, begin_next_on: None };
             context.consensus.propose("node-1".into(), finish.into()).await.unwrap().unwrap();
         }
         changes.changed().await.unwrap();

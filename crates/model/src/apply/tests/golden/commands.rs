@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::{
+    access::RepeatedReads,
     command::{RecoverAdmin, RotateSigningKey},
     resource::notification::NotificationSettings,
 };
@@ -21,6 +22,13 @@ pub(super) fn commands() -> Vec<Command> {
         crate::apply::tests::calls::golden(),
     ]
     .concat()
+}
+
+fn repeated_reads() -> RecordRepeatedReads {
+    let (actor, credential, first, last) = ("ann".into(), name("orders-db"), Time(4), Time(5));
+    RecordRepeatedReads {
+        reads: vec![RepeatedReads { actor, credential, version: 2, count: 3, first, last }],
+    }
 }
 
 fn workers() -> Vec<Command> {
@@ -94,7 +102,8 @@ fn operations() -> Vec<Command> {
         ConsumerAck { consumer: name("edge"), receipt: Receipt::Enforced, ranges: vec![(1, 3), (5, 5)] };
     vec![
         begin(Job::Rotation(id), Step::Install).into(),
-        FinishAttempt { job: Job::Grant(grant), fence: 300, outcome: prepared_for("u") }.into(),
+        FinishAttempt { job: Job::Grant(grant), fence: 300, outcome: prepared_for("u"), begin_next_on: None }
+            .into(),
         AbortRotation { id, reason: reason() }.into(),
         RetryRotation { id }.into(),
         ConfirmStep { id, evidence: reason(), principal: "key-7".into(), sealed: Some(sealed(7)) }.into(),
@@ -134,6 +143,7 @@ fn operations() -> Vec<Command> {
         RecordRefusals { refusals: vec![edge_refusal()] }.into(),
         RecordSecretRead { credential: name("orders-db"), version: 2, reader: None, address: String::new() }
             .into(),
+        repeated_reads().into(),
         ChangeCluster { node: NodeId(2), change: ClusterChange::Rejoin, reason: reason() }.into(),
         RecordRestore {
             backup_at: Time(2),

@@ -22,8 +22,8 @@ pub(super) fn check(before: &State, after: &State, stamped: &StampedCommand, out
     check_refusal(before, after, stamped, outcome);
     check_feed(before, after, &stamped.command);
     check_versions(before, after, &stamped.command);
-    check_rotations(before, after);
-    check_grants(before, after);
+    check_rotations(before, after, &stamped.command);
+    check_grants(before, after, &stamped.command);
     check_keys(before, after, &stamped.command);
     check_nodes(before, after);
     check_certificates(before, after);
@@ -172,7 +172,7 @@ fn check_retirement(before: &State, version: &Version, command: &Command) {
     assert!(successor.verified.is_some() && successor.state == VersionState::Active, "{rotation:?}");
 }
 
-fn check_rotations(before: &State, after: &State) {
+fn check_rotations(before: &State, after: &State, command: &Command) {
     for (id, old) in before.rotations().iter() {
         if old.stage.is_terminal() {
             assert!(after.rotations().get(id).is_none_or(|new| new == old), "{id} had ended");
@@ -192,6 +192,7 @@ fn check_rotations(before: &State, after: &State) {
         );
         check_attempt(
             before,
+            command,
             old.and_then(|row| row.progress.attempt.as_ref()),
             new.progress.attempt.as_ref(),
         );
@@ -212,15 +213,17 @@ fn check_rotations(before: &State, after: &State) {
 
 fn check_attempt(
     before: &State,
+    command: &Command,
     old: Option<&crate::process::attempt::Attempt>,
     new: Option<&crate::process::attempt::Attempt>,
 ) {
     let Some(new) = new.filter(|new| Some(*new) != old) else { return };
-    assert!(old.is_none(), "two attempts at once");
+    let is_finished = |fence| matches!(command, Command::FinishAttempt(finish) if finish.fence == fence);
+    assert!(old.is_none_or(|old| is_finished(old.fence)), "two attempts at once");
     assert!(new.fence > before.counters.fence, "fences grow");
 }
 
-fn check_grants(before: &State, after: &State) {
+fn check_grants(before: &State, after: &State, command: &Command) {
     for (id, old) in before.grants().iter() {
         let Some(new) = after.grants().get(id) else {
             assert!(old.stage.is_terminal());
@@ -232,7 +235,7 @@ fn check_grants(before: &State, after: &State) {
         if old.ended.is_some() {
             assert!(new.stage > GrantStage::Active, "{id} came back to life");
         }
-        check_attempt(before, old.progress.attempt.as_ref(), new.progress.attempt.as_ref());
+        check_attempt(before, command, old.progress.attempt.as_ref(), new.progress.attempt.as_ref());
     }
     for grant in after.grants().values() {
         check_grant(after, grant);

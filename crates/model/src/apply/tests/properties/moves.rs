@@ -155,7 +155,9 @@ impl Move {
             *now = attempt.deadline;
             return Tick {}.into();
         }
-        FinishAttempt { job, fence, outcome: self.outcome(state, job, attempt.step) }.into()
+        let begin_next_on =
+            (state.level() >= crate::level::Level::FOURTH && self.b % 4 == 1).then_some(attempt.node);
+        FinishAttempt { job, fence, outcome: self.outcome(state, job, attempt.step), begin_next_on }.into()
     }
 
     fn outcome(&self, state: &State, job: Job, step: Step) -> StepOutcome {

@@ -139,6 +139,17 @@ impl Move {
                 reason: "r".repeat(usize::from(self.c % 2)),
             }
             .into(),
+            _ if state.level() >= Level::FOURTH && self.b.is_multiple_of(5) => {
+                let reads = crate::access::RepeatedReads {
+                    actor: "bob".into(),
+                    credential: chosen(&CREDENTIALS, self.b),
+                    version: u32::from(self.c % 3),
+                    count: u64::from(self.c),
+                    first: state.now(),
+                    last: state.now(),
+                };
+                crate::command::RecordRepeatedReads { reads: vec![reads] }.into()
+            }
             _ => RecordSecretRead {
                 credential: chosen(&CREDENTIALS, self.b),
                 version: u32::from(self.c % 3),

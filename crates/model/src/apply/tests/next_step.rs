@@ -1,0 +1,90 @@
+//! One command finishes a step and begins the next, wherever a separate `BeginAttempt` would be accepted at once.
+
+use super::{
+    Machine,
+    lease::{create_login, done, end_task, issue, issue_lease, lease, machine},
+    machine::{failed, prepared_for},
+};
+use crate::{
+    command::{AnnounceNode, Command, FinishAttempt, ReportReachable},
+    level::Level,
+    name::{GrantId, NodeId},
+    outcome::CommandEffect,
+    process::{
+        attempt::{FailureClass, Job, Step, StepOutcome},
+        grant::GrantStage,
+    },
+    refusal::Code,
+    time::Span,
+};
+
+const NODE: NodeId = NodeId(1);
+
+fn new_lease() -> (Machine, GrantId, Job) {
+    let mut machine = machine();
+    machine.ok(AnnounceNode { id: NODE, client_address: "a:1".into(), version: "1".into() });
+    machine.ok(ReportReachable { nodes: [NODE].into() });
+    let id = issue_lease(&mut machine, issue("nightly"));
+    (machine, id, Job::Grant(id))
+}
+
+fn finish_and_begin(job: Job, fence: u64, outcome: StepOutcome) -> FinishAttempt {
+    FinishAttempt { job, fence, outcome, begin_next_on: Some(NODE) }
+}
+
+#[test]
+fn one_audit_record_has_the_outcome_and_the_next_intent() {
+    let (mut machine, id, job) = new_lease();
+    let fence = machine.begin(job, Step::Prepare);
+    let (command, records) = (finish_and_begin(job, fence, prepared_for("u")), machine.state.audit_head());
+    assert_eq!(Command::from(command.clone()).level(), Level::FOURTH);
+    assert_eq!(machine.ok(command.clone()), CommandEffect::Begun { fence: fence + 1 });
+    assert_eq!(machine.state.begun_work(job, fence + 1).map(|work| work.step), Some(Step::Install));
+    assert_eq!(machine.state.begun_work(job, fence), None);
+    assert_eq!(machine.state.audit_head().sequence, records.sequence + 1);
+    let record = machine.state.audit().get(records.sequence + 1).unwrap();
+    assert_eq!(record.detail, "attempt 1: candidate sealed; next: install on node-1; attempt 2");
+
+    machine.refused(Code::StaleAttempt, command);
+    assert_eq!(machine.ok(finish_and_begin(job, fence + 1, done())), CommandEffect::Changed);
+    assert_eq!(lease(&machine, id).stage, GrantStage::Active);
+}
+
+#[test]
+fn a_retry_and_a_step_of_another_node_are_not_begun() {
+    let (mut machine, _, job) = new_lease();
+    let fence = machine.begin(job, Step::Prepare);
+    let failure = failed(FailureClass::Retryable, Span(0));
+    assert_eq!(machine.ok(finish_and_begin(job, fence, failure)), CommandEffect::Changed);
+    let fence = machine.begin(job, Step::Prepare);
+    let unassigned =
+        FinishAttempt { begin_next_on: Some(NodeId(2)), ..finish_and_begin(job, fence, prepared_for("u")) };
+    assert_eq!(machine.ok(unassigned), CommandEffect::Changed);
+    assert!(machine.state.attempts_of(NODE).is_empty() && machine.state.attempts_of(NodeId(2)).is_empty());
+}
+
+#[test]
+fn a_cancelled_attempt_begins_nothing() {
+    let (mut machine, _, job) = new_lease();
+    machine.attempt(job, Step::Prepare, prepared_for("u"));
+    let fence = machine.begin(job, Step::Install);
+    machine.ok(end_task("nightly"));
+    assert_eq!(machine.ok(finish_and_begin(job, fence, done())), CommandEffect::Changed);
+    assert!(machine.state.attempts_of(NODE).is_empty());
+}
+
+#[test]
+fn the_removal_of_a_login_waits_for_its_measurement() {
+    let (mut machine, id, job) = new_lease();
+    create_login(&mut machine, id);
+    machine.ok(end_task("nightly"));
+    let retire = machine.begin(job, Step::Retire);
+    for fence in [retire, retire + 1] {
+        assert_eq!(
+            machine.ok(finish_and_begin(job, fence, done())),
+            CommandEffect::Begun { fence: fence + 1 }
+        );
+    }
+    assert_eq!(machine.ok(finish_and_begin(job, retire + 2, done())), CommandEffect::Changed);
+    assert!(machine.state.lease_to_measure(job).is_some());
+}
