@@ -44,5 +44,8 @@ jobs:
         run: cargo xtask test no-outage
         env:
           REVOLVE_TEST_SEEDS: 1-20
+      - name: Check the allocations of a write, a read and a lease
+        if: ${{ !cancelled() }}
+        run: cargo xtask bench cost
       - name: Keep only dependencies in the cache
         run: cargo clean --workspace

@@ -299,6 +299,12 @@ impl Cluster {
         (status, stderr)
     }
 
+    /// The process ids of the running nodes.
+    #[must_use]
+    pub fn pids(&self) -> Vec<u32> {
+        self.nodes.values().flatten().map(Child::pid).collect()
+    }
+
     /// The ids of the running nodes.
     #[must_use]
     pub fn running(&self) -> Vec<u64> {

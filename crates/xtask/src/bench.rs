@@ -6,7 +6,7 @@ use std::process::{Command, ExitCode};
 use anyhow::{Context, Result};
 use clap::Subcommand;
 
-use crate::cargo::{cargo, run_checked, workspace_root};
+use crate::cargo::{cargo, run_checked, target_dir, workspace_root};
 use crate::release;
 use crate::steps::exit_code;
 use crate::tools;
@@ -45,7 +45,20 @@ pub enum BenchCommand {
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         args: Vec<String>,
     },
-    /// Lease PostgreSQL logins, compared with a plain loop and with OpenBao; time decisions with many policies.
+    /// Compare three Revolve nodes with three OpenBao nodes: reads, leases, rotations and memory.
+    #[command(disable_help_flag = true)]
+    Openbao {
+        /// Passed to the benchmark, such as `--rounds 1` or `--count 300`.
+        #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+        args: Vec<String>,
+    },
+    /// Count the allocations of one write, one read and one lease, and fail if they have risen.
+    Cost {
+        /// Accept the counts as the new baseline.
+        #[arg(long)]
+        update: bool,
+    },
+    /// Lease PostgreSQL logins, compared with a plain loop; time decisions with many policies.
     #[command(disable_help_flag = true)]
     Lease {
         /// Passed to the benchmark, such as `--leases 300` or `--policies 0`.
@@ -76,6 +89,7 @@ pub enum BenchCommand {
 }
 
 /// Builds and runs a benchmark. The exit code says whether every measurement completed, not which side was faster.
+/// Only `cost` fails because of a result.
 pub fn run(bench: &BenchCommand) -> ExitCode {
     match bench {
         BenchCommand::Raft { args } => exit_code(run_raft_bench(args)),
@@ -86,10 +100,22 @@ pub fn run(bench: &BenchCommand) -> ExitCode {
         }
         BenchCommand::Size { args } => exit_code(run_cluster_bench("bench-size", &[], args)),
         BenchCommand::Webhooks { args } => exit_code(run_cluster_bench("bench-webhooks", &[], args)),
-        BenchCommand::Lease { args } => {
-            exit_code(run_cluster_bench("bench-lease", &[POSTGRES, OPENBAO], args))
+        BenchCommand::Lease { args } => exit_code(run_cluster_bench("bench-lease", &[POSTGRES], args)),
+        BenchCommand::Openbao { args } => {
+            exit_code(run_cluster_bench("bench-openbao", &[POSTGRES, OPENBAO], args))
         }
+        BenchCommand::Cost { update } => exit_code(run_cost_check(*update)),
     }
+}
+
+/// Needs no optimised build, because it counts allocations and not time. Selecting a test gives the dependencies the
+/// features that they have in the tests' build, so that none is compiled again.
+fn run_cost_check(update: bool) -> Result<()> {
+    let variables = tools::install(POSTGRES)?;
+    run_checked(cargo().args(["build", "--workspace", "--test", "golden", "--bin", "bench-cost"]))?;
+    let mut check = Command::new(target_dir().join("debug/bench-cost"));
+    check.arg(workspace_root().join("benches/cluster/cost.json")).args(update.then_some("--update"));
+    run_checked(check.envs(variables))
 }
 
 fn run_raft_bench(args: &[String]) -> Result<()> {

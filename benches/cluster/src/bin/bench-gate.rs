@@ -5,14 +5,13 @@
 
 use std::{fs, process::Command, time::Duration};
 
+use benches::cpu_seconds;
 use clap::Parser;
 use harness::{Cluster, Postgres, Setup, eventually, gate::Gate, pgbouncer::PgBouncer, surroundings};
 
 const TIMEOUT: Duration = Duration::from_secs(120);
 const USER: &str = "old";
 const PASSWORD: &str = "the-password-in-the-code";
-/// Linux reports the CPU time of a process in these ticks.
-const TICKS_PER_SECOND: f64 = 100.0;
 const ROLES: &str = "CREATE ROLE revolve LOGIN CREATEROLE PASSWORD 'the-password-in-the-code'; \
     GRANT pg_signal_backend, pg_read_all_stats TO revolve; \
     CREATE ROLE old LOGIN PASSWORD 'the-password-in-the-code'; GRANT CREATE ON SCHEMA public TO old; \
@@ -150,11 +149,4 @@ fn pgbench(port: u16, arguments: &str) -> String {
     let output = command.output().unwrap();
     assert!(output.status.success(), "pgbench {arguments}: {}", String::from_utf8_lossy(&output.stderr));
     String::from_utf8(output.stdout).unwrap()
-}
-
-/// Returns the user and system CPU time of all threads of the process.
-fn cpu_seconds(pid: u32) -> f64 {
-    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap();
-    let fields = stat.rsplit_once(") ").unwrap().1.split(' ');
-    fields.skip(11).take(2).map(|ticks| ticks.parse::<f64>().unwrap()).sum::<f64>() / TICKS_PER_SECOND
 }

@@ -1,25 +1,18 @@
-//! `cargo xtask bench lease`: issues and revokes PostgreSQL logins, compared with the same statements and logins in a bare loop
-//! and with OpenBao's dynamic credentials. It also measures policy decisions with many policies.
+//! `cargo xtask bench lease`: issues and revokes PostgreSQL logins, compared with the same statements and logins in a bare loop.
+//! It also measures policy decisions with many policies.
 #![expect(clippy::print_stdout, reason = "the benchmark prints its results")]
 #![expect(clippy::unwrap_used, reason = "the benchmark aborts on any error")]
 
-use std::{
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 
+use benches::{ADMIN, declare_target, issue_and_end_lease, prepare_postgres, wait_for_leases_to_end};
 use clap::Parser;
-use client::{Client, v1};
+use client::Client;
 use futures::{StreamExt as _, stream};
-use harness::{Cluster, Postgres, eventually, openbao::Openbao};
+use harness::{Cluster, Postgres};
 use model::{resource::target::SecretPolicy, time::Time};
 use policy::{Action, Kind, PolicyEngine, PolicyEntity, PolicyRequest};
-use provider_sdk::{Password, http::OutboundHttpClient};
-use serde_json::Value;
-
-const ADMIN: &str = "the-administrator";
-const TIMEOUT: Duration = Duration::from_secs(600);
-const CALL_TIMEOUT: Duration = Duration::from_secs(30);
+use provider_sdk::Password;
 
 #[derive(Parser)]
 struct Options {
@@ -47,12 +40,9 @@ async fn main() {
 
 async fn measure_leases(options: &Options) {
     let (cluster, postgres) = tokio::join!(Cluster::start(), Postgres::start());
-    let admin = postgres.admin().await;
-    let setup = "CREATE ROLE revolve LOGIN CREATEROLE PASSWORD 'the-administrator'; CREATE ROLE readonly; \
-        GRANT pg_signal_backend, pg_read_all_stats TO revolve; GRANT readonly TO revolve WITH ADMIN OPTION";
-    admin.batch_execute(setup).await.unwrap();
     let client = cluster.admin();
-    declare(&client, &postgres).await;
+    prepare_postgres(&postgres).await;
+    declare_target(&client, &postgres).await;
     let ours = measure_revolve(&client, options).await;
     let bare = measure_bare_loop(&postgres, options).await;
     println!(
@@ -62,10 +52,6 @@ async fn measure_leases(options: &Options) {
     println!("Revolve, three nodes: {ours:.1} a second");
     println!("the same statements and logins in a bare loop: {bare:.1} a second");
     println!("ratio {:.2} (wanted: 0.8)", ours / bare);
-    if std::env::var_os("REVOLVE_TEST_OPENBAO").is_some() {
-        let theirs = measure_openbao(&postgres, options).await;
-        println!("OpenBao, one server in memory, which proves no refusal: {theirs:.1} a second");
-    }
 }
 
 fn rate(count: usize, started: Instant) -> f64 {
@@ -74,25 +60,9 @@ fn rate(count: usize, started: Instant) -> f64 {
 
 async fn measure_revolve(client: &Client, options: &Options) -> f64 {
     let started = Instant::now();
-    let run_lease = |index: usize| async move {
-        let issue_request = v1::IssueLeaseRequest {
-            identity: "apps".into(),
-            target: "pg".into(),
-            role: "readonly".into(),
-            task: format!("task-{index}"),
-            ..Default::default()
-        };
-        let id = client.issue_lease(issue_request).await.unwrap().id;
-        let end_request = v1::EndLeasesRequest { id, reason: "done".into(), ..Default::default() };
-        client.end_leases(end_request).await.unwrap();
-    };
+    let run_lease = |index| issue_and_end_lease(client, index);
     stream::iter(0..options.leases).for_each_concurrent(options.at_once, run_lease).await;
-    eventually("every login to be gone", TIMEOUT, async || {
-        let open = v1::ListLeasesRequest { open_only: true, limit: 1, ..Default::default() };
-        let open = client.list_leases(open).await.map_err(|error| error.to_string())?.leases;
-        if open.is_empty() { Ok(()) } else { Err(format!("{open:?}")) }
-    })
-    .await;
+    wait_for_leases_to_end(client).await;
     rate(options.leases, started)
 }
 
@@ -113,51 +83,6 @@ async fn measure_bare_loop(postgres: &Postgres, options: &Options) -> f64 {
         admin.query(terminate, &[&name]).await.unwrap();
         postgres.try_login(&name, password.expose()).await.unwrap_err();
         admin.batch_execute(&format!("DROP ROLE {name}")).await.unwrap();
-    };
-    stream::iter(0..options.leases).for_each_concurrent(options.at_once, run_lease).await;
-    rate(options.leases, started)
-}
-
-/// Measures OpenBao, which creates and drops the role without testing any login.
-async fn measure_openbao(postgres: &Postgres, options: &Options) -> f64 {
-    let bao = Openbao::start().await;
-    bao.run(&["secrets", "enable", "database"], "").await.unwrap();
-    let url = format!(
-        "connection_url=postgresql://{{{{username}}}}:{{{{password}}}}@127.0.0.1:{}/postgres",
-        postgres.port()
-    );
-    let password = format!("password={ADMIN}");
-    let config = [
-        "write",
-        "database/config/pg",
-        "plugin_name=postgresql-database-plugin",
-        "allowed_roles=readonly",
-        "username=revolve",
-        &password,
-        &url,
-    ];
-    bao.run(&config, "").await.unwrap();
-    let create = "creation_statements=CREATE ROLE \"{{name}}\" LOGIN PASSWORD '{{password}}' VALID UNTIL '{{expiration}}'; \
-        GRANT readonly TO \"{{name}}\"";
-    let revoke = "revocation_statements=DROP ROLE \"{{name}}\"";
-    bao.run(&["write", "database/roles/readonly", "db_name=pg", create, revoke], "").await.unwrap();
-    let (http, url) = (Arc::new(OutboundHttpClient::new(None, CALL_TIMEOUT).unwrap()), bao.url());
-    let call = |method: &'static str, path: &'static str, body: String| {
-        let (http, url) = (Arc::clone(&http), format!("{url}/v1/{path}"));
-        async move {
-            let request = http
-                .request(method.parse().unwrap(), &url)
-                .header("x-vault-token", harness::openbao::ROOT_TOKEN);
-            let reply = http.send(request.body(body)).await.unwrap();
-            assert!(reply.status.is_success(), "{}: {}", reply.status, String::from_utf8_lossy(&reply.body));
-            serde_json::from_slice::<Value>(&reply.body).unwrap_or_default()
-        }
-    };
-    let started = Instant::now();
-    let run_lease = |_| async {
-        let lease = call("GET", "database/creds/readonly", String::new()).await;
-        let id = serde_json::json!({ "lease_id": lease["lease_id"], "sync": true });
-        call("PUT", "sys/leases/revoke", id.to_string()).await;
     };
     stream::iter(0..options.leases).for_each_concurrent(options.at_once, run_lease).await;
     rate(options.leases, started)
@@ -194,42 +119,4 @@ fn measure_decisions(count: usize) {
         times.len() as f64 / all.as_secs_f64(),
         times[times.len() * 99 / 100].as_secs_f64() * 1_000.0
     );
-}
-
-async fn declare(client: &Client, postgres: &Postgres) {
-    let identity = v1::Identity {
-        name: "apps".into(),
-        owner: "bench".into(),
-        purpose: "is measured".into(),
-        workload: "apps".into(),
-        environment: "bench".into(),
-        review_by_ms: 4_000_000_000_000,
-        ..Default::default()
-    };
-    let params = [
-        ("host", "127.0.0.1".to_owned()),
-        ("port", postgres.port().to_string()),
-        ("admin_user", "revolve".to_owned()),
-    ];
-    let target = v1::Target {
-        name: "pg".into(),
-        provider: "postgres".into(),
-        params: params.map(|(name, value)| (name.to_owned(), value)).into(),
-        admin_password: ADMIN.into(),
-        ..Default::default()
-    };
-    let template = v1::LeaseTemplate {
-        name: "read".into(),
-        target: "pg".into(),
-        role: "readonly".into(),
-        max_ttl_ms: 3_600_000,
-        identities: vec!["apps".into()],
-        ..Default::default()
-    };
-    let resources = vec![identity.into(), target.into(), template.into()];
-    eventually("the resources to be applied", TIMEOUT, async || {
-        let request = api::v1::ApplyRequest { resources: resources.clone(), ..Default::default() };
-        client.apply_resources(request).await.map(drop).map_err(|error| error.to_string())
-    })
-    .await;
 }

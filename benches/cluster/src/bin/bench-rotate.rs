@@ -9,6 +9,10 @@ use std::{
     time::{Duration, Instant},
 };
 
+use benches::{
+    ADMIN, TIMEOUT, declare, declare_rotated_roles, declare_target, identity, prepare_postgres, rotate_all,
+    scheduled_credential, target,
+};
 use clap::Parser;
 use client::{Client, v1};
 use futures::{StreamExt as _, stream};
@@ -20,11 +24,6 @@ use tokio::net::TcpListener;
 
 /// The number of concurrent connections, which matches what three nodes open.
 const CONNECTIONS: usize = 12;
-const TIMEOUT: Duration = Duration::from_secs(900);
-const ADMIN: &str = "the-administrator";
-const YEAR_MS: u64 = 365 * 24 * 3_600_000;
-/// The number of resources per request.
-const BATCH_SIZE: usize = 400;
 /// One in this many schedules belongs to a target that never responds.
 const HANGING_EVERY: usize = 100;
 
@@ -52,25 +51,10 @@ async fn main() {
 /// Rotates every role twice: first to give it a password, then for the measurement.
 async fn measure_roles(count: usize) {
     let (cluster, postgres) = tokio::join!(Cluster::start(), Postgres::start());
-    let admin = postgres.admin().await;
-    let setup = "CREATE ROLE revolve LOGIN CREATEROLE PASSWORD 'the-administrator'; \
-        GRANT pg_signal_backend, pg_read_all_stats TO revolve";
-    admin.batch_execute(setup).await.unwrap();
-    let create_roles: String = (0..count).map(|index| format!("CREATE ROLE app_{index} LOGIN; ")).collect();
-    admin.batch_execute(&create_roles).await.unwrap();
-    let target = target(
-        "pg",
-        "postgres",
-        [("host", "127.0.0.1"), ("port", &postgres.port().to_string()), ("admin_user", "revolve")],
-    );
     let client = cluster.admin();
-    declare(&client, vec![identity(), target]).await;
-    let each = (0..count).flat_map(|index| {
-        let timing = v1::Timing { every_ms: YEAR_MS, phase_ms: YEAR_MS / 2, ..Default::default() };
-        scheduled_credential(index, "pg", "single-user", format!("app_{index}"), timing)
-    });
-    declare(&client, each.collect()).await;
-    rotate_all(&client, count).await;
+    prepare_postgres(&postgres).await;
+    declare_target(&client, &postgres).await;
+    declare_rotated_roles(&client, &postgres, count).await;
     let took = rotate_all(&client, count).await;
     let bare = measure_bare_loop(&postgres, count).await;
     let rate = |took: Duration| count as f64 / took.as_secs_f64();
@@ -81,21 +65,6 @@ async fn measure_roles(count: usize) {
         rate(bare)
     );
     println!("ratio {:.2} (wanted: 0.8)", rate(took) / rate(bare));
-}
-
-async fn rotate_all(client: &Client, count: usize) -> Duration {
-    let started = Instant::now();
-    let trigger = |index| async move {
-        client.trigger_schedule(v1::TriggerScheduleRequest { name: format!("app-{index}") }).await.unwrap();
-    };
-    stream::iter(0..count).for_each_concurrent(32, trigger).await;
-    eventually("every rotation to finish", TIMEOUT, async || {
-        let request = v1::ListRotationsRequest { open_only: true, limit: 1, ..Default::default() };
-        let open = client.list_rotations(request).await.map_err(|error| error.to_string())?.rotations;
-        if open.is_empty() { Ok(()) } else { Err(format!("{open:?}")) }
-    })
-    .await;
-    started.elapsed()
 }
 
 /// Runs the essential steps of a rotation directly: change the password, log in with the new one, fail with a wrong one,
@@ -183,60 +152,4 @@ fn minute_after(count: usize) -> String {
     let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap().as_secs();
     let minute = (now + 90 + count as u64 / 200) / 60;
     format!("{} {} * * *", minute % 60, minute / 60 % 24)
-}
-
-async fn declare(client: &Client, resources: Vec<v1::Resource>) {
-    for batch in resources.chunks(BATCH_SIZE) {
-        let request = v1::ApplyRequest { resources: batch.to_vec(), ..Default::default() };
-        client.apply(request).await.unwrap();
-    }
-}
-
-fn identity() -> v1::Resource {
-    v1::Identity {
-        name: "apps".into(),
-        owner: "bench".into(),
-        purpose: "is measured".into(),
-        workload: "apps".into(),
-        environment: "bench".into(),
-        review_by_ms: 4_000_000_000_000,
-        ..Default::default()
-    }
-    .into()
-}
-
-fn target(name: &str, provider: &str, params: [(&str, &str); 3]) -> v1::Resource {
-    v1::Target {
-        name: name.into(),
-        provider: provider.into(),
-        params: params.map(|(name, value)| (name.to_owned(), value.to_owned())).into(),
-        admin_password: ADMIN.into(),
-        ..Default::default()
-    }
-    .into()
-}
-
-fn scheduled_credential(
-    index: usize,
-    target: &str,
-    strategy: &str,
-    user: String,
-    timing: v1::Timing,
-) -> [v1::Resource; 2] {
-    let credential = v1::Credential {
-        name: format!("app-{index}"),
-        identity: "apps".into(),
-        target: target.into(),
-        strategy: strategy.into(),
-        usernames: vec![user],
-        ..Default::default()
-    };
-    let schedule = v1::Schedule {
-        name: format!("app-{index}"),
-        credential: format!("app-{index}"),
-        timing: Some(timing),
-        policy: Some(v1::RotationPolicy { overlap_max_ms: 1, ..Default::default() }),
-        ..Default::default()
-    };
-    [credential.into(), schedule.into()]
 }
