@@ -6,3 +6,4 @@ mod daylight_saving;
 mod disk_faults;
 mod linearizable;
 mod power_loss;
+mod three_years;

@@ -4,14 +4,20 @@ use std::path::Path;
 
 use client::{Client, ClientCertificate};
 
-use crate::AgentError;
+use crate::{AgentError, RenewedFiles};
 
 /// Provides the connection to the cluster. Tokens and certificates are replaced while the agent runs, so each call
-/// must read them again, and prefer a certificate file's [`crate::certificates::replacement_of`] if it exists.
+/// must read them again, and prefer a certificate file's [`RenewedFiles::replacement_of`] if it exists.
 pub trait Connector {
     fn connect(&self) -> Result<Client, AgentError>;
 
     fn addresses(&self) -> &[String];
+
+    /// The file that the token is read from, if there is one.
+    fn token_file(&self) -> Option<&Path>;
+
+    /// Where renewed versions of the certificate files are kept.
+    fn renewed_files(&self) -> &RenewedFiles;
 
     /// The trusted CA certificates in PEM format.
     fn ca(&self) -> Result<Option<String>, AgentError>;

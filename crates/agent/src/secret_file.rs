@@ -1,13 +1,21 @@
 //! Writes secret files atomically, with the configured owner and mode.
 
 use std::{
-    fs::{self, File, Permissions},
+    fs::{self, File, Metadata, Permissions, TryLockError},
     io::{self, Write as _},
     os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _, fchown},
     path::{Path, PathBuf},
+    time::Duration,
 };
 
-use nix::{libc::O_NOFOLLOW, unistd::geteuid};
+use nix::{
+    libc::O_NOFOLLOW,
+    unistd::{AccessFlags, access, geteuid},
+};
+
+/// A directory's lock is tried this often, with [`LOCK_RETRY_DELAY`] in between.
+const LOCK_ATTEMPTS: u32 = 200;
+const LOCK_RETRY_DELAY: Duration = Duration::from_millis(5);
 
 #[derive(Debug, thiserror::Error)]
 pub enum SecretFileError {
@@ -40,9 +48,23 @@ pub fn write_if_changed(path: &Path, text: &str, access: FileAccess) -> Result<b
     Ok(true)
 }
 
+/// Replaces the file atomically or not at all, for a file whose loss would lock the process out.
+pub(crate) fn replace(path: &Path, text: &str, access: FileAccess) -> Result<(), SecretFileError> {
+    replace_atomically(path, text, access)
+        .map_err(|error| SecretFileError::Write { path: path.to_owned(), error })
+}
+
+/// Whether [`replace`] can be expected to work: the directory is writable, and the file is not a mount of its own.
+pub(crate) fn can_replace(path: &Path, metadata: &Metadata) -> bool {
+    let dir = parent_dir(path);
+    access(&dir, AccessFlags::W_OK).is_ok()
+        && (geteuid().is_root() || geteuid().as_raw() == metadata.uid())
+        && fs::metadata(&dir).is_ok_and(|dir| dir.dev() == metadata.dev())
+}
+
 /// Checks that [`write_if_changed`] could write there, without changing the file.
 pub fn check_writable(path: &Path) -> Result<(), SecretFileError> {
-    let temp_path = temp_path_for(path);
+    let (temp_path, _lock) = (temp_path_for(path), DirectoryLock::acquire(path));
     let result = File::options().write(true).create(true).truncate(true).mode(0o600).open(&temp_path);
     let writable = match result.and_then(|_| fs::remove_file(&temp_path)) {
         Err(error) if may_modify_in_place(path, &error, None) => {
@@ -55,7 +77,7 @@ pub fn check_writable(path: &Path) -> Result<(), SecretFileError> {
 
 /// Readers see the old text or the new one, never a mix.
 fn replace_atomically(path: &Path, text: &str, access: FileAccess) -> io::Result<()> {
-    let temp_path = temp_path_for(path);
+    let (temp_path, _lock) = (temp_path_for(path), DirectoryLock::acquire(path));
     // Remove a temporary file left over from a crash.
     remove_if_exists(&temp_path)?;
     let write = || {
@@ -143,6 +165,31 @@ fn remove_if_exists(path: &Path) -> io::Result<bool> {
     }
 }
 
+/// Keeps processes that share a file, such as replicas with one token, from using its temporary path at the same time.
+struct DirectoryLock(File);
+
+impl DirectoryLock {
+    /// Returns `None` if the file system has no locks, or another program holds the lock for long.
+    fn acquire(path: &Path) -> Option<Self> {
+        let dir = File::open(parent_dir(path)).ok()?;
+        for _ in 0..LOCK_ATTEMPTS {
+            match dir.try_lock() {
+                Ok(()) => return Some(Self(dir)),
+                Err(TryLockError::WouldBlock) => std::thread::sleep(LOCK_RETRY_DELAY),
+                Err(TryLockError::Error(_)) => return None,
+            }
+        }
+        None
+    }
+}
+
+impl Drop for DirectoryLock {
+    /// Unlocks explicitly: a child being spawned inherits the descriptor and would keep the lock.
+    fn drop(&mut self) {
+        drop(self.0.unlock());
+    }
+}
+
 /// Returns the temporary path that is written and then renamed to `path`.
 fn temp_path_for(path: &Path) -> PathBuf {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
@@ -178,6 +225,23 @@ mod tests {
         assert_eq!(fs::read_to_string(&path).unwrap(), "two");
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1, "nothing is left over");
         assert!(remove(&path).unwrap() && !remove(&path).unwrap());
+    }
+
+    #[test]
+    fn writers_that_share_a_file_never_leave_it_incomplete() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = &dir.path().join("token");
+        std::thread::scope(|scope| {
+            for text in ["one", "two"] {
+                scope.spawn(move || {
+                    for _ in 0..10 {
+                        check_writable(path).unwrap();
+                        replace(path, text, PRIVATE).unwrap();
+                        assert_eq!(fs::read(path).unwrap().len(), 3);
+                    }
+                });
+            }
+        });
     }
 
     #[test]

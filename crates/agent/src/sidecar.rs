@@ -1,6 +1,6 @@
 //! The agent as a sidecar: keeps an application's credential files current.
 
-use std::{convert::Infallible, path::PathBuf};
+use std::convert::Infallible;
 
 use crate::{
     AgentError, Connector,
@@ -13,7 +13,6 @@ use crate::{
 
 pub struct Agent {
     follower: FeedFollower<FileInstaller>,
-    state_dir: PathBuf,
 }
 
 impl Agent {
@@ -38,19 +37,15 @@ impl Agent {
         };
         tracing::info!(instance = config.instance, place = cursor, "following the feed");
         let follower = FeedFollower::new(installer, options, cursor, confirmed_ms);
-        Ok(Self { follower, state_dir: config.state_dir.clone() })
+        Ok(Self { follower })
     }
 
     /// Installs new values and renews the agent's own access until dropped. Fails only while no application depends
     /// on the agent yet.
     pub async fn run(&mut self, connector: &impl Connector) -> Result<Infallible, AgentError> {
-        let renewals = async {
-            maintain_cluster_access(connector, &self.state_dir).await;
-            std::future::pending().await
-        };
         tokio::select! {
             result = self.follower.run(|| connector.connect()) => result,
-            result = renewals => result,
+            never = maintain_cluster_access(connector, || {}) => match never {},
         }
     }
 

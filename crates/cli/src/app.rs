@@ -6,7 +6,7 @@ use std::{
     time::{SystemTime, UNIX_EPOCH},
 };
 
-use agent::{AgentError, Connector};
+use agent::{AgentError, Connector, RenewedFiles};
 use client::{Client, ClientCertificate, Options};
 use model::time::Time;
 
@@ -23,6 +23,17 @@ pub struct App {
 impl App {
     pub fn client(&self) -> Result<Client, CommandError> {
         Ok(Client::connect(self.client_options(&self.settings.addresses)?)?)
+    }
+
+    /// Runs a command that may be unattended, and renews the token and the certificates in the meantime.
+    pub async fn with_renewal<T>(&self, command: impl Future<Output = T>) -> T {
+        let command = Box::pin(command);
+        // Without a token, the command exchanges a proof or a certificate that another system issues.
+        if self.settings.has_token() {
+            agent::with_cluster_access(self, command).await
+        } else {
+            command.await
+        }
     }
 
     /// Returns client options for `addresses`, using the current settings.
@@ -46,6 +57,14 @@ impl Connector for App {
 
     fn addresses(&self) -> &[String] {
         &self.settings.addresses
+    }
+
+    fn token_file(&self) -> Option<&Path> {
+        self.settings.token_file()
+    }
+
+    fn renewed_files(&self) -> &RenewedFiles {
+        &self.settings.renewed_files
     }
 
     fn ca(&self) -> Result<Option<String>, AgentError> {

@@ -18,6 +18,13 @@ pub fn config_dir() -> Option<PathBuf> {
     Some(env_variable("XDG_CONFIG_HOME").map(PathBuf::from).or_else(home)?.join("revolve"))
 }
 
+/// Returns the directory for renewed certificates, for commands that have no state directory of their own.
+pub fn state_dir() -> Option<PathBuf> {
+    let home = || env_variable("HOME").map(|home| Path::new(&home).join(".local/state"));
+    let default = || Some(env_variable("XDG_STATE_HOME").map(PathBuf::from).or_else(home)?.join("revolve"));
+    env_variable("REVOLVE_STATE_DIR").map(PathBuf::from).or_else(default)
+}
+
 fn require_config_dir() -> Result<PathBuf, CommandError> {
     config_dir().ok_or_else(|| {
         CommandError::usage("failed to find the configuration directory", "set HOME or XDG_CONFIG_HOME")

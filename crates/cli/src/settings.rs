@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use agent::certificates::replacement_of;
+use agent::RenewedFiles;
 use api::document::Span;
 use clap::{ArgAction, ValueEnum};
 use client::ClientCertificate;
@@ -120,8 +120,8 @@ pub struct Settings {
     /// Whether a token may be sent unencrypted.
     pub insecure_plaintext: bool,
     pub format: OutputFormat,
-    /// The directory in which an agent stores renewed versions of its certificate files.
-    pub renewal_dir: Option<PathBuf>,
+    /// Renewed versions of the certificate files, which take precedence over them.
+    pub renewed_files: RenewedFiles,
     token: TokenSource,
     token_flag: Option<PathBuf>,
     cacert: Option<PathBuf>,
@@ -198,7 +198,7 @@ impl Settings {
             timeout: timeout.map_or(DEFAULT_TIMEOUT, |span: Span| Duration::from_millis(span.0)),
             insecure_plaintext: flags.insecure_plaintext,
             format: format.unwrap_or_default(),
-            renewal_dir: None,
+            renewed_files: contexts::state_dir().map(RenewedFiles::in_dir).unwrap_or_default(),
             token: token_source(flags, &variable, file.token_file),
             token_flag: flags.token_file.clone(),
             cacert: resolve_path(flags.cacert.as_ref(), variable("REVOLVE_CACERT"), file.cacert),
@@ -276,6 +276,14 @@ impl Settings {
         }
     }
 
+    pub const fn has_token(&self) -> bool {
+        !matches!(self.token, TokenSource::None)
+    }
+
+    pub fn token_file(&self) -> Option<&Path> {
+        if let TokenSource::File(path) = &self.token { Some(path) } else { None }
+    }
+
     /// Returns the token file only if it was passed with `--token-file`.
     pub fn token_file_flag(&self) -> Option<&Path> {
         self.token_flag.as_deref()
@@ -288,8 +296,7 @@ impl Settings {
     }
 
     fn read_newest(&self, path: &Path) -> std::io::Result<String> {
-        let newer = self.renewal_dir.as_ref().map(|dir| replacement_of(path, dir)).transpose()?;
-        read_pem(newer.as_deref().filter(|newer| newer.exists()).unwrap_or(path))
+        self.renewed_files.replacement_of(path)?.map_or_else(|| read_pem(path), Ok)
     }
 
     pub fn client_certificate_file(&self) -> Option<&Path> {

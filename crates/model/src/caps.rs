@@ -266,7 +266,7 @@ pub const JOIN_TOKEN_MAX: Span = Span::hours(24);
 pub const MAX_JOIN_TOKENS: usize = 256;
 /// Longest text field of an audit record, in bytes; longer text is truncated.
 pub const AUDIT_TEXT_BYTES: usize = 4 * 1_024;
-/// How long after issue a consumer token can be renewed. After that, a person must issue a new one.
+/// Lifetime of each secret of a token that has a fixed TTL and is renewed.
 pub const TOKEN_RENEWAL_WINDOW: Span = Span::days(365);
 pub const MAX_LABELS: usize = 32;
 /// Longest key or value of a label, in bytes.
@@ -302,8 +302,10 @@ pub const GRANT_REVIEW_DEADLINE: Span = Span::days(1);
 pub const TOKEN_IDLE_TIMEOUT: Span = Span::days(90);
 /// How often the use of such a token is recorded.
 pub const TOKEN_USE_RECORD_INTERVAL: Span = Span::days(1);
-/// Longest lifetime of a token, regardless of use.
+/// Longest lifetime of a token's secret, regardless of use. Only a refresh replaces or extends the secret.
 pub const TOKEN_MAX: Span = Span::days(731);
+/// Most valid secrets of one token. At the limit, a holder's secret is extended instead of replaced.
+pub const MAX_TOKEN_SECRETS: usize = 64;
 /// Longest lifetime of a token whose issuer gives an explicit lifetime and a reason.
 pub const TOKEN_MAX_WITH_REASON: Span = Span::days(1_827);
 /// A token without expiry becomes a finding after this time.

@@ -229,8 +229,9 @@ crate::resource::commands_with_resources! {
     55 "breakglass.review" ReviewGrant in process::grant;
     60 "token.issue" IssueToken in access::token;
     61 "token.revoke" RevokeToken in access::token;
-    62 "token.renew" RenewToken in access::token;
+    62 "token.renew" RenewToken in access::renewal;
     63 "token.recover" RecoverAdmin in access::token;
+    610 "token.refresh" RefreshToken in access::renewal;
     70 "node.announce" AnnounceNode in cluster::node;
     71 "node.reachable" ReportReachable in cluster::node;
     90 "access.refused" RecordRefusals in access;

@@ -39,6 +39,7 @@ spec:
                 - {name: REVOLVE_CACERT, value: /run/secrets/backup/ca.pem}
                 - {name: REVOLVE_CLIENT_CERT, value: /run/secrets/backup/backup.pem}
                 - {name: REVOLVE_CLIENT_KEY, value: /run/secrets/backup/backup.key}
+                - {name: REVOLVE_STATE_DIR, value: /backups/.renewed}
               resources:
                 requests: {cpu: 100m, memory: 128Mi}
                 limits: {memory: 2Gi}

@@ -198,7 +198,7 @@ async fn the_agent_exits_on_a_template_with_an_unknown_field() {
 }
 
 #[tokio::test]
-async fn the_agent_renews_its_certificate_in_the_last_third() {
+async fn the_agent_renews_its_certificate_before_it_expires() {
     let env = AgentEnv::start_with(harness::Setup { mutual_tls: true, ..harness::Setup::default() }).await;
     let twenty_hours_ago =
         SystemTime::now().duration_since(UNIX_EPOCH).unwrap() - Duration::from_secs(20 * 3_600);

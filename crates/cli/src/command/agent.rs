@@ -6,7 +6,7 @@ mod status;
 
 use std::path::PathBuf;
 
-use agent::{Agent, AgentError, SupervisorError, config::AgentConfig};
+use agent::{Agent, AgentError, RenewedFiles, SupervisorError, config::AgentConfig};
 use api::document::Span;
 use clap::Subcommand;
 use model::time;
@@ -121,7 +121,7 @@ fn load_config_and_app(
     let mut flags = flags.clone();
     let config = agent_flags.load_config(&mut flags)?;
     let mut settings = Settings::resolve(&flags)?;
-    settings.renewal_dir = Some(config.state_dir.clone());
+    settings.renewed_files = RenewedFiles::in_dir(config.state_dir.clone());
     Ok((config, App { output: Output::new(settings.format, app::now()), settings }))
 }
 

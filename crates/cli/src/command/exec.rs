@@ -91,10 +91,14 @@ pub async fn run(flags: &GlobalFlags, args: ExecArgs) -> Result<ExitCode, Comman
     }
     let settings = Settings::resolve(flags)?;
     let app = App { output: Output::new(settings.format, app::now()), settings };
+    app.with_renewal(run_program(&app, args, on_rotation)).await
+}
+
+async fn run_program(app: &App, args: ExecArgs, on_rotation: OnRotation) -> Result<ExitCode, CommandError> {
     let duration = |span: Span| Duration::from_millis(span.0);
     let program = ProgramSpec { argv: args.program, kill_after: args.kill_after.map(duration) };
     if let Some(task) = args.task {
-        let clients = ClientFactory::new(&app, args.proof, args.lease_options.identity.clone());
+        let clients = ClientFactory::new(app, args.proof, args.lease_options.identity.clone());
         let logins = select_logins(task, args.lease, args.lease_options)?;
         let connect = async || clients.client().await.map_err(AgentError::from);
         return tokio::select! {
@@ -113,7 +117,7 @@ pub async fn run(flags: &GlobalFlags, args: ExecArgs) -> Result<ExitCode, Comman
     let code = match &args.job {
         Some(name) => {
             exec::run_job(
-                &app,
+                app,
                 config,
                 &program,
                 name,
@@ -122,7 +126,7 @@ pub async fn run(flags: &GlobalFlags, args: ExecArgs) -> Result<ExitCode, Comman
             )
             .await
         }
-        None => exec::run_service(&app, config, &program, args.consumer, args.instance).await,
+        None => exec::run_service(app, config, &program, args.consumer, args.instance).await,
     };
     Ok(code?.into())
 }

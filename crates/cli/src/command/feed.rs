@@ -12,7 +12,7 @@ use std::{
 use anyhow::Context as _;
 use api::document::AcknowledgeResult;
 use clap::{Subcommand, ValueEnum};
-use client::{ReceiptStage, SubscribeOptions, Update};
+use client::{Error, ReceiptStage, SubscribeOptions, Subscriber, Update};
 use server::consumer_file;
 
 use super::non_empty;
@@ -116,10 +116,10 @@ async fn watch_feed(app: &App, watch: WatchArgs) -> CommandResult {
         patience: Some(RECONNECT_TIMEOUT),
         ..SubscribeOptions::default()
     };
-    let mut feed = app.client()?.subscribe(options);
+    let mut feed = app.client()?.subscribe(options.clone());
     let mut remaining = count.unwrap_or(u64::MAX);
     while remaining > 0 {
-        let update = feed.next().await?;
+        let update = next_update(app, &mut feed, &options).await?;
         if let Some(event_file) = &mut event_file {
             event_file.append(&update)?;
         }
@@ -136,6 +136,24 @@ async fn watch_feed(app: &App, watch: WatchArgs) -> CommandResult {
         }
     }
     Ok(ExitKind::Done)
+}
+
+/// Returns the next update. If the token or the certificate is refused, tries once more with their current files,
+/// because they may have been renewed since `feed` was opened.
+pub(super) async fn next_update(
+    app: &App,
+    feed: &mut Subscriber,
+    options: &SubscribeOptions,
+) -> Result<Update, CommandError> {
+    match feed.next().await {
+        Err(Error::Unauthenticated(_) | Error::Certificate { .. }) => {
+            *feed = app
+                .client()?
+                .subscribe(SubscribeOptions { after: feed.progress().position(), ..options.clone() });
+            Ok(feed.next().await?)
+        }
+        update => Ok(update?),
+    }
 }
 
 struct EventFile {

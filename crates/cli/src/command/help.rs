@@ -43,6 +43,7 @@ Settings, in order of precedence: flag, environment variable, file, default
   --output            REVOLVE_OUTPUT       output       table
   --log               REVOLVE_LOG
                       REVOLVE_LOG_FORMAT                text, or json
+                      REVOLVE_STATE_DIR                 ~/.local/state/revolve
 
 The file is $XDG_CONFIG_HOME/revolve/config.toml, or ~/.config/revolve/config.toml.
 REVOLVE_ADDR may list several comma-separated addresses, which are tried in order.

@@ -13,7 +13,7 @@ use workers::channel::{
     webhook::{DeliveryError, SigningKey, WebhookMessage},
 };
 
-use super::non_empty;
+use super::{feed::next_update, non_empty};
 use crate::{
     app::{self, App},
     exit::{CommandError, CommandResult, ExitKind},
@@ -71,11 +71,10 @@ pub async fn run(app: &App, args: ForwardFeedArgs) -> CommandResult {
 
     let options =
         SubscribeOptions { after, patience: Some(RECONNECT_TIMEOUT), ..SubscribeOptions::default() };
-    let client = app.client()?;
-    let mut feed = client.subscribe(options);
+    let mut feed = app.client()?.subscribe(options.clone());
     let mut remaining = count.unwrap_or(u64::MAX);
     while remaining > 0 {
-        let update = feed.next().await?;
+        let update = next_update(app, &mut feed, &options).await?;
         let Some((payload, range)) = webhook_payload(&update) else { continue };
         let (stage, detail) = match forwarder.post(&payload).await? {
             Receipt::Received | Receipt::Undelivered { .. } | Receipt::Gone { .. } => {
@@ -86,7 +85,7 @@ pub async fn run(app: &App, args: ForwardFeedArgs) -> CommandResult {
         };
         let last = *range.end();
         if last > 0 {
-            client.acknowledge(stage, [range], &detail).await?;
+            app.client()?.acknowledge(stage, [range], &detail).await?;
         }
         if stage == ReceiptStage::Failed {
             app.output.print_note(&format!("the receiver reported a failure for {}: {detail}", payload.id()));

@@ -229,6 +229,9 @@ impl Cli {
             Command::Worker(args) => args.wants_log(),
             // Log only warnings, because the lines are interleaved with the child process's output.
             Command::Exec(_) => return self.flags.log_filter().or_else(|| Some("warn".to_owned())),
+            Command::Client(command) if command.is_unattended() => {
+                return self.flags.log_filter().or_else(|| Some("warn".to_owned()));
+            }
             Command::Client(_)
             | Command::Completion(_)
             | Command::Schema
@@ -287,42 +290,63 @@ async fn run_client_command(flags: &GlobalFlags, command: ClientCommand) -> Comm
     }
     let settings = Settings::resolve(flags)?;
     let app = App { output: Output::new(settings.format, app::now()), settings };
+    if command.is_unattended() {
+        return app.with_renewal(dispatch(&app, command)).await;
+    }
+    dispatch(&app, command).await
+}
+
+impl ClientCommand {
+    /// Whether the command typically runs for long or from a timer, and so renews its own token and certificate.
+    const fn is_unattended(&self) -> bool {
+        matches!(
+            self,
+            Self::Ledger(ledger::LedgerCommand::Export(_))
+                | Self::Cluster(cluster::ClusterCommand::Snapshot(snapshot::SnapshotCommand::Save(_)))
+                | Self::Audit(audit::AuditCommand::Tail { follow: true, .. })
+                | Self::Feed(feed::FeedCommand::Watch(_))
+                | Self::Listen(_)
+        )
+    }
+}
+
+async fn dispatch(app: &App, command: ClientCommand) -> CommandResult {
     match command {
-        ClientCommand::Adopt(args) => adopt::run(&app, *args).await,
-        ClientCommand::Rotate(args) => rotate::run(&app, args).await,
-        ClientCommand::Revoke(args) => revoke::run(&app, args).await,
-        ClientCommand::Status => status::run(&app).await,
-        ClientCommand::Apply(args) => apply::run(&app, args).await,
-        ClientCommand::Plan(args) => apply::run_plan(&app, args).await,
-        ClientCommand::Export(args) => export::run(&app, args).await,
-        ClientCommand::Resource(noun) => noun::run(&app, noun).await,
-        ClientCommand::Rotation(verb) => rotation::run(&app, verb).await,
-        ClientCommand::Revocation(verb) => revocation::run(&app, verb).await,
-        ClientCommand::Feed(verb) => feed::run(&app, verb).await,
-        ClientCommand::Listen(args) => listen::run(&app, args).await,
-        ClientCommand::Breakglass(verb) => breakglass::run(&app, verb).await,
-        ClientCommand::Lease(verb) => lease::run(&app, verb).await,
-        ClientCommand::Task(verb) => task::run(&app, verb).await,
-        ClientCommand::Job(verb) => job::run(&app, verb).await,
-        ClientCommand::Approval(verb) => approval::run(&app, verb).await,
-        ClientCommand::Finding(verb) => finding::run(&app, verb).await,
-        ClientCommand::Report(verb) => report::run(&app, verb).await,
-        ClientCommand::Owner(verb) => identity::run_owner(&app, verb).await,
-        ClientCommand::Login(args) => login::run(&app, args).await,
-        ClientCommand::Ui => ui::run(&app).await,
-        ClientCommand::Token(verb) => token::run(&app, verb).await,
-        ClientCommand::Context(verb) => context::run(&app, verb),
-        ClientCommand::Certificate(verb) => certificate::run(&app, verb).await,
-        ClientCommand::Audit(verb) => audit::run(&app, verb).await,
-        ClientCommand::Ledger(verb) => ledger::run(&app, verb).await,
-        ClientCommand::Receipt(verb) => task_receipt::run(&app, verb),
-        ClientCommand::Secret(verb) => secret::run(&app, verb).await,
-        ClientCommand::Cluster(verb) => cluster::run(&app, verb).await,
-        ClientCommand::Key(verb) => key::run(&app, verb).await,
-        ClientCommand::Doctor(args) => doctor::run(&app, args).await,
-        ClientCommand::Debug(verb) => debug::run(&app, verb).await,
-        ClientCommand::Health(args) => health::run(&app, args).await,
-        ClientCommand::Version => print_version(&app),
+        ClientCommand::Adopt(args) => adopt::run(app, *args).await,
+        ClientCommand::Rotate(args) => rotate::run(app, args).await,
+        ClientCommand::Revoke(args) => revoke::run(app, args).await,
+        ClientCommand::Status => status::run(app).await,
+        ClientCommand::Apply(args) => apply::run(app, args).await,
+        ClientCommand::Plan(args) => apply::run_plan(app, args).await,
+        ClientCommand::Export(args) => export::run(app, args).await,
+        ClientCommand::Resource(noun) => noun::run(app, noun).await,
+        ClientCommand::Rotation(verb) => rotation::run(app, verb).await,
+        ClientCommand::Revocation(verb) => revocation::run(app, verb).await,
+        ClientCommand::Feed(verb) => feed::run(app, verb).await,
+        ClientCommand::Listen(args) => listen::run(app, args).await,
+        ClientCommand::Breakglass(verb) => breakglass::run(app, verb).await,
+        ClientCommand::Lease(verb) => lease::run(app, verb).await,
+        ClientCommand::Task(verb) => task::run(app, verb).await,
+        ClientCommand::Job(verb) => job::run(app, verb).await,
+        ClientCommand::Approval(verb) => approval::run(app, verb).await,
+        ClientCommand::Finding(verb) => finding::run(app, verb).await,
+        ClientCommand::Report(verb) => report::run(app, verb).await,
+        ClientCommand::Owner(verb) => identity::run_owner(app, verb).await,
+        ClientCommand::Login(args) => login::run(app, args).await,
+        ClientCommand::Ui => ui::run(app).await,
+        ClientCommand::Token(verb) => token::run(app, verb).await,
+        ClientCommand::Context(verb) => context::run(app, verb),
+        ClientCommand::Certificate(verb) => certificate::run(app, verb).await,
+        ClientCommand::Audit(verb) => audit::run(app, verb).await,
+        ClientCommand::Ledger(verb) => ledger::run(app, verb).await,
+        ClientCommand::Receipt(verb) => task_receipt::run(app, verb),
+        ClientCommand::Secret(verb) => secret::run(app, verb).await,
+        ClientCommand::Cluster(verb) => cluster::run(app, verb).await,
+        ClientCommand::Key(verb) => key::run(app, verb).await,
+        ClientCommand::Doctor(args) => doctor::run(app, args).await,
+        ClientCommand::Debug(verb) => debug::run(app, verb).await,
+        ClientCommand::Health(args) => health::run(app, args).await,
+        ClientCommand::Version => print_version(app),
     }
 }
 

@@ -36,7 +36,7 @@ pub enum TokenCommand {
         #[arg(value_parser = non_empty())]
         name: String,
     },
-    /// Renew your consumer token in the last third of its lifetime, as `revolve agent` does
+    /// Extend your consumer or workload token if that is due, as `revolve agent` does
     Renew,
     /// Revoke a token
     Revoke {

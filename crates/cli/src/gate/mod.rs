@@ -9,7 +9,7 @@ use std::{
     sync::Arc,
 };
 
-use agent::maintain_cluster_access;
+use agent::{RenewedFiles, maintain_cluster_access};
 use anyhow::Context as _;
 use clap::Subcommand;
 use futures::{FutureExt as _, future::Fuse};
@@ -81,7 +81,7 @@ pub async fn run(flags: &GlobalFlags, args: GateArgs) -> CommandResult {
     let (config, app) = load_config_and_app(flags, &args.config.unwrap_or_default())?;
     // Create a client early, so that a bad token file keeps its own exit code.
     app.client()?;
-    let (app, state_dir, stop) = (Arc::new(app), config.state_dir.clone(), CancellationToken::new());
+    let (app, stop) = (Arc::new(app), CancellationToken::new());
     let options = {
         let app = Arc::clone(&app);
         move || {
@@ -112,13 +112,13 @@ pub async fn run(flags: &GlobalFlags, args: GateArgs) -> CommandResult {
         tokio::join!(
             signals.handle_signals(&gate, &stop, should_drain),
             notify_ready,
-            systemd::feed_watchdog(),
-            maintain_cluster_access(&*app, &state_dir)
+            systemd::feed_watchdog()
         );
     };
     tokio::select! {
         served = serving => served.map(|()| ExitKind::Done).map_err(to_command_error),
         () = background => Ok(ExitKind::Done),
+        never = maintain_cluster_access(&*app, || gate.reload()) => match never {},
     }
 }
 
@@ -126,7 +126,7 @@ fn load_config_and_app(flags: &GlobalFlags, path: &Path) -> Result<(GateConfig, 
     let mut flags = flags.clone();
     let config = config::load(path, &mut flags)?;
     let mut settings = Settings::resolve(&flags)?;
-    settings.renewal_dir = Some(config.state_dir.clone());
+    settings.renewed_files = RenewedFiles::in_dir(config.state_dir.clone());
     Ok((config, App { output: Output::new(settings.format, app::now()), settings }))
 }
 

@@ -13,7 +13,7 @@ use std::{
     time::Duration,
 };
 
-use agent::certificates;
+use agent::{RenewedFiles, maintain_cluster_access};
 use anyhow::Context as _;
 use clap::{Subcommand, builder::NonEmptyStringValueParser};
 use provider_sdk::NodeSettings;
@@ -136,13 +136,13 @@ pub async fn run(flags: &GlobalFlags, mut args: WorkerArgs) -> CommandResult {
 /// Runs until the cluster refuses the worker's token, and returns that refusal.
 async fn serve(flags: GlobalFlags, args: &WorkerArgs, dir: &Path) -> Result<client::Refused, CommandError> {
     let mut app = build_app(&flags)?;
-    app.settings.renewal_dir = Some(dir.to_owned());
+    app.settings.renewed_files = RenewedFiles::in_dir(dir.to_owned());
     args.proxy.check_addresses(&app.settings.addresses)?;
     let node = NodeSettings { exec_folder: args.exec_folder.clone(), ..NodeSettings::default() };
     systemd::notify_ready("running");
     tokio::select! {
         refusal = connections::maintain_connections(&app, Arc::new(RealTools { node })) => Ok(refusal),
-        () = certificates::run_renewal_loop(&app, dir) => unreachable!("the renewal loop never returns"),
+        never = maintain_cluster_access(&app, || {}) => match never {},
     }
 }
 

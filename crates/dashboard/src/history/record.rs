@@ -15,7 +15,7 @@ use model::{
 use crate::components::badge;
 
 /// Actions that only machines perform. Used to classify a record whose token no longer exists.
-const MACHINE_ACTIONS: [&str; 10] = [
+const MACHINE_ACTIONS: [&str; 11] = [
     "lease.issue",
     "lease.renew",
     "lease.show",
@@ -24,6 +24,7 @@ const MACHINE_ACTIONS: [&str; 10] = [
     "task.step",
     "job.start",
     "token.renew",
+    "token.refresh",
     "consumer.stream",
     "worker.enroll",
 ];

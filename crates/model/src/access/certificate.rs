@@ -15,6 +15,7 @@ use crate::{
     name::{CertificateName, NodeId},
     outcome::{CommandEffect, CommandOutcome},
     refusal::{Code, Refusal},
+    stored,
     table::Row,
     time::Time,
 };
@@ -85,6 +86,9 @@ pub struct Certificate {
     /// `None` if unknown.
     pub expires: Option<Time>,
     pub revoked: Option<RevocationDetails>,
+    /// For a renewal, the certificate that the series of renewals began with.
+    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_4")]
+    pub original: Option<CertificateSerial>,
 }
 
 impl Row for Certificate {
@@ -132,6 +136,9 @@ pub struct RecordCertificate {
     pub serial: CertificateSerial,
     pub name: CertificateName,
     pub expires: Time,
+    /// The certificate that this one renews.
+    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_4")]
+    pub renews: Option<CertificateSerial>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -161,6 +168,11 @@ impl Apply for RecordCertificate {
         if state.certificates.contains(&self.serial) {
             return refuse(Code::AlreadyExists, format!("there is a certificate `{}` already", self.serial));
         }
+        let renewed = self.renews.as_ref().and_then(|serial| state.certificates.get(serial));
+        if let Some(renewed) = renewed.filter(|renewed| renewed.revoked.is_some()) {
+            return refuse(Code::PermissionDenied, format!("certificate `{}` is revoked", renewed.serial));
+        }
+        let original = self.renews.as_ref().map(|serial| state.original_of(serial));
         state.make_room_for_certificate()?;
         let certificate = Certificate {
             serial: self.serial.clone(),
@@ -168,6 +180,7 @@ impl Apply for RecordCertificate {
             recorded: state.now(),
             expires: Some(self.expires),
             revoked: None,
+            original,
         };
         state.certificates.put(self.serial.clone(), certificate);
         Ok(CommandEffect::Changed)
@@ -191,7 +204,12 @@ impl Apply for RevokeCertificate {
         }
         let revoked = RevocationDetails { at: state.now(), code: self.code, reason: self.reason.clone() };
         match &self.party {
-            CertificateSubject::Certificate(serial) => state.revoke_serial(serial, revoked),
+            CertificateSubject::Certificate(serial) => {
+                let effect = state.revoke_serial(serial, revoked.clone())?;
+                let has_revoked_more =
+                    self.code != ReasonCode::Superseded && state.revoke_renewals(serial, &revoked);
+                Ok(if has_revoked_more { CommandEffect::Changed } else { effect })
+            }
             CertificateSubject::Node(node) => {
                 if !state.nodes.contains(node) {
                     return refuse(Code::UnknownNode, format!("there is no `{node}`"));
@@ -232,6 +250,30 @@ impl State {
         &names(true) - &names(false)
     }
 
+    fn original_of(&self, serial: &CertificateSerial) -> CertificateSerial {
+        let original = self.certificates.get(serial).and_then(|certificate| certificate.original.as_ref());
+        original.unwrap_or(serial).clone()
+    }
+
+    /// Revokes the unexpired certificates in the same series of renewals, which usually have the same key. Returns
+    /// whether there were any.
+    fn revoke_renewals(&mut self, serial: &CertificateSerial, revoked: &RevocationDetails) -> bool {
+        let original = self.original_of(serial);
+        let related = self.certificates.values().filter(|certificate| {
+            *certificate.original.as_ref().unwrap_or(&certificate.serial) == original
+                && certificate.revoked.is_none()
+                && certificate.expires > Some(revoked.at)
+        });
+        let related: Vec<CertificateSerial> = related.map(|certificate| certificate.serial.clone()).collect();
+        for serial in &related {
+            self.certificates.update(serial, |certificate| certificate.revoked = Some(revoked.clone()));
+        }
+        // An original that was issued offline has no row. If the table is full, it is left to expire.
+        let is_original_revoked =
+            !self.certificates.contains(&original) && self.revoke_serial(&original, revoked.clone()).is_ok();
+        is_original_revoked || !related.is_empty()
+    }
+
     /// An unrecorded certificate can be revoked too, because the holder of the root key can issue certificates offline.
     fn revoke_serial(&mut self, serial: &CertificateSerial, revoked: RevocationDetails) -> CommandOutcome {
         match self.certificates.get(serial) {
@@ -247,6 +289,7 @@ impl State {
                     recorded: self.now(),
                     expires: None,
                     revoked: Some(revoked),
+                    original: None,
                 };
                 self.certificates.put(serial.clone(), certificate);
             }

@@ -8,6 +8,7 @@ mod leaver;
 pub mod origin;
 pub mod person;
 mod record;
+pub mod renewal;
 mod role;
 pub mod scope;
 pub mod token;

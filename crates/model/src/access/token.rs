@@ -1,11 +1,11 @@
-//! Bearer tokens: issue, renewal and revocation.
+//! Bearer tokens: issue and revocation.
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use super::renewal::TokenSecret;
 pub use super::role::{Role, UnknownRoleError};
-use super::worker::{REPLICA_IDLE_TIMEOUT, REPLICA_USE_RECORD_INTERVAL};
 use crate::{
     State,
     access::person::ProviderAccount,
@@ -16,6 +16,7 @@ use crate::{
     name::{ConsumerName, IdentityName, NetworkName, TokenName},
     outcome::{CommandEffect, CommandOutcome},
     refusal::{Code, Refusal},
+    stored,
     table::Row,
     time::Time,
 };
@@ -29,7 +30,7 @@ pub struct Token {
     pub role: Role,
     /// The consumer that the token acts for. Set only for [`Role::Consumer`].
     pub consumer: Option<ConsumerName>,
-    /// SHA-256 of the secret, which has 256 random bits.
+    /// SHA-256 of the secret that the token was issued with, which has 256 random bits.
     pub hash: [u8; 32],
     pub issued: Time,
     pub expires: Option<Time>,
@@ -46,6 +47,9 @@ pub struct Token {
     /// The identity under which the holder obtains leases.
     pub identity: Option<IdentityName>,
     pub terms: TokenTerms,
+    /// The secrets with their own expiries, once one was replaced or extended. Until then, `hash` is the only one.
+    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_4")]
+    pub secrets: Vec<TokenSecret>,
 }
 
 /// How a token was obtained, and how its expiry behaves.
@@ -53,7 +57,7 @@ pub struct Token {
 pub enum TokenTerms {
     #[default]
     Fixed,
-    /// Each use extends the expiry, up to [`caps::TOKEN_MAX`].
+    /// Each use extends the expiry, for as long as one of the token's secrets is valid.
     Sliding,
     /// Issued in exchange for a workload's proof. Holds the proof's SHA-256, its claims and the caller's address, if
     /// known.
@@ -134,39 +138,6 @@ impl Token {
             && (self.expires.is_none() || self.terms == TokenTerms::Sliding)
     }
 
-    /// The expiry after a renewal at `now`. Consumer tokens and exchanged workload tokens renew in the last third
-    /// of their lifetime, by their original TTL.
-    #[must_use]
-    pub fn renewed_expiry(&self, now: Time) -> Option<Time> {
-        if self.terms.has_sliding_expiry() {
-            let (idle_timeout, record_interval) = match self.terms.invitation() {
-                Some(_) => (REPLICA_IDLE_TIMEOUT, REPLICA_USE_RECORD_INTERVAL),
-                None => (caps::TOKEN_IDLE_TIMEOUT, caps::TOKEN_USE_RECORD_INTERVAL),
-            };
-            let renewed = now.plus(idle_timeout).min(self.issued.plus(caps::TOKEN_MAX));
-            let is_due = now.since(self.renewed.unwrap_or(self.issued)) >= record_interval;
-            return (is_due && self.is_live(now) && Some(renewed) > self.expires).then_some(renewed);
-        }
-        let renewal_window = match self.role {
-            Role::Consumer => caps::TOKEN_RENEWAL_WINDOW,
-            Role::Workload if self.is_exchanged() => caps::LEASE_LIFETIME_MAX,
-            Role::Workload
-            | Role::Admin
-            | Role::Operator
-            | Role::Approver
-            | Role::Auditor
-            | Role::Backup
-            | Role::Worker => {
-                return None;
-            }
-        };
-        let expiry = self.expires.filter(|_| self.is_live(now))?;
-        let lifetime = expiry.since(self.renewed.unwrap_or(self.issued));
-        let latest_expiry = self.issued.plus(renewal_window);
-        let renewed = now.plus(lifetime).min(latest_expiry);
-        (expiry.since(now).0 <= lifetime.0 / 3 && renewed > expiry).then_some(renewed)
-    }
-
     /// Whether the token was issued in exchange for a workload's proof or a person's sign-in.
     #[must_use]
     pub fn is_exchanged(&self) -> bool {
@@ -199,12 +170,6 @@ pub struct IssueToken {
     /// The identity under which the holder obtains leases.
     pub identity: Option<IdentityName>,
     pub terms: TokenTerms,
-}
-
-/// Extends a token that is about to expire.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RenewToken {
-    pub name: TokenName,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -292,6 +257,7 @@ impl Apply for IssueToken {
             renewed: None,
             identity: self.identity.clone(),
             terms: self.terms.clone(),
+            secrets: Vec::new(),
         };
         state.detect_proof_reuse(&token);
         state.tokens.put(self.name.clone(), token);
@@ -449,25 +415,6 @@ impl Apply for RecoverAdmin {
         }
         .apply(state, actor)?;
         state.record_finding(Kind::AdminRecovered, self.object(), self.detail(), Vec::new());
-        Ok(CommandEffect::Changed)
-    }
-}
-
-impl Apply for RenewToken {
-    const SINCE: Level = Level::SECOND;
-
-    fn object(&self) -> String {
-        format!("token/{}", self.name)
-    }
-
-    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
-        let now = state.now();
-        let Some(token) = state.tokens.get(&self.name) else {
-            return refuse(Code::UnknownToken, format!("there is no token `{}`", self.name));
-        };
-        let Some(expiry) = token.renewed_expiry(now) else { return Ok(CommandEffect::Unchanged) };
-        let renewed = Token { expires: Some(expiry), renewed: Some(now), ..token.clone() };
-        state.tokens.put(self.name.clone(), renewed);
         Ok(CommandEffect::Changed)
     }
 }

@@ -2,7 +2,9 @@
 
 use super::{ConsumerCursor, LedgerEntry, LedgerFact, LedgerHead, LedgerStatement, ResourceKind};
 use crate::{
-    State, caps,
+    State,
+    access::renewal::RefreshedToken,
+    caps,
     command::{StampedCommand, split_actor},
     level::Level,
     process::{attempt::StepProgress, grant::Grant},
@@ -74,12 +76,7 @@ impl State {
             let new = self.grants.get(&id).filter(|new| old.is_none_or(|old| old.stage != new.stage));
             facts.extend(new.map(|new| LedgerFact::Grant(Box::new(without_secret(new)))));
         }
-        for (name, old) in self.tokens.take_previous_rows() {
-            let was_revoked = old.is_some_and(|old| old.revoked.is_some());
-            if !was_revoked && self.tokens.get(&name).is_some_and(|new| new.revoked.is_some()) {
-                facts.push(LedgerFact::TokenRevoked(name));
-            }
-        }
+        self.collect_token_facts(&mut facts);
         self.collect_directory_facts(&mut facts);
         // `collect_consumer_facts` handles consumers, because it records more than their removal.
         for kind in ResourceKind::ALL.into_iter().filter(|kind| *kind != ResourceKind::Consumer) {
@@ -97,6 +94,18 @@ impl State {
             }
         }
         facts
+    }
+
+    fn collect_token_facts(&mut self, facts: &mut Vec<LedgerFact>) {
+        for (name, old) in self.tokens.take_previous_rows() {
+            let Some(new) = self.tokens.get(&name) else { continue };
+            if !new.secrets.is_empty() && old.as_ref().is_some_and(|old| old.secrets != new.secrets) {
+                facts.push(LedgerFact::TokenRefreshed(RefreshedToken::of(new)));
+            }
+            if new.revoked.is_some() && old.is_none_or(|old| old.revoked.is_none()) {
+                facts.push(LedgerFact::TokenRevoked(name));
+            }
+        }
     }
 
     fn collect_directory_facts(&mut self, facts: &mut Vec<LedgerFact>) {

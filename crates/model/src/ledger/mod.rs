@@ -11,7 +11,7 @@ use sha2::{Digest as _, Sha256};
 
 use crate::resource::ResourceKind;
 use crate::{
-    access::{departure::Departure, directory::DirectoryUser},
+    access::{departure::Departure, directory::DirectoryUser, renewal::RefreshedToken},
     feed::event::{Event, ReasonCode, Revocation},
     level::Level,
     name::{ConsumerName, CredentialName, TokenName},
@@ -170,6 +170,8 @@ pub enum LedgerFact {
     },
     /// A directory has created, changed or deleted this user.
     DirectoryUser(DirectoryUser),
+    /// A secret of a token was replaced or extended. Requires feature level 4.
+    TokenRefreshed(RefreshedToken),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -194,7 +196,9 @@ impl LedgerFact {
             Self::Current { credential, .. } => format!("credential/{credential}"),
             Self::Revocation(revocation) => format!("revocation/{}", revocation.id),
             Self::Grant(grant) => format!("grant/{}", grant.id),
-            Self::TokenRevoked(name) => format!("token/{name}"),
+            Self::TokenRevoked(name) | Self::TokenRefreshed(RefreshedToken { name, .. }) => {
+                format!("token/{name}")
+            }
             Self::Removed { kind, name } => format!("{}/{name}", kind.as_str()),
             Self::Cursors(cursors) => format!("{} consumers", cursors.len()),
             Self::Restored { .. } => "cluster".to_owned(),
@@ -215,6 +219,7 @@ impl LedgerFact {
             Self::Revocation(revocation) => format!("stated of {}", revocation.subject),
             Self::Grant(grant) => grant.stage.as_str().to_owned(),
             Self::TokenRevoked(_) => "revoked".to_owned(),
+            Self::TokenRefreshed(_) => "refreshed".to_owned(),
             Self::Removed { .. } => "removed".to_owned(),
             Self::Cursors(_) => "moved".to_owned(),
             Self::Restored { next_revision, .. } => format!("restored, on from revision {next_revision}"),
@@ -235,6 +240,7 @@ impl LedgerFact {
             Self::Revocation(revocation) => revocation.revisions.first().copied(),
             Self::Current { .. }
             | Self::TokenRevoked(_)
+            | Self::TokenRefreshed(_)
             | Self::Removed { .. }
             | Self::Cursors(_)
             | Self::Departure(_)
@@ -253,6 +259,7 @@ impl LedgerFact {
             | Self::Grant(_)
             | Self::Current { .. }
             | Self::TokenRevoked(_)
+            | Self::TokenRefreshed(_)
             | Self::Removed { .. }
             | Self::Cursors(_)
             | Self::Departure(_)

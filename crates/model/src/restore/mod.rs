@@ -254,6 +254,7 @@ impl State {
                 let now = self.counters.now;
                 self.tokens.update(&name, |token| token.revoked.get_or_insert(now).to_owned());
             }
+            LedgerFact::TokenRefreshed(token) => token.replay(self),
             LedgerFact::Removed { kind, name } => self.replay_removal(kind, &name, affected),
             LedgerFact::Cursors(cursors) => cursors.iter().for_each(|cursor| self.replay_cursor(cursor)),
             LedgerFact::Restored { next_revision, .. } => self.advance_revision_to(next_revision),

@@ -55,6 +55,8 @@ pub struct Caller {
     pub expires: Option<Time>,
     /// Further restricts what the role allows.
     pub scope: Option<TokenScope>,
+    /// SHA-256 of the secret that the caller presented. `None` for a scoped token.
+    pub secret_hash: Option<[u8; 32]>,
     hash: [u8; 32],
 }
 
@@ -68,20 +70,22 @@ impl Caller {
             identity: token.identity.clone(),
             expires: token.expires,
             scope: None,
+            secret_hash: None,
             hash: token.hash,
         }
     }
 
     /// Fails if the token has expired, was revoked, or was replaced by another token with the same name.
     pub fn check_token_valid(&self, state: &State, now: Time) -> Result<(), CallError> {
-        match state.tokens().get(&self.token) {
-            Some(token)
-                if token.hash == self.hash && token.is_live(now) && !state.has_lost_api_access(token) =>
-            {
-                Ok(())
-            }
-            Some(_) | None => Err(dead_token_error(&self.token)),
-        }
+        let is_valid = state.tokens().get(&self.token).is_some_and(|token| self.is_valid(token, state, now));
+        if is_valid { Ok(()) } else { Err(dead_token_error(&self.token)) }
+    }
+
+    fn is_valid(&self, token: &Token, state: &State, now: Time) -> bool {
+        token.hash == self.hash
+            && token.is_live(now)
+            && self.secret_hash.is_none_or(|hash| token.accepts_secret(&hash, now))
+            && !state.has_lost_api_access(token)
     }
 }
 
@@ -218,7 +222,9 @@ impl Authenticator {
         let is_stored_token = bearer.matches_hash(token.map(|token| &token.hash));
         let token = token?;
         let mut caller = Caller::new(token);
-        if !is_stored_token {
+        if is_stored_token || token.secrets.iter().any(|secret| bearer.matches_hash(Some(&secret.hash))) {
+            caller.secret_hash = Some(bearer.hash());
+        } else {
             let roots = self.keys.root_keys(state);
             let scoped = roots.iter().find_map(|root| ScopedToken::verify(bearer, &token.hash, root))?;
             caller.scope = Some(scoped.scope);
@@ -226,8 +232,11 @@ impl Authenticator {
                 return Some((caller, false));
             }
         }
-        self.record_use(token);
-        Some((caller, token.is_live(now) && !state.has_lost_api_access(token)))
+        let is_valid = caller.is_valid(token, state, now);
+        if is_valid {
+            self.record_use(token);
+        }
+        Some((caller, is_valid))
     }
 }
 

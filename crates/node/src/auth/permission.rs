@@ -89,6 +89,7 @@ mod tests {
         (Action::Acknowledge, "....y..."),
         (Action::ManageStream, "....y..."),
         (Action::ReadStatusList, "yyyyy..."),
+        (Action::RefreshToken, "yyyyyyyy"),
     ];
 
     #[test]

@@ -308,6 +308,7 @@ fn last_revision(newest: &LedgerSource, head: LedgerHead) -> Result<u64, Restore
             | LedgerFact::Revocation(_)
             | LedgerFact::Grant(_)
             | LedgerFact::TokenRevoked(_)
+            | LedgerFact::TokenRefreshed(_)
             | LedgerFact::Removed { .. }
             | LedgerFact::Departure(_)
             | LedgerFact::Returned { .. }

@@ -17,7 +17,12 @@ fn serial(text: &str) -> CertificateSerial {
 }
 
 fn record(text: &str) -> RecordCertificate {
-    RecordCertificate { serial: serial(text), name: name("ci"), expires: START.plus(Span::hours(1)) }
+    RecordCertificate {
+        serial: serial(text),
+        name: name("ci"),
+        expires: START.plus(Span::hours(1)),
+        renews: None,
+    }
 }
 
 fn revoke(party: CertificateSubject) -> RevokeCertificate {
@@ -39,6 +44,29 @@ fn a_certificate_is_recorded_once_and_revoked_permanently() {
     machine.refused(Code::AlreadyExists, record("ab"));
     assert_eq!(machine.state.revoked_serials().collect::<Vec<_>>(), [&serial("ab")]);
     assert_eq!(machine.audit_count("certificate.revoke"), 4, "refusals are audited too");
+}
+
+#[test]
+fn a_revocation_covers_the_renewals_unless_the_certificate_is_superseded() {
+    let renewal = |text, renews| RecordCertificate { renews: Some(serial(renews)), ..record(text) };
+    let all = ["a1", "a2", "a3", "a4"];
+    for (revoked, code, expected) in [
+        ("a1", ReasonCode::KeyCompromise, &all[..]),
+        ("a3", ReasonCode::Unspecified, &all[..]),
+        ("a2", ReasonCode::Superseded, &["a2"][..]),
+    ] {
+        let mut machine = super::lease::machine();
+        // `a1` was issued offline, and two replicas have renewed it.
+        for command in [renewal("a2", "a1"), renewal("a3", "a2"), renewal("a4", "a1"), record("b1")] {
+            machine.ok(command);
+        }
+        machine.ok(RevokeCertificate { code, ..revoke(CertificateSubject::Certificate(serial(revoked))) });
+        assert_eq!(
+            machine.state.revoked_serials().map(CertificateSerial::as_str).collect::<Vec<_>>(),
+            expected
+        );
+        machine.refused(Code::PermissionDenied, renewal("a5", revoked));
+    }
 }
 
 #[test]

@@ -294,7 +294,7 @@ fn overdue_receipts_overdue_reviews_and_expiring_access_are_findings() {
     let tokens = [token("job", Span::hours(1)), token("ci", Span::days(90))];
     tokens.into_iter().for_each(|token| drop(machine.ok(token)));
     let (serial, expires) = ("4f".parse().unwrap(), machine.now.plus(Span::days(90)));
-    machine.ok(RecordCertificate { serial, name: name("gate"), expires });
+    machine.ok(RecordCertificate { serial, name: name("gate"), expires, renews: None });
     machine.ok(request());
     machine.ok_by("bob", ApproveGrant { id: GrantId(1) });
     machine.ok(PutIdentity { review_by: machine.now.plus(Span::days(1)), ..identity("old") });

@@ -43,6 +43,7 @@ mod policy;
 mod properties;
 mod reach;
 mod receipts;
+mod renewal;
 mod retry;
 mod revert;
 mod revocation;

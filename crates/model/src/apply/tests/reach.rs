@@ -74,8 +74,12 @@ fn a_scoped_token_changes_only_resources_in_its_scope() {
         without_approver: false,
     };
     assert_eq!(violation(&machine, request.clone().into()), None, "everything at the target is theirs");
-    let own_certificate =
-        RecordCertificate { serial: "4f0c".parse().unwrap(), name: name("ops"), expires: START };
+    let own_certificate = RecordCertificate {
+        serial: "4f0c".parse().unwrap(),
+        name: name("ops"),
+        expires: START,
+        renews: None,
+    };
     assert_eq!(violation(&machine, own_certificate.into()), None, "everybody renews their certificate");
     let outside: [Command; 4] = [
         PutIdentity { owner: "others".into(), ..identity("orders") }.into(),

@@ -63,13 +63,13 @@ fn live_tokens(state: &State) -> Vec<&str> {
     live.map(|token| token.name.as_str()).collect()
 }
 
-fn backup(machine: &mut Machine) -> State {
+pub(super) fn backup(machine: &mut Machine) -> State {
     machine.state.drain_ledger();
     machine.state.clone()
 }
 
 /// The backup, with the ledger entries that were made since.
-fn restored(mut backup: State, machine: &mut Machine) -> State {
+pub(super) fn restored(mut backup: State, machine: &mut Machine) -> State {
     let (at, consumer_records) = (machine.now, FeedRecord::default());
     let params = RestoreParams {
         at,

@@ -8,6 +8,7 @@ use model::{
     access::certificate::{CertificateSerial, CertificateSubject},
     command::{RecordCertificate, RevokeCertificate},
     feed::event::ReasonCode,
+    level::Level,
     name::{CertificateName, NodeId},
     refusal::Code,
     time::Span,
@@ -32,7 +33,7 @@ pub(crate) async fn issue_certificate(
         let message = format!("a certificate's lifetime must be at least 1s and at most {MAX_LIFETIME}");
         return Err(CallError::refused(Code::OutOfRange, message));
     }
-    sign_and_record(call, name, &request.request_pem, lifetime).await
+    sign_and_record(call, name, &request.request_pem, lifetime, None).await
 }
 
 /// Issues a certificate with the same name and lifetime as the one that the caller presented, which stays valid.
@@ -50,8 +51,8 @@ pub(super) async fn renew_certificate(
     let info = tls::parse_certificate(&presented.0.leaf).map_err(|error| refused(&error.to_string()))?;
     call.record_object("certificate", &info.name);
     let lifetime = Span(u64::try_from((info.not_after - info.not_before).as_millis()).unwrap_or(u64::MAX));
-    sign_and_record(call, api::parse("name", &info.name)?, &request.request_pem, lifetime.min(MAX_LIFETIME))
-        .await
+    let (name, renews) = (api::parse("name", &info.name)?, info.serial.parse().ok());
+    sign_and_record(call, name, &request.request_pem, lifetime.min(MAX_LIFETIME), renews).await
 }
 
 #[allow(clippy::unused_async, reason = "all handlers have the same signature")]
@@ -77,6 +78,7 @@ async fn sign_and_record(
     name: CertificateName,
     request_pem: &str,
     lifetime: Span,
+    renews: Option<CertificateSerial>,
 ) -> Result<v1::IssueCertificateResponse, CallError> {
     if request_pem.len() > MAX_REQUEST_PEM_BYTES {
         return Err(
@@ -86,7 +88,8 @@ async fn sign_and_record(
     let bytes = tls::new_serial();
     let serial = serial_from_bytes(&bytes)?;
     let port = &call.context.tls;
-    let root = active_root_key(call, &*call.current_state().await?)?;
+    let state = call.current_state().await?;
+    let (root, renews) = (active_root_key(call, &state)?, renews.filter(|_| state.level() >= Level::FOURTH));
     let signed = port.sign_client_certificate(
         &root,
         request_pem,
@@ -97,7 +100,7 @@ async fn sign_and_record(
     let certificate_pem = signed.map_err(|error| FieldError::new("request_pem", error.to_string()))?;
     let expires = call.now().plus(lifetime);
     // Record the certificate before returning it, so that every node can revoke it.
-    call.propose(RecordCertificate { serial: serial.clone(), name, expires }).await?;
+    call.propose(RecordCertificate { serial: serial.clone(), name, expires, renews }).await?;
     Ok(v1::IssueCertificateResponse {
         certificate_pem,
         ca_pem: port.authorities_pem(),

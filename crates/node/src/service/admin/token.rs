@@ -4,10 +4,9 @@ use std::ops::Bound;
 
 use api::v1;
 use model::{
-    State,
     access::token::{Role, TokenTerms},
     caps,
-    command::{IssueToken, RenewToken, RevokeToken},
+    command::{IssueToken, RefreshToken, RenewToken, RevokeToken},
     level::Level,
     name::TokenName,
     time::Span,
@@ -81,15 +80,39 @@ pub(super) async fn renew_token(
     call: &ApiCall,
     _: v1::RenewTokenRequest,
 ) -> Result<v1::RenewTokenResponse, CallError> {
-    let name = &call.caller.token;
+    let refreshed = refresh_token(call, v1::RefreshTokenRequest { can_replace: false }).await?;
+    Ok(v1::RenewTokenResponse { expires_ms: refreshed.expires_ms })
+}
+
+/// Extends the caller's own token, and returns a new secret for it if one is due.
+pub(super) async fn refresh_token(
+    call: &ApiCall,
+    request: v1::RefreshTokenRequest,
+) -> Result<v1::RefreshTokenResponse, CallError> {
+    let (name, now) = (&call.caller.token, call.now());
     call.record_object("token", name.as_str());
-    let expiry = |state: &State| state.tokens().get(name).and_then(|token| token.expires);
-    let state = call.current_state().await?;
-    if state.tokens().get(name).and_then(|token| token.renewed_expiry(call.now())).is_none() {
-        return Ok(v1::RenewTokenResponse { expires_ms: expiry(&state).map_or(0, |at| at.0) });
+    let mut state = call.current_state().await?;
+    let mut successor = None;
+    if let (Some(token), Some(hash)) = (state.tokens().get(name).cloned(), call.caller.secret_hash) {
+        let bearer = request.can_replace.then(|| BearerToken::generate(name.clone()));
+        let refresh =
+            RefreshToken { name: name.clone(), hash, successor: bearer.as_ref().map(BearerToken::hash) };
+        let can_refresh = state.level() >= Level::FOURTH && token.is_refreshable();
+        if can_refresh && refresh.refreshed(&token, now).is_some() {
+            call.propose(refresh).await?;
+            (state, successor) = (call.current_state().await?, bearer);
+        } else if !can_refresh && token.renewed_expiry(now).is_some() {
+            call.propose(RenewToken { name: name.clone() }).await?;
+            state = call.current_state().await?;
+        }
     }
-    call.propose(RenewToken { name: name.clone() }).await?;
-    Ok(v1::RenewTokenResponse { expires_ms: expiry(&*call.current_state().await?).map_or(0, |at| at.0) })
+    let token = state.tokens().get(name);
+    let successor =
+        successor.filter(|bearer| token.is_some_and(|token| token.accepts_secret(&bearer.hash(), now)));
+    Ok(v1::RefreshTokenResponse {
+        expires_ms: token.and_then(|token| token.expires).map_or(0, |at| at.0),
+        token: successor.map(|bearer| bearer.to_text().expose_secret().to_owned()).unwrap_or_default(),
+    })
 }
 
 pub(super) async fn list_tokens(

@@ -129,6 +129,7 @@ fn operations() -> Vec<Command> {
         ReviewGrant { id: grant, note: "n".into() }.into(),
         token().into(),
         RevokeToken { name: name("root"), reason: reason() }.into(),
+        crate::command::RefreshToken { name: name("root"), hash: [7; 32], successor: Some([8; 32]) }.into(),
         AnnounceNode { id: NodeId(2), client_address: "h:1".into(), version: "0.1.0".into() }.into(),
         ReportReachable { nodes: [NodeId(1), NodeId(2)].into() }.into(),
         RecordRefusals { refusals: vec![edge_refusal()] }.into(),
@@ -408,7 +409,12 @@ pub(super) fn admission() -> AdmitNode {
 }
 
 pub(super) fn certificate() -> RecordCertificate {
-    RecordCertificate { serial: "4f0c6a".parse().unwrap(), name: name("ci"), expires: Time(START.0 + 9) }
+    RecordCertificate {
+        serial: "4f0c6a".parse().unwrap(),
+        name: name("ci"),
+        expires: Time(START.0 + 9),
+        renews: None,
+    }
 }
 
 pub(super) fn revoke_certificate(party: CertificateSubject) -> RevokeCertificate {

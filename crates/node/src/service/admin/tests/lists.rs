@@ -39,7 +39,7 @@ async fn revoked_nodes_are_listed_after_certificates() {
     let put = |command: Command| drop(node.cluster.apply("test", command).unwrap());
     for number in 1..=3_u8 {
         let (serial, name) = (format!("0{number}").parse().unwrap(), "ci".parse().unwrap());
-        put(RecordCertificate { serial, name, expires: Time(REVIEW) }.into());
+        put(RecordCertificate { serial, name, expires: Time(REVIEW), renews: None }.into());
         let id = NodeId(number.into());
         put(AnnounceNode { id, client_address: "n:1".into(), version: "0".into() }.into());
         let (party, code) = (CertificateSubject::Node(id), ReasonCode::KeyCompromise);

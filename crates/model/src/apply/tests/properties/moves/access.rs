@@ -92,6 +92,11 @@ impl Move {
         match self.a % 16 {
             0 => self.token(state, token()),
             14 if state.level() >= Level::THIRD && self.c < 192 => self.remote_worker(state, token()),
+            1 if state.level() >= Level::FOURTH && self.c > 127 => {
+                let hash = state.tokens().get(&token()).map_or([0; 32], |token| token.hash);
+                let successor = self.c.is_multiple_of(2).then_some([self.c; 32]);
+                crate::command::RefreshToken { name: token(), hash, successor }.into()
+            }
             1 => RevokeToken { name: token(), reason: "gone".into() }.into(),
             2 => AnnounceNode {
                 id: NodeId(u64::from(self.b % 3)),
@@ -123,6 +128,7 @@ impl Move {
                 serial: chosen(&SERIALS, self.b),
                 name: chosen(&["ci", "gate"], self.c),
                 expires: Time(state.now().0.saturating_add(u64::from(self.c) << 22)),
+                renews: (state.level() >= Level::FOURTH && self.c > 127).then(|| chosen(&SERIALS, self.c)),
             }
             .into(),
             12 => {

@@ -1,0 +1,233 @@
+//! Renewal of tokens, and replacement of their secrets.
+//!
+//! The token of a machine lives for as long as its holders refresh it, but each of its secrets has a limited lifetime.
+//! Halfway through, a holder that can store a new secret gets one, and any other holder's secret is extended. A
+//! replaced secret stays valid until its own expiry, so neither a crash during the replacement nor a replica that still
+//! has it loses access. All secrets belong to one row, which a revocation or a departure ends as a whole.
+
+use serde::{Deserialize, Serialize};
+
+use super::{
+    token::{Role, Token, TokenTerms},
+    worker::{REPLICA_IDLE_TIMEOUT, REPLICA_USE_RECORD_INTERVAL},
+};
+use crate::{
+    State,
+    apply::{Apply, refuse},
+    caps,
+    level::Level,
+    name::TokenName,
+    outcome::{CommandEffect, CommandOutcome},
+    refusal::Code,
+    time::{Span, Time},
+};
+
+/// One secret of a token that has been refreshed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TokenSecret {
+    /// SHA-256 of the secret.
+    pub hash: [u8; 32],
+    pub expires: Time,
+}
+
+/// A token after its secrets have changed. The ledger records it, so that a restore does not lock its holders out.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RefreshedToken {
+    pub name: TokenName,
+    /// Tells the token apart from an earlier worker's token with the same name.
+    pub issued: Time,
+    pub secrets: Vec<TokenSecret>,
+    pub expires: Option<Time>,
+    pub renewed: Option<Time>,
+}
+
+/// Extends a token that is about to expire, up to the expiry of its secret.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RenewToken {
+    pub name: TokenName,
+}
+
+/// Extends a machine's token, and replaces or extends the holder's secret if half of its lifetime has passed.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RefreshToken {
+    pub name: TokenName,
+    /// SHA-256 of the secret that the holder presented.
+    pub hash: [u8; 32],
+    /// SHA-256 of a new secret, if the holder can store one.
+    pub successor: Option<[u8; 32]>,
+}
+
+impl Token {
+    /// Whether the holder may keep the token valid without a limit. Tokens of people always expire, and so does a
+    /// workload token that was exchanged or issued with a TTL.
+    #[must_use]
+    pub fn is_refreshable(&self) -> bool {
+        match self.role {
+            Role::Consumer | Role::Backup => true,
+            Role::Worker => self.terms.is_enrolled_worker(),
+            Role::Workload => self.terms == TokenTerms::Sliding,
+            Role::Admin | Role::Operator | Role::Approver | Role::Auditor => false,
+        }
+    }
+
+    /// Whether the secret with this hash is valid. The token itself may still have expired or been revoked.
+    #[must_use]
+    pub fn accepts_secret(&self, hash: &[u8; 32], now: Time) -> bool {
+        if self.secrets.is_empty() {
+            return self.hash == *hash;
+        }
+        self.secrets.iter().any(|secret| secret.hash == *hash && now < secret.expires)
+    }
+
+    /// The expiry after a [`RenewToken`] at `now`. Consumer tokens and exchanged workload tokens renew in the last third
+    /// of their lifetime, by their original TTL.
+    #[must_use]
+    pub fn renewed_expiry(&self, now: Time) -> Option<Time> {
+        if self.terms.has_sliding_expiry() {
+            let record_interval = match self.terms.invitation() {
+                Some(_) => REPLICA_USE_RECORD_INTERVAL,
+                None => caps::TOKEN_USE_RECORD_INTERVAL,
+            };
+            let last_secret_expiry = self.secrets.iter().map(|secret| secret.expires).max();
+            let latest_expiry = last_secret_expiry.unwrap_or(self.issued.plus(caps::TOKEN_MAX));
+            let renewed = now.plus(self.idle_timeout()).min(latest_expiry);
+            let is_due = now.since(self.renewed.unwrap_or(self.issued)) >= record_interval;
+            return (is_due && self.is_live(now) && Some(renewed) > self.expires).then_some(renewed);
+        }
+        let renewal_window = match self.role {
+            Role::Consumer => caps::TOKEN_RENEWAL_WINDOW,
+            Role::Workload if self.is_exchanged() => caps::LEASE_LIFETIME_MAX,
+            Role::Workload
+            | Role::Admin
+            | Role::Operator
+            | Role::Approver
+            | Role::Auditor
+            | Role::Backup
+            | Role::Worker => {
+                return None;
+            }
+        };
+        let expiry = self.expires.filter(|_| self.is_live(now))?;
+        let lifetime = expiry.since(self.renewed.unwrap_or(self.issued));
+        let latest_expiry = self.issued.plus(renewal_window);
+        let renewed = now.plus(lifetime).min(latest_expiry);
+        (expiry.since(now).0 <= lifetime.0 / 3 && renewed > expiry).then_some(renewed)
+    }
+
+    const fn idle_timeout(&self) -> Span {
+        match self.terms.invitation() {
+            Some(_) => REPLICA_IDLE_TIMEOUT,
+            None => caps::TOKEN_IDLE_TIMEOUT,
+        }
+    }
+
+    const fn secret_lifetime(&self) -> Span {
+        if self.terms.has_sliding_expiry() { caps::TOKEN_MAX } else { caps::TOKEN_RENEWAL_WINDOW }
+    }
+
+    /// The secrets that are valid at `now`. `expires` is the token's expiry.
+    fn valid_secrets(&self, expires: Time, now: Time) -> Vec<TokenSecret> {
+        if self.secrets.is_empty() {
+            let expires = self.issued.plus(self.secret_lifetime()).max(expires);
+            return vec![TokenSecret { hash: self.hash, expires }];
+        }
+        self.secrets.iter().filter(|secret| now < secret.expires).copied().collect()
+    }
+}
+
+impl RefreshToken {
+    /// Returns the token after this command, or `None` if nothing is due or the token cannot be refreshed.
+    #[must_use]
+    pub fn refreshed(&self, token: &Token, now: Time) -> Option<Token> {
+        let expires = token.expires.filter(|_| token.is_refreshable() && token.is_live(now))?;
+        let mut secrets = token.valid_secrets(expires, now);
+        let own = secrets.iter().position(|secret| secret.hash == self.hash)?;
+        let is_sliding = token.terms.has_sliding_expiry();
+        let ttl = if is_sliding {
+            token.idle_timeout()
+        } else {
+            expires.since(token.renewed.unwrap_or(token.issued))
+        };
+        let renewed = Token { expires: Some(now.plus(ttl)), renewed: Some(now), ..token.clone() };
+        let (lifetime, secret_expiry) = (token.secret_lifetime(), secrets[own].expires);
+        let is_token_due = expires.since(now).0 <= ttl.0 / 2;
+        let is_secret_due = secret_expiry.since(now).0 <= lifetime.0 / 2
+            || secret_expiry < if is_token_due { now.plus(ttl) } else { expires };
+        if !is_secret_due {
+            return is_token_due.then_some(renewed);
+        }
+        // A secret that comes back long after it was replaced is still being deployed, for example in an image.
+        let is_still_deployed = secret_expiry.since(now).0 <= lifetime.0 / 4
+            && secrets.iter().any(|other| other.expires > secret_expiry);
+        let expires = now.plus(lifetime.max(ttl));
+        match self.successor.filter(|_| !is_still_deployed && secrets.len() < caps::MAX_TOKEN_SECRETS) {
+            Some(hash) if token.accepts_secret(&hash, now) => return None,
+            Some(hash) => secrets.push(TokenSecret { hash, expires }),
+            None => secrets[own].expires = expires,
+        }
+        Some(Token { secrets, ..renewed })
+    }
+}
+
+impl RefreshedToken {
+    pub(crate) fn of(token: &Token) -> Self {
+        Self {
+            name: token.name.clone(),
+            issued: token.issued,
+            secrets: token.secrets.clone(),
+            expires: token.expires,
+            renewed: token.renewed,
+        }
+    }
+
+    /// Applies the refresh to a restored state. A revoked token stays revoked, and a missing one stays missing.
+    pub(crate) fn replay(self, state: &mut State) {
+        let Self { name, issued, secrets, expires, renewed } = self;
+        if let Some(token) = state.tokens.get(&name).filter(|token| token.issued == issued) {
+            let refreshed = Token { secrets, expires, renewed, ..token.clone() };
+            state.tokens.put(name, refreshed);
+        }
+    }
+}
+
+impl Apply for RenewToken {
+    const SINCE: Level = Level::SECOND;
+
+    fn object(&self) -> String {
+        format!("token/{}", self.name)
+    }
+
+    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+        let now = state.now();
+        let Some(token) = state.tokens.get(&self.name) else {
+            return refuse(Code::UnknownToken, format!("there is no token `{}`", self.name));
+        };
+        let Some(expiry) = token.renewed_expiry(now) else { return Ok(CommandEffect::Unchanged) };
+        let renewed = Token { expires: Some(expiry), renewed: Some(now), ..token.clone() };
+        state.tokens.put(self.name.clone(), renewed);
+        Ok(CommandEffect::Changed)
+    }
+}
+
+impl Apply for RefreshToken {
+    const SINCE: Level = Level::FOURTH;
+
+    fn object(&self) -> String {
+        format!("token/{}", self.name)
+    }
+
+    fn context(&self, state: &State) -> String {
+        let is_replaced = self.successor.zip(state.tokens.get(&self.name));
+        let is_replaced = is_replaced.is_some_and(|(hash, token)| token.accepts_secret(&hash, state.now()));
+        if is_replaced { "its holder got a new secret".to_owned() } else { String::new() }
+    }
+
+    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+        let Some(token) = state.tokens.get(&self.name) else {
+            return refuse(Code::UnknownToken, format!("there is no token `{}`", self.name));
+        };
+        let Some(refreshed) = self.refreshed(token, state.now()) else { return Ok(CommandEffect::Unchanged) };
+        state.tokens.put(self.name.clone(), refreshed);
+        Ok(CommandEffect::Changed)
+    }
+}
