@@ -1,6 +1,6 @@
 //! A cluster with mutual TLS, an agent, `exec`, a gate, a worker, leases, backups and a ledger export runs for three years without
 //! help. All processes share one fake clock, which advances in steps. The nodes restart at each step, because a running node ignores
-//! a jump of its clock. The clients are never restarted, and no admin command runs until the last day.
+//! a jump of its clock. The clients are never restarted, and until the last day the admin only watches.
 
 use std::{
     fs,
@@ -16,7 +16,9 @@ use harness::{
     stage::{GROUP, ROTATOR, ROTATOR_PASSWORD, Setup, Stage, WITHIN},
     surroundings,
 };
+use model::time::Time;
 use rustls::pki_types::{CertificateDer, pem::PemObject as _};
+use serde_json::Value;
 use tempfile::TempDir;
 use tls::AuthorityKind;
 
@@ -86,13 +88,13 @@ async fn a_cluster_and_its_clients_run_for_three_years_without_help() {
         eventually("the ledger export to grow", WITHIN, async || site.read("export.ledger").len() > exported)
             .await;
         site.wait_for_renewed_certificates(day).await;
+        site.wait_for_extended_tokens(day).await;
         for client in &mut clients {
             assert!(client.exit_status().is_none(), "a client has exited on day {day}: {}", client.tail());
         }
     }
 
     site.assert_tokens_were_replaced_where_writable();
-    site.issue_admin_certificate(STEPS * STEP_DAYS);
     let findings = site.run_until_success("admin", "revolve finding list -o json").await;
     assert!(!findings.contains("access-ending"), "{findings}");
     site.run_until_success("admin", "revolve ledger verify export.ledger").await;
@@ -232,6 +234,18 @@ impl Site {
             )
             .await;
         }
+    }
+
+    async fn wait_for_extended_tokens(&self, day: u64) {
+        self.issue_admin_certificate(day);
+        let needed = Time(time_on(day + STEP_DAYS + 1).as_millis().try_into().unwrap()).to_string();
+        eventually(format!("every token to outlast the step after day {day}"), WITHIN, async || {
+            let listed = self.run("admin", "revolve token list -o json")?;
+            let tokens: Vec<Value> = serde_json::from_str(&listed).unwrap();
+            let mut expiries = tokens.iter().filter_map(|token| token["expires"].as_str());
+            if expiries.all(|expires| expires > needed.as_str()) { Ok(()) } else { Err(listed) }
+        })
+        .await;
     }
 
     fn assert_tokens_were_replaced_where_writable(&self) {
