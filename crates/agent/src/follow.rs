@@ -108,6 +108,13 @@ impl<H: ValueSink> FeedFollower<H> {
                 return Err(explain_token_error(error, self.options.consumer.as_deref()));
             }
             failures = if started_at.elapsed() > RETRY_MAX { 0 } else { failures + 1 };
+            // An old connection outlives the token or certificate that it began with, which has been renewed since.
+            if failures == 0
+                && matches!(error, AgentError::Client(Error::Unauthenticated(_) | Error::Certificate { .. }))
+            {
+                tracing::debug!(%error, "connecting again with the current token and certificate");
+                continue;
+            }
             let wait = backoff(failures);
             tracing::error!(%error, "cannot follow the feed; keeping the current values and retrying in {wait:?}");
             sleep(wait).await;

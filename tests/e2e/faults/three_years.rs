@@ -184,6 +184,7 @@ impl Site {
         fs::write(self.path("clock.new"), format!("+{day}d\n")).unwrap();
         fs::rename(self.path("clock.new"), self.path("clock")).unwrap();
         ids.iter().for_each(|id| self.stage.cluster.start_node(*id));
+        self.issue_admin_certificate(day);
     }
 
     /// Waits until every application has a working login, and the previous one is refused.
@@ -192,7 +193,7 @@ impl Site {
             Some((user, password)) => self.stage.postgres.try_login(user, password).await.is_ok(),
             None => false,
         };
-        let day = self.read("clock");
+        let day = self.read("clock").trim().to_owned();
         let login =
             eventually(format!("a new login at the agent and at `exec` on day {day}"), WITHIN, async || {
                 let login = self.read("agent.login");
@@ -200,10 +201,14 @@ impl Site {
                 (is_new && works(&login).await).then_some(login)
             })
             .await;
-        if let Some(previous) = previous {
-            eventually(format!("the old login to end on day {day}"), WITHIN, async || !works(previous).await)
-                .await;
-        }
+        // Trying the old login before the rotation has settled would count as a use, and keep it alive.
+        eventually(format!("the rotation to settle on day {day}"), WITHIN, async || {
+            let listed = self.run("admin", "revolve rotation list -o json")?;
+            let rotations: Vec<Value> = serde_json::from_str(&listed).unwrap();
+            if rotations.iter().all(|rotation| rotation["stage"] == "settled") { Ok(()) } else { Err(listed) }
+        })
+        .await;
+        assert!(!works(previous.unwrap_or_default()).await, "the old login still works on day {day}");
         eventually(format!("a login through the gate on day {day}"), WITHIN, async || {
             let session =
                 postgres::connect(port::loopback(self.gate_port), "app", GATE_PASSWORD, "postgres").await?;
@@ -237,7 +242,6 @@ impl Site {
     }
 
     async fn wait_for_extended_tokens(&self, day: u64) {
-        self.issue_admin_certificate(day);
         let needed = Time(time_on(day + STEP_DAYS + 1).as_millis().try_into().unwrap()).to_string();
         eventually(format!("every token to outlast the step after day {day}"), WITHIN, async || {
             let listed = self.run("admin", "revolve token list -o json")?;
