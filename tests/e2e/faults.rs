@@ -7,3 +7,4 @@ mod disk_faults;
 mod linearizable;
 mod power_loss;
 mod retention;
+mod three_years;

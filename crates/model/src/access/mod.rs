@@ -9,6 +9,7 @@ pub mod origin;
 pub mod person;
 mod record;
 mod repeated_reads;
+pub mod renewal;
 mod role;
 pub mod scope;
 pub mod token;

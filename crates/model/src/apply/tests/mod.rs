@@ -45,6 +45,7 @@ mod properties;
 mod reach;
 mod receipts;
 mod retention;
+mod renewal;
 mod retry;
 mod revert;
 mod revocation;
