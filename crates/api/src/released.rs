@@ -113,6 +113,13 @@ released! {
     #[derive(Copy)]
     ListTokensRequest {}
 
+    /// Lists the findings.
+    ListFindingsRequest {
+        /// Only findings of this kind, such as `owner-gone`.
+        #[prost(string, tag = "1")]
+        kind: String,
+    }
+
     /// Lists the certificates.
     #[derive(Copy)]
     ListCertificatesRequest {}

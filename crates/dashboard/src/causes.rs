@@ -13,7 +13,7 @@ pub(crate) use cache::FindingsCache;
 pub(super) use cache::{current_summary, local_summary};
 use model::{
     State,
-    finding::{Finding, Kind, Severity},
+    finding::{Finding, FindingFilter, Kind, Severity},
     name::{CredentialName, NodeId, ScheduleName, TargetName},
     resource::{identity::Identity, notification::ResourceSelector},
     table::StateDigest,
@@ -24,7 +24,7 @@ pub(super) use rotations::{RotationActivity, effective_stage};
 use crate::change_kind::Change;
 
 /// Maximum number of items stored per cause. Further items are only counted.
-const MAX_ITEMS_PER_CAUSE: usize = 2_000;
+const MAX_ITEMS_PER_CAUSE: usize = model::caps::MAX_RECORDED_FINDINGS;
 /// The kinds that [`consumers`] and [`rotations`] compute, instead of taking them from the model.
 const LOCALLY_COMPUTED_KINDS: [Kind; 5] = [
     Kind::ReceiptOverdue,
@@ -33,8 +33,6 @@ const LOCALLY_COMPUTED_KINDS: [Kind; 5] = [
     Kind::RotationQuarantined,
     Kind::RotationFailing,
 ];
-/// The prefix of the suggested next step for findings that must be closed manually.
-const CLOSE_COMMAND_PREFIX: &str = "revolve finding close ";
 
 /// The findings, rotation activity and paused schedules that match a selector at one point in time.
 pub(super) struct FindingsSummary {
@@ -57,8 +55,6 @@ pub(super) struct FindingCause {
     pub(super) target: Option<TargetName>,
     pub(super) since: Time,
     pub(super) total: usize,
-    /// Whether the model truncated the findings, so that there are more than `total`.
-    pub(super) is_truncated: bool,
     pub(super) owners: BTreeSet<String>,
     pub(super) items: Vec<CauseItem>,
 }
@@ -125,11 +121,12 @@ impl FindingsSummary {
         let (rotation_causes, activity) = rotations::collect_causes(scope, &awaited);
         causes.extend(rotation_causes);
         let kinds = Kind::ALL.into_iter().filter(|kind| !LOCALLY_COMPUTED_KINDS.contains(kind));
-        let findings = state.findings_of_kinds(kinds, selector, now, silent_nodes);
+        let findings =
+            FindingFilter::default().select(state.findings_of_kinds(kinds, selector, now, silent_nodes));
         causes.extend(
             findings
-                .chunk_by(|one, other| one.kind == other.kind)
-                .filter_map(|same_kind| cause_from_findings(state, same_kind)),
+                .chunk_by(|one, other| (one.severity, &one.cause) == (other.severity, &other.cause))
+                .filter_map(|same_cause| cause_from_findings(state, same_cause)),
         );
         causes.sort_by(|one, other| one.key.cmp(&other.key));
         let paused_schedules = state.schedules().values().filter(|schedule| schedule.paused.is_some());
@@ -155,7 +152,6 @@ impl FindingCause {
             target: None,
             since: Time::MAX,
             total: 0,
-            is_truncated: false,
             owners: BTreeSet::new(),
             items: Vec::new(),
         }
@@ -232,24 +228,24 @@ pub(super) fn pluralize(number: usize, noun: &str) -> String {
     format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
 }
 
-/// Builds one cause from the model's findings, which must all be of the same kind.
+/// Builds one cause from the model's findings, which must all have the same cause and severity.
 fn cause_from_findings(state: &State, findings: &[Finding]) -> Option<FindingCause> {
     let first = findings.first()?;
-    let kind = first.kind;
-    let key =
-        CauseKey { severity: kind.severity(), urgency: CauseUrgency::Other, kind, label: String::new() };
-    let mut cause = FindingCause::new(key, kind.impact());
+    let (kind, severity) = (first.kind, first.severity);
+    // The label is part of an HTML id.
+    let detail = first.cause.strip_prefix(kind.plural()).unwrap_or(&first.cause);
+    let words =
+        detail.split(|c: char| c.is_whitespace() || c == '`' || c == ':').filter(|word| !word.is_empty());
+    let words = words.chain((severity != kind.severity()).then_some(severity.as_str()));
+    let label = words.collect::<Vec<_>>().join("-");
+    let mut cause =
+        FindingCause::new(CauseKey { severity, urgency: CauseUrgency::Other, kind, label }, kind.impact());
     for finding in findings {
-        if finding.object == "more" {
-            cause.is_truncated = true;
-        } else {
-            cause.add_item(finding.since, &finding.owners, || item_from_finding(state, finding));
-        }
+        cause.add_item(finding.since, &finding.owners, || item_from_finding(state, finding));
     }
-    cause.title = match (cause.total, cause.is_truncated) {
-        (1, _) => first.text.clone(),
-        (total, false) => format!("{total} {}", first.cause),
-        (total, true) => format!("More than {total} {}", first.cause),
+    cause.title = match cause.total {
+        1 => first.text.clone(),
+        total => format!("{total} {}", first.cause),
     };
     Some(cause)
 }
@@ -266,12 +262,13 @@ fn item_from_finding(state: &State, finding: &Finding) -> CauseItem {
         }
         _ => None,
     };
-    let object = if name.is_empty() { noun.to_owned() } else { format!("{noun}/{name}") };
+    let object =
+        if name.is_empty() || noun == "cluster" { noun.to_owned() } else { format!("{noun}/{name}") };
     let mut related =
         credential.as_ref().map(|name| credential_object_names(state, name)).unwrap_or_default();
     related.retain(|other| *other != object);
-    let remedy = if let Some(rest) = finding.next_step.strip_prefix(CLOSE_COMMAND_PREFIX) {
-        rest.split(' ').next().map(|id| SuggestedChange::new(Change::Close, id))
+    let remedy = if let Some(id) = finding.id {
+        Some(SuggestedChange::new(Change::Close, id))
     } else if matches!(finding.kind, Kind::LoginRefused | Kind::SecretLost) {
         let row = credential.and_then(|name| state.credentials().get(&name));
         let row = row.filter(|row| row.rotation.is_none() && !state.is_locked(&row.identity));

@@ -95,7 +95,8 @@ pub(super) async fn evidence_page(request: PageRequest) -> PageResult {
         .await
         .map_err(|error| call.error_status(&error))?;
     let gather = move |state: &State, index: &AuditIndex| {
-        let findings = admin::finding::current_findings(&call, state, finding::Kind::ALL);
+        let findings = admin::finding::matching_findings(&call, state, &finding::FindingFilter::default());
+        let findings = findings.into_iter().map(Into::into).collect();
         let mut evidence =
             EvidenceReport::new(collect_sources(state, identity, findings, chain, now)?, from, now);
         add_receipts(&mut evidence, &call, state).map_err(|error| call.error_status(&error))?;

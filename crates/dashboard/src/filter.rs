@@ -9,7 +9,6 @@ use crate::{
     request::PageRequest,
 };
 
-const SEVERITIES: [Severity; 3] = [Severity::Critical, Severity::Warning, Severity::Notice];
 const FILTER_PARAMS: [&str; 3] = ["owner", "mine", "severity"];
 
 /// Returns the owners and environments that the user's token is limited to.
@@ -77,7 +76,7 @@ pub(super) fn render_form(request: &PageRequest, path: &str, extra_fields: &Mark
                 "Severity "
                 select name="severity" {
                     option value="" { "any" }
-                    @for severity in SEVERITIES.map(Severity::as_str) { option selected[request.param("severity") == severity] { (severity) } }
+                    @for severity in Severity::ALL.map(Severity::as_str) { option selected[request.param("severity") == severity] { (severity) } }
                 }
             }
             label { input type="checkbox" name="mine" value="1" checked[is_mine_checked(request)]; " Mine" }

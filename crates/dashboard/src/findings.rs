@@ -46,13 +46,14 @@ pub(super) async fn findings_page(request: PageRequest) -> PageResult {
     };
     let shown: Vec<&FindingCause> = all_causes.iter().filter(matches_filter).collect();
     let rows = if shown.len() == 1 { FULL_CARD_ROWS } else { COMPACT_CARD_ROWS };
+    let skipped = skipped_items(&request, shown.len(), MAX_CARDS);
     let cards = html! {
         (render_staleness_warning(&request, summary.as_deref()))
         @if summary.is_some() {
             h2 { @if shown.is_empty() { "No findings" } @else { (causes::pluralize(shown.len(), "issue")) } }
         }
-        @for cause in shown.iter().take(MAX_CARDS) { (render_card(&request, &state, cause, rows)) }
-        @if shown.len() > MAX_CARDS { p { "And " (shown.len() - MAX_CARDS) " more: choose a kind or an owner." } }
+        @for cause in shown.iter().skip(skipped).take(MAX_CARDS) { (render_card(&request, &state, cause, rows)) }
+        (render_page_links(&request, ("kind", request.param("kind")), shown.len(), MAX_CARDS))
     };
     let mut kinds: Vec<&str> =
         all_causes.iter().map(FindingCause::kind).chain(kind).map(Kind::as_str).collect();
@@ -213,7 +214,7 @@ fn render_bulk_remedies(request: &PageRequest, state: &State, cause: &FindingCau
     let Some(first) = offered.first() else { return html! {} };
     let names: Vec<String> = offered.iter().map(|remedy| remedy.name.clone()).collect();
     let scope = match names.len() {
-        all if all == cause.total && !cause.is_truncated => format!("all {all}"),
+        all if all == cause.total => format!("all {all}"),
         some => format!("{some} of them"),
     };
     html! {
@@ -225,8 +226,10 @@ fn render_bulk_remedies(request: &PageRequest, state: &State, cause: &FindingCau
 }
 
 fn render_items(request: &PageRequest, cause: &FindingCause, rows: usize) -> Markup {
+    let is_paged = rows == FULL_CARD_ROWS;
+    let skipped = if is_paged { skipped_items(request, cause.items.len(), rows) } else { 0 };
     let shown = html! {
-        @for item in cause.items.iter().take(rows) {
+        @for item in cause.items.iter().skip(skipped).take(rows) {
             tr {
                 th scope="row" { (object_link(&item.object)) }
                 td {
@@ -243,12 +246,34 @@ fn render_items(request: &PageRequest, cause: &FindingCause, rows: usize) -> Mar
             }
         }
     };
-    let rest = cause.total.saturating_sub(rows);
+    let rest = cause.total.saturating_sub(if is_paged { cause.items.len() } else { rows });
     html! {
         (table(&format!("{}: {}", cause.kind(), cause.title.replace('`', "")), &["Object", "Finding", "Owner", "First seen"], &shown))
-        @if rest > 0 && rows < FULL_CARD_ROWS { p { a href=(cause_url(request, cause)) { "And " (rest) " more" } } }
+        @if is_paged { (render_page_links(request, ("cause", &cause.id), cause.items.len(), rows)) }
+        @if rest > 0 && !is_paged { p { a href=(cause_url(request, cause)) { "And " (rest) " more" } } }
         @else if rest > 0 { p { "And " (rest) " more: choose an owner to see them." } }
-        @else if cause.is_truncated { p { "There are more: choose an owner to see them." } }
+    }
+}
+
+/// How many of `total` items lie before the requested page. A page beyond the end counts as the last one.
+fn skipped_items(request: &PageRequest, total: usize, page_size: usize) -> usize {
+    let page: usize = request.param("page").parse().unwrap_or(1);
+    page.saturating_sub(1).min(total.saturating_sub(1) / page_size) * page_size
+}
+
+/// Renders links to the previous and the next page of the list that the query parameter `list` selects.
+fn render_page_links(request: &PageRequest, list: (&str, &str), total: usize, page_size: usize) -> Markup {
+    let skipped = skipped_items(request, total, page_size);
+    let (page, last) = (skipped / page_size + 1, total.min(skipped + page_size));
+    let url = |page: usize| filter::filtered_url(request, PATH, &[list, ("page", &page.to_string())]);
+    html! {
+        @if total > page_size {
+            p {
+                (skipped + 1) " to " (last) " of " (total)
+                @if page > 1 { " · " a href=(url(page - 1)) rel="prev" { "Previous page" } }
+                @if last < total { " · " a href=(url(page + 1)) rel="next" { "Next page" } }
+            }
+        }
     }
 }
 

@@ -160,8 +160,10 @@ pub const MAX_PEOPLE: usize = 50_000;
 pub const MAX_ACCOUNT_ADDRESSES: usize = 32;
 /// Most bytes of group names that a person's token keeps for policy evaluation.
 pub const GROUP_BYTES: usize = 2 * 1_024;
-/// Most recorded findings kept; the oldest is dropped first.
-pub const MAX_RECORDED_FINDINGS: usize = 1_000;
+/// Most recorded findings kept. The oldest of the most frequent kind is dropped first, and a critical one last.
+pub const MAX_RECORDED_FINDINGS: usize = 10_000;
+/// Most recorded findings kept below feature level 4; the oldest is dropped first.
+pub const MAX_RECORDED_FINDINGS_BELOW_LEVEL_4: usize = 1_000;
 /// Most names of owners who have left.
 pub const MAX_DEPARTURES: usize = 200_000;
 pub const MAX_DEPARTURES_BELOW_LEVEL_4: usize = 10_000;
@@ -276,10 +278,12 @@ pub const MAX_PENDING_VERIFICATIONS: usize = 16;
 /// Most event types that one stream may request.
 pub const MAX_STREAM_EVENT_TYPES: usize = 64;
 pub const MAX_NOTIFICATIONS: usize = 256;
-/// Most findings of one kind that a notification lists. It summarises the rest.
-pub const MAX_FINDINGS_PER_KIND: usize = 50;
-/// Most findings that a notification remembers as sent.
-pub const MAX_SENT_FINDINGS: usize = 2 * (MAX_FINDINGS_PER_KIND + 1) * crate::finding::Kind::ALL.len();
+/// Most findings that one delivery reports as sent, as cleared or as counted. The rest follow in the next one.
+pub const MAX_FINDINGS_PER_DELIVERY: usize = 1_000;
+/// Most keys that a notification's own row holds. Release 0.3 enforces this value, so it must not change.
+pub const MAX_SENT_FINDINGS: usize = 102 * crate::finding::Kind::RolloutHalted as usize;
+/// Most findings that a notification sends below feature level 4, which is within the limit of every release.
+pub const MAX_SENT_FINDINGS_BELOW_LEVEL_4: usize = 2_000;
 /// How long a flapping finding is counted instead of sent, and how long it is remembered after it clears.
 pub const RECURRENCE_QUIET: Span = Span::days(1);
 /// A flapping finding is sent anyway once it has been open for this long.
@@ -288,10 +292,18 @@ pub const RECURRENCE_NOTIFY_AFTER: Span = Span::minutes(5);
 pub const REPEAT_MIN: Span = Span::minutes(1);
 /// Longest repeat interval.
 pub const REPEAT_MAX: Span = Span::days(365);
-/// How long a node must be unreachable before a notification is sent.
-pub const UNREACHABLE_NODE_NOTIFY_AFTER: Span = Span::minutes(1);
-/// Tokens and certificates become a finding this long before they expire.
-pub const ACCESS_EXPIRY_WARNING: Span = Span::days(14);
+/// How long a problem that often heals by itself, such as an unreachable node, lasts before it is sent.
+pub const SELF_HEALING_DELAY: Span = Span::minutes(1);
+/// Tokens, certificates, reviews and exceptions become a finding this long before their date.
+pub const EXPIRY_WARNING: Span = Span::days(30);
+/// Such a finding is sent a second time this long before its date.
+pub const EXPIRY_REMINDER: Span = Span::days(7);
+/// A token or certificate that is valid for no longer than this is meant to expire, and raises no finding.
+pub const SHORT_LIVED_ACCESS: Span = Span::days(28);
+/// How long an expired token or certificate stays a finding if nothing that is declared depends on it.
+pub const EXPIRED_ACCESS_REPORTED_FOR: Span = Span::days(30);
+/// For this long after an upgrade, what the earlier release allowed is only a notice.
+pub const UPGRADE_GRACE: Span = Span::days(30);
 /// A backup older than this becomes a finding.
 pub const BACKUP_OLD_AFTER: Span = Span::days(8);
 /// How long a cluster may hold credentials without any backup.

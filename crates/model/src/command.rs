@@ -283,6 +283,7 @@ crate::resource::commands_with_resources! {
     216 "job.renew" RenewJob in process::consumer_job;
     217 "job.end" EndJob in process::consumer_job;
     220 "finding.close" CloseFinding in finding;
+    600 "finding.close-matching" CloseMatchingFindings in finding;
     221 "worker.enroll" EnrollWorker in access::worker;
     222 "worker.report" ReportWorkers in access::worker;
     230 "target.watch" RecordAccounts in watch;

@@ -202,6 +202,8 @@ crate::resource::tables_with_resources! {
     /// Keyed by id. Includes deleted users.
     pub directory_users: crate::access::directory::DirectoryUser;
     pub findings: RecordedFinding;
+    /// Keyed by notification and the key of the finding.
+    sent_findings: crate::resource::notification::SentFinding;
     /// Recently evaluated requests, keyed by hour and request hash.
     pub recorded_requests: RecordedRequest;
     pub signing_keys: SigningKey;

@@ -89,12 +89,13 @@ impl NotificationDispatcher {
                 max_wait = max_wait.min(runtime.time_until(failure.not_before));
                 continue;
             }
-            let changes = notification.pending_changes(
-                run_blocking(|| state.findings_for_notification(notification, now, unreachable_since)),
-                now,
-            );
+            let (notification, changes) = run_blocking(|| {
+                let notification = state.notification_with_sent(notification);
+                let changes = state.next_delivery(&notification, now, unreachable_since);
+                (notification, changes)
+            });
             if !changes.is_empty() {
-                self.start_delivery(&state, notification.clone(), changes);
+                self.start_delivery(&state, notification, changes);
             }
         }
         max_wait

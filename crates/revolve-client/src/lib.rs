@@ -58,9 +58,9 @@ pub mod v1 {
     pub use api::{
         released::{
             ApplyRequest, ApplyResponse, GetResourceResponse, IssueTokenRequest, ListCertificatesRequest,
-            ListGrantsRequest, ListResourcesResponse, ListRevocationsRequest, ListRotationsRequest,
-            ListTokensRequest, PauseScheduleRequest, PreviewScheduleRequest, RequestGrantRequest, Resource,
-            ResourceChange, WaiveReceiptRequest, resource,
+            ListFindingsRequest, ListGrantsRequest, ListResourcesResponse, ListRevocationsRequest,
+            ListRotationsRequest, ListTokensRequest, PauseScheduleRequest, PreviewScheduleRequest,
+            RequestGrantRequest, Resource, ResourceChange, WaiveReceiptRequest, resource,
         },
         v1::*,
     };

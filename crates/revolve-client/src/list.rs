@@ -49,6 +49,9 @@ lists! {
     list_tokens: ListTokensRequest(page_size, no_limit) -> ListTokensResponse(tokens);
     /// Lists the client certificates and the revoked nodes.
     list_certificates: ListCertificatesRequest(page_size, no_limit) -> ListCertificatesResponse(certificates);
+    /// Lists findings, the most severe first. A `page_size` above 0 limits their number, and `next_page_token` is then
+    /// set if there are more.
+    list_findings: ListFindingsRequest(page_size, limit_or_all) -> ListFindingsResponse(findings);
     /// Lists rotations, newest first. `next_page_token` is set if there are more than the limit.
     list_rotations: ListRotationsRequest(limit, limit_or_default) -> ListRotationsResponse(rotations);
     /// Lists revocations, newest first. `next_page_token` is set if there are more than the limit.
@@ -59,6 +62,10 @@ lists! {
 
 const fn no_limit(_: u32) -> u32 {
     u32::MAX
+}
+
+const fn limit_or_all(limit: u32) -> u32 {
+    if limit == 0 { u32::MAX } else { limit }
 }
 
 const fn limit_or_default(limit: u32) -> u32 {

@@ -31,6 +31,7 @@ aliases! {
     preview_schedule(v1::PreviewScheduleRequest) -> v1::PreviewScheduleResponse = preview;
     list_tokens(v1::ListTokensRequest) -> v1::ListTokensResponse = tokens;
     list_certificates(v1::ListCertificatesRequest) -> v1::ListCertificatesResponse = certificates;
+    list_findings(v1::ListFindingsRequest) -> v1::ListFindingsResponse = findings;
     list_rotations(v1::ListRotationsRequest) -> v1::ListRotationsResponse = rotations;
     list_revocations(v1::ListRevocationsRequest) -> v1::ListRevocationsResponse = revocations;
     list_grants(v1::ListGrantsRequest) -> v1::ListGrantsResponse = grants;

@@ -23,6 +23,8 @@ use crate::{CertificateClock, RevocationList, parse_certificate};
 const MAX_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 /// The pause between revocation checks, so that one check covers a burst of changes.
 const RELOAD_PAUSE: Duration = Duration::from_millis(20);
+/// Most certificates that wait for [`ConnectionTracker::take_presented`].
+const MAX_PRESENTED: usize = 256;
 /// A certificate is valid until the end of its last second.
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -44,6 +46,8 @@ struct OpenConnections {
     peers: BTreeMap<u64, TrackedPeer>,
     /// The time of the next expiry check, since the Unix epoch.
     next_check: Option<Duration>,
+    /// The certificates of the connections since the last call of [`ConnectionTracker::take_presented`].
+    presented: Vec<CertificateDer<'static>>,
 }
 
 /// The peer of a connection.
@@ -120,6 +124,12 @@ impl ConnectionTracker {
         self.lock_open().peers.len()
     }
 
+    /// Returns the certificates that peers have presented since the last call. A burst may leave some out.
+    #[must_use]
+    pub fn take_presented(&self) -> Vec<CertificateDer<'static>> {
+        std::mem::take(&mut self.lock_open().presented)
+    }
+
     /// Tracks a connection until it is dropped.
     pub(crate) fn track<S>(
         &self,
@@ -135,6 +145,9 @@ impl ConnectionTracker {
             let not_after = parse_certificate(&certificate).map(|info| info.not_after).unwrap_or_default();
             let peer = TrackedPeer { certificate: certificate.clone(), not_after, close: close.clone() };
             open.peers.insert(id, peer);
+            if open.presented.len() < MAX_PRESENTED && !open.presented.contains(&certificate) {
+                open.presented.push(certificate.clone());
+            }
             if open.next_check.is_some_and(|next_check| not_after.saturating_add(SECOND) < next_check) {
                 self.0.earlier_expiry.notify_one();
             }

@@ -112,6 +112,13 @@ async fn an_agent_follows_a_root_key_rotation_and_outdated_clients_are_listed() 
 }
 
 #[tokio::test]
+async fn the_first_admin_certificate_is_recorded_when_it_is_used() {
+    let node = SingleNode::init();
+    let _child = node.start("").await;
+    node.run_until_success("revolve certificate list | grep ' admin '").await;
+}
+
+#[tokio::test]
 async fn status_doctor_and_finding_list_agree() {
     let node = SingleNode::init();
     let _child = node.start("").await;

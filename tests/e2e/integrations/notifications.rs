@@ -110,6 +110,67 @@ async fn a_chat_message_shows_the_first_findings_and_links_to_the_rest() {
     assert_eq!(last["text"]["text"], link);
 }
 
+#[tokio::test]
+async fn a_flood_of_findings_is_sent_listed_counted_and_closed_by_filter() {
+    const FLOOD: usize = 120;
+    let cluster = Cluster::start_with(Setup { nodes: 1, ..Setup::default() }).await;
+    let (dir, hook) = (tempfile::tempdir().unwrap(), Hook::start().await);
+    // Each new break-glass role is a finding.
+    let declare_targets = |numbers: std::ops::Range<usize>| {
+        for roles in ["reader", "reader, writer"] {
+            let document = |number: usize| {
+                format!(
+                    "apiVersion: revolve/v1\nkind: Target\nmetadata: {{name: db-{number:03}}}\nspec: {{provider: postgres, \
+                     breakGlassRoles: [{roles}], params: {{host: 127.0.0.1, port: 1, admin_user: revolve}}}}\n"
+                )
+            };
+            let yaml = numbers.clone().map(document).collect::<Vec<_>>().join("---\n");
+            run_cli(
+                &cluster,
+                &["apply", "-f", write_private(dir.path(), "targets.yaml", &yaml).to_str().unwrap()],
+            );
+        }
+    };
+    let yaml = format!(
+        "apiVersion: revolve/v1\nkind: Notification\nmetadata: {{name: all}}\nspec: {{owner: ops, \
+         events: [privilege-grown], kind: webhook, params: {{url: '{}'}}}}",
+        hook.url()
+    );
+    run_cli(&cluster, &["apply", "-f", write_private(dir.path(), "hook.yaml", &yaml).to_str().unwrap()]);
+    let sent = || -> usize {
+        hook.posted().iter().map(|body| body["data"]["conditions"].as_array().unwrap().len()).sum()
+    };
+    declare_targets(0..FLOOD);
+    eventually("every finding to be sent", WITHIN, async || sent() == FLOOD).await;
+    declare_targets(FLOOD..FLOOD + 1);
+    eventually("the next finding to be sent", WITHIN, async || sent() == FLOOD + 1).await;
+
+    let (admin, mut objects, mut page_token) = (cluster.admin(), Vec::new(), String::new());
+    while objects.is_empty() || !page_token.is_empty() {
+        let kind = "privilege-grown".to_owned();
+        let request =
+            client::proto::ListFindingsRequest { kind, page_size: 50, page_token, ..Default::default() };
+        let page = admin.findings(request).await.unwrap();
+        assert!(page.findings.len() <= 50);
+        objects.extend(page.findings.into_iter().map(|finding| finding.object));
+        page_token = page.next_page_token;
+    }
+    assert_eq!(objects[0], format!("target/db-{FLOOD}"), "the newest comes first");
+    objects.sort();
+    assert_eq!(objects, (0..=FLOOD).map(|number| format!("target/db-{number:03}")).collect::<Vec<_>>());
+    let status = run_cli(&cluster, &["status"]);
+    assert!(status.contains("121 privileges have grown") && status.contains("and 116 more"), "{status}");
+
+    let close = ["finding", "close", "--object", "target/db-0*", "--reason", "planned"];
+    assert!(!cluster.cli(close).status.success(), "it needs confirmation");
+    assert_eq!(run_cli(&cluster, &[&close[..], &["--dry-run"]].concat()), "would close 100 findings\n");
+    assert_eq!(run_cli(&cluster, &[&close[..], &["--yes"]].concat()), "closed 100 findings\n");
+    assert_eq!(
+        run_cli(&cluster, &["finding", "list", "--kind", "privilege-grown", "-o", "name"]).lines().count(),
+        21
+    );
+}
+
 fn declare(cluster: &Cluster, dir: &Path, mail_port: u16, slack: &Hook) {
     write_private(dir, "slack.url", &slack.url());
     let (closed_port, file) = (port::free(), dir.join("all.yaml"));

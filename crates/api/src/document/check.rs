@@ -101,6 +101,9 @@ pub struct Diagnosis {
     pub cause: Option<String>,
     pub since: Option<super::Timestamp>,
     pub owners: Vec<String>,
+    /// How many findings have this cause, including those that the report leaves out
+    #[serde(rename = "causeCount", skip_serializing_if = "Option::is_none")]
+    pub cause_count: Option<u32>,
 }
 
 /// The problems that the checks found, most severe first

@@ -1,9 +1,9 @@
 //! Documents of findings: problems that need a person.
 
-use model::finding;
+use model::{finding, time::Time};
 
 use super::{Severity, Timestamp, Tone, field::document, names::names};
-use crate::v1;
+use crate::{FieldError, v1};
 
 document! {
     /// A current problem that needs a person
@@ -22,6 +22,19 @@ document! {
         severity: Severity = (|wire: &v1::Finding| Severity::named(&wire.severity)),
         /// The underlying cause; findings with the same cause are listed together
         cause: String,
+        /// Such as `find-3`; set if the finding stays until a person closes it
+        id: Option<String>,
+        /// Only in a status, which has the newest findings of each cause: how many are open with this cause
+        #[serde(skip_serializing_if = "Option::is_none")]
+        cause_count: Option<u32> = (|wire: &v1::Finding| Some(wire.cause_count).filter(|count| *count > 0)),
+    }
+}
+
+document! {
+    /// The findings that a filter has closed, or would close
+    struct ClosedFindings shows v1::CloseMatchingFindingsResponse {
+        /// Oldest first
+        ids: Vec<String>,
     }
 }
 
@@ -34,10 +47,57 @@ impl From<finding::Finding> for v1::Finding {
             text: finding.text,
             owners: finding.owners,
             next: finding.next_step,
-            severity: finding.kind.severity().as_str().to_owned(),
+            severity: finding.severity.as_str().to_owned(),
             cause: finding.cause,
+            id: finding.id.map(|id| id.to_string()).unwrap_or_default(),
+            cause_count: 0,
         }
     }
+}
+
+impl v1::ListFindingsRequest {
+    /// Parses the request's filter, with ages counted back from `now`.
+    ///
+    /// # Errors
+    /// [`FieldError`] if the kind or the severity is unknown.
+    pub fn filter(&self, now: Time) -> Result<finding::FindingFilter, FieldError> {
+        Ok(finding::FindingFilter {
+            kind: (!self.kind.is_empty()).then(|| crate::parse("kind", &self.kind)).transpose()?,
+            severity: (!self.severity.is_empty())
+                .then(|| crate::parse("severity", &self.severity))
+                .transpose()?,
+            owner: self.owner.clone(),
+            object: self.object.clone(),
+            raised_by: (self.older_than_ms > 0).then(|| Time(now.0.saturating_sub(self.older_than_ms))),
+        })
+    }
+}
+
+impl v1::CloseMatchingFindingsRequest {
+    /// Parses the request's filter, with ages counted back from `now`.
+    ///
+    /// # Errors
+    /// [`FieldError`] if the filter is empty, or its kind or severity is unknown.
+    pub fn filter(&self, now: Time) -> Result<finding::FindingFilter, FieldError> {
+        let Self { kind, severity, owner, object, older_than_ms, .. } = self.clone();
+        let filter =
+            v1::ListFindingsRequest { kind, severity, owner, object, older_than_ms, ..Default::default() }
+                .filter(now)?;
+        if filter == finding::FindingFilter::default() {
+            return Err(FieldError::new("kind", "give a kind, a severity, an owner, an object or an age"));
+        }
+        Ok(filter)
+    }
+}
+
+/// Converts a sorted list of findings into the shorter one of a status.
+#[must_use]
+pub fn status_findings(findings: &[finding::Finding]) -> Vec<v1::Finding> {
+    let with_count = |(finding, count): (&finding::Finding, usize)| v1::Finding {
+        cause_count: u32::try_from(count).unwrap_or(u32::MAX),
+        ..finding.clone().into()
+    };
+    finding::abridge_findings(findings).into_iter().map(with_count).collect()
 }
 
 impl Severity {

@@ -55,7 +55,7 @@ pub use cluster::{Cluster, DebugFile, LastBackup, Member};
 pub use consumer_job::ConsumerJob;
 pub use event::{AcknowledgeResult, Event, FeedMessage, FeedPage, Heartbeat, Snapshot, Start};
 pub use field::ReadSecret;
-pub use finding::Finding;
+pub use finding::{ClosedFindings, Finding};
 pub use grant::{Grant, GrantReference};
 pub use key::{DataKey, DataKeyRotated, Keys, RootKey, RootKeyRetired, RootKeyRotated, SigningKeyRotated};
 pub use lease::{Lease, LeaseIssued, LeaseRenewed};

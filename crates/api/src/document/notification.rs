@@ -145,10 +145,10 @@ impl ResourceMessage for v1::Notification {
         state.notifications()
     }
 
-    fn of_row(_state: &State, notification: &Notification, _now: Time) -> Self {
+    fn of_row(state: &State, notification: &Notification, _now: Time) -> Self {
         let failure = notification.failure.as_ref();
         Self {
-            holding: u32::try_from(notification.sent.len()).unwrap_or(u32::MAX),
+            holding: u32::try_from(state.notification_with_sent(notification).sent.len()).unwrap_or(u32::MAX),
             last_told_ms: or_zero(notification.last_sent),
             failure: failure.map(|failure| failure.error.clone()).unwrap_or_default(),
             failed_attempts: failure.map_or(0, |failure| failure.attempts),

@@ -38,7 +38,7 @@ document! {
         outdated_stores: Vec<String>,
         /// Notifications whose messages are not delivered
         failing_notifications: Vec<String>,
-        /// All problems that need a person, most severe first
+        /// The problems that need a person, most severe first; of each cause only the newest 50
         findings: Vec<Finding>,
         /// False from older nodes, which omit the findings that the other lists imply
         has_all_findings: bool,

@@ -1,16 +1,20 @@
 //! `revolve finding`: lists and closes findings.
 
 use api::{
-    document::{Finding, Severity},
-    v1::{CloseFindingRequest, ListFindingsRequest},
+    document::{ClosedFindings, Finding, Severity},
+    v1::{CloseFindingRequest, CloseMatchingFindingsRequest, ListFindingsRequest},
 };
 use clap::{Subcommand, builder::PossibleValuesParser};
-use model::finding::Kind;
+use model::{
+    finding::{self, Kind},
+    time::Span,
+};
 
 use super::non_empty;
 use crate::{
     app::App,
-    exit::{CommandResult, ExitKind},
+    confirm::confirm,
+    exit::{CommandError, CommandResult, ExitKind},
     query::single_match,
 };
 
@@ -18,9 +22,11 @@ use crate::{
 pub enum FindingCommand {
     /// List the findings that need attention; exit 2 unless all are notices
     List {
-        /// Only findings of this kind
-        #[arg(long, value_parser = PossibleValuesParser::new(Kind::ALL.map(Kind::as_str)), hide_possible_values = true)]
-        kind: Option<String>,
+        #[command(flatten)]
+        filter: FindingFilterArgs,
+        /// Maximum number to show; all by default
+        #[arg(short = 'n', long, value_parser = clap::value_parser!(u32).range(1..))]
+        limit: Option<u32>,
     },
     /// Show a finding and its next step
     Get {
@@ -31,42 +37,122 @@ pub enum FindingCommand {
         #[arg(long, value_parser = PossibleValuesParser::new(Kind::ALL.map(Kind::as_str)), hide_possible_values = true)]
         kind: Option<String>,
     },
-    /// Close a finding after reviewing it
-    Close {
-        /// Finding id, such as find-3
-        #[arg(value_parser = non_empty())]
-        id: String,
-        /// Result of the review
-        #[arg(long, value_parser = non_empty())]
-        reason: String,
-    },
+    /// Close a finding after reviewing it, or all findings that match a filter
+    Close(CloseArgs),
+}
+
+#[derive(Debug, clap::Args)]
+#[group(id = "filter")]
+pub struct FindingFilterArgs {
+    /// Only findings of this kind
+    #[arg(long, value_parser = PossibleValuesParser::new(Kind::ALL.map(Kind::as_str)), hide_possible_values = true)]
+    kind: Option<String>,
+    /// Only findings of this severity
+    #[arg(long, value_parser = PossibleValuesParser::new(finding::Severity::ALL.map(finding::Severity::as_str)))]
+    severity: Option<String>,
+    /// Only findings of this owner
+    #[arg(long, value_parser = non_empty())]
+    owner: Option<String>,
+    /// Only findings about this object or its parts, such as target/pg; a final * matches any rest
+    #[arg(long, value_parser = non_empty())]
+    object: Option<String>,
+    /// Only findings that have been open for at least this long
+    #[arg(long, value_name = "SPAN", value_parser = Span::parse_nonzero)]
+    older_than: Option<Span>,
+}
+
+#[derive(Debug, clap::Args)]
+pub struct CloseArgs {
+    /// Finding id, such as find-3
+    #[arg(value_parser = non_empty(), required_unless_present = "filter", conflicts_with_all = ["filter", "dry_run"])]
+    id: Option<String>,
+    #[command(flatten)]
+    filter: FindingFilterArgs,
+    /// Result of the review
+    #[arg(long, value_parser = non_empty())]
+    reason: String,
+    /// Count the findings that match the filter, and close none
+    #[arg(long)]
+    dry_run: bool,
+    /// Skip confirmation
+    #[arg(long)]
+    yes: bool,
 }
 
 pub async fn run(app: &App, verb: FindingCommand) -> CommandResult {
     match verb {
-        FindingCommand::List { kind } => {
-            let request = ListFindingsRequest { kind: kind.unwrap_or_default() };
-            let findings = app.client()?.list_findings(request).await?.findings;
-            app.output.print_list(&findings.iter().map(Finding::from).collect::<Vec<_>>())?;
-            if findings.iter().any(|finding| Severity::named(&finding.severity) != Severity::Notice) {
+        FindingCommand::List { filter, limit } => {
+            let request = ListFindingsRequest { page_size: limit.unwrap_or(0), ..filter.into() };
+            let list = app.client()?.findings(request).await?;
+            app.output.print_list(&list.findings.iter().map(Finding::from).collect::<Vec<_>>())?;
+            if !list.next_page_token.is_empty() {
+                app.output.print_note("there are more findings: raise --limit, or leave it out");
+            }
+            if list.findings.iter().any(|finding| Severity::named(&finding.severity) != Severity::Notice) {
                 return Ok(ExitKind::Attention);
             }
             app.output.print_note("nothing needs a person");
         }
         FindingCommand::Get { name, kind } => {
-            let request = ListFindingsRequest { kind: kind.unwrap_or_default() };
-            let findings = app.client()?.list_findings(request).await?.findings;
-            // Only findings that a person closes have an id, which the API reports in their next step.
+            let request = ListFindingsRequest { kind: kind.unwrap_or_default(), ..Default::default() };
+            let findings = app.client()?.findings(request).await?.findings;
+            // Older nodes report a finding's id only in its next step.
             let close_command = format!("finding close {name} ");
             let matches = findings
                 .iter()
                 .filter(|finding| finding.object == name || finding.next.contains(&close_command));
             app.output.print_item(&Finding::from(single_match("finding", &name, matches)?))?;
         }
-        FindingCommand::Close { id, reason } => {
+        FindingCommand::Close(CloseArgs { id: Some(id), reason, .. }) => {
             app.client()?.close_finding(CloseFindingRequest { id: id.clone(), reason }).await?;
             app.output.print_note(&format!("{id} is closed"));
         }
+        FindingCommand::Close(args) => close_matching(app, args).await?,
     }
     Ok(ExitKind::Done)
+}
+
+async fn close_matching(app: &App, args: CloseArgs) -> Result<(), CommandError> {
+    let ListFindingsRequest { kind, severity, owner, object, older_than_ms, .. } = args.filter.into();
+    let (reason, up_to_id) = (args.reason, String::new());
+    let preview = CloseMatchingFindingsRequest {
+        kind,
+        severity,
+        owner,
+        object,
+        older_than_ms,
+        up_to_id,
+        reason,
+        dry_run: true,
+    };
+    let client = app.client()?;
+    let mut matched = client.close_matching_findings(preview.clone()).await?;
+    let describe = |count: usize| format!("{count} finding{}", if count == 1 { "" } else { "s" });
+    let text = match matched.ids.last().cloned() {
+        None => "no finding matches that can be closed: a critical one needs --kind or --severity, and one without an id \
+                 clears with its cause"
+            .to_owned(),
+        Some(_) if args.dry_run => format!("would close {}", describe(matched.ids.len())),
+        Some(up_to_id) => {
+            let count = matched.ids.len();
+            confirm(&app.output, args.yes, &format!("closing {}", describe(count)), &count.to_string())?;
+            let request = CloseMatchingFindingsRequest { up_to_id, dry_run: false, ..preview };
+            matched = client.close_matching_findings(request).await?;
+            format!("closed {}", describe(matched.ids.len()))
+        }
+    };
+    Ok(app.output.print_text(&ClosedFindings::from(&matched), &format!("{text}\n"))?)
+}
+
+impl From<FindingFilterArgs> for ListFindingsRequest {
+    fn from(filter: FindingFilterArgs) -> Self {
+        Self {
+            kind: filter.kind.unwrap_or_default(),
+            severity: filter.severity.unwrap_or_default(),
+            owner: filter.owner.unwrap_or_default(),
+            object: filter.object.unwrap_or_default(),
+            older_than_ms: filter.older_than.map_or(0, |age| age.0),
+            ..Self::default()
+        }
+    }
 }

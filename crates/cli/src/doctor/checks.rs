@@ -59,6 +59,7 @@ impl CheckProblem {
             cause: None,
             since: None,
             owners: Vec::new(),
+            cause_count: None,
         }
     }
 }
@@ -339,10 +340,10 @@ fn check_root_key(observation: &ClusterObservation) -> Vec<CheckProblem> {
         .collect()
 }
 
-/// The cluster does not track certificates that were created directly from the root key, such as the first admin's.
+/// The cluster's own finding misses a certificate from another CA, and one that has a namesake which expires later.
 fn check_own_certificate(observation: &ClusterObservation) -> Vec<CheckProblem> {
     let remaining =
-        observation.own_certificate_remaining.filter(|remaining| *remaining <= caps::ACCESS_EXPIRY_WARNING);
+        observation.own_certificate_remaining.filter(|remaining| *remaining <= caps::EXPIRY_WARNING);
     let expiring = |remaining| {
         problem(
             Severity::Warning,

@@ -106,6 +106,7 @@ pub fn finding_to_diagnosis(finding: &Finding) -> Diagnosis {
         cause: Some(finding.cause.clone()).filter(|cause| !cause.is_empty()),
         since: Some(finding.since),
         owners: finding.owners.clone(),
+        cause_count: finding.cause_count,
     }
 }
 

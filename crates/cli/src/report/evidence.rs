@@ -48,7 +48,7 @@ pub async fn collect_evidence(
         templates: query::fetch_all_resources(client, Kind::LeaseTemplate).await?,
         revocations: client.revocations(revocations).await?.revocations,
         leases: client.list_leases(leases).await?.leases,
-        findings: client.list_findings(v1::ListFindingsRequest::default()).await?.findings,
+        findings: client.findings(v1::ListFindingsRequest::default()).await?.findings,
         chain: client.verify_audit(v1::VerifyAuditRequest {}).await?,
     };
     let mut evidence = EvidenceReport::new(sources, from, now);

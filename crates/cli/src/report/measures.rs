@@ -92,7 +92,7 @@ pub async fn collect_measures(
         templates: list_resources(Kind::LeaseTemplate).await?.filter_map(as_template).collect(),
         consumers: list_resources(Kind::Consumer).await?.filter_map(as_consumer).collect(),
         policies: list_resources(Kind::Policy).await?.count(),
-        findings: client.list_findings(v1::ListFindingsRequest::default()).await?.findings,
+        findings: client.findings(v1::ListFindingsRequest::default()).await?.findings,
         grants: client.grants(grants).await?.grants,
         revocations: client
             .revocations(v1::ListRevocationsRequest { limit: SCAN_LIMIT, ..Default::default() })

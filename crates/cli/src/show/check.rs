@@ -75,16 +75,19 @@ impl TextView for Report {
 pub(super) fn render_findings_by_cause(findings: &[Diagnosis], now: Time) -> String {
     const MAX_SHOWN: usize = 5;
     let mut text = String::new();
-    for group in findings.chunk_by(|one, other| one.cause.is_some() && one.cause == other.cause) {
-        let Diagnosis { severity, check, why, cause, what, kind, .. } = &group[0];
+    for group in findings.chunk_by(|one, other| {
+        one.cause.is_some() && one.cause == other.cause && one.severity == other.severity
+    }) {
+        let Diagnosis { severity, check, why, cause, what, kind, cause_count, .. } = &group[0];
+        let total = cause_count.map_or(group.len(), |count| count as usize);
         let check = kind.as_deref().unwrap_or(check);
         let title = cause
             .as_ref()
-            .filter(|_| group.len() > 1)
-            .map_or_else(|| what.clone(), |cause| format!("{} {cause}", group.len()));
+            .filter(|_| total > 1)
+            .map_or_else(|| what.clone(), |cause| format!("{total} {cause}"));
         text.push_str(&format!("\n{:<8}  {title} [{check}]\n    why   {why}\n", severity.label().0));
         for finding in group.iter().take(MAX_SHOWN) {
-            if group.len() > 1 {
+            if total > 1 {
                 text.push_str(&format!("  - {}\n", finding.what));
             }
             if let Some(since) = finding.since {
@@ -100,8 +103,9 @@ pub(super) fn render_findings_by_cause(findings: &[Diagnosis], now: Time) -> Str
             }
             text.push_str(&format!("    next  {}\n", finding.next));
         }
-        if group.len() > MAX_SHOWN {
-            text.push_str(&format!("  - and {} more: revolve finding list\n", group.len() - MAX_SHOWN));
+        let rest = total.saturating_sub(group.len().min(MAX_SHOWN));
+        if rest > 0 {
+            text.push_str(&format!("  - and {rest} more: revolve finding list --kind {check}\n"));
         }
     }
     text

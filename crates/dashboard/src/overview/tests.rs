@@ -141,6 +141,32 @@ async fn filters_and_the_limits_of_a_token_narrow_all_three_pages() {
 }
 
 #[tokio::test]
+async fn the_findings_of_a_cause_are_counted_and_paged() {
+    let fleet = Fleet::empty();
+    for number in 1..=201 {
+        let (name, principal) = (format!("eva-{number}").parse().unwrap(), "eva".to_owned());
+        fleet.apply(model::command::RecoverAdmin {
+            name,
+            principal,
+            hash: [1; 32],
+            reason: format!("case {number}."),
+        });
+    }
+    let first = fleet.read("auditor", "/ui/findings?kind=admin-recovered").await;
+    assert!(first.contains("201 admin tokens were issued") && first.contains("1 to 200 of 201"), "{first}");
+    assert!(first.contains("case 201.") && !first.contains("case 1."), "the newest come first");
+    let next =
+        first.split_once("\" rel=\"next\"").unwrap().0.rsplit_once('"').unwrap().1.replace("&amp;", "&");
+    let second = fleet.read("auditor", &next).await;
+    assert!(
+        second.contains("case 1.") && !second.contains("case 2.") && !second.contains("Next page"),
+        "{second}"
+    );
+    let beyond = fleet.read("auditor", "/ui/findings?kind=admin-recovered&page=18446744073709551615").await;
+    assert!(beyond.contains("201 to 201 of 201"), "{beyond}");
+}
+
+#[tokio::test]
 async fn rotations_in_overlap_are_summarized_in_one_line() {
     let fleet = Fleet::with_credentials(0);
     (0..12).for_each(|number| fleet.credential(&format!("login-{number:02}"), "db"));

@@ -5,11 +5,8 @@ use std::collections::BTreeMap;
 use super::{Finding, Kind, sanitize_line};
 use crate::{
     State,
-    access::{certificate::Certificate, token::Token},
-    caps,
     feed::event::{Event, EventSubject},
-    index::ReviewSubject,
-    name::{CertificateName, CredentialName, GrantId, NodeId, TargetName},
+    name::{CredentialName, GrantId, NodeId, TargetName},
     process::{
         attempt::{Job, Step},
         grant::Grant,
@@ -39,12 +36,12 @@ impl<'a> FindingSearch<'a> {
                 Box::new(self.open_grants().filter_map(move |grant| self.grant_waiting(grant)))
             }
             Kind::ApprovalWaiting => Box::new(self.approvals_waiting()),
-            Kind::ReceiptOverdue => Box::new(
+            Kind::ReceiptOverdue => Box::new(self.with_expired_access(
                 self.state.consumers.values().filter_map(move |consumer| self.receipt_overdue(consumer)),
-            ),
-            Kind::ConsumerSilent => Box::new(
+            )),
+            Kind::ConsumerSilent => Box::new(self.with_expired_access(
                 self.state.consumers.values().filter_map(move |consumer| self.consumer_silent(consumer)),
-            ),
+            )),
             Kind::RotationQuarantined => Box::new(
                 self.open_rotations().filter_map(move |rotation| self.rotation_quarantined(rotation)),
             ),
@@ -52,13 +49,14 @@ impl<'a> FindingSearch<'a> {
                 Box::new(self.open_rotations().filter_map(move |rotation| self.manual_step_waiting(rotation)))
             }
             Kind::LoginRefused => Box::new(self.logins_refused()),
-            Kind::AccessEnding => Box::new(self.tokens_expiring().chain(self.certificates_expiring())),
+            Kind::AccessEnding => Box::new(self.access_ending()),
             Kind::WorkerMissing => Box::new(self.workers_missing()),
             Kind::NodeAway => Box::new(self.nodes_unreachable()),
             Kind::BackupOld | Kind::BackupMissing => {
                 Box::new(self.backup_finding().filter(|finding| finding.kind == kind).into_iter())
             }
-            Kind::ReviewOverdue => Box::new(self.reviews_overdue().chain(self.grant_reviews(kind))),
+            Kind::ReviewDue => Box::new(self.review_dates(kind)),
+            Kind::ReviewOverdue => Box::new(self.review_dates(kind).chain(self.grant_reviews(kind))),
             Kind::PrivilegeGrown
             | Kind::CredentialReused
             | Kind::LeaseOffSchedule
@@ -72,6 +70,7 @@ impl<'a> FindingSearch<'a> {
             | Kind::UseBurst
             | Kind::UseRefused
             | Kind::LoginUnmanaged
+            | Kind::FindingsDropped
             | Kind::JobExpired
             | Kind::JobInterrupted
             | Kind::LegacyKeyUsed
@@ -112,9 +111,9 @@ impl<'a> FindingSearch<'a> {
             }
             Kind::SingleAdmin => Box::new(self.single_admin().into_iter()),
             Kind::CertificateOutdated => Box::new(self.certificates_outdated()),
-            Kind::ReceiptPending | Kind::ReceiptLate => {
-                Box::new(self.receipts_pending().filter(move |finding| finding.kind == kind))
-            }
+            Kind::ReceiptPending | Kind::ReceiptLate => Box::new(
+                self.with_expired_access(self.receipts_pending().filter(move |finding| finding.kind == kind)),
+            ),
             Kind::RotationFailing => Box::new(self.rotations_failing()),
             Kind::ScheduleOverdue => Box::new(self.schedules_overdue()),
             Kind::ScheduleDelayed => Box::new(self.schedules_delayed()),
@@ -300,59 +299,6 @@ impl<'a> FindingSearch<'a> {
         })
     }
 
-    fn tokens_expiring(self) -> impl Iterator<Item = Finding> + 'a {
-        let live =
-            || self.state.tokens.values().filter(|token| token.revoked.is_none() && !token.is_exchanged());
-        live().filter_map(move |token| {
-            let expires = self.expires_soon(token.issued, token.expires).then_some(token.expires)??;
-            let is_successor = |other: &Token| {
-                let is_similar = other.principal == token.principal
-                    && other.role == token.role
-                    && other.terms.invitation().is_none();
-                is_similar
-                    && other.consumer == token.consumer
-                    && other.expires.is_none_or(|other_expiry| other_expiry > expires)
-            };
-            let needs_replacement = self.selects_person(&token.principal) && !live().any(is_successor);
-            let (name, principal) = (&token.name, sanitize_line(&token.principal));
-            needs_replacement.then(|| {
-                let text = format!("token `{name}` of {principal} expires at {}", format_to_second(expires));
-                let next_step = super::lifetime::reissue_command(token);
-                let object = format!("token/{name}");
-                Finding::new(Kind::AccessEnding, object, expiry_warning_start(expires), text, next_step)
-                    .with_owners([token.principal.clone()])
-            })
-        })
-    }
-
-    fn certificates_expiring(self) -> impl Iterator<Item = Finding> + 'a {
-        // If several certificates have the same name, use the one that expires last.
-        let mut latest_by_name: BTreeMap<&CertificateName, &Certificate> = BTreeMap::new();
-        for certificate in
-            self.state.certificates.values().filter(|certificate| certificate.revoked.is_none())
-        {
-            if let Some(name) = &certificate.name {
-                let latest = latest_by_name.entry(name).or_insert(certificate);
-                if latest.expires < certificate.expires {
-                    *latest = certificate;
-                }
-            }
-        }
-        latest_by_name.into_iter().filter_map(move |(name, certificate)| {
-            let expires = self
-                .expires_soon(certificate.recorded, certificate.expires)
-                .then_some(certificate.expires)??;
-            self.selects_person(name.as_str()).then(|| {
-                let text =
-                    format!("the client certificate of `{name}` expires at {}", format_to_second(expires));
-                let (object, next_step) =
-                    (format!("certificate/{}", certificate.serial), "revolve certificate renew".to_owned());
-                Finding::new(Kind::AccessEnding, object, expiry_warning_start(expires), text, next_step)
-                    .with_owners([name.to_string()])
-            })
-        })
-    }
-
     fn nodes_unreachable(self) -> impl Iterator<Item = Finding> + 'a {
         let unreachable = self.selector.is_empty().then_some(self.unreachable_nodes).into_iter().flatten();
         unreachable.map(move |(node, noticed_at)| {
@@ -363,34 +309,6 @@ impl<'a> FindingSearch<'a> {
             );
             let (object, next_step) = (format!("node/{node}"), "revolve help RevolveNodeDown".to_owned());
             Finding::new(Kind::NodeAway, object, since, text, next_step)
-        })
-    }
-
-    fn reviews_overdue(self) -> impl Iterator<Item = Finding> + 'a {
-        self.state.reviews_due(self.now).filter_map(move |subject| match subject {
-            ReviewSubject::Identity(name) => {
-                let identity = self.state.identities.get(name)?;
-                let is_selected = self.selects_identity(identity) && self.selector.targets.is_empty();
-                let text = format!("identity `{name}` is overdue for review");
-                let next_step = format!("revolve identity get {name}");
-                let finding = Finding::new(
-                    Kind::ReviewOverdue,
-                    subject.to_string(),
-                    identity.review_by,
-                    text,
-                    next_step,
-                );
-                is_selected.then(|| finding.with_owners([identity.owner.clone()]))
-            }
-            ReviewSubject::Credential(name) => {
-                let shared = self.state.credentials.get(name)?.shared.as_ref()?;
-                let _ = self.selected_owner_of(name)?;
-                let text = format!("the sharing exception of `{name}` has expired");
-                let next_step = format!("revolve credential get {name}");
-                let finding =
-                    Finding::new(Kind::ReviewOverdue, subject.to_string(), shared.ends, text, next_step);
-                Some(finding.with_owners([shared.owner.clone()]))
-            }
         })
     }
 
@@ -454,21 +372,6 @@ impl<'a> FindingSearch<'a> {
         let ResourceSelector { environments, targets, .. } = self.selector;
         environments.is_empty() && targets.is_empty() && self.selector.matches_owner(name)
     }
-
-    /// Whether something long-lived expires soon. Ignores what expired long ago.
-    fn expires_soon(self, issued_at: Time, end: Option<Time>) -> bool {
-        let warning_period = caps::ACCESS_EXPIRY_WARNING;
-        end.is_some_and(|end| {
-            end.since(issued_at) > Span(2 * warning_period.0)
-                && end.since(self.now) <= warning_period
-                && self.now.since(end) <= warning_period
-        })
-    }
-}
-
-/// When the expiry warning starts.
-const fn expiry_warning_start(end: Time) -> Time {
-    Time(end.0.saturating_sub(caps::ACCESS_EXPIRY_WARNING.0))
 }
 
 /// Formats a time with a precision of one second.

@@ -4,13 +4,14 @@ use std::collections::BTreeSet;
 
 use super::{
     Finding, Kind,
+    alert::first_attempt_in,
     derive::{FindingSearch, format_to_second},
     sanitize_line,
 };
 use crate::{
     name::TargetName,
     process::{
-        attempt::{PlaceObservation, RetryState, STILL_LIVE_PREFIX},
+        attempt::{FailureClass, PlaceObservation, RetryState, STILL_LIVE_PREFIX},
         grant::{Grant, GrantStage},
         rotation::{Rotation, RotationOrder, RotationStage},
     },
@@ -19,6 +20,8 @@ use crate::{
 
 /// In an ordinary rotation, the old version becomes a finding after it has still logged in for this many rounds.
 const STILL_LIVE_ROUNDS: u32 = 3;
+const ENDING_STAGES: [RotationStage; 3] =
+    [RotationStage::Retire, RotationStage::Sever, RotationStage::ProveRefused];
 
 impl<'a> FindingSearch<'a> {
     /// Logins that an attempt failed to disable.
@@ -29,15 +32,17 @@ impl<'a> FindingSearch<'a> {
     }
 
     fn version_still_live(self, rotation: &Rotation) -> Option<Finding> {
-        let is_ending = matches!(
-            rotation.stage,
-            RotationStage::Retire | RotationStage::Sever | RotationStage::ProveRefused
-        );
-        let owner = is_ending.then(|| self.selected_owner_of(&rotation.credential))??;
+        let owner = ENDING_STAGES
+            .contains(&rotation.stage)
+            .then(|| self.selected_owner_of(&rotation.credential))??;
         let version = |number: &u32| self.state.versions.get(&(rotation.credential.clone(), *number));
         let retiring = || rotation.retiring.iter().filter_map(version);
         let unreachable: BTreeSet<String> =
             retiring().flat_map(Version::unreachable_places).map(describe_place).collect();
+        let target = &self.state.credentials.get(&rotation.credential)?.target;
+        let is_server_down = !unreachable.is_empty() && rotation.order == RotationOrder::OverlapFirst;
+        let alert_group =
+            is_server_down.then(|| self.outage_group(target, FailureClass::Unreachable)).flatten();
         let reason = if unreachable.is_empty() {
             last_failure_message(&rotation.progress.retry).or_else(|| describe_still_live(rotation))?
         } else {
@@ -47,7 +52,7 @@ impl<'a> FindingSearch<'a> {
                 all.join("; ")
             )
         };
-        let since = retiring().filter_map(|version| version.revoked).min().unwrap_or(rotation.started);
+        let since = first_attempt_in(rotation, &ENDING_STAGES);
         let versions: Vec<String> =
             rotation.retiring.iter().map(|number| format!("`{}@{number}`", rotation.credential)).collect();
         let verb = if versions.len() == 1 { "has" } else { "have" };
@@ -55,14 +60,12 @@ impl<'a> FindingSearch<'a> {
             "{} {verb} not been disabled everywhere, and Revolve is retrying: {}{}",
             versions.join(", "),
             sanitize_line(&reason),
-            self.describe_open_sessions(
-                &self.state.credentials.get(&rotation.credential)?.target,
-                retiring().map(|version| &version.principal)
-            )
+            self.describe_open_sessions(target, retiring().map(|version| &version.principal))
         );
         let (id, next_step) = (rotation.id, format!("revolve rotation get {}", rotation.id));
         let object = format!("rotation/{id}/end");
-        Some(Finding::new(Kind::EndOutstanding, object, since, text, next_step).with_owners([owner]))
+        let finding = Finding::new(Kind::EndOutstanding, object, since, text, next_step).with_owners([owner]);
+        Some(self.with_failure_cause(rotation, Finding { alert_group, ..finding }))
     }
 
     fn grant_still_live(self, grant: &Grant) -> Option<Finding> {
@@ -85,7 +88,8 @@ impl<'a> FindingSearch<'a> {
             format!("revolve breakglass get {}", grant.id)
         };
         let object = format!("grant/{}/end", grant.id);
-        Some(Finding::new(Kind::EndOutstanding, object, since, text, next_step).with_owners(owners))
+        let finding = Finding::new(Kind::EndOutstanding, object, since, text, next_step).with_owners(owners);
+        Some(self.with_grant_failure_cause(grant, finding))
     }
 
     /// Returns a message suffix with the addresses that these users were connected from at the last check of the

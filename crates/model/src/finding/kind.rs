@@ -15,6 +15,9 @@ pub enum Severity {
 }
 
 impl Severity {
+    /// Every severity, the most severe first.
+    pub const ALL: [Self; 3] = [Self::Critical, Self::Warning, Self::Notice];
+
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -22,6 +25,19 @@ impl Severity {
             Self::Warning => "warning",
             Self::Notice => "notice",
         }
+    }
+}
+
+/// The text is not the name of a [`Severity`].
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("use `critical`, `warning` or `notice`")]
+pub struct UnknownSeverityError;
+
+impl FromStr for Severity {
+    type Err = UnknownSeverityError;
+
+    fn from_str(text: &str) -> Result<Self, UnknownSeverityError> {
+        Self::ALL.into_iter().find(|severity| severity.as_str() == text).ok_or(UnknownSeverityError)
     }
 }
 
@@ -50,7 +66,9 @@ macro_rules! kinds {
                 match self { $(Self::$name => $impact,)* }
             }
 
-            pub(super) const fn plural(self) -> &'static str {
+            /// Describes several findings of this kind, after their number.
+            #[must_use]
+            pub const fn plural(self) -> &'static str {
                 match self { $(Self::$name => $plural,)* }
             }
         }
@@ -190,6 +208,10 @@ kinds! {
         "An agent cannot continue until a person decides.";
     RolloutHalted = "rollout-halted", Critical, "rollouts have halted",
         "An instance is down or cannot use the new login. The others keep the old one.";
+    ReviewDue = "review-due", Warning, "reviews and exceptions are due soon",
+        "Access that depends on it is refused from that date on.";
+    FindingsDropped = "findings-dropped", Warning, "kinds of findings have overflowed",
+        "Nobody has reviewed the dropped findings.";
     ReplacementMissing = "replacement-missing", Critical, "revoked logins have no replacement",
         "Applications have no login that works.";
     BreakglassUnapproved = "breakglass-unapproved", Critical, "grants were taken without an approver",
@@ -221,8 +243,18 @@ impl Kind {
     /// How long a finding must be open before it is sent, so that a restart or a retry does not page anyone.
     #[must_use]
     pub const fn notify_delay(self) -> Span {
-        if matches!(self, Self::NodeAway | Self::WorkerMissing) {
-            caps::UNREACHABLE_NODE_NOTIFY_AFTER
+        if matches!(
+            self,
+            Self::NodeAway
+                | Self::WorkerMissing
+                | Self::EndOutstanding
+                | Self::GrantStuck
+                | Self::ReceiptOverdue
+                | Self::ReceiptLate
+                | Self::RolloutHalted
+                | Self::ReplacementMissing
+        ) {
+            caps::SELF_HEALING_DELAY
         } else if matches!(
             self,
             Self::RotationFailing
@@ -235,6 +267,30 @@ impl Kind {
         } else {
             Span(0)
         }
+    }
+
+    /// Whether each occurrence of a recorded finding has something new to say, so that it is sent again.
+    pub(super) const fn is_sent_for_each_occurrence(self) -> bool {
+        matches!(
+            self,
+            Self::PrivilegeGrown
+                | Self::LeaseBurst
+                | Self::ControlBreached
+                | Self::LegacyKeyUsed
+                | Self::UseNew
+        )
+    }
+
+    /// Whether the kind reports a state that an earlier release accepted without a finding.
+    pub(super) const fn is_raised_by_upgrades(self) -> bool {
+        matches!(
+            self,
+            Self::TokenUnending
+                | Self::ExceptionUnbounded
+                | Self::ControlMissing
+                | Self::EnvironmentsMixed
+                | Self::RotationMissing
+        )
     }
 
     /// Whether a notification with an empty `events` list sends this kind.

@@ -21,7 +21,7 @@ impl<'a> FindingSearch<'a> {
             let since = token.issued.plus(grace);
             let is_endless =
                 token.expires.is_none_or(|end| end.since(self.now) > caps::TOKEN_MAX_WITH_REASON);
-            if !is_endless || since > self.now || !self.selects_person(&token.principal) {
+            if !is_endless || since > self.now {
                 return None;
             }
             let name = &token.name;
@@ -32,7 +32,7 @@ impl<'a> FindingSearch<'a> {
             let next_step = reissue_command(token);
             Some(
                 Finding::new(Kind::TokenUnending, format!("token/{name}"), since, text, next_step)
-                    .with_owners([token.principal.clone()]),
+                    .with_owners(self.selected_owners_of_token(token)?),
             )
         })
     }

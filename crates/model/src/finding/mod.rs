@@ -6,30 +6,37 @@ use std::collections::BTreeMap;
 use crate::{
     State,
     apply::truncate_str,
-    caps,
-    name::NodeId,
+    name::{FindingId, NodeId},
     resource::notification::{Notification, ResourceSelector},
     time::Time,
 };
 
+mod alert;
 mod approval;
 mod breakglass;
 mod delay;
 mod derive;
 mod ending;
 mod envelope;
+mod expiry;
 mod gate_password;
 mod kind;
 mod legacy;
 mod lifetime;
+mod list;
 mod network;
 mod operation;
 mod reach;
 mod recorded;
+mod review;
 mod rollout;
+mod upgrade;
 mod usage;
 
-pub use kind::{Kind, Severity, UnknownFindingKindError};
+pub(crate) use alert::merge_into_alerts;
+pub use expiry::expiry_warning_period;
+pub use kind::{Kind, Severity, UnknownFindingKindError, UnknownSeverityError};
+pub use list::{FindingFilter, FindingPosition, FindingPositionError, abridge_findings};
 pub use recorded::*;
 
 /// Longest external text quoted in a finding, in bytes.
@@ -39,6 +46,10 @@ const EXTERNAL_TEXT_BYTES: usize = 240;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Finding {
     pub kind: Kind,
+    /// That of the kind, except for a finding that a recent upgrade has raised, which is a notice.
+    pub severity: Severity,
+    /// Set if the finding stays until a person closes it.
+    pub id: Option<FindingId>,
     /// The affected object, such as `grant/bg-7`.
     pub object: String,
     pub since: Time,
@@ -52,12 +63,30 @@ pub struct Finding {
     pub cause: String,
     /// Whether a consumer is late with a revocation. Such a finding is sent every time, even if it is flapping.
     pub is_about_revocation: bool,
+    /// Starts at 1, and grows when the finding has news for those who have already received it.
+    pub revision: u32,
+    /// Findings in the same group, such as `target/pg/unavailable`, are sent as one alert.
+    pub alert_group: Option<String>,
 }
 
 impl Finding {
-    fn new(kind: Kind, object: String, since: Time, text: String, next_step: String) -> Self {
-        let cause = kind.plural().to_owned();
-        Self { kind, object, since, text, owners: Vec::new(), next_step, cause, is_about_revocation: false }
+    /// Creates a finding without owners, which has the severity and the cause of its kind.
+    #[must_use]
+    pub fn new(kind: Kind, object: String, since: Time, text: String, next_step: String) -> Self {
+        Self {
+            kind,
+            severity: kind.severity(),
+            id: None,
+            object,
+            since,
+            text,
+            owners: Vec::new(),
+            next_step,
+            cause: kind.plural().to_owned(),
+            is_about_revocation: false,
+            revision: 1,
+            alert_group: None,
+        }
     }
 
     fn with_owners(self, owners: impl IntoIterator<Item = String>) -> Self {
@@ -67,14 +96,19 @@ impl Finding {
         Self { owners, ..self }
     }
 
+    /// Identifies the alert that reports this finding. A notification sends each key once.
     #[must_use]
     pub fn key(&self) -> String {
-        format!("{} {}", self.kind, self.object)
+        match (&self.alert_group, self.revision) {
+            (Some(group), _) => format!("{} {group}", self.severity.as_str()),
+            (None, 0 | 1) => format!("{} {}", self.kind, self.object),
+            (None, revision) => format!("{} {} #{revision}", self.kind, self.object),
+        }
     }
 }
 
 impl State {
-    /// The findings that `notification` selects at `now`, at most [`caps::MAX_FINDINGS_PER_KIND`] per kind.
+    /// The findings that `notification` selects at `now`.
     /// `unreachable_nodes` maps each unreachable node to the time since which it has been unreachable.
     #[must_use]
     pub fn findings_for_notification(
@@ -111,21 +145,13 @@ impl State {
         unreachable_nodes: &BTreeMap<NodeId, Time>,
     ) -> Vec<Finding> {
         let search = derive::FindingSearch { state: self, selector, now, unreachable_nodes };
-        let mut findings: Vec<_> =
-            kinds.into_iter().flat_map(|kind| limit_findings(kind, search.findings_of_kind(kind))).collect();
-        findings.sort_by_cached_key(|finding| (finding.kind.severity(), finding.kind, finding.cause.clone()));
+        let mut findings: Vec<_> = kinds.into_iter().flat_map(|kind| search.findings_of_kind(kind)).collect();
+        search.soften_after_upgrade(&mut findings);
+        findings.sort_by(|one, other| {
+            (one.severity, one.kind, &one.cause).cmp(&(other.severity, other.kind, &other.cause))
+        });
         findings
     }
-}
-
-/// Takes the first [`caps::MAX_FINDINGS_PER_KIND`] findings, and adds a summary finding if there are more.
-fn limit_findings(kind: Kind, mut all: impl Iterator<Item = Finding>) -> Vec<Finding> {
-    let mut listed: Vec<Finding> = all.by_ref().take(caps::MAX_FINDINGS_PER_KIND).collect();
-    listed.extend(all.next().map(|next| {
-        let text = format!("more than {} {}", caps::MAX_FINDINGS_PER_KIND, kind.plural());
-        Finding::new(kind, "more".to_owned(), next.since, text, "revolve status".to_owned())
-    }));
-    listed
 }
 
 /// Sanitises external text for one line: removes line breaks and bidirectional controls.

@@ -29,10 +29,9 @@ impl<'a> FindingSearch<'a> {
                 (false, true) => return None,
             };
             let (object, next_step) = (format!("network/{name}"), "revolve worker list".to_owned());
-            Some(
-                Finding::new(Kind::WorkerMissing, object, worker_network.changed, text, next_step)
-                    .with_owners(owners),
-            )
+            let alert_group = Some(object.clone());
+            let finding = Finding::new(Kind::WorkerMissing, object, worker_network.changed, text, next_step);
+            Some(Finding { alert_group, ..finding }.with_owners(owners))
         })
     }
 }

@@ -2,15 +2,11 @@
 
 use super::{
     Finding, Kind,
+    alert::first_attempt_in,
     derive::{FindingSearch, format_to_second},
     sanitize_line,
 };
-use crate::{
-    access::token::Role,
-    caps,
-    process::rotation::{Rotation, RotationStage},
-    time::Time,
-};
+use crate::{access::token::Role, caps, process::rotation::RotationStage, time::Time};
 
 impl<'a> FindingSearch<'a> {
     pub(super) fn single_admin(self) -> Option<Finding> {
@@ -162,23 +158,12 @@ impl<'a> FindingSearch<'a> {
             let finding = Finding::new(
                 Kind::RotationFailing,
                 format!("rotation/{id}"),
-                rotation.stage_entered_at(),
+                first_attempt_in(rotation, &[rotation.stage]),
                 text,
                 next_step,
             );
             Some(self.with_failure_cause(rotation, finding.with_owners([owner])))
         })
-    }
-
-    /// Sets the finding's cause, so that rotations that fail in the same way at the same target are grouped.
-    pub(super) fn with_failure_cause(self, rotation: &Rotation, mut finding: Finding) -> Finding {
-        if let (Some(failure), Some(credential)) =
-            (&rotation.progress.retry.last_failure, self.state.credentials.get(&rotation.credential))
-        {
-            finding.cause =
-                format!("{} at `{}`: {}", finding.cause, credential.target, failure.class.as_str());
-        }
-        finding
     }
 
     pub(super) fn schedules_overdue(self) -> impl Iterator<Item = Finding> + 'a {
@@ -228,10 +213,8 @@ impl<'a> FindingSearch<'a> {
                 sanitize_line(&failure.message)
             );
             let next_step = format!("revolve target check {target}");
-            Some(
-                Finding::new(Kind::GrantStuck, format!("grant/{id}"), *since, text, next_step)
-                    .with_owners(self.selected_owners_at(target)?),
-            )
+            let finding = Finding::new(Kind::GrantStuck, format!("grant/{id}"), *since, text, next_step);
+            Some(self.with_grant_failure_cause(grant, finding.with_owners(self.selected_owners_at(target)?)))
         })
     }
 

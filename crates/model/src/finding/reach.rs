@@ -41,7 +41,11 @@ impl<'a> FindingSearch<'a> {
             };
             let text = format!("{text}{times}");
             let next_step = format!("revolve finding close {} --reason REASON", recorded.id);
-            let finding = Finding::new(kind, recorded.object.clone(), recorded.since, text, next_step);
+            let finding = Finding {
+                id: Some(recorded.id),
+                revision: if kind.is_sent_for_each_occurrence() { recorded.count } else { 1 },
+                ..Finding::new(kind, recorded.object.clone(), recorded.since, text, next_step)
+            };
             is_selected.then(|| finding.with_owners(recorded.owners.iter().cloned()))
         })
     }
@@ -155,17 +159,19 @@ impl<'a> FindingSearch<'a> {
             .identity_activities
             .iter()
             .map(|(name, activity)| (name, activity.used.unwrap_or(activity.since)));
-        let idle: Vec<_> = last_uses.filter(|(_, last_used)| *last_used <= cutoff).collect();
-        // Scan the credentials only if needed: there are many of them, and idle identities are rare.
-        let credentials = (!idle.is_empty()).then(|| self.state.credentials.values()).into_iter().flatten();
-        let with_stores: BTreeSet<_> = credentials
-            .filter(|credential| !credential.stores.is_empty())
-            .map(|credential| &credential.identity)
-            .collect();
-        idle.into_iter().filter(move |(name, _)| !with_stores.contains(name)).filter_map(
+        let idle = last_uses.filter(move |(_, last_used)| *last_used <= cutoff);
+        // A store or a running consumer holds the login, and has no reason to read it again before it rotates.
+        let is_held = move |name: &CredentialName| {
+            self.state.credentials.get(name).is_some_and(|credential| {
+                let is_running =
+                    |reader: &ConsumerName| self.state.running_instances(reader).next().is_some();
+                !credential.stores.is_empty() || self.state.readers_of(credential).into_iter().any(is_running)
+            })
+        };
+        idle.filter(move |(name, _)| !self.state.index.credentials_of(name).any(is_held)).filter_map(
             move |(name, last_used)| {
                 let identity = self.selected_identity(name)?;
-                let text = format!("identity `{name}` has had no lease and read no secret since {last_used}");
+                let text = format!("identity `{name}` has had no lease, read no secret and shown no session since {last_used}");
                 let (object, next_step) =
                     (format!("identity/{name}"), format!("revolve identity remove {name}"));
                 let since = last_used.plus(caps::UNUSED_AFTER);

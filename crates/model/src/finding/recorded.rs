@@ -1,11 +1,13 @@
 //! Findings about past incidents. They cannot be derived, so the state keeps each until a person closes it.
 
+use std::{cmp::Reverse, collections::BTreeMap};
+
 use serde::{Deserialize, Serialize};
 
-use super::Kind;
+use super::{Kind, Severity};
 use crate::{
     State,
-    apply::{Apply, check, refuse},
+    apply::{Apply, check, join_with_spaces, refuse, truncate_str},
     caps,
     level::Level,
     name::{FindingId, IdentityName, TargetName},
@@ -15,6 +17,9 @@ use crate::{
     table::Row,
     time::Time,
 };
+
+/// Longest text of a finding that lists several occurrences. It leaves room for the count in every kind of message.
+const LISTED_OCCURRENCES_BYTES: usize = 960;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecordedFinding {
@@ -64,9 +69,35 @@ impl Apply for CloseFinding {
     }
 }
 
+/// Closes the findings that a filter has matched. Those that are closed already are skipped.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CloseMatchingFindings {
+    pub ids: Vec<FindingId>,
+    pub reason: String,
+}
+
+impl Apply for CloseMatchingFindings {
+    const SINCE: Level = Level::FOURTH;
+
+    fn object(&self) -> String {
+        "findings".to_owned()
+    }
+
+    fn detail(&self) -> String {
+        format!("{}; closed {}: {}", self.reason, self.ids.len(), join_with_spaces(self.ids.iter()))
+    }
+
+    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+        check::required_text("reason", &self.reason, Code::TextRequired)?;
+        let closed = self.ids.iter().filter_map(|id| state.findings.remove(id)).count();
+        Ok(if closed == 0 { CommandEffect::Unchanged } else { CommandEffect::Changed })
+    }
+}
+
 impl State {
+    /// The newest finding of this kind about `object`.
     pub(crate) fn recorded_finding(&self, kind: Kind, object: &str) -> Option<&RecordedFinding> {
-        self.findings.values().find(|finding| finding.kind == kind && finding.object == object)
+        self.findings.values().rfind(|finding| finding.kind == kind && finding.object == object)
     }
 
     /// Closes a finding whose cause is resolved.
@@ -125,27 +156,60 @@ impl State {
         if self.level() < Level::SECOND {
             return;
         }
-        if let Some(existing) = self.recorded_finding(kind, &object).cloned() {
-            // Append, so that a harmless privilege grant does not hide an earlier one.
-            let text = if kind == Kind::PrivilegeGrown && self.level() >= Level::THIRD {
-                crate::apply::truncate_str(&format!("{}; {text}", existing.text), caps::TEXT_BYTES).to_owned()
-            } else {
-                text
-            };
-            let merged = RecordedFinding { text, count: existing.count.saturating_add(1), ..existing };
-            self.findings.put(merged.id, merged);
+        let existing = self.recorded_finding(kind, &object).cloned();
+        let count = existing.as_ref().map_or(1, |existing| existing.count.saturating_add(1));
+        if let Some(existing) = existing
+            && let Some(text) = self.merged_text(&existing, &text)
+        {
+            self.findings.put(existing.id, RecordedFinding { text, count, ..existing });
             return;
         }
         self.counters.findings += 1;
         let (id, since) = (FindingId(self.counters.findings), self.now());
         self.findings.put(
             id,
-            RecordedFinding { id, kind, object, since, text, owners, count: 1, target: None, identity: None },
+            RecordedFinding { id, kind, object, since, text, owners, count, target: None, identity: None },
         );
-        let surplus = self.findings.len().saturating_sub(caps::MAX_RECORDED_FINDINGS);
-        let oldest: Vec<_> = self.findings.keys().take(surplus).copied().collect();
-        for id in oldest {
-            self.findings.remove(&id);
+        if self.level() < Level::FOURTH {
+            let surplus = self.findings.len().saturating_sub(caps::MAX_RECORDED_FINDINGS_BELOW_LEVEL_4);
+            let oldest: Vec<_> = self.findings.keys().take(surplus).copied().collect();
+            for id in oldest {
+                self.findings.remove(&id);
+            }
+        } else if kind != Kind::FindingsDropped && self.findings.len() > caps::MAX_RECORDED_FINDINGS {
+            self.drop_least_important_finding(id);
         }
+    }
+
+    /// The text of `existing` after another occurrence. `None` if it is full, so that the occurrence needs a new finding.
+    fn merged_text(&self, existing: &RecordedFinding, text: &str) -> Option<String> {
+        if existing.kind != Kind::PrivilegeGrown || self.level() < Level::THIRD {
+            return Some(text.to_owned());
+        }
+        // Append, so that a harmless privilege grant does not hide an earlier one.
+        let both = format!("{}; {text}", existing.text);
+        if self.level() < Level::FOURTH {
+            return Some(truncate_str(&both, caps::TEXT_BYTES).to_owned());
+        }
+        (both.len() <= LISTED_OCCURRENCES_BYTES).then_some(both)
+    }
+
+    /// Drops the oldest finding of the most frequent kind, a critical one only if there is no other, and reports that.
+    fn drop_least_important_finding(&mut self, newest: FindingId) {
+        let mut kinds = BTreeMap::<Kind, (usize, FindingId)>::new();
+        for finding in self.findings.values().filter(|it| it.id != newest && it.kind != Kind::FindingsDropped)
+        {
+            kinds.entry(finding.kind).or_insert((0, finding.id)).0 += 1;
+        }
+        let least_important = kinds
+            .into_iter()
+            .min_by_key(|(kind, (count, _))| (kind.severity() == Severity::Critical, Reverse(*count)));
+        let Some((kind, (_, oldest))) = least_important else { return };
+        self.findings.remove(&oldest);
+        let text = format!(
+            "more than {} findings are open, so the oldest of kind `{kind}` was dropped: review and close the others",
+            caps::MAX_RECORDED_FINDINGS
+        );
+        self.record_finding(Kind::FindingsDropped, format!("cluster/{kind}"), text, Vec::new());
     }
 }

@@ -23,7 +23,7 @@ use crate::{
 pub struct IdentityActivity {
     /// When tracking of the identity began.
     pub since: Time,
-    /// When it last had a lease or read a secret. Updated at most once a day.
+    /// When it last had a lease, read a secret or had a session at a target. Updated at most once a day.
     pub used: Option<Time>,
     pub risk: RiskLevel,
     /// Who set the risk level, and why.
@@ -188,11 +188,15 @@ impl State {
     /// Records that an identity was used, at most once a day.
     pub(crate) fn record_identity_use(&mut self, name: &IdentityName) {
         let now = self.now();
-        let is_stale =
-            self.identity_activity(name).used.is_none_or(|last_used| now.since(last_used) >= Span::days(1));
-        if self.level() >= Level::SECOND && is_stale {
+        if self.level() >= Level::SECOND && self.is_use_unrecorded(name, now) {
             self.update_activity(name, |activity| activity.used = Some(now));
         }
+    }
+
+    /// Whether no use of the identity was recorded in the last day.
+    pub(crate) fn is_use_unrecorded(&self, name: &IdentityName, now: Time) -> bool {
+        let last_use = self.identity_activities.get(name).and_then(|activity| activity.used);
+        last_use.is_none_or(|last_use| now.since(last_use) >= Span::days(1))
     }
 
     /// Records that a person has read a version, so that this is known when they leave.

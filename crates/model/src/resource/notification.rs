@@ -1,8 +1,12 @@
 //! Notifications: channels that send findings to people.
 
 mod recurrence;
+mod sent;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+};
 
 use serde::{Deserialize, Serialize};
 
@@ -22,6 +26,7 @@ use crate::{
 };
 
 pub use recurrence::Recurrence;
+pub(crate) use sent::SentFinding;
 
 /// A channel for findings. It remembers what it has sent, so that a new leader can resume.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -39,7 +44,8 @@ pub struct Notification {
     pub repeat_every: Option<Span>,
     /// When the destination last changed.
     pub since: Time,
-    /// When each open finding was last sent, by [`Finding::key`].
+    /// When each open finding was last sent, by [`Finding::key`]. From feature level 4 on, new entries go to a table of
+    /// their own, and [`State::notification_with_sent`] adds them here.
     #[serde(rename = "told")]
     pub sent: BTreeMap<String, Time>,
     /// When the last message was sent.
@@ -133,16 +139,24 @@ impl Notification {
     #[must_use]
     pub fn pending_changes(&self, findings: Vec<Finding>, now: Time) -> FindingChanges {
         let current_keys: BTreeSet<String> = findings.iter().map(Finding::key).collect();
-        let is_due = |finding: &Finding| match self.sent.get(&finding.key()) {
-            None => finding.since.plus(finding.kind.notify_delay()) <= now,
-            Some(at) => self.repeat_every.is_some_and(|every| at.plus(every) <= now),
+        // What an upgrade has raised is sent once it is more than a notice.
+        let has_lasted = |finding: &Finding| {
+            finding.severity == finding.kind.severity()
+                && (finding.since.plus(finding.kind.notify_delay()) <= now
+                    || self.sent.contains_key(&finding.key()))
         };
+        let is_due = |alert: &Finding| {
+            self.sent
+                .get(&alert.key())
+                .is_none_or(|at| self.repeat_every.is_some_and(|every| at.plus(every) <= now))
+        };
+        let alerts = finding::merge_into_alerts(findings.into_iter().filter(has_lasted));
         let counted =
             self.recurrences.iter().filter(|(_, recurrence)| recurrence.is_open).map(|(key, _)| key);
         let reported: BTreeSet<&String> = self.sent.keys().chain(counted).collect();
         let cleared = reported.into_iter().filter(|key| !current_keys.contains(*key)).cloned().collect();
         let mut changes = FindingChanges { cleared, ..FindingChanges::default() };
-        for finding in findings.into_iter().filter(is_due) {
+        for finding in alerts.into_iter().filter(is_due) {
             let key = finding.key();
             match self.recurrences.get(&key).filter(|recurrence| recurrence.is_recent(now)) {
                 None => changes.to_send.push(finding),
@@ -156,6 +170,12 @@ impl Notification {
                 Some(recurrence) => changes.counted.extend((!recurrence.is_open).then_some(key)),
             }
         }
+        changes.to_send.sort_by_cached_key(|alert| {
+            (self.sent.contains_key(&alert.key()), alert.severity, alert.kind, Reverse(alert.id))
+        });
+        changes.to_send.truncate(caps::MAX_FINDINGS_PER_DELIVERY);
+        changes.cleared.truncate(caps::MAX_FINDINGS_PER_DELIVERY);
+        changes.counted.truncate(caps::MAX_FINDINGS_PER_DELIVERY);
         changes
     }
 
@@ -254,6 +274,9 @@ impl Apply for PutNotification {
         if old == Some(&notification) {
             return Ok(CommandEffect::Unchanged);
         }
+        if same_destination.is_none() {
+            state.forget_sent_findings(&self.name);
+        }
         state.notifications.put(self.name.clone(), Notification { failure: None, ..notification });
         Ok(CommandEffect::Changed)
     }
@@ -274,6 +297,7 @@ impl Apply for RemoveNotification {
     fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
         state.require_notification(&self.name)?;
         state.notifications.remove(&self.name);
+        state.forget_sent_findings(&self.name);
         Ok(CommandEffect::Changed)
     }
 }
@@ -307,8 +331,12 @@ impl Apply for RecordNotificationDelivery {
         for key in &self.cleared {
             notification.sent.remove(key);
         }
-        notification.sent.extend(self.sent.iter().map(|key| (key.clone(), now)));
-        check::max_count("told", notification.sent.len(), caps::MAX_SENT_FINDINGS)?;
+        if state.level() >= Level::FOURTH {
+            state.record_sent_findings(&mut notification, self);
+        } else {
+            notification.sent.extend(self.sent.iter().map(|key| (key.clone(), now)));
+            check::max_count("told", notification.sent.len(), caps::MAX_SENT_FINDINGS)?;
+        }
         // Flapping findings are tracked from level 3 on.
         if state.level() >= Level::THIRD {
             notification.update_recurrences(self, now);

@@ -15,6 +15,7 @@ use crate::{
     outcome::{CommandEffect, CommandOutcome},
     process::{attempt::Job, grant::Grant},
     resource::credential::{Credential, Strategy},
+    stored,
     table::Row,
 };
 
@@ -46,6 +47,9 @@ pub struct AccountReport {
     pub gained: String,
     /// Whether the account was active outside the hours of its identity.
     pub is_off_hours: bool,
+    /// Whether the account has a session, and the use of its identity is due to be recorded.
+    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_4")]
+    pub is_in_use: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -86,6 +90,9 @@ impl Apply for RecordAccounts {
                 let before = state.content_digest();
                 state.record_finding_at(target, identity.as_ref(), kind, &object, text.clone());
                 state.audit_system_change(before, "target.watch", object, text);
+            }
+            if let Some(identity) = identity.filter(|_| report.is_in_use) {
+                state.record_identity_use(&identity);
             }
             state.accounts.put(key, account.clone());
         }

@@ -13,6 +13,7 @@ use crate::{
     apply::truncate_str,
     caps,
     finding::Kind,
+    level::Level,
     name::TargetName,
     process::grant::GrantStage,
     time::{Span, Time},
@@ -20,6 +21,8 @@ use crate::{
 
 /// A session that has been idle for longer than this does not count as activity.
 const ACTIVE_WITHIN: Span = Span::minutes(2);
+/// Longest list of new rights. It leaves room for the names of the account and the target in the finding.
+const NEW_RIGHTS_BYTES: usize = 768;
 
 /// A snapshot of a target's sessions and accounts.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -152,11 +155,13 @@ impl State {
         let gained = rights.map(|rights| new.replace_rights(rights)).unwrap_or_default();
         let clients: BTreeSet<&str> =
             sessions.iter().map(|session| truncate_str(&session.client, caps::PLACE_BYTES)).collect();
-        let mut is_off_hours = false;
+        let (mut is_off_hours, mut is_in_use) = (false, false);
         if !clients.is_empty() {
             new.most_clients = new.most_clients.max(saturating_u32(clients.len()));
             new.clients = clients.into_iter().take(caps::MAX_ACCOUNT_CLIENTS).map(str::to_owned).collect();
             let identity = self.login_owner(target, name).and_then(LoginOwner::identity);
+            is_in_use = self.level() >= Level::FOURTH
+                && identity.is_some_and(|name| self.is_use_unrecorded(name, now));
             let mut active = sessions
                 .iter()
                 .filter(|session| session.idle <= ACTIVE_WITHIN)
@@ -164,11 +169,12 @@ impl State {
             is_off_hours = identity.is_some_and(|identity| active.any(|at| self.is_off_hours(identity, at)))
                 && self.recorded_finding(Kind::UseOffHours, &account_object(target, name)).is_none();
         }
-        (is_off_hours || old != Some(&new)).then(|| AccountReport {
+        (is_off_hours || is_in_use || old != Some(&new)).then(|| AccountReport {
             name: name.to_owned(),
             account: Some(new),
             gained,
             is_off_hours,
+            is_in_use,
         })
     }
 }
@@ -190,13 +196,29 @@ impl WatchedAccount {
                     .map(String::as_str)
                     .filter(|right| !previous.contains(&right_fingerprint(right)))
                     .collect();
-                truncate_str(&new.join("; "), caps::TEXT_BYTES).to_owned()
+                describe_new_rights(new)
             }
             Some((previous_count, _)) if count > previous_count => {
                 format!("rights: {count} instead of {previous_count}")
             }
             Some(_) | None => String::new(),
         }
+    }
+}
+
+/// Lists roles and attributes before the rights on single objects, and counts the rights that do not fit.
+fn describe_new_rights(mut rights: Vec<&str>) -> String {
+    rights.sort_by_key(|right| right.contains(" on "));
+    let mut bytes = 0;
+    let fits = |right: &&&str| {
+        bytes += right.len() + "; ".len();
+        bytes <= NEW_RIGHTS_BYTES
+    };
+    let shown = rights.iter().take_while(fits).count().max(1).min(rights.len());
+    let listed = truncate_str(&rights[..shown].join("; "), NEW_RIGHTS_BYTES).to_owned();
+    match rights.len() - shown {
+        0 => listed,
+        rest => format!("{listed}; and {rest} more"),
     }
 }
 

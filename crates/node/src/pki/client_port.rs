@@ -119,7 +119,8 @@ impl ClientPortTls {
     }
 
     /// The CA certificates that clients check this port against.
-    pub(crate) fn authorities_pem(&self) -> String {
+    #[must_use]
+    pub fn authorities_pem(&self) -> String {
         self.lock_authorities().iter().map(Authority::pem).collect()
     }
 
@@ -264,6 +265,12 @@ impl ClientPortTls {
     fn renew(&self) -> Result<(), TlsError> {
         let issued = issuing_authority(&self.lock_authorities())?.issue(&self.0.leaf, &self.0.clock)?;
         self.0.server_certificate.replace(issued.to_certified_key()?)
+    }
+
+    /// The open connections of the port.
+    #[must_use]
+    pub fn connections(&self) -> &ConnectionTracker {
+        &self.0.connections
     }
 
     /// Refuses client certificates that are revoked in `state`, and closes their connections.

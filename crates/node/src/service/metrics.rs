@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, fs, sync::atomic::AtomicU64, time::Duration};
 use cluster::{AdmissionStatus, ClusterNodeStatus};
 use model::{
     State,
-    finding::Kind,
+    finding::{Finding, FindingFilter, Kind},
     process::{attempt::Job, grant::GrantStage, rotation::RotationStage},
     time::{Span, Time},
 };
@@ -28,7 +28,7 @@ pub fn render_node_metrics(call: &ApiCall, status: &ClusterNodeStatus) -> String
     let context = &call.context;
     let (state, now, load) = (call.local_state(), call.now(), context.current_load());
     let tls = (context.tls.certificate_expiry(), context.tls.certificate_lifetime());
-    let findings = finding::current_findings(call, &state, Kind::ALL);
+    let findings = finding::matching_findings(call, &state, &FindingFilter::default());
     run_blocking(|| {
         render_metrics(status, context.shutdown.is_cancelled(), &state, now, &load, &findings, tls)
     })
@@ -40,7 +40,7 @@ fn render_metrics(
     state: &State,
     now: Time,
     load: &ServiceLoad,
-    findings: &[api::v1::Finding],
+    findings: &[Finding],
     (client_certificate_expires, certificate_lifetime): (Option<Time>, Span),
 ) -> String {
     let mut registry = Registry::default();
@@ -118,9 +118,9 @@ impl GaugeRegistry<'_> {
     }
 }
 
-fn register_findings(metrics: &mut GaugeRegistry, findings: &[api::v1::Finding]) {
-    let count = |kind: Kind| findings.iter().filter(|finding| finding.kind == kind.as_str()).count();
-    let help = "Findings about machine identities and break-glass; at most 51 per kind";
+fn register_findings(metrics: &mut GaugeRegistry, findings: &[Finding]) {
+    let count = |kind: Kind| findings.iter().filter(|finding| finding.kind == kind).count();
+    let help = "Findings about machine identities and break-glass";
     metrics.set_labelled(
         "findings",
         help,
@@ -128,12 +128,13 @@ fn register_findings(metrics: &mut GaugeRegistry, findings: &[api::v1::Finding])
         Kind::IDENTITY_KINDS.map(|kind| (kind.to_string(), to_u64(count(kind)))),
     );
     let family = Family::<[(&str, &str); 2], Gauge>::default();
-    for kind in Kind::ALL {
-        family
-            .get_or_create(&[("kind", kind.as_str()), ("severity", kind.severity().as_str())])
-            .set(to_u64(count(kind)).cast_signed());
+    let unraised = Kind::ALL.map(|kind| (kind, kind.severity(), 0));
+    for (kind, severity, count) in
+        unraised.into_iter().chain(findings.iter().map(|it| (it.kind, it.severity, 1)))
+    {
+        family.get_or_create(&[("kind", kind.as_str()), ("severity", severity.as_str())]).inc_by(count);
     }
-    metrics.0.register("findings_open", "All findings; at most 51 per kind", family);
+    metrics.0.register("findings_open", "All findings", family);
 }
 
 fn register_raft(metrics: &mut GaugeRegistry, status: &ClusterNodeStatus) {

@@ -40,6 +40,10 @@ impl NotifierKind for Slack {
         check_secret_url(access)
     }
 
+    fn notes_per_message(&self, message: &NotificationMessage) -> usize {
+        fit::covered_notes(message, MAX_BODY_BYTES, |shown| render_blocks(message, shown))
+    }
+
     async fn send(
         &self,
         _: &NotifierParams,
@@ -59,25 +63,25 @@ impl NotifierKind for Slack {
 
 /// Puts user text in escaped plain-text blocks, so that Slack reads no markup in it.
 pub(super) fn render_body(message: &NotificationMessage) -> Value {
-    fit::render_within(message, MAX_BODY_BYTES, |shown| {
-        let mut blocks = Vec::new();
-        for note in &message.notes[..shown] {
-            blocks.push(json!({ "type": "section", "text": plain_text_object(&note.summary_line()) }));
-            let details = note
-                .details()
-                .into_iter()
-                .map(|(name, value)| plain_text_object(&format!("{name}: {value}")));
-            blocks.push(json!({ "type": "context", "elements": details.collect::<Vec<_>>() }));
-        }
-        if let Some(overflow) = message.overflow_line(shown) {
-            let text = message
-                .link
-                .as_deref()
-                .map_or_else(|| plain_text_object(&overflow), |link| link_object(&overflow, link));
-            blocks.push(json!({ "type": "section", "text": text }));
-        }
-        json!({ "text": escape_markup(&format!("Revolve: {}", message.subject())), "blocks": blocks })
-    })
+    fit::render_within(message, MAX_BODY_BYTES, |shown| render_blocks(message, shown))
+}
+
+fn render_blocks(message: &NotificationMessage, shown: usize) -> Value {
+    let mut blocks = Vec::new();
+    for note in &message.notes[..shown] {
+        blocks.push(json!({ "type": "section", "text": plain_text_object(&note.summary_line()) }));
+        let details =
+            note.details().into_iter().map(|(name, value)| plain_text_object(&format!("{name}: {value}")));
+        blocks.push(json!({ "type": "context", "elements": details.collect::<Vec<_>>() }));
+    }
+    if let Some(overflow) = message.overflow_line(shown) {
+        let text = message
+            .link
+            .as_deref()
+            .map_or_else(|| plain_text_object(&overflow), |link| link_object(&overflow, link));
+        blocks.push(json!({ "type": "section", "text": text }));
+    }
+    json!({ "text": escape_markup(&format!("Revolve: {}", message.subject())), "blocks": blocks })
 }
 
 fn plain_text_object(text: &str) -> Value {

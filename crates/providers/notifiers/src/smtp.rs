@@ -128,6 +128,10 @@ impl NotifierKind for Smtp {
         SmtpSettings::parse(params).map(drop)
     }
 
+    fn notes_per_message(&self, message: &NotificationMessage) -> usize {
+        fit::covered_notes(message, MAX_TEXT_BYTES, |shown| render_notes(message, shown))
+    }
+
     async fn send(
         &self,
         params: &NotifierParams,
@@ -174,22 +178,24 @@ pub(super) fn build_mail(
 }
 
 pub(super) fn render_text(message: &NotificationMessage) -> String {
-    fit::render_within(message, MAX_TEXT_BYTES, |shown| {
-        let mut text = String::new();
-        for note in &message.notes[..shown] {
-            text.push_str(&format!("{}\n", note.summary_line()));
-            for (name, value) in note.details() {
-                text.push_str(&format!("  {name:<9}{value}\n"));
-            }
-            text.push('\n');
+    fit::render_within(message, MAX_TEXT_BYTES, |shown| render_notes(message, shown))
+}
+
+fn render_notes(message: &NotificationMessage, shown: usize) -> String {
+    let mut text = String::new();
+    for note in &message.notes[..shown] {
+        text.push_str(&format!("{}\n", note.summary_line()));
+        for (name, value) in note.details() {
+            text.push_str(&format!("  {name:<9}{value}\n"));
         }
-        if let Some(overflow) = message.overflow_line(shown) {
-            text.push_str(&format!("{overflow}\n"));
-            text.extend(message.link.iter().map(|link| format!("{link}\n")));
-            text.push('\n');
-        }
-        text + &format!("Sent by the notification `{}` of Revolve.\n", message.name)
-    })
+        text.push('\n');
+    }
+    if let Some(overflow) = message.overflow_line(shown) {
+        text.push_str(&format!("{overflow}\n"));
+        text.extend(message.link.iter().map(|link| format!("{link}\n")));
+        text.push('\n');
+    }
+    text + &format!("Sent by the notification `{}` of Revolve.\n", message.name)
 }
 
 #[cfg(test)]

@@ -38,6 +38,10 @@ impl NotifierKind for Teams {
         check_secret_url(access)
     }
 
+    fn notes_per_message(&self, message: &NotificationMessage) -> usize {
+        fit::covered_notes(message, MAX_BODY_BYTES, |shown| adaptive_card(message, shown))
+    }
+
     async fn send(
         &self,
         _: &NotifierParams,

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use model::{caps::ACCESS_EXPIRY_WARNING, time::Span};
+use model::{finding::expiry_warning_period, time::Span};
 use provider_sdk::{
     Fault, Material,
     http::{OutboundHttpClient, ParsedResponse},
@@ -182,8 +182,8 @@ impl VaultClient {
             let renewed = reply.status.is_success().then(|| reply.json::<AuthResponse>()).transpose()?;
             ttl = renewed.and_then(|response| response.auth).map_or(ttl, |token| token.lease_duration);
         }
-        let warning_secs = ACCESS_EXPIRY_WARNING.0 / 1_000;
-        let expires_soon = creation_ttl > 2 * warning_secs && ttl < warning_secs;
+        let warning_period = expiry_warning_period(Span(creation_ttl.saturating_mul(1_000)));
+        let expires_soon = warning_period.is_some_and(|period| ttl < period.0 / 1_000);
         Ok(expires_soon.then(|| {
             let remaining = Span(ttl / 3_600 * 3_600 * 1_000);
             format!("its token expires in {remaining} and cannot be renewed: give the store another one")

@@ -56,7 +56,12 @@ impl<'a> DeliveryRound<'a> {
         let mut parts: Vec<MessagePart> =
             resolved.into_iter().take(MAX_RESOLVED).map(MessagePart::Resolved).collect();
         NotificationMessage::sort(&mut changes.to_send);
-        parts.extend((!changes.to_send.is_empty()).then_some(MessagePart::Findings(changes.to_send)));
+        // New findings go first and in messages of their own, so that reminders do not hide them.
+        let (repeated, new): (Vec<_>, Vec<_>) =
+            changes.to_send.into_iter().partition(|finding| notification.sent.contains_key(&finding.key()));
+        parts.extend(
+            [repeated, new].into_iter().filter(|findings| !findings.is_empty()).map(MessagePart::Findings),
+        );
         let record = RecordNotificationDelivery {
             cleared: cleared_keys,
             counted: changes.counted,
@@ -218,11 +223,29 @@ mod tests {
         notification.sent.insert("sent".into(), Time(0));
         let mut changes =
             FindingChanges { cleared: vec!["sent".into(), "counted".into()], ..new_findings(40) };
-        changes.to_send[39].kind = Event::LoginRefused;
+        (changes.to_send[39].kind, changes.to_send[39].severity) =
+            (Event::LoginRefused, Event::LoginRefused.severity());
         let (record, delivered) = run(&notification, changes, |_| Ok(()));
         assert_eq!((record.sent.len(), record.sent[0].as_str()), (MAX_MESSAGES, "login-refused grant/39"));
         assert_eq!(delivered.iter().flat_map(|message| &message.resolved).collect::<Vec<_>>(), ["sent"]);
         assert_eq!(record.cleared, ["counted", "sent"]);
+    }
+
+    #[test]
+    fn many_findings_of_one_cause_hide_neither_another_cause_nor_a_new_finding() {
+        for kind in ["slack", "teams", "smtp"] {
+            let mut changes = new_findings(60);
+            changes.to_send[59].cause = "other".into();
+            let mut notification = notification_of_kind(kind);
+            notification.sent.extend(changes.to_send[..28].iter().map(|finding| (finding.key(), Time(0))));
+            let (record, delivered) = run(&notification, changes, |_| Ok(()));
+            let messages: Vec<_> = delivered
+                .iter()
+                .map(|message| (message.notes[0].object.as_str(), message.notes.len()))
+                .collect();
+            assert_eq!(messages, [("grant/28", 31), ("grant/59", 1), ("grant/0", 28)], "{kind}");
+            assert_eq!(record.sent.len(), 60);
+        }
     }
 
     /// Returns the record, and the messages that `service` has accepted.
@@ -246,15 +269,14 @@ mod tests {
     }
 
     fn new_findings(count: usize) -> FindingChanges {
-        let finding = |number| Finding {
-            kind: Event::GrantWaiting,
-            object: format!("grant/{number}"),
-            since: Time(0),
-            text: format!("text {number}"),
-            owners: Vec::new(),
-            next_step: String::new(),
-            cause: String::new(),
-            is_about_revocation: false,
+        let finding = |number| {
+            Finding::new(
+                Event::GrantWaiting,
+                format!("grant/{number}"),
+                Time(0),
+                format!("text {number}"),
+                String::new(),
+            )
         };
         FindingChanges { to_send: (0..count).map(finding).collect(), ..FindingChanges::default() }
     }

@@ -117,13 +117,17 @@ fn request(cluster: &FakeCluster) {
     cluster.apply("alice", command.into()).unwrap();
 }
 
+fn sent_count(cluster: &FakeCluster, name: &str) -> usize {
+    let state = cluster.local();
+    state.notification_with_sent(state.notifications().get(&name.parse().unwrap()).unwrap()).sent.len()
+}
+
 /// Leads until `ops` has recorded `count` findings as sent.
 async fn lead_until(cluster: &Arc<FakeCluster>, notifier: &Arc<FakeNotifier>, count: usize) {
     let shutdown = CancellationToken::new();
     let running = tokio::spawn(run(context(cluster, notifier), shutdown.clone()));
     let mut changes = cluster.watch();
-    let sent_count = || cluster.local().notifications().get(&"ops".parse().unwrap()).unwrap().sent.len();
-    while sent_count() < count {
+    while sent_count(cluster, "ops") < count {
         changes.changed().await.unwrap();
     }
     shutdown.cancel();
@@ -138,8 +142,7 @@ async fn each_finding_is_sent_once_across_leaders_and_a_dead_server_blocks_no_ot
     lead_until(&cluster, &notifier, 2).await;
     let sent_messages = notifier.sent.lock().unwrap().clone();
     assert_eq!(sent_messages, ["ops: grant-waiting grant/bg-1", "ops: grant-waiting grant/bg-2"]);
-    let dead = cluster.local().notifications().get(&"dead".parse().unwrap()).unwrap().clone();
-    assert!(dead.sent.is_empty(), "undelivered findings are not recorded");
+    assert_eq!(sent_count(&cluster, "dead"), 0, "undelivered findings are not recorded");
 }
 
 #[test]

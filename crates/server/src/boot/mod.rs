@@ -7,3 +7,4 @@ mod join;
 mod key_watch;
 mod listeners;
 pub mod node;
+mod offline_certificates;

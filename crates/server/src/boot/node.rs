@@ -29,7 +29,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use super::{
     context::{NodeContext, derive_peer_keys},
     join::assign_node_id,
-    key_watch,
+    key_watch, offline_certificates,
 };
 pub use super::{
     error::ServerError,
@@ -100,6 +100,7 @@ impl Server {
         spawn_reconcilers(&node, bootstrap_token.flatten(), &tasks, &shutdown);
         let (key_failure_sender, key_failure) = watch::channel(None);
         tasks.spawn(key_watch::run(Arc::clone(&node), key_files, key_failure_sender, shutdown.clone()));
+        tasks.spawn(offline_certificates::record_when_used(Arc::clone(&node), shutdown.clone()));
         tasks.spawn(announce_node(Arc::clone(&node), shutdown.clone()));
         let context = spawn_services(&node, &tasks, &shutdown);
 

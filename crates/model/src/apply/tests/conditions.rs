@@ -62,7 +62,7 @@ fn machine() -> Machine {
 }
 
 fn row(machine: &Machine, text: &str) -> Notification {
-    machine.state.notifications().get(&name(text)).unwrap().clone()
+    machine.state.notification_with_sent(machine.state.notifications().get(&name(text)).unwrap())
 }
 
 fn findings_of(machine: &Machine, kind: Kind) -> Vec<Finding> {
@@ -74,12 +74,9 @@ fn findings_of(machine: &Machine, kind: Kind) -> Vec<Finding> {
 }
 
 /// Sends pending findings as a leader does, and returns their keys.
-fn send_pending(machine: &mut Machine, text: &str) -> Vec<String> {
+pub(super) fn send_pending(machine: &mut Machine, text: &str) -> Vec<String> {
     let row = row(machine, text);
-    let changes = row.pending_changes(
-        machine.state.findings_for_notification(&row, machine.now, &BTreeMap::new()),
-        machine.now,
-    );
+    let changes = machine.state.next_delivery(&row, machine.now, &BTreeMap::new());
     let told: Vec<String> = changes.to_send.iter().map(Finding::key).collect();
     if !changes.is_empty() {
         let (empty, over, counted) =
@@ -160,19 +157,6 @@ fn a_failed_delivery_is_retried_and_a_new_address_gets_all_findings() {
     };
     machine.refused_by("system", Code::Conflict, late);
     assert_eq!(send_pending(&mut machine, "ops").len(), 1);
-}
-
-#[test]
-fn findings_beyond_the_limit_are_summarized() {
-    let mut machine = machine();
-    for _ in 0..caps::MAX_FINDINGS_PER_KIND + 5 {
-        machine.ok(request());
-    }
-    let found = findings_of(&machine, Kind::GrantWaiting);
-    assert_eq!(found.len(), caps::MAX_FINDINGS_PER_KIND + 1);
-    assert_eq!(found.last().unwrap().text, "more than 50 grants wait for approval");
-    assert_eq!(send_pending(&mut machine, "ops").len(), caps::MAX_FINDINGS_PER_KIND + 1);
-    assert_eq!(send_pending(&mut machine, "ops"), Vec::<String>::new());
 }
 
 #[test]
@@ -377,17 +361,8 @@ fn an_invalid_notification_is_refused() {
 
 /// Keeps a finding of `kind` open for `open_for`, then clears it. Returns the texts that were sent.
 fn raise_and_clear(machine: &mut Machine, kind: Kind, open_for: Span) -> Vec<String> {
-    let (object, text, none) = ("consumer/app".to_owned(), "late".to_owned(), String::new);
-    let finding = Finding {
-        kind,
-        object,
-        since: machine.now,
-        text,
-        owners: vec![],
-        next_step: none(),
-        cause: none(),
-        is_about_revocation: false,
-    };
+    let since = Time(machine.now.0 - caps::SELF_HEALING_DELAY.0);
+    let finding = Finding::new(kind, "consumer/app".into(), since, "late".into(), String::new());
     let mut sent = Vec::new();
     for (open, wait) in
         [(vec![finding.clone()], open_for), (vec![finding], Span(1)), (vec![], Span::hours(1))]

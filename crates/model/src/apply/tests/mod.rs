@@ -1,6 +1,7 @@
 //! Scenarios of `apply`, grouped by noun, and the machine that drives them.
 
 mod access;
+mod alerts;
 mod approval;
 mod audit;
 mod breakglass;
@@ -13,6 +14,7 @@ mod declared_task;
 mod departure;
 mod directory;
 mod envelope;
+mod expiry;
 mod feed;
 mod findings;
 mod former_servers;

@@ -70,6 +70,37 @@ fn rights_and_logins_added_after_the_first_survey_are_findings() {
 }
 
 #[test]
+fn a_grant_after_many_others_is_shown_and_sent() {
+    let mut machine = machine();
+    machine.ok(super::conditions::notification("ops"));
+    let tables: Vec<String> = (0..300).map(|number| format!("SELECT on table_{number:03}")).collect();
+    let tables: Vec<&str> = tables.iter().map(String::as_str).collect();
+    for count in 0..=30 {
+        record_survey(&mut machine, &accounts(&[], &tables[..count]));
+    }
+    super::conditions::send_pending(&mut machine, "ops");
+    let shown = texts(&machine, Kind::PrivilegeGrown).concat();
+    assert!(tables[..30].iter().all(|table| shown.contains(table)), "{shown}");
+
+    record_survey(&mut machine, &accounts(&[], &[&tables[..], &["role pg_read_all_data"]].concat()));
+    let newest = findings_of(&machine, Kind::PrivilegeGrown).pop().unwrap();
+    assert!(newest.text.contains("has gained role pg_read_all_data; SELECT on table_030"), "{newest:?}");
+    assert!(newest.text.ends_with(" more (31 times)"), "{newest:?}");
+    assert_eq!(super::conditions::send_pending(&mut machine, "ops"), [newest.key()]);
+}
+
+#[test]
+fn an_identity_with_a_session_is_not_unused() {
+    let mut machine = machine();
+    let session = sessions("orders_a", &["10.0.0.1"], Span::hours(1));
+    record_survey(&mut machine, &session);
+    machine.wait(crate::caps::UNUSED_AFTER);
+    assert_eq!(finding_objects(&machine, Kind::IdentityUnused), ["identity/orders"]);
+    record_survey(&mut machine, &session);
+    assert_eq!(finding_objects(&machine, Kind::IdentityUnused), [""; 0]);
+}
+
+#[test]
 fn a_later_grant_does_not_hide_an_earlier_one() {
     let mut machine = machine();
     for rights in [&["a"][..], &["a", "all"], &["a", "all", "b"]] {

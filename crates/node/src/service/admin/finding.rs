@@ -1,17 +1,21 @@
 //! Lists and closes findings.
 
-use std::collections::BTreeMap;
+use std::{
+    collections::BTreeMap,
+    ops::{Bound, RangeBounds as _},
+};
 
 use api::v1;
 use model::{
     State,
-    command::CloseFinding,
-    finding::Kind,
-    name::NodeId,
+    command::{CloseFinding, CloseMatchingFindings},
+    finding::{Finding, FindingFilter, FindingPosition},
+    name::{FindingId, NodeId},
     resource::notification::ResourceSelector,
     time::{Span, Time},
 };
 
+use super::page;
 use crate::consensus::ClusterView;
 use crate::cooperative::run_blocking;
 use crate::error::CallError;
@@ -21,12 +25,36 @@ pub(super) async fn list_findings(
     call: &ApiCall,
     request: v1::ListFindingsRequest,
 ) -> Result<v1::ListFindingsResponse, CallError> {
-    let kinds = match request.kind.as_str() {
-        "" => Kind::ALL.to_vec(),
-        kind => vec![api::parse("kind", kind)?],
+    let filter = request.filter(call.now())?;
+    let range = (page::parse_page_token::<FindingPosition>(&request.page_token)?, Bound::Unbounded);
+    let findings = matching_findings(call, &*call.current_state().await?, &filter);
+    let rows = findings.into_iter().map(|finding| (FindingPosition::of(&finding), finding));
+    let rows = rows.skip_while(|(position, _)| !range.contains(position));
+    let page =
+        page::page_or_all(rows.map(|(position, finding)| (position, finding.into())), request.page_size)?;
+    Ok(v1::ListFindingsResponse { findings: page.rows, next_page_token: page.next_token })
+}
+
+pub(super) async fn close_matching_findings(
+    call: &ApiCall,
+    request: v1::CloseMatchingFindingsRequest,
+) -> Result<v1::CloseMatchingFindingsResponse, CallError> {
+    let filter = request.filter(call.now())?;
+    let last = if request.up_to_id.is_empty() {
+        FindingId(u64::MAX)
+    } else {
+        api::parse("up_to_id", &request.up_to_id)?
     };
-    let state = call.current_state().await?;
-    Ok(v1::ListFindingsResponse { findings: current_findings(call, &state, kinds) })
+    let findings = matching_findings(call, &*call.current_state().await?, &filter);
+    let closable =
+        findings.iter().filter(|finding| filter.may_close(finding)).filter_map(|finding| finding.id);
+    let mut ids: Vec<FindingId> = closable.filter(|id| *id <= last).collect();
+    ids.sort_unstable();
+    let response = v1::CloseMatchingFindingsResponse { ids: ids.iter().map(ToString::to_string).collect() };
+    if !request.dry_run {
+        call.propose(CloseMatchingFindings { ids, reason: request.reason }).await?;
+    }
+    Ok(response)
 }
 
 pub(super) async fn close_finding(
@@ -38,18 +66,18 @@ pub(super) async fn close_finding(
     Ok(v1::CloseFindingResponse {})
 }
 
-/// Returns the findings in the order that every view uses: by severity, then by cause.
-pub fn current_findings(
-    call: &ApiCall,
-    state: &State,
-    kinds: impl IntoIterator<Item = Kind>,
-) -> Vec<v1::Finding> {
+/// Returns the findings that match `filter`, in the order that every view uses.
+pub fn matching_findings(call: &ApiCall, state: &State, filter: &FindingFilter) -> Vec<Finding> {
     let unreachable = unreachable_nodes(&call.context.consensus.view(), call.now());
     // Several kinds scan every credential, which in a large cluster takes longer than the heartbeat timeout.
-    let findings = run_blocking(|| {
-        state.findings_of_kinds(kinds, &ResourceSelector::default(), call.now(), &unreachable)
-    });
-    findings.into_iter().map(Into::into).collect()
+    run_blocking(|| {
+        filter.select(state.findings_of_kinds(
+            filter.kinds(),
+            &ResourceSelector::default(),
+            call.now(),
+            &unreachable,
+        ))
+    })
 }
 
 /// Returns the nodes that the leader cannot reach, with the time since when.

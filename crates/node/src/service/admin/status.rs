@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use api::v1;
 use model::{
     State, caps,
-    finding::Kind,
+    finding::FindingFilter,
     process::{
         attempt::{Job, Liveness},
         grant::{Grant, GrantStage},
@@ -45,7 +45,11 @@ pub(super) async fn get_status(
         leader: view.leader.map_or(0, |id| id.0),
         voters,
         reachable,
-        findings: finding::current_findings(call, &state, Kind::ALL),
+        findings: api::document::finding::status_findings(&finding::matching_findings(
+            call,
+            &state,
+            &FindingFilter::default(),
+        )),
         has_all_findings: true,
         ..run_blocking(|| status_summary(&state, now))
     })

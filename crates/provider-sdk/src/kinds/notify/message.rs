@@ -66,7 +66,7 @@ impl From<&Finding> for FindingNote {
     fn from(finding: &Finding) -> Self {
         Self {
             event: finding.kind.as_str(),
-            severity: finding.kind.severity().as_str(),
+            severity: finding.severity.as_str(),
             cause: finding.cause.clone(),
             key: finding.key(),
             object: finding.object.clone(),
@@ -114,7 +114,7 @@ impl NotificationMessage {
 
     /// Sorts the most severe findings first, and groups them by cause.
     pub fn sort(findings: &mut [Finding]) {
-        findings.sort_by_cached_key(|finding| (finding.kind.severity(), finding.kind, finding.cause.clone()));
+        findings.sort_by_cached_key(|finding| (finding.severity, finding.kind, finding.cause.clone()));
     }
 
     /// Removes all text that users or other systems wrote, for a service that has rejected the message.

@@ -24,16 +24,13 @@ fn notification() -> Notification {
 }
 
 fn finding(object: &str) -> Finding {
-    Finding {
-        kind: Event::GrantWaiting,
-        object: object.into(),
-        since: Time(5),
-        text: "somebody waits".into(),
-        owners: Vec::new(),
-        next_step: "revolve status".into(),
-        cause: "grants wait for approval".into(),
-        is_about_revocation: false,
-    }
+    Finding::new(
+        Event::GrantWaiting,
+        object.into(),
+        Time(5),
+        "somebody waits".into(),
+        "revolve status".into(),
+    )
 }
 
 #[test]

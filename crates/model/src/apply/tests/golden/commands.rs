@@ -275,6 +275,7 @@ fn identities() -> Vec<Command> {
         RecordDeparture { owner: "ann".into(), has_left: true, reason: reason() }.into(),
         super::super::directory::rename("1", "ann", "anne").into(),
         CloseFinding { id: FindingId(3), reason: reason() }.into(),
+        CloseMatchingFindings { ids: vec![FindingId(3)], reason: reason() }.into(),
         crate::command::RecordUsage { credential: name("c"), measured: crate::apply::tests::usage::golden() }
             .into(),
         RecordAccounts {
@@ -288,6 +289,7 @@ fn identities() -> Vec<Command> {
                 }),
                 gained: "g".into(),
                 is_off_hours: true,
+                is_in_use: false,
             }],
             controls: vec![watch::ControlReport {
                 credential: name("erp"),

@@ -261,6 +261,10 @@ impl Move {
         let name = chosen(&["ops", "pager"], self.b);
         let since = state.notifications().get(&name).map_or(Time(0), |row| row.since);
         match self.c / 2 % 4 {
+            0 if self.b.is_multiple_of(3) => {
+                let ids = state.findings().keys().copied().collect();
+                crate::command::CloseMatchingFindings { ids, reason: "reviewed".into() }.into()
+            }
             0 => RemoveNotification { name }.into(),
             1 => {
                 let told = vec!["a b".into()];
