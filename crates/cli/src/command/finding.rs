@@ -1,14 +1,11 @@
 //! `revolve finding`: lists and closes findings.
 
 use api::{
-    document::{ClosedFindings, Finding, Severity},
+    document::{ClosedFindings, Finding, Severity, Span},
     v1::{CloseFindingRequest, CloseMatchingFindingsRequest, ListFindingsRequest},
 };
 use clap::{Subcommand, builder::PossibleValuesParser};
-use model::{
-    finding::{self, Kind},
-    time::Span,
-};
+use model::finding::{self, Kind};
 
 use super::non_empty;
 use crate::{

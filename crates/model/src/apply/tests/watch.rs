@@ -95,6 +95,7 @@ fn an_identity_with_a_session_is_not_unused() {
     let session = sessions("orders_a", &["10.0.0.1"], Span::hours(1));
     record_survey(&mut machine, &session);
     machine.wait(crate::caps::UNUSED_AFTER);
+    machine.run(machine.credential().rotation.unwrap());
     assert_eq!(finding_objects(&machine, Kind::IdentityUnused), ["identity/orders"]);
     record_survey(&mut machine, &session);
     assert_eq!(finding_objects(&machine, Kind::IdentityUnused), [""; 0]);
