@@ -7,6 +7,7 @@ mod join;
 mod key_watch;
 mod listeners;
 pub mod node;
+mod offline_certificates;
 pub mod probe_certificates;
 mod root_key_files;
 mod root_key_reload;

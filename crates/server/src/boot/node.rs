@@ -29,7 +29,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use super::{
     context::{NodeContext, derive_peer_keys},
     join::assign_node_id,
-    key_watch,
+    key_watch, offline_certificates,
     root_key_files::{RootKeyFiles, open_for_command},
     root_key_reload,
 };
@@ -107,6 +107,7 @@ impl Server {
         let (key_failure_sender, key_failure) = watch::channel(None);
         tasks.spawn(key_watch::run(Arc::clone(&node), key_failure_sender, shutdown.clone()));
         tasks.spawn(root_key_reload::run(Arc::clone(&node), key_files, shutdown.clone()));
+        tasks.spawn(offline_certificates::record_when_used(Arc::clone(&node), shutdown.clone()));
         tasks.spawn(announce_node(Arc::clone(&node), shutdown.clone()));
         let context = spawn_services(&node, &tasks, &shutdown);
 
