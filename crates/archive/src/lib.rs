@@ -1,1 +1,54 @@
-//! Stores sealed segments of the audit log and the ledger in a directory or in S3-compatible storage.
+//! Moves old segments of the audit log and the ledger to a directory or to S3-compatible storage, deletes them from the
+//! nodes, and reads a chain from both places.
+
+mod config;
+mod cursor;
+mod retention;
+mod s3;
+mod store;
+#[cfg(test)]
+mod tests;
+mod verify;
+
+use std::{io, sync::Arc};
+
+pub use config::{HistoryConfig, HistoryConfigError};
+pub use cursor::HistoryCursor;
+use history::{ChainEntry, SegmentLog};
+use model::history::ChainKind;
+pub use retention::Retention;
+pub use store::Archive;
+pub use verify::{AuditCheck, AuditVerdict};
+
+/// Why a chain cannot be read or archived.
+#[derive(Debug, thiserror::Error)]
+pub enum HistoryError {
+    #[error("this node cannot read its {chain}: {reason}")]
+    Local { chain: ChainKind, reason: io::Error },
+    #[error("this node is still fetching entry {sequence} of the {chain} from the others; try another node")]
+    Fetching { chain: ChainKind, sequence: u64 },
+    #[error("entry {sequence} of the {chain} is in the archive, but this node has no `history.archive` setting")]
+    NoArchive { chain: ChainKind, sequence: u64 },
+    #[error(
+        "the archive `{archive}` lacks entry {sequence} of the {chain}: every node must use the same archive, and its \
+         files must stay in place"
+    )]
+    NotInArchive { archive: String, chain: ChainKind, sequence: u64 },
+    #[error("the archive `{archive}` cannot be used: {reason}")]
+    Storage { archive: String, reason: String },
+    #[error("`{name}` in the archive is damaged: {reason}")]
+    Damaged { name: String, reason: io::Error },
+}
+
+/// Runs file operations on a node's chain outside the runtime's threads.
+async fn with_log<E: ChainEntry, T: Send + 'static>(
+    log: &Arc<SegmentLog<E>>,
+    work: impl FnOnce(&SegmentLog<E>) -> io::Result<T> + Send + 'static,
+) -> Result<T, HistoryError> {
+    let log = Arc::clone(log);
+    run_blocking(move || work(&log)).await.map_err(|reason| HistoryError::Local { chain: E::KIND, reason })
+}
+
+async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
+    tokio::task::spawn_blocking(work).await.map_err(io::Error::other)?
+}

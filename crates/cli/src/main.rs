@@ -7,6 +7,7 @@
 )]
 
 mod app;
+mod audit_log;
 mod command;
 mod confirm;
 mod contexts;

@@ -3,6 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use arc_swap::ArcSwap;
+use history::History;
 use model::name::NodeId;
 use openraft::{RaftMetrics, async_runtime::WatchReceiver as _};
 use tokio_util::sync::CancellationToken;
@@ -11,7 +12,6 @@ use crate::{
     clock::TrustedClock,
     disk::{DataDir, FreeSpace, last_members::LastMembers},
     fatal::FatalSignal,
-    ledger::Ledger,
     log::{AckedPositions, LogMonitor},
     machine::{Raft, SnapshotDir, StateView},
     peer::{MembershipView, PeerAdmission, PeerClients, PeerReports, PeerStatus, PeerTls, peer_statuses},
@@ -26,7 +26,7 @@ pub(crate) struct NodeContext {
     pub(crate) raft: Raft,
     pub(crate) log: LogMonitor,
     pub(crate) view: Arc<StateView>,
-    pub(crate) ledger: Arc<Ledger>,
+    pub(crate) history: History,
     pub(crate) snapshots: Arc<SnapshotDir>,
     pub(crate) peers: PeerClients,
     pub(crate) tls: PeerTls,

@@ -10,7 +10,6 @@ mod error;
 mod fatal;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
-mod ledger;
 mod log;
 mod machine;
 mod membership;
@@ -30,7 +29,7 @@ pub use error::{NodeOperationError, ProposeError, ReadError, StartError};
 pub use machine::RaftProgress;
 pub use node::{
     Cluster, ClusterNodeStatus, ComponentReport, InspectError, RestoredNode, create_restored_node,
-    inspect_data_dir, read_ledger,
+    inspect_data_dir,
 };
 pub use peer::{AdmissionStatus, ExclusionReason, PeerStatus, RefusedPeer};
 pub use raft::MAX_COMMAND_BYTES;

@@ -45,6 +45,8 @@ pub struct ClusterSettings {
     pub timeout: Duration,
     /// Lifetime of this node's certificate. It is renewed when a third of the lifetime is left.
     pub certificate_lifetime: Duration,
+    /// The size at which a segment of the audit log or the ledger is sealed.
+    pub segment_bytes: u64,
 }
 
 /// Checks that this node can work with its stored state. The error should explain the problem and the fix.
@@ -149,6 +151,7 @@ impl ClusterSettings {
             state_check: StateCheck::new(|_| Ok::<_, Infallible>(())),
             timeout: Duration::from_secs(5),
             certificate_lifetime: CERTIFICATE_LIFETIME,
+            segment_bytes: history::DEFAULT_SEGMENT_BYTES,
         }
     }
 

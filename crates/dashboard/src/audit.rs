@@ -60,9 +60,9 @@ pub(super) async fn audit_page(request: PageRequest) -> PageResult {
             filter.find_records(state, index, u64::MAX, (export::MAX_RECORDS, u64::MAX))
         };
         return scan_audit_log(&request, &state, move |state, index| {
-            export_records(&find(state, index), format)
+            export_records(&find(state, index)?, format)
         })
-        .await?;
+        .await;
     }
     let (period, before) = (filter.period, request.param("before").parse().unwrap_or(u64::MAX));
     let found = scan_audit_log(&request, &state, move |state, index| {
@@ -73,6 +73,9 @@ pub(super) async fn audit_page(request: PageRequest) -> PageResult {
     let body = html! {
         (render_filter_form(&request))
         (render_result_summary(&request, period, &zone, &found))
+        @if let Some(first) = request.context().operations.history().audit.next_held(0).filter(|first| *first > 1) {
+            p { "This page and its exports begin at record " (first) ". " code { "revolve audit list" } " also reads the archive." }
+        }
         (render_person_shortcuts(&request, &found.records))
         @if !found.records.is_empty() { (render_records(&request, &state, &found.records)) }
         @if let Some((sequence, _)) = found.stopped_at {
@@ -252,6 +255,7 @@ pub(super) fn render_chain_status(chain: &api::document::AuditChain) -> Markup {
         p id="chain" {
             @if chain.intact {
                 (badge(Tone::Good, "whole")) " None of " (chain.records) " records was changed, removed or reordered."
+                @if chain.skipped > 0 { " The " (chain.skipped) " records before them were not checked." }
             } @else {
                 (badge(Tone::Bad, "broken")) " " (chain.problem.as_deref().unwrap_or_default())
             }

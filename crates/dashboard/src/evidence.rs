@@ -1,20 +1,20 @@
 //! The evidence report of one identity as a page, CSV or JSON. It has the same content as `revolve report evidence`.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, sync::Arc};
 
 use api::{
-    document::{self, AuditRecord, Resource, Timestamp},
+    document::{self, Resource, Timestamp},
     resource::Kind,
     v1,
 };
 use axum::http::StatusCode;
 use maud::{Markup, html};
-use model::{State, command::split_actor, finding, name::GrantId, time::Time};
+use model::{State, finding, name::GrantId, time::Time};
 use node::{
     auth::permission::Action,
     error::CallError,
     evidence::{DEFAULT_EVIDENCE_PERIOD, EvidenceReport, EvidenceSources, task_receipt},
-    service::{admin, call::ApiCall},
+    service::{admin, call::ApiCall, history::open_cursor},
 };
 
 use crate::{
@@ -26,7 +26,7 @@ use crate::{
     export::ExportFormat,
     history::{
         audit_url,
-        index::{AuditIndex, AuditSearch, BlockFilter},
+        index::AuditIndex,
         scan_audit_log,
     },
     layout::render_page,
@@ -91,23 +91,23 @@ pub(super) async fn evidence_page(request: PageRequest) -> PageResult {
             return form_with_error(&request, StatusCode::NOT_FOUND, &message);
         }
     };
-    let chain = admin::audit::verify_audit(&call, v1::VerifyAuditRequest {})
-        .await
-        .map_err(|error| call.error_status(&error))?;
-    let gather = move |state: &State, index: &AuditIndex| {
-        let findings = admin::finding::matching_findings(&call, state, &finding::FindingFilter::default());
+    let (call, to_error) = (Arc::new(call), |call: &ApiCall, error: CallError| call.error_status(&error));
+    let chain = admin::audit::verify_audit_from(&call, from).await.map_err(|error| to_error(&call, error))?;
+    let (head, gathering) = (state.audit_head().sequence, Arc::clone(&call));
+    let gather = move |state: &State, _: &AuditIndex| {
+        let findings = admin::finding::matching_findings(&gathering, state, &finding::FindingFilter::default());
         let findings = findings.into_iter().map(Into::into).collect();
         let mut evidence =
             EvidenceReport::new(collect_sources(state, identity, findings, chain, now)?, from, now);
-        add_receipts(&mut evidence, &call, state).map_err(|error| call.error_status(&error))?;
-        with_audit_records(evidence, state, index)
+        add_receipts(&mut evidence, &gathering, state).map_err(|error| to_error(&gathering, error))?;
+        Ok::<_, PageError>(evidence)
     };
-    let Some(format) = format else {
-        let evidence = scan_audit_log(&request, &state, gather).await??;
-        return render_page(&request, &format!("Evidence of {name}"), &render_evidence(&request, &evidence));
-    };
-    scan_audit_log(&request, &state, move |state, index| export_evidence(&gather(state, index)?, format))
-        .await?
+    let mut evidence = scan_audit_log(&request, &state, gather).await?;
+    add_audit_records(&mut evidence, &call, head).await?;
+    match format {
+        Some(format) => scan_audit_log(&request, &state, move |_, _| export_evidence(&evidence, format)).await,
+        None => render_page(&request, &format!("Evidence of {name}"), &render_evidence(&request, &evidence)),
+    }
 }
 
 fn form_with_error(request: &PageRequest, status: StatusCode, message: &str) -> PageResult {
@@ -171,28 +171,21 @@ fn add_receipts(evidence: &mut EvidenceReport, call: &ApiCall, state: &State) ->
     Ok(())
 }
 
-fn with_audit_records(
-    mut evidence: EvidenceReport,
-    state: &State,
-    index: &AuditIndex,
-) -> Result<EvidenceReport, PageError> {
-    let search = AuditSearch {
-        block_filter: BlockFilter::All,
-        from: Time(evidence.from.0),
-        until: Time::MAX,
-        before: u64::MAX,
-        max_results: export::MAX_RECORDS,
-        max_records_read: u64::MAX,
-    };
-    let found = index.search(state, &search, |record| {
-        evidence.covers(record.at, split_actor(&record.actor).0, &record.object)
-    });
-    if found.stopped_at.is_some() {
-        return Err(export::too_many_records());
+async fn add_audit_records(evidence: &mut EvidenceReport, call: &ApiCall, head: u64) -> Result<(), PageError> {
+    let mut cursor = open_cursor(call, |history| history.audit);
+    cursor.filter.from = Time(evidence.from.0);
+    while let Some(records) =
+        cursor.next(&call.local_state(), head).await.map_err(|error| call.error_status(&error.into()))?
+    {
+        for record in &records {
+            evidence.offer_record(&record.into());
+        }
+        if evidence.records.len() > export::MAX_RECORDS {
+            return Err(export::too_many_records());
+        }
     }
-    evidence.records =
-        found.records.iter().rev().map(|record| AuditRecord::from(&v1::AuditRecord::from(record))).collect();
-    Ok(evidence)
+    evidence.note_omissions();
+    Ok(())
 }
 
 fn export_evidence(evidence: &EvidenceReport, format: ExportFormat) -> PageResult {
@@ -268,6 +261,9 @@ fn evidence_rows(evidence: &EvidenceReport) -> Vec<EvidenceRow> {
     let detail =
         chain.problem.clone().unwrap_or_else(|| format!("{} records, head {}", chain.records, chain.head));
     add("Chain", evidence.made.0, ["", "", if chain.intact { "whole" } else { "broken" }, &detail]);
+    for omission in &evidence.omissions {
+        add("Incomplete", evidence.made.0, ["", "", "", omission]);
+    }
     add("Records since", evidence.from.0, [""; 4]);
     rows
 }
@@ -312,6 +308,7 @@ fn render_evidence(request: &PageRequest, evidence: &EvidenceReport) -> Markup {
             "Identity " (resource_link(Kind::Identity, name)) ", with records that start " (render_time(evidence.from.0, request.now))
             ". Download everything: " (render_download_links(name, request.param("from")))
         }
+        @for omission in &evidence.omissions { p role="note" { "This report is incomplete. " (omission) } }
         (audit::render_chain_status(&evidence.chain))
         (crate::components::render_document(&serde_json::to_value(&evidence.identity.spec).unwrap_or_default()))
         @for section in SECTIONS {

@@ -59,7 +59,7 @@ pub(super) async fn render_since_last_visit(request: &PageRequest) -> Markup {
     let from = last_visit_end.unwrap_or(Time(request.now.0.saturating_sub(FIRST_VISIT_LOOKBACK.0)));
     let token = request.caller.token.clone();
     let found = scan_audit_log(request, &state, move |state, index| {
-        let Some(token) = state.tokens().get(&token) else { return AuditSearchResult::default() };
+        let Some(token) = state.tokens().get(&token) else { return Ok(AuditSearchResult::default()) };
         let is_by_other_user = |record: &AuditRecord| {
             split_actor(&record.actor).0 != token.principal && is_visible_to(state, token, record)
         };
@@ -82,14 +82,16 @@ pub(super) async fn render_since_last_visit(request: &PageRequest) -> Markup {
 pub(super) async fn scan_audit_log<T: Send + 'static>(
     request: &PageRequest,
     state: &Arc<State>,
-    work: impl FnOnce(&State, &AuditIndex) -> T + Send + 'static,
+    work: impl FnOnce(&State, &AuditIndex) -> Result<T, PageError> + Send + 'static,
 ) -> Result<T, PageError> {
     let (context, state) = (Arc::clone(request.context()), Arc::clone(state));
     AuditIndex::ensure_started(&context);
-    tokio::task::spawn_blocking(move || work(&state, &context.audit_index)).await.map_err(|error| {
-        let message = format!("failed to read the audit log: {error}; see this node's log");
-        PageError::new(StatusCode::INTERNAL_SERVER_ERROR, message)
-    })
+    tokio::task::spawn_blocking(move || work(&state, &context.audit_index)).await.map_err(read_error)?
+}
+
+pub(crate) fn read_error(error: impl std::fmt::Display) -> PageError {
+    let message = format!("failed to read the audit log: {error}; see this node's log");
+    PageError::new(StatusCode::INTERNAL_SERVER_ERROR, message)
 }
 
 /// Returns the URL of the audit page with the given filters.

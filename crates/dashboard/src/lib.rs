@@ -102,9 +102,9 @@ impl DashboardContext {
             pending_sign_ins: PendingSignIns::default(),
             held_secrets: HeldSecrets::default(),
             calendars: CalendarCache::default(),
-            enforcement_times: EnforcementTimes::default(),
+            enforcement_times: EnforcementTimes::new(node.operations.history().audit),
             findings_cache: FindingsCache::default(),
-            audit_index: AuditIndex::default(),
+            audit_index: AuditIndex::new(node.operations.history().audit),
             role_rights: RoleRightsCache::default(),
         })
     }

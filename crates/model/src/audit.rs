@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
 pub use self::log::{AUDIT_GROUPS_TAG, AuditLog, pack_audit_groups};
-use crate::{level::Level, stored, table::Row, time::Time};
+use crate::{level::Level, stored, table::{self, Row, RowRecord}, time::Time};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AuditRecord {
@@ -46,6 +46,24 @@ impl Row for AuditRecord {
 }
 
 impl AuditRecord {
+    /// The record's stored form.
+    #[must_use]
+    pub fn to_bytes(&self) -> Vec<u8> {
+        stored::encode(self, Self::SINCE)
+    }
+
+    /// Decodes the result of [`Self::to_bytes`].
+    #[must_use]
+    pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
+        stored::decode(bytes, Self::SINCE)
+    }
+
+    /// The record as a row of a backup.
+    #[must_use]
+    pub fn to_row(&self) -> RowRecord {
+        RowRecord { table: Self::TAG, key: table::encode(&self.sequence), value: Some(self.to_bytes()) }
+    }
+
     /// Computes the record's hash: SHA-256 over its fields, with each string prefixed by its length. A record
     /// with a field of feature level 4 or later is hashed in its tagged encoding, which covers every field.
     #[must_use]
@@ -123,40 +141,57 @@ pub enum AuditChainError {
 }
 
 /// The last record of the chain, stored separately from the records.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct AuditHead {
-    /// The number of the last record.
-    pub sequence: u64,
-    pub hash: [u8; 32],
+pub type AuditHead = crate::history::ChainHead;
+
+/// Checks a chain record by record. The default value expects the first record.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct AuditVerifier {
+    last: AuditHead,
 }
 
-/// Checks the chain from the first record to `head`, and returns the first fault.
-pub fn verify_audit_chain(
-    records: impl Iterator<Item = impl Borrow<AuditRecord>>,
-    head: AuditHead,
-) -> Result<u64, AuditChainError> {
-    let mut last = AuditHead::default();
-    for record in records {
-        let record = record.borrow();
-        let sequence = record.sequence;
-        if sequence != last.sequence + 1 {
-            return Err(AuditChainError::Gap { expected: last.sequence + 1, found: sequence });
+impl AuditVerifier {
+    /// Expects the record with sequence number `first`, and takes the hash of the one before it on trust.
+    #[must_use]
+    pub const fn starting_at(first: u64, previous: [u8; 32]) -> Self {
+        Self { last: AuditHead { sequence: first.saturating_sub(1), hash: if first > 1 { previous } else { [0; 32] } } }
+    }
+
+    /// Checks that `record` is intact and follows the previous one.
+    pub fn push(&mut self, record: &AuditRecord) -> Result<(), AuditChainError> {
+        let (sequence, expected) = (record.sequence, self.last.sequence + 1);
+        if sequence != expected {
+            return Err(AuditChainError::Gap { expected, found: sequence });
         }
         if record.expected_hash() != record.hash {
             return Err(AuditChainError::Changed { sequence });
         }
-        if record.previous != last.hash {
+        if record.previous != self.last.hash {
             return Err(AuditChainError::Unlinked { sequence });
         }
-        last = AuditHead { sequence, hash: record.hash };
+        self.last = AuditHead { sequence, hash: record.hash };
+        Ok(())
     }
-    if last.sequence != head.sequence {
-        return Err(AuditChainError::Truncated { found: last.sequence, head: head.sequence });
+
+    /// Checks that the last record was `head`, and returns its sequence number.
+    pub fn finish(self, head: AuditHead) -> Result<u64, AuditChainError> {
+        if self.last.sequence != head.sequence {
+            return Err(AuditChainError::Truncated { found: self.last.sequence, head: head.sequence });
+        }
+        if self.last.hash != head.hash {
+            return Err(AuditChainError::WrongHead { sequence: head.sequence });
+        }
+        Ok(head.sequence)
     }
-    if last.hash != head.hash {
-        return Err(AuditChainError::WrongHead { sequence: head.sequence });
-    }
-    Ok(last.sequence)
+}
+
+/// Checks the chain from the first record to `head`, and returns the first fault.
+pub fn verify_audit_chain(
+    records: impl IntoIterator<Item = impl Borrow<AuditRecord>>,
+    head: AuditHead,
+) -> Result<u64, AuditChainError> {
+    let mut verifier = AuditVerifier::default();
+    records.into_iter().try_for_each(|record| verifier.push(record.borrow()))?;
+    verifier.finish(head)
 }
 
 #[cfg(test)]

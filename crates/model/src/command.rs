@@ -259,6 +259,7 @@ crate::resource::commands_with_resources! {
     146 "key.signing" AddSigningKey in cluster::signing;
     147 "key.signing.rotate" RotateSigningKey in cluster::signing;
     620 "cluster.prune" PruneHistory in retention;
+    650 "history.archive" RecordArchiveProgress in history;
     150 "cluster.level" RaiseLevel in level;
     151 "credential.release" ReleaseCredential in resource::credential;
     152 "cluster.zones" SetZones in cluster::zones;

@@ -87,6 +87,7 @@ impl Apply for RaiseLevel {
             state.enter_departures_in_ledger();
             state.discard_unconfirmed_streaks();
             state.start_generations();
+            state.detach_audit_log();
         }
         state.levels.put(0, FeatureLevel { level: self.to, since: state.now() });
         Ok(CommandEffect::Changed)

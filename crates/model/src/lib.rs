@@ -35,6 +35,7 @@ pub mod watch;
 
 mod apply;
 mod enum_names;
+pub mod history;
 mod index;
 mod load;
 mod state;

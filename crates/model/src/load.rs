@@ -44,7 +44,7 @@ impl StateLoader {
         if self.has_replaced || self.state.is_observing() {
             self.state.rebuild_derived();
         }
-        self.state.audit.close_full_groups();
+        self.state.finish_loading_audit();
         self.state
     }
 }

@@ -23,6 +23,7 @@ use crate::{
     command::StampedCommand,
     feed::event::{Event, Revocation},
     finding::RecordedFinding,
+    history::AuditOrigin,
     index::SecondaryIndex,
     ledger::{LastBackup, LedgerEntry, LedgerHead, LoginCheck, LostSecret, RestoreRecord},
     level::{FeatureLevel, Level},
@@ -181,6 +182,8 @@ crate::resource::tables_with_resources! {
     pub data_keys: DataKey;
     pub root_keys: RootKey;
     pruned_rows: crate::retention::PrunedRows;
+    audit_origin: AuditOrigin;
+    archives: crate::history::ArchiveProgress;
     backups: LastBackup;
     /// Results of test logins, keyed by credential and version.
     pub login_checks: LoginCheck;
@@ -279,7 +282,7 @@ impl State {
         for record in records {
             state.load_record((&record?).into())?;
         }
-        state.audit.close_full_groups();
+        state.finish_loading_audit();
         state.rebuild_derived();
         Ok(state)
     }
@@ -288,7 +291,7 @@ impl State {
     pub fn count_records(&self) -> u64 {
         let mut count = 0;
         each_table!(read self, table => count += table.len() as u64);
-        count
+        if self.audit.is_detached() { count - self.audit.len() as u64 } else { count }
     }
 
     /// The digest over all tables: equal content gives equal digests on every replica.
@@ -313,6 +316,7 @@ impl State {
         let excluded = [
             StateCounters::TAG,
             AuditRecord::TAG,
+            AuditOrigin::TAG,
             LedgerHead::TAG,
             IdempotencyRecord::TAG,
             RecordedFinding::TAG,
@@ -325,6 +329,10 @@ impl State {
     }
 
     pub(crate) fn load_record(&mut self, record: RowRecordRef<'_>) -> Result<(), LoadError> {
+        // A backup carries the audit records after the state's own rows.
+        if self.audit.has_tag(record.table) && self.level() >= Level::FOURTH {
+            return Ok(());
+        }
         each_table!(write self, table => if table.has_tag(record.table) {
             table.load(record)?;
             return self.check_level();

@@ -21,6 +21,7 @@ use crate::{
 };
 
 impl State {
+    /// The audit records that the state holds. From feature level 4 on, a node's state holds none.
     #[must_use]
     pub const fn audit(&self) -> &AuditLog {
         &self.audit
@@ -30,12 +31,6 @@ impl State {
     #[must_use]
     pub fn last_backup(&self) -> Option<&LastBackup> {
         self.backups.get(&0)
-    }
-
-    /// The time of the first audit record, or [`Time`] 0 if there is none.
-    #[must_use]
-    pub fn founded_at(&self) -> Time {
-        self.audit.first_timestamp().unwrap_or_default()
     }
 
     /// Model time: the latest command timestamp applied so far.

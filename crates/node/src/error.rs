@@ -40,9 +40,18 @@ pub enum CallError {
     /// A secret could not be sealed or opened.
     #[error("{0}")]
     Keys(String),
+    /// The audit log or the ledger cannot be read.
+    #[error("{0}")]
+    History(String),
     /// A bug in Revolve.
     #[error("{0}")]
     Internal(String),
+}
+
+impl From<archive::HistoryError> for CallError {
+    fn from(error: archive::HistoryError) -> Self {
+        Self::History(error.to_string())
+    }
 }
 
 impl CallError {
@@ -76,7 +85,7 @@ impl CallError {
             Self::ReaderTooSlow => "too_slow",
             Self::HistoryGone { .. } => "history_gone",
             Self::Keys(_) => "key_unavailable",
-            Self::Internal(_) => "internal",
+            Self::History(_) | Self::Internal(_) => "internal",
         }
     }
 
@@ -103,6 +112,7 @@ impl CallError {
             Self::ReaderTooSlow => "watch again after the last revision that was received",
             Self::HistoryGone { .. } => "read the snapshot, and resume after its revision",
             Self::Keys(_) => "see the log of the node; `revolve server init` explains the root key",
+            Self::History(_) => "see `revolve help history`",
             Self::Internal(_) => "this is a bug; report it with the log of the node",
         }
     }
@@ -119,7 +129,7 @@ impl CallError {
             Self::Consensus(ConsensusError::DiskFull) | Self::Overloaded(_) => tonic::Code::ResourceExhausted,
             Self::ReaderTooSlow => tonic::Code::Aborted,
             Self::HistoryGone { .. } => tonic::Code::OutOfRange,
-            Self::Internal(_) => tonic::Code::Internal,
+            Self::History(_) | Self::Internal(_) => tonic::Code::Internal,
         }
     }
 

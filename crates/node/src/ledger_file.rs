@@ -115,10 +115,11 @@ impl LedgerLine {
 /// The entries in order, with an error for each one that cannot be read.
 pub type LedgerEntryIter = Box<dyn Iterator<Item = io::Result<LedgerEntry>>>;
 
-/// Reads a JSON lines file, a node's data directory, or its `ledger` directory.
+/// Reads a JSON lines file, a node's data directory, a cluster's directory in an archive, or their `ledger` directory.
 pub fn read(path: &Path) -> io::Result<LedgerEntryIter> {
     if path.is_dir() {
-        return Ok(Box::new(cluster::read_ledger(path)?));
+        let nested = path.join("ledger");
+        return Ok(Box::new(history::read_dir(if nested.is_dir() { &nested } else { path })?));
     }
     Ok(Box::new(read_from(File::open(path)?)))
 }

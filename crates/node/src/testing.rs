@@ -11,6 +11,7 @@ use std::{
 
 use cluster::{NodeOperationError, RaftProgress};
 use futures::future::BoxFuture;
+use history::History;
 use model::{
     State,
     access::token::Role,
@@ -45,7 +46,7 @@ pub struct FakeCluster {
     progress: watch::Sender<RaftProgress>,
     proposed: Mutex<Vec<(String, Command)>>,
     leaderless: AtomicBool,
-    ledger_entries: Mutex<Vec<model::ledger::LedgerEntry>>,
+    history: History,
 }
 
 impl FakeCluster {
@@ -56,7 +57,7 @@ impl FakeCluster {
             progress: watch::Sender::new(RaftProgress { is_leader: true, ..RaftProgress::default() }),
             proposed: Mutex::default(),
             leaderless: AtomicBool::new(false),
-            ledger_entries: Mutex::default(),
+            history: History::default(),
         })
     }
 
@@ -65,9 +66,11 @@ impl FakeCluster {
         self.proposed.lock().unwrap().push((actor.to_owned(), command.clone()));
         let outcome = {
             let mut state = self.state.lock().unwrap();
+            let audited = state.audit_head().sequence;
             let outcome = state.apply(&StampedCommand { at, actor: actor.to_owned(), command });
             state.drain_changes();
-            self.ledger_entries.lock().unwrap().extend(state.drain_ledger());
+            self.history.audit.append(state.audit().range(audited + 1..).collect());
+            self.history.ledger.append(state.drain_ledger());
             outcome
         };
         self.progress
@@ -156,13 +159,8 @@ impl ClusterOperations for FakeCluster {
         Box::pin(async move { Err(NodeOperationError::Refused(format!("{change:?} leaves no cluster"))) })
     }
 
-    fn read_ledger(
-        &self,
-        after: u64,
-        _: usize,
-    ) -> BoxFuture<'_, std::io::Result<Vec<model::ledger::LedgerEntry>>> {
-        let entries = self.ledger_entries.lock().unwrap().clone();
-        Box::pin(async move { Ok(entries.into_iter().filter(|entry| entry.sequence > after).collect()) })
+    fn history(&self) -> History {
+        self.history.clone()
     }
 }
 

@@ -4,6 +4,7 @@
 pub mod data_keys;
 mod executor;
 mod former_servers;
+pub mod history;
 pub mod leader;
 pub mod login_checks;
 pub mod networks;

@@ -32,6 +32,10 @@ document! {
         records: u64,
         problem: Option<String>,
         head: Hex,
+        /// How many records at the start were not checked, because they were discarded or precede the period
+        skipped: u64,
+        /// The time of the last record that was discarded without being archived
+        discarded_until: Timestamp = discarded_until_ms,
     }
 }
 

@@ -1,14 +1,15 @@
 //! `revolve audit`: reads and verifies the audit log.
 
 use api::{
-    document::{AuditChain, AuditRecord},
-    v1::{VerifyAuditRequest, WatchAuditRequest},
+    document::{AuditChain, AuditRecord, Date},
+    v1::{SearchAuditRequest, WatchAuditRequest},
 };
 use clap::Subcommand;
-use client::Error;
+use model::time::Time;
 
 use crate::{
     app::App,
+    audit_log::{self, stream_error},
     exit::{CommandError, CommandResult, ExitKind},
 };
 
@@ -31,6 +32,12 @@ pub enum AuditCommand {
         /// Maximum number to show
         #[arg(short = 'n', long, default_value_t = 1_000)]
         limit: usize,
+        /// Only records from this date on
+        #[arg(long, value_name = "DATE")]
+        from: Option<Date>,
+        /// Only records about this object, such as credential/orders-db
+        #[arg(long, value_name = "KIND/NAME", value_parser = super::non_empty())]
+        object: Option<String>,
     },
     /// Show one record
     Get {
@@ -39,7 +46,11 @@ pub enum AuditCommand {
         sequence: u64,
     },
     /// Check that no record was changed, removed or reordered; exit 1 otherwise
-    Verify,
+    Verify {
+        /// Only records from this date on [default: all, including the archive]
+        #[arg(long, value_name = "DATE")]
+        from: Option<Date>,
+    },
 }
 
 pub async fn run(app: &App, verb: AuditCommand) -> CommandResult {
@@ -54,16 +65,16 @@ pub async fn run(app: &App, verb: AuditCommand) -> CommandResult {
                 }
             }
         }
-        AuditCommand::List { after, limit } => {
-            let request = WatchAuditRequest { after_sequence: after, last: 0, follow: false };
-            let mut records = client.watch_audit(request).await?;
-            let mut listed_records = Vec::new();
-            while listed_records.len() < limit
-                && let Some(response) = records.message().await.map_err(stream_error)?
-            {
-                listed_records.extend(response.record.as_ref().map(AuditRecord::from));
-            }
-            app.output.print_list(&listed_records)?;
+        AuditCommand::List { after, limit, from, object } => {
+            let (from_ms, object) = (from.map_or(0, |from| from.0), object.unwrap_or_default());
+            let mut records = Vec::new();
+            audit_log::search(&client, SearchAuditRequest { after_sequence: after, from_ms, object }, |record| {
+                records.push(AuditRecord::from(record));
+                records.len() < limit
+            })
+            .await?;
+            records.truncate(limit);
+            app.output.print_list(&records)?;
         }
         AuditCommand::Get { sequence } => {
             let request = WatchAuditRequest { after_sequence: sequence - 1, last: 0, follow: false };
@@ -78,21 +89,11 @@ pub async fn run(app: &App, verb: AuditCommand) -> CommandResult {
             })?;
             app.output.print_item(&AuditRecord::from(&record))?;
         }
-        AuditCommand::Verify => {
-            let response = client.verify_audit(VerifyAuditRequest {}).await?;
+        AuditCommand::Verify { from } => {
+            let response = audit_log::verify(&client, Time(from.map_or(0, |from| from.0))).await?;
             app.output.print_view(&AuditChain::from(&response))?;
             return Ok(if response.intact { ExitKind::Done } else { ExitKind::Failed });
         }
     }
     Ok(ExitKind::Done)
-}
-
-/// Converts the status of a stream that ended prematurely.
-#[expect(clippy::needless_pass_by_value, reason = "map_err passes the status by value")]
-fn stream_error(status: tonic::Status) -> Error {
-    let error = Error::of_stream(&status);
-    if let Error::Unknown { message } = error {
-        return Error::Failed { message: format!("the audit stream was interrupted: {message}") };
-    }
-    error
 }

@@ -73,7 +73,7 @@ pub struct RestoreSnapshotArgs {
     /// Configuration of the first node; its data directory must be empty
     #[arg(long, value_name = "FILE")]
     config: PathBuf,
-    /// An exported ledger or an old node's data directory; may be repeated, and the newest is used
+    /// An exported ledger, an old node's data directory or the cluster's directory in the archive; may be repeated
     #[arg(long = "ledger", value_name = "PATH")]
     ledgers: Vec<PathBuf>,
     /// A consumer's events from `revolve feed watch -o json`; NAME= names the consumer
@@ -285,7 +285,10 @@ fn restore_error(error: &RestoreError) -> CommandError {
     }
     let next = match error {
         RestoreError::NoLedger { .. } => {
-            "pass `--ledger` with an old node's data directory or an exported ledger; if there is none, use `--accept-loss --reason …`"
+            "pass `--ledger` with an old node's data directory or an exported ledger, and with the archive if the backup is old; if there is none, use `--accept-loss --reason …`"
+        }
+        RestoreError::LedgerGap { .. } => {
+            "add `--ledger` with a source of the entries in between, such as the archive or another node's data directory; if there is none, use `--accept-loss --reason …`"
         }
         RestoreError::LedgerTooOld { .. } => {
             "look for a newer ledger; if there is none, use `--accept-loss --reason …`"

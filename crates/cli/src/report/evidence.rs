@@ -2,7 +2,7 @@
 
 use anyhow::Context as _;
 use api::{
-    document::{AuditRecord, Resource, Timestamp},
+    document::{Resource, Timestamp},
     resource::Kind,
     v1,
 };
@@ -10,6 +10,7 @@ use client::Client;
 use model::time::Time;
 use server::evidence::{EvidenceReport, EvidenceSources};
 
+use crate::audit_log;
 use crate::exit::CommandError;
 use crate::output::Output;
 use crate::output::TextView;
@@ -49,18 +50,17 @@ pub async fn collect_evidence(
         revocations: client.revocations(revocations).await?.revocations,
         leases: client.list_leases(leases).await?.leases,
         findings: client.findings(v1::ListFindingsRequest::default()).await?.findings,
-        chain: client.verify_audit(v1::VerifyAuditRequest {}).await?,
+        chain: audit_log::verify(client, from).await?,
     };
     let mut evidence = EvidenceReport::new(sources, from, now);
     add_receipts(client, &mut evidence).await?;
-    let request = v1::WatchAuditRequest { after_sequence: 0, last: 0, follow: false };
-    let mut stream = client.watch_audit(request).await?;
-    while let Some(response) = stream.message().await.map_err(|status| client::Error::of_stream(&status))? {
-        let record = response
-            .record
-            .filter(|record| evidence.covers(Time(record.at_ms), &record.actor, &record.object));
-        evidence.records.extend(record.as_ref().map(AuditRecord::from));
-    }
+    let request = v1::SearchAuditRequest { from_ms: from.0, ..Default::default() };
+    audit_log::search(client, request, |record| {
+        evidence.offer_record(record);
+        true
+    })
+    .await?;
+    evidence.note_omissions();
     Ok(evidence)
 }
 
@@ -73,8 +73,7 @@ async fn add_receipts(client: &Client, evidence: &mut EvidenceReport) -> Result<
     };
     loop {
         let page = match client.list_task_receipts(request.clone()).await {
-            // A node returns an empty message for a call that it does not implement.
-            Err(client::Error::Failed { message }) if message.is_empty() => {
+            Err(error) if audit_log::is_unimplemented(&error) => {
                 write_stderr_line("the evidence has no receipts: this node runs an older version");
                 return Ok(());
             }
@@ -99,6 +98,9 @@ impl TextView for EvidenceReport {
             time_format::format_utc(Time(self.made.0)),
             time_format::format_utc(Time(self.from.0)),
         );
+        for omission in &self.omissions {
+            text.push_str(&format!("This report is incomplete. {omission}\n\n"));
+        }
         let declared = crate::output::to_yaml(&self.identity).unwrap_or_default();
         text.push_str(&format!("```yaml\n{declared}```\n"));
         push_section(

@@ -101,7 +101,7 @@ pub async fn collect_measures(
         pruned_revocations: revocations.pruned.map_or(0, |pruned| pruned.count),
         revocations: revocations.revocations,
         leases: client.list_leases(leases).await?.leases.len(),
-        audit: client.verify_audit(v1::VerifyAuditRequest {}).await?,
+        audit: crate::audit_log::verify(client, Time(0)).await?,
         now,
     };
     Ok(inventory.measures())

@@ -45,7 +45,16 @@ impl TableRow for AuditRecord {
 impl TextView for AuditChain {
     fn render_text(&self, _output: &Output) -> String {
         match (&self.problem, self.intact) {
-            (None, true) => format!("intact: {} records, head {}\n", self.records, self.head),
+            (None, true) => {
+                let mut text = format!("intact: {} records, head {}\n", self.records, self.head);
+                if self.skipped > 0 {
+                    text.push_str(&format!("not checked: the first {} records\n", self.skipped));
+                }
+                if self.discarded_until.0 > 0 {
+                    text.push_str(&format!("discarded without an archive: records until {}\n", self.discarded_until));
+                }
+                text
+            }
             (problem, _) => {
                 let problem = problem.as_deref().unwrap_or("the chain does not hold");
                 format!("BROKEN after {} records: {problem}\n", self.records)

@@ -36,10 +36,6 @@ impl DataDir {
         self.0.join("snapshots")
     }
 
-    pub(crate) fn ledger_dir(&self) -> PathBuf {
-        self.0.join("ledger")
-    }
-
     /// The file with the acknowledged positions of all members' storages.
     pub(crate) fn acked_positions_path(&self) -> PathBuf {
         self.0.join("promises")

@@ -1,41 +1,8 @@
 //! Durable file operations and helpers for classifying I/O errors.
 
-use std::{
-    fs::{self, File},
-    io::{self, Write as _},
-    path::Path,
-};
+use std::{fs::File, io};
 
-/// Creates a directory and syncs its parents, so that it survives a power loss.
-pub(crate) fn create_dir_durably(dir: &Path) -> io::Result<()> {
-    let missing = dir.ancestors().take_while(|level| !level.as_os_str().is_empty() && !level.exists());
-    let missing: Vec<_> = missing.collect();
-    fs::create_dir_all(dir)?;
-    missing.into_iter().chain([dir]).filter_map(Path::parent).try_for_each(sync_dir)
-}
-
-/// Makes the entries of a directory durable.
-pub(crate) fn sync_dir(dir: &Path) -> io::Result<()> {
-    let dir = if dir.as_os_str().is_empty() { Path::new(".") } else { dir };
-    File::open(dir)?.sync_all()
-}
-
-/// Writes a small file so that either the old or the new content survives a crash.
-pub(crate) fn write_durably(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let temporary = path.with_extension("tmp");
-    let mut file = File::create(&temporary)?;
-    file.write_all(bytes)?;
-    file.sync_all()?;
-    fs::rename(&temporary, path)?;
-    path.parent().map_or(Ok(()), sync_dir)
-}
-
-pub(crate) fn remove_if_exists(path: &Path) -> io::Result<()> {
-    match fs::remove_file(path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-        Ok(()) | Err(_) => Ok(()),
-    }
-}
+pub(crate) use history::files::{create_dir_durably, remove_if_exists, sync_dir, write_durably};
 
 /// Whether preallocation changes the length of the file.
 #[derive(Clone, Copy)]

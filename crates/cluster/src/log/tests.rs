@@ -20,7 +20,6 @@ use super::{DiskLog, memory::MemoryLog};
 use crate::{
     disk::FreeSpace,
     fatal::FatalSignal,
-    ledger::Ledger,
     machine::{DiskStorage, SnapshotDir, StateMachine, StateWriter, store::ChangeStore},
     raft::{CommandBatch, Entry, LogId, Payload, TypeConfig, Vote, log_id, new_entry},
 };
@@ -28,10 +27,9 @@ use crate::{
 fn machine(dir: &Path) -> StateMachine {
     let (store, state, position) = ChangeStore::open(dir.join("state"), None).unwrap();
     let space = FreeSpace::open(dir.to_path_buf()).unwrap();
-    let ledger = Ledger::open(dir.join("ledger"), &dir.join("damaged"), state.ledger_head());
-    let ledger = Arc::new(ledger.unwrap());
+    let history = history::History::open(dir, &dir.join("damaged"), history::DEFAULT_SEGMENT_BYTES, &state).unwrap();
     let (writer, _) =
-        StateWriter::start(store, position.clone(), ledger, space, Arc::new(FatalSignal::new())).unwrap();
+        StateWriter::start(store, position.clone(), history, space, Arc::new(FatalSignal::new())).unwrap();
     let snapshots = SnapshotDir::open(dir.join("snapshots")).unwrap();
     StateMachine::new(DiskStorage::new(writer, Arc::new(snapshots)), state, position).0
 }

@@ -151,6 +151,7 @@ impl<S: StateStorage> RaftStateMachine<S::Config> for StateMachine<S> {
     where
         Entries: Stream<Item = io::Result<EntryResponder<S::Config>>> + Unpin + OptionalSend,
     {
+        let audited = self.state.audit_head().sequence;
         let (mut entries, mut responses) = (entries.enumerate(), Vec::new());
         while let Some((already_applied, next)) = entries.next().await {
             let (entry, responder) = next?;
@@ -163,7 +164,7 @@ impl<S: StateStorage> RaftStateMachine<S::Config> for StateMachine<S> {
             self.view.record_digest(index, &self.state);
             responses.extend(responder.map(|responder| (responder, outcomes)));
         }
-        self.storage.append_ledger(self.state.drain_ledger());
+        self.storage.append_history(self.state.drain_audit(audited), self.state.drain_ledger());
         let records = self.state.drain_changes();
         self.position.digest = self.state.digest();
         // Publish before responding, so that a caller can read its own write.

@@ -9,6 +9,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use history::History;
 use model::table::RowRecord;
 use tokio::sync::mpsc;
 
@@ -20,7 +21,6 @@ use crate::{
     background::lower_priority,
     disk::{FreeSpace, is_disk_full},
     fatal::{DISK_FAILURE_ADVICE, FatalSignal},
-    ledger::Ledger,
 };
 
 /// Capacity of the job queue. `apply` blocks while the queue is full.
@@ -52,7 +52,7 @@ enum WriterJob {
 pub(crate) struct StateWriter {
     jobs: mpsc::Sender<WriterJob>,
     space: Arc<FreeSpace>,
-    ledger: Arc<Ledger>,
+    history: History,
 }
 
 impl StateWriter {
@@ -61,7 +61,7 @@ impl StateWriter {
     pub(crate) fn start(
         store: ChangeStore,
         position: StatePosition,
-        ledger: Arc<Ledger>,
+        history: History,
         space: Arc<FreeSpace>,
         fatal: Arc<FatalSignal>,
     ) -> io::Result<(Self, thread::JoinHandle<()>)> {
@@ -74,7 +74,7 @@ impl StateWriter {
             next: None,
             position,
             inbox: JobQueue { receiver, next: None, batch_window: BATCH_WINDOW },
-            ledger: Arc::clone(&ledger),
+            history: history.clone(),
             space: Arc::clone(&space),
         };
         let work = move || {
@@ -86,11 +86,11 @@ impl StateWriter {
             drop(writer);
         };
         let thread = thread::Builder::new().name("state-writer".into()).spawn(work)?;
-        Ok((Self { jobs, space, ledger }, thread))
+        Ok((Self { jobs, space, history }, thread))
     }
 
-    pub(crate) const fn ledger(&self) -> &Arc<Ledger> {
-        &self.ledger
+    pub(crate) const fn history(&self) -> &History {
+        &self.history
     }
 
     pub(crate) async fn write(&self, records: Vec<RowRecord>, position: StatePosition) -> io::Result<()> {
@@ -132,7 +132,7 @@ struct WriterThread {
     position: StatePosition,
     inbox: JobQueue,
     /// Always durable before the state that was applied with it.
-    ledger: Arc<Ledger>,
+    history: History,
     space: Arc<FreeSpace>,
 }
 
@@ -144,7 +144,7 @@ impl WriterThread {
                 WriterJob::Write(records, position) => {
                     let batch = self.inbox.collect_batch(records, position)?;
                     self.position = batch.position;
-                    if !self.flush_ledger()? {
+                    if !self.flush_history()? {
                         return Ok(());
                     }
                     self.with_disk_full_recovery(|writer| writer.write(batch.rows))?;
@@ -168,7 +168,7 @@ impl WriterThread {
                 }
             }
         }
-        if self.flush_ledger()? {
+        if self.flush_history()? {
             self.with_disk_full_recovery(|writer| writer.checkpoint())?;
         }
         self.store.take().map_or(Ok(()), close_store)
@@ -205,12 +205,12 @@ impl WriterThread {
         Ok(())
     }
 
-    /// Makes the ledger durable, waiting while the disk is full. Returns false if the node stopped in the meantime.
-    fn flush_ledger(&self) -> io::Result<bool> {
+    /// Makes the history durable, waiting while the disk is full. Returns false if the node stopped in the meantime.
+    fn flush_history(&self) -> io::Result<bool> {
         loop {
-            match self.ledger.flush() {
+            match self.history.flush() {
                 Err(error) if is_disk_full(&error) => {
-                    tracing::error!(%error, "no disk space for the ledger; it will be written once space is freed");
+                    tracing::error!(%error, "no disk space for the audit log and the ledger; they will be written once space is freed");
                     if !self.space.wait_for_space_blocking(|| self.inbox.receiver.is_closed()) {
                         return Ok(false);
                     }

@@ -2,7 +2,7 @@
 
 use std::{io, sync::Arc};
 
-use model::{State, ledger::LedgerEntry, table::RowRecord};
+use model::{State, audit::AuditRecord, ledger::LedgerEntry, table::RowRecord};
 
 use super::{Snapshot, SnapshotDir, SnapshotFile, StatePosition, StateWriter};
 use crate::{
@@ -17,8 +17,8 @@ pub(crate) trait StateStorage: Clone + Send + Sync + 'static {
     type Config: SharedTypeConfig;
     type Snapshot: Send + 'static;
 
-    /// Appends new ledger entries. Called before [`StateStorage::write`] is called with the corresponding changes.
-    fn append_ledger(&self, entries: Vec<LedgerEntry>);
+    /// Appends to the history. Called before [`StateStorage::write`] is called with the corresponding changes.
+    fn append_history(&self, audit: Vec<AuditRecord>, ledger: Vec<LedgerEntry>);
 
     /// Queues changed records. They become durable later.
     fn write(
@@ -63,8 +63,9 @@ impl StateStorage for DiskStorage {
     type Config = TypeConfig;
     type Snapshot = SnapshotFile;
 
-    fn append_ledger(&self, entries: Vec<LedgerEntry>) {
-        self.writer.ledger().append(entries);
+    fn append_history(&self, audit: Vec<AuditRecord>, ledger: Vec<LedgerEntry>) {
+        self.writer.history().audit.append(audit);
+        self.writer.history().ledger.append(ledger);
     }
 
     async fn write(&self, records: Vec<RowRecord>, position: StatePosition) -> io::Result<()> {
@@ -77,11 +78,11 @@ impl StateStorage for DiskStorage {
 
     async fn build_snapshot(&self, state: State, position: StatePosition) -> io::Result<Snapshot> {
         loop {
-            let (dir, ledger) = (Arc::clone(&self.snapshots), Arc::clone(self.writer.ledger()));
+            let (dir, history) = (Arc::clone(&self.snapshots), self.writer.history().clone());
             let (state, position) = (state.clone(), position.clone());
             let write = move || {
-                // A snapshot allows the log to be purged, so the ledger entries derived from it must be durable first.
-                ledger.flush()?;
+                // A snapshot allows the log to be purged, so the history derived from it must be durable first.
+                history.flush()?;
                 dir.write(&state, position)
             };
             match run_in_background("snapshot-writer", write).await {
@@ -105,9 +106,10 @@ impl StateStorage for DiskStorage {
     }
 
     async fn install_snapshot(&self, snapshot: SnapshotFile) -> io::Result<(State, StatePosition)> {
-        let dir = Arc::clone(&self.snapshots);
+        let (dir, history) = (Arc::clone(&self.snapshots), self.writer.history().clone());
         let (snapshot, state) = run_blocking(move || {
             let state = snapshot.load()?;
+            history.adopt(&state)?;
             Ok((dir.adopt(snapshot.without_state())?, state))
         })
         .await?;

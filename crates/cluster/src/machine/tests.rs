@@ -20,7 +20,6 @@ use super::{
 use crate::{
     disk::FreeSpace,
     fatal::FatalSignal,
-    ledger::Ledger,
     raft::{CommandBatch, TypeConfig, new_entry},
 };
 
@@ -39,9 +38,8 @@ impl Fixture {
         let (store, state, position) = opened.unwrap();
         let fatal = Arc::new(FatalSignal::new());
         let space = FreeSpace::open(dir.to_path_buf()).unwrap();
-        let ledger = Ledger::open(dir.join("ledger"), &dir.join("damaged"), state.ledger_head());
-        let ledger = Arc::new(ledger.unwrap());
-        let started = StateWriter::start(store, position.clone(), ledger, space, Arc::clone(&fatal));
+        let history = history::History::open(dir, &dir.join("damaged"), history::DEFAULT_SEGMENT_BYTES, &state).unwrap();
+        let started = StateWriter::start(store, position.clone(), history, space, Arc::clone(&fatal));
         let (writer, writer_thread) = started.unwrap();
         let (machine, view) =
             StateMachine::new(DiskStorage::new(writer, Arc::clone(&snapshots)), state, position);

@@ -9,8 +9,9 @@ use std::{
 };
 
 use futures::future::BoxFuture;
+use history::History;
 use model::{
-    State, command::Command, ledger::LedgerEntry, level::Level, name::NodeId, outcome::CommandOutcome,
+    State, command::Command, level::Level, name::NodeId, outcome::CommandOutcome,
     time::Time,
 };
 use tokio::{
@@ -154,11 +155,10 @@ impl Cluster {
         ClusterNodeStatus::from_context(self.context())
     }
 
-    /// Returns about `bytes` bytes of ledger entries after sequence number `after`, in order. The result has gaps where
-    /// no node has the entries.
-    pub async fn read_ledger(&self, after: u64, bytes: usize) -> io::Result<Vec<LedgerEntry>> {
-        let ledger = Arc::clone(&self.context().ledger);
-        run_blocking(move || ledger.read(after, bytes)).await
+    /// This node's copy of the audit log and the ledger.
+    #[must_use]
+    pub fn history(&self) -> History {
+        self.context().history.clone()
     }
 
     /// Issues a new certificate under the first root key, and from now on accepts certificates under any of the keys.

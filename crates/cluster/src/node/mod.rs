@@ -11,5 +11,5 @@ mod status;
 
 pub use cluster::Cluster;
 pub use inspect::{ComponentReport, InspectError, inspect_data_dir};
-pub use restored_node::{RestoredNode, create_restored_node, read_ledger};
+pub use restored_node::{RestoredNode, create_restored_node};
 pub use status::ClusterNodeStatus;

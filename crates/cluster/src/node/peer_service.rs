@@ -7,6 +7,7 @@ use api::v1::{
     peer_server::{Peer, PeerServer},
 };
 use futures::{Stream, StreamExt as _, future::join_all};
+use history::{ChainEntry, SegmentLog};
 use model::{level::Level, name::NodeId};
 use openraft::{RaftMetrics, ReadPolicy};
 use rustls_pki_types::CertificateDer;
@@ -27,8 +28,8 @@ use crate::{
     replicate::Proposer,
 };
 
-/// Approximate size of the ledger entries in one response.
-const LEDGER_RESPONSE_BYTES: usize = 512 * 1024;
+/// Approximate size of the ledger entries or audit records in one response.
+const HISTORY_RESPONSE_BYTES: usize = 512 * 1024;
 /// Streams that one peer may have open at the same time.
 const MAX_STREAMS: u32 = 1_024;
 /// Streams that a peer may reset before this node has accepted them. A leader cancels late heartbeats ten times a
@@ -190,6 +191,10 @@ fn malformed_status(error: io::Error) -> Status {
 
 fn stopping_status(error: impl std::fmt::Display) -> Status {
     Status::aborted(format!("node is stopping: {error}"))
+}
+
+fn read_encoded<E: ChainEntry>(log: &SegmentLog<E>, after: u64) -> io::Result<Vec<Vec<u8>>> {
+    Ok(log.read_next_held(after, HISTORY_RESPONSE_BYTES)?.iter().map(E::encode).collect())
 }
 
 fn data_loss_status(error: io::Error) -> Status {
@@ -380,12 +385,13 @@ impl Peer for PeerService {
         request: Request<v1::PeerFetchLedgerRequest>,
     ) -> Result<Response<v1::PeerFetchLedgerResponse>, Status> {
         self.check_caller(&request, false)?;
-        let after = request.into_inner().after;
-        let ledger = Arc::clone(&self.context.ledger);
-        let entries = run_blocking(move || ledger.read(after, LEDGER_RESPONSE_BYTES))
-            .await
-            .map_err(data_loss_status)?;
-        Ok(Response::new(v1::PeerFetchLedgerResponse { entries: wire::write_ledger(&entries) }))
+        let v1::PeerFetchLedgerRequest { after, audit } = request.into_inner();
+        let history = self.context.history.clone();
+        let read = move || {
+            if audit { read_encoded(&history.audit, after) } else { read_encoded(&history.ledger, after) }
+        };
+        let entries = run_blocking(read).await.map_err(data_loss_status)?;
+        Ok(Response::new(v1::PeerFetchLedgerResponse { entries }))
     }
 
     async fn fetch_snapshot(

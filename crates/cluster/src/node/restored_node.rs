@@ -4,14 +4,14 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     io,
-    path::{Path, PathBuf},
+    path::PathBuf,
 };
 
-use model::{State, ledger::LedgerEntry, name::NodeId};
+use history::{DEFAULT_SEGMENT_BYTES, History};
+use model::{State, audit::AuditRecord, ledger::LedgerEntry, name::NodeId};
 
 use crate::{
     disk::{DataDir, invalid_data, last_members},
-    ledger,
     machine::{SnapshotDir, StatePosition},
     raft::{Membership, RaftMember, StoredMembership, log_id},
 };
@@ -37,13 +37,16 @@ pub struct RestoredNode {
 pub fn create_restored_node(
     first: &RestoredNode,
     state: &State,
-    entries: impl Iterator<Item = io::Result<LedgerEntry>>,
+    audit: impl Iterator<Item = io::Result<AuditRecord>>,
+    ledger: impl Iterator<Item = io::Result<LedgerEntry>>,
 ) -> io::Result<()> {
     let data = DataDir::create(first.data_dir.clone())?;
     let _lock = data.begin_restore()?;
     last_members::remove(&first.data_dir)?;
     let storage = data.storage_id()?;
-    ledger::write_new(&data.ledger_dir(), entries)?;
+    let history = History::open(data.root(), &data.damaged_dir(), DEFAULT_SEGMENT_BYTES, &State::default())?;
+    history.audit.import(audit)?;
+    history.ledger.import(ledger)?;
     let node = first.node.0;
     let members = BTreeMap::from([(node, RaftMember::new(first.address.as_str(), storage))]);
     let membership = Membership::new(vec![BTreeSet::from([node])], members).map_err(invalid_data)?;
@@ -56,11 +59,4 @@ pub fn create_restored_node(
     // Write the snapshot last: without it, the directory looks like that of a node that never joined a cluster.
     SnapshotDir::open(data.snapshots_dir())?.write(state, position)?;
     data.finish_restore()
-}
-
-/// Reads the entries of a ledger in order, without modifying it. `dir` is a node's data directory or the `ledger`
-/// directory inside one.
-pub fn read_ledger(dir: &Path) -> io::Result<impl Iterator<Item = io::Result<LedgerEntry>> + use<>> {
-    let nested = dir.join("ledger");
-    ledger::read_ledger_dir(if nested.is_dir() { &nested } else { dir })
 }

@@ -8,6 +8,7 @@ use std::{
     time::Duration,
 };
 
+use history::History;
 use model::State;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
@@ -27,13 +28,12 @@ use crate::{
     },
     error::StartError,
     fatal::FatalSignal,
-    ledger::Ledger,
     log::AckedPositions,
     machine::{DiskStorage, Raft, StateMachine, StatePosition, StateWriter, store::ChangeStore},
     membership::{AdmissionTask, NodeEnvironment, bootstrap, changes},
     peer::{NetworkFactory, PeerAdmission, PeerClients, PeerReports, PeerTls},
     replicate::{
-        LinearizableReader, ProposalQueue, Proposer, leadership_transfer, ledger_catch_up, replica_check,
+        LinearizableReader, ProposalQueue, Proposer, history_upkeep, leadership_transfer, replica_check,
         trim,
     },
     settings::{ClusterSettings, RejoinPolicy},
@@ -63,7 +63,8 @@ pub(super) async fn start(
         (log.monitor(), log.initial_mark().map(|durable_mark| durable_mark.to_acked(settings.node)));
     let acked_positions = Arc::new(AckedPositions::open(data.acked_positions_path()));
     let fatal = Arc::new(FatalSignal::new());
-    let (ledger, writer, state_writer) = start_writer(&data, store, (&state, &position), &space, &fatal)?;
+    let (history, writer, state_writer) =
+        start_writer((&data, &settings), store, (&state, &position), &space, &fatal)?;
     let (machine, view) =
         StateMachine::new(DiskStorage::new(writer, Arc::clone(&snapshots)), state, position);
     let timeout = settings.timing.election_max;
@@ -74,7 +75,7 @@ pub(super) async fn start(
         raft: raft.map_err(|error| StartError::Raft(error.to_string()))?,
         log: monitor,
         view,
-        ledger,
+        history,
         snapshots,
         peers,
         tls,
@@ -129,8 +130,7 @@ fn start_tasks(context: &Arc<NodeContext>, proposals: ProposalQueue) {
     tokio::spawn(bootstrap::run(context()));
     tokio::spawn(changes::run(context()));
     tokio::spawn(leadership_transfer::run(context()));
-    tokio::spawn(ledger_catch_up::fetch_missing(context()));
-    tokio::spawn(ledger_catch_up::write_pending(context()));
+    tokio::spawn(history_upkeep::run(context()));
     tokio::spawn(raft_events::run(context()));
     tokio::spawn(replica_check::run(context()));
     tokio::spawn(trim::run(context()));
@@ -155,20 +155,20 @@ fn create_peer_tls(
     PeerTls::new(settings.node, root_keys, settings.certificate_lifetime, time)
 }
 
-/// Opens the ledger and starts the thread that writes first the ledger and then the state.
+/// Opens the history and starts the thread that writes first the history and then the state.
 fn start_writer(
-    data: &DataDir,
+    (data, settings): (&DataDir, &ClusterSettings),
     store: ChangeStore,
     (state, position): (&State, &StatePosition),
     space: &Arc<FreeSpace>,
     fatal: &Arc<FatalSignal>,
-) -> Result<(Arc<Ledger>, StateWriter, thread::JoinHandle<()>), StartError> {
-    let ledger = Ledger::open(data.ledger_dir(), &data.damaged_dir().join("ledger"), state.ledger_head());
-    let ledger = Arc::new(ledger.map_err(data_dir_error(&data.ledger_dir()))?);
+) -> Result<(History, StateWriter, thread::JoinHandle<()>), StartError> {
+    let history = History::open(data.root(), &data.damaged_dir(), settings.segment_bytes, state);
+    let history = history.map_err(data_dir_error(data.root()))?;
     let (space, fatal) = (Arc::clone(space), Arc::clone(fatal));
-    let started = StateWriter::start(store, position.clone(), Arc::clone(&ledger), space, fatal);
+    let started = StateWriter::start(store, position.clone(), history.clone(), space, fatal);
     let (writer, thread) = started.map_err(data_dir_error(data.root()))?;
-    Ok((ledger, writer, thread))
+    Ok((history, writer, thread))
 }
 
 /// Reads the storage UUID. A damaged UUID cannot identify the storage, so it is replaced if the node may rejoin

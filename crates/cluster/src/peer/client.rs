@@ -10,7 +10,8 @@ use std::{
 
 use api::v1::{self, peer_client::PeerClient};
 use bytes::Bytes;
-use model::{ledger::LedgerEntry, name::NodeId};
+use history::ChainEntry;
+use model::{history::ChainKind, name::NodeId};
 use tonic::{
     Code, Status,
     transport::{Channel, Endpoint},
@@ -246,17 +247,17 @@ impl PeerClients {
         Ok(wire::read_operation_result(response))
     }
 
-    /// Fetches ledger entries after sequence number `after`. Returns no entries at the end of `node`'s ledger.
-    pub(crate) async fn fetch_ledger(
+    /// Fetches the first entries after sequence number `after` that `node` has. It does not verify the hash chain.
+    pub(crate) async fn fetch_history<E: ChainEntry>(
         &self,
         node: NodeId,
         after: u64,
         timeout: Duration,
-    ) -> Result<Vec<LedgerEntry>, CallError> {
+    ) -> Result<Vec<E>, CallError> {
         let mut client = self.bulk_client(node)?;
-        let response =
-            call_with_timeout(timeout, client.fetch_ledger(v1::PeerFetchLedgerRequest { after })).await?;
-        Ok(wire::read_ledger(&response.entries)?)
+        let request = v1::PeerFetchLedgerRequest { after, audit: E::KIND == ChainKind::Audit };
+        let response = call_with_timeout(timeout, client.fetch_ledger(request)).await?;
+        Ok(wire::read_history(&response.entries)?)
     }
 
     /// Fetches a snapshot that includes the entry at index `covers`. The file is complete, but not yet adopted.

@@ -4,7 +4,8 @@ use std::{io, time::Duration};
 
 use api::v1;
 use bytes::Bytes;
-use model::{ledger::LedgerEntry, level::Level, name::NodeId, outcome::CommandOutcome, time::Time};
+use history::ChainEntry;
+use model::{level::Level, name::NodeId, outcome::CommandOutcome, time::Time};
 use openraft::raft::{
     AppendEntriesRequest, StreamAppendError, StreamAppendResult, TransferLeaderError, TransferLeaderRequest,
     TransferLeaderResponse, VoteRequest, VoteResponse,
@@ -409,12 +410,7 @@ fn read_outcome(bytes: &Bytes) -> io::Result<CommandOutcome> {
     postcard::from_bytes(bytes).map_err(invalid_data)
 }
 
-pub(crate) fn write_ledger(entries: &[LedgerEntry]) -> Vec<Vec<u8>> {
-    let write = |entry| postcard::to_stdvec(entry).expect("plain data always encodes into memory");
-    entries.iter().map(write).collect()
-}
-
-/// Does not verify the hash chain.
-pub(crate) fn read_ledger(entries: &[Vec<u8>]) -> io::Result<Vec<LedgerEntry>> {
-    entries.iter().map(|bytes| postcard::from_bytes(bytes).map_err(invalid_data)).collect()
+pub(crate) fn read_history<E: ChainEntry>(entries: &[Vec<u8>]) -> io::Result<Vec<E>> {
+    let malformed = || io::Error::new(io::ErrorKind::InvalidData, "an entry cannot be decoded");
+    entries.iter().map(|bytes| E::decode(bytes).ok_or_else(malformed)).collect()
 }

@@ -2,7 +2,7 @@
 
 mod commit;
 pub(crate) mod leadership_transfer;
-pub(crate) mod ledger_catch_up;
+pub(crate) mod history_upkeep;
 mod propose;
 mod read;
 pub(crate) mod replica_check;

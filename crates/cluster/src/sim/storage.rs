@@ -5,7 +5,7 @@ use std::{
     sync::{Arc, Mutex},
 };
 
-use model::{State, ledger::LedgerEntry, name::NodeId, table::RowRecord};
+use model::{State, audit::AuditRecord, ledger::LedgerEntry, name::NodeId, table::RowRecord};
 
 use super::{
     NodeObserver, StateChange,
@@ -43,10 +43,8 @@ impl StateStorage for MemoryStorage {
     type Config = SimTypeConfig;
     type Snapshot = MemorySnapshot;
 
-    /// The head of the ledger is part of the state and its digest; the entries are not stored.
-    fn append_ledger(&self, entries: Vec<LedgerEntry>) {
-        drop(entries);
-    }
+    /// The heads of both chains are part of the state and its digest; the entries are not stored.
+    fn append_history(&self, _: Vec<AuditRecord>, _: Vec<LedgerEntry>) {}
 
     async fn write(&self, records: Vec<RowRecord>, position: StatePosition) -> io::Result<()> {
         self.report(&position, false);

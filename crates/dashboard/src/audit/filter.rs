@@ -87,7 +87,7 @@ impl AuditFilter {
         index: &AuditIndex,
         before: u64,
         limits: (usize, u64),
-    ) -> AuditSearchResult {
+    ) -> Result<AuditSearchResult, crate::error::PageError> {
         let is_named = self.object.split_once('/').is_some_and(|(_, name)| !name.is_empty());
         let related = is_named.then(|| RelatedRecords::for_object(state, &self.object));
         let block_filter = match &related {

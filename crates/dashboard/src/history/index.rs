@@ -4,6 +4,8 @@
 //! blocks. Blocks that are not indexed yet are always read, so the index affects only speed, never results.
 
 use std::{
+    collections::BTreeMap,
+    io,
     hash::{DefaultHasher, Hash, Hasher as _},
     sync::{
         Arc, PoisonError, RwLock,
@@ -12,22 +14,22 @@ use std::{
     time::Duration,
 };
 
+use history::SegmentLog;
 use model::{State, audit::AuditRecord, time::Time};
 
-use super::record::{is_by_person, parent_object};
-use crate::DashboardContext;
+use super::{read_error, record::{is_by_person, parent_object}};
+use crate::{DashboardContext, error::PageError};
 
-/// The audit log decodes records in blocks of this size.
 const BLOCK_SIZE: u64 = 64;
 const INDEX_INTERVAL: Duration = Duration::from_secs(5);
 
 pub(crate) type IndexKey = u32;
 
-/// Uses 16 bytes per block and at most 8 per record made by a person, which is small compared with the log.
-#[derive(Default)]
+/// Uses about 32 bytes per block on this node, and at most 8 per record made by a person.
 pub(crate) struct AuditIndex {
-    /// For each block, the sorted keys of the records made by people. `None` until the block is indexed.
-    blocks: RwLock<Vec<Option<Box<[IndexKey]>>>>,
+    log: Arc<SegmentLog<AuditRecord>>,
+    /// For each indexed block, the sorted keys of the records made by people.
+    blocks: RwLock<BTreeMap<u64, Box<[IndexKey]>>>,
     is_started: AtomicBool,
 }
 
@@ -66,6 +68,10 @@ pub(super) fn index_key(value: impl Hash) -> IndexKey {
 }
 
 impl AuditIndex {
+    pub(crate) fn new(log: Arc<SegmentLog<AuditRecord>>) -> Self {
+        Self { log, blocks: RwLock::default(), is_started: AtomicBool::new(false) }
+    }
+
     /// Starts the task that keeps the index up to date, unless it is running.
     /// The index is therefore built only on nodes whose dashboard is used.
     pub(super) fn ensure_started(context: &Arc<DashboardContext>) {
@@ -81,9 +87,8 @@ impl AuditIndex {
                         .audit_index
                         .index_missing_blocks(&shared.consensus.local(), || shared.shutdown.is_cancelled())
                 };
-                if let Err(error) = tokio::task::spawn_blocking(fill).await {
-                    tracing::warn!(%error, "failed to index the audit log; indexing has stopped");
-                    return;
+                if let Err(error) = tokio::task::spawn_blocking(fill).await.map_err(io::Error::other).flatten() {
+                    tracing::warn!(%error, "failed to index the audit log; retrying");
                 }
                 if context.shutdown.run_until_cancelled(tokio::time::sleep(INDEX_INTERVAL)).await.is_none() {
                     return;
@@ -92,65 +97,67 @@ impl AuditIndex {
         });
     }
 
-    /// Indexes all complete blocks that are not indexed yet, newest first.
-    pub(crate) fn index_missing_blocks(&self, state: &State, should_stop: impl Fn() -> bool) {
-        let complete = ((state.audit_head().sequence + 1) / BLOCK_SIZE) as usize;
-        let missing: Vec<usize> = {
+    /// Indexes all complete blocks that are not indexed yet, newest first, and forgets those that the node has deleted.
+    pub(crate) fn index_missing_blocks(&self, state: &State, should_stop: impl Fn() -> bool) -> io::Result<()> {
+        let complete = (state.audit_head().sequence + 1) / BLOCK_SIZE;
+        let oldest = self.log.next_held(0).map_or(complete, |first| first / BLOCK_SIZE);
+        let missing: Vec<u64> = {
             let mut blocks = self.blocks.write().unwrap_or_else(PoisonError::into_inner);
-            let length = blocks.len().max(complete);
-            blocks.resize(length, None);
-            (0..complete).rev().filter(|block| blocks[*block].is_none()).collect()
+            *blocks = blocks.split_off(&oldest);
+            (oldest..complete).rev().filter(|block| !blocks.contains_key(block)).collect()
         };
         for block in missing.into_iter().take_while(|_| !should_stop()) {
-            let first = block as u64 * BLOCK_SIZE;
-            let records = state
-                .audit()
-                .range(first..=first + BLOCK_SIZE - 1)
-                .filter(|record| is_by_person(state, record));
-            let mut keys: Vec<IndexKey> = records
+            let sequences = (block * BLOCK_SIZE).max(1)..=(block + 1) * BLOCK_SIZE - 1;
+            let records = self.log.read_range(sequences.clone())?;
+            if records.len() < sequences.count() {
+                // The node may still fetch the others.
+                continue;
+            }
+            let mut keys: Vec<IndexKey> = (records.iter().filter(|record| is_by_person(state, record)))
                 .flat_map(|record| [index_key(parent_object(&record.object).as_ref()), index_key(record.at)])
                 .collect();
             keys.sort_unstable();
             keys.dedup();
-            self.blocks.write().unwrap_or_else(PoisonError::into_inner)[block] = Some(keys.into());
+            self.blocks.write().unwrap_or_else(PoisonError::into_inner).insert(block, keys.into());
         }
+        Ok(())
     }
 
-    /// Searches from the newest record to the oldest. This blocks, so run it on the blocking thread pool.
+    /// Searches this node's records from the newest to the oldest. This blocks, so run it on the blocking thread pool.
     pub(crate) fn search(
         &self,
         state: &State,
         search: &AuditSearch,
         is_match: impl Fn(&AuditRecord) -> bool,
-    ) -> AuditSearchResult {
-        let (first, end) = (
-            first_sequence_at(state, search.from),
-            first_sequence_at(state, search.until).min(search.before),
-        );
+    ) -> Result<AuditSearchResult, PageError> {
+        let next = state.audit_head().sequence + 1;
+        let sequence_at = |at| self.log.first_sequence_at(at).map(|found| found.unwrap_or(next).min(next));
+        let first = sequence_at(search.from).map_err(read_error)?;
+        let end = sequence_at(search.until).map_err(read_error)?.min(search.before);
         let (mut found, mut records_read) = (AuditSearchResult::default(), 0);
         if first >= end {
-            return found;
+            return Ok(found);
         }
         let mut oldest = (end, search.until);
         let mut blocks = (first / BLOCK_SIZE..=(end - 1) / BLOCK_SIZE).rev();
         while let Some(block) = self.next_candidate_block(&mut blocks, &search.block_filter) {
             if records_read >= search.max_records_read {
-                return AuditSearchResult { stopped_at: Some(oldest), ..found };
+                return Ok(AuditSearchResult { stopped_at: Some(oldest), ..found });
             }
             records_read += BLOCK_SIZE;
             let sequences = (block * BLOCK_SIZE).max(first)..=((block + 1) * BLOCK_SIZE).min(end) - 1;
-            for record in state.audit().range(sequences).rev() {
+            for record in self.log.read_range(sequences).map_err(read_error)?.into_iter().rev() {
                 let position = (record.sequence, record.at);
                 if is_match(&record) {
                     if found.records.len() == search.max_results {
-                        return AuditSearchResult { stopped_at: Some(oldest), ..found };
+                        return Ok(AuditSearchResult { stopped_at: Some(oldest), ..found });
                     }
                     found.records.push(record);
                 }
                 oldest = position;
             }
         }
-        found
+        Ok(found)
     }
 
     fn next_candidate_block(
@@ -159,7 +166,7 @@ impl AuditIndex {
         block_filter: &BlockFilter,
     ) -> Option<u64> {
         let blocks = self.blocks.read().unwrap_or_else(PoisonError::into_inner);
-        numbers.find(|number| match (blocks.get(*number as usize).and_then(Option::as_deref), block_filter) {
+        numbers.find(|number| match (blocks.get(number).map(|keys| &**keys), block_filter) {
             (None, _) | (_, BlockFilter::All) => true,
             (Some([]), _) => false,
             (Some(_), BlockFilter::People) => true,
@@ -168,21 +175,4 @@ impl AuditIndex {
             }
         })
     }
-}
-
-/// Returns the sequence number of the first record at or after `at`. Record times never decrease.
-fn first_sequence_at(state: &State, at: Time) -> u64 {
-    let (mut low, mut high) = (1, state.audit_head().sequence + 1);
-    if at > state.now() {
-        return high;
-    }
-    while low < high && at > state.founded_at() {
-        let middle = low.midpoint(high);
-        if state.audit().get(middle).is_some_and(|record| record.at < at) {
-            low = middle + 1;
-        } else {
-            high = middle;
-        }
-    }
-    low
 }

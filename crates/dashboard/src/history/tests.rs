@@ -109,7 +109,7 @@ async fn a_search_is_bounded_and_the_index_skips_records_of_nodes() {
     let site = DashboardFixture::start();
     site.pause("olga", "long ago");
     site.record_refusals("node-1", "credential/orders-db", 2 * MAX_RECORDS_READ as usize);
-    let (state, index) = (site.node.context.consensus.local(), AuditIndex::default());
+    let (state, index) = (site.node.context.consensus.local(), AuditIndex::new(site.node.context.operations.history().audit));
     let related = RelatedRecords::for_object(&state, "schedule/nightly");
     let find = |block_filter: BlockFilter| {
         let search = AuditSearch {
@@ -120,12 +120,12 @@ async fn a_search_is_bounded_and_the_index_skips_records_of_nodes() {
             max_results: 9,
             max_records_read: MAX_RECORDS_READ,
         };
-        let found = index.search(&state, &search, |record| related.contains(record));
+        let found = index.search(&state, &search, |record| related.contains(record)).ok().unwrap();
         (found.records.into_iter().map(|record| record.action).collect::<Vec<_>>(), found.stopped_at)
     };
     let (actions, stopped_at) = find(related.block_filter());
     assert!(actions.is_empty() && stopped_at.unwrap().0 >= state.audit_head().sequence - MAX_RECORDS_READ);
-    index.index_missing_blocks(&state, || false);
+    index.index_missing_blocks(&state, || false).unwrap();
     for block_filter in [related.block_filter(), BlockFilter::People] {
         assert_eq!(find(block_filter), (vec!["schedule.pause".to_owned(), "schedule.put".to_owned()], None));
     }

@@ -3,9 +3,11 @@
 
 use std::{
     collections::{HashMap, VecDeque},
-    sync::{Mutex, PoisonError},
+    io,
+    sync::{Arc, Mutex, PoisonError},
 };
 
+use history::SegmentLog;
 use model::{
     State,
     audit::AuditRecord,
@@ -19,24 +21,30 @@ use model::{
 use super::receipts::{ConsumerReceipt, EnforcementStatus};
 
 /// Maximum number of audit records that one request reads. The next request continues from there.
-const MAX_RECORDS_READ: usize = 10_000;
+const MAX_RECORDS_READ: u64 = 10_000;
 /// The number of revocations whose scan progress is cached.
 const MAX_CACHED_SCANS: usize = 16;
 /// A detail of at least this length may have been truncated in the middle of a number.
 const TRUNCATION_THRESHOLD: usize = caps::AUDIT_TEXT_BYTES - 8;
 
-#[derive(Default)]
-pub(crate) struct EnforcementTimes(Mutex<VecDeque<AuditScan>>);
+pub(crate) struct EnforcementTimes {
+    log: Arc<SegmentLog<AuditRecord>>,
+    scans: Mutex<VecDeque<AuditScan>>,
+}
 
 struct AuditScan {
     revocation: (RevocationId, Time),
-    /// The sequence number of the next record to read.
-    next_sequence: u64,
+    /// The sequence number of the next record to read; `None` before the first.
+    next_sequence: Option<u64>,
     /// For each consumer, the revision ranges that it enforced, as `(time, first, last)`.
     enforced_by_consumer: HashMap<String, Vec<(Time, u64, u64)>>,
 }
 
 impl EnforcementTimes {
+    pub(crate) fn new(log: Arc<SegmentLog<AuditRecord>>) -> Self {
+        Self { log, scans: Mutex::default() }
+    }
+
     /// Sets the enforcement time of each enforced receipt, where it can be found. Blocks while it reads the audit log.
     pub(super) fn fill_receipts(
         &self,
@@ -44,17 +52,19 @@ impl EnforcementTimes {
         revocation: &Revocation,
         receipts: &mut [ConsumerReceipt<'_>],
     ) {
-        let mut cache = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut cache = self.scans.lock().unwrap_or_else(PoisonError::into_inner);
         let position = cache.iter().position(|scan| scan.revocation == (revocation.id, revocation.at));
         let mut scan = position.and_then(|position| cache.remove(position)).unwrap_or_else(|| AuditScan {
             revocation: (revocation.id, revocation.at),
-            next_sequence: first_sequence_at(state, revocation.at),
+            next_sequence: None,
             enforced_by_consumer: HashMap::new(),
         });
         let mut enforced: Vec<_> =
             receipts.iter_mut().filter(|receipt| receipt.progress == EnforcementStatus::Enforced).collect();
-        if enforced.iter().any(|receipt| scan.enforced_at(receipt).is_none()) {
-            scan.advance(state, revocation);
+        if enforced.iter().any(|receipt| scan.enforced_at(receipt).is_none())
+            && let Err(error) = scan.advance(&self.log, revocation)
+        {
+            tracing::warn!(%error, "failed to read the audit log; some enforcement times are not shown");
         }
         for receipt in &mut enforced {
             // The log does not record which instance acknowledged, so it is used only for single-instance consumers.
@@ -67,18 +77,23 @@ impl EnforcementTimes {
 }
 
 impl AuditScan {
-    fn advance(&mut self, state: &State, revocation: &Revocation) {
+    fn advance(&mut self, log: &SegmentLog<AuditRecord>, revocation: &Revocation) -> io::Result<()> {
         let (Some(first), Some(last)) =
             (revocation.revisions.iter().min(), revocation.revisions.iter().max())
         else {
-            return;
+            return Ok(());
         };
-        for record in state.audit().range(self.next_sequence..).take(MAX_RECORDS_READ) {
-            self.next_sequence = record.sequence + 1;
+        if self.next_sequence.is_none() {
+            self.next_sequence = log.first_sequence_at(revocation.at)?;
+        }
+        let Some(next) = self.next_sequence else { return Ok(()) };
+        for record in log.read_range(next..=next + MAX_RECORDS_READ - 1)? {
+            self.next_sequence = Some(record.sequence + 1);
             if record.action == "feed.acknowledge" {
                 self.add_record(&record, *first, *last);
             }
         }
+        Ok(())
     }
 
     fn add_record(&mut self, record: &AuditRecord, first: u64, last: u64) {
@@ -137,20 +152,6 @@ fn time_from_consumer_row(state: &State, receipt: &ConsumerReceipt<'_>) -> Optio
     let newest = enforced.ranges().last().map_or(enforced.cursor(), |(_, last)| *last);
     let is_this_revocation = receipt.revisions.last() == Some(&newest) && duration > Span(0);
     state.events().get(&newest).filter(|_| is_this_revocation).map(|event| event.at.plus(duration))
-}
-
-/// Returns the sequence number of the first record at or after `at`.
-fn first_sequence_at(state: &State, at: Time) -> u64 {
-    let (mut low, mut high) = (1, state.audit_head().sequence + 1);
-    while low < high {
-        let middle = low + (high - low) / 2;
-        if state.audit().get(middle).is_none_or(|record| record.at < at) {
-            low = middle + 1;
-        } else {
-            high = middle;
-        }
-    }
-    low
 }
 
 #[cfg(test)]

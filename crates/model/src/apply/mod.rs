@@ -207,6 +207,9 @@ impl State {
         };
         record.hash = record.expected_hash();
         self.counters.audit = AuditHead { sequence: record.sequence, hash: record.hash };
+        if record.sequence == 1 && self.audit.is_detached() {
+            self.record_audit_origin(&record);
+        }
         self.audit.append(record);
     }
 

@@ -1,5 +1,8 @@
 //! The audit log in memory. The newest records are rows. Older ones are kept in compact groups, because every
 //! command adds a record and few are read again.
+//!
+//! From feature level 4 on the log is detached: its records are no rows of the state, and it holds them only until
+//! the node has taken them for its files.
 
 use std::{
     collections::BTreeMap,
@@ -8,9 +11,9 @@ use std::{
     sync::Arc,
 };
 
-use imbl::OrdMap;
+use imbl::{OrdMap, Vector};
 
-use super::{AuditRecord, chain};
+use super::{AuditChainError, AuditHead, AuditRecord, AuditVerifier, chain};
 use crate::{
     stored,
     table::{LoadError, Row as _, RowRecord, RowRecordRef, StateDigest, Table, encode},
@@ -95,6 +98,8 @@ pub struct AuditLog {
     digest: StateDigest,
     grouped_count: usize,
     newest: Table<AuditRecord>,
+    /// The records that were added since the log was detached. `None` until then.
+    detached: Option<Vector<AuditRecord>>,
 }
 
 impl AuditLog {
@@ -118,6 +123,36 @@ impl AuditLog {
             .filter(move |(sequence, _)| bounds.contains(sequence))
             .map(|(_, record)| record)
             .chain(self.newest.range(bounds).map(|(_, record)| record.clone()))
+            .chain(self.detached.iter().flatten().filter(move |record| bounds.contains(&record.sequence)).cloned())
+    }
+
+    /// Checks the records up to `head`. A detached log may have forgotten the earlier ones.
+    pub fn verify(&self, head: AuditHead) -> Result<u64, AuditChainError> {
+        let mut verifier = match (&self.detached, self.values().next()) {
+            (Some(_), Some(first)) => AuditVerifier::starting_at(first.sequence, first.previous),
+            (Some(_), None) => return Ok(head.sequence),
+            (None, _) => AuditVerifier::default(),
+        };
+        self.values().try_for_each(|record| verifier.push(&record))?;
+        verifier.finish(head)
+    }
+
+    /// Whether the records are stored outside the state.
+    #[must_use]
+    pub const fn is_detached(&self) -> bool {
+        self.detached.is_some()
+    }
+
+    pub(crate) fn detach(&mut self) {
+        self.detached.get_or_insert_default();
+    }
+
+    pub(crate) fn drain_after(&mut self, after: u64) -> Vec<AuditRecord> {
+        let records = self.range(after.saturating_add(1)..).collect();
+        if self.is_detached() {
+            *self = Self { detached: Some(Vector::new()), ..Self::default() };
+        }
+        records
     }
 
     pub fn values(&self) -> impl DoubleEndedIterator<Item = AuditRecord> {
@@ -132,7 +167,7 @@ impl AuditLog {
 
     #[must_use]
     pub fn len(&self) -> usize {
-        self.grouped_count + self.newest.len()
+        self.grouped_count + self.newest.len() + self.detached.as_ref().map_or(0, Vector::len)
     }
 
     #[must_use]
@@ -143,12 +178,18 @@ impl AuditLog {
     /// The digest of all records. It does not depend on how they are grouped.
     #[must_use]
     pub fn digest(&self) -> StateDigest {
+        if self.is_detached() {
+            return StateDigest::default();
+        }
         let mut digest = self.digest;
         digest.add(self.newest.digest());
         digest
     }
 
     pub(crate) fn append(&mut self, record: AuditRecord) {
+        if let Some(records) = &mut self.detached {
+            return records.push_back(record);
+        }
         self.newest.put(record.sequence, record);
         self.close_full_groups();
     }
@@ -200,13 +241,13 @@ impl AuditLog {
             key: encode::<u64>(&sequence),
             value: Some(value),
         };
-        grouped.map(record).chain(self.newest.records())
+        grouped.map(record).chain(self.newest.records()).take_while(|_| !self.is_detached())
     }
 
     /// The closed groups in their stored form, followed by the newest records as individual rows.
     pub(crate) fn groups(&self) -> impl Iterator<Item = RowRecord> {
         let groups = self.groups.iter().map(|(number, group)| group_record(*number, group.value.to_vec()));
-        groups.chain(self.newest.records())
+        groups.chain(self.newest.records()).take_while(|_| !self.is_detached())
     }
 
     pub(crate) fn merge_rows(&mut self, other: Self) -> bool {

@@ -55,6 +55,7 @@ impl<'a> FindingSearch<'a> {
             Kind::BackupOld | Kind::BackupMissing => {
                 Box::new(self.backup_finding().filter(|finding| finding.kind == kind).into_iter())
             }
+            Kind::HistoryUnarchived => Box::new(self.history_unarchived()),
             Kind::ReviewDue => Box::new(self.review_dates(kind)),
             Kind::ReviewOverdue => Box::new(self.review_dates(kind).chain(self.grant_reviews(kind))),
             Kind::PrivilegeGrown

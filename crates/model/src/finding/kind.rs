@@ -216,6 +216,8 @@ kinds! {
         "Applications have no login that works.";
     BreakglassUnapproved = "breakglass-unapproved", Critical, "grants were taken without an approver",
         "A person took emergency access alone, and nobody has reviewed it yet.";
+    HistoryUnarchived = "history-unarchived", Warning, "logs cannot be archived",
+        "Nothing is lost, but the disks of the nodes fill up.";
 }
 
 impl Kind {
@@ -258,6 +260,7 @@ impl Kind {
         } else if matches!(
             self,
             Self::RotationFailing
+                | Self::HistoryUnarchived
                 | Self::ScheduleOverdue
                 | Self::GrantUnreviewed
                 | Self::CertificateOutdated

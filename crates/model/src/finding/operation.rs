@@ -46,6 +46,15 @@ impl<'a> FindingSearch<'a> {
             .filter(|_| since <= self.now)
     }
 
+    /// One finding covers both chains, because they share the archive.
+    pub(super) fn history_unarchived(self) -> impl Iterator<Item = Finding> + 'a {
+        let problems = self.state.archives.values().filter_map(|progress| progress.problem.as_ref());
+        let finding = problems.min().and_then(|(since, reason)| {
+            self.cluster_finding(Kind::HistoryUnarchived, *since, sanitize_line(reason), "revolve help history")
+        });
+        finding.into_iter()
+    }
+
     pub(super) fn restore_unconfirmed(self) -> Option<Finding> {
         let restore = self.state.restoration.get(&0).filter(|_| self.state.is_observing())?;
         let text = "the cluster was restored from a backup, and nobody has confirmed it".to_owned();

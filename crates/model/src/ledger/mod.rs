@@ -26,13 +26,7 @@ pub use feed_record::{FeedRecord, FeedRecordError, RecordedSnapshot, RecordedSta
 pub use restoration::{LastBackup, LoginCheck, LostSecret, RestoreRecord};
 
 /// The last entry of the ledger, as stored in the state.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LedgerHead {
-    /// The sequence number of the last entry, or 0 if the ledger is empty.
-    pub sequence: u64,
-    /// The hash of the last entry, or zeros if the ledger is empty.
-    pub hash: [u8; 32],
-}
+pub type LedgerHead = crate::history::ChainHead;
 
 impl Row for LedgerHead {
     type Key = u8;

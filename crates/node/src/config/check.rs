@@ -48,6 +48,8 @@ pub enum ConfigError {
     /// Never quotes the value, which may hold a password.
     #[error("`{setting}` is refused: {reason}")]
     RejectedSetting { setting: &'static str, reason: String },
+    #[error(transparent)]
+    History(#[from] archive::HistoryConfigError),
     #[error("no root key: set `root_key_file`, or REVOLVE_ROOT_KEY; `revolve server init` creates one")]
     NoRootKey,
 }
@@ -72,6 +74,7 @@ impl NodeConfig {
         }
         self.check_not_blank()?;
         self.check_values()?;
+        self.history.check()?;
         self.parse_outbound()?;
         if !CERTIFICATE_LIFETIMES.contains(&self.certificates.lifetime()) {
             return Err(ConfigError::InvalidLifetime(self.certificates.lifetime_hours));

@@ -53,6 +53,7 @@ impl NodeConfig {
             }
             *path = dir.join(&path);
         }
+        self.history.resolve_archive(dir);
         Ok(())
     }
 

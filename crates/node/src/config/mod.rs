@@ -53,6 +53,8 @@ pub struct NodeConfig {
     #[serde(default)]
     pub keys: KeysConfig,
     #[serde(default)]
+    pub history: archive::HistoryConfig,
+    #[serde(default)]
     pub rejoin: RejoinConfig,
     #[serde(default)]
     pub timing: TimingConfig,

@@ -4,12 +4,13 @@ pub mod readiness;
 pub mod shared_read;
 mod view;
 
-use std::{io, sync::Arc};
+use std::sync::Arc;
 
 use cluster::{Cluster, NodeOperationError, ProposeError, RaftProgress, ReadError};
 use futures::future::BoxFuture;
+use history::History;
 use model::{
-    State, command::Command, ledger::LedgerEntry, name::NodeId, outcome::CommandOutcome, time::Time,
+    State, command::Command, name::NodeId, outcome::CommandOutcome, time::Time,
 };
 use tokio::sync::watch;
 pub use view::{ClusterMemberView, ClusterView};
@@ -50,8 +51,8 @@ pub trait ClusterOperations: Send + Sync + 'static {
     /// Returns when the change is committed.
     fn change_members(&self, change: MemberChange) -> BoxFuture<'_, Result<(), NodeOperationError>>;
 
-    /// Reads the ledger entries after sequence number `after`, up to about `bytes` in total.
-    fn read_ledger(&self, after: u64, bytes: usize) -> BoxFuture<'_, io::Result<Vec<LedgerEntry>>>;
+    /// This node's copy of the audit log and the ledger.
+    fn history(&self) -> History;
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -135,8 +136,8 @@ impl ClusterOperations for Cluster {
         })
     }
 
-    fn read_ledger(&self, after: u64, bytes: usize) -> BoxFuture<'_, io::Result<Vec<LedgerEntry>>> {
-        Box::pin(Self::read_ledger(self, after, bytes))
+    fn history(&self) -> History {
+        Self::history(self)
     }
 }
 

@@ -2,10 +2,11 @@
 //! dashboard build it with this module.
 
 pub mod legacy;
+mod omissions;
 pub mod task_calls;
 pub mod task_receipt;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use api::{
     document::{AuditChain, AuditRecord, Finding, Lease, Resource, Revocation, Rotation, Timestamp},
@@ -25,6 +26,8 @@ pub struct EvidenceReport {
     pub made: Timestamp,
     /// The start of the period that the audit records cover
     pub from: Timestamp,
+    /// What the report lacks of its period; empty if it is complete
+    pub omissions: Vec<String>,
     pub identity: Resource,
     pub credentials: Vec<Resource>,
     /// A description of each credential that no schedule rotates
@@ -47,6 +50,9 @@ pub struct EvidenceReport {
     pub tasks: Vec<TaskReceipt>,
     #[serde(skip)]
     objects: AuditObjectSet,
+    /// How many objects of each kind are known only from audit records.
+    #[serde(skip)]
+    unlisted: BTreeMap<&'static str, usize>,
 }
 
 /// The inputs of an evidence report. `credentials` and `rotations` must belong to the identity. The other lists may
@@ -64,7 +70,8 @@ pub struct EvidenceSources {
 }
 
 impl EvidenceReport {
-    /// Creates a report without receipts or audit records. The caller adds the records that it [covers](Self::covers).
+    /// Creates a report without receipts or audit records. The caller adds both, and then
+    /// [notes what is missing](Self::note_omissions).
     #[must_use]
     pub fn new(mut sources: EvidenceSources, from: Time, now: Time) -> Self {
         let name = sources.identity.metadata.name.clone();
@@ -111,6 +118,8 @@ impl EvidenceReport {
             chain: AuditChain::from(&sources.chain),
             identity: sources.identity,
             objects,
+            omissions: Vec::new(),
+            unlisted: BTreeMap::new(),
         }
     }
 
@@ -119,6 +128,8 @@ impl EvidenceReport {
         let signed = SignedTaskReceipt::from_node(jws);
         let task = signed.parse_content()?;
         self.objects.add("task", [&task.task]);
+        let is_unlisted = |lease: &String| !self.objects.contains(&format!("lease/{lease}"));
+        *self.unlisted.entry("lease").or_default() += task.logins.iter().filter(|login| is_unlisted(&login.lease)).count();
         self.objects.add("lease", task.logins.iter().map(|login| &login.lease));
         self.objects.add("grant", task.logins.iter().map(|login| &login.lease));
         self.receipts.push(signed);
@@ -133,10 +144,21 @@ impl EvidenceReport {
         (until.0 >= self.from.0.max(1)).then(|| format!("Tasks that began until {until} may be forgotten."))
     }
 
-    /// Whether an audit record with this time, principal and object belongs in the report.
-    #[must_use]
-    pub fn covers(&self, at: Time, principal: &str, object: &str) -> bool {
-        at.0 >= self.from.0 && (principal == self.identity.metadata.name || self.objects.contains(object))
+    /// Adds an audit record if it belongs in the report. Offer the records in order: one that begins a rotation, a
+    /// revocation or a lease extends the report to it, even if the cluster no longer lists it.
+    pub fn offer_record(&mut self, record: &v1::AuditRecord) {
+        let is_about = self.objects.contains(&record.object);
+        if record.at_ms < self.from.0 || !(is_about || record.actor == self.identity.metadata.name) {
+            return;
+        }
+        for (kind, id) in omissions::begun_by(record).filter(|_| is_about) {
+            if !self.objects.contains(&format!("{kind}/{id}")) {
+                *self.unlisted.entry(kind).or_default() += 1;
+                self.objects.add(kind, [id]);
+                self.objects.add("grant", Some(id).filter(|_| kind == "lease"));
+            }
+        }
+        self.records.push(record.into());
     }
 }
 

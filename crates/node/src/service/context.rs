@@ -42,6 +42,7 @@ pub struct NodeInfo {
     /// The configuration with secrets removed.
     pub settings: serde_json::Value,
     pub files: KeyFetchFiles,
+    pub archive: Option<Arc<archive::Archive>>,
 }
 
 /// A request extension that counts the call against the read limit, although its action is allowed to write.
@@ -221,7 +222,7 @@ impl ServiceContext {
                     );
                 }
             }
-            CallError::Keys(_) | CallError::Internal(_) => {
+            CallError::Keys(_) | CallError::History(_) | CallError::Internal(_) => {
                 let (actor, _) = split_actor(actor);
                 tracing::error!(
                     request = request_id,

@@ -10,6 +10,7 @@ pub mod exchange;
 pub mod feed;
 pub(crate) mod feed_batches;
 pub mod gate;
+pub mod history;
 pub mod join;
 mod lease_reevaluation;
 pub mod limits;

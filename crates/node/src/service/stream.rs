@@ -73,35 +73,6 @@ where
     Ok(Response::new(Box::pin(ReceiverStream::new(receiver).map(Ok).chain(error))))
 }
 
-/// Sends the rows after `last_sent` in batches; with `follow`, keeps sending new rows. `rows_after` returns numbered
-/// messages, or an empty list at the end. Returns the last number sent.
-pub(crate) async fn send_rows_after<M, T>(
-    call: &ApiCall,
-    sender: &StreamSender<M>,
-    mut last_sent: u64,
-    follow: bool,
-    rows_after: impl Fn(u64) -> T,
-) -> Result<u64, StreamEnd>
-where
-    T: Future<Output = Result<Vec<(u64, M)>, CallError>>,
-{
-    let mut progress = call.context.consensus.watch();
-    loop {
-        progress.borrow_and_update();
-        let rows = rows_after(last_sent).await?;
-        if rows.is_empty() {
-            if !follow {
-                return Ok(last_sent);
-            }
-            progress.changed().await.map_err(|_| CallError::ShuttingDown)?;
-        }
-        for (number, message) in rows {
-            last_sent = number;
-            sender.send(message).await?;
-        }
-    }
-}
-
 impl<M> StreamSender<M> {
     pub(crate) async fn send(&self, message: M) -> Result<(), StreamEnd> {
         match tokio::time::timeout(self.timeout, self.messages.send(message)).await {

@@ -25,6 +25,7 @@ pub(super) struct NodeContext {
     pub(super) client_tls: ClientPortTls,
     /// The remote workers that are connected to this node.
     pub(super) networks: Arc<WorkerRegistry>,
+    pub(super) archive: Option<Arc<archive::Archive>>,
 }
 
 impl NodeContext {

@@ -16,6 +16,8 @@ pub enum ServerError {
     #[error(transparent)]
     Config(#[from] ConfigError),
     #[error(transparent)]
+    Archive(#[from] archive::HistoryError),
+    #[error(transparent)]
     RootKey(#[from] RootKeyError),
     #[error(transparent)]
     Certificates(#[from] PkiError),

@@ -79,6 +79,7 @@ impl Server {
     ) -> Result<Self, ServerError> {
         config.check()?;
         config.load_outbound()?.install();
+        let archive = archive::Archive::from_config(&config.history)?.map(Arc::new);
         // Make new files private to this user, regardless of the inherited umask.
         rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o077));
         let mut key_files = RootKeyFiles::new(&config);
@@ -101,7 +102,7 @@ impl Server {
         client_tls.apply_revocations(&cluster.local_state());
 
         let (id, networks) = (NodeId(config.node), Arc::default());
-        let node = Arc::new(NodeContext { node: id, config, cluster, keys, client_tls, networks });
+        let node = Arc::new(NodeContext { node: id, config, cluster, keys, client_tls, networks, archive });
         let tasks = TaskTracker::new();
         spawn_reconcilers(&node, bootstrap_token.flatten(), &tasks, &shutdown);
         let (key_failure_sender, key_failure) = watch::channel(None);
@@ -177,6 +178,7 @@ fn cluster_settings(
     settings.retention = config.limits.into();
     settings.rejoin = config.rejoin.into();
     settings.certificate_lifetime = config.certificates.lifetime();
+    settings.segment_bytes = config.history.segment_bytes();
     let keys = Arc::clone(keys);
     settings.state_check = StateCheck::new(move |state| {
         keys.check_data_keys(state).map_err(|error| error.to_string_with_remedy())
@@ -207,6 +209,8 @@ fn spawn_reconcilers(
     let key_lifetime = node.config.keys.data_key_lifetime();
     tasks.spawn(reconcile::data_keys::run(context.clone(), key_lifetime, shutdown.clone()));
     tasks.spawn(reconcile::retention::run(context.clone(), shutdown.clone()));
+    let retention = archive::Retention { config: node.config.history.clone(), archive: node.archive.clone() };
+    tasks.spawn(reconcile::history::run(context.clone(), node.cluster.history(), retention, shutdown.clone()));
     tasks.spawn(reconcile::login_checks::run(context.clone(), shutdown.clone()));
     tasks.spawn(reconcile::notifications::run(context.clone(), shutdown.clone()));
     tasks.spawn(reconcile::networks::run(context.clone(), Arc::clone(&node.networks), shutdown.clone()));
@@ -231,7 +235,7 @@ fn spawn_services(
         ..ServiceLimits::default()
     };
     let (settings, files) = (node.config.without_secrets(), KeyFetchFiles::new(&node.config));
-    let info = NodeInfo { cluster: node.cluster.clone(), settings, files };
+    let info = NodeInfo { cluster: node.cluster.clone(), settings, files, archive: node.archive.clone() };
     let keys = Arc::clone(&node.keys);
     let context = ServiceContext::new(cluster, keys, node.tools(), tls, limits, Some(info), shutdown.clone());
     tasks.spawn(audit_peer_refusals(node.cluster.clone(), Arc::clone(&context.refusals), shutdown.clone()));

@@ -3,6 +3,7 @@
 //! of the first node of a new cluster.
 
 pub mod consumer_file;
+mod ledgers;
 mod records;
 
 use std::{
@@ -13,11 +14,14 @@ use std::{
 use cluster::RestoredNode;
 use model::{
     ReplaySummary, RestoreParams, State,
-    ledger::{FeedRecord, FeedRecordError, LedgerChainError, LedgerEntry, LedgerFact, LedgerHead},
+    ledger::{FeedRecord, FeedRecordError, LedgerChainError, LedgerEntry},
+    audit::AuditRecord,
+    history::ChainKind,
     name::NodeId,
-    table::{LoadError, RowRecord},
+    table::{LoadError, Row as _, RowRecord},
     time::Time,
 };
+use ledgers::{LedgerSource, find_gap, last_revision, newest_ledger};
 pub use node::ledger_file;
 pub use records::ConsumerRecord;
 use records::ConsumerRecordSet;
@@ -33,7 +37,7 @@ const REVISION_GAP: u64 = 1_000_000;
 
 pub struct RestorePlan<'a> {
     pub backup: &'a Path,
-    /// Files and data directories that may hold a ledger. The newest one that continues the backup is used.
+    /// Files and data directories that may hold a ledger. Together they must continue the backup.
     pub ledgers: &'a [PathBuf],
     /// Whatever these records show as invalidated stays invalid, even if the ledger ends earlier.
     pub consumers: &'a [ConsumerRecord],
@@ -78,6 +82,8 @@ pub enum RestoreError {
         head: u64,
         searched_paths: String,
     },
+    #[error("the ledger ends at entry {end}, but `{path}` shows that it went on to entry {resumes} at least")]
+    LedgerGap { end: u64, path: PathBuf, resumes: u64 },
     /// A later revision was observed than the ledger contains.
     #[error("the newest ledger ends at revision {found}, and revision {seen} is known to have been seen")]
     LedgerTooOld { found: u64, seen: u64 },
@@ -107,11 +113,12 @@ pub enum RestoreError {
     CreateDataDir { folder: PathBuf, source: io::Error },
 }
 
-/// Reads and checks a whole backup.
-pub fn load_backup(backup: &Path, root: &RootKey) -> Result<(BackupInfo, State), RestoreError> {
+fn read_rows(
+    backup: &Path,
+    root: &RootKey,
+) -> Result<(BackupInfo, impl Iterator<Item = Result<RowRecord, RestoreError>>), RestoreError> {
     let reader = BackupReader::open(backup)?;
     let info = reader.info().clone();
-    let mut count = 0;
     let records = reader.chunks(root)?.enumerate().flat_map(|(number, chunk)| {
         let damaged = || BackupError::Chunk(u32::try_from(number).unwrap_or(u32::MAX));
         let records =
@@ -121,6 +128,13 @@ pub fn load_backup(backup: &Path, root: &RootKey) -> Result<(BackupInfo, State),
             Err(error) => vec![Err(RestoreError::Backup(error))],
         }
     });
+    Ok((info, records))
+}
+
+/// Reads and checks a whole backup.
+pub fn load_backup(backup: &Path, root: &RootKey) -> Result<(BackupInfo, State), RestoreError> {
+    let (info, records) = read_rows(backup, root)?;
+    let mut count = 0;
     let state = State::load::<RestoreError>(records.inspect(|_| count += 1))?;
     if count != info.records || state.digest().to_bytes() != info.digest {
         return Err(BackupError::Content.into());
@@ -148,14 +162,20 @@ pub fn restore(plan: &RestorePlan<'_>) -> Result<RestoreReport, RestoreError> {
         Some(newest) => last_revision(newest, head)?.max(backup_info.revision),
         None => backup_info.revision,
     };
-    let options = check_loss(plan, &backup_info, records.merged, last_known, newest.is_some())?;
+    let gap = newest.as_ref().map(|newest| find_gap(plan.ledgers, newest)).transpose()?.flatten();
+    let is_complete = newest.is_some() && gap.is_none();
+    let options = check_loss(plan, &backup_info, records.merged, last_known, is_complete)?;
+    if let Some(gap) = gap.filter(|_| plan.accept_loss.is_none()) {
+        return Err(gap);
+    }
     let entries: Box<dyn Iterator<Item = Result<LedgerEntry, RestoreError>>> = match &newest {
-        Some(newest) => Box::new(newest.entries_after(head)?.map(|entry| entry.map_err(RestoreError::from))),
+        Some(newest) => Box::new(newest.entries_after(head.sequence)?.map(|entry| entry.map_err(RestoreError::from))),
         None => Box::new(std::iter::empty()),
     };
+    let audited = state.audit_head().sequence;
     let summary = state.restore(entries, &options)?;
     let create_error = |source| RestoreError::CreateDataDir { folder: plan.data.clone(), source };
-    create_for_owner(&plan.data, create_error, || write_data_dir(plan, &mut state, newest.as_ref()))?;
+    create_for_owner(&plan.data, create_error, || write_data_dir(plan, &mut state, audited, newest.as_ref()))?;
     let ledger = newest.map(|newest| newest.path);
     let loss_accepted = options.accepted_loss.is_some();
     Ok(RestoreReport { backup_info, ledger, summary, loss_accepted, revision: state.revision() })
@@ -167,7 +187,7 @@ fn check_loss(
     info: &BackupInfo,
     consumer_records: FeedRecord,
     last_known: u64,
-    has_ledger: bool,
+    is_ledger_complete: bool,
 ) -> Result<RestoreParams, RestoreError> {
     let complete_up_to = consumer_records.complete_up_to(last_known);
     let problem = if complete_up_to < consumer_records.revision() {
@@ -181,7 +201,7 @@ fn check_loss(
     } else {
         None
     };
-    let is_lost = problem.is_some() || !has_ledger;
+    let is_lost = problem.is_some() || !is_ledger_complete;
     match problem {
         Some(problem) if plan.accept_loss.is_none() => return Err(problem),
         Some(_) | None => {}
@@ -201,122 +221,30 @@ fn check_loss(
     })
 }
 
+/// `audited` is the last audit record in the backup.
 fn write_data_dir(
     plan: &RestorePlan<'_>,
     state: &mut State,
+    audited: u64,
     newest: Option<&LedgerSource>,
 ) -> Result<(), RestoreError> {
     state.drain_changes();
-    let new_entries = state.drain_ledger().into_iter().map(Ok);
+    let saved_records = read_rows(plan.backup, plan.root)?.1.filter_map(|row| match row {
+        Ok(row) => (row.table == AuditRecord::TAG).then(|| {
+            let record = row.value.as_deref().and_then(AuditRecord::from_bytes);
+            record.ok_or_else(|| io::Error::other(BackupError::Content))
+        }),
+        Err(error) => Some(Err(io::Error::other(error))),
+    });
+    let audit = saved_records.chain(state.drain_audit(audited).into_iter().map(Ok));
+    // The ledger is copied from where the archive ends, so that the whole chain can still be verified.
+    let archived = state.archive_progress(ChainKind::Ledger).head.sequence;
+    let after = archived.min(state.needed_after(ChainKind::Ledger));
+    let saved_entries = newest.map(|newest| newest.entries_after(after)).transpose()?;
+    let ledger = saved_entries.into_iter().flatten().chain(state.drain_ledger().into_iter().map(Ok));
     let first = RestoredNode { data_dir: plan.data.clone(), node: plan.node, address: plan.address.clone() };
-    let create_error = |source| RestoreError::CreateDataDir { folder: plan.data.clone(), source };
-    match newest {
-        Some(newest) => {
-            // Copy the whole ledger, so that the chain can still be verified.
-            let existing = newest.entries_after(LedgerHead::default())?;
-            cluster::create_restored_node(&first, state, existing.chain(new_entries)).map_err(create_error)
-        }
-        None => cluster::create_restored_node(&first, state, new_entries).map_err(create_error),
-    }
-}
-
-/// A ledger that continues the backup.
-#[derive(Debug)]
-struct LedgerSource {
-    path: PathBuf,
-    last: LedgerHead,
-}
-
-impl LedgerSource {
-    fn entries_after(
-        &self,
-        head: LedgerHead,
-    ) -> io::Result<impl Iterator<Item = io::Result<LedgerEntry>> + use<>> {
-        let last = self.last.sequence;
-        let is_valid =
-            move |entry: &io::Result<LedgerEntry>| entry.as_ref().is_ok_and(|entry| entry.sequence <= last);
-        let is_in_backup = move |entry: &io::Result<LedgerEntry>| {
-            entry.as_ref().is_ok_and(|entry| entry.sequence <= head.sequence)
-        };
-        // Ignore everything after the last valid entry, even if it is unreadable.
-        Ok(ledger_file::read(&self.path)?.take_while(is_valid).skip_while(is_in_backup))
-    }
-}
-
-/// Returns the longest ledger that continues `head`. The shorter ones must agree with it.
-fn newest_ledger(paths: &[PathBuf], head: LedgerHead) -> Result<Option<LedgerSource>, RestoreError> {
-    let mut sources = Vec::new();
-    for path in paths {
-        if let Some(last) = last_continuing_entry(path, head)? {
-            sources.push(LedgerSource { path: path.clone(), last });
-        }
-    }
-    sources.sort_by_key(|source| source.last.sequence);
-    let Some(newest) = sources.pop() else { return Ok(None) };
-    for entry in newest.entries_after(head)? {
-        let entry = entry?;
-        let contradicts =
-            |other: &&LedgerSource| other.last.sequence == entry.sequence && other.last.hash != entry.hash;
-        if let Some(other) = sources.iter().find(contradicts) {
-            return Err(RestoreError::Forked(other.path.clone(), entry.sequence));
-        }
-    }
-    Ok(Some(newest))
-}
-
-/// Returns the last valid entry of a ledger, if the ledger continues `head` without a gap.
-fn last_continuing_entry(path: &Path, head: LedgerHead) -> Result<Option<LedgerHead>, RestoreError> {
-    let mut last: Option<LedgerHead> = None;
-    let mut continues = head.sequence == 0;
-    let mut entries = ledger_file::read(path)?.peekable();
-    if head.sequence == 0 && entries.peek().is_none() && ledger_file::is_ledger(path) {
-        // No entry was written before the backup or after it.
-        return Ok(Some(head));
-    }
-    for entry in entries {
-        // A torn or damaged entry ends this ledger; another one may be longer.
-        let Some(entry) = entry.ok().filter(|entry| entry.verify_hash().is_ok()) else { break };
-        match last.map_or(Ok(()), |last| entry.verify_after(last)) {
-            Ok(()) => {}
-            Err(LedgerChainError::Gap { expected, found })
-                if found > expected && found <= head.sequence + 1 => {}
-            Err(_) => break,
-        }
-        let at_head = entry.sequence == head.sequence;
-        let follows_head = entry.sequence == head.sequence + 1;
-        if at_head && entry.hash != head.hash || follows_head && entry.previous != head.hash {
-            return Err(RestoreError::Forked(path.to_owned(), head.sequence));
-        }
-        if last.is_none() && entry.sequence > head.sequence + 1 {
-            return Ok(None);
-        }
-        continues |= at_head || follows_head;
-        last = Some(entry.head());
-    }
-    Ok(last.filter(|_| continues))
-}
-
-/// The last revision in the ledger, including revisions that a former restore has skipped.
-fn last_revision(newest: &LedgerSource, head: LedgerHead) -> Result<u64, RestoreError> {
-    let mut revision = 0;
-    for entry in newest.entries_after(head)? {
-        match entry?.statement()?.fact {
-            LedgerFact::Event(event) => revision = event.revision,
-            LedgerFact::Restored { next_revision, .. } => revision = next_revision.saturating_sub(1),
-            LedgerFact::Version(_)
-            | LedgerFact::Current { .. }
-            | LedgerFact::Revocation(_)
-            | LedgerFact::Grant(_)
-            | LedgerFact::TokenRevoked(_)
-            | LedgerFact::TokenRefreshed(_)
-            | LedgerFact::Removed { .. }
-            | LedgerFact::Departure(_)
-            | LedgerFact::Returned { .. }
-            | LedgerFact::DirectoryUser(_)
-            | LedgerFact::Cursors(_) => {}
-        }
-    }
-    Ok(revision)
+    cluster::create_restored_node(&first, state, audit, ledger)
+        .map_err(|source| RestoreError::CreateDataDir { folder: plan.data.clone(), source })
 }
 
 fn describe_searched_paths(paths: &[PathBuf]) -> String {

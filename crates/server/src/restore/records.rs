@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use model::{
     State,
     feed::event::Event,
-    ledger::{FeedRecord, FeedRecordError, LedgerFact, LedgerHead},
+    ledger::{FeedRecord, FeedRecordError, LedgerFact},
     name::ConsumerName,
 };
 
@@ -69,7 +69,7 @@ impl<'a> ConsumerRecordSet<'a> {
             self.check_event(event, || "the backup".to_owned())?;
         }
         let Some(newest) = newest else { return Ok(()) };
-        for entry in newest.entries_after(LedgerHead::default())? {
+        for entry in newest.entries_after(0)? {
             if let LedgerFact::Event(event) = entry?.statement()?.fact {
                 self.check_event(&event, || quote_path(&newest.path))?;
             }

@@ -81,8 +81,8 @@ impl RestoreFixture {
         fs::write(&self.backup, file).unwrap();
     }
 
-    async fn export(&self, name: &str) -> PathBuf {
-        let entries: Vec<LedgerEntry> = self.cluster.read_ledger(0, usize::MAX).await.unwrap();
+    fn export(&self, name: &str) -> PathBuf {
+        let entries: Vec<LedgerEntry> = self.cluster.history().ledger.read_range(1..=u64::MAX).unwrap();
         let lines = entries.iter().map(|entry| {
             let line = ledger_file::LedgerLine::from(api::document::ledger::to_wire(entry));
             serde_json::to_string(&line).unwrap() + "\n"
@@ -150,11 +150,11 @@ fn line_of(event: &Event) -> serde_json::Value {
 
 fn unchanged(_: &mut serde_json::Value) {}
 
-#[tokio::test]
-async fn an_empty_ledger_continues_a_backup_from_before_the_first_entry() {
+#[test]
+fn an_empty_ledger_continues_a_backup_from_before_the_first_entry() {
     let fixture = RestoreFixture::without_credentials();
     assert_eq!(fixture.cluster.local().ledger_head().sequence, 0);
-    let exported = fixture.export("empty.ledger").await;
+    let exported = fixture.export("empty.ledger");
     let report = fixture.restore(std::slice::from_ref(&exported), &[], None).unwrap();
     assert_eq!((report.ledger, report.summary.entries, report.loss_accepted), (Some(exported), 0, false));
 
@@ -170,10 +170,10 @@ async fn an_empty_ledger_continues_a_backup_from_before_the_first_entry() {
     }
 }
 
-#[tokio::test]
-async fn a_line_that_differs_from_its_chained_body_is_detected() {
+#[test]
+fn a_line_that_differs_from_its_chained_body_is_detected() {
     let fixture = RestoreFixture::with_credentials();
-    let exported = fixture.export("exported.ledger").await;
+    let exported = fixture.export("exported.ledger");
     let read = |path: &Path| ledger_file::read(path).unwrap().collect::<Result<Vec<_>, _>>();
     let entries = read(&exported).unwrap();
     let text = fs::read_to_string(&exported).unwrap();
@@ -194,8 +194,8 @@ async fn a_line_that_differs_from_its_chained_body_is_detected() {
     assert_eq!(read(&exported).unwrap(), entries, "missing fields are ignored");
 }
 
-#[tokio::test]
-async fn an_empty_ledger_does_not_continue_a_backup_from_after_the_first_entry() {
+#[test]
+fn an_empty_ledger_does_not_continue_a_backup_from_after_the_first_entry() {
     let fixture = RestoreFixture::with_credentials();
     let empty = fixture.path("empty");
     fs::write(&empty, "").unwrap();
@@ -203,10 +203,10 @@ async fn an_empty_ledger_does_not_continue_a_backup_from_after_the_first_entry()
     assert!(matches!(error, RestoreError::NoLedger { .. }), "{error}");
 }
 
-#[tokio::test]
-async fn events_that_a_consumer_saw_after_the_ledgers_end_are_applied() {
+#[test]
+fn events_that_a_consumer_saw_after_the_ledgers_end_are_applied() {
     let fixture = RestoreFixture::with_credentials();
-    let ledger = [fixture.export("early.ledger").await];
+    let ledger = [fixture.export("early.ledger")];
     fixture.revoke("c-2");
     fixture.revoke("c-3");
     let ledger_only = fixture.restore(&ledger, &[], None).unwrap();
@@ -223,10 +223,10 @@ async fn events_that_a_consumer_saw_after_the_ledgers_end_are_applied() {
     assert_eq!(to_retire, ["c-1", "c-2", "c-3"], "`c-4` was not revoked");
 }
 
-#[tokio::test]
-async fn a_missing_revision_requires_accepting_the_loss() {
+#[test]
+fn a_missing_revision_requires_accepting_the_loss() {
     let fixture = RestoreFixture::with_credentials();
-    let ledger = [fixture.export("early.ledger").await];
+    let ledger = [fixture.export("early.ledger")];
     for credential in ["c-2", "c-3", "c-4"] {
         fixture.revoke(credential);
     }
@@ -251,8 +251,8 @@ async fn a_missing_revision_requires_accepting_the_loss() {
     assert!(matches!(error, RestoreError::MissingEvents { found: 1, seen: 2, missing: 2 }), "{error}");
 }
 
-#[tokio::test]
-async fn a_consumer_record_does_not_replace_the_ledger() {
+#[test]
+fn a_consumer_record_does_not_replace_the_ledger() {
     let fixture = RestoreFixture::with_credentials();
     let record = fixture.record("edge.jsonl", &[1], unchanged);
     let error = fixture.restore(&[], std::slice::from_ref(&record), None).unwrap_err();
@@ -264,10 +264,10 @@ async fn a_consumer_record_does_not_replace_the_ledger() {
     );
 }
 
-#[tokio::test]
-async fn records_that_contradict_the_ledger_or_each_other_are_refused_with_both_names() {
+#[test]
+fn records_that_contradict_the_ledger_or_each_other_are_refused_with_both_names() {
     let fixture = RestoreFixture::with_credentials();
-    let ledger = [fixture.export("the.ledger").await];
+    let ledger = [fixture.export("the.ledger")];
     fixture.revoke("c-2");
     let other = |line: &mut serde_json::Value| line["credential"] = json!("c-4");
     let forged = fixture.record("forged", &[1], other);
@@ -287,10 +287,10 @@ async fn records_that_contradict_the_ledger_or_each_other_are_refused_with_both_
     assert!(error.contains("the backup contradict"), "{error}");
 }
 
-#[tokio::test]
-async fn a_record_that_cannot_be_read_is_refused_with_its_line() {
+#[test]
+fn a_record_that_cannot_be_read_is_refused_with_its_line() {
     let fixture = RestoreFixture::with_credentials();
-    let ledger = [fixture.export("the.ledger").await];
+    let ledger = [fixture.export("the.ledger")];
     let path = fixture.path("notes.txt");
     fs::write(&path, "my notes\n").unwrap();
     let error = fixture.restore(&ledger, &[ConsumerRecord { consumer: None, path }], None).unwrap_err();
@@ -298,12 +298,12 @@ async fn a_record_that_cannot_be_read_is_refused_with_its_line() {
     assert!(error.to_string().contains("notes.txt") && source.contains("line 1"), "{error}: {source}");
 }
 
-#[tokio::test]
-async fn a_rebuilt_chain_lacks_the_signature_of_the_cluster() {
+#[test]
+fn a_rebuilt_chain_lacks_the_signature_of_the_cluster() {
     let fixture = RestoreFixture::with_credentials();
     let signer = |root| Keyring::new(vec![root]).ledger_signer(&model::State::default()).unwrap();
     let (cluster_signer, forger) = (signer(RootKey::generate()), signer(RootKey::generate()));
-    let entries = fixture.cluster.read_ledger(0, 0).await.unwrap();
+    let entries = fixture.cluster.history().ledger.read_range(1..=u64::MAX).unwrap();
     let export = |sign: &dyn Fn(&[u8; 32]) -> Vec<u8>| {
         let wire = |entry: &LedgerEntry| api::v1::LedgerEntry {
             signature: sign(&entry.hash),

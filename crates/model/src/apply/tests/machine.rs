@@ -69,7 +69,7 @@ pub(super) struct Machine {
 impl Drop for Machine {
     fn drop(&mut self) {
         if !std::thread::panicking() {
-            audit::verify_audit_chain(self.state.audit().values(), self.state.audit_head()).unwrap();
+            self.state.audit().verify(self.state.audit_head()).unwrap();
         }
     }
 }

@@ -1,10 +1,14 @@
 //! Streams backups of the state, and confirms restores.
 
-use std::sync::Arc;
+use std::{ops::RangeInclusive, sync::Arc};
 
 use api::v1;
+use archive::HistoryError;
+use history::History;
 use model::{
     State,
+    audit::AuditRecord,
+    history::ChainKind,
     command::{ConfirmRestore, RecordBackupCompleted, RecordBackupStarted},
     table::RowRecord,
 };
@@ -16,14 +20,13 @@ use crate::{
     keys::KeyError,
     service::{
         call::ApiCall,
+        history::open_cursor,
         stream::{StreamEnd, StreamSender},
     },
 };
 
 /// A chunk ends when its records have this many bytes.
 const CHUNK_BYTES: usize = 256 * 1024;
-/// How many bytes of a hash identify the cluster.
-const CLUSTER_NAME_BYTES: usize = 8;
 
 type SnapshotSender = StreamSender<v1::SaveSnapshotResponse>;
 
@@ -36,7 +39,7 @@ pub(super) async fn confirm_restore(
     Ok(v1::ConfirmRestoreResponse {})
 }
 
-/// Records the request in the audit log, then streams the resulting state.
+/// Records the request in the audit log, then streams the resulting state and the audit records that are not archived.
 pub(super) async fn save_snapshot(
     call: Arc<ApiCall>,
     request: v1::SaveSnapshotRequest,
@@ -46,15 +49,16 @@ pub(super) async fn save_snapshot(
     call.propose(RecordBackupStarted { reason: reason.clone() }).await?;
     let applied = call.context.consensus.view().applied;
     let state = call.current_state().await?;
+    let audit = unarchived_records(&call.context.operations.history(), &state).map_err(CallError::from)?;
     let info = BackupInfo {
-        cluster: cluster_name(&state),
+        cluster: state.cluster_name(),
         created_at: call.now(),
         applied,
         revision: state.revision(),
         ledger: state.ledger_head(),
         data_key: state.active_data_key().map(|key| key.id),
         digest: state.digest().to_bytes(),
-        records: state.count_records(),
+        records: state.count_records() + audit.iter().map(|range| range.end() - range.start() + 1).sum::<u64>(),
     };
     let total = info.records;
     let completion = RecordBackupCompleted {
@@ -69,26 +73,44 @@ pub(super) async fn save_snapshot(
     let root = roots.first().ok_or(KeyError::NoDataKey).map_err(CallError::from)?;
     let (mut writer, head) = BackupWriter::begin(info, root).map_err(backup_error)?;
     sender.send(v1::SaveSnapshotResponse { data: head, records: 0, total }).await?;
-    let mut records = state.records().peekable();
-    loop {
-        let (mut chunk, mut bytes) = (Vec::<RowRecord>::new(), 0);
-        while bytes < CHUNK_BYTES
-            && let Some(record) = records.next()
-        {
-            bytes += record.key.len() + record.value.as_ref().map_or(0, Vec::len);
-            chunk.push(record);
-        }
-        let is_last = records.peek().is_none();
-        let count = chunk.len() as u64;
-        let plaintext =
-            postcard::to_stdvec(&chunk).map_err(|error| CallError::Internal(error.to_string()))?;
-        let data = writer.encrypt_chunk(Zeroizing::new(plaintext), is_last).map_err(backup_error)?;
-        sender.send(v1::SaveSnapshotResponse { data, records: count, total }).await?;
-        if is_last {
-            record_backup(&call, completion).await;
-            return Ok(());
+    let mut sent = 0;
+    let mut encrypt = |chunk: Vec<RowRecord>| {
+        let (records, plaintext) = (chunk.len() as u64, postcard::to_stdvec(&chunk));
+        let plaintext = plaintext.map_err(|error| CallError::Internal(error.to_string()))?;
+        sent += records;
+        let data = writer.encrypt_chunk(Zeroizing::new(plaintext), sent == total).map_err(backup_error)?;
+        Ok::<_, CallError>(v1::SaveSnapshotResponse { data, records, total })
+    };
+    let mut rows = state.records();
+    while let Some(chunk) = next_chunk(&mut rows) {
+        sender.send(encrypt(chunk)?).await?;
+    }
+    let mut cursor = open_cursor(&call, |history| history.audit);
+    for sequences in audit {
+        cursor.after = sequences.start() - 1;
+        while let Some(records) = cursor.next(&call.local_state(), *sequences.end()).await.map_err(CallError::from)? {
+            let mut rows = records.iter().map(AuditRecord::to_row);
+            while let Some(chunk) = next_chunk(&mut rows) {
+                sender.send(encrypt(chunk)?).await?;
+            }
         }
     }
+    if sent != total {
+        return Err(CallError::Internal("audit records were deleted during the backup; take it again".into()).into());
+    }
+    record_backup(&call, completion).await;
+    Ok(())
+}
+
+fn next_chunk(rows: &mut impl Iterator<Item = RowRecord>) -> Option<Vec<RowRecord>> {
+    let (mut chunk, mut bytes) = (Vec::new(), 0);
+    while bytes < CHUNK_BYTES
+        && let Some(row) = rows.next()
+    {
+        bytes += row.key.len() + row.value.as_ref().map_or(0, Vec::len);
+        chunk.push(row);
+    }
+    (!chunk.is_empty()).then_some(chunk)
 }
 
 /// The backup is complete even if this fails, but the previous backup is then reported as the latest.
@@ -98,10 +120,19 @@ async fn record_backup(call: &ApiCall, completion: RecordBackupCompleted) {
     }
 }
 
-/// Names the cluster by the hash of its first audit record.
-fn cluster_name(state: &State) -> String {
-    let first = state.audit().get(1).map(|record| record.hash).unwrap_or_default();
-    hex::encode(&first[..CLUSTER_NAME_BYTES])
+/// The audit records that a backup includes besides the state: those that this node has and the archive does not.
+fn unarchived_records(history: &History, state: &State) -> Result<Vec<RangeInclusive<u64>>, HistoryError> {
+    if !state.audit().is_detached() {
+        return Ok(Vec::new());
+    }
+    let (chain, head) = (ChainKind::Audit, state.audit_head().sequence);
+    let archived = state.archive_progress(chain).head.sequence;
+    if let Some(gap) = history.audit.missing(head).iter().find(|gap| *gap.end() > archived) {
+        return Err(HistoryError::Fetching { chain, sequence: *gap.end() });
+    }
+    let held = history.audit.held().into_iter();
+    let unarchived = held.map(|held| (archived + 1).max(*held.start())..=head.min(*held.end()));
+    Ok(unarchived.filter(|sequences| !sequences.is_empty()).collect())
 }
 
 fn backup_error(error: BackupError) -> CallError {

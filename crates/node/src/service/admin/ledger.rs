@@ -9,12 +9,10 @@ use crate::{
     error::CallError,
     service::{
         call::ApiCall,
-        stream::{StreamEnd, StreamSender, send_rows_after},
+        history::{open_cursor, send_entries},
+        stream::{StreamEnd, StreamSender},
     },
 };
-
-/// How many bytes of entries are read at a time.
-const BATCH_BYTES: usize = 256 * 1024;
 
 pub(super) async fn get_ledger(
     call: &ApiCall,
@@ -36,29 +34,18 @@ pub(super) async fn watch_ledger(
     sender: Arc<StreamSender<v1::WatchLedgerResponse>>,
 ) -> Result<(), StreamEnd> {
     let head = call.current_state().await?.ledger_head().sequence;
-    let operations = &call.context.operations;
-    let entries_after = async |last_sent: u64| {
-        let entries = operations.read_ledger(last_sent, BATCH_BYTES).await.map_err(|error| {
-            CallError::Internal(format!("failed to read this node's ledger; try another node: {error}"))
-        })?;
-        if entries.is_empty() {
-            return Ok(Vec::new());
-        }
+    let mut cursor = open_cursor(&call, |history| history.ledger);
+    cursor.after = request.after;
+    let to_messages = |entries: &[LedgerEntry]| {
         let signer = call.context.keys.ledger_signer(&call.local_state())?;
-        let message = |entry: &LedgerEntry| {
+        let to_message = |entry: &LedgerEntry| {
             let signed = v1::LedgerEntry {
                 signature: signer.sign(&entry.hash),
                 ..api::document::ledger::to_wire(entry)
             };
-            (entry.sequence, v1::WatchLedgerResponse { entry: Some(signed) })
+            v1::WatchLedgerResponse { entry: Some(signed) }
         };
-        Ok(entries.iter().map(message).collect())
+        Ok(entries.iter().map(to_message).collect())
     };
-    let last_sent = send_rows_after(&call, &sender, request.after, request.follow, entries_after).await?;
-    if last_sent >= head {
-        return Ok(());
-    }
-    // The node has installed a snapshot and is still fetching the ledger.
-    let message = format!("this node has only {last_sent} of {head} ledger entries so far; try another node");
-    Err(CallError::Internal(message).into())
+    send_entries(&call, &sender, cursor, (head, request.follow), to_messages).await
 }

@@ -99,7 +99,7 @@ proptest! {
             before = state.clone();
         }
         invariants::check_index(&state);
-        prop_assert!(audit::verify_audit_chain(state.audit().values(), state.audit_head()).is_ok());
+        prop_assert!(state.audit().verify(state.audit_head()).is_ok());
     }
 
     #[test]

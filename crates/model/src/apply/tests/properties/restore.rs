@@ -75,7 +75,7 @@ proptest! {
         state.assert_derived();
         // A node that starts while nothing may fire, and reads its state piece by piece.
         load_in_parts(&state, 5).assert_derived();
-        prop_assert!(audit::verify_audit_chain(state.audit().values(), state.audit_head()).is_ok());
+        prop_assert!(state.audit().verify(state.audit_head()).is_ok());
 
         let last = entries.last().map_or(backup.ledger_head(), LedgerEntry::head);
         let follow = state.drain_ledger();

@@ -86,7 +86,7 @@ proptest! {
         prop_assert_eq!(state.revision(), scene.truth.revision());
         check_revocations(&scene.truth, &state);
         state.assert_derived();
-        prop_assert!(audit::verify_audit_chain(state.audit().values(), state.audit_head()).is_ok());
+        prop_assert!(state.audit().verify(state.audit_head()).is_ok());
 
         // The consumer's records are now in the ledger, so the next restore applies them too.
         let last = scene.entries.last().map_or(scene.backup.ledger_head(), LedgerEntry::head);

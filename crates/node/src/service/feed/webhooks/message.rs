@@ -34,7 +34,7 @@ pub(super) enum WebhookKeyError {
 /// Returns an id seed that differs for each cluster, restore and consumer, because a receiver may get messages from
 /// several and drops ids that it has already seen.
 pub(super) fn message_id_seed(state: &State, consumer: &ConsumerName) -> Vec<u8> {
-    let cluster = state.audit().get(1).map(|record| record.hash).unwrap_or_default();
+    let cluster = state.cluster_hash();
     let restored_at = state.restoration().get(&0).map_or(0, |restore| restore.at.0);
     [&cluster[..], &restored_at.to_be_bytes(), consumer.as_str().as_bytes()].concat()
 }

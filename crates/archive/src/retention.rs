@@ -1,0 +1,109 @@
+//! Decides which segments are archived, discarded and deleted. The leader archives a segment as soon as it is sealed.
+//! Every node deletes its own segments when they are old, but only those that it finds in the archive.
+
+use std::sync::Arc;
+
+use history::{ChainEntry, SegmentInfo, SegmentLog};
+use model::{State, history::ArchiveStep, time::Time};
+
+use crate::{Archive, HistoryConfig, HistoryError, with_log};
+
+/// The retention rules of a node.
+pub struct Retention {
+    pub config: HistoryConfig,
+    pub archive: Option<Arc<Archive>>,
+}
+
+impl Retention {
+    /// Does the leader's next piece of work on a chain, and returns what it must record.
+    pub async fn advance<E: ChainEntry>(
+        &self,
+        log: &Arc<SegmentLog<E>>,
+        state: &State,
+        now: Time,
+    ) -> Option<ArchiveStep> {
+        let step = match &self.archive {
+            Some(archive) => archive_next(archive, log, state).await.map_err(|error| error.to_string()),
+            None if self.config.discard => Ok(self.discard_expired(log, state, now)),
+            None if total_bytes(&log.sealed_segments()) > self.config.keep_bytes() => Err(format!(
+                "the {} has outgrown `history.keep_mib`, and neither `history.archive` nor `history.discard` is set",
+                E::KIND
+            )),
+            None => Ok(None),
+        };
+        let has_problem = state.archive_progress(E::KIND).problem.is_some();
+        match step {
+            Ok(step) => step.or(has_problem.then_some(ArchiveStep::Recovered)),
+            Err(reason) => Some(ArchiveStep::Failed(reason)),
+        }
+    }
+
+    /// Deletes this node's expired segments, as far as they were archived or discarded.
+    pub async fn delete_expired<E: ChainEntry>(
+        &self,
+        log: &Arc<SegmentLog<E>>,
+        state: &State,
+        now: Time,
+    ) -> Result<(), HistoryError> {
+        let (chain, progress) = (E::KIND, state.archive_progress(E::KIND));
+        let limit = progress.head.sequence.min(state.needed_after(chain));
+        let mut listing = None;
+        for segment in self.expired(log, now).into_iter().take_while(|segment| segment.last.sequence <= limit) {
+            let mut sequence = segment.first().max(progress.discarded + 1);
+            while sequence <= segment.last.sequence {
+                let archive = self.archive.as_ref().ok_or(HistoryError::NoArchive { chain, sequence })?;
+                let listing = match &mut listing {
+                    Some(listing) => listing,
+                    slot => slot.insert(archive.list(state, chain).await?),
+                };
+                let archived = listing.iter().find(|it| (it.first()..=it.last()).contains(&sequence));
+                sequence = archived.ok_or_else(|| archive.lacks(chain, sequence))?.last() + 1;
+            }
+            with_log(log, move |log| log.delete(&segment)).await?;
+        }
+        Ok(())
+    }
+
+    fn discard_expired<E: ChainEntry>(&self, log: &SegmentLog<E>, state: &State, now: Time) -> Option<ArchiveStep> {
+        let (done, limit) = (state.archive_progress(E::KIND).head.sequence, state.needed_after(E::KIND));
+        let last = self.expired(log, now).into_iter().rfind(|segment| segment.last.sequence <= limit)?;
+        (last.last.sequence > done).then_some(ArchiveStep::Discarded { head: last.last, until: last.last_at })
+    }
+
+    /// The sealed segments that are beyond the age or the size limit, oldest first.
+    fn expired<E: ChainEntry>(&self, log: &SegmentLog<E>, now: Time) -> Vec<SegmentInfo> {
+        let segments = log.sealed_segments();
+        let mut remaining = total_bytes(&segments);
+        let is_expired = |segment: &SegmentInfo| {
+            let is_excess = remaining > self.config.keep_bytes();
+            remaining -= segment.bytes;
+            is_excess || now.since(segment.last_at) > self.config.keep_for()
+        };
+        segments.into_iter().take_while(is_expired).collect()
+    }
+}
+
+fn total_bytes(segments: &[SegmentInfo]) -> u64 {
+    segments.iter().map(|segment| segment.bytes).sum()
+}
+
+/// Archives the rest of the oldest sealed segment that is not archived completely. The segments of two nodes need not
+/// end at the same entries.
+async fn archive_next<E: ChainEntry>(
+    archive: &Archive,
+    log: &Arc<SegmentLog<E>>,
+    state: &State,
+) -> Result<Option<ArchiveStep>, HistoryError> {
+    let done = state.archive_progress(E::KIND).head.sequence;
+    let next = log.sealed_segments().into_iter().find(|segment| segment.last.sequence > done);
+    let Some(SegmentInfo { last, .. }) = next.filter(|next| next.last.sequence <= state.chain_head(E::KIND).sequence)
+    else {
+        return Ok(None);
+    };
+    if log.missing(last.sequence).iter().any(|gap| *gap.end() > done) {
+        return Ok(None);
+    }
+    let entries = with_log(log, move |log| log.read_range(done + 1..=last.sequence)).await?;
+    archive.store(state, &entries).await?;
+    Ok(entries.last().map(|entry| ArchiveStep::Archived(entry.link())))
+}

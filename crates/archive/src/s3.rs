@@ -1,0 +1,104 @@
+//! A bucket in S3-compatible storage. Requests go through the node's HTTP client, so its proxy and its CAs apply.
+
+use std::{env, io, time::Duration};
+
+use futures::TryStreamExt as _;
+use http_body_util::BodyExt as _;
+use object_store::{
+    ClientOptions, ObjectStore as _, ObjectStoreExt as _, RetryConfig,
+    aws::{AmazonS3, AmazonS3Builder},
+    client::{HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService},
+    path::Path,
+};
+use provider_sdk::http::OutboundHttpClient;
+
+use crate::HistoryConfig;
+
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
+/// An object is fetched in parts, because the HTTP client limits the size of a response.
+const PART_BYTES: u64 = 2 * 1024 * 1024;
+/// Far more than a segment can have.
+const MAX_OBJECT_BYTES: u64 = 256 * 1024 * 1024;
+const METADATA_HOST: &str = "169.254.169.254";
+
+pub(crate) struct S3Bucket {
+    client: AmazonS3,
+    prefix: String,
+}
+
+impl S3Bucket {
+    /// The credentials come from the usual `AWS_*` variables, or from the role of the pod or the instance.
+    pub(crate) fn new(config: &HistoryConfig, bucket: &str, prefix: &str) -> io::Result<Self> {
+        let http = OutboundHttpClient::new(None, REQUEST_TIMEOUT).map_err(io::Error::other)?;
+        let allows_metadata =
+            !env::var("AWS_EC2_METADATA_DISABLED").is_ok_and(|value| value.eq_ignore_ascii_case("true"));
+        let mut builder = AmazonS3Builder::from_env()
+            .with_bucket_name(bucket)
+            .with_http_connector(NodeHttp { http, allows_metadata })
+            .with_retry(RetryConfig { max_retries: 2, ..RetryConfig::default() });
+        if let Some(endpoint) = &config.s3_endpoint {
+            builder = builder.with_endpoint(endpoint);
+        }
+        if let Some(region) = &config.s3_region {
+            builder = builder.with_region(region);
+        }
+        Ok(Self { client: builder.build()?, prefix: prefix.to_owned() })
+    }
+
+    pub(crate) async fn put(&self, name: &str, bytes: Vec<u8>) -> io::Result<()> {
+        self.client.put(&self.path(name), bytes.into()).await?;
+        Ok(())
+    }
+
+    pub(crate) async fn get(&self, name: &str) -> io::Result<Vec<u8>> {
+        let (path, mut bytes) = (self.path(name), Vec::new());
+        let size = self.client.head(&path).await?.size;
+        if size > MAX_OBJECT_BYTES {
+            return Err(io::Error::other(format!("`{name}` is too large for a segment")));
+        }
+        for part in 0..size.div_ceil(PART_BYTES) {
+            let range = part * PART_BYTES..size.min((part + 1) * PART_BYTES);
+            bytes.extend_from_slice(&self.client.get_range(&path, range).await?);
+        }
+        Ok(bytes)
+    }
+
+    pub(crate) async fn list(&self, dir: &str) -> io::Result<Vec<String>> {
+        let objects = self.client.list(Some(&self.path(dir)));
+        Ok(objects.map_ok(|object| object.location.filename().unwrap_or_default().to_owned()).try_collect().await?)
+    }
+
+    fn path(&self, name: &str) -> Path {
+        Path::from(format!("{}/{name}", self.prefix))
+    }
+}
+
+#[derive(Clone, Debug)]
+struct NodeHttp {
+    http: OutboundHttpClient,
+    allows_metadata: bool,
+}
+
+impl HttpConnector for NodeHttp {
+    fn connect(&self, _: &ClientOptions) -> object_store::Result<HttpClient> {
+        Ok(HttpClient::new(self.clone()))
+    }
+}
+
+#[async_trait::async_trait]
+impl HttpService for NodeHttp {
+    async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+        let (head, body) = request.into_parts();
+        if !self.allows_metadata && head.uri.host() == Some(METADATA_HOST) {
+            let reason = "there are no credentials: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY for the node";
+            return Err(HttpError::new_boxed(HttpErrorKind::InvalidRequest, reason.into()));
+        }
+        let body = body.collect().await?.to_bytes();
+        let request = self.http.request(head.method, &head.uri.to_string()).headers(head.headers).body(body);
+        let mut received =
+            self.http.send_raw(request).await.map_err(|fault| HttpError::new(HttpErrorKind::Request, fault))?;
+        let mut response = http::Response::new(std::mem::take(&mut *received.body).into());
+        (*response.status_mut(), *response.headers_mut()) = (received.status, received.headers);
+        Ok(response)
+    }
+}

@@ -1,0 +1,79 @@
+//! The format of a segment: magic bytes, followed by entries that are prefixed with their 32-bit little-endian length.
+//! Each entry contains its own hash, so torn, damaged and misplaced entries are detected.
+
+use std::{io, iter};
+
+use crate::ChainEntry;
+
+pub(crate) const MAGIC_BYTES: usize = 8;
+
+/// Encodes consecutive entries as a segment.
+#[must_use]
+pub fn encode<E: ChainEntry>(entries: &[E]) -> Vec<u8> {
+    let mut bytes = E::MAGIC.to_vec();
+    for entry in entries {
+        push_frame(&mut bytes, &entry.encode());
+    }
+    bytes
+}
+
+/// Decodes a segment.
+///
+/// # Errors
+/// Fails unless every entry is intact and follows the one before it.
+pub fn decode<E: ChainEntry>(bytes: &[u8]) -> io::Result<Vec<E>> {
+    decode_frames(bytes.strip_prefix(E::MAGIC).ok_or_else(|| damaged("its format is not known"))?)
+}
+
+/// Like [`decode`], for a part of a segment that begins and ends between entries.
+pub(crate) fn decode_frames<E: ChainEntry>(bytes: &[u8]) -> io::Result<Vec<E>> {
+    let mut entries: Vec<E> = Vec::new();
+    for frame in frames(bytes) {
+        let entry = frame.and_then(E::decode).ok_or_else(|| damaged("an entry cannot be decoded"))?;
+        if !entry.is_intact() {
+            return Err(damaged(&format!("entry {} was changed", entry.sequence())));
+        }
+        if entries.last().is_some_and(|last| last.link() != entry.predecessor()) {
+            return Err(damaged(&format!("entry {} does not follow the one before it", entry.sequence())));
+        }
+        entries.push(entry);
+    }
+    Ok(entries)
+}
+
+/// Returns the intact entries of a damaged segment, in order.
+pub(crate) fn salvage<E: ChainEntry>(bytes: &[u8]) -> Vec<E> {
+    let mut entries: Vec<E> = Vec::new();
+    let frames = frames(bytes.get(MAGIC_BYTES..).unwrap_or_default()).flatten();
+    for entry in frames.filter_map(E::decode).filter(E::is_intact) {
+        let before = entry.predecessor();
+        if entries.last().is_none_or(|last| last.link() == before || last.sequence() < before.sequence) {
+            entries.push(entry);
+        }
+    }
+    entries
+}
+
+pub(crate) fn push_frame(bytes: &mut Vec<u8>, body: &[u8]) {
+    let length = u32::try_from(body.len()).expect("entries and indexes are far smaller than 4 GiB");
+    bytes.extend_from_slice(&length.to_le_bytes());
+    bytes.extend_from_slice(body);
+}
+
+/// Splits `bytes` into frames. An incomplete last frame yields `None`.
+pub(crate) fn frames(mut bytes: &[u8]) -> impl Iterator<Item = Option<&[u8]>> {
+    iter::from_fn(move || {
+        if bytes.is_empty() {
+            return None;
+        }
+        let split = bytes
+            .split_first_chunk()
+            .and_then(|(length, rest)| rest.split_at_checked(u32::from_le_bytes(*length) as usize));
+        bytes = split.map_or(&[], |(_, rest)| rest);
+        Some(split.map(|(frame, _)| frame))
+    })
+}
+
+pub(crate) fn damaged(reason: &str) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, reason)
+}

@@ -1,0 +1,135 @@
+//! Finds the ledger that continues a backup. It may be spread over several sources, such as the archive and the data
+//! directory of a node, which has deleted its older segments.
+
+use std::{
+    io, iter,
+    path::{Path, PathBuf},
+};
+
+use model::ledger::{LedgerChainError, LedgerEntry, LedgerFact, LedgerHead};
+use node::ledger_file::{self, LedgerEntryIter};
+
+use super::RestoreError;
+
+/// A ledger that continues the backup.
+#[derive(Debug)]
+pub(super) struct LedgerSource {
+    /// The source of the last entry.
+    pub(super) path: PathBuf,
+    pub(super) last: LedgerHead,
+    /// The source of the earlier entries, if `path` does not have them.
+    earlier: Option<Box<Self>>,
+}
+
+impl LedgerSource {
+    pub(super) fn entries_after(&self, after: u64) -> io::Result<LedgerEntryIter> {
+        let (earlier, after): (LedgerEntryIter, _) = match &self.earlier {
+            Some(earlier) => (earlier.entries_after(after)?, earlier.last.sequence.max(after)),
+            None => (Box::new(iter::empty()), after),
+        };
+        let last = self.last.sequence;
+        // Everything up to `last` was verified, except for what the backup already includes.
+        let valid = intact_entries(&self.path)?.take_while(move |entry| entry.sequence <= last);
+        Ok(Box::new(earlier.chain(valid.skip_while(move |entry| entry.sequence <= after).map(Ok))))
+    }
+}
+
+fn intact_entries(path: &Path) -> io::Result<impl Iterator<Item = LedgerEntry> + use<>> {
+    Ok(ledger_file::read(path)?.flatten().filter(|entry| entry.verify_hash().is_ok()))
+}
+
+/// Returns the longest ledger that the sources together add to `head`.
+pub(super) fn newest_ledger(paths: &[PathBuf], head: LedgerHead) -> Result<Option<LedgerSource>, RestoreError> {
+    let Some(mut newest) = longest_continuation(paths, head)? else { return Ok(None) };
+    while let Some(next) = longest_continuation(paths, newest.last)?.filter(|next| next.last != newest.last) {
+        newest = LedgerSource { earlier: Some(Box::new(newest)), ..next };
+    }
+    Ok(Some(newest))
+}
+
+/// Returns an error if a source has entries beyond the end of `newest`. They show that the entries in between are
+/// missing, and those may include revocations.
+pub(super) fn find_gap(paths: &[PathBuf], newest: &LedgerSource) -> io::Result<Option<RestoreError>> {
+    let end = newest.last.sequence;
+    for path in paths {
+        if let Some(later) = intact_entries(path)?.find(|entry| entry.sequence > end) {
+            return Ok(Some(RestoreError::LedgerGap { end, path: path.clone(), resumes: later.sequence }));
+        }
+    }
+    Ok(None)
+}
+
+/// Returns the longest source that continues `head`. The shorter ones must agree with it.
+fn longest_continuation(paths: &[PathBuf], head: LedgerHead) -> Result<Option<LedgerSource>, RestoreError> {
+    let mut sources = Vec::new();
+    for path in paths {
+        if let Some(last) = last_continuing_entry(path, head)? {
+            sources.push(LedgerSource { path: path.clone(), last, earlier: None });
+        }
+    }
+    sources.sort_by_key(|source| source.last.sequence);
+    let Some(newest) = sources.pop() else { return Ok(None) };
+    for entry in newest.entries_after(head.sequence)? {
+        let entry = entry?;
+        let contradicts =
+            |other: &&LedgerSource| other.last.sequence == entry.sequence && other.last.hash != entry.hash;
+        if let Some(other) = sources.iter().find(contradicts) {
+            return Err(RestoreError::Forked(other.path.clone(), entry.sequence));
+        }
+    }
+    Ok(Some(newest))
+}
+
+/// Returns the last valid entry of a ledger, if the ledger continues `head` without a gap.
+fn last_continuing_entry(path: &Path, head: LedgerHead) -> Result<Option<LedgerHead>, RestoreError> {
+    let mut last: Option<LedgerHead> = None;
+    let mut continues = head.sequence == 0;
+    let mut entries = ledger_file::read(path)?.peekable();
+    if head.sequence == 0 && entries.peek().is_none() && ledger_file::is_ledger(path) {
+        // No entry was written before the backup or after it.
+        return Ok(Some(head));
+    }
+    // A torn or damaged entry leaves a gap, which ends this ledger unless the backup covers it.
+    for entry in entries.flatten().filter(|entry| entry.verify_hash().is_ok()) {
+        match last.map_or(Ok(()), |last| entry.verify_after(last)) {
+            Ok(()) => {}
+            Err(LedgerChainError::Gap { expected, found })
+                if found > expected && found <= head.sequence + 1 => {}
+            Err(_) => break,
+        }
+        let at_head = entry.sequence == head.sequence;
+        let follows_head = entry.sequence == head.sequence + 1;
+        if at_head && entry.hash != head.hash || follows_head && entry.previous != head.hash {
+            return Err(RestoreError::Forked(path.to_owned(), head.sequence));
+        }
+        if last.is_none() && entry.sequence > head.sequence + 1 {
+            return Ok(None);
+        }
+        continues |= at_head || follows_head;
+        last = Some(entry.head());
+    }
+    Ok(last.filter(|_| continues))
+}
+
+/// The last revision in the ledger, including revisions that a former restore has skipped.
+pub(super) fn last_revision(newest: &LedgerSource, head: LedgerHead) -> Result<u64, RestoreError> {
+    let mut revision = 0;
+    for entry in newest.entries_after(head.sequence)? {
+        match entry?.statement()?.fact {
+            LedgerFact::Event(event) => revision = event.revision,
+            LedgerFact::Restored { next_revision, .. } => revision = next_revision.saturating_sub(1),
+            LedgerFact::Version(_)
+            | LedgerFact::Current { .. }
+            | LedgerFact::Revocation(_)
+            | LedgerFact::Grant(_)
+            | LedgerFact::TokenRevoked(_)
+            | LedgerFact::TokenRefreshed(_)
+            | LedgerFact::Removed { .. }
+            | LedgerFact::Departure(_)
+            | LedgerFact::Returned { .. }
+            | LedgerFact::DirectoryUser(_)
+            | LedgerFact::Cursors(_) => {}
+        }
+    }
+    Ok(revision)
+}
