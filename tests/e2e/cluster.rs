@@ -3,6 +3,7 @@
 mod agent;
 mod diagnose;
 mod external_secrets;
+mod history;
 mod issued_values;
 mod members;
 mod mixed_versions;

@@ -142,6 +142,12 @@ pub fn mysqld() -> PathBuf {
     required("REVOLVE_TEST_MYSQL")
 }
 
+/// The MinIO server.
+#[must_use]
+pub fn minio() -> PathBuf {
+    required("REVOLVE_TEST_MINIO")
+}
+
 /// The `revolve` binary with crash points: `REVOLVE_BIN`, or the one that `cargo test --workspace` has built.
 #[must_use]
 pub fn revolve_bin() -> PathBuf {

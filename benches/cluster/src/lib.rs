@@ -32,6 +32,11 @@ pub async fn declare_target(client: &Client, postgres: &Postgres) {
     let port = postgres.port().to_string();
     let target =
         target("pg", "postgres", [("host", "127.0.0.1"), ("port", &port), ("admin_user", "revolve")]);
+    declare_lease_target(client, target).await;
+}
+
+/// Like [`declare_target`], for any kind of target with the name `pg`.
+pub async fn declare_lease_target(client: &Client, target: v1::Resource) {
     let template = v1::LeaseTemplate {
         name: "read".into(),
         target: "pg".into(),
@@ -168,4 +173,19 @@ pub fn cpu_seconds(pid: u32) -> f64 {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap();
     let (_, fields) = stat.rsplit_once(") ").unwrap();
     fields.split(' ').skip(11).take(2).map(|ticks| ticks.parse::<f64>().unwrap()).sum::<f64>() / 100.0
+}
+
+/// The middle value.
+#[must_use]
+pub fn median(mut values: Vec<f64>) -> f64 {
+    values.sort_by(f64::total_cmp);
+    values[values.len() / 2]
+}
+
+/// The resident memory of a process.
+#[must_use]
+pub fn resident_mib(pid: u32) -> f64 {
+    let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
+    let kib = status.lines().find_map(|line| line.strip_prefix("VmRSS:")?.strip_suffix("kB")).unwrap();
+    kib.trim().parse::<f64>().unwrap() / 1024.0
 }

@@ -79,6 +79,13 @@ pub enum BenchCommand {
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         args: Vec<String>,
     },
+    /// Issue 100,000 leases, and fail if memory, snapshot or restart time have grown since the first tenth.
+    #[command(disable_help_flag = true)]
+    Age {
+        /// Passed to the benchmark, such as `--leases 20000`.
+        #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+        args: Vec<String>,
+    },
     /// Deliver events to many webhooks, compared with a plain loop that sends the same requests.
     #[command(disable_help_flag = true)]
     Webhooks {
@@ -89,7 +96,7 @@ pub enum BenchCommand {
 }
 
 /// Builds and runs a benchmark. The exit code says whether every measurement completed, not which side was faster.
-/// Only `cost` fails because of a result.
+/// Only `cost` and `age` fail because of a result.
 pub fn run(bench: &BenchCommand) -> ExitCode {
     match bench {
         BenchCommand::Raft { args } => exit_code(run_raft_bench(args)),
@@ -99,6 +106,7 @@ pub fn run(bench: &BenchCommand) -> ExitCode {
             exit_code(run_cluster_bench("bench-gate", &[POSTGRES, PGBOUNCER], args))
         }
         BenchCommand::Size { args } => exit_code(run_cluster_bench("bench-size", &[], args)),
+        BenchCommand::Age { args } => exit_code(run_cluster_bench("bench-age", &[], args)),
         BenchCommand::Webhooks { args } => exit_code(run_cluster_bench("bench-webhooks", &[], args)),
         BenchCommand::Lease { args } => exit_code(run_cluster_bench("bench-lease", &[POSTGRES], args)),
         BenchCommand::Openbao { args } => {

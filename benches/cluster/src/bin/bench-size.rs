@@ -111,7 +111,7 @@ async fn measure(cluster: &mut Cluster) {
     }
     print_memory(cluster, id).await;
     let data = cluster.folder().join(format!("node-{id}"));
-    for part in ["log", "snapshots", "state", "ledger"] {
+    for part in ["log", "snapshots", "state", "audit", "ledger"] {
         println!("  {part}/: {} MiB", bytes_in(&data.join(part)) >> 20);
     }
     cluster.kill_node(id);

@@ -24,7 +24,6 @@ use tokio_util::sync::CancellationToken;
 
 use super::{start, status::ClusterNodeStatus};
 use crate::{
-    background::run_blocking,
     context::NodeContext,
     disk::DataDirLock,
     error::{NodeOperationError, ProposeError, ReadError, StartError},

@@ -67,7 +67,7 @@ pub(super) async fn find_tenants(
             environments: owned(environments),
             owners: owned(owners),
         };
-        found.into_iter().map(|(target, names)| (target.clone(), tenants(names))).collect()
+        Ok(found.into_iter().map(|(target, names)| (target.clone(), tenants(names))).collect())
     })
     .await
 }

@@ -5,6 +5,7 @@ use api::v1;
 use model::{
     caps,
     name::{GrantId, RevocationId, RotationId},
+    time::Time,
 };
 
 use super::EvidenceReport;
@@ -20,7 +21,7 @@ impl EvidenceReport {
             let kept = caps::MAX_ENDED_ROTATIONS;
             self.omissions.push(format!("The table of rotations has only the last {kept} of each credential."));
         }
-        let until = self.chain.discarded_until;
+        let until = Time(self.chain.discarded_until.0);
         if until.0 >= self.from.0.max(1) {
             self.omissions.push(format!("The audit records until {until} were discarded."));
         }
@@ -36,14 +37,16 @@ impl EvidenceReport {
     }
 }
 
-/// The kind and id of what a record's command has begun. The id is a part of the detail by itself.
+/// The kind and id of what a record's command has begun.
 pub(super) fn begun_by(record: &v1::AuditRecord) -> impl Iterator<Item = (&'static str, &str)> {
     record.detail.split("; ").filter(|_| record.refused.is_empty()).filter_map(|part| {
         if let Some((id, _)) = part.split_once(", revisions") {
             return id.parse::<RevocationId>().is_ok().then_some(("revocation", id));
         }
-        if part.starts_with("rot-") && part.parse::<RotationId>().is_ok() {
-            return Some(("rotation", part));
+        // A run of a schedule reads `due TIME: ID started`.
+        let id = part.strip_suffix(" started").and_then(|due| due.rsplit(' ').next()).unwrap_or(part);
+        if id.starts_with("rot-") && id.parse::<RotationId>().is_ok() {
+            return Some(("rotation", id));
         }
         part.parse::<GrantId>().is_ok_and(|id| id.is_lease()).then_some(("lease", part))
     })

@@ -56,6 +56,11 @@ pub const MYSQL: Tools = &[
     ),
     MARIADB_CLIENT[0],
 ];
+pub const MINIO: Tools = &[Tool::Conda(
+    "REVOLVE_TEST_MINIO",
+    &[CondaEnvironment { name: "minio", package: "minio-server=2025.01.20.14.49.07" }],
+    "bin/minio",
+)];
 pub const REDIS: Tools = &[program("redis-server", "redis-server")];
 pub const RABBITMQ: Tools = &[program("rabbitmq-env", "rabbitmq-server"), program("epmd", "rabbitmq-server")];
 pub const OPENLDAP: Tools = &[program("slapd", "slapd"), program("slapadd", "slapd")];

@@ -6,12 +6,9 @@
 mod openbao;
 mod revolve;
 
-use std::{
-    fs,
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 
-use benches::{cpu_seconds, prepare_postgres};
+use benches::{cpu_seconds, median, prepare_postgres, resident_mib};
 use clap::Parser;
 use futures::{StreamExt as _, stream};
 use harness::Postgres;
@@ -115,17 +112,6 @@ async fn measure<T>(pids: &[u32], count: usize, work: impl Future<Output = T>) -
     let result = work.await;
     let seconds = started.elapsed().as_secs_f64() / count as f64;
     (result, OperationCost { seconds, cpu_seconds: (used() - used_before) / count as f64 })
-}
-
-fn median(mut values: Vec<f64>) -> f64 {
-    values.sort_by(f64::total_cmp);
-    values[values.len() / 2]
-}
-
-fn resident_mib(pid: u32) -> f64 {
-    let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
-    let kib = status.lines().find_map(|line| line.strip_prefix("VmRSS:")?.strip_suffix("kB")).unwrap();
-    kib.trim().parse::<f64>().unwrap() / 1024.0
 }
 
 /// The JSON API of one node. Both products accept a bearer token.

@@ -1,0 +1,105 @@
+//! `cargo xtask bench age`: checks that a node's memory, snapshot and restart time do not grow with its history.
+#![expect(clippy::print_stdout, reason = "the benchmark prints its results")]
+#![expect(clippy::unwrap_used, reason = "the benchmark aborts on any error")]
+
+use std::{
+    fs,
+    ops::Range,
+    process::ExitCode,
+    time::{Duration, Instant},
+};
+
+use benches::{
+    ADMIN, TIMEOUT, declare, declare_lease_target, issue_and_end_lease, median, resident_mib, rotate_all,
+    scheduled_credential, target, wait_for_leases_to_end,
+};
+use clap::Parser;
+use client::{Client, v1};
+use futures::{StreamExt as _, stream};
+use harness::{Cluster, Setup};
+use provider_demo::DemoService;
+use provider_sdk::Login;
+use tokio::net::{TcpListener, TcpStream};
+
+const CALLERS: usize = 32;
+const READS_PER_LEASE: usize = 10;
+/// Progress is printed after this many leases.
+const BATCH_SIZE: usize = 2_500;
+const RESTARTS: usize = 5;
+const MAX_RATIO: f64 = 1.2;
+const FIGURES: [&str; 4] =
+    ["memory under load, MiB", "memory after a restart, MiB", "snapshot, MiB", "restart until the first read, ms"];
+
+#[derive(Parser)]
+struct Options {
+    /// Number of leases, each with ten reads of a secret; the first measurement is after a tenth of them
+    #[arg(long, default_value_t = 100_000)]
+    leases: usize,
+}
+
+#[tokio::main]
+async fn main() -> ExitCode {
+    let leases = Options::parse().leases;
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let port = listener.local_addr().unwrap().port().to_string();
+    let _service = DemoService::start(listener, &Login::new("admin", secrecy::SecretString::from(ADMIN))).unwrap();
+    let environment = vec![("REVOLVE_LOG".to_owned(), "warn".to_owned())];
+    let mut cluster = Cluster::start_with(Setup { nodes: 1, environment, ..Setup::default() }).await;
+    let client = cluster.admin();
+    let demo = target("pg", "demo", [("host", "127.0.0.1"), ("port", &port), ("admin_user", "admin")]);
+    declare_lease_target(&client, demo).await;
+    let yearly = v1::Timing { every_ms: 365 * 24 * 3_600_000, ..Default::default() };
+    declare(&client, scheduled_credential(0, "pg", "overlapping", "app".into(), yearly).into()).await;
+    rotate_all(&client, 1).await;
+
+    let mut results = Vec::new();
+    for numbers in [0..leases / 10, leases / 10..leases] {
+        work(&cluster.admin(), numbers).await;
+        results.push(measure(&mut cluster).await);
+    }
+    println!("| | {} leases | {leases} leases | ratio |\n|---|---|---|---|", leases / 10);
+    let mut is_bounded = true;
+    for (name, (young, old)) in FIGURES.iter().zip(results[0].iter().zip(results[1])) {
+        println!("| {name} | {young:.1} | {old:.1} | {:.2} |", old / young);
+        is_bounded &= old / young <= MAX_RATIO;
+    }
+    if is_bounded { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+}
+
+async fn work(client: &Client, numbers: Range<usize>) {
+    let started = Instant::now();
+    for first in numbers.clone().step_by(BATCH_SIZE) {
+        let end = numbers.end.min(first + BATCH_SIZE);
+        let lease_and_read = |number| async move {
+            issue_and_end_lease(client, number).await;
+            for _ in 0..READS_PER_LEASE {
+                client.get_secret(v1::GetSecretRequest { credential: "app-0".into() }).await.unwrap();
+            }
+        };
+        stream::iter(first..end).for_each_concurrent(CALLERS, lease_and_read).await;
+        wait_for_leases_to_end(client).await;
+        println!("{end} leases, {:.0?}", started.elapsed());
+    }
+}
+
+/// Returns the [`FIGURES`].
+async fn measure(cluster: &mut Cluster) -> [f64; 4] {
+    let loaded = resident_mib(cluster.pids()[0]);
+    let (mut memory, mut millis) = (Vec::new(), Vec::new());
+    for _ in 0..RESTARTS {
+        cluster.stop_node(1, TIMEOUT).await;
+        let started = Instant::now();
+        cluster.start_node(1);
+        // The client's own retries would hide the time in their pauses.
+        while TcpStream::connect(cluster.client_address(1)).await.is_err() {
+            assert!(started.elapsed() < TIMEOUT, "the node does not start");
+            tokio::time::sleep(Duration::from_millis(2)).await;
+        }
+        wait_for_leases_to_end(&cluster.admin()).await;
+        millis.push(started.elapsed().as_secs_f64() * 1e3);
+        memory.push(resident_mib(cluster.pids()[0]));
+    }
+    let snapshots = fs::read_dir(cluster.folder().join("node-1/snapshots")).unwrap();
+    let snapshot = snapshots.map(|entry| entry.unwrap().metadata().unwrap().len()).max().unwrap_or_default();
+    [loaded, median(memory), snapshot as f64 / 1_048_576.0, median(millis)]
+}
