@@ -272,10 +272,12 @@ impl State {
         personal.sort_by_key(|token| token.issued);
         let last_of_person: BTreeMap<String, &TokenName> =
             personal.into_iter().map(|token| (token.principal.to_lowercase(), &token.name)).collect();
+        let causes: BTreeSet<&TokenName> = self.last_needed_tokens().map(|token| &token.name).collect();
         let prunable = self.tokens.values().filter(|token| {
             token_end(token).is_some_and(|ended| is_past_retention(ended, now))
                 && !could_be_issued_again(token)
                 && !invitations.contains(&token.name)
+                && !causes.contains(&token.name)
                 && last_of_person.get(&token.principal.to_lowercase()) != Some(&&token.name)
         });
         prunable.map(|token| token.name.clone()).take(caps::MAX_PRUNED_ROWS).collect()

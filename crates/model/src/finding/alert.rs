@@ -76,7 +76,7 @@ impl FindingSearch<'_> {
                 format!("{group}/stopped-{}", finding.since.0 / Span::days(1).0)
             } else if finding.kind == Kind::ReplacementMissing {
                 format!("{group}/replacement")
-            } else if rotation.order == RotationOrder::RevokeFirst {
+            } else if finding.is_about_revocation || rotation.order == RotationOrder::RevokeFirst {
                 format!("{group}/revoked")
             } else {
                 group

@@ -65,7 +65,10 @@ impl<'a> FindingSearch<'a> {
         let (id, next_step) = (rotation.id, format!("revolve rotation get {}", rotation.id));
         let object = format!("rotation/{id}/end");
         let finding = Finding::new(Kind::EndOutstanding, object, since, text, next_step).with_owners([owner]);
-        Some(self.with_failure_cause(rotation, Finding { alert_group, ..finding }))
+        let mut events = retiring().filter_map(|version| self.state.events.get(&version.revoked_revision?));
+        let is_about_revocation =
+            rotation.order == RotationOrder::RevokeFirst || events.any(|event| event.revocation.is_some());
+        Some(self.with_failure_cause(rotation, Finding { is_about_revocation, alert_group, ..finding }))
     }
 
     fn grant_still_live(self, grant: &Grant) -> Option<Finding> {
@@ -89,7 +92,8 @@ impl<'a> FindingSearch<'a> {
         };
         let object = format!("grant/{}/end", grant.id);
         let finding = Finding::new(Kind::EndOutstanding, object, since, text, next_step).with_owners(owners);
-        Some(self.with_grant_failure_cause(grant, finding))
+        let is_about_revocation = grant.revocation.is_some();
+        Some(self.with_grant_failure_cause(grant, Finding { is_about_revocation, ..finding }))
     }
 
     /// Returns a message suffix with the addresses that these users were connected from at the last check of the

@@ -9,12 +9,10 @@ use super::{
     sanitize_line,
 };
 use crate::{
-    access::{
-        certificate::Certificate,
-        token::{Role, Token},
-    },
+    access::{certificate::Certificate, purpose::TokenPurpose, token::Token},
     caps,
-    name::{ConsumerName, IdentityName, NetworkName},
+    level::Level,
+    name::{ConsumerName, IdentityName},
     time::{Span, Time},
 };
 
@@ -26,8 +24,8 @@ pub fn expiry_warning_period(lifetime: Span) -> Option<Span> {
     (lifetime > caps::SHORT_LIVED_ACCESS).then(|| Span(lifetime.0 / 2).min(caps::EXPIRY_WARNING))
 }
 
-/// Like [`expiry_warning_period`], for what a running client renews when a third of its lifetime is left. The client
-/// gets a day to do so.
+/// Like [`expiry_warning_period`], for what clients of earlier releases renew only when a third of its lifetime is left.
+/// The client gets a day to do so.
 fn renewal_warning_period(lifetime: Span) -> Option<Span> {
     expiry_warning_period(lifetime).map(|period| period.min(Span(lifetime.0 / 3 - Span::days(1).0)))
 }
@@ -38,28 +36,6 @@ pub(super) fn reminder_revision(date: Time, now: Time) -> u32 {
     1 + u32::from(date.since(now) <= caps::EXPIRY_REMINDER) + u32::from(date <= now)
 }
 
-/// What a token gives access for. Another token with the same purpose can replace it.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum TokenPurpose<'a> {
-    Consumer(&'a ConsumerName),
-    Identity(&'a IdentityName),
-    Network(&'a NetworkName),
-    Backup,
-    Person(&'a str, &'static str),
-}
-
-impl<'a> TokenPurpose<'a> {
-    fn of(token: &'a Token) -> Self {
-        match (&token.consumer, &token.identity, token.terms.network()) {
-            (Some(consumer), ..) => Self::Consumer(consumer),
-            (None, Some(identity), _) => Self::Identity(identity),
-            (None, None, Some(network)) => Self::Network(network),
-            (None, None, None) if token.role == Role::Backup => Self::Backup,
-            (None, None, None) => Self::Person(&token.principal, token.role.as_str()),
-        }
-    }
-}
-
 /// The owners and the environment of a token or certificate.
 struct AccessHolder<'a> {
     owners: Vec<String>,
@@ -68,7 +44,7 @@ struct AccessHolder<'a> {
 
 impl<'a> FindingSearch<'a> {
     pub(super) fn access_ending(self) -> impl Iterator<Item = Finding> + 'a {
-        let tokens = self.tokens_by_purpose().into_iter().flat_map(move |(purpose, tokens)| {
+        let tokens = self.state.tokens_by_purpose().into_iter().flat_map(move |(purpose, tokens)| {
             tokens.iter().filter_map(|token| self.token_ending(token, purpose, &tokens)).collect::<Vec<_>>()
         });
         tokens
@@ -80,7 +56,7 @@ impl<'a> FindingSearch<'a> {
         self,
         findings: impl Iterator<Item = Finding> + 'a,
     ) -> impl Iterator<Item = Finding> + 'a {
-        let access = LazyCell::new(move || (self.tokens_by_purpose(), self.latest_certificates()));
+        let access = LazyCell::new(move || (self.state.tokens_by_purpose(), self.latest_certificates()));
         findings.map(move |mut finding| {
             let name = finding.object.split('/').nth(1).and_then(|name| name.parse().ok());
             let Some(consumer) = name.and_then(|name| self.state.consumers.get(&name)) else {
@@ -107,17 +83,6 @@ impl<'a> FindingSearch<'a> {
         format!("{} at {}", if expiry <= self.now { "expired" } else { "expires" }, format_to_second(expiry))
     }
 
-    /// The tokens that were issued and not revoked.
-    fn tokens_by_purpose(self) -> BTreeMap<TokenPurpose<'a>, Vec<&'a Token>> {
-        let mut by_purpose = BTreeMap::<_, Vec<_>>::new();
-        for token in
-            self.state.tokens.values().filter(|token| token.revoked.is_none() && !token.is_exchanged())
-        {
-            by_purpose.entry(TokenPurpose::of(token)).or_default().push(token);
-        }
-        by_purpose
-    }
-
     /// Of the certificates with the same name, the one that expires last.
     fn latest_certificates(self) -> BTreeMap<&'a str, &'a Certificate> {
         let mut latest_by_name = BTreeMap::<&str, &Certificate>::new();
@@ -138,9 +103,14 @@ impl<'a> FindingSearch<'a> {
     fn token_ending(self, token: &'a Token, purpose: TokenPurpose<'_>, peers: &[&Token]) -> Option<Finding> {
         let expiry = token.expires?;
         let lifetime = expiry.since(token.renewed.unwrap_or(token.issued));
-        let is_renewed = token.role == Role::Consumer && !token.terms.has_sliding_expiry();
-        let period =
-            if is_renewed { renewal_warning_period(lifetime) } else { expiry_warning_period(lifetime) }?;
+        let period = if !token.is_refreshable() {
+            expiry_warning_period(lifetime)?
+        } else if self.state.level() >= Level::FOURTH || token.terms.has_sliding_expiry() {
+            // Its holder refreshes it halfway through, or at its first run after that.
+            expiry_warning_period(lifetime)?.min(Span(lifetime.0 / 3))
+        } else {
+            renewal_warning_period(lifetime)?
+        };
         let since = Some(Time(expiry.0.saturating_sub(period.0))).filter(|since| *since <= self.now)?;
         let is_history = self.now.since(expiry) > caps::EXPIRED_ACCESS_REPORTED_FOR;
         // Several hosts of one consumer may each have a token, so an older one of another principal replaces nothing.
@@ -149,7 +119,8 @@ impl<'a> FindingSearch<'a> {
                 && other.terms.invitation().is_none()
                 && (other.principal == token.principal || other.issued >= since || is_history)
         };
-        if peers.iter().any(is_successor) || is_history && !self.is_still_needed(purpose, expiry) {
+        if peers.iter().any(is_successor) || is_history && !self.state.is_access_still_needed(purpose, expiry)
+        {
             return None;
         }
         let (name, principal) = (&token.name, sanitize_line(&token.principal));
@@ -157,23 +128,6 @@ impl<'a> FindingSearch<'a> {
         let finding =
             Finding::new(Kind::AccessEnding, format!("token/{name}"), since, text, reissue_command(token));
         self.for_holder(finding, expiry, self.holder_of_token(token))
-    }
-
-    /// Whether something that is declared has had no access since a token with this purpose expired.
-    fn is_still_needed(self, purpose: TokenPurpose<'_>, expiry: Time) -> bool {
-        match purpose {
-            TokenPurpose::Consumer(name) => self.state.consumers.contains(name),
-            TokenPurpose::Identity(name) => {
-                let last_use = self.state.identity_activities.get(name).and_then(|activity| activity.used);
-                self.state.identities.contains(name) && last_use.is_none_or(|last_use| last_use <= expiry)
-            }
-            TokenPurpose::Network(name) => {
-                self.state.networks.get(name).is_none_or(|network| network.workers.is_empty())
-                    && self.state.targets.values().any(|target| target.network.as_ref() == Some(name))
-            }
-            TokenPurpose::Backup => self.state.last_backup().is_none_or(|backup| backup.at <= expiry),
-            TokenPurpose::Person(..) => false,
-        }
     }
 
     fn certificate_ending(self, certificate: &Certificate) -> Option<Finding> {

@@ -61,7 +61,7 @@ pub struct Finding {
     pub next_step: String,
     /// Findings with the same cause are shown together.
     pub cause: String,
-    /// Whether a consumer is late with a revocation. Such a finding is sent every time, even if it is flapping.
+    /// Whether a revocation is not in force everywhere. Such a finding is sent at once, and even if it is flapping.
     pub is_about_revocation: bool,
     /// Starts at 1, and grows when the finding has news for those who have already received it.
     pub revision: u32,

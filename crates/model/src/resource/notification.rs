@@ -142,7 +142,8 @@ impl Notification {
         // What an upgrade has raised is sent once it is more than a notice.
         let has_lasted = |finding: &Finding| {
             finding.severity == finding.kind.severity()
-                && (finding.since.plus(finding.kind.notify_delay()) <= now
+                && (finding.is_about_revocation
+                    || finding.since.plus(finding.kind.notify_delay()) <= now
                     || self.sent.contains_key(&finding.key()))
         };
         let is_due = |alert: &Finding| {

@@ -54,5 +54,10 @@ fn command_for(chain: &CertificateChain) -> Option<RecordCertificate> {
     let info = tls::parse_certificate(&chain.leaf).ok()?;
     let expires = Time(u64::try_from(info.not_after.as_millis()).ok()?);
     expiry_warning_period(Span::seconds(info.not_after.saturating_sub(info.not_before).as_secs()))?;
-    Some(RecordCertificate { serial: info.serial.parse().ok()?, name: info.name.parse().ok()?, expires })
+    Some(RecordCertificate {
+        serial: info.serial.parse().ok()?,
+        name: info.name.parse().ok()?,
+        expires,
+        renews: None,
+    })
 }

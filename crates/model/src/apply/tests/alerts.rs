@@ -196,8 +196,8 @@ fn an_outage_makes_one_alert_after_a_minute() {
 #[test]
 fn retries_do_not_postpone_an_alert() {
     let mut machine = machine(Level::NEWEST, Kind::EndOutstanding);
-    machine.ok(revoke(RevocationSubject::Credential(name("orders-db")), ReasonCode::KeyCompromise));
-    let id = machine.credential().rotation.unwrap();
+    let id = machine.trigger();
+    machine.perform(id, &[Step::Prepare, Step::Install, Step::Verify, Step::Publish]);
     let mut sent = Vec::new();
     for _ in 0..4 {
         machine.attempt(
@@ -209,6 +209,28 @@ fn retries_do_not_postpone_an_alert() {
         machine.wait(Span::seconds(20));
     }
     assert_eq!(sent, [0, 0, 0, 1]);
+}
+
+#[test]
+fn a_revocation_that_cannot_be_enforced_is_sent_at_once() {
+    let unreachable = || failed(FailureClass::Unreachable, Span::seconds(20));
+    for code in [ReasonCode::KeyCompromise, ReasonCode::CessationOfOperation] {
+        let mut machine = machine(Level::NEWEST, Kind::EndOutstanding);
+        machine.ok(revoke(RevocationSubject::Credential(name("orders-db")), code));
+        let id = machine.credential().rotation.unwrap();
+        machine.attempt(Job::Rotation(id), Step::Retire, unreachable());
+        let sent = send_pending(&mut machine, "ops");
+        assert!(matches!(&sent[..], [key] if key.ends_with("/unavailable/revoked")), "{code:?}: {sent:?}");
+    }
+
+    let mut machine = super::lease::machine();
+    declare_notification(&mut machine, [Kind::EndOutstanding, Kind::GrantStuck]);
+    end_lease_with_failure(&mut machine, "routine", FailureClass::Unreachable);
+    let id = issue_lease(&mut machine, issue("leaked"));
+    create_login(&mut machine, id);
+    machine.ok(revoke(RevocationSubject::Grant(id), ReasonCode::KeyCompromise));
+    machine.attempt(Job::Grant(id), Step::Retire, unreachable());
+    assert_eq!(send_pending(&mut machine, "ops"), ["critical target/db/unavailable/revoked"]);
 }
 
 #[test]

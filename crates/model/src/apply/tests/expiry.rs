@@ -11,7 +11,10 @@ use super::{
 };
 use crate::{
     access::token::Role,
-    command::{IssueToken, PutIdentity, PutLeaseTemplate, PutNotification, RaiseLevel, RecordCertificate},
+    command::{
+        IssueToken, PutIdentity, PutLeaseTemplate, PutNotification, RaiseLevel, RecordCertificate,
+        RefreshToken,
+    },
     feed::event::{ReasonCode, RevocationSubject},
     finding::Kind,
     level::Level,
@@ -90,6 +93,23 @@ fn the_token_of_a_consumer_is_announced_to_its_owner_and_named_as_the_cause() {
 }
 
 #[test]
+fn a_token_that_its_holder_refreshes_daily_is_never_announced() {
+    for (role, days) in [(Role::Backup, 30), (Role::Backup, 60), (Role::Consumer, 40), (Role::Consumer, 90)] {
+        let mut machine = machine_notifying("edge team");
+        machine.ok(consumer("edge", true));
+        let consumer = (role == Role::Consumer).then(|| name("edge"));
+        let issue = IssueToken { role, consumer, ..consumer_token(&machine, "job", days) };
+        let refresh = RefreshToken { name: name("job"), hash: issue.hash, successor: None };
+        machine.ok(issue);
+        for day in 1..=2 * days {
+            machine.wait(Span::days(1));
+            assert_eq!(finding_objects(&machine, Kind::AccessEnding), [""; 0], "{role:?} on day {day}");
+            machine.ok(refresh.clone());
+        }
+    }
+}
+
+#[test]
 fn the_token_of_another_host_does_not_hide_one_that_expires() {
     let mut machine = machine_notifying("edge team");
     machine.ok(consumer("edge", true));
@@ -105,7 +125,12 @@ fn a_certificate_is_announced_to_the_owner_of_the_consumer_with_its_name() {
     machine.ok(consumer("edge", true));
     let expires = machine.now.plus(Span::days(100));
     for (serial, holder) in [("0a", "edge"), ("0b", "laptop")] {
-        machine.ok(RecordCertificate { serial: serial.parse().unwrap(), name: name(holder), expires });
+        machine.ok(RecordCertificate {
+            serial: serial.parse().unwrap(),
+            name: name(holder),
+            expires,
+            renews: None,
+        });
     }
     assert_eq!(days_with_messages(&mut machine, 130), [70, 93, 100]);
     assert_eq!(finding_objects(&machine, Kind::AccessEnding), ["certificate/0a", "certificate/0b"]);

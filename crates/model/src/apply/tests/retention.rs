@@ -1,6 +1,9 @@
 //! Pruning: old rows go, rows that something depends on stay, and nothing pruned becomes valid again.
 
-use super::machine::{Machine, adopt, consumer, credential, name, revoke, single};
+use super::{
+    findings::finding_objects,
+    machine::{Machine, adopt, consumer, credential, name, revoke, single},
+};
 use crate::{
     RestoreParams, State,
     access::token::{Role, TokenTerms},
@@ -10,6 +13,7 @@ use crate::{
         Receipt, RecoverAdmin, ReleaseCredential, RemoveSchedule, RevokeToken,
     },
     feed::event::{ReasonCode, RevocationSubject},
+    finding::Kind,
     ledger::{FeedRecord, LedgerChainError, LedgerEntry, RecordedState},
     level::Level,
     name::RevocationId,
@@ -198,7 +202,7 @@ fn a_removed_credential_keeps_its_version_numbers_reserved() {
 fn ended_tokens_are_pruned_after_the_retention() {
     let mut machine = machine();
     machine.issue_token("root", "root", Role::Admin, None);
-    machine.issue_token("expired", "ci", Role::Backup, Some(Span::days(1)));
+    machine.issue_token("expired", "ci", Role::Auditor, Some(Span::days(1)));
     machine.issue_token("revoked", "ops", Role::Auditor, None);
     machine.issue_token("valid", "audit", Role::Auditor, Some(Span::days(1_000)));
     machine.ok(RevokeToken { name: name("revoked"), reason: "leaked".into() });
@@ -207,6 +211,28 @@ fn ended_tokens_are_pruned_after_the_retention() {
     machine.prune_after(Span::days(1));
     assert_eq!(machine.token_names(), ["root", "valid"]);
     assert_eq!(machine.state.pruned(&HistoryKind::Tokens).map(|pruned| pruned.count), Some(2));
+}
+
+#[test]
+fn the_last_token_of_a_consumer_or_backup_job_stays_as_the_cause_until_it_is_replaced() {
+    let mut machine = machine();
+    machine.ok(consumer("edge", true));
+    let edge_token = |machine: &Machine, text: &str, days| IssueToken {
+        role: Role::Consumer,
+        consumer: Some(name("edge")),
+        expires: Some(machine.now.plus(Span::days(days))),
+        ..IssueToken::admin(name(text), "edge".into(), [7; 32])
+    };
+    machine.ok(edge_token(&machine, "edge-1", 90));
+    machine.ok(edge_token(&machine, "edge-2", 100));
+    machine.issue_token("nightly", "ci", Role::Backup, Some(Span::days(90)));
+    machine.prune_after(Span::days(1_000));
+    assert_eq!(machine.token_names(), ["edge-2", "nightly"]);
+    assert_eq!(finding_objects(&machine, Kind::AccessEnding), ["token/edge-2", "token/nightly"]);
+
+    machine.ok(edge_token(&machine, "edge-3", 90));
+    machine.prune_after(Span(0));
+    assert_eq!(machine.token_names(), ["edge-3", "nightly"]);
 }
 
 #[test]
