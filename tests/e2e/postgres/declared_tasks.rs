@@ -152,8 +152,8 @@ impl TaskFixture {
     }
 
     async fn assert_finding(&self, text: &str) {
-        let request = v1::ListFindingsRequest { kind: "outside-task".into() };
-        let found = self.stage.client.list_findings(request).await.unwrap().findings;
+        let request = v1::ListFindingsRequest { kind: "outside-task".into(), ..Default::default() };
+        let found = self.stage.client.findings(request).await.unwrap().findings;
         assert_eq!(found.iter().map(|it| it.object.as_str()).collect::<Vec<_>>(), ["identity/agent"]);
         assert!(found[0].text.contains(text), "{found:?}");
     }

@@ -330,7 +330,7 @@ async fn manual_changes_raise_findings_and_locks_revoke_unrotated_logins() {
     declare(&stage, vec![own.into()]).await;
     let list_findings = async || {
         assert!(stage.cluster.cli(["target", "check", TARGET]).status.success());
-        let all = stage.client.list_findings(v1::ListFindingsRequest::default()).await.unwrap().findings;
+        let all = stage.client.findings(v1::ListFindingsRequest::default()).await.unwrap().findings;
         all.into_iter().map(|it| (it.severity, it.text)).collect::<Vec<_>>()
     };
     let new_cluster_notices = ["`admin` is the only admin token", "there is no backup yet"];
