@@ -66,15 +66,20 @@ impl HistoryConfig {
         };
         let reason = "write a directory or `s3://BUCKET/PREFIX`";
         require(self.archive.as_deref().is_none_or(is_location), "history.archive", reason)?;
-        let reason = "old segments are either archived or discarded: remove this setting or `history.archive`";
+        let reason =
+            "old segments are either archived or discarded: remove this setting or `history.archive`";
         require(!(self.discard && self.archive.is_some()), "history.discard", reason)?;
-        for (setting, value) in [("history.s3_endpoint", &self.s3_endpoint), ("history.s3_region", &self.s3_region)] {
+        for (setting, value) in
+            [("history.s3_endpoint", &self.s3_endpoint), ("history.s3_region", &self.s3_region)]
+        {
             let reason = "it needs a `history.archive` that starts with `s3://`";
             require(value.is_none() || self.bucket_and_prefix().is_some(), setting, reason)?;
         }
         let is_endpoint = |text: &str| {
             Url::parse(text).is_ok_and(|url| {
-                matches!(url.scheme(), "http" | "https") && url.username().is_empty() && url.password().is_none()
+                matches!(url.scheme(), "http" | "https")
+                    && url.username().is_empty()
+                    && url.password().is_none()
             })
         };
         let reason = "write `https://HOST` or `http://HOST`, without a user or password";
@@ -83,7 +88,9 @@ impl HistoryConfig {
 
     /// Resolves a relative archive directory against `dir`.
     pub fn resolve_archive(&mut self, dir: &Path) {
-        if let Some(path) = self.archive.as_mut().filter(|text| !text.trim().is_empty() && !text.contains("://")) {
+        if let Some(path) =
+            self.archive.as_mut().filter(|text| !text.trim().is_empty() && !text.contains("://"))
+        {
             *path = dir.join(&path).display().to_string();
         }
     }

@@ -71,8 +71,11 @@ impl<E: ChainEntry> HistoryCursor<E> {
             let held = self.log.next_held(self.after).unwrap_or(u64::MAX);
             return Ok(Page { entries: Vec::new(), through: segment.first().min(held).max(sequence) - 1 });
         }
-        let mut entries =
-            if segment.last_at < self.filter.from { Vec::new() } else { archive.fetch::<E>(state, segment).await? };
+        let mut entries = if segment.last_at < self.filter.from {
+            Vec::new()
+        } else {
+            archive.fetch::<E>(state, segment).await?
+        };
         entries.retain(|entry| entry.sequence() >= sequence && self.filter.matches(entry));
         Ok(Page { entries, through: segment.last() })
     }
@@ -84,7 +87,10 @@ impl<E: ChainEntry> HistoryCursor<E> {
             let missing = self.log.missing(through).into_iter().find(|gap| *gap.end() >= sequence);
             if missing.as_ref().is_none_or(|gap| *gap.start() > sequence) {
                 let next = self.log.next_held(self.after).into_iter().chain(missing.map(|gap| *gap.start()));
-                return Ok(Page { entries: Vec::new(), through: next.min().map_or(through, |next| next - 1) });
+                return Ok(Page {
+                    entries: Vec::new(),
+                    through: next.min().map_or(through, |next| next - 1),
+                });
             }
             if Instant::now() >= deadline {
                 return Err(HistoryError::Fetching { chain: E::KIND, sequence });

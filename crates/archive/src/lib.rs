@@ -27,7 +27,9 @@ pub enum HistoryError {
     Local { chain: ChainKind, reason: io::Error },
     #[error("this node is still fetching entry {sequence} of the {chain} from the others; try another node")]
     Fetching { chain: ChainKind, sequence: u64 },
-    #[error("entry {sequence} of the {chain} is in the archive, but this node has no `history.archive` setting")]
+    #[error(
+        "entry {sequence} of the {chain} is in the archive, but this node has no `history.archive` setting"
+    )]
     NoArchive { chain: ChainKind, sequence: u64 },
     #[error(
         "the archive `{archive}` lacks entry {sequence} of the {chain}: every node must use the same archive, and its \
@@ -49,6 +51,8 @@ async fn with_log<E: ChainEntry, T: Send + 'static>(
     run_blocking(move || work(&log)).await.map_err(|reason| HistoryError::Local { chain: E::KIND, reason })
 }
 
-async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
+async fn run_blocking<T: Send + 'static>(
+    work: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> io::Result<T> {
     tokio::task::spawn_blocking(work).await.map_err(io::Error::other)?
 }

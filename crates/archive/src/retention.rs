@@ -48,7 +48,8 @@ impl Retention {
         let (chain, progress) = (E::KIND, state.archive_progress(E::KIND));
         let limit = progress.head.sequence.min(state.needed_after(chain));
         let mut listing = None;
-        for segment in self.expired(log, now).into_iter().take_while(|segment| segment.last.sequence <= limit) {
+        for segment in self.expired(log, now).into_iter().take_while(|segment| segment.last.sequence <= limit)
+        {
             let mut sequence = segment.first().max(progress.discarded + 1);
             while sequence <= segment.last.sequence {
                 let archive = self.archive.as_ref().ok_or(HistoryError::NoArchive { chain, sequence })?;
@@ -64,7 +65,12 @@ impl Retention {
         Ok(())
     }
 
-    fn discard_expired<E: ChainEntry>(&self, log: &SegmentLog<E>, state: &State, now: Time) -> Option<ArchiveStep> {
+    fn discard_expired<E: ChainEntry>(
+        &self,
+        log: &SegmentLog<E>,
+        state: &State,
+        now: Time,
+    ) -> Option<ArchiveStep> {
         let (done, limit) = (state.archive_progress(E::KIND).head.sequence, state.needed_after(E::KIND));
         let last = self.expired(log, now).into_iter().rfind(|segment| segment.last.sequence <= limit)?;
         (last.last.sequence > done).then_some(ArchiveStep::Discarded { head: last.last, until: last.last_at })
@@ -96,7 +102,8 @@ async fn archive_next<E: ChainEntry>(
 ) -> Result<Option<ArchiveStep>, HistoryError> {
     let done = state.archive_progress(E::KIND).head.sequence;
     let next = log.sealed_segments().into_iter().find(|segment| segment.last.sequence > done);
-    let Some(SegmentInfo { last, .. }) = next.filter(|next| next.last.sequence <= state.chain_head(E::KIND).sequence)
+    let Some(SegmentInfo { last, .. }) =
+        next.filter(|next| next.last.sequence <= state.chain_head(E::KIND).sequence)
     else {
         return Ok(None);
     };

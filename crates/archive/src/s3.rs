@@ -65,7 +65,10 @@ impl S3Bucket {
 
     pub(crate) async fn list(&self, dir: &str) -> io::Result<Vec<String>> {
         let objects = self.client.list(Some(&self.path(dir)));
-        Ok(objects.map_ok(|object| object.location.filename().unwrap_or_default().to_owned()).try_collect().await?)
+        Ok(objects
+            .map_ok(|object| object.location.filename().unwrap_or_default().to_owned())
+            .try_collect()
+            .await?)
     }
 
     fn path(&self, name: &str) -> Path {
@@ -90,13 +93,17 @@ impl HttpService for NodeHttp {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let (head, body) = request.into_parts();
         if !self.allows_metadata && head.uri.host() == Some(METADATA_HOST) {
-            let reason = "there are no credentials: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY for the node";
+            let reason =
+                "there are no credentials: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY for the node";
             return Err(HttpError::new_boxed(HttpErrorKind::InvalidRequest, reason.into()));
         }
         let body = body.collect().await?.to_bytes();
         let request = self.http.request(head.method, &head.uri.to_string()).headers(head.headers).body(body);
-        let mut received =
-            self.http.send_raw(request).await.map_err(|fault| HttpError::new(HttpErrorKind::Request, fault))?;
+        let mut received = self
+            .http
+            .send_raw(request)
+            .await
+            .map_err(|fault| HttpError::new(HttpErrorKind::Request, fault))?;
         let mut response = http::Response::new(std::mem::take(&mut *received.body).into());
         (*response.status_mut(), *response.headers_mut()) = (received.status, received.headers);
         Ok(response)

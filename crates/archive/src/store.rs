@@ -24,19 +24,26 @@ impl Archive {
     pub fn from_config(config: &HistoryConfig) -> Result<Option<Self>, HistoryError> {
         let Some(location) = config.archive.clone() else { return Ok(None) };
         let storage = match config.bucket_and_prefix() {
-            Some((bucket, prefix)) => Storage::S3(
-                S3Bucket::new(config, bucket, prefix)
-                    .map_err(|error| HistoryError::Storage { archive: location.clone(), reason: error.to_string() })?,
-            ),
+            Some((bucket, prefix)) => {
+                Storage::S3(S3Bucket::new(config, bucket, prefix).map_err(|error| HistoryError::Storage {
+                    archive: location.clone(),
+                    reason: error.to_string(),
+                })?)
+            }
             None => Storage::Directory(PathBuf::from(&location)),
         };
         Ok(Some(Self { location, storage }))
     }
 
     /// Stores consecutive entries as a segment, and checks that they can be read back.
-    pub(crate) async fn store<E: ChainEntry>(&self, state: &State, entries: &[E]) -> Result<(), HistoryError> {
+    pub(crate) async fn store<E: ChainEntry>(
+        &self,
+        state: &State,
+        entries: &[E],
+    ) -> Result<(), HistoryError> {
         let Some(segment) = ArchivedSegment::from_entries(entries) else { return Ok(()) };
-        let (dir, name, bytes) = (chain_dir(state, E::KIND), segment.file_name(E::KIND), segment::encode(entries));
+        let (dir, name, bytes) =
+            (chain_dir(state, E::KIND), segment.file_name(E::KIND), segment::encode(entries));
         let stored = match &self.storage {
             Storage::S3(bucket) => bucket.put(&format!("{dir}/{name}"), bytes).await,
             Storage::Directory(root) => {
@@ -68,17 +75,26 @@ impl Archive {
             }
         };
         let bytes = bytes.map_err(|error| self.storage_error(&error))?;
-        run_blocking(move || segment.decode(&bytes)).await.map_err(|reason| HistoryError::Damaged { name, reason })
+        run_blocking(move || segment.decode(&bytes))
+            .await
+            .map_err(|reason| HistoryError::Damaged { name, reason })
     }
 
     /// Lists the segments that lead up to the last archived entry, oldest first.
-    pub(crate) async fn list(&self, state: &State, chain: ChainKind) -> Result<Vec<ArchivedSegment>, HistoryError> {
+    pub(crate) async fn list(
+        &self,
+        state: &State,
+        chain: ChainKind,
+    ) -> Result<Vec<ArchivedSegment>, HistoryError> {
         let dir = chain_dir(state, chain);
         let names = match &self.storage {
             Storage::S3(bucket) => bucket.list(&dir).await,
             Storage::Directory(root) => {
                 let path = root.join(dir);
-                run_blocking(move || if path.try_exists()? { files::list_names(&path) } else { Ok(Vec::new()) }).await
+                run_blocking(
+                    move || if path.try_exists()? { files::list_names(&path) } else { Ok(Vec::new()) },
+                )
+                .await
             }
         };
         let names = names.map_err(|error| self.storage_error(&error))?;

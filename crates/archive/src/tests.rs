@@ -31,12 +31,16 @@ impl Node {
         let mut config = HistoryConfig { keep_days: 3.0, ..HistoryConfig::default() };
         configure(&mut config, dir.path().join("archive").display().to_string());
         config.check().unwrap();
-        let history = History::open(dir.path(), &dir.path().join("damaged"), config.segment_bytes(), &state).unwrap();
+        let history =
+            History::open(dir.path(), &dir.path().join("damaged"), config.segment_bytes(), &state).unwrap();
         let archive = Archive::from_config(&config).unwrap().map(Arc::new);
         let mut node = Self { dir, state, history, retention: Retention { config, archive } };
         node.apply(START, RaiseLevel { to: Level::FOURTH }.into());
         for hour in 1..days * 24 {
-            node.apply(START.plus(Span::hours(hour)), RecordDebugCollection { node: NodeId(1), reason: "test".into() }.into());
+            node.apply(
+                START.plus(Span::hours(hour)),
+                RecordDebugCollection { node: NodeId(1), reason: "test".into() }.into(),
+            );
         }
         node
     }
@@ -192,5 +196,8 @@ fn settings_that_cannot_work_are_refused() {
     assert_eq!(refused("/a", |it| it.discard = true), Some("history.discard"));
     assert_eq!(refused("/a", |it| it.keep_days = f64::NAN), Some("history.keep_days"));
     assert_eq!(refused("/a", |it| it.s3_region = Some("eu-west-1".into())), Some("history.s3_region"));
-    assert_eq!(refused("s3://b", |it| it.s3_endpoint = Some("http://u:p@h".into())), Some("history.s3_endpoint"));
+    assert_eq!(
+        refused("s3://b", |it| it.s3_endpoint = Some("http://u:p@h".into())),
+        Some("history.s3_endpoint")
+    );
 }

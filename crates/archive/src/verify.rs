@@ -64,7 +64,8 @@ impl AuditCheck {
             if let Some(found) = found {
                 // The record before the period shows that none is missing at its start.
                 self.first = found.saturating_sub(1).max(discarded + 1);
-                (self.cursor.after, self.cursor.filter.from, self.is_seeking) = (self.first - 1, Time(0), false);
+                (self.cursor.after, self.cursor.filter.from, self.is_seeking) =
+                    (self.first - 1, Time(0), false);
             }
             return Ok(None);
         }
@@ -74,7 +75,8 @@ impl AuditCheck {
         };
         for record in &records {
             let first = self.first;
-            let verifier = self.verifier.get_or_insert_with(|| AuditVerifier::starting_at(first, record.previous));
+            let verifier =
+                self.verifier.get_or_insert_with(|| AuditVerifier::starting_at(first, record.previous));
             if let Err(problem) = verifier.push(record) {
                 return Ok(Some(self.verdict(Some(problem.to_string()))));
             }

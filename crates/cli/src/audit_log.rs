@@ -41,7 +41,9 @@ async fn search_whole_log(
 /// Verifies the records from the time `from` on, and shows the progress.
 pub async fn verify(client: &Client, from: Time) -> Result<v1::VerifyAuditResponse, Error> {
     let mut stream = match client.check_audit(v1::CheckAuditRequest { from_ms: from.0 }).await {
-        Err(error) if is_unimplemented(&error) => return client.verify_audit(v1::VerifyAuditRequest {}).await,
+        Err(error) if is_unimplemented(&error) => {
+            return client.verify_audit(v1::VerifyAuditRequest {}).await;
+        }
         stream => stream?,
     };
     let bar = indicatif::ProgressBar::new(0).with_finish(indicatif::ProgressFinish::AndClear);

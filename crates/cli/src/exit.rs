@@ -275,7 +275,7 @@ fn server_exit_kind(error: &ServerError) -> ExitKind {
         }
         ServerError::Reload(_) | ServerError::UnusableRootKeys(_) => ExitKind::Refused,
         ServerError::RootKey(error) if error.is_temporary() => ExitKind::Failed,
-        ServerError::Config(_) | ServerError::RootKey(_) | ServerError::BootstrapToken { .. } => {
+        ServerError::Config(_) | ServerError::Archive(_) | ServerError::RootKey(_) | ServerError::BootstrapToken { .. } => {
             ExitKind::Usage
         }
         ServerError::Listen { .. }

@@ -24,11 +24,7 @@ use crate::{
     error::{PageError, PageResult},
     export,
     export::ExportFormat,
-    history::{
-        audit_url,
-        index::AuditIndex,
-        scan_audit_log,
-    },
+    history::{audit_url, index::AuditIndex, scan_audit_log},
     layout::render_page,
     request::PageRequest,
 };
@@ -95,7 +91,8 @@ pub(super) async fn evidence_page(request: PageRequest) -> PageResult {
     let chain = admin::audit::verify_audit_from(&call, from).await.map_err(|error| to_error(&call, error))?;
     let (head, gathering) = (state.audit_head().sequence, Arc::clone(&call));
     let gather = move |state: &State, _: &AuditIndex| {
-        let findings = admin::finding::matching_findings(&gathering, state, &finding::FindingFilter::default());
+        let findings =
+            admin::finding::matching_findings(&gathering, state, &finding::FindingFilter::default());
         let findings = findings.into_iter().map(Into::into).collect();
         let mut evidence =
             EvidenceReport::new(collect_sources(state, identity, findings, chain, now)?, from, now);
@@ -105,7 +102,9 @@ pub(super) async fn evidence_page(request: PageRequest) -> PageResult {
     let mut evidence = scan_audit_log(&request, &state, gather).await?;
     add_audit_records(&mut evidence, &call, head).await?;
     match format {
-        Some(format) => scan_audit_log(&request, &state, move |_, _| export_evidence(&evidence, format)).await,
+        Some(format) => {
+            scan_audit_log(&request, &state, move |_, _| export_evidence(&evidence, format)).await
+        }
         None => render_page(&request, &format!("Evidence of {name}"), &render_evidence(&request, &evidence)),
     }
 }
@@ -171,7 +170,11 @@ fn add_receipts(evidence: &mut EvidenceReport, call: &ApiCall, state: &State) ->
     Ok(())
 }
 
-async fn add_audit_records(evidence: &mut EvidenceReport, call: &ApiCall, head: u64) -> Result<(), PageError> {
+async fn add_audit_records(
+    evidence: &mut EvidenceReport,
+    call: &ApiCall,
+    head: u64,
+) -> Result<(), PageError> {
     let mut cursor = open_cursor(call, |history| history.audit);
     cursor.filter.from = Time(evidence.from.0);
     while let Some(records) =

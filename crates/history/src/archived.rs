@@ -100,8 +100,9 @@ fn walk_back(segments: &[ArchivedSegment], mut wanted: ShortLink) -> Vec<Archive
     let by_end: BTreeMap<ShortLink, ArchivedSegment> =
         sorted.into_iter().map(|segment| (segment.last, segment)).collect();
     let mut chain = Vec::new();
-    while let Some(segment) =
-        by_end.get(&wanted).or_else(|| by_end.range(..(wanted.0, [0; 8])).next_back().map(|(_, before)| before))
+    while let Some(segment) = by_end
+        .get(&wanted)
+        .or_else(|| by_end.range(..(wanted.0, [0; 8])).next_back().map(|(_, before)| before))
     {
         chain.push(*segment);
         wanted = segment.after;

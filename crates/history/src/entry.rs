@@ -114,7 +114,8 @@ impl EntryFilter {
             return true;
         }
         let (at, object) = entry.time_and_object();
-        at >= self.from && self.object.as_ref().is_none_or(|name| *name == object || name == whole_object(&object))
+        at >= self.from
+            && self.object.as_ref().is_none_or(|name| *name == object || name == whole_object(&object))
     }
 }
 

@@ -93,7 +93,10 @@ impl SegmentIndex {
     /// The index of an empty segment that follows `after`.
     pub(crate) const fn new(after: ChainHead) -> Self {
         let (at, bytes) = (Time(0), MAGIC_BYTES as u64);
-        Self { info: SegmentInfo { after, last: after, first_at: at, last_at: at, bytes }, blocks: Vec::new() }
+        Self {
+            info: SegmentInfo { after, last: after, first_at: at, last_at: at, bytes },
+            blocks: Vec::new(),
+        }
     }
 
     /// Indexes consecutive entries; `None` if there are none.
@@ -181,5 +184,7 @@ fn decode_part<T: DeserializeOwned>(frame: &[u8]) -> Option<T> {
 
 /// The 32-bit FNV-1a hash. A collision only makes a search read one more block.
 fn object_hash(object: &str) -> u32 {
-    whole_object(object).bytes().fold(0x811c_9dc5, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193))
+    whole_object(object)
+        .bytes()
+        .fold(0x811c_9dc5, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193))
 }

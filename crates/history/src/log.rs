@@ -116,7 +116,12 @@ impl<E: ChainEntry> SegmentLog<E> {
                 return Ok(Some(Page { entries: Vec::new(), through: info.last.sequence }));
             }
             let mut in_memory = catalog.active.iter().chain(catalog.cached.as_deref());
-            (info, in_memory.find(|index| index.info == info).map(|index| index.select(after, filter, max_bytes)))
+            (
+                info,
+                in_memory
+                    .find(|index| index.info == info)
+                    .map(|index| index.select(after, filter, max_bytes)),
+            )
         };
         let selection = match selection {
             Some(selection) => Ok(selection),
@@ -142,7 +147,8 @@ impl<E: ChainEntry> SegmentLog<E> {
         let (mut entries, mut after) = (Vec::new(), sequences.start().saturating_sub(1));
         while after < *sequences.end() {
             if let Some(page) = self.read(after, &EntryFilter::default(), 1)? {
-                entries.extend(page.entries.into_iter().filter(|entry| sequences.contains(&entry.sequence())));
+                entries
+                    .extend(page.entries.into_iter().filter(|entry| sequences.contains(&entry.sequence())));
                 after = page.through;
             } else {
                 after = self.next_held(after).map_or(u64::MAX, |next| next - 1);
@@ -154,7 +160,10 @@ impl<E: ChainEntry> SegmentLog<E> {
     /// Reads about `max_bytes` of consecutive entries, beginning with the first one after `after` that this node has.
     pub fn read_next_held(&self, after: u64, max_bytes: usize) -> io::Result<Vec<E>> {
         let Some(next) = self.next_held(after) else { return Ok(Vec::new()) };
-        Ok(self.read(next - 1, &EntryFilter::default(), max_bytes)?.map(|page| page.entries).unwrap_or_default())
+        Ok(self
+            .read(next - 1, &EntryFilter::default(), max_bytes)?
+            .map(|page| page.entries)
+            .unwrap_or_default())
     }
 
     /// The first entry on this node that dates from `from` or later.
@@ -223,5 +232,8 @@ fn read_pending<E: ChainEntry>(catalog: &Catalog<E>, next: u64, filter: &EntryFi
 }
 
 pub(crate) fn is_damage(error: &io::Error) -> bool {
-    matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof | io::ErrorKind::NotFound)
+    matches!(
+        error.kind(),
+        io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof | io::ErrorKind::NotFound
+    )
 }

@@ -97,7 +97,9 @@ fn a_search_reads_only_the_blocks_of_its_period_and_object() {
 
 #[test]
 fn an_object_includes_its_parts() {
-    for (object, whole) in [("version/db@3", "version/db"), ("credential/db/use", "credential/db"), ("cluster", "cluster")] {
+    for (object, whole) in
+        [("version/db@3", "version/db"), ("credential/db/use", "credential/db"), ("cluster", "cluster")]
+    {
         assert_eq!(entry::whole_object(object), whole);
     }
 }
@@ -109,7 +111,9 @@ fn any_damage_is_detected_and_the_missing_entries_can_be_fetched() {
     let last = log.sealed_segments().last().unwrap().last.sequence + 1;
     for first in [1, last] {
         let intact = fs::read(log.path(first)).unwrap();
-        for (offset, truncate) in (0..intact.len()).step_by(997).flat_map(|offset| [(offset, false), (offset, true)]) {
+        for (offset, truncate) in
+            (0..intact.len()).step_by(997).flat_map(|offset| [(offset, false), (offset, true)])
+        {
             let (dir, log) = filled(&chain);
             let mut bytes = intact.clone();
             bytes[offset] ^= 1 << (offset % 8);
@@ -141,7 +145,8 @@ fn a_changed_entry_does_not_take_its_neighbors_with_it() {
 fn an_index_that_is_missing_or_damaged_is_rebuilt() {
     let chain = chain(600);
     let (dir, log) = filled(&chain);
-    let indexes: Vec<_> = log.sealed_segments().iter().map(|it| log.path(it.first()).with_extension("index")).collect();
+    let indexes: Vec<_> =
+        log.sealed_segments().iter().map(|it| log.path(it.first()).with_extension("index")).collect();
     fs::remove_file(&indexes[0]).unwrap();
     for (path, offset) in [(&indexes[1], 50), (&indexes[2], 300)] {
         let mut bytes = fs::read(path).unwrap();

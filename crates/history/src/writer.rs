@@ -128,7 +128,11 @@ impl<E: ChainEntry> SegmentLog<E> {
             Err(error) if is_damage(&error) => return Ok(()),
             stored => stored?,
         };
-        if stored.iter().any(|entry| entry.link() != head) { self.set_aside(&mut self.lock_files()) } else { Ok(()) }
+        if stored.iter().any(|entry| entry.link() != head) {
+            self.set_aside(&mut self.lock_files())
+        } else {
+            Ok(())
+        }
     }
 
     /// Deletes a sealed segment, and does not fetch its entries again.
@@ -194,8 +198,11 @@ impl<E: ChainEntry> SegmentLog<E> {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
             bytes => bytes?,
         };
-        let index = segment::decode::<E>(&bytes).ok().and_then(|entries| SegmentIndex::from_entries(&entries));
-        Ok(index.filter(|index| index.info.first() == first && index.info.bytes == bytes.len() as u64).ok_or(bytes))
+        let index =
+            segment::decode::<E>(&bytes).ok().and_then(|entries| SegmentIndex::from_entries(&entries));
+        Ok(index
+            .filter(|index| index.info.first() == first && index.info.bytes == bytes.len() as u64)
+            .ok_or(bytes))
     }
 
     /// Writes those of the ascending `entries` that no segment has.
@@ -222,7 +229,8 @@ impl<E: ChainEntry> SegmentLog<E> {
 
     /// Appends as many entries as the active segment takes, and returns their number. If that is none, seals it.
     fn append_to_active(&self, file: &mut FileGuard<'_>, entries: &[E]) -> io::Result<usize> {
-        let (active, after) = (self.catalog().active.as_ref().map(|index| index.info), entries[0].predecessor());
+        let (active, after) =
+            (self.catalog().active.as_ref().map(|index| index.info), entries[0].predecessor());
         let offset = active.map_or(0, |info| info.bytes);
         let mut bytes = if active.is_some() { Vec::new() } else { E::MAGIC.to_vec() };
         let (mut indexed, mut first_at) = (Vec::new(), active.map(|info| info.first_at));

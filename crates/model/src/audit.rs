@@ -9,7 +9,12 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
 pub use self::log::{AUDIT_GROUPS_TAG, AuditLog, pack_audit_groups};
-use crate::{level::Level, stored, table::{self, Row, RowRecord}, time::Time};
+use crate::{
+    level::Level,
+    stored,
+    table::{self, Row, RowRecord},
+    time::Time,
+};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AuditRecord {
@@ -153,7 +158,12 @@ impl AuditVerifier {
     /// Expects the record with sequence number `first`, and takes the hash of the one before it on trust.
     #[must_use]
     pub const fn starting_at(first: u64, previous: [u8; 32]) -> Self {
-        Self { last: AuditHead { sequence: first.saturating_sub(1), hash: if first > 1 { previous } else { [0; 32] } } }
+        Self {
+            last: AuditHead {
+                sequence: first.saturating_sub(1),
+                hash: if first > 1 { previous } else { [0; 32] },
+            },
+        }
     }
 
     /// Checks that `record` is intact and follows the previous one.

@@ -124,8 +124,7 @@ impl Apply for RecordArchiveProgress {
         let mut progress = state.archive_progress(self.chain);
         let problem = progress.problem.take();
         if let ArchiveStep::Archived(head) | ArchiveStep::Discarded { head, .. } = self.step {
-            let unarchived =
-                progress.head.sequence.saturating_add(1)..=state.chain_head(self.chain).sequence;
+            let unarchived = progress.head.sequence.saturating_add(1)..=state.chain_head(self.chain).sequence;
             if !unarchived.contains(&head.sequence) {
                 let message = format!("entry {} is not waiting to be archived", head.sequence);
                 return refuse(Code::InvalidRequest, message);

@@ -21,7 +21,12 @@ const MAX_RETRY_DELAY: Duration = Duration::from_secs(60);
 const REPORT_INTERVAL: Span = Span::hours(1);
 
 /// Runs until `shutdown`.
-pub async fn run(context: ReconcileContext, history: History, retention: Retention, shutdown: CancellationToken) {
+pub async fn run(
+    context: ReconcileContext,
+    history: History,
+    retention: Retention,
+    shutdown: CancellationToken,
+) {
     let work = async {
         tokio::join!(
             archive_segments(&context, &retention, &history.audit),
@@ -33,7 +38,11 @@ pub async fn run(context: ReconcileContext, history: History, retention: Retenti
     shutdown.run_until_cancelled(work).await;
 }
 
-async fn archive_segments<E: ChainEntry>(context: &ReconcileContext, retention: &Retention, log: &Arc<SegmentLog<E>>) {
+async fn archive_segments<E: ChainEntry>(
+    context: &ReconcileContext,
+    retention: &Retention,
+    log: &Arc<SegmentLog<E>>,
+) {
     let changes = context.consensus.watch();
     let (mut delay, mut next_report) = (POLL_INTERVAL, Time(0));
     loop {
@@ -62,7 +71,11 @@ async fn archive_segments<E: ChainEntry>(context: &ReconcileContext, retention: 
     }
 }
 
-async fn delete_segments<E: ChainEntry>(context: &ReconcileContext, retention: &Retention, log: &Arc<SegmentLog<E>>) {
+async fn delete_segments<E: ChainEntry>(
+    context: &ReconcileContext,
+    retention: &Retention,
+    log: &Arc<SegmentLog<E>>,
+) {
     let mut delay = POLL_INTERVAL;
     loop {
         context.runtime.sleep(delay).await;

@@ -6,7 +6,10 @@ use std::{
 };
 
 use client::v1;
-use harness::{Cluster, Setup, eventually, stage::{WITHIN, demo::DemoStage}};
+use harness::{
+    Cluster, Setup, eventually,
+    stage::{WITHIN, demo::DemoStage},
+};
 use serde_json::Value;
 
 /// Seals a segment after a few dozen entries, and deletes it from the nodes as soon as it is archived.
@@ -46,12 +49,16 @@ async fn an_archive_serves_readers_new_nodes_and_restores() {
     let restore = |sources: &[&Path]| {
         let config = cluster.folder().join("node-1.toml");
         let sources = sources.iter().map(|path| format!(" --ledger {}", path.display())).collect::<String>();
-        run(&cluster, &format!("cluster snapshot restore {} --config {}{sources}", backup.display(), config.display()))
+        run(
+            &cluster,
+            &format!("cluster snapshot restore {} --config {}{sources}", backup.display(), config.display()),
+        )
     };
     assert!(restore(&[&kept]).unwrap_err().contains("no ledger was found"));
     let start = cluster.folder().join("start");
     fs::create_dir(&start).unwrap();
-    let first = fs::read_dir(archived.join("ledger")).unwrap().map(|entry| entry.unwrap().path()).min().unwrap();
+    let first =
+        fs::read_dir(archived.join("ledger")).unwrap().map(|entry| entry.unwrap().path()).min().unwrap();
     fs::copy(&first, start.join(first.file_name().unwrap())).unwrap();
     assert!(restore(&[&start, &kept]).unwrap_err().contains("shows that it went on"));
     restore(&[&kept, &archived]).unwrap();
@@ -96,7 +103,11 @@ async fn evidence_includes_rotations_that_are_no_longer_listed() {
     }
     wait_until_deleted(&stage.cluster, "audit").await;
     let report = json(&stage.cluster, &format!("report evidence --identity {}", credential.identity));
-    assert!(report["omissions"][0].as_str().unwrap().contains("rotations lacks 2 older"), "{}", report["omissions"]);
+    assert!(
+        report["omissions"][0].as_str().unwrap().contains("rotations lacks 2 older"),
+        "{}",
+        report["omissions"]
+    );
     assert!(report["records"].as_array().unwrap().iter().any(|record| record["object"] == "rotation/rot-1"));
     assert_eq!(report["chain"]["intact"], true);
 }
@@ -139,7 +150,11 @@ async fn assert_whole_history(cluster: &Cluster) {
         let client = cluster.client_of(id);
         eventually(format!("node {id} to verify the audit log"), WITHIN, async || {
             let chain = client.verify_audit(v1::VerifyAuditRequest {}).await;
-            if chain.as_ref().is_ok_and(|chain| chain.intact && chain.skipped == 0) { Ok(()) } else { Err(chain) }
+            if chain.as_ref().is_ok_and(|chain| chain.intact && chain.skipped == 0) {
+                Ok(())
+            } else {
+                Err(chain)
+            }
         })
         .await;
         let mut entries = client.watch_ledger(v1::WatchLedgerRequest::default()).await.unwrap();
@@ -205,7 +220,9 @@ mod suite_stores {
         let credentials = [("AWS_ACCESS_KEY_ID", "revolve"), ("AWS_SECRET_ACCESS_KEY", SECRET_KEY)];
         let environment = credentials.into_iter().chain([("AWS_EC2_METADATA_DISABLED", "true")]);
         let mut cluster = Cluster::start_with(Setup {
-            configuration: format!("{SMALL_SEGMENTS}archive = \"s3://logs/revolve\"\ns3_endpoint = \"http://{address}\"\n"),
+            configuration: format!(
+                "{SMALL_SEGMENTS}archive = \"s3://logs/revolve\"\ns3_endpoint = \"http://{address}\"\n"
+            ),
             environment: environment.map(|(name, value)| (name.to_owned(), value.to_owned())).collect(),
             ..Setup::default()
         })
@@ -223,7 +240,13 @@ mod suite_stores {
         let request = |path: &str, body: &str| {
             let mut curl = Command::new("curl");
             curl.args(["-sSf", "-X", "PUT", "--aws-sigv4", "aws:amz:us-east-1:s3", "--data-binary", body]);
-            curl.args(["-H", "x-amz-content-sha256: UNSIGNED-PAYLOAD", "--user", &format!("revolve:{SECRET_KEY}"), &format!("http://{address}{path}")]);
+            curl.args([
+                "-H",
+                "x-amz-content-sha256: UNSIGNED-PAYLOAD",
+                "--user",
+                &format!("revolve:{SECRET_KEY}"),
+                &format!("http://{address}{path}"),
+            ]);
             let output = curl.output().unwrap();
             if output.status.success() { Ok(()) } else { Err(output) }
         };

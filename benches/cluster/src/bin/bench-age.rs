@@ -27,8 +27,12 @@ const READS_PER_LEASE: usize = 10;
 const BATCH_SIZE: usize = 2_500;
 const RESTARTS: usize = 5;
 const MAX_RATIO: f64 = 1.2;
-const FIGURES: [&str; 4] =
-    ["memory under load, MiB", "memory after a restart, MiB", "snapshot, MiB", "restart until the first read, ms"];
+const FIGURES: [&str; 4] = [
+    "memory under load, MiB",
+    "memory after a restart, MiB",
+    "snapshot, MiB",
+    "restart until the first read, ms",
+];
 
 #[derive(Parser)]
 struct Options {
@@ -42,7 +46,8 @@ async fn main() -> ExitCode {
     let leases = Options::parse().leases;
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let port = listener.local_addr().unwrap().port().to_string();
-    let _service = DemoService::start(listener, &Login::new("admin", secrecy::SecretString::from(ADMIN))).unwrap();
+    let _service =
+        DemoService::start(listener, &Login::new("admin", secrecy::SecretString::from(ADMIN))).unwrap();
     let environment = vec![("REVOLVE_LOG".to_owned(), "warn".to_owned())];
     let mut cluster = Cluster::start_with(Setup { nodes: 1, environment, ..Setup::default() }).await;
     let client = cluster.admin();

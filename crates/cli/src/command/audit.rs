@@ -68,10 +68,14 @@ pub async fn run(app: &App, verb: AuditCommand) -> CommandResult {
         AuditCommand::List { after, limit, from, object } => {
             let (from_ms, object) = (from.map_or(0, |from| from.0), object.unwrap_or_default());
             let mut records = Vec::new();
-            audit_log::search(&client, SearchAuditRequest { after_sequence: after, from_ms, object }, |record| {
-                records.push(AuditRecord::from(record));
-                records.len() < limit
-            })
+            audit_log::search(
+                &client,
+                SearchAuditRequest { after_sequence: after, from_ms, object },
+                |record| {
+                    records.push(AuditRecord::from(record));
+                    records.len() < limit
+                },
+            )
             .await?;
             records.truncate(limit);
             app.output.print_list(&records)?;

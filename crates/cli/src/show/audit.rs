@@ -51,7 +51,10 @@ impl TextView for AuditChain {
                     text.push_str(&format!("not checked: the first {} records\n", self.skipped));
                 }
                 if self.discarded_until.0 > 0 {
-                    text.push_str(&format!("discarded without an archive: records until {}\n", model::time::Time(self.discarded_until.0)));
+                    text.push_str(&format!(
+                        "discarded without an archive: records until {}\n",
+                        model::time::Time(self.discarded_until.0)
+                    ));
                 }
                 text
             }

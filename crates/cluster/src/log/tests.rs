@@ -27,7 +27,8 @@ use crate::{
 fn machine(dir: &Path) -> StateMachine {
     let (store, state, position) = ChangeStore::open(dir.join("state"), None).unwrap();
     let space = FreeSpace::open(dir.to_path_buf()).unwrap();
-    let history = history::History::open(dir, &dir.join("damaged"), history::DEFAULT_SEGMENT_BYTES, &state).unwrap();
+    let history =
+        history::History::open(dir, &dir.join("damaged"), history::DEFAULT_SEGMENT_BYTES, &state).unwrap();
     let (writer, _) =
         StateWriter::start(store, position.clone(), history, space, Arc::new(FatalSignal::new())).unwrap();
     let snapshots = SnapshotDir::open(dir.join("snapshots")).unwrap();

@@ -38,7 +38,9 @@ impl Fixture {
         let (store, state, position) = opened.unwrap();
         let fatal = Arc::new(FatalSignal::new());
         let space = FreeSpace::open(dir.to_path_buf()).unwrap();
-        let history = history::History::open(dir, &dir.join("damaged"), history::DEFAULT_SEGMENT_BYTES, &state).unwrap();
+        let history =
+            history::History::open(dir, &dir.join("damaged"), history::DEFAULT_SEGMENT_BYTES, &state)
+                .unwrap();
         let started = StateWriter::start(store, position.clone(), history, space, Arc::clone(&fatal));
         let (writer, writer_thread) = started.unwrap();
         let (machine, view) =

@@ -10,10 +10,7 @@ use std::{
 
 use futures::future::BoxFuture;
 use history::History;
-use model::{
-    State, command::Command, level::Level, name::NodeId, outcome::CommandOutcome,
-    time::Time,
-};
+use model::{State, command::Command, level::Level, name::NodeId, outcome::CommandOutcome, time::Time};
 use tokio::{
     net::TcpListener,
     sync::{broadcast, watch},

@@ -33,8 +33,7 @@ use crate::{
     membership::{AdmissionTask, NodeEnvironment, bootstrap, changes},
     peer::{NetworkFactory, PeerAdmission, PeerClients, PeerReports, PeerTls},
     replicate::{
-        LinearizableReader, ProposalQueue, Proposer, history_upkeep, leadership_transfer, replica_check,
-        trim,
+        LinearizableReader, ProposalQueue, Proposer, history_upkeep, leadership_transfer, replica_check, trim,
     },
     settings::{ClusterSettings, RejoinPolicy},
 };

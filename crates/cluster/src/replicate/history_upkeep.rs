@@ -37,7 +37,9 @@ pub(crate) async fn run(context: Arc<NodeContext>) {
         }
     };
     if let Some(error) = context.shutdown.run_until_cancelled(work).await {
-        context.fatal.raise(format!("the audit log or the ledger cannot be written: {error}; {DISK_FAILURE_ADVICE}"));
+        context
+            .fatal
+            .raise(format!("the audit log or the ledger cannot be written: {error}; {DISK_FAILURE_ADVICE}"));
     }
 }
 

@@ -5,8 +5,8 @@
 
 use std::{
     collections::BTreeMap,
-    io,
     hash::{DefaultHasher, Hash, Hasher as _},
+    io,
     sync::{
         Arc, PoisonError, RwLock,
         atomic::{AtomicBool, Ordering},
@@ -17,7 +17,10 @@ use std::{
 use history::SegmentLog;
 use model::{State, audit::AuditRecord, time::Time};
 
-use super::{read_error, record::{is_by_person, parent_object}};
+use super::{
+    read_error,
+    record::{is_by_person, parent_object},
+};
 use crate::{DashboardContext, error::PageError};
 
 const BLOCK_SIZE: u64 = 64;
@@ -87,7 +90,9 @@ impl AuditIndex {
                         .audit_index
                         .index_missing_blocks(&shared.consensus.local(), || shared.shutdown.is_cancelled())
                 };
-                if let Err(error) = tokio::task::spawn_blocking(fill).await.map_err(io::Error::other).flatten() {
+                if let Err(error) =
+                    tokio::task::spawn_blocking(fill).await.map_err(io::Error::other).flatten()
+                {
                     tracing::warn!(%error, "failed to index the audit log; retrying");
                 }
                 if context.shutdown.run_until_cancelled(tokio::time::sleep(INDEX_INTERVAL)).await.is_none() {
@@ -98,7 +103,11 @@ impl AuditIndex {
     }
 
     /// Indexes all complete blocks that are not indexed yet, newest first, and forgets those that the node has deleted.
-    pub(crate) fn index_missing_blocks(&self, state: &State, should_stop: impl Fn() -> bool) -> io::Result<()> {
+    pub(crate) fn index_missing_blocks(
+        &self,
+        state: &State,
+        should_stop: impl Fn() -> bool,
+    ) -> io::Result<()> {
         let complete = (state.audit_head().sequence + 1) / BLOCK_SIZE;
         let oldest = self.log.next_held(0).map_or(complete, |first| first / BLOCK_SIZE);
         let missing: Vec<u64> = {

@@ -109,7 +109,8 @@ async fn a_search_is_bounded_and_the_index_skips_records_of_nodes() {
     let site = DashboardFixture::start();
     site.pause("olga", "long ago");
     site.record_refusals("node-1", "credential/orders-db", 2 * MAX_RECORDS_READ as usize);
-    let (state, index) = (site.node.context.consensus.local(), AuditIndex::new(site.node.context.operations.history().audit));
+    let (state, index) =
+        (site.node.context.consensus.local(), AuditIndex::new(site.node.context.operations.history().audit));
     let related = RelatedRecords::for_object(&state, "schedule/nightly");
     let find = |block_filter: BlockFilter| {
         let search = AuditSearch {

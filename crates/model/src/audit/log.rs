@@ -123,7 +123,13 @@ impl AuditLog {
             .filter(move |(sequence, _)| bounds.contains(sequence))
             .map(|(_, record)| record)
             .chain(self.newest.range(bounds).map(|(_, record)| record.clone()))
-            .chain(self.detached.iter().flatten().filter(move |record| bounds.contains(&record.sequence)).cloned())
+            .chain(
+                self.detached
+                    .iter()
+                    .flatten()
+                    .filter(move |record| bounds.contains(&record.sequence))
+                    .cloned(),
+            )
     }
 
     /// Checks the records up to `head`. A detached log may have forgotten the earlier ones.

@@ -50,7 +50,12 @@ impl<'a> FindingSearch<'a> {
     pub(super) fn history_unarchived(self) -> impl Iterator<Item = Finding> + 'a {
         let problems = self.state.archives.values().filter_map(|progress| progress.problem.as_ref());
         let finding = problems.min().and_then(|(since, reason)| {
-            self.cluster_finding(Kind::HistoryUnarchived, *since, sanitize_line(reason), "revolve help history")
+            self.cluster_finding(
+                Kind::HistoryUnarchived,
+                *since,
+                sanitize_line(reason),
+                "revolve help history",
+            )
         });
         finding.into_iter()
     }

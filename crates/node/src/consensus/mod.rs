@@ -9,9 +9,7 @@ use std::sync::Arc;
 use cluster::{Cluster, NodeOperationError, ProposeError, RaftProgress, ReadError};
 use futures::future::BoxFuture;
 use history::History;
-use model::{
-    State, command::Command, name::NodeId, outcome::CommandOutcome, time::Time,
-};
+use model::{State, command::Command, name::NodeId, outcome::CommandOutcome, time::Time};
 use tokio::sync::watch;
 pub use view::{ClusterMemberView, ClusterView};
 

@@ -129,7 +129,8 @@ impl EvidenceReport {
         let task = signed.parse_content()?;
         self.objects.add("task", [&task.task]);
         let is_unlisted = |lease: &String| !self.objects.contains(&format!("lease/{lease}"));
-        *self.unlisted.entry("lease").or_default() += task.logins.iter().filter(|login| is_unlisted(&login.lease)).count();
+        *self.unlisted.entry("lease").or_default() +=
+            task.logins.iter().filter(|login| is_unlisted(&login.lease)).count();
         self.objects.add("lease", task.logins.iter().map(|login| &login.lease));
         self.objects.add("grant", task.logins.iter().map(|login| &login.lease));
         self.receipts.push(signed);

@@ -19,7 +19,8 @@ impl EvidenceReport {
         }
         if !self.unlisted.contains_key("rotation") && self.may_lack_rotations() {
             let kept = caps::MAX_ENDED_ROTATIONS;
-            self.omissions.push(format!("The table of rotations has only the last {kept} of each credential."));
+            self.omissions
+                .push(format!("The table of rotations has only the last {kept} of each credential."));
         }
         let until = Time(self.chain.discarded_until.0);
         if until.0 >= self.from.0.max(1) {
@@ -30,7 +31,8 @@ impl EvidenceReport {
     /// Whether the list of a credential is full, and begins within the period.
     fn may_lack_rotations(&self) -> bool {
         self.credentials.iter().any(|credential| {
-            let listed = self.rotations.iter().filter(|rotation| rotation.credential == credential.metadata.name);
+            let listed =
+                self.rotations.iter().filter(|rotation| rotation.credential == credential.metadata.name);
             listed.clone().count() >= caps::MAX_ENDED_ROTATIONS
                 && listed.clone().all(|rotation| rotation.started.0 >= self.from.0)
         })

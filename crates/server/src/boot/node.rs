@@ -210,7 +210,12 @@ fn spawn_reconcilers(
     tasks.spawn(reconcile::data_keys::run(context.clone(), key_lifetime, shutdown.clone()));
     tasks.spawn(reconcile::retention::run(context.clone(), shutdown.clone()));
     let retention = archive::Retention { config: node.config.history.clone(), archive: node.archive.clone() };
-    tasks.spawn(reconcile::history::run(context.clone(), node.cluster.history(), retention, shutdown.clone()));
+    tasks.spawn(reconcile::history::run(
+        context.clone(),
+        node.cluster.history(),
+        retention,
+        shutdown.clone(),
+    ));
     tasks.spawn(reconcile::login_checks::run(context.clone(), shutdown.clone()));
     tasks.spawn(reconcile::notifications::run(context.clone(), shutdown.clone()));
     tasks.spawn(reconcile::networks::run(context.clone(), Arc::clone(&node.networks), shutdown.clone()));

@@ -39,7 +39,10 @@ fn intact_entries(path: &Path) -> io::Result<impl Iterator<Item = LedgerEntry> +
 }
 
 /// Returns the longest ledger that the sources together add to `head`.
-pub(super) fn newest_ledger(paths: &[PathBuf], head: LedgerHead) -> Result<Option<LedgerSource>, RestoreError> {
+pub(super) fn newest_ledger(
+    paths: &[PathBuf],
+    head: LedgerHead,
+) -> Result<Option<LedgerSource>, RestoreError> {
     let Some(mut newest) = longest_continuation(paths, head)? else { return Ok(None) };
     while let Some(next) = longest_continuation(paths, newest.last)?.filter(|next| next.last != newest.last) {
         newest = LedgerSource { earlier: Some(Box::new(newest)), ..next };

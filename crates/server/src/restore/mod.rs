@@ -12,16 +12,16 @@ use std::{
 };
 
 use cluster::RestoredNode;
+use ledgers::{LedgerSource, find_gap, last_revision, newest_ledger};
 use model::{
     ReplaySummary, RestoreParams, State,
-    ledger::{FeedRecord, FeedRecordError, LedgerChainError, LedgerEntry},
     audit::AuditRecord,
     history::ChainKind,
+    ledger::{FeedRecord, FeedRecordError, LedgerChainError, LedgerEntry},
     name::NodeId,
     table::{LoadError, Row as _, RowRecord},
     time::Time,
 };
-use ledgers::{LedgerSource, find_gap, last_revision, newest_ledger};
 pub use node::ledger_file;
 pub use records::ConsumerRecord;
 use records::ConsumerRecordSet;
@@ -169,13 +169,17 @@ pub fn restore(plan: &RestorePlan<'_>) -> Result<RestoreReport, RestoreError> {
         return Err(gap);
     }
     let entries: Box<dyn Iterator<Item = Result<LedgerEntry, RestoreError>>> = match &newest {
-        Some(newest) => Box::new(newest.entries_after(head.sequence)?.map(|entry| entry.map_err(RestoreError::from))),
+        Some(newest) => {
+            Box::new(newest.entries_after(head.sequence)?.map(|entry| entry.map_err(RestoreError::from)))
+        }
         None => Box::new(std::iter::empty()),
     };
     let audited = state.audit_head().sequence;
     let summary = state.restore(entries, &options)?;
     let create_error = |source| RestoreError::CreateDataDir { folder: plan.data.clone(), source };
-    create_for_owner(&plan.data, create_error, || write_data_dir(plan, &mut state, audited, newest.as_ref()))?;
+    create_for_owner(&plan.data, create_error, || {
+        write_data_dir(plan, &mut state, audited, newest.as_ref())
+    })?;
     let ledger = newest.map(|newest| newest.path);
     let loss_accepted = options.accepted_loss.is_some();
     Ok(RestoreReport { backup_info, ledger, summary, loss_accepted, revision: state.revision() })

@@ -31,7 +31,10 @@ pub(super) async fn watch_audit(
     let mut cursor = open_cursor(&call, |history| history.audit);
     cursor.after = request.after_sequence.max(last);
     let to_message = |record: &AuditRecord| v1::WatchAuditResponse { record: Some(record.into()) };
-    send_entries(&call, &sender, cursor, (head, request.follow), |all| Ok(all.iter().map(to_message).collect())).await
+    send_entries(&call, &sender, cursor, (head, request.follow), |all| {
+        Ok(all.iter().map(to_message).collect())
+    })
+    .await
 }
 
 pub(super) async fn search_audit(
@@ -42,7 +45,8 @@ pub(super) async fn search_audit(
     let head = call.current_state().await?.audit_head().sequence;
     let mut cursor = open_cursor(&call, |history| history.audit);
     let object = Some(request.object).filter(|object| !object.is_empty());
-    (cursor.after, cursor.filter) = (request.after_sequence, EntryFilter { from: Time(request.from_ms), object });
+    (cursor.after, cursor.filter) =
+        (request.after_sequence, EntryFilter { from: Time(request.from_ms), object });
     let to_message = |record: &AuditRecord| v1::SearchAuditResponse { record: Some(record.into()) };
     send_entries(&call, &sender, cursor, (head, false), |all| Ok(all.iter().map(to_message).collect())).await
 }

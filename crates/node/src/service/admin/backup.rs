@@ -8,8 +8,8 @@ use history::History;
 use model::{
     State,
     audit::AuditRecord,
-    history::ChainKind,
     command::{ConfirmRestore, RecordBackupCompleted, RecordBackupStarted},
+    history::ChainKind,
     table::RowRecord,
 };
 use workers::backup::{BackupError, BackupInfo, BackupWriter};
@@ -58,7 +58,8 @@ pub(super) async fn save_snapshot(
         ledger: state.ledger_head(),
         data_key: state.active_data_key().map(|key| key.id),
         digest: state.digest().to_bytes(),
-        records: state.count_records() + audit.iter().map(|range| range.end() - range.start() + 1).sum::<u64>(),
+        records: state.count_records()
+            + audit.iter().map(|range| range.end() - range.start() + 1).sum::<u64>(),
     };
     let total = info.records;
     let completion = RecordBackupCompleted {
@@ -88,7 +89,9 @@ pub(super) async fn save_snapshot(
     let mut cursor = open_cursor(&call, |history| history.audit);
     for sequences in audit {
         cursor.after = sequences.start() - 1;
-        while let Some(records) = cursor.next(&call.local_state(), *sequences.end()).await.map_err(CallError::from)? {
+        while let Some(records) =
+            cursor.next(&call.local_state(), *sequences.end()).await.map_err(CallError::from)?
+        {
             let mut rows = records.iter().map(AuditRecord::to_row);
             while let Some(chunk) = next_chunk(&mut rows) {
                 sender.send(encrypt(chunk)?).await?;
@@ -96,7 +99,10 @@ pub(super) async fn save_snapshot(
         }
     }
     if sent != total {
-        return Err(CallError::Internal("audit records were deleted during the backup; take it again".into()).into());
+        return Err(CallError::Internal(
+            "audit records were deleted during the backup; take it again".into(),
+        )
+        .into());
     }
     record_backup(&call, completion).await;
     Ok(())
