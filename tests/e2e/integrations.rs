@@ -1,9 +1,10 @@
-//! Webhooks, shared signals, notifications, proxies and identity providers.
+//! Webhooks, shared signals, notifications, audit streams, proxies and identity providers.
 
 mod notifications;
 mod outbound;
 mod pipelines;
 mod scim;
 mod shared_signals;
+mod siem;
 mod sign_in;
 mod webhooks;

@@ -488,6 +488,14 @@ impl Cluster {
     ///
     /// If it cannot be run.
     pub fn cli_as<'a>(&self, token_file: &Path, arguments: impl IntoIterator<Item = &'a str>) -> Output {
+        // Retrying is pointless if no node is running.
+        let retry_timeout = if self.running().is_empty() { Duration::ZERO } else { CLUSTER_READY_TIMEOUT };
+        output_with_retries(self.command(arguments).env("REVOLVE_TOKEN_FILE", token_file), retry_timeout)
+    }
+
+    /// A `revolve` command with the cluster's addresses and the admin token.
+    #[must_use]
+    pub fn command<'a>(&self, arguments: impl IntoIterator<Item = &'a str>) -> Command {
         let mut command = revolve(arguments);
         if let Some(authority) = self.network.ca_file() {
             command.env("REVOLVE_CACERT", authority);
@@ -500,11 +508,9 @@ impl Cluster {
         command
             .env("REVOLVE_TIMEOUT", format!("{}s", REQUEST_TIMEOUT.as_secs()))
             .env("REVOLVE_ADDR", self.addresses().join(","))
-            .env("REVOLVE_TOKEN_FILE", token_file)
+            .env("REVOLVE_TOKEN_FILE", self.token_file())
             .env("XDG_CONFIG_HOME", self.folder.path());
-        // Retrying is pointless if no node is running.
-        let retry_timeout = if self.running().is_empty() { Duration::ZERO } else { CLUSTER_READY_TIMEOUT };
-        output_with_retries(&mut command, retry_timeout)
+        command
     }
 }
 

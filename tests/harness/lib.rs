@@ -38,6 +38,7 @@ pub mod receiver;
 pub mod recorder;
 pub mod redis;
 pub mod samba;
+pub mod siem;
 pub mod slapd;
 #[expect(clippy::unwrap_used, reason = "a failure here is a failure of the test")]
 pub mod stage;

@@ -94,6 +94,18 @@ pub fn mail_python() -> PathBuf {
     required("REVOLVE_TEST_MAIL")
 }
 
+/// The Go compiler.
+#[must_use]
+pub fn go() -> PathBuf {
+    required("REVOLVE_TEST_GO")
+}
+
+/// The directory with `go.mod`, `go.sum` and the module cache of the OTLP receiver.
+#[must_use]
+pub fn otlp_modules() -> PathBuf {
+    required("REVOLVE_TEST_OTLP_MODULES")
+}
+
 /// The Python interpreter that has `scim2-tester`.
 #[must_use]
 pub fn scim_python() -> PathBuf {

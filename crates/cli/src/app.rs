@@ -3,14 +3,17 @@
 use std::{
     path::Path,
     sync::{Mutex, PoisonError},
-    time::{SystemTime, UNIX_EPOCH},
+    time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
 use agent::{AgentError, Connector, RenewedFiles};
-use client::{Client, ClientCertificate, Options};
+use client::{Client, ClientCertificate, Error, Options};
 use model::time::Time;
 
 use crate::{exit::CommandError, output::Output, settings::Settings};
+
+/// How long a command that follows a stream waits before it connects again.
+const RECONNECT_DELAY: Duration = Duration::from_secs(1);
 
 /// The hint printed at Ctrl-C about how to resume watching.
 static RESUME_HINT: Mutex<Option<String>> = Mutex::new(None);
@@ -23,6 +26,21 @@ pub struct App {
 impl App {
     pub fn client(&self) -> Result<Client, CommandError> {
         Ok(Client::connect(self.client_options(&self.settings.addresses)?)?)
+    }
+
+    /// Opens a lost stream again with the current token and certificate. Retries for as long as the cluster is
+    /// unavailable.
+    pub async fn reconnect<T, F>(&self, open: impl Fn(Client) -> F) -> Result<T, CommandError>
+    where
+        F: Future<Output = Result<T, Error>>,
+    {
+        loop {
+            tokio::time::sleep(RECONNECT_DELAY).await;
+            match open(self.client()?).await {
+                Err(error) if is_outage(&error) => tracing::debug!(%error, "failed to connect again"),
+                stream => return Ok(stream?),
+            }
+        }
     }
 
     /// Runs a command that may be unattended, and renews the token and the certificates in the meantime.
@@ -96,4 +114,14 @@ pub fn set_resume_hint(resume: Option<String>) {
 
 pub fn resume_hint() -> Option<String> {
     RESUME_HINT.lock().unwrap_or_else(PoisonError::into_inner).clone()
+}
+
+/// Whether the error may go away by itself. A connection that breaks in the middle of a message gives `Failed`.
+pub const fn is_outage(error: &Error) -> bool {
+    error.is_transient() || matches!(error, Error::Failed { .. })
+}
+
+/// Whether to reconnect after a stream ended with `error`. The token or certificate may have been renewed meanwhile.
+pub const fn may_resume_after(error: &Error) -> bool {
+    is_outage(error) || matches!(error, Error::Unauthenticated(_) | Error::Certificate { .. })
 }

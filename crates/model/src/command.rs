@@ -263,6 +263,7 @@ crate::resource::commands_with_resources! {
     151 "credential.release" ReleaseCredential in resource::credential;
     152 "cluster.zones" SetZones in cluster::zones;
     162 "notification.tell" RecordNotificationDelivery in resource::notification;
+    630 "notification.stream" RecordAuditDelivery in resource::notification;
     170 "resource.label" SetLabels in resource::labels;
     171 "resource.update" IfGeneration in resource::generation;
     540 "resource.source" RecordSources in resource::generation;

@@ -205,6 +205,7 @@ crate::resource::tables_with_resources! {
     pub findings: RecordedFinding;
     /// Keyed by notification and the key of the finding.
     sent_findings: crate::resource::notification::SentFinding;
+    audit_stream_positions: crate::resource::notification::AuditStreamProgress;
     /// Recently evaluated requests, keyed by hour and request hash.
     pub recorded_requests: RecordedRequest;
     pub signing_keys: SigningKey;
@@ -307,7 +308,8 @@ impl State {
     }
 
     /// The digest that audit records store. It excludes bookkeeping that even a refused command may change: the audit
-    /// log, the ledger head, the counters, idempotency records, findings and recorded requests.
+    /// log, the ledger head, the counters, idempotency records, findings and recorded requests. It also excludes the
+    /// positions of audit streams, which move without an audit record.
     pub(crate) fn content_digest(&self) -> [u8; 32] {
         let mut digest = StateDigest::default();
         let excluded = [
@@ -315,6 +317,7 @@ impl State {
             AuditRecord::TAG,
             LedgerHead::TAG,
             IdempotencyRecord::TAG,
+            crate::resource::notification::AuditStreamProgress::TAG,
             RecordedFinding::TAG,
             RecordedRequest::TAG,
         ];

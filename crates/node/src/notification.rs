@@ -17,15 +17,20 @@ pub async fn send_message(
 ) -> Result<String, Fault> {
     let kind = notify::find_notifier_kind(&notification.kind)
         .map_err(|error| Fault::permanent(error.to_string()))?;
-    let access = match &notification.access {
-        None => Material::default(),
-        Some(sealed) => {
-            let opened = secrets.open(state, sealed, &associated::notification(&notification.name));
-            let open_failed = |error| Fault::retryable(format!("its secrets cannot be opened: {error}"));
-            Material::from_text(opened.map_err(open_failed)?)
-        }
-    };
-    notify::send(kind, &notification.params, &access, message, timeout).await
+    notify::send(kind, &notification.params, &open_access(state, secrets, notification)?, message, timeout)
+        .await
+}
+
+/// Decrypts the secrets of a notification.
+pub fn open_access(
+    state: &State,
+    secrets: &dyn SecretCipher,
+    notification: &Notification,
+) -> Result<Material, Fault> {
+    let Some(sealed) = &notification.access else { return Ok(Material::default()) };
+    let opened = secrets.open(state, sealed, &associated::notification(&notification.name));
+    let open_failed = |error| Fault::retryable(format!("its secrets cannot be opened: {error}"));
+    Ok(Material::from_text(opened.map_err(open_failed)?))
 }
 
 /// Identifies the cluster by its creation time.

@@ -32,6 +32,9 @@ inventory::submit!(KindRegistry {
         &provider_notifiers::smtp::Smtp,
         &provider_notifiers::teams::Teams,
         &provider_notifiers::webhook::WebhookNotifier,
+        &provider_notifiers::audit::http::HttpAuditSink,
+        &provider_notifiers::audit::otlp::OtlpAuditSink,
+        &provider_notifiers::audit::syslog::SyslogAuditSink,
     ],
     key_wrappers: &[
         #[cfg(feature = "aws")]

@@ -5,6 +5,7 @@ use std::{sync::Arc, time::Duration};
 use futures::future::BoxFuture;
 use model::{
     State, WorkItem,
+    audit::AuditRecord,
     command::{AddDataKey, Command, IssueToken, RecordNotificationDelivery, SetZones},
     name::CredentialName,
     process::{
@@ -22,7 +23,12 @@ use model::{
 use node::{
     auth::bootstrap_token::BootstrapToken,
     keys::Keyring,
+    notification::{cluster_id, open_access},
     task::{self, TaskError},
+};
+use provider_sdk::{
+    Fault,
+    notify::{AuditBatch, send_audit_batch},
 };
 use workers::{
     StepTools,
@@ -35,6 +41,8 @@ use crate::{StepExecutor, former_servers, notifications::delivery, time_zones::N
 const FIRST_DATA_KEY_REASON: &str = "the cluster is formed";
 /// How long the removal of a login waits for its measurement. The target already refuses the login at that point.
 const MEASURE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Time limit for one batch of audit records, which may take several requests.
+const AUDIT_BATCH_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub struct NodeExecutor {
     pub keys: Arc<Keyring>,
@@ -149,6 +157,21 @@ impl StepExecutor for NodeExecutor {
         now: Time,
     ) -> BoxFuture<'a, RecordNotificationDelivery> {
         Box::pin(delivery::deliver_changes(state, &*self.keys, notification, changes, now))
+    }
+
+    fn send_audit_records<'a>(
+        &'a self,
+        state: &'a State,
+        stream: &'a Notification,
+        records: Vec<AuditRecord>,
+    ) -> BoxFuture<'a, Result<(), Fault>> {
+        Box::pin(async move {
+            let access = open_access(state, &*self.keys, stream)?;
+            let batch = AuditBatch { cluster: cluster_id(state), records };
+            send_audit_batch(&stream.kind, &stream.params, &access, &batch, AUDIT_BATCH_TIMEOUT)
+                .await
+                .map(drop)
+        })
     }
 
     fn perform<'a>(

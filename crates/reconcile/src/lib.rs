@@ -1,6 +1,7 @@
 //! A node's reconcilers: background loops that compare the state with the desired state and act. Each rereads the state
 //! on a change and on a timer.
 
+pub mod audit_streams;
 pub mod data_keys;
 mod executor;
 mod former_servers;
@@ -22,6 +23,7 @@ pub use executor::NodeExecutor;
 use futures::future::BoxFuture;
 use model::{
     State, WorkItem,
+    audit::AuditRecord,
     command::{AddDataKey, Command, RecordNotificationDelivery, SetZones},
     name::{CredentialName, NodeId},
     process::{
@@ -37,6 +39,7 @@ use model::{
     usage::{ObservedUsage, UsageMeasurement},
 };
 use node::consensus::Consensus;
+use provider_sdk::Fault;
 #[cfg(test)]
 use providers as _;
 use runtime::ReconcileRuntime;
@@ -116,6 +119,16 @@ pub trait StepExecutor: Send + Sync + 'static {
         Box::pin(async move {
             RecordNotificationDelivery { failure, ..RecordNotificationDelivery::empty(name, since) }
         })
+    }
+
+    /// Sends records to the receiver of an audit stream, and returns once it has accepted them.
+    fn send_audit_records<'a>(
+        &'a self,
+        _state: &'a State,
+        _stream: &'a Notification,
+        _records: Vec<AuditRecord>,
+    ) -> BoxFuture<'a, Result<(), Fault>> {
+        Box::pin(async { Err(Fault::permanent("this node cannot send audit records")) })
     }
 
     /// Performs a step. `fence` is the fencing number of its intent, which `state` includes.

@@ -71,7 +71,7 @@ impl NotificationDispatcher {
         let ReconcileContext { consensus, runtime, .. } = &self.context;
         let now = consensus.now();
         track_unreachable(unreachable_since, &consensus.view(), now);
-        if consensus.local().notifications().is_empty() {
+        if consensus.local().finding_channels().next().is_none() {
             return POLL_INTERVAL;
         }
         // Read before the state, so that the state includes every finished delivery.
@@ -83,7 +83,7 @@ impl NotificationDispatcher {
         };
         let mut max_wait = POLL_INTERVAL;
         for notification in
-            state.notifications().values().filter(|notification| !in_flight.contains(&notification.name))
+            state.finding_channels().filter(|notification| !in_flight.contains(&notification.name))
         {
             if let Some(failure) = notification.failure.as_ref().filter(|_| !notification.is_ready(now)) {
                 max_wait = max_wait.min(runtime.time_until(failure.not_before));

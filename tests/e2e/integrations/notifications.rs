@@ -188,7 +188,7 @@ fn declare(cluster: &Cluster, dir: &Path, mail_port: u16, slack: &Hook) {
 }
 
 /// Writes a file that only its owner can read.
-fn write_private(dir: &Path, name: &str, content: &str) -> std::path::PathBuf {
+pub(super) fn write_private(dir: &Path, name: &str, content: &str) -> std::path::PathBuf {
     let path = dir.join(name);
     fs::write(&path, content).unwrap();
     fs::set_permissions(&path, fs::Permissions::from_mode(0o600)).unwrap();

@@ -25,7 +25,7 @@ use super::{
 use crate::{or_zero, v1};
 
 document! {
-    /// A channel that notifies people of findings
+    /// A channel that notifies people of findings, or streams audit records to a SIEM
     struct NotificationSpec declares v1::Notification {
         /// The responsible person or team
         owner: String,
@@ -72,7 +72,7 @@ document! {
     /// Read-only status
     struct NotificationStatus shows v1::Notification {
         has_access: bool,
-        /// How many of the findings it sent are still open
+        /// How many of the findings it sent are still open; for an audit stream, how many records wait
         holding: u32,
         last_sent: Timestamp = last_told_ms,
         /// Alias of `lastSent`
@@ -127,6 +127,8 @@ conversions! {
     NotificationSettings <=> v1::Notification {
         events,
         selector,
+        // The node derives this from the kind.
+        streams_audit = (|_| Ok(false), |_, _| ()),
     }
 }
 
@@ -146,6 +148,18 @@ impl ResourceMessage for v1::Notification {
     }
 
     fn of_row(state: &State, notification: &Notification, _now: Time) -> Self {
+        if notification.settings.streams_audit {
+            let progress = state.audit_stream_progress(&notification.name);
+            let failure = progress.failure.as_ref();
+            return Self {
+                holding: u32::try_from(state.audit_stream_backlog(&notification.name)).unwrap_or(u32::MAX),
+                last_told_ms: or_zero(progress.last_sent),
+                failure: failure.map(|failure| failure.error.clone()).unwrap_or_default(),
+                failed_attempts: failure.map_or(0, |failure| failure.attempts),
+                failed_ms: or_zero(failure.map(|failure| failure.at)),
+                ..notification.into()
+            };
+        }
         let failure = notification.failure.as_ref();
         Self {
             holding: u32::try_from(state.notification_with_sent(notification).sent.len()).unwrap_or(u32::MAX),

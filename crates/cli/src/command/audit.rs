@@ -1,5 +1,7 @@
 //! `revolve audit`: reads and verifies the audit log.
 
+pub(super) mod tail;
+
 use api::{
     document::{AuditChain, AuditRecord},
     v1::{VerifyAuditRequest, WatchAuditRequest},
@@ -15,14 +17,7 @@ use crate::{
 #[derive(Debug, Subcommand)]
 pub enum AuditCommand {
     /// Show the latest records
-    Tail {
-        /// Number of records
-        #[arg(short = 'n', long, default_value_t = 20)]
-        lines: u32,
-        /// Keep printing new records
-        #[arg(short, long)]
-        follow: bool,
-    },
+    Tail(tail::TailAuditArgs),
     /// List records in order
     List {
         /// After this sequence number
@@ -45,15 +40,7 @@ pub enum AuditCommand {
 pub async fn run(app: &App, verb: AuditCommand) -> CommandResult {
     let client = app.client()?;
     match verb {
-        AuditCommand::Tail { lines, follow } => {
-            let request = WatchAuditRequest { after_sequence: 0, last: lines, follow };
-            let mut records = client.watch_audit(request).await?;
-            while let Some(response) = records.message().await.map_err(stream_error)? {
-                if let Some(record) = &response.record {
-                    app.output.print_stream_item(&AuditRecord::from(record))?;
-                }
-            }
-        }
+        AuditCommand::Tail(args) => return tail::run(app, args).await,
         AuditCommand::List { after, limit } => {
             let request = WatchAuditRequest { after_sequence: after, last: 0, follow: false };
             let mut records = client.watch_audit(request).await?;

@@ -23,7 +23,7 @@ use crate::{
     show,
 };
 
-/// How long `feed watch` retries while no node is reachable.
+/// How long the first connection is retried. Later outages are reported at this interval.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Subcommand)]
@@ -109,23 +109,17 @@ async fn watch_feed(app: &App, watch: WatchArgs) -> CommandResult {
         (None, true) => " --all".to_owned(),
         (None, false) => String::new(),
     };
-    let options = SubscribeOptions {
-        after,
-        all,
-        consumer,
-        patience: Some(RECONNECT_TIMEOUT),
-        ..SubscribeOptions::default()
-    };
-    let mut feed = app.client()?.subscribe(options.clone());
+    let mut feed =
+        FeedFollower::new(app, SubscribeOptions { after, all, consumer, ..SubscribeOptions::default() })?;
     let mut remaining = count.unwrap_or(u64::MAX);
     while remaining > 0 {
-        let update = next_update(app, &mut feed, &options).await?;
+        let update = feed.next_update().await?;
         if let Some(event_file) = &mut event_file {
             event_file.append(&update)?;
         }
         let resume_flag = match &keep {
             Some(path) => format!("--keep {}", path.display()),
-            None => format!("--after {}", feed.progress().position()),
+            None => format!("--after {}", feed.position()),
         };
         app::set_resume_hint(Some(format!("resume with `revolve feed watch{scope_flag} {resume_flag}`")));
         if heartbeats || !matches!(update, Update::CaughtUp { .. }) {
@@ -138,21 +132,46 @@ async fn watch_feed(app: &App, watch: WatchArgs) -> CommandResult {
     Ok(ExitKind::Done)
 }
 
-/// Returns the next update. If the token or the certificate is refused, tries once more with their current files,
-/// because they may have been renewed since `feed` was opened.
-pub(super) async fn next_update(
-    app: &App,
-    feed: &mut Subscriber,
-    options: &SubscribeOptions,
-) -> Result<Update, CommandError> {
-    match feed.next().await {
-        Err(Error::Unauthenticated(_) | Error::Certificate { .. }) => {
-            *feed = app
-                .client()?
-                .subscribe(SubscribeOptions { after: feed.progress().position(), ..options.clone() });
-            Ok(feed.next().await?)
+/// Follows the feed. It gives up on a cluster that it has never reached, and outlasts any outage afterwards.
+pub(super) struct FeedFollower<'a> {
+    app: &'a App,
+    options: SubscribeOptions,
+    subscriber: Subscriber,
+    has_connected: bool,
+}
+
+impl<'a> FeedFollower<'a> {
+    pub(super) fn new(app: &'a App, options: SubscribeOptions) -> Result<Self, CommandError> {
+        let options = SubscribeOptions { patience: Some(RECONNECT_TIMEOUT), ..options };
+        Ok(Self { app, subscriber: app.client()?.subscribe(options.clone()), options, has_connected: false })
+    }
+
+    /// Returns the next update. If the token or the certificate is refused, tries once more with their current files,
+    /// because they may have been renewed since the subscription was opened.
+    pub(super) async fn next_update(&mut self) -> Result<Update, CommandError> {
+        let mut was_refused = false;
+        loop {
+            match self.subscriber.next().await {
+                Ok(update) => {
+                    self.has_connected = true;
+                    return Ok(update);
+                }
+                Err(Error::Unauthenticated(_) | Error::Certificate { .. }) if !was_refused => {
+                    was_refused = true
+                }
+                Err(error) if self.has_connected && app::is_outage(&error) => {
+                    tracing::warn!(%error, "the feed is unavailable; still trying");
+                    was_refused = false;
+                }
+                Err(error) => return Err(error.into()),
+            }
+            let options = SubscribeOptions { after: self.position(), ..self.options.clone() };
+            self.subscriber = self.app.client()?.subscribe(options);
         }
-        update => Ok(update?),
+    }
+
+    fn position(&self) -> u64 {
+        self.subscriber.progress().position()
     }
 }
 

@@ -5,13 +5,12 @@ use std::{
     io::{self, Read as _, Write},
     os::unix::fs::OpenOptionsExt as _,
     path::{Path, PathBuf},
-    time::Duration,
 };
 
 use anyhow::Context as _;
 use api::{
     document::{Hex, LedgerHead as LedgerHeadDocument},
-    v1::{GetLedgerRequest, WatchLedgerRequest, WatchLedgerResponse},
+    v1::{GetLedgerRequest, WatchLedgerRequest},
 };
 use clap::{Args, Subcommand};
 use model::ledger::{LedgerEntry, LedgerHead};
@@ -22,9 +21,6 @@ use crate::{
     exit::{CommandError, CommandResult, ExitKind},
     output::{self, LineFile},
 };
-
-/// How long `--follow` waits before it connects again.
-const RECONNECT_DELAY: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Subcommand)]
 pub enum LedgerCommand {
@@ -83,7 +79,10 @@ async fn export_ledger(app: &App, args: ExportLedgerArgs) -> CommandResult {
         let response = match stream.message().await {
             Ok(Some(response)) => response,
             Ok(None) | Err(_) if args.follow => {
-                stream = follow_again(app, last.map_or(after, |last| last.sequence)).await?;
+                let after = last.map_or(after, |last| last.sequence);
+                tracing::warn!("the ledger stream was interrupted after entry {after}; connecting again");
+                let request = WatchLedgerRequest { after, follow: true };
+                stream = app.reconnect(|client| async move { client.watch_ledger(request).await }).await?;
                 continue;
             }
             Ok(None) => return Ok(ExitKind::Done),
@@ -100,18 +99,6 @@ async fn export_ledger(app: &App, args: ExportLedgerArgs) -> CommandResult {
         .context("the cluster sent an entry that does not continue the hash chain")?;
         last = Some(parsed.head());
         sink.write_line(&LedgerLine::from(entry))?;
-    }
-}
-
-/// Opens the stream again with the current token and certificate. Retries for as long as the cluster is unavailable.
-async fn follow_again(app: &App, after: u64) -> Result<tonic::Streaming<WatchLedgerResponse>, CommandError> {
-    tracing::warn!("the ledger stream was interrupted after entry {after}; connecting again");
-    loop {
-        tokio::time::sleep(RECONNECT_DELAY).await;
-        match app.client()?.watch_ledger(WatchLedgerRequest { after, follow: true }).await {
-            Err(error) if error.is_transient() => tracing::debug!(%error, "failed to follow the ledger"),
-            stream => return Ok(stream?),
-        }
     }
 }
 

@@ -1,6 +1,6 @@
 //! `revolve listen`: forwards a consumer's feed to a webhook receiver during development.
 
-use std::{ops::RangeInclusive, path::PathBuf, time::Duration};
+use std::{ops::RangeInclusive, path::PathBuf};
 
 use anyhow::Context as _;
 use api::document::WebhookBody;
@@ -13,16 +13,13 @@ use workers::channel::{
     webhook::{DeliveryError, SigningKey, WebhookMessage},
 };
 
-use super::{feed::next_update, non_empty};
+use super::{feed::FeedFollower, non_empty};
 use crate::{
     app::{self, App},
     exit::{CommandError, CommandResult, ExitKind},
     settings::read_secret,
     show,
 };
-
-/// How long to retry while no node is reachable.
-const RECONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Debug, clap::Args)]
 pub struct ForwardFeedArgs {
@@ -69,12 +66,10 @@ pub async fn run(app: &App, args: ForwardFeedArgs) -> CommandResult {
         .context("failed to create the HTTP client")?;
     let forwarder = WebhookForwarder { app, http, url, keys: [key] };
 
-    let options =
-        SubscribeOptions { after, patience: Some(RECONNECT_TIMEOUT), ..SubscribeOptions::default() };
-    let mut feed = app.client()?.subscribe(options.clone());
+    let mut feed = FeedFollower::new(app, SubscribeOptions { after, ..SubscribeOptions::default() })?;
     let mut remaining = count.unwrap_or(u64::MAX);
     while remaining > 0 {
-        let update = next_update(app, &mut feed, &options).await?;
+        let update = feed.next_update().await?;
         let Some((payload, range)) = webhook_payload(&update) else { continue };
         let (stage, detail) = match forwarder.post(&payload).await? {
             Receipt::Received | Receipt::Undelivered { .. } | Receipt::Gone { .. } => {

@@ -313,7 +313,7 @@ impl ClientCommand {
             self,
             Self::Ledger(ledger::LedgerCommand::Export(_))
                 | Self::Cluster(cluster::ClusterCommand::Snapshot(snapshot::SnapshotCommand::Save(_)))
-                | Self::Audit(audit::AuditCommand::Tail { follow: true, .. })
+                | Self::Audit(audit::AuditCommand::Tail(audit::tail::TailAuditArgs { follow: true, .. }))
                 | Self::Feed(feed::FeedCommand::Watch(_))
                 | Self::Listen(_)
         )

@@ -103,7 +103,7 @@ impl<'a> FindingSearch<'a> {
                         .selected_owners_at(&grant.target)
                         .is_some()
         };
-        let channels = self.state.notifications.values().filter(reports_grant).count();
+        let channels = self.state.finding_channels().filter(reports_grant).count();
         let text = format!(
             "break-glass {} at `{}` is reported on {channels} of two channels",
             grant.id, grant.target

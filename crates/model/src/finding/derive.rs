@@ -71,6 +71,7 @@ impl<'a> FindingSearch<'a> {
             | Kind::UseRefused
             | Kind::LoginUnmanaged
             | Kind::FindingsDropped
+            | Kind::AuditStreamGap
             | Kind::JobExpired
             | Kind::JobInterrupted
             | Kind::LegacyKeyUsed
@@ -118,6 +119,7 @@ impl<'a> FindingSearch<'a> {
             Kind::ScheduleOverdue => Box::new(self.schedules_overdue()),
             Kind::ScheduleDelayed => Box::new(self.schedules_delayed()),
             Kind::NotificationFailing => Box::new(self.notifications_failing()),
+            Kind::AuditStreamFailing => Box::new(self.audit_streams_failing()),
             Kind::GrantUnreviewed => Box::new(self.grant_reviews(kind)),
             Kind::EnvelopeOpened => Box::new(self.envelopes_opened()),
             Kind::EnvelopeDue => Box::new(self.envelopes_due()),

@@ -212,6 +212,10 @@ kinds! {
         "Access that depends on it is refused from that date on.";
     FindingsDropped = "findings-dropped", Warning, "kinds of findings have overflowed",
         "Nobody has reviewed the dropped findings.";
+    AuditStreamFailing = "audit-stream-failing", Warning, "audit streams are failing",
+        "The SIEM does not see what happens, and the waiting records take up disk space.";
+    AuditStreamGap = "audit-stream-gap", Critical, "audit streams have skipped records",
+        "The SIEM lacks part of the audit log.";
     ReplacementMissing = "replacement-missing", Critical, "revoked logins have no replacement",
         "Applications have no login that works.";
     BreakglassUnapproved = "breakglass-unapproved", Critical, "grants were taken without an approver",
@@ -247,6 +251,7 @@ impl Kind {
             self,
             Self::NodeAway
                 | Self::WorkerMissing
+                | Self::AuditStreamFailing
                 | Self::EndOutstanding
                 | Self::GrantStuck
                 | Self::ReceiptOverdue
@@ -274,6 +279,7 @@ impl Kind {
         matches!(
             self,
             Self::PrivilegeGrown
+                | Self::AuditStreamGap
                 | Self::LeaseBurst
                 | Self::ControlBreached
                 | Self::LegacyKeyUsed

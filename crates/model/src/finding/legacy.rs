@@ -27,7 +27,7 @@ impl State {
             return vec![NO_SCHEDULE_WARNING.to_owned()];
         };
         let (now, unreachable_nodes) = (self.now(), BTreeMap::new());
-        let is_paged = self.notifications.values().any(|notification| {
+        let is_paged = self.finding_channels().any(|notification| {
             (notification.settings.events.is_empty()
                 || notification.settings.events.contains(&Kind::LegacyKeyOverdue))
                 && FindingSearch {

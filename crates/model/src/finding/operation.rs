@@ -6,7 +6,13 @@ use super::{
     derive::{FindingSearch, format_to_second},
     sanitize_line,
 };
-use crate::{access::token::Role, caps, process::rotation::RotationStage, time::Time};
+use crate::{
+    access::token::Role,
+    caps,
+    process::rotation::RotationStage,
+    resource::notification::{Notification, ResourceSelector},
+    time::Time,
+};
 
 impl<'a> FindingSearch<'a> {
     pub(super) fn single_admin(self) -> Option<Finding> {
@@ -201,6 +207,26 @@ impl<'a> FindingSearch<'a> {
                 text,
                 next_step,
             ))
+        })
+    }
+
+    pub(super) fn audit_streams_failing(self) -> impl Iterator<Item = Finding> + 'a {
+        let ResourceSelector { environments, targets, .. } = self.selector;
+        let is_selected = move |stream: &&Notification| {
+            environments.is_empty() && targets.is_empty() && self.selector.matches_owner(&stream.owner)
+        };
+        self.state.audit_streams().filter(is_selected).filter_map(move |stream| {
+            let name = &stream.name;
+            let failure = self.state.audit_stream_progress(name).failure?;
+            let (backlog, error) = (self.state.audit_stream_backlog(name), sanitize_line(&failure.error));
+            let finding = Finding::new(
+                Kind::AuditStreamFailing,
+                format!("notification/{name}"),
+                failure.since,
+                format!("audit stream `{name}` has {backlog} records waiting: {error}"),
+                format!("revolve notification test {name}"),
+            );
+            Some(finding.with_owners([stream.owner.clone()]))
         })
     }
 

@@ -1,5 +1,6 @@
-//! Notifications: channels that send findings to people.
+//! Notifications: channels that send findings to people, or audit records to a SIEM.
 
+mod audit_stream;
 mod recurrence;
 mod sent;
 
@@ -21,10 +22,15 @@ use crate::{
     outcome::{CommandEffect, CommandOutcome},
     refusal::{Code, Refusal},
     sealed::Ciphertext,
+    stored,
     table::Row,
     time::{Span, Time},
 };
 
+pub use audit_stream::{
+    AuditDeliveryOutcome, AuditStreamFailure, AuditStreamProgress, RecordAuditDelivery,
+    describe_skipped_records,
+};
 pub use recurrence::Recurrence;
 pub(crate) use sent::SentFinding;
 
@@ -63,6 +69,9 @@ pub struct NotificationSettings {
     /// The kinds to send; empty selects the defaults.
     pub events: BTreeSet<finding::Kind>,
     pub selector: ResourceSelector,
+    /// Whether it sends audit records instead of findings. This follows from its kind.
+    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_4")]
+    pub streams_audit: bool,
 }
 
 /// Filters findings. An empty list matches everything.
@@ -274,6 +283,10 @@ impl Apply for PutNotification {
         if old == Some(&notification) {
             return Ok(CommandEffect::Unchanged);
         }
+        if old.is_none() {
+            // A restore that replays a removal leaves the position behind.
+            state.audit_stream_positions.remove(&self.name);
+        }
         if same_destination.is_none() {
             state.forget_sent_findings(&self.name);
         }
@@ -297,6 +310,7 @@ impl Apply for RemoveNotification {
     fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
         state.require_notification(&self.name)?;
         state.notifications.remove(&self.name);
+        state.audit_stream_positions.remove(&self.name);
         state.forget_sent_findings(&self.name);
         Ok(CommandEffect::Changed)
     }
@@ -361,6 +375,7 @@ impl State {
         check::required_text("owner", &put.owner, Code::OwnerRequired)?;
         check::required_text("kind", &put.kind, Code::TextRequired)?;
         check::params(self.level(), &put.params)?;
+        put.check_audit_stream()?;
         self.check_data_key_usable(put.access.as_ref())?;
         let ResourceSelector { environments, owners, targets } = &put.settings.selector;
         for (field, texts) in [("environments", environments), ("owners", owners)] {

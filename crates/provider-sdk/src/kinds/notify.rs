@@ -7,6 +7,7 @@ pub mod text;
 use std::{collections::BTreeMap, time::Duration};
 
 use async_trait::async_trait;
+use model::audit::AuditRecord;
 use tokio::time::timeout;
 
 pub use self::message::{FindingNote, NotificationMessage, SenderInfo};
@@ -32,6 +33,11 @@ pub trait NotifierKind: Send + Sync {
         Ok(())
     }
 
+    /// Set if the kind streams audit records instead of findings. [`Self::send`] then only receives test messages.
+    fn audit_sink(&self) -> Option<&dyn AuditSink> {
+        None
+    }
+
     /// Whether the kind also reports resolved findings.
     fn reports_resolved(&self) -> bool {
         false
@@ -49,6 +55,27 @@ pub trait NotifierKind: Send + Sync {
         params: &NotifierParams,
         access: &Material,
         message: &NotificationMessage,
+    ) -> Result<String, Fault>;
+}
+
+/// Consecutive records of the audit log.
+#[derive(Clone, Debug)]
+pub struct AuditBatch {
+    /// See [`NotificationMessage::cluster`].
+    pub cluster: String,
+    pub records: Vec<AuditRecord>,
+}
+
+/// A kind of notification that streams the audit log, such as syslog.
+#[async_trait]
+pub trait AuditSink: Send + Sync {
+    /// Sends the records in order, and returns the server's response once it has accepted all of them. Some may have
+    /// arrived despite an error.
+    async fn send_records(
+        &self,
+        params: &NotifierParams,
+        access: &Material,
+        batch: &AuditBatch,
     ) -> Result<String, Fault>;
 }
 
@@ -87,7 +114,28 @@ pub async fn send(
     message: &NotificationMessage,
     time_limit: Duration,
 ) -> Result<String, Fault> {
-    let result = timeout(time_limit, kind.send(params, access, message)).await;
+    await_response(kind.send(params, access, message), access, time_limit).await
+}
+
+/// Like [`send`], for a batch of audit records.
+pub async fn send_audit_batch(
+    kind: &str,
+    params: &NotifierParams,
+    access: &Material,
+    batch: &AuditBatch,
+    time_limit: Duration,
+) -> Result<String, Fault> {
+    let sink = find_notifier_kind(kind).map_err(Fault::permanent)?.audit_sink();
+    let sink = sink.ok_or_else(|| Fault::permanent(format!("the kind `{kind}` takes no audit records")))?;
+    await_response(sink.send_records(params, access, batch), access, time_limit).await
+}
+
+async fn await_response(
+    request: impl Future<Output = Result<String, Fault>>,
+    access: &Material,
+    time_limit: Duration,
+) -> Result<String, Fault> {
+    let result = timeout(time_limit, request).await;
     let result =
         result.unwrap_or_else(|_| Err(Fault::response_lost(format!("no response within {time_limit:?}"))));
     match result {

@@ -1,5 +1,6 @@
-//! Notifications by mail, chat, pager or webhook. Text from users is never interpreted as markup.
+//! Notifications by mail, chat, pager or webhook, and audit streams. Text from users is never interpreted as markup.
 
+pub mod audit;
 mod fit;
 pub mod pagerduty;
 pub mod slack;
@@ -13,11 +14,13 @@ use model::process::attempt::FailureClass;
 use provider_sdk::{
     Fault, Material,
     http::{OutboundHttpClient, check_url, one_line_excerpt},
+    outbound::OutboundSettings,
     params::AccessError,
     secret::redact_secrets,
 };
 use reqwest::Method;
 use serde_json::Value;
+use tokio::{net::TcpStream, time::timeout};
 
 /// Timeout for one HTTP request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
@@ -47,6 +50,23 @@ async fn post_json(
     let is_about_content = matches!(reply.status.as_u16(), 400 | 403 | 413 | 422);
     let is_about_address = fault.class == FailureClass::RejectedByTarget && !is_about_content;
     Err(if is_about_address { Fault::permanent(fault.message) } else { fault })
+}
+
+/// Opens a TCP connection. One that will be encrypted goes through the node's proxy.
+async fn connect_tcp(
+    host: &str,
+    port: u16,
+    is_encrypted: bool,
+    time_limit: Duration,
+) -> Result<TcpStream, Fault> {
+    let proxy = OutboundSettings::installed().proxy.clone();
+    if let Some(proxy) = proxy.filter(|proxy| is_encrypted && proxy.handles(host)) {
+        return proxy.open_tunnel(host, port, None, time_limit).await;
+    }
+    let connected = timeout(time_limit, TcpStream::connect((host, port))).await;
+    let connected = connected
+        .unwrap_or_else(|_| Err(std::io::Error::other(format!("no response within {time_limit:?}"))));
+    connected.map_err(|error| Fault::unreachable(format!("failed to connect: {error}")))
 }
 
 /// Validates the secret `url`.

@@ -209,6 +209,7 @@ fn spawn_reconcilers(
     tasks.spawn(reconcile::retention::run(context.clone(), shutdown.clone()));
     tasks.spawn(reconcile::login_checks::run(context.clone(), shutdown.clone()));
     tasks.spawn(reconcile::notifications::run(context.clone(), shutdown.clone()));
+    tasks.spawn(reconcile::audit_streams::run(context.clone(), shutdown.clone()));
     tasks.spawn(reconcile::networks::run(context.clone(), Arc::clone(&node.networks), shutdown.clone()));
     tasks.spawn(reconcile::worker::run(context, shutdown.clone()));
 }

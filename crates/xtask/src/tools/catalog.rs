@@ -74,6 +74,23 @@ pub const MOTO: Tools = &[Tool::Python("REVOLVE_TEST_MOTO", venv!("moto"), "pyth
 pub const OPENBAO: Tools = &[Tool::Python("REVOLVE_TEST_OPENBAO", venv!("openbao"), "bao")];
 pub const MAIL_SERVER: Tools = &[Tool::Python("REVOLVE_TEST_MAIL", venv!("mail"), "python")];
 pub const TINYPROXY: Tools = &[program("tinyproxy", "tinyproxy-bin")];
+pub const RSYSLOG: Tools = &[
+    program("rsyslogd", "rsyslog"),
+    program("/usr/lib/*/rsyslog/imrelp.so", "rsyslog-relp"),
+    program("/usr/lib/*/rsyslog/lmnsd_gtls.so", "rsyslog-gnutls"),
+];
+/// The OTLP receiver of the OpenTelemetry Collector, as a library.
+pub const OTLP_RECEIVER: Tools = &[
+    GO,
+    Tool::Go(
+        "REVOLVE_TEST_OTLP_MODULES",
+        &GoModules {
+            name: "otlp",
+            go_mod: include_str!("../../pins/go-otlp.mod"),
+            go_sum: include_str!("../../pins/go-otlp.sum"),
+        },
+    ),
+];
 /// A certified OpenID provider. Its version 9 needs Node.js 22.
 pub const OPENID_PROVIDER: Tools = &[Tool::Npm("REVOLVE_TEST_OPENID_MODULES", npm!("openid"))];
 

@@ -58,6 +58,13 @@ pub(super) async fn remove_resource(
             format!("removing policy `{name}` may widen other users' access: an admin has to remove it");
         return Err(CallError::refused(Code::PermissionDenied, message));
     }
+    if kind == Kind::Notification
+        && call.caller.role != Role::Admin
+        && call.current_state().await?.audit_streams().any(|stream| stream.name.as_str() == name)
+    {
+        let message = format!("notification `{name}` exports the audit log: an admin has to remove it");
+        return Err(CallError::refused(Code::PermissionDenied, message));
+    }
     call.propose(kind.removal(name)?).await?;
     Ok(v1::RemoveResourceResponse {})
 }

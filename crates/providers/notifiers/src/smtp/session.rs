@@ -24,7 +24,6 @@ use lettre::{
 };
 use provider_sdk::{
     Fault,
-    outbound::OutboundSettings,
     tls::{client_config, load_trusted_cas},
 };
 use rustls::{RootCertStore, pki_types::ServerName};
@@ -37,6 +36,7 @@ use tokio_rustls::{TlsConnector, client::TlsStream};
 use zeroize::Zeroizing;
 
 use super::{SmtpSettings, SmtpTlsMode};
+use crate::connect_tcp;
 
 /// The reply code with which the server requests the next line of an AUTH exchange.
 const AUTH_CONTINUE: u16 = 334;
@@ -53,7 +53,9 @@ struct ImplicitTlsStream(TlsStream<TcpStream>);
 impl SmtpSession {
     pub(super) async fn open(settings: &SmtpSettings) -> Result<Self, Fault> {
         let (hello, time_limit) = (ClientId::default(), settings.timeout);
-        let stream = connect(settings).await?;
+        let stream =
+            connect_tcp(&settings.host, settings.port, settings.tls != SmtpTlsMode::Disable, time_limit)
+                .await?;
         let stream: Box<dyn AsyncTokioStream> = match settings.tls {
             SmtpTlsMode::Implicit => Box::new(tls_handshake(settings, stream).await?),
             SmtpTlsMode::Disable | SmtpTlsMode::Starttls => Box::new(stream),
@@ -134,17 +136,6 @@ impl SmtpSession {
     async fn command(&mut self, command: impl Display) -> Result<Response, Fault> {
         with_timeout(self.timeout, self.connection.command(command)).await
     }
-}
-
-async fn connect(settings: &SmtpSettings) -> Result<TcpStream, Fault> {
-    let (host, port, time_limit) = (settings.host.as_str(), settings.port, settings.timeout);
-    let proxy = OutboundSettings::installed().proxy.clone();
-    if let Some(proxy) = proxy.filter(|proxy| settings.tls != SmtpTlsMode::Disable && proxy.handles(host)) {
-        return proxy.open_tunnel(host, port, None, time_limit).await;
-    }
-    let connected =
-        timeout(time_limit, TcpStream::connect((host, port))).await.map_err(|_| timeout_fault(time_limit))?;
-    connected.map_err(|error| Fault::unreachable(format!("failed to connect: {error}")))
 }
 
 async fn tls_handshake(settings: &SmtpSettings, stream: TcpStream) -> Result<ImplicitTlsStream, Fault> {

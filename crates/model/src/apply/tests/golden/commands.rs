@@ -4,7 +4,7 @@ use super::*;
 use crate::{
     access::RepeatedReads,
     command::{RecoverAdmin, RotateSigningKey},
-    resource::notification::NotificationSettings,
+    resource::notification::{AuditDeliveryOutcome, NotificationSettings},
 };
 
 pub(super) fn commands() -> Vec<Command> {
@@ -193,6 +193,13 @@ fn notifications() -> Vec<Command> {
     vec![
         notification().into(),
         RemoveNotification { name: name("ops") }.into(),
+        crate::command::RecordAuditDelivery {
+            name: name("siem"),
+            since: START,
+            after: 2,
+            outcome: AuditDeliveryOutcome::Accepted { first: 3, last: 4 },
+        }
+        .into(),
         RecordNotificationDelivery {
             name: name("ops"),
             since: START,
@@ -342,6 +349,7 @@ pub(super) fn notification() -> PutNotification {
         settings: NotificationSettings {
             events: [finding::Kind::GrantWaiting, finding::Kind::ReviewOverdue].into(),
             selector,
+            streams_audit: false,
         },
         kind: "smtp".into(),
         params: [("host".into(), "mail".into())].into(),

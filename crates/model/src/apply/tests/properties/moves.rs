@@ -29,7 +29,7 @@ use crate::{
     },
     resource::consumer::ConsumerSettings,
     resource::credential::CredentialSettings,
-    resource::notification::NotificationSettings,
+    resource::notification::{AuditDeliveryOutcome, NotificationSettings},
     resource::{
         consumer::{Channel, Subscription, Webhook},
         credential::{CompensatingControls, RuleException, SecretPlacement},
@@ -272,6 +272,14 @@ impl Move {
                 crate::command::CloseMatchingFindings { ids, reason: "reviewed".into() }.into()
             }
             0 => RemoveNotification { name }.into(),
+            1 if self.b.is_multiple_of(3) => {
+                let after = state.audit_stream_progress(&name).position;
+                let outcome = match self.c % 2 {
+                    0 => AuditDeliveryOutcome::Accepted { first: after + 1, last: after + 2 },
+                    _ => AuditDeliveryOutcome::Failed { error: "down".into() },
+                };
+                crate::command::RecordAuditDelivery { name, since, after, outcome }.into()
+            }
             1 => {
                 let told = vec!["a b".into()];
                 let counted = if self.b.is_multiple_of(2) { vec!["node-away b".into()] } else { Vec::new() };
@@ -285,9 +293,13 @@ impl Move {
             _ => PutNotification {
                 name,
                 owner: pick(&["ann", ""], self.c / 8).into(),
-                settings: NotificationSettings {
-                    events: [pick(&finding::Kind::ALL, self.c)].into(),
-                    ..Default::default()
+                settings: if self.b.is_multiple_of(3) && state.level() >= crate::level::Level::FOURTH {
+                    NotificationSettings { streams_audit: true, ..Default::default() }
+                } else {
+                    NotificationSettings {
+                        events: [pick(&finding::Kind::ALL, self.c)].into(),
+                        ..Default::default()
+                    }
                 },
                 kind: "smtp".into(),
                 params: BTreeMap::new(),

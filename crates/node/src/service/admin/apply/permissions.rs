@@ -97,6 +97,12 @@ fn secret_exposure_reason(before: &State, command: &Command) -> Option<String> {
     if let Command::PutPolicy(put) = command {
         return Some(format!("policy `{}` controls what other users may do", put.name));
     }
+    if let Command::PutNotification(put) = command {
+        return put
+            .settings
+            .streams_audit
+            .then(|| format!("notification `{}` exports the audit log", put.name));
+    }
     if let Command::PutSignIn(put) = command {
         return Some(format!("sign-in `{}` assigns roles to users", put.name));
     }

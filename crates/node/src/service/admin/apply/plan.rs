@@ -270,6 +270,7 @@ impl ResourceParser<'_> {
         let mut put = PutNotification::try_from(wire)?;
         let kind = notify::find_notifier_kind(&put.kind).map_err(|error| FieldError::new("kind", error))?;
         kind.check(&put.params).map_err(|error| FieldError::new("params", error))?;
+        put.settings.streams_audit = kind.audit_sink().is_some();
         let old = self.state.notifications().get(&put.name);
         let stored = old.and_then(|notification| notification.access.as_ref());
         if self.secrets == SecretUse::Seal && (stored.is_none() || !access.is_empty()) {

@@ -48,3 +48,20 @@ async fn a_test_notification_reports_why_delivery_failed() {
     let unknown = node.admin().test_notification(test("none")).await.unwrap_err();
     assert_eq!(reason(&unknown), "unknown_notification");
 }
+
+#[tokio::test]
+async fn only_an_admin_declares_or_removes_an_audit_stream() {
+    let node = TestNode::start_upgraded();
+    let (name, params) = ("siem".to_owned(), [("host".to_owned(), "127.0.0.1".to_owned())].into());
+    let stream =
+        v1::Notification { name, owner: "ann".into(), kind: "syslog".into(), params, ..Default::default() };
+    let declare = v1::ApplyRequest { resources: vec![stream.into()], ..Default::default() };
+    let remove =
+        v1::RemoveResourceRequest { kind: v1::ResourceKind::Notification.into(), name: "siem".into() };
+    let refusal = node.admin().apply(node.request("operator", declare.clone())).await.unwrap_err();
+    assert_eq!(reason(&refusal), "permission_denied");
+    node.admin().apply(node.request("admin", declare)).await.unwrap();
+    let refusal = node.admin().remove_resource(node.request("operator", remove.clone())).await.unwrap_err();
+    assert_eq!(reason(&refusal), "permission_denied");
+    node.admin().remove_resource(node.request("admin", remove)).await.unwrap();
+}
