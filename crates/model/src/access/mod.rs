@@ -7,6 +7,7 @@ pub mod directory;
 mod leaver;
 pub mod origin;
 pub mod person;
+pub(crate) mod purpose;
 mod record;
 pub mod renewal;
 mod repeated_reads;
