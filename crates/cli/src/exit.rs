@@ -275,9 +275,10 @@ fn server_exit_kind(error: &ServerError) -> ExitKind {
         }
         ServerError::Reload(_) | ServerError::UnusableRootKeys(_) => ExitKind::Refused,
         ServerError::RootKey(error) if error.is_temporary() => ExitKind::Failed,
-        ServerError::Config(_) | ServerError::Archive(_) | ServerError::RootKey(_) | ServerError::BootstrapToken { .. } => {
-            ExitKind::Usage
-        }
+        ServerError::Config(_)
+        | ServerError::Archive(_)
+        | ServerError::RootKey(_)
+        | ServerError::BootstrapToken { .. } => ExitKind::Usage,
         ServerError::Listen { .. }
         | ServerError::Tls(_)
         | ServerError::Certificates(_)

@@ -161,11 +161,11 @@ impl State {
     }
 
     /// The sequence number after which nodes must keep a chain, even if it is archived. A node's ledger must reach back
-    /// to the last backup, so that the two are enough for a restore.
+    /// to the last backup, so that the two are enough for a restore. Its audit log must have what a SIEM has not received.
     #[must_use]
     pub fn needed_after(&self, chain: ChainKind) -> u64 {
         let needed_after = match chain {
-            ChainKind::Audit => None,
+            ChainKind::Audit => self.audit_streamed_through(),
             ChainKind::Ledger => self.last_backup().map(|backup| backup.ledger.saturating_sub(1)),
         };
         needed_after.unwrap_or(u64::MAX)

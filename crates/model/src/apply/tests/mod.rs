@@ -4,6 +4,7 @@ mod access;
 mod alerts;
 mod approval;
 mod audit;
+mod audit_stream;
 mod breakglass;
 mod by_hand;
 mod calls;
