@@ -198,6 +198,7 @@ fn retries_do_not_postpone_an_alert() {
     let mut machine = machine(Level::NEWEST, Kind::EndOutstanding);
     let id = machine.trigger();
     machine.perform(id, &[Step::Prepare, Step::Install, Step::Verify, Step::Publish]);
+    machine.wait(Span::hours(1));
     let mut sent = Vec::new();
     for _ in 0..4 {
         machine.attempt(

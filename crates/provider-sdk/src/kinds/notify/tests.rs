@@ -35,8 +35,12 @@ fn finding(object: &str) -> Finding {
 
 #[test]
 fn a_message_lists_the_worst_first_and_groups_by_cause() {
-    let finding_with =
-        |object: &str, kind, cause: &str| Finding { kind, cause: cause.into(), ..finding(object) };
+    let finding_with = |object: &str, kind: Event, cause: &str| Finding {
+        kind,
+        severity: kind.severity(),
+        cause: cause.into(),
+        ..finding(object)
+    };
     let findings = [
         finding_with("1", Event::GrantWaiting, "a"),
         finding_with("2", Event::RotationQuarantined, "b"),
