@@ -14,6 +14,7 @@ const ALL: RangeInclusive<u64> = 1..=u64::MAX;
 
 /// Continues a chain with entries about `token/token-N`, where N is the sequence number modulo 500.
 fn entries_after(mut head: ChainHead, count: u64, actor: &str, step: Span) -> Vec<LedgerEntry> {
+    let first = head.sequence + 1;
     let next = |number: u64| {
         let fact = LedgerFact::TokenRevoked(format!("token-{}", number % 500).parse().unwrap());
         let (at, action) = (Time(number * step.0), "token.revoke".to_owned());
@@ -22,7 +23,7 @@ fn entries_after(mut head: ChainHead, count: u64, actor: &str, step: Span) -> Ve
         head = entry.head();
         entry
     };
-    (head.sequence + 1..=head.sequence + count).map(next).collect()
+    (first..first + count).map(next).collect()
 }
 
 fn chain(length: u64) -> Vec<LedgerEntry> {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use model::{State, audit, name::NodeId};
+use model::{State, name::NodeId};
 
 use super::{CheckerHistory, Invariant, InvariantResult, ensure, target::usable_logins, violated};
 use crate::{secrets::login, setup::ADMIN, target_state::TargetContents};
@@ -16,13 +16,17 @@ pub(super) fn check(
         ensure(state.digest() == history.reference.digest(), Invariant::SameDigests, || {
             format!("{node} has another digest in the end")
         })?;
-        if let Err(error) = audit::verify_audit_chain(state.audit().values(), state.audit_head()) {
-            return violated(Invariant::AuditVerifies, format!("at {node}: {error}"));
-        }
-        for (actor, sequence) in &history.acks {
-            let is_recorded = state.audit().get(*sequence).is_some_and(|record| record.actor == *actor);
-            ensure(is_recorded, Invariant::AcknowledgedSurvive, || format!("{node} does not have {actor}"))?;
-        }
+    }
+    // A node keeps only the head of the audit log, which the digest covers. The reference also has the records.
+    let audit = history.reference.audit();
+    if let Err(error) = audit.verify(history.reference.audit_head()) {
+        return violated(Invariant::AuditVerifies, error.to_string());
+    }
+    for (actor, sequence) in &history.acks {
+        let is_recorded = audit.get(*sequence).is_some_and(|record| record.actor == *actor);
+        ensure(is_recorded, Invariant::AcknowledgedSurvive, || {
+            format!("the audit log does not have {actor}")
+        })?;
     }
     check_final_target(&history.reference, contents)
 }

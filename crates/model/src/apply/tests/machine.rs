@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, fmt::Debug, str::FromStr};
 
 use crate::{
-    State, audit,
+    State,
     command::{
         AcknowledgeEvents, AdoptedSecret, BeginAttempt, Command, ConsumerAck, CreateRevocation,
         FinishAttempt, PutConsumer, PutCredential, PutIdentity, PutSchedule, PutTarget, Receipt,

@@ -23,6 +23,7 @@ mod fuzz;
 mod gate_caller;
 mod gate_password;
 mod golden;
+mod history;
 mod inherited;
 mod instances;
 mod isolation;

@@ -21,7 +21,6 @@ use super::{
 use crate::{
     State,
     access::token::Role,
-    audit,
     command::{
         AnnounceNode, CreateJoinToken, IssueToken, PutCredential, PutStore, ReportReachable, StampedCommand,
     },

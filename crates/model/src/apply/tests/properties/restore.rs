@@ -5,7 +5,7 @@ use proptest::prelude::*;
 
 use super::{BEGINNING, invariants, load, moves::Move, sequences};
 use crate::{
-    RestoreParams, State, StateLoader, StatePart, audit,
+    RestoreParams, State, StateLoader, StatePart,
     command::{Command, ConfirmRestore, StampedCommand, Tick},
     ledger::{FeedRecord, LedgerChainError, LedgerEntry},
     name::NodeId,

@@ -12,7 +12,7 @@ use super::{
     sequences,
 };
 use crate::{
-    RestoreParams, State, audit,
+    RestoreParams, State,
     command::{ConfirmRestore, StampedCommand},
     feed::event::{Event, EventKind, EventSubject, ReasonCode},
     ledger::{FeedRecord, LedgerChainError, LedgerEntry, LedgerFact, RecordedState},
