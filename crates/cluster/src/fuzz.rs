@@ -4,6 +4,8 @@
 use std::{io::Write as _, slice, sync::Mutex};
 
 use bytes::Bytes;
+use history::{ArchivedSegment, SegmentLog, segment};
+use model::{audit::AuditRecord, history::ChainKind, ledger::LedgerEntry};
 use raft_log::codeq::{Decode as _, Encode as _};
 use sha2::{Digest as _, Sha256};
 
@@ -74,6 +76,24 @@ pub fn snapshot(bytes: &[u8]) {
     std::fs::write(root.join("snapshot.part"), bytes).expect("the partial snapshot is writable");
     drop(dir.partial_snapshot());
     std::fs::remove_dir_all(root).expect("the temporary directory can be removed");
+}
+
+/// Decodes a segment and the name of an archived one, and opens an audit log whose segments and index are the input.
+///
+/// # Panics
+///
+/// Panics if the temporary directory cannot be used.
+pub fn history(bytes: &[u8]) {
+    drop(segment::decode::<LedgerEntry>(bytes));
+    let _ = ArchivedSegment::parse(&String::from_utf8_lossy(bytes), ChainKind::Audit);
+    let root = tempfile::tempdir().expect("the temporary directory is writable");
+    let dir = root.path().join("audit");
+    std::fs::create_dir(&dir).expect("the temporary directory is writable");
+    for name in [format!("{:020}.audit", 1), format!("{:020}.index", 1), format!("{:020}.audit", 3)] {
+        std::fs::write(dir.join(name), bytes).expect("the segment is writable");
+    }
+    let log = SegmentLog::<AuditRecord>::open(root.path(), &root.path().join("damaged"), 1_024);
+    log.and_then(|log| log.read_range(1..=u64::MAX)).expect("damaged entries are set aside");
 }
 
 /// Decodes a peer message. The first byte selects the message type.
@@ -175,6 +195,17 @@ mod tests {
         let file = std::fs::read_dir(dir.path()).unwrap().next().unwrap().unwrap().path();
         // Use fewer inputs, because each one syncs files as a real node does.
         survives(INPUTS / 20, vec![std::fs::read(file).unwrap()], snapshot);
+    }
+
+    #[test]
+    fn arbitrary_segments_are_read_or_set_aside() {
+        let mut state = State::default();
+        for command in commands().iter().cycle().take(12) {
+            state.apply(command).unwrap();
+        }
+        let records = state.drain_audit(0);
+        let name = ArchivedSegment::from_entries(&records).unwrap().file_name(ChainKind::Audit);
+        survives(INPUTS / 20, vec![segment::encode(&records), name.into_bytes()], super::history);
     }
 
     #[test]
