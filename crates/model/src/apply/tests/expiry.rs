@@ -33,6 +33,7 @@ fn machine_notifying(owner: &str) -> Machine {
     let settings = NotificationSettings {
         events: [Kind::AccessEnding, Kind::ReviewDue, Kind::ReviewOverdue].into(),
         selector: ResourceSelector { owners: vec![owner.into()], ..Default::default() },
+        ..Default::default()
     };
     machine.ok(PutNotification { settings, ..notification("team") });
     machine
