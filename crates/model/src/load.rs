@@ -119,8 +119,8 @@ mod tests {
 
     #[test]
     fn a_record_that_does_not_decode_is_an_error() {
-        let unknown = RowRecord { table: 255, ..record("row", 1) };
-        assert_eq!(part(&[unknown]).err(), Some(LoadError::UnknownTable(255)));
+        let unknown = RowRecord { table: 254, ..record("row", 1) };
+        assert_eq!(part(&[unknown]).err(), Some(LoadError::UnknownTable(254)));
         let truncated = RowRecord { value: Some(vec![3]), ..record("row", 1) };
         assert_eq!(part(&[truncated]).err(), Some(LoadError::Undecodable { table: Identity::TAG }));
     }
