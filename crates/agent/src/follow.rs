@@ -28,6 +28,8 @@ use crate::{AgentError, clock};
 const BATCH_WINDOW: Duration = Duration::from_millis(100);
 /// How soon to request a turn again while other instances hold it.
 const TURN_RETRY_DELAY: Duration = Duration::from_secs(1);
+/// The pause before connecting with a renewed token or certificate.
+const RECONNECT_PAUSE: Duration = Duration::from_millis(250);
 /// How long the cluster may be silent before a warning is logged.
 const SILENCE_THRESHOLD: Duration = Duration::from_secs(45);
 const SILENCE_LOG_INTERVAL: Duration = Duration::from_secs(600);
@@ -107,14 +109,17 @@ impl<H: ValueSink> FeedFollower<H> {
             if !self.sink.is_serving() {
                 return Err(explain_token_error(error, self.options.consumer.as_deref()));
             }
-            failures = if started_at.elapsed() > RETRY_MAX { 0 } else { failures + 1 };
-            // An old connection outlives the token or certificate that it began with, which has been renewed since.
-            if failures == 0
+            // A connection that has worked outlives the token or certificate that it began with, which has been renewed
+            // since. That is no failure unless the next connection is rejected too.
+            if self.last_heartbeat > started_at
                 && matches!(error, AgentError::Client(Error::Unauthenticated(_) | Error::Certificate { .. }))
             {
                 tracing::debug!(%error, "connecting again with the current token and certificate");
+                failures = 0;
+                sleep(RECONNECT_PAUSE).await;
                 continue;
             }
+            failures = if started_at.elapsed() > RETRY_MAX { 0 } else { failures + 1 };
             let wait = backoff(failures);
             tracing::error!(%error, "cannot follow the feed; keeping the current values and retrying in {wait:?}");
             sleep(wait).await;

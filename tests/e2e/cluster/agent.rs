@@ -324,7 +324,7 @@ impl AgentEnv {
     async fn rotate_to(&self, version: u32) {
         let id = self.trigger().await;
         self.wait_until_settled(&id).await;
-        assert_eq!(self.secret().await.version, version);
+        assert_eq!(self.rotation(&id).await.to_version, version);
     }
 
     async fn revoke(&self, code: &str) -> String {
@@ -384,7 +384,7 @@ impl AgentEnv {
             record.action == "secret.read" && record.refused.is_empty() && record.actor.contains(CONSUMER)
         };
         let (cluster, mut count) = (&self.stage.cluster, records.await.iter().filter(own).count());
-        // Repeated reads reach the audit log only later.
+        // Repeated reads reach the audit log only later. This counts those of all callers, so the admin reads each version once.
         for id in cluster.running() {
             let token = cluster.admin_token();
             let (_, metrics) = harness::http::get(cluster, id, "/metrics", Some(token.expose_secret())).await;

@@ -200,7 +200,8 @@ impl Site {
                 .unwrap();
             self.wait_until_ready(node).await;
         }
-        self.admin_until("key status", None).await;
+        // The exit code is 2 if the nodes have recorded `admin.pem`, which the former authority issued.
+        self.admin_until("key status", Some("retired")).await;
     }
 
     async fn restore(&mut self) {
