@@ -27,6 +27,7 @@ use server::{
     config::NodeConfig,
     init::{ADMIN_TOKEN_FILE, InitPlan, NodeAddresses, init},
     node::{NodeListeners, Server},
+    root_key::{NewRootKeyFile, RootKey},
 };
 use stats_alloc::{INSTRUMENTED_SYSTEM, Region, StatsAlloc};
 use tokio_util::sync::CancellationToken;
@@ -72,7 +73,8 @@ async fn main() -> ExitCode {
 /// Returns the nodes and a client of their leader.
 async fn start_cluster(dir: &Path) -> (Vec<Server>, Client) {
     let nodes = NodeAddresses::loopback(NODES, port::free_range(2 * NODES));
-    init(&InitPlan { dir: dir.to_owned(), nodes: nodes.clone() }).unwrap();
+    let root = NewRootKeyFile::plain(RootKey::generate());
+    init(&InitPlan { dir: dir.to_owned(), nodes: nodes.clone() }, &root).unwrap();
     let mut servers = Vec::new();
     for number in 1..=NODES {
         let path = dir.join(format!("node-{number}.toml"));

@@ -95,6 +95,18 @@ fn edge_refusal() -> EdgeRefusal {
     EdgeRefusal { actor: "eve".into(), action: "a".into(), object: "o".into(), code: "c".into(), count: 2 }
 }
 
+fn grant_request() -> RequestGrant {
+    RequestGrant {
+        target: name("db"),
+        role: "reader".into(),
+        duration: Span::minutes(45),
+        ticket: "T".into(),
+        reason: "why".into(),
+        starts: None,
+        without_approver: false,
+    }
+}
+
 fn operations() -> Vec<Command> {
     let reason = || "why".to_owned();
     let (id, grant) = (RotationId(7), GrantId(3));
@@ -122,16 +134,7 @@ fn operations() -> Vec<Command> {
         RemoveInstance { consumer: name("edge"), instance: "pod-a".into() }.into(),
         ForgetOldServers { name: name("db"), reason: reason() }.into(),
         PruneHistory {}.into(),
-        RequestGrant {
-            target: name("db"),
-            role: "reader".into(),
-            duration: Span::minutes(45),
-            ticket: "T".into(),
-            reason: reason(),
-            starts: None,
-            without_approver: false,
-        }
-        .into(),
+        grant_request().into(),
         ApproveGrant { id: grant }.into(),
         DenyGrant { id: grant, reason: reason() }.into(),
         EndGrant { id: grant, reason: reason() }.into(),

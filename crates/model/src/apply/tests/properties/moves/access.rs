@@ -145,29 +145,26 @@ impl Move {
                 reason: "r".repeat(usize::from(self.c % 2)),
             }
             .into(),
-            _ if state.level() >= Level::FOURTH && self.b.is_multiple_of(5) => {
-                let reads = crate::access::RepeatedReads {
-                    actor: "bob".into(),
-                    credential: chosen(&CREDENTIALS, self.b),
-                    version: u32::from(self.c % 3),
-                    count: u64::from(self.c),
-                    first: state.now(),
-                    last: state.now(),
-                };
-                crate::command::RecordRepeatedReads { reads: vec![reads] }.into()
-            }
-            _ => RecordSecretRead {
-                credential: chosen(&CREDENTIALS, self.b),
-                version: u32::from(self.c % 3),
-                reader: (state.level() >= Level::THIRD).then(|| chosen(&CONSUMERS, self.c / 3)),
-                address: if state.level() >= Level::THIRD {
-                    format!("10.0.0.{}", self.b % 3)
-                } else {
-                    String::new()
-                },
-            }
-            .into(),
+            _ => self.secret_read(state),
         }
+    }
+
+    fn secret_read(&self, state: &State) -> Command {
+        let (credential, version) = (chosen(&CREDENTIALS, self.b), u32::from(self.c % 3));
+        if state.level() >= Level::FOURTH && self.b.is_multiple_of(5) {
+            let (actor, count, now) = ("bob".into(), u64::from(self.c), state.now());
+            let reads =
+                crate::access::RepeatedReads { actor, credential, version, count, first: now, last: now };
+            return crate::command::RecordRepeatedReads { reads: vec![reads] }.into();
+        }
+        let records_reader = state.level() >= Level::THIRD;
+        RecordSecretRead {
+            credential,
+            version,
+            reader: records_reader.then(|| chosen(&CONSUMERS, self.c / 3)),
+            address: if records_reader { format!("10.0.0.{}", self.b % 3) } else { String::new() },
+        }
+        .into()
     }
 
     fn token(&self, state: &State, name: TokenName) -> Command {
