@@ -95,7 +95,7 @@ async fn a_cluster_and_its_clients_run_for_three_years_without_help() {
     }
 
     site.assert_tokens_were_replaced_where_writable();
-    let findings = site.run_until_success("admin", "revolve finding list -o json").await;
+    let findings = site.run_until_success("admin", "revolve finding list --kind access-ending -o json").await;
     assert!(!findings.contains("access-ending"), "{findings}");
     site.run_until_success("admin", "revolve ledger verify export.ledger").await;
     let root_key = site.stage.cluster.root_key_file(1);

@@ -248,8 +248,9 @@ mod tests {
 
     #[tokio::test]
     async fn a_key_that_would_be_exposed_or_lost_is_not_written() {
+        type Params = &'static [(&'static str, &'static str)];
         let dir = tempfile::tempdir().unwrap();
-        let cases: [(&str, &[(&str, &str)], &str); 4] = [
+        let cases: [(&str, Params, &str); 4] = [
             ("cat", &[], "printed the key"),
             ("echo nothing", &[], "not that key"),
             ("exec sleep 600", &[("timeout", "10ms")], "did not finish"),
