@@ -4,10 +4,9 @@ use history::{History, files::list_names};
 use model::{
     State,
     audit::AuditRecord,
-    command::{Command, RaiseLevel, RecordArchiveProgress, RecordDebugCollection, StampedCommand},
+    command::{Command, RaiseLevel, RecordArchiveProgress, RecordBackupStarted, StampedCommand},
     history::ArchiveStep,
     level::Level,
-    name::NodeId,
     time::{Span, Time},
 };
 use tempfile::TempDir;
@@ -37,10 +36,7 @@ impl Node {
         let mut node = Self { dir, state, history, retention: Retention { config, archive } };
         node.apply(START, RaiseLevel { to: Level::FOURTH }.into());
         for hour in 1..days * 24 {
-            node.apply(
-                START.plus(Span::hours(hour)),
-                RecordDebugCollection { node: NodeId(1), reason: "test".into() }.into(),
-            );
+            node.apply(START.plus(Span::hours(hour)), RecordBackupStarted { reason: "test".into() }.into());
         }
         node
     }

@@ -49,6 +49,9 @@ impl History {
         self.ledger.set_aside_unless_matching(state.ledger_head())?;
         self.audit.set_aside_unless_matching(state.audit_head())?;
         if !state.audit().is_detached() {
+            for record in self.audit.held().iter().filter_map(|held| state.audit().get(*held.end())) {
+                self.audit.set_aside_unless_matching(record.link())?;
+            }
             for missing in self.audit.gaps(state.audit_head().sequence) {
                 self.audit.import(state.audit().range(missing).map(Ok))?;
             }

@@ -123,6 +123,7 @@ impl<E: ChainEntry> SegmentLog<E> {
 
     /// Sets all files aside if they have another entry in the place of `head`.
     pub(crate) fn set_aside_unless_matching(&self, head: ChainHead) -> io::Result<()> {
+        self.write_pending()?;
         let stored = match self.read_range(head.sequence..=head.sequence) {
             // The damaged entries are now missing, and will be fetched.
             Err(error) if is_damage(&error) => return Ok(()),
