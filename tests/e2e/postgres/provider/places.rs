@@ -59,7 +59,8 @@ async fn new_sessions_with_an_old_login_are_detected() {
     let run = stage.alternating_rotation();
     let old = stage.publish_version(&run, None, 1).await;
     let _before = stage.session(&old).await;
-    let published = Time(u64::try_from(now().as_millis()).unwrap());
+    // Rounded up, because the session may have been opened within the current millisecond.
+    let published = Time(u64::try_from(now().as_millis()).unwrap() + 1);
     let usage = async || stage.provider().inspector().logins_since(&old.login, published).await.unwrap();
     assert_eq!(
         usage().await,
