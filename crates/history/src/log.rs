@@ -30,7 +30,7 @@ pub struct SegmentLog<E> {
     pub(crate) dir: PathBuf,
     pub(crate) damaged_dir: PathBuf,
     pub(crate) segment_bytes: u64,
-    /// Whoever changes files holds this lock, and takes it before `catalog`.
+    /// Held while files are changed. It is locked before `catalog`.
     pub(crate) file: Mutex<Option<ActiveFile>>,
     pub(crate) catalog: Mutex<Catalog<E>>,
 }
