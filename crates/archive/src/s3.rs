@@ -46,19 +46,19 @@ impl S3Bucket {
     }
 
     pub(crate) async fn put(&self, name: &str, bytes: Vec<u8>) -> io::Result<()> {
-        self.client.put(&self.path(name), bytes.into()).await?;
+        self.client.put(&self.path(name), bytes.into()).await.map_err(root_cause)?;
         Ok(())
     }
 
     pub(crate) async fn get(&self, name: &str) -> io::Result<Vec<u8>> {
         let (path, mut bytes) = (self.path(name), Vec::new());
-        let size = self.client.head(&path).await?.size;
+        let size = self.client.head(&path).await.map_err(root_cause)?.size;
         if size > MAX_OBJECT_BYTES {
             return Err(io::Error::other(format!("`{name}` is too large for a segment")));
         }
         for part in 0..size.div_ceil(PART_BYTES) {
             let range = part * PART_BYTES..size.min((part + 1) * PART_BYTES);
-            bytes.extend_from_slice(&self.client.get_range(&path, range).await?);
+            bytes.extend_from_slice(&self.client.get_range(&path, range).await.map_err(root_cause)?);
         }
         Ok(bytes)
     }
@@ -68,12 +68,21 @@ impl S3Bucket {
         Ok(objects
             .map_ok(|object| object.location.filename().unwrap_or_default().to_owned())
             .try_collect()
-            .await?)
+            .await
+            .map_err(root_cause)?)
     }
 
     fn path(&self, name: &str) -> Path {
         Path::from(format!("{}/{name}", self.prefix))
     }
+}
+
+/// The library's message begins with the whole URL, so a finding would cut off the cause.
+fn root_cause(error: object_store::Error) -> io::Error {
+    let causes = std::iter::successors(Some(&error as &dyn std::error::Error), |error| error.source());
+    let text = causes.last().map(ToString::to_string).unwrap_or_default();
+    let message = text.split_once("<Message>").and_then(|(_, rest)| rest.split_once("</Message>"));
+    io::Error::other(message.map_or(text.as_str(), |(message, _)| message))
 }
 
 #[derive(Clone, Debug)]
