@@ -290,7 +290,7 @@ fn restore_error(error: &RestoreError) -> CommandError {
         RestoreError::LedgerGap { .. } => {
             "add `--ledger` with a source of the entries in between, such as the archive or another node's data directory; if there is none, use `--accept-loss --reason …`"
         }
-        RestoreError::LedgerTooOld { .. } => {
+        RestoreError::LedgerTooOld { .. } | RestoreError::DamagedLedgerEnd { .. } => {
             "look for a newer ledger; if there is none, use `--accept-loss --reason …`"
         }
         RestoreError::MissingEvents { .. } => {

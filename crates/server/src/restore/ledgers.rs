@@ -29,13 +29,24 @@ impl LedgerSource {
         };
         let last = self.last.sequence;
         // Everything up to `last` was verified, except for what the backup already includes.
-        let valid = intact_entries(&self.path)?.take_while(move |entry| entry.sequence <= last);
-        Ok(Box::new(earlier.chain(valid.skip_while(move |entry| entry.sequence <= after).map(Ok))))
+        let sequence = |entry: &io::Result<LedgerEntry>| entry.as_ref().ok().map(|entry| entry.sequence);
+        let valid = read_source(&self.path)?
+            .filter_map(Result::transpose)
+            .take_while(move |entry| sequence(entry).is_none_or(|sequence| sequence <= last))
+            .skip_while(move |entry| sequence(entry).is_some_and(|sequence| sequence <= after));
+        Ok(Box::new(earlier.chain(valid)))
     }
 }
 
-fn intact_entries(path: &Path) -> io::Result<impl Iterator<Item = LedgerEntry> + use<>> {
-    Ok(ledger_file::read(path)?.flatten().filter(|entry| entry.verify_hash().is_ok()))
+/// Yields `None` for each torn or damaged part of a source. Any other failure to read it is an error.
+fn read_source(path: &Path) -> io::Result<impl Iterator<Item = io::Result<Option<LedgerEntry>>> + use<>> {
+    let name = path.display().to_string();
+    let with_name = move |error: io::Error| io::Error::new(error.kind(), format!("`{name}`: {error}"));
+    Ok(ledger_file::read(path).map_err(&with_name)?.map(move |entry| match entry {
+        Ok(entry) => Ok(entry.verify_hash().is_ok().then_some(entry)),
+        Err(error) if error.kind() == io::ErrorKind::InvalidData => Ok(None),
+        Err(error) => Err(with_name(error)),
+    }))
 }
 
 /// Returns the longest ledger that the sources together add to `head`.
@@ -50,13 +61,24 @@ pub(super) fn newest_ledger(
     Ok(Some(newest))
 }
 
-/// Returns an error if a source has entries beyond the end of `newest`. They show that the entries in between are
-/// missing, and those may include revocations.
+/// Returns an error if a source has entries beyond the end of `newest`, whether they are intact or not. They show that
+/// entries are missing, and those may include revocations.
 pub(super) fn find_gap(paths: &[PathBuf], newest: &LedgerSource) -> io::Result<Option<RestoreError>> {
     let end = newest.last.sequence;
     for path in paths {
-        if let Some(later) = intact_entries(path)?.find(|entry| entry.sequence > end) {
-            return Ok(Some(RestoreError::LedgerGap { end, path: path.clone(), resumes: later.sequence }));
+        // Each damaged part after the last intact entry stands for at least one entry.
+        let mut reached = None;
+        for entry in read_source(path)? {
+            reached = match entry?.map(|entry| entry.sequence) {
+                Some(resumes) if resumes > end => {
+                    return Ok(Some(RestoreError::LedgerGap { end, path: path.clone(), resumes }));
+                }
+                Some(sequence) => Some(sequence),
+                None => reached.map(|sequence| sequence + 1),
+            };
+        }
+        if reached.is_some_and(|sequence| sequence > end) {
+            return Ok(Some(RestoreError::DamagedLedgerEnd { end, path: path.clone() }));
         }
     }
     Ok(None)
@@ -87,13 +109,14 @@ fn longest_continuation(paths: &[PathBuf], head: LedgerHead) -> Result<Option<Le
 fn last_continuing_entry(path: &Path, head: LedgerHead) -> Result<Option<LedgerHead>, RestoreError> {
     let mut last: Option<LedgerHead> = None;
     let mut continues = head.sequence == 0;
-    let mut entries = ledger_file::read(path)?.peekable();
+    let mut entries = read_source(path)?.peekable();
     if head.sequence == 0 && entries.peek().is_none() && ledger_file::is_ledger(path) {
         // No entry was written before the backup or after it.
         return Ok(Some(head));
     }
     // A torn or damaged entry leaves a gap, which ends this ledger unless the backup covers it.
-    for entry in entries.flatten().filter(|entry| entry.verify_hash().is_ok()) {
+    for entry in entries.filter_map(Result::transpose) {
+        let entry = entry?;
         match last.map_or(Ok(()), |last| entry.verify_after(last)) {
             Ok(()) => {}
             Err(LedgerChainError::Gap { expected, found })

@@ -84,6 +84,8 @@ pub enum RestoreError {
     },
     #[error("the ledger ends at entry {end}, but `{path}` shows that it went on to entry {resumes} at least")]
     LedgerGap { end: u64, path: PathBuf, resumes: u64 },
+    #[error("the ledger ends at entry {end}, but `{path}` has a damaged end that may hold later entries")]
+    DamagedLedgerEnd { end: u64, path: PathBuf },
     /// A later revision was observed than the ledger contains.
     #[error("the newest ledger ends at revision {found}, and revision {seen} is known to have been seen")]
     LedgerTooOld { found: u64, seen: u64 },

@@ -204,6 +204,40 @@ fn an_empty_ledger_does_not_continue_a_backup_from_after_the_first_entry() {
 }
 
 #[test]
+fn a_damaged_end_requires_another_source_or_accepting_the_loss() {
+    let fixture = RestoreFixture::with_credentials();
+    fixture.revoke("c-2");
+    let (whole, torn, node) = (fixture.export("whole"), fixture.export("torn"), fixture.path("node-1"));
+    let text = fs::read(&whole).unwrap();
+    fs::write(&torn, &text[..text.len() - 20]).unwrap();
+    let segment =
+        history::segment::encode(&fixture.cluster.history().ledger.read_range(1..=u64::MAX).unwrap());
+    fs::create_dir_all(node.join("ledger")).unwrap();
+    fs::write(node.join("ledger/00000000000000000001.ledger"), &segment[..segment.len() - 20]).unwrap();
+    for damaged in [torn, node] {
+        let error = fixture.restore(std::slice::from_ref(&damaged), &[], None).unwrap_err();
+        assert!(matches!(&error, RestoreError::DamagedLedgerEnd { path, .. } if *path == damaged), "{error}");
+        assert!(
+            fixture
+                .restore(std::slice::from_ref(&damaged), &[], Some("no other copy"))
+                .unwrap()
+                .loss_accepted
+        );
+        let report = fixture.restore(&[damaged, whole.clone()], &[], None).unwrap();
+        assert_eq!((report.revision, report.loss_accepted), (2, false));
+    }
+}
+
+#[test]
+fn a_segment_that_cannot_be_read_fails_the_restore() {
+    let fixture = RestoreFixture::with_credentials();
+    let node = fixture.path("node-1");
+    fs::create_dir_all(node.join("ledger/00000000000000000001.ledger")).unwrap();
+    let error = fixture.restore(&[fixture.export("whole"), node], &[], None).unwrap_err();
+    assert!(matches!(&error, RestoreError::Io(cause) if cause.to_string().contains("node-1")), "{error}");
+}
+
+#[test]
 fn events_that_a_consumer_saw_after_the_ledgers_end_are_applied() {
     let fixture = RestoreFixture::with_credentials();
     let ledger = [fixture.export("early.ledger")];
