@@ -43,14 +43,23 @@ pub(super) async fn apply(call: &ApiCall, request: v1::ApplyRequest) -> Result<v
     permissions::check(call, &before, &planned, &simulation)?;
     let mut notes = target_checks::check_targets(call, &before, &simulation, &planned, notes).await?;
     store_checks::check_stores(call, &simulation, &planned, &mut notes).await?;
-    let (after, effects) = if dry_run {
-        (Arc::clone(&simulation.after), simulation.effects_with_labels().collect())
-    } else {
-        let effects = commit_plan(call, &planned, &simulation).await?;
-        record_sources(call, &planned).await?;
-        (call.local_state(), effects)
-    };
-    build_response(call, planned, effects, notes, [&before, &after], brief)
+    if dry_run {
+        let effects = simulation.effects_with_labels().collect();
+        return build_response(
+            call,
+            planned,
+            effects,
+            notes,
+            (!brief).then_some([&before, &simulation.after]),
+        );
+    }
+    // Each copy of the state that a waiting call holds keeps its own part of every changed table in memory.
+    let before = (!brief).then_some(before);
+    let expected = simulation.into_expected_changes();
+    let effects = commit_plan(call, &planned, &expected).await?;
+    record_sources(call, &planned).await?;
+    let after = call.local_state();
+    build_response(call, planned, effects, notes, before.as_deref().map(|before| [before, &after]))
 }
 
 /// Reports the changes without using a secret or contacting another system, so that any reader may ask for them.
@@ -67,7 +76,7 @@ async fn compare(
     let planned = plan_changes(call, &before, resources, SecretUse::Ignore).await?;
     let simulation = simulate_on_state(call, &before, &planned).await?;
     let (effects, notes) = (simulation.effects_with_labels().collect(), vec![Vec::new(); planned.len()]);
-    build_response(call, planned, effects, notes, [&before, &simulation.after], brief)
+    build_response(call, planned, effects, notes, (!brief).then_some([&before, &simulation.after]))
 }
 
 /// Records the Git files that the resources came from. A limited token leaves those outside its scope as they are.
@@ -85,26 +94,25 @@ async fn record_sources(call: &ApiCall, planned: &[(PlannedChange, Command)]) ->
     Ok(())
 }
 
+/// The response is brief without `states`, which are those before and after the changes.
 fn build_response(
     call: &ApiCall,
     planned: Vec<(PlannedChange, Command)>,
     effects: Vec<CommandEffect>,
     notes: Vec<Vec<String>>,
-    [before, after]: [&State; 2],
-    brief: bool,
+    states: Option<[&State; 2]>,
 ) -> Result<v1::ApplyResponse, CallError> {
     let results: Vec<_> = planned.into_iter().map(|(planned, _)| planned).zip(effects).collect();
     let now = call.now();
     let changes = results.into_iter().zip(notes).map(|((planned, effect), notes)| {
-        let change = if brief {
-            brief_change(planned, &effect)
-        } else {
-            full_change(planned, &effect, before, after, now)?
+        let change = match states {
+            None => brief_change(planned, &effect),
+            Some([before, after]) => full_change(planned, &effect, before, after, now)?,
         };
         Ok::<_, CallError>(v1::ResourceChange { notes, ..change })
     });
     let mut changes: Vec<_> = changes.collect::<Result<_, _>>()?;
-    if !brief {
+    if let Some([_, after]) = states {
         schedule::annotate_deferrals(after, now, &mut changes);
     }
     Ok(v1::ApplyResponse { changes })
@@ -141,7 +149,20 @@ struct ApplySimulation {
     labels_changed: Vec<bool>,
 }
 
+/// What the simulation predicts for one resource.
+struct ExpectedChange {
+    spec_changed: bool,
+    labels_changed: bool,
+}
+
 impl ApplySimulation {
+    fn into_expected_changes(self) -> Vec<ExpectedChange> {
+        let changes = self.outcomes.into_iter().zip(self.labels_changed).map(|(outcome, labels_changed)| {
+            ExpectedChange { spec_changed: outcome != CommandEffect::Unchanged, labels_changed }
+        });
+        changes.collect()
+    }
+
     /// The outcome for each resource, including its labels.
     fn effects_with_labels(&self) -> impl Iterator<Item = CommandEffect> {
         self.outcomes
@@ -203,17 +224,16 @@ async fn simulate_on_state(
 async fn commit_plan(
     call: &ApiCall,
     planned: &[(PlannedChange, Command)],
-    simulation: &ApplySimulation,
+    expected: &[ExpectedChange],
 ) -> Result<Vec<CommandEffect>, CallError> {
-    let expected = simulation.outcomes.iter().zip(&simulation.labels_changed);
     let changes: Vec<_> = planned.iter().zip(expected).collect();
     let mut effects: Vec<CommandEffect> = Vec::with_capacity(changes.len());
     for same_kind in changes.chunk_by(|((change, _), _), ((other, _), _)| change.kind == other.kind) {
         let is_first = effects.is_empty();
         let is_only_command = is_first && same_kind.len() == 1;
-        let proposed = same_kind.iter().map(|((change, command), (expected, labels_changed))| {
-            let command = (**expected != CommandEffect::Unchanged).then_some(command);
-            propose_change(call, change, command, **labels_changed, is_only_command)
+        let proposed = same_kind.iter().map(|((change, command), expected)| {
+            let command = expected.spec_changed.then_some(command);
+            propose_change(call, change, command, expected.labels_changed, is_only_command)
         });
         let proposed: Vec<_> = proposed.collect();
         let outcomes: Vec<CommandEffect> =
