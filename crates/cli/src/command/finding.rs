@@ -79,7 +79,9 @@ pub struct CloseArgs {
 pub async fn run(app: &App, verb: FindingCommand) -> CommandResult {
     match verb {
         FindingCommand::List { filter, limit } => {
-            let request = ListFindingsRequest { page_size: limit.unwrap_or(0), ..filter.into() };
+            let filter = ListFindingsRequest::from(filter);
+            let is_filtered = filter != ListFindingsRequest::default();
+            let request = ListFindingsRequest { page_size: limit.unwrap_or(0), ..filter };
             let list = app.client()?.findings(request).await?;
             app.output.print_list(&list.findings.iter().map(Finding::from).collect::<Vec<_>>())?;
             if !list.next_page_token.is_empty() {
@@ -88,7 +90,11 @@ pub async fn run(app: &App, verb: FindingCommand) -> CommandResult {
             if list.findings.iter().any(|finding| Severity::named(&finding.severity) != Severity::Notice) {
                 return Ok(ExitKind::Attention);
             }
-            app.output.print_note("nothing needs a person");
+            app.output.print_note(if is_filtered {
+                "nothing that matches the filter needs a person"
+            } else {
+                "nothing needs a person"
+            });
         }
         FindingCommand::Get { name, kind } => {
             let request = ListFindingsRequest { kind: kind.unwrap_or_default(), ..Default::default() };
