@@ -2,7 +2,7 @@
 
 use std::{io, sync::Arc, time::Duration};
 
-use history::{ArchivedSegment, ChainEntry, EntryFilter, Page, SegmentLog};
+use history::{ArchivedSegment, ChainEntry, EntryFilter, EntryPage, SegmentLog};
 use model::State;
 use tokio::time::{Instant, sleep};
 
@@ -49,7 +49,7 @@ impl<E: ChainEntry> HistoryCursor<E> {
         Ok(Some(page.entries))
     }
 
-    async fn read_local(&self) -> Result<Option<Page<E>>, HistoryError> {
+    async fn read_local(&self) -> Result<Option<EntryPage<E>>, HistoryError> {
         let (after, filter) = (self.after, self.filter.clone());
         with_log(&self.log, move |log| match log.read(after, &filter, PAGE_BYTES) {
             // The failed read has removed the damaged entries, which are now fetched like any that are missing.
@@ -59,7 +59,7 @@ impl<E: ChainEntry> HistoryCursor<E> {
         .await
     }
 
-    async fn read_archive(&mut self, state: &State) -> Result<Page<E>, HistoryError> {
+    async fn read_archive(&mut self, state: &State) -> Result<EntryPage<E>, HistoryError> {
         let (chain, sequence) = (E::KIND, self.after + 1);
         let archive = self.archive.as_ref().ok_or(HistoryError::NoArchive { chain, sequence })?;
         if self.listing.last().is_none_or(|last| last.last() < sequence) {
@@ -69,7 +69,10 @@ impl<E: ChainEntry> HistoryCursor<E> {
         let segment = *next.ok_or_else(|| archive.lacks(chain, sequence))?;
         if segment.first() > sequence {
             let held = self.log.next_held(self.after).unwrap_or(u64::MAX);
-            return Ok(Page { entries: Vec::new(), through: segment.first().min(held).max(sequence) - 1 });
+            return Ok(EntryPage {
+                entries: Vec::new(),
+                through: segment.first().min(held).max(sequence) - 1,
+            });
         }
         let mut entries = if segment.last_at < self.filter.from {
             Vec::new()
@@ -77,17 +80,17 @@ impl<E: ChainEntry> HistoryCursor<E> {
             archive.fetch::<E>(state, segment).await?
         };
         entries.retain(|entry| entry.sequence() >= sequence && self.filter.matches(entry));
-        Ok(Page { entries, through: segment.last() })
+        Ok(EntryPage { entries, through: segment.last() })
     }
 
     /// Waits until the node has fetched the next entry, or has found that no node has it.
-    async fn pass_gap(&self, through: u64) -> Result<Page<E>, HistoryError> {
+    async fn pass_gap(&self, through: u64) -> Result<EntryPage<E>, HistoryError> {
         let (sequence, deadline) = (self.after + 1, Instant::now() + FETCH_WAIT);
         loop {
             let missing = self.log.missing(through).into_iter().find(|gap| *gap.end() >= sequence);
             if missing.as_ref().is_none_or(|gap| *gap.start() > sequence) {
                 let next = self.log.next_held(self.after).into_iter().chain(missing.map(|gap| *gap.start()));
-                return Ok(Page {
+                return Ok(EntryPage {
                     entries: Vec::new(),
                     through: next.min().map_or(through, |next| next - 1),
                 });

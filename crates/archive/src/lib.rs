@@ -16,7 +16,7 @@ pub use config::{HistoryConfig, HistoryConfigError};
 pub use cursor::HistoryCursor;
 use history::{ChainEntry, SegmentLog};
 use model::history::ChainKind;
-pub use retention::Retention;
+pub use retention::RetentionPolicy;
 pub use store::Archive;
 pub use verify::{AuditCheck, AuditVerdict};
 

@@ -1,20 +1,20 @@
 //! Decides which segments are archived, discarded and deleted. The leader archives a segment as soon as it is sealed.
 //! Every node deletes its own segments when they are old, but only those that it finds in the archive.
 
-use std::sync::Arc;
+use std::{ops::RangeInclusive, sync::Arc};
 
-use history::{ChainEntry, SegmentInfo, SegmentLog};
+use history::{ArchivedSegment, ChainEntry, SegmentInfo, SegmentLog};
 use model::{State, history::ArchiveStep, time::Time};
 
 use crate::{Archive, HistoryConfig, HistoryError, with_log};
 
 /// The retention rules of a node.
-pub struct Retention {
+pub struct RetentionPolicy {
     pub config: HistoryConfig,
     pub archive: Option<Arc<Archive>>,
 }
 
-impl Retention {
+impl RetentionPolicy {
     /// Does the leader's next piece of work on a chain, and returns what it must record.
     pub async fn advance<E: ChainEntry>(
         &self,
@@ -50,15 +50,16 @@ impl Retention {
         let mut listing = None;
         for segment in self.expired(log, now).into_iter().take_while(|segment| segment.last.sequence <= limit)
         {
-            let mut sequence = segment.first().max(progress.discarded + 1);
-            while sequence <= segment.last.sequence {
+            let sequence = segment.first().max(progress.discarded + 1);
+            if sequence <= segment.last.sequence {
                 let archive = self.archive.as_ref().ok_or(HistoryError::NoArchive { chain, sequence })?;
                 let listing = match &mut listing {
                     Some(listing) => listing,
                     slot => slot.insert(archive.list(state, chain).await?),
                 };
-                let archived = listing.iter().find(|it| (it.first()..=it.last()).contains(&sequence));
-                sequence = archived.ok_or_else(|| archive.lacks(chain, sequence))?.last() + 1;
+                if let Some(sequence) = first_unarchived(listing, sequence..=segment.last.sequence) {
+                    return Err(archive.lacks(chain, sequence));
+                }
             }
             with_log(log, move |log| log.delete(&segment)).await?;
         }
@@ -110,7 +111,37 @@ async fn archive_next<E: ChainEntry>(
     if log.missing(last.sequence).iter().any(|gap| *gap.end() > done) {
         return Ok(None);
     }
+    store_lost_segments(archive, log, state).await?;
     let entries = with_log(log, move |log| log.read_range(done + 1..=last.sequence)).await?;
     archive.store(state, &entries).await?;
     Ok(entries.last().map(|entry| ArchiveStep::Archived(entry.link())))
+}
+
+/// Archives again what the archive has lost and this node still has. No node could delete those segments otherwise.
+async fn store_lost_segments<E: ChainEntry>(
+    archive: &Archive,
+    log: &Arc<SegmentLog<E>>,
+    state: &State,
+) -> Result<(), HistoryError> {
+    let (progress, listing) = (state.archive_progress(E::KIND), archive.list(state, E::KIND).await?);
+    for segment in log.sealed_segments() {
+        let first = segment.first().max(progress.discarded + 1);
+        let last = segment.last.sequence.min(progress.head.sequence);
+        if first_unarchived(&listing, first..=last).is_some() {
+            archive.store(state, &with_log(log, move |log| log.read_range(first..=last)).await?).await?;
+        }
+    }
+    Ok(())
+}
+
+/// The first of these entries that no segment in `listing` has.
+fn first_unarchived(listing: &[ArchivedSegment], sequences: RangeInclusive<u64>) -> Option<u64> {
+    let mut sequence = *sequences.start();
+    while sequence <= *sequences.end() {
+        match listing.get(listing.partition_point(|segment| segment.last() < sequence)) {
+            Some(segment) if segment.first() <= sequence => sequence = segment.last() + 1,
+            Some(_) | None => return Some(sequence),
+        }
+    }
+    None
 }

@@ -65,11 +65,11 @@ impl S3Bucket {
 
     pub(crate) async fn list(&self, dir: &str) -> io::Result<Vec<String>> {
         let objects = self.client.list(Some(&self.path(dir)));
-        Ok(objects
+        objects
             .map_ok(|object| object.location.filename().unwrap_or_default().to_owned())
             .try_collect()
             .await
-            .map_err(root_cause)?)
+            .map_err(root_cause)
     }
 
     fn path(&self, name: &str) -> Path {
@@ -78,7 +78,7 @@ impl S3Bucket {
 }
 
 /// The library's message begins with the whole URL, so a finding would cut off the cause.
-fn root_cause(error: object_store::Error) -> io::Error {
+fn root_cause(error: impl std::error::Error + 'static) -> io::Error {
     let causes = std::iter::successors(Some(&error as &dyn std::error::Error), |error| error.source());
     let text = causes.last().map(ToString::to_string).unwrap_or_default();
     let message = text.split_once("<Message>").and_then(|(_, rest)| rest.split_once("</Message>"));

@@ -47,10 +47,17 @@ impl Archive {
         let stored = match &self.storage {
             Storage::S3(bucket) => bucket.put(&format!("{dir}/{name}"), bytes).await,
             Storage::Directory(root) => {
-                let root = root.clone();
+                let (root, cluster) = (root.clone(), state.cluster_name());
+                let progress = state.archive_progress(E::KIND);
                 run_blocking(move || {
-                    // The directory itself is never created, because it may be a mount that is missing.
+                    // The directory itself is never created, and must still have what was stored in it, because it may
+                    // be a mount that is missing.
                     fs::metadata(&root)?;
+                    if progress.head.sequence > progress.discarded && !root.join(&cluster).try_exists()? {
+                        return Err(io::Error::other(format!(
+                            "it no longer has the directory `{cluster}`: mount it, or copy its files back"
+                        )));
+                    }
                     files::create_dir_durably(&root.join(&dir))?;
                     files::write_durably(&root.join(dir).join(name), &bytes)
                 })

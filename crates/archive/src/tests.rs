@@ -20,7 +20,7 @@ struct Node {
     dir: TempDir,
     state: State,
     history: History,
-    retention: Retention,
+    retention: RetentionPolicy,
 }
 
 impl Node {
@@ -33,7 +33,7 @@ impl Node {
         let history =
             History::open(dir.path(), &dir.path().join("damaged"), config.segment_bytes(), &state).unwrap();
         let archive = Archive::from_config(&config).unwrap().map(Arc::new);
-        let mut node = Self { dir, state, history, retention: Retention { config, archive } };
+        let mut node = Self { dir, state, history, retention: RetentionPolicy { config, archive } };
         node.apply(START, RaiseLevel { to: Level::FOURTH }.into());
         for hour in 1..days * 24 {
             node.apply(START.plus(Span::hours(hour)), RecordBackupStarted { reason: "test".into() }.into());
@@ -136,6 +136,7 @@ async fn verification_finds_a_changed_or_removed_file_in_the_archive() {
     assert!(problem(START.plus(Span::hours(60))).await.starts_with("record 72 is missing"));
     fs::remove_file(&files[0]).unwrap();
     assert!(problem(Time(0)).await.starts_with("record 1 is missing"));
+    assert!(problem(Time(0)).await.ends_with("check that the archive is mounted and complete"));
     assert_eq!(problem(START.plus(Span::days(4))).await, "");
 }
 
@@ -157,6 +158,24 @@ async fn nothing_is_deleted_while_the_archive_fails_or_is_not_shared() {
     node.retention.config.keep_days = 3.0;
     assert!(matches!(node.settle().await, Err(HistoryError::NotInArchive { sequence: 1, .. })));
     assert_eq!(node.first_held(), 1);
+}
+
+#[tokio::test]
+async fn an_emptied_archive_is_used_again_only_on_request() {
+    let mut node = Node::with_archive(3);
+    node.settle().await.unwrap();
+    let dir = node.dir.path().join("archive").join(node.state.cluster_name());
+    fs::remove_dir_all(&dir).unwrap();
+    for day in [4, 8] {
+        node.apply(START.plus(Span::days(day)), RecordBackupStarted { reason: "test".into() }.into());
+    }
+    assert!(matches!(node.settle().await, Err(HistoryError::NotInArchive { sequence: 1, .. })));
+    assert!(node.problem().unwrap().contains("no longer has the directory"));
+
+    fs::create_dir(&dir).unwrap();
+    node.settle().await.unwrap();
+    assert!(node.first_held() > 3 * 24 - 1 && node.problem().is_none());
+    assert_eq!(node.verify(Time(0)).await.problem, None);
 }
 
 #[tokio::test]

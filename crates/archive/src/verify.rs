@@ -2,7 +2,7 @@
 
 use model::{
     State,
-    audit::{AuditHead, AuditRecord, AuditVerifier},
+    audit::{AuditChainError, AuditHead, AuditRecord, AuditVerifier},
     history::ChainKind,
     time::Time,
 };
@@ -78,7 +78,14 @@ impl AuditCheck {
             let verifier =
                 self.verifier.get_or_insert_with(|| AuditVerifier::starting_at(first, record.previous));
             if let Err(problem) = verifier.push(record) {
-                return Ok(Some(self.verdict(Some(problem.to_string()))));
+                let archived = state.archive_progress(ChainKind::Audit).head.sequence;
+                let hint = if matches!(problem, AuditChainError::Gap { expected, .. } if expected <= archived)
+                {
+                    "; it was archived, so check that the archive is mounted and complete"
+                } else {
+                    ""
+                };
+                return Ok(Some(self.verdict(Some(format!("{problem}{hint}")))));
             }
         }
         Ok(None)

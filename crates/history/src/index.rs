@@ -82,7 +82,7 @@ impl IndexedEntry {
 }
 
 /// The parts of a segment that a search must read.
-pub(crate) struct Selection {
+pub(crate) struct BlockSelection {
     /// The bytes of each block, and the entries that they must contain.
     pub(crate) blocks: Vec<(Range<u64>, RangeInclusive<u64>)>,
     /// The last entry that was either selected or ruled out.
@@ -131,10 +131,10 @@ impl SegmentIndex {
     }
 
     /// Selects about `max_bytes` of blocks that may have matching entries after sequence number `after`.
-    pub(crate) fn select(&self, after: u64, filter: &EntryFilter, max_bytes: usize) -> Selection {
+    pub(crate) fn select(&self, after: u64, filter: &EntryFilter, max_bytes: usize) -> BlockSelection {
         let object = filter.object.as_deref().map(object_hash);
         let start = self.blocks.partition_point(|block| block.after <= after).saturating_sub(1);
-        let (mut selection, mut bytes) = (Selection { blocks: Vec::new(), through: after }, 0);
+        let (mut selection, mut bytes) = (BlockSelection { blocks: Vec::new(), through: after }, 0);
         for (number, block) in self.blocks.iter().enumerate().skip(start) {
             let next = self.blocks.get(number + 1);
             let end = next.map_or(self.info.bytes, |next| next.offset);

@@ -17,7 +17,7 @@ use std::{io, path::Path, sync::Arc};
 pub use archived::{ArchivedSegment, read_dir, select_chain};
 pub use entry::{ChainEntry, EntryFilter};
 pub use index::SegmentInfo;
-pub use log::{Page, SegmentLog};
+pub use log::{EntryPage, SegmentLog};
 use model::{State, audit::AuditRecord, history::ChainKind, ledger::LedgerEntry};
 
 /// A segment is sealed at this size, unless another one is configured.

@@ -18,12 +18,12 @@ use model::time::Time;
 use crate::{
     ChainEntry, EntryFilter, SegmentInfo,
     catalog::{Catalog, complement, merge},
-    index::{SegmentIndex, Selection},
+    index::{BlockSelection, SegmentIndex},
     segment::{self, damaged},
     writer::ActiveFile,
 };
 
-/// Maximum number of pending entries in one [`Page`].
+/// Maximum number of pending entries in one [`EntryPage`].
 const PENDING_PAGE_ENTRIES: usize = 64;
 
 pub struct SegmentLog<E> {
@@ -43,7 +43,7 @@ impl<E> Default for SegmentLog<E> {
 }
 
 /// The result of a read.
-pub struct Page<E> {
+pub struct EntryPage<E> {
     /// The matching entries. There may be none.
     pub entries: Vec<E>,
     /// The sequence number after which the next read continues.
@@ -107,13 +107,18 @@ impl<E: ChainEntry> SegmentLog<E> {
     ///
     /// # Errors
     /// Fails with [`io::ErrorKind::InvalidData`] if a segment is damaged. Its damaged entries are missing afterwards.
-    pub fn read(&self, after: u64, filter: &EntryFilter, max_bytes: usize) -> io::Result<Option<Page<E>>> {
+    pub fn read(
+        &self,
+        after: u64,
+        filter: &EntryFilter,
+        max_bytes: usize,
+    ) -> io::Result<Option<EntryPage<E>>> {
         let Some(next) = after.checked_add(1) else { return Ok(None) };
         let (info, selection) = {
             let catalog = self.catalog();
             let Some(info) = catalog.find(next) else { return Ok(read_pending(&catalog, next, filter)) };
             if info.last_at < filter.from {
-                return Ok(Some(Page { entries: Vec::new(), through: info.last.sequence }));
+                return Ok(Some(EntryPage { entries: Vec::new(), through: info.last.sequence }));
             }
             let mut in_memory = catalog.active.iter().chain(catalog.cached.as_deref());
             (
@@ -171,7 +176,9 @@ impl<E: ChainEntry> SegmentLog<E> {
         let (filter, mut after) = (EntryFilter { from, object: None }, 0);
         loop {
             after = match self.read(after, &filter, 1)? {
-                Some(Page { entries, .. }) if !entries.is_empty() => return Ok(Some(entries[0].sequence())),
+                Some(EntryPage { entries, .. }) if !entries.is_empty() => {
+                    return Ok(Some(entries[0].sequence()));
+                }
                 Some(page) => page.through,
                 None => match self.next_held(after) {
                     Some(next) => next - 1,
@@ -197,7 +204,7 @@ impl<E: ChainEntry> SegmentLog<E> {
         index.ok_or_else(|| damaged("it does not have the entries that were written to it"))
     }
 
-    fn read_blocks(&self, info: &SegmentInfo, selection: &Selection) -> io::Result<Page<E>> {
+    fn read_blocks(&self, info: &SegmentInfo, selection: &BlockSelection) -> io::Result<EntryPage<E>> {
         let file = File::open(self.path(info.first()))?;
         let mut entries = Vec::new();
         for (range, sequences) in &selection.blocks {
@@ -209,7 +216,7 @@ impl<E: ChainEntry> SegmentLog<E> {
             }
             entries.extend(block);
         }
-        Ok(Page { entries, through: selection.through })
+        Ok(EntryPage { entries, through: selection.through })
     }
 
     /// A segment is named after its first entry.
@@ -222,13 +229,17 @@ impl<E: ChainEntry> SegmentLog<E> {
     }
 }
 
-fn read_pending<E: ChainEntry>(catalog: &Catalog<E>, next: u64, filter: &EntryFilter) -> Option<Page<E>> {
+fn read_pending<E: ChainEntry>(
+    catalog: &Catalog<E>,
+    next: u64,
+    filter: &EntryFilter,
+) -> Option<EntryPage<E>> {
     let start = catalog.pending.binary_search_by_key(&next, E::sequence).ok()?;
     let numbered = catalog.pending.range(start..).take(PENDING_PAGE_ENTRIES).zip(next..);
     let consecutive = numbered.take_while(|(entry, expected)| entry.sequence() == *expected);
     let through = consecutive.clone().last()?.1;
     let entries = consecutive.map(|(entry, _)| entry).filter(|entry| filter.matches(*entry));
-    Some(Page { entries: entries.cloned().collect(), through })
+    Some(EntryPage { entries: entries.cloned().collect(), through })
 }
 
 pub(crate) fn is_damage(error: &io::Error) -> bool {

@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use archive::Retention;
+use archive::RetentionPolicy;
 use history::{ChainEntry, History, SegmentLog};
 use model::{
     command::RecordArchiveProgress,
@@ -24,7 +24,7 @@ const REPORT_INTERVAL: Span = Span::hours(1);
 pub async fn run(
     context: ReconcileContext,
     history: History,
-    retention: Retention,
+    retention: RetentionPolicy,
     shutdown: CancellationToken,
 ) {
     let work = async {
@@ -40,7 +40,7 @@ pub async fn run(
 
 async fn archive_segments<E: ChainEntry>(
     context: &ReconcileContext,
-    retention: &Retention,
+    retention: &RetentionPolicy,
     log: &Arc<SegmentLog<E>>,
 ) {
     let changes = context.consensus.watch();
@@ -73,7 +73,7 @@ async fn archive_segments<E: ChainEntry>(
 
 async fn delete_segments<E: ChainEntry>(
     context: &ReconcileContext,
-    retention: &Retention,
+    retention: &RetentionPolicy,
     log: &Arc<SegmentLog<E>>,
 ) {
     let mut delay = POLL_INTERVAL;

@@ -110,6 +110,12 @@ async fn evidence_includes_rotations_that_are_no_longer_listed() {
     );
     assert!(report["records"].as_array().unwrap().iter().any(|record| record["object"] == "rotation/rot-1"));
     assert_eq!(report["chain"]["intact"], true);
+
+    let files = stage.cluster.folder().join("archive").read_dir().unwrap().next().unwrap().unwrap().path();
+    let oldest = files.join("audit").read_dir().unwrap().map(|entry| entry.unwrap().path()).min().unwrap();
+    fs::remove_file(oldest).unwrap();
+    let report = json(&stage.cluster, &format!("report evidence --identity {}", credential.identity));
+    assert!(report["omissions"].to_string().contains("record 1 is missing"), "{}", report["omissions"]);
 }
 
 /// Adds two audit records and a ledger entry for each number.

@@ -1,4 +1,4 @@
-//! Groups tokens by what they give access for, to tell whether an expired one has left something without access.
+//! Groups tokens by what they give access for, to find out whether an expired one has left something without access.
 
 use std::collections::BTreeMap;
 

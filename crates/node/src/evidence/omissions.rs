@@ -22,6 +22,10 @@ impl EvidenceReport {
             self.omissions
                 .push(format!("The table of rotations has only the last {kept} of each credential."));
         }
+        if let Some(problem) = &self.chain.problem {
+            self.omissions
+                .push(format!("The audit log is not intact, so records may be missing: {problem}."));
+        }
         let until = Time(self.chain.discarded_until.0);
         if until.0 >= self.from.0.max(1) {
             self.omissions.push(format!("The audit records until {until} were discarded."));

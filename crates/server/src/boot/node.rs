@@ -209,7 +209,8 @@ fn spawn_reconcilers(
     let key_lifetime = node.config.keys.data_key_lifetime();
     tasks.spawn(reconcile::data_keys::run(context.clone(), key_lifetime, shutdown.clone()));
     tasks.spawn(reconcile::retention::run(context.clone(), shutdown.clone()));
-    let retention = archive::Retention { config: node.config.history.clone(), archive: node.archive.clone() };
+    let retention =
+        archive::RetentionPolicy { config: node.config.history.clone(), archive: node.archive.clone() };
     tasks.spawn(reconcile::history::run(
         context.clone(),
         node.cluster.history(),

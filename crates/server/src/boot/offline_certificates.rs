@@ -35,7 +35,7 @@ async fn record(node: &NodeContext, chain: CertificateChain) {
     let consensus: &dyn Consensus = &node.cluster;
     let Some(command) = command_for(&chain) else { return };
     let is_due = |state: &State| {
-        // The time of recording tells which authority issued a certificate, so nothing is recorded while there are two.
+        // The time of recording shows which authority issued a certificate, so nothing is recorded while there are two.
         !state.certificates().contains(&command.serial)
             && state.root_keys().values().all(|key| key.state != RootKeyState::Leaving)
     };

@@ -90,7 +90,7 @@ impl AuditCursor {
             let (first, last) = (self.sequence + 1, record.sequence - 1);
             return Err(CommandError::failed(
                 format!("the node does not hold the audit records {first} to {last}"),
-                format!("take them from the archive, and continue with `--after {last}`"),
+                format!("check that the archive is complete, or skip them with `--after {last}`"),
             ));
         }
         if self.hash.as_ref().is_some_and(|hash| *hash != record.previous) {
