@@ -38,7 +38,7 @@ use crate::{
 /// A chunk file is closed at this size; a purge deletes whole chunks.
 pub(super) const CHUNK_BYTES: usize = 4 * 1024 * 1024;
 /// Size of the payload cache, in addition to the payloads of the open chunk.
-const CACHE_BYTES: usize = 32 * 1024 * 1024;
+const CACHE_BYTES: usize = 8 * 1024 * 1024;
 const CACHE_ENTRIES: usize = 100_000;
 /// Buffer for reading a chunk when the log is opened.
 const REPLAY_BYTES: usize = 1024 * 1024;
