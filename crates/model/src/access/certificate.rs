@@ -94,6 +94,7 @@ pub struct Certificate {
 impl Row for Certificate {
     type Key = CertificateSerial;
     const TAG: u8 = 20;
+    const IN_LEDGER: bool = true;
 }
 
 /// A node whose certificates are all revoked. This is permanent, and node ids are never reused.
@@ -106,6 +107,7 @@ pub struct RevokedNode {
 impl Row for RevokedNode {
     type Key = NodeId;
     const TAG: u8 = 21;
+    const IN_LEDGER: bool = true;
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -78,6 +78,7 @@ impl State {
         }
         self.collect_token_facts(&mut facts);
         self.collect_directory_facts(&mut facts);
+        self.collect_certificate_facts(&mut facts);
         // `collect_consumer_facts` handles consumers, because it records more than their removal.
         for kind in ResourceKind::ALL.into_iter().filter(|kind| *kind != ResourceKind::Consumer) {
             facts.extend(self.take_removals(kind).into_iter().map(|name| LedgerFact::Removed { kind, name }));
@@ -122,6 +123,21 @@ impl State {
         for (id, _) in users {
             facts.extend(self.directory_users.get(&id).cloned().map(LedgerFact::DirectoryUser));
         }
+    }
+
+    /// Renewals are recorded so that revoking a certificate after a restore still revokes all of its series.
+    fn collect_certificate_facts(&mut self, facts: &mut Vec<LedgerFact>) {
+        let (serials, nodes) =
+            (self.certificates.take_previous_rows(), self.revoked_nodes.take_previous_rows());
+        if self.level() < Level::FOURTH {
+            return;
+        }
+        let changed = serials.iter().filter_map(|(serial, _)| self.certificates.get(serial));
+        let needed =
+            changed.filter(|certificate| certificate.revoked.is_some() || certificate.original.is_some());
+        facts.extend(needed.cloned().map(LedgerFact::Certificate));
+        let revoked = nodes.iter().filter_map(|(node, _)| self.revoked_nodes.get(node));
+        facts.extend(revoked.cloned().map(LedgerFact::NodeRevoked));
     }
 
     fn collect_credential_facts(&mut self, facts: &mut Vec<LedgerFact>) {

@@ -11,7 +11,12 @@ use sha2::{Digest as _, Sha256};
 
 use crate::resource::ResourceKind;
 use crate::{
-    access::{departure::Departure, directory::DirectoryUser, renewal::RefreshedToken},
+    access::{
+        certificate::{Certificate, RevokedNode},
+        departure::Departure,
+        directory::DirectoryUser,
+        renewal::RefreshedToken,
+    },
     feed::event::{Event, ReasonCode, Revocation},
     level::Level,
     name::{ConsumerName, CredentialName, TokenName},
@@ -166,6 +171,9 @@ pub enum LedgerFact {
     DirectoryUser(DirectoryUser),
     /// A secret of a token was replaced or extended. Requires feature level 4.
     TokenRefreshed(RefreshedToken),
+    /// A client certificate was revoked, or issued as a renewal. This variant and the next require feature level 4.
+    Certificate(Certificate),
+    NodeRevoked(RevokedNode),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -198,6 +206,8 @@ impl LedgerFact {
             Self::Restored { .. } => "cluster".to_owned(),
             Self::Departure(Departure { owner, .. }) | Self::Returned { owner } => format!("owner/{owner}"),
             Self::DirectoryUser(user) => format!("directory-user/{}", user.id),
+            Self::Certificate(certificate) => format!("certificate/{}", certificate.serial),
+            Self::NodeRevoked(revoked) => format!("node/{}", revoked.node),
         }
     }
 
@@ -212,7 +222,8 @@ impl LedgerFact {
             Self::Revocation(revocation) if revocation.lifted.is_some() => "lifted".to_owned(),
             Self::Revocation(revocation) => format!("stated of {}", revocation.subject),
             Self::Grant(grant) => grant.stage.as_str().to_owned(),
-            Self::TokenRevoked(_) => "revoked".to_owned(),
+            Self::Certificate(certificate) if certificate.revoked.is_none() => "renewed".to_owned(),
+            Self::TokenRevoked(_) | Self::Certificate(_) | Self::NodeRevoked(_) => "revoked".to_owned(),
             Self::TokenRefreshed(_) => "refreshed".to_owned(),
             Self::Removed { .. } => "removed".to_owned(),
             Self::Cursors(_) => "moved".to_owned(),
@@ -240,6 +251,8 @@ impl LedgerFact {
             | Self::Departure(_)
             | Self::Returned { .. }
             | Self::DirectoryUser(_)
+            | Self::Certificate(_)
+            | Self::NodeRevoked(_)
             | Self::Restored { .. } => None,
         }
     }
@@ -259,6 +272,8 @@ impl LedgerFact {
             | Self::Departure(_)
             | Self::Returned { .. }
             | Self::DirectoryUser(_)
+            | Self::Certificate(_)
+            | Self::NodeRevoked(_)
             | Self::Restored { .. } => None,
         }
     }

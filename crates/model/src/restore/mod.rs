@@ -263,6 +263,10 @@ impl State {
             }
             LedgerFact::Returned { owner } => drop(self.departures.remove(&owner)),
             LedgerFact::DirectoryUser(user) => self.directory_users.put(user.id.clone(), user),
+            LedgerFact::Certificate(certificate) => {
+                self.certificates.put(certificate.serial.clone(), certificate)
+            }
+            LedgerFact::NodeRevoked(revoked) => self.revoked_nodes.put(revoked.node, revoked),
         }
     }
 

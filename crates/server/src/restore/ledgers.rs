@@ -154,6 +154,8 @@ pub(super) fn last_revision(newest: &LedgerSource, head: LedgerHead) -> Result<u
             | LedgerFact::Departure(_)
             | LedgerFact::Returned { .. }
             | LedgerFact::DirectoryUser(_)
+            | LedgerFact::Certificate(_)
+            | LedgerFact::NodeRevoked(_)
             | LedgerFact::Cursors(_) => {}
         }
     }

@@ -1,11 +1,17 @@
 //! Client certificates and revoked nodes.
 
-use super::{Machine, machine::START, name};
+use super::{
+    Machine,
+    machine::START,
+    name,
+    workers::{backup, restored},
+};
 use crate::{
     access::certificate::{CertificateSerial, CertificateSubject},
     caps,
-    command::{AnnounceNode, RecordCertificate, RevokeCertificate, StampedCommand, Tick},
+    command::{AnnounceNode, RaiseLevel, RecordCertificate, RevokeCertificate, StampedCommand, Tick},
     feed::event::ReasonCode,
+    level::Level,
     name::NodeId,
     outcome::CommandEffect,
     refusal::Code,
@@ -75,6 +81,27 @@ fn an_unrecorded_certificate_can_be_revoked() {
     machine.ok(revoke(CertificateSubject::Certificate(serial("cd"))));
     let row = machine.state.certificates().get(&serial("cd")).unwrap();
     assert!(row.name.is_none() && row.revoked.is_some());
+}
+
+#[test]
+fn a_restore_keeps_revocations_and_renewals_from_after_the_backup() {
+    let mut machine = Machine::new();
+    machine.ok(RaiseLevel { to: Level::FOURTH });
+    machine.ok(AnnounceNode { id: NodeId(4), client_address: "n:4".into(), version: "0.4.0".into() });
+    machine.ok(record("ab"));
+    machine.ok(record("cd"));
+    let before = backup(&mut machine);
+    machine.ok(RecordCertificate { renews: Some(serial("cd")), ..record("ef") });
+    machine.ok(revoke(CertificateSubject::Certificate(serial("ab"))));
+    machine.ok(revoke(CertificateSubject::Node(NodeId(4))));
+
+    machine.state = restored(before, &mut machine);
+    let is_revoked =
+        |machine: &Machine, text| machine.state.certificates().get(&serial(text)).unwrap().revoked.is_some();
+    assert!(is_revoked(&machine, "ab") && !is_revoked(&machine, "ef"));
+    assert!(machine.state.revoked_nodes().contains(&NodeId(4)));
+    machine.ok(revoke(CertificateSubject::Certificate(serial("cd"))));
+    assert!(is_revoked(&machine, "ef"));
 }
 
 #[test]
