@@ -242,6 +242,23 @@ impl ParsedResponse {
         })
     }
 
+    /// Removes these secrets from the body of an error response, because a server may quote the request. Those below
+    /// eight bytes stay: they would match the body's own syntax by chance.
+    #[must_use]
+    pub fn redact_error<'a>(mut self, secrets: impl IntoIterator<Item = &'a str>) -> Self {
+        if self.status.is_success() {
+            return self;
+        }
+        for secret in secrets.into_iter().map(str::trim).filter(|secret| secret.len() >= 8) {
+            let quoted = Zeroizing::new(serde_json::Value::from(secret).to_string());
+            for form in [&quoted[1..quoted.len() - 1], secret] {
+                self.body =
+                    Zeroizing::new(String::from_utf8_lossy(&self.body).replace(form, "…").into_bytes());
+            }
+        }
+        self
+    }
+
     /// Classifies an error status. Users read `detail`, so it must not contain a secret.
     #[must_use]
     pub fn to_fault(&self, detail: &str) -> Fault {
@@ -327,6 +344,20 @@ fn with_causes(summary: &str, error: &dyn std::error::Error) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn secrets_are_redacted_from_error_responses_only() {
+        let body = r#"{"errors":["token hvs.abcdefgh cannot store pa\"ssword as user app"]}"#;
+        let redacted = |status| {
+            let (content_type, body) = (String::new(), Zeroizing::new(body.into()));
+            let response =
+                ParsedResponse { status, retry_after: None, content_type, location: None, date: None, body };
+            String::from_utf8(response.redact_error(["hvs.abcdefgh\n", "pa\"ssword", "app"]).body.to_vec())
+                .unwrap()
+        };
+        assert_eq!(redacted(StatusCode::BAD_REQUEST), r#"{"errors":["token … cannot store … as user app"]}"#);
+        assert_eq!(redacted(StatusCode::OK), body);
+    }
 
     #[test]
     fn plain_http_is_only_allowed_for_loopback_hosts() {

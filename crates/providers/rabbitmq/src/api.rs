@@ -311,7 +311,9 @@ impl ManagementApi {
         if let Some(body) = body {
             request = request.header("content-type", "application/json").body(body.to_string());
         }
-        self.http.send(request).await.map_err(with_certificate_advice)
+        let reply = self.http.send(request).await.map_err(with_certificate_advice)?;
+        let hash = body.and_then(|body| body["password_hash"].as_str());
+        Ok(reply.redact_error(hash.into_iter().chain([self.admin.password()])))
     }
 
     /// Both a wrong password and a missing tag result in 401. The reason distinguishes them ("Not administrator user").

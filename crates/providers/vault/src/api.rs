@@ -251,8 +251,7 @@ impl VaultClient {
         body: Option<&str>,
     ) -> Result<ParsedResponse, Fault> {
         let token = self.token().await?;
-        let request = || self.request(method.clone(), api_path, body);
-        let reply = self.http.send(request().bearer_auth(token.expose_secret())).await?;
+        let reply = self.send(&token, method.clone(), api_path, body).await?;
         // A cached token may have been revoked, or be older than its role's policies.
         let is_static = self.settings.auth == VaultAuth::Token;
         if reply.status != StatusCode::FORBIDDEN || is_static || !self.tokens.evict_refused(&token).await {
@@ -263,8 +262,26 @@ impl VaultClient {
         if let Err(error) = self.http.send(revoke.bearer_auth(token.expose_secret())).await {
             tracing::debug!(%error, "failed to revoke a refused token, leaving it to expire");
         }
-        let token = self.token().await?;
-        self.http.send(request().bearer_auth(token.expose_secret())).await
+        self.send(&self.token().await?, method, api_path, body).await
+    }
+
+    /// Neither the token nor a written value remains in an error response.
+    async fn send(
+        &self,
+        token: &SecretString,
+        method: Method,
+        api_path: &str,
+        body: Option<&str>,
+    ) -> Result<ParsedResponse, Fault> {
+        let reply =
+            self.http.send(self.request(method, api_path, body).bearer_auth(token.expose_secret())).await?;
+        let sent: Value = body
+            .filter(|_| !reply.status.is_success())
+            .and_then(|body| serde_json::from_str(body).ok())
+            .unwrap_or_default();
+        let values =
+            sent["data"].as_object().into_iter().flat_map(|data| data.values().filter_map(Value::as_str));
+        Ok(reply.redact_error(values.chain([token.expose_secret()])))
     }
 
     async fn token(&self) -> Result<SecretString, Fault> {
