@@ -36,14 +36,18 @@ const FIGURES: [&str; 4] = [
 
 #[derive(Parser)]
 struct Options {
-    /// Number of leases, each with ten reads of a secret; the first measurement is after a tenth of them
+    /// Number of leases, each with ten reads of a secret
     #[arg(long, default_value_t = 100_000)]
     leases: usize,
+    /// Number of leases before the first measurement; a tenth of them by default
+    #[arg(long)]
+    first: Option<usize>,
 }
 
 #[tokio::main]
 async fn main() -> ExitCode {
-    let leases = Options::parse().leases;
+    let Options { leases, first } = Options::parse();
+    let first = first.unwrap_or(leases / 10);
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let port = listener.local_addr().unwrap().port().to_string();
     let _service =
@@ -58,11 +62,11 @@ async fn main() -> ExitCode {
     rotate_all(&client, 1).await;
 
     let mut results = Vec::new();
-    for numbers in [0..leases / 10, leases / 10..leases] {
+    for numbers in [0..first, first..leases] {
         work(&cluster.admin(), numbers).await;
         results.push(measure(&mut cluster).await);
     }
-    println!("| | {} leases | {leases} leases | ratio |\n|---|---|---|---|", leases / 10);
+    println!("| | {first} leases | {leases} leases | ratio |\n|---|---|---|---|");
     let mut is_bounded = true;
     for (name, (young, old)) in FIGURES.iter().zip(results[0].iter().zip(results[1])) {
         println!("| {name} | {young:.1} | {old:.1} | {:.2} |", old / young);
