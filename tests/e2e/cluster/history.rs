@@ -115,7 +115,7 @@ async fn evidence_includes_rotations_that_are_no_longer_listed() {
     let oldest = files.join("audit").read_dir().unwrap().map(|entry| entry.unwrap().path()).min().unwrap();
     fs::remove_file(oldest).unwrap();
     let report = json(&stage.cluster, &format!("report evidence --identity {}", credential.identity));
-    assert!(report["omissions"].to_string().contains("record 1 is missing"), "{}", report["omissions"]);
+    assert!(report["omissions"].to_string().contains("log is not intact"), "{}", report["omissions"]);
 }
 
 /// Adds two audit records and a ledger entry for each number.

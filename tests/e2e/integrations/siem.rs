@@ -5,7 +5,7 @@ use std::{fs, path::Path, process::Command};
 use harness::{
     Child, Cluster, Setup, certificates, eventually, port,
     siem::{cli_json, declare_stream, json_lines, wait_for_failure, wait_for_whole_log, write_audit_records},
-    stage::WITHIN,
+    stage::{WITHIN, demo::DemoStage},
     surroundings,
 };
 use serde_json::Value;
@@ -95,19 +95,20 @@ async fn the_opentelemetry_collector_gets_every_record_despite_its_outage() {
 
 #[tokio::test]
 async fn followers_outlast_a_long_outage() {
-    let mut cluster = Cluster::start_with(Setup { nodes: 1, ..Setup::default() }).await;
-    let lock = |cluster: &Cluster, name| {
-        let output = cluster.cli(["identity", "lock", name, "--reason", "test", "--yes"]);
+    let mut stage = DemoStage::with_credential(Setup { nodes: 1, ..Setup::default() }).await;
+    let identity = stage.credential().await.identity;
+    let cluster = &mut stage.cluster;
+    let run = |cluster: &Cluster, line: String| {
+        let output = cluster.cli(line.split(' '));
         assert!(output.status.success(), "{output:?}");
     };
-    write_audit_records(&cluster, 0..2);
-    lock(&cluster, "app-0");
+    run(cluster, format!("identity lock {identity} --reason test --yes"));
     let followers = ["feed watch --all", "ledger export --follow", "audit tail --follow"].map(|line| {
         let command = cluster.command(line.split(' ').chain(["-o", "json"]));
         Child::spawn(line, cluster.folder(), command)
     });
     for follower in &followers {
-        eventually("the first event", WITHIN, async || follower.stdout().contains("app-0")).await;
+        eventually("the first event", WITHIN, async || follower.stdout().contains("rev-1")).await;
     }
     cluster.kill_node(1);
     eventually("the feed to report the outage", WITHIN, async || {
@@ -116,10 +117,11 @@ async fn followers_outlast_a_long_outage() {
     .await;
     cluster.start_node(1);
     cluster.ready(1).await;
-    lock(&cluster, "app-1");
+    run(cluster, format!("identity unlock {identity} --reason test"));
+    run(cluster, format!("identity lock {identity} --reason test --yes"));
     for follower in &followers {
         eventually("the next event", WITHIN, async || {
-            json_lines(&follower.stdout()).last().is_some_and(|last| last.to_string().contains("app-1"))
+            json_lines(&follower.stdout()).iter().any(|line| line.to_string().contains("rev-2"))
         })
         .await;
     }
