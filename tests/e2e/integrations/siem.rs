@@ -117,11 +117,12 @@ async fn followers_outlast_a_long_outage() {
     .await;
     cluster.start_node(1);
     cluster.ready(1).await;
+    // Each lock creates two revocations.
     run(cluster, format!("identity unlock {identity} --reason test"));
     run(cluster, format!("identity lock {identity} --reason test --yes"));
     for follower in &followers {
         eventually("the next event", WITHIN, async || {
-            json_lines(&follower.stdout()).iter().any(|line| line.to_string().contains("rev-2"))
+            json_lines(&follower.stdout()).iter().any(|line| line.to_string().contains("rev-3"))
         })
         .await;
     }
