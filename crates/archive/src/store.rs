@@ -48,12 +48,15 @@ impl Archive {
             Storage::S3(bucket) => bucket.put(&format!("{dir}/{name}"), bytes).await,
             Storage::Directory(root) => {
                 let (root, cluster) = (root.clone(), state.cluster_name());
-                let progress = state.archive_progress(E::KIND);
+                let was_used = [ChainKind::Audit, ChainKind::Ledger].into_iter().any(|chain| {
+                    let progress = state.archive_progress(chain);
+                    progress.head.sequence > progress.discarded
+                });
                 run_blocking(move || {
                     // The directory itself is never created, and must still have what was stored in it, because it may
                     // be a mount that is missing.
                     fs::metadata(&root)?;
-                    if progress.head.sequence > progress.discarded && !root.join(&cluster).try_exists()? {
+                    if was_used && !root.join(&cluster).try_exists()? {
                         return Err(io::Error::other(format!(
                             "it no longer has the directory `{cluster}`: mount it, or copy its files back"
                         )));

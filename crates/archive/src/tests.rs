@@ -6,6 +6,7 @@ use model::{
     audit::AuditRecord,
     command::{Command, RaiseLevel, RecordArchiveProgress, RecordBackupStarted, StampedCommand},
     history::ArchiveStep,
+    ledger::{LedgerEntry, LedgerFact, LedgerHead, LedgerStatement},
     level::Level,
     time::{Span, Time},
 };
@@ -171,6 +172,14 @@ async fn an_emptied_archive_is_used_again_only_on_request() {
     }
     assert!(matches!(node.settle().await, Err(HistoryError::NotInArchive { sequence: 1, .. })));
     assert!(node.problem().unwrap().contains("no longer has the directory"));
+    let fact = LedgerFact::TokenRevoked("ci".parse().unwrap());
+    let (actor, action, reason) = ("alice".into(), "token.revoke".into(), "left".into());
+    let first = LedgerEntry::new_after(
+        LedgerHead::default(),
+        &LedgerStatement { at: START, actor, action, reason, fact },
+    );
+    let stored = node.retention.archive.as_ref().unwrap().store(&node.state, &[first]).await;
+    assert!(stored.is_err() && !dir.exists(), "the other chain must not create the directory either");
 
     fs::create_dir(&dir).unwrap();
     node.settle().await.unwrap();
