@@ -38,6 +38,14 @@ jobs:
       - uses: ./.github/actions/setup
         with:
           cache-name: all
+      - name: Delegate the cgroup controllers for the kubernetes suite
+        # A v2 cgroup can delegate only when it has no processes of its own.
+        run: |
+          cd /sys/fs/cgroup
+          mkdir job
+          mapfile -t pids <cgroup.procs
+          for pid in "${pids[@]}"; do echo "$pid" >job/cgroup.procs; done
+          echo "+cpu +cpuset +io +memory +pids" >cgroup.subtree_control
       - run: cargo xtask test --all --verify
       - name: Run 20 seeds of the no-outage test
         if: ${{ !cancelled() }}

@@ -17,6 +17,7 @@ pub mod gate;
 pub mod hold;
 pub mod hook;
 pub mod http;
+pub mod kube_cluster;
 pub mod kubernetes;
 pub mod linear;
 pub mod machines;

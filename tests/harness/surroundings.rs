@@ -154,6 +154,12 @@ pub fn mysqld() -> PathBuf {
     required("REVOLVE_TEST_MYSQL")
 }
 
+/// The directory with the Kubernetes components, kubectl, Helm, etcd and CoreDNS.
+#[must_use]
+pub fn kubernetes_bin() -> PathBuf {
+    required("REVOLVE_TEST_KUBERNETES_BIN")
+}
+
 /// The MinIO server.
 #[must_use]
 pub fn minio() -> PathBuf {

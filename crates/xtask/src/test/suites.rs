@@ -63,6 +63,8 @@ pub const SUITES: &[Suite] = &[
     Suite::new("aws", BOTH, &[tools::MOTO, tools::POSTGRES], "AWS access keys and Secrets Manager at the moto emulator; searches for leaks"),
     Suite::new("stores", BOTH, &[tools::OPENBAO, tools::PYTHON, tools::REDIS, tools::MINIO, tools::CURL],
         "Vault, Kubernetes and `exec` stores, and the archive at MinIO"),
+    Suite::new("kubernetes", &["kubernetes"], &[tools::KUBERNETES, tools::POSTGRES],
+        "The Helm chart and the operator in a Kubernetes cluster with running pods"),
     Suite::new("mysql", BOTH, &[tools::MYSQL], "The `mysql` kind at MySQL"),
     Suite::new("rabbitmq", CONFORMANCE, &[tools::RABBITMQ], "The `rabbitmq` kind"),
     Suite::new("ldap", CONFORMANCE, &[tools::OPENLDAP], "The `ldap` kind at OpenLDAP"),

@@ -98,6 +98,29 @@ pub const OTLP_RECEIVER: Tools = &[
 ];
 /// A certified OpenID provider. Its version 9 needs Node.js 22.
 pub const OPENID_PROVIDER: Tools = &[Tool::Npm("REVOLVE_TEST_OPENID_MODULES", npm!("openid"))];
+/// A Kubernetes cluster with running pods, and the contents of its images.
+pub const KUBERNETES: Tools = &[
+    Tool::Conda(
+        "REVOLVE_TEST_KUBERNETES_BIN",
+        &[CondaEnvironment {
+            name: "kubernetes",
+            package: "kubernetes-server=1.34 kubernetes-node=1.34 kubernetes-client=1.34 kubernetes-helm=4 etcd=3.4 coredns=1.8",
+        }],
+        "bin",
+    ),
+    program("containerd", "containerd"),
+    program("runc", "runc"),
+    program("/usr/lib/cni/ptp", "containernetworking-plugins"),
+    IPROUTE[0],
+    program("iptables", "iptables"),
+    program("openssl", "openssl"),
+    program("strip", "binutils"),
+    // The package `busybox` has the same program, but dynamically linked.
+    program("/usr/share/doc/busybox-static/copyright", "busybox-static"),
+    PYTHON[0],
+    program("/usr/lib/python3/dist-packages/psycopg2", "python3-psycopg2"),
+    Tool::Root("run a Kubernetes node"),
+];
 
 // Third-party clients
 pub const CURL: Tools = &[program("curl", "curl")];

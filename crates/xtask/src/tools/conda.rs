@@ -10,11 +10,11 @@ use crate::cargo::{run_checked, test_env_dir};
 
 const INSTALLER: &str = "micromamba";
 
-/// An environment with one package and its dependencies.
+/// An environment with a package and its dependencies.
 pub struct CondaEnvironment {
     /// The name of its directory.
     pub name: &'static str,
-    /// Such as `postgresql=17`.
+    /// Such as `postgresql=17`. Packages that belong together are separated by spaces.
     pub package: &'static str,
 }
 
@@ -34,7 +34,7 @@ impl CondaEnvironment {
         cache.prepare(|directory| {
             let mut create = Command::new(INSTALLER);
             create.args(["create", "--yes", "--quiet", "--override-channels", "--channel", "conda-forge"]);
-            run_checked(create.arg("--prefix").arg(directory).arg(self.package))
+            run_checked(create.arg("--prefix").arg(directory).args(self.package.split_whitespace()))
         })?;
         Ok(cache.directory)
     }

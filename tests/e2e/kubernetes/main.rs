@@ -1,0 +1,5 @@
+//! The suite `kubernetes`: the chart and the operator in a cluster with running pods.
+#![expect(clippy::unwrap_used, reason = "test helpers may unwrap, like the tests themselves")]
+
+mod fixture;
+mod test_cluster;
