@@ -250,8 +250,13 @@ impl ResourceForm {
         html! {
             @if let Some(source) = self.stored.as_ref().and_then(|stored| stored.source.as_deref()) {
                 div.callout.warning {
-                    p { "This " (self.kind) " comes from Git: " code { (source.trim_start_matches("git:")) } "." }
-                    p { "The next " code { "revolve apply" } " from there undoes a change that you make here. Change the file too." }
+                    @if let Some(object) = source.strip_prefix("kubernetes:") {
+                        p { "This " (self.kind) " comes from Kubernetes: " code { (object) } "." }
+                        p { "The operator undoes a change that you make here. Change the custom resource instead." }
+                    } @else {
+                        p { "This " (self.kind) " comes from Git: " code { (source.trim_start_matches("git:")) } "." }
+                        p { "The next " code { "revolve apply" } " from there undoes a change that you make here. Change the file too." }
+                    }
                 }
             }
         }

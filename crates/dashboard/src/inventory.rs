@@ -113,7 +113,7 @@ fn render_row(state: &State, item: &Resource, columns: VisibleColumns, now: Time
     let Summary { about, moment, .. } = &item.summary;
     html! {
         tr {
-            th scope="row" { (resource_link(item.kind, &item.metadata.name)) (buttons::render_git_badge(state, item.kind, &item.metadata.name)) }
+            th scope="row" { (resource_link(item.kind, &item.metadata.name)) (buttons::render_source_badge(state, item.kind, &item.metadata.name)) }
             td {
                 div {
                     (about)

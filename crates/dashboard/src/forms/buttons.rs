@@ -44,18 +44,19 @@ pub(crate) fn render_edit_buttons(request: &PageRequest, state: &State, kind: Ki
     }
 }
 
-/// Marks a resource in a list if it was applied from Git.
-pub(crate) fn render_git_badge(state: &State, kind: Kind, name: &str) -> Markup {
+/// Marks a resource in a list if it was applied from Git or Kubernetes.
+pub(crate) fn render_source_badge(state: &State, kind: Kind, name: &str) -> Markup {
     let source = state.source_of(&format!("{kind}/{name}"));
-    html! { @if !source.is_empty() { " " span.badge.plain title=(source) { "Git" } } }
+    let origin = if source.starts_with("kubernetes:") { "Kubernetes" } else { "Git" };
+    html! { @if !source.is_empty() { " " span.badge.plain title=(source) { (origin) } } }
 }
 
-/// Names the Git file of a resource on its page.
+/// Names the Git file or the custom resource of a resource on its page.
 pub(crate) fn render_source(state: &State, kind: Kind, name: &str) -> Markup {
     let source = state.source_of(&format!("{kind}/{name}"));
     html! {
         @if !source.is_empty() {
-            p id="source" { (render_git_badge(state, kind, name)) " Applied from " code { (source.trim_start_matches("git:")) } }
+            p id="source" { (render_source_badge(state, kind, name)) " Applied from " code { (source.trim_start_matches("git:")) } }
         }
     }
 }

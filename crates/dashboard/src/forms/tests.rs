@@ -283,6 +283,16 @@ async fn a_limited_token_cannot_change_other_environments() {
 }
 
 #[tokio::test]
+async fn a_resource_from_kubernetes_is_marked_and_editing_it_warns() {
+    let site = Site::start();
+    site.create("/ui/new/schedule", &SCHEDULE).await;
+    let sources = [("schedule/nightly".to_owned(), "kubernetes:k8s/revolve/nightly".to_owned())].into();
+    site.node.cluster.apply("test", model::command::RecordSources { sources }.into()).unwrap();
+    site.get("admin", "/ui/edit/schedule/nightly").await.assert(StatusCode::OK, "comes from Kubernetes");
+    site.get("auditor", "/ui/schedules").await.assert(StatusCode::OK, ">Kubernetes</span>");
+}
+
+#[tokio::test]
 async fn a_resource_from_git_is_marked_and_editing_it_warns() {
     let site = Site::start();
     site.create("/ui/new/schedule", &SCHEDULE).await;

@@ -170,7 +170,7 @@ fn render_table(
                         @if has_checkboxes && changes::is_within_limits(request, state, Change::Revoke, name) {
                             input type="checkbox" name="credential" value=(name) aria-label={ "Select " (name) };
                         }
-                        div { (resource_link(Kind::Credential, name)) (buttons::render_git_badge(state, Kind::Credential, name)) small.below { (credential.strategy.usernames().join(", ")) } }
+                        div { (resource_link(Kind::Credential, name)) (buttons::render_source_badge(state, Kind::Credential, name)) small.below { (credential.strategy.usernames().join(", ")) } }
                     }
                 }
                 td { (render_status(state, &holds, credential)) }
