@@ -12,3 +12,4 @@ mod sql;
 mod switching;
 mod tasks;
 mod transparency;
+mod workload_login;

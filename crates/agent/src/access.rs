@@ -152,6 +152,10 @@ async fn refresh_token(connector: &impl Connector) -> Result<RefreshTokenRespons
     let file = connector.token_file().and_then(|path| Some((path, replaceable_file_access(path)?)));
     let before = file.and_then(|(path, _)| fs::read(path).ok());
     let client = connector.connect()?;
+    // Such a client replaces its own token.
+    if client.workload_login().is_some() {
+        return Ok(RefreshTokenResponse::default());
+    }
     let response = match client.refresh_token(RefreshTokenRequest { can_replace: file.is_some() }).await {
         // Older nodes can only extend the tokens of consumers.
         Err(Error::Failed { .. }) => match client.renew_token(RenewTokenRequest {}).await {

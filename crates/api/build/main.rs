@@ -13,7 +13,7 @@ use std::{env, fs, path::PathBuf};
 use annotation::Result;
 use protox::{Compiler, prost_reflect::DescriptorPool};
 
-const FILES: [&str; 8] = ["admin", "approval", "feed", "gate", "peer", "records", "join", "worker"];
+const FILES: [&str; 9] = ["admin", "approval", "feed", "gate", "peer", "records", "join", "login", "worker"];
 
 #[expect(clippy::print_stdout, reason = "cargo reads the output of a build script")]
 fn main() -> Result<()> {

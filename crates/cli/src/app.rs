@@ -25,7 +25,11 @@ pub struct App {
 
 impl App {
     pub fn client(&self) -> Result<Client, CommandError> {
-        Ok(Client::connect(self.client_options(&self.settings.addresses)?)?)
+        let client = Client::connect(self.client_options(&self.settings.addresses)?)?;
+        Ok(match &self.settings.workload_login {
+            Some(login) => client.with_workload_login(login.clone()),
+            None => client,
+        })
     }
 
     /// Opens a lost stream again with the current token and certificate. Retries for as long as the cluster is

@@ -10,7 +10,7 @@ use std::{
 use agent::RenewedFiles;
 use api::document::Span;
 use clap::{ArgAction, ValueEnum};
-use client::ClientCertificate;
+use client::{ClientCertificate, WorkloadLogin};
 use secrecy::SecretString;
 use serde::{Deserialize, Serialize};
 use server::{pem, text};
@@ -62,6 +62,9 @@ pub struct GlobalFlags {
     #[arg(long, value_name = "FILTER", num_args = 0..=1, require_equals = true,
           default_missing_value = "info")]
     pub log: Option<String>,
+    /// Set by a command that signs in with a workload's own token. It takes precedence over any other token.
+    #[arg(skip)]
+    pub workload_login: Option<WorkloadLogin>,
     /// Print help
     #[arg(short, long, global = true, action = ArgAction::Help)]
     help: Option<bool>,
@@ -71,6 +74,11 @@ pub struct GlobalFlags {
 }
 
 impl GlobalFlags {
+    pub fn sign_in_as_consumer(&mut self, proof: &Path, identity: Option<String>, consumer: Option<String>) {
+        let login = WorkloadLogin::new(proof).identity(identity.unwrap_or_default());
+        self.workload_login = Some(login.consumer(consumer.unwrap_or_default()));
+    }
+
     pub fn log_filter(&self) -> Option<String> {
         self.log.clone().or_else(|| env_variable("REVOLVE_LOG"))
     }
@@ -90,6 +98,9 @@ pub struct ConnectionConfig {
     #[serde(default)]
     addr: Vec<String>,
     token_file: Option<PathBuf>,
+    proof_file: Option<PathBuf>,
+    identity: Option<String>,
+    consumer: Option<String>,
     cacert: Option<PathBuf>,
     client_cert: Option<PathBuf>,
     client_key: Option<PathBuf>,
@@ -97,7 +108,23 @@ pub struct ConnectionConfig {
 
 impl ConnectionConfig {
     /// Fills in the settings that are missing from `flags`. Paths are relative to `dir`.
-    pub fn apply_defaults(self, flags: &mut GlobalFlags, dir: &Path) {
+    pub fn apply_defaults(self, flags: &mut GlobalFlags, dir: &Path) -> Result<(), CommandError> {
+        match self.proof_file {
+            Some(_) if self.token_file.is_some() => {
+                return Err(CommandError::usage(
+                    "`cluster` has both `tokenFile` and `proofFile`",
+                    "remove one of them",
+                ));
+            }
+            None if self.identity.is_some() || self.consumer.is_some() => {
+                let message = "`cluster.identity` and `cluster.consumer` apply only with `proofFile`";
+                return Err(CommandError::usage(message, "set `cluster.proofFile`, or remove them"));
+            }
+            Some(path) if flags.token_file.is_none() => {
+                flags.sign_in_as_consumer(&dir.join(path), self.identity, self.consumer)
+            }
+            Some(_) | None => {}
+        }
         if flags.addr.is_empty() {
             flags.addr = self.addr;
         }
@@ -110,6 +137,7 @@ impl ConnectionConfig {
         for (flag, configured) in paths {
             *flag = flag.take().or_else(|| configured.map(|path| dir.join(path)));
         }
+        Ok(())
     }
 }
 
@@ -122,6 +150,8 @@ pub struct Settings {
     pub format: OutputFormat,
     /// Renewed versions of the certificate files, which take precedence over them.
     pub renewed_files: RenewedFiles,
+    /// If set, clients sign in with it and no token is read.
+    pub workload_login: Option<WorkloadLogin>,
     token: TokenSource,
     token_flag: Option<PathBuf>,
     cacert: Option<PathBuf>,
@@ -199,6 +229,7 @@ impl Settings {
             insecure_plaintext: flags.insecure_plaintext,
             format: format.unwrap_or_default(),
             renewed_files: contexts::state_dir().map(RenewedFiles::in_dir).unwrap_or_default(),
+            workload_login: flags.workload_login.clone(),
             token: token_source(flags, &variable, file.token_file),
             token_flag: flags.token_file.clone(),
             cacert: resolve_path(flags.cacert.as_ref(), variable("REVOLVE_CACERT"), file.cacert),
@@ -270,6 +301,7 @@ impl Settings {
     /// Rereads the token on each call. Refuses a world-readable file.
     pub fn token(&self) -> Result<Option<SecretString>, CommandError> {
         match &self.token {
+            _ if self.workload_login.is_some() => Ok(None),
             TokenSource::None => Ok(None),
             TokenSource::Value(token) => Ok(Some(token.clone())),
             TokenSource::File(path) => read_secret(path).map(Some),
@@ -277,7 +309,7 @@ impl Settings {
     }
 
     pub const fn has_token(&self) -> bool {
-        !matches!(self.token, TokenSource::None)
+        self.workload_login.is_some() || !matches!(self.token, TokenSource::None)
     }
 
     pub fn token_file(&self) -> Option<&Path> {

@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use client::{Client, Options, v1::RenewTokenRequest};
+use client::{Client, Options, WorkloadLogin, v1::RenewTokenRequest};
 use secrecy::{ExposeSecret as _, SecretString};
 use tokio::sync::Mutex;
 
@@ -18,7 +18,6 @@ const TOKEN_EXCHANGE_GRANT: &str = "urn:ietf:params:oauth:grant-type:token-excha
 const CLIENT_CREDENTIALS_GRANT: &str = "client_credentials";
 const MANUAL_HINT: &str = "see `revolve help leases`";
 const EXPLAIN_HINT: &str = "an operator can diagnose the mismatch with `revolve identity explain FILE`; see `revolve help pipelines`";
-const API_SCOPE: &str = "revolve.manage";
 const JWT_TOKEN_TYPE: &str = "urn:ietf:params:oauth:token-type:jwt";
 
 /// Flags with which a pipeline authenticates instead of using a stored token.
@@ -33,13 +32,15 @@ pub struct PipelineArgs {
 }
 
 impl PipelineArgs {
-    pub async fn client(&self, app: &App) -> Result<Client, CommandError> {
+    pub fn client(&self, app: &App) -> Result<Client, CommandError> {
         let Some(proof) = &self.proof else { return app.client() };
-        ClientFactory::new(app, None, self.identity.clone()).client_from_proof(proof, Some(API_SCOPE)).await
+        let login = WorkloadLogin::new(proof).identity(self.identity.clone().unwrap_or_default());
+        Ok(app.client()?.with_workload_login(login.manage()))
     }
 }
 
-/// Creates clients that use either the configured token or one obtained by exchange.
+/// Creates the clients for leases, with either the configured token or one obtained by exchange. Unlike a
+/// [`WorkloadLogin`], it renews that token, because a lease may outlive the proof.
 pub struct ClientFactory<'a> {
     pub app: &'a App,
     proof: Option<PathBuf>,
@@ -65,7 +66,7 @@ impl<'a> ClientFactory<'a> {
             return Ok(client.clone());
         }
         let client = match &self.proof {
-            Some(path) => self.client_from_proof(path, None).await?,
+            Some(path) => self.client_from_proof(path).await?,
             None => {
                 let mut form = vec![("grant_type", CLIENT_CREDENTIALS_GRANT)];
                 form.extend(self.identity.as_deref().map(|name| ("client_id", name)));
@@ -89,7 +90,7 @@ impl<'a> ClientFactory<'a> {
         }
     }
 
-    async fn client_from_proof(&self, path: &Path, scope: Option<&str>) -> Result<Client, CommandError> {
+    async fn client_from_proof(&self, path: &Path) -> Result<Client, CommandError> {
         // The file's mode is not checked, because Kubernetes makes it readable by everyone in the pod.
         let proof: SecretString = std::fs::read_to_string(path)
             .map_err(|error| CommandError::failed(format!("cannot read `{}`: {error}", path.display()), ""))?
@@ -100,7 +101,6 @@ impl<'a> ClientFactory<'a> {
             ("subject_token", proof.expose_secret().trim()),
         ];
         form.extend(self.identity.as_deref().map(|name| ("audience", name)));
-        form.extend(scope.map(|scope| ("scope", scope)));
         self.client_with_token(oauth::request_token(self.app, &form, EXPLAIN_HINT).await?)
     }
 

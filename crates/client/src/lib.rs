@@ -24,6 +24,11 @@ impl Client {
         revolve_client::Client::connect(options).map(Self)
     }
 
+    #[must_use]
+    pub fn with_workload_login(&self, login: WorkloadLogin) -> Self {
+        Self(self.0.with_workload_login(login))
+    }
+
     pub async fn apply(&self, request: v1::ApplyRequest) -> Result<v1::ApplyResponse, Error> {
         Ok(convert(&self.0.apply_resources(convert(&request)).await?))
     }

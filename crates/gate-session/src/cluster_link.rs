@@ -3,13 +3,15 @@
 
 use std::sync::Arc;
 
-use client::{Client, Options};
+use client::{Client, Options, WorkloadLogin};
 use tokio::sync::watch;
 
 use crate::BoxError;
 
 pub struct ClusterLink {
     options: Box<dyn Fn() -> Result<Options, BoxError> + Send + Sync>,
+    /// Replaces the token of the options. The clients of all nodes share its token.
+    login: Option<WorkloadLogin>,
     route: watch::Sender<ClusterRoute>,
 }
 
@@ -33,9 +35,13 @@ pub(super) struct ClusterRoute {
 impl ClusterLink {
     pub fn new(
         options: impl Fn() -> Result<Options, BoxError> + Send + Sync + 'static,
+        login: Option<WorkloadLogin>,
     ) -> Result<Self, ConnectError> {
-        let route = watch::Sender::new(ClusterRoute { clients: connect_clients(&options)?, preferred: 0 });
-        Ok(Self { options: Box::new(options), route })
+        let route = watch::Sender::new(ClusterRoute {
+            clients: connect_clients(&options, login.as_ref())?,
+            preferred: 0,
+        });
+        Ok(Self { options: Box::new(options), login, route })
     }
 
     pub fn client(&self) -> Client {
@@ -57,7 +63,7 @@ impl ClusterLink {
 
     /// Reloads the token and the certificates. Keeps the previous ones if the new ones are unusable.
     pub fn reconnect(&self) {
-        match connect_clients(&self.options) {
+        match connect_clients(&self.options, self.login.as_ref()) {
             Ok(clients) => self.route.send_modify(|route| {
                 *route = ClusterRoute { preferred: route.preferred % clients.len(), clients };
             }),
@@ -81,12 +87,18 @@ impl ClusterRoute {
     }
 }
 
-fn connect_clients(options: &impl Fn() -> Result<Options, BoxError>) -> Result<Arc<[Client]>, ConnectError> {
+fn connect_clients(
+    options: &impl Fn() -> Result<Options, BoxError>,
+    login: Option<&WorkloadLogin>,
+) -> Result<Arc<[Client]>, ConnectError> {
     let mut options = options().map_err(ConnectError::Options)?;
     let mut clients = vec![Client::connect(options.clone())?];
     for _ in 1..options.addresses.len() {
         options.addresses.rotate_left(1);
         clients.push(Client::connect(options.clone())?);
+    }
+    if let Some(login) = login {
+        clients = clients.iter().map(|client| client.with_workload_login(login.clone())).collect();
     }
     Ok(clients.into())
 }

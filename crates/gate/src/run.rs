@@ -87,6 +87,7 @@ impl Gate {
     pub async fn bind(
         config: GateConfig,
         options: impl Fn() -> Result<client::Options, BoxError> + Send + Sync + 'static,
+        login: Option<client::WorkloadLogin>,
     ) -> Result<Self, GateError> {
         let (mut listeners, mut sockets) = (Vec::new(), BoundSockets::default());
         for (mut listener, protocol) in config.listeners {
@@ -113,7 +114,7 @@ impl Gate {
             );
             sockets.monitoring = Some(socket);
         }
-        Self::new(GateConfig { listeners, ..config }, ClusterLink::new(options)?, true, sockets)
+        Self::new(GateConfig { listeners, ..config }, ClusterLink::new(options, login)?, true, sockets)
     }
 
     /// Creates a gate that serves one caller of one MCP listener on standard input. It lives only as long as that
@@ -122,6 +123,7 @@ impl Gate {
         mut config: GateConfig,
         listener: &str,
         options: impl Fn() -> Result<client::Options, BoxError> + Send + Sync + 'static,
+        login: Option<client::WorkloadLogin>,
     ) -> Result<Self, GateError> {
         config.listeners.retain(|(config, protocol)| {
             config.name == listener && matches!(protocol, ProtocolSettings::Mcp(_))
@@ -130,7 +132,7 @@ impl Gate {
             return Err(GateError::Config(format!("no listener with `mcp` is named `{listener}`")));
         };
         (stdio_listener.listen, stdio_listener.tls) = (None, None);
-        Self::new(config, ClusterLink::new(options)?, false, BoundSockets::default())
+        Self::new(config, ClusterLink::new(options, login)?, false, BoundSockets::default())
     }
 
     /// Commits the calls recorded so far within a second, for a user who is waiting to see them.

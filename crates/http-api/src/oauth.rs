@@ -18,7 +18,10 @@ use node::{
     error::CallError,
     service::{
         context::ServiceContext,
-        exchange::{person, workload, workload::ExchangedToken},
+        exchange::{
+            person, workload,
+            workload::{ExchangedToken, RequestedAccess},
+        },
     },
 };
 use secrecy::ExposeSecret as _;
@@ -39,6 +42,8 @@ const ISSUED_TOKEN_TYPE: &str = "urn:ietf:params:oauth:token-type:access_token";
 const RECEIVER_SCOPES: &str = "ssf.manage ssf.read";
 /// The scope with which a workload asks for its `apiAccess`.
 const API_SCOPE: &str = "revolve.manage";
+/// The scope with which a workload asks to act as a consumer. `:NAME` may follow it.
+const CONSUMER_SCOPE: &str = "revolve.consumer";
 const MAX_FORM_BYTES: usize = 64 << 10;
 /// Limits how many forms are read concurrently. Further requests are rejected without reading their body.
 static FORM_READ_PERMITS: Semaphore = Semaphore::const_new(1_024);
@@ -67,6 +72,18 @@ impl TokenRequestForm {
             pairs.into_iter().filter(|(name, value)| name == "audience" && !value.is_empty());
         let audiences = audience_pairs.map(|(_, value)| value).collect();
         Ok(Self { audiences, ..serde_urlencoded::from_bytes(body)? })
+    }
+
+    /// Returns `None` if the scopes ask for more than one role. Unknown scopes are ignored.
+    fn requested_access(&self) -> Option<RequestedAccess<'_>> {
+        let scopes = self.scope.as_deref().unwrap_or_default().split(' ');
+        let mut requested = scopes.filter_map(|scope| match scope.split_once(':').unwrap_or((scope, "")) {
+            (API_SCOPE, "") => Some(RequestedAccess::Manage),
+            (CONSUMER_SCOPE, name) => Some(RequestedAccess::Consumer(name)),
+            _ => None,
+        });
+        let first = requested.next().unwrap_or(RequestedAccess::Leases);
+        requested.next().is_none().then_some(first)
     }
 }
 
@@ -165,10 +182,8 @@ async fn exchange_subject_token(
     if let Some(signed_in) = person::sign_in(context, proof).await {
         return exchange_response(signed_in);
     }
-    let for_api = form.scope.as_deref().is_some_and(|scope| scope.split(' ').any(|scope| scope == API_SCOPE));
-    exchange_response(
-        workload::exchange_jwt(context, proof, &form.audiences, for_api, connection.get()).await,
-    )
+    let Some(access) = form.requested_access() else { return conflicting_scopes() };
+    exchange_response(workload::exchange_jwt(context, proof, &form.audiences, access, connection.get()).await)
 }
 
 /// Authenticates a workload by its client certificate instead of a secret (RFC 8705, section 2).
@@ -181,8 +196,10 @@ async fn grant_for_certificate(
         let description = "the request has neither a `client_secret` nor a client certificate";
         return oauth_error(StatusCode::UNAUTHORIZED, "invalid_client", description);
     };
+    let Some(access) = form.requested_access() else { return conflicting_scopes() };
     exchange_response(
-        workload::exchange_certificate(context, chain, form.client_id.as_deref(), connection.get()).await,
+        workload::exchange_certificate(context, chain, form.client_id.as_deref(), access, connection.get())
+            .await,
     )
 }
 
@@ -269,6 +286,11 @@ fn parse_basic_auth(headers: &HeaderMap) -> Option<(String, String)> {
 
 fn token_response(body: Value) -> Response {
     json_response(StatusCode::OK, &body)
+}
+
+fn conflicting_scopes() -> Response {
+    let description = format!("`scope` may contain either {API_SCOPE} or one {CONSUMER_SCOPE}");
+    oauth_error(StatusCode::BAD_REQUEST, "invalid_scope", &description)
 }
 
 fn invalid_request(description: &str) -> Response {

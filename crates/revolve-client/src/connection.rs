@@ -20,7 +20,7 @@ use tonic::{
 };
 
 use crate::{
-    Error, Options, OptionsError, ReceiptStage,
+    Error, Options, OptionsError, ReceiptStage, WorkloadLogin,
     transport::NodeTransport,
     v1::{
         AcknowledgeRequest, LeaveInstanceRequest, RevisionRange, TakeTurnRequest, WatchRequest,
@@ -37,6 +37,7 @@ const CONNECT_RETRY_INTERVAL: Duration = Duration::from_millis(20);
 #[derive(Clone)]
 pub struct Client {
     inner: Arc<ClientInner>,
+    login: Option<Arc<WorkloadLogin>>,
 }
 
 struct ClientInner {
@@ -44,6 +45,8 @@ struct ClientInner {
     /// The index of the node that responded last.
     preferred: AtomicUsize,
     authorization: Option<MetadataValue<Ascii>>,
+    /// An address to which no token or proof may be sent.
+    plaintext_address: Option<String>,
     timeout: Duration,
 }
 
@@ -91,9 +94,29 @@ impl Client {
             })
             .collect();
         let authorization = options.token.as_ref().map(bearer_header).transpose()?;
-        let inner =
-            ClientInner { nodes, preferred: AtomicUsize::new(0), authorization, timeout: options.timeout };
-        Ok(Self { inner: Arc::new(inner) })
+        let inner = ClientInner {
+            nodes,
+            preferred: AtomicUsize::new(0),
+            authorization,
+            plaintext_address: options.plaintext_address().cloned(),
+            timeout: options.timeout,
+        };
+        Ok(Self { inner: Arc::new(inner), login: None })
+    }
+
+    /// Returns a client that shares this one's connections, and signs in with `login` instead of using a fixed token.
+    ///
+    /// It signs in on the first call, and again when the token is about to expire or is rejected. An idle client sends
+    /// nothing. If the sign-in is refused, the call fails with [`Error::Unauthenticated`] and the code `sign_in_failed`.
+    #[must_use]
+    pub fn with_workload_login(&self, login: WorkloadLogin) -> Self {
+        Self { inner: Arc::clone(&self.inner), login: Some(Arc::new(login)) }
+    }
+
+    /// Returns the login that [`Client::with_workload_login`] has set.
+    #[must_use]
+    pub fn workload_login(&self) -> Option<&WorkloadLogin> {
+        self.login.as_deref()
     }
 
     /// Acknowledges events for the token's consumer. Success means that a quorum has committed the acknowledgement, and
@@ -174,9 +197,61 @@ impl Client {
         F: Fn(Channel, Request<M>) -> T,
         T: Future<Output = Result<Response<R>, Status>>,
     {
+        let mut may_retry = true;
+        loop {
+            let header = self.authorization().await?;
+            match self.call_with(header.as_ref(), effect, message.clone(), &send).await {
+                Err(error) if self.discard_rejected_token(header.as_ref(), &error) && may_retry => {
+                    may_retry = false
+                }
+                outcome => return outcome,
+            }
+        }
+    }
+
+    /// Returns the `authorization` header for the next request.
+    pub(crate) async fn authorization(&self) -> Result<Option<MetadataValue<Ascii>>, Error> {
+        let Some(login) = &self.login else { return Ok(self.inner.authorization.clone()) };
+        if let Some(address) = self.inner.plaintext_address.clone() {
+            return Err(OptionsError::Plaintext { address }.into());
+        }
+        login.header(self).await.map(Some)
+    }
+
+    /// Returns whether `error` rejects a token that a new sign-in can replace, and forgets that token if so.
+    pub(crate) fn discard_rejected_token(
+        &self,
+        header: Option<&MetadataValue<Ascii>>,
+        error: &Error,
+    ) -> bool {
+        let (Some(login), Some(header), Error::Unauthenticated(refused)) = (&self.login, header, error)
+        else {
+            return false;
+        };
+        // This code refers to the proof of a gate's caller, not to the gate's own token.
+        if refused.code == "invalid_proof" {
+            return false;
+        }
+        login.discard(header);
+        true
+    }
+
+    /// Like [`Client::call`], with the given `authorization` header.
+    pub(crate) async fn call_with<M, R, F, T>(
+        &self,
+        header: Option<&MetadataValue<Ascii>>,
+        effect: Effect,
+        message: M,
+        send: &F,
+    ) -> Result<R, Error>
+    where
+        M: Clone,
+        F: Fn(Channel, Request<M>) -> T,
+        T: Future<Output = Result<Response<R>, Status>>,
+    {
         let start = Instant::now();
         loop {
-            match self.try_each_node(effect, message.clone(), &send).await {
+            match self.try_each_node(header, effect, message.clone(), send).await {
                 Err(Error::Unreachable { .. }) if start.elapsed() < CONNECT_RETRY_WINDOW => {
                     sleep(CONNECT_RETRY_INTERVAL).await
                 }
@@ -185,7 +260,13 @@ impl Client {
         }
     }
 
-    async fn try_each_node<M, R, F, T>(&self, effect: Effect, message: M, send: &F) -> Result<R, Error>
+    async fn try_each_node<M, R, F, T>(
+        &self,
+        header: Option<&MetadataValue<Ascii>>,
+        effect: Effect,
+        message: M,
+        send: &F,
+    ) -> Result<R, Error>
     where
         M: Clone,
         F: Fn(Channel, Request<M>) -> T,
@@ -197,7 +278,7 @@ impl Client {
         for step in 0..self.inner.nodes.len() {
             let index = (start + step) % self.inner.nodes.len();
             let node = &self.inner.nodes[index];
-            let error = match self.call_node(node, message.clone(), send).await {
+            let error = match self.call_node(node, new_request(header, message.clone()), send).await {
                 Ok(response) => {
                     self.inner.preferred.store(index, Ordering::Relaxed);
                     return Ok(response);
@@ -224,13 +305,12 @@ impl Client {
         Err(last_error.unwrap_or(Error::Unreachable { tried: failures }))
     }
 
-    async fn call_node<M, R, F, T>(&self, node: &Node, message: M, send: &F) -> Result<R, Error>
+    async fn call_node<M, R, F, T>(&self, node: &Node, request: Request<M>, send: &F) -> Result<R, Error>
     where
         F: Fn(Channel, Request<M>) -> T,
         T: Future<Output = Result<Response<R>, Status>>,
     {
         let timeout = self.inner.timeout;
-        let request = self.request(message);
         match tokio::time::timeout(timeout, send(node.transport.channel.clone(), request)).await {
             Ok(Ok(response)) => Ok(response.into_inner()),
             Ok(Err(status)) => Err(node.error(status).await),
@@ -251,6 +331,7 @@ impl Client {
     /// Opens a feed stream to the node at `index`.
     pub(crate) async fn watch(
         &self,
+        header: Option<&MetadataValue<Ascii>>,
         message: WatchRequest,
         metadata: [(&'static str, Option<MetadataValue<Ascii>>); 2],
         index: usize,
@@ -258,7 +339,7 @@ impl Client {
         let node = &self.inner.nodes[index];
         let mut feed =
             FeedServiceClient::new(node.transport.channel.clone()).max_decoding_message_size(MESSAGE_BYTES);
-        let mut request = self.request(message);
+        let mut request = new_request(header, message);
         for (key, value) in metadata {
             if let Some(value) = value {
                 request.metadata_mut().insert(key, value);
@@ -277,14 +358,14 @@ impl Client {
     pub(crate) fn first_node(&self) -> (&Node, Duration) {
         (&self.inner.nodes[0], self.inner.timeout)
     }
+}
 
-    fn request<M>(&self, message: M) -> Request<M> {
-        let mut request = Request::new(message);
-        if let Some(authorization) = &self.inner.authorization {
-            request.metadata_mut().insert("authorization", authorization.clone());
-        }
-        request
+fn new_request<M>(header: Option<&MetadataValue<Ascii>>, message: M) -> Request<M> {
+    let mut request = Request::new(message);
+    if let Some(authorization) = header {
+        request.metadata_mut().insert("authorization", authorization.clone());
     }
+    request
 }
 
 pub(crate) fn admin(channel: Channel) -> AdminServiceClient<Channel> {
@@ -307,7 +388,7 @@ fn default_if_unimplemented<R: Default>(result: Result<Response<R>, Status>) -> 
     }
 }
 
-fn bearer_header(token: &secrecy::SecretString) -> Result<MetadataValue<Ascii>, OptionsError> {
+pub(crate) fn bearer_header(token: &secrecy::SecretString) -> Result<MetadataValue<Ascii>, OptionsError> {
     let header = format!("Bearer {}", token.expose_secret().trim());
     let mut value: MetadataValue<Ascii> = header.parse().map_err(|_| OptionsError::Token)?;
     value.set_sensitive(true);

@@ -105,6 +105,14 @@ impl Options {
         self.addresses.iter().map(|address| self.checked_address(address)).collect()
     }
 
+    /// Returns the first address at which a token could be read on the network, unless that is allowed.
+    pub(crate) fn plaintext_address(&self) -> Option<&String> {
+        let is_exposed = |uri: Uri| uri.scheme_str() == Some("http") && !uri.host().is_some_and(is_loopback);
+        self.addresses
+            .iter()
+            .find(|address| !self.insecure_plaintext && address.parse().is_ok_and(is_exposed))
+    }
+
     fn checked_address(&self, address: &str) -> Result<NodeAddress, OptionsError> {
         let invalid = || OptionsError::Address { address: address.to_owned() };
         let uri: Uri = address.parse().map_err(|_| invalid())?;
@@ -114,7 +122,7 @@ impl Options {
             Some("http") => false,
             Some(_) | None => return Err(invalid()),
         };
-        if !tls && self.token.is_some() && !self.insecure_plaintext && !is_loopback(host) {
+        if self.token.is_some() && self.plaintext_address().is_some_and(|exposed| exposed == address) {
             return Err(OptionsError::Plaintext { address: address.to_owned() });
         }
         let tls = tls.then(|| self.tls_config(address, host)).transpose()?;

@@ -10,7 +10,7 @@ use std::{
 use backoff::{ExponentialBackoffBuilder, backoff::Backoff as _};
 use futures::{FutureExt as _, Stream, stream};
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
-use tonic::{Code, Streaming};
+use tonic::{Code, Streaming, metadata::AsciiMetadataValue};
 
 use crate::{
     Client, Error, ReceiptStage,
@@ -79,6 +79,8 @@ pub struct Subscriber {
     options: SubscribeOptions,
     progress: Progress,
     stream: Option<Streaming<WatchResponse>>,
+    /// The header with which the stream was opened.
+    authorization: Option<AsciiMetadataValue>,
     /// Connection attempts since the last message.
     attempt: u32,
     /// Index of the address that was tried last.
@@ -192,6 +194,7 @@ impl Subscriber {
             credentials: String::new(),
             options,
             stream: None,
+            authorization: None,
             attempt: 0,
             address_index: 0,
             certificate_failures: 0,
@@ -228,6 +231,11 @@ impl Subscriber {
     pub async fn next(&mut self) -> Result<Update, Error> {
         if let Some(error) = self.pending_error.take() {
             return Err(error);
+        }
+        // Move to a new token early, because the server ends the stream when the old one expires.
+        let current = self.client.workload_login().and_then(|login| login.cached_header(&self.client));
+        if self.client.workload_login().is_some() && current != self.authorization {
+            self.stream = None;
         }
         loop {
             if self.stream.is_none() {
@@ -342,9 +350,14 @@ impl Subscriber {
             consumer: self.options.consumer.clone().unwrap_or_default(),
             all: self.options.all,
         };
+        self.authorization = None;
+        match self.client.authorization().await {
+            Ok(header) => self.authorization = header,
+            Err(error) => return self.retry_or_fail(error),
+        }
         let opened = timeout_at(
             Instant::now() + OPEN_TIMEOUT,
-            self.client.watch(request, metadata, self.address_index),
+            self.client.watch(self.authorization.as_ref(), request, metadata, self.address_index),
         );
         let timed_out = || Error::Unknown { message: format!("no response within {OPEN_TIMEOUT:?}") };
         match opened.await.unwrap_or_else(|_| Err(timed_out())) {
@@ -388,7 +401,12 @@ impl Subscriber {
         let is_certificate = matches!(error, Error::Certificate { .. });
         self.certificate_failures = if is_certificate { self.certificate_failures + 1 } else { 0 };
         let has_untried_address = is_certificate && self.certificate_failures < self.client.address_count();
-        if !error.is_transient() && !has_untried_address && !matches!(error, Error::Failed { .. }) {
+        let can_sign_in_again = self.client.discard_rejected_token(self.authorization.as_ref(), &error);
+        if !error.is_transient()
+            && !has_untried_address
+            && !can_sign_in_again
+            && !matches!(error, Error::Failed { .. })
+        {
             return Err(error);
         }
         let patience = self.options.patience.unwrap_or(Duration::MAX);

@@ -1,6 +1,7 @@
 cluster:
   addr: [https://revolve-client.revolve.svc:7800]
-  tokenFile: /run/secrets/revolve/orders.token
+  proofFile: /run/revolve/proof
+  consumer: orders
   cacert: /run/secrets/revolve/ca.pem
   clientCert: /run/secrets/revolve/orders.pem
   clientKey: /run/secrets/revolve/orders.key

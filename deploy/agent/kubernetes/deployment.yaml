@@ -1,3 +1,8 @@
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  name: orders
+---
 apiVersion: apps/v1
 kind: Deployment
 metadata:
@@ -14,6 +19,7 @@ spec:
         app.kubernetes.io/name: orders
         revolve-client: "true"
     spec:
+      serviceAccountName: orders
       automountServiceAccountToken: false
       # The agent signals the application.
       shareProcessNamespace: true
@@ -46,6 +52,7 @@ spec:
               drop: [ALL]
           volumeMounts:
             - {name: config, mountPath: /etc/revolve, readOnly: true}
+            - {name: proof, mountPath: /run/revolve, readOnly: true}
             - {name: access, mountPath: /run/secrets/revolve, readOnly: true}
             - {name: credentials, mountPath: /run/credentials}
       containers:
@@ -58,6 +65,10 @@ spec:
         - name: config
           configMap:
             name: orders-agent
+        - name: proof
+          projected:
+            sources:
+              - serviceAccountToken: {path: proof, audience: revolve, expirationSeconds: 3600}
         - name: access
           secret:
             secretName: orders-revolve

@@ -1,5 +1,6 @@
-# An application with its agent in the same pod. First make the secret `orders-revolve` of the files that `revolve certificate issue`
-# and `revolve token issue` have written: ca.pem, orders.pem, orders.key and orders.token.
+# An application with its agent in the same pod. The agent signs in with the pod's service account token, so the consumer `orders` must
+# name an identity that accepts `system:serviceaccount:orders:orders` (see `revolve help applications`). For mutual TLS, first create
+# the Secret `orders-revolve` from the files that `revolve certificate issue` writes: ca.pem, orders.pem and orders.key.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 namespace: orders

@@ -11,3 +11,4 @@ mod reference;
 mod revocation;
 mod rotation;
 mod verbs;
+mod workload_login;

@@ -51,6 +51,17 @@ impl Issuer {
         self.server.url().replace("/hook", "")
     }
 
+    /// The `authentication` of an identity that accepts this issuer's default tokens, with the keys inline.
+    pub fn authentication(&self) -> api::v1::Authentication {
+        api::v1::Authentication {
+            issuer: self.name(),
+            audience: AUDIENCE.into(),
+            claims: [("sub".into(), SUBJECT.into())].into(),
+            keys: self.response.to_string(),
+            ..Default::default()
+        }
+    }
+
     /// Signs a workload token, with `changes` overriding the default claims.
     pub fn token(&self, changes: &[(&str, Value)]) -> String {
         let mut claims = json!({

@@ -39,6 +39,9 @@ document! {
         /// Whether it is a gate, which admits workloads and holds their leases. Only an admin may set this
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         gate: bool,
+        /// A workload that proves this identity may act as the consumer, and needs no token. Only an admin may set this
+        #[serde(default, skip_serializing_if = "String::is_empty")]
+        identity: String,
         /// The events it receives
         #[serde(default)]
         subscription: SubscriptionSpec,
@@ -176,6 +179,7 @@ conversions! {
         environment,
         listen_only,
         gate,
+        identity,
     }
 }
 

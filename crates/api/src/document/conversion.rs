@@ -241,7 +241,7 @@ scalars! {
     name::NotificationName, name::PolicyName, name::ScheduleName, name::SignInName, name::StoreName,
     name::TargetName, name::TemplateName, finding::Kind, AccessFor: String =
         |field, wire| parse(field, wire), |value| value.to_string();
-    Option<name::CredentialName>, Option<name::NetworkName>, Option<Box<AccessFor>>: String =
+    Option<name::CredentialName>, Option<name::IdentityName>, Option<name::NetworkName>, Option<Box<AccessFor>>: String =
         |field, wire| (!wire.is_empty()).then(|| read(field, wire)).transpose(),
         |value| value.as_ref().map(ToString::to_string).unwrap_or_default();
 }

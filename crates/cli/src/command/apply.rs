@@ -70,7 +70,7 @@ pub async fn run(app: &App, args: ApplyArgs) -> CommandResult {
     }
     let mut declared = source::read_all(&args.files)?;
     git::set_sources(&mut declared);
-    let client = args.pipeline.client(app).await?;
+    let client = args.pipeline.client(app)?;
     let changes = send_resources(app, &client, &declared, SendMode::Apply).await?;
     app.output.print_list(&changes)?;
     let notes: Vec<String> = changes.iter().flat_map(prefixed_notes).collect();
@@ -89,7 +89,7 @@ pub async fn run(app: &App, args: ApplyArgs) -> CommandResult {
 /// Shows what `apply` would change. Exits with 2 if there are changes.
 pub async fn run_plan(app: &App, args: PlanArgs) -> CommandResult {
     let (declared, missing_secret) = source::read_for_plan(&args.files, !args.compare_only)?;
-    let client = args.pipeline.client(app).await?;
+    let client = args.pipeline.client(app)?;
     let mut limitation =
         missing_secret.filter(|_| !args.compare_only).map(|name| format!("`{name}` is not available"));
     let mode =

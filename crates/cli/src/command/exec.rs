@@ -41,14 +41,14 @@ pub struct ExecArgs {
     #[arg(long, requires = "logins", conflicts_with_all = ["credential", "consumer", "files", "job"],
         value_parser = NonEmptyStringValueParser::new())]
     task: Option<String>,
-    /// With --task: authenticate with a workload token, such as a pipeline's
-    #[arg(long, value_name = "FILE", requires = "task")]
+    /// Sign in with the workload's own token in this file, such as a pipeline's or a service account's
+    #[arg(long, value_name = "FILE")]
     proof: Option<PathBuf>,
     #[command(flatten)]
     lease_options: LeaseOptions,
     /// Run once as a job with this name; rotations wait for it until it exits or sends no heartbeat for --ttl [default: 1m]
     #[arg(long, value_name = "NAME", value_parser = parse_job_name,
-        conflicts_with_all = ["lease", "consumer", "on_rotation", "identity", "step"])]
+        conflicts_with_all = ["lease", "instance", "check", "grace", "on_rotation", "step"])]
     job: Option<String>,
     /// Acknowledge each new value as this consumer, once the program runs with it
     #[arg(long, value_name = "NAME", value_parser = NonEmptyStringValueParser::new())]
@@ -89,7 +89,14 @@ pub async fn run(flags: &GlobalFlags, args: ExecArgs) -> Result<ExitCode, Comman
             "set `--check` to the path of a program, without arguments",
         ));
     }
-    let settings = Settings::resolve(flags)?;
+    let (mut flags, identity) = (flags.clone(), args.lease_options.identity.clone());
+    if let (Some(proof), None) = (&args.proof, &args.task) {
+        flags.sign_in_as_consumer(proof, identity, args.consumer.clone());
+    } else if args.job.is_some() && (args.consumer.is_some() || identity.is_some()) {
+        let message = "with `--job`, `--consumer` and `--identity` apply only to `--proof`";
+        return Err(CommandError::usage(message, "remove them; the token determines the consumer"));
+    }
+    let settings = Settings::resolve(&flags)?;
     let app = App { output: Output::new(settings.format, app::now()), settings };
     app.with_renewal(run_program(&app, args, on_rotation)).await
 }

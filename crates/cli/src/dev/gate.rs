@@ -54,7 +54,7 @@ impl DemoGate {
         };
         admin.apply_resources(request).await.context("cannot declare the gate")?;
         let options = nodes.client_options(issue_consumer_token(admin, CONSUMER).await?);
-        let gate = Gate::bind(config, move || Ok(options.clone())).await?;
+        let gate = Gate::bind(config, move || Ok(options.clone()), None).await?;
         let address = gate.listener_address(LISTENER).context("the gate has no listener")?;
         let stop = CancellationToken::new();
         let mut running = tokio::spawn({

@@ -53,7 +53,7 @@ pub fn load(path: &Path, flags: &mut GlobalFlags) -> Result<GateConfig, CommandE
     // Make the path absolute, because MCP servers may be started in another working directory.
     let path = std::path::absolute(path).map_err(read_error)?;
     let dir = path.parent().unwrap_or(Path::new("/"));
-    cluster.apply_defaults(flags, dir);
+    cluster.apply_defaults(flags, dir)?;
     let invalid = |problem: String| CommandError::usage(format!("{file_name}: {problem}"), MANUAL_HINT);
     if let Some(field) = find_empty_field(&parse_one(&text, &file_name, &hints)?, "") {
         return Err(invalid(format!("`{field}` has no value; set one, or omit the field")));

@@ -89,13 +89,14 @@ pub async fn run(flags: &GlobalFlags, args: GateArgs) -> CommandResult {
                 .map_err(|error| BoxError::from(format_with_hint(error)))
         }
     };
+    let login = app.settings.workload_login.clone();
     let signals = GateSignals::listen()?;
     let (gate, proof) = match &args.stdio {
         Some(listener) => {
             let proof = stdio_proof(&config, listener, args.proof.as_deref());
-            (Gate::for_stdio(config, listener, options).map_err(to_command_error)?, Some(proof?))
+            (Gate::for_stdio(config, listener, options, login).map_err(to_command_error)?, Some(proof?))
         }
-        None => (Gate::bind(config, options).await.map_err(to_command_error)?, None),
+        None => (Gate::bind(config, options, login).await.map_err(to_command_error)?, None),
     };
     let should_drain = proof.is_none();
     let serving = async {

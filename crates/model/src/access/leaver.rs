@@ -141,6 +141,6 @@ impl Token {
     }
 
     pub(super) fn is_exchanged_by_workload(&self) -> bool {
-        self.role == Role::Workload && self.is_exchanged()
+        matches!(self.role, Role::Workload | Role::Consumer) && self.is_exchanged()
     }
 }

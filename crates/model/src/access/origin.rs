@@ -98,7 +98,7 @@ impl<'a> Requester<'a> {
 
     /// The identity of a workload.
     pub(crate) fn identity(&self) -> Option<&IdentityName> {
-        self.token.as_ref()?.identity.as_ref()
+        self.token.as_ref()?.acting_identity()
     }
 
     pub(crate) fn is_workload(&self) -> bool {

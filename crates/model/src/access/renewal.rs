@@ -63,7 +63,8 @@ impl Token {
     #[must_use]
     pub fn is_refreshable(&self) -> bool {
         match self.role {
-            Role::Consumer | Role::Backup => true,
+            Role::Consumer => !self.is_exchanged_for_consumer(),
+            Role::Backup => true,
             Role::Worker => self.terms.is_enrolled_worker(),
             Role::Workload => self.terms == TokenTerms::Sliding,
             Role::Admin | Role::Operator | Role::Approver | Role::Auditor => false,
@@ -95,6 +96,8 @@ impl Token {
             return (is_due && self.is_live(now) && Some(renewed) > self.expires).then_some(renewed);
         }
         let renewal_window = match self.role {
+            // The workload has to show a valid proof again.
+            Role::Consumer if self.is_exchanged_for_consumer() => return None,
             Role::Consumer => caps::TOKEN_RENEWAL_WINDOW,
             Role::Workload if self.is_exchanged() => caps::LEASE_LIFETIME_MAX,
             Role::Workload

@@ -44,7 +44,7 @@ pub struct Token {
     /// Limits changes to the identities of these owners. Empty means no limit.
     pub owners: Vec<String>,
     pub renewed: Option<Time>,
-    /// The identity under which the holder obtains leases.
+    /// The identity under which the holder obtains leases, or which it proved to obtain another role.
     pub identity: Option<IdentityName>,
     pub terms: TokenTerms,
     /// The secrets with their own expiries, once one was replaced or extended. Until then, `hash` is the only one.
@@ -180,7 +180,9 @@ pub struct RevokeToken {
 
 impl Apply for IssueToken {
     fn level(&self) -> Level {
-        if matches!(self.terms, TokenTerms::ReusableInvitation { .. } | TokenTerms::WorkerReplica { .. }) {
+        if matches!(self.terms, TokenTerms::ReusableInvitation { .. } | TokenTerms::WorkerReplica { .. })
+            || self.exchanged_consumer().is_some()
+        {
             Level::FOURTH
         } else if matches!(self.role, Role::Backup | Role::Worker) {
             Level::THIRD
@@ -259,6 +261,9 @@ impl Apply for IssueToken {
             terms: self.terms.clone(),
             secrets: Vec::new(),
         };
+        if let Some((_, identity)) = self.exchanged_consumer() {
+            state.record_identity_use(identity);
+        }
         state.detect_proof_reuse(&token);
         state.tokens.put(self.name.clone(), token);
         Ok(CommandEffect::Changed)
@@ -283,8 +288,17 @@ impl IssueToken {
         }
     }
 
+    /// The consumer and the proven identity, if a workload signs in as a consumer.
+    fn exchanged_consumer(&self) -> Option<(&ConsumerName, &IdentityName)> {
+        let is_exchanged = self.role == Role::Consumer && matches!(self.terms, TokenTerms::Exchanged { .. });
+        self.consumer.as_ref().zip(self.identity.as_ref()).filter(|_| is_exchanged)
+    }
+
     /// Checks that a consumer token names its consumer, a workload token its identity, and other tokens neither.
     fn check_binding(&self, state: &State) -> Result<(), Refusal> {
+        if let Some((consumer, identity)) = self.exchanged_consumer() {
+            return state.check_consumer_identity(consumer, identity);
+        }
         match (&self.consumer, self.role) {
             (Some(consumer), Role::Consumer) => drop(state.require_consumer(consumer)?.name.clone()),
             (

@@ -55,6 +55,7 @@ impl Apply for LockIdentity {
             ack_within: RotationPolicy::default().ack_within,
         };
         let hold = state.revoke(actor, &revocation(ReasonCode::Hold), true)?;
+        state.revoke_exchanged_consumer_tokens(|token| token.identity.as_ref() == Some(&self.name));
         match state.revoke(actor, &revocation(ReasonCode::PrivilegeWithdrawn), false) {
             Ok(withdrawal) => Ok(merge_revocation_effects(hold, withdrawal)),
             // The identity has no standing login.

@@ -150,9 +150,10 @@ impl<'a> FindingSearch<'a> {
             EventSubject::Grant(id) => id.to_string(),
         };
         let text = format!(
-            "consumer `{name}` has not acknowledged {count} events in time, the first is {revision} ({} of {subject}){}",
+            "consumer `{name}` has not acknowledged {count} events in time, the first is {revision} ({} of {subject}){}{}",
             first.kind.as_str(),
-            self.describe_awaited_instances(consumer, revision)
+            self.describe_awaited_instances(consumer, revision),
+            Self::describe_failed_receipt(consumer)
         );
         let next_step = format!("revolve consumer get {name}");
         let object = format!("consumer/{name}");

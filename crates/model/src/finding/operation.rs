@@ -123,7 +123,8 @@ impl<'a> FindingSearch<'a> {
                 let (revision, instances) =
                     (first.revision, self.describe_awaited_instances(consumer, first.revision));
                 let text = format!(
-                    "consumer `{name}` has unacknowledged events, from revision {revision}{instances}"
+                    "consumer `{name}` has unacknowledged events, from revision {revision}{instances}{}",
+                    Self::describe_failed_receipt(consumer)
                 );
                 let is_late =
                     self.state.outstanding_events(consumer).any(|event| consumer.deadline(event) <= self.now);

@@ -72,6 +72,17 @@ impl FindingSearch<'_> {
         ))
     }
 
+    /// Returns a message suffix with the newest failure that a consumer has reported for an outstanding event.
+    pub(super) fn describe_failed_receipt(consumer: &Consumer) -> String {
+        let newest = consumer
+            .failed
+            .iter()
+            .rfind(|(revision, detail)| !consumer.has_settled(**revision) && !detail.is_empty());
+        newest
+            .map(|(revision, detail)| format!("; it failed on event {revision}: {}", sanitize_line(detail)))
+            .unwrap_or_default()
+    }
+
     /// Returns a message suffix that names the instances that have yet to enforce an event.
     pub(super) fn describe_awaited_instances(self, consumer: &Consumer, revision: u64) -> String {
         let AwaitedInstances { running, missing } = self.state.awaited_instances(consumer, revision);

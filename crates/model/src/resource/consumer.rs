@@ -1,6 +1,7 @@
 //! Consumers: registered parties that must act on events. Memory use is O(consumers + events), never their product.
 
 mod channel;
+mod identity;
 mod outage;
 mod readers;
 
@@ -19,7 +20,7 @@ use crate::{
         turn::{InstanceFailure, Turn},
     },
     level::Level,
-    name::{ConsumerName, CredentialName, TargetName},
+    name::{ConsumerName, CredentialName, IdentityName, TargetName},
     outcome::{CommandEffect, CommandOutcome},
     refusal::{Code, Refusal},
     resource::labels::{LabelSubscription, Labels, check_labels},
@@ -95,6 +96,9 @@ pub struct ConsumerSettings {
     pub listen_only: bool,
     /// Whether it is a gate, which admits workloads and holds their leases.
     pub gate: bool,
+    /// The identity whose workloads may act as this consumer.
+    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_4")]
+    pub identity: Option<IdentityName>,
 }
 
 impl Row for Consumer {
@@ -264,6 +268,7 @@ impl PutConsumer {
         for name in &subscription.targets {
             state.require_target(name)?;
         }
+        self.settings.identity.as_ref().map(|name| state.require_identity(name)).transpose()?;
         check_labels(&self.labels)?;
         self.silence.check()?;
         state.check_channel(self)?;
@@ -283,7 +288,9 @@ impl Apply for PutConsumer {
     }
 
     fn detail(&self) -> String {
-        format!("owner {}{}", self.owner, if self.settings.gate { ", a gate" } else { "" })
+        let gate = if self.settings.gate { ", a gate" } else { "" };
+        let identity = self.settings.identity.as_ref().map(|name| format!(", identity {name}"));
+        format!("owner {}{gate}{}", self.owner, identity.unwrap_or_default())
     }
 
     fn scopes<'a>(&'a self, state: &'a State) -> Vec<ChangeScope<'a>> {
@@ -339,6 +346,9 @@ impl Apply for PutConsumer {
         if consumer.settings.gate && !self.settings.gate {
             state.close_gate(&self.name, actor);
         }
+        if consumer.settings.identity.is_some() && consumer.settings.identity != self.settings.identity {
+            state.revoke_exchanged_consumer_tokens(|token| token.consumer.as_ref() == Some(&self.name));
+        }
         consumer.settings.clone_from(&self.settings);
         state.recount_instances(consumer);
         Ok(CommandEffect::Changed)
@@ -360,7 +370,9 @@ impl Apply for RemoveConsumer {
         let is_gate = state.require_consumer(&self.name)?.settings.gate;
         state.check_no_template_refers_to(|template| template.gates.contains(&self.name))?;
         let is_consumer_token = |token: &&crate::access::token::Token| {
-            token.consumer.as_ref() == Some(&self.name) && token.is_live(state.now())
+            token.consumer.as_ref() == Some(&self.name)
+                && token.is_live(state.now())
+                && !token.is_exchanged_for_consumer()
         };
         if let Some(token) = state.tokens.values().find(is_consumer_token) {
             let mut message = format!("token `{}` still speaks for consumer `{}`", token.name, self.name);
@@ -374,6 +386,7 @@ impl Apply for RemoveConsumer {
             state.close_gate(&self.name, actor);
         }
         state.write_with_timer(Timer::Waivers(self.name.clone()), |state| state.consumers.remove(&self.name));
+        state.revoke_exchanged_consumer_tokens(|token| token.consumer.as_ref() == Some(&self.name));
         state.remove_reader(&self.name);
         state.drop_instances_of(&self.name);
         state.check_drains();

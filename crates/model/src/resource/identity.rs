@@ -348,6 +348,7 @@ impl Apply for RemoveIdentity {
         state.close_approvals(Some(&self.name));
         state.prune_usage_sums(&self.name);
         state.remove_callers_of(&self.name);
+        state.detach_consumers_of(&self.name);
         Ok(CommandEffect::Changed)
     }
 }
@@ -360,12 +361,15 @@ impl State {
         identity.api_access.as_deref().filter(|_| !self.is_locked(name) && identity.review_by > self.now())
     }
 
-    /// Whether a token was issued for the API access of an identity that no longer has that access.
+    /// Whether a token was issued for the API access or for a consumer of an identity that has lost that right.
     #[must_use]
-    pub fn has_lost_api_access(&self, token: &Token) -> bool {
+    pub fn has_lost_identity_access(&self, token: &Token) -> bool {
         let Some(identity) = token.identity.as_ref().filter(|_| token.role != Role::Workload) else {
             return false;
         };
+        if let Some(consumer) = &token.consumer {
+            return self.check_consumer_identity(consumer, identity).is_err();
+        }
         self.usable_api_access(identity).is_none_or(|access| {
             (access.role, &access.environments, &access.owners)
                 != (token.role, &token.environments, &token.owners)

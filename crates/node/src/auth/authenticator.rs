@@ -52,6 +52,7 @@ pub struct Caller {
     pub consumer: Option<ConsumerName>,
     /// The identity for which the caller may hold leases.
     pub identity: Option<IdentityName>,
+    pub issued: Time,
     pub expires: Option<Time>,
     /// Further restricts what the role allows.
     pub scope: Option<TokenScope>,
@@ -67,7 +68,8 @@ impl Caller {
             principal: token.principal.clone(),
             role: token.role,
             consumer: token.consumer.clone(),
-            identity: token.identity.clone(),
+            identity: token.acting_identity().cloned(),
+            issued: token.issued,
             expires: token.expires,
             scope: None,
             secret_hash: None,
@@ -85,7 +87,7 @@ impl Caller {
         token.hash == self.hash
             && token.is_live(now)
             && self.secret_hash.is_none_or(|hash| token.accepts_secret(&hash, now))
-            && !state.has_lost_api_access(token)
+            && !state.has_lost_identity_access(token)
     }
 }
 

@@ -113,9 +113,10 @@ fn record_token_use(call: &ApiCall) -> Span {
     expiry.since(call.now()).min(caps::TOKEN_USE_RECORD_INTERVAL)
 }
 
-/// A token that is missing from the local state was verified through the leader, so it is treated as valid.
+/// A token that is newer than the local state was verified through the leader, so it is treated as valid. An older one
+/// that is missing was pruned after it expired or was revoked.
 fn check_token(call: &ApiCall, local: &State) -> Result<(), CallError> {
-    if local.tokens().contains(&call.caller.token) {
+    if local.tokens().contains(&call.caller.token) || local.now() > call.caller.issued {
         call.caller.check_token_valid(local, call.now())
     } else {
         Ok(())

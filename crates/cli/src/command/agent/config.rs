@@ -107,7 +107,7 @@ pub fn load(path: &Path, flags: &mut GlobalFlags) -> Result<AgentConfig, Command
     refuse_blank_fields(&text, &file_name)?;
     let dir = path.parent().unwrap_or(Path::new("."));
     let RawAgentConfig { cluster, instance, state, credentials } = raw;
-    cluster.apply_defaults(flags, dir);
+    cluster.apply_defaults(flags, dir)?;
     check(instance, state, credentials, dir).map_err(|error| match error {
         CommandError::Local { exit, message, next } => {
             CommandError::Local { exit, message: format!("{file_name}: {message}"), next }

@@ -33,6 +33,15 @@ pub struct AgentFlags {
     /// Name of this consumer instance [default: the hostname]
     #[arg(long, value_name = "NAME")]
     instance: Option<String>,
+    /// Sign in with the workload's own token in this file, such as a service account token
+    #[arg(long, value_name = "FILE", conflicts_with = "config")]
+    proof: Option<PathBuf>,
+    /// With --proof: the identity, if the token matches several
+    #[arg(long, value_name = "NAME", requires = "proof", conflicts_with = "config")]
+    identity: Option<String>,
+    /// With --proof: the consumer, if the identity has several
+    #[arg(long, value_name = "NAME", requires = "proof", conflicts_with = "config")]
+    consumer: Option<String>,
     /// Signal the process whose id is in this file
     #[arg(long, value_name = "FILE", group = "notify")]
     pid_file: Option<PathBuf>,
@@ -68,6 +77,9 @@ impl AgentFlags {
         let (Some(name), Some(state)) = (&self.credential, &self.state) else {
             return Err(CommandError::usage("either --config or --credential is required", PAGE));
         };
+        if let Some(proof) = &self.proof {
+            flags.sign_in_as_consumer(proof, self.identity.clone(), self.consumer.clone());
+        }
         let files = self.file.iter().map(|(format, path)| RawFileConfig {
             path: path.clone(),
             format: *format,

@@ -10,6 +10,7 @@ mod by_hand;
 mod calls;
 mod certificate;
 mod conditions;
+mod consumer_identity;
 mod declare;
 mod declared_task;
 mod departure;

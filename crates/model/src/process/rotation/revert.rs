@@ -30,7 +30,9 @@ impl State {
     fn consumers_that_may_have_switched(&self, rotation: &Rotation) -> BTreeSet<ConsumerName> {
         let Some(revision) = rotation.published_revision else { return BTreeSet::new() };
         let switched = self.required_consumers_of(rotation).filter(|consumer| {
-            consumer.enforced.contains(revision)
+            // The Kubernetes operator has no running instances. It acknowledges receipt before it changes a Secret.
+            (consumer.settings.identity.is_some() && consumer.received.contains(revision))
+                || consumer.enforced.contains(revision)
                 || consumer.instance_enforced.values().any(|receipts| receipts.contains(revision))
                 || self.running_instances(&consumer.name).next().is_some()
         });

@@ -5,5 +5,6 @@ mod key_cache;
 pub mod key_reader;
 pub mod key_refresh;
 pub mod key_set;
+pub mod login;
 pub mod person;
 pub mod workload;

@@ -120,6 +120,7 @@ fn person_token_spec(
         principal,
         role,
         identity: None,
+        consumer: None,
         ttl: config.lasts,
         reason,
         terms,

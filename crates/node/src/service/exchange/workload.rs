@@ -11,7 +11,7 @@ use model::{
     access::token::{EXCHANGED_TOKEN_PREFIX, Role, TokenTerms},
     command::IssueToken,
     level::Level,
-    name::IdentityName,
+    name::{ConsumerName, IdentityName},
     resource::identity::{Identity, WorkloadAuthentication},
     time::Span,
 };
@@ -43,6 +43,17 @@ const MAX_QUOTED_CHARS: usize = 400;
 pub struct ExchangedToken {
     pub token: SecretString,
     pub lifetime: Duration,
+}
+
+/// What a workload wants to do with its token.
+#[derive(Clone, Copy)]
+pub enum RequestedAccess<'a> {
+    /// Obtain leases, with the role `workload`.
+    Leases,
+    /// Manage the cluster, with the identity's `apiAccess`.
+    Manage,
+    /// Act as this consumer, or as the identity's only consumer if the name is empty.
+    Consumer(&'a str),
 }
 
 /// Restricts the identities that a proof may authenticate.
@@ -89,12 +100,12 @@ impl IdentityFilter<'_> {
 }
 
 /// Verifies a workload's JWT and issues a token for its identity. If `requested` is not empty, only those identities
-/// are considered. With `for_api`, the token has the identity's `apiAccess` instead of the role `workload`.
+/// are considered.
 pub async fn exchange_jwt(
     context: &ServiceContext,
     proof: &str,
     requested: &[String],
-    for_api: bool,
+    access: RequestedAccess<'_>,
     client_address: Option<&ClientAddress>,
 ) -> Result<ExchangedToken, CallError> {
     let _permit = context
@@ -111,15 +122,10 @@ pub async fn exchange_jwt(
     )
     .await;
     let identity = identity.inspect_err(|error| audit_refusal(context, error))?;
-    let mut spec =
+    let spec =
         workload_token_spec(&identity, describe_subject(proof), jwt_terms(&state, proof, client_address));
-    if for_api {
-        let problem =
-            format!("identity `{identity}` has no `apiAccess`, is locked, or is overdue for its review");
-        let access = state.usable_api_access(&identity).ok_or_else(|| invalid_proof(&problem));
-        let access = access.inspect_err(|error| audit_refusal(context, error))?.clone();
-        (spec.role, spec.environments, spec.owners) = (access.role, access.environments, access.owners);
-    }
+    let spec =
+        grant_access(&state, &identity, access, spec).inspect_err(|error| audit_refusal(context, error))?;
     issue_token(context, identity.to_string(), spec).await
 }
 
@@ -128,6 +134,7 @@ pub async fn exchange_certificate(
     context: &ServiceContext,
     chain: &CertificateChain,
     requested: Option<&str>,
+    access: RequestedAccess<'_>,
     client_address: Option<&ClientAddress>,
 ) -> Result<ExchangedToken, CallError> {
     let state = context.shared_read.read().await?.state;
@@ -141,12 +148,54 @@ pub async fn exchange_certificate(
     let identity = identity.inspect_err(|error| audit_refusal(context, error))?;
     let info = tls::parse_certificate(&chain.leaf).map_err(|error| invalid_proof(&error.to_string()))?;
     let terms = exchange_terms(&state, &chain.leaf, BTreeMap::new(), client_address);
-    issue_token(
-        context,
-        identity.to_string(),
-        workload_token_spec(&identity, format!("certificate {}", info.serial), terms),
-    )
-    .await
+    let spec = workload_token_spec(&identity, format!("certificate {}", info.serial), terms);
+    let spec =
+        grant_access(&state, &identity, access, spec).inspect_err(|error| audit_refusal(context, error))?;
+    issue_token(context, identity.to_string(), spec).await
+}
+
+/// Gives a workload token the requested role, if the identity may have it.
+fn grant_access(
+    state: &State,
+    identity: &IdentityName,
+    access: RequestedAccess<'_>,
+    spec: TokenSpec,
+) -> Result<TokenSpec, CallError> {
+    match access {
+        RequestedAccess::Leases => Ok(spec),
+        RequestedAccess::Manage => {
+            let problem =
+                format!("identity `{identity}` has no `apiAccess`, is locked, or is overdue for its review");
+            let access = state.usable_api_access(identity).ok_or_else(|| invalid_proof(&problem))?.clone();
+            Ok(TokenSpec {
+                role: access.role,
+                environments: access.environments,
+                owners: access.owners,
+                ..spec
+            })
+        }
+        RequestedAccess::Consumer(name) => {
+            let consumer =
+                if name.is_empty() { only_consumer(state, identity)? } else { api::parse("consumer", name)? };
+            state
+                .check_consumer_identity(&consumer, identity)
+                .map_err(|refusal| invalid_proof(&refusal.message))?;
+            Ok(TokenSpec { role: Role::Consumer, consumer: Some(consumer), ..spec })
+        }
+    }
+}
+
+fn only_consumer(state: &State, identity: &IdentityName) -> Result<ConsumerName, CallError> {
+    let mut names = state.consumers_of_identity(identity).map(|consumer| &consumer.name);
+    match (names.next(), names.next()) {
+        (Some(only), None) => Ok(only.clone()),
+        (Some(first), Some(second)) => Err(invalid_proof(&format!(
+            "identity `{identity}` has several consumers, such as `{first}` and `{second}`: name the consumer"
+        ))),
+        (None, _) => Err(invalid_proof(&format!(
+            "identity `{identity}` has no consumer: an admin has to add `identity: {identity}` to the consumer's `spec`"
+        ))),
+    }
 }
 
 fn jwt_terms(state: &State, proof: &str, client_address: Option<&ClientAddress>) -> TokenTerms {
@@ -181,6 +230,7 @@ fn workload_token_spec(identity: &IdentityName, reason: String, terms: TokenTerm
         name_prefix: EXCHANGED_TOKEN_PREFIX,
         principal: identity.to_string(),
         role: Role::Workload,
+        consumer: None,
         environments: Vec::new(),
         owners: Vec::new(),
         identity: Some(identity.clone()),
@@ -195,6 +245,7 @@ pub(super) struct TokenSpec {
     pub(super) name_prefix: &'static str,
     pub(super) principal: String,
     pub(super) role: Role,
+    pub(super) consumer: Option<ConsumerName>,
     pub(super) environments: Vec<String>,
     pub(super) owners: Vec<String>,
     pub(super) identity: Option<IdentityName>,
@@ -208,7 +259,18 @@ pub(super) async fn issue_token(
     actor: String,
     spec: TokenSpec,
 ) -> Result<ExchangedToken, CallError> {
-    let TokenSpec { name_prefix, principal, role, environments, owners, identity, ttl, reason, terms } = spec;
+    let TokenSpec {
+        name_prefix,
+        principal,
+        role,
+        consumer,
+        environments,
+        owners,
+        identity,
+        ttl,
+        reason,
+        terms,
+    } = spec;
     let expires = context.consensus.now().plus(ttl);
     let name = format!("{name_prefix}{:013}.{:08x}", expires.0, rand::random::<u32>());
     let bearer = BearerToken::generate(api::parse("name", &name)?);
@@ -216,7 +278,7 @@ pub(super) async fn issue_token(
         name: bearer.name().clone(),
         principal,
         role,
-        consumer: None,
+        consumer,
         hash: bearer.hash(),
         expires: Some(expires),
         reason,

@@ -127,6 +127,10 @@ fn secret_exposure_reason(before: &State, command: &Command) -> Option<String> {
         if put.settings.gate && !before.consumers().get(&put.name).is_some_and(|old| old.settings.gate) {
             return Some(format!("as a gate, consumer `{}` would act on behalf of workloads", put.name));
         }
+        let old_identity = before.consumers().get(&put.name).and_then(|old| old.settings.identity.as_ref());
+        if let Some(identity) = put.settings.identity.as_ref().filter(|new| Some(*new) != old_identity) {
+            return Some(format!("identity `{identity}` would act as consumer `{}`", put.name));
+        }
         return consumer_exposure_reason(before, put);
     }
     if let Command::PutCredential(put) = command {
@@ -169,7 +173,9 @@ fn credential_exposure_reason(before: &State, put: &PutCredential) -> Option<Str
     Some(format!("consumer `{}` would read credential `{}`", reader.name, put.name))
 }
 
+/// A consumer with an `identity` counts, because its workloads can obtain a token at any time.
 fn has_live_token(state: &State, consumer: &model::name::ConsumerName) -> bool {
     let is_for_consumer = |token: &model::access::token::Token| token.consumer.as_ref() == Some(consumer);
-    state.tokens().values().any(|token| is_for_consumer(token) && token.is_live(state.now()))
+    state.consumers().get(consumer).is_some_and(|consumer| consumer.settings.identity.is_some())
+        || state.tokens().values().any(|token| is_for_consumer(token) && token.is_live(state.now()))
 }
