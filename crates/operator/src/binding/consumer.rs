@@ -1,0 +1,316 @@
+//! The consumer that represents a binding in Revolve: its declaration, its receipts and its job.
+
+use std::{
+    ops::RangeInclusive,
+    time::{Duration, Instant},
+};
+
+use agent::CredentialValue;
+use client::{
+    Client, Error, ReceiptStage, SubscribeOptions, Update,
+    proto::{
+        ApplyRequest, Consumer, Credential, EndJobRequest, GetSecretRequest, ListJobsRequest,
+        RemoveResourceRequest, RenewJobRequest, Resource, ResourceKind, StartJobRequest, Subscription,
+        resource::Kind,
+    },
+};
+use k8s_openapi::jiff::Timestamp;
+use kube::ResourceExt as _;
+
+use super::spec::{CredentialBinding, MAX_NAME_BYTES};
+use crate::{context::OperatorContext, error::ReconcileError, status::single_line};
+
+pub const NO_VALID_VERSION: &str = "NoValidVersion";
+/// A target's address can change without an event. Each read is audited, so this is not shorter.
+const VALUE_MAX_AGE: Duration = Duration::from_secs(6 * 3_600);
+const FEED_PATIENCE: Duration = Duration::from_secs(10);
+/// Long enough for a job to be renewed by the periodic reconciliation, and to outlast an outage of the operator.
+const JOB_TTL_MS: u64 = 4 * 3_600_000;
+
+/// What Revolve holds about a binding.
+pub struct BoundCredential {
+    pub credential: Credential,
+    pub consumer: Consumer,
+    generation: u64,
+}
+
+/// Acts as a binding's consumer. Its fields only save calls, and may be lost at any time.
+#[derive(Default)]
+pub struct ConsumerSession {
+    client: Option<Client>,
+    /// The events that are received and not yet enforced.
+    pending: Option<RangeInclusive<u64>>,
+    reported_failure: Option<String>,
+    value: Option<CachedValue>,
+}
+
+struct CachedValue {
+    value: CredentialValue,
+    read_at: Instant,
+    /// The generation of the credential, and the creation time of its version. A restore can reuse a version number.
+    origin: (u64, Option<u64>),
+}
+
+impl BoundCredential {
+    /// Checks that the namespace may have the credential, and declares the consumer if it is missing.
+    pub async fn resolve(
+        context: &OperatorContext,
+        binding: &CredentialBinding,
+    ) -> Result<Self, ReconcileError> {
+        let existing = find_consumer(context, binding).await?;
+        let subscription = existing.as_ref().and_then(|consumer| consumer.subscription.clone());
+        let (credential, generation) = authorized_credential(context, binding, subscription.as_ref()).await?;
+        let wanted = Subscription { credentials: vec![credential.name.clone()], ..Subscription::default() };
+        let consumer = match existing {
+            Some(consumer) if subscription.as_ref() == Some(&wanted) => consumer,
+            _ => declare_consumer(context, binding, &credential, wanted).await?,
+        };
+        Ok(Self { credential, consumer, generation })
+    }
+
+    pub fn has_overlap(&self) -> bool {
+        self.credential.strategy != "single-user"
+    }
+
+    /// The version that has been replaced, but still works.
+    pub fn previous_version(&self) -> Option<u32> {
+        let replaced = self.credential.versions.iter().filter(|version| version.state == "tainted");
+        replaced.map(|version| version.number).max().filter(|_| self.has_overlap())
+    }
+}
+
+pub async fn find_consumer(
+    context: &OperatorContext,
+    binding: &CredentialBinding,
+) -> Result<Option<Consumer>, ReconcileError> {
+    let identity = &context.settings.identity;
+    let name = binding.consumer_name(identity);
+    let resource = context.find_resource(ResourceKind::Consumer, &name).await?;
+    let Some(Resource { kind: Some(Kind::Consumer(consumer)), .. }) = resource else { return Ok(None) };
+    if consumer.identity != *identity {
+        let message = format!(
+            "consumer `{name}` exists in Revolve without `identity: {identity}`; add that, or remove the consumer"
+        );
+        return Err(ReconcileError::blocked("ConsumerConflict", message));
+    }
+    Ok(Some(consumer))
+}
+
+pub async fn remove_consumer(context: &OperatorContext, name: String) -> Result<(), Error> {
+    let request = RemoveResourceRequest { kind: ResourceKind::Consumer.into(), name };
+    context.revolve().remove_resource(request).await.map(drop)
+}
+
+async fn authorized_credential(
+    context: &OperatorContext,
+    binding: &CredentialBinding,
+    subscription: Option<&Subscription>,
+) -> Result<(Credential, u64), ReconcileError> {
+    let (access, namespace, name) = (&context.access, binding.namespace_name(), &binding.spec.credential);
+    let own_name = access.qualified_name(namespace, name);
+    // A binding keeps the credential that it has, even if a changed rule gives its name another meaning.
+    let is_bound =
+        |name: &String| subscription.is_some_and(|subscription| subscription.credentials.contains(name));
+    let is_own = !is_bound(name) && (is_bound(&own_name) || !access.allows_credential(namespace, name));
+    let resource = match is_own {
+        true if own_name.len() <= MAX_NAME_BYTES => {
+            context.find_resource(ResourceKind::Credential, &own_name).await?
+        }
+        false if access.allows_credential(namespace, name) => {
+            context.find_resource(ResourceKind::Credential, name).await?
+        }
+        _ => None,
+    };
+    let own_source = format!("kubernetes:{}/{namespace}/{name}", context.settings.identity);
+    let resource = resource.filter(|resource| !is_own || resource.source.as_ref() == Some(&own_source));
+    let Some(Resource { kind: Some(Kind::Credential(credential)), generation, .. }) = resource else {
+        // The message does not reveal whether another namespace's credential exists.
+        let message = format!(
+            "namespace `{namespace}` has no access to a credential `{name}`; declare a Credential of that name here, or ask an \
+             admin to declare it and list it in a NamespaceAccess in namespace `{}`",
+            context.settings.admin_namespace
+        );
+        return Err(ReconcileError::blocked("CredentialNotFound", message));
+    };
+    if is_own {
+        access.check_logins(namespace, &credential.target, &credential.usernames)?;
+    }
+    Ok((credential, generation))
+}
+
+async fn declare_consumer(
+    context: &OperatorContext,
+    binding: &CredentialBinding,
+    credential: &Credential,
+    subscription: Subscription,
+) -> Result<Consumer, ReconcileError> {
+    let (identity, namespace) = (&context.settings.identity, binding.namespace_name());
+    let owner = match context.find_resource(ResourceKind::Identity, &credential.identity).await? {
+        Some(Resource { kind: Some(Kind::Identity(identity)), .. }) => identity.owner,
+        _ => namespace.to_owned(),
+    };
+    let consumer = Consumer {
+        name: binding.consumer_name(identity),
+        owner,
+        identity: identity.clone(),
+        subscription: Some(subscription),
+        required: true,
+        ..Consumer::default()
+    };
+    let resource = Resource {
+        kind: Some(Kind::Consumer(consumer.clone())),
+        source: Some(format!("kubernetes:{identity}/{namespace}/{}", binding.name_any())),
+        ..Resource::default()
+    };
+    context
+        .revolve()
+        .apply_resources(ApplyRequest { resources: vec![resource], brief: true, ..ApplyRequest::default() })
+        .await?;
+    Ok(consumer)
+}
+
+impl ConsumerSession {
+    pub const fn has_pending_events(&self) -> bool {
+        self.pending.is_some()
+    }
+
+    /// Makes the next call sign in again, with the operator's current certificates.
+    pub fn disconnect(&mut self) {
+        self.client = None;
+    }
+
+    /// Receives the outstanding events, and only then reads the value, so that the value is never older than an event
+    /// that is acknowledged for it.
+    pub async fn current_value(
+        &mut self,
+        context: &OperatorContext,
+        bound: &BoundCredential,
+    ) -> Result<CredentialValue, ReconcileError> {
+        let client = self.client(context, bound);
+        let pending = outstanding_events(&client, bound).await?;
+        if pending != self.pending {
+            if let Some(range) = &pending {
+                // From here on, an abort waits until the pods have switched back.
+                client.acknowledge(ReceiptStage::Received, [range.clone()], "").await?;
+            }
+            (self.pending, self.value, self.reported_failure) = (pending, None, None);
+        }
+        let Credential { name, current_version, versions, .. } = &bound.credential;
+        let created = versions
+            .iter()
+            .find(|version| version.number == *current_version)
+            .map(|version| version.created_ms);
+        let origin = (bound.generation, created);
+        if let Some(cached) = self
+            .value
+            .as_ref()
+            .filter(|cached| cached.origin == origin && cached.read_at.elapsed() < VALUE_MAX_AGE)
+        {
+            return Ok(cached.value.clone());
+        }
+        let no_version = || {
+            let message = format!(
+                "credential `{name}` has no valid version; the Secret is written once it has been rotated or replaced, or its hold is lifted"
+            );
+            ReconcileError::blocked(NO_VALID_VERSION, message)
+        };
+        if *current_version == 0 {
+            return Err(no_version());
+        }
+        let value = match client.get_secret(GetSecretRequest { credential: name.clone() }).await {
+            Err(Error::Refused(refusal)) if refusal.code == "no_secret" => return Err(no_version()),
+            response => CredentialValue::new(name, response?),
+        };
+        if value.version != *current_version {
+            // The event of this version has not been received yet.
+            return Err(
+                Error::Unknown { message: format!("`{name}` changed while it was being read") }.into()
+            );
+        }
+        self.value = Some(CachedValue { value: value.clone(), read_at: Instant::now(), origin });
+        Ok(value)
+    }
+
+    pub async fn acknowledge(&mut self) -> Result<(), Error> {
+        if let (Some(client), Some(range)) = (&self.client, self.pending.clone()) {
+            client.acknowledge(ReceiptStage::Enforced, [range], "").await?;
+            self.pending = None;
+        }
+        Ok(())
+    }
+
+    /// Halts the rotation, and raises a finding with `detail`.
+    pub async fn report_failure(&mut self, detail: String) -> Result<(), Error> {
+        if let (Some(client), Some(range)) = (&self.client, self.pending.clone())
+            && self.reported_failure.as_ref() != Some(&detail)
+        {
+            client.acknowledge(ReceiptStage::Failed, [range], &single_line(&detail)).await?;
+            self.reported_failure = Some(detail);
+        }
+        Ok(())
+    }
+
+    /// Makes `wanted`, a name and a version, the consumer's only job in Revolve.
+    pub async fn sync_job(
+        &mut self,
+        context: &OperatorContext,
+        bound: &BoundCredential,
+        wanted: Option<(String, u32)>,
+    ) -> Result<(), Error> {
+        let (client, credential) = (self.client(context, bound), || bound.credential.name.clone());
+        let request = ListJobsRequest { credential: credential(), ..ListJobsRequest::default() };
+        let mut jobs = context.revolve().list_jobs(request).await?.jobs;
+        jobs.retain(|job| job.consumer == bound.consumer.name);
+        if let Some((name, version)) = wanted {
+            let renew_before_ms = Timestamp::now().as_millisecond().unsigned_abs() + JOB_TTL_MS * 3 / 4;
+            let running = jobs.extract_if(.., |job| job.name == name).find(|job| job.version == version);
+            if running.is_none() {
+                client
+                    .start_job(StartJobRequest {
+                        credential: credential(),
+                        name,
+                        version,
+                        ttl_ms: JOB_TTL_MS,
+                    })
+                    .await?;
+            } else if running.is_some_and(|job| job.expires_ms < renew_before_ms) {
+                client.renew_job(RenewJobRequest { credential: credential(), name }).await?;
+            }
+        }
+        for job in jobs {
+            client
+                .end_job(EndJobRequest { credential: credential(), name: job.name, reason: String::new() })
+                .await?;
+        }
+        Ok(())
+    }
+
+    fn client(&mut self, context: &OperatorContext, bound: &BoundCredential) -> Client {
+        self.client.get_or_insert_with(|| context.revolve_as_consumer(&bound.consumer.name)).clone()
+    }
+}
+
+/// Revolve accepts receipts only for events that it has sent to the consumer itself, so they are read as the consumer.
+async fn outstanding_events(
+    client: &Client,
+    bound: &BoundCredential,
+) -> Result<Option<RangeInclusive<u64>>, Error> {
+    // A rotation can also wait for an event that is too old to be counted.
+    if bound.consumer.outstanding == 0 && bound.credential.rotation.is_empty() {
+        return Ok(None);
+    }
+    let after = bound.consumer.enforced_up_to;
+    let mut feed = client.subscribe(SubscribeOptions {
+        after,
+        patience: Some(FEED_PATIENCE),
+        ..SubscribeOptions::default()
+    });
+    let mut last = None;
+    loop {
+        match feed.next().await? {
+            Update::Event(event) => last = Some(event.revision),
+            Update::Snapshot(snapshot) => last = Some(snapshot.revision),
+            Update::CaughtUp { .. } => return Ok(last.map(|last| after + 1..=last)),
+        }
+    }
+}

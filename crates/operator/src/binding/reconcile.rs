@@ -1,0 +1,243 @@
+//! One pass over a binding: writes the Secret, rolls the workloads, and reports to Revolve and in the status.
+
+use std::sync::Arc;
+
+use k8s_openapi::{api::core::v1::Pod, jiff::Timestamp};
+use kube::{
+    Api, Resource as _, ResourceExt as _,
+    api::{ApiResource, DeleteParams, DynamicObject, GroupVersionKind, Patch, Preconditions},
+    runtime::events::EventType,
+};
+use serde_json::json;
+
+use super::{
+    consumer::{BoundCredential, ConsumerSession, NO_VALID_VERSION, find_consumer, remove_consumer},
+    index::SecretUserIndex,
+    rollout::{RolloutPlan, RolloutState, SecretRollout},
+    secret::sync_secret,
+    spec::{BindingStatus, CredentialBinding, shorten_name},
+    users::SecretUsers,
+};
+use crate::{
+    context::OperatorContext,
+    error::ReconcileError,
+    status::{READY, StatusCondition, merge_params, patch_status, set_finalizer},
+};
+
+const MAX_LISTED_WORKLOADS: usize = 50;
+
+pub struct BindingPass<'a> {
+    pub context: &'a OperatorContext,
+    pub index: &'a SecretUserIndex,
+    pub binding: &'a CredentialBinding,
+    /// The other bindings of the same Secret that are not being deleted.
+    pub siblings: Vec<Arc<CredentialBinding>>,
+    pub session: &'a mut ConsumerSession,
+    pub status: BindingStatus,
+}
+
+impl BindingPass<'_> {
+    /// Returns `None` once a deleted binding is released.
+    pub async fn run(mut self) -> Result<Option<RolloutState>, ReconcileError> {
+        let (binding, api) =
+            (self.binding, Api::namespaced(self.context.kube.clone(), self.binding.namespace_name()));
+        let users = self.index.users_of(binding.namespace_name(), binding.secret_name());
+        if !binding.is_deleted() {
+            set_finalizer(&api, binding, true).await?;
+        } else if self.release(&users).await? {
+            set_finalizer(&api, binding, false).await?;
+            return Ok(None);
+        }
+        let outcome = self.deliver(&users).await;
+        let failure = match &outcome {
+            Ok(RolloutState::Failed(message)) => Some(message.clone()),
+            Err(error) if !error.is_transient() && error.reason() != NO_VALID_VERSION => {
+                Some(error.to_string())
+            }
+            Ok(_) | Err(_) => None,
+        };
+        self.update_status(&api, &users, &outcome, failure.is_some()).await?;
+        if let Some(failure) = failure {
+            self.session
+                .report_failure(format!("in namespace `{}`, {failure}", binding.namespace_name()))
+                .await?;
+        }
+        outcome.map(Some)
+    }
+
+    /// Removes the consumer of a deleted binding, unless workloads would lose their login at the next rotation.
+    async fn release(&self, users: &SecretUsers) -> Result<bool, ReconcileError> {
+        let consumer = match find_consumer(self.context, self.binding).await {
+            Ok(Some(consumer)) => consumer,
+            // A consumer of the same name that is not the operator's is left alone.
+            Ok(None) | Err(ReconcileError::Blocked { .. }) => return Ok(true),
+            Err(error) => return Err(error),
+        };
+        let is_replaced = self.siblings.iter().any(|sibling| sibling.replaces(self.binding));
+        if !is_replaced && !users.pods_by_workload().is_empty() {
+            return Ok(false);
+        }
+        remove_consumer(self.context, consumer.name).await?;
+        Ok(true)
+    }
+
+    async fn deliver(&mut self, users: &SecretUsers) -> Result<RolloutState, ReconcileError> {
+        let (context, binding) = (self.context, self.binding);
+        let bound = BoundCredential::resolve(context, binding).await?;
+        self.status.consumer = Some(bound.consumer.name.clone());
+        let value = self.session.current_value(context, &bound).await?;
+        let (min_ready, reload_grace) = (binding.min_ready()?, binding.reload_grace()?);
+        let other_bindings: Vec<String> =
+            self.siblings.iter().map(|sibling| sibling.field_manager()).collect();
+        let Some(secret) = sync_secret(&context.kube, binding, &value, &other_bindings).await? else {
+            return Ok(RolloutState::Progressing(format!(
+                "waiting for another tool to write version {} into Secret `{}`; set `writeSecret: true` if none does",
+                value.version,
+                binding.secret_name()
+            )));
+        };
+        let rollout = SecretRollout {
+            annotation: binding.rollout_annotation(),
+            version: value.version,
+            secret,
+            min_ready,
+            reload_grace,
+            is_old_login_dead: self.session.has_pending_events() && bound.previous_version().is_none(),
+            now: Timestamp::now(),
+        };
+        let state = self.advance(&rollout, users).await?;
+        if state == RolloutState::Complete {
+            self.session.acknowledge().await?;
+            self.status.version = Some(value.version);
+            self.status.secret_update_time = Some(secret.updated.to_string());
+        }
+        match self.session.sync_job(context, &bound, job_to_protect(&bound, &rollout, users)).await {
+            // For example, a rotation is already changing the only password. That is no failure of the rollout.
+            Err(client::Error::Refused(refusal)) => {
+                tracing::warn!(consumer = bound.consumer.name, "failed to register a running Job: {refusal}");
+            }
+            outcome => outcome?,
+        }
+        Ok(state)
+    }
+
+    async fn advance(
+        &self,
+        rollout: &SecretRollout,
+        users: &SecretUsers,
+    ) -> Result<RolloutState, ReconcileError> {
+        // Another writer's time also moves when it changes other keys or labels.
+        let is_unchanged = self.status.secret_update_time == Some(rollout.secret.updated.to_string())
+            || rollout.secret.is_external && !self.session.has_pending_events();
+        // Once a rollout is complete, the health of the workloads says nothing about the credential.
+        if is_unchanged && self.status.version == Some(rollout.version) {
+            return Ok(RolloutState::Complete);
+        }
+        let plan = rollout.plan(users);
+        self.restart_pods(rollout, &plan).await?;
+        if plan.state != RolloutState::Complete || !self.session.has_pending_events() {
+            return Ok(plan.state);
+        }
+        let (namespace, secret) = (self.binding.namespace_name(), self.binding.secret_name());
+        Ok(rollout.plan(&self.index.confirmed_users_of(&self.context.kube, namespace, secret).await?).state)
+    }
+
+    /// A workload that refuses the change, for example by an admission policy, does not hold up the others.
+    async fn restart_pods(&self, rollout: &SecretRollout, plan: &RolloutPlan<'_>) -> kube::Result<()> {
+        let (kube, namespace) = (&self.context.kube, self.binding.namespace_name());
+        let annotations = json!({ &rollout.annotation: rollout.annotation_value() });
+        let patch =
+            Patch::Merge(json!({ "spec": { "template": { "metadata": { "annotations": annotations } } } }));
+        let mut outcome = Ok(());
+        for workload in &plan.workloads_to_roll {
+            tracing::info!(namespace, %workload, version = rollout.version, "rolling out");
+            let resource = ApiResource::from_gvk(&GroupVersionKind::gvk("apps", "v1", &workload.kind));
+            let api = Api::<DynamicObject>::namespaced_with(kube.clone(), namespace, &resource);
+            outcome = outcome.and(api.patch(&workload.name, &merge_params(), &patch).await.map(drop));
+        }
+        let pods =
+            Api::<DynamicObject>::namespaced_with(kube.clone(), namespace, &ApiResource::erase::<Pod>(&()));
+        for pod in &plan.pods_to_delete {
+            tracing::info!(
+                namespace,
+                pod = pod.name,
+                "deleting a pod that is not ready and has lost its login"
+            );
+            let same_pod = Preconditions { uid: pod.uid.clone(), resource_version: None };
+            outcome = outcome.and(
+                pods.delete(&pod.name, &DeleteParams::default().preconditions(same_pod)).await.map(drop),
+            );
+        }
+        outcome
+    }
+
+    async fn update_status(
+        &mut self,
+        api: &Api<CredentialBinding>,
+        users: &SecretUsers,
+        outcome: &Result<RolloutState, ReconcileError>,
+        has_failed: bool,
+    ) -> kube::Result<()> {
+        let (previous, generation) =
+            (self.binding.status.clone().unwrap_or_default(), self.binding.metadata.generation);
+        self.status.observed_generation = generation;
+        self.status.workloads = list_workloads(users);
+        let ready =
+            outcome.as_ref().map_or_else(StatusCondition::from_error, |state| self.ready_condition(state));
+        let ready = ready.following(&previous.conditions, generation.unwrap_or_default());
+        self.status.conditions = vec![ready.clone()];
+        if self.status == previous {
+            return Ok(());
+        }
+        patch_status(api, &self.binding.name_any(), &self.status).await?;
+        if ready.has_new_reason(&previous.conditions) || self.status.version != previous.version {
+            let event_type = if has_failed { EventType::Warning } else { EventType::Normal };
+            self.context
+                .publish_event(&self.binding.object_ref(&()), event_type, &ready.reason, &ready.message)
+                .await;
+        }
+        Ok(())
+    }
+
+    fn ready_condition(&self, state: &RolloutState) -> StatusCondition {
+        let (secret, version) = (self.binding.secret_name(), self.status.version.unwrap_or_default());
+        let (reason, message) = match state {
+            RolloutState::Complete if self.binding.is_deleted() => (
+                "InUse",
+                &format!(
+                    "the binding is deleted once Secret `{secret}` is no longer used by {}",
+                    self.status.workloads.join(", ")
+                ),
+            ),
+            RolloutState::Complete => {
+                ("RolledOut", &format!("Secret `{secret}` and every pod that uses it have version {version}"))
+            }
+            RolloutState::WaitingForJob(message) => ("WaitingForJob", message),
+            RolloutState::Progressing(message) => ("RollingOut", message),
+            RolloutState::Failed(message) => ("RolloutFailed", message),
+        };
+        StatusCondition::new(READY, *state == RolloutState::Complete, reason, message)
+    }
+}
+
+fn list_workloads(users: &SecretUsers) -> Vec<String> {
+    let groups = users.pods_by_workload();
+    let more = groups.len().saturating_sub(MAX_LISTED_WORKLOADS);
+    let names = groups.keys().take(MAX_LISTED_WORKLOADS).map(ToString::to_string);
+    names.chain((more > 0).then(|| format!("and {more} more"))).collect()
+}
+
+/// Returns the name and version of the job that Revolve must wait for. With an overlap, that is a Job with the previous
+/// version. Without one, the next rotation must not begin while a Job has the current version.
+fn job_to_protect(
+    bound: &BoundCredential,
+    rollout: &SecretRollout,
+    users: &SecretUsers,
+) -> Option<(String, u32)> {
+    let version = if bound.has_overlap() { bound.previous_version()? } else { rollout.version };
+    let running = users.pods.iter().filter(|pod| pod.is_job && pod.scheduled.is_some());
+    let with_version = running
+        .filter(|pod| rollout.has_new_value(pod, users.workloads.get(&pod.workload)) != bound.has_overlap());
+    let oldest = with_version.min_by_key(|pod| pod.scheduled)?;
+    Some((shorten_name(&format!("{}.{}", oldest.workload.name, bound.consumer.name)), version))
+}

@@ -1,0 +1,17 @@
+//! The Kubernetes operator. It delivers credentials to workloads through Secrets, acknowledges a version once no pod
+//! has an older one, and declares Revolve's resources from custom resources.
+//!
+//! It reaches Revolve through the SDK alone, and keeps no state of its own: every decision follows from what Kubernetes
+//! and Revolve hold, so another replica can take over at any point.
+
+mod access;
+mod binding;
+mod context;
+mod controllers;
+mod error;
+pub mod process;
+mod resources;
+mod status;
+
+pub use context::{OperatorContext, OperatorSettings};
+pub use controllers::{definitions, run_controllers};
