@@ -1,6 +1,6 @@
 //! Renews the client certificate, and updates the trusted CAs when the cluster replaces its own.
 
-use std::{collections::BTreeSet, fs, io, os::unix::fs::PermissionsExt as _, path::Path, time::Duration};
+use std::{collections::BTreeMap, fs, io, os::unix::fs::PermissionsExt as _, path::Path, time::Duration};
 
 use client::{
     ClientCertificate,
@@ -26,12 +26,8 @@ pub(crate) async fn update_trusted_cas(connector: &impl Connector) -> Result<boo
     let (files, name) = (connector.renewed_files(), RenewedFiles::name_for(path).map_err(read_error(path))?);
     let listed_name = format!("listed-{name}");
     let previous = files.read(&listed_name).or_else(|| files.read(FORMER_LISTED_FILE)).unwrap_or_default();
-    let (trusted, previous) = (split_pem_blocks(&trusted), split_pem_blocks(&previous));
-    // Keep CAs that the cluster never listed, because the operator added them.
-    let desired = &(&trusted - &previous) | &split_pem_blocks(&response.ca_pem);
     let mut saved = Ok(());
-    if desired != trusted {
-        let text: String = desired.into_iter().flat_map(|block| [block, "\n"]).collect();
+    if let Some(text) = replace_cas(&trusted, &previous, &response.ca_pem) {
         saved = files.write(&name, &text);
         tracing::info!("the certificate authorities of the cluster have changed");
     }
@@ -44,8 +40,23 @@ pub(crate) async fn update_trusted_cas(connector: &impl Connector) -> Result<boo
     Ok(response.must_renew)
 }
 
-fn split_pem_blocks(text: &str) -> BTreeSet<&str> {
-    text.split_inclusive(PEM_END).filter_map(|part| part.get(part.find("-----BEGIN")?..)).collect()
+/// Replaces the CAs that the cluster listed before with its current ones, and returns `None` if that changes nothing.
+/// CAs that the cluster never listed are kept, because an admin added them.
+#[must_use]
+pub fn replace_cas(trusted: &str, previous: &str, current: &str) -> Option<String> {
+    let (trusted, previous, mut desired) = (index_cas(trusted), index_cas(previous), index_cas(current));
+    desired.extend(trusted.clone().into_iter().filter(|(id, _)| !previous.contains_key(id)));
+    desired.keys().ne(trusted.keys()).then(|| desired.into_values().flat_map(|block| [block, "\n"]).collect())
+}
+
+/// Each node signs the CA certificate itself, so the texts of one CA differ. Its serial follows from its key.
+fn index_cas(text: &str) -> BTreeMap<String, &str> {
+    let id = |block: &str| match parse_certificate_info(block) {
+        Ok(info) => format!("{} {} {}", info.serial, info.not_before.as_secs(), info.name),
+        Err(_) => block.to_owned(),
+    };
+    let blocks = text.split_inclusive(PEM_END).filter_map(|part| part.get(part.find("-----BEGIN")?..));
+    blocks.map(|block| (id(block), block)).collect()
 }
 
 /// Renews the client certificate once half of its lifetime has passed. Returns whether it did.
@@ -119,4 +130,22 @@ pub fn parse_certificate_info(text: &str) -> Result<tls::CertificateInfo, AgentE
 
 fn read_error(path: &Path) -> impl FnOnce(io::Error) -> AgentError {
     move |error| AgentError::Read { path: path.to_owned(), error }
+}
+
+#[cfg(test)]
+mod tests {
+    use tls::{Authority, AuthorityKind};
+
+    use super::*;
+
+    #[test]
+    fn a_retired_ca_is_removed_whichever_node_signed_it_and_an_admins_own_is_kept() {
+        let ca = |key| Authority::derive(&[key; 32], AuthorityKind::Client).unwrap().pem().to_owned();
+        let (own, new) = (ca(2), ca(3));
+        let trusted = ca(1) + &own;
+        assert_eq!(replace_cas(&trusted, &ca(1), &ca(1)), None);
+        let replaced = replace_cas(&trusted, &ca(1), &new).unwrap();
+        assert!(replaced.contains(&own) && replaced.contains(&new));
+        assert_eq!(replaced.matches(PEM_END).count(), 2);
+    }
 }
