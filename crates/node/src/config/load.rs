@@ -81,6 +81,12 @@ impl NodeConfig {
         if let Some(address) = environment("REVOLVE_ADVERTISE_PEER") {
             self.listen.advertise_peer = Some(address);
         }
+        for network in environment("REVOLVE_WEBHOOKS_ALLOW").unwrap_or_default().split_terminator(',') {
+            self.webhooks.allow.push(network.trim().parse().map_err(|_| ConfigError::InvalidVariable {
+                variable: "REVOLVE_WEBHOOKS_ALLOW",
+                expected: "a list of networks such as `10.96.0.1,fd00::/8`",
+            })?);
+        }
         Ok(())
     }
 }

@@ -48,6 +48,15 @@ fn nodes_can_share_a_file_and_take_their_id_from_the_environment() {
 }
 
 #[test]
+fn the_environment_adds_to_the_allowed_networks() {
+    let text = format!("{VALID_CONFIG}\n[webhooks]\nallow = [\"192.0.2.0/24\"]");
+    let config = load_in(&text, &[("REVOLVE_WEBHOOKS_ALLOW", "10.96.0.1, fd00::/8")]).unwrap();
+    let allowed: Vec<_> = config.webhooks.allow.iter().map(ToString::to_string).collect();
+    assert_eq!(allowed, ["192.0.2.0/24", "10.96.0.1/32", "fd00::/8"]);
+    assert!(load_in(&text, &[("REVOLVE_WEBHOOKS_ALLOW", "kubernetes")]).is_err());
+}
+
+#[test]
 fn founding_and_joining_nodes_can_share_a_file() {
     let shared = format!("{}\n[join]\nservers = [\"h:1\"]", VALID_CONFIG.replace("node = 1", ""));
     let founding = load_in(&shared, &[("REVOLVE_NODE", "1")]).unwrap();
