@@ -28,7 +28,7 @@ const GROUPS: [(&str, &[&str]); 6] = [
         "sign-in", "owner",
     ]),
     ("Audit", &["audit", "report", "receipt", "ledger"]),
-    ("Cluster", &["cluster", "server", "worker", "key", "doctor", "health", "debug"]),
+    ("Cluster", &["cluster", "server", "worker", "operator", "key", "doctor", "health", "debug"]),
     ("Command line", &["context", "completion", "schema", "man", "version", "help"]),
 ];
 

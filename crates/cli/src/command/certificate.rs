@@ -217,7 +217,7 @@ pub async fn issue_into_dir(
 }
 
 /// Generates a key and requests a certificate for it.
-async fn request_certificate(
+pub(super) async fn request_certificate(
     client: &Client,
     name: &str,
     ttl: Span,

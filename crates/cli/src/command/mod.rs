@@ -33,6 +33,7 @@ mod list;
 mod listen;
 mod login;
 mod noun;
+mod operator;
 mod policy;
 mod prune;
 mod report;
@@ -96,6 +97,8 @@ enum Command {
     Dev(dev::DevArgs),
     /// Run and manage workers, which reach targets in private networks
     Worker(Box<worker::WorkerArgs>),
+    /// Run the Kubernetes operator, which updates Secrets and rolls their workloads
+    Operator(Box<operator::OperatorArgs>),
     /// Print a completion script for a shell
     Completion(completion::CompletionArgs),
     /// Print the JSON Schema of resource files, for editors
@@ -222,7 +225,7 @@ impl Cli {
     /// Returns the log filter: the configured one, or else the command's default. `None` disables logging.
     pub fn log_filter(&self) -> Option<String> {
         let logs_by_default = match &self.command {
-            Command::Server(_) => true,
+            Command::Server(_) | Command::Operator(_) => true,
             Command::Dev(args) => args.wants_log(),
             Command::Agent(args) => args.wants_log(),
             Command::Gate(args) => args.wants_log(),
@@ -253,6 +256,7 @@ pub async fn run(cli: Cli) -> ExitCode {
         Command::Agent(args) => agent::run(&flags, *args).await,
         Command::Gate(args) => crate::gate::run(&flags, *args).await,
         Command::Worker(args) => worker::run(&flags, *args).await,
+        Command::Operator(args) => operator::run(&flags, *args).await,
         Command::Help(args) => help::run(&args),
         Command::Completion(args) => completion::run(&args),
         Command::Man { dir } => help::write_man_pages(&dir),

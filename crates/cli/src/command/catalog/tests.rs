@@ -5,7 +5,7 @@ use clap::FromArgMatches as _;
 use super::*;
 
 /// Commands with subcommands that are processes or actions, and so have nothing to list.
-const NOT_NOUNS: [&str; 5] = ["agent", "debug", "gate", "report", "server"];
+const NOT_NOUNS: [&str; 6] = ["agent", "debug", "gate", "operator", "report", "server"];
 const HELP_WIDTH: usize = 100;
 
 /// Returns every command below `parent` with its path, parents first.
