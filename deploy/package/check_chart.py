@@ -30,6 +30,9 @@ CHANGED = {
     "serviceAccount": {"enabled": True, "annotations": {"owner": "platform"}},
     "backup": {"enabled": True, "keep": 3, "storage": {"className": "slow"}},
     "monitoring": {"enabled": True, "labels": {"release": "prometheus"}},
+    "service": {"type": "NodePort", "nodePort": 30800},
+    "ingress": {"enabled": True, "hosts": ["revolve.example"]},
+    "operator": {"enabled": True, "watchNamespace": "shop"},
 }
 
 
@@ -38,7 +41,12 @@ def _main(base: Path, complete: Path, out: Path) -> None:
     with tempfile.TemporaryDirectory() as work:
         # Helm warns of each link in a chart; the copy has none.
         chart = shutil.copytree(DEPLOY / "helm/revolve", Path(work) / "revolve")
-        cases: list[tuple[dict[str, Any], Path | None]] = [({}, base), (COMPLETE, complete), (CHANGED, None)]
+        cases: list[tuple[dict[str, Any], Path | None]] = [
+            ({}, base),
+            (COMPLETE, complete),
+            (CHANGED, None),
+            ({"trial": True}, None),
+        ]
         for values, overlay in cases:
             rendered.append(_render(chart, values))
             ours = _resources(rendered[-1])
@@ -55,7 +63,8 @@ def _render(folder: Path, values: dict[str, Any]) -> str:
         sys.exit(f"helm lint: {report['errors']}")
     with helm.Chart.load(folder) as chart:
         files = chart.render(values, name="revolve", namespace="revolve")
-    return "\n---\n".join(text for name, text in files.items() if name.endswith(".yaml") and text.strip())
+    texts = [text.strip().removeprefix("---") for name, text in files.items() if name.endswith(".yaml")]
+    return "\n---\n".join(filter(None, texts))
 
 
 def _resources(text: str) -> dict[str, object]:

@@ -4,6 +4,7 @@ kind: CronJob
 metadata:
   name: revolve-backup
   namespace: {{ .Release.Namespace }}
+  {{- include "revolve.labels" (list .) | nindent 2 }}
 spec:
   schedule: {{ quote .Values.backup.schedule }}
   timeZone: Etc/UTC
@@ -14,36 +15,17 @@ spec:
       activeDeadlineSeconds: 3600
       template:
         metadata:
-          labels:
-            app.kubernetes.io/name: revolve-backup
-            revolve-client: "true"
+          {{- include "revolve.labels" (list . (dict "app.kubernetes.io/name" "revolve-backup" "revolve-client" "true")) | nindent 10 }}
         spec:
           restartPolicy: OnFailure
           automountServiceAccountToken: {{ .Values.wrappedRootKey.enabled }}
           {{- if .Values.wrappedRootKey.enabled }}
           serviceAccountName: revolve
           {{- end }}
-          enableServiceLinks: false
-          {{- with .Values.image.pullSecrets }}
-          imagePullSecrets: {{ toJson . }}
-          {{- end }}
-          {{- with .Values.nodeSelector }}
-          nodeSelector: {{ toJson . }}
-          {{- end }}
-          {{- with .Values.tolerations }}
-          tolerations: {{ toJson . }}
-          {{- end }}
-          securityContext:
-            runAsNonRoot: true
-            runAsUser: 65532
-            runAsGroup: 65532
-            fsGroup: 65532
-            fsGroupChangePolicy: OnRootMismatch
-            seccompProfile:
-              type: RuntimeDefault
+          {{- include "revolve.pod" (list . (pick .Values "nodeSelector" "tolerations")) | nindent 10 }}
           initContainers:
             - name: save
-              image: {{ include "revolve.image" . | quote }}
+              {{- include "revolve.container" (list . dict) | nindent 14 }}
               args: [cluster, snapshot, save, /backups, --keep, {{ quote .Values.backup.keep }}, --reason, daily backup]
               env:
                 - {name: REVOLVE_ADDR, value: "https://revolve-client:7800"}
@@ -55,17 +37,12 @@ spec:
               resources:
                 requests: {cpu: 100m, memory: 128Mi}
                 limits: {memory: 2Gi}
-              securityContext:
-                allowPrivilegeEscalation: false
-                readOnlyRootFilesystem: true
-                capabilities:
-                  drop: [ALL]
               volumeMounts:
                 - {name: backups, mountPath: /backups}
                 - {name: access, mountPath: /run/secrets/backup, readOnly: true}
           containers:
             - name: check
-              image: {{ include "revolve.image" . | quote }}
+              {{- include "revolve.container" (list . dict) | nindent 14 }}
               args: [cluster, snapshot, inspect, /backups, --root-key-file, /run/secrets/revolve/root.key, --max-age, 26h]
               {{- with .Values.wrappedRootKey.envSecret }}
               envFrom:
@@ -75,11 +52,6 @@ spec:
               resources:
                 requests: {cpu: 100m, memory: 128Mi}
                 limits: {memory: 2Gi}
-              securityContext:
-                allowPrivilegeEscalation: false
-                readOnlyRootFilesystem: true
-                capabilities:
-                  drop: [ALL]
               volumeMounts:
                 - {name: backups, mountPath: /backups, readOnly: true}
                 - {name: keys, mountPath: /run/secrets/revolve, readOnly: true}
@@ -101,6 +73,7 @@ kind: PersistentVolumeClaim
 metadata:
   name: revolve-backups
   namespace: {{ .Release.Namespace }}
+  {{- include "revolve.labels" (list .) | nindent 2 }}
   annotations:
     helm.sh/resource-policy: keep
 spec:

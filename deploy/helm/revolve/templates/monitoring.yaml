@@ -4,9 +4,7 @@ kind: ServiceMonitor
 metadata:
   name: revolve
   namespace: {{ .Release.Namespace }}
-  {{- with .Values.monitoring.labels }}
-  labels: {{ toJson . }}
-  {{- end }}
+  {{- include "revolve.labels" (list . .Values.monitoring.labels) | nindent 2 }}
 spec:
   jobLabel: app.kubernetes.io/name
   selector:
@@ -32,9 +30,7 @@ kind: PrometheusRule
 metadata:
   name: revolve
   namespace: {{ .Release.Namespace }}
-  {{- with .Values.monitoring.labels }}
-  labels: {{ toJson . }}
-  {{- end }}
+  {{- include "revolve.labels" (list . .Values.monitoring.labels) | nindent 2 }}
 spec:
   {{- .Files.Get "files/rules.yaml" | nindent 2 }}
 ---
@@ -43,8 +39,7 @@ kind: ConfigMap
 metadata:
   name: revolve-dashboards
   namespace: {{ .Release.Namespace }}
-  labels:
-    grafana_dashboard: "1"
+  {{- include "revolve.labels" (list . (dict "grafana_dashboard" "1")) | nindent 2 }}
 data:
   revolve-overview.json: {{ .Files.Get "files/overview.json" | toJson }}
   revolve-node.json: {{ .Files.Get "files/node.json" | toJson }}

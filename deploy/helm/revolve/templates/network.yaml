@@ -1,9 +1,10 @@
-{{- if .Values.networkPolicy }}
+{{- if and (include "revolve.hasNodes" .) .Values.networkPolicy }}
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
   name: revolve
   namespace: {{ .Release.Namespace }}
+  {{- include "revolve.labels" (list .) | nindent 2 }}
 spec:
   podSelector:
     matchLabels:
@@ -22,6 +23,9 @@ spec:
           podSelector:
             matchLabels:
               revolve-client: "true"
+        {{- range .Values.networkPolicyFrom }}
+        - {{ toJson . }}
+        {{- end }}
       ports:
         - {port: client, protocol: TCP}
 {{- if .Values.monitoring.enabled }}
@@ -31,6 +35,7 @@ kind: NetworkPolicy
 metadata:
   name: revolve-monitoring
   namespace: {{ .Release.Namespace }}
+  {{- include "revolve.labels" (list .) | nindent 2 }}
 spec:
   podSelector:
     matchLabels:
