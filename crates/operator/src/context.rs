@@ -21,6 +21,7 @@ use crate::access::AccessRules;
 
 /// The operator's name as a field manager and in Events.
 pub const OPERATOR_NAME: &str = "revolve-operator";
+pub const SOURCE_SCHEME: &str = "kubernetes:";
 /// A controller that falls further behind reconciles everything.
 const MAX_QUEUED_CHANGES: usize = 4_096;
 
@@ -62,6 +63,11 @@ pub enum ObservedChange {
     },
     /// Changes may have been missed, or the access rules have changed.
     Everything,
+}
+
+/// The `source` that Revolve records for what the operator with this identity declares from a custom resource.
+pub fn resource_source(identity: &str, namespace: &str, name: &str) -> String {
+    format!("{SOURCE_SCHEME}{identity}/{namespace}/{name}")
 }
 
 impl OperatorContext {

@@ -18,7 +18,11 @@ use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt as _;
 
 use super::spec::{CredentialBinding, MAX_NAME_BYTES};
-use crate::{context::OperatorContext, error::ReconcileError, status::single_line};
+use crate::{
+    context::{OperatorContext, resource_source},
+    error::ReconcileError,
+    status::single_line,
+};
 
 pub const NO_VALID_VERSION: &str = "NoValidVersion";
 /// A target's address can change without an event. Each read is audited, so this is not shorter.
@@ -62,7 +66,13 @@ impl BoundCredential {
         let (credential, generation) = authorized_credential(context, binding, subscription.as_ref()).await?;
         let wanted = Subscription { credentials: vec![credential.name.clone()], ..Subscription::default() };
         let consumer = match existing {
-            Some(consumer) if subscription.as_ref() == Some(&wanted) => consumer,
+            Some(consumer)
+                if subscription.as_ref() == Some(&wanted)
+                    && consumer.required
+                    && !consumer.identity.is_empty() =>
+            {
+                consumer
+            }
             _ => declare_consumer(context, binding, &credential, wanted).await?,
         };
         Ok(Self { credential, consumer, generation })
@@ -86,8 +96,12 @@ pub async fn find_consumer(
     let identity = &context.settings.identity;
     let name = binding.consumer_name(identity);
     let resource = context.find_resource(ResourceKind::Consumer, &name).await?;
-    let Some(Resource { kind: Some(Kind::Consumer(consumer)), .. }) = resource else { return Ok(None) };
-    if consumer.identity != *identity {
+    let Some(Resource { kind: Some(Kind::Consumer(consumer)), source, .. }) = resource else {
+        return Ok(None);
+    };
+    // Consumers lose their `identity` when that identity is removed, even if it is then declared again.
+    let own_source = resource_source(identity, binding.namespace_name(), &binding.name_any());
+    if consumer.identity != *identity && !(consumer.identity.is_empty() && source == Some(own_source)) {
         let message = format!(
             "consumer `{name}` exists in Revolve without `identity: {identity}`; add that, or remove the consumer"
         );
@@ -121,7 +135,7 @@ async fn authorized_credential(
         }
         _ => None,
     };
-    let own_source = format!("kubernetes:{}/{namespace}/{name}", context.settings.identity);
+    let own_source = resource_source(&context.settings.identity, namespace, name);
     let resource = resource.filter(|resource| !is_own || resource.source.as_ref() == Some(&own_source));
     let Some(Resource { kind: Some(Kind::Credential(credential)), generation, .. }) = resource else {
         // The message does not reveal whether another namespace's credential exists.
@@ -159,7 +173,7 @@ async fn declare_consumer(
     };
     let resource = Resource {
         kind: Some(Kind::Consumer(consumer.clone())),
-        source: Some(format!("kubernetes:{identity}/{namespace}/{}", binding.name_any())),
+        source: Some(resource_source(identity, namespace, &binding.name_any())),
         ..Resource::default()
     };
     context

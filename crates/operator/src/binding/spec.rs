@@ -37,7 +37,7 @@ pub const ROLLOUT_ANNOTATION_PREFIX: &str = "rollout.revolve.dev/";
 )]
 #[serde(rename_all = "camelCase")]
 #[schemars(extend("x-kubernetes-validations" = [{
-    "rule": "self.credential == oldSelf.credential && self.?secretName == oldSelf.?secretName",
+    "rule": "self.credential == oldSelf.credential && has(self.secretName) == has(oldSelf.secretName) && (!has(self.secretName) || self.secretName == oldSelf.secretName)",
     "message": "credential and secretName are immutable; create another CredentialBinding, and delete this one",
 }]))]
 pub struct CredentialBindingSpec {

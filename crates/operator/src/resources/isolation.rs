@@ -6,12 +6,15 @@ use api::resource::Kind;
 use serde_json::Value;
 
 use super::snapshot::{RevolveSnapshot, StoredResource};
-use crate::{access::AccessRules, error::ReconcileError};
+use crate::{
+    access::AccessRules,
+    context::{SOURCE_SCHEME, resource_source},
+    error::ReconcileError,
+};
 
 /// Marks a tenant's resources in Revolve with `IDENTITY/NAMESPACE`. Unlike the source, it survives when an admin exports,
 /// edits and applies a resource, and an admin can set it to hand a resource over.
 pub(super) const SOURCE_LABEL: &str = "revolve.dev/namespace";
-const SOURCE_SCHEME: &str = "kubernetes:";
 
 /// The kinds and fields that a tenant may declare. A new field is reserved for admins until it is listed here.
 const TENANT_FIELDS: [(Kind, &[&str]); 3] = [
@@ -41,7 +44,7 @@ pub(super) fn parse_source<'a>(source: &'a str, identity: &str) -> Option<(&'a s
 
 impl NamespaceScope<'_> {
     pub fn source(&self, name: &str) -> String {
-        format!("{SOURCE_SCHEME}{}/{name}", self.source_label())
+        resource_source(self.identity, self.namespace, name)
     }
 
     /// Returns the labels for Revolve. Consumers subscribe by label, so a tenant sets none. Labels with a prefix belong
