@@ -1,4 +1,4 @@
-# For docs/tutorials/kubernetes.md: a PostgreSQL server, an application, and the declarations that rotate its login.
+# For docs/tutorials/on-kubernetes.md: a PostgreSQL server, an application, and the declarations that rotate its login.
 # Use it only for a trial: the admin passwords are in this file, there is no TLS, and the data is lost with the pod.
 apiVersion: v1
 kind: Namespace

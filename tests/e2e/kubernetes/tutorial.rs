@@ -2,7 +2,7 @@
 
 use harness::kube_cluster::{KubeCluster, expect_success, wait_for};
 
-const TUTORIAL: &str = include_str!("../../../docs/tutorials/kubernetes.md");
+const TUTORIAL: &str = include_str!("../../../docs/tutorials/on-kubernetes.md");
 
 #[tokio::test]
 async fn five_commands_lead_from_an_empty_cluster_to_a_rotation() {
