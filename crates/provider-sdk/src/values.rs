@@ -1,9 +1,11 @@
-//! Parameters that `exec` and `http` targets share: who creates values, and how many an account can hold.
+//! What `exec`, `http` and recipe targets share: who creates values, how many an account can hold, and how they
+//! are retired.
 
 use model::resource::{credential::Strategy, target::Target};
+use secrecy::ExposeSecret as _;
 
 use crate::{
-    Capabilities, Fault, InstallRequest, Login, Provider, RetireRequest, ValueOrigin,
+    Capabilities, Fault, InstallRequest, Login, Material, Probe, Provider, RetireRequest, ValueOrigin,
     params::{Param, ParamError, ParamType, Params},
     provider::unknown_password_fault,
     target::StrategyError,
@@ -23,6 +25,10 @@ pub const OVERLAP: Param = Param::default(
 );
 pub const PORT: Param = Param::optional("port", ParamType::Port, "the port for consumers");
 pub const DATABASE: Param = Param::optional("database", ParamType::Text, "database for consumers");
+
+/// Why a service responds with 404 for something that exists.
+pub const NOT_FOUND_CAUSES: &str =
+    "the target's `access` has lost the right to see it, or the request has the wrong path or id";
 
 #[derive(Clone, Copy, Debug)]
 pub struct ValueSettings {
@@ -91,5 +97,40 @@ impl ValueSettings {
 impl Default for ValueSettings {
     fn default() -> Self {
         Self { origin: ValueOrigin::Generated, allows_multiple: false }
+    }
+}
+
+/// Refuses to retire a secret with which the requests themselves authenticate, unless the same account keeps
+/// another.
+pub fn protect_access(access: &Material, request: &RetireRequest<'_>) -> Result<(), Fault> {
+    let login = request.login;
+    let is_access = !login.password().is_empty()
+        && access.iter().any(|(_, secret)| secret.expose_secret().trim() == login.password().trim());
+    if is_access && request.survivor.is_none_or(|survivor| survivor.principal != login.principal) {
+        return Err(Fault::permanent(format!(
+            "`{}` is the target's own `access` and cannot revoke itself: give the target another one first",
+            login.principal
+        )));
+    }
+    Ok(())
+}
+
+/// Explains a 404 from `retire`. Many services also return 404 to a caller that lacks permission, so it proves
+/// nothing.
+pub async fn explain_not_found(provider: &dyn Provider, login: &Login) -> String {
+    let name = &login.principal;
+    let probe = if login.password().is_empty() { None } else { Some(provider.probe(login).await) };
+    match probe {
+        Some(Probe::Refused(_)) => {
+            format!("`{name}` was already gone: `retire` got HTTP 404, and it no longer logs in")
+        }
+        Some(Probe::Live | Probe::Admitted(_)) => {
+            format!(
+                "`{name}` is not ended: `retire` got HTTP 404, but it still logs in; most likely {NOT_FOUND_CAUSES}"
+            )
+        }
+        Some(Probe::Unknown(_) | Probe::Untestable(_)) | None => {
+            format!("`retire` got HTTP 404 for `{name}`: either it was already gone, or {NOT_FOUND_CAUSES}")
+        }
     }
 }

@@ -3,7 +3,9 @@
 //!
 //! A binary or test that needs the providers links this crate with `use providers as _;`.
 
-use provider_sdk::KindRegistry;
+use provider_sdk::{KindRegistry, RuntimeKinds};
+
+inventory::submit!(RuntimeKinds(&provider_recipe::Recipes));
 
 inventory::submit!(KindRegistry {
     targets: &[
@@ -12,8 +14,10 @@ inventory::submit!(KindRegistry {
         &provider_demo::Demo,
         &provider_exec::ExecTarget,
         &provider_http::HttpTarget,
+        &provider_kafka::Kafka,
         &provider_ldap::Ldap,
         &provider_manual::Manual,
+        &provider_mongodb::MongoDb,
         &provider_mysql::MySql,
         &provider_postgres::Postgres,
         &provider_rabbitmq::RabbitMq,
@@ -68,12 +72,14 @@ mod tests {
         }
         let listed = [
             "demo admin_user",
+            "kafka admin_user",
             "ldap directory",
             "ldap admin_user",
             "manual assignee",
             "manual install",
             "manual retire",
             "manual rollback",
+            "mongodb admin_user",
             "mysql database",
             "mysql admin_user",
             "postgres database",

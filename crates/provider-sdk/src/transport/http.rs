@@ -22,6 +22,7 @@ use rustls::{
     pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject as _},
 };
 use serde::de::DeserializeOwned;
+use serde_json::Value;
 use zeroize::Zeroizing;
 
 pub use crate::url_error::UrlError;
@@ -63,6 +64,7 @@ pub struct ParsedResponse {
     location: Option<String>,
     /// The server's `Date` header, in whole seconds.
     pub date: Option<SystemTime>,
+    pub headers: HeaderMap,
     pub body: Zeroizing<Vec<u8>>,
 }
 
@@ -162,7 +164,7 @@ impl OutboundHttpClient {
         let date = header("date").and_then(|value| httpdate::parse_http_date(value).ok());
         let content_type = one_line_excerpt(header("content-type").unwrap_or("of no type"));
         let location = header("location").map(str::to_owned);
-        Ok(ParsedResponse { status, retry_after, content_type, location, date, body })
+        Ok(ParsedResponse { status, retry_after, content_type, location, date, headers, body })
     }
 
     /// Like `send`, with all headers.
@@ -242,6 +244,22 @@ impl ParsedResponse {
         })
     }
 
+    /// Extracts readable text from the body: the strings of JSON, nothing of HTML.
+    #[must_use]
+    pub fn readable_text(&self) -> String {
+        match serde_json::from_slice(&self.body) {
+            Ok(value) => {
+                let mut texts = Vec::new();
+                collect_strings(&value, &mut texts);
+                texts.join("; ")
+            }
+            Err(_) => {
+                let text = String::from_utf8_lossy(&self.body);
+                if text.trim_start().starts_with('<') { String::new() } else { text.into_owned() }
+            }
+        }
+    }
+
     /// Removes these secrets from the body of an error response, because a server may quote the request. Those below
     /// eight bytes stay: they would match the body's own syntax by chance.
     #[must_use]
@@ -250,7 +268,7 @@ impl ParsedResponse {
             return self;
         }
         for secret in secrets.into_iter().map(str::trim).filter(|secret| secret.len() >= 8) {
-            let quoted = Zeroizing::new(serde_json::Value::from(secret).to_string());
+            let quoted = Zeroizing::new(Value::from(secret).to_string());
             for form in [&quoted[1..quoted.len() - 1], secret] {
                 self.body =
                     Zeroizing::new(String::from_utf8_lossy(&self.body).replace(form, "…").into_bytes());
@@ -269,6 +287,15 @@ impl ParsedResponse {
             500..=599 => Fault { effect: crate::Effect::Unknown, ..Fault::retryable(message) },
             _ => Fault::rejected(message),
         }
+    }
+}
+
+fn collect_strings<'a>(value: &'a Value, texts: &mut Vec<&'a str>) {
+    match value {
+        Value::String(text) => texts.push(text),
+        Value::Array(items) => items.iter().for_each(|item| collect_strings(item, texts)),
+        Value::Object(fields) => fields.values().for_each(|field| collect_strings(field, texts)),
+        Value::Null | Value::Bool(_) | Value::Number(_) => {}
     }
 }
 
@@ -350,8 +377,15 @@ mod tests {
         let body = r#"{"errors":["token hvs.abcdefgh cannot store pa\"ssword as user app"]}"#;
         let redacted = |status| {
             let (content_type, body) = (String::new(), Zeroizing::new(body.into()));
-            let response =
-                ParsedResponse { status, retry_after: None, content_type, location: None, date: None, body };
+            let response = ParsedResponse {
+                status,
+                retry_after: None,
+                content_type,
+                location: None,
+                date: None,
+                headers: HeaderMap::new(),
+                body,
+            };
             String::from_utf8(response.redact_error(["hvs.abcdefgh\n", "pa\"ssword", "app"]).body.to_vec())
                 .unwrap()
         };

@@ -87,7 +87,7 @@ impl TargetApiClient {
         let detail = if may_contain_new_secret {
             "the response may contain the new value and is not shown".to_owned()
         } else {
-            let detail = self.redact(request, variables, &readable_text(&reply.body));
+            let detail = self.redact(request, variables, &reply.readable_text());
             if detail.is_empty() {
                 reply.status.canonical_reason().unwrap_or_default().to_owned()
             } else {
@@ -186,29 +186,5 @@ impl BodyTemplate {
                 Value::Object(fields.collect::<Result<_, Fault>>()?)
             }
         })
-    }
-}
-
-/// Extracts readable text from a response: the strings of JSON, nothing of HTML.
-fn readable_text(body: &[u8]) -> String {
-    match serde_json::from_slice(body) {
-        Ok(value) => {
-            let mut texts = Vec::new();
-            collect_strings(&value, &mut texts);
-            texts.join("; ")
-        }
-        Err(_) => {
-            let text = String::from_utf8_lossy(body);
-            if text.trim_start().starts_with('<') { String::new() } else { text.into_owned() }
-        }
-    }
-}
-
-fn collect_strings<'a>(value: &'a Value, texts: &mut Vec<&'a str>) {
-    match value {
-        Value::String(text) => texts.push(text),
-        Value::Array(items) => items.iter().for_each(|item| collect_strings(item, texts)),
-        Value::Object(fields) => fields.values().for_each(|field| collect_strings(field, texts)),
-        Value::Null | Value::Bool(_) | Value::Number(_) => {}
     }
 }

@@ -1,0 +1,125 @@
+//! The HTTP client of one target or store. Every request passes through [`Connection::transmit`]. Tokens and rate
+//! limits are kept for the process, because each step builds a new provider.
+
+use std::{
+    collections::{BTreeMap, VecDeque},
+    sync::Mutex,
+    time::Duration,
+};
+
+use provider_sdk::{
+    Fault, Material,
+    http::{OutboundHttpClient, ParsedResponse},
+    tls::client_config_with,
+};
+use reqwest::{Method, Url, header::HeaderMap};
+use secrecy::{ExposeSecret as _, SecretString};
+use sha2::{Digest as _, Sha256};
+use tokio::time::{Instant, sleep_until};
+use zeroize::Zeroizing;
+
+use crate::{
+    kind::{RecipeKind, Settings},
+    lock,
+    schema::Recipe,
+};
+
+/// The longest wait for a rate limit within one step. A longer one fails the step, which is retried later.
+const MAX_WAIT: Duration = Duration::from_secs(5);
+/// Bounds `Retry-After`, so that one response cannot delay a revocation for long.
+const MAX_PAUSE: Duration = Duration::from_secs(600);
+const MAX_TOKEN_AGE: Duration = Duration::from_secs(3_600);
+
+/// A hash of a recipe's name, parameters and access.
+type Identity = [u8; 32];
+
+static TOKENS: Mutex<BTreeMap<Identity, (SecretString, Instant)>> = Mutex::new(BTreeMap::new());
+/// When requests may resume. Probes pause separately: a service that throttles failed logins must not block `retire`.
+static PAUSES: Mutex<BTreeMap<(Identity, bool), Instant>> = Mutex::new(BTreeMap::new());
+/// For each recipe and origin, when its recent requests leave the window of `rateLimit`.
+static WINDOWS: Mutex<BTreeMap<(&str, String), VecDeque<Instant>>> = Mutex::new(BTreeMap::new());
+
+pub struct Connection {
+    pub recipe: &'static Recipe,
+    pub settings: Settings,
+    pub access: Material,
+    http: OutboundHttpClient,
+    identity: Identity,
+}
+
+#[derive(Clone)]
+pub struct Request {
+    pub method: Method,
+    pub url: Url,
+    pub headers: HeaderMap,
+    pub body: Zeroizing<String>,
+}
+
+impl Connection {
+    pub fn new(kind: &RecipeKind, settings: Settings, access: Material) -> Result<Self, Fault> {
+        kind.require_access(&access)
+            .map_err(|error| Fault::wrong_credential(format!("the secret {error}")))?;
+        let tls = client_config_with(settings.ca.certificates()?, None)?;
+        let http = OutboundHttpClient::with_tls(tls, settings.request_timeout)?;
+        let declaration = format!("{} {:?}", kind.description.name, settings.params);
+        let identity = Sha256::new_with_prefix(declaration).chain_update(access.to_text().expose_secret());
+        Ok(Self { recipe: kind.recipe, settings, access, http, identity: identity.finalize().into() })
+    }
+
+    pub async fn transmit(&self, request: &Request, is_probe: bool) -> Result<ParsedResponse, Fault> {
+        let Request { method, url, headers, body } = request;
+        let origin = url.origin().ascii_serialization();
+        if !self.settings.hosts.iter().any(|host| host.origin() == url.origin()) {
+            return Err(Fault::permanent(format!("`{origin}` is not one of the recipe's `hosts`")));
+        }
+        sleep_until(self.reserve_turn(origin, is_probe)?).await;
+        let mut builder = self.http.request(method.clone(), url.as_str()).headers(headers.clone());
+        if !body.is_empty() {
+            builder = builder.body(body.to_string());
+        }
+        self.http.send(builder).await
+    }
+
+    /// Holds back the next requests, as `Retry-After` asks.
+    pub fn pause(&self, is_probe: bool, duration: Duration) {
+        let (mut pauses, now) = (lock(&PAUSES), Instant::now());
+        pauses.retain(|_, until| *until > now);
+        pauses.insert((self.identity, is_probe), now + duration.min(MAX_PAUSE));
+    }
+
+    pub fn cached_token(&self) -> Option<SecretString> {
+        let mut tokens = lock(&TOKENS);
+        tokens.retain(|_, (_, until)| *until > Instant::now());
+        tokens.get(&self.identity).map(|(token, _)| token.clone())
+    }
+
+    pub fn cache_token(&self, token: SecretString, lifetime: Duration) {
+        lock(&TOKENS).insert(self.identity, (token, Instant::now() + lifetime.min(MAX_TOKEN_AGE) * 3 / 4));
+    }
+
+    pub fn forget_token(&self) {
+        lock(&TOKENS).remove(&self.identity);
+    }
+
+    /// Returns when the next request may be sent.
+    fn reserve_turn(&self, origin: String, is_probe: bool) -> Result<Instant, Fault> {
+        let now = Instant::now();
+        let paused_until = lock(&PAUSES).get(&(self.identity, is_probe)).copied();
+        let (mut windows, limit) = (lock(&WINDOWS), self.recipe.rate_limit);
+        windows.retain(|_, window| {
+            window.retain(|until| *until > now);
+            !window.is_empty()
+        });
+        let window = windows.entry((&self.recipe.name, origin)).or_default();
+        let full_until = limit.and_then(|limit| window.iter().nth_back(limit.requests - 1).copied());
+        let turn = paused_until.max(full_until).map_or(now, |turn| turn.max(now));
+        if turn > now + MAX_WAIT {
+            let seconds = (turn - now).as_secs() + 1;
+            return Err(Fault::retryable(format!(
+                "the service's rate limit allows the next request in {seconds}s"
+            )));
+        }
+        window.extend(limit.map(|limit| turn + limit.window));
+        Ok(turn)
+    }
+}

@@ -1,0 +1,214 @@
+use model::{
+    process::attempt::FailureClass,
+    resource::target::{SecretPolicy, Target},
+    time::{Span, Time},
+};
+use provider_sdk::{
+    Effect, Fault, InstallRequest, IssueRequest, IssuedKey, Login, Material, NodeSettings, Probe, Provider,
+    RetireRequest, target::TargetKind as _,
+};
+use secrecy::SecretString;
+
+use super::*;
+
+const ADMIN_SECRET: &str = "admin/secret+0123456789";
+const BEARER: &str = r#"{bearer: "{{ access.token }}"}"#;
+const NEW_KEY: (u16, &str, &str) = (201, "", r#"{"id": 7, "key": "new-key", "expires_at": 1900000000}"#);
+const OK: (u16, &str, &str) = (200, "", r#"{"data": []}"#);
+
+fn connect(server: &ScriptedServer, name: &str, edits: Edits<'_>) -> Box<dyn Provider> {
+    let target = Target {
+        name: "test".parse().unwrap(),
+        provider: name.into(),
+        params: [("url".into(), server.url.clone())].into(),
+        admin: None,
+        secrets: SecretPolicy::default(),
+        break_glass_roles: Vec::new(),
+        network: None,
+        profile: None,
+        without_approver: None,
+    };
+    let access =
+        Material::new(["token", "password"].map(|name| (name.into(), format!("{ADMIN_SECRET}\n").into())));
+    load(&guide_recipe(name, edits)).connect(&target, access, &NodeSettings::default()).unwrap()
+}
+
+fn login(principal: &str, password: &str) -> Login {
+    Login::new(principal, SecretString::from(password))
+}
+
+async fn issue(server: &ScriptedServer, edits: Edits<'_>) -> Result<IssuedKey, Fault> {
+    let request = IssueRequest { lifetime: Some(Span::days(999)), ..IssueRequest::initial("app", "attempt") };
+    connect(server, MAIL, edits).issuer().issue_key(&request).await
+}
+
+async fn list(server: &ScriptedServer, edits: Edits<'_>) -> Result<Vec<String>, Fault> {
+    Ok(connect(server, MAIL, edits).issuer().list_keys("app").await?.into_iter().map(|key| key.id).collect())
+}
+
+#[tokio::test]
+async fn a_key_is_issued_with_a_capped_lifetime_after_polling() {
+    let server = ScriptedServer::start(&[(202, "", r#"{"job": "j"}"#), OK, NEW_KEY]);
+    let polling = "    - {url: '{{ params.url }}/{{ body.job }}', until: body.key}\n  id: body.id";
+    let key = issue(&server, &[("expires | rfc3339", "lifetime"), ("  id: body.id", polling)]).await.unwrap();
+    assert_eq!((key.login.principal.as_str(), key.login.password()), ("app/7", "new-key"));
+    assert_eq!(key.expires, Some(Time(1_900_000_000_000)));
+    server.assert_received(&[r#""expires_at":31536000"#, "GET /j ", "GET /j "]);
+}
+
+#[tokio::test]
+async fn a_failure_after_a_write_has_an_unknown_effect_and_hides_the_new_key() {
+    let second = "      name: made\n    - {url: '{{ params.url }}'}\n  id: body.id";
+    let two_requests = [("  id: body.id", second), ("body.key", "made.body.key")];
+    for (responses, edits, line) in [
+        (&[NEW_KEY, (400, "", "bad new-key")][..], &two_requests[..], "r.yaml:24"),
+        (&[NEW_KEY], &[("body.id", "body.uid")], "r.yaml:23"),
+        (&[NEW_KEY], &[("body.id", "body.key")], "r.yaml:20"),
+        (&[(500, "", "failed to save new-key")], &[], "r.yaml:21"),
+    ] {
+        let fault = issue(&ScriptedServer::start(responses), edits).await.err().unwrap();
+        assert!(fault.effect == Effect::Unknown && !fault.message.contains("new-key"), "{fault:?}");
+        assert_contains(fault, line);
+    }
+}
+
+#[tokio::test]
+async fn every_paging_style_reads_all_pages() {
+    let first = r#"{"data": [{"id": 1, "label": "revolve"}, {"id": 2}], "next": "c"}"#;
+    let pages = [
+        (200, r#"link: </p0>; rel="prev", </p2>; rel="next""#, first),
+        (200, "", r#"{"data": [{"id": 3, "label": "revolve"}]}"#),
+    ];
+    for (style, requests) in [
+        ("next: links.next}", ["/keys ", "GET /p2 "]),
+        ("cursor: body.next}\n      query: {after: '{{ cursor }}'}", ["/keys ", "/keys?after=c "]),
+        ("more: body.next}\n      query: {p: '{{ page }}-{{ offset }}'}", ["?p=1-0 ", "?p=2-2 "]),
+    ] {
+        let server = ScriptedServer::start(&pages);
+        assert_eq!(list(&server, &[("next: links.next}", style)]).await.unwrap(), ["app/1", "app/3"]);
+        server.assert_received(&requests);
+    }
+    let login_page = ScriptedServer::start(&[(200, "", "<html>")]);
+    assert_contains(list(&login_page, &[]).await.unwrap_err(), "expected a list");
+}
+
+#[tokio::test]
+async fn links_redirects_and_sign_ins_cannot_reach_an_undeclared_host() {
+    let other = ScriptedServer::start(&[OK]);
+    let (link, location) = (format!("link: <{}>; rel=next", other.url), format!("location: {}", other.url));
+    let server = ScriptedServer::start(&[(200, &link, OK.2), (307, &location, "")]);
+    assert_contains(list(&server, &[]).await.unwrap_err(), "not one of the recipe's `hosts`");
+    assert_contains(list(&server, &[]).await.unwrap_err(), "redirects are not followed");
+    let sign_in = format!("{{login: {{url: '{}'}}}}", other.url);
+    assert_contains(
+        list(&server, &[(BEARER, &sign_in)]).await.unwrap_err(),
+        "not one of the recipe's `hosts`",
+    );
+    other.assert_received(&[]);
+}
+
+#[tokio::test]
+async fn echoed_secrets_and_values_computed_from_them_are_redacted() {
+    for (auth, redacted) in [
+        (BEARER, "Bearer … "),
+        ("{basic: {username: u, password: '{{ access.token }}'}}", "Basic … "),
+        ("{headers: {x-sig: \"u:{{ 'text' | hmac_sha256(access.token) }}\"}}", "x-sig: u:… "),
+        (
+            "{sigv4: {region: r, service: s, accessKeyId: i, secretAccessKey: '{{ access.token }}'}}",
+            "AWS4-HMAC-SHA256 … ",
+        ),
+        ("{oauth2: {url: '{{ params.url }}', form: {secret: '{{ access.token }}'}}}", "secret=… "),
+    ] {
+        let server = ScriptedServer::start(&[(400, "", "ECHO")]);
+        let quote_all = ("errors:", "errors:\n  - {when: true, message: '{{ text }}'}");
+        assert_contains(list(&server, &[(BEARER, auth), quote_all]).await.unwrap_err(), redacted);
+    }
+}
+
+#[tokio::test]
+async fn a_token_is_shared_between_providers_until_it_is_rejected() {
+    let (first, second) = ((200, "", r#"{"session": "s-1"}"#), (200, "", r#"{"session": "s-2"}"#));
+    let failure = (200, "", r#"{"error": "s-2 cannot set it's"}"#);
+    let (server, login) =
+        (ScriptedServer::start(&[first, OK, (401, "", ""), second, OK, failure]), login("app", "it's"));
+    let install = async || connect(&server, DATABASE, &[]).install(&InstallRequest::initial(&login)).await;
+    install().await.unwrap();
+    server.assert_received(&["POST /login", r#"ALTER USER "app" PASSWORD 'it''s'"#]);
+    install().await.unwrap();
+    server.assert_received(&["x-session: s-1", "POST /login", "x-session: s-2"]);
+    assert_contains(install().await.unwrap_err(), "HTTP 200: … cannot set … (");
+}
+
+#[tokio::test]
+async fn a_digest_challenge_is_answered() {
+    let server = ScriptedServer::start(&[
+        (401, r#"www-authenticate: Digest realm="r", nonce="n", qop="auth""#, ""),
+        OK,
+    ]);
+    list(&server, &[(BEARER, "{digest: {username: u, password: '{{ access.token }}'}}")]).await.unwrap();
+    server.assert_received(&["GET", r#"uri="/projects/app/keys""#]);
+}
+
+#[tokio::test]
+async fn rate_limits_hold_back_later_attempts() {
+    let server = ScriptedServer::start(&[(429, "retry-after: 0", ""), OK, (429, "retry-after: 500", "")]);
+    list(&server, &[]).await.unwrap();
+    for _ in 0..2 {
+        assert_eq!(list(&server, &[]).await.unwrap_err().class, FailureClass::Retryable);
+    }
+    server.assert_received(&["GET"; 3]);
+
+    let (server, limit) = (ScriptedServer::start(&[OK]), [("errors:", "rateLimit: 1/h\nerrors:")]);
+    list(&server, &limit).await.unwrap();
+    assert_contains(list(&server, &limit).await.unwrap_err(), "rate limit");
+}
+
+#[tokio::test]
+async fn only_a_rejection_of_the_value_itself_counts_as_refused() {
+    let own_auth = r#"auth: {bearer: "{{ password }}"}"#;
+    for (status, replacement, is_refused) in [
+        (401, own_auth, true),
+        (200, "auth: {bearer: '{{ jwt({}, password) }}'}", true),
+        (200, "auth: {}\n  refused: not body.active", true),
+        (503, "auth: {}\n  refused: not body.active", false),
+        (200, "auth: {}\n  refused: password != text | fromjson", false),
+        (401, "admin: true", false),
+    ] {
+        let server = ScriptedServer::start(&[(status, "", "")]);
+        let probe = connect(&server, MAIL, &[(own_auth, replacement)]).probe(&login("app/7", "wrong")).await;
+        assert!(
+            matches!((&probe, is_refused), (Probe::Refused(_), true) | (Probe::Unknown(_), false)),
+            "{replacement}: {probe:?}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn a_probe_does_not_send_the_access() {
+    let server = ScriptedServer::start(&[OK]);
+    let provider = connect(&server, DATABASE, &[]);
+    assert_eq!(provider.probe(&login("app", "right")).await, Probe::Live);
+    server.assert_received(&[r#""password":"right""#]);
+}
+
+#[tokio::test]
+async fn malformed_values_are_not_sent() {
+    let server = ScriptedServer::start(&[]);
+    let fault = list(&server, &[("access.token", "access.token | fromjson")]).await.unwrap_err();
+    assert_eq!(fault.class, FailureClass::WrongCredential);
+    let probe = connect(&server, MAIL, &[]).probe(&login("app/7", "one\r\ntwo: 2")).await;
+    assert_contains(format!("{probe:?}"), "cannot hold a line break");
+}
+
+#[tokio::test]
+async fn the_own_access_is_neither_listed_nor_retired() {
+    let server = ScriptedServer::start(&[(200, "", r#"{"data": [{"id": 1, "label": "revolve"}]}"#), OK]);
+    let own_key = [("retire:", "ownKey: {id: 1}\nretire:")];
+    assert!(list(&server, &own_key).await.unwrap().is_empty());
+    let provider = connect(&server, MAIL, &own_key);
+    let retire = async |login| provider.retire(&RetireRequest { login: &login, survivor: None }).await;
+    assert_contains(retire(login("app/1", "")).await.unwrap_err(), "own `access`");
+    assert_contains(retire(login("app/2", ADMIN_SECRET)).await.unwrap_err(), "own `access`");
+    retire(login("app/3", "")).await.unwrap();
+    server.assert_received(&["GET", "DELETE /projects/app/keys/3 "]);
+}
