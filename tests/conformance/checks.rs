@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use harness::certificates::Client;
+use model::resource::credential::Strategy;
 use provider_sdk::{
     IssueSeverity, Login, Material, NodeSettings, Probe, Provider, Requirements, RetireRequest, target,
 };
@@ -63,4 +64,26 @@ pub async fn admin_is_never_disabled(provider: &dyn Provider, admin: &Login) {
     let severed = provider.sever(&RetireRequest { login: admin, survivor: None }).await;
     assert_eq!(severed.map_or(0, |closed| closed.count), 0);
     provider.check(Requirements::default()).await.unwrap();
+}
+
+/// The password with which a test creates its users.
+pub const INITIAL_PASSWORD: &str = "initial-password";
+
+pub fn initial_login(user: &str) -> Login {
+    Login::new(user, SecretString::from(INITIAL_PASSWORD))
+}
+
+/// Builds the provider of `subject`, with some parameters changed.
+pub fn connect_with(subject: &TestTarget<'_>, params: &[(&str, &str)]) -> Box<dyn Provider> {
+    let mut target = subject.target();
+    target.params.extend(params.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())));
+    let access = subject.password.map(|password| SecretString::from(password).into());
+    target::connect(&target, access.as_ref(), &subject.node).unwrap()
+}
+
+/// Asserts that the preflight check for alternating `users` fails with a message that contains `expected`.
+pub async fn assert_blocked(provider: &dyn Provider, users: [&str; 2], expected: &str) {
+    let strategy = Strategy::AlternatingUsers { usernames: users.map(str::to_owned) };
+    let fault = provider.preflight(Requirements::rotation(&strategy)).await.unwrap_err();
+    assert!(fault.message.contains(expected), "{fault}");
 }

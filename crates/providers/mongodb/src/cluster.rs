@@ -1,0 +1,175 @@
+//! Finds the members of a replica set, and changes users at its primary.
+
+use async_trait::async_trait;
+use bson::{Document, RawDocument, RawDocumentBuf, Uuid, doc};
+use provider_scram::{ClusterMember, Connection, Connector, ScramCluster};
+use provider_sdk::{
+    Fault, Login, PreflightIssue,
+    network::{Endpoint, parse_endpoints},
+};
+
+use crate::{
+    DEFAULT_PORT,
+    preflight::{self, AdminPrivileges, CANNOT_LOG_OUT},
+    session::{ADMIN_DATABASE, MongoSession, is_set, malformed, read_documents, read_strings},
+};
+
+pub struct MongoCluster {
+    pub connector: Connector,
+    /// The database in which the rotated users are defined.
+    pub database: String,
+}
+
+#[async_trait]
+impl ScramCluster for MongoCluster {
+    fn connector(&self) -> &Connector {
+        &self.connector
+    }
+
+    async fn list_members(&self, admin: &Login) -> Result<Vec<ClusterMember>, Fault> {
+        self.connector.at_any_server(|server| self.list_members_at(server, admin)).await
+    }
+
+    async fn try_login(&self, login: &Login) -> Result<(), Fault> {
+        self.open_primary(login).await.map(drop)
+    }
+
+    async fn try_login_at(&self, server: &Endpoint, login: &Login) -> Result<(), Fault> {
+        self.open(server, login).await.map(drop)
+    }
+
+    async fn check_users(&self, users: &[&str]) -> Result<Vec<PreflightIssue>, Fault> {
+        preflight::check(self, &mut self.open_admin().await?, users).await
+    }
+
+    async fn set_password(&self, login: &Login) -> Result<bool, Fault> {
+        let mut session = self.open_admin().await?;
+        let Some(user) = self.find_user(&mut session, &login.principal).await? else { return Ok(false) };
+        let command = doc! {
+            "updateUser": &login.principal,
+            // The server accepts no hash for SCRAM-SHA-256. It hides this field in its log.
+            "pwd": login.password(),
+            // Without this, the user would gain SCRAM-SHA-1.
+            "mechanisms": read_strings(&user, "mechanisms")?,
+            "writeConcern": self.majority_write_concern(),
+        };
+        session.run(self.database_of(&login.principal), command).await?;
+        Ok(true)
+    }
+
+    /// A connection is logged out once its user's `userId` has changed. Dropping and recreating the user has the same
+    /// effect, but a crash between the two would lose its roles.
+    async fn log_out(&self, user: &str) -> Result<(), Fault> {
+        let mut session = self.open_admin().await?;
+        if AdminPrivileges::read(&mut session).await?.can_log_out()? {
+            let command = doc! {
+                "update": "system.users",
+                "updates": [{ "q": { "user": user, "db": &self.database }, "u": { "$set": { "userId": Uuid::new() } } }],
+                "writeConcern": self.majority_write_concern(),
+            };
+            session.run(ADMIN_DATABASE, command).await?;
+        }
+        Ok(())
+    }
+
+    async fn describe_open_connections(&self) -> Result<String, Fault> {
+        let description = match AdminPrivileges::read(&mut self.open_admin().await?).await?.can_log_out()? {
+            true => {
+                "MongoDB cannot count connections; they are logged out at their next command, unless the same user has the new password"
+            }
+            false => CANNOT_LOG_OUT,
+        };
+        Ok(description.to_owned())
+    }
+}
+
+impl MongoCluster {
+    pub fn database_of(&self, user: &str) -> &str {
+        if user == self.connector.admin.principal { ADMIN_DATABASE } else { &self.database }
+    }
+
+    pub async fn find_user(
+        &self,
+        session: &mut MongoSession,
+        name: &str,
+    ) -> Result<Option<RawDocumentBuf>, Fault> {
+        let command = doc! { "usersInfo": name, "showAuthenticationRestrictions": true };
+        let response = session.run(self.database_of(name), command).await?;
+        Ok(read_documents(&response, "users")?.pop().map(RawDocument::to_owned))
+    }
+
+    async fn open(&self, server: &Endpoint, login: &Login) -> Result<MongoSession, Fault> {
+        let database = self.database_of(&login.principal);
+        let log_in =
+            |connection| async { self.start_session(connection).await?.log_in(database, login).await };
+        self.connector.open(server, log_in).await
+    }
+
+    async fn open_admin(&self) -> Result<MongoSession, Fault> {
+        let admin = &self.connector.admin;
+        self.open_primary(admin)
+            .await
+            .map_err(|fault| fault.with_context(&format!("cannot log in as `{}`", admin.principal)))
+    }
+
+    async fn open_primary(&self, login: &Login) -> Result<MongoSession, Fault> {
+        let primary = self.connector.at_any_server(|server| self.find_primary(server)).await?;
+        self.open(&primary, login).await
+    }
+
+    async fn find_primary(&self, server: &Endpoint) -> Result<Endpoint, Fault> {
+        let session = self.greet(server).await?;
+        if session.is_primary() {
+            return Ok(server.clone());
+        }
+        if let Ok(address) = session.hello.get_str("primary") {
+            let primary = parse_address(address)?;
+            if self.greet(&primary).await?.is_primary() {
+                return Ok(primary);
+            }
+        }
+        Err(Fault::unreachable(format!("{server}: the replica set has no primary")))
+    }
+
+    async fn greet(&self, server: &Endpoint) -> Result<MongoSession, Fault> {
+        self.connector.open(server, |connection| self.start_session(connection)).await
+    }
+
+    async fn start_session(&self, connection: Connection) -> Result<MongoSession, Fault> {
+        let session = MongoSession::start(connection).await?;
+        // A member that runs standalone for maintenance accepts writes, but does not replicate them.
+        if session.is_standalone() && self.connector.network.servers.len() > 1 {
+            return Err(Fault::unreachable("it is not in a replica set, which `endpoints` requires"));
+        }
+        Ok(session)
+    }
+
+    async fn list_members_at(&self, server: &Endpoint, admin: &Login) -> Result<Vec<ClusterMember>, Fault> {
+        let mut session = self.open(server, admin).await?;
+        if session.is_standalone() {
+            return Ok(vec![server.clone().into()]);
+        }
+        // `hello` omits hidden members, which accept logins too.
+        let response = session.run(ADMIN_DATABASE, doc! { "replSetGetConfig": 1 }).await?;
+        let members = read_documents(response.get_document("config").map_err(malformed)?, "members")?;
+        let parse = |member: &RawDocument| {
+            Ok(ClusterMember {
+                endpoint: parse_address(member.get_str("host").map_err(malformed)?)?,
+                is_hidden: is_set(member, "hidden"),
+                is_voter: member.get_i32("votes").map_err(malformed)? > 0,
+            })
+        };
+        members.into_iter().filter(|member| !is_set(member, "arbiterOnly")).map(parse).collect()
+    }
+
+    /// Times out before the request does, so that the error names the cause.
+    fn majority_write_concern(&self) -> Document {
+        let timeout_ms = self.connector.network.statement_timeout.as_millis().div_ceil(2);
+        doc! { "w": "majority", "wtimeout": i32::try_from(timeout_ms).unwrap_or(i32::MAX) }
+    }
+}
+
+fn parse_address(address: &str) -> Result<Endpoint, Fault> {
+    let endpoint = parse_endpoints("host", Some(address), DEFAULT_PORT).ok().and_then(|mut all| all.pop());
+    endpoint.ok_or_else(|| malformed(format!("`{address}` is not the address of a member")))
+}
