@@ -91,7 +91,7 @@ impl AccessRules {
             None => return Ok(()),
         };
         let message = format!(
-            "namespace `{namespace}` may not use {subject}; an admin can allow it with a NamespaceAccess in namespace `{}`",
+            "namespace `{namespace}` may not use {subject}; check the name, or ask an admin to allow it with a NamespaceAccess in namespace `{}`",
             self.admin_namespace
         );
         Err(ReconcileError::blocked("Forbidden", message))

@@ -140,8 +140,8 @@ async fn authorized_credential(
     let Some(Resource { kind: Some(Kind::Credential(credential)), generation, .. }) = resource else {
         // The message does not reveal whether another namespace's credential exists.
         let message = format!(
-            "namespace `{namespace}` has no access to a credential `{name}`; declare a Credential of that name here, or ask an \
-             admin to declare it and list it in a NamespaceAccess in namespace `{}`",
+            "namespace `{namespace}` has no access to a credential `{name}`; it must be ready in `kubectl -n {namespace} get \
+             credentials`, or exist in Revolve and be listed by a NamespaceAccess in namespace `{}`",
             context.settings.admin_namespace
         );
         return Err(ReconcileError::blocked("CredentialNotFound", message));

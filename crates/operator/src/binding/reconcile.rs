@@ -2,7 +2,11 @@
 
 use std::sync::Arc;
 
-use k8s_openapi::{api::core::v1::Pod, jiff::Timestamp};
+use agent::CredentialValue;
+use k8s_openapi::{
+    api::core::v1::{Pod, Secret},
+    jiff::Timestamp,
+};
 use kube::{
     Api, Resource as _, ResourceExt as _,
     api::{ApiResource, DeleteParams, DynamicObject, GroupVersionKind, Patch, Preconditions},
@@ -14,7 +18,7 @@ use super::{
     consumer::{BoundCredential, ConsumerSession, NO_VALID_VERSION, find_consumer, remove_consumer},
     index::SecretUserIndex,
     rollout::{RolloutPlan, RolloutState, SecretRollout},
-    secret::sync_secret,
+    secret::{contains_secret, sync_secret},
     spec::{BindingStatus, CredentialBinding, shorten_name},
     users::SecretUsers,
 };
@@ -25,6 +29,8 @@ use crate::{
 };
 
 const MAX_LISTED_WORKLOADS: usize = 50;
+/// A shorter password, such as an adopted `orders`, could occur in other keys by chance.
+const MIN_DISTINCTIVE_BYTES: usize = 12;
 
 pub struct BindingPass<'a> {
     pub context: &'a OperatorContext,
@@ -82,43 +88,109 @@ impl BindingPass<'_> {
     }
 
     async fn deliver(&mut self, users: &SecretUsers) -> Result<RolloutState, ReconcileError> {
-        let (context, binding) = (self.context, self.binding);
-        let bound = BoundCredential::resolve(context, binding).await?;
+        let bound = BoundCredential::resolve(self.context, self.binding).await?;
         self.status.consumer = Some(bound.consumer.name.clone());
-        let value = self.session.current_value(context, &bound).await?;
+        let value = self.session.current_value(self.context, &bound).await?;
+        let outcome = self.roll_out(&bound, &value, users).await;
+        // Without an overlap, a rotation would lock out the pods of a binding that cannot deliver. A job delays it.
+        if outcome.as_ref().is_err_and(|error| !error.is_transient()) && !bound.has_overlap() {
+            self.set_job(&bound, (!users.pods.is_empty()).then_some(("binding-not-ready", value.version)))
+                .await?;
+        }
+        outcome
+    }
+
+    async fn roll_out(
+        &mut self,
+        bound: &BoundCredential,
+        value: &CredentialValue,
+        users: &SecretUsers,
+    ) -> Result<RolloutState, ReconcileError> {
+        let (binding, has_events) = (self.binding, self.session.has_pending_events());
         let (min_ready, reload_grace) = (binding.min_ready()?, binding.reload_grace()?);
+        let api = Api::<Secret>::namespaced(self.context.kube.clone(), binding.namespace_name());
+        let existing = api.get_opt(binding.secret_name()).await?.unwrap_or_default();
         let other_bindings: Vec<String> =
             self.siblings.iter().map(|sibling| sibling.field_manager()).collect();
-        let Some(secret) = sync_secret(&context.kube, binding, &value, &other_bindings).await? else {
+        let Some(mut secret) = sync_secret(&api, binding, value, &existing, &other_bindings).await? else {
             return Ok(RolloutState::Progressing(format!(
                 "waiting for another tool to write version {} into Secret `{}`; set `writeSecret: true` if none does",
                 value.version,
                 binding.secret_name()
             )));
         };
+        // The time also moves when a deleted Secret is recreated, or another writer changes other keys. The pods are
+        // still current then.
+        if (secret.is_first || secret.is_external)
+            && !has_events
+            && self.status.version == Some(value.version)
+        {
+            let rolled_out = self.status.secret_update_time.as_ref().and_then(|time| time.parse().ok());
+            secret.updated = rolled_out.unwrap_or(secret.updated);
+        }
         let rollout = SecretRollout {
             annotation: binding.rollout_annotation(),
             version: value.version,
             secret,
             min_ready,
             reload_grace,
-            is_old_login_dead: self.session.has_pending_events() && bound.previous_version().is_none(),
+            is_old_login_dead: has_events && bound.previous_version().is_none(),
             now: Timestamp::now(),
         };
         let state = self.advance(&rollout, users).await?;
+        if !secret.is_external {
+            self.check_unbound_keys(value, &existing)?;
+        }
         if state == RolloutState::Complete {
             self.session.acknowledge().await?;
             self.status.version = Some(value.version);
             self.status.secret_update_time = Some(secret.updated.to_string());
         }
-        match self.session.sync_job(context, &bound, job_to_protect(&bound, &rollout, users)).await {
+        self.set_job(bound, job_to_protect(bound, &rollout, users)).await?;
+        Ok(state)
+    }
+
+    /// Fails while a key that no binding writes holds the password, because its readers would lose their login.
+    fn check_unbound_keys(&mut self, value: &CredentialValue, secret: &Secret) -> Result<(), ReconcileError> {
+        let bindings = || self.siblings.iter().map(AsRef::as_ref).chain([self.binding]);
+        let is_bound = |key: &String| {
+            bindings()
+                .map(|binding| &binding.spec.keys)
+                .any(|keys| keys.contains_key(key) || keys.is_empty() && value.field(key).is_ok())
+        };
+        let is_distinctive = value.field("password").is_ok_and(|text| text.len() >= MIN_DISTINCTIVE_BYTES);
+        // During a rotation the previous password cannot be read, so the status remembers which keys have it.
+        let had_password = |key| self.session.has_pending_events() && self.status.unbound_keys.contains(key);
+        let unbound = secret.data.iter().flatten().filter(|(key, bytes)| {
+            !is_bound(key) && (is_distinctive && contains_secret(bytes, value) || had_password(*key))
+        });
+        self.status.unbound_keys = unbound.map(|(key, _)| key.clone()).collect();
+        let Some(key) = self.status.unbound_keys.first() else { return Ok(()) };
+        let message = format!(
+            "key `{key}` of Secret `{}` holds the password but is not updated; add it to `keys`, or remove it from the Secret",
+            self.binding.secret_name()
+        );
+        Err(ReconcileError::blocked("UnboundKey", message))
+    }
+
+    /// Makes Revolve wait for `job`, a name and a version, and for no other job of this binding.
+    async fn set_job(
+        &mut self,
+        bound: &BoundCredential,
+        job: Option<(&str, u32)>,
+    ) -> Result<(), client::Error> {
+        let consumer = &bound.consumer.name;
+        let wanted = job.map(|(name, version)| (shorten_name(&format!("{name}.{consumer}")), version));
+        self.status.awaited_job = None;
+        match self.session.sync_job(self.context, bound, wanted).await {
+            Ok(()) => self.status.awaited_job = job.map(|(name, _)| name.to_owned()),
             // For example, a rotation is already changing the only password. That is no failure of the rollout.
             Err(client::Error::Refused(refusal)) => {
-                tracing::warn!(consumer = bound.consumer.name, "failed to register a running Job: {refusal}");
+                tracing::warn!(consumer, "failed to register a job: {refusal}")
             }
-            outcome => outcome?,
+            Err(error) => return Err(error),
         }
-        Ok(state)
+        Ok(())
     }
 
     async fn advance(
@@ -126,9 +198,7 @@ impl BindingPass<'_> {
         rollout: &SecretRollout,
         users: &SecretUsers,
     ) -> Result<RolloutState, ReconcileError> {
-        // Another writer's time also moves when it changes other keys or labels.
-        let is_unchanged = self.status.secret_update_time == Some(rollout.secret.updated.to_string())
-            || rollout.secret.is_external && !self.session.has_pending_events();
+        let is_unchanged = self.status.secret_update_time == Some(rollout.secret.updated.to_string());
         // Once a rollout is complete, the health of the workloads says nothing about the credential.
         if is_unchanged && self.status.version == Some(rollout.version) {
             return Ok(RolloutState::Complete);
@@ -201,6 +271,8 @@ impl BindingPass<'_> {
 
     fn ready_condition(&self, state: &RolloutState) -> StatusCondition {
         let (secret, version) = (self.binding.secret_name(), self.status.version.unwrap_or_default());
+        let job = self.status.awaited_job.as_ref();
+        let note = job.map(|job| format!("; the next rotation waits for job `{job}`")).unwrap_or_default();
         let (reason, message) = match state {
             RolloutState::Complete if self.binding.is_deleted() => (
                 "InUse",
@@ -209,9 +281,10 @@ impl BindingPass<'_> {
                     self.status.workloads.join(", ")
                 ),
             ),
-            RolloutState::Complete => {
-                ("RolledOut", &format!("Secret `{secret}` and every pod that uses it have version {version}"))
-            }
+            RolloutState::Complete => (
+                "RolledOut",
+                &format!("Secret `{secret}` and every pod that uses it have version {version}{note}"),
+            ),
             RolloutState::WaitingForJob(message) => ("WaitingForJob", message),
             RolloutState::Progressing(message) => ("RollingOut", message),
             RolloutState::Failed(message) => ("RolloutFailed", message),
@@ -229,15 +302,15 @@ fn list_workloads(users: &SecretUsers) -> Vec<String> {
 
 /// Returns the name and version of the job that Revolve must wait for. With an overlap, that is a Job with the previous
 /// version. Without one, the next rotation must not begin while a Job has the current version.
-fn job_to_protect(
+fn job_to_protect<'a>(
     bound: &BoundCredential,
     rollout: &SecretRollout,
-    users: &SecretUsers,
-) -> Option<(String, u32)> {
+    users: &'a SecretUsers,
+) -> Option<(&'a str, u32)> {
     let version = if bound.has_overlap() { bound.previous_version()? } else { rollout.version };
     let running = users.pods.iter().filter(|pod| pod.is_job && pod.scheduled.is_some());
     let with_version = running
         .filter(|pod| rollout.has_new_value(pod, users.workloads.get(&pod.workload)) != bound.has_overlap());
     let oldest = with_version.min_by_key(|pod| pod.scheduled)?;
-    Some((shorten_name(&format!("{}.{}", oldest.workload.name, bound.consumer.name)), version))
+    Some((&oldest.workload.name, version))
 }

@@ -38,15 +38,14 @@ enum SecretPlan {
 /// Returns `None` while another tool has yet to write the version. `other_bindings` are the field managers of the other
 /// bindings of the same Secret.
 pub async fn sync_secret(
-    kube: &kube::Client,
+    api: &Api<Secret>,
     binding: &CredentialBinding,
     value: &CredentialValue,
+    existing: &Secret,
     other_bindings: &[String],
 ) -> Result<Option<SecretRevision>, ReconcileError> {
-    let (api, name) =
-        (Api::<Secret>::namespaced(kube.clone(), binding.namespace_name()), binding.secret_name());
-    let existing = api.get_opt(name).await?.unwrap_or_default();
-    let data = match plan_secret(binding, value, &existing, other_bindings)? {
+    let name = binding.secret_name();
+    let data = match plan_secret(binding, value, existing, other_bindings)? {
         SecretPlan::Keep(revision) => return Ok(Some(revision)),
         SecretPlan::Wait => return Ok(None),
         SecretPlan::Write(data) => data,
@@ -62,6 +61,10 @@ pub async fn sync_secret(
     revision_of(&written, data.keys(), false).map(Some)
 }
 
+pub fn contains_secret(bytes: &ByteString, value: &CredentialValue) -> bool {
+    str::from_utf8(&bytes.0).is_ok_and(|text| value.redact(text) != text)
+}
+
 fn plan_secret(
     binding: &CredentialBinding,
     value: &CredentialValue,
@@ -72,7 +75,7 @@ fn plan_secret(
     let is_external = binding.spec.write_secret.map_or(has_controller, |writes| !writes);
     let mut data = existing.data.clone().unwrap_or_default();
     let wanted = if is_external && binding.spec.keys.is_empty() {
-        data.retain(|_, bytes| str::from_utf8(&bytes.0).is_ok_and(|text| value.redact(text) != text));
+        data.retain(|_, bytes| contains_secret(bytes, value));
         data.clone()
     } else {
         render_keys(binding, value)?

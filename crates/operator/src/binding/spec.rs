@@ -69,6 +69,11 @@ pub struct BindingStatus {
     pub version: Option<u32>,
     /// When the Secret received the values of that rollout.
     pub secret_update_time: Option<String>,
+    /// The running job that rotations wait for.
+    pub awaited_job: Option<String>,
+    /// The keys of the Secret that hold the password, but that no binding writes.
+    #[serde(default)]
+    pub unbound_keys: Vec<String>,
     /// The workloads that use the Secret.
     #[serde(default)]
     pub workloads: Vec<String>,

@@ -92,6 +92,10 @@ spec:
           status:
             nullable: true
             properties:
+              awaitedJob:
+                description: The running job that rotations wait for.
+                nullable: true
+                type: string
               conditions:
                 default: []
                 items:
@@ -139,6 +143,12 @@ spec:
                 description: When the Secret received the values of that rollout.
                 nullable: true
                 type: string
+              unboundKeys:
+                default: []
+                description: The keys of the Secret that hold the password, but that no binding writes.
+                items:
+                  type: string
+                type: array
               version:
                 description: The version of the last complete rollout.
                 format: int64
@@ -1664,6 +1674,7 @@ spec:
                   - replacement-missing
                   - breakglass-unapproved
                   - history-unarchived
+                  - key-expiring
                   type: string
                 type: array
               kind:

@@ -3,6 +3,7 @@
 mod neighbours;
 mod rollouts;
 mod scale;
+mod takeover;
 mod workloads;
 
 use std::ops::Deref;
