@@ -11,7 +11,7 @@ use model::{
     usage::{AccessAction, AccessRight, UsageCoverage},
 };
 use provider_sdk::{
-    Login, LoginActivity, Material, NodeSettings, Probe, Provider, Requirements, RetireRequest,
+    IssueRequest, Login, LoginActivity, Material, NodeSettings, Probe, Provider, Requirements, RetireRequest,
 };
 use secrecy::SecretString;
 use serde_json::json;
@@ -32,12 +32,13 @@ async fn iam_reports_problems_with_their_fixes_and_key_usage() {
     let (moto, access) = start_with_access_checks(&["deploy", "other"]).await;
     let iam = provider(&test_target(&moto).target(), access);
     let (first, second) = (
-        iam.issuer().issue_key("deploy", "").await.unwrap(),
-        iam.issuer().issue_key("deploy", "").await.unwrap(),
+        iam.issuer().issue_key(&IssueRequest::initial("deploy", "")).await.unwrap().login,
+        iam.issuer().issue_key(&IssueRequest::initial("deploy", "")).await.unwrap().login,
     );
-    let over_limit = iam.issuer().issue_key("deploy", "").await.unwrap_err();
+    let over_limit = iam.issuer().issue_key(&IssueRequest::initial("deploy", "")).await.unwrap_err();
     assert_eq!(over_limit.class, FailureClass::RejectedByTarget, "{over_limit}");
-    let mut listed = iam.issuer().list_keys("deploy").await.unwrap();
+    let mut listed: Vec<_> =
+        iam.issuer().list_keys("deploy").await.unwrap().into_iter().map(|key| key.id).collect();
     listed.sort();
     let mut issued = [first.principal.clone(), second.principal.clone()];
     issued.sort();
@@ -82,10 +83,15 @@ async fn iam_reports_problems_with_their_fixes_and_key_usage() {
 async fn missing_admin_permissions_are_not_mistaken_for_a_missing_key() {
     let (moto, access) = start_with_access_checks(&["deploy"]).await;
     let target = test_target(&moto).target();
-    let key = provider(&target, access).issuer().issue_key("deploy", "").await.unwrap();
+    let key = provider(&target, access)
+        .issuer()
+        .issue_key(&IssueRequest::initial("deploy", ""))
+        .await
+        .unwrap()
+        .login;
     let secret = key.material.get("secret_access_key").to_owned();
     let unprivileged = provider(&target, material(&key.principal, &secret));
-    let fault = unprivileged.issuer().issue_key("deploy", "").await.unwrap_err();
+    let fault = unprivileged.issuer().issue_key(&IssueRequest::initial("deploy", "")).await.unwrap_err();
     assert_eq!(fault.class, FailureClass::WrongCredential, "{fault}");
     let fault = unprivileged.retire(&RetireRequest { login: &key, survivor: None }).await.unwrap_err();
     assert_eq!(fault.class, FailureClass::WrongCredential, "{fault}");

@@ -46,7 +46,9 @@ const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/prove
 fn reference_page_lists_every_tested_topology() {
     let mut text = String::from(
         "# What each kind of target is proven with\n\n\
-         Each of these passes the whole examination: a rotation, a revocation, and both while one server is away, where there are several.\n\n\
+         [The reference of kinds](kinds.md) says for every kind of target and store whether it was tested against a real server, against a mock that\n\
+         was checked with the service's API description or SDK, or only against an emulator. This page lists the topologies of real servers.\n\n\
+         Each of these passes the conformance suite: a rotation, a revocation, and both while one server is away, where there are several.\n\n\
          | kind | server | topology |\n|---|---|---|\n",
     );
     for Topology { kind, server, description } in ALL {

@@ -5,6 +5,7 @@ mod diagnose;
 mod external_secrets;
 mod history;
 mod issued_values;
+mod key_expiry;
 mod members;
 mod mixed_versions;
 mod operate;

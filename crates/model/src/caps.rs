@@ -46,6 +46,14 @@ pub const INSTANCE_REPORT_INTERVAL: Span = Span::seconds(90);
 pub const OVERLAP_QUIET: Span = Span::minutes(5);
 /// How often the target is checked for use of an old version.
 pub const WATCH_INTERVAL: Span = Span::seconds(5);
+/// The longest time that an early rotation sets aside for its steps, in addition to the overlap.
+pub const KEY_EXPIRY_MARGIN: Span = Span::hours(1);
+/// The shortest time between a run of a schedule and an early one.
+pub const EARLY_RUN_GAP: Span = Span::seconds(10);
+/// How long before its expiry a key becomes a finding, if no rotation will replace it in time.
+pub const KEY_EXPIRY_WARNING: Span = Span::days(14);
+/// A use that a target reports at most this long after a test login is taken to be that login.
+pub const TEST_LOGIN_SKEW: Span = Span::seconds(5);
 /// How long the login of an envelope keeps working after its opening was noticed.
 pub const ENVELOPE_GRACE: Span = Span::hours(1);
 /// Most former servers of one target that may still accept its logins.

@@ -312,7 +312,12 @@ pub(crate) fn adopt_credential(cluster: &FakeCluster, keys: &Keyring, username: 
         stores: vec![],
         workloads: vec![],
         shared: None,
-        adopt: Some(AdoptedSecret { username: username.to_owned(), version: 1, sealed }),
+        adopt: Some(AdoptedSecret {
+            username: username.to_owned(),
+            version: 1,
+            sealed,
+            times: Default::default(),
+        }),
         unrotated: None,
         settings: Default::default(),
     };

@@ -1,10 +1,11 @@
 //! A conformance test for every kind of target. It checks what rotations, revocations and grants rely on, against a
-//! real server with dedicated accounts. `revolve target test` runs it for `exec` and `http` targets.
+//! real server with dedicated accounts. `revolve target test` runs it for `exec` and `http` targets and for recipes.
 
 #![expect(clippy::wildcard_enum_match_arm, reason = "every outcome but the expected one is reported")]
 
 mod error;
 mod trial_rotation;
+mod unreachable;
 
 use std::{net::Ipv4Addr, sync::Arc, time::Duration};
 
@@ -89,11 +90,27 @@ type CheckResult = Result<CheckVerdict, CheckError>;
 impl ConformanceSuite<'_> {
     /// Runs the checks in order and reports each. Stops after a failure that later checks depend on.
     pub async fn run(&self, report: &mut (dyn FnMut(&CheckReport) + Send)) -> Vec<CheckReport> {
+        self.run_from(None, report).await
+    }
+
+    /// Like [`Self::run`], but adopts a working value as the first login. A token that rotates itself needs one.
+    pub async fn run_from(
+        &self,
+        first_value: Option<Material>,
+        report: &mut (dyn FnMut(&CheckReport) + Send),
+    ) -> Vec<CheckReport> {
         let mut trial = TrialRotation::new(self);
         let initial_values = trial.values_at_target().await.ok();
-        let mut reports = Vec::new();
-        for check in CHECKS {
-            let (name, result) = self.run_check(check, &mut trial).await;
+        trial.replace_last_key(initial_values.as_deref());
+        let (mut checks, mut reports) = (CHECKS, Vec::new());
+        if first_value.is_some() || trial.rules().rotates_itself {
+            // No candidate can be prepared before the value is adopted.
+            checks.sort_by_key(|check| {
+                !matches!(check, ConformanceCheck::MissingAccount | ConformanceCheck::FirstLogin)
+            });
+        }
+        for check in checks {
+            let (name, result) = self.run_check(check, first_value.as_ref(), &mut trial).await;
             let verdict = result.unwrap_or_else(|error| CheckVerdict::Failed(error.to_string()));
             let must_stop = check.is_prerequisite() && matches!(verdict, CheckVerdict::Failed(_));
             let check_report = CheckReport { check: name, verdict };
@@ -118,6 +135,7 @@ impl ConformanceSuite<'_> {
     async fn run_check(
         &self,
         check: ConformanceCheck,
+        first_value: Option<&Material>,
         trial: &mut TrialRotation<'_>,
     ) -> (&'static str, CheckResult) {
         match check {
@@ -128,9 +146,10 @@ impl ConformanceSuite<'_> {
                 "wrong admin credentials are distinguished from an unreachable target",
                 self.check_failure_classes(trial).await,
             ),
-            ConformanceCheck::FirstLogin => {
-                ("a first login works, and a wrong one is refused", check_first_login(trial).await)
-            }
+            ConformanceCheck::FirstLogin => (
+                "a first login works, and a wrong one is refused",
+                check_first_login(trial, first_value).await,
+            ),
             ConformanceCheck::Overlap => {
                 ("the old login works until it is retired", self.check_overlap(trial).await)
             }
@@ -146,7 +165,7 @@ impl ConformanceSuite<'_> {
                 self.check_lost_response(trial).await,
             ),
             ConformanceCheck::Rollback => {
-                ("a rollback restores the previous login", check_rollback(trial).await)
+                ("a rollback restores the previous login", check_rollback(trial, &self.strategy).await)
             }
             ConformanceCheck::UnrecordedValue => {
                 ("an unrecorded value is detected", self.check_unrecorded_value(trial).await)
@@ -211,20 +230,12 @@ impl ConformanceSuite<'_> {
             socket.local_addr().map(|address| (socket, address.port()))
         });
         let (_socket, closed_port) = bound.map_err(CheckError::setup)?;
-        let mut unreachable = self.target.clone();
-        let Some(port) = unreachable.params.get_mut("port") else {
+        let Some(unreachable) = unreachable::with_closed_port(&self.target, closed_port) else {
             return Ok(CheckVerdict::Passed(
-                "wrong credentials were refused; the target has no `port` to make unreachable".into(),
+                "wrong credentials were refused; the target has no `port` or `url` to make unreachable"
+                    .into(),
             ));
         };
-        *port = closed_port.to_string();
-        // These parameters would let the provider reach the target's other servers.
-        for name in ["endpoints", "sentinels", "standbys"] {
-            unreachable.params.remove(name);
-        }
-        if let Some(host) = unreachable.params.get_mut("host") {
-            Ipv4Addr::LOCALHOST.to_string().clone_into(host);
-        }
         match trial.install_with(&unreachable, Some(access.clone()), &candidate).await {
             StepOutcome::Failed { failure, .. } if failure.class == FailureClass::Unreachable => {
                 Ok(CheckVerdict::Passed(failure.message))
@@ -266,6 +277,16 @@ impl ConformanceSuite<'_> {
 
     async fn check_lost_response(&self, trial: &mut TrialRotation<'_>) -> CheckResult {
         let candidate = trial.prepare().await?;
+        if trial.can_lose_token() {
+            let message = trial.lose_token(candidate).await?;
+            return Ok(CheckVerdict::Skipped(format!(
+                "the token is lost, and the rotation reports it: {message}"
+            )));
+        }
+        if trial.rules().replaces_in_place {
+            trial.overwrite_lost_value(candidate).await?;
+            return Ok(CheckVerdict::Passed("the lost value was replaced, and is refused".into()));
+        }
         // Discard the outcome, as if the response had been lost.
         drop(trial.try_install(&candidate).await);
         trial.complete(candidate).await?;
@@ -273,20 +294,22 @@ impl ConformanceSuite<'_> {
         let ValueOrigin::Issued = trial.origin()? else {
             return Ok(CheckVerdict::Passed("the same value twice".into()));
         };
-        match trial.values_at_target().await?.len() {
-            1 => Ok(CheckVerdict::Passed("the target has one value".into())),
-            count => Err(CheckError::WrongValueCount { count }),
-        }
+        trial.check_one_value().await?;
+        Ok(CheckVerdict::Passed("the target has one value".into()))
     }
 
     async fn check_unrecorded_value(&self, trial: &mut TrialRotation<'_>) -> CheckResult {
         let ValueOrigin::Issued = trial.origin()? else {
             return Ok(CheckVerdict::Skipped("Revolve generates the values, and records each first".into()));
         };
+        if trial.rules().replaces_in_place {
+            return Ok(CheckVerdict::Skipped("an account has only one value".into()));
+        }
         let provider = self.provider(self.access.as_ref())?;
-        let account = self.strategy.usernames()[0];
-        let unrecorded_key = provider.issuer().issue_key(account, "exam").await?;
+        let unrecorded_key = provider.issuer().issue_key(&trial.issue_request()).await?.login;
+        trial.awaits_delays = false;
         let prepared = trial.prepare().await;
+        trial.awaits_delays = true;
         let request = provider_sdk::RetireRequest { login: &unrecorded_key, survivor: None };
         provider.retire(&request).await?;
         let principal = unrecorded_key.principal;
@@ -384,11 +407,18 @@ impl ConformanceCheck {
     }
 }
 
-async fn check_first_login(trial: &mut TrialRotation<'_>) -> CheckResult {
-    trial.add_version().await.map(CheckVerdict::Passed)
+async fn check_first_login(trial: &mut TrialRotation<'_>, first_value: Option<&Material>) -> CheckResult {
+    let note = match first_value {
+        Some(value) => trial.adopt(value.clone()).await,
+        None => trial.add_version().await,
+    };
+    note.map(CheckVerdict::Passed)
 }
 
 async fn check_interrupted_install(trial: &mut TrialRotation<'_>) -> CheckResult {
+    if trial.can_lose_token() {
+        return Ok(CheckVerdict::Skipped("an interruption can lose a token that rotates itself".into()));
+    }
     for delay_ms in INTERRUPT_AFTER_MS {
         let candidate = trial.prepare().await?;
         trial.interrupt_after(Duration::from_millis(delay_ms), Step::Install, &candidate).await;
@@ -398,12 +428,21 @@ async fn check_interrupted_install(trial: &mut TrialRotation<'_>) -> CheckResult
     Ok(CheckVerdict::Passed(format!("{} times", INTERRUPT_AFTER_MS.len())))
 }
 
-async fn check_rollback(trial: &mut TrialRotation<'_>) -> CheckResult {
+async fn check_rollback(trial: &mut TrialRotation<'_>, strategy: &Strategy) -> CheckResult {
     let candidate = trial.prepare().await?;
     let candidate = trial.install(candidate).await?;
+    if trial.rules().replaces_in_place && !strategy.has_overlap() {
+        return trial.roll_forward(candidate).await.map(CheckVerdict::Skipped);
+    }
     trial.roll_back(candidate).await.map(CheckVerdict::Passed)
 }
 
 async fn check_revocation(trial: &mut TrialRotation<'_>) -> CheckResult {
+    if trial.rules().keeps_last {
+        // The placeholder must neither block the replacement nor outlive it.
+        trial.retire_all().await?;
+        trial.add_version().await.map_err(|error| CheckError::NoReplacement(Box::new(error)))?;
+        trial.check_one_value().await?;
+    }
     trial.retire_all().await.map(CheckVerdict::Passed)
 }

@@ -1,17 +1,21 @@
 //! Rotates one credential for the conformance test, using the production steps.
 
+mod keys;
+#[cfg(test)]
+mod tests;
+
 use std::{sync::Arc, time::Duration};
 
 use model::{
     name::{CredentialName, GrantId},
-    process::attempt::{Liveness, Step, StepOutcome},
+    process::attempt::{Liveness, PlaceholderKey, Step, StepOutcome, UnfinishedStep},
     resource::target::Target,
     sealed::{Ciphertext, associated},
     time::{Span, Time},
 };
-use provider_sdk::{Login, Material, Probe, RetireRequest, ValueOrigin};
+use provider_sdk::{Login, Material, Probe, ValueOrigin};
 use secrecy::ExposeSecret as _;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use workers::{
     seal::DataKey,
     steps,
@@ -36,6 +40,9 @@ pub(super) struct TrialRotation<'a> {
     /// The versions that are not retired, oldest first.
     versions: Vec<OpenedVersion>,
     former_user: Option<String>,
+    placeholder: Option<PlaceholderKey>,
+    /// Whether steps wait for the delays that the target declares.
+    pub(super) awaits_delays: bool,
     next_version: u32,
     session: Option<Box<dyn ApplicationSession>>,
     secrets: Vec<Material>,
@@ -50,6 +57,8 @@ impl<'a> TrialRotation<'a> {
             key: Arc::new(DataKey::generate(1)),
             versions: Vec::new(),
             former_user: None,
+            placeholder: None,
+            awaits_delays: true,
             next_version: 1,
             session: None,
             secrets: suite.access.iter().cloned().collect(),
@@ -78,7 +87,8 @@ impl<'a> TrialRotation<'a> {
     pub(super) async fn install(&mut self, candidate: OpenedVersion) -> Result<OpenedVersion, CheckError> {
         match self.run_rotation_step(Step::Install, self.rotation(Some(&candidate), &[])).await? {
             StepOutcome::Done { .. } => Ok(candidate),
-            StepOutcome::Issued { principal, sealed } => {
+            StepOutcome::Issued { principal, sealed, .. } => {
+                self.placeholder = None;
                 let login = self.unseal_login(principal, &sealed, candidate.number)?;
                 Ok(OpenedVersion { login, ..candidate })
             }
@@ -89,6 +99,10 @@ impl<'a> TrialRotation<'a> {
     /// Installs and verifies a candidate, which is then the newest version.
     pub(super) async fn complete(&mut self, candidate: OpenedVersion) -> Result<String, CheckError> {
         let candidate = self.install(candidate).await?;
+        self.verify(candidate).await
+    }
+
+    async fn verify(&mut self, candidate: OpenedVersion) -> Result<String, CheckError> {
         let verified = self.run_to_completion(Step::Verify, self.rotation(Some(&candidate), &[])).await?;
         self.former_user = Some(candidate.login.principal.clone());
         self.versions.push(candidate);
@@ -121,6 +135,9 @@ impl<'a> TrialRotation<'a> {
         let task = self.task(step, StepSubject::Rotation(self.rotation(Some(candidate), &[])));
         if let Ok(outcome) = timeout(delay, steps::step(&task, &*self.suite.tools)).await {
             self.messages.push(outcome.to_string());
+        } else if candidate.login.material.is_empty() {
+            // The cluster also backs off before it has another value issued.
+            sleep(Duration::from_millis(model::caps::LOST_ATTEMPT_BACKOFF.0)).await;
         }
     }
 
@@ -239,28 +256,6 @@ impl<'a> TrialRotation<'a> {
         }
     }
 
-    /// The ids of the values that the target holds.
-    pub(super) async fn values_at_target(&self) -> Result<Vec<String>, CheckError> {
-        let suite = self.suite;
-        let provider = suite.provider(suite.access.as_ref())?;
-        Ok(provider.issuer().list_keys(suite.strategy.usernames()[0]).await?)
-    }
-
-    /// Removes what the test created. `initial_values` may be in use and are kept. If they are unknown, only
-    /// the tracked versions are retired.
-    pub(super) async fn clean_up(&mut self, initial_values: Option<&[String]>) -> Result<(), CheckError> {
-        self.retire_all().await?;
-        let Some(initial_values) = initial_values else { return Ok(()) };
-        let provider = self.suite.provider(self.suite.access.as_ref())?;
-        for principal in self.values_at_target().await?.into_iter().filter(|id| !initial_values.contains(id))
-        {
-            let login = Login::new(principal, Material::default());
-            let request = RetireRequest { login: &login, survivor: None };
-            provider.retire(&request).await?;
-        }
-        Ok(())
-    }
-
     pub(super) async fn probe(&self, login: &Login) -> Probe {
         match self.suite.tools.provider(&self.suite.target, self.suite.access.as_ref()) {
             Ok(provider) => provider.probe(login).await,
@@ -357,8 +352,13 @@ impl<'a> TrialRotation<'a> {
         let is_remaining =
             |version: &&OpenedVersion| !retiring.iter().any(|old| old.number == version.number);
         let current = self.versions.iter().rfind(is_remaining).cloned();
-        let recorded_principals =
-            self.versions.iter().map(|version| version.login.principal.clone()).collect();
+        let recorded_principals = self
+            .versions
+            .iter()
+            .map(|version| &version.login.principal)
+            .chain(self.placeholder_id())
+            .cloned()
+            .collect();
         RotationContext {
             credential: self.name.clone(),
             strategy: self.suite.strategy.clone(),
@@ -375,6 +375,8 @@ impl<'a> TrialRotation<'a> {
             is_own_login: false,
             inherited: Vec::new(),
             recorded_principals,
+            placeholder: self.placeholder.clone(),
+            waited: Span(0),
             needed_until: now().plus(Span::days(1)),
             watched_since: now(),
             lifetime: Some(Span::days(1)),
@@ -408,13 +410,27 @@ impl<'a> TrialRotation<'a> {
     }
 
     /// Repeats a step as the cluster would, with shorter pauses.
-    async fn run_with_retries(&mut self, task: StepTask) -> Result<StepOutcome, CheckError> {
-        let mut attempt = 1;
+    async fn run_with_retries(&mut self, mut task: StepTask) -> Result<StepOutcome, CheckError> {
+        let (mut attempt, started) = (1, Instant::now());
         loop {
+            if let StepSubject::Rotation(rotation) = &mut task.subject {
+                let elapsed_ms = u64::try_from(started.elapsed().as_millis()).ok();
+                rotation.waited = Span(elapsed_ms.filter(|_| self.awaits_delays).unwrap_or(u64::MAX));
+                rotation.placeholder.clone_from(&self.placeholder);
+                rotation.recorded_principals.extend(self.placeholder_id().cloned());
+            }
             let outcome = self.run_once(&task).await;
             let is_transient = match &outcome {
                 StepOutcome::Failed { failure, .. } => failure.class.is_transient(),
                 StepOutcome::Unknown { .. } | StepOutcome::StillLive { .. } => true,
+                StepOutcome::Unfinished(UnfinishedStep::Waiting { retry_after, .. }) => {
+                    sleep(Duration::from_millis(retry_after.0)).await;
+                    continue;
+                }
+                StepOutcome::Unfinished(UnfinishedStep::Placeholder(key)) => {
+                    self.placeholder = Some(key.clone());
+                    true
+                }
                 _ => return Ok(outcome),
             };
             if !is_transient || attempt == MAX_ATTEMPTS {

@@ -4,12 +4,13 @@
 //! There are four extension points. A [`target::TargetKind`] describes a system whose logins Revolve rotates, and
 //! builds a [`Provider`] for it. A [`store::StoreKind`] describes a system from which applications read secrets. A
 //! [`notify::NotifierKind`] sends notifications. A [`key_wrapper::KeyWrapperKind`] encrypts the root key. The
-//! [`KindRegistry`] lists the kinds that a binary was built with.
+//! [`KindRegistry`] lists the kinds that a binary was built with, and a [`KindSource`] adds those that recipes describe.
 
 pub mod adoption;
 pub mod certificate;
 pub mod clients;
 pub mod fault;
+mod keys;
 mod kinds;
 mod node;
 pub mod params;
@@ -23,9 +24,12 @@ mod url_error;
 pub mod values;
 
 pub use fault::{Effect, Fault};
+pub use keys::{IssueRequest, IssuedKey, KeyInfo, KeyRules, parse_timestamp};
 pub use kinds::{
-    bundle, key_wrapper, notify,
-    registry::KindRegistry,
+    bundle,
+    docs::{KindDocs, Tested, TestedAgainst},
+    key_wrapper, notify,
+    registry::{KindRegistry, KindSource, RecipeLoadError, RuntimeKinds, is_builtin_kind, load_recipes},
     store, target,
     target::{Capabilities, TargetAddress, ValueOrigin},
 };

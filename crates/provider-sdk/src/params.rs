@@ -121,6 +121,12 @@ impl Param {
         self
     }
 
+    /// Whether the value usually has line breaks, judging by the format that its help names.
+    #[must_use]
+    pub fn is_multiline(&self) -> bool {
+        ["PEM", "YAML", "JSON"].iter().any(|format| self.help.contains(format))
+    }
+
     const fn can_redirect_secrets(&self) -> bool {
         !self.is_harmless && !matches!(self.param_type, ParamType::Count(_) | ParamType::Duration)
     }
@@ -128,8 +134,8 @@ impl Param {
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ParamError {
-    #[error("`{given}` is not a known kind: use one of {known}")]
-    UnknownKind { given: String, known: String },
+    #[error("`{given}` is not a known kind: {advice}")]
+    UnknownKind { given: String, advice: String },
     #[error("unknown parameter `{name}`: use {known}")]
     Unknown { name: String, known: String },
     #[error("unknown secret `{name}`: use {known}")]

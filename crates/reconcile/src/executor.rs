@@ -13,6 +13,7 @@ use model::{
         grant::Grant,
     },
     resource::{
+        credential::KeyTimes,
         notification::{FindingChanges, Notification},
         target::Target,
     },
@@ -97,6 +98,22 @@ impl StepExecutor for NodeExecutor {
                 }
                 Err(error) => (Liveness::Unknown, error.to_string_with_causes()),
             }
+        })
+    }
+
+    fn read_key_times<'a>(
+        &'a self,
+        state: &'a State,
+        credential: &'a CredentialName,
+        version: u32,
+        timeout: Duration,
+    ) -> BoxFuture<'a, Result<KeyTimes, Fault>> {
+        Box::pin(async move {
+            let Some(row) = state.credentials().get(credential) else { return Ok(KeyTimes::default()) };
+            let request = task::build_login_probe(state, &*self.keys, credential, version)
+                .map_err(|error| Fault::retryable(error.to_string_with_causes()))?;
+            workers::steps::read_key_times(request, row.strategy.clone(), Arc::clone(&self.tools), timeout)
+                .await
         })
     }
 

@@ -127,6 +127,7 @@ pub(super) async fn invalidate_logins(
         | StepOutcome::StillLive { .. }
         | StepOutcome::Reserved { .. }
         | StepOutcome::Issued { .. }
+        | StepOutcome::Unfinished(_)
         | StepOutcome::InUse { .. } => return outcome,
     };
     let results = join_all(

@@ -32,6 +32,7 @@ use model::{
         grant::Grant,
     },
     resource::{
+        credential::KeyTimes,
         notification::{FindingChanges, Notification},
         target::Target,
     },
@@ -88,6 +89,17 @@ pub trait StepExecutor: Send + Sync + 'static {
         _timeout: Duration,
     ) -> BoxFuture<'a, (Liveness, String)> {
         Box::pin(async { (Liveness::Unknown, "this node cannot log in anywhere".to_owned()) })
+    }
+
+    /// Reads the expiry and the last use of a version at its target.
+    fn read_key_times<'a>(
+        &'a self,
+        _state: &'a State,
+        _credential: &'a CredentialName,
+        _version: u32,
+        _timeout: Duration,
+    ) -> BoxFuture<'a, Result<KeyTimes, Fault>> {
+        Box::pin(async { Ok(KeyTimes::default()) })
     }
 
     /// Checks a credential's stores and repairs them where that is safe.

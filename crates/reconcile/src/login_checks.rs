@@ -10,7 +10,7 @@ use model::{
     command::{LoginCheckResult, RecordLoginChecks, StoreCheckResult},
     level::Level,
     name::CredentialName,
-    resource::credential::Credential,
+    resource::credential::{Credential, KeyTimes},
 };
 use node::cooperative::run_blocking;
 use tokio_util::sync::CancellationToken;
@@ -84,9 +84,11 @@ async fn check_next_batch(
     let confirmed = state_for_store_checks(context, state, &due).await;
     let confirmed = confirmed.as_deref();
     let checks = stream::iter(due).map(|(credential, version)| async move {
+        // The test login comes second, because the target counts it as a use.
+        let times = read_key_times(context, state, &credential, version).await;
         let (liveness, note) = context.executor.probe_login(state, &credential, version, LOGIN_TIMEOUT).await;
         let stores = check_stores(context, confirmed, &credential, version).await;
-        (LoginCheckResult { credential, version, found: liveness, note }, stores)
+        (LoginCheckResult { credential, version, found: liveness, note, times }, stores)
     });
     let checks: Vec<_> = checks.buffer_unordered(concurrency).collect().await;
     let (login_checks, stores): (Vec<_>, Vec<_>) = checks.into_iter().unzip();
@@ -99,6 +101,24 @@ async fn check_next_batch(
         Err(error) => tracing::debug!(%error, "failed to record the login checks; retrying"),
     }
     MIN_PAUSE
+}
+
+async fn read_key_times(
+    context: &ReconcileContext,
+    state: &State,
+    credential: &CredentialName,
+    version: u32,
+) -> KeyTimes {
+    // Recording them needs feature level 4.
+    if state.level() < Level::FOURTH {
+        return KeyTimes::default();
+    }
+    let times = context.executor.read_key_times(state, credential, version, LOGIN_TIMEOUT).await;
+    times
+        .inspect_err(
+            |fault| tracing::warn!(%credential, %fault, "failed to read the key's expiry and last use"),
+        )
+        .unwrap_or_default()
 }
 
 /// A leader-confirmed state for store checks, so that repairs never write stale values. A restored cluster writes

@@ -169,7 +169,12 @@ fn adopted(number: u64) -> Option<AdoptedSecret> {
     let username = strategy(number).next_username(None).to_owned();
     let associated_data = associated::version(&credential_name(number), 1);
     let sealed = seal(FIRST_ADOPTED_SECRET + number, &associated_data);
-    (number + 1 < INITIAL_CREDENTIALS).then_some(AdoptedSecret { username, version: 1, sealed })
+    (number + 1 < INITIAL_CREDENTIALS).then_some(AdoptedSecret {
+        username,
+        version: 1,
+        sealed,
+        times: Default::default(),
+    })
 }
 
 /// Formats a time for a freeze: in UTC, to the second.

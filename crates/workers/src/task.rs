@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use model::{
     name::{CredentialName, GrantId},
-    process::attempt::{PlaceObservation, PlaceStatus, Step},
+    process::attempt::{PlaceObservation, PlaceStatus, PlaceholderKey, Step},
     resource::{credential::Strategy, permissions::LeasePermissions, target::Target},
     sealed::Ciphertext,
     time::{Span, Time},
@@ -87,8 +87,11 @@ pub struct RotationContext {
     pub survivor: Option<OpenedVersion>,
     /// The stores other than `builtin`.
     pub placements: Vec<StorePlacement>,
-    /// The principals of all versions that are not destroyed.
+    /// The principals of all versions that are not destroyed, and the id of the placeholder key.
     pub recorded_principals: Vec<String>,
+    pub placeholder: Option<PlaceholderKey>,
+    /// How long the last change at the target has had to take effect. For `Watch`, the time since `watched_since`.
+    pub waited: Span,
     /// If the target expires passwords, they must stay valid until this time.
     pub needed_until: Time,
     /// Use of an old version counts from this instant: its last sighting, or else the publication of the new version.
@@ -202,6 +205,13 @@ pub struct LoginProbeRequest {
     /// The admin credentials. The probe does not use them.
     pub access: Option<Material>,
     pub login: Login,
+}
+
+impl LoginProbeRequest {
+    /// The secrets to redact from messages.
+    pub(crate) fn secrets(&self) -> Vec<Material> {
+        self.access.iter().chain([&self.login.material]).cloned().collect()
+    }
 }
 
 /// The input of a read-only check of a target.

@@ -268,6 +268,8 @@ fn rotation(candidate: Option<&OpenedVersion>, current: Option<&OpenedVersion>) 
         recorded_principals: Vec::new(),
         needed_until: Time(4_000_000_000_000),
         watched_since: Time(0),
+        placeholder: None,
+        waited: Default::default(),
         lifetime: None,
         places: std::collections::BTreeMap::new(),
     }

@@ -81,6 +81,8 @@ impl Fixture {
             recorded_principals: recorded.iter().map(|name| (*name).to_owned()).collect(),
             needed_until: Time(0),
             watched_since: Time(0),
+            placeholder: None,
+            waited: Default::default(),
             lifetime: None,
             places: std::collections::BTreeMap::new(),
         };
@@ -120,7 +122,7 @@ async fn a_value_whose_response_was_lost_is_removed_before_another_is_issued() {
     assert_eq!(probed.candidate, Liveness::Absent, "an unrecorded value cannot be used");
 
     let issued = fixture.perform(Step::Install, Some(&placeholder), &[]).await;
-    let StepOutcome::Issued { principal, sealed } = issued else { panic!("{issued:?}") };
+    let StepOutcome::Issued { principal, sealed, .. } = issued else { panic!("{issued:?}") };
     assert_eq!(fixture.keys(), [principal.as_str()], "the lost value was removed");
     let associated_data = associated::version(&"erp-key".parse().unwrap(), 2);
     let login =

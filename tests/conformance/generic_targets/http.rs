@@ -13,7 +13,7 @@ use model::{
         target::{SecretPolicy, Target},
     },
 };
-use provider_sdk::{Material, NodeSettings, Requirements, target::find_target_kind};
+use provider_sdk::{IssueRequest, Material, NodeSettings, Requirements, target::find_target_kind};
 use secrecy::SecretString;
 use service::{ADMIN, Service};
 
@@ -68,7 +68,7 @@ async fn web_api_that_issues_keys_passes_the_conformance_suite() {
     let provider =
         find_target_kind("http").unwrap().connect(&subject.target(), access(), &subject.node).unwrap();
     for _ in 0..3 {
-        provider.issuer().issue_key(other, "exam").await.unwrap();
+        provider.issuer().issue_key(&IssueRequest::initial(other, "exam")).await.unwrap();
     }
     subject.run_suite_with_access(Some(access())).await;
     assert_eq!(service.keys(), 3, "only the other account's keys should remain");

@@ -366,6 +366,8 @@ impl StoreFixture {
             recorded_principals: Vec::new(),
             needed_until: Time(4_000_000_000_000),
             watched_since: Time(0),
+            placeholder: None,
+            waited: Default::default(),
             lifetime: None,
             places: std::collections::BTreeMap::new(),
         };

@@ -145,6 +145,10 @@ document! {
         revoked: Timestamp = revoked_ms,
         /// When a test login was refused
         refused: Timestamp = refused_ms,
+        /// When the target itself stops accepting it, if the target reports that
+        expires: Timestamp = expires_ms,
+        /// When the target last saw it in use, if the target reports that
+        last_used: Timestamp = last_used_ms,
         /// The result of the test login after a restore
         #[serde(skip_serializing_if = "Option::is_none")]
         look: Option<LoginProbe>,
@@ -268,6 +272,8 @@ impl From<&Version> for v1::Version {
             verified_ms: or_zero(row.verified),
             revoked_ms: or_zero(row.revoked),
             refused_ms: or_zero(row.refused),
+            expires_ms: or_zero(row.times.expires),
+            last_used_ms: or_zero(row.times.last_used),
             look: None,
             places: row.places.iter().map(v1::AtPlace::from).collect(),
         }

@@ -154,6 +154,8 @@ document! {
         paused_until: Timestamp = paused_until_ms,
         /// What delays `next`, such as the window or a freeze
         deferred_by: Option<String>,
+        /// Whether `next` is ahead of the timing, because the current version expires
+        early: bool = is_early,
     }
 }
 
@@ -306,6 +308,7 @@ impl ResourceMessage for v1::Schedule {
             next_ms: or_zero(next),
             last_ms: or_zero(schedule.last),
             deferred_by,
+            is_early: schedule.pending_early_run().is_some(),
             ..schedule.into()
         }
     }
@@ -417,6 +420,7 @@ mod tests {
             job_wait: put.job_wait,
             paused_until: None,
             deferral: None,
+            early_run: None,
         };
         assert_eq!(phase(&declare("a", every(MONTH.0), Some(&old))), Span(0));
         assert_ne!(phase(&declare("a", every(Span::days(7).0), Some(&old))), Span(0), "the interval changed");

@@ -10,7 +10,7 @@ use crate::{
     process::{
         attempt::{Job, Step},
         grant::Grant,
-        rotation::{Rotation, RotationStage},
+        rotation::{Rotation, RotationStage, TargetChange},
     },
     resource::{consumer::Consumer, identity::Identity, notification::ResourceSelector},
     time::{Span, Time},
@@ -50,6 +50,7 @@ impl<'a> FindingSearch<'a> {
             }
             Kind::LoginRefused => Box::new(self.logins_refused()),
             Kind::AccessEnding => Box::new(self.access_ending()),
+            Kind::KeyExpiring => Box::new(self.keys_expiring()),
             Kind::WorkerMissing => Box::new(self.workers_missing()),
             Kind::NodeAway => Box::new(self.nodes_unreachable()),
             Kind::BackupOld | Kind::BackupMissing => {
@@ -226,7 +227,11 @@ impl<'a> FindingSearch<'a> {
         };
         let has_login =
             self.state.credentials.get(credential).is_some_and(|credential| credential.current.is_some());
-        let login = if has_login { "its login still works" } else { "it has no login" };
+        let login = match has_login {
+            true if self.may_have_lost_only_value(rotation) => "its login may no longer work",
+            true => "its login still works",
+            false => "it has no login",
+        };
         let text = format!("the rotation of `{credential}` has stopped, and {login}: {reason}");
         let next_step = format!("revolve rotation get {id}");
         let object = format!("rotation/{id}");
@@ -237,6 +242,15 @@ impl<'a> FindingSearch<'a> {
                     .with_owners([owner]),
             ),
         )
+    }
+
+    /// Whether the target may have replaced the only value with one that was never received.
+    fn may_have_lost_only_value(self, rotation: &Rotation) -> bool {
+        let candidate =
+            rotation.to.and_then(|to| self.state.versions.get(&(rotation.credential.clone(), to)));
+        rotation.target_change != TargetChange::NotYet
+            && candidate.is_some_and(|version| version.sealed.is_none())
+            && self.state.credentials.get(&rotation.credential).is_some_and(|row| !row.strategy.has_overlap())
     }
 
     fn manual_step_waiting(self, rotation: &Rotation) -> Option<Finding> {

@@ -222,6 +222,8 @@ kinds! {
         "A person took emergency access alone, and nobody has reviewed it yet.";
     HistoryUnarchived = "history-unarchived", Warning, "logs cannot be archived",
         "Nothing is lost, but the disks of the nodes fill up.";
+    KeyExpiring = "key-expiring", Warning, "keys expire before they are replaced",
+        "Applications are locked out when the key expires.";
 }
 
 impl Kind {

@@ -20,6 +20,7 @@ mod ending;
 mod envelope;
 mod expiry;
 mod gate_password;
+mod key_expiry;
 mod kind;
 mod legacy;
 mod lifetime;

@@ -198,7 +198,7 @@ impl<'a> FindingSearch<'a> {
             let finding = Finding::new(
                 Kind::ScheduleOverdue,
                 format!("schedule/{name}"),
-                schedule.next?,
+                schedule.pending_early_run().or(schedule.next)?,
                 text,
                 next_step,
             );

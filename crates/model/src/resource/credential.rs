@@ -16,6 +16,7 @@ use crate::{
     level::Level,
     name::{CredentialName, IdentityName, RotationId, StoreName, TargetName},
     outcome::{CommandEffect, CommandOutcome},
+    process::attempt::PlaceholderKey,
     refusal::{Code, Refusal},
     resource::{schedule::RemoveSchedule, target::Target},
     sealed::Ciphertext,
@@ -25,7 +26,7 @@ use crate::{
 
 pub use super::exception::RuleException;
 pub use super::own_login::{AccessFor, ManagedSystem};
-pub use super::version::{Version, VersionState};
+pub use super::version::{KeyTimes, Version, VersionState};
 pub use address::ConsumerAddress;
 pub use controls::CompensatingControls;
 pub use strategy::Strategy;
@@ -54,6 +55,8 @@ pub struct Credential {
     /// A separate cleanup rotation that retires old versions at places that were unreachable.
     pub owed: Option<RotationId>,
     pub settings: CredentialSettings,
+    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_4")]
+    pub placeholder: Option<Box<PlaceholderKey>>,
 }
 
 /// The declared fields that a credential takes from [`PutCredential`] unchanged. New ones belong here.
@@ -113,6 +116,8 @@ pub struct AdoptedSecret {
     pub version: u32,
     /// The secret, bound to that version.
     pub sealed: Ciphertext,
+    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_4")]
+    pub times: KeyTimes,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -167,6 +172,7 @@ impl Apply for PutCredential {
             unrotated: self.unrotated.clone().map(Box::new),
             owed: old.and_then(|old| old.owed),
             settings: self.settings.clone(),
+            placeholder: old.and_then(|old| old.placeholder.clone()),
         };
         let controls_changed =
             old.and_then(|old| old.settings.controls.as_ref()) != self.settings.controls.as_ref();
@@ -469,5 +475,6 @@ fn adopted_version(command: &PutCredential, adopt: &AdoptedSecret, now: crate::t
         refused: None,
         revoked_revision: None,
         places: Vec::new(),
+        times: adopt.times,
     }
 }

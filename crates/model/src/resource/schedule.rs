@@ -2,6 +2,7 @@
 
 mod constraints;
 mod due;
+mod early_run;
 mod forecast;
 
 use serde::{Deserialize, Serialize};
@@ -48,6 +49,9 @@ pub struct Schedule {
     pub deferral: Option<Deferral>,
     /// Longest wait for consumer jobs before a rotation begins; zero for [`caps::JOB_WAIT`].
     pub job_wait: Span,
+    /// When the current version must be replaced because it expires. It matters only if it is before the next regular run.
+    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_4")]
+    pub early_run: Option<Time>,
 }
 
 /// The declared fields that a schedule takes from [`PutSchedule`] unchanged. New ones belong here.
@@ -114,11 +118,15 @@ impl Schedule {
         self.fires_at().or(self.paused_until)
     }
 
-    /// The nominal time of the next run plus this schedule's jitter. `None` while paused.
+    /// The nominal time of the next run plus this schedule's jitter, or the time of an early run. `None` while paused.
     fn due_at(&self) -> Option<Time> {
         if self.paused.is_some() {
             return None;
         }
+        self.pending_early_run().or_else(|| self.regular_due_at())
+    }
+
+    fn regular_due_at(&self) -> Option<Time> {
         self.next.map(|next| next.plus(crate::timing::jitter(self.name.as_str(), self.jitter)))
     }
 
@@ -290,11 +298,13 @@ impl Apply for PutSchedule {
             job_wait: self.job_wait,
             paused_until: old.and_then(|old| old.paused_until),
             deferral: same_timing.and_then(|old| old.deferral.clone()),
+            early_run: old.and_then(|old| old.early_run),
         };
         if old == Some(&schedule) {
             return Ok(CommandEffect::Unchanged);
         }
         state.write_schedule(schedule);
+        state.plan_early_run(&self.credential);
         state.reevaluate_deferral(&self.credential);
         state.recheck_job_wait(&self.credential);
         Ok(CommandEffect::Changed)

@@ -66,6 +66,9 @@ pub struct ProviderProfile {
     pub naming: ObjectNaming,
     /// The port of a target that has no `port` parameter.
     pub default_port: Option<u16>,
+    /// Whether the parameters as a whole identify the system, as with a project at a web service, and not `host` and `port`.
+    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_4")]
+    pub is_identified_by_params: bool,
 }
 
 impl Row for Target {
@@ -112,7 +115,11 @@ impl Target {
     #[must_use]
     pub fn server_key(&self) -> ServerKey {
         let param = |name: &str| self.params.get(name).map(|value| value.trim().to_lowercase());
-        let host = param("host").unwrap_or_default();
+        let host = if self.profile().is_identified_by_params {
+            self.params.iter().flat_map(|(name, value)| [name, "=", value.trim(), "\n"]).collect()
+        } else {
+            param("host").unwrap_or_default()
+        };
         let is_local = host == "localhost" || host == "::1" || host.starts_with("127.");
         let host = if is_local { "localhost".to_owned() } else { host };
         // Private networks reuse names and addresses.

@@ -7,6 +7,7 @@ use crate::{
     name::CredentialName,
     process::attempt::{PlaceObservation, PlaceStatus},
     sealed::Ciphertext,
+    stored,
     table::Row,
     time::Time,
 };
@@ -33,6 +34,16 @@ pub struct Version {
     /// Its status at each place of the target, if the target has several. A place is a server, an account or a
     /// consumer address where a login works.
     pub places: Vec<PlaceObservation>,
+    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_4")]
+    pub times: KeyTimes,
+}
+
+/// What a target has reported about a value. A time is `None` if it is unknown.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KeyTimes {
+    /// When the target itself stops accepting the value.
+    pub expires: Option<Time>,
+    pub last_used: Option<Time>,
 }
 
 impl Row for Version {
@@ -79,6 +90,7 @@ impl State {
             refused: None,
             revoked_revision: None,
             places: Vec::new(),
+            times: KeyTimes::default(),
         };
         self.versions.put((credential.clone(), number), version);
         number

@@ -215,6 +215,7 @@ impl State {
             refused: None,
             revoked_revision: None,
             places: Vec::new(),
+            times: Default::default(),
         };
         if self.is_version_pruned(credential, *number) {
             return Version { state: VersionState::Destroyed, ..version };

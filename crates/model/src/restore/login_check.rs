@@ -12,7 +12,8 @@ use crate::{
     outcome::{CommandEffect, CommandOutcome},
     process::attempt::Liveness,
     refusal::Code,
-    resource::credential::{Credential, Version, VersionState},
+    resource::credential::{Credential, KeyTimes, Version, VersionState},
+    stored,
     time::Time,
 };
 
@@ -49,6 +50,9 @@ pub struct LoginCheckResult {
     pub found: Liveness,
     /// An explanation, truncated to [`caps::LOGIN_CHECK_NOTE_BYTES`](crate::caps::LOGIN_CHECK_NOTE_BYTES).
     pub note: String,
+    /// What the target reported about the version just before the test login.
+    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_4")]
+    pub times: KeyTimes,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -142,6 +146,7 @@ impl Apply for RecordLoginChecks {
             if !state.versions.contains(&key) {
                 continue;
             }
+            state.record_key_times(&key, result.times);
             let truncate = |text: &str| truncate_str(text, caps::LOGIN_CHECK_NOTE_BYTES).to_owned();
             let is_same_version =
                 |check: &&StoreCheckResult| (&check.credential, check.version) == (&key.0, key.1);
@@ -220,6 +225,22 @@ impl State {
             version.is_some_and(|version| version.state == VersionState::Active)
         };
         self.login_checks.values().filter(|result| !result.stores.is_empty()).filter(is_active)
+    }
+
+    fn record_key_times(&mut self, key: &(CredentialName, u32), reported: KeyTimes) {
+        let Some(version) = self.versions.get(key) else { return };
+        let tested_at =
+            self.login_checks.get(key).map(|check| check.at).max(version.verified).unwrap_or(version.created);
+        let last_used = reported.last_used.filter(|used_at| *used_at > tested_at.plus(caps::TEST_LOGIN_SKEW));
+        // Some targets report the expiry only when they issue a key.
+        let times = KeyTimes {
+            expires: reported.expires.or(version.times.expires),
+            last_used: last_used.max(version.times.last_used),
+        };
+        if times != version.times {
+            self.versions.update(key, |version| version.times = times);
+            self.plan_early_run(&key.0);
+        }
     }
 
     fn remove_inactive_login_checks(&mut self) {

@@ -207,6 +207,9 @@ impl State {
             self.reconcile_restored_grant(id, &mut summary);
         }
         self.flush_and_rebuild_derived();
+        for credential in &affected.credentials {
+            self.plan_early_run(credential);
+        }
         let command = RecordRestore {
             backup_at: options.backup_at,
             backup,

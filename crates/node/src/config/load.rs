@@ -36,6 +36,7 @@ impl NodeConfig {
             ("root_key_file", self.root_key_file.as_mut()),
             ("next_root_key_file", self.next_root_key_file.as_mut()),
             ("exec_folder", self.exec_folder.as_mut()),
+            ("recipes", self.recipes.as_mut()),
             ("bootstrap_token_file", self.bootstrap_token_file.as_mut()),
             ("outbound.proxy_password_file", self.outbound.proxy_password_file.as_mut()),
             ("outbound.ca_file", self.outbound.ca_file.as_mut()),

@@ -35,6 +35,8 @@ pub struct NodeConfig {
     pub bootstrap_token_file: Option<PathBuf>,
     /// The directory of executables that targets of kind `exec` may run. If unset, this node runs none.
     pub exec_folder: Option<PathBuf>,
+    /// The directory of your own recipes. It must have the same content on every node.
+    pub recipes: Option<PathBuf>,
     /// The files or directories that stores may use to log in (`jwt_file`, `kubeconfig`). If unset, any file that the
     /// node can read is allowed.
     pub store_files: Option<Vec<PathBuf>>,

@@ -10,7 +10,7 @@ use model::{
     State, WorkItem,
     name::{CredentialName, GrantId, RotationId, TargetName},
     process::{
-        attempt::{FailureClass, Job, StepFailure, StepOutcome},
+        attempt::{FailureClass, Job, PlaceholderKey, StepFailure, StepOutcome},
         rotation::{self, RotationOrder, RotationStage, TargetChange},
     },
     resource::{
@@ -145,6 +145,12 @@ fn rotation_subject(
         None => current.map(open).transpose()?.flatten(),
     };
     let previous = rotation.from.and_then(|from| state.versions().get(&(name.clone(), from)));
+    let watched_since = watched_since(state, rotation);
+    let delay_start = if rotation.stage == RotationStage::Drain {
+        watched_since
+    } else {
+        rotation.delay_starts_at().unwrap_or_default()
+    };
     let subject = RotationContext {
         credential: name.clone(),
         strategy: credential.strategy.clone(),
@@ -164,9 +170,11 @@ fn rotation_subject(
         placements: store_placements(state, secrets, credential)?,
         inherited: rotation.inherited.clone(),
         is_own_login: credential.is_admin_of_own_target(),
-        recorded_principals: stored_principals(state, name),
+        recorded_principals: stored_principals(state, credential),
+        placeholder: credential.placeholder.as_deref().cloned(),
+        waited: state.now().since(delay_start),
         needed_until: needed_until(state, name),
-        watched_since: watched_since(state, rotation),
+        watched_since,
         last_used: rotation.last_used,
         lifetime: required_lifetime(state, name),
         places: state.versions_of(name).map(|version| (version.number, version.places.clone())).collect(),
@@ -184,10 +192,14 @@ fn install_progress(rotation: &rotation::Rotation) -> InstallProgress {
     }
 }
 
-/// Returns the principals of the versions whose secrets are still stored.
-fn stored_principals(state: &State, credential: &CredentialName) -> Vec<String> {
-    let stored = state.versions_of(credential).filter(|version| version.sealed.is_some());
-    stored.map(|version| version.principal.clone()).collect()
+/// Returns the principals of the versions whose secrets are still stored, and the id of the placeholder key.
+fn stored_principals(state: &State, credential: &Credential) -> Vec<String> {
+    let stored = state.versions_of(&credential.name).filter(|version| version.sealed.is_some());
+    let mut principals: Vec<_> = stored.map(|version| version.principal.clone()).collect();
+    if let Some(PlaceholderKey::Issued { id }) = credential.placeholder.as_deref() {
+        principals.push(id.clone());
+    }
+    principals
 }
 
 /// Like [`stored_principals`], but `None` if the target's values cannot be compared with the stored ones: a person issues them,
@@ -197,13 +209,13 @@ pub(crate) fn stored_principals_for_check(state: &State, credential: &Credential
     let rotation = credential.rotation.and_then(|id| state.rotations().get(&id));
     let is_issuing = rotation
         .is_some_and(|rotation| matches!(rotation.stage, RotationStage::Install | RotationStage::Uncertain));
-    (!is_manual && !is_issuing).then(|| stored_principals(state, &credential.name))
+    (!is_manual && !is_issuing).then(|| stored_principals(state, credential))
 }
 
 /// A password with an expiry must outlive the next rotation.
 fn needed_until(state: &State, credential: &CredentialName) -> Time {
     let schedule = state.schedule_of(credential);
-    let next = schedule.and_then(|schedule| schedule.next).unwrap_or_else(|| state.now());
+    let next = schedule.and_then(|schedule| schedule.next).unwrap_or_default().max(state.now());
     let overlap = schedule.map_or(Span(0), |schedule| schedule.policy.overlap_max);
     next.plus(overlap).plus(VALIDITY_MARGIN)
 }

@@ -1,7 +1,9 @@
-//! The kinds that a binary was built with.
+//! The kinds that a binary was built with, and those that it loads at run time.
+
+use std::path::Path;
 
 use crate::{
-    key_wrapper, notify,
+    Fault, key_wrapper, notify,
     params::{KindDescription, ParamError},
     store, target,
 };
@@ -17,9 +19,82 @@ pub struct KindRegistry {
 
 inventory::collect!(KindRegistry);
 
+/// Kinds that are parsed from recipes when they are first needed. A built-in kind of the same name takes precedence.
+pub trait KindSource: Sync {
+    fn find_target(&self, name: &str) -> Option<&'static dyn target::TargetKind>;
+
+    fn find_store(&self, name: &str) -> Option<&'static dyn store::StoreKind>;
+
+    fn targets(&self) -> Vec<&'static dyn target::TargetKind>;
+
+    fn stores(&self) -> Vec<&'static dyn store::StoreKind>;
+
+    /// Adds the recipes in a directory. The same directory may be loaded again.
+    fn load_directory(&self, directory: &Path) -> Result<(), RecipeLoadError>;
+}
+
+/// Registers a [`KindSource`] through [`inventory::submit`].
+pub struct RuntimeKinds(pub &'static dyn KindSource);
+
+inventory::collect!(RuntimeKinds);
+
+/// A recipe cannot be read or is invalid. The message names its file.
+pub type RecipeLoadError = Box<dyn std::error::Error + Send + Sync>;
+
+/// Makes the recipes in `directory` available as kinds for the rest of the process.
+pub fn load_recipes(directory: &Path) -> Result<(), RecipeLoadError> {
+    sources().try_for_each(|source| source.load_directory(directory))
+}
+
+/// Whether a kind of target or store with this name is implemented in Rust.
+#[must_use]
+pub fn is_builtin_kind(name: &str) -> bool {
+    inventory::iter::<KindRegistry>().any(|registry| {
+        registry.targets.iter().any(|kind| kind.description().name == name)
+            || registry.stores.iter().any(|kind| kind.description().name == name)
+    })
+}
+
+pub(crate) fn sources() -> impl Iterator<Item = &'static dyn KindSource> {
+    inventory::iter::<RuntimeKinds>().map(|kinds| kinds.0)
+}
+
+/// The node that accepted a declaration had a kind that this process lacks.
+pub(crate) fn missing_kind_fault(name: &str) -> Fault {
+    Fault::permanent(format!(
+        "`{name}` is not a known kind here: give every node and worker the same version and `recipes`"
+    ))
+}
+
 /// Collects the kinds that `list` selects from every submitted registry.
 pub(crate) fn collect_kinds<K: ?Sized>(list: fn(&KindRegistry) -> &'static [&'static K]) -> Vec<&'static K> {
     inventory::iter::<KindRegistry>().flat_map(list).copied().collect()
+}
+
+/// There are too many kinds of targets and stores to list, so this error names only the most similar ones.
+pub(crate) fn unknown_kind_error(
+    noun: &str,
+    given: &str,
+    known: impl Iterator<Item = &'static str>,
+) -> ParamError {
+    const MIN_SIMILARITY: f64 = 0.85;
+    const MAX_SUGGESTIONS: usize = 3;
+    let wanted = given.to_lowercase();
+    let mut similar: Vec<_> = known
+        .map(|name| (strsim::jaro_winkler(&wanted, name), name))
+        .filter(|(similarity, name)| {
+            *similarity >= MIN_SIMILARITY
+                || name.split('-').any(|word| wanted.split('-').next() == Some(word))
+        })
+        .collect();
+    similar.sort_by(|a, b| b.0.total_cmp(&a.0));
+    let names: Vec<_> = similar.iter().take(MAX_SUGGESTIONS).map(|(_, name)| *name).collect();
+    let advice = if names.is_empty() {
+        format!("see `revolve {noun} kinds`, or `revolve help recipes` to load your own")
+    } else {
+        format!("try `{}`, or see `revolve {noun} kinds`", names.join("` or `"))
+    };
+    ParamError::UnknownKind { given: given.to_owned(), advice }
 }
 
 pub(crate) fn find_by_name<K: ?Sized>(
@@ -29,6 +104,9 @@ pub(crate) fn find_by_name<K: ?Sized>(
 ) -> Result<&'static K, ParamError> {
     kinds.iter().copied().find(|kind| describe(kind).name == name).ok_or_else(|| ParamError::UnknownKind {
         given: name.to_owned(),
-        known: kinds.iter().map(|kind| describe(kind).name).collect::<Vec<_>>().join(", "),
+        advice: format!(
+            "use one of {}",
+            kinds.iter().map(|kind| describe(kind).name).collect::<Vec<_>>().join(", ")
+        ),
     })
 }

@@ -8,7 +8,7 @@ use model::{resource::store::Store as DeclaredStore, time::Span};
 use secrecy::{ExposeSecret as _, SecretString};
 
 use crate::{
-    Fault, Material, NodeSettings,
+    Fault, KindDocs, KindSource, Material, NodeSettings,
     bundle::Bundle,
     kinds::registry,
     params::{AccessError, KindDescription, ParamError},
@@ -36,6 +36,10 @@ impl SecretPathError {
 pub trait StoreKind: Send + Sync {
     fn description(&self) -> &'static KindDescription;
 
+    fn documentation(&self) -> KindDocs {
+        KindDocs::default()
+    }
+
     fn check(&self, store: &DeclaredStore) -> Result<(), ParamError>;
 
     fn check_path(&self, path: &str) -> Result<(), SecretPathError>;
@@ -46,6 +50,11 @@ pub trait StoreKind: Send + Sync {
     /// Returns a key that identifies the secret, and is equal for all stores that refer to it. Returns `None` if that
     /// cannot be determined from the declaration.
     fn secret_location(&self, store: &DeclaredStore, path: &str) -> Option<String>;
+
+    /// Whether the store returns the values that were written to it.
+    fn can_read_back(&self) -> bool {
+        true
+    }
 
     /// Whether two paths may refer to the same secret.
     fn may_be_same_secret(&self, one: &str, other: &str) -> bool {
@@ -111,14 +120,24 @@ pub trait Store: Send + Sync {
     async fn restore(&self, path: &str, candidate: &Bundle, current: Option<&Bundle>) -> Result<(), Fault>;
 }
 
-/// Every kind of store that this binary has.
+/// Every kind of store that this process has, by name. It parses all recipes.
 #[must_use]
 pub fn store_kinds() -> Vec<&'static dyn StoreKind> {
-    registry::collect_kinds(|registry| registry.stores)
+    let mut kinds = registry::collect_kinds(|registry| registry.stores);
+    kinds.extend(registry::sources().flat_map(KindSource::stores));
+    kinds.sort_by_key(|kind| kind.description().name);
+    kinds
 }
 
 pub fn find_store_kind(name: &str) -> Result<&'static dyn StoreKind, ParamError> {
-    registry::find_by_name(&store_kinds(), name, StoreKind::description)
+    let builtin = registry::collect_kinds(|registry| registry.stores);
+    let found = builtin
+        .into_iter()
+        .find(|kind| kind.description().name == name)
+        .or_else(|| registry::sources().find_map(|source| source.find_store(name)));
+    found.ok_or_else(|| {
+        registry::unknown_kind_error("store", name, store_kinds().iter().map(|kind| kind.description().name))
+    })
 }
 
 /// Builds a client without contacting the store.
@@ -127,7 +146,9 @@ pub async fn connect(
     access: Option<&SecretString>,
     node: &NodeSettings,
 ) -> Result<Box<dyn Store>, Fault> {
-    let kind = find_store_kind(&store.kind).map_err(|error| invalid_store_fault(store, &error))?;
+    let kind = find_store_kind(&store.kind).map_err(|_| {
+        registry::missing_kind_fault(&store.kind).with_context(&format!("store `{}`", store.name))
+    })?;
     kind.connect(store, access, node).await
 }
 

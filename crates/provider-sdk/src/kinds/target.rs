@@ -12,7 +12,7 @@ use model::{
 };
 
 use crate::{
-    Fault, Material, NodeSettings, Provider, RetireRequest,
+    Fault, KeyRules, KindDocs, KindSource, Material, NodeSettings, Provider, RetireRequest,
     adoption::Adoptable,
     kinds::registry,
     params::{KindDescription, ParamError},
@@ -93,6 +93,10 @@ pub fn check_own_login(target: &Target, strategy: &Strategy, has_value: bool) ->
 pub trait TargetKind: Send + Sync {
     fn description(&self) -> &'static KindDescription;
 
+    fn documentation(&self) -> KindDocs {
+        KindDocs::default()
+    }
+
     /// Validates a target's parameters and break-glass roles.
     fn check(&self, target: &Target) -> Result<(), ParamError>;
 
@@ -105,6 +109,10 @@ pub trait TargetKind: Send + Sync {
     }
 
     fn capabilities(&self, target: &Target) -> Capabilities;
+
+    fn key_rules(&self, _: &Target) -> KeyRules {
+        KeyRules::default()
+    }
 
     /// Checks that the administrative login can rotate its own secret with `strategy`.
     fn check_own_login(&self, _strategy: &Strategy) -> Result<(), OwnLoginError> {
@@ -189,14 +197,35 @@ pub struct TargetAddress {
     pub database: Option<String>,
 }
 
-/// Every kind of target that this binary has.
+/// Every kind of target that this process has, by name. It parses all recipes.
 #[must_use]
 pub fn target_kinds() -> Vec<&'static dyn TargetKind> {
-    registry::collect_kinds(|registry| registry.targets)
+    let mut kinds = registry::collect_kinds(|registry| registry.targets);
+    kinds.extend(registry::sources().flat_map(KindSource::targets));
+    kinds.sort_by_key(|kind| kind.description().name);
+    kinds
 }
 
 pub fn find_target_kind(name: &str) -> Result<&'static dyn TargetKind, ParamError> {
-    registry::find_by_name(&target_kinds(), name, TargetKind::description)
+    let builtin = registry::collect_kinds(|registry| registry.targets);
+    let found = builtin
+        .into_iter()
+        .find(|kind| kind.description().name == name)
+        .or_else(|| registry::sources().find_map(|source| source.find_target(name)));
+    found.ok_or_else(|| {
+        registry::unknown_kind_error(
+            "target",
+            name,
+            target_kinds().iter().map(|kind| kind.description().name),
+        )
+    })
+}
+
+/// The kind of a target that was already declared.
+pub fn kind_of(target: &Target) -> Result<&'static dyn TargetKind, Fault> {
+    find_target_kind(&target.provider).map_err(|_| {
+        registry::missing_kind_fault(&target.provider).with_context(&format!("target `{}`", target.name))
+    })
 }
 
 /// Builds a provider without connecting.
@@ -205,8 +234,7 @@ pub fn connect(
     access: Option<&Material>,
     node: &NodeSettings,
 ) -> Result<Box<dyn Provider>, Fault> {
-    let kind = find_target_kind(&target.provider)
-        .map_err(|error| Fault::permanent(format!("target `{}`: {error}", target.name)))?;
+    let kind = kind_of(target)?;
     match access {
         None if kind.description().needs_access() => {
             let message = format!("target `{}` has no administrative password", target.name);

@@ -15,16 +15,20 @@ use super::{
     ClosedSessions, LoginActivity, Probe, Provider, RetireRequest, RightsByName, TargetPlace, TemporaryUser,
     unknown_password_fault,
 };
-use crate::{Fault, Login, PreflightIssue};
+use crate::{Fault, IssueRequest, IssuedKey, KeyInfo, Login, PreflightIssue};
 
 /// A target that creates the secrets itself, such as access keys.
 #[async_trait]
 pub trait KeyIssuer: Send + Sync {
-    /// Creates a key for `account`. `idempotency_key` is the same for every repetition of one attempt.
-    async fn issue_key(&self, account: &str, idempotency_key: &str) -> Result<Login, Fault>;
+    async fn issue_key(&self, request: &IssueRequest<'_>) -> Result<IssuedKey, Fault>;
 
-    /// Lists the ids of the keys that `account` has.
-    async fn list_keys(&self, account: &str) -> Result<Vec<String>, Fault>;
+    /// Lists the keys that `account` has. The list may be empty at a target that replaces values in place.
+    async fn list_keys(&self, account: &str) -> Result<Vec<KeyInfo>, Fault>;
+
+    /// Finds the key that has the value of `login`, if the target can. The principal is the key's id if known, or else `account`.
+    async fn identify_key(&self, _account: &str, _login: &Login) -> Result<Option<KeyInfo>, Fault> {
+        Ok(None)
+    }
 
     /// The command that removes a key of `account` by hand, if there is one.
     fn removal_command(&self, _account: &str, _principal: &str) -> Option<String> {
@@ -147,11 +151,11 @@ impl Inspector for Unsupported {}
 
 #[async_trait]
 impl KeyIssuer for Unsupported {
-    async fn issue_key(&self, _: &str, _: &str) -> Result<Login, Fault> {
+    async fn issue_key(&self, _: &IssueRequest<'_>) -> Result<IssuedKey, Fault> {
         Err(Fault::permanent("this kind of target does not issue keys"))
     }
 
-    async fn list_keys(&self, _: &str) -> Result<Vec<String>, Fault> {
+    async fn list_keys(&self, _: &str) -> Result<Vec<KeyInfo>, Fault> {
         Err(Fault::permanent("this kind of target does not issue keys"))
     }
 }

@@ -1,6 +1,7 @@
 //! The `aws-iam` target, the `aws-secrets-manager` store and the `aws-kms` key wrapper.
 
 mod client;
+mod docs;
 mod iam;
 mod kms;
 mod secrets_manager;

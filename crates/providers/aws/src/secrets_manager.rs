@@ -10,7 +10,7 @@ use async_trait::async_trait;
 use aws_sdk_secretsmanager::{Client, config, operation::describe_secret::DescribeSecretOutput};
 use model::{resource::store::Store as DeclaredStore, time::Span};
 use provider_sdk::{
-    Fault, NodeSettings,
+    Fault, KindDocs, NodeSettings,
     bundle::Bundle,
     params::{AccessError, KindDescription, ParamError, Params},
     store::{SecretPathError, Store, StoreKind, StoredSecret, invalid_store_fault},
@@ -40,6 +40,10 @@ pub struct AwsSecretsManager;
 impl StoreKind for AwsSecretsManager {
     fn description(&self) -> &'static KindDescription {
         &DESCRIPTION
+    }
+
+    fn documentation(&self) -> KindDocs {
+        crate::docs::SECRETS_MANAGER
     }
 
     fn check(&self, store: &DeclaredStore) -> Result<(), ParamError> {

@@ -1,5 +1,6 @@
 //! The `demo` target. A user can have any number of passwords at once, each with its own sessions.
 
+mod docs;
 mod service;
 
 use std::{collections::BTreeMap, time::Duration};
@@ -7,9 +8,9 @@ use std::{collections::BTreeMap, time::Duration};
 use async_trait::async_trait;
 use model::resource::{credential::Strategy, target::Target};
 use provider_sdk::{
-    Capabilities, ClosedSessions, Fault, InstallRequest, Login, Material, NodeSettings, PreflightIssue,
-    Probe, Provider, Requirements, RetireRequest, TEMPORARY_PREFIX, TargetAddress, TemporaryUser,
-    TemporaryUsers, ValueOrigin,
+    Capabilities, ClosedSessions, Fault, InstallRequest, KindDocs, Login, Material, NodeSettings,
+    PreflightIssue, Probe, Provider, Requirements, RetireRequest, TEMPORARY_PREFIX, TargetAddress,
+    TemporaryUser, TemporaryUsers, ValueOrigin,
     params::{KindDescription, Param, ParamError, ParamType, Params},
     target::{AccountNameError, StrategyError, TargetKind, invalid_target_fault},
 };
@@ -42,6 +43,10 @@ pub struct Demo;
 impl TargetKind for Demo {
     fn description(&self) -> &'static KindDescription {
         &DESCRIPTION
+    }
+
+    fn documentation(&self) -> KindDocs {
+        docs::DOCS
     }
 
     fn check(&self, target: &Target) -> Result<(), ParamError> {

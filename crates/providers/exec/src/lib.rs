@@ -1,5 +1,6 @@
 //! Targets, stores and key wrappers that are reached through the user's own programs.
 
+mod docs;
 mod key_wrapper;
 mod program;
 mod store;

@@ -4,7 +4,7 @@
 use async_trait::async_trait;
 use model::resource::store::Store as DeclaredStore;
 use provider_sdk::{
-    Fault, NodeSettings,
+    Fault, KindDocs, NodeSettings,
     bundle::Bundle,
     params::{AccessError, KindDescription, ParamError, Params},
     store::{SecretPathError, Store, StoreKind, StoredSecret, invalid_store_fault, parse_access},
@@ -35,6 +35,10 @@ pub struct Exec;
 impl StoreKind for Exec {
     fn description(&self) -> &'static KindDescription {
         &DESCRIPTION
+    }
+
+    fn documentation(&self) -> KindDocs {
+        crate::docs::STORE
     }
 
     fn check(&self, store: &DeclaredStore) -> Result<(), ParamError> {

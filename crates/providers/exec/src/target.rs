@@ -6,9 +6,9 @@ use std::collections::BTreeMap;
 use async_trait::async_trait;
 use model::resource::{credential::Strategy, target::Target};
 use provider_sdk::{
-    AccountControl, Capabilities, ClosedSessions, Fault, Inspector, InstallRequest, KeyIssuer, Login,
-    Material, NodeSettings, PreflightIssue, Probe, Provider, Requirements, RetireRequest, TEMPORARY_PREFIX,
-    TargetAddress, TemporaryUser, TemporaryUsers, ValueOrigin,
+    AccountControl, Capabilities, ClosedSessions, Fault, Inspector, InstallRequest, IssueRequest, IssuedKey,
+    KeyInfo, KeyIssuer, KindDocs, Login, Material, NodeSettings, PreflightIssue, Probe, Provider,
+    Requirements, RetireRequest, TEMPORARY_PREFIX, TargetAddress, TemporaryUser, TemporaryUsers, ValueOrigin,
     bundle::BUNDLE_KEYS,
     params::{KindDescription, Param, ParamError, ParamType, Params},
     secret::PASSWORD,
@@ -45,6 +45,10 @@ pub struct Exec;
 impl TargetKind for Exec {
     fn description(&self) -> &'static KindDescription {
         &DESCRIPTION
+    }
+
+    fn documentation(&self) -> KindDocs {
+        crate::docs::TARGET
     }
 
     fn check(&self, target: &Target) -> Result<(), ParamError> {
@@ -290,8 +294,8 @@ impl Provider for ExecProvider {
 
 #[async_trait]
 impl KeyIssuer for ExecProvider {
-    async fn issue_key(&self, account: &str, idempotency_key: &str) -> Result<Login, Fault> {
-        let input = json!({ "account": account, "key": idempotency_key });
+    async fn issue_key(&self, request: &IssueRequest<'_>) -> Result<IssuedKey, Fault> {
+        let input = json!({ "account": request.account, "key": request.idempotency_key });
         let issued: IssueOutput = self.programs.require("issue")?.call(input, &[]).await?;
         if issued.principal.is_empty()
             || issued.secrets.values().all(|secret| secret.expose_secret().is_empty())
@@ -305,13 +309,13 @@ impl KeyIssuer for ExecProvider {
                 BUNDLE_KEYS.join(", ")
             )));
         }
-        Ok(Login::new(issued.principal, Material::new(issued.secrets)))
+        Ok(Login::new(issued.principal, Material::new(issued.secrets)).into())
     }
 
-    async fn list_keys(&self, account: &str) -> Result<Vec<String>, Fault> {
+    async fn list_keys(&self, account: &str) -> Result<Vec<KeyInfo>, Fault> {
         let listed: ListOutput =
             self.programs.require("list")?.call(json!({ "account": account }), &[]).await?;
-        Ok(listed.principals)
+        Ok(listed.principals.into_iter().map(KeyInfo::from).collect())
     }
 }
 

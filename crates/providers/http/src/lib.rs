@@ -2,7 +2,9 @@
 //! YAML (see `requests.rs`).
 
 mod call;
+mod docs;
 mod error;
+mod keys;
 mod requests;
 mod schema;
 mod template;
@@ -23,19 +25,20 @@ use model::{
     },
 };
 use provider_sdk::{
-    AccountControl, Capabilities, ClosedSessions, Fault, Inspector, InstallRequest, KeyIssuer, Login,
-    Material, NodeSettings, Password, PreflightIssue, Probe, Provider, Requirements, RetireRequest,
+    AccountControl, Capabilities, ClosedSessions, Fault, Inspector, InstallRequest, KeyIssuer, KindDocs,
+    Login, Material, NodeSettings, Password, PreflightIssue, Probe, Provider, Requirements, RetireRequest,
     TEMPORARY_PREFIX, TargetAddress, TemporaryUser, TemporaryUsers, ValueOrigin,
     http::{OutboundHttpClient as Client, ParsedResponse, check_url, one_line_excerpt},
     params::{KindDescription, Param, ParamError, ParamType, Params},
     secret::PASSWORD,
     target::{StrategyError, TargetKind, invalid_target_fault},
     tls::{CA_CERT, CA_FILE, TrustedCa, client_config_with},
-    values::{DATABASE, OVERLAP, PORT, VALUE, ValueSettings},
+    values::{
+        DATABASE, NOT_FOUND_CAUSES, OVERLAP, PORT, VALUE, ValueSettings, explain_not_found, protect_access,
+    },
 };
 use requests::{RequestSpec, RequestSpecs};
 use reqwest::{StatusCode, Url};
-use secrecy::ExposeSecret as _;
 use serde_json::Value;
 use verb::RequestVerb;
 
@@ -59,16 +62,15 @@ static DESCRIPTION: KindDescription = KindDescription {
     is_open: true,
 };
 
-/// Maximum number of pages that `list` reads.
-const MAX_PAGES: u32 = 100;
-const NOT_FOUND_CAUSES: &str =
-    "the target's `access` has lost the right to see it, or the request has the wrong path or id";
-
 pub struct HttpTarget;
 
 impl TargetKind for HttpTarget {
     fn description(&self) -> &'static KindDescription {
         &DESCRIPTION
+    }
+
+    fn documentation(&self) -> KindDocs {
+        docs::DOCS
     }
 
     fn check(&self, target: &Target) -> Result<(), ParamError> {
@@ -214,43 +216,6 @@ impl HttpProvider {
         self.client.send_checked(self.request(verb)?, &variables).await.map(|reply| reply.status)
     }
 
-    /// Refuses to retire a secret with which the requests themselves authenticate, unless the same account keeps
-    /// another.
-    fn protect_access(&self, request: &RetireRequest<'_>) -> Result<(), Fault> {
-        let login = request.login;
-        let is_access = !login.password().is_empty()
-            && self.client.access.iter().any(|(_, secret)| secret.expose_secret() == login.password());
-        if is_access && request.survivor.is_none_or(|survivor| survivor.principal != login.principal) {
-            return Err(Fault::permanent(format!(
-                "`{}` is the target's own `access` and cannot revoke itself: give the target another one first",
-                login.principal
-            )));
-        }
-        Ok(())
-    }
-
-    /// Explains a 404 from `retire`. Many services also return 404 to a caller that lacks permission, so it proves
-    /// nothing.
-    async fn explain_not_found(&self, login: &Login) -> String {
-        let name = &login.principal;
-        let probe = if login.password().is_empty() { None } else { Some(self.probe(login).await) };
-        match probe {
-            Some(Probe::Refused(_)) => {
-                format!("`{name}` was already gone: `retire` got HTTP 404, and it no longer logs in")
-            }
-            Some(Probe::Live | Probe::Admitted(_)) => {
-                format!(
-                    "`{name}` is not ended: `retire` got HTTP 404, but it still logs in; most likely {NOT_FOUND_CAUSES}"
-                )
-            }
-            Some(Probe::Unknown(_) | Probe::Untestable(_)) | None => {
-                format!(
-                    "`retire` got HTTP 404 for `{name}`: either it was already gone, or {NOT_FOUND_CAUSES}"
-                )
-            }
-        }
-    }
-
     /// Runs `check`, or else `list`, for each account of the strategy, and reports the accounts that are rejected.
     async fn find_issues(&self, requirements: Requirements<'_>) -> Result<Vec<PreflightIssue>, Fault> {
         let mut issues = Vec::new();
@@ -291,35 +256,6 @@ impl HttpProvider {
             }
         }
         Ok(Probe::Live)
-    }
-
-    /// Returns the number of items on a page, and the principals of the items that match `where`.
-    fn parse_list_page(
-        &self,
-        request: &RequestSpec,
-        account: &str,
-        body: &Value,
-    ) -> Result<(usize, Vec<String>), Fault> {
-        let missing =
-            |expected_part: &str| Fault::rejected(format!("`list`: the response has no {expected_part}"));
-        let pointers = &request.response;
-        let items = body.pointer(&pointers.items).and_then(Value::as_array);
-        let items = items.ok_or_else(|| missing(&format!("list at `{}`", pointers.items)))?;
-        let mut ids = Vec::new();
-        for item in items {
-            let mut is_match = true;
-            for (pointer, template) in &pointers.conditions {
-                let expected = self.client.fill_template(template, &[("account", account)])?;
-                is_match &=
-                    item.pointer(pointer).and_then(scalar_to_string).is_some_and(|text| text == *expected);
-            }
-            if is_match {
-                let id = item.pointer(&pointers.id).and_then(scalar_to_string);
-                let id = id.ok_or_else(|| missing(&format!("id at `{}`", pointers.id)))?;
-                ids.push(self.join_principal(account, &id)?);
-            }
-        }
-        Ok((items.len(), ids))
     }
 }
 
@@ -373,9 +309,9 @@ impl Provider for HttpProvider {
         if let Some(note) = self.values.already_replaced_note(request) {
             return Ok(note);
         }
-        self.protect_access(request)?;
+        protect_access(&self.client.access, request)?;
         if self.send_for_login(RequestVerb::Retire, request.login).await? == StatusCode::NOT_FOUND {
-            return Ok(self.explain_not_found(request.login).await);
+            return Ok(explain_not_found(self, request.login).await);
         }
         Ok(format!("`{}` is ended", request.login.principal))
     }
@@ -401,49 +337,6 @@ impl Provider for HttpProvider {
 
     fn inspector(&self) -> &dyn Inspector {
         self
-    }
-}
-
-#[async_trait]
-impl KeyIssuer for HttpProvider {
-    async fn issue_key(&self, account: &str, idempotency_key: &str) -> Result<Login, Fault> {
-        let request = self.request(RequestVerb::Issue)?;
-        let reply =
-            self.client.send_checked(request, &[("account", account), ("key", idempotency_key)]).await?;
-        let body: Value = reply.json().map_err(|fault| Fault::response_lost(fault.message))?;
-        let extract = |pointer: &str| {
-            let value = body.pointer(pointer).and_then(scalar_to_string).filter(|text| !text.is_empty());
-            value.ok_or_else(|| {
-                Fault::response_lost(format!("`issue`: the response has nothing at `{pointer}`"))
-            })
-        };
-        let id = extract(&request.response.principal)?;
-        let secret = Password::from(secrecy::SecretString::from(extract(&request.response.secret)?));
-        Ok(Login::new(self.join_principal(account, &id)?, secret))
-    }
-
-    async fn list_keys(&self, account: &str) -> Result<Vec<String>, Fault> {
-        let request = self.request(RequestVerb::List)?;
-        let (mut principals, mut previous_body) = (Vec::new(), None);
-        for page in 1..=MAX_PAGES {
-            let reply = self
-                .client
-                .send_checked(request, &[("account", account), ("page", &page.to_string())])
-                .await?;
-            let body: Value = reply.json()?;
-            let (item_count, ids) = self.parse_list_page(request, account, &body)?;
-            principals.extend(ids);
-            if item_count == 0 || !request.uses_placeholder("page") {
-                return Ok(principals);
-            }
-            if previous_body.as_ref() == Some(&body) {
-                return Err(Fault::rejected(
-                    "`list`: every page is the same: remove `{page}` from the request",
-                ));
-            }
-            previous_body = Some(body);
-        }
-        Err(Fault::rejected(format!("`list`: there are more than {MAX_PAGES} pages")))
     }
 }
 

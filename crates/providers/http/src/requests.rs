@@ -44,6 +44,8 @@ pub struct ResponsePointers {
     pub secret: String,
     pub items: String,
     pub id: String,
+    pub expires: Option<String>,
+    pub last_used: Option<String>,
     /// The values that a list item must have to be included, or that a probe's response must have if the login works.
     pub conditions: Vec<(String, TextTemplate)>,
 }
@@ -235,6 +237,8 @@ impl<'a> RequestParser<'a> {
             secret: raw.secret.unwrap_or_default(),
             items: raw.items.unwrap_or_default(),
             id: raw.id.unwrap_or_default(),
+            expires: raw.expires,
+            last_used: raw.last_used,
         };
         if let Some(needed) =
             verb.required_placeholder(origin).filter(|needed| !self.uses_placeholder(needed, origin))
@@ -376,6 +380,8 @@ fn check_fields(verb: RequestVerb, raw: &RawRequestSpec) -> Result<(), RequestSp
         ("secret", &raw.secret, RequestVerb::Issue, true),
         ("items", &raw.items, RequestVerb::List, false),
         ("id", &raw.id, RequestVerb::List, true),
+        ("expires", &raw.expires, verb, false),
+        ("lastUsed", &raw.last_used, RequestVerb::List, false),
     ];
     for (field, value, owner, is_required) in pointers {
         match value {
@@ -391,6 +397,9 @@ fn check_fields(verb: RequestVerb, raw: &RawRequestSpec) -> Result<(), RequestSp
     }
     if raw.conditions.is_some() && !matches!(verb, RequestVerb::List | RequestVerb::Probe) {
         return Err(misplaced("where", "`list` or `probe`"));
+    }
+    if raw.expires.is_some() && !matches!(verb, RequestVerb::Issue | RequestVerb::List) {
+        return Err(misplaced("expires", "`issue` or `list`"));
     }
     if raw.refused.is_some() && verb != RequestVerb::Probe {
         return Err(misplaced("refused", "`probe`"));

@@ -45,6 +45,9 @@ pub struct RawRequestSpec {
     pub secret: Option<String>,
     pub items: Option<String>,
     pub id: Option<String>,
+    pub expires: Option<String>,
+    #[serde(rename = "lastUsed")]
+    pub last_used: Option<String>,
     /// The values that a list item or a probe's response must have, by JSON pointer.
     #[serde(rename = "where")]
     pub conditions: Option<BTreeMap<String, String>>,

@@ -1,6 +1,7 @@
 //! Tests the validation of declarations, and the requests as they are sent.
 
 use provider_sdk::Effect;
+use provider_sdk::IssueRequest;
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::TcpListener,
@@ -115,9 +116,9 @@ async fn values_are_escaped_in_requests_and_redacted_in_messages() {
     };
     let service = connect("to\"ken&").unwrap();
     let created = "201 X\r\nConnection: close\r\n\r\n{\"id\": 7, \"secret\": \"s3cr\"}";
-    let (login, request) =
-        tokio::join!(service.issuer().issue_key("a/../b\"", "k&x=y"), serve(&listener, created));
-    let login = login.unwrap();
+    let issue = IssueRequest::initial("a/../b\"", "k&x=y");
+    let (issued, request) = tokio::join!(service.issuer().issue_key(&issue), serve(&listener, created));
+    let login = issued.unwrap().login;
     assert_eq!((login.principal.as_str(), login.password()), ("7", "s3cr"));
     assert!(request.starts_with("POST /v1/u/a%2F..%2Fb%22?k=k%26x%3Dy HTTP/1.1\r\n"), "{request}");
     assert!(
@@ -136,12 +137,17 @@ async fn values_are_escaped_in_requests_and_redacted_in_messages() {
     assert_eq!(probe, Probe::Refused("`probe`: HTTP 401: not 7 with …, … or …".to_owned()));
 
     let failed = "502 X\r\nConnection: close\r\n\r\n{\"secret\": \"made\"}";
-    let (fault, _) = tokio::join!(service.issuer().issue_key("a", "k"), serve(&listener, failed));
+    let (fault, _) = tokio::join!(service.issuer().issue_key(&issue), serve(&listener, failed));
     let fault = fault.unwrap_err();
     assert!(!fault.message.contains("made") && fault.effect == Effect::Unknown, "{fault}");
 
     for (account, token) in [("..", "t"), ("", "t"), ("a", "t\r\nX-Admin: yes")] {
-        let fault = connect(token).unwrap().issuer().issue_key(account, "k").await.unwrap_err();
+        let fault = connect(token)
+            .unwrap()
+            .issuer()
+            .issue_key(&IssueRequest::initial(account, "k"))
+            .await
+            .unwrap_err();
         assert_eq!((fault.class, fault.effect), (FailureClass::Permanent, Effect::None), "{fault}");
     }
     assert!(connect("").is_err(), "the access lacks what requests use");

@@ -37,7 +37,7 @@ impl RequestVerb {
     pub const fn variables(self, origin: ValueOrigin) -> &'static [&'static str] {
         match (self, origin) {
             (Self::Install, _) => &["account", "password", "needed_until"],
-            (Self::Issue, _) => &["account", "key"],
+            (Self::Issue, _) => &["account", "key", "needed_until"],
             (Self::List, _) => &["account", "page"],
             (Self::Probe, _) => &["account", "principal", "password"],
             // The secret of an unrecorded value is unknown, so `password` is not available.

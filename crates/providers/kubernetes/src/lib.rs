@@ -6,13 +6,14 @@
 
 mod api;
 mod connection;
+mod docs;
 mod settings;
 
 use api::{ApplyMode, SecretsClient};
 use async_trait::async_trait;
 use model::resource::store::Store as DeclaredStore;
 use provider_sdk::{
-    Fault, NodeSettings,
+    Fault, KindDocs, NodeSettings,
     bundle::Bundle,
     params::{AccessError, KindDescription, ParamError},
     store::{SecretPathError, Store, StoreKind, StoredSecret, invalid_store_fault},
@@ -26,6 +27,10 @@ pub struct KubernetesSecret;
 impl StoreKind for KubernetesSecret {
     fn description(&self) -> &'static KindDescription {
         &DESCRIPTION
+    }
+
+    fn documentation(&self) -> KindDocs {
+        docs::DOCS
     }
 
     fn check(&self, store: &DeclaredStore) -> Result<(), ParamError> {

@@ -4,6 +4,7 @@
 //!
 //! docs/guides/ldap.md lists the rights that the admin entry needs; [`Provider::preflight`] reports missing ones.
 
+mod docs;
 mod entries;
 mod errors;
 mod groups;
@@ -19,7 +20,7 @@ mod settings;
 
 use model::resource::{credential::Strategy, target::Target};
 use provider_sdk::{
-    Capabilities, Fault, Login, Material, NodeSettings, Provider, TargetAddress, ValueOrigin,
+    Capabilities, Fault, KindDocs, Login, Material, NodeSettings, Provider, TargetAddress, ValueOrigin,
     params::{KindDescription, ParamError},
     target::{AccountNameError, StrategyError, TargetKind, invalid_target_fault},
 };
@@ -32,6 +33,10 @@ pub struct Ldap;
 impl TargetKind for Ldap {
     fn description(&self) -> &'static KindDescription {
         &DESCRIPTION
+    }
+
+    fn documentation(&self) -> KindDocs {
+        docs::DOCS
     }
 
     fn check(&self, target: &Target) -> Result<(), ParamError> {

@@ -1,15 +1,17 @@
 //! The `manual` target, which operators change by hand. Revolve keeps the schedule, the values and the operators'
 //! reports, and never contacts the target.
 
+mod docs;
+
 use async_trait::async_trait;
 use model::resource::{
     credential::Strategy,
     target::{ProviderProfile, Target},
 };
 use provider_sdk::{
-    Capabilities, ClosedSessions, Fault, InstallRequest, KeyIssuer, Login, Material, NodeSettings,
-    PreflightIssue, Probe, Provider, Requirements, RetireRequest, TargetAddress, TemporaryUser,
-    TemporaryUsers, ValueOrigin,
+    Capabilities, ClosedSessions, Fault, InstallRequest, IssueRequest, IssuedKey, KeyInfo, KeyIssuer,
+    KindDocs, Login, Material, NodeSettings, PreflightIssue, Probe, Provider, Requirements, RetireRequest,
+    TargetAddress, TemporaryUser, TemporaryUsers, ValueOrigin,
     params::{KindDescription, Param, ParamError, ParamType, Params},
     target::{StrategyError, TargetKind},
 };
@@ -38,6 +40,10 @@ pub struct Manual;
 impl TargetKind for Manual {
     fn description(&self) -> &'static KindDescription {
         &DESCRIPTION
+    }
+
+    fn documentation(&self) -> KindDocs {
+        docs::DOCS
     }
 
     fn check(&self, target: &Target) -> Result<(), ParamError> {
@@ -129,11 +135,11 @@ impl Provider for ManualProvider {
 
 #[async_trait]
 impl KeyIssuer for ManualProvider {
-    async fn issue_key(&self, _: &str, _: &str) -> Result<Login, Fault> {
+    async fn issue_key(&self, _: &IssueRequest<'_>) -> Result<IssuedKey, Fault> {
         Err(manual_target_fault())
     }
 
-    async fn list_keys(&self, _: &str) -> Result<Vec<String>, Fault> {
+    async fn list_keys(&self, _: &str) -> Result<Vec<KeyInfo>, Fault> {
         Ok(Vec::new())
     }
 }

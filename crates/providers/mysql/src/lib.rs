@@ -8,6 +8,7 @@ mod accounts;
 mod activity;
 mod adoption;
 mod auth_method;
+mod docs;
 mod errors;
 mod grants;
 mod inspection;
@@ -42,10 +43,10 @@ use model::{
 use permissions::TableGrant;
 use preflight::ConnectionSecurity;
 use provider_sdk::{
-    AccountControl, Capabilities, ClosedSessions, Fault, Inspector, InstallRequest, Login, LoginActivity,
-    Material, NodeSettings, Password, PreflightIssue, Probe, Provider, Requirements, RetireRequest,
-    RightsByName, TargetAddress, TargetPlace, TemporaryUser, TemporaryUsers, Topology, ValueOrigin,
-    Verification,
+    AccountControl, Capabilities, ClosedSessions, Fault, Inspector, InstallRequest, KindDocs, Login,
+    LoginActivity, Material, NodeSettings, Password, PreflightIssue, Probe, Provider, Requirements,
+    RetireRequest, RightsByName, TargetAddress, TargetPlace, TemporaryUser, TemporaryUsers, Topology,
+    ValueOrigin, Verification,
     adoption::Adoptable,
     network::Endpoint,
     params::{KindDescription, ParamError},
@@ -67,6 +68,10 @@ pub struct MySql;
 impl TargetKind for MySql {
     fn description(&self) -> &'static KindDescription {
         &DESCRIPTION
+    }
+
+    fn documentation(&self) -> KindDocs {
+        docs::DOCS
     }
 
     fn check(&self, target: &Target) -> Result<(), ParamError> {

@@ -11,6 +11,7 @@ mod adoption;
 mod catalog;
 mod checks;
 mod counters;
+mod docs;
 mod errors;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
@@ -49,9 +50,10 @@ use model::{
     usage::{AccessRight, GateEvidence, ObservedUsage},
 };
 use provider_sdk::{
-    AccountControl, Capabilities, ClosedSessions, Fault, Inspector, InstallRequest, Login, LoginActivity,
-    Material, NodeSettings, Password, PreflightIssue, Probe, Provider, Requirements, RetireRequest,
-    RightsByName, TargetAddress, TargetPlace, TemporaryUser, TemporaryUsers, ValueOrigin, Verification,
+    AccountControl, Capabilities, ClosedSessions, Fault, Inspector, InstallRequest, KindDocs, Login,
+    LoginActivity, Material, NodeSettings, Password, PreflightIssue, Probe, Provider, Requirements,
+    RetireRequest, RightsByName, TargetAddress, TargetPlace, TemporaryUser, TemporaryUsers, ValueOrigin,
+    Verification,
     adoption::Adoptable,
     certificate::{CLIENT_CERTIFICATE, ClientCertificate},
     clients::ClientCounts,
@@ -72,6 +74,10 @@ pub struct Postgres;
 impl TargetKind for Postgres {
     fn description(&self) -> &'static KindDescription {
         &DESCRIPTION
+    }
+
+    fn documentation(&self) -> KindDocs {
+        docs::DOCS
     }
 
     fn check(&self, target: &Target) -> Result<(), ParamError> {

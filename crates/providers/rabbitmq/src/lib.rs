@@ -6,6 +6,7 @@
 mod amqp;
 mod api;
 mod connections;
+mod docs;
 mod inspection;
 mod preflight;
 mod provider;
@@ -19,7 +20,7 @@ use api::ManagementApi;
 use model::resource::{credential::Strategy, target::Target};
 use provider::RabbitMqProvider;
 use provider_sdk::{
-    Capabilities, Fault, Login, Material, NodeSettings, Provider, TargetAddress, ValueOrigin,
+    Capabilities, Fault, KindDocs, Login, Material, NodeSettings, Provider, TargetAddress, ValueOrigin,
     certificate::ClientCertificate,
     params::{KindDescription, ParamError},
     target::{AccountNameError, StrategyError, TargetKind, invalid_target_fault},
@@ -33,6 +34,10 @@ pub struct RabbitMq;
 impl TargetKind for RabbitMq {
     fn description(&self) -> &'static KindDescription {
         &DESCRIPTION
+    }
+
+    fn documentation(&self) -> KindDocs {
+        docs::DOCS
     }
 
     fn check(&self, target: &Target) -> Result<(), ParamError> {

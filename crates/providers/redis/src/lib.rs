@@ -4,6 +4,7 @@
 mod adoption;
 mod change;
 mod clients;
+mod docs;
 mod errors;
 mod inspection;
 mod permissions;
@@ -22,7 +23,7 @@ use model::resource::{
 };
 use provider::RedisProvider;
 use provider_sdk::{
-    Capabilities, Fault, Login, Material, NodeSettings, Provider, TargetAddress, ValueOrigin,
+    Capabilities, Fault, KindDocs, Login, Material, NodeSettings, Provider, TargetAddress, ValueOrigin,
     adoption::Adoptable,
     params::{KindDescription, ParamError},
     target::{AccountNameError, OwnLoginError, StrategyError, TargetKind, invalid_target_fault},
@@ -35,6 +36,10 @@ pub struct Redis;
 impl TargetKind for Redis {
     fn description(&self) -> &'static KindDescription {
         &DESCRIPTION
+    }
+
+    fn documentation(&self) -> KindDocs {
+        docs::DOCS
     }
 
     fn check(&self, target: &Target) -> Result<(), ParamError> {

@@ -5,6 +5,7 @@
 //! must be cleaned up, and would not prove that the real secret is writable.
 
 mod api;
+mod docs;
 mod settings;
 mod tokens;
 mod transit;
@@ -13,7 +14,7 @@ use api::VaultClient;
 use async_trait::async_trait;
 use model::resource::store::Store as DeclaredStore;
 use provider_sdk::{
-    Fault, NodeSettings,
+    Fault, KindDocs, NodeSettings,
     bundle::Bundle,
     http::canonical_url,
     params::{AccessError, KindDescription, ParamError},
@@ -33,6 +34,10 @@ pub struct VaultKv;
 impl StoreKind for VaultKv {
     fn description(&self) -> &'static KindDescription {
         &DESCRIPTION
+    }
+
+    fn documentation(&self) -> KindDocs {
+        docs::DOCS
     }
 
     fn check(&self, store: &DeclaredStore) -> Result<(), ParamError> {

@@ -15,6 +15,8 @@ pub enum ServerError {
     Reload(String),
     #[error(transparent)]
     Config(#[from] ConfigError),
+    #[error("failed to load `recipes`")]
+    Recipes(#[source] provider_sdk::RecipeLoadError),
     #[error(transparent)]
     Archive(#[from] archive::HistoryError),
     #[error(transparent)]

@@ -79,6 +79,9 @@ impl Server {
     ) -> Result<Self, ServerError> {
         config.check()?;
         config.load_outbound()?.install();
+        if let Some(directory) = &config.recipes {
+            provider_sdk::load_recipes(directory).map_err(ServerError::Recipes)?;
+        }
         let archive = archive::Archive::from_config(&config.history)?.map(Arc::new);
         // Make new files private to this user, regardless of the inherited umask.
         rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o077));

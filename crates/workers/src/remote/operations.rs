@@ -11,9 +11,9 @@ use model::{
     watch::TargetSession,
 };
 use provider_sdk::{
-    AccountControl, ClosedSessions, Fault, Inspector, InstallRequest, KeyIssuer, Login, LoginActivity,
-    Material, PreflightIssue, Probe, Provider, Requirements, RetireRequest, RightsByName, TargetPlace,
-    TemporaryUser, TemporaryUsers, Topology, Verification,
+    AccountControl, ClosedSessions, Fault, Inspector, InstallRequest, IssueRequest, IssuedKey, KeyInfo,
+    KeyIssuer, Login, LoginActivity, Material, PreflightIssue, Probe, Provider, Requirements, RetireRequest,
+    RightsByName, TargetPlace, TemporaryUser, TemporaryUsers, Topology, Verification,
 };
 use serde::{Deserialize, Serialize};
 
@@ -22,8 +22,8 @@ use super::{
     call::write,
     provider::RemoteProvider,
     wire::{
-        Argument as _, FromView, Plain, Response, SentInstall, SentLogin, SentRequirements, SentRetire,
-        SentTemporary,
+        Argument as _, FromView, Plain, Response, SentInstall, SentIssue, SentLogin, SentRequirements,
+        SentRetire, SentTemporary,
     },
 };
 
@@ -125,8 +125,9 @@ operations! {
     }
 
     impl KeyIssuer via Provider::issuer => {
-        Changes issue_key: Issue { account: &str as String, key: &str as String } -> Result<Login, Fault>;
-        Reads list_keys: Issued { account: &str as String } -> Result<Vec<String>, Fault>;
+        Changes issue_key: Issue(request: &IssueRequest<'_> as SentIssue) -> Result<IssuedKey, Fault>;
+        Reads list_keys: Issued { account: &str as String } -> Result<Vec<KeyInfo>, Fault>;
+        Reads identify_key: IdentifyKey { account: &str as String, login: &Login as SentLogin } -> Result<Option<KeyInfo>, Fault>;
     } with {
         fn removal_command(&self, account: &str, principal: &str) -> Option<String> {
             self.local_provider()?.issuer().removal_command(account, principal)
@@ -164,6 +165,7 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::Operation;
+    use crate::remote::wire::{SentIssuedKey, SentLogin};
 
     /// The messages of release 0.3, one of each shape.
     #[test]
@@ -196,5 +198,17 @@ mod tests {
             let written: Value = serde_json::to_value(&operation).unwrap();
             assert_eq!(written, message);
         }
+    }
+
+    #[test]
+    fn issuing_only_adds_fields_to_the_released_messages() {
+        let login = json!({ "principal": "key-1", "material": { "password": "p" } });
+        let issue = json!({ "Issue": { "account": "a", "key": "k", "current": login, "lifetime": 5, "needed_until": 7 } });
+        let operation: Operation = serde_json::from_value(issue.clone()).unwrap();
+        assert_eq!((operation.secrets().len(), serde_json::to_value(&operation).unwrap()), (1, issue));
+
+        let issued: SentIssuedKey = serde_json::from_value(login.clone()).unwrap();
+        let released: SentLogin = serde_json::from_value(serde_json::to_value(issued).unwrap()).unwrap();
+        assert_eq!(serde_json::to_value(released).unwrap(), login);
     }
 }

@@ -9,8 +9,8 @@ use model::{
     usage::ObservedUsage,
 };
 use provider_sdk::{
-    ClosedSessions, Fault, InstallRequest, Login, LoginActivity, Material, Probe, Requirements,
-    RetireRequest, RightsByName, TemporaryUser, Verification,
+    ClosedSessions, Fault, InstallRequest, IssueRequest, IssuedKey, Login, LoginActivity, Material, Probe,
+    Requirements, RetireRequest, RightsByName, TemporaryUser, Verification,
 };
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
@@ -91,6 +91,25 @@ pub(super) struct SentInstall {
     needed_until: Time,
     is_urgent: bool,
     overlaps: bool,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct SentIssue {
+    account: String,
+    key: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    current: Option<SentLogin>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    lifetime: Option<Span>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    needed_until: Option<Time>,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct SentIssuedKey {
+    principal: String,
+    material: SentMaterial,
+    expires: Option<Time>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -210,6 +229,38 @@ impl Argument for SentInstall {
     }
 }
 
+impl From<&IssueRequest<'_>> for SentIssue {
+    fn from(request: &IssueRequest<'_>) -> Self {
+        let IssueRequest { account, idempotency_key, current, lifetime, needed_until } = *request;
+        let (account, key) = (account.to_owned(), idempotency_key.to_owned());
+        Self {
+            account,
+            key,
+            current: current.map(SentLogin::from),
+            lifetime,
+            needed_until: Some(needed_until),
+        }
+    }
+}
+
+impl Argument for SentIssue {
+    type View<'a> = IssueRequest<'a>;
+
+    fn view(&self) -> IssueRequest<'_> {
+        IssueRequest {
+            account: &self.account,
+            idempotency_key: &self.key,
+            current: self.current.as_ref().map(SentLogin::view),
+            lifetime: self.lifetime,
+            needed_until: self.needed_until.unwrap_or_default(),
+        }
+    }
+
+    fn secrets(&self) -> Vec<&Material> {
+        self.current.iter().flat_map(SentLogin::secrets).collect()
+    }
+}
+
 impl From<&RetireRequest<'_>> for SentRetire {
     fn from(request: &RetireRequest<'_>) -> Self {
         Self { login: request.login.into(), survivor: request.survivor.map(SentLogin::from) }
@@ -274,15 +325,16 @@ impl<T: PlainResult> Response for Result<T, Fault> {
     }
 }
 
-impl Response for Result<Login, Fault> {
-    type Sent = SentLogin;
+impl Response for Result<IssuedKey, Fault> {
+    type Sent = SentIssuedKey;
 
-    fn into_sent(self) -> Result<SentLogin, Fault> {
-        self.map(SentLogin)
+    fn into_sent(self) -> Result<SentIssuedKey, Fault> {
+        let IssuedKey { login: Login { principal, material }, expires } = self?;
+        Ok(SentIssuedKey { principal, material: SentMaterial(material), expires })
     }
 
-    fn from_sent(sent: Result<SentLogin, Fault>) -> Self {
-        sent.map(|login| login.0)
+    fn from_sent(sent: Result<SentIssuedKey, Fault>) -> Self {
+        sent.map(|key| IssuedKey { login: Login::new(key.principal, key.material.0), expires: key.expires })
     }
 }
 

@@ -8,7 +8,7 @@ use model::{
 };
 use provider_sdk::{Fault, PreflightIssue, Probe, Provider, Requirements, TEMPORARY_PREFIX, ValueOrigin};
 
-use super::StepTools;
+use super::{StepTools, keys};
 use crate::{
     deadline::timeout,
     task::{LoginProbeRequest, TargetCheck, TemplateAccess},
@@ -42,22 +42,6 @@ pub async fn list_logins(
         let mut logins = timeout(within, provider.inspector().list_logins()).await.map_err(timed_out)??;
         logins.retain(|name| !name.starts_with(TEMPORARY_PREFIX));
         Ok(logins)
-    };
-    thread_pool::run(secrets, list).await?
-}
-
-/// Lists the ids of the values that a target has issued for `account`.
-pub async fn list_issued(
-    request: LoginProbeRequest,
-    account: String,
-    tools: Arc<dyn StepTools>,
-    within: Duration,
-) -> Result<Vec<String>, Fault> {
-    let timed_out = move |_| Fault::unreachable(format!("no answer within {} ms", within.as_millis()));
-    let secrets = request.access.iter().cloned().collect();
-    let list = async move {
-        let provider = tools.provider(&request.target, request.access.as_ref())?;
-        timeout(within, provider.issuer().list_keys(&account)).await.map_err(timed_out)?
     };
     thread_pool::run(secrets, list).await?
 }
@@ -112,8 +96,12 @@ async fn run_checks(check: &TargetCheck, tools: &dyn StepTools) -> Result<Vec<Pr
     if let (Some(recorded), Some(strategy)) = (&check.recorded, &check.strategy)
         && tools.capabilities(&check.target)?.origin == ValueOrigin::Issued
     {
+        let rules = tools.key_rules(&check.target);
+        if rules.rotates_itself && recorded.is_empty() {
+            issues.push(PreflightIssue::blocking(keys::NEEDS_ADOPTION));
+        }
         for account in strategy.usernames() {
-            issues.extend(super::rotation::check_unrecorded_keys(recorded, account, &*provider).await?);
+            issues.extend(keys::check_unrecorded_keys(recorded, account, rules, &*provider).await?);
         }
     }
     if let Some(login) = check.login.as_ref().filter(|_| !check.target.is_manual()) {
@@ -170,7 +158,7 @@ pub async fn try_login(
     tools: Arc<dyn StepTools>,
     within: Duration,
 ) -> (Liveness, String) {
-    let secrets = request.access.iter().chain([&request.login.material]).cloned().collect();
+    let secrets = request.secrets();
     let result = thread_pool::run(secrets, async move { probe_login(&request, &*tools, within).await });
     result.await.unwrap_or_else(|fault| (Liveness::Unknown, fault.message))
 }

@@ -6,7 +6,10 @@ use model::process::{
 };
 use provider_sdk::{Fault, Login, PlaceKind, Provider, RetireRequest, ValueOrigin};
 
-use super::{StepTools, describe_closed_sessions, done, rotation::retire_unrecorded_keys};
+use super::{
+    StepTools, describe_closed_sessions, done,
+    keys::{retire_by_id, retire_unrecorded_keys},
+};
 use crate::task::{RotationContext, StepTask};
 
 /// After this many failed attempts, a transient fault is reported instead of retried.
@@ -33,10 +36,15 @@ pub(super) async fn retire_users(
         notes.push(note);
     }
     let is_issued = tools.capabilities(&task.target)?.origin == ValueOrigin::Issued;
+    let rules = tools.key_rules(&task.target);
     for user in &rotation.inherited {
         let placeholder = Login::new(user, tools.generate_password(&task.target.secrets));
         let result = match (task.step == Step::Retire, is_issued) {
-            (true, true) => retire_unrecorded_keys(rotation, user, provider)
+            (true, true) if rules.rotates_itself => Err(Fault::permanent("only the token itself can end it")),
+            (true, true) if rules.replaces_in_place => retire_by_id(std::slice::from_ref(user), provider)
+                .await
+                .map(|()| format!("the value of `{user}` is ended")),
+            (true, true) => retire_unrecorded_keys(rotation, user, rules, provider)
                 .await
                 .map(|()| format!("`{user}` has no value any more")),
             (true, false) => close(provider, &placeholder).await,

@@ -8,6 +8,9 @@ mod ended_lease;
 mod former_server;
 mod grant;
 mod inherited;
+mod key_lookup;
+mod keys;
+mod placeholder;
 mod places;
 mod proxy;
 mod publish;
@@ -19,17 +22,18 @@ mod usage;
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
-pub use check::{check, list_issued, list_logins, survey_target, try_login};
+pub use check::{check, list_logins, survey_target, try_login};
 pub use former_server::{FormerLogin, end_at_former_server};
+pub use key_lookup::{KeyMatchError, find_adopted_key, read_key_times};
 use model::{
-    process::attempt::{FailureClass, Step, StepFailure, StepOutcome},
+    process::attempt::{FailureClass, Step, StepFailure, StepOutcome, UnfinishedStep},
     resource::target::{SecretPolicy, Target},
     time::Span,
 };
 pub use places::list_places;
 use provider_sdk::{
-    Capabilities, ClosedSessions, Effect, Fault, Material, NodeSettings, Password, Provider, store::Store,
-    target,
+    Capabilities, ClosedSessions, Effect, Fault, KeyRules, Material, NodeSettings, Password, Provider,
+    store::Store, target,
 };
 use rand::{
     RngExt as _,
@@ -44,13 +48,15 @@ use crate::{
     placement,
     placement::StorePlacement,
     retry,
-    task::{StepSubject, StepTask},
+    task::{RotationContext, StepSubject, StepTask},
     thread_pool,
 };
 
 /// The number of random characters in a temporary user's name, to avoid collisions between clusters that share a
 /// target.
 const NAME_SUFFIX: usize = 6;
+/// The bounds of the pause between checks for a delayed change.
+const POLL_INTERVALS: (Span, Span) = (Span(100), Span::seconds(15));
 
 /// The side effects that steps need. The simulation replaces them.
 #[async_trait]
@@ -58,6 +64,11 @@ pub trait StepTools: Send + Sync {
     fn provider(&self, target: &Target, access: Option<&Material>) -> Result<Box<dyn Provider>, Fault>;
 
     fn capabilities(&self, target: &Target) -> Result<Capabilities, Fault>;
+
+    /// An unknown kind has no rules. [`StepTools::capabilities`] reports it.
+    fn key_rules(&self, target: &Target) -> KeyRules {
+        target::find_target_kind(&target.provider).map(|kind| kind.key_rules(target)).unwrap_or_default()
+    }
 
     async fn store(&self, placement: &StorePlacement) -> Result<Box<dyn Store>, Fault>;
 
@@ -84,9 +95,7 @@ impl StepTools for RealTools {
     }
 
     fn capabilities(&self, target: &Target) -> Result<Capabilities, Fault> {
-        let kind = target::find_target_kind(&target.provider)
-            .map_err(|error| Fault::permanent(error.to_string()))?;
-        Ok(kind.capabilities(target))
+        Ok(target::kind_of(target)?.capabilities(target))
     }
 
     async fn store(&self, placement: &StorePlacement) -> Result<Box<dyn Store>, Fault> {
@@ -181,6 +190,16 @@ const fn runs_after_install(step: Step) -> bool {
         | Step::Remove => true,
         Step::Prepare | Step::Install | Step::Probe | Step::Watch => false,
     }
+}
+
+/// Returns an outcome that repeats the step, unless the target's declared `delay` has passed.
+fn wait_for_delay(rotation: &RotationContext, delay: Span, change: &str) -> Option<StepOutcome> {
+    (rotation.waited < delay).then(|| {
+        StepOutcome::Unfinished(UnfinishedStep::Waiting {
+            note: format!("the target can take {delay} to {change}"),
+            retry_after: Span(rotation.waited.0 / 4).clamp(POLL_INTERVALS.0, POLL_INTERVALS.1),
+        })
+    })
 }
 
 fn done(note: impl Into<String>) -> StepOutcome {

@@ -1,14 +1,14 @@
 //! Undoes what an aborted rotation has done, and nothing more.
 
-use model::process::attempt::StepOutcome;
-use provider_sdk::{Fault, Login, Probe, Provider, RetireRequest};
+use model::process::attempt::{StepOutcome, UnfinishedStep};
+use provider_sdk::{Fault, Login, Probe, Provider, RetireRequest, ValueOrigin};
 
 use super::{
     StepTools, describe_closed_sessions, done, join_notes,
-    rotation::{
-        admin_not_disabled, bundle, disables_admin, install_request, retire_unrecorded_keys,
-        with_store_context,
-    },
+    keys::{describe_lost_token, overwrites_current, retire_unrecorded_keys},
+    placeholder,
+    rotation::{admin_not_disabled, bundle, candidate, disables_admin, install_request, with_store_context},
+    wait_for_delay,
 };
 use crate::{
     crash::crash_point,
@@ -40,15 +40,17 @@ pub(super) async fn rollback(
     if rotation.is_own_login && current.is_none() {
         return Err(Fault::permanent("there is no older value of Revolve's own login to return to"));
     }
-    if let Some(current) = current {
-        if matches!(provider.probe(&current.login).await, Probe::Refused(_)) {
-            provider.install(&install_request(rotation, &current.login)).await?;
-        }
-        provider.verify(&current.login).await?;
+    let rules = tools.key_rules(&task.target);
+    let early_outcome = match current {
+        Some(current) => restore_target(task, rotation, tools, provider, &current.login).await?,
+        None => placeholder::issue_if_needed(task, rotation, rules, provider).await?,
+    };
+    if let Some(outcome) = early_outcome {
+        return Ok(outcome);
     }
     crash_point!("rollback.target");
     if !has_value {
-        retire_unrecorded_keys(rotation, &candidate.login.principal, provider).await?;
+        retire_unrecorded_keys(rotation, &candidate.login.principal, rules, provider).await?;
         return Ok(done("the target had not issued a value"));
     }
     restore(task, rotation, tools, candidate).await?;
@@ -69,7 +71,8 @@ pub(super) async fn rollback(
     match provider.probe(&candidate.login).await {
         Probe::Refused(_) => {}
         Probe::Live | Probe::Admitted(_) => {
-            return Err(Fault::retryable(format!("`{}` still logs in", candidate.login.principal)));
+            return wait_for_delay(rotation, rules.refused_after, "refuse the aborted value")
+                .ok_or_else(|| Fault::retryable(format!("`{}` still logs in", candidate.login.principal)));
         }
         Probe::Unknown(fault) => return Err(fault),
         Probe::Untestable(reason) => return Err(Fault::permanent(reason)),
@@ -79,6 +82,37 @@ pub(super) async fn rollback(
         None => "there was no version before".to_owned(),
     });
     Ok(done(join_notes(notes)))
+}
+
+/// Makes `current` work again. Returns the step's outcome if it cannot: a target never takes back a value that it issued.
+async fn restore_target(
+    task: &StepTask,
+    rotation: &RotationContext,
+    tools: &dyn StepTools,
+    provider: &dyn Provider,
+    current: &Login,
+) -> Result<Option<StepOutcome>, Fault> {
+    let (candidate, rules) = (&candidate(rotation)?.login, tools.key_rules(&task.target));
+    let has_value = !candidate.material.is_empty();
+    let is_overwriting = overwrites_current(rotation, rules);
+    let is_ended =
+        (is_overwriting && has_value) || matches!(provider.probe(current).await, Probe::Refused(_));
+    match tools.capabilities(&task.target)?.origin {
+        ValueOrigin::Generated if is_ended => {
+            drop(provider.install(&install_request(rotation, current)).await?)
+        }
+        ValueOrigin::Issued if is_ended && rules.rotates_itself && !has_value => {
+            retire_unrecorded_keys(rotation, &candidate.principal, rules, provider).await?;
+            return Ok(Some(done(describe_lost_token(current))));
+        }
+        ValueOrigin::Issued if is_ended => {
+            return Ok(Some(StepOutcome::Unfinished(UnfinishedStep::Irreversible)));
+        }
+        ValueOrigin::Generated | ValueOrigin::Issued => {}
+    }
+    provider.verify(current).await?;
+    Ok(wait_for_delay(rotation, rules.refused_after, "show whether it replaced the value")
+        .filter(|_| is_overwriting))
 }
 
 async fn has_reached_target(

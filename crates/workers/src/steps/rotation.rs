@@ -5,14 +5,17 @@ use model::{
     process::attempt::{FailureClass, Liveness, ProbeResult, Step, StepOutcome},
     resource::credential::Strategy,
     sealed::associated,
+    time::Span,
 };
 use provider_sdk::{
-    ClosedSessions, Effect, Fault, InstallRequest, IssueSeverity, Login, LoginActivity, Material,
-    PreflightIssue, Probe, Provider, Requirements, RetireRequest, ValueOrigin, bundle::Bundle,
-    preflight::fail_if_blocking, secret::contains_name_part,
+    ClosedSessions, Effect, Fault, InstallRequest, KeyRules, Login, LoginActivity, Probe, Provider,
+    Requirements, RetireRequest, ValueOrigin, bundle::Bundle, secret::contains_name_part,
 };
 
-use super::{StepTools, done, inherited, join_notes, no_such_step, places, publish, retry_delay, rollback};
+use super::{
+    StepTools, done, inherited, join_notes, keys, no_such_step, placeholder, places, publish, retry_delay,
+    rollback, wait_for_delay,
+};
 use crate::{
     crash::crash_point,
     task::{OpenedVersion, RotationContext, StepTask},
@@ -35,15 +38,19 @@ pub(super) async fn step(
     }
     let provider = provider?;
     let provider = provider.as_ref();
+    let rules = tools.key_rules(&task.target);
     match task.step {
-        Step::Prepare => reserve(rotation, provider).await,
-        Step::Install if origin == ValueOrigin::Issued => issue(task, rotation, tools, provider).await,
+        Step::Prepare => keys::reserve(rotation, rules, provider).await,
+        Step::Install if origin == ValueOrigin::Issued => keys::issue(task, rotation, tools, provider).await,
         Step::Install => install(task, rotation, tools, provider).await,
         Step::Probe => Ok(probe(task, rotation, tools, provider).await),
-        Step::Verify => places::verify(rotation, provider).await,
+        Step::Verify => verify(rotation, rules, provider).await,
         Step::Publish => publish::publish(task, rotation, tools, provider).await,
         Step::Retire => {
-            let outcome = done(retire(task, rotation, provider).await?);
+            if let Some(unfinished) = placeholder::issue_if_needed(task, rotation, rules, provider).await? {
+                return Ok(unfinished);
+            }
+            let outcome = done(retire(task, rotation, rules, provider).await?);
             inherited::retire_users(task, rotation, tools, provider, outcome).await
         }
         Step::Sever => {
@@ -57,15 +64,24 @@ pub(super) async fn step(
             {
                 provider.accounts().clear_failures(survivor).await;
             }
-            proven
+            let is_live = matches!(proven, Ok(StepOutcome::StillLive { .. }));
+            wait_for_delay(rotation, rules.refused_after, "refuse the old value")
+                .filter(|_| is_live)
+                .map_or(proven, Ok)
         }
-        Step::Watch => watch(rotation, provider).await,
+        Step::Watch => {
+            let outcome = watch(rotation, origin, provider).await?;
+            // The extra tenth covers the pause between two uses.
+            let delay = Span(rules.last_use_delay.0 + rules.last_use_delay.0 / 10);
+            let waiting = wait_for_delay(rotation, delay, "report use of the old value");
+            Ok(waiting.filter(|_| matches!(outcome, StepOutcome::Done { .. })).unwrap_or(outcome))
+        }
         Step::Rollback | Step::Remove => Err(no_such_step(task.step, "rotation")),
     }
 }
 
 /// Returns the user of the next version.
-fn next_user(rotation: &RotationContext) -> &str {
+pub(super) fn next_user(rotation: &RotationContext) -> &str {
     rotation.strategy.next_username(rotation.former_user.as_deref())
 }
 
@@ -83,84 +99,6 @@ fn prepare(task: &StepTask, rotation: &RotationContext, tools: &dyn StepTools) -
         principal: user.to_owned(),
         sealed: task.seal(&password.into(), &associated_data)?,
     })
-}
-
-/// Ensures that every value at the target is recorded. An unrecorded one found later then comes from an attempt whose
-/// response was lost.
-async fn reserve(rotation: &RotationContext, provider: &dyn Provider) -> Result<StepOutcome, Fault> {
-    let account = next_user(rotation);
-    fail_if_blocking(
-        check_unrecorded_keys(&rotation.recorded_principals, account, provider).await?.as_slice(),
-    )?;
-    Ok(StepOutcome::Reserved { principal: account.to_owned() })
-}
-
-/// Reports the values of `account` that Revolve has not issued. They block a rotation, and the replacement of a revoked value.
-pub(super) async fn check_unrecorded_keys(
-    recorded: &[String],
-    account: &str,
-    provider: &dyn Provider,
-) -> Result<Option<PreflightIssue>, Fault> {
-    let unrecorded = list_unrecorded_keys(recorded, account, provider).await?;
-    let removals: Vec<_> = unrecorded
-        .iter()
-        .filter_map(|principal| provider.issuer().removal_command(account, principal))
-        .collect();
-    Ok((!unrecorded.is_empty()).then(|| PreflightIssue {
-        severity: IssueSeverity::Missing,
-        message: format!(
-            "`{account}` has values that no version records: `{}`; remove them at the target",
-            unrecorded.join("`, `")
-        ),
-        fix: (!removals.is_empty()).then(|| removals.join("; ")),
-    }))
-}
-
-async fn list_unrecorded_keys(
-    recorded: &[String],
-    account: &str,
-    provider: &dyn Provider,
-) -> Result<Vec<String>, Fault> {
-    let mut keys = provider.issuer().list_keys(account).await?;
-    keys.retain(|principal| !recorded.contains(principal));
-    Ok(keys)
-}
-
-pub(super) async fn retire_unrecorded_keys(
-    rotation: &RotationContext,
-    account: &str,
-    provider: &dyn Provider,
-) -> Result<(), Fault> {
-    for principal in list_unrecorded_keys(&rotation.recorded_principals, account, provider).await? {
-        let login = Login::new(principal, Material::default());
-        provider.retire(&RetireRequest { login: &login, survivor: None }).await?;
-    }
-    Ok(())
-}
-
-async fn issue(
-    task: &StepTask,
-    rotation: &RotationContext,
-    tools: &dyn StepTools,
-    provider: &dyn Provider,
-) -> Result<StepOutcome, Fault> {
-    let reserved = candidate(rotation)?;
-    let account = &reserved.login.principal;
-    provider.preflight(preflight_requirements(rotation)).await.map_err(without_effect)?;
-    retire_unrecorded_keys(rotation, account, provider).await.map_err(without_effect)?;
-    let sample = bundle(task, rotation, reserved)?;
-    for placement in &rotation.placements {
-        let with_context =
-            |fault| without_effect(with_store_context(fault, placement.store.name.as_str(), &placement.path));
-        let store = tools.store(placement).await.map_err(with_context)?;
-        store.check(&placement.path, &sample).await.map_err(with_context)?;
-    }
-    let key = format!("{}-{}", rotation.credential, reserved.number);
-    let login = provider.issuer().issue_key(account, &key).await?;
-    crash_point!("install.issued");
-    let associated_data = associated::version(&rotation.credential, reserved.number);
-    let sealed = task.seal(&login.material, &associated_data)?;
-    Ok(StepOutcome::Issued { principal: login.principal, sealed })
 }
 
 /// Stages the candidate in the stores before installing it, so that any value the target accepts can be recovered.
@@ -212,9 +150,27 @@ async fn probe(
     StepOutcome::Probed(ProbeResult { candidate, current, retry_after })
 }
 
+async fn verify(
+    rotation: &RotationContext,
+    rules: KeyRules,
+    provider: &dyn Provider,
+) -> Result<StepOutcome, Fault> {
+    match places::verify(rotation, provider).await {
+        Err(fault) if !matches!(fault.class, FailureClass::Unreachable | FailureClass::Permanent) => {
+            // A delayed request of an earlier attempt may have overwritten the candidate.
+            let can_reissue = keys::overwrites_current(rotation, rules) && !rules.rotates_itself;
+            let advice = "if the value was replaced again, abort the rotation to have another issued";
+            wait_for_delay(rotation, rules.usable_after, "accept the new value")
+                .ok_or_else(|| if can_reissue { fault.with_advice(advice) } else { fault })
+        }
+        verified => verified,
+    }
+}
+
 async fn retire(
     task: &StepTask,
     rotation: &RotationContext,
+    rules: KeyRules,
     provider: &dyn Provider,
 ) -> Result<String, Fault> {
     let mut notes = Vec::new();
@@ -222,6 +178,9 @@ async fn retire(
         let request = retire_request(rotation, version);
         notes.push(match disables_admin(task, &request) {
             true => spare_admin(&version.login, provider).await?,
+            false if rules.replaces_in_place => {
+                keys::retire_in_place(rotation, version, rules, provider).await?
+            }
             false => provider.retire(&request).await?,
         });
     }
@@ -284,13 +243,21 @@ async fn sever(
 
 /// Finds clients that have used old versions since they were last seen in use, or else since the new version was published.
 /// Versions of the same user are indistinguishable.
-async fn watch(rotation: &RotationContext, provider: &dyn Provider) -> Result<StepOutcome, Fault> {
+async fn watch(
+    rotation: &RotationContext,
+    origin: ValueOrigin,
+    provider: &dyn Provider,
+) -> Result<StepOutcome, Fault> {
     let newest = rotation.survivor.as_ref().map(|version| &version.login.principal);
     let mut users = Vec::new();
     let mut is_reported = false;
     for version in rotation.retiring.iter().filter(|version| Some(&version.login.principal) != newest) {
         let name = &version.login.principal;
-        match provider.inspector().logins_since(&version.login, rotation.watched_since).await? {
+        let mut activity = provider.inspector().logins_since(&version.login, rotation.watched_since).await?;
+        if activity == LoginActivity::Unsupported && origin == ValueOrigin::Issued {
+            activity = keys::reported_activity(rotation, &version.login, provider).await?;
+        }
+        match activity {
             // Some targets report use hours late. After a sighting, only a definite answer counts as quiet.
             LoginActivity::Unsupported if rotation.last_used.is_some() => {
                 users.push(format!("`{name}`: the target cannot confirm yet that its use has stopped"));
@@ -309,7 +276,7 @@ async fn watch(rotation: &RotationContext, provider: &dyn Provider) -> Result<St
 }
 
 /// Returns the requirements that a rotation checks before it changes anything.
-fn preflight_requirements(rotation: &RotationContext) -> Requirements<'_> {
+pub(super) fn preflight_requirements(rotation: &RotationContext) -> Requirements<'_> {
     let current = rotation.current.as_ref().map(|version| &version.login);
     Requirements {
         current,
@@ -338,7 +305,10 @@ pub(super) fn bundle(
         .map_err(|error| Fault::permanent(format!("target `{}`: {error}", task.target.name)))
 }
 
-fn retire_request<'a>(rotation: &'a RotationContext, version: &'a OpenedVersion) -> RetireRequest<'a> {
+pub(super) fn retire_request<'a>(
+    rotation: &'a RotationContext,
+    version: &'a OpenedVersion,
+) -> RetireRequest<'a> {
     RetireRequest {
         login: &version.login,
         survivor: rotation.survivor.as_ref().map(|version| &version.login),
@@ -346,7 +316,7 @@ fn retire_request<'a>(rotation: &'a RotationContext, version: &'a OpenedVersion)
 }
 
 /// Marks a fault as having happened before any lasting change at the target.
-fn without_effect(mut fault: Fault) -> Fault {
+pub(super) fn without_effect(mut fault: Fault) -> Fault {
     fault.effect = Effect::None;
     fault
 }

@@ -6,6 +6,7 @@ use std::{sync::Arc, time::Duration};
 use provider_sdk::{
     Fault, IssueSeverity, Login, Material, PreflightIssue, Probe, Provider,
     bundle::{Bundle, parse_json_object},
+    store::find_store_kind,
 };
 use secrecy::ExposeSecret as _;
 use serde_json::{Map, Value};
@@ -16,6 +17,8 @@ use crate::{deadline::timeout, placement::StorePlacement, task::Publication, thr
 
 /// Shorter secrets could match as a substring by coincidence.
 const MIN_SUBSTRING_BYTES: usize = 6;
+const WRITE_ONLY_NOTICE: &str = "this store cannot be read back, so it is unproven that it holds the version in use; a \
+    rotation overwrites the secret, and changes by others go unnoticed";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StoreCheckReport {
@@ -109,6 +112,9 @@ async fn check_store(
     let (store, path) = (tools.store(placement).await?, placement.path.as_str());
     let bundle = published.bundle(placement)?;
     let stored = store.read(path).await?;
+    if find_store_kind(&placement.store.kind).is_ok_and(|kind| !kind.can_read_back()) {
+        notices.push(WRITE_ONLY_NOTICE.to_owned());
+    }
     if let Some(stored) = &stored
         && let Err(fault) = placement.claims.check(path, stored, &bundle)
     {

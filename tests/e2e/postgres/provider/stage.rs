@@ -234,6 +234,8 @@ fn rotation(strategy: Strategy) -> RotationContext {
         recorded_principals: Vec::new(),
         needed_until: Time(4_000_000_000_000),
         watched_since: Time(0),
+        placeholder: None,
+        waited: Default::default(),
         lifetime: None,
         places: std::collections::BTreeMap::new(),
     }

@@ -203,8 +203,13 @@ fn quarantined_rotations_refused_logins_and_outdated_stores_are_findings() {
     assert_eq!(found.next_step, "revolve rotation get rot-1");
 
     let found = Liveness::Refused;
-    let login_check =
-        LoginCheckResult { credential: name("orders-db"), version: 1, found, note: "no such user".into() };
+    let login_check = LoginCheckResult {
+        credential: name("orders-db"),
+        version: 1,
+        found,
+        note: "no such user".into(),
+        times: Default::default(),
+    };
     machine.ok(RecordLoginChecks { login_checks: vec![login_check], stores: vec![] });
     let [found] = &findings_of(&machine, Kind::LoginRefused)[..] else { panic!("one") };
     assert_eq!(found.key(), "login-refused credential/orders-db");
@@ -217,6 +222,7 @@ fn quarantined_rotations_refused_logins_and_outdated_stores_are_findings() {
         version: 1,
         found: Liveness::Live,
         note: String::new(),
+        times: Default::default(),
     };
     machine.ok(RecordLoginChecks { login_checks: vec![login_check], stores });
     let [found] = &findings_of(&machine, Kind::StoreOutdated)[..] else { panic!("one") };

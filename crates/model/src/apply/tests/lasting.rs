@@ -305,7 +305,8 @@ fn a_failed_store_check_is_reported_and_repeated_soon() {
             problems: wrong.into(),
             repairs: mended.into(),
         };
-        let login = LoginCheckResult { credential, version, found: Liveness::Live, note };
+        let login =
+            LoginCheckResult { credential, version, found: Liveness::Live, note, times: Default::default() };
         machine.ok_by("system", RecordLoginChecks { login_checks: vec![login], stores: vec![stores] });
     };
     let due = |machine: &Machine, span| {
@@ -329,8 +330,13 @@ fn logins_are_checked_daily_and_sooner_after_a_refusal() {
     let due = |machine: &Machine, now: Time| machine.state.versions_due_for_login_check(None, now).count();
     assert_eq!(due(&machine, machine.now), 1, "an adopted version was never seen to log in");
     let record_check = |machine: &mut Machine, found| {
-        let result =
-            LoginCheckResult { credential: name("orders-db"), version: 1, found, note: "why".into() };
+        let result = LoginCheckResult {
+            credential: name("orders-db"),
+            version: 1,
+            found,
+            note: "why".into(),
+            times: Default::default(),
+        };
         machine.ok_by("system", RecordLoginChecks { login_checks: vec![result], stores: vec![] });
     };
     record_check(&mut machine, Liveness::Refused);

@@ -16,8 +16,13 @@ fn backup_completed(at: u64) -> RecordBackupCompleted {
 }
 
 fn login_checks(found: Liveness, note: &str) -> RecordLoginChecks {
-    let result =
-        |version| LoginCheckResult { credential: name("orders-db"), version, found, note: note.into() };
+    let result = |version| LoginCheckResult {
+        credential: name("orders-db"),
+        version,
+        found,
+        note: note.into(),
+        times: Default::default(),
+    };
     RecordLoginChecks { login_checks: vec![result(1), result(9)], stores: vec![] }
 }
 

@@ -330,7 +330,12 @@ pub(super) fn overlapping() -> Strategy {
 }
 
 pub(super) fn adopt(strategy: &Strategy) -> AdoptedSecret {
-    AdoptedSecret { username: strategy.next_username(None).to_owned(), version: 1, sealed: sealed(1) }
+    AdoptedSecret {
+        username: strategy.next_username(None).to_owned(),
+        version: 1,
+        sealed: sealed(1),
+        times: Default::default(),
+    }
 }
 
 pub(super) fn credential(text: &str, strategy: Strategy) -> PutCredential {

@@ -29,6 +29,8 @@ mod inherited;
 mod instances;
 mod isolation;
 mod jobs;
+mod key_expiry;
+mod key_rules;
 mod keys;
 mod labels;
 mod lasting;

@@ -98,6 +98,7 @@ impl Apply for FinishAttempt {
         match self.outcome {
             StepOutcome::Reserved { .. } | StepOutcome::Issued { .. } => Level::SECOND,
             StepOutcome::Observed { .. } | StepOutcome::InUse { .. } => Level::THIRD,
+            StepOutcome::Unfinished(_) => Level::FOURTH,
             StepOutcome::Prepared { .. }
             | StepOutcome::Done { .. }
             | StepOutcome::Failed { .. }

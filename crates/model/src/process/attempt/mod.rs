@@ -1,6 +1,7 @@
 //! Steps, attempts, retries and outcomes, shared by rotations and grants.
 
 pub(super) mod commands;
+mod unfinished;
 
 use serde::{Deserialize, Serialize};
 
@@ -10,10 +11,12 @@ use crate::{
     level::Level,
     name::NodeId,
     sealed::Ciphertext,
+    stored,
     time::{Span, Time},
 };
 
 pub use super::{BeginAttempt, FinishAttempt, Job, StepProgress};
+pub use unfinished::{PlaceholderKey, UnfinishedStep};
 
 /// The prefix of the note for [`StepOutcome::StillLive`].
 pub(crate) const STILL_LIVE_PREFIX: &str = "still live: ";
@@ -259,6 +262,8 @@ pub enum StepOutcome {
         /// The value's identifier at the target, such as a key id.
         principal: String,
         sealed: Ciphertext,
+        #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_4")]
+        expires: Option<Time>,
     },
     /// The step took effect at the places that responded.
     #[serde(rename = "Seen")]
@@ -273,6 +278,7 @@ pub enum StepOutcome {
         /// How long to wait before the next check.
         retry_after: Span,
     },
+    Unfinished(UnfinishedStep),
 }
 
 /// The observed status of one version at one place.
@@ -334,6 +340,7 @@ impl StepOutcome {
             | Self::Probed(_)
             | Self::StillLive { .. }
             | Self::Observed { .. }
+            | Self::Unfinished(_)
             | Self::InUse { .. } => false,
         }
     }
@@ -343,6 +350,10 @@ impl StepOutcome {
     #[must_use]
     pub fn downgrade_to(self, level: Level) -> Self {
         match self {
+            Self::Issued { principal, sealed, .. } if level < Level::FOURTH => {
+                Self::Issued { principal, sealed, expires: None }
+            }
+            Self::Unfinished(unfinished) if level < Level::FOURTH => unfinished.to_failure(),
             Self::Observed { note, places } if level < Level::THIRD => {
                 match places
                     .into_iter()
@@ -365,6 +376,7 @@ impl StepOutcome {
             | Self::Reserved { .. }
             | Self::Issued { .. }
             | Self::Observed { .. }
+            | Self::Unfinished(_)
             | Self::InUse { .. } => self,
         }
     }
@@ -381,6 +393,7 @@ impl StepOutcome {
                 matches!(step, Step::Verify | Step::Retire | Step::Sever | Step::ProveRefused)
             }
             Self::InUse { .. } => matches!(step, Step::Watch),
+            Self::Unfinished(unfinished) => unfinished.is_valid_for(step),
             Self::Failed { .. } | Self::Unknown { .. } => true,
         }
     }
@@ -395,6 +408,7 @@ impl StepOutcome {
             | Self::Probed(_)
             | Self::StillLive { .. }
             | Self::Observed { .. }
+            | Self::Unfinished(_)
             | Self::InUse { .. } => None,
         }
     }
@@ -417,6 +431,7 @@ impl std::fmt::Display for StepOutcome {
             Self::StillLive { message, .. } => write!(f, "{STILL_LIVE_PREFIX}{message}"),
             Self::Observed { note, .. } => write!(f, "done: {note}"),
             Self::InUse { by, .. } => write!(f, "still in use: {by}"),
+            Self::Unfinished(unfinished) => unfinished.fmt(f),
         }
     }
 }

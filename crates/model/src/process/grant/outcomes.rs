@@ -42,7 +42,7 @@ impl State {
             }
             StepOutcome::Probed(probed) => GrantEvent::Probed(probed.candidate),
             StepOutcome::StillLive { .. } => GrantEvent::StillLive,
-            StepOutcome::Observed { .. } | StepOutcome::InUse { .. } => {
+            StepOutcome::Observed { .. } | StepOutcome::InUse { .. } | StepOutcome::Unfinished(_) => {
                 return refuse(Code::OutcomeMismatch, "a grant has one version alone".to_owned());
             }
         };
@@ -133,7 +133,8 @@ impl State {
             | StepOutcome::Issued { .. }
             | StepOutcome::Done { .. }
             | StepOutcome::Observed { .. }
-            | StepOutcome::InUse { .. } => old.reset(),
+            | StepOutcome::InUse { .. }
+            | StepOutcome::Unfinished(_) => old.reset(),
         }
     }
 }

@@ -190,6 +190,7 @@ impl State {
             });
         }
         self.write_rotation(rotation);
+        self.plan_early_run(&credential);
         self.recheck_rotation_waits(id);
         if stage.is_terminal() {
             self.prune_finished_rotations(&credential);

@@ -65,7 +65,11 @@ impl Apply for ConfirmStep {
         let mut outcome = match (step, &self.sealed) {
             (Step::Install, Some(sealed)) => {
                 check::required_text("principal", &self.principal, Code::TextRequired)?;
-                StepOutcome::Issued { principal: self.principal.clone(), sealed: sealed.clone() }
+                StepOutcome::Issued {
+                    principal: self.principal.clone(),
+                    sealed: sealed.clone(),
+                    expires: None,
+                }
             }
             (Step::Install, None) => {
                 return refuse(

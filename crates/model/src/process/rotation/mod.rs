@@ -111,6 +111,13 @@ impl Rotation {
     pub fn stage_entered_at(&self) -> Time {
         self.history.last().map_or(self.started, |entry| entry.at)
     }
+
+    /// When the previous stage ended, from which a target's delay counts. A repeated retirement gets no further delay.
+    #[must_use]
+    pub fn delay_starts_at(&self) -> Option<Time> {
+        let is_repeated = self.stage == RotationStage::ProveRefused && self.failed_retirements > 0;
+        self.history.iter().rfind(|entry| entry.stage != self.stage && !is_repeated).map(|entry| entry.at)
+    }
 }
 
 impl JobProcess for Rotation {
@@ -316,6 +323,10 @@ pub enum RotationEvent {
     PlaceUnreachable,
     /// The old version is still in use.
     InUse,
+    /// The step has not failed, but must run again.
+    Unfinished,
+    /// A rollback found that the old version cannot be restored.
+    Irreversible,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -341,9 +352,14 @@ pub fn transition(
             E::Done,
         ) => advance(completed.with(stage)),
         (S::Rollback, E::Done) => Ok((S::Aborted, completed)),
+        // There is nothing to drain, because the old version no longer works.
+        (S::Rollback, E::Irreversible) if completed.contains(S::Publish) => {
+            advance(completed.without(S::Rollback).with(S::Drain))
+        }
+        (S::Rollback, E::Irreversible) => advance(after_interrupted_rollback(completed)),
 
         (S::Install, E::Lost) => Ok((S::Uncertain, completed.with(S::Uncertain))),
-        (working, E::Lost) if working.step().is_some() => Ok((stage, completed)),
+        (working, E::Lost | E::Unfinished) if working.step().is_some() => Ok((stage, completed)),
         (S::Uncertain, E::Probed(Liveness::Live)) => {
             advance(completed.with(S::Install).without(S::Uncertain))
         }
@@ -365,7 +381,7 @@ pub fn transition(
         }
 
         (S::Drain, E::Drained) => advance(completed.with(S::Drain)),
-        (S::Drain, E::InUse | E::Lost | E::Failed { .. }) => Ok((S::Drain, completed)),
+        (S::Drain, E::InUse | E::Unfinished | E::Lost | E::Failed { .. }) => Ok((S::Drain, completed)),
         (S::Drain, E::Held) => Ok((S::Quarantined, completed)),
 
         (
@@ -412,7 +428,7 @@ fn can_roll_back(stage: RotationStage, order: RotationOrder, completed: Complete
     matches!(order, RotationOrder::OverlapFirst) && !is_retiring
 }
 
-/// The completed stages after a revocation has interrupted a rollback. The state of the target is unknown, so the
+/// The completed stages after a rollback was interrupted or given up. The state of the target is unknown, so the
 /// install becomes uncertain and the stages after it are repeated.
 const fn after_interrupted_rollback(completed: CompletedStages) -> CompletedStages {
     let completed = completed

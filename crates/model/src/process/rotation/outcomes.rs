@@ -8,7 +8,10 @@ use crate::{
     name::RotationId,
     outcome::{CommandEffect, CommandOutcome},
     process::{
-        attempt::{FailureClass, Liveness, RetryState, StepFailure, StepOutcome, commands::truncate_failure},
+        attempt::{
+            FailureClass, Liveness, RetryState, StepFailure, StepOutcome, UnfinishedStep,
+            commands::truncate_failure,
+        },
         rotation::{
             Rotation, RotationCause, RotationEvent, RotationOrder, RotationStage, commands::unknown_rotation,
             transition,
@@ -89,10 +92,14 @@ impl State {
                 self.add_candidate(rotation, principal, Some(sealed.clone()))
             }
             StepOutcome::Reserved { principal } => self.add_candidate(rotation, principal, None),
-            StepOutcome::Issued { principal, sealed } => {
+            StepOutcome::Issued { principal, sealed, expires } => {
+                if self.credentials.get(&rotation.credential).is_some_and(|row| row.placeholder.is_some()) {
+                    self.credentials.update(&rotation.credential, |row| row.placeholder = None);
+                }
                 self.update_versions(rotation, rotation.to, |version| {
                     version.principal.clone_from(principal);
                     version.sealed = Some(sealed.clone());
+                    version.times.expires = *expires;
                 })
             }
             StepOutcome::Done { .. } => self.apply_stage_effects(rotation, stage),
@@ -104,8 +111,17 @@ impl State {
                 rotation.used_by = truncate_str(by, caps::TEXT_BYTES).to_owned();
                 // The time of the last use is stored from feature level 4 on.
                 rotation.last_used = (self.level() >= Level::FOURTH).then_some(self.now());
+                if let (Some(used_at), &[only]) = (rotation.last_used, &rotation.retiring[..]) {
+                    self.update_versions(rotation, [only], |version| version.times.last_used = Some(used_at));
+                }
             }
-            StepOutcome::Failed { .. }
+            StepOutcome::Unfinished(UnfinishedStep::Placeholder(key)) => {
+                self.credentials
+                    .update(&rotation.credential, |row| row.placeholder = Some(Box::new(key.clone())));
+            }
+            StepOutcome::Unfinished(UnfinishedStep::Irreversible) => rotation.reverting = None,
+            StepOutcome::Unfinished(UnfinishedStep::Waiting { .. })
+            | StepOutcome::Failed { .. }
             | StepOutcome::Unknown { .. }
             | StepOutcome::Probed(_)
             | StepOutcome::StillLive { .. } => {}
@@ -170,6 +186,8 @@ impl State {
             | RotationEvent::RetryRequested
             | RotationEvent::Reordered
             | RotationEvent::PlaceUnreachable
+            | RotationEvent::Unfinished
+            | RotationEvent::Irreversible
             | RotationEvent::InUse => event,
         }
     }
@@ -207,6 +225,8 @@ impl State {
             }
             StepOutcome::Observed { .. } => RotationEvent::Done,
             StepOutcome::InUse { .. } => RotationEvent::InUse,
+            StepOutcome::Unfinished(UnfinishedStep::Irreversible) => RotationEvent::Irreversible,
+            StepOutcome::Unfinished(_) => RotationEvent::Unfinished,
             StepOutcome::Prepared { .. }
             | StepOutcome::Reserved { .. }
             | StepOutcome::Issued { .. }
@@ -230,7 +250,10 @@ impl State {
                 old.after_failure(&truncate_failure(failure), now, *retry_after)
             }
             StepOutcome::StillLive { retry_after, .. } => old.reset_with_delay(now, *retry_after),
-            StepOutcome::InUse { retry_after, .. } => old.reset_with_delay(now, *retry_after),
+            StepOutcome::InUse { retry_after, .. }
+            | StepOutcome::Unfinished(UnfinishedStep::Waiting { retry_after, .. }) => {
+                old.reset_with_delay(now, *retry_after)
+            }
             StepOutcome::Unknown { message } => {
                 let is_probed = next == RotationStage::Uncertain && next != rotation.stage;
                 let retry =
@@ -253,14 +276,15 @@ impl State {
             | StepOutcome::Reserved { .. }
             | StepOutcome::Issued { .. }
             | StepOutcome::Done { .. }
+            | StepOutcome::Unfinished(_)
             | StepOutcome::Observed { .. } => old.reset(),
         }
     }
 
-    /// Adds the outcome to the history. An identical `InUse` outcome is not repeated.
+    /// Adds the outcome to the history. An identical `InUse` or `Unfinished` outcome is not repeated.
     fn record_outcome_in_history(&self, rotation: &mut Rotation, outcome: &StepOutcome) {
         let note = outcome.to_string();
-        let is_repeat = matches!(outcome, StepOutcome::InUse { .. })
+        let is_repeat = matches!(outcome, StepOutcome::InUse { .. } | StepOutcome::Unfinished(_))
             && rotation.history.last().is_some_and(|last| last.note == truncate_str(&note, caps::TEXT_BYTES));
         if !is_repeat {
             self.add_history_entry(rotation, note);

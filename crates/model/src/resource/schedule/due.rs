@@ -90,9 +90,10 @@ impl State {
     }
 
     fn start_or_skip_run(&mut self, mut schedule: Schedule, is_missed: bool) {
-        let Some(nominal) = schedule.next else { return };
+        let early_run = schedule.pending_early_run();
+        let Some(nominal) = early_run.or(schedule.next) else { return };
         let (before, now) = (self.content_digest(), self.now());
-        schedule.last = Some(nominal);
+        schedule.last = Some(if early_run.is_some() { now } else { nominal });
         schedule.next = schedule.next_nominal_time(self.cron_rules(), now);
         schedule.deferral = None;
         let (name, credential) = (schedule.name.clone(), schedule.credential.clone());
@@ -105,9 +106,11 @@ impl State {
             None => {
                 let cause = RotationCause::Due { schedule: name.clone(), at: nominal };
                 let rotation = self.start_next_rotation(&credential, cause, policy);
-                format!("due {nominal}: {rotation} started")
+                let reason = if early_run.is_some() { " early, because the key expires" } else { "" };
+                format!("due {nominal}: {rotation} started{reason}")
             }
         };
+        self.plan_early_run(&credential);
         self.audit_system_change(before, "schedule.due", format!("schedule/{name}"), effect);
     }
 
@@ -127,7 +130,8 @@ impl State {
         let (before, until) = (self.content_digest(), until.min(self.now().plus(DEFERRAL_MAX)));
         let is_new_reason = schedule.active_deferral().is_none_or(|old| old.by != by);
         let object = format!("schedule/{}", schedule.name);
-        let detail = format!("due {nominal}: deferred to {until} by {by}");
+        let due = schedule.pending_early_run().unwrap_or(nominal);
+        let detail = format!("due {due}: deferred to {until} by {by}");
         schedule.deferral = Some(Deferral { nominal, until, by });
         self.write_schedule(schedule);
         if is_new_reason {
@@ -171,14 +175,16 @@ impl State {
     }
 }
 
-/// A run counts as missed only if its rotation could have started when it was due.
+/// A run counts as missed only if its rotation could have started when it was due, and the key is not about to expire.
 fn decide_due_action(
     schedule: &Schedule,
     constraints: &StartConstraints<'_>,
     due: Time,
     now: Time,
 ) -> DueAction {
-    let is_late = now.since(due) > caps::MISFIRE_GRACE && schedule.active_deferral().is_none();
+    let is_late = now.since(due) > caps::MISFIRE_GRACE
+        && schedule.active_deferral().is_none()
+        && schedule.early_run.is_none_or(|early| early > now);
     if schedule.misfire == MisfirePolicy::Skip && is_late && constraints.earliest_start(due).0 == due {
         return DueAction::Skip;
     }

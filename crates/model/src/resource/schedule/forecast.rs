@@ -76,13 +76,14 @@ impl State {
                 let from = horizon.from.max(now);
                 let Some((nominal, ready)) = first_due(schedule, rules, now, from) else { continue };
                 let jitter = jitter(schedule.name.as_str(), schedule.jitter);
+                let early_run = schedule.early_run.filter(|early| from == now || *early >= from);
                 simulation.cursors.push(ScheduleCursor {
                     schedule,
                     is_requested: names.contains(&schedule.name),
                     timing: cache.get(&schedule.timing),
                     constraints: StartConstraints::new(self, &mut cache, schedule, now),
                     jitter,
-                    due: nominal.plus(jitter),
+                    due: nominal.plus(jitter).min(early_run.unwrap_or(Time::MAX)),
                     deferred_by: schedule
                         .active_deferral()
                         .filter(|deferral| deferral.nominal == nominal)

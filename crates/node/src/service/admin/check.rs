@@ -224,7 +224,8 @@ async fn record_login_check(
             problems: store_problems,
             repairs: String::new(),
         });
-        let login_checks = vec![LoginCheckResult { credential, version, found: liveness, note }];
+        let login_checks =
+            vec![LoginCheckResult { credential, version, found: liveness, note, times: Default::default() }];
         call.propose(RecordLoginChecks { login_checks, stores: stores.into_iter().collect() }).await?;
     }
     Ok(())

@@ -77,7 +77,12 @@ fn node_with(limits: ServiceLimits) -> TestNode {
             stores: vec![],
             workloads: vec![],
             shared: None,
-            adopt: Some(model::command::AdoptedSecret { username: name.into(), version: 1, sealed }),
+            adopt: Some(model::command::AdoptedSecret {
+                username: name.into(),
+                version: 1,
+                sealed,
+                times: Default::default(),
+            }),
             unrotated: None,
             settings: Default::default(),
         }

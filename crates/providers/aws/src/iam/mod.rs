@@ -18,9 +18,9 @@ use model::{
     usage::{AccessRight, ObservedUsage},
 };
 use provider_sdk::{
-    Capabilities, ClosedSessions, Fault, Inspector, InstallRequest, KeyIssuer, Login, LoginActivity,
-    Material, NodeSettings, PreflightIssue, Probe, Provider, Requirements, RetireRequest, TargetAddress,
-    TemporaryUser, TemporaryUsers, ValueOrigin, Verification,
+    Capabilities, ClosedSessions, Fault, Inspector, InstallRequest, IssueRequest, IssuedKey, KeyInfo,
+    KeyIssuer, KindDocs, Login, LoginActivity, Material, NodeSettings, PreflightIssue, Probe, Provider,
+    Requirements, RetireRequest, TargetAddress, TemporaryUser, TemporaryUsers, ValueOrigin, Verification,
     params::{KindDescription, ParamError, Params},
     provider,
     target::{AccountNameError, StrategyError, TargetKind, invalid_target_fault},
@@ -56,6 +56,10 @@ pub struct AwsIam;
 impl TargetKind for AwsIam {
     fn description(&self) -> &'static KindDescription {
         &DESCRIPTION
+    }
+
+    fn documentation(&self) -> KindDocs {
+        crate::docs::IAM
     }
 
     fn check(&self, target: &Target) -> Result<(), ParamError> {
@@ -282,18 +286,19 @@ impl Provider for IamProvider {
 
 #[async_trait]
 impl KeyIssuer for IamProvider {
-    async fn issue_key(&self, account: &str, _: &str) -> Result<Login, Fault> {
-        let created = self.client().await.create_access_key().user_name(account).send().await;
+    async fn issue_key(&self, request: &IssueRequest<'_>) -> Result<IssuedKey, Fault> {
+        let created = self.client().await.create_access_key().user_name(request.account).send().await;
         let key = created.map_err(|error| client::classify_error(&error))?.access_key;
         let key =
             key.ok_or_else(|| Fault::response_lost("the response from AWS does not contain the new key"))?;
         let secret = (SECRET_ACCESS_KEY.to_owned(), key.secret_access_key.into());
-        Ok(Login::new(key.access_key_id, Material::new([secret])))
+        Ok(Login::new(key.access_key_id, Material::new([secret])).into())
     }
 
-    async fn list_keys(&self, account: &str) -> Result<Vec<String>, Fault> {
+    async fn list_keys(&self, account: &str) -> Result<Vec<KeyInfo>, Fault> {
         let keys = self.list_key_ids(account).await?;
-        keys.ok_or_else(|| Fault::rejected(format!("there is no IAM user `{account}`")))
+        let ids = keys.ok_or_else(|| Fault::rejected(format!("there is no IAM user `{account}`")))?;
+        Ok(ids.into_iter().map(KeyInfo::from).collect())
     }
 
     fn removal_command(&self, account: &str, principal: &str) -> Option<String> {
@@ -442,8 +447,11 @@ mod tests {
 
     #[tokio::test]
     async fn a_lost_response_to_key_creation_has_an_unknown_effect() {
-        let fault =
-            with_response(None, async |iam| iam.issuer().issue_key("deploy", "").await).await.unwrap_err();
+        let fault = with_response(None, async |iam| {
+            iam.issuer().issue_key(&IssueRequest::initial("deploy", "")).await
+        })
+        .await
+        .unwrap_err();
         assert_eq!((fault.class, fault.effect), (FailureClass::Retryable, Effect::Unknown), "{fault}");
     }
 }

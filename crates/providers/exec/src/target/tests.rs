@@ -114,7 +114,7 @@ async fn output_is_redacted_and_preflight_finds_missing_programs() {
     let directory = programs(&[("probe", probe), ("issue", issue)]);
     let provider = connect(directory.path(), &[("value", "issued")]);
     assert_eq!(provider.probe(&login()).await, Probe::Refused("not … with …".to_owned()));
-    let fault = provider.issuer().issue_key("app", "key").await.unwrap_err();
+    let fault = provider.issuer().issue_key(&IssueRequest::initial("app", "key")).await.unwrap_err();
     assert!(fault.message.contains("not shown") && !fault.message.contains("s3cret"), "{fault}");
     let missing = provider.check(Requirements::default()).await.unwrap();
     let missing: Vec<_> =

@@ -415,7 +415,13 @@ pub(super) fn backup_completed(applied: u64) -> RecordBackupCompleted {
 }
 
 fn login_check(found: Liveness) -> LoginCheckResult {
-    LoginCheckResult { credential: name("orders-db"), version: 1, found, note: "connection refused".into() }
+    LoginCheckResult {
+        credential: name("orders-db"),
+        version: 1,
+        found,
+        note: "connection refused".into(),
+        times: Default::default(),
+    }
 }
 
 pub(super) fn join_token() -> CreateJoinToken {

@@ -9,6 +9,7 @@ use model::{
         AdoptedSecret, Command, PutConsumer, PutCredential, PutFreeze, PutIdentity, PutLeaseTemplate,
         PutNotification, PutPolicy, PutSignIn, PutStore, PutTarget, SetLabels,
     },
+    level::Level,
     name::{CredentialName, StoreName, TargetName},
     resource::{credential::ManagedSystem, target::Target},
     sealed::{Ciphertext, SecretLocation, associated},
@@ -254,6 +255,9 @@ impl ResourceParser<'_> {
         let mut put = PutStore::try_from(wire)?;
         self.store_kinds.insert(put.name.clone(), put.kind.clone());
         let kind = store::find_store_kind(&put.kind).map_err(|error| FieldError::new("kind", error))?;
+        if self.state.level() < Level::FOURTH && !provider_sdk::is_builtin_kind(&put.kind) {
+            return Err(FieldError::new("kind", "recipes need all nodes to run the new version").into());
+        }
         kind.check(&put).map_err(|error| FieldError::new("params", error))?;
         if self.secrets == SecretUse::Seal && !access.expose_secret().is_empty() {
             kind.check_access(&access).map_err(|error| FieldError::new("access", error))?;
@@ -433,7 +437,12 @@ impl ResourceParser<'_> {
         let version = self.state.next_version(&put.name);
         let associated_data = associated::version(&put.name, version);
         let sealed = self.call.context.keys.seal(self.state, password, &associated_data)?;
-        Ok(Some(AdoptedSecret { username: put.strategy.next_username(None).to_owned(), version, sealed }))
+        Ok(Some(AdoptedSecret {
+            username: put.strategy.next_username(None).to_owned(),
+            version,
+            sealed,
+            times: Default::default(),
+        }))
     }
 
     fn has_store(&self, name: &str) -> bool {

@@ -17,7 +17,7 @@ use model::{
     process::{attempt::Liveness, grant::Grant},
     refusal::Code,
     resource::{
-        credential::{Credential, ManagedSystem, Strategy, Version},
+        credential::{Credential, KeyTimes, ManagedSystem, Strategy, Version},
         target::Target,
     },
     sealed::{Ciphertext, associated},
@@ -67,9 +67,10 @@ pub(super) async fn try_adopted_passwords(
     for ((change, command), login_result) in planned.iter_mut().zip(login_results) {
         notes.push(match login_result {
             None => Vec::new(),
-            Some(LoginResult::Accepted(username)) => {
+            Some(LoginResult::Accepted(username, times)) => {
                 if let Command::PutCredential(PutCredential { adopt: Some(adopt), .. }) = command {
                     adopt.username.clone_from(&username);
+adopt.times = times;
                 }
                 change.verified_username = Some(username);
                 Vec::new()
@@ -100,25 +101,12 @@ pub(super) async fn try_adopted_passwords(
 }
 
 enum LoginResult {
-    Accepted(String),
+    Accepted(String, KeyTimes),
     /// The target refused the password for each of the credential's users.
     Refused(String),
     /// The target issues the values, and the id of this one was not found.
     Unmatched(String),
     Unknown(String),
-}
-
-/// Why an adopted value cannot be matched to its id at a target that issues the values.
-#[derive(Debug, thiserror::Error)]
-enum IssuedIdError {
-    #[error(transparent)]
-    List(#[from] Fault),
-    #[error("matching is not supported until all nodes run the new version")]
-    Unsupported,
-    #[error("the target lists no value for `{accounts}`; put the value's account into `usernames`")]
-    NoValue { accounts: String },
-    #[error("`{accounts}` has the values `{}`; remove all but this one", .ids.join("`, `"))]
-    SeveralValues { accounts: String, ids: Vec<String> },
 }
 
 async fn try_password(
@@ -142,11 +130,19 @@ async fn try_password(
         && find_target_kind(&target.provider)
             .is_ok_and(|kind| kind.capabilities(&target).origin == ValueOrigin::Issued);
     let mut principals: Vec<String> = put.strategy.usernames().into_iter().map(str::to_owned).collect();
+    let mut times = KeyTimes::default();
     if is_issued {
         let login = Login::new(&adopt.username, password.clone());
         let probe_request = LoginProbeRequest { target: target.clone(), access: access.clone(), login };
-        match only_issued_id(call, state, &probe_request, &principals).await {
-            Ok(id) => principals = vec![id],
+        let tools = Arc::clone(&call.context.tools);
+        match workers::steps::find_adopted_key(probe_request, put.strategy.clone(), tools, TIMEOUT).await {
+            // Storing the times, or an id that differs from the username, needs feature level 4.
+            Ok(key) if state.level() >= Level::FOURTH => (times, principals) = (key.times(), vec![key.id]),
+            Ok(key) if key.id == adopt.username => principals = vec![key.id],
+            Ok(_) => {
+                let reason = "matching is not supported until all nodes run the new version";
+                return LoginResult::Unmatched(reason.to_owned());
+            }
             Err(error) => return LoginResult::Unmatched(error.to_string()),
         }
     }
@@ -157,40 +153,13 @@ async fn try_password(
         let tools = Arc::clone(&call.context.tools);
         let probe = timeout_at(deadline, workers::try_login(probe_request, tools, TIMEOUT)).await;
         match probe.unwrap_or_else(|_| (Liveness::Unknown, "the target did not respond in time".to_owned())) {
-            (Liveness::Live, _) => return LoginResult::Accepted(username.clone()),
+            (Liveness::Live, _) => return LoginResult::Accepted(username.clone(), times),
             (Liveness::Refused | Liveness::Absent, reason) => refusals.push(reason),
             (Liveness::Unknown, reason) if is_issued => return LoginResult::Unmatched(reason),
             (Liveness::Unknown, reason) => return LoginResult::Unknown(reason),
         }
     }
     LoginResult::Refused(refusals.join("; "))
-}
-
-/// Returns the id of the only value that the accounts have at the target. With several values, the adopted one cannot
-/// be identified.
-async fn only_issued_id(
-    call: &ApiCall,
-    state: &State,
-    probe_request: &LoginProbeRequest,
-    accounts: &[String],
-) -> Result<String, IssuedIdError> {
-    let mut ids = Vec::new();
-    for account in accounts {
-        let tools = Arc::clone(&call.context.tools);
-        let listed =
-            workers::steps::list_issued(probe_request.clone(), account.clone(), tools, TIMEOUT).await;
-        ids.extend(listed?);
-    }
-    let accounts = accounts.join("` or `");
-    match &ids[..] {
-        // Adopting a value under an id that differs from its username needs feature level 4.
-        [id] if state.level() < Level::FOURTH && *id != probe_request.login.principal => {
-            Err(IssuedIdError::Unsupported)
-        }
-        [id] => Ok(id.clone()),
-        [] => Err(IssuedIdError::NoValue { accounts }),
-        several => Err(IssuedIdError::SeveralValues { accounts, ids: several.to_vec() }),
-    }
 }
 
 /// The target as it will be after the request.

@@ -1,0 +1,172 @@
+//! Keys that expire at their target: early runs, and the finding when there can be none.
+
+use std::collections::BTreeMap;
+
+use super::{machine::*, windows::freeze_between};
+use crate::{
+    command::{
+        AbortRotation, AdoptedSecret, LoginCheckResult, PauseSchedule, PutCredential, PutSchedule,
+        RaiseLevel, RecordLoginChecks, RemoveSchedule, ResumeSchedule,
+    },
+    finding::Kind,
+    level::Level,
+    name::RotationId,
+    process::attempt::{Job, Liveness, Step, StepOutcome},
+    resource::{
+        credential::KeyTimes,
+        schedule::{MisfirePolicy, RotationPolicy},
+    },
+    time::{Span, Time},
+    timing::Timing,
+};
+
+/// The hour of the regular run.
+const REGULAR: u64 = 40 * 24;
+
+fn hour(hours: u64) -> Time {
+    START.plus(Span::hours(hours))
+}
+
+/// An adopted key, with an overlap of 24 hours.
+fn expiring_at(expires: Time) -> Machine {
+    let mut machine = Machine::with_target();
+    machine.ok(RaiseLevel { to: Level::FOURTH });
+    let adopted = AdoptedSecret {
+        times: KeyTimes { expires: Some(expires), last_used: None },
+        ..adopt(&overlapping())
+    };
+    machine.ok(PutCredential { adopt: Some(adopted), ..credential("orders-db", overlapping()) });
+    machine.ok(PutSchedule {
+        timing: Timing::Every { period: Span::hours(REGULAR), phase: Span(0) },
+        policy: RotationPolicy::default(),
+        misfire: MisfirePolicy::Skip,
+        ..schedule("nightly", "orders-db")
+    });
+    machine
+}
+
+fn next_run(machine: &Machine) -> Time {
+    machine.state.next_start(machine.state.schedule_of(&name("orders-db")).unwrap(), machine.now).unwrap().0
+}
+
+fn publish(machine: &mut Machine, id: RotationId, expires: Option<Time>) {
+    let job = Job::Rotation(id);
+    machine.attempt(job, Step::Prepare, StepOutcome::Reserved { principal: "orders".into() });
+    machine.attempt(
+        job,
+        Step::Install,
+        StepOutcome::Issued { principal: "key-2".into(), sealed: sealed(2), expires },
+    );
+    machine.perform(id, &[Step::Verify, Step::Publish]);
+}
+
+fn report(machine: &mut Machine, times: KeyTimes) {
+    let result = LoginCheckResult {
+        credential: name("orders-db"),
+        version: 1,
+        found: Liveness::Live,
+        note: String::new(),
+        times,
+    };
+    machine.ok(RecordLoginChecks { login_checks: vec![result], stores: vec![] });
+}
+
+pub(super) fn finding_texts(machine: &Machine, kinds: &[Kind]) -> String {
+    let findings = machine.state.findings_of_kinds(
+        kinds.iter().copied(),
+        &Default::default(),
+        machine.now,
+        &BTreeMap::new(),
+    );
+    findings.into_iter().map(|finding| finding.text).collect()
+}
+
+fn warning(machine: &Machine) -> String {
+    finding_texts(machine, &[Kind::KeyExpiring])
+}
+
+#[test]
+fn a_key_rotates_an_overlap_before_it_expires_even_if_the_run_was_missed() {
+    let mut machine = expiring_at(hour(168));
+    assert_eq!((next_run(&machine), warning(&machine).as_str()), (hour(143), ""));
+    machine.wait_until(hour(145));
+    let id = machine.credential().rotation.unwrap();
+    assert_eq!((next_run(&machine), warning(&machine).as_str()), (hour(REGULAR), ""));
+    publish(&mut machine, id, Some(hour(300)));
+    assert_eq!((machine.version(2).times.expires, next_run(&machine)), (Some(hour(300)), hour(275)));
+}
+
+#[test]
+fn replacing_the_key_cancels_its_early_run() {
+    for expires in [None, Some(hour(REGULAR + 25))] {
+        let mut machine = expiring_at(hour(168));
+        let id = machine.trigger();
+        publish(&mut machine, id, expires);
+        assert_eq!(next_run(&machine), hour(REGULAR));
+    }
+}
+
+#[test]
+fn a_short_lived_key_and_an_aborted_run_wait_for_half_of_the_remaining_time() {
+    let mut machine = expiring_at(hour(8));
+    let mut runs = Vec::new();
+    while next_run(&machine) < hour(REGULAR) {
+        machine.wait_until(next_run(&machine));
+        runs.push(machine.now);
+        machine.ok(AbortRotation { id: machine.credential().rotation.unwrap(), reason: "not now".into() });
+        assert!(runs.len() < 15, "{runs:?}");
+    }
+    assert_eq!(runs[..3], [hour(4), hour(6), hour(7)]);
+    assert!(warning(&machine).ends_with("does not run before that"));
+}
+
+#[test]
+fn a_finding_warns_two_weeks_ahead_when_the_key_cannot_rotate_in_time() {
+    let mut machine = expiring_at(hour(500));
+    let pause = |until| PauseSchedule { name: name("nightly"), reason: "a sale".into(), until };
+    machine.ok(pause(None));
+    assert_eq!(warning(&machine), "");
+    machine.wait_until(hour(500 - 14 * 24));
+    assert!(warning(&machine).ends_with("is paused"));
+    machine.ok(pause(Some(hour(480))));
+    assert_eq!(warning(&machine), "");
+    machine.ok(ResumeSchedule { name: name("nightly") });
+    machine.ok(freeze_between(hour(470), hour(510)));
+    assert!(warning(&machine).ends_with("by freeze `sale`"));
+    machine.wait_until(hour(490));
+    assert_eq!((machine.credential().rotation, next_run(&machine)), (None, hour(510)));
+    machine.ok(RemoveSchedule { name: name("nightly") });
+    assert!(warning(&machine).ends_with("no schedule rotates it"));
+}
+
+#[test]
+fn the_daily_check_updates_the_times_and_ignores_its_own_logins() {
+    let mut machine = expiring_at(hour(5_000));
+    machine.wait_until(hour(24));
+    let times = KeyTimes { expires: Some(hour(168)), last_used: Some(hour(3)) };
+    report(&mut machine, times);
+    machine.wait_until(hour(48));
+    report(&mut machine, KeyTimes { expires: None, last_used: Some(hour(24)) });
+    assert_eq!((machine.version(1).times, next_run(&machine)), (times, hour(143)));
+}
+
+#[test]
+fn a_restore_cancels_the_early_run_of_a_key_that_was_replaced_after_the_backup() {
+    let mut machine = expiring_at(hour(168));
+    machine.state.drain_ledger();
+    let mut backup = machine.state.clone();
+    let id = machine.trigger();
+    publish(&mut machine, id, Some(hour(300)));
+    let entries = machine.state.drain_ledger().into_iter().map(Ok::<_, crate::ledger::LedgerChainError>);
+    let params = crate::restore::RestoreParams {
+        at: machine.now,
+        by: "alice".into(),
+        backup_at: START,
+        accepted_loss: Default::default(),
+        skipped_revisions: 0,
+        consumer_records: Default::default(),
+    };
+    backup.restore(entries, &params).unwrap();
+    assert_eq!(backup.versions().get(&(name("orders-db"), 2)).unwrap().times.expires, Some(hour(300)));
+    assert_eq!(backup.schedule_of(&name("orders-db")).unwrap().early_run, None);
+}

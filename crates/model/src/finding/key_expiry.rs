@@ -1,0 +1,65 @@
+//! Findings about keys that expire at their target before a rotation replaces them.
+
+use super::{
+    Finding, Kind,
+    derive::{FindingSearch, format_to_second},
+};
+use crate::{
+    caps,
+    process::rotation::RotationStage,
+    resource::{
+        credential::{Version, VersionState},
+        schedule::ForecastHorizon,
+    },
+    time::Time,
+};
+
+impl<'a> FindingSearch<'a> {
+    pub(super) fn keys_expiring(self) -> impl Iterator<Item = Finding> + 'a {
+        self.state.versions.values().filter_map(move |version| {
+            let expires = version.times.expires.filter(|_| version.state == VersionState::Active)?;
+            let warn_from = Time(expires.0.saturating_sub(caps::KEY_EXPIRY_WARNING.0));
+            let (name, number) = (&version.credential, version.number);
+            let owner = (warn_from <= self.now).then(|| self.selected_owner_of(name))??;
+            let (reason, next_step) = self.why_not_replaced(version, expires)?;
+            let verb = if expires <= self.now { "expired" } else { "expires" };
+            let text = format!("`{name}@{number}` {verb} at {}, and {reason}", format_to_second(expires));
+            let (object, since) = (format!("credential/{name}"), warn_from.max(version.created));
+            Some(Finding::new(Kind::KeyExpiring, object, since, text, next_step).with_owners([owner]))
+        })
+    }
+
+    /// Returns the reason and the next step, or `None` if the version will be replaced in time.
+    fn why_not_replaced(self, version: &Version, expires: Time) -> Option<(String, String)> {
+        let (state, name) = (self.state, &version.credential);
+        if let Some(rotation) = state.blocking_rotation(name).and_then(|id| state.rotations.get(&id)) {
+            let is_late = expires.since(self.now).0 <= version.expiry_margin(expires).0 / 2
+                || rotation.stage == RotationStage::Quarantined
+                || rotation.deferred_until.max(rotation.job_wait_until).max(rotation.held_until)
+                    >= Some(expires);
+            if is_late || rotation.from == Some(version.number) {
+                let id = rotation.id;
+                return is_late
+                    .then(|| (format!("{id} has not finished"), format!("revolve rotation get {id}")));
+            }
+        }
+        let Some(schedule) = state.schedule_of(name) else {
+            return Some(("no schedule rotates it".to_owned(), "revolve help rotations".to_owned()));
+        };
+        if state.is_held(name, state.next_version(name)) {
+            return Some(("the credential is on hold".to_owned(), "revolve revocation list".to_owned()));
+        }
+        let horizon = ForecastHorizon { from: self.now, until: expires, max_per_schedule: 1 };
+        let planned = state.forecast(state.cron_rules(), self.now, horizon, [schedule]).pop();
+        let reason = match planned.map(|run| (run.at, run.deferred_by)) {
+            Some((at, _)) if at < expires => return None,
+            _ if schedule.paused.is_some() => "is paused".to_owned(),
+            Some((_, Some(deferred_by))) => format!("is deferred beyond that by {deferred_by}"),
+            Some((_, None)) | None => "does not run before that".to_owned(),
+        };
+        Some((
+            format!("schedule `{}` {reason}", schedule.name),
+            format!("revolve schedule trigger {}", schedule.name),
+        ))
+    }
+}

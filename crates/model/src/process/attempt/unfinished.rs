@@ -1,0 +1,73 @@
+//! Steps that have neither succeeded nor failed, because of the rules that a service has for its keys.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use super::{FailureClass, Step, StepFailure, StepOutcome};
+use crate::time::Span;
+
+/// Why a step is unfinished. None of these uses up an attempt or raises a finding.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum UnfinishedStep {
+    /// The change has not taken effect yet, and the target's declared delay has not passed.
+    Waiting { note: String, retry_after: Span },
+    /// The step continues once this is recorded.
+    Placeholder(PlaceholderKey),
+    /// The previous value no longer exists, so the rotation continues instead of rolling back.
+    Irreversible,
+}
+
+/// A key whose secret is discarded. It lets Revolve delete all other keys at a service that refuses to delete the last one.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum PlaceholderKey {
+    /// It is about to be issued. If the response is lost, it is the key that no version records.
+    Intended,
+    Issued {
+        id: String,
+    },
+}
+
+impl UnfinishedStep {
+    pub(super) const fn is_valid_for(&self, step: Step) -> bool {
+        match self {
+            Self::Waiting { .. } => matches!(
+                step,
+                Step::Prepare | Step::Verify | Step::Watch | Step::ProveRefused | Step::Rollback
+            ),
+            Self::Placeholder(_) => matches!(step, Step::Retire | Step::Rollback),
+            Self::Irreversible => matches!(step, Step::Rollback),
+        }
+    }
+
+    /// The closest outcome below feature level 4: a failure that is retried without limit.
+    pub(super) fn to_failure(&self) -> StepOutcome {
+        let (message, retry_after) = match self {
+            Self::Waiting { retry_after, .. } => (self.to_string(), *retry_after),
+            Self::Placeholder(_) | Self::Irreversible => {
+                (format!("{self}; this needs feature level 4: finish the upgrade"), Span::minutes(1))
+            }
+        };
+        StepOutcome::Failed {
+            failure: StepFailure { class: FailureClass::Unreachable, message },
+            retry_after,
+        }
+    }
+}
+
+impl fmt::Display for UnfinishedStep {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Waiting { note, .. } => write!(f, "waiting: {note}"),
+            Self::Placeholder(PlaceholderKey::Intended) => {
+                f.write_str("the target does not delete the last key, so a placeholder is issued first")
+            }
+            Self::Placeholder(PlaceholderKey::Issued { id }) => {
+                write!(f, "issued the placeholder `{id}` and discarded its secret")
+            }
+            Self::Irreversible => {
+                f.write_str("the target cannot restore the previous value, so the rotation continues")
+            }
+        }
+    }
+}

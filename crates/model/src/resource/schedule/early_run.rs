@@ -1,0 +1,53 @@
+//! Rotates a key ahead of its schedule if it would otherwise expire while it is needed.
+
+use super::Schedule;
+use crate::{
+    State, caps,
+    name::CredentialName,
+    resource::credential::Version,
+    time::{Span, Time},
+};
+
+impl Schedule {
+    /// When the next run is due, if the expiry of the current version has brought it forward.
+    #[must_use]
+    pub fn pending_early_run(&self) -> Option<Time> {
+        self.early_run.filter(|early| self.regular_due_at().is_some_and(|regular| *early < regular))
+    }
+}
+
+impl Version {
+    /// The time that is set aside for the steps of the rotation that replaces this version before `expires`.
+    pub(crate) fn expiry_margin(&self, expires: Time) -> Span {
+        Span(expires.since(self.created).0 / 10).min(caps::KEY_EXPIRY_MARGIN)
+    }
+}
+
+impl State {
+    /// Updates the early run of a credential's schedule. It changes nothing below feature level 4, where no version has an expiry.
+    pub(crate) fn plan_early_run(&mut self, credential: &CredentialName) {
+        let Some(schedule) = self.schedule_of(credential) else { return };
+        let early_run = self.early_run_of(schedule);
+        if early_run != schedule.early_run {
+            let is_regular_run_due = schedule.regular_due_at().is_some_and(|due| due <= self.now());
+            let deferral = schedule.deferral.clone().filter(|_| is_regular_run_due);
+            self.write_schedule(Schedule { early_run, deferral, ..schedule.clone() });
+        }
+    }
+
+    fn early_run_of(&self, schedule: &Schedule) -> Option<Time> {
+        let credential = self.credentials.get(&schedule.credential)?;
+        let version = self.versions.get(&(credential.name.clone(), credential.current?))?;
+        let expires = version.times.expires?;
+        let rotation = credential.rotation.and_then(|id| self.rotations.get(&id));
+        if rotation.is_some_and(|rotation| rotation.from == credential.current) {
+            return None;
+        }
+        let overlap = if credential.strategy.has_overlap() { schedule.policy.overlap_max } else { Span(0) };
+        let wanted = Time(expires.0.saturating_sub(overlap.0 + version.expiry_margin(expires).0));
+        // Waiting for half of the remaining time prevents a loop if keys live shorter than the overlap, or if runs are aborted.
+        let since = version.created.max(schedule.last.unwrap_or_default());
+        let earliest = since.plus(Span(expires.since(since).0 / 2).max(caps::EARLY_RUN_GAP));
+        (earliest < expires).then(|| wanted.max(earliest))
+    }
+}

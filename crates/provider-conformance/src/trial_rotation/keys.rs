@@ -1,0 +1,125 @@
+//! The parts of the trial that depend on a service's rules for its keys.
+
+use std::sync::Arc;
+
+use model::process::attempt::{FailureClass, PlaceholderKey, Step, StepOutcome, UnfinishedStep};
+use provider_sdk::{IssueRequest, KeyRules, Login, Material, RetireRequest, ValueOrigin};
+use workers::{
+    steps::find_adopted_key,
+    task::{LoginProbeRequest, OpenedVersion, RotationContext},
+};
+
+use super::TrialRotation;
+use crate::{ConformanceSuite, error::CheckError};
+
+impl TrialRotation<'_> {
+    pub(crate) fn rules(&self) -> KeyRules {
+        self.suite.tools.key_rules(&self.suite.target)
+    }
+
+    /// Whether a lost response leaves no value with which another could be issued.
+    pub(crate) fn can_lose_token(&self) -> bool {
+        self.rules().rotates_itself && self.rules().replaces_in_place
+    }
+
+    /// Makes an existing value the first version.
+    pub(crate) async fn adopt(&mut self, value: Material) -> Result<String, CheckError> {
+        let ConformanceSuite { target, access, strategy, tools, step_timeout, .. } = self.suite;
+        self.secrets.push(value.clone());
+        let mut login = Login::new(strategy.next_username(None), value);
+        if self.origin()? == ValueOrigin::Issued {
+            let request =
+                LoginProbeRequest { target: target.clone(), access: access.clone(), login: login.clone() };
+            let key = find_adopted_key(request, strategy.clone(), Arc::clone(tools), *step_timeout).await;
+            login.principal = key.map_err(CheckError::setup)?.id;
+        }
+        self.placeholder = None;
+        self.verify(OpenedVersion { number: 0, login }).await
+    }
+
+    /// A test account cannot be emptied if the service keeps its last key, so the first rotation replaces that key.
+    pub(crate) fn replace_last_key(&mut self, initial_values: Option<&[String]>) {
+        if let (true, Some([id])) = (self.rules().keeps_last, initial_values) {
+            self.placeholder = Some(PlaceholderKey::Issued { id: id.clone() });
+        }
+    }
+
+    pub(super) const fn placeholder_id(&self) -> Option<&String> {
+        if let Some(PlaceholderKey::Issued { id }) = &self.placeholder { Some(id) } else { None }
+    }
+
+    /// Repeats an install as if its response had been lost, which must stop the rotation. Then continues with that response.
+    pub(crate) async fn lose_token(&mut self, candidate: OpenedVersion) -> Result<String, CheckError> {
+        let issued = self.install(candidate.clone()).await?;
+        let repeated = self.try_install(&candidate).await;
+        self.verify(issued).await?;
+        self.retire_previous().await?;
+        match repeated {
+            StepOutcome::Failed { failure, .. } if failure.class == FailureClass::Permanent => {
+                Ok(failure.message)
+            }
+            other => Err(CheckError::Misclassified { condition: "a lost token", outcome: Box::new(other) }),
+        }
+    }
+
+    /// Checks that the value of a lost response is refused once the install has been repeated.
+    pub(crate) async fn overwrite_lost_value(&mut self, candidate: OpenedVersion) -> Result<(), CheckError> {
+        let lost = self.install(candidate.clone()).await?;
+        self.complete(candidate).await?;
+        self.run_to_completion(Step::ProveRefused, self.rotation(None, &[lost])).await?;
+        self.retire_previous().await.map(drop)
+    }
+
+    /// Checks that an abort leaves the new value working when it has overwritten the previous one.
+    pub(crate) async fn roll_forward(&mut self, candidate: OpenedVersion) -> Result<String, CheckError> {
+        let outcome = self.run_rotation_step(Step::Rollback, self.rotation(Some(&candidate), &[])).await?;
+        if outcome != StepOutcome::Unfinished(UnfinishedStep::Irreversible) {
+            return Err(CheckError::step(Step::Rollback, outcome));
+        }
+        self.verify(candidate).await?;
+        self.retire_previous().await?;
+        Ok(outcome.to_string())
+    }
+
+    /// The ids of the values that the target holds for the accounts.
+    pub(crate) async fn values_at_target(&self) -> Result<Vec<String>, CheckError> {
+        let provider = self.suite.provider(self.suite.access.as_ref())?;
+        let mut ids = Vec::new();
+        for account in self.suite.strategy.usernames() {
+            ids.extend(provider.issuer().list_keys(account).await?.into_iter().map(|key| key.id));
+        }
+        Ok(ids)
+    }
+
+    pub(crate) async fn check_one_value(&self) -> Result<(), CheckError> {
+        match self.values_at_target().await?.len() {
+            1 => Ok(()),
+            count => Err(CheckError::WrongValueCount { count }),
+        }
+    }
+
+    /// A request for a key that no version records.
+    pub(crate) fn issue_request(&self) -> IssueRequest<'_> {
+        let RotationContext { lifetime, needed_until, .. } = self.rotation(None, &[]);
+        let account = self.suite.strategy.next_username(self.former_user.as_deref());
+        let current = self.versions.last().map(|version| &version.login);
+        IssueRequest { account, idempotency_key: "exam", current, lifetime, needed_until }
+    }
+
+    /// Removes what the test created. `initial_values` may be in use and are kept. If they are unknown, only
+    /// the tracked versions are retired.
+    pub(crate) async fn clean_up(&mut self, initial_values: Option<&[String]>) -> Result<(), CheckError> {
+        self.retire_all().await?;
+        let Some(initial_values) = initial_values else { return Ok(()) };
+        let provider = self.suite.provider(self.suite.access.as_ref())?;
+        let (kept, mut created): (Vec<_>, Vec<_>) =
+            self.values_at_target().await?.into_iter().partition(|id| initial_values.contains(id));
+        created.pop_if(|_| self.rules().keeps_last && kept.is_empty());
+        for id in created {
+            provider
+                .retire(&RetireRequest { login: &Login::new(id, Material::default()), survivor: None })
+                .await?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,283 @@
+//! Runs the suite and single steps against an in-memory service with each of the key rules.
+
+use std::{collections::BTreeMap, sync::Mutex};
+
+use async_trait::async_trait;
+use model::resource::{credential::Strategy, target::SecretPolicy};
+use provider_sdk::{
+    Capabilities, ClosedSessions, Fault, InstallRequest, IssueRequest, IssuedKey, KeyInfo, KeyIssuer,
+    KeyRules, Password, PreflightIssue, Provider, Requirements, RetireRequest, store::Store,
+};
+use providers as _;
+use workers::{StepTools, placement::StorePlacement};
+
+use super::*;
+
+/// How many logins pass before a delayed change takes effect. It exceeds what ordinary retries would cover.
+const DELAYED_PROBES: u32 = MAX_ATTEMPTS + 1;
+
+#[derive(Clone, Default)]
+struct KeyService {
+    rules: KeyRules,
+    state: Arc<Mutex<ServiceState>>,
+}
+
+#[derive(Default)]
+struct ServiceState {
+    keys: BTreeMap<String, String>,
+    issued: u32,
+    /// This many logins still get the result from before the last change.
+    stale_probes: u32,
+    loses_next_response: bool,
+    last_used: Option<Time>,
+}
+
+impl KeyService {
+    fn new(rules: KeyRules) -> Self {
+        Self { rules, ..Self::default() }
+    }
+
+    fn state(&self) -> std::sync::MutexGuard<'_, ServiceState> {
+        self.state.lock().unwrap()
+    }
+
+    fn ids(&self) -> Vec<String> {
+        self.state().keys.keys().cloned().collect()
+    }
+
+    fn add_key(&self, id: &str) -> Login {
+        let login = Login::new(id, Password::generate(&SecretPolicy::default()));
+        self.state().keys.insert(id.to_owned(), login.password().to_owned());
+        login
+    }
+
+    fn id_of(&self, login: &Login) -> Option<String> {
+        self.state().keys.iter().find(|(_, secret)| *secret == login.password()).map(|(id, _)| id.clone())
+    }
+
+    fn suite(&self) -> ConformanceSuite<'static> {
+        let username = "app".to_owned();
+        ConformanceSuite {
+            target: Target {
+                name: "service".parse().unwrap(),
+                provider: "manual".into(),
+                params: BTreeMap::new(),
+                admin: None,
+                secrets: SecretPolicy::default(),
+                break_glass_roles: Vec::new(),
+                network: None,
+                profile: None,
+                without_approver: None,
+            },
+            access: None,
+            strategy: if self.rules.replaces_in_place {
+                Strategy::SingleUser { username }
+            } else {
+                Strategy::Overlapping { username }
+            },
+            tools: Arc::new(self.clone()),
+            application: None,
+            outage: None,
+            step_timeout: Duration::from_secs(30),
+        }
+    }
+}
+
+#[async_trait]
+impl StepTools for KeyService {
+    fn provider(&self, _: &Target, _: Option<&Material>) -> Result<Box<dyn Provider>, Fault> {
+        Ok(Box::new(self.clone()))
+    }
+
+    fn capabilities(&self, _: &Target) -> Result<Capabilities, Fault> {
+        Ok(Capabilities { origin: ValueOrigin::Issued, distinguishes_sessions: true, expires_users: false })
+    }
+
+    fn key_rules(&self, _: &Target) -> KeyRules {
+        self.rules
+    }
+
+    async fn store(&self, _: &StorePlacement) -> Result<Box<dyn Store>, Fault> {
+        Err(Fault::permanent("there are no stores"))
+    }
+
+    fn generate_password(&self, policy: &SecretPolicy) -> Password {
+        Password::generate(policy)
+    }
+
+    fn random_suffix(&self) -> String {
+        String::new()
+    }
+
+    fn random_fraction(&self) -> f64 {
+        0.5
+    }
+}
+
+#[async_trait]
+impl Provider for KeyService {
+    async fn check(&self, _: Requirements<'_>) -> Result<Vec<PreflightIssue>, Fault> {
+        Ok(Vec::new())
+    }
+
+    async fn install(&self, _: &InstallRequest<'_>) -> Result<String, Fault> {
+        Err(Fault::permanent("it issues its keys"))
+    }
+
+    async fn probe(&self, login: &Login) -> Probe {
+        let exists = self.id_of(login).is_some();
+        let mut state = self.state();
+        let is_stale = state.stale_probes > 0;
+        state.stale_probes -= u32::from(is_stale);
+        if exists == is_stale { Probe::Refused("no such key".into()) } else { Probe::Live }
+    }
+
+    async fn retire(&self, request: &RetireRequest<'_>) -> Result<String, Fault> {
+        let id = &request.login.principal;
+        if self.rules.keeps_last && self.ids() == [id.as_str()] {
+            return Err(Fault::rejected("it is the last key"));
+        }
+        self.state().keys.remove(id);
+        Ok(String::new())
+    }
+
+    async fn sever(&self, _: &RetireRequest<'_>) -> Result<ClosedSessions, Fault> {
+        Ok(0.into())
+    }
+
+    fn issuer(&self) -> &dyn KeyIssuer {
+        self
+    }
+}
+
+#[async_trait]
+impl KeyIssuer for KeyService {
+    async fn issue_key(&self, request: &IssueRequest<'_>) -> Result<IssuedKey, Fault> {
+        if self.rules.max_keys == Some(self.ids().len()) {
+            return Err(Fault::rejected("too many keys"));
+        }
+        if self.rules.rotates_itself {
+            let id = self.id_of(request.current.unwrap()).expect("a replaced token is not rotated again");
+            self.state().keys.remove(&id);
+        }
+        self.state().issued += 1;
+        let id = format!("key-{}", self.state().issued);
+        let keeps_id = self.rules.replaces_in_place && !self.rules.rotates_itself;
+        let login = self.add_key(if keeps_id { request.account } else { &id });
+        if std::mem::take(&mut self.state().loses_next_response) {
+            return Err(Fault::response_lost("connection reset"));
+        }
+        Ok(login.into())
+    }
+
+    async fn list_keys(&self, _: &str) -> Result<Vec<KeyInfo>, Fault> {
+        let last_used = self.state().last_used;
+        Ok(self.ids().into_iter().map(|id| KeyInfo { id, expires: None, last_used }).collect())
+    }
+
+    async fn identify_key(&self, _: &str, login: &Login) -> Result<Option<KeyInfo>, Fault> {
+        Ok(self.id_of(login).map(KeyInfo::from))
+    }
+}
+
+fn keeps_last() -> KeyService {
+    KeyService::new(KeyRules { max_keys: Some(2), keeps_last: true, ..KeyRules::default() })
+}
+
+fn in_place(rotates_itself: bool) -> KeyService {
+    KeyService::new(KeyRules { replaces_in_place: true, rotates_itself, ..KeyRules::default() })
+}
+
+async fn assert_passes(suite: ConformanceSuite<'_>, first: Option<Login>) {
+    let reports = suite.run_from(first.map(|login| login.material), &mut |_| {}).await;
+    assert!(!reports.iter().any(|report| matches!(report.verdict, CheckVerdict::Failed(_))), "{reports:#?}");
+}
+
+#[tokio::test]
+async fn the_suite_passes_under_each_rule() {
+    let service = keeps_last();
+    service.add_key("initial");
+    assert_passes(service.suite(), None).await;
+    assert_eq!(service.ids().len(), 1);
+    assert_passes(in_place(false).suite(), None).await;
+    let strategy = Strategy::AlternatingUsers { usernames: ["key1".into(), "key2".into()] };
+    assert_passes(ConformanceSuite { strategy, ..in_place(false).suite() }, None).await;
+    let service = in_place(true);
+    assert_passes(service.suite(), Some(service.add_key("initial"))).await;
+}
+
+#[tokio::test]
+async fn both_keys_are_revoked_and_replaced_although_the_response_for_the_placeholder_is_lost() {
+    let service = keeps_last();
+    let suite = service.suite();
+    let mut trial = TrialRotation::new(&suite);
+    trial.add_version().await.unwrap();
+    trial.add_version().await.unwrap();
+    assert!(trial.add_version().await.unwrap_err().to_string().contains("allows only 2 keys"));
+    service.state().loses_next_response = true;
+    trial.run_to_completion(Step::Retire, trial.rotation(None, &trial.versions)).await.unwrap();
+    assert_eq!(service.ids(), ["key-3"]);
+    trial.versions.clear();
+    service.state().loses_next_response = true;
+    trial.add_version().await.unwrap();
+    assert_eq!(service.ids(), ["key-5"]);
+}
+
+#[tokio::test]
+async fn a_key_that_a_person_created_is_neither_adopted_nor_taken_for_the_placeholder() {
+    let service = keeps_last();
+    let suite = service.suite();
+    let mut trial = TrialRotation::new(&suite);
+    service.add_key("by-hand");
+    trial.adopt(service.add_key("leaked").material).await.unwrap();
+    trial.retire_all().await.unwrap();
+    assert!(trial.add_version().await.unwrap_err().to_string().contains("`by-hand`"));
+    assert_eq!(service.ids(), ["by-hand"]);
+}
+
+#[tokio::test]
+async fn an_abort_after_a_lost_response_continues_unless_the_token_is_lost() {
+    for (rotates_itself, expected) in [(false, "the rotation continues"), (true, "successor is lost")] {
+        let service = in_place(rotates_itself);
+        let suite = service.suite();
+        let mut trial = TrialRotation::new(&suite);
+        trial.adopt(service.add_key("app").material).await.unwrap();
+        let candidate = trial.prepare().await.unwrap();
+        let rotation = trial.rotation(Some(&candidate), &[]);
+        trial.run_to_completion(Step::Rollback, rotation.clone()).await.unwrap();
+        trial.check_not_refused().await.unwrap();
+        trial.try_install(&candidate).await;
+        let outcome = trial.run_rotation_step(Step::Rollback, rotation).await.unwrap();
+        assert!(outcome.to_string().contains(expected), "{outcome}");
+    }
+}
+
+#[tokio::test]
+async fn steps_wait_for_a_declared_delay_and_no_longer() {
+    let delay = Span::minutes(10);
+    let service = KeyService::new(KeyRules {
+        usable_after: delay,
+        refused_after: delay,
+        last_use_delay: delay,
+        ..KeyRules::default()
+    });
+    let suite = service.suite();
+    let mut trial = TrialRotation::new(&suite);
+    trial.add_version().await.unwrap();
+    service.state().stale_probes = DELAYED_PROBES;
+    trial.add_version().await.unwrap();
+    let old = trial.rotation(None, &trial.versions[..1]);
+    for (step, minutes, last_used, expected) in [
+        (Step::ProveRefused, 9, None, "waiting"),
+        (Step::ProveRefused, 10, None, "still live"),
+        (Step::Watch, 9, Some(Time(1)), "waiting"),
+        (Step::Watch, 11, Some(Time(1)), "done"),
+        (Step::Watch, 9, Some(Time::MAX), "still in use"),
+    ] {
+        service.state().last_used = last_used;
+        let subject =
+            StepSubject::Rotation(RotationContext { waited: Span::minutes(minutes), ..old.clone() });
+        let outcome = trial.run_once(&trial.task(step, subject)).await;
+        assert!(outcome.to_string().starts_with(expected), "{step:?} after {minutes} minutes: {outcome}");
+    }
+}

@@ -1,0 +1,164 @@
+//! Keys that a target issues, and the rules that services have for them.
+
+use chrono::{DateTime, NaiveDate, NaiveDateTime, NaiveTime, Utc};
+use model::{
+    resource::credential::KeyTimes,
+    time::{Span, Time},
+};
+use serde::{Deserialize, Serialize};
+
+use crate::Login;
+
+/// A smaller Unix time is in seconds. This is the year 5138 in seconds, and 1973 in milliseconds.
+const FIRST_UNIX_MS: i64 = 100_000_000_000;
+
+/// The restrictions of a service. The steps of a rotation work around them, so a provider only declares them.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct KeyRules {
+    /// How many keys an account can have.
+    pub max_keys: Option<usize>,
+    /// The service refuses to delete the last key of an account.
+    pub keeps_last: bool,
+    /// The longest time until a new value works.
+    pub usable_after: Span,
+    /// The longest time until a retired value is refused.
+    pub refused_after: Span,
+    /// The longest time until a use shows in [`KeyInfo::last_used`].
+    pub last_use_delay: Span,
+    /// Issuing a value ends the account's previous one.
+    pub replaces_in_place: bool,
+    /// Issuing a value authenticates with the current one.
+    pub rotates_itself: bool,
+}
+
+/// A request to create a key.
+#[derive(Clone, Copy, Debug)]
+pub struct IssueRequest<'a> {
+    pub account: &'a str,
+    /// The same for every repetition of one request.
+    pub idempotency_key: &'a str,
+    /// The value in use.
+    pub current: Option<&'a Login>,
+    /// A lifetime with which the key needs no early rotation. `None` if the credential has no schedule.
+    pub lifetime: Option<Span>,
+    /// An expiry that also allows for a long delay of the next rotation. Zero if it is unknown.
+    pub needed_until: Time,
+}
+
+impl<'a> IssueRequest<'a> {
+    /// A request for an account without a current value or a schedule.
+    #[must_use]
+    pub const fn initial(account: &'a str, idempotency_key: &'a str) -> Self {
+        Self { account, idempotency_key, current: None, lifetime: None, needed_until: Time(0) }
+    }
+}
+
+#[derive(Clone, Debug)]
+pub struct IssuedKey {
+    pub login: Login,
+    pub expires: Option<Time>,
+}
+
+impl From<Login> for IssuedKey {
+    fn from(login: Login) -> Self {
+        Self { login, expires: None }
+    }
+}
+
+/// What a target reports about an existing key.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "SentKeyInfo", into = "SentKeyInfo")]
+pub struct KeyInfo {
+    /// The principal of the key's [`Login`].
+    pub id: String,
+    pub expires: Option<Time>,
+    pub last_used: Option<Time>,
+}
+
+impl KeyInfo {
+    #[must_use]
+    pub const fn times(&self) -> KeyTimes {
+        KeyTimes { expires: self.expires, last_used: self.last_used }
+    }
+}
+
+impl From<String> for KeyInfo {
+    fn from(id: String) -> Self {
+        Self { id, ..Self::default() }
+    }
+}
+
+/// Parses RFC 3339, a date or date and time in UTC, or Unix seconds or milliseconds. Times up to 1970 yield `None`,
+/// because services use them for "never".
+#[must_use]
+pub fn parse_timestamp(text: &str) -> Option<Time> {
+    let text = text.trim();
+    let unix_ms = match text.split('.').next()?.parse::<i64>() {
+        Ok(seconds) if seconds < FIRST_UNIX_MS => seconds.saturating_mul(1_000),
+        Ok(unix_ms) => unix_ms,
+        Err(_) => text
+            .parse::<DateTime<Utc>>()
+            .or_else(|_| text.replace(' ', "T").parse::<NaiveDateTime>().map(|time| time.and_utc()))
+            .or_else(|_| text.parse::<NaiveDate>().map(|date| date.and_time(NaiveTime::MIN).and_utc()))
+            .ok()?
+            .timestamp_millis(),
+    };
+    u64::try_from(unix_ms).ok().filter(|unix_ms| *unix_ms > 0).map(Time)
+}
+
+/// Released nodes and workers know a key only as its id.
+#[derive(Serialize, Deserialize)]
+#[serde(untagged)]
+enum SentKeyInfo {
+    Id(String),
+    WithTimes { id: String, expires: Option<Time>, last_used: Option<Time> },
+}
+
+impl From<KeyInfo> for SentKeyInfo {
+    fn from(KeyInfo { id, expires, last_used }: KeyInfo) -> Self {
+        if expires.or(last_used).is_none() {
+            Self::Id(id)
+        } else {
+            Self::WithTimes { id, expires, last_used }
+        }
+    }
+}
+
+impl From<SentKeyInfo> for KeyInfo {
+    fn from(sent: SentKeyInfo) -> Self {
+        match sent {
+            SentKeyInfo::Id(id) => id.into(),
+            SentKeyInfo::WithTimes { id, expires, last_used } => Self { id, expires, last_used },
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn timestamps_are_parsed_in_the_forms_that_services_use() {
+        for text in [
+            "2024-10-04",
+            "2024-10-04T02:00:00+02:00",
+            "2024-10-04T00:00:00.0000000Z",
+            "2024-10-04 00:00:00",
+            "1728000000",
+            "1728000000.0",
+            "1728000000000",
+        ] {
+            assert_eq!(parse_timestamp(text), Some(Time(1_728_000_000_000)), "{text}");
+        }
+        for text in ["", "never", "0", "-1", "0001-01-01T00:00:00Z"] {
+            assert_eq!(parse_timestamp(text), None, "{text}");
+        }
+    }
+
+    #[test]
+    fn a_key_without_times_is_sent_as_its_id() {
+        let sent = r#"["a",{"id":"b","expires":7,"last_used":null}]"#;
+        let keys: Vec<KeyInfo> = serde_json::from_str(sent).unwrap();
+        assert_eq!(serde_json::to_string(&keys).unwrap(), sent);
+    }
+}

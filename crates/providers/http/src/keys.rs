@@ -1,0 +1,96 @@
+//! Issues and lists the values of a web API.
+
+use async_trait::async_trait;
+use model::time::Time;
+use provider_sdk::{Fault, IssueRequest, IssuedKey, KeyInfo, KeyIssuer, Login, Password, parse_timestamp};
+use serde_json::Value;
+
+use crate::{HttpProvider, requests::RequestSpec, scalar_to_string, verb::RequestVerb};
+
+/// Maximum number of pages that `list` reads.
+const MAX_PAGES: u32 = 100;
+
+#[async_trait]
+impl KeyIssuer for HttpProvider {
+    async fn issue_key(&self, issue: &IssueRequest<'_>) -> Result<IssuedKey, Fault> {
+        let request = self.request(RequestVerb::Issue)?;
+        let (account, until) = (issue.account, issue.needed_until.to_string());
+        let variables = [("account", account), ("key", issue.idempotency_key), ("needed_until", &until)];
+        let reply = self.client.send_checked(request, &variables).await?;
+        let body: Value = reply.json().map_err(|fault| Fault::response_lost(fault.message))?;
+        let extract = |pointer: &str| {
+            let value = body.pointer(pointer).and_then(scalar_to_string).filter(|text| !text.is_empty());
+            value.ok_or_else(|| {
+                Fault::response_lost(format!("`issue`: the response has nothing at `{pointer}`"))
+            })
+        };
+        let id = extract(&request.response.principal)?;
+        let secret = Password::from(secrecy::SecretString::from(extract(&request.response.secret)?));
+        let login = Login::new(self.join_principal(account, &id)?, secret);
+        Ok(IssuedKey { login, expires: time_at(&body, request.response.expires.as_deref()) })
+    }
+
+    async fn list_keys(&self, account: &str) -> Result<Vec<KeyInfo>, Fault> {
+        let request = self.request(RequestVerb::List)?;
+        let (mut keys, mut previous_body) = (Vec::new(), None);
+        for page in 1..=MAX_PAGES {
+            let reply = self
+                .client
+                .send_checked(request, &[("account", account), ("page", &page.to_string())])
+                .await?;
+            let body: Value = reply.json()?;
+            let (item_count, matching) = self.parse_list_page(request, account, &body)?;
+            keys.extend(matching);
+            if item_count == 0 || !request.uses_placeholder("page") {
+                return Ok(keys);
+            }
+            if previous_body.as_ref() == Some(&body) {
+                return Err(Fault::rejected(
+                    "`list`: every page is the same: remove `{page}` from the request",
+                ));
+            }
+            previous_body = Some(body);
+        }
+        Err(Fault::rejected(format!("`list`: there are more than {MAX_PAGES} pages")))
+    }
+}
+
+impl HttpProvider {
+    /// Returns the number of items on a page, and the keys of the items that match `where`.
+    fn parse_list_page(
+        &self,
+        request: &RequestSpec,
+        account: &str,
+        body: &Value,
+    ) -> Result<(usize, Vec<KeyInfo>), Fault> {
+        let missing =
+            |expected_part: &str| Fault::rejected(format!("`list`: the response has no {expected_part}"));
+        let pointers = &request.response;
+        let items = body.pointer(&pointers.items).and_then(Value::as_array);
+        let items = items.ok_or_else(|| missing(&format!("list at `{}`", pointers.items)))?;
+        let mut matching = Vec::new();
+        for item in items {
+            let mut is_match = true;
+            for (pointer, template) in &pointers.conditions {
+                let expected = self.client.fill_template(template, &[("account", account)])?;
+                is_match &=
+                    item.pointer(pointer).and_then(scalar_to_string).is_some_and(|text| text == *expected);
+            }
+            if is_match {
+                let id = item.pointer(&pointers.id).and_then(scalar_to_string);
+                let id = id.ok_or_else(|| missing(&format!("id at `{}`", pointers.id)))?;
+                matching.push(KeyInfo {
+                    id: self.join_principal(account, &id)?,
+                    expires: time_at(item, pointers.expires.as_deref()),
+                    last_used: time_at(item, pointers.last_used.as_deref()),
+                });
+            }
+        }
+        Ok((items.len(), matching))
+    }
+}
+
+/// Services omit a time, or give a value that is none, for a key that never expires or was never used.
+fn time_at(body: &Value, pointer: Option<&str>) -> Option<Time> {
+    parse_timestamp(&scalar_to_string(body.pointer(pointer?)?)?)
+}

@@ -1,0 +1,245 @@
+//! The parts of a rotation that differ at a target that issues the values.
+
+use model::{
+    process::attempt::{PlaceholderKey, StepOutcome},
+    sealed::associated,
+    time::Span,
+};
+use provider_sdk::{
+    Fault, IssueRequest, IssueSeverity, IssuedKey, KeyRules, Login, LoginActivity, Material, PreflightIssue,
+    Probe, Provider, RetireRequest, preflight::fail_if_blocking,
+};
+
+use super::{
+    StepTools,
+    rotation::{
+        bundle, candidate, next_user, preflight_requirements, retire_request, with_store_context,
+        without_effect,
+    },
+    wait_for_delay,
+};
+use crate::{
+    crash::crash_point,
+    task::{OpenedVersion, RotationContext, StepTask},
+};
+
+pub(super) const NEEDS_ADOPTION: &str = "only a working token can issue its successor, and Revolve has none: create a token at \
+    the target and adopt it (see `revolve help api-keys`)";
+
+/// Ensures that every value at the target is recorded. An unrecorded one found later then comes from an attempt whose
+/// response was lost.
+pub(super) async fn reserve(
+    rotation: &RotationContext,
+    rules: KeyRules,
+    provider: &dyn Provider,
+) -> Result<StepOutcome, Fault> {
+    if rules.rotates_itself && rotation.current.is_none() {
+        return Err(Fault::permanent(NEEDS_ADOPTION));
+    }
+    let account = next_user(rotation);
+    let unrecorded = check_unrecorded_keys(&rotation.recorded_principals, account, rules, provider).await?;
+    if let Err(fault) = fail_if_blocking(unrecorded.as_slice()) {
+        return wait_for_delay(rotation, rules.refused_after, "remove a deleted key from its list")
+            .ok_or(fault);
+    }
+    Ok(StepOutcome::Reserved { principal: account.to_owned() })
+}
+
+/// Reports the values of `account` that Revolve has not issued. They block a rotation, and the replacement of a revoked value.
+pub(super) async fn check_unrecorded_keys(
+    recorded: &[String],
+    account: &str,
+    rules: KeyRules,
+    provider: &dyn Provider,
+) -> Result<Option<PreflightIssue>, Fault> {
+    let (known, unrecorded): (Vec<_>, Vec<_>) =
+        list_key_ids(account, rules, provider).await?.into_iter().partition(|id| recorded.contains(id));
+    let removals: Vec<_> =
+        unrecorded.iter().filter_map(|id| provider.issuer().removal_command(account, id)).collect();
+    let advice = if rules.keeps_last && known.is_empty() {
+        "the target does not delete the last one, so take one over with `adoptPassword`"
+    } else {
+        "remove them at the target"
+    };
+    Ok((!unrecorded.is_empty()).then(|| PreflightIssue {
+        severity: IssueSeverity::Missing,
+        message: format!(
+            "`{account}` has values that no version records: `{}`; {advice}",
+            unrecorded.join("`, `")
+        ),
+        fix: (!removals.is_empty()).then(|| removals.join("; ")),
+    }))
+}
+
+/// Lists the keys that can be left behind. A value that the next one overwrites is not among them.
+pub(super) async fn list_key_ids(
+    account: &str,
+    rules: KeyRules,
+    provider: &dyn Provider,
+) -> Result<Vec<String>, Fault> {
+    if rules.replaces_in_place && !rules.rotates_itself {
+        return Ok(Vec::new());
+    }
+    Ok(provider.issuer().list_keys(account).await?.into_iter().map(|key| key.id).collect())
+}
+
+pub(super) async fn retire_unrecorded_keys(
+    rotation: &RotationContext,
+    account: &str,
+    rules: KeyRules,
+    provider: &dyn Provider,
+) -> Result<(), Fault> {
+    let mut ids = list_key_ids(account, rules, provider).await?;
+    ids.retain(|id| !rotation.recorded_principals.contains(id));
+    retire_by_id(&ids, provider).await
+}
+
+pub(super) async fn retire_by_id(ids: &[String], provider: &dyn Provider) -> Result<(), Fault> {
+    for id in ids {
+        provider
+            .retire(&RetireRequest { login: &Login::new(id, Material::default()), survivor: None })
+            .await?;
+    }
+    Ok(())
+}
+
+pub(super) async fn issue(
+    task: &StepTask,
+    rotation: &RotationContext,
+    tools: &dyn StepTools,
+    provider: &dyn Provider,
+) -> Result<StepOutcome, Fault> {
+    let (reserved, rules) = (candidate(rotation)?, tools.key_rules(&task.target));
+    // A candidate that is issued again has the id of its first value as its principal.
+    let is_account = rotation.strategy.usernames().contains(&reserved.login.principal.as_str());
+    let account = if is_account { &reserved.login.principal } else { next_user(rotation) };
+    if rules.rotates_itself {
+        check_current_can_issue(rotation, provider).await.map_err(without_effect)?;
+    }
+    provider.preflight(preflight_requirements(rotation)).await.map_err(without_effect)?;
+    let last_key = make_room(rotation, account, rules, provider).await.map_err(without_effect)?;
+    let sample = bundle(task, rotation, reserved)?;
+    for placement in &rotation.placements {
+        let with_context =
+            |fault| without_effect(with_store_context(fault, placement.store.name.as_str(), &placement.path));
+        let store = tools.store(placement).await.map_err(with_context)?;
+        store.check(&placement.path, &sample).await.map_err(with_context)?;
+    }
+    let key = format!("{}-{}", rotation.credential, reserved.number);
+    let IssuedKey { login, expires } =
+        provider.issuer().issue_key(&issue_request(rotation, account, &key)).await?;
+    crash_point!("install.issued");
+    // If this fails, the new key stays unrecorded, as after a lost response.
+    retire_by_id(last_key.as_slice(), provider).await.map_err(Fault::response_lost)?;
+    let sealed = task.seal(&login.material, &associated::version(&rotation.credential, reserved.number))?;
+    Ok(StepOutcome::Issued { principal: login.principal, sealed, expires })
+}
+
+pub(super) fn issue_request<'a>(
+    rotation: &'a RotationContext,
+    account: &'a str,
+    idempotency_key: &'a str,
+) -> IssueRequest<'a> {
+    IssueRequest {
+        account,
+        idempotency_key,
+        current: rotation.current.as_ref().map(|version| &version.login),
+        // With no time to spare, every key would be rotated early.
+        lifetime: rotation.lifetime.map(|lifetime| Span(lifetime.0 + lifetime.0 / 4)),
+        needed_until: rotation.needed_until,
+    }
+}
+
+/// Some services treat a rotation with a replaced token as theft, so the token is tested first.
+async fn check_current_can_issue(rotation: &RotationContext, provider: &dyn Provider) -> Result<(), Fault> {
+    let current = rotation.current.as_ref().ok_or_else(|| Fault::permanent(NEEDS_ADOPTION))?;
+    match provider.probe(&current.login).await {
+        Probe::Refused(_) => Err(Fault::permanent(describe_lost_token(&current.login))),
+        Probe::Unknown(fault) => Err(fault),
+        Probe::Live | Probe::Admitted(_) | Probe::Untestable(_) => Ok(()),
+    }
+}
+
+pub(super) fn describe_lost_token(login: &Login) -> String {
+    format!(
+        "`{}` no longer works; if it was rotated, its successor is lost and must be revoked at the target; {NEEDS_ADOPTION}",
+        login.principal
+    )
+}
+
+/// Deletes the keys whose secrets were lost or discarded. Returns one that can only be deleted once there is another.
+async fn make_room(
+    rotation: &RotationContext,
+    account: &str,
+    rules: KeyRules,
+    provider: &dyn Provider,
+) -> Result<Option<String>, Fault> {
+    let is_in_use = |id: &String| {
+        rotation.recorded_principals.contains(id)
+            && !matches!(&rotation.placeholder, Some(PlaceholderKey::Issued { id: placeholder }) if placeholder == id)
+    };
+    let (in_use, mut unused): (Vec<_>, Vec<_>) =
+        list_key_ids(account, rules, provider).await?.into_iter().partition(is_in_use);
+    if let Some(max) = rules.max_keys.filter(|max| in_use.len() >= *max && !rules.replaces_in_place) {
+        return Err(Fault::rejected(format!(
+            "`{account}` has `{}`, and the target allows only {max} keys: revoke an old version first",
+            in_use.join("`, `")
+        )));
+    }
+    let last_key = unused.pop_if(|_| rules.keeps_last && in_use.is_empty());
+    retire_by_id(&unused, provider).await?;
+    Ok(last_key)
+}
+
+/// Whether issuing the candidate ends the version in use.
+pub(super) const fn overwrites_current(rotation: &RotationContext, rules: KeyRules) -> bool {
+    rules.replaces_in_place && !rotation.strategy.has_overlap() && rotation.current.is_some()
+}
+
+/// Retiring ends whichever value the account has now, so it is skipped if that is another one.
+pub(super) async fn retire_in_place(
+    rotation: &RotationContext,
+    version: &OpenedVersion,
+    rules: KeyRules,
+    provider: &dyn Provider,
+) -> Result<String, Fault> {
+    let name = &version.login.principal;
+    let has_replaced = |survivor: &OpenedVersion| {
+        survivor.number > version.number
+            && (!rotation.strategy.has_overlap() || survivor.login.principal == *name)
+    };
+    if rotation.survivor.as_ref().is_some_and(has_replaced) {
+        return Ok(format!("the new value has replaced that of `{name}`"));
+    }
+    // A refusal proves nothing about a value that may not have started to work.
+    if rules.usable_after == Span(0) && matches!(provider.probe(&version.login).await, Probe::Refused(_)) {
+        let advice = if rules.rotates_itself {
+            "; if someone else rotated it, revoke its successor at the target"
+        } else {
+            ""
+        };
+        return Ok(format!("`{name}` is already refused{advice}"));
+    }
+    provider.retire(&retire_request(rotation, version)).await
+}
+
+/// Reads a key's last use from the list. Looking it up by its value would count as a use.
+pub(super) async fn reported_activity(
+    rotation: &RotationContext,
+    login: &Login,
+    provider: &dyn Provider,
+) -> Result<LoginActivity, Fault> {
+    for account in rotation.strategy.usernames() {
+        let keys = provider.issuer().list_keys(account).await?;
+        let Some(key) = keys.iter().find(|key| key.id == login.principal) else { continue };
+        return Ok(match key.last_used {
+            Some(used_at) if used_at > rotation.watched_since => {
+                LoginActivity::Active("the target reports recent use".to_owned())
+            }
+            Some(_) => LoginActivity::Idle,
+            None => LoginActivity::Unsupported,
+        });
+    }
+    // A key that was seen in use and is no longer listed has expired or was deleted.
+    Ok(if rotation.last_used.is_some() { LoginActivity::Idle } else { LoginActivity::Unsupported })
+}

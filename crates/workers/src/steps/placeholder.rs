@@ -1,0 +1,59 @@
+//! Lets a step delete all keys of an account at a service that refuses to delete the last one.
+
+use model::process::attempt::{PlaceholderKey, Step, StepOutcome, UnfinishedStep};
+use provider_sdk::{Fault, KeyRules, Provider};
+
+use super::{
+    keys::{issue_request, list_key_ids, retire_by_id},
+    rotation::next_user,
+};
+use crate::task::{RotationContext, StepTask};
+
+/// Issues a placeholder if the step would leave the account without a key. Returns the intent or the id, each of which
+/// must be committed before the step continues. A key that a person created is therefore not taken for the placeholder.
+pub(super) async fn issue_if_needed(
+    task: &StepTask,
+    rotation: &RotationContext,
+    rules: KeyRules,
+    provider: &dyn Provider,
+) -> Result<Option<StepOutcome>, Fault> {
+    // A new placeholder may not be listed yet, so the list counts only after the deletion has failed.
+    let is_issued = matches!(rotation.placeholder, Some(PlaceholderKey::Issued { .. })) && task.failures == 0;
+    if !rules.keeps_last || is_issued {
+        return Ok(None);
+    }
+    let account = next_user(rotation);
+    let (ending, remaining): (Vec<_>, Vec<_>) = list_key_ids(account, rules, provider)
+        .await?
+        .into_iter()
+        .partition(|id| is_ended_by(task.step, rotation, id));
+    let is_intended = rotation.placeholder == Some(PlaceholderKey::Intended);
+    let placeholder = match (&ending[..], &remaining[..]) {
+        ([_, ..], []) if !is_intended => PlaceholderKey::Intended,
+        ([_last, others @ ..], []) => {
+            // The account may be at its limit.
+            retire_by_id(others, provider).await?;
+            let key = format!("{}-{}-placeholder", rotation.credential, rotation.next_version);
+            let issued = provider.issuer().issue_key(&issue_request(rotation, account, &key)).await?;
+            PlaceholderKey::Issued { id: issued.login.principal }
+        }
+        (_, [lost]) if is_intended && !rotation.recorded_principals.contains(lost) => {
+            PlaceholderKey::Issued { id: lost.clone() }
+        }
+        _ => return Ok(None),
+    };
+    Ok(Some(StepOutcome::Unfinished(UnfinishedStep::Placeholder(placeholder))))
+}
+
+fn is_ended_by(step: Step, rotation: &RotationContext, id: &String) -> bool {
+    let (versions, ends_unrecorded) = if step == Step::Rollback {
+        (
+            rotation.candidate.as_slice(),
+            rotation.candidate.iter().any(|version| version.login.material.is_empty()),
+        )
+    } else {
+        (&rotation.retiring[..], !rotation.inherited.is_empty())
+    };
+    versions.iter().any(|version| version.login.principal == *id)
+        || (ends_unrecorded && !rotation.recorded_principals.contains(id))
+}
