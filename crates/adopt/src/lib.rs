@@ -5,11 +5,13 @@
 //! 3. The caller shows [`Adoption::statements`] and [`Adoption::yaml`], and dry-runs [`Adoption::identity`] to learn
 //!    whether the cluster will accept the owner and the caller's token.
 //! 4. [`Adoption::run_statements`] creates the administrative user and the application's second user.
-//! 5. The caller applies each of [`Adoption::batches`], issues [`Adoption::token_request`], and shows
+//! 5. The caller applies each of [`Adoption::batches`], issues [`token_request`], and shows
 //!    [`Adoption::exec_command`].
 //!
-//! None of these steps changes the application's login.
+//! None of these steps changes the application's login. [`KeyAdoption`] takes over a key at a service that a recipe
+//! describes, which needs no preparation.
 
+mod key;
 mod login_url;
 mod yaml;
 
@@ -20,12 +22,16 @@ use api::{
     resource::Kind,
     v1::{self, resource::Kind as Message},
 };
+pub use key::{KeyAdoption, KeyRequest, KeyTarget, choose_strategy, find_recipe};
 pub use login_url::{LoginUrl, LoginUrlError};
 use model::{
     command::PutTarget,
     name::{CredentialName, NameError},
     process::attempt::FailureClass,
-    resource::target::{SecretPolicy, Target},
+    resource::{
+        credential::Strategy,
+        target::{SecretPolicy, Target},
+    },
     time::Time,
 };
 use provider_sdk::{
@@ -34,6 +40,7 @@ use provider_sdk::{
     params::ParamError,
     provider::check_wrong_password_refused,
     shell::shell_quote,
+    target::StrategyError,
 };
 use secrecy::{ExposeSecret as _, SecretString};
 pub use yaml::{first_review_date, quote_yaml, unique_resource_name};
@@ -84,6 +91,16 @@ pub enum AdoptError {
     Inspection(Fault),
     #[error("failed to prepare the server: {0}")]
     Setup(Fault),
+    #[error("expected a connection URL or the name of a recipe: {advice}")]
+    NotARecipe { advice: String },
+    #[error("there is no target `{name}` of kind `{provider}`")]
+    UnknownTarget { name: String, provider: &'static str },
+    #[error("give one account, or two that alternate")]
+    AccountCount,
+    #[error(transparent)]
+    InvalidAccounts(#[from] StrategyError),
+    #[error("failed to test the key: {0}")]
+    Untested(String),
 }
 
 /// The plan for taking over one login.
@@ -113,7 +130,8 @@ impl Adoption {
         let server = describe_server(url, &request.params, &inspector.principal)?;
         let targets = targets_for_server(url, &server, existing);
         refuse_managed_login(&url.user, &targets, existing)?;
-        let name = choose_name(&request, existing)?;
+        let name =
+            choose_name(request.name.as_deref(), url.database.as_ref().unwrap_or(&url.user), existing)?;
         test_login(url, &server, &login).await?;
         let reused = targets.first().filter(|_| request.admin.is_none());
         let admin = match (reused, &request.admin) {
@@ -220,25 +238,10 @@ impl Adoption {
         [targets, others].into_iter().filter(|batch| !batch.is_empty()).collect()
     }
 
-    /// The request for the token with which the application reads its login. Only an admin may send it.
-    #[must_use]
-    pub fn token_request(&self) -> v1::IssueTokenRequest {
-        let name = self.name.clone();
-        v1::IssueTokenRequest {
-            consumer: name.clone(),
-            name,
-            role: "consumer".to_owned(),
-            ..Default::default()
-        }
-    }
-
     /// The command line that starts the application, with `YOUR-APPLICATION` in place of its command.
     #[must_use]
     pub fn exec_command(&self, token_file: &str) -> String {
-        let (name, token_file, env) = (&self.name, shell_quote(token_file), self.request.url.env_argument());
-        format!(
-            "revolve exec --token-file {token_file} --credential {name} --consumer {name} --env {env} -- YOUR-APPLICATION"
-        )
+        exec_command(&self.name, token_file, &self.request.url.env_argument())
     }
 
     async fn set_up(&self, admin: &AdminUser, approved: Option<&[String]>) -> Result<ServerSetup, Fault> {
@@ -261,9 +264,7 @@ impl Adoption {
         let target = reused.map(|target| target.name.to_string()).unwrap_or_else(|| {
             let host = url.host.split('.').next().filter(|label| label.starts_with(char::is_alphabetic));
             let name = format!("{}-{}", url.provider(), host.unwrap_or("main"));
-            unique_resource_name(&name, |name| {
-                existing.iter().any(|other| other.key() == Some((Kind::Target, name)))
-            })
+            unique_target_name(&name, existing)
         });
         let reused_database =
             reused.and_then(|target| url.kind.address(target).ok()).map(|address| address.database);
@@ -275,7 +276,9 @@ impl Adoption {
                 .database
                 .as_deref()
                 .filter(|_| reused_database.is_some_and(|other| other != url.database)),
-            usernames: [&url.user, &self.setup.second_user],
+            strategy: &Strategy::AlternatingUsers {
+                usernames: [url.user.clone(), self.setup.second_user.clone()],
+            },
             owner,
             environment,
             every,
@@ -296,6 +299,24 @@ pub async fn check_login(
     let server = describe_server(url, params, &url.user)?;
     refuse_managed_login(&url.user, &targets_for_server(url, &server, existing), existing)?;
     test_login(url, &server, &Login::new(url.user.clone(), password.clone())).await
+}
+
+/// The request for the token with which the application reads its login. Only an admin may send it.
+#[must_use]
+pub fn token_request(consumer: &str) -> v1::IssueTokenRequest {
+    let name = consumer.to_owned();
+    v1::IssueTokenRequest { consumer: name.clone(), name, role: "consumer".to_owned(), ..Default::default() }
+}
+
+fn exec_command(name: &str, token_file: &str, env: &str) -> String {
+    let token_file = shell_quote(token_file);
+    format!(
+        "revolve exec --token-file {token_file} --credential {name} --consumer {name} --env {env} -- YOUR-APPLICATION"
+    )
+}
+
+fn unique_target_name(text: &str, existing: &[v1::Resource]) -> String {
+    unique_resource_name(text, |name| existing.iter().any(|other| other.key() == Some((Kind::Target, name))))
 }
 
 /// Returns a target for the URL's server, which `admin_user` connects to.
@@ -350,19 +371,17 @@ fn refuse_managed_login(user: &str, targets: &[Target], existing: &[v1::Resource
     Ok(())
 }
 
-fn choose_name(request: &AdoptRequest, existing: &[v1::Resource]) -> Result<String, AdoptError> {
+fn choose_name(chosen: Option<&str>, default: &str, existing: &[v1::Resource]) -> Result<String, AdoptError> {
     let is_taken = |name: &str| {
         existing
             .iter()
             .filter_map(|resource| resource.key())
             .any(|key| key.0 != Kind::Target && key.1 == name)
     };
-    match &request.name {
-        Some(name) if is_taken(name) => Err(AdoptError::NameTaken(name.clone())),
+    match chosen {
+        Some(name) if is_taken(name) => Err(AdoptError::NameTaken(name.to_owned())),
         Some(name) => Ok(name.parse::<CredentialName>()?.to_string()),
-        None => {
-            Ok(unique_resource_name(request.url.database.as_ref().unwrap_or(&request.url.user), is_taken))
-        }
+        None => Ok(unique_resource_name(default, is_taken)),
     }
 }
 

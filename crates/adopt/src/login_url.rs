@@ -38,7 +38,9 @@ pub enum LoginUrlError {
         "the URL is not valid: write it as `postgres://USER@HOST/DATABASE`, with one host and without the password"
     )]
     Malformed,
-    #[error("the URL must begin with one of {known}; the guide of each other kind of target shows its YAML")]
+    #[error(
+        "the URL must begin with one of {known}; for API keys and other targets, see `revolve help adopt.md`"
+    )]
     UnknownScheme { known: String },
     #[error("the URL names no user: write it as `{scheme}://USER@HOST/DATABASE`")]
     NoUser { scheme: String },

@@ -2,7 +2,10 @@
 
 use std::{collections::BTreeMap, fmt::Write as _};
 
-use model::time::{Span, Time};
+use model::{
+    resource::credential::Strategy,
+    time::{Span, Time},
+};
 
 /// Time until the first review of a new identity.
 const REVIEW_AFTER: Span = Span::days(365);
@@ -17,7 +20,7 @@ pub(crate) struct Declarations<'a> {
     pub new_target: Option<(&'a str, &'a BTreeMap<String, String>)>,
     /// The credential's database, if it differs from the target's.
     pub database: Option<&'a str>,
-    pub usernames: [&'a str; 2],
+    pub strategy: &'a Strategy,
     pub owner: &'a str,
     pub environment: &'a str,
     pub every: &'a str,
@@ -28,42 +31,57 @@ impl Declarations<'_> {
     pub fn to_yaml(&self) -> String {
         let [name, target, owner, environment, every] =
             [self.name, self.target, self.owner, self.environment, self.every].map(quote_yaml);
-        let [first, second] = self.usernames.map(quote_yaml);
-        let mut documents = Vec::new();
-        let mut add = |kind: &str, name: &str, spec: String| {
-            documents.push(format!(
-                "apiVersion: revolve/v1\nkind: {kind}\nmetadata: {{name: {name}}}\nspec:\n{spec}"
-            ));
+        let (strategy, usernames) = (self.strategy.as_str(), self.strategy.usernames());
+        let document = |kind: &str, name: &str, spec: String| {
+            format!("apiVersion: revolve/v1\nkind: {kind}\nmetadata: {{name: {name}}}\nspec:\n{spec}")
         };
+        let mut documents = Vec::new();
         if let Some((provider, params)) = self.new_target {
-            let mut spec = format!("  provider: {provider}\n  params:\n");
+            let mut spec = format!("  provider: {provider}\n");
+            if !params.is_empty() {
+                spec.push_str("  params:\n");
+            }
             for (key, value) in params {
                 writeln!(spec, "    {}: {}", quote_yaml(key), quote_yaml(value))
                     .expect("a string accepts any text");
             }
-            add("Target", &target, spec);
+            documents.push(document("Target", &target, spec));
         }
-        let purpose = quote_yaml(&format!("logs in at {} as {}", self.target, self.usernames[0]));
+        let purpose = quote_yaml(&format!("logs in at {} as {}", self.target, usernames[0]));
         let review_by = first_review_date(self.now);
         let identity = format!(
             "  owner: {owner}\n  purpose: {purpose}\n  workload: {name}\n  environment: {environment}\n  reviewBy: {review_by}\n"
         );
-        add("Identity", &name, identity);
+        documents.push(document("Identity", &name, identity));
         let database =
             self.database.map(|name| format!("  database: {}\n", quote_yaml(name))).unwrap_or_default();
+        let usernames = usernames.into_iter().map(quote_yaml).collect::<Vec<_>>().join(", ");
         let credential = format!(
-            "  identity: {name}\n  target: {target}\n{database}  strategy: alternating-users\n  usernames: [{first}, {second}]\n"
+            "  identity: {name}\n  target: {target}\n{database}  strategy: {strategy}\n  usernames: [{usernames}]\n"
         );
-        add("Credential", &name, credential);
-        add("Schedule", &name, format!("  credential: {name}\n  timing: {{every: {every}}}\n"));
+        documents.push(document("Credential", &name, credential));
+        let schedule =
+            document("Schedule", &name, format!("  credential: {name}\n  timing: {{every: {every}}}\n"));
+        let mut footer = String::new();
+        if has_overlap(self.strategy) {
+            documents.push(schedule);
+        } else {
+            footer.push_str("\n# A rotation ends the old value at once. Add this when the application gets it from Revolve.\n# ---\n");
+            footer.extend(schedule.lines().flat_map(|line| ["# ", line, "\n"]));
+        }
         let consumer = format!(
             "  owner: {owner}\n  environment: {environment}\n  subscription: {{credentials: [{name}]}}\n"
         );
-        add("Consumer", &name, consumer);
+        documents.push(document("Consumer", &name, consumer));
         let header =
             "# This file contains no secret and can be kept in Git. The cluster holds the passwords.\n";
-        format!("{header}{}", documents.join("---\n"))
+        format!("{header}{}{footer}", documents.join("---\n"))
     }
+}
+
+/// Without an overlap, a scheduled rotation could end the value before the application runs through Revolve.
+pub(crate) const fn has_overlap(strategy: &Strategy) -> bool {
+    !matches!(strategy, Strategy::SingleUser { .. })
 }
 
 /// The date by which a new identity must be reviewed.

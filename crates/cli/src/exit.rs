@@ -276,6 +276,7 @@ fn server_exit_kind(error: &ServerError) -> ExitKind {
         ServerError::Reload(_) | ServerError::UnusableRootKeys(_) => ExitKind::Refused,
         ServerError::RootKey(error) if error.is_temporary() => ExitKind::Failed,
         ServerError::Config(_)
+        | ServerError::Recipes(_)
         | ServerError::Archive(_)
         | ServerError::RootKey(_)
         | ServerError::BootstrapToken { .. } => ExitKind::Usage,

@@ -58,6 +58,9 @@ pub struct GlobalFlags {
     /// Output format: table, wide, json, yaml, name [REVOLVE_OUTPUT]
     #[arg(short, long, global = true, value_name = "FORMAT", value_enum, hide_possible_values = true)]
     pub output: Option<OutputFormat>,
+    /// Directory of your own recipes [REVOLVE_RECIPES]
+    #[arg(long, global = true, value_name = "DIR")]
+    pub recipes: Option<PathBuf>,
     /// Log to stderr; put it before the command [REVOLVE_LOG]
     #[arg(long, value_name = "FILTER", num_args = 0..=1, require_equals = true,
           default_missing_value = "info")]

@@ -1,5 +1,7 @@
 //! "Add a credential": takes over a login that an application already uses, in the same steps as `revolve adopt`.
 
+pub(super) mod key;
+
 use std::sync::Arc;
 
 use ::adopt::{AdoptError, AdoptRequest, Adoption, DECLARED_KINDS, DEFAULT_INTERVAL, LoginUrl};
@@ -57,12 +59,16 @@ async fn require_permission(request: &PageRequest) -> Result<(), PageError> {
 
 pub(super) async fn adopt_page(request: PageRequest) -> PageResult {
     require_permission(&request).await?;
+    form_page(&request, &initial_state(&request))
+}
+
+fn initial_state(request: &PageRequest) -> FormState {
     let mut entered = FormState::default();
     let owner = request.caller.principal.as_str();
     for (name, text) in [("owner", owner), ("environment", "production"), ("every", DEFAULT_INTERVAL)] {
         entered.values.set(name, text);
     }
-    form_page(&request, &entered)
+    entered
 }
 
 pub(super) async fn submit_step(request: PageRequest, data: FormData) -> PageResult {
@@ -75,7 +81,11 @@ pub(super) async fn submit_step(request: PageRequest, data: FormData) -> PageRes
     }
     let pending = match pending.filter(|_| step != "preview") {
         Some(mut pending) => match take_over(&request, &mut pending, step == "run").await {
-            Ok(changes) => return result_page(&request, &pending.adoption, &changes).await,
+            Ok(changes) => {
+                let name = pending.adoption.name();
+                let command = pending.adoption.exec_command(&format!("{name}.token"));
+                return result_page(&request, name, &command, "", &changes).await;
+            }
             Err(error) => {
                 entered.error = Some(error);
                 pending
@@ -113,19 +123,26 @@ fn adopt_fields() -> Vec<Field> {
     let text = |name, label, hint| Field::new(name, label, Control::Text, hint);
     let secret = |name, label, hint| Field::new(name, label, Control::Secret, hint);
     let tls = Control::Choice(TLS_MODES.map(str::to_owned).into());
-    vec![
+    let fields = [
         text("url", "Connection URL", "As your application has it, such as `postgres://app@db.example/shop`. The nodes must be able to reach this address").required(),
         secret("password", "Application's password", "The current one. It keeps working until you rotate"),
         text("superuser", "Superuser", "A user that may create users. By default it is `postgres`, `root` or `default`, depending on the server"),
         secret("superuserPassword", "Superuser's password", "Revolve uses it only for the setup and does not store it. Leave it empty to run the statements yourself"),
-        text("owner", "Owner", "The team or person that is responsible for the login").required(),
-        text("environment", "Environment", "Such as `production` or `staging`").required(),
-        text("every", "Rotate every", "Such as `30d` or `12h`").required(),
         text("name", "Name", "The name of the credential. By default it is that of the database").advanced(),
         Field::new("tls", "TLS", tls, "Overrides the TLS mode of the URL").advanced(),
         Field::new("ca_cert", "CA certificate", Control::Multiline, "In PEM, if the server's certificate comes from a private CA").advanced(),
         text("admin", "Existing administrative user", "The user with which Revolve changes passwords. By default, Revolve creates one").advanced(),
         secret("adminPassword", "Administrative user's password", "Revolve stores it encrypted").advanced(),
+    ];
+    fields.into_iter().chain(ownership_fields()).collect()
+}
+
+fn ownership_fields() -> [Field; 3] {
+    let text = |name, label, hint| Field::new(name, label, Control::Text, hint);
+    [
+        text("owner", "Owner", "The team or person that is responsible for the login").required(),
+        text("environment", "Environment", "Such as `production` or `staging`").required(),
+        text("every", "Rotate every", "Such as `30d` or `12h`").required(),
     ]
 }
 
@@ -137,7 +154,8 @@ fn form_page(request: &PageRequest, entered: &FormState) -> PageResult {
     let body = html! {
         p {
             "Take over a login that your application already uses at PostgreSQL, MySQL, MariaDB or Redis. Nothing changes until \
-             you confirm the next page. For other systems, " a href="/ui/new/target" { "add a target" } " and then "
+             you confirm the next page. You can also " a href="/ui/adopt-key" { "take over an API key or client secret" } ". \
+             For other systems, " a href="/ui/new/target" { "add a target" } " and then "
             a href="/ui/new/credential" { "declare its credential" } "."
         }
         (entered.render_form(request, &adopt_fields(), &[], &actions))
@@ -153,9 +171,7 @@ fn build_request(entered: &FormState) -> Result<AdoptRequest, FormError> {
     let password = secrets.get("password").or(url.password.as_ref()).cloned();
     let password =
         password.ok_or_else(|| FormError::at("password", "enter the application's current password"))?;
-    Span::parse_nonzero(values.get("every")).map_err(|_| {
-        FormError::at("every", "the interval is not a duration: write it like `30d` or `12h`")
-    })?;
+    let every = read_interval(entered)?;
     let superuser = given("superuser").unwrap_or_else(|| url.conventions().superuser.to_owned());
     let admin = given("admin").map(|name| {
         let missing = || FormError::at("adminPassword", "enter the administrative user's password");
@@ -168,7 +184,7 @@ fn build_request(entered: &FormState) -> Result<AdoptRequest, FormError> {
         name: given("name"),
         owner: values.get("owner").to_owned(),
         environment: values.get("environment").to_owned(),
-        every: values.get("every").to_owned(),
+        every,
         params: ["tls", "ca_cert"]
             .into_iter()
             .filter_map(|name| Some((name.to_owned(), given(name)?)))
@@ -177,16 +193,28 @@ fn build_request(entered: &FormState) -> Result<AdoptRequest, FormError> {
     })
 }
 
-async fn inspect(request: &PageRequest, entered: &FormState) -> Result<Adoption, FormError> {
-    let (wanted, now) = (build_request(entered)?, request.now);
-    let state = request.local_state();
+fn read_interval(entered: &FormState) -> Result<String, FormError> {
+    let every = entered.values.get("every");
+    Span::parse_nonzero(every).map_err(|_| {
+        FormError::at("every", "the interval is not a duration: write it like `30d` or `12h`")
+    })?;
+    Ok(every.to_owned())
+}
+
+async fn existing_resources(request: &PageRequest) -> Result<Vec<v1::Resource>, FormError> {
+    let (state, now) = (request.local_state(), request.now);
     let existing = search::scan_state(&state, move |state| {
         let lists = DECLARED_KINDS.into_iter().filter_map(|kind| kind.list(state, "", now).ok());
         lists.flatten().map(|(_, resource)| resource).collect::<Vec<v1::Resource>>()
     });
     let unavailable =
         |_| FormError::new(StatusCode::SERVICE_UNAVAILABLE, "failed to read the resources: try again");
-    let existing = existing.await.map_err(unavailable)?;
+    existing.await.map_err(unavailable)
+}
+
+async fn inspect(request: &PageRequest, entered: &FormState) -> Result<Adoption, FormError> {
+    let (wanted, now) = (build_request(entered)?, request.now);
+    let existing = existing_resources(request).await?;
     tracing::info!(
         actor = request.caller.principal,
         host = wanted.url.host,
@@ -210,7 +238,11 @@ impl From<AdoptError> for FormError {
             AdoptError::AlreadyManaged { .. } => "url",
             AdoptError::NameTaken(_) | AdoptError::InvalidName(_) => "name",
             AdoptError::LoginRefused { .. } => "password",
+            AdoptError::AccountCount | AdoptError::InvalidAccounts(_) => "accounts",
             AdoptError::InvalidParam(_)
+            | AdoptError::NotARecipe { .. }
+            | AdoptError::UnknownTarget { .. }
+            | AdoptError::Untested(_)
             | AdoptError::InvalidResources(_)
             | AdoptError::Inspection(_)
             | AdoptError::Setup(_) => "",
@@ -280,11 +312,16 @@ async fn take_over(
     Ok(changes)
 }
 
-async fn result_page(request: &PageRequest, adoption: &Adoption, changes: &[Change]) -> PageResult {
-    let name = adoption.name();
+async fn result_page(
+    request: &PageRequest,
+    name: &str,
+    command: &str,
+    note: &str,
+    changes: &[Change],
+) -> PageResult {
     let token_file = format!("{name}.token");
     let token = if request.is_allowed(Action::ManageTokens) {
-        let issued = request.service.issue_token(request.service_request(adoption.token_request())).await;
+        let issued = request.service.issue_token(request.service_request(::adopt::token_request(name))).await;
         issued.map(|issued| issued.into_inner().token).map_err(|status| FormError::from(status).message)
     } else {
         Err("only an admin may create tokens".to_owned())
@@ -304,10 +341,11 @@ async fn result_page(request: &PageRequest, adoption: &Adoption, changes: &[Chan
             },
         }
         h2 { "2. Start the application through Revolve" }
-        p { "Replace " code { "YOUR-APPLICATION" } " with its command, and leave the rest as it is. Stop the old process first. \
+        p { "Replace " code { "YOUR-APPLICATION" } " with its command. Stop the old process first. \
              Revolve restarts the application with the new login at each rotation." }
         p { "If it has several replicas, replace them one at a time, all with this line and this token. Rotations restart them in turn." }
-        div.wrapped id="command" { (render_code(&format!("{}{}", connection_settings(request), adoption.exec_command(&token_file)))) }
+        div.wrapped id="command" { (render_code(&format!("{}{command}", connection_settings(request)))) }
+        @if !note.is_empty() { p { (render_message(note)) } }
         (render_tls_hint(request))
         h2 { "3. Rotate" }
         p { "When the application is running, open the credential and choose “Rotate now”. You can revoke it on the same page." }

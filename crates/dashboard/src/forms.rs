@@ -26,9 +26,9 @@ use maud::{Markup, html};
 use model::{State, level::Level};
 use node::auth::permission::Action;
 use plan::{apply_resources, declaration_of, render_code, render_plan};
-use provider_sdk::params::KindDescription;
+use provider_sdk::{params::KindDescription, store::find_store_kind, target::find_target_kind};
 use render::FormState;
-use schema::{Control, Field, Providers, UNLISTED, providers_of, resource_fields};
+use schema::{Control, Field, UNLISTED, providers_of, resource_fields};
 use serde_json::{Value, json};
 use values::{DocumentWriter, FormValues, to_yaml};
 
@@ -58,7 +58,12 @@ pub(super) async fn create_page(request: PageRequest, Path(noun): Path<String>) 
     let (kind, state) = open_form(&request, &noun).await?;
     let provider = request.param("provider");
     if let Some(providers) = providers_of(kind).filter(|_| provider.is_empty()) {
-        return render_page(&request, &create_title(kind), &render_provider_choice(kind, &providers));
+        let choice = render_provider_choice(&format!("/ui/new/{kind}?provider="), &providers.descriptions);
+        return render_page(
+            &request,
+            &create_title(kind),
+            &html! { p { "Choose the kind of " (kind) "." } (choice) },
+        );
     }
     let form = ResourceForm::creating(&state, kind, provider)?;
     let mut entered = form.initial_state();
@@ -239,7 +244,7 @@ impl ResourceForm {
         };
         let body = html! {
             (self.render_source_warning())
-            @if let Some(provider) = self.provider { p { b { (provider.name) } ": " (render_message(provider.about)) } }
+            @if let Some(provider) = self.provider { (render_provider_docs(self.kind, provider)) }
             (entered.render_form(request, &self.fields, &["generation", "provider"], &actions))
         };
         let title = name.map_or_else(|| create_title(self.kind), |name| format!("Edit {} {name}", self.kind));
@@ -282,13 +287,32 @@ fn find_provider(kind: Kind, name: &str) -> Option<&'static KindDescription> {
     providers_of(kind)?.descriptions.into_iter().find(|provider| provider.name == name)
 }
 
-fn render_provider_choice(kind: Kind, providers: &Providers) -> Markup {
+/// Describes a provider: the rights that it needs, its limits, and how it was tested.
+pub(super) fn render_provider_docs(kind: Kind, provider: &KindDescription) -> Markup {
+    let docs = if kind == Kind::Target {
+        find_target_kind(provider.name).ok().map(|it| it.documentation())
+    } else if kind == Kind::Store {
+        find_store_kind(provider.name).ok().map(|it| it.documentation())
+    } else {
+        None
+    };
+    let docs = docs.unwrap_or_default();
+    let list = |items: &[&str]| html! { ul { @for item in items { li { (render_message(item)) } } } };
     html! {
-        p { "Choose the kind of " (kind) "." }
+        p { b { (provider.name) } ": " (render_message(provider.about)) }
+        @if !docs.rights.is_empty() { p { "Revolve needs:" } (list(docs.rights)) }
+        @if !docs.notes.is_empty() { details { summary { "Notes and limits" } (list(docs.notes)) } }
+        @if let Some(tested) = docs.tested { p.hint { (render_message(&format!("Tested against {tested}."))) } }
+    }
+}
+
+/// Each link is `url_prefix` followed by the provider's name.
+pub(super) fn render_provider_choice(url_prefix: &str, providers: &[&KindDescription]) -> Markup {
+    html! {
         ul.options {
-            @for provider in &providers.descriptions {
+            @for provider in providers {
                 li {
-                    a href={ "/ui/new/" (kind) "?provider=" (provider.name) } { (provider.name) }
+                    a href={ (url_prefix) (provider.name) } { (provider.name) }
                     p.hint { (render_message(provider.about)) }
                 }
             }

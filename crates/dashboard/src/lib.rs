@@ -156,6 +156,8 @@ fn router(context: &Arc<DashboardContext>) -> Router {
     // These pages receive or show secrets, so they are never compressed.
     let forms = Router::new()
         .route("/ui/adopt", get(adopt::adopt_page).post(adopt::submit_step))
+        .route("/ui/adopt-key", get(adopt::key::choice_page))
+        .route("/ui/adopt-key/{provider}", get(adopt::key::adopt_page).post(adopt::key::submit_step))
         .route("/ui/new/token", get(tokens::create_page).post(tokens::submit_token))
         .route("/ui/new/{kind}", get(forms::create_page).post(forms::submit_new))
         .route("/ui/edit/{kind}/{name}", get(forms::edit_page).post(forms::submit_edit))

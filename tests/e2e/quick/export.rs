@@ -137,7 +137,7 @@ fn declarations(url: &str) -> Vec<Value> {
 }
 
 /// Writes a file that only its owner can read, and returns its path.
-fn write_private(path: &Path, text: &str) -> String {
+pub fn write_private(path: &Path, text: &str) -> String {
     let mut file = fs::File::options().write(true).create_new(true).mode(0o600).open(path).unwrap();
     file.write_all(text.as_bytes()).unwrap();
     path.display().to_string()

@@ -6,6 +6,7 @@ mod break_glass;
 mod contributing;
 mod exec;
 mod export;
+mod own_recipes;
 mod readme;
 mod reference;
 mod revocation;

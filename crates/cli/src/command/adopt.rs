@@ -1,5 +1,6 @@
-//! `revolve adopt`: takes over a database login that an application already uses.
+//! `revolve adopt`: takes over a database login or an API key that an application already uses.
 
+mod key;
 mod questions;
 
 use std::{
@@ -11,7 +12,7 @@ use std::{
 use adopt::{AdoptError, Adoption, DECLARED_KINDS, DEFAULT_INTERVAL};
 use api::{
     document::{Change, Span},
-    v1::ApplyRequest,
+    v1::{ApplyRequest, Resource},
 };
 use client::Client;
 use serde::Serialize;
@@ -28,11 +29,21 @@ use crate::{
 
 #[derive(Debug, clap::Args)]
 pub struct AdoptArgs {
-    /// The application's connection URL, such as postgres://app@db.example/shop, mysql://… or redis://…
+    /// The application's connection URL, such as postgres://app@db.example/shop, mysql://… or redis://…; or for an API key, a kind from `revolve target kinds`
+    #[arg(value_name = "URL|KIND")]
     url: String,
-    /// File with the application's current password [default: ask]
+    /// File with the application's current password or key [default: ask]
     #[arg(long, value_name = "FILE")]
     password_file: Option<PathBuf>,
+    /// For a key: its account, as `revolve target explain KIND` describes it; give two to alternate [default: ask]
+    #[arg(long = "account", value_name = "ACCOUNT", value_parser = non_empty())]
+    accounts: Vec<String>,
+    /// For a key: file with a secret of Revolve's own access, such as token=admin.token; may be repeated [default: ask]
+    #[arg(long, value_name = "NAME=FILE")]
+    access: Vec<String>,
+    /// For a key: use this existing target [default: create one]
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["access", "param", "server_ca"], value_parser = non_empty())]
+    target: Option<String>,
     /// User that may create users; it prepares the server and is not stored [default: postgres, root or default]
     #[arg(long, value_name = "USER", value_parser = non_empty())]
     superuser: Option<String>,
@@ -45,7 +56,7 @@ pub struct AdoptArgs {
     /// File with that user's password [default: create the user with a generated password]
     #[arg(long, value_name = "FILE")]
     admin_password_file: Option<PathBuf>,
-    /// Name of the credential and its other resources [default: the database's or user's name]
+    /// Name of the credential and its other resources [default: the database's, user's or account's name]
     #[arg(long, value_parser = non_empty())]
     name: Option<String>,
     /// Team or person that is responsible for the login [default: ask]
@@ -57,7 +68,7 @@ pub struct AdoptArgs {
     /// Interval between rotations
     #[arg(long, value_name = "SPAN", default_value = DEFAULT_INTERVAL, value_parser = Span::parse_nonzero)]
     every: Span,
-    /// PEM file with the CA of the database server
+    /// PEM file with the CA of the server
     #[arg(long, value_name = "FILE")]
     server_ca: Option<PathBuf>,
     /// Further target parameter, such as tls=disable; may be repeated
@@ -85,12 +96,18 @@ struct AdoptResult<'a> {
 }
 
 pub async fn run(app: &App, args: AdoptArgs) -> CommandResult {
+    if !args.url.contains([':', '@', '/', '=']) {
+        return key::run(app, &args).await;
+    }
+    if !args.accounts.is_empty() || !args.access.is_empty() || args.target.is_some() {
+        return Err(CommandError::usage(
+            "`--account`, `--access` and `--target` do not apply to a connection URL",
+            "remove them, or name a kind from `revolve target kinds` in place of the URL",
+        ));
+    }
     let url = questions::parse_url(app, &args)?;
     let client = app.client()?;
-    let mut existing = Vec::new();
-    for kind in DECLARED_KINDS {
-        existing.extend(query::fetch_all_resources(&client, kind).await?);
-    }
+    let existing = fetch_existing(&client).await?;
     let request = questions::complete_request(app, &args, url, &existing).await?;
     let user = escape_line(&request.url.user).to_string();
     let adoption = Adoption::inspect(request, &existing, app.output.now()).await?;
@@ -111,17 +128,9 @@ pub async fn run(app: &App, args: AdoptArgs) -> CommandResult {
         .apply_resources(ApplyRequest { resources: adoption.identity(), dry_run: true, ..Default::default() })
         .await?;
     prepare_server(app, &adoption, args.yes).await?;
-    apply_resources(app, &client, &adoption).await?;
-    fs::write(&yaml_file, adoption.yaml()).map_err(|error| {
-        let message =
-            format!("`{name}` is adopted, but `{}` could not be written: {error}", yaml_file.display());
-        CommandError::failed(message, "`revolve export` prints the resources")
-    })?;
-    app.output.print_note(&format!(
-        "Applied `{}`. It contains no secret, so you can commit it.",
-        yaml_file.display()
-    ));
-    let exit = issue_token(app, &client, &adoption, &token_file).await?;
+    apply_resources(app, &client, adoption.batches()).await?;
+    save_yaml(app, &result, &yaml_file)?;
+    let exit = issue_token(app, &client, name, &token_file).await?;
     app.output.print_note(
         "\nThe application's login has not changed. Stop the application, and start it like this:\n",
     );
@@ -132,6 +141,28 @@ pub async fn run(app: &App, args: AdoptArgs) -> CommandResult {
         args.every
     ));
     Ok(exit)
+}
+
+async fn fetch_existing(client: &Client) -> Result<Vec<Resource>, CommandError> {
+    let mut existing = Vec::new();
+    for kind in DECLARED_KINDS {
+        existing.extend(query::fetch_all_resources(client, kind).await?);
+    }
+    Ok(existing)
+}
+
+fn save_yaml(app: &App, result: &AdoptResult<'_>, yaml_file: &Path) -> Result<(), CommandError> {
+    let name = result.credential;
+    fs::write(yaml_file, result.yaml).map_err(|error| {
+        let message =
+            format!("`{name}` is adopted, but `{}` could not be written: {error}", yaml_file.display());
+        CommandError::failed(message, "`revolve export` prints the resources")
+    })?;
+    app.output.print_note(&format!(
+        "Applied `{}`. It contains no secret, so you can commit it.",
+        yaml_file.display()
+    ));
+    Ok(())
 }
 
 fn output_path(dir: &Path, name: &str, extension: &str) -> PathBuf {
@@ -193,8 +224,12 @@ async fn prepare_server(app: &App, adoption: &Adoption, yes: bool) -> Result<(),
     Ok(adoption.run_statements().await?)
 }
 
-async fn apply_resources(app: &App, client: &Client, adoption: &Adoption) -> Result<(), CommandError> {
-    for resources in adoption.batches() {
+async fn apply_resources(
+    app: &App,
+    client: &Client,
+    batches: Vec<Vec<Resource>>,
+) -> Result<(), CommandError> {
+    for resources in batches {
         let response = client.apply_resources(ApplyRequest { resources, ..Default::default() }).await;
         let response = response.inspect_err(|_| {
             app.output.print_note(
@@ -209,8 +244,8 @@ async fn apply_resources(app: &App, client: &Client, adoption: &Adoption) -> Res
 }
 
 /// Saves the application's token. Only an admin may issue one, so others are told what to ask for.
-async fn issue_token(app: &App, client: &Client, adoption: &Adoption, path: &Path) -> CommandResult {
-    match client.create_token(adoption.token_request()).await {
+async fn issue_token(app: &App, client: &Client, name: &str, path: &Path) -> CommandResult {
+    match client.create_token(adopt::token_request(name)).await {
         Ok(response) => {
             writeln!(create_token_file(path)?, "{}", response.token)?;
             app.output.print_note(&format!(
@@ -220,7 +255,6 @@ async fn issue_token(app: &App, client: &Client, adoption: &Adoption, path: &Pat
             Ok(ExitKind::Done)
         }
         Err(error) => {
-            let name = adoption.name();
             app.output.print_note(&format!(
                 "The application needs a token, and issuing it failed: {error}\n\
                  An admin can run: revolve token issue {name} --role consumer --consumer {name} --out {name}.token"
@@ -250,6 +284,15 @@ impl From<AdoptError> for CommandError {
                 message,
                 "nothing was changed; `revolve help adopt.md` explains the superuser and the TLS options",
             ),
+            AdoptError::NotARecipe { .. } | AdoptError::AccountCount => Self::usage(message, ""),
+            AdoptError::UnknownTarget { .. } => Self::refused(message, "see `revolve target list`"),
+            AdoptError::InvalidAccounts(_) => Self::refused(
+                message,
+                "one `--account` selects overlapping or single-user, and two select alternating-users",
+            ),
+            AdoptError::Untested(_) => {
+                Self::failed(message, "nothing was changed; check that the nodes can reach the service")
+            }
             AdoptError::Setup(_) => Self::failed(
                 message,
                 "the application's login has not changed; fix the cause and repeat this command",

@@ -51,8 +51,7 @@ pub enum TargetCommand {
     Kinds,
     /// Show the parameters of one kind, with example YAML
     Explain {
-        /// The kind
-        #[arg(value_parser = kind::kind_name_parser(&kind::target_kinds()))]
+        /// A kind from `revolve target kinds`
         kind: String,
     },
 }
@@ -110,7 +109,7 @@ pub async fn run_target(app: &App, verb: TargetCommand) -> CommandResult {
         TargetCommand::Test(args) => target_test::run(app, args).await,
         TargetCommand::Kinds => kind::list_kinds(app, &kind::target_kinds()),
         TargetCommand::Explain { kind } => {
-            kind::explain_kind(app, Kind::Target, &kind::target_kinds(), &kind)
+            kind::explain_kind(app, provider_sdk::target::find_target_kind(&kind))
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use clap_complete::Shell;
 
-use super::catalog;
+use super::{catalog, kind};
 use crate::{
     exit::{CommandResult, ExitKind},
     output,
@@ -16,8 +16,16 @@ pub struct CompletionArgs {
 }
 
 pub fn run(args: &CompletionArgs) -> CommandResult {
+    let mut definition = catalog::definition();
+    // The definition omits these names, because listing them parses every recipe.
+    for (noun, kinds) in [("target", kind::target_kinds()), ("store", kind::store_kinds())] {
+        let add_names = |verb: clap::Command| {
+            verb.mut_arg("kind", |arg| arg.value_parser(kind::kind_name_parser(&kinds)))
+        };
+        definition = definition.mut_subcommand(noun, |noun| noun.mut_subcommand("explain", add_names));
+    }
     let mut script = Vec::new();
-    clap_complete::generate(args.shell, &mut catalog::definition(), "revolve", &mut script);
+    clap_complete::generate(args.shell, &mut definition, "revolve", &mut script);
     output::write_stdout(&String::from_utf8_lossy(&script))?;
     Ok(ExitKind::Done)
 }

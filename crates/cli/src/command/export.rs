@@ -6,7 +6,7 @@ use api::{
     v1::{self, GetResourceRequest, resource::Kind as Wire},
 };
 use clap::builder::{PossibleValuesParser, TypedValueParser as _};
-use provider_sdk::params::{KindDescription, Requiredness};
+use provider_sdk::params::Requiredness;
 
 use super::{kind, non_empty, noun::parse_kind};
 use crate::{
@@ -14,6 +14,7 @@ use crate::{
     exit::{CommandError, CommandResult, ExitKind},
     output,
     query::{fetch_all_resources, unexpected_response},
+    show::kind::KindDetails,
 };
 
 const SECRETS_NOTE: &str = "Secrets are never exported. Before you apply this to an empty cluster, add";
@@ -86,8 +87,8 @@ fn secret_comments(message: &v1::Resource, file_stem: &str) -> Vec<String> {
 }
 
 /// The cluster reports only that `access` is set, so this lists every secret that the kind takes.
-fn access_comments(kinds: &[&KindDescription], kind_name: &str, file_stem: &str) -> Vec<String> {
-    let description = kinds.iter().find(|kind| kind.name == kind_name);
+fn access_comments(kinds: &[KindDetails], kind_name: &str, file_stem: &str) -> Vec<String> {
+    let description = kinds.iter().map(|details| details.kind).find(|kind| kind.name == kind_name);
     let mut lines = vec![format!("{SECRETS_NOTE} those that it uses:"), "access:".to_owned()];
     for secret in description.map_or(&[][..], |kind| kind.access) {
         let remark = if secret.requiredness == Requiredness::Required { "" } else { "  # optional" };

@@ -1,14 +1,14 @@
-//! Lists and explains the kinds of targets, stores and notifications that are built into this binary, offline.
+//! Lists and explains the kinds of targets, stores and notifications that are built in or loaded from recipes, offline.
 
 use api::{document::NotificationTest, resource::Kind, v1::TestNotificationRequest};
 use clap::{Subcommand, builder::PossibleValuesParser};
-use provider_sdk::params::KindDescription;
+use provider_sdk::{notify, params::ParamError, store, target};
 
 use super::{non_empty, resource};
 use crate::{
     app::App,
     exit::{CommandError, CommandResult, ExitKind},
-    show::kind::{KindDetails, KindRow},
+    show::kind::KindDetails,
 };
 
 #[derive(Debug, Subcommand)]
@@ -19,8 +19,7 @@ pub enum StoreCommand {
     Kinds,
     /// Show the parameters of one kind, with example YAML
     Explain {
-        /// The kind
-        #[arg(value_parser = kind_name_parser(&store_kinds()))]
+        /// A kind from `revolve store kinds`
         kind: String,
     },
 }
@@ -50,9 +49,7 @@ pub async fn run_notification(app: &App, verb: NotificationCommand) -> CommandRe
         NotificationCommand::Resource(verb) => resource::run(app, Kind::Notification, verb).await,
         NotificationCommand::Test { name } => send_test_notification(app, name).await,
         NotificationCommand::Kinds => list_kinds(app, &notification_kinds()),
-        NotificationCommand::Explain { kind } => {
-            explain_kind(app, Kind::Notification, &notification_kinds(), &kind)
-        }
+        NotificationCommand::Explain { kind } => explain_kind(app, notify::find_notifier_kind(&kind)),
     }
 }
 
@@ -67,44 +64,33 @@ pub async fn run_store(app: &App, verb: StoreCommand) -> CommandResult {
     match verb {
         StoreCommand::Resource(verb) => resource::run(app, Kind::Store, verb).await,
         StoreCommand::Kinds => list_kinds(app, &store_kinds()),
-        StoreCommand::Explain { kind } => explain_kind(app, Kind::Store, &store_kinds(), &kind),
+        StoreCommand::Explain { kind } => explain_kind(app, store::find_store_kind(&kind)),
     }
 }
 
-pub fn target_kinds() -> Vec<&'static KindDescription> {
-    provider_sdk::target::target_kinds().iter().map(|kind| kind.description()).collect()
+pub fn target_kinds() -> Vec<KindDetails> {
+    target::target_kinds().into_iter().map(KindDetails::from).collect()
 }
 
-pub fn store_kinds() -> Vec<&'static KindDescription> {
-    provider_sdk::store::store_kinds().iter().map(|kind| kind.description()).collect()
+pub fn store_kinds() -> Vec<KindDetails> {
+    store::store_kinds().into_iter().map(KindDetails::from).collect()
 }
 
-pub fn notification_kinds() -> Vec<&'static KindDescription> {
-    provider_sdk::notify::notifier_kinds().iter().map(|kind| kind.description()).collect()
+pub fn notification_kinds() -> Vec<KindDetails> {
+    notify::notifier_kinds().into_iter().map(KindDetails::from).collect()
 }
 
-pub fn kind_name_parser(kinds: &[&'static KindDescription]) -> PossibleValuesParser {
-    PossibleValuesParser::new(kinds.iter().map(|kind| kind.name))
+pub fn kind_name_parser(kinds: &[KindDetails]) -> PossibleValuesParser {
+    PossibleValuesParser::new(kinds.iter().map(|details| details.kind.name))
 }
 
-pub fn list_kinds(app: &App, kinds: &[&'static KindDescription]) -> CommandResult {
-    app.output.print_list(&kinds.iter().map(|kind| KindRow(kind)).collect::<Vec<_>>())?;
+pub fn list_kinds(app: &App, kinds: &[KindDetails]) -> CommandResult {
+    app.output.print_list(kinds)?;
     Ok(ExitKind::Done)
 }
 
-pub fn explain_kind(
-    app: &App,
-    resource_kind: Kind,
-    kinds: &[&'static KindDescription],
-    name: &str,
-) -> CommandResult {
-    let kind = kinds.iter().find(|kind| kind.name == name);
-    let kind = kind.ok_or_else(|| {
-        CommandError::usage(
-            format!("there is no {resource_kind} of kind `{name}`"),
-            format!("see `revolve {resource_kind} kinds`"),
-        )
-    })?;
-    app.output.print_view(&KindDetails { of: resource_kind, kind })?;
+pub fn explain_kind(app: &App, found: Result<impl Into<KindDetails>, ParamError>) -> CommandResult {
+    let kind = found.map_err(|error| CommandError::usage(error.to_string(), ""))?;
+    app.output.print_view(&kind.into())?;
     Ok(ExitKind::Done)
 }

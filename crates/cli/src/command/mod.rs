@@ -55,13 +55,14 @@ mod template;
 mod token;
 mod ui;
 
-use std::process::ExitCode;
+use std::{path::PathBuf, process::ExitCode};
 
 use clap::{FromArgMatches as _, Parser, Subcommand, builder::NonEmptyStringValueParser};
 
 use crate::{
     app::{self, App},
     dev,
+    environment::env_variable,
     exit::{self, CommandError, CommandResult, ExitKind},
     output::{self, Output},
     server,
@@ -106,7 +107,7 @@ enum Command {
     /// Write the man pages to a directory
     Man {
         /// Directory for the pages; created if missing
-        dir: std::path::PathBuf,
+        dir: PathBuf,
     },
     /// Show help on a command, or a page of the manual
     Help(help::HelpArgs),
@@ -115,7 +116,7 @@ enum Command {
 /// Commands that use the client settings.
 #[derive(Debug, Subcommand)]
 enum ClientCommand {
-    /// Take over a database login that an application already uses
+    /// Take over a database login or API key that an application already uses
     Adopt(Box<adopt::AdoptArgs>),
     /// Replace a credential now, without an outage
     Rotate(rotate::RotateArgs),
@@ -222,6 +223,26 @@ impl Cli {
         Self::from_arg_matches(&matches).map_err(|error| exit::report_clap_error(&error))
     }
 
+    /// Returns the directory of the user's recipes. The variable applies only to commands that use kinds, so that a
+    /// mistake in a recipe cannot stop `revoke`, an agent or a health probe.
+    fn recipes_dir(&self) -> Option<PathBuf> {
+        let uses_kinds = if let Command::Client(command) = &self.command {
+            matches!(
+                **command,
+                ClientCommand::Adopt(_) | ClientCommand::Export(_) | ClientCommand::Resource(_)
+            )
+        } else {
+            matches!(
+                self.command,
+                Command::Server(_) | Command::Dev(_) | Command::Worker(_) | Command::Completion(_)
+            )
+        };
+        self.flags
+            .recipes
+            .clone()
+            .or_else(|| env_variable("REVOLVE_RECIPES").filter(|_| uses_kinds).map(PathBuf::from))
+    }
+
     /// Returns the log filter: the configured one, or else the command's default. `None` disables logging.
     pub fn log_filter(&self) -> Option<String> {
         let logs_by_default = match &self.command {
@@ -246,10 +267,16 @@ impl Cli {
 }
 
 pub async fn run(cli: Cli) -> ExitCode {
+    let recipes = cli.recipes_dir();
+    if let Some(dir) = &recipes
+        && let Err(error) = provider_sdk::load_recipes(dir)
+    {
+        return CommandError::usage(error.to_string(), "see `revolve help recipe-language`").report().into();
+    }
     let Cli { flags, command } = cli;
     let outcome = match command {
         Command::Server(args) => return to_exit_code(server::run(args).await),
-        Command::Dev(args) => return to_exit_code(dev::run(args).await),
+        Command::Dev(args) => return to_exit_code(dev::run(args, recipes.as_deref()).await),
         Command::Exec(args) => {
             return exec::run(&flags, *args).await.unwrap_or_else(|error| error.report().into());
         }

@@ -4,10 +4,7 @@ use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use api::v1::resource::Kind as Wire;
 use clap::builder::NonEmptyStringValueParser;
-use model::{
-    command::PutTarget,
-    resource::{credential::Strategy, target::Target},
-};
+use model::{command::PutTarget, resource::target::Target};
 use provider_conformance::{CheckReport, CheckVerdict, ConformanceSuite};
 use provider_sdk::{Material, NodeSettings, secret::PASSWORD};
 use secrecy::SecretString;
@@ -19,6 +16,7 @@ use crate::exit::CommandError;
 use crate::exit::CommandResult;
 use crate::exit::ExitKind;
 use crate::resource::source;
+use crate::settings::read_secret;
 use crate::show::target_test::ConformanceRow;
 
 /// Timeout of one step, as in a schedule's policy.
@@ -32,6 +30,9 @@ pub struct TargetTestArgs {
     /// A test account, left without a working login; give two to test alternating users
     #[arg(long = "account", value_name = "ACCOUNT", required = true, value_parser = NonEmptyStringValueParser::new())]
     accounts: Vec<String>,
+    /// File with the account's current key, which the test ends; required for tokens that rotate themselves
+    #[arg(long, value_name = "FILE")]
+    value_file: Option<PathBuf>,
     /// Directory with the executables for targets of kind `exec`
     #[arg(long, value_name = "DIR")]
     exec_folder: Option<PathBuf>,
@@ -43,11 +44,19 @@ pub struct TargetTestArgs {
 pub async fn run(app: &App, args: TargetTestArgs) -> CommandResult {
     let (target, access) = load_target(&args.file)?;
     let kind = provider_sdk::target::find_target_kind(&target.provider);
-    let kind =
-        kind.map_err(|error| CommandError::refused(error.to_string(), "see `revolve target kinds`"))?;
+    let kind = kind.map_err(|error| CommandError::refused(error.to_string(), ""))?;
     let hint = format!("see `revolve target explain {}`", target.provider);
     kind.check(&target).map_err(|error| CommandError::refused(error.to_string(), hint.clone()))?;
-    let strategy = choose_strategy(kind, &target, args.accounts)?;
+    let secret_names = access.iter().flat_map(Material::iter).map(|(name, _)| name);
+    kind.description()
+        .check_access(secret_names)
+        .map_err(|error| CommandError::refused(error.to_string(), hint))?;
+    let strategy = adopt::choose_strategy(kind, &target, &args.accounts)?;
+    let first_value = args.value_file.as_deref().map(read_secret).transpose()?.map(Material::from);
+    if first_value.is_none() && kind.key_rules(&target).rotates_itself {
+        let message = format!("a `{}` token rotates itself, so the test needs a first one", target.provider);
+        return Err(CommandError::usage(message, "create a token for the test, and add `--value-file FILE`"));
+    }
     let question = format!(
         "rotating and then disabling the logins of `{}` at target `{}`",
         strategy.usernames().join("` and `"),
@@ -67,7 +76,7 @@ pub async fn run(app: &App, args: TargetTestArgs) -> CommandResult {
     };
     let mut print_result = Ok(());
     let reports = suite
-        .run(&mut |report| {
+        .run_from(first_value, &mut |report| {
             if print_result.is_ok() {
                 print_result = app.output.print_stream_item(&ConformanceRow(report));
             }
@@ -98,29 +107,4 @@ fn load_target(file: &PathBuf) -> Result<(Target, Option<Material>), CommandErro
     let access = (!secrets.is_empty()).then(|| Material::new(secrets));
     let target = PutTarget::try_from(wire).map_err(|error| CommandError::refused(error.to_string(), ""))?;
     Ok((target, access))
-}
-
-/// Chooses alternating users for two accounts. For one account, prefers overlapping values if the target supports them.
-fn choose_strategy(
-    kind: &dyn provider_sdk::target::TargetKind,
-    target: &Target,
-    accounts: Vec<String>,
-) -> Result<Strategy, CommandError> {
-    let candidates = match <[String; 2]>::try_from(accounts) {
-        Ok(usernames) => vec![Strategy::AlternatingUsers { usernames }],
-        Err(accounts) => match <[String; 1]>::try_from(accounts) {
-            Ok([username]) => {
-                vec![Strategy::Overlapping { username: username.clone() }, Strategy::SingleUser { username }]
-            }
-            Err(_) => return Err(CommandError::usage("at most two accounts are allowed", "")),
-        },
-    };
-    let mut last_reason = String::new();
-    for strategy in candidates {
-        match kind.check_strategy(target, &strategy) {
-            Ok(()) => return Ok(strategy),
-            Err(reason) => last_reason = reason.to_string(),
-        }
-    }
-    Err(CommandError::refused(last_reason, ""))
 }

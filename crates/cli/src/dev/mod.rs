@@ -10,7 +10,12 @@ mod orders;
 mod pending_work;
 mod target;
 
-use std::{convert::Infallible, path::PathBuf, process::ExitCode, time::Duration};
+use std::{
+    convert::Infallible,
+    path::{Path, PathBuf},
+    process::ExitCode,
+    time::Duration,
+};
 
 use anyhow::Context;
 use api::{resource::Kind, v1::Resource};
@@ -53,7 +58,7 @@ impl DevArgs {
     }
 }
 
-pub async fn run(args: DevArgs) -> anyhow::Result<ExitCode> {
+pub async fn run(args: DevArgs, recipes: Option<&Path>) -> anyhow::Result<ExitCode> {
     let scratch = tempfile::Builder::new()
         .prefix("revolve-dev-")
         .tempdir()
@@ -61,7 +66,7 @@ pub async fn run(args: DevArgs) -> anyhow::Result<ExitCode> {
     let is_persistent = args.data.is_some();
     let dir = args.data.clone().unwrap_or_else(|| scratch.path().join("cluster"));
 
-    let nodes = DevCluster::start(&dir, args.nodes, args.port, args.log).await?;
+    let nodes = DevCluster::start(&dir, args.nodes, args.port, args.log, recipes).await?;
     let target = DemoTarget::start().await?;
     let (admin, mut has_own_target) = (nodes.admin_client()?, false);
     let mut demo = DemoScript::new(nodes, target, is_persistent);
@@ -74,9 +79,10 @@ pub async fn run(args: DevArgs) -> anyhow::Result<ExitCode> {
     demo.stop().await;
     if has_own_target && !is_persistent {
         let dir = scratch.keep().join("cluster");
+        let recipes = recipes.map(|dir| format!(" --recipes {}", dir.display())).unwrap_or_default();
         print_line(&format!(
             "This cluster holds the passwords of your own targets, so its data was kept. Move it to a lasting place, and \
-             continue with:\n  revolve dev --data {}",
+             continue with:\n  revolve dev --data {}{recipes}",
             dir.display()
         ))?;
     }

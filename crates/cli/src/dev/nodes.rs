@@ -43,7 +43,13 @@ struct NodeProcess {
 
 impl DevCluster {
     /// Starts `count` nodes with their state under `dir`, which is initialized if it is new.
-    pub async fn start(dir: &Path, count: u16, port: u16, log: bool) -> anyhow::Result<Self> {
+    pub async fn start(
+        dir: &Path,
+        count: u16,
+        port: u16,
+        log: bool,
+        recipes: Option<&Path>,
+    ) -> anyhow::Result<Self> {
         let addresses = NodeAddresses::loopback(count, port);
         if dir.join(ROOT_KEY_FILE).exists() {
             let configured = (1..).take_while(|n| node_config_path(dir, *n).exists()).count();
@@ -69,7 +75,7 @@ impl DevCluster {
         let running = match <[NodeConfig; 1]>::try_from(configs) {
             Ok([config]) => start_in_process(config).await?,
             Err(_) => NodeHandle::Processes(
-                (1..=count).map(|n| spawn_node(&dir, n, log)).collect::<anyhow::Result<_>>()?,
+                (1..=count).map(|n| spawn_node(&dir, n, log, recipes)).collect::<anyhow::Result<_>>()?,
             ),
         };
         Ok(Self { dir, addresses, running })
@@ -194,10 +200,13 @@ async fn start_in_process(config: NodeConfig) -> anyhow::Result<NodeHandle> {
     Ok(NodeHandle::InProcess { server, shutdown })
 }
 
-fn spawn_node(dir: &Path, number: u16, log: bool) -> anyhow::Result<NodeProcess> {
+fn spawn_node(dir: &Path, number: u16, log: bool, recipes: Option<&Path>) -> anyhow::Result<NodeProcess> {
     let binary = std::env::current_exe().context("failed to find the current executable")?;
     let mut command = Command::new(binary);
     command.args(["server", "--until-stdin-closes", "--config"]).arg(node_config_path(dir, number.into()));
+    if let Some(recipes) = recipes {
+        command.env("REVOLVE_RECIPES", recipes);
+    }
     command.stdin(Stdio::piped()).stdout(Stdio::null()).kill_on_drop(true);
     // Ctrl-C goes to the whole foreground group. A separate group lets this process stop the nodes in order.
     command.process_group(0);

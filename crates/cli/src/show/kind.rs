@@ -2,33 +2,78 @@
 
 use api::resource::Kind;
 use model::time::Time;
-use provider_sdk::params::{KindDescription, Param, Requiredness};
+use provider_sdk::{
+    KindDocs,
+    notify::NotifierKind,
+    params::{KindDescription, Param, Requiredness},
+    store::StoreKind,
+    target::TargetKind,
+};
 use serde::Serialize;
 
 use crate::output::{Output, TableCell, TableRow, TextView};
 
 #[derive(Debug, Serialize)]
-#[serde(transparent)]
-pub struct KindRow(pub &'static KindDescription);
+pub struct KindDetails {
+    #[serde(skip)]
+    of: Kind,
+    #[serde(flatten)]
+    pub kind: &'static KindDescription,
+    #[serde(flatten)]
+    docs: Option<KindDocs>,
+}
 
-impl TableRow for KindRow {
-    const HEADERS: &'static [&'static str] = &["kind", "about"];
-
-    fn name(&self) -> String {
-        self.0.name.to_owned()
-    }
-
-    fn cells(&self, _: Time) -> Vec<TableCell> {
-        vec![self.0.name.into(), self.0.about.into()]
+impl From<&dyn TargetKind> for KindDetails {
+    fn from(kind: &dyn TargetKind) -> Self {
+        Self { of: Kind::Target, kind: kind.description(), docs: Some(kind.documentation()) }
     }
 }
 
-#[derive(Debug, Serialize)]
-pub struct KindDetails {
-    #[serde(skip)]
-    pub of: Kind,
-    #[serde(flatten)]
-    pub kind: &'static KindDescription,
+impl From<&dyn StoreKind> for KindDetails {
+    fn from(kind: &dyn StoreKind) -> Self {
+        Self { of: Kind::Store, kind: kind.description(), docs: Some(kind.documentation()) }
+    }
+}
+
+impl From<&dyn NotifierKind> for KindDetails {
+    fn from(kind: &dyn NotifierKind) -> Self {
+        Self { of: Kind::Notification, kind: kind.description(), docs: None }
+    }
+}
+
+impl KindDetails {
+    /// Renders the documentation as text that is also Markdown.
+    fn render_docs(&self) -> String {
+        let KindDocs { account, rights, notes, tested } = self.docs.unwrap_or_default();
+        let mut text = String::new();
+        if !account.is_empty() {
+            let field = if self.of == Kind::Store { "path" } else { "usernames" };
+            text.push_str(&format!(
+                "\nA credential's `{field}`: {}.\n",
+                account.trim().trim_end_matches('.')
+            ));
+        }
+        for (title, items) in [("Revolve needs", rights), ("Notes", notes)] {
+            if !items.is_empty() {
+                text.push_str(&format!("\n{title}:\n\n"));
+                text.extend(items.iter().flat_map(|item| ["- ", item.trim(), "\n"]));
+            }
+        }
+        text.extend(tested.map(|tested| format!("\nTested against {tested}.\n")));
+        text
+    }
+}
+
+impl TableRow for KindDetails {
+    const HEADERS: &'static [&'static str] = &["kind", "about"];
+
+    fn name(&self) -> String {
+        self.kind.name.to_owned()
+    }
+
+    fn cells(&self, _: Time) -> Vec<TableCell> {
+        vec![self.kind.name.into(), self.kind.about.into()]
+    }
 }
 
 impl TextView for KindDetails {
@@ -44,7 +89,7 @@ impl TextView for KindDetails {
                 output.render_table(&param_rows(access))
             ));
         }
-        format!("{text}\nAn example\n\n{}", render_example(self.of, self.kind))
+        format!("{text}{}\nAn example\n\n{}", self.render_docs(), render_example(self.of, self.kind))
     }
 }
 
@@ -97,19 +142,26 @@ fn render_example(resource_kind: Kind, kind: &KindDescription) -> String {
 
 #[cfg(test)]
 mod tests {
+    use provider_sdk::TestedAgainst;
+
     use super::*;
     use crate::command::kind::{notification_kinds, store_kinds, target_kinds};
 
     /// `TRYCMD=overwrite` regenerates the page.
     #[test]
     fn the_reference_of_kinds_is_up_to_date() {
-        let part = |title: &str, kinds: Vec<&'static KindDescription>| {
-            let kinds: String = kinds.into_iter().map(section).collect();
-            format!("\n## {title}\n{kinds}")
+        let part = |title: &str, kinds: Vec<KindDetails>| {
+            let rows: String = kinds.iter().filter_map(overview_row).collect();
+            let head =
+                if rows.is_empty() { "" } else { "\n| kind | about | tested against |\n|---|---|---|\n" };
+            format!("\n## {title}\n{head}{rows}{}", kinds.iter().map(section).collect::<String>())
         };
         let page = format!(
             "# Kinds of targets, stores and notifications\n\nWhat `spec.params` and `spec.access` hold, as `revolve target explain`, \
-             `store explain` and `notification explain` show it.\n{}{}{}",
+             `store explain` and `notification explain` show it.\n\
+             For another service, [write a recipe](../guides/recipes.md).\n\n\
+             Each kind says how it was tested. \"API description\" and \"SDK\" mean a mock that was checked against those. Such a kind has\n\
+             not run against the service itself, so try it on a test account first, for a target with `revolve target test`.\n{}{}{}",
             part("Targets", target_kinds()),
             part("Stores", store_kinds()),
             part("Notifications", notification_kinds())
@@ -121,14 +173,28 @@ mod tests {
         snapbox::Assert::new().action_env("TRYCMD").eq(page, golden.raw());
     }
 
-    fn section(kind: &'static KindDescription) -> String {
-        let mut text = format!("\n### `{}`\n\n{}.\n", kind.name, kind.about);
+    fn overview_row(details: &KindDetails) -> Option<String> {
+        let KindDescription { name, about, .. } = details.kind;
+        let tested =
+            details.docs?.tested.unwrap_or_else(|| panic!("`{name}` does not say how it was tested"));
+        let against = match tested.against {
+            TestedAgainst::Server => "real server",
+            TestedAgainst::Description => "API description",
+            TestedAgainst::Sdk => "SDK",
+            TestedAgainst::Mock => "mock or emulator",
+        };
+        Some(format!("| [`{name}`](#{name}) | {about} | {against} |\n"))
+    }
+
+    fn section(details: &KindDetails) -> String {
+        let kind = details.kind;
+        let mut text = format!("\n### `{}`\n\n{}.\n", kind.name, kind.about.trim_end_matches('.'));
         text.push_str(&table("parameter", kind.params));
         text.push_str(&table("secret", kind.access));
         if kind.is_open {
             text.push_str("\nOther parameters and secrets are handed on.\n");
         }
-        text
+        text + &details.render_docs()
     }
 
     fn table(head: &str, params: &'static [Param]) -> String {
@@ -142,7 +208,12 @@ mod tests {
                     default_text(param.requiredness).to_owned()
                 }
             };
-            format!("| `{}` | {} | {default} | {} |\n", param.name, param.param_type, param.help)
+            format!(
+                "| `{}` | {} | {default} | {} |\n",
+                param.name,
+                param.param_type,
+                param.help.trim().replace('|', "\\|")
+            )
         };
         format!(
             "\n| {head} | form | default | |\n|---|---|---|---|\n{}",

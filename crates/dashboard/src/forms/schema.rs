@@ -219,11 +219,11 @@ fn strings(list: &Value) -> Vec<String> {
     list.as_array().into_iter().flatten().filter_map(Value::as_str).map(str::to_owned).collect()
 }
 
-fn param_fields(provider: &KindDescription) -> Vec<Field> {
+pub(crate) fn param_fields(provider: &KindDescription) -> Vec<Field> {
     let listed = provider.params.iter().map(|param| {
         let control = match param.param_type {
             ParamType::OneOf(choices) => Control::Choice(choices.iter().map(|&it| it.to_owned()).collect()),
-            ParamType::Text if has_lines(param) => Control::Multiline,
+            ParamType::Text if param.is_multiline() => Control::Multiline,
             ParamType::Text
             | ParamType::Port
             | ParamType::Count(_)
@@ -236,23 +236,23 @@ fn param_fields(provider: &KindDescription) -> Vec<Field> {
     listed.chain(provider.is_open.then_some(unlisted)).collect()
 }
 
-fn access_fields(provider: &KindDescription) -> Vec<Field> {
+pub(crate) fn access_fields(provider: &KindDescription) -> Vec<Field> {
     let listed = provider.access.iter().map(|param| {
-        let control = if has_lines(param) { Control::MultilineSecret } else { Control::Secret };
-        Field { is_common: !has_lines(param), ..provider_field("access", param, control) }
+        let control = if param.is_multiline() { Control::MultilineSecret } else { Control::Secret };
+        // Few servers require a TLS client certificate.
+        Field {
+            is_common: !matches!(param.name, "client_certificate" | "client_key"),
+            ..provider_field("access", param, control)
+        }
     });
     let unlisted = Field::new("spec.access.*", "Other secrets", Control::SecretPairs, "");
     listed.chain(provider.is_open.then_some(unlisted)).collect()
 }
 
-fn has_lines(param: &Param) -> bool {
-    param.help.contains("PEM") || param.help.contains("YAML")
-}
-
 fn provider_field(group: &str, param: &Param, control: Control) -> Field {
     let is_required = param.requiredness == Requiredness::Required;
     let words = param.name.split('_').map(|word| match word {
-        "tls" | "url" | "ca" | "id" | "dn" | "arn" => word.to_uppercase(),
+        "api" | "tls" | "url" | "ca" | "id" | "dn" | "arn" => word.to_uppercase(),
         _ => word.to_owned(),
     });
     Field {

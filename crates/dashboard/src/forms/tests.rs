@@ -1,6 +1,7 @@
 //! Tests of the resource forms, and the browser with which all forms are tested.
 
 mod access;
+mod recipes;
 
 use std::collections::BTreeMap;
 

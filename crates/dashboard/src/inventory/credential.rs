@@ -90,6 +90,7 @@ fn render_properties(request: &PageRequest, state: &State, credential: &Credenti
                 (credentials::render_next_rotation(schedule, request.now))
                 @if let Some(schedule) = schedule {
                     @if let Some(reason) = &schedule.paused { " " q { (reason) } }
+                    @else if schedule.pending_early_run().is_some() { ", early because the key expires" }
                     ", schedule " (resource_link(Kind::Schedule, schedule.name.as_str()))
                 }
             }
@@ -132,6 +133,10 @@ fn render_versions(request: &PageRequest, state: &State, credential: &Credential
         .map(|(_, version)| version)
         .collect();
     let more = all().count() - shown.len();
+    let has_key_times =
+        shown.iter().any(|version| version.times.expires.or(version.times.last_used).is_some());
+    let key_headers: &[&str] = if has_key_times { &["Expires", "Last used"] } else { &[] };
+    let headers = [&["Version", "State", "User", "Created"], key_headers, &["Test login"]].concat();
     let rows = html! {
         @for version in &shown {
             tr id={ "version-" (version.number) } {
@@ -139,6 +144,9 @@ fn render_versions(request: &PageRequest, state: &State, credential: &Credential
                 td { (badge(if version.state == VersionState::Active { Tone::Good } else { Tone::Plain }, version.state.as_str())) }
                 td { (version.principal) }
                 td { (render_time(version.created.0, request.now)) }
+                @if has_key_times {
+                    @for time in [version.times.expires, version.times.last_used] { td { (render_time(time.map_or(0, |at| at.0), request.now)) } }
+                }
                 td { (render_probe_status(request, state, version)) }
             }
         }
@@ -146,7 +154,7 @@ fn render_versions(request: &PageRequest, state: &State, credential: &Credential
     html! {
         @if !shown.is_empty() {
             h2 { "Versions" }
-            (table("Versions, newest first", &["Version", "State", "User", "Created", "Test login"], &rows))
+            (table("Versions, newest first", &headers, &rows))
         }
         @if more > 0 && show_all { p { "and " (more) " more" } }
         @else if more > 0 { p { a href={ "/ui/credentials/" (credential.name) "?versions=all" } { "and " (more) " more" } } }

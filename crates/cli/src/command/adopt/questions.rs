@@ -61,14 +61,6 @@ pub async fn complete_request(
         }
         password => password,
     };
-    let owner = match &args.owner {
-        Some(owner) => owner.clone(),
-        None if can_prompt(&app.output) => {
-            let default = env_variable("USER").unwrap_or_else(|| "admin".to_owned());
-            ask_with_default(app, "Team or person that owns this login", &default)?
-        }
-        None => return Err(missing_flag("the team or person that owns the login", "--owner NAME")),
-    };
     Ok(AdoptRequest {
         url,
         password,
@@ -76,11 +68,22 @@ pub async fn complete_request(
         admin: admin
             .map(|password| Login::new(args.admin_user.as_deref().unwrap_or(DEFAULT_ADMIN_USER), password)),
         name: args.name.clone(),
-        owner,
+        owner: read_owner(app, args)?,
         environment: args.environment.clone(),
         every: args.every.to_string(),
         params,
     })
+}
+
+pub fn read_owner(app: &App, args: &AdoptArgs) -> Result<String, CommandError> {
+    match &args.owner {
+        Some(owner) => Ok(owner.clone()),
+        None if can_prompt(&app.output) => {
+            let default = env_variable("USER").unwrap_or_else(|| "admin".to_owned());
+            ask_with_default(app, "Team or person that owns this login", &default)
+        }
+        None => Err(missing_flag("the team or person that owns the login", "--owner NAME")),
+    }
 }
 
 pub fn confirm_statements(app: &App) -> Result<(), CommandError> {
@@ -108,7 +111,7 @@ fn ask_with_default(app: &App, question: &str, default: &str) -> Result<String, 
     Ok(if answer.is_empty() { default.to_owned() } else { answer })
 }
 
-fn ask_secret(question: &str) -> Result<SecretString, CommandError> {
+pub fn ask_secret(question: &str) -> Result<SecretString, CommandError> {
     rpassword::prompt_password(question).map(Into::into).map_err(|error| {
         CommandError::failed(
             format!("failed to read the password: {error}"),
@@ -117,14 +120,14 @@ fn ask_secret(question: &str) -> Result<SecretString, CommandError> {
     })
 }
 
-fn missing_flag(what: &str, flag: &str) -> CommandError {
+pub fn missing_flag(what: &str, flag: &str) -> CommandError {
     CommandError::usage(
         format!("{what} is needed, and there is no terminal to ask on"),
         format!("add `{flag}`"),
     )
 }
 
-fn read_params(args: &AdoptArgs) -> Result<BTreeMap<String, String>, CommandError> {
+pub fn read_params(args: &AdoptArgs) -> Result<BTreeMap<String, String>, CommandError> {
     let mut params = BTreeMap::new();
     for param in &args.param {
         let invalid =

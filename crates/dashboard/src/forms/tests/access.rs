@@ -7,13 +7,14 @@ use super::{MARKUP, SECRET, Site};
 use crate::request::authenticate_token;
 
 /// Every path that receives a form, with a role that may not submit it.
-const FORMS: [(&str, &str); 10] = [
+const FORMS: [(&str, &str); 11] = [
     ("/ui/new/target", "approver"),
     ("/ui/new/consumer", "auditor"),
     ("/ui/new/notification", "auditor"),
     ("/ui/new/schedule", "approver"),
     ("/ui/edit/identity/orders", "auditor"),
     ("/ui/adopt", "approver"),
+    ("/ui/adopt-key/acme-key", "approver"),
     ("/ui/new/token", "operator"),
     ("/ui/tokens/auditor", "operator"),
     ("/ui/approvals/call-1", "auditor"),

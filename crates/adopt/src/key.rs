@@ -1,0 +1,191 @@
+//! Takes over a key at a service that a recipe describes. Only the cluster contacts the service: a dry run of
+//! [`KeyAdoption::resources`] tests the key and finds its id.
+
+use std::collections::BTreeMap;
+
+use api::{
+    document::Change,
+    v1::{self, resource::Kind as Message},
+};
+use model::{
+    resource::{credential::Strategy, target::Target},
+    time::Time,
+};
+use provider_sdk::{
+    is_builtin_kind,
+    params::ParamError,
+    target::{StrategyError, TargetKind, find_target_kind},
+};
+use secrecy::{ExposeSecret as _, SecretString};
+
+use crate::{AdoptError, choose_name, exec_command, parse_resources, to_target, unique_target_name, yaml};
+
+/// The key to take over, and what the user chose for it.
+pub struct KeyRequest {
+    pub kind: &'static dyn TargetKind,
+    pub target: KeyTarget,
+    /// The key's account, and optionally a second one that alternates with it.
+    pub accounts: Vec<String>,
+    pub key: SecretString,
+    /// The name of the identity, credential, schedule and consumer. The default is the account's name.
+    pub name: Option<String>,
+    pub owner: String,
+    pub environment: String,
+    /// The interval between rotations, such as `30d`.
+    pub every: String,
+}
+
+/// The user chooses the target, because targets with equal parameters can lead to different tenants of a service.
+pub enum KeyTarget {
+    Existing(String),
+    New { params: BTreeMap<String, String>, access: BTreeMap<String, SecretString> },
+}
+
+/// The plan for taking over one key.
+pub struct KeyAdoption {
+    pub name: String,
+    /// The resources as YAML for Git. It contains no secret and refers to no file.
+    pub yaml: String,
+    /// The resources with their secrets.
+    pub resources: Vec<v1::Resource>,
+    /// What the user must know about the coming rotations.
+    pub schedule_note: String,
+}
+
+impl KeyAdoption {
+    /// `existing` holds the cluster's resources of the [`crate::DECLARED_KINDS`].
+    pub fn plan(request: &KeyRequest, existing: &[v1::Resource], now: Time) -> Result<Self, AdoptError> {
+        let KeyRequest { kind, accounts, owner, environment, every, .. } = request;
+        let target = describe_target(request, existing)?;
+        let strategy = choose_strategy(*kind, &target, accounts)?;
+        let name = choose_name(request.name.as_deref(), strategy.next_username(None), existing)?;
+        let is_new = matches!(request.target, KeyTarget::New { .. });
+        let yaml = yaml::Declarations {
+            name: &name,
+            target: target.name.as_str(),
+            new_target: is_new.then_some((&target.provider, &target.params)),
+            database: None,
+            strategy: &strategy,
+            owner,
+            environment,
+            every,
+            now,
+        }
+        .to_yaml();
+        let mut resources = parse_resources(&yaml)?;
+        for resource in &mut resources {
+            resource.expected_generation = Some(0);
+            if let (Some(Message::Target(target)), KeyTarget::New { access, .. }) =
+                (&mut resource.kind, &request.target)
+            {
+                target.access.extend(
+                    access.iter().map(|(name, secret)| (name.clone(), secret.expose_secret().to_owned())),
+                );
+            }
+            if let Some(Message::Credential(credential)) = &mut resource.kind {
+                request.key.expose_secret().clone_into(&mut credential.adopt_password);
+            }
+        }
+        let schedule_note = if yaml::has_overlap(&strategy) {
+            format!("Revolve rotates the key every {every}, the first time within that period.")
+        } else {
+            "A rotation ends this key at once, so it has no schedule yet. Add one when the application gets the key from Revolve."
+                .to_owned()
+        };
+        Ok(Self { name, yaml, resources, schedule_note })
+    }
+
+    /// Refuses a key that the dry run could not test, which `apply` only notes.
+    pub fn check_dry_run(changes: &[Change]) -> Result<(), AdoptError> {
+        let mut notes = changes.iter().flat_map(|change| &change.notes);
+        let reason = notes.find_map(|note| note.strip_prefix("the adopted password was not tested: "));
+        reason.map_or(Ok(()), |reason| Err(AdoptError::Untested(reason.to_owned())))
+    }
+
+    /// The command line that starts the application with the key in `API_KEY`.
+    #[must_use]
+    pub fn exec_command(&self, token_file: &str) -> String {
+        exec_command(&self.name, token_file, "API_KEY=password")
+    }
+}
+
+/// Finds a target recipe. The error does not quote an unknown name, which may be a key in the wrong place.
+pub fn find_recipe(name: &str) -> Result<&'static dyn TargetKind, AdoptError> {
+    let advice = match find_target_kind(name) {
+        Ok(kind) if !is_builtin_kind(name) => return Ok(kind),
+        Ok(kind) if kind.adoptable().is_some() => format!("write `{name}://USER@HOST`"),
+        Ok(_) => format!("declare a `{name}` target in YAML, as its guide shows"),
+        Err(ParamError::UnknownKind { advice, .. }) => advice,
+        Err(error) => return Err(error.into()),
+    };
+    Err(AdoptError::NotARecipe { advice })
+}
+
+/// Chooses alternating users for two accounts. For one account, prefers overlapping values if the target supports them.
+pub fn choose_strategy(
+    kind: &dyn TargetKind,
+    target: &Target,
+    accounts: &[String],
+) -> Result<Strategy, AdoptError> {
+    let check = |strategy: Strategy| kind.check_strategy(target, &strategy).map(|()| strategy);
+    Ok(match accounts {
+        [first, second] => check(Strategy::AlternatingUsers { usernames: [first.clone(), second.clone()] })?,
+        [account] => match check(Strategy::Overlapping { username: account.clone() }) {
+            result @ (Ok(_) | Err(StrategyError::InvalidName(_))) => result?,
+            Err(_) => check(Strategy::SingleUser { username: account.clone() })?,
+        },
+        _ => return Err(AdoptError::AccountCount),
+    })
+}
+
+fn describe_target(request: &KeyRequest, existing: &[v1::Resource]) -> Result<Target, AdoptError> {
+    let provider = request.kind.description().name;
+    match &request.target {
+        KeyTarget::Existing(name) => {
+            let mut targets = existing.iter().filter_map(|resource| {
+                if let Some(Message::Target(target)) = &resource.kind { Some(target) } else { None }
+            });
+            let target = targets.find(|target| target.name == *name && target.provider == provider);
+            to_target(
+                target.cloned().ok_or_else(|| AdoptError::UnknownTarget { name: name.clone(), provider })?,
+            )
+        }
+        KeyTarget::New { params, .. } => {
+            let target = to_target(v1::Target {
+                name: unique_target_name(provider, existing),
+                provider: provider.to_owned(),
+                params: params.clone(),
+                ..v1::Target::default()
+            })?;
+            request.kind.check(&target)?;
+            Ok(target)
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_key_without_an_overlap_gets_its_schedule_only_as_a_comment() {
+        for (accounts, strategy, count) in [("key1", "single-user", 4), ("key1 key2", "alternating-users", 5)]
+        {
+            let names = ["subscription_id", "resource_group", "storage_account", "tenant_id", "client_id"];
+            let params = names.map(|name| (name.to_owned(), "example".to_owned())).into();
+            let request = KeyRequest {
+                kind: find_recipe("azure-storage-key").unwrap(),
+                target: KeyTarget::New { params, access: BTreeMap::new() },
+                accounts: accounts.split(' ').map(str::to_owned).collect(),
+                key: "value".into(),
+                name: None,
+                owner: "team".into(),
+                environment: "test".into(),
+                every: "30d".into(),
+            };
+            let KeyAdoption { yaml, resources, .. } = KeyAdoption::plan(&request, &[], Time(0)).unwrap();
+            assert!(yaml.contains(strategy) && yaml.contains("kind: Schedule"), "{yaml}");
+            assert_eq!(resources.len(), count);
+        }
+    }
+}
