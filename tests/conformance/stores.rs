@@ -1,7 +1,8 @@
 //! Runs the store conformance suite against every kind of store. Third-party clients play the consumers that read a secret and
 //! the other writers that change it.
 
-mod exam;
+pub mod exam;
 mod exec;
 mod kubernetes;
 mod vault;
+mod vault_kv1;

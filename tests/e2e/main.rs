@@ -19,6 +19,7 @@ mod no_outage;
 mod operations;
 mod own_logins;
 mod postgres;
+mod recipe_servers;
 mod redis;
 mod sdk;
 mod test_tools;

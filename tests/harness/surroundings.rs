@@ -160,6 +160,60 @@ pub fn kubernetes_bin() -> PathBuf {
     required("REVOLVE_TEST_KUBERNETES_BIN")
 }
 
+/// The MongoDB server.
+#[must_use]
+pub fn mongod() -> PathBuf {
+    required("REVOLVE_TEST_MONGOD")
+}
+
+/// The Python interpreter that has PyMongo.
+#[must_use]
+pub fn mongodb_python() -> PathBuf {
+    required("REVOLVE_TEST_MONGODB_PYTHON")
+}
+
+/// The directory with the Kafka broker and its libraries.
+#[must_use]
+pub fn kafka_jars() -> PathBuf {
+    required("REVOLVE_TEST_KAFKA_JARS")
+}
+
+/// The Python interpreter that has kafka-python.
+#[must_use]
+pub fn kafka_python() -> PathBuf {
+    required("REVOLVE_TEST_KAFKA_PYTHON")
+}
+
+/// The Consul binary.
+#[must_use]
+pub fn consul() -> PathBuf {
+    required("REVOLVE_TEST_CONSUL")
+}
+
+/// The Gitea binary.
+#[must_use]
+pub fn gitea() -> PathBuf {
+    required("REVOLVE_TEST_GITEA")
+}
+
+/// The directory that holds only the archive of Keycloak's distribution.
+#[must_use]
+pub fn keycloak() -> PathBuf {
+    required("REVOLVE_TEST_KEYCLOAK")
+}
+
+/// The Python interpreter that has requests-oauthlib.
+#[must_use]
+pub fn oauth_python() -> PathBuf {
+    required("REVOLVE_TEST_OAUTH_PYTHON")
+}
+
+/// The Python interpreter that runs and lints the mocks of recipes.
+#[must_use]
+pub fn recipes_python() -> PathBuf {
+    required("REVOLVE_TEST_RECIPES_PYTHON")
+}
+
 /// The MinIO server.
 #[must_use]
 pub fn minio() -> PathBuf {

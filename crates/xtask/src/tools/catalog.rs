@@ -62,6 +62,22 @@ pub const MINIO: Tools = &[Tool::Conda(
     "bin/minio",
 )];
 pub const REDIS: Tools = &[program("redis-server", "redis-server")];
+pub const MONGODB: Tools = &[
+    Tool::Conda(
+        "REVOLVE_TEST_MONGOD",
+        &[CondaEnvironment { name: "mongodb", package: "mongodb=8.3" }],
+        "bin/mongod",
+    ),
+    Tool::Python("REVOLVE_TEST_MONGODB_PYTHON", venv!("mongodb"), "python"),
+];
+pub const KAFKA: Tools = &[
+    JDBC[0],
+    Tool::Maven(
+        "REVOLVE_TEST_KAFKA_JARS",
+        &MavenJars { name: "kafka", artifacts: include_str!("../../pins/maven-kafka.txt") },
+    ),
+    Tool::Python("REVOLVE_TEST_KAFKA_PYTHON", venv!("kafka"), "python"),
+];
 pub const RABBITMQ: Tools = &[program("rabbitmq-env", "rabbitmq-server"), program("epmd", "rabbitmq-server")];
 pub const OPENLDAP: Tools = &[program("slapd", "slapd"), program("slapadd", "slapd")];
 pub const OTHER_DIRECTORIES: Tools = &[
@@ -121,6 +137,30 @@ pub const KUBERNETES: Tools = &[
     program("/usr/lib/python3/dist-packages/psycopg2", "python3-psycopg2"),
     Tool::Root("run a Kubernetes node"),
 ];
+/// The servers of the recipes that can run locally, and an OAuth client for Keycloak.
+pub const RECIPE_SERVERS: Tools = &[
+    Tool::Conda(
+        "REVOLVE_TEST_CONSUL",
+        &[CondaEnvironment { name: "consul", package: "consul=1.7" }],
+        "bin/consul",
+    ),
+    Tool::Conda(
+        "REVOLVE_TEST_GITEA",
+        &[CondaEnvironment { name: "gitea", package: "gitea=1.25" }],
+        "bin/gitea",
+    ),
+    program("git", "git"),
+    Tool::Maven(
+        "REVOLVE_TEST_KEYCLOAK",
+        &MavenJars { name: "keycloak", artifacts: include_str!("../../pins/maven-keycloak.txt") },
+    ),
+    program("java", "default-jdk-headless"),
+    Tool::Python("REVOLVE_TEST_OAUTH_PYTHON", venv!("oauth"), "python"),
+    KUBERNETES[0],
+    OPENBAO[0],
+];
+/// What runs and lints the mocks of the other recipes' services.
+pub const RECIPE_MOCKS: Tools = &[Tool::Python("REVOLVE_TEST_RECIPES_PYTHON", venv!("recipes"), "python")];
 
 // Third-party clients
 pub const CURL: Tools = &[program("curl", "curl")];

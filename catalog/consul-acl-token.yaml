@@ -1,0 +1,83 @@
+name: consul-acl-token
+kind: target
+about: Consul ACL tokens with one role or policy
+account: The name of the role or policy that the tokens get.
+rights:
+  - A token whose policy has `acl = "write"`.
+notes:
+  - Tokens with this role or policy and exactly this `description` count as the credential's, as does an adopted one. Others are left alone.
+  - New tokens get only this role or policy, whatever an adopted token had. Use a role to combine policies and service identities.
+  - The tokens are global and do not expire. Consul does not report when a token was last used.
+  - >-
+    A refusal is proven at `url`. Other agents can accept a deleted token until their cache expires (`acl.token_ttl`, by default 30 seconds),
+    and for longer while they cannot reach the servers.
+tested: {against: server, source: Consul 1.7}
+
+params:
+  url: {help: "The URL of Consul's HTTP API, such as `https://consul.example.com:8501`."}
+  account_type: {help: What the account names., choices: [role, policy], default: role}
+  description: {help: The description of new tokens., default: Rotated by Revolve, pattern: ".+"}
+access:
+  token: {help: The secret ID of Revolve's token.}
+hosts: ["{{ params.url }}"]
+keys: {usableAfter: 30s, refusedAfter: 30s}
+auth: {bearer: "{{ access.token }}"}
+errors:
+  - {when: &unknown_token status == 403 and 'ACL not found' in text, class: wrong-credential}
+  - {when: status == 403, class: rejected, message: 'Revolve''s token needs a policy with `acl = "write"`'}
+  - {when: "'ACL support disabled' in text", class: rejected, message: "Consul's ACLs are turned off; set `acl.enabled`"}
+
+check:
+  requests:
+    - &find
+      url: "{{ params.url }}/v1/acl/{{ 'roles' if params.account_type == 'role' else 'policies' }}"
+      set: {link: "body | selectattr('Name', 'eq', account) | map(attribute='ID') | first | default(none)"}
+    - when: not link
+      fail: Consul has no {{ params.account_type }} `{{ account }}`; create it, or change `account_type`
+
+issue:
+  requests:
+    - method: PUT
+      url: "{{ params.url }}/v1/acl/token"
+      json:
+        Description: "{{ params.description }}"
+        Roles: "{{ [dict(Name=account)] if params.account_type == 'role' else none }}"
+        Policies: "{{ [dict(Name=account)] if params.account_type == 'policy' else none }}"
+  id: body.AccessorID
+  secrets: {password: body.SecretID}
+
+list:
+  requests:
+    - *find
+    - when: link
+      url: "{{ params.url }}/v1/acl/tokens"
+      query:
+        role: "{{ link if params.account_type == 'role' else none }}"
+        policy: "{{ link if params.account_type == 'policy' else none }}"
+  items: body if link and body else []
+  where: item.Description == params.description
+  id: item.AccessorID
+
+ownKey:
+  requests:
+    - url: &self "{{ params.url }}/v1/acl/token/self"
+  id: body.AccessorID
+
+identify:
+  requests:
+    - url: *self
+      auth: {bearer: "{{ password }}"}
+      success: status == 200 or (status == 403 and 'ACL not found' in text)
+    - when: status == 200 and not id and account not in (body['Roles' if params.account_type == 'role' else 'Policies'] or []) | map(attribute='Name')
+      fail: the token does not have the {{ params.account_type }} `{{ account }}`, which its successors would get
+  id: body.AccessorID if status == 200 else none
+  expires: body.ExpirationTime
+
+probe:
+  requests:
+    - {url: *self, auth: {bearer: "{{ password }}"}}
+  refused: *unknown_token
+
+retire:
+  requests:
+    - {method: DELETE, url: "{{ params.url }}/v1/acl/token/{{ id }}"}

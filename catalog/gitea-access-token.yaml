@@ -1,0 +1,66 @@
+name: gitea-access-token
+kind: target
+about: Access tokens of a Gitea user
+account: The name of the user.
+rights:
+  - The password of an administrator, or of the user whose tokens are rotated. That account cannot have two-factor authentication.
+notes:
+  - All tokens of the user count as the credential's. With `name_prefix`, only those whose names start with it do, and others are left alone.
+  - A token with another name can still be adopted, but its last use does not hold the overlap.
+  - New tokens get `scopes`, whatever the scopes of an adopted token were.
+  - Gitea's tokens do not expire. Older versions of Gitea do not report their last use.
+tested: {against: server, source: Gitea 1.25}
+
+params:
+  url: {help: The URL of Gitea.}
+  admin_user: {help: The user that Revolve signs in as.}
+  scopes: {help: "The scopes of new tokens, separated by commas, such as `read:repository,write:package`.", pattern: "[a-z:-]+(, ?[a-z:-]+)*"}
+  name_prefix: {help: "The start of the names of the credential's tokens, such as `revolve-`.", optional: true}
+access:
+  password: {help: The password of `admin_user`.}
+hosts: ["{{ params.url }}"]
+auth: {basic: {username: "{{ params.admin_user }}", password: "{{ access.password }}"}}
+
+issue:
+  requests:
+    - url: &tokens "{{ params.url }}/api/v1/users/{{ account }}/tokens"
+      json:
+        name: "{{ params.name_prefix or '' }}{{ idempotency_key }}"
+        scopes: "{{ params.scopes | split(',') | map('trim') | list }}"
+      # An earlier attempt arrived late. The next one deletes its token first.
+      errors: [{when: status == 400 and 'has been used' in text, class: retryable}]
+  id: body.id
+  secrets: {password: body.sha1}
+
+list:
+  requests:
+    - &list
+      url: *tokens
+      query: {limit: 50, page: "{{ page }}"}
+      paging: {items: body, more: "body and offset + body | length < headers['x-total-count'] | int"}
+      errors:
+        - {when: status == 404, class: rejected, message: "Gitea has no user `{{ account }}`"}
+  items: items
+  where: item.name is startingwith(params.name_prefix or '')
+  id: item.id
+  # An unused token reports the time of its creation.
+  lastUsed: item.last_used_at if item.last_used_at != item.created_at
+
+identify:
+  requests:
+    - *list
+    - set: {found: "items | selectattr('token_last_eight', 'eq', password[-8:]) | first | default(none)"}
+    - when: not found and not id
+      fail: the token is not one of the user `{{ account }}`
+  id: found.id if found else none
+
+probe:
+  requests:
+    # Gitea checks the scopes only of a valid token.
+    - url: "{{ params.url }}/api/v1/user"
+      auth: {bearer: "{{ password }}"}
+      success: status == 200 or (status == 403 and 'required scope' in text)
+
+retire:
+  requests:
+    - {method: DELETE, url: "{{ params.url }}/api/v1/users/{{ account }}/tokens/{{ id }}"}

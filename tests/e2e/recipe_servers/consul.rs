@@ -1,0 +1,58 @@
+//! Consul ACL tokens.
+
+use std::{fs, path::Path, process::Command};
+
+use harness::{Child, port, surroundings};
+use serde_json::json;
+
+use super::server::{Curl, text};
+use super::target::{RecipeTarget, assert_revokes, assert_rotates, start_single_node};
+
+const ROOT_TOKEN: &str = "root-of-the-test";
+
+#[tokio::test]
+async fn tokens_conform_and_are_adopted_rotated_and_revoked() {
+    let directory = tempfile::tempdir().unwrap();
+    let (_server, consul) = start_consul(directory.path()).await;
+    let put = |path, body| consul.with_token(ROOT_TOKEN).send("PUT", path, body);
+    put("/v1/acl/policy", json!({ "Name": "revolve", "Rules": r#"acl = "write""# }));
+    put("/v1/acl/policy", json!({ "Name": "settings", "Rules": r#"key "orders" { policy = "read" }"# }));
+    put("/v1/acl/role", json!({ "Name": "orders", "Policies": [{ "Name": "settings" }] }));
+    put("/v1/kv/orders", json!({}));
+    let create_token =
+        |link: &str, name: &str| text(&put("/v1/acl/token", json!({ link: [{ "Name": name }] }))["SecretID"]);
+    let (adopted, unrelated) = (create_token("Roles", "orders"), create_token("Roles", "orders"));
+    let target = RecipeTarget {
+        recipe: "consul-acl-token",
+        params: [("url", consul.url.clone())].into(),
+        access: ("token", create_token("Policies", "revolve")),
+    };
+
+    target.assert_conforms(&["orders"]);
+    target.with_param("account_type", "policy").assert_conforms(&["settings"]);
+    target.with_access(&unrelated).assert_test_fails("orders", r#"needs a policy with `acl = "write"`"#);
+
+    let works = |token: &str| consul.with_token(token).is_accepted("GET", "/v1/kv/orders", 403);
+    let deployment = start_single_node().await;
+    deployment.apply(target.resources("orders", &adopted)).await;
+    assert_rotates(&deployment, works).await;
+    assert_revokes(&deployment, works).await;
+    assert!(works(&unrelated));
+}
+
+async fn start_consul(directory: &Path) -> (Child, Curl) {
+    let http = port::free();
+    let configuration = json!({
+        "node_name": "test",
+        "bind_addr": "127.0.0.1",
+        "disable_update_check": true,
+        "ports": { "http": http, "server": port::free(), "serf_lan": port::free(), "serf_wan": -1, "dns": -1, "grpc": -1 },
+        "acl": { "enabled": true, "default_policy": "deny", "tokens": { "master": ROOT_TOKEN, "agent": ROOT_TOKEN } },
+    });
+    fs::write(directory.join("consul.json"), configuration.to_string()).unwrap();
+    let mut command = Command::new(surroundings::consul());
+    command.args(["agent", "-dev", "-config-file=consul.json"]).current_dir(directory);
+    let (mut server, consul) = (Child::spawn("consul", directory, command), Curl::new("http", http));
+    consul.with_token(ROOT_TOKEN).wait_until_ready(&mut server, "/v1/acl/policies").await;
+    (server, consul)
+}

@@ -1,0 +1,103 @@
+//! The checks that all recipes share, through the `revolve` binary.
+
+use std::collections::BTreeMap;
+use std::fs;
+
+use client::v1;
+use harness::cluster::revolve;
+use harness::stage::revocation::{revoke, wait_for_revocation_state};
+use harness::stage::{CREDENTIAL, Deployment, TARGET, WITHIN, credential, identity, no_overlap, schedule};
+use harness::{Cluster, Setup, eventually};
+use model::resource::credential::Strategy;
+use serde_json::json;
+
+#[derive(Clone)]
+pub struct RecipeTarget {
+    pub recipe: &'static str,
+    pub params: BTreeMap<&'static str, String>,
+    /// The name and the value of Revolve's own secret.
+    pub access: (&'static str, String),
+}
+
+impl RecipeTarget {
+    pub fn with_param(&self, name: &'static str, value: &str) -> Self {
+        let mut target = self.clone();
+        target.params.insert(name, value.into());
+        target
+    }
+
+    pub fn with_access(&self, secret: &str) -> Self {
+        Self { access: (self.access.0, secret.into()), ..self.clone() }
+    }
+
+    pub fn assert_conforms(&self, accounts: &[&str]) {
+        let (has_passed, output) = self.run_conformance_suite(accounts);
+        assert!(has_passed, "{output}");
+        assert!(output.contains("both logged in") && !output.contains("accepts any account"), "{output}");
+    }
+
+    pub fn assert_test_fails(&self, account: &str, message: &str) {
+        let (has_passed, output) = self.run_conformance_suite(&[account]);
+        let unwrapped = Vec::from_iter(output.split_whitespace()).join(" ");
+        assert!(!has_passed && unwrapped.contains(message), "expected {message:?} in:\n{output}");
+    }
+
+    fn run_conformance_suite(&self, accounts: &[&str]) -> (bool, String) {
+        let access = json!({ self.access.0: { "env": "ACCESS" } });
+        let spec = json!({ "provider": self.recipe, "params": self.params, "access": access });
+        let file = tempfile::NamedTempFile::new().unwrap();
+        fs::write(
+            &file,
+            format!("apiVersion: revolve/v1\nkind: Target\nmetadata: {{name: tested}}\nspec: {spec}\n"),
+        )
+        .unwrap();
+        let mut command = revolve(["target", "test", "--yes", "-f"]);
+        command.arg(file.path()).args(accounts.iter().flat_map(|account| ["--account", account]));
+        let output = command.env("ACCESS", &self.access.1).output().unwrap();
+        (output.status.success(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
+    }
+
+    /// Declares the target, and a credential that adopts `value`.
+    pub fn resources(&self, account: &str, value: &str) -> Vec<v1::Resource> {
+        let target = v1::Target {
+            name: TARGET.into(),
+            provider: self.recipe.into(),
+            params: self.params.iter().map(|(name, value)| ((*name).into(), value.clone())).collect(),
+            access: [(self.access.0.into(), self.access.1.clone())].into(),
+            ..Default::default()
+        };
+        let strategy = Strategy::Overlapping { username: account.into() };
+        let credential = v1::Credential { adopt_password: value.into(), ..credential(&strategy) };
+        vec![identity().into(), target.into(), credential.into(), schedule(no_overlap()).into()]
+    }
+}
+
+pub async fn start_single_node() -> Deployment {
+    Deployment::new(Cluster::start_with(Setup { nodes: 1, ..Default::default() }).await)
+}
+
+/// Rotates the credential. `works` tries a value at the server.
+pub async fn assert_rotates(deployment: &Deployment, works: impl Fn(&str) -> bool) {
+    let old = deployment.secret().await;
+    assert!(works(&old.password), "the value should work before the rotation");
+    deployment.rotate().await;
+    assert!(!works(&old.password), "the retired value should be refused");
+    assert!(works(&deployment.secret().await.password), "the new value should work");
+}
+
+/// Revokes the credential, and waits for the proof and for a replacement.
+pub async fn assert_revokes(deployment: &Deployment, works: impl Fn(&str) -> bool) {
+    let revoked = deployment.secret().await;
+    let id = revoke(deployment, "key-compromise", 120_000).await;
+    wait_for_revocation_state(deployment, &id, "the refusal is proven", |status| {
+        !status.evidence.is_empty() && status.evidence.iter().all(|evidence| evidence.refused_ms > 0)
+    })
+    .await;
+    assert!(!works(&revoked.password), "the revoked value should be refused");
+    let replacement = eventually("a replacement", WITHIN, async || {
+        deployment.client.get_secret(v1::GetSecretRequest { credential: CREDENTIAL.into() }).await
+    })
+    .await;
+    assert!(works(&replacement.password), "the replacement should work");
+    assert!(!works(&revoked.password), "the replacement should not bring the revoked value back");
+}
