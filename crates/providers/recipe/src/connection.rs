@@ -10,9 +10,10 @@ use std::{
 use provider_sdk::{
     Fault, Material,
     http::{OutboundHttpClient, ParsedResponse},
-    tls::client_config_with,
+    tls::{TrustedCa, client_config_with},
 };
 use reqwest::{Method, Url, header::HeaderMap};
+use rustls::ClientConfig;
 use secrecy::{ExposeSecret as _, SecretString};
 use sha2::{Digest as _, Sha256};
 use tokio::time::{Instant, sleep_until};
@@ -29,6 +30,7 @@ const MAX_WAIT: Duration = Duration::from_secs(5);
 /// Bounds `Retry-After`, so that one response cannot delay a revocation for long.
 const MAX_PAUSE: Duration = Duration::from_secs(600);
 const MAX_TOKEN_AGE: Duration = Duration::from_secs(3_600);
+const MAX_SYSTEM_CA_AGE: Duration = Duration::from_secs(60);
 
 /// A hash of a recipe's name, parameters and access.
 type Identity = [u8; 32];
@@ -59,8 +61,7 @@ impl Connection {
     pub fn new(kind: &RecipeKind, settings: Settings, access: Material) -> Result<Self, Fault> {
         kind.require_access(&access)
             .map_err(|error| Fault::wrong_credential(format!("the secret {error}")))?;
-        let tls = client_config_with(settings.ca.certificates()?, None)?;
-        let http = OutboundHttpClient::with_tls(tls, settings.request_timeout)?;
+        let http = OutboundHttpClient::with_tls(tls_config(&settings.ca)?, settings.request_timeout)?;
         let declaration = format!("{} {:?}", kind.description.name, settings.params);
         let identity = Sha256::new_with_prefix(declaration).chain_update(access.to_text().expose_secret());
         Ok(Self { recipe: kind.recipe, settings, access, http, identity: identity.finalize().into() })
@@ -121,5 +122,18 @@ impl Connection {
         }
         window.extend(limit.map(|limit| turn + limit.window));
         Ok(turn)
+    }
+}
+
+/// Reuses the system's CAs for a while, because loading them reads hundreds of files.
+fn tls_config(ca: &TrustedCa) -> Result<ClientConfig, Fault> {
+    static SYSTEM: Mutex<Option<(ClientConfig, Instant)>> = Mutex::new(None);
+    let load = || client_config_with(ca.certificates()?, None);
+    if ca.is_declared() {
+        return load();
+    }
+    match &mut *lock(&SYSTEM) {
+        Some((config, loaded)) if loaded.elapsed() < MAX_SYSTEM_CA_AGE => Ok(config.clone()),
+        stale => Ok(stale.insert((load()?, Instant::now())).0.clone()),
     }
 }

@@ -41,7 +41,11 @@ pub fn parse(text: &str) -> Result<Recipe, Mistake> {
         let source = text.lines().nth(line as usize - 1).unwrap_or_default();
         let is_unquoted = [": {{", "- {{", "[{{"].iter().any(|start| source.contains(start));
         let advice = if is_unquoted { "; put quotes around a template that starts with `{{`" } else { "" };
-        Mistake::new(line, format!("{}{advice}", UserMessageFormatter.format_message(&error)))
+        let message = UserMessageFormatter.format_message(&error);
+        Mistake::new(
+            line,
+            message.replace("sequence start", "a list").replace("mapping start", "a map") + advice,
+        )
     })
 }
 

@@ -26,6 +26,7 @@ fn mistakes_are_reported_with_file_and_line() {
         ("access.token", "access.key", 12, "unknown secret `key`"),
         ("{bearer:", "{baerer:", 12, "unknown field `baerer`"),
         ("\"{{ access.token }}\"", "{{ access.token }}", 12, "put quotes"),
+        ("- method", "  method", 43, "expected a list"),
         ("365d", "soon", 13, "a duration"),
         ("max: 5", "origin: generated", 20, "`issue` would never run"),
         (
