@@ -1,0 +1,68 @@
+name: openai-api-key
+kind: target
+about: API keys of service accounts in an OpenAI project
+account: The name of the service account. Revolve manages every service account of the project that has exactly this name.
+rights:
+  - An admin key that can read and write the project's service accounts, and read its API keys.
+notes:
+  - The API cannot delete a service account's key on its own. Each version is therefore a new service account, and retiring deletes the account.
+  - New service accounts have the project role `member`. The role and the restrictions of an adopted key are not copied.
+  - A user's personal key cannot be adopted.
+  - Revolve reads the last use. The API does not report an expiry.
+tested: {against: description, source: "OpenAI's OpenAPI document, which does not describe authentication errors"}
+
+params:
+  project_id: {help: "The id of the project, such as `proj_abc`."}
+  url: {help: The API's URL., default: "https://api.openai.com/v1"}
+access:
+  token: {help: An admin key of the organization.}
+hosts: ["{{ params.url }}"]
+keys: {usableAfter: 1m, refusedAfter: 5m}
+auth: {bearer: "{{ access.token }}"}
+errors:
+  - when: status in [401, 403] and 'Missing scopes' in text
+    class: rejected
+    message: "`token` must be an admin key that can manage the project's service accounts and read its API keys"
+
+issue:
+  requests:
+    - url: "{{ params.url }}/organization/projects/{{ params.project_id }}/service_accounts"
+      json: {name: "{{ account }}"}
+  id: body.id
+  secrets: {password: body.api_key.value}
+
+list:
+  requests:
+    - &api_keys
+      url: "{{ params.url }}/organization/projects/{{ params.project_id }}/api_keys"
+      query: &page {limit: 100, after: "{{ cursor }}"}
+      paging: &paging {items: body.data, cursor: body.last_id if body.has_more}
+      set:
+        api_keys: items | selectattr('owner.type', 'eq', 'service_account') | selectattr('owner.service_account.name', 'eq', account) | list
+    - url: "{{ params.url }}/organization/projects/{{ params.project_id }}/service_accounts"
+      query: *page
+      paging: *paging
+  items: items
+  where: item.name == account
+  id: item.id
+  lastUsed: api_keys | selectattr('owner.service_account.id', 'eq', item.id) | map(attribute='last_used_at') | select | max
+
+identify:
+  requests:
+    - *api_keys
+    - when: not id and (api_keys | length != 1 or api_keys[0].redacted_value[-3:] != password[-3:])
+      fail: the value must be the only key of the service account `{{ account }}`, because retiring it deletes that account
+  id: api_keys[0].owner.service_account.id if not id
+
+probe:
+  requests:
+    - url: "{{ params.url }}/models"
+      auth: {bearer: "{{ password }}"}
+      # A restricted key has authenticated when its scopes are checked.
+      success: status == 200 or (status in [401, 403] and 'Missing scopes' in text)
+  refused: body.error.code == 'invalid_api_key'
+
+retire:
+  requests:
+    - method: DELETE
+      url: "{{ params.url }}/organization/projects/{{ params.project_id }}/service_accounts/{{ id }}"

@@ -1,0 +1,66 @@
+name: sendgrid-api-key
+kind: target
+about: API keys of a SendGrid account
+account: The key's name. Revolve manages every key that has exactly this name.
+rights:
+  - The scopes `api_keys.create`, `api_keys.read` and `api_keys.delete`, and every scope that new keys get.
+notes:
+  - New keys get `scopes`. The scopes of an adopted key are not copied.
+  - For SMTP, applications must use the username `apikey`.
+  - An account has at most 100 keys. They do not expire, and the API does not report their last use.
+tested: {against: description, source: SendGrid's OpenAPI documents}
+
+params:
+  scopes: {help: "The scopes of new keys, separated by commas.", default: mail.send, pattern: '[\w.]+(, ?[\w.]+)*'}
+  url: {help: The API's URL., default: "https://api.sendgrid.com"}
+access:
+  token: {help: Revolve's own API key.}
+hosts: ["{{ params.url }}"]
+keys: {usableAfter: 1m, refusedAfter: 5m}
+auth: {bearer: "{{ access.token }}"}
+
+check:
+  requests:
+    - url: "{{ params.url }}/v3/scopes"
+      set:
+        needed: params.scopes | split(',') | map('trim') | list + ['api_keys.create', 'api_keys.read', 'api_keys.delete']
+        missing: needed | reject('in', body.scopes) | join(', ')
+    - {when: missing, fail: "add these scopes to Revolve's key: {{ missing }}"}
+
+issue:
+  requests:
+    - url: "{{ params.url }}/v3/api_keys"
+      json: {name: "{{ account }}", scopes: "{{ params.scopes | split(',') | map('trim') | list }}"}
+  id: body.api_key_id
+  secrets: {password: body.api_key}
+
+list:
+  requests:
+    - &search
+      url: "{{ params.url }}/v3/api_keys"
+      set: {managed: "body.result | selectattr('name', 'eq', account) | map(attribute='api_key_id') | list"}
+  items: managed
+  id: item
+
+# A key has the form `SG.ID.SECRET`.
+ownKey:
+  requests: []
+  id: (access.token | split('.'))[1]
+
+identify:
+  requests:
+    - *search
+    - set: {matches: "managed | select('in', password | split('.')) | list"}
+    - when: not id and not matches
+      fail: the value is not the key `{{ account }}`; put the key's name in `usernames`
+  id: matches[0]
+
+probe:
+  requests:
+    # Every key may read its own scopes.
+    - url: "{{ params.url }}/v3/scopes"
+      auth: {bearer: "{{ password }}"}
+
+retire:
+  requests:
+    - {method: DELETE, url: "{{ params.url }}/v3/api_keys/{{ id }}"}

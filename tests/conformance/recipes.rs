@@ -1,0 +1,100 @@
+//! Tests the catalog's recipes against the mocks in `tests/recipes`, for services that cannot run locally.
+
+mod mock;
+mod stores;
+
+use std::{fs, path::Path, time::Duration};
+
+use harness::{Child, port, surroundings};
+use serde_json::Value;
+
+const TIMEOUT: Duration = Duration::from_secs(300);
+
+/// Declares a test for each target recipe, named like its module in `tests/recipes/services`.
+macro_rules! target_tests {
+    ($($module:ident,)*) => {
+        const TARGET_MODULES: &[&str] = &[$(stringify!($module)),*];
+        $(
+            #[tokio::test]
+            async fn $module() {
+                test_target(&stringify!($module).replace('_', "-")).await;
+            }
+        )*
+    };
+}
+
+target_tests! {
+    auth0_client_secret,
+    azure_storage_key,
+    cloudflare_api_token,
+    confluent_api_key,
+    datadog_api_key,
+    datadog_application_key,
+    elasticsearch_api_key,
+    entra_client_secret,
+    gitlab_access_token,
+    gitlab_self_rotating_token,
+    google_api_key,
+    google_service_account_key,
+    grafana_token,
+    mongodb_atlas_client_secret,
+    okta_client_secret,
+    openai_api_key,
+    sendgrid_api_key,
+    twilio_api_key,
+}
+
+#[test]
+fn every_recipe_in_the_catalog_has_a_test() {
+    let tests = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let server_tests =
+        ["e2e/recipe_servers", "conformance/stores"].map(|it| read_files(&tests.join(it)).concat()).concat();
+    for text in read_files(&tests.join("../catalog")) {
+        let recipe: Value = serde_saphyr::from_str(&text).unwrap();
+        let name = recipe["name"].as_str().unwrap();
+        let quoted = format!("\"{name}\"");
+        let (is_tested, place) = if recipe["tested"]["against"] == "server" {
+            (server_tests.contains(&quoted), "e2e/recipe_servers")
+        } else if recipe["kind"] == "store" {
+            (include_str!("recipes/stores.rs").contains(&quoted), "conformance/recipes/stores.rs")
+        } else {
+            (TARGET_MODULES.contains(&name.replace('-', "_").as_str()), "conformance/recipes.rs")
+        };
+        assert!(is_tested, "the recipe `{name}` needs a test in tests/{place}");
+    }
+}
+
+#[tokio::test]
+async fn the_mocks_are_formatted_linted_and_typed() {
+    run_python(&["-m", "ruff", "format", "--no-cache", "--check"]).await;
+    run_python(&["-m", "ruff", "check", "--no-cache"]).await;
+    run_python(&["-m", "mypy", "--cache-dir", concat!(env!("CARGO_TARGET_TMPDIR"), "/mypy-recipes"), "."])
+        .await;
+}
+
+#[tokio::test]
+async fn recordings_that_contradict_a_description_are_reported() {
+    run_python(&["-m", "unittest", "test_check_recording"]).await;
+}
+
+async fn test_target(recipe: &str) {
+    let binary = surroundings::revolve_bin();
+    let port = port::free_range(2).to_string();
+    run_python(&["run.py", "test", recipe, "--revolve", binary.to_str().unwrap(), "--port", &port]).await;
+}
+
+async fn run_python(arguments: &[&str]) {
+    let logs = tempfile::tempdir().unwrap();
+    let mut process = Child::spawn("python", logs.path(), mock::python_command(arguments));
+    let status = process.wait(TIMEOUT).await;
+    assert!(status.success(), "{}{}", process.stdout(), process.stderr());
+}
+
+/// Reads the YAML and Rust files of a directory.
+fn read_files(directory: &Path) -> Vec<String> {
+    let paths = fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path());
+    paths
+        .filter(|path| path.extension().is_some_and(|extension| extension == "yaml" || extension == "rs"))
+        .map(|path| fs::read_to_string(path).unwrap())
+        .collect()
+}

@@ -1,0 +1,107 @@
+//! The mock of a store recipe as a process, and as a fixture for the conformance suite of stores.
+
+use std::process::Command;
+
+use async_trait::async_trait;
+use harness::{Child, eventually, surroundings};
+use serde_json::{Value, json};
+use tempfile::TempDir;
+use tokio::{
+    io::{AsyncReadExt as _, AsyncWriteExt as _},
+    net::TcpStream,
+};
+
+use crate::stores::exam::{SecretContents, StoreConfig, StoreFixture, values_as_text};
+
+/// Runs Python in the directory of the mocks.
+pub fn python_command(arguments: &[&str]) -> Command {
+    let mut command = Command::new(surroundings::recipes_python());
+    command.arg("-B").args(arguments).current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/recipes"));
+    command
+}
+
+pub struct MockStore {
+    recipe: &'static str,
+    /// The mock's `url`, `params`, `access` and `refused_access`.
+    settings: Value,
+    process: Child,
+    _logs: TempDir,
+}
+
+impl MockStore {
+    pub async fn start(recipe: &'static str, variant: &str) -> Self {
+        let logs = tempfile::tempdir().unwrap();
+        let command = python_command(&["run.py", "serve", recipe, "--variant", variant]);
+        let mut process = Child::spawn("mock", logs.path(), command);
+        let settings = eventually("the mock to print its settings", super::TIMEOUT, async || {
+            assert!(process.exit_status().is_none(), "the mock exited\n{}", process.tail());
+            serde_json::from_str::<Value>(&process.stdout())
+        })
+        .await;
+        Self { recipe, settings, process, _logs: logs }
+    }
+
+    /// Reads an entry as a consumer would.
+    pub async fn read_entry(&self, path: &str) -> Option<String> {
+        self.control("read", json!({ "path": path })).await["value"].as_str().map(str::to_owned)
+    }
+
+    /// Replaces an entry as another client would.
+    pub async fn write_entry(&self, path: &str, value: &str) {
+        self.control("write", json!({ "path": path, "value": value })).await;
+    }
+
+    /// Calls the mock's route `/_mock/ACTION`.
+    pub async fn control(&self, action: &str, body: Value) -> Value {
+        let address = self.settings["url"].as_str().unwrap().trim_start_matches("http://");
+        let mut stream = TcpStream::connect(address).await.unwrap();
+        let body = body.to_string();
+        let request = format!(
+            "POST /_mock/{action} HTTP/1.0\r\nContent-Type: application/json\r\nContent-Length: {}\r\n\r\n{body}",
+            body.len()
+        );
+        stream.write_all(request.as_bytes()).await.unwrap();
+        let mut response = String::new();
+        stream.read_to_string(&mut response).await.unwrap();
+        assert_eq!(self.process.stderr(), "", "the mock received an unexpected request");
+        serde_json::from_str(response.split_once("\r\n\r\n").unwrap().1).unwrap()
+    }
+
+    fn config_with(&self, access: &str) -> StoreConfig {
+        let params = self.settings["params"].as_object().unwrap();
+        let params: Vec<_> =
+            params.iter().map(|(name, value)| (name.as_str(), value.as_str().unwrap())).collect();
+        StoreConfig {
+            access: Some(self.settings[access].to_string().into()),
+            ..StoreConfig::new(self.recipe, &params)
+        }
+    }
+}
+
+#[async_trait]
+impl StoreFixture for MockStore {
+    fn store(&self) -> StoreConfig {
+        self.config_with("access")
+    }
+
+    fn refused(&self) -> StoreConfig {
+        self.config_with("refused_access")
+    }
+
+    fn has_conditional_writes(&self) -> bool {
+        false
+    }
+
+    fn path(&self, name: &str) -> String {
+        name.to_owned()
+    }
+
+    async fn read(&self, path: &str) -> SecretContents {
+        let entry = self.read_entry(path).await;
+        values_as_text(serde_json::from_str(entry.as_deref().unwrap_or("{}")).unwrap()).collect()
+    }
+
+    async fn write(&self, path: &str, key: &str, value: &str) {
+        self.control("write", json!({ "path": path, "key": key, "value": value })).await;
+    }
+}

@@ -1,0 +1,203 @@
+"""Tests a target recipe against its mock, or serves the mock of any recipe. See README.md."""
+
+import argparse
+import json
+import os
+import re
+import signal
+import socket
+import subprocess
+import tempfile
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass, field, replace
+from pathlib import Path
+
+from mocking import DAY, Json, NamedKeyService, TargetService, format_time, parse_time
+from serving import CATALOG, MockServer, load_mock
+
+TIMEOUT_SECONDS = 90
+
+
+@dataclass
+class Trial:
+    """One test of a recipe through the `revolve` binary."""
+
+    binary: Path
+    directory: Path
+    recipe: Json
+    service: TargetService
+    environment: dict[str, str] = field(init=False)
+
+    def __post_init__(self) -> None:
+        # Nothing is inherited: a proxy or a saved context could take the requests off this host.
+        home = str(self.directory)
+        self.environment = {"HOME": home, "TMPDIR": home, "REVOLVE_RECIPES": f"{home}/recipes"}
+
+    @contextmanager
+    def run_cluster(self, port: int) -> Iterator[None]:
+        """Run `revolve dev`, and direct the following commands to it."""
+        log = self.directory / "dev.log"
+        command = [str(self.binary), "dev", f"--port={port}"]
+        with log.open("w") as output, subprocess.Popen(command, env=self.environment, stdout=output) as process:
+            try:
+                wait_until(
+                    "the cluster starts", lambda: process.poll() is not None or "revolve adopt" in log.read_text()
+                )
+                assert process.poll() is None, "`revolve dev` exited"
+                self.environment |= re.findall(r"(REVOLVE_\w+)=(\S+)", log.read_text())
+                yield
+            finally:
+                process.kill()
+
+    def read_version(self, number: int) -> Json:
+        credential = json.loads(self.run_revolve("credential", "get", self.recipe["name"], "--output=json"))
+        return next((it for it in credential["status"]["versions"] if it["number"] == number), {})
+
+    def run_revolve(self, *arguments: str, must_fail: bool = False) -> str:
+        result = subprocess.run(
+            [self.binary, *arguments],
+            env=self.environment,
+            capture_output=True,
+            text=True,
+            timeout=TIMEOUT_SECONDS,
+            check=False,
+        )
+        assert bool(result.returncode) == must_fail, f"{arguments}: {result.returncode}\n{result.stdout}{result.stderr}"
+        return result.stderr if must_fail else result.stdout
+
+    def write_file(self, name: str, text: str) -> str:
+        path = self.directory / name
+        path.parent.mkdir(exist_ok=True)
+        path.touch(0o600)
+        path.write_text(text)
+        return str(path)
+
+    def declare(self, kind: str, spec: Json) -> str:
+        document = {"apiVersion": "revolve/v1", "kind": kind, "metadata": {"name": self.recipe["name"]}, "spec": spec}
+        return self.write_file(f"{kind}.yaml", json.dumps(document))
+
+    def declare_target(self) -> str:
+        access = {name: {"file": self.write_file(name, secret)} for name, secret in self.service.access.items()}
+        return self.declare(
+            "Target", {"provider": self.recipe["name"], "params": self.service.params, "access": access}
+        )
+
+
+def check_conformance(trial: Trial) -> None:
+    """Run the conformance suite, which includes interrupted requests and lost responses."""
+    arguments = [f"--account={account}" for account in trial.service.accounts]
+    if trial.service.first_value:
+        arguments += ["--value-file", trial.write_file("first-value", trial.service.first_value)]
+    print(trial.run_revolve("target", "test", "--yes", "--file", trial.declare_target(), *arguments))
+
+
+def check_adoption(trial: Trial, port: int) -> None:
+    """Adopt a key in a cluster, compare its expiry and last use with the service's, and revoke it."""
+    service, name = trial.service, trial.recipe["name"]
+    key = service.create_existing_key()
+    if key is None:
+        return
+    if "expires" in service.reports:
+        key.expires = key.expires or (time.time() // DAY + 90) * DAY
+    key.last_used = key.last_used or time.time() - DAY
+    adopted = replace(key)
+    strategy = "single-user" if trial.recipe.get("keys", {}).get("replacesInPlace") else "overlapping"
+    credential = {
+        "identity": name,
+        "target": name,
+        "strategy": "alternating-users" if len(service.accounts) == 2 else strategy,
+        "usernames": service.accounts,
+        "adoptPassword": {"file": trial.write_file("adopted", key.secret)},
+    }
+    review_by = time.strftime("%Y-%m-%d", time.gmtime(time.time() + 90 * DAY))
+    identity = trial.declare(
+        "Identity",
+        {"owner": "tests", "purpose": "tests", "workload": name, "environment": "test", "reviewBy": review_by},
+    )
+    with trial.run_cluster(port):
+        trial.run_revolve("apply", "-f", identity, "-f", trial.declare_target())
+        if isinstance(service, NamedKeyService):
+            # Another credential's key logs in too, but must not be taken for this one's.
+            mistaken = credential | {"adoptPassword": {"file": trial.write_file("other", service.keys[0].secret)}}
+            refusal = trial.run_revolve("apply", "-f", trial.declare("Credential", mistaken), must_fail=True)
+            print(refusal)
+            assert "`adoptPassword`" in refusal
+        trial.run_revolve("apply", "-f", trial.declare("Credential", credential))
+        trial.run_revolve("credential", "check", name)
+        version = trial.read_version(1)
+        for report in service.reports:
+            actual = {"expires": key.expires, "lastUsed": adopted.last_used}[report]
+            assert format_time(parse_time(version.get(report))) == format_time(actual), (
+                f"`{report}` is wrong in {version}"
+            )
+        # After a revocation, a key that rotates itself has nothing to issue its replacement with.
+        print(trial.run_revolve(*(["rotate"] if service.first_value else ["revoke", "--yes"]), name, "--timeout=1m"))
+        assert not any(it.secret == adopted.secret and it.is_active for it in service.keys), "the adopted key works"
+        assert trial.read_version(2), "the key was not replaced"
+        trial.run_revolve("credential", "check", name)
+
+
+def wait_until(what: str, condition: Callable[[], bool]) -> None:
+    """Poll for a state."""
+    deadline = time.monotonic() + TIMEOUT_SECONDS
+    while not condition():
+        assert time.monotonic() < deadline, f"timed out waiting until {what}"
+        time.sleep(0.1)
+
+
+def find_free_port() -> int:
+    """Choose a port for a run by hand. The Rust tests reserve theirs."""
+    for port in range(17800 + os.getpid() % 1000 * 2, 20000, 2):
+        with (
+            suppress(OSError),
+            socket.create_server(("127.0.0.1", port)),
+            socket.create_server(("127.0.0.1", port + 1)),
+        ):
+            return port
+    raise OSError("found no two free ports; pass --port")
+
+
+def run_trial(check: Callable[[Trial], None], server: MockServer, binary: Path) -> None:
+    """Run one check, and assert that it did not affect the keys of other accounts."""
+    service = server.service
+    assert isinstance(service, TargetService), "stores are tested by `cargo xtask test recipes`"
+    others = [(key, replace(key)) for key in service.keys if key.owner not in service.accounts]
+    with tempfile.TemporaryDirectory(prefix="revolve-recipe-") as directory:
+        trial = Trial(binary, Path(directory), server.recipe, service)
+        file = f"{server.recipe['name']}.yaml"
+        trial.write_file(f"recipes/{file}", (CATALOG / file).read_text())
+        check(trial)
+    assert not server.failures, f"unexpected requests: {server.failures}"
+    for key, before in others:
+        assert key in service.keys, f"a key of `{key.owner}` was deleted"
+        assert (key.secret, key.is_active) == (before.secret, before.is_active), f"a key of `{key.owner}` was changed"
+    service.verify()
+
+
+def main() -> None:
+    """Parse the command line, and run it."""
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("action", choices=["test", "serve"])
+    parser.add_argument("recipe")
+    parser.add_argument("--variant", help="only this variant of the mock")
+    parser.add_argument("--revolve", type=Path, default=CATALOG.parent / "target/debug/revolve", help="the binary")
+    parser.add_argument("--port", type=int, help="the first of two free ports for `revolve dev`")
+    options = parser.parse_args()
+    variants = [options.variant] if options.variant else load_mock(options.recipe).variants
+    if options.action == "serve":
+        service = MockServer(options.recipe, variants[0]).service
+        names = ("url", "params", "access", "refused_access", "accounts")
+        print(json.dumps({name: getattr(service, name, None) for name in names}), flush=True)
+        signal.pause()
+        return
+    for variant in variants:
+        print(f"{options.recipe}: {variant}", flush=True)
+        run_trial(check_conformance, MockServer(options.recipe, variant), options.revolve)
+    server = MockServer(options.recipe, variants[0])
+    run_trial(lambda trial: check_adoption(trial, options.port or find_free_port()), server, options.revolve)
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,84 @@
+"""Cloudflare, after the package `cloudflare`. The error codes follow public reports."""
+
+import json
+
+from mocking import (
+    PAGE_SIZE,
+    Json,
+    Key,
+    NamedKeyService,
+    Request,
+    Response,
+    ServiceError,
+    format_time,
+    parse_time,
+    route,
+)
+
+ACCOUNT_ID = "a" * 32
+RESOURCES = {f"com.cloudflare.api.account.{ACCOUNT_ID}": "*"}
+POLICIES = [{"effect": "allow", "permission_groups": [{"id": "b" * 32}], "resources": RESOURCES}]
+TOKENS = "/client/v4/{+owner}/tokens"
+
+
+def _succeed(result: Json) -> Response:
+    return Response(200, {"success": True, "errors": [], "messages": [], "result": result})
+
+
+def _error(status: int, code: int, message: str) -> ServiceError:
+    return ServiceError(status, {"success": False, "errors": [{"code": code, "message": message}], "result": None})
+
+
+def _describe(key: Key) -> Json:
+    token = {"id": key.id, "name": key.name, "status": "active", "last_used_on": format_time(key.last_used)}
+    return token | ({"expires_on": format_time(key.expires)} if key.expires else {})
+
+
+class Mock(NamedKeyService):
+    reports = ("expires", "lastUsed")
+    variants = ("account", "user")
+
+    def set_up(self) -> None:
+        self.access = {"token": self.create_lookalikes().secret}
+        self.params = {"url": f"{self.url}/client/v4", "policies": json.dumps(POLICIES)}
+        if self.variant == "account":
+            self.params |= {"account_id": ACCOUNT_ID, "condition": '{"request_ip": {"in": ["127.0.0.0/8"]}}'}
+
+    def authenticate(self, request: Request, owner: str, refusal: ServiceError) -> Key:
+        assert owner == ("user" if self.variant == "user" else f"accounts/{ACCOUNT_ID}")
+        if len(request.bearer) != 40:
+            raise _error(400, 6003, "Invalid request headers")
+        return self.find_valid_key(request.bearer, refusal)
+
+    def authorize(self, request: Request, owner: str) -> None:
+        assert self.authenticate(request, owner, _error(403, 9109, "Invalid access token")).owner == "revolve"
+
+    @route("GET", TOKENS + "/verify")
+    def verify_token(self, request: Request, owner: str) -> Response:
+        key = self.authenticate(request, owner, _error(401, 1000, "Invalid API Token"))
+        return _succeed({"id": key.id, "status": "active"})
+
+    @route("GET", TOKENS)
+    def list_tokens(self, request: Request, owner: str) -> Response:
+        self.authorize(request, owner)
+        start = (int(request.query.get("page", 1)) - 1) * PAGE_SIZE
+        return _succeed([_describe(key) for key in self.keys[start : start + PAGE_SIZE]])
+
+    @route("POST", TOKENS)
+    def create(self, request: Request, owner: str) -> Response:
+        self.authorize(request, owner)
+        assert request.json["policies"] == POLICIES
+        assert request.json.get("condition") == json.loads(self.params.get("condition", "null"))
+        key = self.create_key(request.json["name"])
+        key.expires = parse_time(request.json.get("expires_on"))
+        return _succeed(_describe(key) | {"value": key.secret})
+
+    @route("GET", TOKENS + "/{id}")
+    @route("DELETE", TOKENS + "/{id}")
+    def get_or_delete(self, request: Request, owner: str, key_id: str) -> Response:
+        self.authorize(request, owner)
+        key = self.find_key(key_id, _error(404, 1003, "not found"))
+        if request.method == "GET":
+            return _succeed(_describe(key))
+        self.keys.remove(key)
+        return _succeed({"id": key_id})

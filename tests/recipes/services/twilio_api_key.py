@@ -1,0 +1,60 @@
+"""Twilio, after `twilio_iam_v1.json` and `twilio_api_v2010.json` of twilio/twilio-oai. Errors follow public reports."""
+
+import json
+from urllib.parse import urlencode
+
+from mocking import PAGE_SIZE, Key, NamedKeyService, Request, Response, ServiceError, route
+
+ACCOUNT_SID = "AC" + "a" * 32
+PERMISSIONS = ["/twilio/messaging/messages/create", "/twilio/messaging/messages/read"]
+UNAUTHORIZED = ServiceError(401, {"code": 20003, "message": "Authenticate", "status": 401})
+
+
+class Mock(NamedKeyService):
+    variants = ("standard", "restricted")
+
+    def set_up(self) -> None:
+        own_key = self.create_lookalikes()
+        self.access = {"secret": own_key.secret}
+        self.params |= {"iam_url": self.url, "account_sid": ACCOUNT_SID, "key_sid": own_key.id}
+        self.params["permissions"] = "standard" if self.variant == "standard" else ", ".join(PERMISSIONS)
+
+    def create_key(self, name: str) -> Key:
+        key = super().create_key(name)
+        key.id = f"SK{key.id}"
+        return key
+
+    def authenticate(self, request: Request, owner: str | None = None) -> None:
+        if self.find_key(request.basic[0], UNAUTHORIZED, owner).secret != request.basic[1]:
+            raise UNAUTHORIZED
+
+    @route("GET", f"/2010-04-01/Accounts/{ACCOUNT_SID}/Applications.json")
+    def list_applications(self, request: Request) -> Response:
+        self.authenticate(request)
+        if self.variant == "restricted":
+            raise ServiceError(401, {"code": 70051, "message": "Authorization Error", "status": 401})
+        return Response(200, {"applications": []})
+
+    @route("GET", "/v1/Keys")
+    def list_keys(self, request: Request) -> Response:
+        self.authenticate(request, "revolve")
+        assert request.query["AccountSid"] == ACCOUNT_SID
+        end = int(request.query.get("PageToken", 0)) + PAGE_SIZE
+        keys = [{"sid": key.id, "friendly_name": key.name} for key in self.keys[end - PAGE_SIZE : end]]
+        link = f"{self.url}/v1/Keys?{urlencode(request.query | {'PageToken': str(end)})}"
+        return Response(200, {"keys": keys, "meta": {"next_page_url": link if self.keys[end:] else None}})
+
+    @route("POST", "/v1/Keys")
+    def create(self, request: Request) -> Response:
+        self.authenticate(request, "revolve")
+        form = request.form
+        assert (form["AccountSid"], form.get("KeyType", "standard")) == (ACCOUNT_SID, self.variant)
+        assert json.loads(form.get("Policy", "null")) == ({"allow": PERMISSIONS} if "KeyType" in form else None)
+        key = self.create_key(form["FriendlyName"])
+        return Response(201, {"sid": key.id, "friendly_name": key.name, "secret": key.secret})
+
+    @route("DELETE", "/v1/Keys/{sid}")
+    def delete(self, request: Request, sid: str) -> Response:
+        self.authenticate(request, "revolve")
+        self.keys.remove(self.find_key(sid, ServiceError(404, {"code": 20404, "status": 404})))
+        return Response(204)
