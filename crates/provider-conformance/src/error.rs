@@ -17,6 +17,8 @@ pub(crate) enum CheckError {
     Step { step: Step, outcome: Box<StepOutcome> },
     #[error("unexpected outcome with {condition}: {outcome}")]
     Misclassified { condition: &'static str, outcome: Box<StepOutcome> },
+    #[error("{error}; `retire` reported: {retired}")]
+    NotProven { error: Box<Self>, retired: String },
     #[error("there is no {0} version")]
     NoVersion(&'static str),
     #[error("the old login does not work: {reason}")]

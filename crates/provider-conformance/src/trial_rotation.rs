@@ -241,9 +241,10 @@ impl<'a> TrialRotation<'a> {
 
     async fn retire(&mut self, old: &OpenedVersion) -> Result<String, CheckError> {
         let rotation = self.rotation(None, std::slice::from_ref(old));
-        self.run_to_completion(Step::Retire, rotation.clone()).await?;
+        let retired = self.run_to_completion(Step::Retire, rotation.clone()).await?;
         let note = self.run_to_completion(Step::Sever, rotation.clone()).await?;
-        self.run_to_completion(Step::ProveRefused, rotation).await?;
+        let proof = self.run_to_completion(Step::ProveRefused, rotation).await;
+        proof.map_err(|error| CheckError::NotProven { error: Box::new(error), retired })?;
         Ok(note)
     }
 

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use async_trait::async_trait;
 use model::{
-    process::attempt::Liveness,
+    process::attempt::{FailureClass, Liveness},
     resource::{permissions::LeasePermissions, target::SecretPolicy},
     time::Time,
 };
@@ -354,6 +354,10 @@ pub async fn check_wrong_password_refused<P: Provider + ?Sized>(
         Probe::Live | Probe::Admitted(_) => Err(Fault::permanent(format!(
             "the target accepts any password for `{name}`: rotating it would prove nothing"
         ))),
+        Probe::Unknown(fault) if fault.class == FailureClass::RejectedByTarget => {
+            Err(fault
+                .with_context("the response to a deliberately wrong password does not count as `refused`"))
+        }
         Probe::Unknown(fault) => Err(fault),
         Probe::Untestable(reason) => Err(Fault::permanent(format!("`{name}` cannot be tested: {reason}"))),
     }

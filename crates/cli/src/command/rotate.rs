@@ -91,7 +91,10 @@ pub async fn follow_rotation(
         } else if awaited.is_empty() {
             PollStatus::Pending(String::new())
         } else {
-            PollStatus::Pending(format!("  waiting for {awaited}; the old login keeps working"))
+            let is_replaced = rotation.stage == "drain"
+                && query::fetch_credential(client, &rotation.credential).await?.strategy == "single-user";
+            let old_login = if is_replaced { "has already stopped working" } else { "keeps working" };
+            PollStatus::Pending(format!("  waiting for {awaited}; the old login {old_login}"))
         })
     })
     .await

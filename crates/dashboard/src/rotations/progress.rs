@@ -102,7 +102,11 @@ pub(crate) fn render_wait_reasons(request: &PageRequest, state: &State, rotation
                 p {
                     "Instances that have not switched yet: " (instances[..instances.len().min(MAX_NAMES)].join(", "))
                     @if instances.len() > MAX_NAMES { " and " (instances.len() - MAX_NAMES) " more" }
-                    ". The old login keeps working for them."
+                    @if state.credentials().get(&rotation.credential).is_some_and(|row| row.strategy.has_overlap()) {
+                        ". The old login keeps working for them."
+                    } @else {
+                        ". The old login has already stopped working."
+                    }
                 }
             }
         } @else if rotation.stage == RotationStage::Drain && state.required_consumers_of(rotation).next().is_none() {

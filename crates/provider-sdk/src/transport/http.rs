@@ -251,6 +251,7 @@ impl ParsedResponse {
             Ok(value) => {
                 let mut texts = Vec::new();
                 collect_strings(&value, &mut texts);
+                texts.dedup();
                 texts.join("; ")
             }
             Err(_) => {

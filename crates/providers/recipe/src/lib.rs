@@ -106,8 +106,10 @@ fn read_directory(directory: &Path) -> Result<Vec<Recipe>, RecipeError> {
     let mut recipes: Vec<Recipe> = Vec::new();
     for path in paths.map_err(|error| unreadable(directory, error))? {
         let file_name = path.file_name().unwrap_or_default().to_string_lossy().to_lowercase();
+        // Notepad appends `.txt`.
+        let is_yaml = [".yaml", ".yml", ".yaml.txt"].iter().any(|ending| file_name.ends_with(ending));
         // Editors and macOS leave hidden files with the same extension.
-        if file_name.starts_with('.') || !(file_name.ends_with(".yaml") || file_name.ends_with(".yml")) {
+        if file_name.starts_with('.') || !is_yaml {
             continue;
         }
         let text = read_file(&path).map_err(|error| unreadable(&path, error))?;

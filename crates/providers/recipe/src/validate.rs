@@ -1,7 +1,8 @@
 //! Finds the mistakes in a recipe that show without running it.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, sync::LazyLock};
 
+use regex::Regex;
 use reqwest::header::HeaderName;
 
 use crate::{
@@ -12,6 +13,12 @@ use crate::{
     yaml::{JsonTemplate, Located, Mistake, Pairs},
 };
 
+/// A placeholder in the style of `http` targets. It would be sent as it is, and could so become a password.
+static SINGLE_BRACES: LazyLock<Regex> = LazyLock::new(|| {
+    let names = r"password|random|account|token|value|(?:params|access|secrets)\.\w+";
+    Regex::new(&format!(r"(?:^|[^{{])\{{ *({names}) *[|}}]")).expect("the pattern is valid")
+});
+
 pub fn check(recipe: &Recipe) -> Result<(), Mistake> {
     let (name, keys) = (&recipe.name, &recipe.keys);
     let is_valid =
@@ -20,6 +27,13 @@ pub fn check(recipe: &Recipe) -> Result<(), Mistake> {
     ensure(!recipe.hosts.is_empty(), recipe.hosts.line, "`hosts` must list at least one URL")?;
     ensure(recipe.kind == Role::Target || keys.line == 0, keys.line, "only a target has `keys`")?;
     ensure(recipe.kind == Role::Store || recipe.formats.is_empty(), name.line, "only a store has `formats`")?;
+    if let Some(install) = recipe.operation(Verb::Install) {
+        ensure(
+            keys.origin == Origin::Generated,
+            install.line,
+            "`install` needs `keys: {origin: generated}`",
+        )?;
+    }
     let needs_ids = keys.origin == Origin::Issued && !keys.replaces_in_place;
     ensure(
         !needs_ids || keys.username() != Username::Account,
@@ -284,6 +298,10 @@ impl<'a> KnownNames<'a> {
     fn check_templates(&self, templates: impl IntoIterator<Item = &'a Template>) -> Result<(), Mistake> {
         for template in templates {
             template.mistake.clone().map_or(Ok(()), Err)?;
+            if let Some(found) = SINGLE_BRACES.captures(&template.source) {
+                let message = format!("a placeholder needs double braces: `{{{{ {} }}}}`", &found[1]);
+                return Err(Mistake::new(template.line, message));
+            }
             for (variable, field) in &template.variables {
                 let (noun, name, known): (_, _, Vec<_>) = match variable.as_str() {
                     name if !self.variables.contains(name) => {

@@ -38,6 +38,8 @@ use crate::{
 
 /// Time limit for all targets together, because the caller waits for it.
 const TIMEOUT: Duration = Duration::from_secs(3);
+/// Finding an adopted key at a web service takes a sign-in and several requests. Clients wait for ten seconds.
+const KEY_ADOPTION_TIMEOUT: Duration = Duration::from_secs(6);
 const MAX_CONCURRENT_CHECKS: usize = 8;
 
 /// The notes of each command, in command order.
@@ -131,11 +133,19 @@ async fn try_password(
             .is_ok_and(|kind| kind.capabilities(&target).origin == ValueOrigin::Issued);
     let mut principals: Vec<String> = put.strategy.usernames().into_iter().map(str::to_owned).collect();
     let mut times = KeyTimes::default();
+    let deadline = if is_issued { deadline + KEY_ADOPTION_TIMEOUT - TIMEOUT } else { deadline };
     if is_issued {
         let login = Login::new(&adopt.username, password.clone());
         let probe_request = LoginProbeRequest { target: target.clone(), access: access.clone(), login };
         let tools = Arc::clone(&call.context.tools);
-        match workers::steps::find_adopted_key(probe_request, put.strategy.clone(), tools, TIMEOUT).await {
+        match workers::steps::find_adopted_key(
+            probe_request,
+            put.strategy.clone(),
+            tools,
+            KEY_ADOPTION_TIMEOUT,
+        )
+        .await
+        {
             // Storing the times, or an id that differs from the username, needs feature level 4.
             Ok(key) if state.level() >= Level::FOURTH => (times, principals) = (key.times(), vec![key.id]),
             Ok(key) if key.id == adopt.username => principals = vec![key.id],
@@ -387,7 +397,7 @@ fn no_consumer_warning(state: &State, put: &PutSchedule) -> Option<String> {
     }
     Some(match credential.strategy {
         Strategy::SingleUser { .. } => format!(
-            "`{}` has one user and no consumer: the old password and its sessions end with each rotation, and nobody is notified",
+            "`{}` has one user and no consumer: the old password stops working with each rotation, and nobody is notified",
             credential.name
         ),
         Strategy::AlternatingUsers { .. } | Strategy::Overlapping { .. } => format!(
