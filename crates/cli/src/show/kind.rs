@@ -203,7 +203,7 @@ mod tests {
         }
         let row = |param: &Param| {
             let default = match param.requiredness {
-                Requiredness::Default(value) => format!("`{value}`"),
+                Requiredness::Default(value) => format!("`{value}`").replace('|', "\\|"),
                 Requiredness::Required | Requiredness::Optional => {
                     default_text(param.requiredness).to_owned()
                 }
