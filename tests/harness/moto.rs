@@ -139,6 +139,15 @@ impl Moto {
         self.run_client(json!({ "service": "kms", "operation": operation, "parameters": parameters })).await
     }
 
+    /// Like [`Self::call`], for a Systems Manager operation.
+    ///
+    /// # Errors
+    ///
+    /// The AWS error code, such as `ParameterNotFound`.
+    pub async fn ssm(&self, operation: &str, parameters: Value) -> Result<Value, String> {
+        self.run_client(json!({ "service": "ssm", "operation": operation, "parameters": parameters })).await
+    }
+
     /// Creates an IAM administrator and returns its access key id and secret. From then on the server checks the signatures and
     /// policies of all requests, including those of [`Self::call`].
     ///

@@ -31,6 +31,10 @@ pub trait StoreFixture: Sync {
     async fn read(&self, path: &str) -> SecretContents;
     /// Writes one key as another client.
     async fn write(&self, path: &str, key: &str, value: &str);
+    /// Whether the store can refuse a write that is based on a stale read. Otherwise concurrent writes can be lost.
+    fn has_conditional_writes(&self) -> bool {
+        true
+    }
 }
 
 pub struct StoreConfig {
@@ -98,7 +102,9 @@ pub async fn run_store_suite(fixture: &dyn StoreFixture) {
     versions_are_staged_promoted_and_restored(fixture, &*store).await;
     restoring_the_first_version_removes_its_keys(fixture, &*store).await;
     cancelled_promotion_is_atomic(fixture, &*store).await;
-    concurrent_writes_are_not_lost(fixture, &*store).await;
+    if fixture.has_conditional_writes() {
+        concurrent_writes_are_not_lost(fixture, &*store).await;
+    }
     denied_access_is_detected_before_promotion(fixture).await;
     external_changes_are_detected_and_replaced_only_after_a_fresh_read(fixture, &*store).await;
     a_secret_belongs_to_one_credential(fixture).await;
@@ -232,7 +238,7 @@ async fn external_changes_are_detected_and_replaced_only_after_a_fresh_read(
 }
 
 /// Opens the store the way a worker does for a credential.
-async fn open_placement(fixture: &dyn StoreFixture, path: &str, keys: &[(&str, &str)]) -> Box<dyn Store> {
+pub async fn open_placement(fixture: &dyn StoreFixture, path: &str, keys: &[(&str, &str)]) -> Box<dyn Store> {
     let StoreConfig { declared: store, access, node } = fixture.store();
     let keys = keys.iter().map(|(key, template)| ((*key).to_owned(), (*template).to_owned())).collect();
     let placement =
@@ -305,7 +311,7 @@ async fn a_created_secret_follows_the_target(fixture: &dyn StoreFixture, store: 
 }
 
 /// Retries an operation while the failure is retryable, as the cluster does.
-async fn retry_until_done<F: Future<Output = Result<(), Fault>>>(operation: impl Fn() -> F) {
+pub async fn retry_until_done<F: Future<Output = Result<(), Fault>>>(operation: impl Fn() -> F) {
     for _ in 0..100 {
         match operation().await {
             Ok(()) => return,

@@ -1,0 +1,195 @@
+//! Tests the store recipes. A bundle that can be read back passes the conformance suite of stores. A single value has
+//! no other keys to keep, so it passes the suite in this file.
+
+use std::time::Duration;
+
+use model::process::attempt::FailureClass;
+use provider_sdk::{
+    bundle::Bundle,
+    store::{Store, find_store_kind},
+};
+
+use super::mock::MockStore;
+use crate::stores::exam::{StoreFixture as _, bundle, open_placement, retry_until_done, run_store_suite};
+
+#[tokio::test]
+async fn azure_key_vault() {
+    run_store_suite(&MockStore::start("azure-key-vault", "bundle").await).await;
+    run_value_suite(&MockStore::start("azure-key-vault", "value").await, Rollback::Conditional).await;
+}
+
+#[tokio::test]
+async fn google_secret_manager() {
+    run_store_suite(&MockStore::start("google-secret-manager", "bundle").await).await;
+    let mock = MockStore::start("google-secret-manager", "value").await;
+    run_value_suite(&mock, Rollback::Conditional).await;
+    mock.write_entry("read-only", "theirs").await;
+    assert_stage_fails(&mock, "read-only", &[], "secretVersionAdder").await;
+}
+
+#[tokio::test]
+async fn aws_parameter_store() {
+    run_store_suite(&MockStore::start("aws-parameter-store", "bundle").await).await;
+    let mock = MockStore::start("aws-parameter-store", "value").await;
+    run_value_suite(&mock, Rollback::Deleting).await;
+    assert_stage_fails(&mock, "large", &[("large", &"{{password}}".repeat(400))], "too large").await;
+}
+
+#[tokio::test]
+async fn gitlab_ci_variable() {
+    for variant in ["project", "group"] {
+        let mock = MockStore::start("gitlab-ci-variable", variant).await;
+        run_value_suite(&mock, Rollback::Deleting).await;
+        assert_stage_fails(&mock, "HIDDEN", &[], "is hidden").await;
+        assert_stage_fails(&mock, "NEW", &[("SHORT", "username")], "cannot mask").await;
+    }
+}
+
+#[tokio::test]
+async fn github_actions_secret() {
+    for variant in ["repository", "environment", "app"] {
+        let mock = MockStore::start("github-actions-secret", variant).await;
+        run_value_suite(&mock, Rollback::WriteOnly).await;
+        assert_stage_fails(&mock, "GITHUB_TOKEN", &[], "reserves").await;
+    }
+}
+
+#[tokio::test]
+async fn a_github_organization_secret_must_exist_and_keeps_its_repositories() {
+    let mock = MockStore::start("github-actions-secret", "organization").await;
+    assert_stage_fails(&mock, "NEW", &[], "create the organization's secret").await;
+    let store = mock.store().connect().await.unwrap();
+    values_are_staged_promoted_and_restored(&mock, &*store, Rollback::WriteOnly).await;
+}
+
+#[tokio::test]
+async fn terraform_cloud_variable() {
+    for variant in ["workspace", "variable-set"] {
+        run_value_suite(&MockStore::start("terraform-cloud-variable", variant).await, Rollback::WriteOnly)
+            .await;
+    }
+}
+
+/// What a store can do when a version is rolled back.
+#[derive(Clone, Copy, PartialEq)]
+enum Rollback {
+    /// It writes the previous value, whatever the entry holds.
+    WriteOnly,
+    /// It leaves another writer's value alone.
+    Conditional,
+    /// It also deletes a first version.
+    Deleting,
+}
+
+async fn run_value_suite(mock: &MockStore, rollback: Rollback) {
+    let store = mock.store().connect().await.unwrap();
+    values_are_staged_promoted_and_restored(mock, &*store, rollback).await;
+    a_first_value_creates_the_entry(mock, &*store, rollback).await;
+    a_cancelled_promotion_can_be_completed(mock, &*store).await;
+    each_extra_key_is_an_entry(mock).await;
+    denied_access_is_detected_before_promotion(mock).await;
+    if rollback == Rollback::WriteOnly {
+        let kind = find_store_kind(&mock.store().declared.kind).unwrap();
+        assert!(!kind.can_read_back());
+        assert!(kind.documentation().notes.iter().any(|note| note.contains("cannot prove")));
+    }
+}
+
+async fn values_are_staged_promoted_and_restored(mock: &MockStore, store: &dyn Store, rollback: Rollback) {
+    let (path, one, two) = ("EXISTING", bundle(1), bundle(2));
+    mock.write_entry(path, "original").await;
+    store.stage(path, &one).await.unwrap();
+    store.restore(path, &one, None).await.unwrap();
+    assert_eq!(mock.read_entry(path).await.unwrap(), "original", "version 1 was never current");
+    // Repeat each call, as if the first response was lost.
+    for version in [&one, &one, &two, &two] {
+        store.promote(path, version).await.unwrap();
+        assert_holds(mock, path, version).await;
+    }
+    for _ in 0..2 {
+        store.restore(path, &two, Some(&one)).await.unwrap();
+        assert_holds(mock, path, &one).await;
+    }
+    mock.write_entry(path, "theirs").await;
+    store.restore(path, &two, Some(&one)).await.unwrap();
+    assert_eq!(mock.read_entry(path).await.unwrap() == "theirs", rollback != Rollback::WriteOnly);
+}
+
+async fn a_first_value_creates_the_entry(mock: &MockStore, store: &dyn Store, rollback: Rollback) {
+    let (path, one) = ("FIRST", bundle(1));
+    store.stage(path, &one).await.unwrap();
+    assert_eq!(mock.read_entry(path).await, None, "a staged version should not be visible");
+    for _ in 0..2 {
+        store.promote(path, &one).await.unwrap();
+        assert_holds(mock, path, &one).await;
+    }
+    for _ in 0..2 {
+        store.restore(path, &one, None).await.unwrap();
+        assert_eq!(mock.read_entry(path).await.is_none(), rollback == Rollback::Deleting);
+    }
+}
+
+async fn a_cancelled_promotion_can_be_completed(mock: &MockStore, store: &dyn Store) {
+    for version in 1..9 {
+        let (path, next) = ("CANCELLED", bundle(version));
+        let _ = tokio::time::timeout(Duration::from_micros(100 << version), store.promote(path, &next)).await;
+        retry_until_done(|| store.promote(path, &next)).await;
+        assert_holds(mock, path, &next).await;
+    }
+}
+
+async fn each_extra_key_is_an_entry(mock: &MockStore) {
+    let store = open_placement(mock, "MAIN", &[("URL", "x://{{username}}:{{password|url}}@{{host}}")]).await;
+    store.stage("MAIN", &bundle(1)).await.unwrap();
+    store.promote("MAIN", &bundle(1)).await.unwrap();
+    assert_holds(mock, "MAIN", &bundle(1)).await;
+    assert_eq!(mock.read_entry("URL").await.unwrap(), "x://app:password%22-1@db.internal");
+}
+
+async fn denied_access_is_detected_before_promotion(mock: &MockStore) {
+    let store = mock.refused().connect().await.unwrap();
+    let fault = store.stage("REFUSED", &bundle(1)).await.unwrap_err();
+    assert_eq!(fault.class, FailureClass::RejectedByTarget, "{fault}");
+    assert_eq!(mock.read_entry("REFUSED").await, None);
+}
+
+async fn assert_holds(mock: &MockStore, path: &str, version: &Bundle) {
+    assert_eq!(mock.read_entry(path).await.as_deref(), Some(version.login.password()));
+}
+
+async fn assert_stage_fails(mock: &MockStore, path: &str, keys: &[(&str, &str)], expected: &str) {
+    let fault = open_placement(mock, path, keys).await.stage(path, &bundle(1)).await.unwrap_err();
+    assert!(fault.message.contains(expected), "{fault}");
+}
+
+mod suite_aws {
+    use harness::Moto;
+    use serde_json::json;
+
+    use crate::stores::exam::{StoreConfig, bundle, expected_contents, values_as_text};
+
+    #[tokio::test]
+    async fn boto3_reads_what_the_parameter_store_writes() {
+        let moto = Moto::start().await;
+        let params = [("region", "us-east-1"), ("url", &moto.endpoint())];
+        let access = json!({ "access_key_id": "testing", "secret_access_key": "testing" }).to_string();
+        let config =
+            StoreConfig { access: Some(access.into()), ..StoreConfig::new("aws-parameter-store", &params) };
+        let (store, path) = (config.connect().await.unwrap(), "/prod/orders-db");
+        let read = async || {
+            let response = moto.ssm("get_parameter", json!({ "Name": path, "WithDecryption": true })).await?;
+            let json = response["Parameter"]["Value"].as_str().unwrap();
+            Ok(values_as_text(serde_json::from_str(json).unwrap()).collect())
+        };
+        let mut current = Err("ParameterNotFound".to_owned());
+        for version in 1..3 {
+            store.stage(path, &bundle(version)).await.unwrap();
+            assert_eq!(read().await, current, "staging should change nothing");
+            store.promote(path, &bundle(version)).await.unwrap();
+            current = Ok(expected_contents(version, &[]));
+        }
+        assert_eq!(read().await, current);
+        store.restore(path, &bundle(2), None).await.unwrap();
+        assert_eq!(read().await, Err("ParameterNotFound".to_owned()));
+    }
+}

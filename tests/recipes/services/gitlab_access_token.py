@@ -1,0 +1,59 @@
+"""Access tokens of a GitLab project or group."""
+
+import time
+
+from mocking import Key, Request, Response, TargetService, route
+from services._gitlab import OWNER, GitLabService, gitlab_error, parse_expiry
+
+PAGE_SIZE = 5
+
+
+class Mock(GitLabService, TargetService):
+    accounts = ("deploy",)
+    reports = ("expires", "lastUsed")
+
+    def set_up(self) -> None:
+        super().set_up()
+        self.params |= {"scopes": "read_repository, read_registry", "role": "developer"}
+        self.own_key = self.add_token("deploy", ["api"])
+        self.access = {"token": self.own_key.secret}
+        self.add_token("deploy-test", ["api"])
+
+    def create_existing_key(self) -> Key:
+        key = self.add_token("deploy", ["read_registry"])
+        # This is so recent that Revolve's own requests do not update it.
+        key.last_used = time.time() - 60
+        return key
+
+    def verify(self) -> None:
+        assert self.own_key.is_active
+
+    @route("GET", OWNER + "/access_tokens")
+    def list_tokens(self, request: Request, owner_type: str) -> Response:
+        """Ignore `state`, as older releases do."""
+        self.authorize(request, owner_type)
+        page = int(request.query.get("page", 1))
+        tokens = [self.describe(key) for key in self.keys[(page - 1) * PAGE_SIZE : page * PAGE_SIZE]]
+        return Response(200, tokens, {"x-next-page": str(page + 1) if page * PAGE_SIZE < len(self.keys) else ""})
+
+    @route("POST", OWNER + "/access_tokens")
+    def create_token(self, request: Request, owner_type: str) -> Response:
+        self.authorize(request, owner_type)
+        assert request.json["scopes"] == ["read_repository", "read_registry"]
+        assert request.json["access_level"] == 30
+        key = self.add_token(request.json["name"], request.json["scopes"], parse_expiry(request))
+        return Response(201, self.describe(key) | {"token": key.secret})
+
+    @route("GET", OWNER + "/access_tokens/{id}")
+    def get_token(self, request: Request, owner_type: str, token_id: str) -> Response:
+        self.authorize(request, owner_type)
+        return Response(200, self.describe(self.find_key(token_id, gitlab_error(404, "Not Found"))))
+
+    @route("DELETE", OWNER + "/access_tokens/{id}")
+    def revoke_token(self, request: Request, owner_type: str, token_id: str) -> Response:
+        self.authorize(request, owner_type)
+        key = self.find_key(token_id, gitlab_error(404, "Not Found"))
+        if not key.is_active:
+            raise gitlab_error(400, "Bad request - the bot user is gone")
+        key.is_active = False
+        return Response(204)
