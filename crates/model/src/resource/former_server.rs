@@ -78,7 +78,9 @@ impl Target {
         if let Some(url) = self.params.get("url") {
             return url.split('/').nth(2).unwrap_or(url).to_lowercase();
         }
-        let (_, host, port) = Self { network: None, ..self.clone() }.server_key();
+        // Most parameters of a web service, such as a key's scopes, do not lead to another server.
+        let profile = self.profile.filter(|profile| !profile.is_identified_by_params);
+        let (_, host, port) = Self { network: None, profile, ..self.clone() }.server_key();
         if port.is_empty() { host } else { format!("{host}:{port}") }
     }
 }

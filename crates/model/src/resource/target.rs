@@ -225,7 +225,7 @@ impl Apply for PutTarget {
             secrets: self.secrets.clone(),
             break_glass_roles: self.break_glass_roles.clone(),
             network: self.network.clone(),
-            profile: None,
+            profile: self.profile,
             without_approver: self.without_approver.clone(),
         };
         let added_roles = self.added_break_glass_roles(state);

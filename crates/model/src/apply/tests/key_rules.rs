@@ -128,7 +128,9 @@ fn projects_of_one_service_may_have_accounts_of_the_same_name() {
         });
     }
     let at = |text| PutCredential { target: name(text), ..credential(text, single()) };
-    machine.ok(at("one"));
+    machine.ok(PutCredential { adopt: Some(adopt(&single())), ..at("one") });
     machine.ok(at("two"));
     machine.refused(Code::TakenByAnother, at("again"));
+    machine.ok(PutTarget { params: [("scope".into(), "read".into())].into(), profile, ..target("one") });
+    assert_eq!(machine.state.former_servers_of(&name("one"), START).count(), 0);
 }
