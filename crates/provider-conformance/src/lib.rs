@@ -215,7 +215,7 @@ impl ConformanceSuite<'_> {
             return Ok(CheckVerdict::Skipped("this target needs no access".into()));
         };
         let candidate = trial.prepare().await?;
-        let wrong_access = access.with_all_replaced(&Password::generate(&SecretPolicy::default()));
+        let wrong_access = with_wrong_secrets(access);
         let result = trial.install_with(&self.target, Some(wrong_access), &candidate).await;
         match &result {
             StepOutcome::Failed { failure, .. } if failure.class == FailureClass::WrongCredential => {}
@@ -405,6 +405,13 @@ impl ConformanceCheck {
                 | Self::LostResponse
         )
     }
+}
+
+/// Keeps the client certificate, without which the wrong secrets would never reach the target.
+fn with_wrong_secrets(access: &Material) -> Material {
+    let wrong = access.with_all_replaced(&Password::generate(&SecretPolicy::default()));
+    let certificate = access.iter().filter(|(name, _)| ["client_certificate", "client_key"].contains(name));
+    Material::new(wrong.iter().chain(certificate).map(|(name, secret)| (name.to_owned(), secret.clone())))
 }
 
 async fn check_first_login(trial: &mut TrialRotation<'_>, first_value: Option<&Material>) -> CheckResult {
