@@ -132,6 +132,9 @@ def check_adoption(trial: Trial, port: int) -> None:
             assert format_time(parse_time(version.get(report))) == format_time(actual), (
                 f"`{report}` is wrong in {version}"
             )
+        if service.first_value:
+            schedule = {"credential": name, "timing": {"every": "30d"}, "policy": {"overlapQuiet": "1s"}}
+            trial.run_revolve("apply", "-f", trial.declare("Schedule", schedule))
         # After a revocation, a key that rotates itself has nothing to issue its replacement with.
         print(trial.run_revolve(*(["rotate"] if service.first_value else ["revoke", "--yes"]), name, "--timeout=1m"))
         assert not any(it.secret == adopted.secret and it.is_active for it in service.keys), "the adopted key works"

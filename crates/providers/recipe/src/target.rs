@@ -350,15 +350,25 @@ impl KeyIssuer for RecipeProvider {
     }
 
     async fn identify_key(&self, account: &str, login: &Login) -> Result<Option<KeyInfo>, Fault> {
+        let is_adoption = login.principal == account;
+        if is_adoption {
+            protect_access(&self.connection.access, &RetireRequest { login, survivor: None })?;
+        }
         if !self.has(Verb::Identify) {
             return Ok(None);
         }
         let mut run = self.start_for_login(Verb::Identify, login)?;
         run.scope.set("account", account);
-        if login.principal == account {
+        if is_adoption {
             run.scope.set("id", ());
         }
-        self.find_key(run, account).await
+        let can_find = run.operation.id.as_ref().is_some_and(|id| !id.variables.is_empty());
+        let key = self.find_key(run, account).await?;
+        // Otherwise the account's only key would be taken for the value, and later be deleted in its place.
+        if key.is_none() && is_adoption && can_find && value_settings(self.keys).allows_multiple {
+            return Err(Fault::rejected(format!("the value is not a key of `{account}`; check both")));
+        }
+        Ok(key)
     }
 }
 

@@ -47,6 +47,18 @@ async fn list(server: &ScriptedServer, edits: Edits<'_>) -> Result<Vec<String>, 
 }
 
 #[tokio::test]
+async fn neither_a_key_of_another_account_nor_the_access_itself_is_adopted() {
+    let identify = "identify: {requests: [{url: '{{ params.url }}/self'}], id: body.id}\nretire:";
+    let provider = connect(&ScriptedServer::start(&[(404, "", "")]), MAIL, &[("retire:", identify)]);
+    for (value, message) in [("another-key", "is not a key of `app`"), (ADMIN_SECRET, "own `access`")] {
+        assert_contains(
+            provider.issuer().identify_key("app", &login("app", value)).await.unwrap_err(),
+            message,
+        );
+    }
+}
+
+#[tokio::test]
 async fn a_key_is_issued_with_a_capped_lifetime_after_polling() {
     let server = ScriptedServer::start(&[(202, "", r#"{"job": "j"}"#), OK, NEW_KEY]);
     let polling = "    - {url: '{{ params.url }}/{{ body.job }}', until: body.key}\n  id: body.id";
