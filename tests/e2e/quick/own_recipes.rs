@@ -176,6 +176,7 @@ async fn the_nodes_of_dev_adopt_a_key_and_can_revoke_it() {
         &["blog.yaml"],
     );
     // No application is running that could acknowledge the revocation.
+    user.check("token revoke shop --reason unused --yes", 0, &[]);
     user.check("consumer delete shop --yes", 0, &[]);
     user.check("revoke shop --reason leaked --yes", 0, &[]);
     let keys = user.keys.lock().unwrap();

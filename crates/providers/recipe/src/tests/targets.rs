@@ -49,7 +49,8 @@ async fn list(server: &ScriptedServer, edits: Edits<'_>) -> Result<Vec<String>, 
 #[tokio::test]
 async fn neither_a_key_of_another_account_nor_the_access_itself_is_adopted() {
     let identify = "identify: {requests: [{url: '{{ params.url }}/self'}], id: body.id}\nretire:";
-    let provider = connect(&ScriptedServer::start(&[(404, "", "")]), MAIL, &[("retire:", identify)]);
+    let server = ScriptedServer::start(&[(404, "", "")]);
+    let provider = connect(&server, MAIL, &[("retire:", identify)]);
     for (value, message) in [("another-key", "is not a key of `app`"), (ADMIN_SECRET, "own `access`")] {
         assert_contains(
             provider.issuer().identify_key("app", &login("app", value)).await.unwrap_err(),
