@@ -1,0 +1,83 @@
+//! Removes leaked values from text that is shown or stored, such as a location or a reason.
+
+use crate::{
+    Report,
+    candidates::{WorkBudget, find_candidates},
+};
+
+const MASK: &str = "[secret]";
+const MAX_LOCATION_BYTES: usize = 200;
+/// A longer location is left out. Cutting it before it is scrubbed could leave a part of a value.
+const MAX_RAW_LOCATION_BYTES: usize = 4096;
+
+/// Created by [`Report::scrubber`].
+pub struct Scrubber<'a> {
+    report: &'a Report,
+    sorted_values: Vec<&'a [u8]>,
+}
+
+impl<'a> Scrubber<'a> {
+    pub(crate) fn new(report: &'a Report, values: Vec<&'a str>) -> Self {
+        let mut sorted_values: Vec<_> = values.into_iter().map(str::as_bytes).collect();
+        sorted_values.sort_unstable();
+        Self { report, sorted_values }
+    }
+
+    /// Masks each value, and each word that contains one in encoded form.
+    #[must_use]
+    pub fn scrub(&self, text: &str) -> String {
+        let (mut masked, mut masked_until) = (String::new(), 0);
+        for (position, c) in text.char_indices() {
+            let length = self.longest_value_at(&text.as_bytes()[position..]);
+            match length {
+                _ if position < masked_until => {}
+                0 => masked.push(c),
+                _ => masked.push_str(MASK),
+            }
+            masked_until = masked_until.max(position + length);
+        }
+        let mut budget = WorkBudget::for_input(masked.len());
+        let words =
+            masked.split(' ').map(|word| if self.encodes_value(word, &mut budget) { MASK } else { word });
+        words.collect::<Vec<_>>().join(" ")
+    }
+
+    /// Where a candidate first appeared, as one short line without any value.
+    #[must_use]
+    pub fn location(&self, index: usize) -> String {
+        let raw = self.report.raw_location(index);
+        if raw.len() > MAX_RAW_LOCATION_BYTES {
+            return String::new();
+        }
+        let location = self.scrub(&raw).replace(|c: char| c.is_control() || c.is_whitespace(), " ");
+        if location.len() <= MAX_LOCATION_BYTES {
+            return location.trim().to_owned();
+        }
+        // The end holds the file name and the line.
+        let start = location.ceil_char_boundary(location.len() - MAX_LOCATION_BYTES + '…'.len_utf8());
+        format!("…{}", &location[start..])
+    }
+
+    /// Returns the length of the longest value that `text` starts with, or 0.
+    fn longest_value_at(&self, mut text: &[u8]) -> usize {
+        while !text.is_empty() {
+            let smaller = &self.sorted_values[..self.sorted_values.partition_point(|value| *value <= text)];
+            let Some(nearest) = smaller.last() else { break };
+            let shared = nearest.iter().zip(text).take_while(|(a, b)| a == b).count();
+            if shared == nearest.len() {
+                return shared;
+            }
+            text = &text[..shared];
+        }
+        0
+    }
+
+    fn encodes_value(&self, word: &str, budget: &mut WorkBudget) -> bool {
+        let mut is_found = false;
+        let search = find_candidates(word, budget, &mut |candidate, _| {
+            is_found |= self.longest_value_at(candidate.as_bytes()) > 0;
+            Ok(!is_found)
+        });
+        is_found || search.is_err()
+    }
+}

@@ -1,0 +1,205 @@
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use serde_json::json;
+
+use super::*;
+
+const VALUE: &str = "example0Value1For2Tests3";
+const COMMIT: &str = "0123456789abcdef0123456789abcdef01234567";
+
+fn parse(input: impl AsRef<[u8]>) -> Result<Report, ReportError> {
+    Report::parse("input", input.as_ref())
+}
+
+#[track_caller]
+fn find(input: impl AsRef<[u8]>, value: &str) -> (Report, usize) {
+    let report = parse(&input).unwrap();
+    let index = report.digests().iter().position(|found| *found == digest(value));
+    (report, index.unwrap_or_else(|| panic!("{value} not in {}", String::from_utf8_lossy(input.as_ref()))))
+}
+
+fn percent_encode(text: &str) -> String {
+    utf8_percent_encode(text, NON_ALPHANUMERIC).to_string()
+}
+
+/// One finding in each format, with the name of the format.
+fn reports(value: &str) -> [(&'static str, String); 5] {
+    let date = "2026-01-02T00:00:00Z";
+    let kingfisher = json!({"rule": {"id": "x"}, "finding": {"snippet": value, "path": "a.env", "line": 3,
+        "git_metadata": {"commit": {"id": COMMIT, "date": "2026-01-02"}}}});
+    [
+        (
+            "gitleaks",
+            json!([{"RuleID": "x", "Secret": value, "File": "a.env", "StartLine": 3, "Commit": COMMIT,
+            "Date": date, "Entropy": 4.5}]),
+        ),
+        (
+            "trufflehog",
+            json!({"DetectorName": "x", "Raw": value, "ExtraData": null, "SourceMetadata": {"Data": {"Git":
+            {"file": "a.env", "line": 3, "commit": COMMIT, "timestamp": "2026-01-02 01:00:00 +0100"}}}}),
+        ),
+        ("kingfisher", json!({"findings": [kingfisher]})),
+        ("kingfisher", kingfisher),
+        (
+            "sarif",
+            json!({"runs": [{"results": [{"partialFingerprints": {"commitSha": COMMIT, "date": date},
+            "locations": [{"physicalLocation": {"artifactLocation": {"uri": "a.env"},
+                "region": {"startLine": 3, "snippet": {"text": value}}}}]}]}]}),
+        ),
+    ]
+    .map(|(format, report)| (format, report.to_string()))
+}
+
+#[test]
+fn generated_values_are_found_unquoted_in_any_surroundings() {
+    let surroundings = [
+        "§",
+        "A=1\nexport PASSWORD=§ # production\n",
+        "12:00:01 login failed with §.",
+        "level=info password=§ user=app",
+        "Config{user=app,password=§,host=db}",
+        "Server=db;Password=§;Pooling=true",
+        "GET /v1/orders?token=§&page=2 HTTP/1.1",
+        "dial postgres://app:§@db:5432/shop?sslmode=require: refused",
+        "git clone https://§@git.example.com/a.git",
+        "mysql -uapp -p§ shop",
+        "db:5432:shop:app:§",
+        "\x1b[1;32m§\x1b[0m",
+        "A=1\0B=§\0C=2",
+        "@@ -1 +1 @@\n+§\n",
+        "it's “§” (§)",
+    ];
+    for value in [VALUE, "-url_safe-Example0_", "=a,B%41!c*+.=?^_-example,", "ex/ample+Base64Value0w=="] {
+        for text in surroundings {
+            find(text.replace('§', value), value);
+        }
+    }
+}
+
+#[test]
+fn any_password_is_found_where_it_is_quoted_or_encoded() {
+    for value in [VALUE, r#"p@ss "wo\rd':/#&<é🔑%41"#] {
+        let url = format!("postgres://app:{}@db/shop", percent_encode(value));
+        let object = json!({"password": value}).to_string();
+        for text in [
+            format!("{value}\r\n"),
+            format!("A=1\nPASSWORD={value}\n"),
+            format!("ALTER ROLE app PASSWORD '{}';", value.replace('\'', "''")),
+            format!("<password>{}</password>", value.replace('&', "&amp;").replace('<', "&lt;")),
+            format!("Authorization: Basic {}", STANDARD.encode(format!("app:{value}"))),
+            format!("kind: Secret\ndata:\n  password: {}\n", STANDARD.encode(format!("{value}\n"))),
+            json!({"data": {"config": STANDARD.encode(json!({"url": url}).to_string())}}).to_string(),
+            format!("12:00 {}", json!({"body": object})),
+            object.replace('é', r"\u00e9").replace('🔑', r"\ud83d\udd11").replace('/', r"\/"),
+            format!("GET /?next={}", percent_encode(&url)),
+            url,
+        ] {
+            find(text, value);
+        }
+    }
+    find("abc\n", "abc");
+    let encoded = STANDARD.encode(format!("{} {VALUE}", "x".repeat(50)));
+    find(format!("$ base64 .env\n{}\n{}\n$ exit", &encoded[..76], &encoded[76..]), VALUE);
+}
+
+#[test]
+fn a_pem_block_is_found_however_its_lines_were_changed() {
+    let pem = "-----BEGIN EXAMPLE KEY-----\nZmlyc3QgbGluZQ\n+c2Vjb25k==\n-----END EXAMPLE KEY-----\n";
+    let prefixed = |prefix: fn(usize) -> String| {
+        pem.lines().enumerate().map(|(index, line)| prefix(index) + line + "\n").collect::<String>()
+    };
+    for text in [
+        pem.replace('\n', "\r\n"),
+        pem.replace('\n', " "),
+        prefixed(|_| "    ".into()),
+        prefixed(|_| "+".into()),
+        prefixed(|index| format!("12:00:0{index} ")),
+        json!({"key": pem}).to_string(),
+        STANDARD.encode(pem),
+    ] {
+        find(&text, pem);
+        find(&text, pem.trim_end());
+    }
+}
+
+#[test]
+fn every_file_encoding_gives_the_same_result() {
+    for (text, location) in
+        [(format!("A=1\r\nB={VALUE}\r\n"), "input:2"), (reports(VALUE)[0].1.clone(), "a.env:3")]
+    {
+        for text in [format!("\u{feff}{text}"), text] {
+            let utf16 = |unit: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(unit).collect();
+            for bytes in [text.clone().into_bytes(), utf16(u16::to_le_bytes), utf16(u16::to_be_bytes)] {
+                let (report, index) = find(bytes, VALUE);
+                assert!(report.scrubber([index]).location(index).starts_with(location));
+            }
+        }
+    }
+    find([b"\xc3\xff", VALUE.as_bytes(), b"\xe9"].concat(), VALUE);
+    find(b"PASSWORD=caf\xe9-au-lait", "café-au-lait");
+}
+
+#[test]
+fn each_scanners_report_gives_the_value_its_place_and_its_time() {
+    for (format, text) in reports(VALUE) {
+        let (report, index) = find(format!("{text}\n{{\"level\": \"info\"}}\n{text}\n"), VALUE);
+        assert_eq!((report.source(), report.finding_count(), report.warning()), (format, 2, None));
+        assert_eq!(report.findings_of(index), [0, 1]);
+        assert_eq!(report.scrubber([]).location(index), "a.env:3 in commit 0123456789");
+        assert_eq!(report.leaked_at_ms(index), Some(1_767_312_000_000));
+    }
+    let joined =
+        json!({"SourceMetadata": {}, "DetectorName": "AWS", "Raw": "ID", "RawV2": format!("ID{VALUE}")});
+    find(joined.to_string(), VALUE);
+    assert!(parse("[]\n").unwrap().digests().is_empty());
+}
+
+#[test]
+fn redacted_truncated_and_empty_input_is_never_clean() {
+    for placeholder in ["REDACTED", "[REDACTED:1f2e3d4c]", "****", ""] {
+        for ((_, redacted), (_, complete)) in reports(placeholder).into_iter().zip(reports(VALUE)) {
+            assert_eq!(parse(&redacted).unwrap_err(), ReportError::Redacted);
+            assert!(find(redacted + &complete, VALUE).0.warning().unwrap().contains("redacted"));
+        }
+    }
+    for text in ["exam...", "exam****ple", "Finding: x\nSecret: REDACTED\n", &reports("exam...")[0].1] {
+        assert!(parse(text).unwrap().warning().is_some(), "{text}");
+    }
+    for (_, text) in reports(VALUE) {
+        for prefix in (0..text.len()).map(|length| &text[..length]) {
+            assert!(!parse(prefix).is_ok_and(|report| report.warning().is_none()), "{prefix}");
+        }
+    }
+    assert_eq!(parse("\u{feff} \r\n").unwrap_err(), ReportError::Empty);
+    assert_eq!(parse(b"\x1f\x8b\x08").unwrap_err(), ReportError::Compressed);
+}
+
+#[test]
+fn locations_and_reasons_lose_the_value_in_every_encoding() {
+    let value = "example/pass word!";
+    for form in [value.to_owned(), format!("x{value}x"), percent_encode(value), STANDARD.encode(value)] {
+        let location = format!("see https://example.com/?q={form} today");
+        let report = Report::from_values([(value, location.as_str())]).unwrap();
+        let scrubbed = report.scrubber([]).location(0);
+        assert!(scrubbed.contains("[secret]") && scrubbed.ends_with(" today") && !scrubbed.contains(&form));
+    }
+    let (report, index) = find(format!("deployment {VALUE}"), VALUE);
+    assert_eq!(
+        report.scrubber([index]).scrub(&format!("deployment logs {VALUE}")),
+        "deployment logs [secret]"
+    );
+}
+
+#[test]
+fn input_above_a_limit_is_refused() {
+    assert_eq!(parse(vec![0; MAX_INPUT_BYTES + 1]).unwrap_err(), ReportError::TooManyBytes);
+    let findings = r#"{"RuleID":"","Secret":"x"}"#.repeat(MAX_FINDINGS + 1);
+    assert_eq!(parse(findings).unwrap_err(), ReportError::TooManyFindings);
+}
+
+#[test]
+fn mutated_input_is_survived() {
+    let mut seeds = reports(VALUE).map(|(_, text)| text.into_bytes()).to_vec();
+    seeds.push(r#"u="a://b:c%41é\ud83d\udd11@d" -----BEGIN A----- YTpiY2RlZmdo -----END A-----"#.into());
+    fuzzing::survives(fuzzing::INPUTS / 5, seeds, fuzz::report);
+}
