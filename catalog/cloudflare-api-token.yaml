@@ -17,7 +17,7 @@ params:
 access:
   token: {help: Revolve's own API token.}
 hosts: ["{{ params.url }}"]
-keys: {usableAfter: 1m, refusedAfter: 2m}
+keys: {pattern: 'cf[au]t_[A-Za-z0-9_-]{40,}', usableAfter: 1m, refusedAfter: 2m}
 auth: {bearer: "{{ access.token }}"}
 errors:
   # 6003 means that the value does not have the form of a token.

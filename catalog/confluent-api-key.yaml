@@ -20,7 +20,7 @@ params:
 access:
   api_secret: {help: The secret of Revolve's own Cloud API key.}
 hosts: ["{{ params.cluster_url }}", "{{ params.url }}"]
-keys: {username: id, usableAfter: 10m, refusedAfter: 10m}
+keys: {pattern: 'cflt[A-Za-z0-9+/]{60}', username: id, usableAfter: 10m, refusedAfter: 10m}
 auth: {basic: {username: "{{ params.api_key }}", password: "{{ access.api_secret }}"}}
 errors:
   - {when: status == 403 and 'invalid API key' in text, class: wrong-credential}

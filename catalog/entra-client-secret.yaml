@@ -26,7 +26,7 @@ params:
 access:
   client_secret: {help: A client secret of Revolve's own application.}
 hosts: ["{{ params.login_url }}", "{{ params.url }}"]
-keys: {usableAfter: 5m, refusedAfter: 10m, defaultLifetime: 180d}
+keys: {pattern: '[A-Za-z0-9_.~-]{3}[78]Q~[A-Za-z0-9_.~-]{31,34}', usableAfter: 5m, refusedAfter: 10m, defaultLifetime: 180d}
 auth:
   oauth2:
     url: "{{ params.login_url }}/{{ params.tenant_id }}/oauth2/v2.0/token"

@@ -27,7 +27,7 @@ params:
 access:
   key_file: {help: The contents of a JSON key file of Revolve's own service account.}
 hosts: ["{{ params.url }}", "{{ params.token_url }}", "{{ params.probe_url }}"]
-keys: {usableAfter: 5m, refusedAfter: 30m}
+keys: {pattern: 'AIza[A-Za-z0-9_-]{35}', usableAfter: 5m, refusedAfter: 30m}
 auth:
   oauth2:
     url: "{{ params.token_url }}"

@@ -17,7 +17,7 @@ params:
 access:
   token: {help: An admin key of the organization.}
 hosts: ["{{ params.url }}"]
-keys: {usableAfter: 1m, refusedAfter: 5m}
+keys: {pattern: 'sk-[A-Za-z0-9_-]{20,}T3BlbkFJ[A-Za-z0-9_-]{20,}', usableAfter: 1m, refusedAfter: 5m}
 auth: {bearer: "{{ access.token }}"}
 errors:
   - when: status in [401, 403] and 'Missing scopes' in text

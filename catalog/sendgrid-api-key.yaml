@@ -16,7 +16,7 @@ params:
 access:
   token: {help: Revolve's own API key.}
 hosts: ["{{ params.url }}"]
-keys: {usableAfter: 1m, refusedAfter: 5m}
+keys: {pattern: 'SG\.[A-Za-z0-9_-]{22}\.[A-Za-z0-9_-]{43}', usableAfter: 1m, refusedAfter: 5m}
 auth: {bearer: "{{ access.token }}"}
 
 check:

@@ -10,7 +10,7 @@ use serde_json::Value;
 
 const TIMEOUT: Duration = Duration::from_secs(300);
 
-/// Declares a test for each target recipe, named like its module in `tests/recipes/services`.
+/// Declares a test for each recipe of a target or key, named like its module in `tests/recipes/services`.
 macro_rules! target_tests {
     ($($module:ident,)*) => {
         const TARGET_MODULES: &[&str] = &[$(stringify!($module)),*];
@@ -32,8 +32,10 @@ target_tests! {
     datadog_application_key,
     elasticsearch_api_key,
     entra_client_secret,
+    github_token,
     gitlab_access_token,
     gitlab_self_rotating_token,
+    gitlab_token,
     google_api_key,
     google_service_account_key,
     grafana_token,
@@ -41,6 +43,7 @@ target_tests! {
     okta_client_secret,
     openai_api_key,
     sendgrid_api_key,
+    slack_token,
     twilio_api_key,
 }
 

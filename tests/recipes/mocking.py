@@ -219,6 +219,24 @@ class NamedKeyService(TargetService):
         return self.create_key(self.accounts[0])
 
 
+class SelfRevokingService(TargetService):
+    """The service of a recipe of `kind: key`. The variant `ineffective` confirms a revocation, but ignores it."""
+
+    accounts = ("dev",)
+
+    def set_up(self) -> None:
+        self.request_count = 0
+        self.create_key().owner = "another user"
+
+    def handle(self, request: Request) -> Response:
+        self.request_count += 1
+        return super().handle(request)
+
+    @abstractmethod
+    def create_key(self) -> Key:
+        """Add a key in the service's format."""
+
+
 class StoreService(Service):
     """A service that Revolve writes to. The Rust tests use `/_mock/read` and `/_mock/write` as another client."""
 

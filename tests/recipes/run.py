@@ -1,4 +1,4 @@
-"""Tests a target recipe against its mock, or serves the mock of any recipe. See README.md."""
+"""Tests a target or key recipe against its mock, or serves the mock of any recipe. See README.md."""
 
 import argparse
 import json
@@ -14,7 +14,7 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
-from mocking import DAY, Json, NamedKeyService, TargetService, format_time, parse_time
+from mocking import DAY, Json, NamedKeyService, SelfRevokingService, TargetService, format_time, parse_time
 from serving import CATALOG, MockServer, load_mock
 
 TIMEOUT_SECONDS = 90
@@ -65,7 +65,7 @@ class Trial:
             check=False,
         )
         assert bool(result.returncode) == must_fail, f"{arguments}: {result.returncode}\n{result.stdout}{result.stderr}"
-        return result.stderr if must_fail else result.stdout
+        return result.stdout + result.stderr if must_fail else result.stdout
 
     def write_file(self, name: str, text: str) -> str:
         path = self.directory / name
@@ -142,6 +142,39 @@ def check_adoption(trial: Trial, port: int) -> None:
         trial.run_revolve("credential", "check", name)
 
 
+def check_self_revocation(trial: Trial, port: int) -> None:
+    """Report a key that Revolve does not manage. It must reach the service only on request."""
+    service, name = trial.service, trial.recipe["name"]
+    assert isinstance(service, SelfRevokingService)
+    key = service.create_key()
+    file = trial.write_file("build.log", f"building\nexport TOKEN={key.secret}\n")
+    revoke, issuer = ("revoke", file, "--reason=test"), f"--at-issuer={name}={service.params['url']}"
+
+    def expect(text: str, *arguments: str, must_fail: bool = True) -> None:
+        output = trial.run_revolve("leak", *arguments, must_fail=must_fail)
+        print(output)
+        assert text in " ".join(output.split())
+        assert key.secret not in output
+
+    with trial.run_cluster(port):
+        expect(f"--at-issuer {name}", "check", file)
+        expect(f"--at-issuer {name}", *revoke, "--yes")
+        expect("--yes", *revoke, issuer)
+        expect("twice", *revoke, "--yes", issuer, issuer)
+        if "default" not in trial.recipe["params"]["url"]:
+            expect("the URL is missing", *revoke, "--yes", f"--at-issuer={name}")
+        limited = str(trial.directory / "limited.token")
+        trial.run_revolve("token", "issue", "limited", "--role=operator", "--environment=test", "--out", limited)
+        expect("did not cover the whole cluster", *revoke, "--yes", issuer, "--token-file", limited)
+        assert service.request_count == 0
+        if service.variant == "ineffective":
+            expect("the key still works", *revoke, "--yes", issuer)
+            return
+        expect("now refuses it", *revoke, "--yes", issuer, must_fail=False)
+        assert not key.is_active
+        expect("does not accept it", *revoke, "--yes", issuer)
+
+
 def wait_until(what: str, condition: Callable[[], bool]) -> None:
     """Poll for a state."""
     deadline = time.monotonic() + TIMEOUT_SECONDS
@@ -195,11 +228,14 @@ def main() -> None:
         print(json.dumps({name: getattr(service, name, None) for name in names}), flush=True)
         signal.pause()
         return
+    port = options.port or find_free_port()
+    is_key = issubclass(load_mock(options.recipe), SelfRevokingService)
+    check = (lambda trial: check_self_revocation(trial, port)) if is_key else check_conformance
     for variant in variants:
         print(f"{options.recipe}: {variant}", flush=True)
-        run_trial(check_conformance, MockServer(options.recipe, variant), options.revolve)
+        run_trial(check, MockServer(options.recipe, variant), options.revolve)
     server = MockServer(options.recipe, variants[0])
-    run_trial(lambda trial: check_adoption(trial, options.port or find_free_port()), server, options.revolve)
+    run_trial(lambda trial: check_adoption(trial, port), server, options.revolve)
 
 
 if __name__ == "__main__":

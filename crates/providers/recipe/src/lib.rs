@@ -4,6 +4,7 @@
 mod auth;
 mod connection;
 mod filters;
+mod key_format;
 mod kind;
 mod request;
 mod run;
@@ -25,6 +26,7 @@ use std::{
 
 use provider_sdk::{KindSource, RecipeLoadError, store::StoreKind, target::TargetKind};
 
+pub use crate::key_format::{KeyFormat, SelfRevocation, SelfRevoker, SelfRevokerError};
 use crate::{
     kind::RecipeKind,
     schema::{Recipe, Role},

@@ -98,6 +98,8 @@ impl Recipe {
 pub enum Role {
     Target,
     Store,
+    /// A kind of key that can revoke itself.
+    Key,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Deserialize)]
@@ -138,6 +140,7 @@ pub struct AccessSpec {
 #[serde(default, deny_unknown_fields, rename_all = "camelCase")]
 pub struct Keys {
     pub origin: Origin,
+    pub pattern: Option<Pattern>,
     pub max: Option<std::num::NonZeroUsize>,
     pub keeps_last: bool,
     pub replaces_in_place: bool,

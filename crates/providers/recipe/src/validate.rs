@@ -6,6 +6,7 @@ use regex::Regex;
 use reqwest::header::HeaderName;
 
 use crate::{
+    key_format::URL_PARAM,
     kind::COMMON_PARAMS,
     schema::{Auth, ErrorRule, Operation, Origin, Recipe, Role, Step, Username, Verb},
     scope::{RESPONSE_VARIABLES, secret_owner},
@@ -25,7 +26,10 @@ pub fn check(recipe: &Recipe) -> Result<(), Mistake> {
         (1..=63).contains(&name.len()) && name.bytes().all(|c| matches!(c, b'a'..=b'z' | b'0'..=b'9' | b'-'));
     ensure(is_valid, name.line, "`name` must be 1 to 63 lower-case letters, digits and hyphens")?;
     ensure(!recipe.hosts.is_empty(), recipe.hosts.line, "`hosts` must list at least one URL")?;
-    ensure(recipe.kind == Role::Target || keys.line == 0, keys.line, "only a target has `keys`")?;
+    ensure(recipe.kind != Role::Store || keys.line == 0, keys.line, "a store has no `keys`")?;
+    if recipe.kind == Role::Key {
+        check_key_recipe(recipe)?;
+    }
     ensure(recipe.kind == Role::Store || recipe.formats.is_empty(), name.line, "only a store has `formats`")?;
     if let Some(install) = recipe.operation(Verb::Install) {
         ensure(
@@ -58,7 +62,11 @@ pub fn check(recipe: &Recipe) -> Result<(), Mistake> {
     known.check_headers(&recipe.headers)?;
     known.variables.extend(["access", "now"]);
     known.check_auth(&recipe.auth)?;
-    known.variables.insert(if recipe.kind == Role::Target { "account" } else { "path" });
+    known.variables.extend(match recipe.kind {
+        Role::Target => Some("account"),
+        Role::Store => Some("path"),
+        Role::Key => None,
+    });
     known.with(RESPONSE_VARIABLES).check_rules(&recipe.errors)?;
     for &verb in Verb::ALL {
         match (recipe.operation(verb), is_required(recipe, verb)) {
@@ -79,6 +87,14 @@ pub fn check(recipe: &Recipe) -> Result<(), Mistake> {
     Ok(())
 }
 
+/// Such a recipe runs with nothing but a leaked key and a URL.
+fn check_key_recipe(recipe: &Recipe) -> Result<(), Mistake> {
+    let line = recipe.name.line;
+    ensure(recipe.keys.pattern.is_some(), line, "`kind: key` needs `keys.pattern`")?;
+    ensure(recipe.access.0.is_empty(), line, "`kind: key` has no `access`: authenticate with `password`")?;
+    ensure(recipe.params.names().eq([URL_PARAM]), line, "`kind: key` has exactly one parameter, `url`")
+}
+
 fn ensure(is_met: bool, line: u64, message: &str) -> Result<(), Mistake> {
     if is_met { Ok(()) } else { Err(Mistake::new(line, message)) }
 }
@@ -88,6 +104,7 @@ fn is_required(recipe: &Recipe, verb: Verb) -> Option<bool> {
     let is_target = recipe.kind == Role::Target;
     let issues = is_target && recipe.keys.origin == Origin::Issued;
     match verb {
+        _ if recipe.kind == Role::Key => matches!(verb, Verb::Probe | Verb::Retire).then_some(true),
         Verb::Check => Some(false),
         Verb::Issue => issues.then_some(true),
         Verb::List => issues.then_some(!recipe.keys.replaces_in_place),
@@ -104,6 +121,8 @@ fn is_required(recipe: &Recipe, verb: Verb) -> Option<bool> {
 /// The further variables of an operation, its required results, and its optional results.
 fn signature(recipe: &Recipe, verb: Verb) -> [&'static [&'static str]; 3] {
     match verb {
+        Verb::Probe if recipe.kind == Role::Key => [&["password"], &[], &["refused"]],
+        Verb::Retire if recipe.kind == Role::Key => [&["password"], &[], &[]],
         Verb::Check if recipe.kind == Role::Target => [&["lifetime", "expires"], &[], &[]],
         Verb::Check | Verb::Write => [&["value", "exists", "revision"], &[], &[]],
         Verb::Issue => [

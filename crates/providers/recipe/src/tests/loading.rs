@@ -3,7 +3,9 @@ use std::fs;
 use provider_sdk::KindSource as _;
 
 use super::*;
-use crate::{CATALOG, MAX_RECIPE_BYTES, Recipes, check_recipe, parse_recipe, read_directory};
+use crate::{
+    CATALOG, KeyFormat, MAX_RECIPE_BYTES, Recipes, check_recipe, parse_recipe, read_directory, schema::Role,
+};
 
 #[test]
 fn catalog_recipes_are_valid_and_documented() {
@@ -12,7 +14,46 @@ fn catalog_recipes_are_valid_and_documented() {
     for (name, text) in CATALOG {
         let recipe = parse_recipe(name, text).unwrap();
         assert_eq!(*recipe.name, *name);
-        assert!(recipe.tested.is_some() && !recipe.rights.is_empty() && !recipe.account.is_empty(), "{name}");
+        let describes_setup = !recipe.rights.is_empty() && !recipe.account.is_empty();
+        assert!(recipe.tested.is_some() && (describes_setup || recipe.kind == Role::Key), "{name}");
+    }
+}
+
+#[test]
+fn each_key_has_exactly_one_format_in_the_catalog() {
+    let x = |count| "a".repeat(count);
+    for (expected, key) in [
+        ("cloudflare-api-token", format!("cfut_{}", x(48))),
+        ("confluent-api-key", format!("cflt{}", x(60))),
+        ("entra-client-secret", format!("abc8Q~{}", x(34))),
+        ("github-token", format!("github_pat_{}_{}", x(22), x(59))),
+        ("gitlab-token", format!("glpat-{}.01.{}", x(38), x(9))),
+        ("google-api-key", format!("AIza{}", x(35))),
+        ("grafana-token", format!("glsa_{}_{}", x(32), x(8))),
+        ("mongodb-atlas-client-secret", format!("mdb_sa_sk_{}", x(40))),
+        ("openai-api-key", format!("sk-svcacct-{0}T3BlbkFJ{0}", x(74))),
+        ("sendgrid-api-key", format!("SG.{}.{}", x(22), x(43))),
+        ("slack-token", format!("xoxp-1-2-3-{}", x(32))),
+        ("", x(40)),
+    ] {
+        let formats = KeyFormat::all().into_iter().filter(|format| format.matches(&key));
+        assert_eq!(String::from_iter(formats.map(KeyFormat::recipe_name)), expected);
+    }
+}
+
+#[test]
+fn a_key_recipe_uses_only_the_key_and_a_url() {
+    let (name, text) = CATALOG.iter().find(|(name, _)| *name == "gitlab-token").unwrap();
+    assert!(Recipes.find_target(name).is_none() && Recipes.find_store(name).is_none());
+    for (old, new, message) in [
+        ("keys:", "#", "needs `keys.pattern`"),
+        ("hosts:", "access: {token: {help: A token.}}\nhosts:", "has no `access`"),
+        ("hosts:", "  owner: {help: An owner.}\nhosts:", "exactly one parameter"),
+        ("{{ password }}", "{{ id }}", "unknown variable `id`"),
+        ("retire:", "sever:", "`retire` is missing"),
+    ] {
+        let error = check_recipe(name, &text.replace(old, new)).unwrap_err().to_string();
+        assert!(error.contains(message), "{error}");
     }
 }
 
