@@ -190,6 +190,15 @@ pub fn consul() -> PathBuf {
     required("REVOLVE_TEST_CONSUL")
 }
 
+/// The binary of `gitleaks`, `trufflehog` or `kingfisher`.
+#[must_use]
+pub fn scanner(name: &str) -> PathBuf {
+    match name {
+        "kingfisher" => required("REVOLVE_TEST_KINGFISHER"),
+        _ => required("REVOLVE_TEST_SCANNERS_BIN").join(name),
+    }
+}
+
 /// The Gitea binary.
 #[must_use]
 pub fn gitea() -> PathBuf {

@@ -8,6 +8,7 @@ mod conda;
 mod go;
 mod maven;
 mod npm;
+mod sid;
 mod source;
 mod venv;
 
@@ -23,6 +24,7 @@ pub use self::conda::CondaEnvironment;
 pub use self::go::GoModules;
 pub use self::maven::MavenJars;
 pub use self::npm::NpmPackages;
+pub use self::sid::SidPackages;
 pub use self::source::{SourceOrigin, SourceTree};
 pub use self::venv::Venv;
 use crate::cargo::test_env_dir;
@@ -54,6 +56,9 @@ pub enum Tool {
     Conda(&'static str, &'static [CondaEnvironment], &'static str),
     /// The sources of another project; the variable receives their directory. Setting it beforehand chooses another.
     Source(&'static str, &'static SourceTree),
+    /// Packages of Debian unstable; the variable receives their directory of programs. Setting it beforehand chooses
+    /// another.
+    Sid(&'static str, &'static SidPackages),
     /// The binaries of the earlier releases.
     Releases,
     /// Root privileges, and what they are needed for.
@@ -107,7 +112,10 @@ impl InstallPlan {
 
     fn add(&mut self, tool: Tool) {
         match tool {
-            Tool::File(variable, _) | Tool::Conda(variable, ..) | Tool::Source(variable, _)
+            Tool::File(variable, _)
+            | Tool::Conda(variable, ..)
+            | Tool::Source(variable, _)
+            | Tool::Sid(variable, _)
                 if std::env::var_os(variable).is_some() => {}
             Tool::Program(package) | Tool::File(_, package) => {
                 if package.find().is_none() {
@@ -140,6 +148,14 @@ impl InstallPlan {
             Tool::Source(_, tree) if !tree.is_ready() => {
                 self.local.insert(format!("the sources of {} {}", tree.name, tree.version));
             }
+            Tool::Sid(variable, sid @ SidPackages { packages, .. }) if !sid.is_ready() => {
+                self.local.insert(format!("{packages} from Debian unstable"));
+                if sid::debian_mirror().is_none() {
+                    self.problems.insert(format!(
+                        "apt has no Debian mirror. Set `{variable}` to a directory with: {packages}"
+                    ));
+                }
+            }
             Tool::Releases => match releases::describe_pending_work() {
                 Ok(work) => self.local.extend(work),
                 Err(error) => self.problems.extend([format!("{error:#}")]),
@@ -151,7 +167,12 @@ impl InstallPlan {
                      build files, and run: sudo -E env PATH=\"$PATH\" cargo xtask {arguments}"
                 ));
             }
-            Tool::Python(..) | Tool::Maven(..) | Tool::Go(..) | Tool::Source(..) | Tool::Root(_) => {}
+            Tool::Python(..)
+            | Tool::Maven(..)
+            | Tool::Go(..)
+            | Tool::Source(..)
+            | Tool::Sid(..)
+            | Tool::Root(_) => {}
         }
     }
 }
@@ -169,7 +190,10 @@ pub fn prepare(tools: &[Tool]) -> Result<TestVariables> {
     let (mut variables, mut programs) = (TestVariables::new(), Vec::new());
     for tool in tools {
         match *tool {
-            Tool::File(variable, _) | Tool::Conda(variable, ..) | Tool::Source(variable, _)
+            Tool::File(variable, _)
+            | Tool::Conda(variable, ..)
+            | Tool::Source(variable, _)
+            | Tool::Sid(variable, _)
                 if let Some(chosen) = std::env::var_os(variable) =>
             {
                 for path in std::env::split_paths(&chosen) {
@@ -201,6 +225,9 @@ pub fn prepare(tools: &[Tool]) -> Result<TestVariables> {
             }
             Tool::Source(variable, tree) => {
                 variables.insert(variable, tree.prepare()?.into());
+            }
+            Tool::Sid(variable, packages) => {
+                variables.insert(variable, packages.prepare()?.into());
             }
             Tool::Releases => {
                 variables.insert("REVOLVE_TEST_RELEASE_BINARIES", releases::prepare()?.into());

@@ -1,7 +1,8 @@
 //! Every server and tool, with where it comes from. Versions of libraries are pinned in `crates/xtask/pins`.
 
 use super::{
-    CondaEnvironment, DebianPackage, GoModules, MavenJars, NpmPackages, SourceOrigin, SourceTree, Tool, Venv,
+    CondaEnvironment, DebianPackage, GoModules, MavenJars, NpmPackages, SidPackages, SourceOrigin,
+    SourceTree, Tool, Venv,
 };
 
 macro_rules! venv {
@@ -137,6 +138,14 @@ pub const KUBERNETES: Tools = &[
     program("/usr/lib/python3/dist-packages/psycopg2", "python3-psycopg2"),
     Tool::Root("run a Kubernetes node"),
 ];
+pub const GITEA: Tools = &[
+    Tool::Conda(
+        "REVOLVE_TEST_GITEA",
+        &[CondaEnvironment { name: "gitea", package: "gitea=1.25" }],
+        "bin/gitea",
+    ),
+    program("git", "git"),
+];
 /// The servers of the recipes that can run locally, and an OAuth client for Keycloak.
 pub const RECIPE_SERVERS: Tools = &[
     Tool::Conda(
@@ -144,12 +153,8 @@ pub const RECIPE_SERVERS: Tools = &[
         &[CondaEnvironment { name: "consul", package: "consul=1.7" }],
         "bin/consul",
     ),
-    Tool::Conda(
-        "REVOLVE_TEST_GITEA",
-        &[CondaEnvironment { name: "gitea", package: "gitea=1.25" }],
-        "bin/gitea",
-    ),
-    program("git", "git"),
+    GITEA[0],
+    GITEA[1],
     Tool::Maven(
         "REVOLVE_TEST_KEYCLOAK",
         &MavenJars { name: "keycloak", artifacts: include_str!("../../pins/maven-keycloak.txt") },
@@ -164,6 +169,14 @@ pub const RECIPE_MOCKS: Tools = &[Tool::Python("REVOLVE_TEST_RECIPES_PYTHON", ve
 
 // Third-party clients
 pub const CURL: Tools = &[program("curl", "curl")];
+pub const SECRET_SCANNERS: Tools = &[
+    Tool::Sid(
+        "REVOLVE_TEST_SCANNERS_BIN",
+        &SidPackages { name: "scanners", packages: "gitleaks trufflehog" },
+    ),
+    Tool::Python("REVOLVE_TEST_KINGFISHER", venv!("kingfisher"), "kingfisher"),
+    program("git", "git"),
+];
 pub const BROWSER: Tools = &[
     Tool::File("REVOLVE_TEST_CHROMIUM", DebianPackage { name: "chromium", file: "chromium" }),
     Tool::Npm("REVOLVE_TEST_BROWSER_MODULES", npm!("browser")),
