@@ -73,6 +73,14 @@ pub struct Credential {
 }
 
 #[derive(Clone, PartialEq, Eq, Hash, prost::Message)]
+pub struct SecretPolicy {
+    #[prost(uint32, tag = "1")]
+    pub length: u32,
+    #[prost(string, tag = "2")]
+    pub alphabet: String,
+}
+
+#[derive(Clone, PartialEq, Eq, Hash, prost::Message)]
 pub struct Placement {
     #[prost(string, tag = "1")]
     pub store: String,

@@ -10,6 +10,7 @@ pub mod adoption;
 pub mod certificate;
 pub mod clients;
 pub mod fault;
+pub mod findable;
 mod keys;
 mod kinds;
 mod node;

@@ -6,6 +6,8 @@ use model::resource::target::{Alphabet, SecretPolicy};
 use rand::distr::{Distribution, slice::Choose};
 use secrecy::{ExposeSecret, SecretString};
 
+use crate::findable;
+
 /// The name of the password field, which nearly every [`Material`] has.
 pub const PASSWORD: &str = "password";
 /// Prefixes the serialized form of a [`Material`] that is more than a password.
@@ -96,15 +98,23 @@ impl Password {
         let draw = |alphabet: Alphabet| {
             Choose::new(alphabet.characters().as_bytes()).expect("an alphabet has characters")
         };
-        let (first, rest) = (draw(Alphabet::Alphanumeric), draw(policy.alphabet));
+        let (alphanumeric, any) = (draw(Alphabet::Alphanumeric), draw(policy.alphabet));
         let mut rng = rand::rng();
         loop {
             // Allocate the exact capacity, so that no reallocation leaves a copy in memory.
             let mut text = String::with_capacity(usize::from(policy.length));
-            text.extend((0..policy.length).map(|index| {
-                let draw = if index == 0 { &first } else { &rest };
-                char::from(*draw.sample(&mut rng))
-            }));
+            if policy.is_findable() {
+                text.push_str(findable::PREFIX);
+                text.extend((policy.alphabet != Alphabet::Alphanumeric).then_some(findable::SYMBOL));
+                let random = text.len()..usize::from(policy.length) - findable::CHECKSUM_CHARS;
+                text.extend(random.map(|_| char::from(*alphanumeric.sample(&mut rng))));
+                text.extend(findable::checksum(text.as_bytes()).map(char::from));
+            } else {
+                text.extend((0..policy.length).map(|index| {
+                    let draw = if index == 0 { &alphanumeric } else { &any };
+                    char::from(*draw.sample(&mut rng))
+                }));
+            }
             let password = Self(text.into());
             // Drawing again, instead of patching a character in, keeps all acceptable passwords equally likely.
             if character_classes(password.expose()) == character_classes(policy.alphabet.characters()) {
@@ -189,7 +199,7 @@ mod tests {
     fn a_password_has_the_length_and_the_characters_of_its_policy() {
         for alphabet in [Alphabet::Alphanumeric, Alphabet::UrlSafe, Alphabet::Symbols] {
             for length in [16, 40, 256] {
-                let password = Password::generate(&SecretPolicy { length, alphabet });
+                let password = Password::generate(&SecretPolicy { length, alphabet, findable: None });
                 assert_eq!(password.expose().len(), usize::from(length));
                 assert!(password.expose().chars().all(|c| alphabet.characters().contains(c)));
                 assert!(password.expose().starts_with(|c: char| c.is_ascii_alphanumeric()));
@@ -204,8 +214,11 @@ mod tests {
             [(Alphabet::Alphanumeric, false), (Alphabet::UrlSafe, true), (Alphabet::Symbols, true)]
         {
             for _ in 0..1_000 {
-                let password =
-                    Password::generate(&SecretPolicy { length: model::caps::SECRET_MIN, alphabet });
+                let password = Password::generate(&SecretPolicy {
+                    length: model::caps::SECRET_MIN,
+                    alphabet,
+                    findable: None,
+                });
                 assert_eq!(
                     character_classes(password.expose()),
                     [true, true, true, has_symbol],
@@ -218,7 +231,7 @@ mod tests {
     #[test]
     fn every_character_is_drawn_about_equally_often() {
         const DRAWS: u32 = 400;
-        let policy = SecretPolicy { length: 256, alphabet: Alphabet::Alphanumeric };
+        let policy = SecretPolicy { length: 256, ..SecretPolicy::default() };
         let mut counts = BTreeMap::<char, u32>::new();
         for _ in 0..DRAWS {
             for c in Password::generate(&policy).expose().chars() {

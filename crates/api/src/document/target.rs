@@ -75,6 +75,9 @@ document! {
         #[schemars(extend("enum" = names!(Alphabet), "default" = "alphanumeric"))]
         #[serde(deserialize_with = "scalar::nonempty")]
         alphabet: String,
+        /// Adds a prefix and a checksum for secret scanners; on for new targets that allow it; omit to keep the current setting
+        #[serde(skip_serializing_if = "Option::is_none")]
+        findable: Option<bool>,
     }
 }
 
@@ -104,6 +107,7 @@ conversions! {
     SecretPolicy <=> v1::SecretPolicy {
         length = (read_length, |row, wire| wire.length = row.length.into()),
         alphabet = [alphabet or SecretPolicy::default().alphabet],
+        findable = (|wire| Ok(wire.findable), |row, wire| wire.findable = row.findable),
     }
 }
 
@@ -169,7 +173,7 @@ mod tests {
     #[test]
     fn absent_secret_policies_take_the_default() {
         assert_eq!(SecretPolicy::try_from(v1::SecretPolicy::default()), Ok(SecretPolicy::default()));
-        let wire = v1::SecretPolicy { length: 70_000, alphabet: String::new() };
+        let wire = v1::SecretPolicy { length: 70_000, ..Default::default() };
         assert!(SecretPolicy::try_from(wire).is_err());
     }
 }

@@ -137,11 +137,34 @@ pub struct SecretPolicy {
     pub length: u16,
     /// The characters to draw from.
     pub alphabet: Alphabet,
+    /// Whether values have a prefix and a checksum for secret scanners. If `None`, they have not.
+    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_4")]
+    pub findable: Option<bool>,
+}
+
+impl SecretPolicy {
+    #[must_use]
+    pub fn is_findable(&self) -> bool {
+        self.findable == Some(true)
+    }
+
+    fn check(&self) -> Result<(), Refusal> {
+        let (length, max) = (self.length, caps::SECRET_MAX);
+        let (min, reason) = if self.is_findable() {
+            (caps::FINDABLE_SECRET_MIN, ", which `secrets.findable` needs")
+        } else {
+            (caps::SECRET_MIN, "")
+        };
+        if (min..=max).contains(&length) {
+            return Ok(());
+        }
+        refuse(Code::OutOfRange, format!("a secret length of {length} is outside {min} to {max}{reason}"))
+    }
 }
 
 impl Default for SecretPolicy {
     fn default() -> Self {
-        Self { length: 40, alphabet: Alphabet::Alphanumeric }
+        Self { length: 40, alphabet: Alphabet::Alphanumeric, findable: None }
     }
 }
 
@@ -201,14 +224,7 @@ impl Apply for PutTarget {
         check::params(state.level(), &self.params)?;
         state.check_data_key_usable(self.admin.as_ref())?;
         self.check_break_glass()?;
-        let length = self.secrets.length;
-        if !(caps::SECRET_MIN..=caps::SECRET_MAX).contains(&length) {
-            let (min, max) = (caps::SECRET_MIN, caps::SECRET_MAX);
-            return refuse(
-                Code::OutOfRange,
-                format!("a secret length of {length} is outside {min} to {max}"),
-            );
-        }
+        self.secrets.check()?;
         let old = state.targets.get(&self.name).cloned();
         let old = old.as_ref();
         if let Some(old) = old.filter(|old| old.provider != self.provider) {

@@ -258,7 +258,8 @@ mod tests {
         for wrong in ["correct horse battery staple 1234", &"a1B2-".repeat(8), &"a".repeat(41)] {
             assert_eq!(read(wrong), Err(SigningKeyError::Text), "{wrong}");
         }
-        let is_accepted = |length, alphabet| SigningKey::accepts_policy(&SecretPolicy { length, alphabet });
+        let is_accepted =
+            |length, alphabet| SigningKey::accepts_policy(&SecretPolicy { length, alphabet, findable: None });
         assert!(SigningKey::accepts_policy(&SecretPolicy::default()) && !is_accepted(40, Alphabet::UrlSafe));
         assert_eq!(
             [28, 32, 42, 84, 88].map(|length| is_accepted(length, Alphabet::Alphanumeric)),

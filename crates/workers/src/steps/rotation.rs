@@ -88,11 +88,13 @@ pub(super) fn next_user(rotation: &RotationContext) -> &str {
 fn prepare(task: &StepTask, rotation: &RotationContext, tools: &dyn StepTools) -> Result<StepOutcome, Fault> {
     let associated_data = associated::version(&rotation.credential, rotation.next_version);
     let user = next_user(rotation);
-    let mut password = tools.generate_password(&task.target.secrets);
-    // Active Directory rejects a password that contains a part of the user's name.
+    // Active Directory rejects a password that contains a part of the user's name, which may be in the prefix too.
+    let mut policy = task.target.secrets.clone();
+    policy.findable.take_if(|_| contains_name_part(provider_sdk::findable::PREFIX, user));
+    let mut password = tools.generate_password(&policy);
     for _ in 0..MAX_PASSWORD_RETRIES {
         if contains_name_part(password.expose(), user) {
-            password = tools.generate_password(&task.target.secrets);
+            password = tools.generate_password(&policy);
         }
     }
     Ok(StepOutcome::Prepared {

@@ -101,7 +101,7 @@ fn a_target_and_a_store_keep_their_kind_and_their_secret() {
     assert_eq!(machine.ok(PutTarget { admin: None, ..target("db") }), CommandEffect::Unchanged);
     assert!(machine.state.targets().get(&name("db")).unwrap().admin.is_some());
     for length in [caps::SECRET_MIN - 1, caps::SECRET_MAX + 1] {
-        let secrets = SecretPolicy { length, alphabet: Alphabet::Symbols };
+        let secrets = SecretPolicy { length, alphabet: Alphabet::Symbols, findable: None };
         machine.refused(Code::OutOfRange, PutTarget { secrets, ..target("db") });
     }
     machine.refused(Code::TextRequired, PutTarget { provider: String::new(), ..target("db") });

@@ -4,6 +4,7 @@
 //! with an error changes nothing. Unchanged resources are skipped. Commands are proposed kind by kind, in dependency
 //! order.
 
+mod findable;
 mod permissions;
 mod plan;
 mod secret_redirects;
@@ -22,6 +23,7 @@ use model::{
     time::{Span, Time},
 };
 use plan::{PlannedChange, SecretUse, SuppliedSecret, plan_changes, with_position};
+pub(super) use target_checks::describe_issue;
 
 use super::schedule;
 use crate::cooperative::YieldTimer;
@@ -119,21 +121,21 @@ fn build_response(
 }
 
 /// Plans against the local state if possible, because the model validates every command again on commit. The current
-/// state is needed only for refusals, dry runs and changed timings.
+/// state is needed only for refusals, dry runs, targets and changed timings.
 async fn plan_request(
     call: &ApiCall,
     resources: Vec<v1::Resource>,
     dry_run: bool,
 ) -> Result<(Arc<State>, Vec<(PlannedChange, Command)>), CallError> {
     let local = call.local_state();
-    // A schedule that this node has not seen yet must keep its phase.
-    let changes_timing = |(_, command): &(PlannedChange, Command)| {
-        let Command::PutSchedule(put) = command else { return false };
+    // A schedule that this node has not seen yet must keep its phase, and a target its `secrets.findable`.
+    let needs_current = |(_, command): &(PlannedChange, Command)| {
+        let Command::PutSchedule(put) = command else { return matches!(command, Command::PutTarget(_)) };
         local.schedules().get(&put.name).is_none_or(|old| old.timing != put.timing)
     };
     if !dry_run
         && let Ok(planned) = plan_changes(call, &local, resources.clone(), SecretUse::Seal).await
-        && !planned.iter().any(changes_timing)
+        && !planned.iter().any(needs_current)
     {
         return Ok((local, planned));
     }

@@ -21,6 +21,7 @@ use provider_sdk::{Material, ValueOrigin, notify, store, target};
 use secrecy::{ExposeSecret as _, SecretString};
 use workers::channel::webhook::SigningKey;
 
+use super::findable::resolve_findable;
 use crate::auth::declaration;
 use crate::cooperative::YieldTimer;
 use crate::error::CallError;
@@ -240,6 +241,7 @@ impl ResourceParser<'_> {
             target::find_target_kind(&put.provider).map_err(|error| FieldError::new("provider", error))?;
         kind.check(&put).map_err(|error| FieldError::new("params", error))?;
         put.set_profile(kind.profile());
+        put.secrets.findable = resolve_findable(self.state, &put, kind.capabilities(&put).origin)?;
         let names = access.iter().map(|(name, _)| name);
         kind.description().check_access(names).map_err(|error| FieldError::new("access", error))?;
         self.targets.insert(put.name.clone(), put.clone());
