@@ -9,10 +9,12 @@
 //!    [`Adoption::exec_command`].
 //!
 //! None of these steps changes the application's login. [`KeyAdoption`] takes over a key at a service that a recipe
-//! describes, which needs no preparation.
+//! describes, which needs no preparation. [`stored_secret`] and [`StoredCredential`] take over a login in a store.
 
 mod key;
 mod login_url;
+mod stored_credential;
+pub mod stored_secret;
 mod yaml;
 
 use std::collections::BTreeMap;
@@ -43,6 +45,7 @@ use provider_sdk::{
     target::StrategyError,
 };
 use secrecy::{ExposeSecret as _, SecretString};
+pub use stored_credential::{RotationTiming, StoredCredential, static_role_target_yaml};
 pub use yaml::{first_review_date, quote_yaml, unique_resource_name};
 
 /// The kinds of the resources that [`Adoption::inspect`] must be given.

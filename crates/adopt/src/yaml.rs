@@ -32,9 +32,6 @@ impl Declarations<'_> {
         let [name, target, owner, environment, every] =
             [self.name, self.target, self.owner, self.environment, self.every].map(quote_yaml);
         let (strategy, usernames) = (self.strategy.as_str(), self.strategy.usernames());
-        let document = |kind: &str, name: &str, spec: String| {
-            format!("apiVersion: revolve/v1\nkind: {kind}\nmetadata: {{name: {name}}}\nspec:\n{spec}")
-        };
         let mut documents = Vec::new();
         if let Some((provider, params)) = self.new_target {
             let mut spec = format!("  provider: {provider}\n");
@@ -45,23 +42,23 @@ impl Declarations<'_> {
                 writeln!(spec, "    {}: {}", quote_yaml(key), quote_yaml(value))
                     .expect("a string accepts any text");
             }
-            documents.push(document("Target", &target, spec));
+            documents.push(document("Target", &target, &spec));
         }
         let purpose = quote_yaml(&format!("logs in at {} as {}", self.target, usernames[0]));
         let review_by = first_review_date(self.now);
         let identity = format!(
             "  owner: {owner}\n  purpose: {purpose}\n  workload: {name}\n  environment: {environment}\n  reviewBy: {review_by}\n"
         );
-        documents.push(document("Identity", &name, identity));
+        documents.push(document("Identity", &name, &identity));
         let database =
             self.database.map(|name| format!("  database: {}\n", quote_yaml(name))).unwrap_or_default();
         let usernames = usernames.into_iter().map(quote_yaml).collect::<Vec<_>>().join(", ");
         let credential = format!(
             "  identity: {name}\n  target: {target}\n{database}  strategy: {strategy}\n  usernames: [{usernames}]\n"
         );
-        documents.push(document("Credential", &name, credential));
+        documents.push(document("Credential", &name, &credential));
         let schedule =
-            document("Schedule", &name, format!("  credential: {name}\n  timing: {{every: {every}}}\n"));
+            document("Schedule", &name, &format!("  credential: {name}\n  timing: {{every: {every}}}\n"));
         let mut footer = String::new();
         if has_overlap(self.strategy) {
             documents.push(schedule);
@@ -72,11 +69,15 @@ impl Declarations<'_> {
         let consumer = format!(
             "  owner: {owner}\n  environment: {environment}\n  subscription: {{credentials: [{name}]}}\n"
         );
-        documents.push(document("Consumer", &name, consumer));
+        documents.push(document("Consumer", &name, &consumer));
         let header =
             "# This file contains no secret and can be kept in Git. The cluster holds the passwords.\n";
         format!("{header}{}{footer}", documents.join("---\n"))
     }
+}
+
+pub(crate) fn document(kind: &str, name: &str, spec: &str) -> String {
+    format!("apiVersion: revolve/v1\nkind: {kind}\nmetadata: {{name: {name}}}\nspec:\n{spec}")
 }
 
 /// Without an overlap, a scheduled rotation could end the value before the application runs through Revolve.

@@ -6,7 +6,7 @@ use async_trait::async_trait;
 use provider_sdk::{
     Fault, NodeSettings,
     bundle::{Bundle, parse_json_object},
-    store::{Store, StoredSecret, connect},
+    store::{Store, StoreLister, StoredSecret, connect},
 };
 use secrecy::SecretString;
 use serde_json::Value;
@@ -88,6 +88,10 @@ impl PlacementStore {
 
 #[async_trait]
 impl Store for PlacementStore {
+    fn lister(&self) -> Option<&dyn StoreLister> {
+        self.store.lister()
+    }
+
     async fn stage(&self, path: &str, bundle: &Bundle) -> Result<(), Fault> {
         self.check_claim(path, bundle).await?;
         self.store.stage(path, &self.with_declared_keys(bundle)?).await

@@ -11,7 +11,7 @@ use serde_json::json;
 use super::server::{Curl, text};
 use super::target::{RecipeTarget, assert_revokes, assert_rotates, start_single_node};
 
-const ADMIN_TOKEN: &str = "admin-of-the-test";
+pub const ADMIN_TOKEN: &str = "admin-of-the-test";
 const SHOP: &str = "/api/v1/namespaces/shop";
 const SHOP_RBAC: &str = "/apis/rbac.authorization.k8s.io/v1/namespaces/shop";
 /// The API server's limit, which is far less than the schedule requests.
@@ -88,7 +88,7 @@ async fn create_legacy_token(admin: &Curl) -> String {
     String::from_utf8(BASE64_STANDARD.decode(token).unwrap()).unwrap()
 }
 
-async fn start_control_plane(directory: &Path) -> ([Child; 3], Curl) {
+pub async fn start_control_plane(directory: &Path) -> ([Child; 3], Curl) {
     let start = |program: &str, arguments: &str| {
         let mut command = Command::new(surroundings::kubernetes_bin().join(program));
         command.args(arguments.split(' ')).current_dir(directory);

@@ -1,5 +1,6 @@
 //! `revolve adopt`: takes over a database login or an API key that an application already uses.
 
+mod from_store;
 mod key;
 mod questions;
 
@@ -17,7 +18,7 @@ use api::{
 use client::Client;
 use serde::Serialize;
 
-use super::{non_empty, token::create_token_file};
+use super::{non_empty, store_scan::ScanOptions, token::create_token_file};
 use crate::{
     app::App,
     confirm::can_prompt,
@@ -30,18 +31,18 @@ use crate::{
 #[derive(Debug, clap::Args)]
 pub struct AdoptArgs {
     /// The application's connection URL, such as postgres://app@db.example/shop, mysql://… or redis://…; or for an API key, a kind from `revolve target kinds`
-    #[arg(value_name = "URL|KIND")]
-    url: String,
+    #[arg(value_name = "URL|KIND", required_unless_present = "from_store", conflicts_with_all = ["scan_options", "overlap"])]
+    url: Option<String>,
     /// File with the application's current password or key [default: ask]
     #[arg(long, value_name = "FILE")]
     password_file: Option<PathBuf>,
-    /// For a key: its account, as `revolve target explain KIND` describes it; give two to alternate [default: ask]
+    /// For a key: its account, as `revolve target explain KIND` describes it; give two to alternate [default: ask]; for a store: the user of secrets that name none
     #[arg(long = "account", value_name = "ACCOUNT", value_parser = non_empty())]
     accounts: Vec<String>,
     /// For a key: file with a secret of Revolve's own access, such as token=admin.token; may be repeated [default: ask]
     #[arg(long, value_name = "NAME=FILE")]
     access: Vec<String>,
-    /// For a key: use this existing target [default: create one]
+    /// For a key: use this existing target [default: create one]; for a store: the target of secrets that name no host
     #[arg(long, value_name = "NAME", conflicts_with_all = ["access", "param", "server_ca"], value_parser = non_empty())]
     target: Option<String>,
     /// User that may create users; it prepares the server and is not stored [default: postgres, root or default]
@@ -80,9 +81,25 @@ pub struct AdoptArgs {
     /// Show the statements and the YAML, and change nothing
     #[arg(long)]
     dry_run: bool,
-    /// Run the statements without confirmation
+    /// Do not ask for confirmation
     #[arg(long, conflicts_with = "dry_run")]
     yes: bool,
+    /// Take over the secrets of this store that `--secret` selects, in place
+    #[arg(long, value_name = "STORE", value_parser = non_empty(), requires_all = ["secrets", "owner"])]
+    #[arg(conflicts_with_all = ["url", "password_file", "access", "superuser", "superuser_password_file"])]
+    #[arg(conflicts_with_all = ["admin_user", "admin_password_file", "name", "server_ca", "param", "dir"])]
+    from_store: Option<String>,
+    /// For a store: how long the old login keeps working after a rotation [default: 1d]
+    #[arg(long, value_name = "SPAN", value_parser = Span::parse_nonzero)]
+    overlap: Option<Span>,
+    #[command(flatten)]
+    scan: ScanOptions,
+}
+
+impl AdoptArgs {
+    fn url_or_kind(&self) -> &str {
+        self.url.as_deref().unwrap_or_default()
+    }
 }
 
 /// The result for `-o json`.
@@ -96,7 +113,10 @@ struct AdoptResult<'a> {
 }
 
 pub async fn run(app: &App, args: AdoptArgs) -> CommandResult {
-    if !args.url.contains([':', '@', '/', '=']) {
+    if let Some(store) = &args.from_store {
+        return from_store::run(app, &args, store).await;
+    }
+    if !args.url_or_kind().contains([':', '@', '/', '=']) {
         return key::run(app, &args).await;
     }
     if !args.accounts.is_empty() || !args.access.is_empty() || args.target.is_some() {

@@ -57,7 +57,7 @@ pub async fn run(app: &App, args: ImportArgs) -> CommandResult {
 }
 
 /// Existing resource names, which the generated YAML must not overwrite.
-async fn names_in_use(app: &App) -> Result<BTreeSet<String>, CommandError> {
+pub(super) async fn names_in_use(app: &App) -> Result<BTreeSet<String>, CommandError> {
     let mut names = BTreeSet::new();
     for kind in [Kind::Identity, Kind::Credential, Kind::Schedule] {
         let resources = query::fetch_all_resources(&app.client()?, kind).await?;

@@ -4,7 +4,7 @@ use api::{document::NotificationTest, resource::Kind, v1::TestNotificationReques
 use clap::{Subcommand, builder::PossibleValuesParser};
 use provider_sdk::{notify, params::ParamError, store, target};
 
-use super::{non_empty, resource};
+use super::{non_empty, resource, store_scan};
 use crate::{
     app::App,
     exit::{CommandError, CommandResult, ExitKind},
@@ -15,6 +15,10 @@ use crate::{
 pub enum StoreCommand {
     #[command(flatten)]
     Resource(resource::ResourceCommand),
+    /// List a store's secrets with their age and copies, and test which ones Revolve could rotate
+    Scan(Box<store_scan::ScanArgs>),
+    /// Print YAML that replaces the static roles of a Vault database engine
+    StaticRoles(store_scan::static_roles::StaticRolesArgs),
     /// List the kinds of stores
     Kinds,
     /// Show the parameters of one kind, with example YAML
@@ -63,6 +67,8 @@ async fn send_test_notification(app: &App, name: String) -> CommandResult {
 pub async fn run_store(app: &App, verb: StoreCommand) -> CommandResult {
     match verb {
         StoreCommand::Resource(verb) => resource::run(app, Kind::Store, verb).await,
+        StoreCommand::Scan(args) => store_scan::run(app, &args).await,
+        StoreCommand::StaticRoles(args) => store_scan::static_roles::run(app, &args).await,
         StoreCommand::Kinds => list_kinds(app, &store_kinds()),
         StoreCommand::Explain { kind } => explain_kind(app, store::find_store_kind(&kind)),
     }

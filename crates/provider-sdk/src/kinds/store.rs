@@ -4,7 +4,10 @@
 use std::collections::BTreeMap;
 
 use async_trait::async_trait;
-use model::{resource::store::Store as DeclaredStore, time::Span};
+use model::{
+    resource::store::Store as DeclaredStore,
+    time::{Span, Time},
+};
 use secrecy::{ExposeSecret as _, SecretString};
 
 use crate::{
@@ -118,6 +121,58 @@ pub trait Store: Send + Sync {
 
     /// Rolls `candidate` back: the previous value becomes current again, and the candidate is no longer staged.
     async fn restore(&self, path: &str, candidate: &Bundle, current: Option<&Bundle>) -> Result<(), Fault>;
+
+    /// Returns `self` if `revolve store scan` can list this store.
+    fn lister(&self) -> Option<&dyn StoreLister> {
+        None
+    }
+}
+
+/// Lists the contents of a store, and changes nothing.
+#[async_trait]
+pub trait StoreLister: Send + Sync {
+    /// Reads the next few secrets whose path begins with `prefix`. `cursor` is empty, or comes from an earlier page.
+    async fn list_secrets(&self, prefix: &str, cursor: &str) -> Result<SecretPage, Fault>;
+
+    /// Lists the database logins that the store's server rotates itself, in the engine at `mount`.
+    async fn list_static_roles(&self, _mount: &str) -> Result<Vec<StaticRole>, Fault> {
+        Err(Fault::rejected("this kind of store has no static roles"))
+    }
+}
+
+#[derive(Debug, Default)]
+pub struct SecretPage {
+    pub secrets: Vec<ListedSecret>,
+    /// Empty after the last page.
+    pub next_cursor: String,
+}
+
+#[derive(Debug)]
+pub struct ListedSecret {
+    pub path: String,
+    /// When the value was last written.
+    pub changed: Option<Time>,
+    /// The value, or why this one secret cannot be read.
+    pub data: Result<SecretString, Fault>,
+    /// Why Revolve must not write the secret, for example because another system does.
+    pub write_conflict: Option<String>,
+}
+
+/// A database login that a store's server rotates. It holds no secret.
+#[derive(Debug, Default)]
+pub struct StaticRole {
+    pub name: String,
+    pub username: String,
+    /// The name of the database connection at the store's server.
+    pub connection: String,
+    /// The kind and the parameters of an equivalent target. The kind is empty if there is none.
+    pub provider: String,
+    pub params: BTreeMap<String, String>,
+    /// The interval between rotations, unless `cron` is set.
+    pub period: Span,
+    pub cron: String,
+    /// What could not be translated.
+    pub notes: Vec<String>,
 }
 
 /// Every kind of store that this process has, by name. It parses all recipes.

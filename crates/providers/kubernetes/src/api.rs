@@ -3,6 +3,8 @@
 //! `kube` builds the requests, but our own HTTP client sends them. `kube::Client` logs the body of a response that it
 //! cannot parse, and knows neither the node's proxy nor whether a failed request may have taken effect.
 
+mod list;
+
 use std::collections::BTreeMap;
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
@@ -59,12 +61,10 @@ impl SecretsClient {
         match reply.status {
             StatusCode::OK => {
                 let Secret { metadata, data, .. } = reply.json()?;
-                let as_text = |(key, ByteString(value))| Some((key, String::from_utf8(value).ok()?.into()));
-                let data: Map<_, _> = data.into_iter().flatten().filter_map(as_text).collect();
                 let resource_version = metadata.resource_version.ok_or_else(|| {
                     Fault::retryable("the response is not a Secret: it has no `resourceVersion`")
                 })?;
-                Ok(Some(ExistingSecret { resource_version, data: Value::from(data).to_string().into() }))
+                Ok(Some(ExistingSecret { resource_version, data: text_keys(data) }))
             }
             StatusCode::NOT_FOUND => Ok(None),
             _ => Err(fault_from_reply(&reply, None)),
@@ -113,6 +113,13 @@ impl SecretsClient {
         }
         self.http.send(request).await
     }
+}
+
+/// The keys with UTF-8 values, as a JSON object.
+fn text_keys(data: Option<BTreeMap<String, ByteString>>) -> SecretString {
+    let as_text = |(key, ByteString(value))| Some((key, String::from_utf8(value).ok()?.into()));
+    let data: Map<_, _> = data.into_iter().flatten().filter_map(as_text).collect();
+    Value::from(data).to_string().into()
 }
 
 fn secrets_in(namespace: &str) -> Request {

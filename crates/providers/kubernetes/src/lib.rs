@@ -16,7 +16,7 @@ use provider_sdk::{
     Fault, KindDocs, NodeSettings,
     bundle::Bundle,
     params::{AccessError, KindDescription, ParamError},
-    store::{SecretPathError, Store, StoreKind, StoredSecret, invalid_store_fault},
+    store::{SecretPathError, Store, StoreKind, StoreLister, StoredSecret, invalid_store_fault},
 };
 use secrecy::SecretString;
 use settings::{DESCRIPTION, Settings};
@@ -119,6 +119,10 @@ impl SecretStore {
 
 #[async_trait]
 impl Store for SecretStore {
+    fn lister(&self) -> Option<&dyn StoreLister> {
+        Some(&self.0)
+    }
+
     async fn stage(&self, path: &str, bundle: &Bundle) -> Result<(), Fault> {
         self.put(path, bundle, ApplyMode::DryRun).await
     }

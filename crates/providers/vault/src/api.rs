@@ -2,10 +2,14 @@
 
 use std::time::Duration;
 
-use model::{finding::expiry_warning_period, time::Span};
+use model::{
+    finding::expiry_warning_period,
+    time::{Span, Time},
+};
 use provider_sdk::{
     Fault, Material,
     http::{OutboundHttpClient, ParsedResponse},
+    parse_timestamp,
     tls::{TrustedCa, client_config_with},
 };
 use reqwest::{Method, RequestBuilder, StatusCode};
@@ -34,6 +38,7 @@ pub struct LatestSecret {
     pub version: u64,
     /// The secret's JSON object, or `None` if the secret does not exist or its newest version is deleted.
     pub data: Option<SecretString>,
+    pub written: Option<Time>,
 }
 
 #[derive(Deserialize)]
@@ -50,6 +55,13 @@ struct KvReadData {
 #[derive(Deserialize)]
 struct KvMetadata {
     version: u64,
+    #[serde(default)]
+    created_time: String,
+}
+
+#[derive(Deserialize)]
+struct KeyList {
+    keys: Vec<String>,
 }
 
 #[derive(Deserialize)]
@@ -121,11 +133,12 @@ impl VaultClient {
             // For a deleted version, Vault responds with 404 but still reports the version number.
             (StatusCode::OK | StatusCode::NOT_FOUND, Ok(DataResponse { data })) => Ok(LatestSecret {
                 version: data.metadata.version,
+                written: parse_timestamp(&data.metadata.created_time),
                 data: data.data.map(|data| SecretString::from(data.to_string())),
             }),
             (StatusCode::NOT_FOUND, Err(_)) => {
                 self.check_mount().await?;
-                Ok(LatestSecret { version: 0, data: None })
+                Ok(LatestSecret { version: 0, data: None, written: None })
             }
             (StatusCode::OK, Err(_)) => Err(self.wrong_engine_fault()),
             _ => Err(self.classify_error(&reply, &self.data_path(path), "\"read\"").await),
@@ -144,6 +157,26 @@ impl VaultClient {
             StatusCode::NOT_FOUND => Ok(None),
             _ => Err(self.classify_error(&reply, &self.data_path(path), "\"read\"").await),
         }
+    }
+
+    /// Lists the names under an API path that ends with a slash. The names of folders also end with one.
+    pub async fn list(&self, api_path: &str) -> Result<Vec<String>, Fault> {
+        let reply = self.call(Method::GET, &format!("{api_path}?list=true"), None).await?;
+        let has_no_errors = || reply.json::<VaultErrorResponse>().is_ok_and(|body| body.errors.is_empty());
+        match reply.status {
+            StatusCode::OK => Ok(reply.json::<DataResponse<KeyList>>()?.data.keys),
+            StatusCode::NOT_FOUND if has_no_errors() => Ok(Vec::new()),
+            _ => Err(self.classify_error(&reply, &format!("{api_path}*"), "\"list\"").await),
+        }
+    }
+
+    /// Returns the `data` at any API path.
+    pub async fn get<T: DeserializeOwned>(&self, api_path: &str) -> Result<T, Fault> {
+        let reply = self.call(Method::GET, api_path, None).await?;
+        if !reply.status.is_success() {
+            return Err(self.classify_error(&reply, api_path, "\"read\"").await);
+        }
+        Ok(reply.json::<DataResponse<T>>()?.data)
     }
 
     /// Writes a new version, if `version` still is the newest.
@@ -217,7 +250,7 @@ impl VaultClient {
 
     /// Checks that the mount is a KV version 2 engine. A missing secret could also mean that there is no engine, or an
     /// unversioned one that would accept any write.
-    async fn check_mount(&self) -> Result<(), Fault> {
+    pub async fn check_mount(&self) -> Result<(), Fault> {
         let VaultSettings { mount, .. } = &self.settings;
         let reply = self.call(Method::GET, &format!("sys/internal/ui/mounts/{mount}"), None).await?;
         match reply.status.as_u16() {
@@ -238,6 +271,10 @@ impl VaultClient {
         Fault::rejected(format!(
             "`{mount}` is not a KV version 2 engine: set another `mount`, or run `vault kv enable-versioning {mount}`"
         ))
+    }
+
+    pub fn metadata_path(&self, path: &str) -> String {
+        format!("{}/metadata/{path}", self.settings.mount)
     }
 
     fn data_path(&self, path: &str) -> String {

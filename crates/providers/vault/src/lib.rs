@@ -6,7 +6,9 @@
 
 mod api;
 mod docs;
+mod list;
 mod settings;
+mod static_roles;
 mod tokens;
 mod transit;
 
@@ -18,7 +20,7 @@ use provider_sdk::{
     bundle::Bundle,
     http::canonical_url,
     params::{AccessError, KindDescription, ParamError},
-    store::{SecretPathError, Store, StoreKind, StoredSecret, invalid_store_fault},
+    store::{SecretPathError, Store, StoreKind, StoreLister, StoredSecret, invalid_store_fault},
 };
 use secrecy::{ExposeSecret as _, SecretString};
 use serde_json::Value;
@@ -83,6 +85,10 @@ struct KvStore(VaultClient);
 
 #[async_trait]
 impl Store for KvStore {
+    fn lister(&self) -> Option<&dyn StoreLister> {
+        Some(self)
+    }
+
     async fn stage(&self, path: &str, bundle: &Bundle) -> Result<(), Fault> {
         let latest = self.0.read(path).await?;
         // A key that cannot be filled must fail here, before the target changes.
@@ -99,7 +105,7 @@ impl Store for KvStore {
     }
 
     async fn read(&self, path: &str) -> Result<Option<StoredSecret>, Fault> {
-        let api::LatestSecret { version, data } = self.0.read(path).await?;
+        let api::LatestSecret { version, data, .. } = self.0.read(path).await?;
         Ok(Some(StoredSecret { data, revision: version.to_string() }))
     }
 

@@ -158,31 +158,22 @@ pub async fn try_login(
     tools: Arc<dyn StepTools>,
     within: Duration,
 ) -> (Liveness, String) {
-    let secrets = request.secrets();
-    let result = thread_pool::run(secrets, async move { probe_login(&request, &*tools, within).await });
-    result.await.unwrap_or_else(|fault| (Liveness::Unknown, fault.message))
+    let probe = probe_login(request, tools, within).await;
+    let liveness = probe.liveness();
+    match probe {
+        Probe::Live => (liveness, String::new()),
+        Probe::Admitted(reason) | Probe::Refused(reason) | Probe::Untestable(reason) => (liveness, reason),
+        Probe::Unknown(fault) => (liveness, fault.message),
+    }
 }
 
-async fn probe_login(
-    request: &LoginProbeRequest,
-    tools: &dyn StepTools,
-    within: Duration,
-) -> (Liveness, String) {
-    let provider = match tools.provider(&request.target, request.access.as_ref()) {
-        Ok(provider) => provider,
-        Err(fault) => return (Liveness::Unknown, fault.message),
-    };
-    match timeout(within, provider.probe(&request.login)).await {
-        Ok(probe) => {
-            let liveness = probe.liveness();
-            match probe {
-                Probe::Live => (liveness, String::new()),
-                Probe::Admitted(reason) | Probe::Refused(reason) | Probe::Untestable(reason) => {
-                    (liveness, reason)
-                }
-                Probe::Unknown(fault) => (liveness, fault.message),
-            }
-        }
-        Err(_) => (Liveness::Unknown, format!("no answer within {} ms", within.as_millis())),
-    }
+/// Like [`try_login`], for a caller that must know whether the password may have reached the target.
+pub async fn probe_login(request: LoginProbeRequest, tools: Arc<dyn StepTools>, within: Duration) -> Probe {
+    let timed_out = move |_| Fault::response_lost(format!("no answer within {} ms", within.as_millis()));
+    let result = thread_pool::run(request.secrets(), async move {
+        let provider =
+            tools.provider(&request.target, request.access.as_ref()).map_err(Fault::unreachable)?;
+        timeout(within, provider.probe(&request.login)).await.map_err(timed_out)
+    });
+    result.await.flatten().unwrap_or_else(Probe::Unknown)
 }

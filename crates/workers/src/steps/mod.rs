@@ -22,7 +22,7 @@ mod usage;
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
-pub use check::{check, list_logins, survey_target, try_login};
+pub use check::{check, list_logins, probe_login, survey_target, try_login};
 pub use former_server::{FormerLogin, end_at_former_server};
 pub use key_lookup::{KeyMatchError, find_adopted_key, read_key_times};
 use model::{

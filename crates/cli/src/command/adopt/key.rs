@@ -23,7 +23,7 @@ use crate::{
 };
 
 pub async fn run(app: &App, args: &AdoptArgs) -> CommandResult {
-    let kind = adopt::find_recipe(&args.url)?;
+    let kind = adopt::find_recipe(args.url_or_kind())?;
     if args.superuser.is_some()
         || args.superuser_password_file.is_some()
         || args.admin_password_file.is_some()

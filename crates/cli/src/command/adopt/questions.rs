@@ -18,7 +18,8 @@ use crate::{
 };
 
 pub fn parse_url(app: &App, args: &AdoptArgs) -> Result<LoginUrl, CommandError> {
-    let url = LoginUrl::parse(&args.url).map_err(|error| CommandError::usage(error.to_string(), ""))?;
+    let url =
+        LoginUrl::parse(args.url_or_kind()).map_err(|error| CommandError::usage(error.to_string(), ""))?;
     if url.password.is_some() {
         app.output.print_note(
             "warning: other users of this host can see a password in a command line, so rotate this one soon",

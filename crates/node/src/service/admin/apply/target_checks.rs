@@ -273,7 +273,7 @@ fn is_existing_schedule(state: &State, change: &PlannedChange) -> bool {
     change.kind == Kind::Schedule && change.name.parse().is_ok_and(|name| state.schedules().contains(&name))
 }
 
-pub(super) fn describe_issue(issue: &PreflightIssue) -> String {
+pub(crate) fn describe_issue(issue: &PreflightIssue) -> String {
     match &issue.fix {
         Some(statement) => format!("{}; run: {statement}", issue.message),
         None => issue.message.clone(),

@@ -1,0 +1,275 @@
+//! Collects the pages of a scan, groups the copies of each login, and has the cluster check each group once.
+
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet, HashMap},
+};
+
+use api::{
+    resource::Kind,
+    v1::{self, resource::Kind as Message},
+};
+use client::Client;
+use model::{command::PutTarget, resource::target::ServerKey};
+
+use super::{
+    BATCH_SIZE, Progress, ScanRequest,
+    journal::{Journal, JournalEntry},
+    next_message,
+    report::format_paths,
+};
+use crate::{app::App, exit::CommandError, query};
+
+#[derive(Default)]
+pub struct Inventory {
+    pub secrets: Vec<v1::ScannedSecret>,
+    pub accounts: Vec<Account>,
+    /// The selected logins and their copies, as the indexes of secret and login, each with the index of its account.
+    pub(super) selected: BTreeMap<(usize, usize), Option<usize>>,
+    /// The indexes of the secrets that contain each password.
+    pub(super) holders: HashMap<u64, Vec<usize>>,
+    journal: Journal,
+    earlier_checks: HashMap<v1::StoredLogin, v1::CheckStoredLoginsResponse>,
+}
+
+/// One password of one user at one server.
+#[derive(Default)]
+pub struct Account {
+    pub login: v1::StoredLogin,
+    pub check: v1::CheckStoredLoginsResponse,
+    /// What prevents its adoption, apart from the problems in `check`.
+    pub problems: Vec<String>,
+    /// Secrets that hold the password, and that a rotation would not write.
+    pub left_copies: Vec<String>,
+    pub adopted_as: Option<String>,
+    /// How many newer passwords the store has for the same user.
+    rank: usize,
+}
+
+impl Account {
+    /// The credential to declare, if nothing prevents that.
+    pub fn plan(&self) -> Option<&v1::Credential> {
+        self.check.plan.as_ref().filter(|_| self.problems.is_empty() && self.check.problems.is_empty())
+    }
+}
+
+impl Inventory {
+    pub async fn read(app: &App, client: &Client, request: &ScanRequest<'_>) -> Result<Self, CommandError> {
+        let servers = fetch_servers(client, request).await?;
+        let mut inventory = Self::default();
+        if let Some(cursor) = inventory.resume(app, client, request).await? {
+            let (store, prefix) =
+                (request.store.to_owned(), request.options.prefix.clone().unwrap_or_default());
+            let mut pages = client.scan_store(v1::ScanStoreRequest { store, prefix, cursor }).await?;
+            let (mut progress, mut is_last) = (Progress::new(app), false);
+            while !is_last {
+                let page = next_message(&mut pages).await?;
+                inventory.journal.append(&JournalEntry { page: Some(page.clone()), ..Default::default() })?;
+                is_last = page.next_cursor.is_empty();
+                inventory.secrets.extend(page.secrets);
+                progress.show(format!("Read {} secrets", inventory.secrets.len()));
+            }
+        }
+        inventory.secrets.sort_by(|one, other| one.path.cmp(&other.path));
+        inventory.secrets.dedup_by(|one, other| one.path == other.path);
+        inventory.secrets.iter_mut().for_each(|secret| request.complete_logins(secret));
+        inventory.select_and_index(request);
+        if inventory.selected.is_empty() && !request.options.secrets.is_empty() {
+            let message = format!("`--secret` matches none of the {} secrets", inventory.secrets.len());
+            return Err(CommandError::refused(message, "`revolve store scan STORE --no-login` lists them"));
+        }
+        inventory.group_copies(&servers, request.options.leave_copies);
+        Ok(inventory)
+    }
+
+    /// Tests a user's newest password first, and never two at once, so that old ones do not use up its limit.
+    pub async fn check_logins(
+        &mut self,
+        app: &App,
+        client: &Client,
+        request: &ScanRequest<'_>,
+    ) -> Result<(), CommandError> {
+        let (total, mut pending) = (self.accounts.len(), Vec::new());
+        for account in &mut self.accounts {
+            match self.earlier_checks.remove(&account.login) {
+                Some(check) => account.check = check,
+                None => pending.push(account),
+            }
+        }
+        pending.sort_by_key(|account| account.rank);
+        let (mut progress, mut done) = (Progress::new(app), total - pending.len());
+        for batch in pending
+            .chunk_by_mut(|one, other| one.rank == other.rank)
+            .flat_map(|round| round.chunks_mut(BATCH_SIZE))
+        {
+            let message = v1::CheckStoredLoginsRequest {
+                store: request.store.to_owned(),
+                logins: batch.iter().map(|account| account.login.clone()).collect(),
+                max_failed_logins: request.options.max_failed_logins,
+                strategy: request.options.strategy.clone().unwrap_or_default(),
+                reuse_second_users: request.options.reuse_second_users,
+            };
+            let mut checks = client.check_stored_logins(message).await?;
+            for account in batch {
+                account.check = next_message(&mut checks).await?;
+                // A problem may be fixed before the next run.
+                if account.plan().is_some() {
+                    let (login, check) = (Some(account.login.clone()), Some(account.check.clone()));
+                    self.journal.append(&JournalEntry { login, check, ..Default::default() })?;
+                }
+                done += 1;
+                progress.show(format!("Checked {done} of {total} logins"));
+            }
+        }
+        Ok(())
+    }
+
+    /// Removes the resume file, so that the next run reads the store again.
+    pub fn finish(self) -> Result<(), CommandError> {
+        self.journal.remove()
+    }
+
+    /// Loads the resume file. Returns the cursor from which to read on, or `None` if it has all pages.
+    async fn resume(
+        &mut self,
+        app: &App,
+        client: &Client,
+        request: &ScanRequest<'_>,
+    ) -> Result<Option<String>, CommandError> {
+        let (options, mut cursor) = (request.options, Some(String::new()));
+        let Some(path) = &options.resume else { return Ok(cursor) };
+        let scope =
+            serde_json::json!([request.store, options.prefix, options.strategy, options.reuse_second_users]);
+        let (journal, entries) = Journal::open(path, &scope.to_string(), app.output.now())?;
+        self.journal = journal;
+        for JournalEntry { page, login, check, .. } in entries {
+            self.earlier_checks.extend(login.zip(check));
+            if let Some(page) = page {
+                cursor = Some(page.next_cursor).filter(|cursor| !cursor.is_empty());
+                self.secrets.extend(page.secrets);
+            }
+        }
+        if self.secrets.is_empty() {
+            return Ok(cursor);
+        }
+        app.output.print_note(&format!(
+            "Resuming after {} secrets and {} logins.",
+            self.secrets.len(),
+            self.earlier_checks.len()
+        ));
+        // The earlier run may have adopted some of them.
+        let mut managed = BTreeSet::new();
+        for resource in query::fetch_all_resources(client, Kind::Credential).await? {
+            if let Some(Message::Credential(credential)) = resource.kind {
+                let placements =
+                    credential.stores.into_iter().filter(|placement| placement.store == request.store);
+                managed.extend(placements.map(|placement| placement.path));
+            }
+        }
+        self.earlier_checks.retain(|login, _| !login.paths.iter().any(|path| managed.contains(path)));
+        Ok(cursor)
+    }
+
+    fn select_and_index(&mut self, request: &ScanRequest<'_>) {
+        let logins = self.secrets.iter().flat_map(|secret| &secret.logins);
+        self.holders = logins.map(|login| (login.value_id, Vec::new())).collect();
+        for (index, secret) in self.secrets.iter().enumerate() {
+            let ids = secret.value_ids.iter().chain(secret.logins.iter().map(|login| &login.value_id));
+            for id in ids.collect::<BTreeSet<_>>() {
+                self.holders.entry(*id).and_modify(|holders| holders.push(index));
+            }
+            // A secret without a login also gets a row.
+            for position in 0..secret.logins.len().max(1) {
+                if request.selects(&secret.path, secret.logins.get(position).map_or(&[], |login| &login.keys))
+                {
+                    self.selected.insert((index, position), None);
+                }
+            }
+        }
+    }
+
+    fn group_copies(&mut self, servers: &BTreeMap<String, ServerKey>, leaves_copies: bool) {
+        let mut users = BTreeMap::<_, BTreeMap<u64, Vec<(usize, usize)>>>::new();
+        for (index, secret) in self.secrets.iter().enumerate() {
+            for (position, login) in secret.logins.iter().enumerate() {
+                if let Some(server) = servers.get(&login.target).filter(|_| !login.username.is_empty())
+                    && (!leaves_copies || self.selected.contains_key(&(index, position)))
+                {
+                    let passwords = users.entry((server, login.username.clone())).or_default();
+                    passwords.entry(login.value_id).or_default().push((index, position));
+                }
+            }
+        }
+        for passwords in users.into_values() {
+            let mut groups: Vec<_> = passwords.into_values().collect();
+            groups.retain(|members| members.iter().any(|member| self.selected.contains_key(member)));
+            groups.sort_by_key(|members| {
+                Reverse(members.iter().map(|(index, _)| self.secrets[*index].changed_at_ms).max())
+            });
+            for (rank, members) in groups.into_iter().enumerate() {
+                let account = Account { rank, ..self.build_account(&members, leaves_copies) };
+                self.selected.extend(members.into_iter().map(|member| (member, Some(self.accounts.len()))));
+                self.accounts.push(account);
+            }
+        }
+    }
+
+    fn build_account(&self, members: &[(usize, usize)], leaves_copies: bool) -> Account {
+        let v1::FoundLogin { value_id, username, target, .. } =
+            self.secrets[members[0].0].logins[members[0].1].clone();
+        let indexes: BTreeSet<usize> = members.iter().map(|(index, _)| *index).collect();
+        let secrets = || indexes.iter().map(|index| &self.secrets[*index]);
+        let conflicts = secrets().filter(|secret| !secret.write_conflict.is_empty());
+        let mut problems: Vec<_> =
+            conflicts.map(|secret| format!("secret `{}`: {}", secret.path, secret.write_conflict)).collect();
+        // A rotation does not affect another user that happens to have the same password.
+        let is_other_user = |secret: &v1::ScannedSecret| {
+            let mut logins = secret.logins.iter().filter(|login| login.value_id == value_id).peekable();
+            logins.peek().is_some()
+                && logins.all(|login| !login.username.is_empty() && login.username != username)
+        };
+        let others = self.holders[&value_id]
+            .iter()
+            .filter(|index| !indexes.contains(index))
+            .map(|index| &self.secrets[*index]);
+        let left_copies: Vec<_> =
+            others.filter(|secret| !is_other_user(secret)).map(|secret| secret.path.clone()).collect();
+        if !left_copies.is_empty() && !leaves_copies {
+            problems.push(format!(
+                "a rotation would not update the password in {}: see `revolve help store-scan`, or add `--leave-copies`",
+                format_paths(&left_copies)
+            ));
+        }
+        let login = v1::StoredLogin {
+            paths: secrets().map(|secret| secret.path.clone()).collect(),
+            value_id,
+            username,
+            target,
+        };
+        Account { login, problems, left_copies, ..Account::default() }
+    }
+}
+
+/// Returns the server of each target, and fails if the user named a target that does not exist.
+async fn fetch_servers(
+    client: &Client,
+    request: &ScanRequest<'_>,
+) -> Result<BTreeMap<String, ServerKey>, CommandError> {
+    let mut servers = BTreeMap::new();
+    for resource in query::fetch_all_resources(client, Kind::Target).await? {
+        if let Some(Message::Target(message)) = resource.kind {
+            let target = PutTarget::try_from(message).map_err(anyhow::Error::from)?;
+            let (provider, host, port) = target.server_key();
+            let host = if target.params.contains_key("host") { host } else { target.name.to_string() };
+            servers.insert(target.name.to_string(), (provider, host, port));
+        }
+    }
+    let mut named =
+        request.options.host_mappings.iter().map(|(_, target)| target.as_str()).chain(request.target);
+    match named.find(|name| !servers.contains_key(*name)) {
+        Some(name) => {
+            Err(CommandError::refused(format!("there is no target `{name}`"), "see `revolve target list`"))
+        }
+        None => Ok(servers),
+    }
+}

@@ -1,0 +1,49 @@
+//! Applies the user's choices to what a scan found.
+
+use api::v1::{FoundLogin, ScannedSecret};
+
+use super::ScanRequest;
+
+impl ScanRequest<'_> {
+    pub(super) fn selects(&self, path: &str, keys: &[String]) -> bool {
+        let matches = |pattern: &String| match pattern.split_once('#') {
+            Some((pattern, key)) => {
+                matches_pattern(pattern, path) && keys.iter().any(|name| matches_pattern(key, name))
+            }
+            None => matches_pattern(pattern, path),
+        };
+        self.options.secrets.is_empty() || self.options.secrets.iter().any(matches)
+    }
+
+    /// Fills in the target and the user where a secret lacks them. `--target` never overrides a host that it names.
+    pub(super) fn complete_logins(&self, secret: &mut ScannedSecret) {
+        for login in &mut secret.logins {
+            let address = format_address(login);
+            if let Some((_, target)) =
+                self.options.host_mappings.iter().find(|(host, _)| host.eq_ignore_ascii_case(&address))
+            {
+                login.target.clone_from(target);
+            }
+            if !self.selects(&secret.path, &login.keys) {
+                continue;
+            }
+            if login.username.is_empty() {
+                self.account.unwrap_or_default().clone_into(&mut login.username);
+            }
+            if login.host.is_empty() && !login.username.is_empty() {
+                self.target.unwrap_or_default().clone_into(&mut login.target);
+            }
+        }
+    }
+}
+
+pub(super) fn format_address(FoundLogin { host, port, .. }: &FoundLogin) -> String {
+    if *port == 0 || host.is_empty() { host.clone() } else { format!("{host}:{port}") }
+}
+
+fn matches_pattern(pattern: &str, text: &str) -> bool {
+    let Some((head, last)) = pattern.rsplit_once('*') else { return pattern == text };
+    let (first, middle) = head.split_once('*').unwrap_or((head, ""));
+    let Some(rest) = text.strip_prefix(first).and_then(|rest| rest.strip_suffix(last)) else { return false };
+    middle.split('*').try_fold(rest, |rest, part| Some(rest.split_once(part)?.1)).is_some()
+}

@@ -1,0 +1,233 @@
+//! Reads a login from its secrets again, tests it within the account's limit of failures, and adopts it.
+
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
+
+use adopt::stored_secret::{SecretContent, SecretLogin};
+use api::v1::{self, resource::Kind as Message};
+use model::{
+    State,
+    access::store_scan::ScanLoginStage,
+    caps,
+    command::RecordScanLogin,
+    process::attempt::FailureClass,
+    resource::{credential::ConsumerAddress, target::Target},
+};
+use provider_sdk::{Effect, Fault, Login, Probe, store::find_store_kind, target::kind_of};
+use secrecy::{ExposeSecret as _, SecretString};
+use workers::task::{LoginProbeRequest, TargetCheck};
+
+use super::StoreScan;
+use crate::{
+    error::CallError,
+    service::admin::apply,
+    task::{self, consumer_address::apply_consumer_address},
+};
+
+/// Time limit for one call to a target.
+pub(super) const TIMEOUT: Duration = Duration::from_secs(20);
+
+pub(super) enum LoginError {
+    /// Affects only this login.
+    Problem(String),
+    /// Ends the whole call.
+    Call(CallError),
+}
+
+impl From<Fault> for LoginError {
+    fn from(fault: Fault) -> Self {
+        Self::Problem(fault.message)
+    }
+}
+
+impl From<CallError> for LoginError {
+    fn from(error: CallError) -> Self {
+        if let CallError::Refused(refusal) | CallError::RefusedByModel(refusal) = error {
+            Self::Problem(refusal.message)
+        } else {
+            Self::Call(error)
+        }
+    }
+}
+
+/// A login with the current content of its secrets.
+pub(super) struct OpenedLogin {
+    pub login: Login,
+    /// The target, with the database of the secrets.
+    pub check: TargetCheck,
+    /// Empty unless the secrets agree on a database other than the target's.
+    pub database: String,
+    pub copies: Vec<LoginCopy>,
+}
+
+pub(super) struct LoginCopy {
+    pub path: String,
+    pub data: SecretString,
+    pub logins: Vec<SecretLogin>,
+}
+
+pub(super) async fn adopt(
+    scan: Arc<StoreScan>,
+    adoption: v1::StoredLoginAdoption,
+    max_failures: u32,
+) -> Result<v1::AdoptStoredLoginsResponse, CallError> {
+    match try_adopt(&scan, adoption, max_failures).await {
+        Ok(()) => Ok(v1::AdoptStoredLoginsResponse::default()),
+        Err(LoginError::Problem(error)) => Ok(v1::AdoptStoredLoginsResponse { error }),
+        Err(LoginError::Call(error)) => Err(error),
+    }
+}
+
+async fn try_adopt(
+    scan: &StoreScan,
+    adoption: v1::StoredLoginAdoption,
+    max_failures: u32,
+) -> Result<(), LoginError> {
+    let (wanted, mut resources) = (adoption.login.unwrap_or_default(), adoption.resources);
+    let credential = match &mut resources[..] {
+        [identity, v1::Resource { kind: Some(Message::Credential(credential)), .. }, schedules @ ..]
+            if matches!(identity.kind, Some(Message::Identity(_)))
+                && schedules.iter().all(|resource| matches!(resource.kind, Some(Message::Schedule(_))))
+                && credential.target == wanted.target
+                && credential.usernames.first() == Some(&wanted.username) =>
+        {
+            credential
+        }
+        _ => {
+            return Err(problem(
+                "expected an identity, a credential for this login and its schedule, in this order",
+            ));
+        }
+    };
+    let opened = OpenedLogin::read(scan, &scan.call.local_state(), &wanted).await?;
+    if opened.placements(scan)? != credential.stores {
+        return Err(problem("its secrets have changed since they were checked: scan again"));
+    }
+    // `apply` also tests the password, but without a limit, and it accepts one that it could not test.
+    if let Some(reason) = opened.find_refusal(scan, max_failures).await? {
+        return Err(problem(reason));
+    }
+    opened.login.password().clone_into(&mut credential.adopt_password);
+    apply::apply(&scan.call, v1::ApplyRequest { resources, brief: true, ..Default::default() }).await?;
+    // The preflight of `apply` ends with a deliberately wrong password. A login resets the server's count of failures.
+    if !matches!(opened.find_refusal(scan, max_failures).await, Ok(None)) {
+        tracing::warn!(target = %wanted.target, "failed to log in again after an adoption");
+    }
+    Ok(())
+}
+
+impl OpenedLogin {
+    pub async fn read(scan: &StoreScan, state: &State, wanted: &v1::StoredLogin) -> Result<Self, LoginError> {
+        if wanted.paths.len() > caps::MAX_LIST_ENTRIES {
+            return Err(problem(format!("it has more than {} copies", caps::MAX_LIST_ENTRIES)));
+        }
+        let target = api::parse("target", &wanted.target).map_err(problem)?;
+        let mut check = task::build_check(state, &*scan.call.context.keys, &target, None).map_err(problem)?;
+        check.target.break_glass_roles.clear();
+        let mut copies = Vec::new();
+        for path in &wanted.paths {
+            copies.push(read_copy(scan, wanted, &check.target, path).await?);
+        }
+        let logins = || copies.iter().flat_map(|copy| &copy.logins);
+        let password = logins().next().ok_or_else(|| problem("no secret is named"))?.password.clone();
+        let databases: BTreeSet<_> = logins().filter_map(|login| login.address.database.clone()).collect();
+        let kind = kind_of(&check.target)?;
+        let target_database = kind.address(&check.target).map_err(problem)?.database;
+        let mut database = String::new();
+        if let Some(name) =
+            databases.first().filter(|name| databases.len() == 1 && Some(*name) != target_database.as_ref())
+            && name.chars().all(|c| c.is_alphanumeric() || "._-".contains(c))
+        {
+            let address = ConsumerAddress { database: name.clone(), host: String::new(), port: 0 };
+            // Some kinds of target have no databases.
+            if let Ok(target) = apply_consumer_address(&check.target, Some(&address)) {
+                (check.target, database) = (target, address.database);
+            }
+        }
+        Ok(Self { login: Login::new(&wanted.username, password), check, database, copies })
+    }
+
+    pub fn placements(&self, scan: &StoreScan) -> Result<Vec<v1::Placement>, LoginError> {
+        let placements = self.copies.iter().map(|LoginCopy { path, data, logins }| {
+            let keys = SecretContent::parse(data).placement_keys(logins);
+            let keys = keys.map_err(|error| problem(format!("secret `{path}`: {error}")))?;
+            Ok(v1::Placement { store: scan.placement.store.name.to_string(), path: path.clone(), keys })
+        });
+        placements.collect()
+    }
+
+    /// Returns why the target refuses the password, or `None` if it accepts it. Fails if that stays unknown.
+    pub async fn find_refusal(
+        &self,
+        scan: &StoreScan,
+        max_failures: u32,
+    ) -> Result<Option<String>, LoginError> {
+        let (call, TargetCheck { target, access, .. }) = (&scan.call, self.check.clone());
+        let account = account_name(&target, &self.login.principal);
+        // Names that differ only in case share a limit, but may be different users.
+        let value_id =
+            scan.value_id(self.login.password()) ^ scan.value_id(&self.login.principal).rotate_left(1);
+        if let Some(at) = call.local_state().scan_refusal(&account, value_id, call.now()) {
+            return Ok(Some(format!("the target refused the password at {at}, so it was not tried again")));
+        }
+        let record = |stage| call.propose(RecordScanLogin { account: account.clone(), value_id, stage });
+        record(ScanLoginStage::Started { max_failures }).await?;
+        let request = LoginProbeRequest { target, access, login: self.login.clone() };
+        let untested = |reason| Err(problem(format!("failed to test the password: {reason}")));
+        let (stage, result) =
+            match workers::steps::probe_login(request, Arc::clone(&call.context.tools), TIMEOUT).await {
+                Probe::Live | Probe::Admitted(_) => (ScanLoginStage::Accepted, Ok(None)),
+                Probe::Refused(reason) => {
+                    (ScanLoginStage::Refused, Ok(Some(format!("the target refuses the password: {reason}"))))
+                }
+                Probe::Unknown(Fault { class: FailureClass::Unreachable, effect: Effect::None, message }) => {
+                    (ScanLoginStage::Cleared, untested(message))
+                }
+                // The server may have counted a failure.
+                Probe::Unknown(Fault { message, .. }) | Probe::Untestable(message) => {
+                    return untested(message);
+                }
+            };
+        record(stage).await?;
+        result
+    }
+}
+
+async fn read_copy(
+    scan: &StoreScan,
+    wanted: &v1::StoredLogin,
+    target: &Target,
+    path: &str,
+) -> Result<LoginCopy, LoginError> {
+    find_store_kind(&scan.placement.store.kind).map_err(problem)?.check_path(path).map_err(problem)?;
+    let stored =
+        scan.client.read(path).await.map_err(|fault| fault.with_context(&format!("secret `{path}`")))?;
+    let data = stored.and_then(|stored| stored.data).unwrap_or_default();
+    let mut logins = SecretContent::parse(&data).logins();
+    logins.retain(|login| scan.value_id(login.password.expose_secret()) == wanted.value_id);
+    let has_user = logins.iter().any(|login| login.username.is_some());
+    logins.retain(|login| login.username.as_ref().map_or(!has_user, |name| *name == wanted.username));
+    // Of several hosts in one secret, only those that lead to the target are known to be the same account.
+    if logins.len() > 1 {
+        logins.retain(|login| {
+            scan.targets.find(&login.address).is_some_and(|other| other.server_key() == target.server_key())
+        });
+    }
+    if logins.is_empty() {
+        return Err(problem(format!(
+            "secret `{path}` has changed since the scan, or names several unknown hosts"
+        )));
+    }
+    Ok(LoginCopy { path: path.to_owned(), data, logins })
+}
+
+/// The same for all targets of one server.
+fn account_name(target: &Target, user: &str) -> String {
+    let (_, host, port) = target.server_key();
+    let has_host = target.params.contains_key("host") && !target.profile().is_identified_by_params;
+    let server = if has_host { format!("{host}:{port}") } else { target.name.to_string() };
+    format!("{}@{server}", user.to_lowercase())
+}
+
+pub(super) fn problem(message: impl ToString) -> LoginError {
+    LoginError::Problem(message.to_string())
+}

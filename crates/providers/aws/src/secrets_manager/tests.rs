@@ -1,0 +1,93 @@
+
+use provider_sdk::{Login, Material, TargetAddress};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+use super::*;
+
+fn bundle(version: u32, host: &str, password: &str) -> Bundle {
+    Bundle {
+        credential: "orders-db".parse().unwrap(),
+        version,
+        address: TargetAddress {
+            engine: "postgres".into(),
+            host: Some(host.into()),
+            port: Some(5432),
+            database: Some("orders".into()),
+        },
+        login: Login::new("app", SecretString::from(password)),
+        extra_keys: Material::default(),
+        templates: [].into(),
+        address_sources: [].into(),
+    }
+}
+
+#[test]
+fn request_tokens_are_stable_and_unique_per_version() {
+    let one = request_token(&bundle(1, "db", "p"));
+    assert_eq!(one, request_token(&bundle(1, "db", "q")), "the password does not show in the token");
+    assert_eq!(one.len(), 36);
+    assert!(one.bytes().all(|byte| byte == b'-' || byte.is_ascii_hexdigit()), "{one}");
+    assert_ne!(one, request_token(&bundle(2, "db", "p")));
+    assert_ne!(one, request_token(&bundle(1, "db2", "p")));
+}
+
+#[test]
+fn a_bundle_uses_the_aws_format_for_database_secrets() {
+    let bundle = bundle(3, "db", "p\"q");
+    let json = bundle.to_json();
+    let parsed: serde_json::Value = serde_json::from_str(json.expose_secret()).unwrap();
+    assert_eq!(
+        parsed,
+        serde_json::json!({
+            "engine": "postgres", "host": "db", "port": 5432, "dbname": "orders",
+            "username": "app", "password": "p\"q", "credential": "orders-db", "version": 3,
+        })
+    );
+    assert!(bundle.has_same_login(&json));
+
+    let stored =
+        SecretString::from(r#"{"password": "old", "sslmode": "verify-full", "port": 1, "ro": ["a"]}"#);
+    let merged = bundle.to_json_merged(Some(&stored));
+    let merged: serde_json::Value = serde_json::from_str(merged.expose_secret()).unwrap();
+    let mut expected = parsed.clone();
+    expected["sslmode"] = "verify-full".into();
+    expected["ro"] = serde_json::json!(["a"]);
+    assert_eq!(merged, expected);
+    let text = SecretString::from("not JSON");
+    assert_eq!(bundle.to_json_merged(Some(&text)).expose_secret(), json.expose_secret());
+    assert!(!format!("{bundle:?}").contains("p\\\"q"));
+}
+
+/// Returns a store whose endpoint responds to one request with `body`, and refuses further connections.
+async fn store_responding_once(body: &'static str) -> SecretsManager {
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("http://{}", listener.local_addr().unwrap());
+    tokio::spawn(async move {
+        let (mut stream, _) = listener.accept().await.unwrap();
+        drop(listener);
+        // The request is complete at the end of its flat JSON body.
+        while stream.read_u8().await.unwrap() != b'}' {}
+        let response =
+            format!("HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length: {}\r\n\r\n{body}", body.len());
+        stream.write_all(response.as_bytes()).await.unwrap();
+    });
+    let declared = DeclaredStore {
+        name: "aws".parse().unwrap(),
+        kind: DESCRIPTION.name.to_owned(),
+        params: [("region".to_owned(), "eu-west-1".to_owned()), ("endpoint_url".to_owned(), url)].into(),
+        access: None,
+    };
+    SecretsManager::new(parse_settings(&declared).unwrap(), Some(AwsCredentials::new("id", "key"))).await
+}
+
+#[tokio::test]
+async fn a_secret_that_aws_rotates_is_neither_staged_nor_replaced() {
+    let described = r#"{"RotationEnabled": true, "VersionIdsToStages": {"theirs": ["AWSCURRENT"]}}"#;
+    let refusal = Fault::rejected("AWS rotates this secret itself: turn that off (CancelRotateSecret)");
+    let bundle = bundle(1, "db", "p");
+    let store = store_responding_once(described).await;
+    assert_eq!(store.stage("orders", &bundle).await, Err(refusal.clone()));
+    let stored = StoredSecret { data: None, revision: "theirs".to_owned() };
+    let store = store_responding_once(described).await;
+    assert_eq!(store.replace("orders", &stored, &bundle).await, Err(refusal));
+}

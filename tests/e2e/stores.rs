@@ -1,0 +1,7 @@
+//! Scanning a store and taking over its logins, through the command line.
+
+mod fixture;
+mod large_estate;
+mod suite_aws;
+mod suite_recipe_servers;
+mod vault;

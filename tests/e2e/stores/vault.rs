@@ -1,0 +1,141 @@
+//! Copies, lockout limits and static roles, at OpenBao and PostgreSQL.
+
+use std::{io::ErrorKind, net::TcpListener};
+
+use harness::{Postgres, eventually, stage::WITHIN};
+use serde_json::json;
+
+use super::fixture::{ADOPT, Estate, PASSWORD, log_in, secret_with_keys, secret_with_url};
+
+const FAILURE: &str = "password authentication failed for user \"shop\"";
+
+#[tokio::test]
+async fn copies_are_rotated_together_or_block_the_adoption() {
+    let estate = Estate::start().await;
+    let (vault, postgres) =
+        tokio::join!(estate.add_vault(), estate.add_postgres(&["shop", "mail", "crm", "crm_b"]));
+    for user in ["shop", "mail", "crm"] {
+        vault.put(&format!("prod/{user}"), secret_with_keys(postgres.port(), user)).await;
+    }
+    vault.put("reports/shop", secret_with_url(postgres.port(), "shop")).await;
+    vault.put("legacy", json!({ ".env": format!("A=1\nPW={PASSWORD}-mail\n") })).await;
+
+    let scan = estate.report("store scan estate", 0);
+    let row = scan.expect("prod/shop", "ready", "alternating-users");
+    assert!(
+        row["copies"] == json!(["reports/shop"]) && row["works"] == true && row["changed"].is_string(),
+        "{row}"
+    );
+    scan.expect("prod/mail", "blocked", "would not update the password in `legacy`");
+    scan.expect("prod/crm", "blocked", "--reuse-second-users");
+    estate.node.run("revolve adopt --from-store estate --owner o --secret prod/shop --dry-run >plan.yaml; revolve plan -f plan.yaml || [ $? = 2 ]");
+
+    let adopted = estate.report(&format!("{ADOPT} --secret 'prod/*' --overlap 1s"), 2);
+    assert_eq!((adopted.count("adopted"), adopted.count("blocked")), (2, 2));
+    let before = vault.get("prod/shop").await;
+    assert_eq!(before, secret_with_keys(postgres.port(), "shop"));
+    estate.node.run("revolve rotate prod-shop");
+    eventually("the old login to end", WITHIN, async || log_in(&before).await.is_err()).await;
+    for path in ["prod/shop", "reports/shop"] {
+        assert_eq!(log_in(&vault.get(path).await).await.unwrap(), "shop_b");
+    }
+
+    let forced = estate.report(&format!("{ADOPT} --secret prod/mail --secret '*/shop' --leave-copies"), 0);
+    assert_eq!((forced.count("adopted"), forced.count("managed")), (1, 2));
+    assert!(forced.notes.contains("will not update its password in `legacy`"), "{}", forced.notes);
+    estate.assert_no_password_on_disk();
+}
+
+#[tokio::test]
+async fn failed_logins_are_limited_across_copies_runs_and_restarts() {
+    let mut estate = Estate::start().await;
+    let (vault, postgres) = tokio::join!(estate.add_vault(), estate.add_postgres(&["shop"]));
+    for statement in ["ALTER SYSTEM SET log_connections = on", "SELECT pg_reload_conf()"] {
+        postgres.admin().await.batch_execute(statement).await.unwrap();
+    }
+    for number in 0..12 {
+        let mut secret = secret_with_keys(postgres.port(), "shop");
+        secret["DB_PASSWORD"] = format!("{PASSWORD}-{}", number / 2).into();
+        vault.put(&format!("old/{number}"), secret).await;
+    }
+    let failures = || postgres.count_in_log(FAILURE);
+    assert_eq!((estate.report("store scan estate --no-login", 0).count("untested"), failures()), (12, 0));
+    vault.put("current", secret_with_keys(postgres.port(), "shop")).await;
+    let scan = estate.report("store scan estate", 0);
+    scan.expect("current", "ready", "");
+    scan.expect("old/11", "blocked", "refuses the password");
+    scan.expect("old/0", "blocked", "limit of failed test logins");
+    // Two outdated passwords, and the deliberately wrong one in the preflight of the working login.
+    assert_eq!(failures(), 3);
+
+    estate.server.kill();
+    estate.server = estate.node.start("").await;
+    estate.report(&format!("{ADOPT} --secret 'old/*'"), 2).expect("old/11", "blocked", "not tried again");
+    assert_eq!(failures(), 3);
+    estate.report(&format!("{ADOPT} --secret current"), 0).expect("current", "adopted", "");
+    let log = std::fs::read_to_string(postgres.folder().join("postgres.stderr")).unwrap();
+    let is_attempt =
+        |line: &&str| line.contains(FAILURE) || line.contains("connection authorized: user=shop ");
+    let attempts = log.lines().filter(is_attempt);
+    let attempts: String = attempts.map(|line| if line.contains(FAILURE) { 'F' } else { '.' }).collect();
+    assert!(attempts.contains("FF") && !attempts.contains("FFF") && attempts.ends_with('.'), "{attempts}");
+}
+
+#[tokio::test]
+async fn only_admins_scan_and_passwords_go_only_to_declared_targets() {
+    let estate = Estate::start().await;
+    let (vault, _postgres) = tokio::join!(estate.add_vault(), estate.add_postgres(&["shop", "mail"]));
+    let undeclared = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = undeclared.local_addr().unwrap();
+    vault.put("pooled", secret_with_url(address.port(), "shop")).await;
+    vault.put("bare", json!({ "password": format!("{PASSWORD}-mail") })).await;
+
+    let scan = estate.report("store scan estate --secret '*' --target pg --account mail", 0);
+    scan.expect("pooled", "unmatched", "--map-host");
+    scan.expect("bare", "blocked", "single-user");
+    estate.report(&format!("store scan estate --map-host {address}=pg"), 0).expect("pooled", "ready", "");
+    estate.report(&format!("{ADOPT} --secret bare --target pg --account mail --strategy single-user"), 0);
+    undeclared.set_nonblocking(true).unwrap();
+    assert_eq!(undeclared.accept().unwrap_err().kind(), ErrorKind::WouldBlock);
+
+    vault.put("private/one", json!({ "a": "b" })).await;
+    estate.report("store scan estate", 2).expect("private/", "unreadable", "permission denied");
+    let node = &estate.node;
+    node.run("revolve token issue ops --role operator --out ops.token");
+    node.assert_refused("revolve store scan estate --token-file ops.token", "may not perform store.scan");
+    node.assert_refused("revolve store scan estate --resume ops.token", "is not from a scan");
+    node.assert_refused("revolve store scan estate --secret none", "matches none");
+    node.assert_refused("revolve adopt --from-store estate --owner o", "--secret");
+    node.assert_refused("revolve adopt no-such-kind", "the name of a recipe");
+    let audit = node.run("revolve audit list -o json");
+    assert!(audit.contains("read 2 secrets") && audit.contains("store.test-login"), "{audit}");
+}
+
+#[tokio::test]
+async fn the_yaml_for_a_static_role_replaces_it() {
+    let estate = Estate::start().await;
+    let (vault, postgres) = tokio::join!(estate.add_vault(), Postgres::start());
+    postgres.admin().await.batch_execute("CREATE ROLE shop LOGIN").await.unwrap();
+    vault.call("POST", "sys/mounts/database", json!({ "type": "database" })).await;
+    let connection = json!({
+        "plugin_name": "postgresql-database-plugin", "allowed_roles": "*",
+        "connection_url": format!("postgresql://{}@{}/postgres?sslmode=disable", "{{username}}:{{password}}", postgres.address()),
+        "username": postgres.superuser(), "password": postgres.password(),
+    });
+    vault.call("POST", "database/config/main", connection).await;
+    let role = json!({ "db_name": "main", "username": "shop", "rotation_period": "2400h" });
+    vault.call("POST", "database/static-roles/shop", role).await;
+    let old = vault.call("GET", "database/static-creds/shop", json!({})).await["data"].take();
+
+    let node = &estate.node;
+    let yaml = node.run("revolve store static-roles estate --owner team-shop >roles.yaml; cat roles.yaml");
+    assert!(yaml.contains("every: 100d") && !yaml.contains(postgres.password()), "{yaml}");
+    node.run(&format!("printf %s '{}' >main.password; revolve apply -f roles.yaml", postgres.password()));
+    node.assert_refused("revolve store static-roles estate", "delete the role in Vault");
+    vault.call("DELETE", "database/static-roles/shop", json!({})).await;
+    postgres.try_login("shop", old["password"].as_str().unwrap()).await.unwrap();
+    node.run("revolve rotate shop");
+    let new = vault.get("database/static-creds/shop").await;
+    postgres.try_login("shop", new["password"].as_str().unwrap()).await.unwrap();
+    postgres.try_login("shop", old["password"].as_str().unwrap()).await.unwrap_err();
+}
