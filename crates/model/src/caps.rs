@@ -20,6 +20,15 @@ pub const MAX_ROOT_KEYS: usize = 4;
 pub const MAX_PARAMS: usize = 64;
 /// Most names in one list (stores of a credential, credentials of a subscription, roles of a target).
 pub const MAX_LIST_ENTRIES: usize = 1_024;
+
+/// How long a failed test login of a store scan counts against its account.
+pub const SCAN_FAILURE_WINDOW: Span = Span::days(1);
+
+/// The highest limit of failed test logins for one account that a scan may choose.
+pub const MAX_SCAN_FAILURES: u32 = 10;
+
+/// Accounts whose failed test logins are remembered. Beyond that, no further account is tested.
+pub const MAX_SCAN_ACCOUNTS: usize = 20_000;
 /// Most resources declared at once.
 pub const MAX_RESOURCES: usize = 10_000;
 /// Most ranges in one acknowledgement.
@@ -70,6 +79,8 @@ pub const MAX_PERMANENT_FAILURES: u32 = 3;
 pub const MAX_FEED_EVENTS: u64 = 10_000;
 /// Shortest generated secret, in characters.
 pub const SECRET_MIN: u16 = 16;
+/// Minimum length of a generated secret with a prefix and a checksum, which leaves 125 random bits.
+pub const FINDABLE_SECRET_MIN: u16 = 32;
 /// Longest generated secret, in characters.
 pub const SECRET_MAX: u16 = 256;
 /// Longest break-glass grant.
@@ -258,6 +269,26 @@ pub const MAX_KEPT_VERSIONS: usize = 1_000;
 pub const MAX_KEPT_REVOCATIONS: usize = 10_000;
 /// Most rows of one table that one command prunes.
 pub const MAX_PRUNED_ROWS: usize = 2_000;
+/// Most fingerprints of one version, grant or token.
+pub const MAX_FINGERPRINTS: usize = 128;
+/// Most pruned versions whose fingerprints are kept.
+pub const MAX_PRUNED_VERSION_FINGERPRINTS: u64 = 100_000;
+/// Most pruned leases whose fingerprints are kept. Grants and tokens each have the same limit.
+pub const MAX_PRUNED_FINGERPRINTS: u64 = 10_000;
+/// Most digests in one lookup of leaked values.
+pub const LEAK_CHECK_BATCH: usize = 5_000;
+/// Most values in one leak report.
+pub const LEAK_REPORT_BATCH: usize = 100;
+/// How long `replace-first` waits before it revokes, unless the credential declares `leakDeadline`.
+pub const LEAK_DEADLINE: Span = Span::minutes(5);
+/// Longest `leakDeadline`.
+pub const LEAK_DEADLINE_MAX: Span = Span::days(7);
+/// The source, location and reason of a leak are truncated to this many bytes.
+pub const LEAK_TEXT_BYTES: usize = 256;
+/// Most dependents listed for a leaked secret.
+pub const MAX_LEAK_DEPENDENTS: usize = 100;
+/// Closed leak incidents that are kept when another is reported. Open ones are never dropped.
+pub const MAX_CLOSED_LEAKS: usize = 5_000;
 /// Most ended grants kept; the oldest is dropped first. The audit log keeps them all.
 pub const MAX_ENDED_GRANTS: usize = 1_000;
 /// Most client certificates kept, including expired ones.

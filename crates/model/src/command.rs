@@ -237,6 +237,8 @@ crate::resource::commands_with_resources! {
     90 "access.refused" RecordRefusals in access;
     91 "secret.read" RecordSecretRead in access;
     640 "secret.read-counts" RecordRepeatedReads in access;
+    700 "store.scan" RecordStoreScan in access::store_scan;
+    701 "store.test-login" RecordScanLogin in access::store_scan;
     92 "cluster.change" ChangeCluster in cluster::node;
     93 "debug.collect" RecordDebugCollection in cluster::node;
     110 "certificate.record" RecordCertificate in access::certificate;
@@ -258,6 +260,10 @@ crate::resource::commands_with_resources! {
     145 "key.finish" FinishRootKey in cluster::key;
     146 "key.signing" AddSigningKey in cluster::signing;
     147 "key.signing.rotate" RotateSigningKey in cluster::signing;
+    660 "key.fingerprint" AddFingerprintKey in fingerprint;
+    661 "key.fingerprint.backfill" AttachFingerprints in fingerprint;
+    670 "leak.check" RecordLeakCheck in incident;
+    671 "leak.report" ReportLeak in incident;
     620 "cluster.prune" PruneHistory in retention;
     650 "history.archive" RecordArchiveProgress in history;
     150 "cluster.level" RaiseLevel in level;

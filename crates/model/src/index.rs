@@ -7,7 +7,11 @@ use imbl::{OrdMap, OrdSet};
 use crate::{
     cluster::zones::zones_of,
     feed::event::{ReasonCode, Revocation},
-    name::{CredentialName, IdentityName, RevocationId, RotationId, ScheduleName, StoreName, TargetName},
+    fingerprint::{Fingerprint, LeakSubject},
+    incident::Leak,
+    name::{
+        CredentialName, IdentityName, LeakId, RevocationId, RotationId, ScheduleName, StoreName, TargetName,
+    },
     process::rotation::Rotation,
     resource::{
         credential::{Credential, ManagedSystem},
@@ -58,6 +62,10 @@ pub(crate) struct SecondaryIndex {
     servers: OrdSet<(ServerKey, TargetName)>,
     /// The schedules that use a time zone.
     zones: OrdSet<(Arc<str>, ScheduleName)>,
+    /// The subjects that have a fingerprint.
+    fingerprints: OrdSet<(Fingerprint, LeakSubject)>,
+    /// The leak incidents that are not closed.
+    open_leaks: OrdSet<LeakId>,
 }
 
 impl SecondaryIndex {
@@ -79,6 +87,18 @@ impl SecondaryIndex {
 
     pub(crate) fn holds(&self) -> impl Iterator<Item = &RevocationId> {
         self.holds.iter().rev()
+    }
+
+    pub(crate) fn update_leak(&mut self, leak: &Leak) {
+        if leak.closed_at.is_none() {
+            self.open_leaks.insert(leak.id);
+        } else {
+            self.open_leaks.remove(&leak.id);
+        }
+    }
+
+    pub(crate) const fn open_leaks(&self) -> &OrdSet<LeakId> {
+        &self.open_leaks
     }
 
     pub(crate) fn add_target(&mut self, target: &Target) {
@@ -155,6 +175,21 @@ impl SecondaryIndex {
 
     pub(crate) fn remove_ended_rotation(&mut self, credential: &CredentialName, id: RotationId) {
         self.ended_rotations.remove(&(credential.clone(), id));
+    }
+
+    pub(crate) fn add_fingerprints(&mut self, subject: &LeakSubject, fingerprints: &[Fingerprint]) {
+        self.fingerprints.extend(fingerprints.iter().map(|fingerprint| (*fingerprint, subject.clone())));
+    }
+
+    pub(crate) fn remove_fingerprints(&mut self, subject: &LeakSubject, fingerprints: &[Fingerprint]) {
+        for fingerprint in fingerprints {
+            self.fingerprints.remove(&(*fingerprint, subject.clone()));
+        }
+    }
+
+    pub(crate) fn subjects_with(&self, fingerprint: Fingerprint) -> impl Iterator<Item = &LeakSubject> {
+        let from = self.fingerprints.range((fingerprint, LeakSubject::Version(min_name(), 0))..);
+        from.take_while(move |(other, _)| *other == fingerprint).map(|(_, subject)| subject)
     }
 
     pub(crate) fn credential_with_user(&self, target: &TargetName, user: &str) -> Option<&CredentialName> {

@@ -12,8 +12,10 @@ pub mod cluster;
 pub mod command;
 pub mod feed;
 pub mod finding;
+pub mod fingerprint;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
+pub mod incident;
 pub mod ledger;
 pub mod level;
 #[doc(hidden)]

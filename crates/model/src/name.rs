@@ -169,6 +169,7 @@ ids! {
     RotationId = "rot-";
     RevocationId = "rev-";
     FindingId = "find-";
+    LeakId = "leak-";
     ApprovalId = "call-";
     NodeId = "node-";
 }

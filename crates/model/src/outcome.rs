@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    name::{GrantId, NodeId, RevocationId, RotationId},
+    name::{GrantId, LeakId, NodeId, RevocationId, RotationId},
     refusal::Refusal,
 };
 
@@ -33,4 +33,6 @@ pub enum CommandEffect {
     },
     /// The node is admitted, possibly by an earlier command.
     Admitted(NodeId),
+    /// The incident of a leaked secret, which may have existed already.
+    Reported(LeakId),
 }

@@ -172,6 +172,7 @@ codes! {
     TooManyApprovals = "too_many_approvals", "retry the approved calls, or wait until others expire";
     /// The target does not allow this grant without an approver.
     ApproverRequired = "approver_required", "stay within the target's `breakGlassWithoutApprover`, or send an ordinary request and ask an approver";
+    UnknownLeak = "unknown_leak", "list them with `revolve leak list`";
 }
 
 #[cfg(test)]

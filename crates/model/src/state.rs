@@ -89,6 +89,8 @@ pub(crate) enum Timer {
     ConsumerJob(crate::process::consumer_job::ConsumerJobKey),
     /// An instance of a consumer was not reported as connected in time.
     Instance(crate::feed::instance::InstanceKey),
+    /// The deadline for replacing a leaked version passes.
+    Leak(crate::name::LeakId),
 }
 
 /// Declares every table, in load and write order. The feature level comes early, so that an older build stops before it
@@ -226,6 +228,8 @@ crate::resource::tables_with_resources! {
     gate_callers: crate::process::gate_caller::GateCaller;
     gate_passwords: crate::process::gate_password::GatePasswords;
     limit_counters: crate::process::task::limits::LimitCounters;
+    /// Keyed by account.
+    scan_failures: crate::access::store_scan::ScanFailures;
     login_usages: crate::usage::LoginUsage;
     usage_sums: crate::usage::UsageSum;
     usage_counters: crate::usage::UsageCounters;
@@ -238,6 +242,10 @@ crate::resource::tables_with_resources! {
     /// By `kind/name`.
     generations: crate::resource::generation::Generation;
     former_servers: crate::resource::former_server::FormerServers;
+    fingerprint_keys: crate::fingerprint::FingerprintKey;
+    fingerprints: crate::fingerprint::SubjectFingerprints;
+    removed_subjects: crate::fingerprint::RemovedSubject;
+    pub leaks: crate::incident::Leak;
 }
 
 impl State {
@@ -312,7 +320,7 @@ impl State {
 
     /// The digest that audit records store. It excludes bookkeeping that even a refused command may change: the audit
     /// log, the ledger head, the counters, idempotency records, findings and recorded requests. It also excludes the
-    /// positions of audit streams, which move without an audit record.
+    /// positions of audit streams, fingerprints and leak incidents, which change without an audit record.
     pub(crate) fn content_digest(&self) -> [u8; 32] {
         let mut digest = StateDigest::default();
         let excluded = [
@@ -324,6 +332,10 @@ impl State {
             crate::resource::notification::AuditStreamProgress::TAG,
             RecordedFinding::TAG,
             RecordedRequest::TAG,
+            crate::fingerprint::FingerprintKey::TAG,
+            crate::fingerprint::SubjectFingerprints::TAG,
+            crate::fingerprint::RemovedSubject::TAG,
+            crate::incident::Leak::TAG,
         ];
         each_table!(read self, table => if !excluded.iter().any(|tag| table.has_tag(*tag)) {
             digest.add(table.digest());

@@ -100,7 +100,7 @@ impl State {
                     || self.has_known_person(token)
                     || self.identities.values().any(|identity| is_same_name(&identity.owner, principal))
             }
-            Role::Consumer | Role::Workload | Role::Backup => {
+            Role::Consumer | Role::Workload | Role::Backup | Role::Scanner => {
                 let names_machine = token.acts_under_own_name()
                     || token.is_exchanged()
                     || token

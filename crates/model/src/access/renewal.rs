@@ -64,7 +64,7 @@ impl Token {
     pub fn is_refreshable(&self) -> bool {
         match self.role {
             Role::Consumer => !self.is_exchanged_for_consumer(),
-            Role::Backup => true,
+            Role::Backup | Role::Scanner => true,
             Role::Worker => self.terms.is_enrolled_worker(),
             Role::Workload => self.terms == TokenTerms::Sliding,
             Role::Admin | Role::Operator | Role::Approver | Role::Auditor => false,
@@ -106,6 +106,7 @@ impl Token {
             | Role::Approver
             | Role::Auditor
             | Role::Backup
+            | Role::Scanner
             | Role::Worker => {
                 return None;
             }

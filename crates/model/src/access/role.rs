@@ -19,6 +19,8 @@ pub enum Role {
     Backup,
     /// May execute the calls to the targets of one private network.
     Worker,
+    /// May look up leaked values and report them by policy. Requires feature level 4.
+    Scanner,
 }
 
 impl Role {
@@ -31,6 +33,7 @@ impl Role {
         Workload = "workload",
         Backup = "backup",
         Worker = "worker",
+        Scanner = "scanner",
     }
 }
 

@@ -65,7 +65,7 @@ impl State {
         token.is_unlimited() || self.describe_if_out_of_scope(token, &ChangeScope::Target(target)).is_none()
     }
 
-    fn describe_if_out_of_scope(&self, token: &Token, scope: &ChangeScope<'_>) -> Option<String> {
+    pub(crate) fn describe_if_out_of_scope(&self, token: &Token, scope: &ChangeScope<'_>) -> Option<String> {
         let is_outside = |identity: &Identity| !token.covers_identity(identity);
         let ownership = |identity: &Identity| format!("of {} in {}", identity.owner, identity.environment);
         let identity_of = |name: &CredentialName| {

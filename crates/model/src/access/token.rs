@@ -182,6 +182,7 @@ impl Apply for IssueToken {
     fn level(&self) -> Level {
         if matches!(self.terms, TokenTerms::ReusableInvitation { .. } | TokenTerms::WorkerReplica { .. })
             || self.exchanged_consumer().is_some()
+            || self.role == Role::Scanner
         {
             Level::FOURTH
         } else if matches!(self.role, Role::Backup | Role::Worker) {
@@ -219,7 +220,7 @@ impl Apply for IssueToken {
         self.check_binding(state)?;
         self.check_invitation(state)?;
         let is_limited = !self.environments.is_empty() || !self.owners.is_empty();
-        if is_limited && !matches!(self.role, Role::Operator | Role::Approver) {
+        if is_limited && !matches!(self.role, Role::Operator | Role::Approver | Role::Scanner) {
             let message = format!(
                 "a token with role `{}` cannot be limited to environments or owners",
                 self.role.as_str()
@@ -308,6 +309,7 @@ impl IssueToken {
                 | Role::Approver
                 | Role::Auditor
                 | Role::Backup
+                | Role::Scanner
                 | Role::Workload
                 | Role::Worker,
             ) => {}

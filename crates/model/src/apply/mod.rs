@@ -80,12 +80,17 @@ pub(crate) trait Apply: Serialize + DeserializeOwned + 'static {
 
 pub(crate) fn apply(state: &mut State, stamped: &StampedCommand) -> CommandOutcome {
     state.counters.now = state.counters.now.max(stamped.at);
-    match split_idempotency_key(&stamped.actor) {
+    let outcome = match split_idempotency_key(&stamped.actor) {
         Some((actor, key)) => {
             state.apply_idempotent(&StampedCommand { actor: actor.to_owned(), ..stamped.clone() }, key)
         }
         None => apply_without_key(state, stamped),
+    };
+    if outcome.is_ok() && !state.index.open_leaks().is_empty() {
+        state.advance_leaks();
+        state.append_ledger_entries(stamped, || stamped.command.detail());
     }
+    outcome
 }
 
 fn apply_without_key(state: &mut State, stamped: &StampedCommand) -> CommandOutcome {
@@ -263,6 +268,7 @@ fn describe_effect(effect: &CommandEffect) -> String {
         }
         CommandEffect::Requested(id) => id.to_string(),
         CommandEffect::Admitted(id) => id.to_string(),
+        CommandEffect::Reported(id) => id.to_string(),
     }
 }
 

@@ -224,6 +224,8 @@ kinds! {
         "Nothing is lost, but the disks of the nodes fill up.";
     KeyExpiring = "key-expiring", Warning, "keys expire before they are replaced",
         "Applications are locked out when the key expires.";
+    SecretLeaked = "secret-leaked", Critical, "leaked secrets may still work",
+        "Anyone who has found the secret can use it.";
 }
 
 impl Kind {

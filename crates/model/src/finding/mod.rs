@@ -22,6 +22,7 @@ mod expiry;
 mod gate_password;
 mod key_expiry;
 mod kind;
+mod leak;
 mod legacy;
 mod lifetime;
 mod list;
@@ -160,7 +161,7 @@ fn sanitize_line(text: &str) -> String {
     sanitize_line_up_to(text, EXTERNAL_TEXT_BYTES)
 }
 
-fn sanitize_line_up_to(text: &str, bytes: usize) -> String {
+pub(crate) fn sanitize_line_up_to(text: &str, bytes: usize) -> String {
     let is_mark = |c: &char| matches!(c, '\u{200b}'..='\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2060}'..='\u{2069}' | '\u{feff}');
     let plain: String = text.chars().filter(|c| !is_mark(c)).collect();
     let line = plain.split(|c: char| c.is_whitespace() || c.is_control()).filter(|word| !word.is_empty());

@@ -114,6 +114,7 @@ impl State {
             Timer::Job(_)
             | Timer::Event(_)
             | Timer::Waivers(_)
+            | Timer::Leak(_)
             | Timer::ConsumerJob(_)
             | Timer::Instance(_) => None,
         })
@@ -192,7 +193,9 @@ impl State {
         every_other_first(part.credentials.values())
             .for_each(|credential| self.index.add_credential(credential));
         every_other_first(part.schedules.values()).for_each(|schedule| self.index.add_schedule(schedule));
+        part.fingerprints.iter().for_each(|(subject, row)| self.index.add_fingerprints(subject, &row.values));
         part.revocations.values().for_each(|revocation| self.index.update_hold(revocation));
+        part.leaks.values().for_each(|leak| self.index.update_leak(leak));
         let ended = part.rotations.values().filter(|rotation| rotation.stage.is_terminal());
         ended.for_each(|rotation| self.index.add_ended_rotation(rotation));
         // There can be as many schedules as credentials, so avoid looking each one up again.
@@ -208,6 +211,7 @@ impl State {
             part.consumers.iter().map(|(name, _)| Timer::Waivers(name.clone())).collect(),
             part.consumer_jobs.keys().cloned().map(Timer::ConsumerJob).collect(),
             part.instances.keys().cloned().map(Timer::Instance).collect(),
+            part.leaks.keys().copied().map(Timer::Leak).collect(),
         ];
         for timer in timers.into_iter().flatten() {
             if let Some(at) = part.timer_due_at(&timer) {
@@ -237,6 +241,7 @@ impl State {
                 self.consumer_jobs.get(key).filter(|_| !self.is_observing()).map(|job| job.expires)
             }
             Timer::Instance(key) => self.instances.get(key).map(|instance| instance.expires),
+            Timer::Leak(id) => self.leaks.get(id)?.pending_deadline().filter(|_| !self.is_observing()),
             Timer::Waivers(name) => self.consumers.get(name)?.waived_until.values().min().copied(),
             Timer::Job(job) => {
                 let process = self.job_process(*job)?;

@@ -13,6 +13,7 @@ use crate::{
     access::scope::ChangeScope,
     apply::{Apply, check, put_if_changed, refuse},
     caps,
+    incident::LeakAction,
     level::Level,
     name::{CredentialName, IdentityName, RotationId, StoreName, TargetName},
     outcome::{CommandEffect, CommandOutcome},
@@ -22,6 +23,7 @@ use crate::{
     sealed::Ciphertext,
     stored,
     table::Row,
+    time::Span,
 };
 
 pub use super::exception::RuleException;
@@ -69,6 +71,12 @@ pub struct CredentialSettings {
     /// Where its consumers connect, if that differs from the target's address.
     #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_4")]
     pub address: Option<Box<ConsumerAddress>>,
+    /// The response to a leak report that requests no action.
+    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_4")]
+    pub on_leak: LeakAction,
+    /// How long `replace-first` waits before it revokes. Zero means [`caps::LEAK_DEADLINE`].
+    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_4")]
+    pub leak_deadline: Span,
 }
 
 impl Row for Credential {
@@ -320,6 +328,8 @@ impl State {
         if let Some(address) = &command.settings.address {
             address.check()?;
         }
+        let deadline = command.settings.leak_deadline;
+        check::span_in_range("leakDeadline", deadline, Span(0), caps::LEAK_DEADLINE_MAX)?;
         self.check_no_conflicting_credential(command)?;
         self.check_access_for(command)?;
 

@@ -99,6 +99,11 @@ pub struct RemoveSignIn {
 impl Apply for PutSignIn {
     const SINCE: Level = Level::SECOND;
 
+    /// The role `scanner` is refused here, but an older node could not even decode it.
+    fn level(&self) -> Level {
+        if self.roles.values().any(|role| *role == Role::Scanner) { Level::FOURTH } else { Level::SECOND }
+    }
+
     fn object(&self) -> String {
         format!("sign-in/{}", self.name)
     }
@@ -131,7 +136,7 @@ impl Apply for PutSignIn {
         }
         for (group, role) in &self.roles {
             check::required_text("roles", group, Code::TextRequired)?;
-            if matches!(role, Role::Consumer | Role::Workload | Role::Backup | Role::Worker) {
+            if matches!(role, Role::Consumer | Role::Workload | Role::Backup | Role::Worker | Role::Scanner) {
                 let message = format!("role `{}` is not for people", role.as_str());
                 return refuse(Code::OutOfRange, message);
             }

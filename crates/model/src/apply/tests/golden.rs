@@ -260,6 +260,7 @@ fn enums_with_content_keep_their_numbers() {
         RotationCause::Triggered { schedule: name("s") },
         RotationCause::Revoked,
         RotationCause::Departure,
+        RotationCause::Leak,
     ]);
     assert_numbered(&[
         RevocationSubject::Credential(name("c")),
@@ -319,6 +320,7 @@ fn timings_and_effects_keep_their_numbers() {
         CommandEffect::Requested(GrantId(1)),
         CommandEffect::Acknowledged { refused: vec![(0, Refusal::new(Code::TextRequired, "x"))] },
         CommandEffect::Admitted(NodeId(1)),
+        CommandEffect::Reported(crate::name::LeakId(1)),
     ]);
 }
 

@@ -35,12 +35,12 @@ fn due() -> (Machine, RotationId) {
     (machine, id)
 }
 
-fn freeze(machine: &mut Machine) {
+pub(super) fn freeze(machine: &mut Machine) {
     machine.ok(freeze_between(machine.now, machine.now.plus(FREEZE)));
 }
 
 /// A rotation whose target was unreachable, and whose retry falls into a freeze.
-fn deferred() -> (Machine, RotationId) {
+pub(super) fn deferred() -> (Machine, RotationId) {
     let (mut machine, id) = due();
     machine.attempt(Job::Rotation(id), Step::Install, unreachable());
     freeze(&mut machine);

@@ -32,7 +32,8 @@ impl State {
     }
 
     fn may_wait_for_jobs(&self, rotation: &Rotation) -> bool {
-        rotation.cause != RotationCause::Revoked && self.now() < self.job_wait_deadline(rotation)
+        !matches!(rotation.cause, RotationCause::Revoked | RotationCause::Leak)
+            && self.now() < self.job_wait_deadline(rotation)
     }
 
     fn job_wait_deadline(&self, rotation: &Rotation) -> Time {

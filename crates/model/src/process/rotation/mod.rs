@@ -144,7 +144,7 @@ impl JobProcess for Rotation {
     }
 
     fn is_urgent(&self) -> bool {
-        self.cause == RotationCause::Revoked
+        matches!(self.cause, RotationCause::Revoked | RotationCause::Leak)
     }
 
     fn next_change_at(&self, is_observing: bool) -> Option<Time> {
@@ -168,6 +168,8 @@ pub enum RotationCause {
     Revoked,
     /// A person who knows the value has left.
     Departure,
+    /// The current value was reported as leaked. Requires feature level 4.
+    Leak,
 }
 
 /// The order in which a rotation goes through its stages.

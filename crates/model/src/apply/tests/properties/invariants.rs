@@ -7,6 +7,8 @@ use crate::{
         membership::Membership,
     },
     command::{Command, StampedCommand},
+    fingerprint::LeakSubject,
+    incident::LeakAction,
     outcome::CommandOutcome,
     process::{
         JobProcess,
@@ -25,6 +27,8 @@ pub(super) fn check(before: &State, after: &State, stamped: &StampedCommand, out
     check_rotations(before, after, &stamped.command);
     check_grants(before, after, &stamped.command);
     check_keys(before, after, &stamped.command);
+    crate::apply::tests::fingerprint::check_invariants(before, after);
+    crate::apply::tests::incident::check_invariants(before, after);
     check_nodes(before, after);
     check_certificates(before, after);
     for credential in after.credentials().values() {
@@ -144,7 +148,7 @@ fn check_versions(before: &State, after: &State, command: &Command) {
             VersionState::Destroyed => new.state == VersionState::Destroyed,
         };
         assert!(legal, "{key:?} went from {:?} to {:?}", old.state, new.state);
-        if old.state.is_live() && !new.state.is_live() {
+        if old.state.is_live() && !new.state.is_live() && !is_revoked_as_leaked(after, new) {
             check_retirement(before, new, command);
         }
     }
@@ -154,6 +158,13 @@ fn check_versions(before: &State, after: &State, command: &Command) {
         assert_eq!(version.sealed.is_none(), is_inherited || version.state == VersionState::Destroyed);
         assert!(version.state.is_live() == version.revoked.is_none());
     }
+}
+
+/// An incident may revoke its own version after any command.
+fn is_revoked_as_leaked(state: &State, version: &Version) -> bool {
+    let subject = LeakSubject::Version(version.credential.clone(), version.number);
+    let mut leaks = state.leaks().values().filter(|leak| leak.found.subject == subject);
+    leaks.any(|leak| leak.action != LeakAction::Alert && leak.revocation.is_some())
 }
 
 /// Without an explicit revocation a version ends only after its successor was verified, or in a rollback.

@@ -118,6 +118,10 @@ impl Move {
                 *now = now.plus(crate::caps::HISTORY_RETENTION);
                 PruneHistory {}.into()
             }
+            49 if state.level() >= Level::FOURTH => crate::apply::tests::fingerprint::any_move(state, self.a),
+            67 | 74 if state.level() >= Level::FOURTH => {
+                crate::apply::tests::incident::any_move(state, self.a, self.b)
+            }
             0..42 => self.work(state, now),
             42..50 => self.clock(state, now),
             50..58 => self.declare(state),

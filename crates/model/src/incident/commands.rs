@@ -1,0 +1,191 @@
+//! The commands that audit a lookup and open an incident.
+
+use serde::{Deserialize, Serialize};
+
+use super::{Leak, LeakAction, SecretStatus};
+use crate::{
+    State,
+    access::{scope::ChangeScope, token::Token},
+    apply::{Apply, join_with_spaces},
+    caps,
+    finding::sanitize_line_up_to,
+    fingerprint::{FingerprintMatch, LeakSubject},
+    level::Level,
+    name::LeakId,
+    outcome::{CommandEffect, CommandOutcome},
+    time::{Span, Time},
+};
+
+/// Opens an incident, or escalates the one that the secret has. It is never refused because of its texts.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReportLeak {
+    pub found: FingerprintMatch,
+    /// `None` applies the policy.
+    pub action: Option<LeakAction>,
+    pub source: String,
+    pub location: String,
+    pub reason: String,
+    pub leaked_at: Option<Time>,
+}
+
+/// Writes the audit record of a lookup.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RecordLeakCheck {
+    pub checked: u32,
+    pub matches: Vec<LeakSubject>,
+}
+
+impl Apply for ReportLeak {
+    const SINCE: Level = Level::FOURTH;
+
+    fn object(&self) -> String {
+        self.found.subject.to_string()
+    }
+
+    fn detail(&self) -> String {
+        let action = self.action.map_or("by policy", LeakAction::as_str);
+        let texts = [action, &self.source, &self.location, &self.reason];
+        texts.into_iter().filter(|text| !text.is_empty()).map(to_line).collect::<Vec<_>>().join("; ")
+    }
+
+    fn scopes<'a>(&'a self, state: &'a State) -> Vec<ChangeScope<'a>> {
+        vec![state.scope_of_leak(&self.found)]
+    }
+
+    /// Only writes the incident. [`State::advance_leaks`] responds to it within the same log entry.
+    fn apply(&self, state: &mut State, actor: &str) -> CommandOutcome {
+        if let Some(id) = state.repeated_leak(self) {
+            return Ok(CommandEffect::Reported(id));
+        }
+        let mut leak = state.leak_of(&self.found).cloned().unwrap_or_else(|| self.new_leak(state, actor));
+        leak.action = leak.action.max(state.action_for(self));
+        (leak.requested_by, leak.refusal) = (actor.to_owned(), None);
+        let (status, refused_at) = state.secret_status(&self.found, state.now());
+        if leak.action == LeakAction::ReplaceFirst && status == SecretStatus::Works {
+            let declared = state.leaked_credential(&self.found).map(|row| row.settings.leak_deadline);
+            let deadline = declared.filter(|span| *span > Span(0)).unwrap_or(caps::LEAK_DEADLINE);
+            leak.revoke_by.get_or_insert(state.now().plus(deadline));
+        }
+        let id = leak.id;
+        state.prune_leaks();
+        state.write_leak(Leak { refused_at, ..leak });
+        if !status.is_accepted() {
+            state.close_leak(id);
+        }
+        Ok(CommandEffect::Reported(id))
+    }
+}
+
+impl ReportLeak {
+    fn new_leak(&self, state: &State, actor: &str) -> Leak {
+        Leak {
+            id: LeakId(state.leaks.keys().next_back().map_or(1, |last| last.0.saturating_add(1))),
+            found: self.found.clone(),
+            action: LeakAction::Alert,
+            source: to_line(&self.source),
+            location: to_line(&self.location),
+            reason: to_line(&self.reason),
+            reported_by: actor.to_owned(),
+            requested_by: actor.to_owned(),
+            revocation: None,
+            rotation: None,
+            replacement: None,
+            replacement_revision: None,
+            refusal: None,
+            leaked_at: self.leaked_at.filter(|at| *at <= state.now()),
+            reported_at: state.now(),
+            revoke_by: None,
+            is_past_deadline: false,
+            refused_at: None,
+            replaced_at: None,
+            switched_at: None,
+            closed_at: None,
+        }
+    }
+}
+
+impl Apply for RecordLeakCheck {
+    const SINCE: Level = Level::FOURTH;
+
+    fn object(&self) -> String {
+        "cluster".to_owned()
+    }
+
+    fn detail(&self) -> String {
+        let matches = join_with_spaces(self.matches.iter());
+        format!("{} values, matches: {}", self.checked, if matches.is_empty() { "none" } else { &matches })
+    }
+
+    fn scopes<'a>(&'a self, _: &'a State) -> Vec<ChangeScope<'a>> {
+        Vec::new()
+    }
+
+    fn apply(&self, _: &mut State, _: &str) -> CommandOutcome {
+        Ok(CommandEffect::Unchanged)
+    }
+}
+
+impl State {
+    /// The existing incident, if `report` would not change it.
+    #[must_use]
+    pub fn repeated_leak(&self, report: &ReportLeak) -> Option<LeakId> {
+        let leak = self.leak_of(&report.found)?;
+        let works = self.secret_status(&report.found, self.now()).0 == SecretStatus::Works;
+        let is_retry = leak.refusal.is_some() && report.action > Some(LeakAction::Alert);
+        let has_effect = works && (is_retry || self.action_for(report) > leak.action);
+        (!has_effect).then_some(leak.id)
+    }
+
+    /// Whether the holder of `token` may learn of this match and report it.
+    #[must_use]
+    pub fn is_leak_in_scope(&self, token: &Token, found: &FingerprintMatch) -> bool {
+        token.is_unlimited() || self.describe_if_out_of_scope(token, &self.scope_of_leak(found)).is_none()
+    }
+
+    fn scope_of_leak(&self, found: &FingerprintMatch) -> ChangeScope<'_> {
+        match (self.leaked_identity(found), self.leaked_grant(found)) {
+            (Some(identity), _) => ChangeScope::Identity(&identity.name),
+            (None, Some(grant)) => ChangeScope::Target(&grant.target),
+            (None, None) => ChangeScope::Shared("a secret that belongs to no identity"),
+        }
+    }
+
+    /// A token has several secrets, so a closed incident does not cover one that still works.
+    fn leak_of(&self, found: &FingerprintMatch) -> Option<&Leak> {
+        let newest = self.leaks.values().rfind(|leak| leak.found.subject == found.subject)?;
+        (newest.closed_at.is_none() || !self.secret_status(found, self.now()).0.is_accepted())
+            .then_some(newest)
+    }
+
+    fn action_for(&self, report: &ReportLeak) -> LeakAction {
+        self.leak_action(&report.found, report.action)
+    }
+
+    /// The action that a request results in. Only versions can be replaced, and Revolve's own logins must be.
+    pub(super) fn leak_action(&self, found: &FingerprintMatch, requested: Option<LeakAction>) -> LeakAction {
+        match (&found.subject, requested) {
+            (LeakSubject::Version(_, number), _) => {
+                let credential = self.leaked_credential(found);
+                let action = requested.or(credential.map(|row| row.settings.on_leak)).unwrap_or_default();
+                let is_own_login = credential
+                    .is_some_and(|row| row.settings.access_for.is_some() && Some(*number) >= row.current);
+                if is_own_login { action.min(LeakAction::ReplaceFirst) } else { action }
+            }
+            (LeakSubject::Token { .. }, None) | (_, Some(LeakAction::Alert)) => LeakAction::Alert,
+            (LeakSubject::Grant(_) | LeakSubject::Token { .. }, _) => LeakAction::Revoke,
+        }
+    }
+
+    /// Removes the oldest closed incidents beyond the limit. The newest always stays, and reserves the ids.
+    fn prune_leaks(&mut self) {
+        let closed_count = self.leaks.len().saturating_sub(self.index.open_leaks().len());
+        let closed = self.leaks.values().filter(|leak| leak.closed_at.is_some()).map(|leak| leak.id);
+        for id in closed.take(closed_count.saturating_sub(caps::MAX_CLOSED_LEAKS)).collect::<Vec<_>>() {
+            self.leaks.remove(&id);
+        }
+    }
+}
+
+fn to_line(text: &str) -> String {
+    sanitize_line_up_to(text, caps::LEAK_TEXT_BYTES)
+}

@@ -1,0 +1,108 @@
+//! Leak incidents: a secret was reported as leaked, and the cluster replaces it, revokes it or alerts its owner.
+
+mod commands;
+mod respond;
+mod status;
+
+use std::{fmt, str::FromStr};
+
+use serde::{Deserialize, Serialize};
+
+pub use self::{
+    commands::{RecordLeakCheck, ReportLeak},
+    status::{LeakProgress, LeakState, LeakedSecret, SecretStatus},
+};
+use crate::{
+    fingerprint::{FingerprintMatch, LeakSubject},
+    level::Level,
+    name::{LeakId, RevocationId, RotationId},
+    table::Row,
+    time::Time,
+};
+
+/// The incident of one leaked secret. It stores its own timeline, which outlives the rows that it refers to.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Leak {
+    pub id: LeakId,
+    pub found: FingerprintMatch,
+    pub action: LeakAction,
+    pub source: String,
+    pub location: String,
+    pub reason: String,
+    pub reported_by: String,
+    /// Whose report chose the current action. The revocation is made in their name.
+    pub requested_by: String,
+    pub revocation: Option<RevocationId>,
+    /// The rotation that `replace-first` started or took over. No other is started if it is aborted.
+    pub rotation: Option<RotationId>,
+    /// The version that replaces the leaked one.
+    pub replacement: Option<u32>,
+    /// The event that announced the replacement.
+    pub replacement_revision: Option<u64>,
+    /// Why the revocation was refused. It is tried again when a report requests it.
+    pub refusal: Option<String>,
+    pub leaked_at: Option<Time>,
+    pub reported_at: Time,
+    /// The deadline of `replace-first`.
+    pub revoke_by: Option<Time>,
+    /// Whether the timer for `revoke_by` has fired.
+    pub is_past_deadline: bool,
+    pub refused_at: Option<Time>,
+    pub replaced_at: Option<Time>,
+    /// When every required consumer was known to have switched. `None` if there are no such consumers.
+    pub switched_at: Option<Time>,
+    pub closed_at: Option<Time>,
+}
+
+impl Row for Leak {
+    type Key = LeakId;
+    const TAG: u8 = 235;
+    const SINCE: Level = Level::FOURTH;
+}
+
+impl Leak {
+    pub(crate) fn pending_deadline(&self) -> Option<Time> {
+        self.revoke_by.filter(|_| !self.is_past_deadline && self.closed_at.is_none())
+    }
+}
+
+/// The response to a leak. Stronger responses sort last.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum LeakAction {
+    /// Only raise a finding.
+    #[default]
+    Alert,
+    /// Rotate now, and revoke when the consumers have switched or at the deadline.
+    ReplaceFirst,
+    Revoke,
+}
+
+impl LeakAction {
+    crate::enum_names! {
+        Alert = "alert",
+        ReplaceFirst = "replace-first",
+        Revoke = "revoke",
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("use `alert`, `replace-first` or `revoke`")]
+pub struct UnknownLeakActionError;
+
+impl FromStr for LeakAction {
+    type Err = UnknownLeakActionError;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        Self::ALL.into_iter().find(|action| action.as_str() == text).ok_or(UnknownLeakActionError)
+    }
+}
+
+impl fmt::Display for LeakSubject {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Version(credential, number) => write!(f, "version/{credential}@{number}"),
+            Self::Grant(id) => write!(f, "grant/{id}"),
+            Self::Token { name, .. } => write!(f, "token/{name}"),
+        }
+    }
+}
