@@ -151,7 +151,7 @@ def check_self_revocation(trial: Trial, port: int) -> None:
     revoke, issuer = ("revoke", file, "--reason=test"), f"--at-issuer={name}={service.params['url']}"
 
     def expect(text: str, *arguments: str, must_fail: bool = True) -> None:
-        output = trial.run_revolve("leak", *arguments, must_fail=must_fail)
+        output = trial.run_revolve("leak", *arguments, f"--recipes={trial.directory}/recipes", must_fail=must_fail)
         print(output)
         assert text in " ".join(output.split())
         assert key.secret not in output
