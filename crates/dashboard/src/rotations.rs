@@ -169,6 +169,7 @@ fn to_summary(rotation: &Rotation) -> v1::Rotation {
         RotationCause::Triggered { .. } => "triggered",
         RotationCause::Revoked => "revoked",
         RotationCause::Departure => "departure",
+        RotationCause::Leak => "leak",
     };
     v1::Rotation {
         id: rotation.id.to_string(),
@@ -275,6 +276,7 @@ fn render_details(request: &PageRequest, state: &State, rotation: &Rotation) -> 
                     RotationCause::Triggered { schedule } => { "on request, ahead of schedule " (resource_link(Kind::Schedule, schedule.as_str())) },
                     RotationCause::Revoked => { "by a " a href="/ui/revocations" { "revocation" } },
                     RotationCause::Departure => "because a person who knows the secret has left",
+                    RotationCause::Leak => "because the secret has leaked",
                 }
             }
             @if let Some(ended) = rotation.ended { dt { "Ended" } dd { (render_time(ended.0, request.now)) } }

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use model::{
     State,
     command::{Command, PutCredential, RemoveCredential},
+    incident::LeakAction,
     ledger::LoginCheck,
     name::CredentialName,
     process::attempt::{Liveness, PlaceStatus},
@@ -19,8 +20,8 @@ use model::{
 };
 
 use super::{
-    Date, SecretRef, Summary, Timestamp, Tone,
-    conversion::{conversions, read, sealed_later, write},
+    Date, SecretRef, Span, Summary, Timestamp, Tone,
+    conversion::{conversions, read, read_or, sealed_later, write, write_unless},
     field::document,
     kind::ResourceMessage,
     names::names,
@@ -73,6 +74,13 @@ document! {
         /// Makes this Revolve's own login for `target/NAME`, or for one `access` field of a store as `store/NAME#FIELD`
         #[serde(default, skip_serializing_if = "String::is_empty")]
         access_for: String,
+        /// The response when a scanner reports one of its values; `alert` by default
+        #[serde(default, skip_serializing_if = "String::is_empty", deserialize_with = "scalar::nonempty")]
+        #[schemars(extend("enum" = LeakAction::ALL.map(LeakAction::as_str)))]
+        on_leak: String,
+        /// How long `replace-first` lets a leaked version work at most; `5m` by default
+        #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "scalar::nonzero_option")]
+        leak_deadline: Option<Span> = leak_deadline_ms,
         /// The value currently in use, adopted as version 1 of a new credential. It is refused if a test login fails
         #[serde(default, skip_serializing)]
         adopt_password: Option<SecretRef>,
@@ -206,6 +214,11 @@ conversions! {
         ),
         controls = compensating_controls,
         address = (read_address, write_address),
+        on_leak = (
+            |wire| read_or("onLeak", &wire.on_leak, LeakAction::Alert),
+            |row, wire| wire.on_leak = write_unless(&row.on_leak, LeakAction::Alert),
+        ),
+        leak_deadline = leak_deadline_ms,
     }
 }
 

@@ -198,6 +198,7 @@ none_is_empty! {
     u64: u64;
     Span: u64;
     Date: u64;
+    Timestamp: u64;
 }
 
 macro_rules! milliseconds {

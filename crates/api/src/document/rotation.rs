@@ -96,6 +96,7 @@ string_enum! {
         Departure = "departure",
         Triggered = "triggered",
         Revoked = "revoked",
+        Leak = "leak",
     }
 }
 
@@ -106,6 +107,7 @@ pub fn to_wire(state: &State, rotation: &rotation::Rotation) -> v1::Rotation {
         RotationCause::Due { schedule, at } => (CauseKind::Due.as_str(), schedule.to_string(), at.0),
         RotationCause::Departure => (CauseKind::Departure.as_str(), String::new(), 0),
         RotationCause::Triggered { schedule } => (CauseKind::Triggered.as_str(), schedule.to_string(), 0),
+        RotationCause::Leak => (CauseKind::Leak.as_str(), String::new(), 0),
         RotationCause::Revoked => (CauseKind::Revoked.as_str(), String::new(), 0),
     };
     let last_failure = rotation.progress.retry.last_failure.as_ref();

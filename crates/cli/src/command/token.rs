@@ -72,10 +72,10 @@ pub struct IssueTokenArgs {
     /// Lifetime, such as 90d; at most 2 years, or 5 with --reason [default: until unused for 90 days, at most 2 years]
     #[arg(long, value_name = "SPAN", value_parser = Span::parse_nonzero)]
     ttl: Option<Span>,
-    /// Limit an operator's or approver's changes to this environment; may be repeated
+    /// Limit an operator's, approver's or scanner's changes to this environment; may be repeated
     #[arg(long, value_parser = non_empty())]
     environment: Vec<String>,
-    /// Limit an operator's or approver's changes to this owner; may be repeated
+    /// Limit an operator's, approver's or scanner's changes to this owner; may be repeated
     #[arg(long, value_parser = non_empty())]
     owner: Vec<String>,
     /// Purpose of the token
@@ -124,7 +124,7 @@ async fn issue_token(app: &App, args: IssueTokenArgs) -> CommandResult {
     let IssueTokenArgs { name, role, principal, consumer, identity, ttl, environment, owner, reason, out } =
         args;
     let principal_is_token_name =
-        principal.is_none() && !["consumer", "workload", "backup"].contains(&role.as_str());
+        principal.is_none() && !["consumer", "workload", "backup", "scanner"].contains(&role.as_str());
     // Create the file first, so that no token is issued that cannot be saved.
     let file = out.as_deref().map(create_token_file).transpose()?;
     let request = IssueTokenRequest {

@@ -19,6 +19,7 @@ use super::limits::ConcurrencyLimit;
 use super::limits::ServiceLimits;
 use super::limits::ServiceLoad;
 use super::limits::StreamLimit;
+use super::lookup_budget::LookupBudget;
 use super::policy_evaluator::PolicyEvaluator;
 use super::repeated_reads::SharedReadCounter;
 use crate::service::target_survey;
@@ -43,6 +44,7 @@ pub struct NodeInfo {
     pub settings: serde_json::Value,
     pub files: KeyFetchFiles,
     pub archive: Option<Arc<archive::Archive>>,
+    pub leaks: crate::config::LeaksConfig,
 }
 
 /// A request extension that counts the call against the read limit, although its action is allowed to write.
@@ -71,6 +73,7 @@ pub struct ServiceParts {
     pub authenticator: Authenticator,
     pub refusals: Arc<RefusalBatcher>,
     pub(crate) repeated_reads: SharedReadCounter,
+    pub(crate) lookup_budget: LookupBudget,
     pub feed_batches: FeedBatches,
     pub(crate) issuers: IssuerRegistry,
     pub policy_evaluator: PolicyEvaluator,
@@ -109,6 +112,7 @@ impl ServiceContext {
             policy_evaluator: PolicyEvaluator::default(),
             refusals: Arc::default(),
             repeated_reads: SharedReadCounter::default(),
+            lookup_budget: LookupBudget::default(),
             stream_limit: StreamLimit::new(&limits),
             read_limit: ConcurrencyLimit::new(&limits),
             write_limit: ConcurrencyLimit::new(&limits),

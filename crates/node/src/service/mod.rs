@@ -14,6 +14,7 @@ pub mod history;
 pub mod join;
 mod lease_reevaluation;
 pub mod limits;
+mod lookup_budget;
 pub mod metrics;
 pub(crate) mod policy_evaluator;
 pub mod records;

@@ -13,7 +13,8 @@ use model::{
         token::{EXCHANGED_TOKEN_PREFIX, Token},
     },
     command::{Command, IssueLease},
-    feed::event::RevocationSubject,
+    feed::event::{ReasonCode, RevocationSubject},
+    fingerprint::LeakSubject,
     level::Level,
     name::{CredentialName, GrantId, IdentityName, TargetName},
     process::{
@@ -170,6 +171,12 @@ fn policy_requests(state: &State, caller: &Caller, command: &Command, now: Time)
         (revoked_entities(state, &revocation.subject), revocation.code.as_str())
     } else if let Command::LockIdentity(lock) = command {
         (vec![identity_entity(state, &lock.name)], "hold")
+    } else if let Command::ReportLeak(report) = command
+        && report.action.is_some()
+        && let LeakSubject::Version(name, number) = &report.found.subject
+    {
+        let subject = RevocationSubject::Version(name.clone(), *number);
+        (revoked_entities(state, &subject), ReasonCode::KeyCompromise.as_str())
     } else {
         return Vec::new();
     };

@@ -597,6 +597,11 @@ spec:
                     - url-safe
                     - symbols
                     type: string
+                  findable:
+                    description: >-
+                      Adds a prefix and a checksum for secret scanners; on for new targets that allow
+                      it; omit to keep the current setting
+                    type: boolean
                   length:
                     description: 16 to 256; 40 by default
                     minimum: 1.0
@@ -931,6 +936,17 @@ spec:
                 type: string
               identity:
                 description: The identity it belongs to
+                type: string
+              leakDeadline:
+                description: How long `replace-first` lets a leaked version work at most; `5m` by default
+                pattern: ^[0-9]
+                type: string
+              onLeak:
+                description: The response when a scanner reports one of its values; `alert` by default
+                enum:
+                - alert
+                - replace-first
+                - revoke
                 type: string
               rotationException:
                 description: The exception that lets the credential go without a rotation schedule
@@ -1675,6 +1691,7 @@ spec:
                   - breakglass-unapproved
                   - history-unarchived
                   - key-expiring
+                  - secret-leaked
                   type: string
                 type: array
               kind:
@@ -2210,6 +2227,7 @@ spec:
                   - workload
                   - backup
                   - worker
+                  - scanner
                   type: string
                 description: "The role of each group, such as `platform: operator`"
                 type: object

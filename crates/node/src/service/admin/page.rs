@@ -110,4 +110,4 @@ macro_rules! wire {
     )*};
 }
 
-wire!(Approval Finding Resource Rotation Revocation Grant Lease Task ConsumerJob Token Certificate);
+wire!(Approval Finding Resource Rotation Revocation Grant Leak Lease Task ConsumerJob Token Certificate);

@@ -87,6 +87,7 @@ pub(super) async fn lift_revocation(
         | CommandEffect::Begun { .. }
         | CommandEffect::Requested(_)
         | CommandEffect::Admitted(_)
+        | CommandEffect::Reported(_)
         | CommandEffect::Acknowledged { .. }) => Err(CallError::unexpected_effect(&other)),
     }
 }

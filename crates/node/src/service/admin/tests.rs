@@ -5,6 +5,7 @@ mod compare;
 mod generations;
 mod jobs;
 mod keys;
+mod leaks;
 mod leases;
 mod lists;
 mod notifications;

@@ -1,0 +1,232 @@
+//! Looks up leaked values by their digests, and opens and shows their incidents.
+
+use std::{collections::BTreeSet, time::Instant};
+
+use api::{FieldError, document::leak_incident as document, v1};
+use futures::future::join_all;
+use model::{
+    State,
+    access::token::{Role, Token},
+    caps,
+    command::{RecordLeakCheck, ReportLeak},
+    fingerprint::{FingerprintMatch, LeakSubject},
+    incident::{Leak, LeakAction},
+    level::Level,
+    name::LeakId,
+    outcome::CommandEffect,
+    refusal::Code,
+    time::Time,
+};
+
+use super::page;
+use crate::{
+    auth::permission::{Action, check_role},
+    consensus::ConsensusError,
+    cooperative::{YieldTimer, run_blocking},
+    error::CallError,
+    service::call::ApiCall,
+};
+
+/// How many matches the audit record of one lookup names.
+const MAX_AUDITED_MATCHES: usize = 100;
+/// The size limit of the matches of one response. It leaves room for their framing.
+const MAX_MATCH_BYTES: usize = api::MESSAGE_BYTES / 4 * 3;
+
+pub(super) async fn check_leaks(
+    call: &ApiCall,
+    request: v1::CheckLeaksRequest,
+) -> Result<v1::CheckLeaksResponse, CallError> {
+    let digests = parse_digests("digests", request.digests.iter(), caps::LEAK_CHECK_BATCH)?;
+    let state = call.current_state().await?;
+    let found = audited_lookup(call, &state, &digests).await?;
+    let (mut matches, mut bytes, mut timer) = (Vec::new(), 0, YieldTimer::new());
+    for (index, found) in found {
+        let secret = v1::LeakedSecret::from(state.leaked_secret(&found));
+        bytes += api::wire_size(&secret);
+        if bytes > MAX_MATCH_BYTES {
+            let message = "the matches do not fit into one response: check fewer values at a time";
+            return Err(CallError::refused(Code::TooLong, message));
+        }
+        matches.push(v1::LeakMatch { index: to_u32(index), secret: Some(secret) });
+        timer.yield_if_due().await;
+    }
+    Ok(v1::CheckLeaksResponse {
+        matches,
+        is_incomplete: !state.has_all_fingerprints(),
+        is_scoped: limited_token(call, &state).is_some(),
+    })
+}
+
+pub(super) async fn report_leaks(
+    call: &ApiCall,
+    request: v1::ReportLeaksRequest,
+) -> Result<v1::ReportLeaksResponse, CallError> {
+    let action = parse_action(&request.action)?;
+    if action.is_some() {
+        check_role(call.caller.role, Action::Revoke)?;
+    }
+    let digests = request.values.iter().map(|value| &value.digest);
+    let digests = parse_digests("values", digests, caps::LEAK_REPORT_BATCH)?;
+    let state = call.current_state().await?;
+    let reports = audited_lookup(call, &state, &digests).await?.into_iter().map(|(index, found)| {
+        let value = &request.values[index];
+        ReportLeak {
+            found,
+            action,
+            source: shorten(&request.source),
+            location: shorten(&value.location),
+            reason: shorten(&request.reason),
+            leaked_at: (value.leaked_at_ms > 0).then_some(Time(value.leaked_at_ms)),
+        }
+    });
+    let reports: Vec<_> = reports.collect();
+    // A report that is refused must not keep the other leaked values working, so all are proposed before an error is
+    // returned.
+    let mut results = Vec::new();
+    for batch in reports.chunks(caps::LEAK_REPORT_BATCH) {
+        results.extend(join_all(batch.iter().map(|report| propose_report(call, &state, report))).await);
+    }
+    let ids = collect_incidents(results)?;
+    // The caller may have just revoked its own token, which `current_state` would refuse.
+    let state = call.local_state();
+    let leaks = ids.into_iter().map(|id| Ok(document::to_wire(&state, find_leak(&state, id)?)));
+    Ok(v1::ReportLeaksResponse { leaks: leaks.collect::<Result<_, CallError>>()? })
+}
+
+pub(super) async fn list_leaks(
+    call: &ApiCall,
+    request: v1::ListLeaksRequest,
+) -> Result<v1::ListLeaksResponse, CallError> {
+    let state = call.current_state().await?;
+    let to_wire = |leak: &Leak| document::to_wire(&state, leak);
+    let page =
+        page::paginate_newest_first(state.leaks(), request.limit, &request.page_token, |_| true, to_wire)?;
+    Ok(v1::ListLeaksResponse { leaks: page.rows, next_page_token: page.next_token })
+}
+
+pub(super) async fn get_leak(
+    call: &ApiCall,
+    request: v1::GetLeakRequest,
+) -> Result<v1::GetLeakResponse, CallError> {
+    // An invalid id is neither quoted nor audited, because it may be the leaked value itself.
+    let id = request.id.parse().map_err(|_| FieldError::new("id", "must be an id such as `leak-3`"))?;
+    call.record_object("leak", &request.id);
+    let state = call.current_state().await?;
+    Ok(v1::GetLeakResponse { leak: Some(document::to_wire(&state, find_leak(&state, id)?)) })
+}
+
+/// Returns the matches within the caller's scope. A lookup confirms guesses, so it counts against the caller's budget,
+/// and returns nothing until its audit record is committed.
+async fn audited_lookup(
+    call: &ApiCall,
+    state: &State,
+    digests: &[[u8; 32]],
+) -> Result<Vec<(usize, FingerprintMatch)>, CallError> {
+    if state.level() < Level::FOURTH {
+        let message =
+            format!("leak checks need feature level 4, and the cluster is at level {}", state.level());
+        return Err(ConsensusError::Unsupported(message).into());
+    }
+    let checked = to_u32(digests.len());
+    call.context.lookup_budget.spend(&call.caller.principal, checked, Instant::now()).inspect_err(
+        |error| {
+            call.context.refusals.record(
+                &call.audit_actor(state),
+                Action::CheckLeaks.as_str(),
+                "",
+                error.reason(),
+            );
+        },
+    )?;
+    let mut found = run_blocking(|| call.context.keys.find_by_digest(state, digests))?;
+    if let Some(token) = limited_token(call, state) {
+        found.retain(|(_, found)| state.is_leak_in_scope(token, found));
+    }
+    let subjects: BTreeSet<_> = found.iter().map(|(_, found)| &found.subject).collect();
+    let matches = subjects.into_iter().take(MAX_AUDITED_MATCHES).cloned().collect();
+    call.propose(RecordLeakCheck { checked, matches }).await?;
+    Ok(found)
+}
+
+fn limited_token<'a>(call: &ApiCall, state: &'a State) -> Option<&'a Token> {
+    state.tokens().get(&call.caller.token).filter(|token| !token.is_unlimited())
+}
+
+async fn propose_report(call: &ApiCall, state: &State, report: &ReportLeak) -> Result<LeakId, CallError> {
+    if report.action.is_some() {
+        check_may_revoke(call.caller.role, &report.found.subject)?;
+    }
+    if let Some(id) = state.repeated_leak(report) {
+        return Ok(id);
+    }
+    let effect = call.propose(report.clone()).await?;
+    let CommandEffect::Reported(id) = effect else {
+        return Err(CallError::unexpected_effect(&effect));
+    };
+    Ok(id)
+}
+
+/// Checks the permission that revoking `subject` directly would need.
+fn check_may_revoke(role: Role, subject: &LeakSubject) -> Result<(), CallError> {
+    let action = match subject {
+        LeakSubject::Version(..) => Action::Revoke,
+        LeakSubject::Grant(id) if id.is_lease() => Action::EndLease,
+        LeakSubject::Grant(_) => Action::EndGrant,
+        LeakSubject::Token { .. } => Action::ManageTokens,
+    };
+    check_role(role, action).map_err(|error| {
+        CallError::refused(Code::PermissionDenied, format!("{subject} was not revoked: {error}"))
+    })
+}
+
+/// Returns the distinct incidents, or the first error, which then says whether other reports took effect.
+fn collect_incidents(results: Vec<Result<LeakId, CallError>>) -> Result<BTreeSet<LeakId>, CallError> {
+    let ids: BTreeSet<_> = results.iter().flatten().copied().collect();
+    let Some(mut error) = results.into_iter().find_map(Result::err) else { return Ok(ids) };
+    if ids.is_empty() {
+        return Err(error);
+    }
+    if let CallError::Refused(refusal) | CallError::RefusedByModel(refusal) = &mut error {
+        refusal.message.push_str(" (other matches were reported: see `revolve leak list`)");
+    }
+    Err(error.after_partial_commit())
+}
+
+fn find_leak(state: &State, id: LeakId) -> Result<&Leak, CallError> {
+    let unknown = || CallError::refused(Code::UnknownLeak, format!("there is no leak incident `{id}`"));
+    state.leaks().get(&id).ok_or_else(unknown)
+}
+
+fn parse_action(text: &str) -> Result<Option<LeakAction>, FieldError> {
+    match text.parse() {
+        _ if text.is_empty() => Ok(None),
+        Ok(action @ (LeakAction::Revoke | LeakAction::ReplaceFirst)) => Ok(Some(action)),
+        Ok(LeakAction::Alert) | Err(_) => Err(FieldError::new(
+            "action",
+            "must be `revoke`, `replace-first`, or empty to apply the policies",
+        )),
+    }
+}
+
+fn parse_digests<'a>(
+    field: &str,
+    digests: impl ExactSizeIterator<Item = &'a Vec<u8>>,
+    max: usize,
+) -> Result<Vec<[u8; 32]>, FieldError> {
+    if digests.len() > max {
+        return Err(
+            FieldError::new(field, format!("send at most {max} in one call")).with_code(Code::TooLong)
+        );
+    }
+    let invalid = |_| FieldError::new(field, "each digest must be the 32 bytes of a SHA-256 hash");
+    digests.map(|digest| digest.as_slice().try_into().map_err(invalid)).collect()
+}
+
+/// Keeps text that the model would cut off anyway out of the log entries.
+fn shorten(text: &str) -> String {
+    text.chars().take(caps::LEAK_TEXT_BYTES).collect()
+}
+
+fn to_u32(count: usize) -> u32 {
+    u32::try_from(count).unwrap_or(u32::MAX)
+}
