@@ -1,8 +1,8 @@
 //! The recipes whose services can run locally, each against its real server.
 
 mod consul;
-mod gitea;
+pub mod gitea;
 mod keycloak;
-mod kubernetes;
-mod server;
-mod target;
+pub mod kubernetes;
+pub mod server;
+pub mod target;

@@ -10,7 +10,7 @@ use serde_json::json;
 use super::server::{Curl, run_checked, text};
 use super::target::{RecipeTarget, assert_revokes, assert_rotates, start_single_node};
 
-const ADMIN_PASSWORD: &str = "admin-of-the-test";
+pub const ADMIN_PASSWORD: &str = "admin-of-the-test";
 const TOKENS: &str = "/api/v1/users/orders/tokens";
 /// Pages are small, so that listing the tokens takes several.
 const SETTINGS: &str = "
@@ -65,7 +65,7 @@ async fn tokens_conform_and_are_adopted_rotated_and_revoked() {
     assert!(unrelated.iter().all(|token| works(token)));
 }
 
-async fn start_gitea(directory: &Path) -> (Child, Curl) {
+pub async fn start_gitea(directory: &Path) -> (Child, Curl) {
     let (http, settings) = (port::free(), directory.join("app.ini"));
     fs::write(&settings, format!("[server]\nHTTP_PORT = {http}{SETTINGS}")).unwrap();
     // Gitea refuses to run as root.
