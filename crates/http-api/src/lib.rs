@@ -3,6 +3,7 @@
 mod cors;
 mod downloads;
 mod feed;
+pub mod leaks;
 mod monitoring;
 mod oauth;
 mod openapi;
@@ -67,6 +68,7 @@ fn api_router(context: &Arc<ServiceContext>) -> Router {
         .merge(signals::routes(context))
         .merge(webhook_keys::routes(context))
         .merge(status_list::routes(context))
+        .merge(leaks::routes(context))
         .merge(scim::routes(context))
         .merge(sign_in::routes(context))
         .merge(oauth::routes(context));

@@ -58,6 +58,11 @@ impl ProblemResponse {
         }
     }
 
+    pub(crate) fn with_remedy(mut self, remedy: &str) -> Self {
+        remedy.clone_into(&mut self.document.remedy);
+        self
+    }
+
     pub const fn status(&self) -> StatusCode {
         self.status
     }

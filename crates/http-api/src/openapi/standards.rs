@@ -14,7 +14,11 @@ use super::{
     schemas::schema_ref,
 };
 use crate::{
-    JWKS_PATH, OPENAPI_PATH, WEBHOOK_KEYS_PATH, monitoring, problem::ProblemResponse, scim, status_list,
+    JWKS_PATH, OPENAPI_PATH, WEBHOOK_KEYS_PATH,
+    leaks::{self, github, github_keys},
+    monitoring,
+    problem::ProblemResponse,
+    scim, status_list,
 };
 
 const OK: StatusCode = StatusCode::OK;
@@ -31,6 +35,7 @@ pub(super) fn routes() -> Vec<OpenApiRoute> {
         stream_routes(),
         stream_event_routes(),
         scim_routes(),
+        leak_routes(),
     ]
     .into_iter()
     .flatten()
@@ -306,6 +311,61 @@ fn scim_routes() -> Vec<OpenApiRoute> {
         .with_response(OK, media_type, user()),
         user_route("DELETE", "remove_scim_user", "Delete a user, which records their departure", write())
             .with_empty_response(StatusCode::NO_CONTENT),
+    ]
+}
+
+/// Reports of pipelines, GitHub's secret scanning partner program, and GitLab's Token Revocation API.
+fn leak_routes() -> Vec<OpenApiRoute> {
+    let refusals = || RefusalSet::for_write(&[]).with_key_errors();
+    let report_tokens = |path, name, summary, schema| {
+        let route = OpenApiRoute::new("POST", path, name, summary).body(JSON, true, array_schema(schema));
+        route.with_empty_response(StatusCode::NO_CONTENT)
+    };
+    let report =
+        json!({ "type": "string", "format": "binary", "description": "A scanner's report, or any text" });
+    vec![
+        OpenApiRoute::new(
+            "POST",
+            leaks::REPORTS_PATH,
+            "submit_leak_report",
+            "Report leaked values, and apply each credential's policy",
+        )
+        .parameter("query", "name", false, string_schema("The file name for locations in plain text"))
+        .body("application/octet-stream", true, report)
+        .with_response(OK, JSON, schema_ref("LeakReportResult"))
+        .with_refusals(refusals()),
+        report_tokens(
+            leaks::GITHUB_PATH,
+            "submit_github_leaks",
+            "Report the matches of GitHub's secret scanning",
+            "GitHubMatch",
+        )
+        .without_token()
+        .parameter("header", github::KEY_HEADER, true, string_schema("The id of GitHub's signing key"))
+        .parameter(
+            "header",
+            github::SIGNATURE_HEADER,
+            true,
+            string_schema("The body's ECDSA signature, in base64"),
+        )
+        .with_refusals(
+            refusals().with_problem(github::not_enabled()).with_problem(github_keys::keys_unavailable()),
+        ),
+        OpenApiRoute::new(
+            "GET",
+            leaks::GITLAB_TYPES_PATH,
+            "list_gitlab_token_types",
+            "List the types of findings that GitLab should report",
+        )
+        .with_response(OK, JSON, schema_ref("GitLabTokenTypes"))
+        .with_refusals(RefusalSet::for_read(&[])),
+        report_tokens(
+            leaks::GITLAB_REVOKE_PATH,
+            "submit_gitlab_leaks",
+            "Report the findings of GitLab's secret detection",
+            "GitLabFinding",
+        )
+        .with_refusals(refusals()),
     ]
 }
 

@@ -59,6 +59,8 @@ pub struct Caller {
     /// SHA-256 of the secret that the caller presented. `None` for a scoped token.
     pub secret_hash: Option<[u8; 32]>,
     hash: [u8; 32],
+    /// Whether the caller was authenticated by a signature, so that `token` is only its name.
+    is_external: bool,
 }
 
 impl Caller {
@@ -74,13 +76,32 @@ impl Caller {
             scope: None,
             secret_hash: None,
             hash: token.hash,
+            is_external: false,
+        }
+    }
+
+    /// A scanner without a token, for one request whose signature has been verified.
+    #[must_use]
+    pub fn external_scanner(name: TokenName) -> Self {
+        Self {
+            principal: name.to_string(),
+            token: name,
+            role: Role::Scanner,
+            consumer: None,
+            identity: None,
+            issued: Time(0),
+            expires: None,
+            scope: None,
+            secret_hash: None,
+            hash: [0; 32],
+            is_external: true,
         }
     }
 
     /// Fails if the token has expired, was revoked, or was replaced by another token with the same name.
     pub fn check_token_valid(&self, state: &State, now: Time) -> Result<(), CallError> {
         let is_valid = state.tokens().get(&self.token).is_some_and(|token| self.is_valid(token, state, now));
-        if is_valid { Ok(()) } else { Err(dead_token_error(&self.token)) }
+        if is_valid || self.is_external { Ok(()) } else { Err(dead_token_error(&self.token)) }
     }
 
     fn is_valid(&self, token: &Token, state: &State, now: Time) -> bool {

@@ -76,6 +76,10 @@ impl NodeConfig {
         self.check_values()?;
         self.history.check()?;
         self.parse_outbound()?;
+        if let Some(Err(error)) = self.leaks.github_keys_url.as_deref().map(provider_sdk::http::check_url) {
+            let reason = error.to_string();
+            return Err(ConfigError::RejectedSetting { setting: "leaks.github_keys_url", reason });
+        }
         if !CERTIFICATE_LIFETIMES.contains(&self.certificates.lifetime()) {
             return Err(ConfigError::InvalidLifetime(self.certificates.lifetime_hours));
         }
@@ -87,6 +91,7 @@ impl NodeConfig {
             ("listen.advertise", self.listen.advertise.as_slice()),
             ("listen.advertise_peer", self.listen.advertise_peer.as_slice()),
             ("join.servers", self.join.servers.as_slice()),
+            ("leaks.gitlab_rules", self.leaks.gitlab_rules.as_slice()),
             ("outbound.proxy_user", self.outbound.proxy_user.as_slice()),
         ];
         let empty = texts.into_iter().find(|(_, texts)| texts.iter().any(|text| text.trim().is_empty()));

@@ -66,6 +66,8 @@ pub struct NodeConfig {
     pub webhooks: WebhooksConfig,
     #[serde(default)]
     pub outbound: OutboundConfig,
+    #[serde(default)]
+    pub leaks: LeaksConfig,
 }
 
 #[derive(Clone, Debug, Deserialize)]
@@ -281,6 +283,16 @@ pub struct WebhooksConfig {
     pub allow: Vec<IpNetwork>,
 }
 
+/// The endpoints at which GitHub and GitLab report leaked secrets.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct LeaksConfig {
+    /// Where GitHub publishes the keys that sign its reports. If unset, this node accepts no report from GitHub.
+    pub github_keys_url: Option<String>,
+    /// The ids of GitLab's secret detection rules whose findings it should send, in addition to the built-in ones.
+    pub gitlab_rules: Vec<String>,
+}
+
 impl NodeConfig {
     /// This node's id: configured, or given by the cluster when the node joined.
     pub(crate) fn node_id(&self) -> Option<NodeId> {
@@ -328,6 +340,7 @@ impl NodeConfig {
                 "keptEntries": limits.kept_entries,
             },
             "webhooks": { "allow": self.webhooks.allow.iter().map(ToString::to_string).collect::<Vec<_>>() },
+            "leaks": { "githubKeysUrl": self.leaks.github_keys_url.is_some(), "gitlabRules": self.leaks.gitlab_rules },
             "outbound": {
                 "proxy": self.outbound.proxy,
                 "proxyPasswordFile": self.outbound.proxy_password_file.is_some(),

@@ -211,6 +211,7 @@ fn spawn_reconcilers(
     tasks.spawn(reconcile::leader::run(context.clone(), shutdown.clone()));
     let key_lifetime = node.config.keys.data_key_lifetime();
     tasks.spawn(reconcile::data_keys::run(context.clone(), key_lifetime, shutdown.clone()));
+    tasks.spawn(reconcile::fingerprints::run(context.clone(), shutdown.clone()));
     tasks.spawn(reconcile::retention::run(context.clone(), shutdown.clone()));
     let retention =
         archive::RetentionPolicy { config: node.config.history.clone(), archive: node.archive.clone() };
@@ -249,7 +250,8 @@ fn spawn_services(
         ..ServiceLimits::default()
     };
     let (settings, files) = (node.config.without_secrets(), KeyFetchFiles::new(&node.config));
-    let info = NodeInfo { cluster: node.cluster.clone(), settings, files, archive: node.archive.clone() };
+    let (archive, leaks) = (node.archive.clone(), node.config.leaks.clone());
+    let info = NodeInfo { cluster: node.cluster.clone(), settings, files, archive, leaks };
     let keys = Arc::clone(&node.keys);
     let context = ServiceContext::new(cluster, keys, node.tools(), tls, limits, Some(info), shutdown.clone());
     tasks.spawn(audit_peer_refusals(node.cluster.clone(), Arc::clone(&context.refusals), shutdown.clone()));
