@@ -45,8 +45,8 @@ mod tests {
         Target { secrets: SecretPolicy { length, alphabet, findable }, ..wire.try_into().unwrap() }
     }
 
-    #[test]
-    fn only_new_targets_that_allow_it_are_findable_by_default() {
+    #[tokio::test]
+    async fn only_new_targets_that_allow_it_are_findable_by_default() {
         let (on, off, plain) = (Some(true), Some(false), Alphabet::Alphanumeric);
         for (stored, declared, origin, expected) in [
             (None, target(32, plain, None), Generated, on),
@@ -69,8 +69,8 @@ mod tests {
         }
     }
 
-    #[test]
-    fn it_needs_level_4_generated_values_and_enough_length() {
+    #[tokio::test]
+    async fn it_needs_level_4_generated_values_and_enough_length() {
         let declare = |length, findable| target(length, Alphabet::Alphanumeric, findable);
         let (old, node) = (State::default(), TestNode::start_upgraded());
         for findable in [None, Some(false)] {
