@@ -84,7 +84,7 @@ pub(super) fn resource_link(kind: Kind, name: &str) -> Markup {
 pub(super) fn object_link(text: &str) -> Markup {
     let Some((noun, name)) = text.split_once('/') else { return html! { (text) } };
     let segment = match noun {
-        "rotation" | "revocation" | "grant" | "approval" => Some(format!("{noun}s")),
+        "rotation" | "revocation" | "grant" | "approval" | "leak" => Some(format!("{noun}s")),
         _ => Kind::ALL.into_iter().find(|kind| kind.as_str() == noun).map(Kind::plural),
     };
     match segment {

@@ -186,7 +186,7 @@ fn render_item_links(cause: &FindingCause, item: &CauseItem) -> Markup {
     let related = item
         .related
         .iter()
-        .filter(|object| object.starts_with("revocation/") || object.starts_with("credential/"));
+        .filter(|object| ["revocation/", "credential/", "leak/"].iter().any(|kind| object.starts_with(kind)));
     html! {
         @match grant_link {
             Some((id, text)) => a.button href={ "/ui/grants/" (id) } { (text) " " (id) },

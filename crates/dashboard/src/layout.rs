@@ -66,6 +66,7 @@ fn describe_page(path: &str) -> Option<&'static str> {
         "timeline" => "Upcoming rotations, maintenance windows and freezes",
         "rotations" => "Each rotation replaces a secret and retires the previous one",
         "revocations" => "Revoked logins, with proof that their targets refuse them",
+        "leaks" => "Leaked secrets, from the report until they are refused and replaced",
         "grants" => "Temporary emergency access for people",
         "leases" => "Short-lived logins for tasks",
         "approvals" => "Calls that wait at a gate until a person approves them",

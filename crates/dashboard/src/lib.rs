@@ -24,6 +24,7 @@ mod grants;
 mod history;
 mod inventory;
 mod layout;
+mod leaks;
 mod leases;
 mod live;
 mod login;
@@ -60,6 +61,7 @@ use forms::secrets::HeldSecrets;
 use grants::rights::RoleRightsCache;
 use history::index::AuditIndex;
 pub use layout::handle_unknown_path;
+use leaks::check::HeldChecks;
 use node::service::context::ServiceContext;
 #[cfg(test)]
 use providers as _;
@@ -88,6 +90,7 @@ pub(crate) struct DashboardContext {
     node: Arc<ServiceContext>,
     pending_sign_ins: PendingSignIns,
     held_secrets: HeldSecrets,
+    held_checks: HeldChecks,
     calendars: CalendarCache,
     enforcement_times: EnforcementTimes,
     findings_cache: FindingsCache,
@@ -101,6 +104,7 @@ impl DashboardContext {
             node: Arc::clone(node),
             pending_sign_ins: PendingSignIns::default(),
             held_secrets: HeldSecrets::default(),
+            held_checks: HeldChecks::default(),
             calendars: CalendarCache::default(),
             enforcement_times: EnforcementTimes::new(node.operations.history().audit),
             findings_cache: FindingsCache::default(),
@@ -130,6 +134,8 @@ fn router(context: &Arc<DashboardContext>) -> Router {
         .route("/ui/rotations/{id}", get(rotations::detail_page))
         .route("/ui/revocations", get(revocations::list_page))
         .route("/ui/revocations/{id}", get(revocations::detail_page))
+        .route("/ui/leaks", get(leaks::list_page))
+        .route("/ui/leaks/{id}", get(leaks::detail_page))
         .route("/ui/grants", get(grants::list_page))
         .route("/ui/grants/{id}", get(grants::detail_page))
         .route("/ui/leases", get(leases::list_page))
@@ -158,6 +164,8 @@ fn router(context: &Arc<DashboardContext>) -> Router {
         .route("/ui/adopt", get(adopt::adopt_page).post(adopt::submit_step))
         .route("/ui/adopt-key", get(adopt::key::choice_page))
         .route("/ui/adopt-key/{provider}", get(adopt::key::adopt_page).post(adopt::key::submit_step))
+        .route(leaks::check::PATH, get(leaks::check::check_page).post(leaks::check::submit_check))
+        .route(leaks::check::REVOKE_PATH, get(leaks::check::check_page).post(leaks::check::submit_revocation))
         .route("/ui/new/token", get(tokens::create_page).post(tokens::submit_token))
         .route("/ui/new/{kind}", get(forms::create_page).post(forms::submit_new))
         .route("/ui/edit/{kind}/{name}", get(forms::edit_page).post(forms::submit_edit))

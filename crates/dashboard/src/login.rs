@@ -114,7 +114,7 @@ pub(super) async fn session_cookie(
     token: &str,
 ) -> Result<header::HeaderValue, SessionTokenError> {
     let caller = authenticate_token(context, token).await?;
-    if matches!(caller.role, Role::Consumer | Role::Workload | Role::Worker) {
+    if matches!(caller.role, Role::Consumer | Role::Workload | Role::Worker | Role::Scanner) {
         return Err(SessionTokenError::MachineRole { role: caller.role });
     }
     build_session_cookie(context, token).ok_or(SessionTokenError::InvalidCookieValue)

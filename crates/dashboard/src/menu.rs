@@ -20,6 +20,7 @@ const MONITOR_PAGES: &[(&str, &str)] =
 const ACTIVITY_PAGES: &[(&str, &str)] = &[
     ("/ui/rotations", "Rotations"),
     ("/ui/revocations", "Revocations"),
+    ("/ui/leaks", "Leaks"),
     ("/ui/grants", "Break-glass"),
     ("/ui/approvals", "Gate calls"),
     ("/ui/leases", "Leases"),

@@ -49,20 +49,18 @@ pub(super) async fn save_draft_and_redirect(context: &Arc<DashboardContext>, req
         safe_redirect_target(referer.filter(|referer| !referer.starts_with("/ui/do/")).unwrap_or(HOME));
     let mut response = Redirect::to(&sign_in_url(back)).into_response();
     let action = request.uri().path().to_owned();
-    let form = match FormData::from_request(request, context).await {
-        Ok(form) => form,
-        Err(error) => return error.into_response(),
+    // Everything in a report of a leak may be a secret.
+    let code = if action.starts_with("/ui/leaks/") {
+        None
+    } else {
+        match FormData::from_request(request, context).await {
+            Ok(form) => {
+                context.pending_sign_ins.drafts.put(build_draft(action, &form), DRAFT_TTL, MAX_DRAFTS)
+            }
+            Err(error) => return error.into_response(),
+        }
     };
-    // Users may paste the new secret when they confirm a manual step, so that text field is never saved.
-    let is_kept = |name: &str| name != "text" || !action.ends_with("/confirm");
-    // A draft comes back in a page, so it holds no secret. A connection URL may contain one. Without its `step`, a form
-    // that has a preview returns to that.
-    let is_saved = |name: &str| !name.starts_with(SECRET_PREFIX) && !["url", "step", "held"].contains(&name);
-    let fields = form.fields().filter(|(name, _)| is_saved(name));
-    let fields = fields.map(|(name, value)| (name, if is_kept(name) { value } else { "" }));
-    let fields = fields.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
-    // If the store is full, the cookie gets a code that matches no draft, and the page reports that the form was lost.
-    let code = context.pending_sign_ins.drafts.put(FormDraft { action, fields }, DRAFT_TTL, MAX_DRAFTS);
+    // Without a draft, the cookie gets a code that matches none, and the page reports that the form was lost.
     let cookie = build_cookie(
         context,
         &cookie_name(context, DRAFT_COOKIE),
@@ -73,6 +71,18 @@ pub(super) async fn save_draft_and_redirect(context: &Arc<DashboardContext>, req
     );
     cookie.map(|cookie| response.headers_mut().append(header::SET_COOKIE, cookie));
     response
+}
+
+fn build_draft(action: String, form: &FormData) -> FormDraft {
+    // Users may paste the new secret when they confirm a manual step, so that text field is never saved.
+    let is_kept = |name: &str| name != "text" || !action.ends_with("/confirm");
+    // A draft comes back in a page, so it holds no secret. A connection URL may contain one. Without its `step`, a form
+    // that has a preview returns to that.
+    let is_saved = |name: &str| !name.starts_with(SECRET_PREFIX) && !["url", "step", "held"].contains(&name);
+    let fields = form.fields().filter(|(name, _)| is_saved(name));
+    let fields = fields.map(|(name, value)| (name, if is_kept(name) { value } else { "" }));
+    let fields = fields.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
+    FormDraft { action, fields }
 }
 
 pub(super) fn has_draft(context: &DashboardContext, headers: &HeaderMap) -> bool {

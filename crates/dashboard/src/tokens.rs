@@ -27,7 +27,8 @@ use crate::{
 };
 
 const PAGE_SIZE: u32 = 100;
-const ROLES: [&str; 7] = ["admin", "operator", "approver", "auditor", "consumer", "workload", "backup"];
+const ROLES: [&str; 8] =
+    ["admin", "operator", "approver", "auditor", "consumer", "workload", "backup", "scanner"];
 
 pub(super) async fn list_page(request: PageRequest) -> PageResult {
     let message =

@@ -55,7 +55,15 @@ function startApplication(command) {
       if (value.includes(`//${user}:`)) return value.split(" ")[0];
     }
   }
-  return { child, queryAs };
+  /** Returns the URL of the first successful query with another login than the revoked one. */
+  async function recoverFrom(revoked) {
+    for (;;) {
+      const { value, done } = await lines.next();
+      assert(!done, "the application exited");
+      if (/^\S+ 0$/.test(value) && !value.startsWith(revoked)) return value.split(" ")[0];
+    }
+  }
+  return { child, queryAs, recoverFrom };
 }
 
 async function takeOver() {
@@ -152,6 +160,23 @@ async function breakGlass(approver) {
   assert.equal(await reveal(page), 409);
 }
 
+/** Uploads a file with the application's current URL, pastes its first password, and revokes the one that works. */
+async function respondToLeak(url) {
+  await page.getByRole("navigation").getByRole("link", { name: "Leaks" }).click();
+  await follow("Check for leaks");
+  await check("Check for leaks", "leak");
+  await fill({ text: password, reason: "posted in a chat" });
+  await field("file").setInputFiles({ name: "app.env", mimeType: "text/plain", buffer: Buffer.from(`DEBUG=1\nDATABASE_URL=${url}\n`) });
+  await press("Check");
+  await page.getByRole("row", { name: /app\.env:2/ }).waitFor();
+  await check("Review the matches", "leak-matches");
+  await press("Revoke now");
+  await page.locator(".steps .passed", { hasText: "All consumers switched" }).waitFor();
+  await check("Leak", "leak-timeline");
+  assert(!logsIn(url));
+  await visit(address, ["/ui/leaks", "/ui/leaks/check", new URL(page.url()).pathname, "/ui/leaks"]);
+}
+
 sql(`CREATE ROLE app LOGIN PASSWORD '${password}'`, "CREATE DATABASE shop OWNER app");
 execFileSync("psql", [urlOf("app", password), "-qc", "CREATE TABLE orders ()"]);
 const token = readFileSync(0, "utf8").trim();
@@ -173,6 +198,7 @@ await page.locator("#form-revoke-shop").getByLabel("Reason", { exact: true }).fi
 await press("Revoke");
 await page.getByRole("heading", { name: /(dead|refused|enforced) (after|in)/i }).waitFor();
 assert(!logsIn(rotated));
+await respondToLeak(await application.recoverFrom(rotated));
 application.child.kill();
 
 await createResources();

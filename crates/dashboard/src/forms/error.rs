@@ -22,6 +22,11 @@ impl FormError {
         Self { status, message: message.into(), remedy: String::new(), input: String::new() }
     }
 
+    pub(crate) fn from_problem(problem: ProblemResponse) -> Self {
+        let (status, problem) = (problem.status(), problem.into_document());
+        Self { remedy: problem.remedy, ..Self::new(status, problem.detail) }
+    }
+
     pub(crate) fn at(input: &str, message: impl Into<String>) -> Self {
         Self { input: input.to_owned(), ..Self::new(StatusCode::BAD_REQUEST, message) }
     }

@@ -9,13 +9,15 @@ use model::{
     access::token::Role,
     audit::AuditRecord,
     command::split_actor,
-    name::{GrantId, RevocationId, RotationId},
+    name::{GrantId, LeakId, RevocationId, RotationId},
 };
 
 use crate::components::badge;
 
-/// Actions that only machines perform. Used to classify a record whose token no longer exists.
-const MACHINE_ACTIONS: [&str; 11] = [
+/// Actions that machines usually perform. Used to classify a record whose token no longer exists.
+const MACHINE_ACTIONS: [&str; 13] = [
+    "leak.check",
+    "leak.report",
     "lease.issue",
     "lease.renew",
     "lease.show",
@@ -30,7 +32,7 @@ const MACHINE_ACTIONS: [&str; 11] = [
 ];
 
 /// The phrase for each action, shown between the person's name and the object.
-const ACTION_PHRASES: [(&str, &str); 29] = [
+const ACTION_PHRASES: [(&str, &str); 31] = [
     ("schedule.pause", "paused"),
     ("schedule.resume", "resumed"),
     ("schedule.trigger", "triggered"),
@@ -55,6 +57,8 @@ const ACTION_PHRASES: [(&str, &str); 29] = [
     ("credential.release", "released"),
     ("resource.label", "labelled"),
     ("finding.close", "closed"),
+    ("leak.check", "checked for leaks in"),
+    ("leak.report", "reported a leak of"),
     ("lease.end", "ended"),
     ("owner.leave", "recorded the departure of"),
     ("secret.read", "read the secret of"),
@@ -125,7 +129,7 @@ pub(crate) fn render_action(state: &State, record: &AuditRecord) -> Markup {
     }
 }
 
-/// Renders a record's detail text, linking the IDs of rotations, revocations and grants.
+/// Renders a record's detail text, linking the IDs of rotations, revocations, grants and leaks.
 pub(crate) fn render_detail(state: &State, text: &str) -> Markup {
     let is_separator = |c: char| !c.is_alphanumeric() && c != '-';
     let page = |word: &str| {
@@ -133,6 +137,7 @@ pub(crate) fn render_detail(state: &State, text: &str) -> Markup {
             "rot" => "rotation",
             "rev" => "revocation",
             "bg" => "grant",
+            "leak" => "leak",
             _ => return None,
         };
         object_url(state, &format!("{kind}/{word}"))
@@ -156,6 +161,7 @@ fn object_url(state: &State, object: &str) -> Option<String> {
         "revocation" => {
             ("revocations".to_owned(), state.revocations().contains(&name.parse::<RevocationId>().ok()?))
         }
+        "leak" => ("leaks".to_owned(), state.leaks().contains(&name.parse::<LeakId>().ok()?)),
         "grant" => {
             let id: GrantId = name.parse().ok()?;
             (if id.is_lease() { "leases" } else { "grants" }.to_owned(), state.grants().contains(&id))

@@ -11,6 +11,7 @@ pub(super) fn render_icon(segment: &str) -> Markup {
         "timeline" => "M3 4h14v13H3zM3 8h14M7 2v4M13 2v4",
         "rotations" => "M17 10a7 7 0 1 1-2.5-5.4L17 7M17 3v4h-4",
         "revocations" => "M3 10a7 7 0 1 0 14 0a7 7 0 1 0 -14 0M5 5l10 10",
+        "leaks" => "M10 2c3 4 5.5 7 5.5 10a5.5 5.5 0 0 1-11 0c0-3 2.5-6 5.5-10z",
         "grants" => "M11 2L4 11h5l-1 7 8-10h-5z",
         "leases" => "M3 10a7 7 0 1 0 14 0a7 7 0 1 0 -14 0M10 6v4l3 2",
         "credentials" => "M3 14a3 3 0 1 0 6 0a3 3 0 1 0 -6 0M8.2 11.8L17 3M14 6l2.5 2.5M11.5 8.5l2 2",
