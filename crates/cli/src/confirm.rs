@@ -1,6 +1,9 @@
 //! Asks for confirmation before destructive commands.
 
-use std::io::{self, BufRead, IsTerminal};
+use std::{
+    fs::File,
+    io::{self, BufRead, BufReader, IsTerminal},
+};
 
 use crate::{exit::CommandError, output::Output};
 
@@ -20,9 +23,28 @@ pub fn confirm(output: &Output, yes: bool, action: &str, name: &str) -> Result<(
             "add --yes to confirm",
         ));
     }
+    ask_for_name(output, io::stdin().lock(), action, name)
+}
+
+/// Like [`confirm`], for a command whose stdin may be a pipe that carries its input.
+pub fn confirm_on_terminal(output: &Output, action: &str, name: &str) -> Result<(), CommandError> {
+    match File::open("/dev/tty") {
+        Ok(terminal) if io::stderr().is_terminal() && !output.is_machine_readable() => {
+            ask_for_name(output, BufReader::new(terminal), action, name)
+        }
+        _ => confirm(output, false, action, name),
+    }
+}
+
+fn ask_for_name(
+    output: &Output,
+    mut input: impl BufRead,
+    action: &str,
+    name: &str,
+) -> Result<(), CommandError> {
     output.prompt(&format!("Type `{name}` to confirm {action}: "));
     let mut line = String::new();
-    io::stdin().lock().read_line(&mut line)?;
+    input.read_line(&mut line)?;
     if line.trim() == name {
         return Ok(());
     }

@@ -137,8 +137,10 @@ impl Reader {
                 ("owns this login [reader]: ", "team-shop"),
                 ("[y/N] ", "y"),
             ]
-        } else if command.starts_with("revolve revoke") {
-            vec![("revoking `shop`: ", "shop")]
+        } else if command == "revolve leak check" {
+            vec![("press Enter: ", "old-password")]
+        } else if command.contains("revolve leak revoke") {
+            vec![("revoking the leaked values: ", "revoke")]
         } else {
             let output = self.shell(&format!("exec 2>&1; {command}")).output().unwrap();
             return (output.status.code(), String::from_utf8(output.stdout).unwrap());

@@ -17,7 +17,7 @@ use super::Cli;
 #[rustfmt::skip]
 const GROUPS: [(&str, &[&str]); 6] = [
     ("Everyday", &[
-        "adopt", "rotate", "revoke", "status", "exec", "agent", "secret", "rotation", "revocation", "finding", "ui", "dev",
+        "adopt", "rotate", "revoke", "leak", "status", "exec", "agent", "secret", "rotation", "revocation", "finding", "ui", "dev",
     ]),
     ("Resources", &[
         "apply", "plan", "export", "credential", "target", "identity", "schedule", "freeze", "consumer", "store",

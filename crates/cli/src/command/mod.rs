@@ -27,6 +27,7 @@ mod import;
 mod job;
 pub mod key;
 pub mod kind;
+mod leak;
 mod lease;
 mod ledger;
 mod list;
@@ -48,6 +49,7 @@ mod secret;
 mod snapshot;
 mod split;
 mod status;
+mod store_scan;
 mod target_test;
 mod task;
 mod task_receipt;
@@ -122,6 +124,9 @@ enum ClientCommand {
     Rotate(rotate::RotateArgs),
     /// End a leaked credential at once, and replace it
     Revoke(revoke::RevokeArgs),
+    /// Find out what a leaked value belongs to, and revoke it
+    #[command(subcommand)]
+    Leak(leak::LeakCommand),
     /// Show the cluster's state and what needs attention
     Status,
     /// Create or update resources from YAML files
@@ -215,8 +220,10 @@ const DEFAULT_LOG_FILTER: &str = "info,openraft=warn,chunked_wal=warn";
 impl Cli {
     /// Parses the arguments of the process. If there is nothing to run, prints help or an error and returns the exit code.
     pub fn parse_arguments() -> Result<Self, ExitCode> {
-        let matches =
-            catalog::definition().try_get_matches().map_err(|error| exit::report_clap_error(&error))?;
+        let matches = catalog::definition().try_get_matches().map_err(|error| {
+            let redacted = leak::redact_usage_error(&error);
+            redacted.map_or_else(|| exit::report_clap_error(&error), |error| error.report().into())
+        })?;
         if let Some(refusal) = catalog::verbs::refusal(&matches) {
             return Err(refusal.report().into());
         }
@@ -356,6 +363,7 @@ async fn dispatch(app: &App, command: ClientCommand) -> CommandResult {
         ClientCommand::Adopt(args) => adopt::run(app, *args).await,
         ClientCommand::Rotate(args) => rotate::run(app, args).await,
         ClientCommand::Revoke(args) => revoke::run(app, args).await,
+        ClientCommand::Leak(verb) => leak::run(app, verb).await,
         ClientCommand::Status => status::run(app).await,
         ClientCommand::Apply(args) => apply::run(app, args).await,
         ClientCommand::Plan(args) => apply::run_plan(app, args).await,

@@ -12,6 +12,7 @@ mod grant;
 mod job;
 pub mod key;
 pub mod kind;
+pub mod leak;
 mod lease;
 mod ledger;
 pub mod resource;

@@ -46,7 +46,7 @@ const WATCH_FEED: (&str, &str) = ("read its events", "revolve feed watch --all")
 const NO_OWNER_RECORDS: &str = "an owner is only a name in other resources";
 const NO_RECEIPT_RECORDS: &str = "receipts belong to their tasks";
 
-pub(super) const UNAVAILABLE_VERBS: [UnavailableVerb; 16] = [
+pub(super) const UNAVAILABLE_VERBS: [UnavailableVerb; 17] = [
     unavailable(
         ("audit", "delete"),
         "audit records are evidence, and deleting one would break their hash chain",
@@ -68,6 +68,11 @@ pub(super) const UNAVAILABLE_VERBS: [UnavailableVerb; 16] = [
         ("key", "delete"),
         "the cluster needs its keys to read its secrets",
         ("replace a key", "revolve key rotate data --reason \"yearly rotation\""),
+    ),
+    unavailable(
+        ("leak", "delete"),
+        "a leak is the record of an incident, and closes when its value is refused",
+        ("revoke the value", "revolve leak revoke leaked.txt"),
     ),
     unavailable(
         ("ledger", "delete"),

@@ -1,0 +1,100 @@
+//! `revolve leak`: finds out what a leaked value belongs to, revokes it, and shows the incident.
+
+mod check;
+mod input;
+mod revoke;
+mod rules;
+mod unmanaged;
+
+use api::v1::{GetLeakRequest, ListLeaksRequest};
+use clap::{
+    Subcommand,
+    error::{ContextKind, ErrorKind},
+};
+use client::Client;
+
+use crate::{
+    app::App,
+    exit::{CommandError, CommandResult, ExitKind},
+    show::leak::LeakView,
+};
+
+#[derive(Debug, Subcommand)]
+pub enum LeakCommand {
+    /// Show what leaked values belong to; exit 2 if one may still work
+    Check(input::InputArgs),
+    /// Revoke and replace exactly the leaked values, and follow their consumers
+    Revoke(revoke::RevokeLeaksArgs),
+    /// List the reported leaks, newest first
+    List {
+        /// Maximum number to show
+        #[arg(short = 'n', long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..))]
+        limit: u32,
+    },
+    /// Show a reported leak and its timeline
+    Get {
+        /// Leak id, such as leak-3
+        id: String,
+    },
+    /// Print the rules with which a secret scanner finds Revolve's values
+    Rules(rules::RulesArgs),
+}
+
+pub async fn run(app: &App, verb: LeakCommand) -> CommandResult {
+    match verb {
+        LeakCommand::Check(input) => check::run(app, &input).await,
+        LeakCommand::Revoke(args) => revoke::run(app, &args).await,
+        LeakCommand::List { limit } => list(app, limit).await,
+        LeakCommand::Get { id } => {
+            // Anything else may be the leaked value, so it is neither sent nor quoted.
+            if id.strip_prefix("leak-").is_none_or(|number| number.parse::<u64>().is_err()) {
+                let next = "see `revolve leak list`; to look up a value, run `revolve leak check`";
+                return Err(CommandError::usage("the argument is not a leak id, such as leak-3", next));
+            }
+            app.output.print_view(&fetch_leak(&app.client()?, id).await?)?;
+            Ok(ExitKind::Done)
+        }
+        LeakCommand::Rules(args) => rules::run(&args),
+    }
+}
+
+/// Replaces a usage error of `revolve leak` that would quote an argument, which may be the leaked value.
+pub fn redact_usage_error(error: &clap::Error) -> Option<CommandError> {
+    if !std::env::args_os().any(|argument| argument == "leak") {
+        return None;
+    }
+    let message = if matches!(error.kind(), ErrorKind::UnknownArgument | ErrorKind::InvalidSubcommand) {
+        let similar = error.get(ContextKind::SuggestedArg).or(error.get(ContextKind::SuggestedSubcommand));
+        let similar = similar.map(|name| format!("; a similar one is `{name}`")).unwrap_or_default();
+        format!("unexpected argument (not shown, in case it is a secret){similar}")
+    } else {
+        error.get(ContextKind::InvalidValue)?;
+        let choices =
+            error.get(ContextKind::ValidValue).map(ToString::to_string).filter(|list| !list.is_empty());
+        let choices = choices.map(|list| format!("; choose one of {list}")).unwrap_or_default();
+        format!("invalid or missing value for `{}`{choices}", error.get(ContextKind::InvalidArg)?)
+    };
+    Some(CommandError::usage(message, format!("see `--help`; {}", input::ARGUMENT_HINT)))
+}
+
+async fn list(app: &App, limit: u32) -> CommandResult {
+    let (client, mut leaks) = (app.client()?, Vec::new());
+    let mut request = ListLeaksRequest { limit, page_token: String::new() };
+    loop {
+        let page = client.list_leaks(request.clone()).await?;
+        request.limit = request.limit.saturating_sub(page.leaks.len().try_into().unwrap_or(u32::MAX));
+        request.page_token = page.next_page_token;
+        leaks.extend(page.leaks.into_iter().map(LeakView));
+        if request.limit == 0 || request.page_token.is_empty() {
+            app.output.print_list(&leaks)?;
+            super::note_if_truncated(app, &request.page_token);
+            return Ok(ExitKind::Done);
+        }
+    }
+}
+
+async fn fetch_leak(client: &Client, id: String) -> Result<LeakView, CommandError> {
+    let leak = client.get_leak(GetLeakRequest { id }).await?.leak;
+    leak.map(LeakView)
+        .ok_or_else(|| CommandError::failed("the response has no leak", "check the server's log"))
+}

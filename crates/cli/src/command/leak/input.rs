@@ -1,0 +1,143 @@
+//! Reads leaked values from files, a pipe or the terminal.
+
+use std::{
+    fs::File,
+    io::{self, IsTerminal as _, Read},
+    path::{Path, PathBuf},
+};
+
+use leak::{MAX_INPUT_BYTES, Report, ReportError};
+use rustix::termios::{LocalModes, OptionalActions, SpecialCodeIndex, tcgetattr, tcsetattr};
+use zeroize::Zeroizing;
+
+use crate::{
+    exit::{CommandError, ExitKind},
+    output::Output,
+};
+
+pub const ARGUMENT_HINT: &str =
+    "pass a leaked value on stdin or in a file, because an argument stays in the shell's history";
+
+/// Searching a larger input takes long enough to announce it.
+const LARGE_INPUT_BYTES: usize = 4 << 20;
+/// A line break ends the input at the prompt only if nothing follows within this time, so a paste may have many lines.
+const PASTE_PAUSE_DECISECONDS: u8 = 3;
+const CTRL_C: u8 = 0x03;
+const CTRL_D: u8 = 0x04;
+const CTRL_H: u8 = 0x08;
+const CTRL_U: u8 = 0x15;
+const BACKSPACE: u8 = 0x7f;
+
+type InputBytes = Zeroizing<Vec<u8>>;
+
+#[derive(Debug, clap::Args)]
+pub struct InputArgs {
+    /// File with a value, any text, or a report of gitleaks, TruffleHog or Kingfisher (JSON or SARIF); - is stdin
+    #[arg(value_name = "FILE", default_value = "-")]
+    files: Vec<PathBuf>,
+    /// Accept empty input, which is how TruffleHog reports that it found nothing
+    #[arg(long)]
+    allow_empty: bool,
+}
+
+impl InputArgs {
+    pub fn read(&self, output: &Output) -> Result<Report, CommandError> {
+        let mut report = Report::default();
+        for (position, path) in self.files.iter().enumerate() {
+            let (name, bytes) = if path != Path::new("-") {
+                (path.to_string_lossy(), read_file(path, position)?)
+            } else if io::stdin().is_terminal() {
+                ("terminal".into(), prompt_for_value(output)?)
+            } else {
+                ("stdin".into(), read_up_to_limit(io::stdin()).map_err(|error| stdin_error(&error))?)
+            };
+            if (LARGE_INPUT_BYTES..=MAX_INPUT_BYTES).contains(&bytes.len()) {
+                output.print_note(&format!("Searching {} MiB of input", bytes.len() >> 20));
+            }
+            match report.add_input(&name, &bytes) {
+                Err(ReportError::Empty) if self.allow_empty => {}
+                outcome => outcome.map_err(|error| input_error(&name, error))?,
+            }
+        }
+        Ok(report)
+    }
+}
+
+fn read_file(path: &Path, position: usize) -> Result<InputBytes, CommandError> {
+    // The path is not quoted, because it may be the leaked value itself.
+    let unreadable = |error| {
+        CommandError::usage(format!("failed to read file argument {}: {error}", position + 1), ARGUMENT_HINT)
+    };
+    let file = File::open(path).map_err(unreadable)?;
+    let metadata = file.metadata().map_err(unreadable)?;
+    if metadata.is_dir() {
+        let next = "name its files, or run a scanner on it; see `revolve help scanners`";
+        return Err(CommandError::usage(format!("`{}` is a directory", path.display()), next));
+    }
+    if metadata.len() > MAX_INPUT_BYTES as u64 {
+        return Err(input_error(&path.to_string_lossy(), ReportError::TooManyBytes));
+    }
+    read_up_to_limit(file).map_err(unreadable)
+}
+
+/// Reads one byte more than the limit, so that the parser refuses a longer input.
+fn read_up_to_limit(reader: impl Read) -> io::Result<InputBytes> {
+    let mut bytes = InputBytes::default();
+    reader.take(MAX_INPUT_BYTES as u64 + 1).read_to_end(&mut bytes)?;
+    Ok(bytes)
+}
+
+fn input_error(name: &str, error: ReportError) -> CommandError {
+    let exit = if error.is_too_large() { ExitKind::Refused } else { ExitKind::Failed };
+    let flag = if error == ReportError::Empty { "; --allow-empty accepts empty input" } else { "" };
+    CommandError::Local {
+        exit,
+        message: format!("cannot check `{name}`: {error}"),
+        next: format!("{}{flag}", error.next_step()),
+    }
+}
+
+fn stdin_error(error: &io::Error) -> CommandError {
+    CommandError::failed(format!("failed to read stdin: {error}"), "name a file instead")
+}
+
+/// An ordinary password prompt would read one line of a pasted key, and leave the others to the shell.
+fn prompt_for_value(output: &Output) -> Result<InputBytes, CommandError> {
+    let read_hidden = || {
+        let original = tcgetattr(io::stdin())?;
+        let mut hidden = original.clone();
+        // Ctrl-C is read as a character, so that the terminal is restored before the process exits.
+        hidden.local_modes.remove(LocalModes::ECHO | LocalModes::ICANON | LocalModes::ISIG);
+        hidden.special_codes[SpecialCodeIndex::VMIN] = 0;
+        hidden.special_codes[SpecialCodeIndex::VTIME] = PASTE_PAUSE_DECISECONDS;
+        tcsetattr(io::stdin(), OptionalActions::Now, &hidden)?;
+        output.prompt("Paste the leaked value (it is not shown) and press Enter: ");
+        let typed = read_keys();
+        tcsetattr(io::stdin(), OptionalActions::Flush, &original)?;
+        output.print_note("");
+        typed
+    };
+    read_hidden().map_err(|error| stdin_error(&error))?.ok_or_else(|| CommandError::Local {
+        exit: ExitKind::Interrupted,
+        message: "nothing was checked".into(),
+        next: String::new(),
+    })
+}
+
+/// Returns `None` at Ctrl-C, and if the terminal is closed.
+fn read_keys() -> io::Result<Option<InputBytes>> {
+    let (mut typed, mut keys) = (InputBytes::default(), io::stdin().lock().bytes());
+    loop {
+        match keys.next().transpose()? {
+            Some(CTRL_C) => return Ok(None),
+            Some(CTRL_D) => return Ok(Some(typed)),
+            Some(CTRL_U) => typed.clear(),
+            // Removes the continuation bytes of a UTF-8 character, and then its first byte.
+            Some(BACKSPACE | CTRL_H) => while typed.pop().is_some_and(|byte| byte & 0xc0 == 0x80) {},
+            Some(key) => typed.push(key),
+            None if typed.ends_with(b"\n") => return Ok(Some(typed)),
+            None if !io::stdin().is_terminal() => return Ok(None),
+            None => {}
+        }
+    }
+}

@@ -1,0 +1,193 @@
+//! `revolve leak revoke`: reports the leaked values, and follows the cluster's response to all of them together.
+
+use api::{
+    document::Span,
+    v1::{ReportLeaksRequest, ReportedValue},
+};
+use client::Client;
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use leak::Report;
+use model::caps::LEAK_REPORT_BATCH;
+use serde::Serialize;
+
+use super::{
+    check::{BatchProgress, LeakLookup, print_result},
+    fetch_leak,
+    input::InputArgs,
+    unmanaged::{IssuerArgs, IssuerPlan},
+};
+use crate::{
+    app::{self, App},
+    command::non_empty,
+    confirm::confirm_on_terminal,
+    exit::{CommandError, CommandResult},
+    output::{Output, TextView as _},
+    show::leak::LeakView,
+    wait::{self, PollStatus},
+};
+
+const MAX_CONCURRENT_POLLS: usize = 16;
+
+#[derive(Debug, clap::Args)]
+pub struct RevokeLeaksArgs {
+    #[command(flatten)]
+    input: InputArgs,
+    /// Rotate first, and revoke when the consumers have switched or the credential's `leakDeadline` has passed
+    #[arg(long)]
+    replace_first: bool,
+    /// Let each credential's `onLeak` policy decide; the role `scanner` may do only this
+    #[arg(long, conflicts_with = "replace_first")]
+    by_policy: bool,
+    #[command(flatten)]
+    issuers: IssuerArgs,
+    /// Reason, for the audit log
+    #[arg(long, value_parser = non_empty())]
+    reason: Option<String>,
+    /// When the values leaked, such as 2026-12-01T09:00:00Z; by default the time of the commit in the report
+    #[arg(long, value_name = "TIME")]
+    leaked_at: Option<chrono::DateTime<chrono::Utc>>,
+    /// Return as soon as the cluster has accepted the report
+    #[arg(long)]
+    no_wait: bool,
+    /// Stop watching after this time; the response continues
+    #[arg(long, default_value = "10m", value_name = "SPAN")]
+    timeout: Span,
+    /// Skip confirmation
+    #[arg(long)]
+    yes: bool,
+}
+
+#[derive(Serialize)]
+struct LeakResponse<'a> {
+    leaks: &'a [LeakView],
+    #[serde(flatten)]
+    lookup: &'a LeakLookup,
+}
+
+pub async fn run(app: &App, args: &RevokeLeaksArgs) -> CommandResult {
+    let (client, output) = (app.client()?, &app.output);
+    let report = args.input.read(output)?;
+    let mut lookup = LeakLookup::fetch(output, &client, &report).await?;
+    let issuers = args.issuers.plan(&lookup.unmanaged, !lookup.lacks_fingerprints && !lookup.scoped)?;
+    args.confirm(output, &lookup, &issuers)?;
+
+    let mut leaks = args.report_leaks(output, &client, &report, &lookup).await?;
+    issuers.run(&report, &mut lookup.unmanaged).await;
+    let followed =
+        if args.no_wait { Ok(()) } else { follow(output, &client, &mut leaks, args.timeout).await };
+    let timelines: String = leaks.iter().map(|leak| leak.render_text(output)).collect();
+    let response = LeakResponse { leaks: &leaks, lookup: &lookup };
+    print_result(output, &response, &(lookup.render_unmanaged() + &timelines))?;
+    followed?;
+
+    // The caller has named something as leaked, so revoking nothing is not a success.
+    let names_a_leak = lookup.findings > 0 || (report.source() == "text" && !report.digests().is_empty());
+    let is_unhandled = names_a_leak && leaks.is_empty() && lookup.unmanaged.is_empty();
+    Ok(lookup.exit_kind(is_unhandled || leaks.iter().any(|leak| !leak.is_closed() && !leak.is_responding())))
+}
+
+impl RevokeLeaksArgs {
+    /// The action in the API, and what it means for applications.
+    const fn action(&self) -> (&'static str, &'static str) {
+        match (self.by_policy, self.replace_first) {
+            (true, _) => ("", "Each credential's `onLeak` policy decides whether and when it is revoked."),
+            (_, true) => (
+                "replace-first",
+                "A leaked value keeps working until its consumers have switched, or until its deadline.",
+            ),
+            _ => (
+                "revoke",
+                "Applications lose their access until they have a replacement. `--replace-first` avoids that.",
+            ),
+        }
+    }
+
+    fn confirm(
+        &self,
+        output: &Output,
+        lookup: &LeakLookup,
+        issuers: &IssuerPlan,
+    ) -> Result<(), CommandError> {
+        if !lookup.matches.is_empty() && !output.is_machine_readable() {
+            output.print_note(lookup.render_matches(output).trim_end());
+        }
+        lookup.print_summary(output);
+        let mut consequences = issuers.describe();
+        if lookup.working_count() > 0 {
+            consequences.push(self.action().1.to_owned());
+        }
+        if self.yes || consequences.is_empty() {
+            return Ok(());
+        }
+        output.print_note(&consequences.join("\n"));
+        confirm_on_terminal(output, "revoking the leaked values", "revoke")
+    }
+
+    async fn report_leaks(
+        &self,
+        output: &Output,
+        client: &Client,
+        report: &Report,
+        lookup: &LeakLookup,
+    ) -> Result<Vec<LeakView>, CommandError> {
+        let scrubber = report.scrubber(lookup.secret_indexes());
+        let leaked_at_ms = self.leaked_at.and_then(|time| u64::try_from(time.timestamp_millis()).ok());
+        let values = Vec::from_iter(lookup.matched_indexes.iter().map(|&index| ReportedValue {
+            digest: report.digests()[index].to_vec(),
+            location: scrubber.location(index),
+            leaked_at_ms: leaked_at_ms.or_else(|| report.leaked_at_ms(index)).unwrap_or(0),
+        }));
+        app::set_resume_hint(Some("some values may not have been reported; run the command again".into()));
+        let (mut leaks, mut progress) =
+            (Vec::new(), BatchProgress::new(output, "values reported", values.len()));
+        for batch in values.chunks(LEAK_REPORT_BATCH) {
+            let request = ReportLeaksRequest {
+                values: batch.to_vec(),
+                action: self.action().0.to_owned(),
+                source: report.source().to_owned(),
+                reason: scrubber.scrub(self.reason.as_deref().unwrap_or_default()),
+            };
+            let response = client.report_leaks(request).await;
+            if response.is_err() && !leaks.is_empty() {
+                output.print_note(&format!(
+                    "Only {} leaks were reported. It is safe to repeat the command.",
+                    leaks.len()
+                ));
+            }
+            leaks.extend(response?.leaks);
+            progress.advance(batch.len());
+        }
+        // Several values can belong to one secret.
+        leaks.sort_by_cached_key(|leak| (leak.id.len(), leak.id.clone()));
+        leaks.dedup_by(|a, b| a.id == b.id);
+        Ok(leaks.into_iter().map(LeakView).collect())
+    }
+}
+
+/// Updates the leaks until each is closed or needs a person.
+async fn follow(
+    output: &Output,
+    client: &Client,
+    leaks: &mut [LeakView],
+    timeout: Span,
+) -> Result<(), CommandError> {
+    let polling = wait::poll_until(output, timeout, "revolve leak list", async || {
+        let updates = leaks.iter_mut().filter(|leak| leak.is_responding()).map(|leak| async move {
+            fetch_leak(client, leak.0.id.clone()).await.map(|current| *leak = current)
+        });
+        stream::iter(updates).buffer_unordered(MAX_CONCURRENT_POLLS).try_collect::<()>().await?;
+        let Some(pending) = leaks.iter().find(|leak| leak.is_responding()) else {
+            return Ok(PollStatus::Done(()));
+        };
+        let refused = leaks.iter().filter(|leak| leak.0.refused_at_ms > 0).count();
+        let (total, name, detail) = (leaks.len(), pending.secret_name(), &pending.0.detail);
+        Ok(PollStatus::Pending(format!("  {refused} of {total} refused; {name}: {detail}")))
+    });
+    match polling.await {
+        Err(CommandError::Client(client::Error::PermissionDenied(_))) => {
+            output.print_note("The cluster is responding. Your token may report leaks, but not follow them.");
+            Ok(())
+        }
+        outcome => outcome,
+    }
+}

@@ -1,0 +1,145 @@
+//! `revolve leak`: from a value or a report to its credential, and to its revocation.
+
+use std::{fs, path::Path};
+
+use harness::stage::{CREDENTIAL, Consumer, demo::DemoStage};
+use harness::{Cluster, Setup};
+use secrecy::ExposeSecret as _;
+use serde_json::{Value, json};
+
+/// Runs `revolve leak`, and asserts that it never prints the secret.
+struct LeakCli<'a> {
+    cluster: &'a Cluster,
+    token_file: &'a Path,
+    secret: &'a str,
+}
+
+impl LeakCli<'_> {
+    /// Returns stdout followed by stderr. It blocks, so a consumer needs another thread.
+    #[track_caller]
+    fn run(&self, line: &str, stdin: &str, exit_code: i32) -> String {
+        let input = tempfile::NamedTempFile::new().unwrap();
+        fs::write(&input, stdin).unwrap();
+        let mut command = self.cluster.command(["leak"].into_iter().chain(line.split(' ')));
+        let output = command
+            .env("REVOLVE_TOKEN_FILE", self.token_file)
+            .stdin(input.reopen().unwrap())
+            .output()
+            .unwrap();
+        let printed = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        assert_eq!(output.status.code(), Some(exit_code), "{line}\n{printed}");
+        assert!(!printed.contains(self.secret), "{line}\n{printed}");
+        printed
+    }
+
+    #[track_caller]
+    fn json(&self, line: &str, stdin: &str, exit_code: i32) -> Value {
+        let printed = self.run(&format!("{line} -o json"), stdin, exit_code);
+        serde_json::Deserializer::from_str(&printed).into_iter().next().unwrap().unwrap()
+    }
+}
+
+fn gitleaks_report(values: &[&str]) -> String {
+    let finding = |value| json!({ "RuleID": "generic", "Secret": value, "File": format!("logs/{value}.txt"), "StartLine": 7 });
+    Value::from_iter(values.iter().map(finding)).to_string()
+}
+
+async fn start_stage() -> DemoStage {
+    DemoStage::with_credential(Setup { nodes: 1, ..Setup::default() }).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_reported_value_is_named_revoked_and_replaced_once() {
+    let stage = start_stage().await;
+    let _api = Consumer::follow(&stage.consumer("api").await);
+    let leaked = stage.secret().await;
+    let cli = LeakCli {
+        cluster: &stage.cluster,
+        token_file: &stage.cluster.token_file(),
+        secret: &leaked.password,
+    };
+    let report = gitleaks_report(&[&leaked.password, "not-a-secret-of-ours"]);
+
+    // The value is in the second batch of digests.
+    let log: String = (0..6_000).map(|number| format!("request{number}\n")).collect();
+    let printed = cli.run("check", &format!("{log}password={}\n", leaked.password), 2);
+    for expected in ["credential/orders-db version 1", "stdin:6001", "works", "consumer/api"] {
+        assert!(printed.contains(expected), "{expected}\n{printed}");
+    }
+    assert!(cli.run("revoke", &report, 64).contains("--yes"));
+    assert_eq!(cli.json("list", "", 0), json!([]));
+
+    let result = cli.json(&format!("revoke --yes --reason={}", leaked.password), &report, 0);
+    let leak = &result["leaks"][0];
+    assert_eq!((&leak["location"], &result["unmatchedFindings"]), (&json!("logs/[secret].txt:7"), &json!(1)));
+    assert!(stage.log_in(&leaked).await.is_none());
+    let timeline = cli.run(&format!("get {}", leak["id"].as_str().unwrap()), "", 0);
+    assert!(
+        ["closed", "refused", "by version 2", "switched"].iter().all(|step| timeline.contains(step)),
+        "{timeline}"
+    );
+
+    assert_eq!(cli.json("check", &report, 0)["matches"][0]["name"], CREDENTIAL);
+    assert_eq!(cli.json("revoke --yes", &report, 0)["leaks"][0]["id"], leak["id"]);
+    let replacement = stage.secret().await;
+    assert!(replacement.version == 2 && stage.log_in(&replacement).await.is_some());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_scanner_reports_by_policy_and_replace_first_waits_for_consumers() {
+    let stage = start_stage().await;
+    let (api, leaked) = (stage.consumer("api").await, stage.secret().await);
+    let admin = LeakCli {
+        cluster: &stage.cluster,
+        token_file: &stage.cluster.token_file(),
+        secret: &leaked.password,
+    };
+    let (token, token_file) =
+        (stage.cluster.token("ci", "ci", "scanner").await, tempfile::NamedTempFile::new().unwrap());
+    fs::write(&token_file, token.expose_secret()).unwrap();
+    let scanner = LeakCli { token_file: token_file.path(), ..admin };
+
+    scanner.run("revoke --yes", &leaked.password, 4);
+    assert_eq!(scanner.json("revoke --by-policy --yes", &leaked.password, 2)["leaks"][0]["action"], "alert");
+    assert!(
+        admin.run("revoke --replace-first --yes --timeout 1s", &leaked.password, 124).contains("deadline")
+    );
+    assert!(scanner.run("revoke --by-policy --yes", &leaked.password, 0).contains("responding"));
+    assert!(stage.log_in(&leaked).await.is_some(), "`api` has not switched yet");
+    let _api = Consumer::follow(&api);
+    admin.run("revoke --replace-first --yes", &leaked.password, 0);
+    assert!(stage.log_in(&leaked).await.is_none());
+
+    let header = format!("> Authorization: Bearer {}\r\n", token.expose_secret());
+    assert!(
+        LeakCli { secret: token.expose_secret(), ..admin }
+            .run("revoke --yes", &header, 0)
+            .contains("token/ci")
+    );
+    scanner.run("check", &leaked.password, 4);
+}
+
+#[tokio::test]
+async fn mistaken_input_gives_no_all_clear_and_is_not_echoed() {
+    let stage = start_stage().await;
+    let secret = "example0Value1For2Tests3";
+    let cli = LeakCli { cluster: &stage.cluster, token_file: &stage.cluster.token_file(), secret };
+    let report = gitleaks_report(&[secret]);
+    for (input, message) in [
+        ("", "empty"),
+        (&report[..report.len() - 2], "cut off"),
+        (&gitleaks_report(&["REDACTED"]), "redacted"),
+        (&gitleaks_report(&["REDACTED", secret]), "redacted"),
+    ] {
+        assert!(cli.run("check", input, 1).contains(message), "{message}");
+    }
+    for prefix in ["", "check ", "check --", "revoke --yes=", "revoke --timeout ", "get ", "list ", "rules "]
+    {
+        cli.run(&format!("{prefix}{secret}"), "", 64);
+    }
+    assert!(cli.run("check /dev/zero", "", 5).contains("256 MiB"));
+    cli.run("check --allow-empty", "", 0);
+    cli.run("check", secret, 0);
+    cli.run("revoke --yes", secret, 2);
+    cli.run("revoke --yes", "[]", 0);
+}
