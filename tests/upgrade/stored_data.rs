@@ -2,11 +2,12 @@
 
 use std::fs;
 
-use harness::surroundings::revolve_bin;
+use harness::{eventually, surroundings::revolve_bin};
 use serde_json::Value;
 
-use crate::cluster::NODE_IDS;
-use crate::fixture::{BACKUP_FILE, Fixture, LEDGER_FILE, assert_state};
+use crate::cli::{DEADLINE, describe};
+use crate::cluster::{Cluster, NODE_IDS};
+use crate::fixture::{BACKUP_FILE, Fixture, LEDGER_FILE, Outputs, assert_state};
 use crate::release::Release;
 
 /// Starts all three nodes from their data directories.
@@ -14,6 +15,7 @@ pub async fn check_data_directories(release: &Release) {
     let (mut cluster, expected) = Fixture::unpack(release).into_cluster();
     cluster.start_all(&revolve_bin()).await;
     assert_state(cluster.cli(), &expected).await;
+    assert_leaks_are_recognized(&cluster, &expected).await;
     cluster.wait_until_states_match().await;
 }
 
@@ -38,7 +40,25 @@ pub async fn check_restore(release: &Release) {
     let audit = expected.get_mut("audit list").unwrap().as_array_mut().unwrap();
     audit.truncate(audit.iter().position(|record| record["object"] == "token/leaked").unwrap());
     assert_state(cluster.cli(), &expected).await;
+    assert_leaks_are_recognized(&cluster, &expected).await;
     cluster.wait_until_states_match().await;
+}
+
+/// Values and tokens that were stored without fingerprints get them after the upgrade.
+async fn assert_leaks_are_recognized(cluster: &Cluster, recorded: &Outputs) {
+    let secret = &recorded["secret get shop-db"];
+    fs::write(cluster.path().join("leaked.txt"), secret["password"].as_str().unwrap()).unwrap();
+    let first_match = async |file: &str| {
+        eventually(format!("a match for {file}"), DEADLINE, async || {
+            let output = cluster.cli().output(&format!("leak check {file} -o json")).await;
+            let result = serde_json::from_slice::<Value>(&output.stdout).ok();
+            result.and_then(|result| result["matches"].get(0).cloned()).ok_or_else(|| describe(&output))
+        })
+        .await
+    };
+    let found = first_match("leaked.txt").await;
+    assert!(found["name"] == "shop-db" && found["version"] == secret["version"], "{found}");
+    assert_eq!(first_match("admin.token").await["kind"], "token");
 }
 
 fn revocation_time(tokens: &mut Value) -> &mut Value {

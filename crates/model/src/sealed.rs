@@ -7,8 +7,12 @@ use sha2::{Digest as _, Sha256};
 
 use crate::{
     caps,
+    fingerprint::Fingerprint,
     name::{ConsumerName, CredentialName, GrantId, NotificationName, SignInName, StoreName, TargetName},
 };
+
+/// Starts a ciphertext that has fingerprints. Their count and the fingerprints follow, and then the encrypted value.
+const FINGERPRINTS_MARKER: u8 = 0xf1;
 
 /// Ciphertext of a secret bundle: key id, nonce and AEAD output. `workers::seal` encrypts and decrypts it.
 /// The associated data comes from [`associated`], so a ciphertext cannot be moved to another location.
@@ -21,17 +25,39 @@ pub struct Ciphertext(Vec<u8>);
 pub struct SealedSizeError(usize);
 
 impl Ciphertext {
-    /// The ciphertext, header included.
+    /// The ciphertext, with its header but without fingerprints.
     #[must_use]
     pub fn as_bytes(&self) -> &[u8] {
-        &self.0
+        self.split_fingerprints().map_or(&self.0, |(_, encrypted)| encrypted)
+    }
+
+    /// Returns a copy that carries these fingerprints, up to [`caps::MAX_FINGERPRINTS`]. Needs feature level 4.
+    #[must_use]
+    pub fn with_fingerprints(&self, fingerprints: &[Fingerprint]) -> Self {
+        let count = u8::try_from(fingerprints.len().min(caps::MAX_FINGERPRINTS)).unwrap_or(u8::MAX);
+        let attached: Vec<u8> = fingerprints.iter().take(count.into()).flat_map(|value| value.0).collect();
+        Self([&[FINGERPRINTS_MARKER, count][..], &attached, self.as_bytes()].concat())
+    }
+
+    pub(crate) fn has_fingerprints(&self) -> bool {
+        self.split_fingerprints().is_some()
+    }
+
+    pub(crate) fn fingerprints(&self) -> impl Iterator<Item = Fingerprint> {
+        let (attached, _) = self.split_fingerprints().unwrap_or_default();
+        attached.as_chunks().0.iter().copied().map(Fingerprint)
+    }
+
+    fn split_fingerprints(&self) -> Option<(&[u8], &[u8])> {
+        let [FINGERPRINTS_MARKER, count, rest @ ..] = self.0.as_slice() else { return None };
+        rest.split_at_checked(usize::from(*count) * Fingerprint::BYTES)
     }
 
     /// The number of the data key that sealed this value. The header is the format byte 1, then the number in
     /// big-endian. Returns `None` if there is no such header.
     #[must_use]
     pub fn data_key_id(&self) -> Option<u32> {
-        match self.0.split_first_chunk::<5>() {
+        match self.as_bytes().split_first_chunk::<5>() {
             Some(([1, id @ ..], _)) => Some(u32::from_be_bytes(*id)),
             _ => None,
         }
@@ -48,11 +74,9 @@ impl TryFrom<Vec<u8>> for Ciphertext {
     type Error = SealedSizeError;
 
     fn try_from(bytes: Vec<u8>) -> Result<Self, SealedSizeError> {
-        if (1..=caps::SEALED_BYTES).contains(&bytes.len()) {
-            Ok(Self(bytes))
-        } else {
-            Err(SealedSizeError(bytes.len()))
-        }
+        let sealed = Self(bytes);
+        let length = sealed.as_bytes().len();
+        if (1..=caps::SEALED_BYTES).contains(&length) { Ok(sealed) } else { Err(SealedSizeError(length)) }
     }
 }
 
@@ -79,6 +103,7 @@ pub enum SecretLocation {
     Stream(ConsumerName),
     SigningKey(u32),
     SignIn(SignInName),
+    FingerprintKey,
 }
 
 impl SecretLocation {
@@ -94,6 +119,7 @@ impl SecretLocation {
             Self::Stream(consumer) => associated::stream(consumer),
             Self::SigningKey(id) => associated::signing_key(*id),
             Self::SignIn(name) => format!("sign-in/{name}/client-secret").into_bytes(),
+            Self::FingerprintKey => b"fingerprint-key".to_vec(),
         }
     }
 }
@@ -126,6 +152,12 @@ pub mod associated {
     #[must_use]
     pub fn grant(grant: GrantId) -> Vec<u8> {
         format!("grant/{grant}").into_bytes()
+    }
+
+    /// Whether the associated data came from [`version`] or [`grant`].
+    #[must_use]
+    pub fn is_version_or_grant(associated: &[u8]) -> bool {
+        associated.starts_with(b"credential/") || associated.starts_with(b"grant/")
     }
 
     #[must_use]

@@ -160,6 +160,7 @@ pub struct Table<V: Row> {
     changes: Vec<RowRecord>,
     /// How many rows hold a secret under each data key.
     sealed_counts: OrdMap<u32, u64>,
+    without_fingerprints: u64,
     /// Previous values of the rows that the current command changed, if [`Row::IN_LEDGER`].
     previous_rows: Vec<PreviousRow<V>>,
 }
@@ -171,6 +172,7 @@ impl<V: Row> Default for Table<V> {
             digest: StateDigest::default(),
             changes: Vec::new(),
             sealed_counts: OrdMap::new(),
+            without_fingerprints: 0,
             previous_rows: Vec::new(),
         }
     }
@@ -225,6 +227,11 @@ impl<V: Row> Table<V> {
     #[must_use]
     pub fn count_sealed_under(&self, key: u32) -> u64 {
         self.sealed_counts.get(&key).copied().unwrap_or_default()
+    }
+
+    /// How many rows hold a sealed secret that carries no fingerprints.
+    pub(crate) const fn count_without_fingerprints(&self) -> u64 {
+        self.without_fingerprints
     }
 
     /// The keys whose rows were added, changed or removed since `earlier`. Rows that both share are not visited.
@@ -296,6 +303,7 @@ impl<V: Row> Table<V> {
     /// Moves all rows of `other` into this table. Returns whether all of their keys were new.
     pub(crate) fn merge_rows(&mut self, other: Self) -> bool {
         let mut are_new = true;
+        self.without_fingerprints += other.without_fingerprints;
         for (key, rows) in other.sealed_counts {
             *self.sealed_counts.entry(key).or_default() += rows;
         }
@@ -340,6 +348,7 @@ impl<V: Row> Table<V> {
     ) -> Option<Arc<HashedRow<V>>> {
         let digest = StateDigest::hash_row(V::TAG, key_bytes, value_bytes);
         self.digest.add(digest);
+        self.without_fingerprints += u64::from(lacks_fingerprints(&value));
         if let Some(key) = value.sealed_secret().and_then(Ciphertext::data_key_id) {
             *self.sealed_counts.entry(key).or_default() += 1;
         }
@@ -353,6 +362,7 @@ impl<V: Row> Table<V> {
     /// Subtracts a row from the digest and the counts.
     fn subtract_row(&mut self, old: &HashedRow<V>) {
         self.digest.subtract(old.digest);
+        self.without_fingerprints -= u64::from(lacks_fingerprints(&old.value));
         let Some(key) = old.value.sealed_secret().and_then(Ciphertext::data_key_id) else { return };
         let remaining = self.count_sealed_under(key).saturating_sub(1);
         if remaining > 0 {
@@ -361,6 +371,10 @@ impl<V: Row> Table<V> {
             self.sealed_counts.remove(&key);
         }
     }
+}
+
+fn lacks_fingerprints(row: &impl Row) -> bool {
+    row.sealed_secret().is_some_and(|sealed| !sealed.has_fingerprints())
 }
 
 /// Yields every other item, then the rest. Sorted insertion leaves tree nodes half full; the second pass fills

@@ -84,6 +84,7 @@ impl State {
             + self.consumers.count_sealed_under(key)
             + self.signing_keys.count_sealed_under(key)
             + self.sign_ins.count_sealed_under(key)
+            + self.fingerprint_keys.count_sealed_under(key)
     }
 
     /// All sealed values whose location sorts after `after`, in order.
@@ -129,6 +130,7 @@ impl State {
             .chain(streams)
             .chain(signing)
             .chain(sign_ins)
+            .chain(self.fingerprint_key().map(|sealed| (SecretLocation::FingerprintKey, sealed)))
             .filter(move |(location, _)| after.is_none_or(|after| location > after))
     }
 
@@ -145,6 +147,7 @@ impl State {
             SecretLocation::Stream(consumer) => self.consumers.get(consumer)?.channel.sealed(),
             SecretLocation::SignIn(name) => self.sign_ins.get(name)?.client_secret.as_ref(),
             SecretLocation::SigningKey(id) => self.signing_keys.get(id).map(|key| &key.sealed),
+            SecretLocation::FingerprintKey => self.fingerprint_key(),
         }
     }
 

@@ -187,6 +187,8 @@ impl TestNode {
         let node = Self::start();
         let raise = model::command::RaiseLevel { to: model::level::Level::NEWEST };
         node.cluster.apply("system", raise.into()).unwrap();
+        let key = node.context.keys.new_fingerprint_key(&node.cluster.local()).unwrap();
+        node.cluster.apply("system", key.into()).unwrap();
         node
     }
 
@@ -301,7 +303,7 @@ pub fn declare_credentials(cluster: &FakeCluster, keys: &Keyring, names: impl In
 }
 
 /// Declares a credential with this value, for the identity and target that [`declare_credentials`] creates.
-pub(crate) fn adopt_credential(cluster: &FakeCluster, keys: &Keyring, username: &str, value: &SecretString) {
+pub fn adopt_credential(cluster: &FakeCluster, keys: &Keyring, username: &str, value: &SecretString) {
     let name: CredentialName = username.parse().unwrap();
     let sealed = keys.seal(&cluster.local(), value, &associated::version(&name, 1)).unwrap();
     let command = PutCredential {

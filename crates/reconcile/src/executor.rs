@@ -7,6 +7,8 @@ use model::{
     State, WorkItem,
     audit::AuditRecord,
     command::{AddDataKey, Command, IssueToken, RecordNotificationDelivery, SetZones},
+    fingerprint::FingerprintedValue,
+    level::Level,
     name::CredentialName,
     process::{
         attempt::{Liveness, StepOutcome},
@@ -57,6 +59,11 @@ impl StepExecutor for NodeExecutor {
         let mut commands = Vec::new();
         if state.active_data_key().is_none() {
             commands.extend(self.new_data_key(state, FIRST_DATA_KEY_REASON.to_owned()).map(Command::from));
+        } else if state.level() >= Level::FOURTH && state.fingerprint_key().is_none() {
+            match self.keys.new_fingerprint_key(state) {
+                Ok(command) => commands.push(command.into()),
+                Err(error) => tracing::error!(%error, "failed to create the fingerprint key"),
+            }
         }
         if state.tokens().is_empty() {
             commands.extend(self.bootstrap_token.as_ref().map(first_token_command));
@@ -82,6 +89,16 @@ impl StepExecutor for NodeExecutor {
         let resealed = self.keys.reseal(state, place, sealed);
         // On failure the value stays sealed under its old key, which is therefore not destroyed.
         resealed.inspect_err(|error| tracing::error!(%place, %error, "cannot reseal a secret")).ok()
+    }
+
+    fn fingerprint(
+        &self,
+        state: &State,
+        location: &SecretLocation,
+        sealed: &Ciphertext,
+    ) -> Option<FingerprintedValue> {
+        let value = self.keys.fingerprint_stored(state, location, sealed);
+        value.inspect_err(|error| tracing::error!(%location, %error, "cannot fingerprint a secret")).ok()?
     }
 
     fn probe_login<'a>(

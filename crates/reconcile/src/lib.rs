@@ -4,6 +4,7 @@
 pub mod audit_streams;
 pub mod data_keys;
 mod executor;
+pub mod fingerprints;
 mod former_servers;
 pub mod history;
 pub mod leader;
@@ -26,6 +27,7 @@ use model::{
     State, WorkItem,
     audit::AuditRecord,
     command::{AddDataKey, Command, RecordNotificationDelivery, SetZones},
+    fingerprint::FingerprintedValue,
     name::{CredentialName, NodeId},
     process::{
         attempt::{Liveness, StepOutcome},
@@ -77,6 +79,11 @@ pub trait StepExecutor: Send + Sync + 'static {
 
     /// Reseals a value under the active data key. Returns `None` if it cannot be opened.
     fn reseal(&self, _state: &State, _place: &SecretLocation, _sealed: &Ciphertext) -> Option<Ciphertext> {
+        None
+    }
+
+    /// Computes the fingerprints of a stored value. Returns `None` if it cannot be opened.
+    fn fingerprint(&self, _: &State, _: &SecretLocation, _: &Ciphertext) -> Option<FingerprintedValue> {
         None
     }
 

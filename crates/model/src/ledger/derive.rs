@@ -1,4 +1,5 @@
 //! Derives the ledger entries of a command by comparing the rows that it wrote with their previous values.
+//! The same comparison updates the fingerprints.
 
 use super::{ConsumerCursor, LedgerEntry, LedgerFact, LedgerHead, LedgerStatement, ResourceKind};
 use crate::{
@@ -6,6 +7,7 @@ use crate::{
     access::renewal::RefreshedToken,
     caps,
     command::{StampedCommand, split_actor},
+    fingerprint::LeakSubject,
     level::Level,
     process::{attempt::StepProgress, grant::Grant},
     resource::{consumer::Consumer, credential::Version},
@@ -65,16 +67,22 @@ impl State {
             }
         }
         for (key, old) in self.versions.take_previous_rows() {
+            let old = old.as_deref();
             let new = self.versions.get(&key).filter(|new| old.is_none_or(|old| old.state != new.state));
             facts.extend(new.map(|new| LedgerFact::Version(Version { sealed: None, ..new.clone() })));
+            let old_value = old.and_then(|old| old.sealed.as_ref());
+            facts.extend(self.track_value_fingerprints(LeakSubject::Version(key.0, key.1), old_value));
         }
         self.collect_credential_facts(&mut facts);
         for (id, _) in self.revocations.take_previous_rows() {
             facts.extend(self.revocations.get(&id).cloned().map(LedgerFact::Revocation));
         }
         for (id, old) in self.grants.take_previous_rows() {
+            let old = old.as_deref();
             let new = self.grants.get(&id).filter(|new| old.is_none_or(|old| old.stage != new.stage));
             facts.extend(new.map(|new| LedgerFact::Grant(Box::new(without_secret(new)))));
+            let old_value = old.and_then(|old| old.sealed.as_ref());
+            facts.extend(self.track_value_fingerprints(LeakSubject::Grant(id), old_value));
         }
         self.collect_token_facts(&mut facts);
         self.collect_directory_facts(&mut facts);
@@ -99,6 +107,7 @@ impl State {
 
     fn collect_token_facts(&mut self, facts: &mut Vec<LedgerFact>) {
         for (name, old) in self.tokens.take_previous_rows() {
+            self.track_token_fingerprints(&name, old.as_deref().map(|old| &**old));
             let Some(new) = self.tokens.get(&name) else { continue };
             if !new.secrets.is_empty() && old.as_ref().is_some_and(|old| old.secrets != new.secrets) {
                 facts.push(LedgerFact::TokenRefreshed(RefreshedToken::of(new)));

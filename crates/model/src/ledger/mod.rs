@@ -18,6 +18,7 @@ use crate::{
         renewal::RefreshedToken,
     },
     feed::event::{Event, ReasonCode, Revocation},
+    fingerprint::{Fingerprint, LeakSubject},
     level::Level,
     name::{ConsumerName, CredentialName, TokenName},
     process::grant::Grant,
@@ -174,6 +175,11 @@ pub enum LedgerFact {
     /// A client certificate was revoked, or issued as a renewal. This variant and the next require feature level 4.
     Certificate(Certificate),
     NodeRevoked(RevokedNode),
+    /// A version or grant got a value with these fingerprints. Requires feature level 4.
+    Fingerprints {
+        subject: LeakSubject,
+        fingerprints: Vec<Fingerprint>,
+    },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -208,6 +214,7 @@ impl LedgerFact {
             Self::DirectoryUser(user) => format!("directory-user/{}", user.id),
             Self::Certificate(certificate) => format!("certificate/{}", certificate.serial),
             Self::NodeRevoked(revoked) => format!("node/{}", revoked.node),
+            Self::Fingerprints { subject, .. } => subject.to_string(),
         }
     }
 
@@ -232,6 +239,7 @@ impl LedgerFact {
             Self::Returned { .. } => "returned".to_owned(),
             Self::DirectoryUser(user) if user.deleted.is_some() => "deleted".to_owned(),
             Self::DirectoryUser(user) => format!("named {}", user.name),
+            Self::Fingerprints { .. } => "fingerprinted".to_owned(),
         }
     }
 
@@ -253,6 +261,7 @@ impl LedgerFact {
             | Self::DirectoryUser(_)
             | Self::Certificate(_)
             | Self::NodeRevoked(_)
+            | Self::Fingerprints { .. }
             | Self::Restored { .. } => None,
         }
     }
@@ -274,6 +283,7 @@ impl LedgerFact {
             | Self::DirectoryUser(_)
             | Self::Certificate(_)
             | Self::NodeRevoked(_)
+            | Self::Fingerprints { .. }
             | Self::Restored { .. } => None,
         }
     }

@@ -270,6 +270,9 @@ impl State {
                 self.certificates.put(certificate.serial.clone(), certificate)
             }
             LedgerFact::NodeRevoked(revoked) => self.revoked_nodes.put(revoked.node, revoked),
+            LedgerFact::Fingerprints { subject, fingerprints } => {
+                self.record_fingerprints(&subject, &fingerprints);
+            }
         }
     }
 

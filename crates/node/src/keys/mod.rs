@@ -1,5 +1,6 @@
 //! Seals and opens secrets, with the data keys that this node's root keys unwrap.
 
+mod fingerprint;
 mod rsa;
 mod signing;
 mod webhook;
@@ -17,7 +18,7 @@ use model::{
     sealed::{Ciphertext, SecretLocation},
 };
 use secrecy::SecretString;
-use workers::{DataKey, RootKey, seal::SealError};
+use workers::{DataKey, RootKey, Seal as _, seal::SealError};
 
 const FIRST_DATA_KEY: u32 = 1;
 
@@ -161,7 +162,7 @@ impl Keyring {
         plaintext: &SecretString,
         associated: &[u8],
     ) -> Result<Ciphertext, KeyError> {
-        Ok(self.data_key(state)?.seal(plaintext, associated)?)
+        Ok(self.active_sealing_key(state)?.seal(plaintext, associated)?)
     }
 
     /// Fails when the secret was altered, or moved from the place that `associated` names.

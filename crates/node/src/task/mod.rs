@@ -52,7 +52,7 @@ impl SecretCipher for Keyring {
     }
 
     fn sealing_key(&self, state: &State) -> Result<Arc<dyn Seal>, KeyError> {
-        Ok(self.data_key(state)?)
+        Ok(Arc::new(self.active_sealing_key(state)?))
     }
 }
 
@@ -167,7 +167,7 @@ fn rotation_subject(
             .filter(|version| version.as_ref().map_or(true, |version| !version.login.material.is_empty()))
             .collect::<Result<_, _>>()?,
         survivor,
-        placements: store_placements(state, secrets, credential)?,
+        placements: open_placements(state, secrets, &credential.stores)?,
         inherited: rotation.inherited.clone(),
         is_own_login: credential.is_admin_of_own_target(),
         recorded_principals: stored_principals(state, credential),
@@ -330,10 +330,10 @@ pub fn open_version(
     Ok(Some(OpenedVersion { number, login: Login::new(&version.principal, material) }))
 }
 
-fn store_placements(
+pub(crate) fn open_placements(
     state: &State,
     secrets: &dyn SecretCipher,
-    credential: &Credential,
+    placements: &[model::resource::credential::SecretPlacement],
 ) -> Result<Vec<StorePlacement>, TaskError> {
     let claims = secret_claims(state);
     let place = |placement: &model::resource::credential::SecretPlacement| {
@@ -343,7 +343,7 @@ fn store_placements(
         let (path, keys) = (placement.path.clone(), placement.keys.clone());
         Ok(StorePlacement { store: store.clone(), access, path, keys, claims: claims.clone() })
     };
-    credential.stores.iter().map(place).collect()
+    placements.iter().map(place).collect()
 }
 
 /// Decides whether a secret in a store belongs to the credential that it names. It does unless that credential was
@@ -393,7 +393,7 @@ pub fn build_publication(
         version,
         users: credential.strategy.usernames().into_iter().map(str::to_owned).collect(),
         former_logins: former.into_iter().flatten().map(|version| version.login).collect(),
-        stores: store_placements(state, secrets, credential)?,
+        stores: open_placements(state, secrets, &credential.stores)?,
     })
 }
 

@@ -156,6 +156,7 @@ pub(super) fn last_revision(newest: &LedgerSource, head: LedgerHead) -> Result<u
             | LedgerFact::DirectoryUser(_)
             | LedgerFact::Certificate(_)
             | LedgerFact::NodeRevoked(_)
+            | LedgerFact::Fingerprints { .. }
             | LedgerFact::Cursors(_) => {}
         }
     }

@@ -126,6 +126,9 @@ impl Apply for AddDataKey {
 impl Apply for ResealValues {
     fn level(&self) -> Level {
         // A value needs the level that introduced its kind of location.
+        if self.values.iter().any(|value| value.location == SecretLocation::FingerprintKey) {
+            return Level::FOURTH;
+        }
         if self.values.iter().any(|value| matches!(value.location, SecretLocation::SignIn(_))) {
             return Level::THIRD;
         }
@@ -328,9 +331,13 @@ impl State {
         {
             return false;
         }
-        let resealed = &value.sealed;
+        self.write_sealed(&value.location, &value.sealed)
+    }
+
+    /// Overwrites the ciphertext at a location. Returns `false` if there is no such row.
+    pub(crate) fn write_sealed(&mut self, location: &SecretLocation, resealed: &Ciphertext) -> bool {
         let sealed = Some(resealed.clone());
-        match &value.location {
+        match location {
             SecretLocation::Target(name) => self.targets.update(name, |target| target.admin = sealed),
             SecretLocation::Store(name) => self.stores.update(name, |store| store.access = sealed),
             SecretLocation::Version(name, number) => {
@@ -348,6 +355,9 @@ impl State {
             }
             SecretLocation::SigningKey(id) => {
                 self.signing_keys.update(id, |key| key.sealed = resealed.clone())
+            }
+            SecretLocation::FingerprintKey => {
+                self.fingerprint_keys.update(&0, |key| key.sealed = resealed.clone())
             }
         }
         .is_some()

@@ -1,0 +1,230 @@
+//! Fingerprints outlive their values and rows, within bounds.
+
+use super::{
+    Machine,
+    access::token,
+    keys::sealed_under,
+    lease,
+    machine::sealed,
+    name,
+    workers::{backup, restored},
+};
+use crate::{
+    State,
+    access::token::{Role, TokenTerms},
+    caps,
+    command::{
+        AddFingerprintKey, AttachFingerprints, Command, IssueToken, PruneHistory, RaiseLevel, RefreshToken,
+        RevokeToken,
+    },
+    fingerprint::{
+        Fingerprint, FingerprintKey, FingerprintedValue, LeakSubject, RemovedSubject, SubjectFingerprints,
+        ValueStatus::{self, Removed, Replaced, Stored},
+    },
+    level::Level,
+    name::GrantId,
+    outcome::CommandEffect,
+    process::{
+        attempt::{Job, Step, StepOutcome},
+        grant::Grant,
+    },
+    sealed::{Ciphertext, SecretLocation},
+    table::Row,
+    time::{Span, Time},
+};
+
+fn fingerprint(number: u64) -> Fingerprint {
+    Fingerprint(u128::from(number).to_be_bytes())
+}
+
+fn value(number: u64) -> Ciphertext {
+    sealed(2).with_fingerprints(&[fingerprint(number)])
+}
+
+fn version(number: u32) -> LeakSubject {
+    LeakSubject::Version(name("orders-db"), number)
+}
+
+fn find(state: &State, number: u64) -> Vec<(LeakSubject, ValueStatus)> {
+    state.find_by_fingerprint(fingerprint(number)).map(|found| (found.subject, found.status)).collect()
+}
+
+fn token_status(state: &State, secret: u8) -> Vec<ValueStatus> {
+    state.find_by_token_hash(&[secret; 32]).map(|found| found.status).collect()
+}
+
+/// Gives the same fingerprint to every value that has none.
+fn backfill(state: &State, number: u64) -> AttachFingerprints {
+    let values = state.values_without_fingerprints(None).map(|(location, sealed)| FingerprintedValue {
+        location,
+        sealed_digest: sealed.digest(),
+        fingerprints: vec![fingerprint(number)],
+    });
+    AttachFingerprints { values: values.collect() }
+}
+
+fn with_key(mut machine: Machine) -> Machine {
+    machine.ok(RaiseLevel { to: Level::FOURTH });
+    machine.ok(AddFingerprintKey { sealed: sealed(5) });
+    machine
+}
+
+fn rotate_to(machine: &mut Machine, principal: &str, number: u64) {
+    let id = machine.trigger();
+    let prepared = StepOutcome::Prepared { principal: principal.into(), sealed: value(number) };
+    machine.attempt(Job::Rotation(id), Step::Prepare, prepared);
+    assert!(!find(&machine.state, number).is_empty(), "a value is known before it is installed");
+    machine.run(id);
+    machine.wait(Span::hours(1));
+    machine.run(id);
+}
+
+pub(super) fn any_move(state: &State, number: u8) -> Command {
+    match state.active_data_key().filter(|_| state.fingerprint_key().is_none() || number.is_multiple_of(8)) {
+        Some(key) => AddFingerprintKey { sealed: sealed_under(key.id, number) }.into(),
+        None => backfill(state, number.into()).into(),
+    }
+}
+
+/// The histories of the property tests are too short to reach a bound.
+pub(super) fn check_invariants(before: &State, after: &State) {
+    if after.fingerprint_key().is_none() {
+        return assert!(after.fingerprints.is_empty() && !after.has_all_fingerprints());
+    }
+    assert_eq!(after.has_all_fingerprints(), after.values_without_fingerprints(None).next().is_none());
+    for (location, sealed) in after.sealed_values_after(None) {
+        assert!(sealed.fingerprints().all(|it| after.find_by_fingerprint(it).next().is_some()), "{location}");
+    }
+    assert!(after.tokens.values().all(|token| after.find_by_token_hash(&token.hash).next().is_some()));
+    assert!(before.fingerprints.keys().all(|subject| after.fingerprints.contains(subject)));
+}
+
+#[test]
+fn older_values_are_backfilled_unless_they_changed_in_the_meantime() {
+    let mut machine = with_key(Machine::alternating());
+    assert_eq!(machine.ok(AddFingerprintKey { sealed: sealed(6) }), CommandEffect::Unchanged);
+    let mut stale = backfill(&machine.state, 1);
+    stale.values[0].sealed_digest[0] ^= 1;
+    assert_eq!(machine.ok(stale), CommandEffect::Unchanged);
+    assert!(!machine.state.has_all_fingerprints());
+
+    let ledger = machine.state.ledger_head();
+    machine.ok(backfill(&machine.state, 1));
+    assert!(machine.state.has_all_fingerprints());
+    assert_eq!(find(&machine.state, 1), [(version(1), Stored)]);
+    assert_eq!(machine.version(1).sealed.unwrap().as_bytes(), sealed(1).as_bytes());
+    assert_eq!(machine.state.ledger_head(), ledger);
+}
+
+#[test]
+fn a_value_is_found_after_its_erasure_and_after_the_restore_of_an_earlier_backup() {
+    let mut machine = with_key(Machine::alternating());
+    machine.ok(backfill(&machine.state, 1));
+    let backup = backup(&mut machine);
+    rotate_to(&mut machine, "orders_b", 2);
+    rotate_to(&mut machine, "orders_a", 1);
+    assert_eq!(machine.version(2).sealed, None);
+    for state in [&restored(backup, &mut machine), &machine.state] {
+        assert_eq!(find(state, 1), [(version(1), Stored), (version(3), Stored)]);
+        assert_eq!(find(state, 2), [(version(2), Stored)]);
+        assert_eq!(find(state, 3), []);
+        state.assert_derived();
+    }
+}
+
+#[test]
+fn a_stream_of_leases_evicts_only_the_oldest_pruned_leases() {
+    let mut machine = with_key(Machine::alternating());
+    machine.ok(backfill(&machine.state, 0));
+    machine.state.versions.remove(&(name("orders-db"), 1));
+    let mut other = lease::machine();
+    let id = lease::issue_lease(&mut other, lease::issue("nightly"));
+    let (template, state) = (lease::lease(&other, id), &mut machine.state);
+    // Lease 1 stays, and the others are pruned at once. Commands would take too long.
+    for number in 1..=caps::MAX_PRUNED_FINGERPRINTS + 3 {
+        let id = GrantId::lease(number);
+        state.grants.put(id, Grant { id, sealed: Some(value(number)), ..template.clone() });
+        state.discard_ledger_changes();
+        if number > 1 {
+            state.grants.remove(&id);
+            state.discard_ledger_changes();
+        }
+    }
+    assert_eq!(find(state, 0), [(version(1), Removed)]);
+    assert_eq!(find(state, 1), [(LeakSubject::Grant(GrantId::lease(1)), Stored)]);
+    assert_eq!(find(state, 3), []);
+    assert_eq!(find(state, 4), [(LeakSubject::Grant(GrantId::lease(4)), Removed)]);
+    assert_eq!(state.fingerprints.len() as u64, caps::MAX_PRUNED_FINGERPRINTS + 2);
+    assert_eq!(state.removed_subjects.len() as u64, caps::MAX_PRUNED_FINGERPRINTS + 1);
+}
+
+#[test]
+fn the_secrets_of_a_token_are_found_after_their_replacement_and_the_reuse_of_its_name() {
+    let mut machine = Machine::new();
+    let expires = Some(machine.now.plus(caps::TOKEN_IDLE_TIMEOUT));
+    machine.ok(IssueToken {
+        hash: [1; 32],
+        expires,
+        terms: TokenTerms::Sliding,
+        ..token("job", Role::Backup)
+    });
+    let (mut machine, mut secret) = (with_key(machine), 1);
+    assert_eq!(token_status(&machine.state, 1), [Stored]);
+    for _ in 0..200 {
+        machine.wait(Span::days(10));
+        machine.ok(RefreshToken { name: name("job"), hash: [secret; 32], successor: Some([secret + 1; 32]) });
+        secret += u8::from(token_status(&machine.state, secret + 1) == [Stored]);
+    }
+    let statuses = |state: &State| [1, 2, secret].map(|secret| token_status(state, secret)).concat();
+    assert_eq!(statuses(&machine.state), [Replaced, Replaced, Stored]);
+
+    machine.ok(RevokeToken { name: name("job"), reason: "unused".into() });
+    machine.wait(caps::HISTORY_RETENTION);
+    machine.ok(PruneHistory {});
+    machine.ok(IssueToken { hash: [99; 32], expires: None, ..token("job", Role::Auditor) });
+    assert_eq!(statuses(&machine.state), [Removed; 3]);
+    assert_eq!(token_status(&machine.state, 99), [Stored]);
+}
+
+#[test]
+fn a_subject_keeps_its_current_fingerprints_and_the_newest_others() {
+    let mut machine = with_key(Machine::alternating());
+    for number in 1..=caps::MAX_FINGERPRINTS as u64 {
+        machine.state.record_fingerprints(&version(1), &[fingerprint(0), fingerprint(number)]);
+    }
+    assert_eq!([0, 1, 2].map(|number| find(&machine.state, number).len()), [1, 0, 1]);
+    machine.state.assert_derived();
+    assert_eq!(token_status(&machine.state, 0), [], "a stored fingerprint cannot be passed off as a digest");
+}
+
+#[test]
+fn a_value_of_the_largest_size_can_carry_fingerprints() {
+    let largest = Ciphertext::try_from(vec![1; caps::SEALED_BYTES]).unwrap();
+    let attached = largest.with_fingerprints(&[fingerprint(1)]);
+    assert_eq!(attached.data_key_id(), largest.data_key_id());
+    assert_eq!(Ciphertext::try_from(Vec::from(attached.clone())), Ok(attached));
+}
+
+#[test]
+fn stored_forms_keep_their_numbers_and_fields() {
+    let tags = [SubjectFingerprints::TAG, FingerprintKey::TAG, RemovedSubject::TAG];
+    assert_eq!(tags, [230, 231, 232]);
+    let mut machine = with_key(Machine::alternating());
+    machine.ok(backfill(&machine.state, 1));
+    machine.state.versions.remove(&(name("orders-db"), 1));
+    machine.state.discard_ledger_changes();
+    let commands = &machine.sent[machine.sent.len() - 2..];
+    assert!(commands.iter().all(|sent| sent.command.level() == Level::FOURTH));
+    let rows = machine.state.records().filter(|record| tags.contains(&record.table));
+    let fact = crate::ledger::LedgerFact::Fingerprints {
+        subject: LeakSubject::Grant(GrantId(1)),
+        fingerprints: vec![fingerprint(1)],
+    };
+    let token = LeakSubject::Token { name: name("job"), created: Time(2) };
+    let others = postcard::to_stdvec(&(SecretLocation::FingerprintKey, fact, token)).unwrap();
+    let encoded = (commands.iter().map(|sent| sent.encode()))
+        .chain(rows.flat_map(|record| [record.key, record.value.unwrap()]))
+        .chain([others, value(1).into()]);
+    let lines: Vec<_> = encoded.map(|bytes| bytes.escape_ascii().to_string()).collect();
+    insta::assert_snapshot!("stored-forms", lines.join("\n"));
+}

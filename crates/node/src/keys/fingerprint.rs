@@ -1,0 +1,189 @@
+//! Computes the keyed fingerprints of values, and finds what a reported value belongs to.
+
+use std::sync::Arc;
+
+use aws_lc_rs::hmac;
+use model::{
+    State,
+    command::AddFingerprintKey,
+    fingerprint::{Fingerprint, FingerprintMatch, FingerprintedValue},
+    sealed::{Ciphertext, SecretLocation, associated},
+};
+use provider_sdk::Material;
+use secrecy::{ExposeSecret as _, SecretString};
+use serde::Deserialize;
+use sha2::{Digest as _, Sha256};
+use workers::{DataKey, Seal, seal::SealError};
+use zeroize::Zeroizing;
+
+use super::{KeyError, Keyring};
+
+/// Endings of the names of fields that identify a login or its server. Finding one of them is not a leak.
+const PUBLIC_FIELD_SUFFIXES: [&str; 16] = [
+    "id",
+    "user",
+    "name",
+    "login",
+    "account",
+    "email",
+    "arn",
+    "host",
+    "port",
+    "endpoint",
+    "region",
+    "database",
+    "type",
+    "cert",
+    "certificate",
+    "publickey",
+];
+
+/// Seals under the active data key, and attaches fingerprints to the values of versions and grants.
+#[derive(Debug)]
+pub(crate) struct SealingKey {
+    data_key: Arc<DataKey>,
+    fingerprint_key: Option<hmac::Key>,
+}
+
+impl Seal for SealingKey {
+    fn seal(&self, plaintext: &SecretString, associated: &[u8]) -> Result<Ciphertext, SealError> {
+        let sealed = self.data_key.seal(plaintext, associated)?;
+        Ok(match &self.fingerprint_key {
+            Some(key) if associated::is_version_or_grant(associated) => {
+                sealed.with_fingerprints(&fingerprints_of(key, plaintext))
+            }
+            Some(_) | None => sealed,
+        })
+    }
+}
+
+impl Keyring {
+    /// Finds the subjects of reported values, and returns each with the index of its digest. A digest is the SHA-256 of
+    /// a value's text, or of the decoded secret of a token. The result is complete if [`State::has_all_fingerprints`].
+    pub fn find_by_digest(
+        &self,
+        state: &State,
+        digests: &[[u8; 32]],
+    ) -> Result<Vec<(usize, FingerprintMatch)>, KeyError> {
+        let Some(key) = self.fingerprint_key(state)? else { return Ok(Vec::new()) };
+        let matches = digests.iter().enumerate().flat_map(|(index, digest)| {
+            let values = state.find_by_fingerprint(keyed_fingerprint(&key, digest));
+            values.chain(state.find_by_token_hash(digest)).map(move |found| (index, found))
+        });
+        Ok(matches.collect())
+    }
+
+    pub fn new_fingerprint_key(&self, state: &State) -> Result<AddFingerprintKey, KeyError> {
+        let mut bytes = Zeroizing::new([0; 32]);
+        aws_lc_rs::rand::fill(bytes.as_mut_slice()).expect("the system's random generator works");
+        let text = SecretString::from(hex::encode(bytes.as_slice()));
+        let sealed = self.seal(state, &text, &SecretLocation::FingerprintKey.associated_data())?;
+        Ok(AddFingerprintKey { sealed })
+    }
+
+    /// Computes the fingerprints of a stored value. Returns `None` if the cluster has no fingerprint key yet.
+    pub fn fingerprint_stored(
+        &self,
+        state: &State,
+        location: &SecretLocation,
+        sealed: &Ciphertext,
+    ) -> Result<Option<FingerprintedValue>, KeyError> {
+        let plaintext = self.open(state, sealed, &location.associated_data())?;
+        Ok(self.fingerprint_key(state)?.map(|key| FingerprintedValue {
+            location: location.clone(),
+            sealed_digest: sealed.digest(),
+            fingerprints: fingerprints_of(&key, &plaintext),
+        }))
+    }
+
+    pub(crate) fn active_sealing_key(&self, state: &State) -> Result<SealingKey, KeyError> {
+        Ok(SealingKey { data_key: self.data_key(state)?, fingerprint_key: self.fingerprint_key(state)? })
+    }
+
+    pub(crate) fn fingerprint_key(&self, state: &State) -> Result<Option<hmac::Key>, KeyError> {
+        let Some(sealed) = state.fingerprint_key() else { return Ok(None) };
+        let text = self.open(state, sealed, &SecretLocation::FingerprintKey.associated_data())?;
+        Ok(Some(hmac::Key::new(hmac::HMAC_SHA256, text.expose_secret().as_bytes())))
+    }
+}
+
+fn keyed_fingerprint(key: &hmac::Key, digest: &[u8; 32]) -> Fingerprint {
+    Fingerprint::from_hash(hmac::sign(key, digest).as_ref().try_into().expect("SHA-256 has 32 bytes"))
+}
+
+/// The fingerprints of each secret field, with and without the white space around it.
+fn fingerprints_of(key: &hmac::Key, plaintext: &SecretString) -> Vec<Fingerprint> {
+    /// Scanners report the private key of a service account's key file, and not the whole file.
+    #[derive(Deserialize)]
+    struct KeyFile {
+        private_key: SecretString,
+    }
+
+    let material = Material::from_text(plaintext.clone());
+    // One of the fields must be the secret, whatever their names suggest.
+    let uses_all_fields = material.iter().all(|(name, _)| is_public_field(name));
+    let mut fingerprints = Vec::new();
+    for (_, secret) in material.iter().filter(|(name, _)| uses_all_fields || !is_public_field(name)) {
+        let file = serde_json::from_str::<KeyFile>(secret.expose_secret()).ok();
+        let secrets = [secret].into_iter().chain(file.as_ref().map(|file| &file.private_key));
+        let texts = secrets.flat_map(|secret| [secret.expose_secret().trim(), secret.expose_secret()]);
+        let texts = texts.filter(|text| !text.trim().is_empty());
+        fingerprints.extend(texts.map(|text| keyed_fingerprint(key, &Sha256::digest(text).into())));
+    }
+    fingerprints.dedup();
+    fingerprints
+}
+
+/// The `secret_id` of a Vault AppRole is a secret in spite of its ending.
+fn is_public_field(name: &str) -> bool {
+    let name = name.to_ascii_lowercase().replace(['_', '-'], "");
+    name != "secretid" && PUBLIC_FIELD_SUFFIXES.iter().any(|suffix| name.ends_with(suffix))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        consensus::Consensus as _,
+        testing::{TestNode, adopt_credential, declare_credentials},
+    };
+
+    /// Stores a value with these fields, and returns the candidates that match it.
+    fn matching<'a>(fields: &[(&str, &str)], candidates: &[&'a str]) -> Vec<&'a str> {
+        let node = TestNode::start_upgraded();
+        let keys = &node.context.keys;
+        let material = Material::new(fields.iter().map(|&(name, text)| (name.to_owned(), text.into())));
+        declare_credentials(&node.cluster, keys, []);
+        adopt_credential(&node.cluster, keys, "app", &material.to_text());
+        assert!(node.cluster.local().has_all_fingerprints());
+        let digests: Vec<_> = candidates.iter().map(|text| Sha256::digest(text).into()).collect();
+        let found = keys.find_by_digest(&node.cluster.local(), &digests).unwrap();
+        found.into_iter().map(|(index, _)| candidates[index]).collect()
+    }
+
+    #[test]
+    fn each_secret_field_matches_but_no_id_or_user_name() {
+        let fields =
+            [("accessKeyId", "a"), ("user_name", "b"), ("secret_id", "c"), ("token", "d"), ("pin", "")];
+        assert_eq!(matching(&fields, &["app", "a", "b", "c", "d", ""]), ["c", "d"]);
+        assert_eq!(matching(&[("session_id", "a")], &["a"]), ["a"]);
+    }
+
+    #[test]
+    fn a_key_file_matches_by_its_private_key() {
+        let file = r#"{"client_email":"a@example.com","private_key":"PEM\n"}"#;
+        let found = matching(&[("password", file)], &[file, "PEM", "PEM\n", "a@example.com"]);
+        assert_eq!(found, [file, "PEM", "PEM\n"]);
+    }
+
+    #[test]
+    fn fingerprints_differ_between_clusters_and_are_not_attached_without_a_key() {
+        let attached = |node: TestNode| {
+            let location = associated::grant(model::name::GrantId(1));
+            let sealed = node.context.keys.seal(&node.cluster.local(), &"x".into(), &location).unwrap();
+            Vec::from(sealed.clone()).strip_suffix(sealed.as_bytes()).unwrap().to_vec()
+        };
+        assert!(attached(TestNode::start()).is_empty());
+        assert_ne!(attached(TestNode::start_upgraded()), attached(TestNode::start_upgraded()));
+    }
+}
