@@ -1,5 +1,7 @@
 //! Tests of the HTTP API from the view of a client that has only a token, against the real model.
 
+mod suite_scale;
+
 use axum::{
     Router,
     body::{Body, to_bytes},

@@ -161,23 +161,23 @@ mod tests {
         found.into_iter().map(|(index, _)| candidates[index]).collect()
     }
 
-    #[test]
-    fn each_secret_field_matches_but_no_id_or_user_name() {
+    #[tokio::test]
+    async fn each_secret_field_matches_but_no_id_or_user_name() {
         let fields =
             [("accessKeyId", "a"), ("user_name", "b"), ("secret_id", "c"), ("token", "d"), ("pin", "")];
         assert_eq!(matching(&fields, &["app", "a", "b", "c", "d", ""]), ["c", "d"]);
         assert_eq!(matching(&[("session_id", "a")], &["a"]), ["a"]);
     }
 
-    #[test]
-    fn a_key_file_matches_by_its_private_key() {
+    #[tokio::test]
+    async fn a_key_file_matches_by_its_private_key() {
         let file = r#"{"client_email":"a@example.com","private_key":"PEM\n"}"#;
         let found = matching(&[("password", file)], &[file, "PEM", "PEM\n", "a@example.com"]);
         assert_eq!(found, [file, "PEM", "PEM\n"]);
     }
 
-    #[test]
-    fn fingerprints_differ_between_clusters_and_are_not_attached_without_a_key() {
+    #[tokio::test]
+    async fn fingerprints_differ_between_clusters_and_are_not_attached_without_a_key() {
         let attached = |node: TestNode| {
             let location = associated::grant(model::name::GrantId(1));
             let sealed = node.context.keys.seal(&node.cluster.local(), &"x".into(), &location).unwrap();
