@@ -14,6 +14,7 @@ mod frameworks;
 mod gate;
 mod http_api;
 mod integrations;
+mod leaks;
 mod mariadb;
 mod no_outage;
 mod operations;
@@ -22,6 +23,7 @@ mod postgres;
 mod recipe_servers;
 mod redis;
 mod sdk;
+mod stores;
 mod test_tools;
 
 use providers as _;

@@ -13,6 +13,7 @@ pub mod renewal;
 mod repeated_reads;
 mod role;
 pub mod scope;
+pub mod store_scan;
 pub mod token;
 pub mod worker;
 

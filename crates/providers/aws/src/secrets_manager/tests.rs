@@ -1,4 +1,3 @@
-
 use provider_sdk::{Login, Material, TargetAddress};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 

@@ -24,6 +24,11 @@ pub(super) fn commands() -> Vec<Command> {
     .concat()
 }
 
+fn scan_login() -> RecordScanLogin {
+    let stage = crate::access::store_scan::ScanLoginStage::Started { max_failures: 2 };
+    RecordScanLogin { account: "app".into(), value_id: 7, stage }
+}
+
 fn repeated_reads() -> RecordRepeatedReads {
     let (actor, credential, first, last) = ("ann".into(), name("orders-db"), Time(4), Time(5));
     RecordRepeatedReads {
@@ -149,6 +154,8 @@ fn operations() -> Vec<Command> {
         RecordSecretRead { credential: name("orders-db"), version: 2, reader: None, address: String::new() }
             .into(),
         repeated_reads().into(),
+        RecordStoreScan { store: name("files"), summary: reason() }.into(),
+        scan_login().into(),
         ChangeCluster { node: NodeId(2), change: ClusterChange::Rejoin, reason: reason() }.into(),
         RecordRestore {
             backup_at: Time(2),

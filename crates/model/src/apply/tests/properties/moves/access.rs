@@ -157,6 +157,16 @@ impl Move {
                 crate::access::RepeatedReads { actor, credential, version, count, first: now, last: now };
             return crate::command::RecordRepeatedReads { reads: vec![reads] }.into();
         }
+        if state.level() >= Level::FOURTH && self.b % 5 == 1 {
+            use crate::access::store_scan::{RecordScanLogin, RecordStoreScan, ScanLoginStage};
+            let stage = match self.c % 4 {
+                0 => ScanLoginStage::Started { max_failures: 2 },
+                1 => ScanLoginStage::Refused,
+                2 => ScanLoginStage::Cleared,
+                _ => return RecordStoreScan { store: chosen(&["files"], 0), summary: "read".into() }.into(),
+            };
+            return RecordScanLogin { account: "app".into(), value_id: version.into(), stage }.into();
+        }
         let records_reader = state.level() >= Level::THIRD;
         RecordSecretRead {
             credential,
