@@ -1,6 +1,7 @@
 //! The incidents of leaked secrets, and the timeline of each.
 
 pub(super) mod check;
+pub(super) mod escalate;
 
 use api::{
     document::{Span, Tone},
@@ -52,8 +53,7 @@ pub(super) async fn list_page(request: PageRequest) -> PageResult {
 }
 
 pub(super) async fn detail_page(request: PageRequest, Path(id): Path<String>) -> PageResult {
-    let response = request.service.get_leak(request.service_request(v1::GetLeakRequest { id })).await?;
-    let leak = response.into_inner().leak.unwrap_or_default();
+    let leak = fetch_leak(&request, id).await?;
     let secret = leak.secret.clone().unwrap_or_default();
     let awaited: Vec<_> = leak.awaited_consumers.iter().map(|name| format!("consumer/{name}")).collect();
     let facts = [
@@ -62,9 +62,11 @@ pub(super) async fn detail_page(request: PageRequest, Path(id): Path<String>) ->
         ("Owner", html! { (secret.owner) }),
         ("Used by", render_objects(&secret.dependents)),
         ("Found in", html! { (leak.location) }),
-        ("Reported by", html! { (leak.reported_by) " (" (leak.source) ")" }),
+        ("Reported by", html! { (leak.reported_by) }),
+        ("Source", html! { (leak.source) }),
         ("Reason", html! { (leak.reason) }),
         ("Response", html! { (leak.action) }),
+        ("Escalated", render_escalations(&leak, request.now)),
         (
             "Deadline",
             html! { @if leak.revoke_by_ms > 0 && leak.refused_at_ms == 0 { (render_time(leak.revoke_by_ms, request.now)) } },
@@ -78,12 +80,31 @@ pub(super) async fn detail_page(request: PageRequest, Path(id): Path<String>) ->
     ];
     let body = html! {
         p { (render_state(&leak)) " " (render_message(&capitalize(&leak.detail))) }
+        @if secret.status == "works" && request.is_allowed(Action::Revoke) {
+            p { a.button.danger href={ "/ui/leaks/" (leak.id) "/revoke" } { "Revoke" } }
+        }
         h2 { "Timeline" }
         (render_timeline(&leak, request.now))
         h2 { "Details" }
         dl id="facts" { @for (name, value) in facts.iter().filter(|(_, value)| !value.0.is_empty()) { dt { (name) } dd { (value) } } }
     };
     render_page(&request, &format!("Leak {}", leak.id), &live_region(&request, &body))
+}
+
+async fn fetch_leak(request: &PageRequest, id: String) -> Result<v1::Leak, tonic::Status> {
+    let response = request.service.get_leak(request.service_request(v1::GetLeakRequest { id })).await?;
+    Ok(response.into_inner().leak.unwrap_or_default())
+}
+
+fn render_escalations(leak: &v1::Leak, now: Time) -> Markup {
+    html! {
+        @for step in &leak.escalations {
+            div {
+                "to " (step.action) " by " (step.actor) ", " (render_time(step.at_ms, now))
+                @if !step.reason.is_empty() { ": " (step.reason) }
+            }
+        }
+    }
 }
 
 /// Shows the past events in order, followed by those that are still expected.

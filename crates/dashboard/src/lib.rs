@@ -136,6 +136,7 @@ fn router(context: &Arc<DashboardContext>) -> Router {
         .route("/ui/revocations/{id}", get(revocations::detail_page))
         .route("/ui/leaks", get(leaks::list_page))
         .route("/ui/leaks/{id}", get(leaks::detail_page))
+        .route("/ui/leaks/{id}/revoke", get(leaks::escalate::revoke_page).post(leaks::escalate::submit))
         .route("/ui/grants", get(grants::list_page))
         .route("/ui/grants/{id}", get(grants::detail_page))
         .route("/ui/leases", get(leases::list_page))

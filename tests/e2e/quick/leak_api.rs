@@ -6,7 +6,7 @@ use harness::{
     Setup,
     canary::{self, Canary},
     eventually, refusal_code,
-    stage::{CREDENTIAL, Login, WITHIN, demo::DemoStage},
+    stage::{CREDENTIAL, Login, TARGET, WITHIN, demo::DemoStage},
 };
 use model::caps::LEAK_CHECK_BATCH;
 use secrecy::ExposeSecret as _;
@@ -32,9 +32,35 @@ async fn a_lookup_needs_its_permission_respects_the_scope_and_is_audited() {
 
     let mut records = stage.audit("").await;
     records.retain(|record| record.action == "leak.check" && record.refused.is_empty());
+    assert!(records[3].detail.contains("1 matched: "), "{records:?}");
     let records: Vec<_> =
         records.iter().map(|record| (&*record.actor, record.detail.contains(CREDENTIAL))).collect();
     assert_eq!(records, [("outside", false), ("outside", false), ("outside", false), ("inside", true)]);
+}
+
+#[tokio::test]
+async fn single_and_batch_lookups_list_the_same_consumers() {
+    let stage = start_stage().await;
+    let value = stage.secret().await.password;
+    let consumer = |name: &str, all, credentials: &[&str], targets: &[&str]| {
+        let [credentials, targets] =
+            [credentials, targets].map(|names| names.iter().map(ToString::to_string).collect());
+        let subscription = Some(v1::Subscription { all, credentials, targets, ..Default::default() });
+        v1::Consumer { name: name.into(), owner: "team".into(), subscription, ..Default::default() }.into()
+    };
+    let consumers = vec![
+        consumer("a", false, &[], &[TARGET]),
+        consumer("b", false, &[CREDENTIAL], &[]),
+        consumer("c", true, &[], &[]),
+        consumer("d", false, &[CREDENTIAL], &[TARGET]),
+    ];
+    stage.apply(consumers).await;
+    for count in [1, 2] {
+        let request = v1::CheckLeaksRequest { digests: vec![digest(&value); count] };
+        let mut secret = stage.client.check_leaks(request).await.unwrap().matches.remove(0).secret.unwrap();
+        secret.dependents.retain(|name| name.starts_with("consumer/"));
+        assert_eq!(secret.dependents, ["consumer/a", "consumer/b", "consumer/c", "consumer/d"]);
+    }
 }
 
 #[tokio::test]
@@ -50,7 +76,21 @@ async fn choosing_the_action_needs_the_permission_to_revoke_the_secret() {
     let resources = vec![v1::Policy { name: "keep".into(), policy: policy.into() }.into()];
     stage.client.apply_resources(api::v1::ApplyRequest { resources, ..Default::default() }).await.unwrap();
 
+    let outside = client_with(&stage, "outside", "operator", &["production"]).await;
+    let version_leak = report(&scanner, &leaked.password, "").await.unwrap().remove(0).id;
+    let token_leak = report(&scanner, &token_secret, "").await.unwrap().remove(0).id;
+    let refusal_by_id = async |client: &Client, id: &str, action: &str| {
+        let incident = Some(api::v1::ReportedIncident { id: id.into(), leaked_at_ms: 0 });
+        let request = v1::ReportLeaksRequest { incident, action: action.into(), ..Default::default() };
+        refusal_code(client.report_leaks(request).await)
+    };
+    assert_eq!(refusal_by_id(&scanner, &version_leak, "").await, "invalid_request");
+    assert_eq!(refusal_by_id(&operator, "leak-99", "revoke").await, "unknown_leak");
     for action in ["revoke", "replace-first"] {
+        assert_eq!(refusal_by_id(&scanner, &version_leak, action).await, "permission_denied");
+        assert_eq!(refusal_by_id(&outside, &version_leak, action).await, "permission_denied");
+        assert_eq!(refusal_by_id(&operator, &version_leak, action).await, "denied_by_policy");
+        assert_eq!(refusal_by_id(&operator, &token_leak, action).await, "permission_denied");
         assert_eq!(refusal_code(report(&scanner, &leaked.password, action).await), "permission_denied");
         assert_eq!(refusal_code(report(&operator, &leaked.password, action).await), "denied_by_policy");
         assert_eq!(refusal_code(report(&operator, &token_secret, action).await), "permission_denied");
@@ -109,7 +149,13 @@ async fn a_caller_may_check_a_million_values_and_is_then_limited() {
     };
     assert_eq!(refusal_code(send(LEAK_CHECK_BATCH + 1, 32).await), "too_long");
     assert_eq!(refusal_code(send(1, 31).await), "invalid_request");
+    // A million lookups take seconds in a debug build, so spread them over the node's threads.
     let mut checked = 0;
+    while checked < 1_000_000 {
+        let responses =
+            futures::future::try_join_all([LEAK_CHECK_BATCH; 8].map(|count| send(count, 32))).await;
+        checked += responses.expect("the budget covers a million values").len() * LEAK_CHECK_BATCH;
+    }
     let refused = loop {
         match send(LEAK_CHECK_BATCH, 32).await {
             Ok(_) if checked < 2_000_000 => checked += LEAK_CHECK_BATCH,
@@ -117,7 +163,6 @@ async fn a_caller_may_check_a_million_values_and_is_then_limited() {
         }
     };
     assert_eq!(refusal_code(refused), "overloaded");
-    assert!(checked >= 1_000_000, "{checked}");
     check(&stage.client, "another caller has its own budget").await.unwrap();
 }
 

@@ -2,7 +2,10 @@
 
 use std::{fs, path::Path};
 
-use harness::stage::{CREDENTIAL, Consumer, demo::DemoStage};
+use client::v1;
+use harness::stage::{
+    CREDENTIAL, Consumer, GROUP, Login, TARGET, break_glass::People, demo::DemoStage, identity,
+};
 use harness::{Cluster, Setup};
 use secrecy::ExposeSecret as _;
 use serde_json::{Value, json};
@@ -62,10 +65,14 @@ async fn a_reported_value_is_named_revoked_and_replaced_once() {
 
     // The value is in the second batch of digests.
     let log: String = (0..6_000).map(|number| format!("request{number}\n")).collect();
-    let printed = cli.run("check", &format!("{log}password={}\n", leaked.password), 2);
-    for expected in ["credential/orders-db version 1", "stdin:6001", "works", "consumer/api"] {
+    let printed = cli.run("check", &format!("{log}password={0}\nagain {0}\n", leaked.password), 2);
+    for expected in ["credential/orders-db version 1", "stdin:6001", "stdin:6002", "works", "consumer/api"] {
         assert!(printed.contains(expected), "{expected}\n{printed}");
     }
+    let repeated = cli.json("check", &format!("password={}\n", leaked.password).repeat(23), 2);
+    assert_eq!(repeated["matches"][0]["locations"][19], "stdin:20");
+    assert_eq!(repeated["matches"][0]["moreLocations"], 3);
+    assert_eq!((repeated.get("findings"), repeated.get("unmatchedFindings")), (None, None));
     assert!(cli.run("revoke", &report, 64).contains("--yes"));
     assert_eq!(cli.json("list", "", 0), json!([]));
 
@@ -102,8 +109,21 @@ async fn a_scanner_reports_by_policy_and_replace_first_waits_for_consumers() {
     scanner.run("revoke --yes", &leaked.password, 4);
     assert_eq!(scanner.json("revoke --by-policy --yes", &leaked.password, 2)["leaks"][0]["action"], "alert");
     assert!(
-        admin.run("revoke --replace-first --yes --timeout 1s", &leaked.password, 124).contains("deadline")
+        admin
+            .run("revoke --yes --leaked-at 2999-01-01T00:00:00Z", &leaked.password, 64)
+            .contains("in the future")
     );
+    assert!(admin.run("get leak-1", "", 0).contains("revolve leak revoke --incident leak-1"));
+    assert!(admin.run("revoke --incident leak-1", "", 64).contains("--yes"));
+    admin.run("revoke --incident leak-1 --yes build.log", "", 64);
+    admin.run(&format!("revoke --yes --incident={}", leaked.password), "", 64);
+    let flags = "--replace-first --yes --timeout 1s --reason INC-42 --leaked-at 2020-01-02T03:04:05Z";
+    let printed = admin.run(&format!("revoke --incident leak-1 {flags}"), "", 124);
+    for expected in
+        ["deadline", "no later than", "by ci\n", "to replace-first by admin: INC-42", "2020-01-02T03:04:05Z"]
+    {
+        assert!(printed.contains(expected), "{expected}\n{printed}");
+    }
     assert!(scanner.run("revoke --by-policy --yes", &leaked.password, 0).contains("responding"));
     assert!(stage.log_in(&leaked).await.is_some(), "`api` has not switched yet");
     let _api = Consumer::follow(&api);
@@ -117,6 +137,48 @@ async fn a_scanner_reports_by_policy_and_replace_first_waits_for_consumers() {
             .contains("token/ci")
     );
     scanner.run("check", &leaked.password, 4);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leaked_lease_and_a_leaked_grant_are_named_revoked_and_refused() {
+    const HOUR_MS: u64 = 3_600_000;
+    let stage = start_stage().await;
+    let template = v1::LeaseTemplate {
+        name: "read-orders".into(),
+        target: TARGET.into(),
+        role: GROUP.into(),
+        max_ttl_ms: HOUR_MS,
+        identities: vec![identity().name],
+        ..Default::default()
+    };
+    let request = api::v1::ApplyRequest { resources: vec![template.into()], ..Default::default() };
+    stage.client.apply_resources(request).await.unwrap();
+    let request = v1::IssueLeaseRequest {
+        identity: identity().name,
+        target: TARGET.into(),
+        role: GROUP.into(),
+        task: "report".into(),
+        ..Default::default()
+    };
+    let lease = stage.client.issue_lease(request).await.unwrap();
+    let lease = (lease.id, Login { version: 0, username: lease.username, password: lease.password });
+    let grant = People::create(&stage).await.activate_grant(HOUR_MS).await;
+
+    for (kind, (id, login)) in [("lease", lease), ("grant", grant)] {
+        let cli = LeakCli {
+            cluster: &stage.cluster,
+            token_file: &stage.cluster.token_file(),
+            secret: &login.password,
+        };
+        let mut session = stage.log_in(&login).await.expect("the login works until it is reported");
+        let log = format!("connecting with password={}\n", login.password);
+        let found = &cli.json("check", &log, 2)["matches"][0];
+        assert_eq!([&found["kind"], &found["name"], &found["status"]], [kind, &id, "works"]);
+        assert_eq!(cli.json("revoke --yes", &log, 0)["leaks"][0]["state"], "closed");
+        assert!(stage.log_in(&login).await.is_none() && !session.is_alive().await, "{id}");
+        assert_eq!(cli.json("check", &log, 0)["matches"][0]["status"], "refused");
+    }
+    assert!(stage.log_in(&stage.secret().await).await.is_some());
 }
 
 #[tokio::test]
@@ -138,6 +200,7 @@ async fn mistaken_input_gives_no_all_clear_and_is_not_echoed() {
         cli.run(&format!("{prefix}{secret}"), "", 64);
     }
     assert!(cli.run("check /dev/zero", "", 5).contains("256 MiB"));
+    assert!(cli.run("check missing.log", "", 64).contains("check the file's name"));
     cli.run("check --allow-empty", "", 0);
     cli.run("check", secret, 0);
     cli.run("revoke --yes", secret, 2);

@@ -148,6 +148,8 @@ async fn the_dashboard_revokes_a_pasted_value_after_a_confirmation() {
 
     let matches = submit(CHECK, &operator, &form(value)).await;
     matches.assert_shows(200, CREDENTIAL);
+    let repeated = form(&format!("{value}\n{value}"));
+    submit(CHECK, &operator, &repeated).await.assert_shows(200, "<div>pasted text:2</div>");
     assert!(scene.incidents().await.is_empty(), "a check changes nothing");
     let code = matches.body.split_once("name=\"held\" value=\"").unwrap().1.split('"').next().unwrap();
     let confirmation = format!("held={code}&value=0&step=revoke");
@@ -162,6 +164,23 @@ async fn the_dashboard_revokes_a_pasted_value_after_a_confirmation() {
     .await;
     scene.get("/ui/leaks", &[("cookie", &auditor)]).await.assert_shows(200, confirmed.header("location"));
     assert_eq!(submit("/ui/leaks/revoke", &operator, &confirmation).await.status, 410);
+
+    // The replacement leaks too, and its policy only alerts.
+    let bearer = format!("Bearer {}", scene.token("scanner").await);
+    let replacement = scene.stage.secret().await;
+    scene
+        .post(REPORTS, &[("authorization", &bearer)], &replacement.password)
+        .await
+        .assert_shows(200, "leak-2");
+    let (page, revoke) = ("/ui/leaks/leak-2", "/ui/leaks/leak-2/revoke");
+    scene.get(page, &[("cookie", &operator)]).await.assert_shows(200, revoke);
+    scene.get(revoke, &[("cookie", &operator)]).await.assert_shows(200, "Revoke now");
+    assert_eq!(submit(revoke, &auditor, "step=revoke").await.status, 403);
+    assert_eq!(submit(revoke, &operator, "step=revoke&reason=INC-42").await.header("location"), page);
+    let escalated = scene.get(page, &[("cookie", &auditor)]).await;
+    for expected in ["to revoke by operator", "INC-42", "/ui/revocations/rev-2"] {
+        escalated.assert_shows(200, expected);
+    }
 }
 
 /// A cluster whose credential has leaked.

@@ -60,6 +60,19 @@ document! {
         replaced_at: Option<Timestamp> = replaced_at_ms,
         /// When the last required consumer switched
         switched_at: Option<Timestamp> = switched_at_ms,
+        /// Oldest first
+        escalations: Vec<LeakEscalation>,
+    }
+}
+
+document! {
+    /// A later report that chose a stronger action, or retried a refused revocation
+    struct LeakEscalation shows v1::LeakEscalation {
+        /// `revoke` or `replace-first`
+        action: String,
+        actor: String,
+        reason: String,
+        at: Option<Timestamp> = at_ms,
     }
 }
 
@@ -82,6 +95,12 @@ impl From<incident::LeakedSecret> for v1::LeakedSecret {
 #[must_use]
 pub fn to_wire(state: &State, leak: &incident::Leak) -> v1::Leak {
     let progress = state.leak_progress(leak);
+    let escalations = leak.escalations.iter().map(|step| v1::LeakEscalation {
+        action: step.action.as_str().to_owned(),
+        actor: step.actor.clone(),
+        reason: step.reason.clone(),
+        at_ms: step.at.0,
+    });
     v1::Leak {
         id: leak.id.to_string(),
         secret: Some(progress.secret.into()),
@@ -101,5 +120,6 @@ pub fn to_wire(state: &State, leak: &incident::Leak) -> v1::Leak {
         refused_at_ms: or_zero(leak.refused_at),
         replaced_at_ms: or_zero(leak.replaced_at),
         switched_at_ms: or_zero(leak.switched_at),
+        escalations: escalations.collect(),
     }
 }

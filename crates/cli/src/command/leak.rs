@@ -46,11 +46,7 @@ pub async fn run(app: &App, verb: LeakCommand) -> CommandResult {
         LeakCommand::Revoke(args) => revoke::run(app, &args).await,
         LeakCommand::List { limit } => list(app, limit).await,
         LeakCommand::Get { id } => {
-            // Anything else may be the leaked value, so it is neither sent nor quoted.
-            if id.strip_prefix("leak-").is_none_or(|number| number.parse::<u64>().is_err()) {
-                let next = "see `revolve leak list`; to look up a value, run `revolve leak check`";
-                return Err(CommandError::usage("the argument is not a leak id, such as leak-3", next));
-            }
+            check_leak_id(&id)?;
             app.output.print_view(&fetch_leak(&app.client()?, id).await?)?;
             Ok(ExitKind::Done)
         }
@@ -91,6 +87,15 @@ async fn list(app: &App, limit: u32) -> CommandResult {
             return Ok(ExitKind::Done);
         }
     }
+}
+
+fn check_leak_id(id: &str) -> Result<(), CommandError> {
+    // Anything else may be the leaked value, so it is neither sent nor quoted.
+    if id.strip_prefix("leak-").is_none_or(|number| number.parse::<u64>().is_err()) {
+        let next = "see `revolve leak list`; to look up a value, run `revolve leak check`";
+        return Err(CommandError::usage("the argument is not a leak id, such as leak-3", next));
+    }
+    Ok(())
 }
 
 async fn fetch_leak(client: &Client, id: String) -> Result<LeakView, CommandError> {

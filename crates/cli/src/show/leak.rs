@@ -17,7 +17,17 @@ use crate::output::{
 pub struct MatchView {
     #[serde(flatten, serialize_with = "serialize_secret")]
     pub secret: v1::LeakedSecret,
-    pub location: String,
+    #[serde(flatten, with = "LocationFields")]
+    pub locations: leak::Locations,
+}
+
+#[derive(Serialize)]
+#[serde(remote = "leak::Locations")]
+struct LocationFields {
+    #[serde(rename = "locations")]
+    listed: Vec<String>,
+    #[serde(rename = "moreLocations")]
+    unlisted_count: usize,
 }
 
 pub struct LeakView(pub v1::Leak);
@@ -30,15 +40,15 @@ impl MatchView {
 
 impl TextView for MatchView {
     fn render_text(&self, _: &Output) -> String {
-        let Self { secret, location } = self;
+        let Self { secret, locations } = self;
+        let found_at = std::iter::once("found at").chain(std::iter::repeat("")).zip(locations.lines());
         let fields = [
-            ("found at", location.clone()),
             ("status", describe_status(secret)),
             ("owner", secret.owner.clone()),
             ("target", secret.target.clone()),
             ("used by", secret.dependents.join(", ")),
         ];
-        render_fields(&secret_name(secret), fields)
+        render_fields(&secret_name(secret), found_at.chain(fields))
     }
 }
 
@@ -58,13 +68,23 @@ impl LeakView {
     /// The steps that have happened, in order, with their distance from the report.
     fn timeline(&self) -> Vec<(&'static str, String)> {
         let leak = &self.0;
-        let mut steps = [
+        let origin = match leak.source.as_str() {
+            "" | "text" => String::new(),
+            source => format!(", from a {source} report"),
+        };
+        let mut steps = vec![
             ("leaked", leak.leaked_at_ms, String::new()),
-            ("reported", leak.reported_at_ms, format!("by {} ({})", leak.reported_by, leak.source)),
+            ("reported", leak.reported_at_ms, format!("by {}{origin}", leak.reported_by)),
+        ];
+        steps.extend(leak.escalations.iter().map(|v1::LeakEscalation { action, actor, reason, at_ms }| {
+            let separator = if reason.is_empty() { "" } else { ": " };
+            ("action", *at_ms, format!("escalated to {action} by {actor}{separator}{reason}"))
+        }));
+        steps.extend([
             ("refused", leak.refused_at_ms, leak.revocation.clone()),
             ("replaced", leak.replaced_at_ms, format!("by version {}", leak.replacement)),
             ("switched", leak.switched_at_ms, "all required consumers".to_owned()),
-        ];
+        ]);
         steps.sort_by_key(|(_, at_ms, _)| *at_ms);
         let lines = steps.into_iter().filter(|(_, at_ms, _)| *at_ms > 0).map(|(step, at_ms, note)| {
             let sign = if at_ms < leak.reported_at_ms { '-' } else { '+' };

@@ -28,7 +28,7 @@ pub(crate) const PATH: &str = "/ui/leaks/check";
 pub(crate) const REVOKE_PATH: &str = "/ui/leaks/revoke";
 pub(super) const TITLE: &str = "Check for leaks";
 const MAX_SHOWN_VALUES: usize = 400;
-const MAX_REASON_CHARS: usize = 200;
+pub(super) const MAX_REASON_CHARS: usize = 200;
 const HOLD_TTL: Duration = Duration::from_mins(15);
 const MAX_HELD_CHECKS: usize = 200;
 
@@ -186,16 +186,22 @@ fn matches_page(request: &PageRequest, checked: CheckedReport, error: Option<For
         form method="post" action=(REVOKE_PATH) {
             input type="hidden" name="held" value=[code];
             (table("Secrets in the input", &["Select", "Secret", "Status", "Owner", "Used by", "Found in"], &rows))
-            p { b { "Replace first" } " lets the consumers switch to a new version, and revokes the leaked one at its deadline at the latest. Leases, grants and tokens are revoked at once." }
-            p { b { "Revoke now" } " revokes it at once and then replaces it. Logins fail until the consumers have switched. Neither can be undone." }
-            div.form-actions {
-                button name="step" value="replace-first" { "Replace first" }
-                button.danger name="step" value="revoke" { "Revoke now" }
-                a.button href="/ui/leaks" { "Cancel" }
-            }
+            (render_choices("/ui/leaks"))
         }
     };
     respond(request, "Review the matches", error, &body)
+}
+
+pub(super) fn render_choices(cancel_path: &str) -> Markup {
+    html! {
+        p { b { "Replace first" } " lets the consumers switch to a new version, and revokes the leaked one at its deadline at the latest. Leases, grants and tokens are revoked at once." }
+        p { b { "Revoke now" } " revokes it at once and then replaces it. Logins fail until the consumers have switched. Neither can be undone." }
+        div.form-actions {
+            button name="step" value="replace-first" { "Replace first" }
+            button.danger name="step" value="revoke" { "Revoke now" }
+            a.button href=(cancel_path) { "Cancel" }
+        }
+    }
 }
 
 /// Secrets that share a value are revoked together, so only the first has a checkbox.
@@ -211,7 +217,7 @@ fn render_match(index: usize, matched: &MatchedValue) -> Markup {
                 td { (render_status(secret)) }
                 td { (secret.owner) }
                 td { span { (render_objects(&secret.dependents)) } }
-                td { (matched.value.location) }
+                td { div { @for line in matched.locations.lines() { div { (line) } } } }
             }
         }
     }
@@ -229,6 +235,11 @@ fn invalid(message: &str) -> FormError {
     FormError::new(StatusCode::BAD_REQUEST, message)
 }
 
-fn respond(request: &PageRequest, title: &str, error: Option<FormError>, body: &Markup) -> PageResult {
+pub(super) fn respond(
+    request: &PageRequest,
+    title: &str,
+    error: Option<FormError>,
+    body: &Markup,
+) -> PageResult {
     FormState { error, ..FormState::default() }.render_page(request, title, body)
 }

@@ -41,6 +41,7 @@ pub struct CheckedReport {
 
 pub struct MatchedValue {
     pub value: v1::ReportedValue,
+    pub locations: leak::Locations,
     pub secrets: Vec<v1::LeakedSecret>,
 }
 
@@ -84,7 +85,7 @@ impl<'a> LeakLookup<'a> {
                     location: scrubber.location(index),
                     leaked_at_ms: report.leaked_at_ms(index).unwrap_or_default(),
                 };
-                MatchedValue { value, secrets }
+                MatchedValue { value, locations: scrubber.locations(&[index]), secrets }
             });
             let (source, reason) = (report.source(), scrubber.scrub(&reason));
             CheckedReport { matches: matches.collect(), source, reason, warnings, is_scoped }
@@ -105,6 +106,7 @@ impl<'a> LeakLookup<'a> {
                 action: action.to_owned(),
                 source: checked.source.to_owned(),
                 reason: checked.reason.clone(),
+                incident: None,
             };
             match self.service.report_leaks(service_request(self.head, message)).await {
                 Ok(response) => leaks.extend(response.into_inner().leaks),

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Leak, LeakAction, SecretStatus};
+use super::{Leak, LeakAction, LeakEscalation, SecretStatus};
 use crate::{
     State,
     access::{scope::ChangeScope, token::Token},
@@ -32,6 +32,8 @@ pub struct ReportLeak {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecordLeakCheck {
     pub checked: u32,
+    /// How many secrets matched. `matches` may name only the first of them.
+    pub matched: u32,
     pub matches: Vec<LeakSubject>,
 }
 
@@ -57,16 +59,24 @@ impl Apply for ReportLeak {
         if let Some(id) = state.repeated_leak(self) {
             return Ok(CommandEffect::Reported(id));
         }
-        let mut leak = state.leak_of(&self.found).cloned().unwrap_or_else(|| self.new_leak(state, actor));
-        leak.action = leak.action.max(state.action_for(self));
-        (leak.requested_by, leak.refusal) = (actor.to_owned(), None);
+        let existing = state.leak_of(&self.found);
+        let mut leak = existing.cloned().unwrap_or_else(|| self.new_leak(state, actor));
+        let id = leak.id;
+        // A wrong date in a scanner's report must not prevent the response.
+        leak.leaked_at =
+            self.leaked_at.filter(|at| *at <= state.now()).into_iter().chain(leak.leaked_at).min();
+        if state.is_escalation(&leak, self) {
+            self.escalate(&mut leak, state, actor);
+        } else if existing.is_some() {
+            state.write_leak(leak);
+            return Ok(CommandEffect::Reported(id));
+        }
         let (status, refused_at) = state.secret_status(&self.found, state.now());
         if leak.action == LeakAction::ReplaceFirst && status == SecretStatus::Works {
             let declared = state.leaked_credential(&self.found).map(|row| row.settings.leak_deadline);
             let deadline = declared.filter(|span| *span > Span(0)).unwrap_or(caps::LEAK_DEADLINE);
             leak.revoke_by.get_or_insert(state.now().plus(deadline));
         }
-        let id = leak.id;
         state.prune_leaks();
         state.write_leak(Leak { refused_at, ..leak });
         if !status.is_accepted() {
@@ -77,22 +87,30 @@ impl Apply for ReportLeak {
 }
 
 impl ReportLeak {
+    fn escalate(&self, leak: &mut Leak, state: &State, actor: &str) {
+        let action = leak.action.max(state.action_for(self));
+        (leak.action, leak.refusal) = (action, None);
+        leak.escalations.retain(|earlier| earlier.action != action);
+        let (actor, reason) = (actor.to_owned(), to_line(&self.reason));
+        leak.escalations.push(LeakEscalation { action, actor, reason, at: state.now() });
+    }
+
     fn new_leak(&self, state: &State, actor: &str) -> Leak {
         Leak {
             id: LeakId(state.leaks.keys().next_back().map_or(1, |last| last.0.saturating_add(1))),
             found: self.found.clone(),
-            action: LeakAction::Alert,
+            action: state.action_for(self),
             source: to_line(&self.source),
             location: to_line(&self.location),
             reason: to_line(&self.reason),
             reported_by: actor.to_owned(),
-            requested_by: actor.to_owned(),
+            escalations: Vec::new(),
             revocation: None,
             rotation: None,
             replacement: None,
             replacement_revision: None,
             refusal: None,
-            leaked_at: self.leaked_at.filter(|at| *at <= state.now()),
+            leaked_at: None,
             reported_at: state.now(),
             revoke_by: None,
             is_past_deadline: false,
@@ -113,7 +131,8 @@ impl Apply for RecordLeakCheck {
 
     fn detail(&self) -> String {
         let matches = join_with_spaces(self.matches.iter());
-        format!("{} values, matches: {}", self.checked, if matches.is_empty() { "none" } else { &matches })
+        let separator = if matches.is_empty() { "" } else { ": " };
+        format!("{} values, {} matched{separator}{matches}", self.checked, self.matched)
     }
 
     fn scopes<'a>(&'a self, _: &'a State) -> Vec<ChangeScope<'a>> {
@@ -130,10 +149,14 @@ impl State {
     #[must_use]
     pub fn repeated_leak(&self, report: &ReportLeak) -> Option<LeakId> {
         let leak = self.leak_of(&report.found)?;
+        let is_earlier = report.leaked_at.is_some_and(|at| leak.leaked_at.is_none_or(|known| at < known));
+        (!is_earlier && !self.is_escalation(leak, report)).then_some(leak.id)
+    }
+
+    fn is_escalation(&self, leak: &Leak, report: &ReportLeak) -> bool {
         let works = self.secret_status(&report.found, self.now()).0 == SecretStatus::Works;
         let is_retry = leak.refusal.is_some() && report.action > Some(LeakAction::Alert);
-        let has_effect = works && (is_retry || self.action_for(report) > leak.action);
-        (!has_effect).then_some(leak.id)
+        works && (is_retry || self.action_for(report) > leak.action)
     }
 
     /// Whether the holder of `token` may learn of this match and report it.

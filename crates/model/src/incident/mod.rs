@@ -3,6 +3,7 @@
 mod commands;
 mod respond;
 mod status;
+mod subscribers;
 
 use std::{fmt, str::FromStr};
 
@@ -11,6 +12,7 @@ use serde::{Deserialize, Serialize};
 pub use self::{
     commands::{RecordLeakCheck, ReportLeak},
     status::{LeakProgress, LeakState, LeakedSecret, SecretStatus},
+    subscribers::SubscriberIndex,
 };
 use crate::{
     fingerprint::{FingerprintMatch, LeakSubject},
@@ -30,8 +32,8 @@ pub struct Leak {
     pub location: String,
     pub reason: String,
     pub reported_by: String,
-    /// Whose report chose the current action. The revocation is made in their name.
-    pub requested_by: String,
+    /// Oldest first, and at most one for each action.
+    pub escalations: Vec<LeakEscalation>,
     pub revocation: Option<RevocationId>,
     /// The rotation that `replace-first` started or took over. No other is started if it is aborted.
     pub rotation: Option<RotationId>,
@@ -52,6 +54,15 @@ pub struct Leak {
     /// When every required consumer was known to have switched. `None` if there are no such consumers.
     pub switched_at: Option<Time>,
     pub closed_at: Option<Time>,
+}
+
+/// A later report that chose a stronger action, or retried a refused revocation.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LeakEscalation {
+    pub action: LeakAction,
+    pub actor: String,
+    pub reason: String,
+    pub at: Time,
 }
 
 impl Row for Leak {

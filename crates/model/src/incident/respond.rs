@@ -69,7 +69,9 @@ impl State {
     }
 
     fn revoke_leaked_secret(&mut self, leak: &Leak) {
-        let cause = if leak.reason.is_empty() { "reported as leaked" } else { &leak.reason };
+        let actor = leak.escalations.last().map_or(&leak.reported_by, |latest| &latest.actor).clone();
+        let mut reasons = leak.escalations.iter().rev().map(|step| &step.reason).chain([&leak.reason]);
+        let cause = reasons.find(|reason| !reason.is_empty()).map_or("reported as leaked", String::as_str);
         let reason = format!("{}: {cause}", leak.id);
         let revoke = |subject, policy: RotationPolicy| {
             let (code, ack_within) = (ReasonCode::KeyCompromise, policy.ack_within);
@@ -82,11 +84,7 @@ impl State {
             LeakSubject::Grant(id) => revoke(RevocationSubject::Grant(*id), RotationPolicy::default()),
             LeakSubject::Token { name, .. } => RevokeToken { name: name.clone(), reason }.into(),
         };
-        match self.apply_follow_up(&StampedCommand {
-            at: self.now(),
-            actor: leak.requested_by.clone(),
-            command,
-        }) {
+        match self.apply_follow_up(&StampedCommand { at: self.now(), actor, command }) {
             Ok(CommandEffect::Revoked { id, .. }) => {
                 self.update_leak(leak.id, |leak| leak.revocation = Some(id))
             }

@@ -1,6 +1,6 @@
 //! Describes a leaked secret and the progress of its incident.
 
-use super::{Leak, LeakAction};
+use super::{Leak, LeakAction, SubscriberIndex};
 use crate::{
     State,
     access::token::Token,
@@ -87,8 +87,13 @@ impl LeakState {
 }
 
 impl State {
+    /// Without `subscribers`, each call scans all consumers.
     #[must_use]
-    pub fn leaked_secret(&self, found: &FingerprintMatch) -> LeakedSecret {
+    pub fn leaked_secret(
+        &self,
+        found: &FingerprintMatch,
+        subscribers: Option<&SubscriberIndex<'_>>,
+    ) -> LeakedSecret {
         let (kind, name, version) = match &found.subject {
             LeakSubject::Version(name, number) => ("version", name.to_string(), *number),
             LeakSubject::Grant(id) => (if id.is_lease() { "lease" } else { "grant" }, id.to_string(), 0),
@@ -103,14 +108,18 @@ impl State {
             target: self.leaked_target(found).cloned(),
             status,
             status_detail: self.explain_secret_status(found, status, refused_at),
-            dependents: if status.is_accepted() { self.dependents_of(found) } else { Vec::new() },
+            dependents: if status.is_accepted() {
+                self.dependents_of(found, subscribers)
+            } else {
+                Vec::new()
+            },
             on_leak: self.leak_action(found, None),
         }
     }
 
     #[must_use]
     pub fn leak_progress(&self, leak: &Leak) -> LeakProgress {
-        let secret = self.leaked_secret(&leak.found);
+        let secret = self.leaked_secret(&leak.found, None);
         if leak.closed_at.is_none() {
             let (state, detail) = self.describe_open_leak(leak, secret.status);
             let awaited_consumers = self.consumers_awaited_by(leak).cloned().collect();
@@ -135,18 +144,17 @@ impl State {
             Some(_) if self.would_lock_out(leak) => {
                 "; Revolve logs in with it, so it is revoked only after its replacement".to_owned()
             }
-            Some(at) => format!("; it is revoked by {at}"),
+            Some(at) => format!("; the leaked version will be revoked no later than {at}"),
             None => String::new(),
         };
         let open = |text: &str| (LeakState::Open, format!("{text}{deadline}"));
         let responding = |text: &str| (LeakState::Responding, format!("{text}{deadline}"));
+        let revoke = format!("`revolve leak revoke --incident {}`", leak.id);
         if let Some(refusal) = leak.refusal.as_ref().filter(|_| works) {
-            return open(&format!(
-                "not revoked, because {refusal}: replace it, then run `revolve leak revoke` again"
-            ));
+            return open(&format!("not revoked, because {refusal}: replace it, then run {revoke}"));
         }
         if works && leak.action == LeakAction::Alert {
-            return open("the policy only alerts: revoke it with `revolve leak revoke`");
+            return open(&format!("the policy only alerts: revoke it with {revoke}"));
         }
         if self.is_observing() {
             return open("waiting for `revolve cluster snapshot confirm` after a restore");
@@ -242,17 +250,31 @@ impl State {
                 .is_some_and(Target::is_manual)
     }
 
-    fn dependents_of(&self, found: &FingerprintMatch) -> Vec<String> {
+    fn dependents_of(
+        &self,
+        found: &FingerprintMatch,
+        subscribers: Option<&SubscriberIndex<'_>>,
+    ) -> Vec<String> {
         let Some(credential) = self.leaked_credential(found) else {
             let consumer = self.leaked_token(found).and_then(|token| token.consumer.as_ref());
             let workload =
                 self.leaked_identity(found).map(|identity| format!("workload/{}", identity.workload));
             return consumer.map(|name| format!("consumer/{name}")).into_iter().chain(workload).collect();
         };
-        let consumers = self.consumers.values();
+        let scan = || {
+            self.consumers
+                .values()
+                .filter(|consumer| {
+                    consumer.subscription.covers_credential(&credential.name, &credential.target)
+                })
+                .map(|consumer| &consumer.name)
+                .take(caps::MAX_LEAK_DEPENDENTS + 1)
+                .collect()
+        };
+        let consumers = subscribers.map_or_else(scan, |index| index.first_consumers_of(credential));
         let mut all = consumers
-            .filter(|consumer| consumer.subscription.covers_credential(&credential.name, &credential.target))
-            .map(|consumer| format!("consumer/{}", consumer.name))
+            .into_iter()
+            .map(|name| format!("consumer/{name}"))
             .chain(credential.workloads.iter().map(|name| format!("workload/{name}")))
             .chain(credential.stores.iter().map(|placement| format!("store/{}", placement.store)));
         let mut listed: Vec<String> = all.by_ref().take(caps::MAX_LEAK_DEPENDENTS).collect();

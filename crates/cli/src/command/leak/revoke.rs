@@ -2,7 +2,7 @@
 
 use api::{
     document::Span,
-    v1::{ReportLeaksRequest, ReportedValue},
+    v1::{ReportLeaksRequest, ReportedIncident, ReportedValue},
 };
 use client::Client;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
@@ -12,7 +12,7 @@ use serde::Serialize;
 
 use super::{
     check::{BatchProgress, LeakLookup, print_result},
-    fetch_leak,
+    check_leak_id, fetch_leak,
     input::InputArgs,
     unmanaged::{IssuerArgs, IssuerPlan},
 };
@@ -22,7 +22,7 @@ use crate::{
     confirm::confirm_on_terminal,
     exit::{CommandError, CommandResult},
     output::{Output, TextView as _},
-    show::leak::LeakView,
+    show::leak::{LeakView, MatchView},
     wait::{self, PollStatus},
 };
 
@@ -32,6 +32,9 @@ const MAX_CONCURRENT_POLLS: usize = 16;
 pub struct RevokeLeaksArgs {
     #[command(flatten)]
     input: InputArgs,
+    /// Revoke the secret of this incident, such as leak-3, instead of reading a value
+    #[arg(long, value_name = "ID", conflicts_with_all = ["files", "allow_empty", "by_policy", "at_issuer"])]
+    incident: Option<String>,
     /// Rotate first, and revoke when the consumers have switched or the credential's `leakDeadline` has passed
     #[arg(long)]
     replace_first: bool,
@@ -65,28 +68,84 @@ struct LeakResponse<'a> {
 }
 
 pub async fn run(app: &App, args: &RevokeLeaksArgs) -> CommandResult {
+    let leaked_at_ms = args.leaked_at_ms()?;
     let (client, output) = (app.client()?, &app.output);
+    if let Some(id) = &args.incident {
+        let incident = ReportedIncident { id: id.clone(), leaked_at_ms: leaked_at_ms.unwrap_or(0) };
+        return args.revoke_incident(output, &client, incident).await;
+    }
     let report = args.input.read(output)?;
     let mut lookup = LeakLookup::fetch(output, &client, &report).await?;
     let issuers = args.issuers.plan(&lookup.unmanaged, !lookup.lacks_fingerprints && !lookup.scoped)?;
     args.confirm(output, &lookup, &issuers)?;
 
-    let mut leaks = args.report_leaks(output, &client, &report, &lookup).await?;
+    let mut leaks = args.report_leaks(output, &client, &report, &lookup, leaked_at_ms).await?;
     issuers.run(&report, &mut lookup.unmanaged).await;
-    let followed =
-        if args.no_wait { Ok(()) } else { follow(output, &client, &mut leaks, args.timeout).await };
-    let timelines: String = leaks.iter().map(|leak| leak.render_text(output)).collect();
-    let response = LeakResponse { leaks: &leaks, lookup: &lookup };
-    print_result(output, &response, &(lookup.render_unmanaged() + &timelines))?;
-    followed?;
+    let is_open = args.follow_and_print(output, &client, &mut leaks, &lookup).await?;
 
     // The caller has named something as leaked, so revoking nothing is not a success.
-    let names_a_leak = lookup.findings > 0 || (report.source() == "text" && !report.digests().is_empty());
+    let names_a_leak =
+        report.finding_count() > 0 || (report.source() == "text" && !report.digests().is_empty());
     let is_unhandled = names_a_leak && leaks.is_empty() && lookup.unmanaged.is_empty();
-    Ok(lookup.exit_kind(is_unhandled || leaks.iter().any(|leak| !leak.is_closed() && !leak.is_responding())))
+    Ok(lookup.exit_kind(is_unhandled || is_open))
 }
 
 impl RevokeLeaksArgs {
+    fn leaked_at_ms(&self) -> Result<Option<u64>, CommandError> {
+        let Some(time) = self.leaked_at else { return Ok(None) };
+        let now = app::now();
+        let problem = match u64::try_from(time.timestamp_millis()) {
+            Ok(ms) if ms > now.0 => format!("is in the future (it is now {now})"),
+            Ok(0) | Err(_) => "must be after 1970-01-01T00:00:00Z".to_owned(),
+            Ok(ms) => return Ok(Some(ms)),
+        };
+        let next = "nothing was revoked; check the date and its time zone, or omit the flag";
+        Err(CommandError::usage(format!("`--leaked-at` {problem}"), next))
+    }
+
+    async fn revoke_incident(
+        &self,
+        output: &Output,
+        client: &Client,
+        incident: ReportedIncident,
+    ) -> CommandResult {
+        check_leak_id(&incident.id)?;
+        let leak = fetch_leak(client, incident.id.clone()).await?.0;
+        let mut lookup = LeakLookup::default();
+        let locations = leak::Locations { listed: vec![leak.location], unlisted_count: 0 };
+        lookup.matches.extend(leak.secret.map(|secret| MatchView { secret, locations }));
+        if !output.is_machine_readable() {
+            output.print_note(lookup.render_matches(output).trim_end());
+        }
+        if !self.yes && lookup.working_count() > 0 {
+            output.print_note(self.action().1);
+            confirm_on_terminal(output, "revoking the leaked value", "revoke")?;
+        }
+        let request = ReportLeaksRequest {
+            incident: Some(incident),
+            action: self.action().0.to_owned(),
+            reason: self.reason.clone().unwrap_or_default(),
+            ..Default::default()
+        };
+        let mut leaks = Vec::from_iter(client.report_leaks(request).await?.leaks.into_iter().map(LeakView));
+        Ok(lookup.exit_kind(self.follow_and_print(output, client, &mut leaks, &lookup).await?))
+    }
+
+    /// Returns whether an incident needs a person.
+    async fn follow_and_print(
+        &self,
+        output: &Output,
+        client: &Client,
+        leaks: &mut [LeakView],
+        lookup: &LeakLookup,
+    ) -> Result<bool, CommandError> {
+        let followed = if self.no_wait { Ok(()) } else { follow(output, client, leaks, self.timeout).await };
+        let timelines: String = leaks.iter().map(|leak| leak.render_text(output)).collect();
+        print_result(output, &LeakResponse { leaks, lookup }, &(lookup.render_unmanaged() + &timelines))?;
+        followed?;
+        Ok(leaks.iter().any(|leak| !leak.is_closed() && !leak.is_responding()))
+    }
+
     /// The action in the API, and what it means for applications.
     const fn action(&self) -> (&'static str, &'static str) {
         match (self.by_policy, self.replace_first) {
@@ -129,9 +188,9 @@ impl RevokeLeaksArgs {
         client: &Client,
         report: &Report,
         lookup: &LeakLookup,
+        leaked_at_ms: Option<u64>,
     ) -> Result<Vec<LeakView>, CommandError> {
         let scrubber = report.scrubber(lookup.secret_indexes());
-        let leaked_at_ms = self.leaked_at.and_then(|time| u64::try_from(time.timestamp_millis()).ok());
         let values = Vec::from_iter(lookup.matched_indexes.iter().map(|&index| ReportedValue {
             digest: report.digests()[index].to_vec(),
             location: scrubber.location(index),
@@ -146,6 +205,7 @@ impl RevokeLeaksArgs {
                 action: self.action().0.to_owned(),
                 source: report.source().to_owned(),
                 reason: scrubber.scrub(self.reason.as_deref().unwrap_or_default()),
+                incident: None,
             };
             let response = client.report_leaks(request).await;
             if response.is_err() && !leaks.is_empty() {

@@ -99,7 +99,7 @@ pub(super) fn any_move(state: &State, a: u8, b: u8) -> Command {
     let action = [None, Some(ReplaceFirst), Some(ReplaceFirst), Some(Revoke)][usize::from(b % 4)];
     match matches.get(usize::from(a) % (matches.len() + 1)) {
         Some(subject) => report(subject.clone(), action).into(),
-        None => RecordLeakCheck { checked: 1, matches }.into(),
+        None => RecordLeakCheck { checked: 1, matched: 1, matches }.into(),
     }
 }
 
@@ -133,7 +133,13 @@ fn a_repeated_report_can_only_escalate() {
         );
         machine.wait(Span::seconds(1));
     }
-    assert_eq!(machine.report_leak(version(1), Revoke), id);
+    for (given, kept) in [(9, 5), (3, 3)] {
+        let (reason, leaked_at) = (format!("INC-{given}"), Some(Time(given)));
+        machine.ok(ReportLeak { reason, leaked_at, ..report(version(1), Some(Revoke)) });
+        assert_eq!((machine.newest_leak().id, machine.newest_leak().leaked_at), (id, Some(Time(kept))));
+    }
+    let steps = Vec::from_iter(machine.newest_leak().escalations.iter().map(|it| (it.action, &*it.reason)));
+    assert_eq!(steps, [(ReplaceFirst, ""), (Revoke, "INC-9")]);
     assert_eq!(machine.version_state(1), Revoked);
 }
 
@@ -377,7 +383,7 @@ fn stored_forms_keep_their_numbers_and_fields() {
     machine.sent.clear();
     machine.ok(token("ci", Role::Scanner));
     machine.ok(with_policy(ReplaceFirst, Span(7)));
-    machine.ok(RecordLeakCheck { checked: 2, matches: vec![version(1)] });
+    machine.ok(RecordLeakCheck { checked: 2, matched: 1, matches: vec![version(1)] });
     machine.report_leak(version(1), Revoke);
     assert!(machine.sent.iter().all(|sent| sent.command.level() == Level::FOURTH));
     let row = machine.state.records().find(|record| record.table == Leak::TAG).unwrap();

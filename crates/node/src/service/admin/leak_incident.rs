@@ -10,7 +10,7 @@ use model::{
     caps,
     command::{RecordLeakCheck, ReportLeak},
     fingerprint::{FingerprintMatch, LeakSubject},
-    incident::{Leak, LeakAction},
+    incident::{Leak, LeakAction, SubscriberIndex},
     level::Level,
     name::LeakId,
     outcome::CommandEffect,
@@ -40,8 +40,9 @@ pub(super) async fn check_leaks(
     let state = call.current_state().await?;
     let found = audited_lookup(call, &state, &digests).await?;
     let (mut matches, mut bytes, mut timer) = (Vec::new(), 0, YieldTimer::new());
+    let subscribers = (found.len() > 1).then(|| SubscriberIndex::new(&state));
     for (index, found) in found {
-        let secret = v1::LeakedSecret::from(state.leaked_secret(&found));
+        let secret = v1::LeakedSecret::from(state.leaked_secret(&found, subscribers.as_ref()));
         bytes += api::wire_size(&secret);
         if bytes > MAX_MATCH_BYTES {
             let message = "the matches do not fit into one response: check fewer values at a time";
@@ -68,18 +69,29 @@ pub(super) async fn report_leaks(
     let digests = request.values.iter().map(|value| &value.digest);
     let digests = parse_digests("values", digests, caps::LEAK_REPORT_BATCH)?;
     let state = call.current_state().await?;
-    let reports = audited_lookup(call, &state, &digests).await?.into_iter().map(|(index, found)| {
-        let value = &request.values[index];
-        ReportLeak {
-            found,
-            action,
-            source: shorten(&request.source),
-            location: shorten(&value.location),
-            reason: shorten(&request.reason),
-            leaked_at: (value.leaked_at_ms > 0).then_some(Time(value.leaked_at_ms)),
+    let report = |found, location: &str, leaked_at_ms: u64| ReportLeak {
+        found,
+        action,
+        source: shorten(&request.source),
+        location: shorten(location),
+        reason: shorten(&request.reason),
+        leaked_at: (leaked_at_ms > 0).then_some(Time(leaked_at_ms)),
+    };
+    let reports = match &request.incident {
+        // Without an action, a scanner could read incidents whose values it does not have.
+        Some(_) if action.is_none() || !digests.is_empty() => {
+            return Err(FieldError::new("incident", "needs an action, and no values").into());
         }
-    });
-    let reports: Vec<_> = reports.collect();
+        Some(incident) => {
+            let leak = find_leak_in_scope(call, &state, parse_id("incident.id", &incident.id)?)?;
+            vec![report(leak.found.clone(), &leak.location, incident.leaked_at_ms)]
+        }
+        None => {
+            let matches = audited_lookup(call, &state, &digests).await?.into_iter();
+            let values = matches.map(|(index, found)| (found, &request.values[index]));
+            values.map(|(found, value)| report(found, &value.location, value.leaked_at_ms)).collect()
+        }
+    };
     // A report that is refused must not keep the other leaked values working, so all are proposed before an error is
     // returned.
     let mut results = Vec::new();
@@ -108,8 +120,7 @@ pub(super) async fn get_leak(
     call: &ApiCall,
     request: v1::GetLeakRequest,
 ) -> Result<v1::GetLeakResponse, CallError> {
-    // An invalid id is neither quoted nor audited, because it may be the leaked value itself.
-    let id = request.id.parse().map_err(|_| FieldError::new("id", "must be an id such as `leak-3`"))?;
+    let id = parse_id("id", &request.id)?;
     call.record_object("leak", &request.id);
     let state = call.current_state().await?;
     Ok(v1::GetLeakResponse { leak: Some(document::to_wire(&state, find_leak(&state, id)?)) })
@@ -143,8 +154,9 @@ async fn audited_lookup(
         found.retain(|(_, found)| state.is_leak_in_scope(token, found));
     }
     let subjects: BTreeSet<_> = found.iter().map(|(_, found)| &found.subject).collect();
+    let total = to_u32(subjects.len());
     let matches = subjects.into_iter().take(MAX_AUDITED_MATCHES).cloned().collect();
-    call.propose(RecordLeakCheck { checked, matches }).await?;
+    call.propose(RecordLeakCheck { checked, matched: total, matches }).await?;
     Ok(found)
 }
 
@@ -195,6 +207,20 @@ fn collect_incidents(results: Vec<Result<LeakId, CallError>>) -> Result<BTreeSet
 fn find_leak(state: &State, id: LeakId) -> Result<&Leak, CallError> {
     let unknown = || CallError::refused(Code::UnknownLeak, format!("there is no leak incident `{id}`"));
     state.leaks().get(&id).ok_or_else(unknown)
+}
+
+fn find_leak_in_scope<'a>(call: &ApiCall, state: &'a State, id: LeakId) -> Result<&'a Leak, CallError> {
+    let leak = find_leak(state, id)?;
+    if limited_token(call, state).is_some_and(|token| !state.is_leak_in_scope(token, &leak.found)) {
+        let message = format!("the secret of `{id}` is outside the scope of your token");
+        return Err(CallError::refused(Code::PermissionDenied, message));
+    }
+    Ok(leak)
+}
+
+/// An invalid id is neither quoted nor audited, because it may be the leaked value itself.
+fn parse_id(field: &str, text: &str) -> Result<LeakId, FieldError> {
+    text.parse().map_err(|_| FieldError::new(field, "must be an id such as `leak-3`"))
 }
 
 fn parse_action(text: &str) -> Result<Option<LeakAction>, FieldError> {
