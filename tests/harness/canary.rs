@@ -72,6 +72,17 @@ impl Canary {
         });
         matches.collect()
     }
+
+    /// Cuts off the zeros that fill a preallocated file, which take seconds to search in a debug build. Enough of them
+    /// remain for a secret that ends in zeros.
+    fn without_padding<'a>(&self, bytes: &'a [u8]) -> &'a [u8] {
+        let mut used = bytes;
+        while let Some(rest) = used.strip_suffix(&[0; 4096]) {
+            used = rest;
+        }
+        let longest = self.forms.iter().map(|(_, pattern)| pattern.len()).max().unwrap_or_default();
+        &bytes[..bytes.len().min(used.len() + longest)]
+    }
 }
 
 impl fmt::Debug for Canary {
@@ -105,7 +116,7 @@ pub fn search(canaries: &[Canary], folder: &Path) -> io::Result<Vec<Sighting>> {
             for canary in canaries {
                 let in_name = canary.find(&place, &name);
                 sightings.extend(in_name.into_iter().map(|sighting| Sighting { offset: None, ..sighting }));
-                sightings.extend(canary.find(&place, &bytes));
+                sightings.extend(canary.find(&place, canary.without_padding(&bytes)));
             }
         }
     }
@@ -177,6 +188,8 @@ mod tests {
         found.sort_by_key(|sighting| sighting.offset);
         let seen: Vec<_> = found.iter().map(|sighting| (sighting.form, sighting.offset)).collect();
         assert_eq!(seen, [("raw", None), ("raw", Some(9))]);
+        std::fs::write(inner.join("padded"), [b"ends-in".as_slice(), &[0; 8192]].concat()).unwrap();
+        assert_eq!(search(&[Canary::new("zeros", "ends-in\0\0")], folder.path()).unwrap().len(), 1);
         assert!(!format!("{:?}", Canary::new("the password", "swordfish-1")).contains("swordfish"));
     }
 }

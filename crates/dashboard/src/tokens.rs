@@ -73,8 +73,13 @@ fn render_row(request: &PageRequest, token: &v1::Token, may_manage: bool) -> Mar
 fn token_fields() -> Vec<Field> {
     let text = |name, label, hint| Field::new(name, label, Control::Text, hint);
     let limit = |name, label| {
-        Field::new(name, label, Control::Lines, "For operators and approvers: allow changes only to these")
-            .advanced()
+        Field::new(
+            name,
+            label,
+            Control::Lines,
+            "For operators, approvers and scanners: limit changes and leak checks to these",
+        )
+        .advanced()
     };
     let roles = Control::Choice(ROLES.map(str::to_owned).into());
     vec![

@@ -35,7 +35,7 @@ const ALPHABETS: [&str; 8] = [
 
 type SearchResult = Result<(), ReportError>;
 
-/// Receives a candidate and its line number. Returns false if it has seen the candidate, which then is not decoded again.
+/// Receives a candidate and its line number. Returns false for a repetition, which then is not decoded again.
 pub(crate) type CandidateSink<'a> = &'a mut dyn FnMut(&str, usize) -> Result<bool, ReportError>;
 
 /// The number of bytes that searches may still process.
@@ -66,17 +66,22 @@ struct CandidateSearch<'a> {
 impl CandidateSearch<'_> {
     fn search_text(&mut self, text: &str) -> SearchResult {
         self.budget.spend(text)?;
+        self.set_line(1 + text.lines().take_while(|line| line.trim().is_empty()).count());
         self.offer_whole(text)?;
         if is_alphanumeric(text) {
             return Ok(());
         }
-        let mut wrapped = Zeroizing::new(String::new());
+        let (mut wrapped, mut wrapped_from) = (Zeroizing::new(String::new()), 1);
         for (index, line) in text.lines().enumerate() {
             self.set_line(index + 1);
             let line = line.trim();
             self.search_line(line)?;
             let is_base64 = line.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '+' | '/' | '='));
             let is_full = is_base64 && line.len() >= MIN_WRAP_COLUMNS && !line.ends_with('=');
+            if wrapped.is_empty() {
+                wrapped_from = index + 1;
+            }
+            self.set_line(wrapped_from);
             if is_full || (is_base64 && !wrapped.is_empty()) {
                 wrapped.push_str(line);
             }

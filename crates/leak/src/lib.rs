@@ -15,7 +15,7 @@ mod tests;
 
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 pub use report::Report;
-pub use scrub::Scrubber;
+pub use scrub::{Locations, Scrubber};
 use sha2::{Digest as _, Sha256};
 
 /// Most bytes in all inputs of a report together.

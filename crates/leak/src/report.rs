@@ -1,7 +1,7 @@
 //! Collects the candidates of one or more inputs, with the places where they were found.
 
 use std::{
-    collections::{HashMap, hash_map::Entry},
+    collections::{BTreeSet, HashMap, hash_map::Entry},
     fmt,
 };
 
@@ -13,6 +13,9 @@ use crate::{
     scanner::{self, ReportFormat, ScannerFinding},
     token_digest,
 };
+
+/// How many locations are listed for one secret.
+const MAX_LOCATIONS: usize = 20;
 
 /// The candidates of some inputs. Methods that take an `index` expect a position in [`Self::digests`], and panic otherwise.
 #[derive(Default)]
@@ -32,10 +35,30 @@ pub struct Report {
 struct Candidate {
     value: SecretText,
     first_seen: Place,
+    last_seen: Place,
+    /// The places after the first. Beyond [`MAX_LOCATIONS`], they are only counted.
+    repeats: Vec<Place>,
+    unlisted_count: usize,
     findings: Vec<usize>,
 }
 
-#[derive(Clone, Copy)]
+impl Candidate {
+    /// Returns whether the place is new.
+    fn add_place(&mut self, place: Place) -> bool {
+        if place == self.last_seen || place == self.first_seen || self.repeats.contains(&place) {
+            return false;
+        }
+        self.last_seen = place;
+        if self.repeats.len() + 1 < MAX_LOCATIONS {
+            self.repeats.push(place);
+        } else {
+            self.unlisted_count += 1;
+        }
+        true
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Place {
     Finding(usize),
     Text { input: usize, line: usize },
@@ -143,10 +166,27 @@ impl Report {
 
     /// Where a candidate first appeared. The text may contain the value.
     pub(crate) fn raw_location(&self, index: usize) -> SecretText {
-        match (self.earliest_finding(index), self.candidates[index].first_seen) {
-            (Some(finding), _) => finding.location.clone(),
-            (None, Place::Finding(finding)) => self.findings[finding].location.clone(),
-            (None, Place::Text { input, line }) => format!("{}:{line}", *self.text_names[input]).into(),
+        let earliest = self.earliest_finding(index).map(|finding| finding.location.clone());
+        earliest.unwrap_or_else(|| self.describe_place(self.candidates[index].first_seen))
+    }
+
+    /// Where any of the candidates appear, and how many more places there are. The texts may contain a value.
+    pub(crate) fn raw_locations(&self, indexes: &[usize]) -> (Vec<SecretText>, usize) {
+        let (mut places, mut total) = (BTreeSet::new(), 0);
+        for candidate in indexes.iter().map(|index| &self.candidates[*index]) {
+            places.insert(candidate.first_seen);
+            places.extend(candidate.repeats.iter().copied());
+            // The forms of one secret usually share their lines, so their counts are not added.
+            total = places.len().max(total).max(1 + candidate.repeats.len() + candidate.unlisted_count);
+        }
+        let listed = places.into_iter().take(MAX_LOCATIONS).map(|place| self.describe_place(place));
+        (listed.collect(), total.saturating_sub(MAX_LOCATIONS))
+    }
+
+    fn describe_place(&self, place: Place) -> SecretText {
+        match place {
+            Place::Finding(finding) => self.findings[finding].location.clone(),
+            Place::Text { input, line } => format!("{}:{line}", *self.text_names[input]).into(),
         }
     }
 
@@ -209,7 +249,7 @@ impl Report {
         Ok(())
     }
 
-    /// Returns whether the candidate is new, or new to this finding.
+    /// Returns whether the candidate is new to this line or finding.
     fn add_candidate(&mut self, value: &str, place: Place) -> Result<bool, ReportError> {
         if let Some(digest) = token_digest(value) {
             self.add_digest(digest, value, place)?;
@@ -230,19 +270,20 @@ impl Report {
                 self.candidates.push(Candidate {
                     value: value.to_owned().into(),
                     first_seen: place,
+                    last_seen: place,
+                    repeats: Vec::new(),
+                    unlisted_count: 0,
                     findings: Vec::new(),
                 });
                 *entry.insert(next_index)
             }
         };
-        let findings = &mut self.candidates[index].findings;
-        if let Place::Finding(finding) = place
-            && findings.last() != Some(&finding)
-        {
-            findings.push(finding);
-            return Ok(true);
+        let candidate = &mut self.candidates[index];
+        let is_new = index == next_index || candidate.add_place(place);
+        if is_new && let Place::Finding(finding) = place {
+            candidate.findings.push(finding);
         }
-        Ok(index == next_index)
+        Ok(is_new)
     }
 }
 

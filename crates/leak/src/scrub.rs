@@ -10,6 +10,21 @@ const MAX_LOCATION_BYTES: usize = 200;
 /// A longer location is left out. Cutting it before it is scrubbed could leave a part of a value.
 const MAX_RAW_LOCATION_BYTES: usize = 4096;
 
+/// Where a secret appears in the input.
+#[derive(Debug)]
+pub struct Locations {
+    pub listed: Vec<String>,
+    pub unlisted_count: usize,
+}
+
+impl Locations {
+    /// One line for each location, followed by the count of the rest.
+    pub fn lines(&self) -> impl Iterator<Item = String> {
+        let rest = (self.unlisted_count > 0).then(|| format!("and {} more", self.unlisted_count));
+        self.listed.iter().cloned().chain(rest)
+    }
+}
+
 /// Created by [`Report::scrubber`].
 pub struct Scrubber<'a> {
     report: &'a Report,
@@ -45,11 +60,28 @@ impl<'a> Scrubber<'a> {
     /// Where a candidate first appeared, as one short line without any value.
     #[must_use]
     pub fn location(&self, index: usize) -> String {
-        let raw = self.report.raw_location(index);
+        self.scrub_location(&self.report.raw_location(index))
+    }
+
+    /// Where the candidates that belong to one secret appear.
+    #[must_use]
+    pub fn locations(&self, indexes: &[usize]) -> Locations {
+        let (raw, unlisted_count) = self.report.raw_locations(indexes);
+        let mut listed = Vec::new();
+        for location in raw.iter().map(|raw| self.scrub_location(raw)) {
+            // Several rules of a scanner may report the same line.
+            if !location.is_empty() && !listed.contains(&location) {
+                listed.push(location);
+            }
+        }
+        Locations { listed, unlisted_count }
+    }
+
+    fn scrub_location(&self, raw: &str) -> String {
         if raw.len() > MAX_RAW_LOCATION_BYTES {
             return String::new();
         }
-        let location = self.scrub(&raw).replace(|c: char| c.is_control() || c.is_whitespace(), " ");
+        let location = self.scrub(raw).replace(|c: char| c.is_control() || c.is_whitespace(), " ");
         if location.len() <= MAX_LOCATION_BYTES {
             return location.trim().to_owned();
         }

@@ -146,12 +146,28 @@ fn each_scanners_report_gives_the_value_its_place_and_its_time() {
         assert_eq!((report.source(), report.finding_count(), report.warning()), (format, 2, None));
         assert_eq!(report.findings_of(index), [0, 1]);
         assert_eq!(report.scrubber([]).location(index), "a.env:3 in commit 0123456789");
+        assert_eq!(report.scrubber([]).locations(&[index]).listed, ["a.env:3 in commit 0123456789"]);
         assert_eq!(report.leaked_at_ms(index), Some(1_767_312_000_000));
     }
     let joined =
         json!({"SourceMetadata": {}, "DetectorName": "AWS", "Raw": "ID", "RawV2": format!("ID{VALUE}")});
     find(joined.to_string(), VALUE);
     assert!(parse("[]\n").unwrap().digests().is_empty());
+}
+
+#[test]
+fn each_line_with_a_value_is_listed_or_counted_once() {
+    let value = VALUE.repeat(3);
+    let lines = |text: String| {
+        let (report, index) = find(text, &value);
+        report.scrubber([index]).locations(&[index]).lines().collect::<Vec<_>>()
+    };
+    assert_eq!(lines(format!("\n{value}\n\n")), ["input:2"]);
+    for form in [value.clone(), STANDARD.encode(&value)] {
+        let line = format!("password=\"{form}\"\n");
+        assert_eq!(lines(format!("{line}other\n{line}")), ["input:1", "input:3"]);
+        assert_eq!(lines(line.repeat(25))[19..], ["input:20", "and 5 more"]);
+    }
 }
 
 #[test]

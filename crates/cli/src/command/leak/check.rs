@@ -1,7 +1,7 @@
 //! `revolve leak check`: looks up the digests of all candidates in the input. The values stay on this host.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     io,
     time::{Duration, Instant},
 };
@@ -31,9 +31,9 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 pub struct LeakLookup {
     pub matches: Vec<MatchView>,
     pub unmanaged: Vec<Unmanaged>,
-    pub findings: usize,
-    /// The findings of a scanner that contain no value of this cluster.
-    unmatched_findings: usize,
+    /// Plain text has no findings to count.
+    #[serde(flatten)]
+    counts: Option<FindingCounts>,
     /// Why a value may have been missed.
     pub warnings: Vec<String>,
     /// Whether the token sees only a part of the cluster.
@@ -43,6 +43,14 @@ pub struct LeakLookup {
     /// The positions in the report of the values that matched.
     #[serde(skip)]
     pub matched_indexes: BTreeSet<usize>,
+}
+
+#[derive(Clone, Copy, Serialize)]
+#[serde(rename_all = "camelCase")]
+struct FindingCounts {
+    findings: usize,
+    /// The findings of a scanner that contain no value of this cluster.
+    unmatched_findings: usize,
 }
 
 pub async fn run(app: &App, input: &InputArgs) -> CommandResult {
@@ -67,7 +75,7 @@ pub fn print_result(output: &Output, value: &impl Serialize, text: &str) -> io::
 
 impl LeakLookup {
     pub async fn fetch(output: &Output, client: &Client, report: &Report) -> Result<Self, CommandError> {
-        let mut lookup = Self { findings: report.finding_count(), ..Self::default() };
+        let mut lookup = Self::default();
         let (mut secrets, total) = (Vec::new(), report.digests().len());
         let mut progress = BatchProgress::new(output, "strings looked up", total);
         for (number, batch) in report.digests().chunks(LEAK_CHECK_BATCH).enumerate() {
@@ -89,14 +97,21 @@ impl LeakLookup {
         lookup.matched_indexes = secrets.iter().map(|(index, _)| *index).collect();
         let matched_findings: BTreeSet<_> =
             secrets.iter().flat_map(|(index, _)| report.findings_of(*index)).collect();
-        lookup.unmatched_findings = lookup.findings - matched_findings.len();
+        let findings = report.finding_count();
+        let is_plain_text = report.source() == "text" && total > 0;
+        lookup.counts = (!is_plain_text)
+            .then_some(FindingCounts { findings, unmatched_findings: findings - matched_findings.len() });
         lookup.unmanaged = identify_unmanaged(report, &lookup.matched_indexes);
 
         let scrubber = report.scrubber(lookup.secret_indexes());
-        let mut seen = BTreeSet::new();
-        for (index, secret) in secrets {
-            if seen.insert((secret_name(&secret), secret.status.clone())) {
-                lookup.matches.push(MatchView { secret, location: scrubber.location(index) });
+        let key = |secret: &api::v1::LeakedSecret| (secret_name(secret), secret.status.clone());
+        let mut indexes_by_secret = BTreeMap::<_, Vec<_>>::new();
+        for (index, secret) in &secrets {
+            indexes_by_secret.entry(key(secret)).or_default().push(*index);
+        }
+        for (_, secret) in secrets {
+            if let Some(indexes) = indexes_by_secret.remove(&key(&secret)) {
+                lookup.matches.push(MatchView { secret, locations: scrubber.locations(&indexes) });
             }
         }
         for value in &mut lookup.unmanaged {
@@ -138,10 +153,10 @@ impl LeakLookup {
             (found, 0) => format!("Found {found} secrets, which no longer work."),
             (found, working) => format!("Found {found} secrets, of which {working} may still work."),
         });
-        if self.unmatched_findings > 0 {
+        if let Some(counts) = self.counts.filter(|counts| counts.unmatched_findings > 0) {
             output.print_note(&format!(
                 "Findings without a match: {} of {}. A scanner may report only a part of a value, so check those files too.",
-                self.unmatched_findings, self.findings
+                counts.unmatched_findings, counts.findings
             ));
         }
         if self.scoped {

@@ -66,7 +66,8 @@ impl InputArgs {
 fn read_file(path: &Path, position: usize) -> Result<InputBytes, CommandError> {
     // The path is not quoted, because it may be the leaked value itself.
     let unreadable = |error| {
-        CommandError::usage(format!("failed to read file argument {}: {error}", position + 1), ARGUMENT_HINT)
+        let next = "check the file's name (not shown, in case it is a secret); pass a value itself on stdin";
+        CommandError::usage(format!("failed to read file argument {}: {error}", position + 1), next)
     };
     let file = File::open(path).map_err(unreadable)?;
     let metadata = file.metadata().map_err(unreadable)?;

@@ -38,6 +38,7 @@ async fn every_form_refuses_other_roles_and_other_sites() {
 async fn a_token_is_shown_once_and_can_be_revoked() {
     let site = Site::start();
     let form = site.get("admin", "/ui/new/token").await;
+    form.assert(StatusCode::OK, "For operators, approvers and scanners");
     let typed = [("name", "ci"), ("role", "auditor"), ("reason", MARKUP), ("ttl", "soon")];
     let refused = site.submit("admin", &form, "preview", &typed).await;
     refused.assert(StatusCode::BAD_REQUEST, "field-error");
