@@ -1,8 +1,8 @@
 //! `revolve store scan`: reports the secrets of a store, and which of them Revolve could rotate.
 
 pub mod inventory;
-mod journal;
 pub mod report;
+mod resume_file;
 mod selection;
 pub mod static_roles;
 
@@ -12,7 +12,7 @@ use std::{
 };
 
 use indicatif::{ProgressBar, ProgressFinish};
-use inventory::Inventory;
+use inventory::StoreInventory;
 use model::{caps, resource::credential::Strategy};
 
 use super::non_empty;
@@ -86,7 +86,7 @@ pub async fn run(app: &App, args: &ScanArgs) -> CommandResult {
     let ScanArgs { store, target, account, no_login, options } = args;
     let request = ScanRequest { store, target: target.as_deref(), account: account.as_deref(), options };
     let client = app.client()?;
-    let mut inventory = Inventory::read(app, &client, &request).await?;
+    let mut inventory = StoreInventory::read(app, &client, &request).await?;
     if !no_login {
         inventory.check_logins(app, &client, &request).await?;
     }
@@ -104,13 +104,13 @@ pub async fn run(app: &App, args: &ScanArgs) -> CommandResult {
 }
 
 /// A spinner on a terminal, and otherwise a line every few seconds.
-pub struct Progress<'a> {
+pub struct ProgressReporter<'a> {
     app: &'a App,
     spinner: Option<ProgressBar>,
     last_line: Instant,
 }
 
-impl<'a> Progress<'a> {
+impl<'a> ProgressReporter<'a> {
     pub fn new(app: &'a App) -> Self {
         let spinner = app
             .output

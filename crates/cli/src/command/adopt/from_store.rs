@@ -13,8 +13,8 @@ use crate::{
     command::{
         import::names_in_use,
         store_scan::{
-            BATCH_SIZE, Progress, ScanRequest,
-            inventory::{Account, Inventory},
+            BATCH_SIZE, ProgressReporter, ScanRequest,
+            inventory::{LoginGroup, StoreInventory},
             next_message, report,
             static_roles::reserve_name,
         },
@@ -27,7 +27,7 @@ use crate::{
 const DEFAULT_OVERLAP: Span = Span(time::Span::days(1).0);
 
 struct PlannedAdoption<'a> {
-    account: &'a mut Account,
+    account: &'a mut LoginGroup,
     name: String,
     yaml: String,
     resources: Vec<v1::Resource>,
@@ -40,7 +40,7 @@ pub async fn run(app: &App, args: &AdoptArgs, store: &str) -> CommandResult {
     let account = args.accounts.first().map(String::as_str);
     let request = ScanRequest { store, target: args.target.as_deref(), account, options: &args.scan };
     let client = app.client()?;
-    let mut inventory = Inventory::read(app, &client, &request).await?;
+    let mut inventory = StoreInventory::read(app, &client, &request).await?;
     inventory.check_logins(app, &client, &request).await?;
     let is_complete = report::warn_of_unread_secrets(app, &inventory);
     let mut planned = plan_adoptions(app, args, &mut inventory.accounts, names_in_use(app).await?)?;
@@ -71,7 +71,7 @@ pub async fn run(app: &App, args: &AdoptArgs, store: &str) -> CommandResult {
 fn plan_adoptions<'a>(
     app: &App,
     args: &AdoptArgs,
-    accounts: &'a mut [Account],
+    accounts: &'a mut [LoginGroup],
     mut names: BTreeSet<String>,
 ) -> Result<Vec<PlannedAdoption<'a>>, CommandError> {
     let (mut planned, mut claimed) = (Vec::new(), BTreeSet::new());
@@ -149,7 +149,7 @@ async fn send_adoptions(
     request: &ScanRequest<'_>,
     planned: &mut [PlannedAdoption<'_>],
 ) -> Result<(), CommandError> {
-    let (mut progress, total, mut done) = (Progress::new(app), planned.len(), 0);
+    let (mut progress, total, mut done) = (ProgressReporter::new(app), planned.len(), 0);
     for batch in planned.chunks_mut(BATCH_SIZE) {
         let adoptions = batch.iter().map(|adoption| v1::StoredLoginAdoption {
             login: Some(adoption.account.login.clone()),

@@ -13,28 +13,27 @@ use client::Client;
 use model::{command::PutTarget, resource::target::ServerKey};
 
 use super::{
-    BATCH_SIZE, Progress, ScanRequest,
-    journal::{Journal, JournalEntry},
-    next_message,
+    BATCH_SIZE, ProgressReporter, ScanRequest, next_message,
     report::format_paths,
+    resume_file::{ResumeEntry, ResumeFile},
 };
 use crate::{app::App, exit::CommandError, query};
 
 #[derive(Default)]
-pub struct Inventory {
+pub struct StoreInventory {
     pub secrets: Vec<v1::ScannedSecret>,
-    pub accounts: Vec<Account>,
+    pub accounts: Vec<LoginGroup>,
     /// The selected logins and their copies, as the indexes of secret and login, each with the index of its account.
     pub(super) selected: BTreeMap<(usize, usize), Option<usize>>,
     /// The indexes of the secrets that contain each password.
     pub(super) holders: HashMap<u64, Vec<usize>>,
-    journal: Journal,
+    resume_file: ResumeFile,
     earlier_checks: HashMap<v1::StoredLogin, v1::CheckStoredLoginsResponse>,
 }
 
 /// One password of one user at one server.
 #[derive(Default)]
-pub struct Account {
+pub struct LoginGroup {
     pub login: v1::StoredLogin,
     pub check: v1::CheckStoredLoginsResponse,
     /// What prevents its adoption, apart from the problems in `check`.
@@ -46,14 +45,14 @@ pub struct Account {
     rank: usize,
 }
 
-impl Account {
+impl LoginGroup {
     /// The credential to declare, if nothing prevents that.
     pub fn plan(&self) -> Option<&v1::Credential> {
         self.check.plan.as_ref().filter(|_| self.problems.is_empty() && self.check.problems.is_empty())
     }
 }
 
-impl Inventory {
+impl StoreInventory {
     pub async fn read(app: &App, client: &Client, request: &ScanRequest<'_>) -> Result<Self, CommandError> {
         let servers = fetch_servers(client, request).await?;
         let mut inventory = Self::default();
@@ -61,10 +60,12 @@ impl Inventory {
             let (store, prefix) =
                 (request.store.to_owned(), request.options.prefix.clone().unwrap_or_default());
             let mut pages = client.scan_store(v1::ScanStoreRequest { store, prefix, cursor }).await?;
-            let (mut progress, mut is_last) = (Progress::new(app), false);
+            let (mut progress, mut is_last) = (ProgressReporter::new(app), false);
             while !is_last {
                 let page = next_message(&mut pages).await?;
-                inventory.journal.append(&JournalEntry { page: Some(page.clone()), ..Default::default() })?;
+                inventory
+                    .resume_file
+                    .append(&ResumeEntry { page: Some(page.clone()), ..Default::default() })?;
                 is_last = page.next_cursor.is_empty();
                 inventory.secrets.extend(page.secrets);
                 progress.show(format!("Read {} secrets", inventory.secrets.len()));
@@ -73,11 +74,8 @@ impl Inventory {
         inventory.secrets.sort_by(|one, other| one.path.cmp(&other.path));
         inventory.secrets.dedup_by(|one, other| one.path == other.path);
         inventory.secrets.iter_mut().for_each(|secret| request.complete_logins(secret));
+        request.check_patterns(&inventory.secrets)?;
         inventory.select_and_index(request);
-        if inventory.selected.is_empty() && !request.options.secrets.is_empty() {
-            let message = format!("`--secret` matches none of the {} secrets", inventory.secrets.len());
-            return Err(CommandError::refused(message, "`revolve store scan STORE --no-login` lists them"));
-        }
         inventory.group_copies(&servers, request.options.leave_copies);
         Ok(inventory)
     }
@@ -97,7 +95,7 @@ impl Inventory {
             }
         }
         pending.sort_by_key(|account| account.rank);
-        let (mut progress, mut done) = (Progress::new(app), total - pending.len());
+        let (mut progress, mut done) = (ProgressReporter::new(app), total - pending.len());
         for batch in pending
             .chunk_by_mut(|one, other| one.rank == other.rank)
             .flat_map(|round| round.chunks_mut(BATCH_SIZE))
@@ -115,7 +113,7 @@ impl Inventory {
                 // A problem may be fixed before the next run.
                 if account.plan().is_some() {
                     let (login, check) = (Some(account.login.clone()), Some(account.check.clone()));
-                    self.journal.append(&JournalEntry { login, check, ..Default::default() })?;
+                    self.resume_file.append(&ResumeEntry { login, check, ..Default::default() })?;
                 }
                 done += 1;
                 progress.show(format!("Checked {done} of {total} logins"));
@@ -126,7 +124,7 @@ impl Inventory {
 
     /// Removes the resume file, so that the next run reads the store again.
     pub fn finish(self) -> Result<(), CommandError> {
-        self.journal.remove()
+        self.resume_file.remove()
     }
 
     /// Loads the resume file. Returns the cursor from which to read on, or `None` if it has all pages.
@@ -140,9 +138,9 @@ impl Inventory {
         let Some(path) = &options.resume else { return Ok(cursor) };
         let scope =
             serde_json::json!([request.store, options.prefix, options.strategy, options.reuse_second_users]);
-        let (journal, entries) = Journal::open(path, &scope.to_string(), app.output.now())?;
-        self.journal = journal;
-        for JournalEntry { page, login, check, .. } in entries {
+        let (resume_file, entries) = ResumeFile::open(path, &scope.to_string(), app.output.now())?;
+        self.resume_file = resume_file;
+        for ResumeEntry { page, login, check, .. } in entries {
             self.earlier_checks.extend(login.zip(check));
             if let Some(page) = page {
                 cursor = Some(page.next_cursor).filter(|cursor| !cursor.is_empty());
@@ -207,14 +205,14 @@ impl Inventory {
                 Reverse(members.iter().map(|(index, _)| self.secrets[*index].changed_at_ms).max())
             });
             for (rank, members) in groups.into_iter().enumerate() {
-                let account = Account { rank, ..self.build_account(&members, leaves_copies) };
+                let account = LoginGroup { rank, ..self.build_account(&members, leaves_copies) };
                 self.selected.extend(members.into_iter().map(|member| (member, Some(self.accounts.len()))));
                 self.accounts.push(account);
             }
         }
     }
 
-    fn build_account(&self, members: &[(usize, usize)], leaves_copies: bool) -> Account {
+    fn build_account(&self, members: &[(usize, usize)], leaves_copies: bool) -> LoginGroup {
         let v1::FoundLogin { value_id, username, target, .. } =
             self.secrets[members[0].0].logins[members[0].1].clone();
         let indexes: BTreeSet<usize> = members.iter().map(|(index, _)| *index).collect();
@@ -240,13 +238,18 @@ impl Inventory {
                 format_paths(&left_copies)
             ));
         }
+        // The credential is named after the first path, which should be one that the user selected.
+        let mut ordered = Vec::from_iter(&indexes);
+        ordered.sort_by_key(|index| {
+            !members.iter().any(|member| member.0 == **index && self.selected.contains_key(member))
+        });
         let login = v1::StoredLogin {
-            paths: secrets().map(|secret| secret.path.clone()).collect(),
+            paths: ordered.into_iter().map(|index| self.secrets[*index].path.clone()).collect(),
             value_id,
             username,
             target,
         };
-        Account { login, problems, left_copies, ..Account::default() }
+        LoginGroup { login, problems, left_copies, ..LoginGroup::default() }
     }
 }
 

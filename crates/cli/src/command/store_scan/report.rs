@@ -7,7 +7,7 @@ use model::time::Time;
 use serde::Serialize;
 
 use super::{
-    inventory::{Account, Inventory},
+    inventory::{LoginGroup, StoreInventory},
     selection::format_address,
 };
 use crate::{
@@ -37,15 +37,15 @@ pub struct ScanRow {
     notes: Vec<String>,
 }
 
-pub fn rows(inventory: &Inventory) -> Vec<ScanRow> {
-    let (no_login, no_account) = (v1::FoundLogin::default(), Account::default());
+pub fn rows(inventory: &StoreInventory) -> Vec<ScanRow> {
+    let (no_login, no_account) = (v1::FoundLogin::default(), LoginGroup::default());
     let optional = |text: &str| (!text.is_empty()).then(|| text.to_owned());
     let rows = inventory.selected.iter().map(|(&(index, position), account)| {
         let secret = &inventory.secrets[index];
         let login = secret.logins.get(position).unwrap_or(&no_login);
         let account = account.map(|index| &inventory.accounts[index]);
         let (status, problems) = account.map_or_else(|| unmatched_status(secret, login), account_status);
-        let Account { check, adopted_as, .. } = account.unwrap_or(&no_account);
+        let LoginGroup { check, adopted_as, .. } = account.unwrap_or(&no_account);
         let holders = inventory.holders.get(&login.value_id).map_or(&[][..], Vec::as_slice);
         let copies = holders.iter().filter(|other| **other != index).take(MAX_LISTED_PATHS);
         ScanRow {
@@ -71,16 +71,31 @@ pub fn rows(inventory: &Inventory) -> Vec<ScanRow> {
     rows.collect()
 }
 
-pub fn print_summary(app: &App, inventory: &Inventory, rows: &[ScanRow]) {
+pub fn print_summary(app: &App, inventory: &StoreInventory, rows: &[ScanRow]) {
     let mut counts = BTreeMap::<_, usize>::new();
     rows.iter().for_each(|row| *counts.entry(row.status).or_default() += 1);
     let counts: Vec<_> = counts.iter().map(|(status, count)| format!("{count} {status}")).collect();
     let counts = if counts.is_empty() { String::new() } else { format!(": {}", counts.join(", ")) };
     app.output.print_note(&format!("Scanned {} secrets{counts}.", inventory.secrets.len()));
+    if inventory.secrets.is_empty() {
+        app.output.print_note(
+            "If you expected some, check `--prefix`. A path in Vault does not include the mount.",
+        );
+    }
+    let mut ready_counts = BTreeMap::<_, usize>::new();
+    let ready = inventory.accounts.iter().filter(|group| group.plan().is_some());
+    ready.flat_map(|group| &group.login.paths).for_each(|path| *ready_counts.entry(path).or_default() += 1);
+    ready_counts.retain(|_, count| *count > 1);
+    if !ready_counts.is_empty() {
+        app.output.print_note(&format!(
+            "warning: only one login per secret can be adopted: split {}, or choose with `--secret PATH#KEY`",
+            format_paths(&Vec::from_iter(ready_counts.into_keys().cloned()))
+        ));
+    }
 }
 
 /// Returns whether every secret was read.
-pub fn warn_of_unread_secrets(app: &App, inventory: &Inventory) -> bool {
+pub fn warn_of_unread_secrets(app: &App, inventory: &StoreInventory) -> bool {
     let unread = inventory.secrets.iter().filter(|secret| !secret.read_error.is_empty());
     let paths: Vec<_> = unread.map(|secret| secret.path.clone()).collect();
     if !paths.is_empty() {
@@ -99,7 +114,7 @@ pub fn format_paths(paths: &[String]) -> String {
     listed.chain(more).collect::<Vec<_>>().join(", ")
 }
 
-fn account_status(account: &Account) -> (&'static str, Vec<String>) {
+fn account_status(account: &LoginGroup) -> (&'static str, Vec<String>) {
     let problems = [account.check.problems.as_slice(), &account.problems].concat();
     let status = if account.adopted_as.is_some() {
         "adopted"
@@ -123,7 +138,7 @@ fn unmatched_status(secret: &v1::ScannedSecret, login: &v1::FoundLogin) -> (&'st
     } else if login.keys.is_empty() {
         "no password or key was recognized".to_owned()
     } else if login.username.is_empty() {
-        "it names no user: add `--account` and `--target`".to_owned()
+        format!("{} has no user: if it is a login, add `--account` and `--target`", format_paths(&login.keys))
     } else if login.host.is_empty() {
         "it names no host: add `--target`".to_owned()
     } else {

@@ -2,17 +2,29 @@
 
 use api::v1::{FoundLogin, ScannedSecret};
 
-use super::ScanRequest;
+use super::{ScanRequest, report::format_paths};
+use crate::exit::CommandError;
 
 impl ScanRequest<'_> {
     pub(super) fn selects(&self, path: &str, keys: &[String]) -> bool {
-        let matches = |pattern: &String| match pattern.split_once('#') {
-            Some((pattern, key)) => {
-                matches_pattern(pattern, path) && keys.iter().any(|name| matches_pattern(key, name))
-            }
-            None => matches_pattern(pattern, path),
-        };
-        self.options.secrets.is_empty() || self.options.secrets.iter().any(matches)
+        let patterns = &self.options.secrets;
+        patterns.is_empty() || patterns.iter().any(|pattern| matches_login(pattern, path, keys))
+    }
+
+    /// Fails if any pattern selects nothing, so that a mistyped one does not go unnoticed among others.
+    pub(super) fn check_patterns(&self, secrets: &[ScannedSecret]) -> Result<(), CommandError> {
+        let mut unused = self.options.secrets.clone();
+        for ScannedSecret { path, logins, .. } in secrets {
+            let keys: Vec<_> = logins.iter().flat_map(|login| login.keys.clone()).collect();
+            unused.retain(|pattern| !matches_login(pattern, path, &keys));
+        }
+        if unused.is_empty() {
+            return Ok(());
+        }
+        Err(CommandError::refused(
+            format!("`--secret` matches none of the {} secrets: {}", secrets.len(), format_paths(&unused)),
+            format!("`revolve store scan {} --no-login -o wide` lists their paths and keys", self.store),
+        ))
     }
 
     /// Fills in the target and the user where a secret lacks them. `--target` never overrides a host that it names.
@@ -39,6 +51,15 @@ impl ScanRequest<'_> {
 
 pub(super) fn format_address(FoundLogin { host, port, .. }: &FoundLogin) -> String {
     if *port == 0 || host.is_empty() { host.clone() } else { format!("{host}:{port}") }
+}
+
+fn matches_login(pattern: &str, path: &str, keys: &[String]) -> bool {
+    match pattern.split_once('#') {
+        Some((pattern, key)) => {
+            matches_pattern(pattern, path) && keys.iter().any(|name| matches_pattern(key, name))
+        }
+        None => matches_pattern(pattern, path),
+    }
 }
 
 fn matches_pattern(pattern: &str, text: &str) -> bool {

@@ -61,6 +61,14 @@ async fn fill_response(
     if let Some(reason) = refusal {
         return Err(problem(reason));
     }
+    // Checked first, because the keys that the other credential writes would look like unrelated ones.
+    for path in &wanted.paths {
+        if let Some(other) = state.credential_in_store(&scan.placement.store.name, path) {
+            return Err(problem(format!(
+                "secret `{path}` belongs to credential `{other}`, and can have only one: move this login to its own secret"
+            )));
+        }
+    }
     let (stores, strategy) = (opened.placements(scan)?, choose_strategy(&opened, &options.strategy)?);
     if let Strategy::AlternatingUsers { usernames: [_, second] } = &strategy {
         check_second_user(scan, &state, &opened, second, options.reuse_second_users).await?;
@@ -78,7 +86,7 @@ async fn fill_response(
         };
         list.push(describe_issue(&issue));
     }
-    response.notes.extend(check_writable(scan, &state, &opened, &stores).await?);
+    response.notes.extend(check_writable(scan, &opened, &stores).await?);
     response.plan = Some(v1::Credential {
         target: wanted.target.clone(),
         strategy: strategy.as_str().to_owned(),
@@ -151,7 +159,6 @@ async fn check_second_user(
 /// Checks that the store would accept a new password, and returns notices about the secrets' addresses.
 async fn check_writable(
     scan: &StoreScan,
-    state: &State,
     opened: &OpenedLogin,
     placements: &[v1::Placement],
 ) -> Result<Vec<String>, LoginError> {
@@ -161,11 +168,6 @@ async fn check_writable(
     let login = Login::new(&opened.login.principal, Password::generate(&target.secrets));
     let sample = Bundle::new(&name, 1, target, &login).map_err(problem)?;
     for (copy, v1::Placement { path, keys, .. }) in opened.copies.iter().zip(placements) {
-        if let Some(other) = state.credential_in_store(&scan.placement.store.name, path) {
-            return Err(problem(format!(
-                "secret `{path}` belongs to credential `{other}`, and can have only one"
-            )));
-        }
         let placement = workers::placement::StorePlacement { keys: keys.clone(), ..scan.placement.clone() };
         let store = scan.call.context.tools.store(&placement).await?;
         store.check(path, &sample).await.map_err(|fault| fault.with_context(&format!("secret `{path}`")))?;

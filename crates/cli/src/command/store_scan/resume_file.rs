@@ -18,7 +18,7 @@ const MAX_AGE: Span = Span::days(1);
 
 /// The start time, a page, or a checked login.
 #[derive(prost::Message)]
-pub struct JournalEntry {
+pub struct ResumeEntry {
     #[prost(uint64, tag = "1")]
     pub started_at_ms: u64,
     #[prost(message, optional, tag = "2")]
@@ -31,11 +31,11 @@ pub struct JournalEntry {
 
 /// Without a file, it records nothing.
 #[derive(Default)]
-pub struct Journal(Option<(PathBuf, File)>);
+pub struct ResumeFile(Option<(PathBuf, File)>);
 
-impl Journal {
+impl ResumeFile {
     /// Returns the entries of an earlier run with the same `scope`. Drops an entry that was cut off.
-    pub fn open(path: &Path, scope: &str, now: Time) -> Result<(Self, Vec<JournalEntry>), CommandError> {
+    pub fn open(path: &Path, scope: &str, now: Time) -> Result<(Self, Vec<ResumeEntry>), CommandError> {
         let failed = |error| file_error(path, &error);
         let unusable = |reason| {
             CommandError::usage(format!("`{}` {reason}", path.display()), "remove it, or name another file")
@@ -48,7 +48,7 @@ impl Journal {
         file.try_lock().map_err(|error| failed(error.into()))?;
         let (header, mut bytes) = (format!("revolve store scan 1 {scope}\n"), Vec::new());
         if file.read_to_end(&mut bytes).map_err(failed)? == 0 {
-            let start = JournalEntry { started_at_ms: now.0, ..Default::default() };
+            let start = ResumeEntry { started_at_ms: now.0, ..Default::default() };
             bytes = [header.as_bytes(), &start.encode_length_delimited_to_vec()].concat();
             file.write_all(&bytes).map_err(failed)?;
         }
@@ -56,7 +56,7 @@ impl Journal {
             .strip_prefix(header.as_bytes())
             .ok_or_else(|| unusable("is not from a scan with these arguments"))?;
         let (mut entries, mut complete_bytes) = (Vec::new(), header.len());
-        while let Ok(entry) = JournalEntry::decode_length_delimited(&mut rest) {
+        while let Ok(entry) = ResumeEntry::decode_length_delimited(&mut rest) {
             entries.push(entry);
             complete_bytes = bytes.len() - rest.len();
         }
@@ -67,7 +67,7 @@ impl Journal {
         Ok((Self(Some((path.to_owned(), file))), entries))
     }
 
-    pub fn append(&mut self, entry: &JournalEntry) -> Result<(), CommandError> {
+    pub fn append(&mut self, entry: &ResumeEntry) -> Result<(), CommandError> {
         let Some((path, file)) = &mut self.0 else { return Ok(()) };
         file.write_all(&entry.encode_length_delimited_to_vec()).map_err(|error| file_error(path, &error))
     }
