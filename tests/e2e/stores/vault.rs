@@ -106,6 +106,8 @@ async fn only_admins_scan_and_passwords_go_only_to_declared_targets() {
     node.assert_refused("revolve store scan estate --resume ops.token", "is not from a scan");
     node.assert_refused("revolve store scan estate --secret none", "matches none");
     node.assert_refused("revolve adopt --from-store estate --owner o", "--secret");
+    node.assert_refused("revolve store scan estate --secret bare --secret pooeld", "pooeld");
+    node.assert_refused(&format!("revolve {ADOPT} --secret pooled"), "--leave-copies");
     node.assert_refused("revolve adopt no-such-kind", "the name of a recipe");
     let audit = node.run("revolve audit list -o json");
     assert!(audit.contains("read 2 secrets") && audit.contains("store.test-login"), "{audit}");

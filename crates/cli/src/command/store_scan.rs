@@ -65,7 +65,7 @@ pub struct ScanOptions {
     reuse_second_users: bool,
     /// Take over only the selected secrets, although their other copies will stop working
     #[arg(long)]
-    leave_copies: bool,
+    pub leave_copies: bool,
     /// Do not test an account that had this many failed logins from scans within a day
     #[arg(long, value_name = "COUNT", default_value_t = 2, value_parser = clap::value_parser!(u32).range(1..=i64::from(caps::MAX_SCAN_FAILURES)))]
     pub max_failed_logins: u32,

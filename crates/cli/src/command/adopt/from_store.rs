@@ -43,11 +43,17 @@ pub async fn run(app: &App, args: &AdoptArgs, store: &str) -> CommandResult {
     let mut inventory = StoreInventory::read(app, &client, &request).await?;
     inventory.check_logins(app, &client, &request).await?;
     let is_complete = report::warn_of_unread_secrets(app, &inventory);
+    if !is_complete && !args.dry_run && !args.scan.leave_copies {
+        return Err(CommandError::refused(
+            "nothing was adopted, because an unreadable secret may hold a copy that a rotation would break",
+            "let the store's login read it, narrow the scan with `--prefix`, or add `--leave-copies`",
+        ));
+    }
     let mut planned = plan_adoptions(app, args, &mut inventory.accounts, names_in_use(app).await?)?;
     explain_consequences(app, args, &planned);
     let yaml = planned.iter().map(|adoption| adoption.yaml.as_str()).collect::<Vec<_>>().join("---\n");
     if !args.dry_run && !planned.is_empty() {
-        confirm(&app.output, args.yes, &format!("adopting {} logins", planned.len()), store)?;
+        confirm(&app.output, args.yes, &format!("adopting the selected logins ({})", planned.len()), store)?;
         send_adoptions(app, &client, &request, &mut planned).await?;
     }
     let rows = report::rows(&inventory);
