@@ -57,6 +57,10 @@ pub const OVERLAP_QUIET: Span = Span::minutes(5);
 pub const WATCH_INTERVAL: Span = Span::seconds(5);
 /// The longest time that an early rotation sets aside for its steps, in addition to the overlap.
 pub const KEY_EXPIRY_MARGIN: Span = Span::hours(1);
+/// Longest `tokenLifetime` of a key ring.
+pub const SIGNED_TOKEN_LIFETIME_MAX: Span = Span::days(400);
+/// Longest time for which a JWKS may be cached.
+pub const JWKS_MAX_AGE_MAX: Span = Span::days(7);
 /// The shortest time between a run of a schedule and an early one.
 pub const EARLY_RUN_GAP: Span = Span::seconds(10);
 /// How long before its expiry a key becomes a finding, if no rotation will replace it in time.

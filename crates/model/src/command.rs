@@ -211,6 +211,7 @@ crate::resource::commands_with_resources! {
     22 "rotation.abort" AbortRotation in process::rotation;
     23 "rotation.retry" RetryRotation in process::rotation;
     24 "rotation.confirm" ConfirmStep in process::rotation;
+    710 "rotation.reencrypted" ReportReencryption in process::rotation;
     30 "revocation.create" CreateRevocation in feed::event;
     31 "revocation.lift" LiftRevocation in feed::event;
     42 "feed.deliver" RecordDelivery in feed::receipt;

@@ -50,6 +50,8 @@ pub(crate) struct SecondaryIndex {
     own_logins: OrdMap<ManagedSystem, CredentialName>,
     /// The credentials of an identity.
     credentials: OrdSet<(IdentityName, CredentialName)>,
+    /// The certificates that name a trust bundle in `issuedBy`.
+    certificates: OrdSet<(CredentialName, CredentialName)>,
     /// The schedule that rotates a credential.
     schedules: OrdMap<CredentialName, ScheduleName>,
     /// The rotations of a credential that have ended, oldest first.
@@ -117,6 +119,9 @@ impl SecondaryIndex {
     }
 
     pub(crate) fn add_credential(&mut self, credential: &Credential) {
+        if let Some(bundle) = &credential.settings.issued_by {
+            self.certificates.insert((bundle.clone(), credential.name.clone()));
+        }
         self.credentials.insert((credential.identity.clone(), credential.name.clone()));
         self.own_logins.extend(
             credential
@@ -138,6 +143,9 @@ impl SecondaryIndex {
     }
 
     pub(crate) fn remove_credential(&mut self, credential: &Credential) {
+        if let Some(bundle) = &credential.settings.issued_by {
+            self.certificates.remove(&(bundle.clone(), credential.name.clone()));
+        }
         self.credentials.remove(&(credential.identity.clone(), credential.name.clone()));
         if let Some(access) = &credential.settings.access_for {
             self.own_logins.remove(&access.system);
@@ -214,6 +222,11 @@ impl SecondaryIndex {
     pub(crate) fn credentials_of(&self, identity: &IdentityName) -> impl Iterator<Item = &CredentialName> {
         let first = (identity.clone(), min_name());
         self.credentials.range(first..).take_while(move |(other, _)| other == identity).map(|(_, name)| name)
+    }
+
+    pub(crate) fn certificates_of(&self, bundle: &CredentialName) -> impl Iterator<Item = &CredentialName> {
+        let first = (bundle.clone(), min_name());
+        self.certificates.range(first..).take_while(move |(other, _)| other == bundle).map(|(_, name)| name)
     }
 
     pub(crate) fn zones(&self) -> impl Iterator<Item = &str> {

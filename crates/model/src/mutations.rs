@@ -51,6 +51,10 @@ mutations! {
     GrantOutlives = "grant-outlives";
     /// A worker acts before its intent is committed.
     EffectBeforeIntent = "effect-before-intent";
+    /// Signers get a key before the verifiers have it.
+    KeyUndistributed = "key-undistributed";
+    /// A key is dropped while its tokens are still valid.
+    TokenLifetimeSkipped = "token-lifetime-skipped";
 }
 
 /// The environment variable that names the bug to activate when the process starts.

@@ -234,7 +234,9 @@ impl State {
             let is_expired = newer >= caps::MAX_KEPT_VERSIONS
                 || version.refused.is_some_and(|refused| is_past_retention(refused, now));
             let is_kept = newer < always_kept || is_last_of_user || Some(version.number) == first;
-            if is_expired && !is_kept && is_proven_invalid(version) {
+            // A key without check URLs is never proven to be refused.
+            let is_dropped_key = version.state == VersionState::Destroyed && self.is_key_ring(name);
+            if is_expired && !is_kept && (is_proven_invalid(version) || is_dropped_key) {
                 expired.push(version);
             }
         }

@@ -208,13 +208,15 @@ impl State {
     }
 
     /// The required consumers that have not settled the event announcing `rotation`'s new version, even if that event
-    /// was pruned. Empty until the version is announced.
+    /// was pruned. Empty until the version is announced. For a key ring, those that its current phase waits for.
     pub fn awaited_consumers<'a>(&'a self, rotation: &'a Rotation) -> impl Iterator<Item = &'a Consumer> {
-        let published = rotation.published_revision;
-        self.required_consumers_of(rotation).filter(move |consumer| {
-            published.is_some_and(|revision| {
-                !consumer.has_settled(revision) || consumer.has_failed_instance(revision)
-            })
+        let of_ring = rotation.ring.iter().flat_map(|_| self.subscribers_of(&rotation.credential));
+        let of_login = rotation.ring.is_none().then(|| self.required_consumers_of(rotation));
+        of_ring.chain(of_login.into_iter().flatten()).filter(move |consumer| {
+            consumer.required
+                && self.awaited_revision(rotation, consumer).is_some_and(|revision| {
+                    !consumer.has_settled(revision) || consumer.has_failed_instance(revision)
+                })
         })
     }
 

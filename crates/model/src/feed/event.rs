@@ -47,6 +47,8 @@ pub enum EventKind {
     CredentialRestored,
     HoldLifted,
     GrantEnded,
+    /// A key has joined a key ring; verifiers must accept it. Requires feature level 4.
+    CredentialStaged,
 }
 
 impl EventKind {
@@ -56,6 +58,7 @@ impl EventKind {
         CredentialRestored = "credential-restored",
         HoldLifted = "hold-lifted",
         GrantEnded = "grant-ended",
+        CredentialStaged = "credential-staged",
     }
 }
 

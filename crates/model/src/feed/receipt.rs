@@ -187,9 +187,10 @@ impl State {
         let announcement = |id: &RotationId| {
             let rotation = self.rotations.get(id)?;
             let credential = self.credentials.get(&rotation.credential)?;
-            Some((rotation.published_revision?, credential.name.clone(), credential.target.clone()))
+            let revisions = rotation.published_revision.into_iter().chain(self.verifier_revisions(rotation));
+            Some(revisions.map(|revision| (revision, credential.name.clone(), credential.target.clone())))
         };
-        self.announced.iter().filter_map(announcement).collect()
+        self.announced.iter().filter_map(announcement).flatten().collect()
     }
 
     fn apply_ack(

@@ -15,11 +15,8 @@ use crate::{
     name::{CredentialName, RevocationId, RotationId},
     outcome::{CommandEffect, CommandOutcome},
     process::{
-        attempt::Step,
         grant::GrantEnd,
-        rotation::{
-            Rotation, RotationCause, RotationEvent, RotationOrder, RotationStage, TargetChange, transition,
-        },
+        rotation::{RotationCause, RotationEvent, RotationOrder, transition},
     },
     refusal::{Code, Refusal},
     resource::{
@@ -117,6 +114,7 @@ impl Apply for LiftRevocation {
                 ack_within,
             ));
         }
+        held_versions.keys().for_each(|credential| state.check_ring_wait_of(credential));
         Ok(CommandEffect::Revoked { id: self.id, revisions })
     }
 }
@@ -148,6 +146,7 @@ impl State {
             return self.revoke_grant(id, actor, command);
         }
         let mut versions = self.live_versions(&command.subject)?;
+        self.spare_encryption_keys(command, &mut versions)?;
         let obsolete = self.obsolete_replacements(command);
         let mut inherited = self.inherited_users_revoked_by(command);
         self.check_own_login_not_revoked(&versions)?;
@@ -184,8 +183,10 @@ impl State {
             Some(_) | None => Vec::new(),
         };
         let (id, revisions) = self.record_revocation(actor, command, &versions, announced);
-        if !is_hold {
-            for (credential, numbers) in versions {
+        for (credential, numbers) in versions {
+            if is_hold {
+                self.check_ring_wait_of(&credential);
+            } else {
                 self.retire_now(&credential, numbers, command.code);
             }
         }
@@ -333,77 +334,6 @@ impl State {
                 self.write_rotation(rotation);
             }
         }
-    }
-
-    /// Reorders the running rotation: it retires the revoked versions first, and then continues.
-    fn reorder_for_revocation(&mut self, id: RotationId, order: RotationOrder, numbers: Vec<u32>) {
-        let Some(mut rotation) = self.rotations.get(&id).cloned() else { return };
-        let cancelled = rotation.progress.attempt.take();
-        let mut completed_stages = rotation.completed_stages;
-        if cancelled.as_ref().is_some_and(|attempt| attempt.step == Step::Install) {
-            completed_stages = completed_stages.with(RotationStage::Uncertain);
-        }
-        rotation.target_change = TargetChange::Possible;
-        // An aborted rotation still ends as aborted only if the version that it restored is not revoked.
-        let stays_reverted = rotation.is_reverted() && rotation.to.is_some_and(|to| !numbers.contains(&to));
-        if !stays_reverted && rotation.reverting.take().is_some() {
-            rotation.from = self.version_in_use(&rotation);
-        }
-        if rotation.to.is_some_and(|to| numbers.contains(&to)) {
-            rotation.to = None;
-            rotation.published_revision = None;
-            for stage in [
-                RotationStage::Prepare,
-                RotationStage::Install,
-                RotationStage::Uncertain,
-                RotationStage::Verify,
-                RotationStage::Publish,
-            ] {
-                completed_stages = completed_stages.without(stage);
-            }
-        }
-        for stage in [RotationStage::Retire, RotationStage::Sever, RotationStage::ProveRefused] {
-            completed_stages = completed_stages.without(stage);
-        }
-        if completed_stages.contains(RotationStage::Rollback) {
-            self.withdraw_candidate(&rotation);
-        }
-        if !stays_reverted {
-            rotation.from = rotation.from.filter(|from| !numbers.contains(from));
-        }
-        // A version that was due for normal retirement, but is not revoked, is left alone for now.
-        let is_revoked = |number: &u32| {
-            let key = (rotation.credential.clone(), *number);
-            self.versions.get(&key).is_some_and(|version| version.state == VersionState::Revoked)
-        };
-        let others = numbers.iter().filter(|number| !rotation.retiring.contains(number));
-        let retiring: Vec<u32> = rotation.retiring.iter().chain(others).copied().filter(is_revoked).collect();
-        rotation.retiring = retiring;
-        rotation.order = order;
-        let Ok((stage, completed_stages)) =
-            transition(rotation.stage, RotationEvent::Reordered, order, completed_stages)
-        else {
-            return;
-        };
-        self.add_history_entry(&mut rotation, "turned around by a revocation".to_owned());
-        rotation.progress.retry = rotation.progress.retry.after_cancelling(cancelled);
-        rotation.failed_retirements = 0;
-        rotation.drain_until = None;
-        rotation.completed_stages = completed_stages;
-        self.enter_rotation_stage(rotation, stage);
-    }
-
-    /// A rollback may have removed the candidate at the target, so withdraw it until it is published again.
-    fn withdraw_candidate(&mut self, rotation: &Rotation) {
-        let Some(to) = rotation.to else { return };
-        self.credentials.update(&rotation.credential, |credential| {
-            credential.current = credential.current.filter(|current| *current != to)
-        });
-        self.update_versions(rotation, Some(to), |version| {
-            if version.state == VersionState::Active {
-                version.state = VersionState::Tainted;
-            }
-        });
     }
 
     /// The running rotations that would replace a revoked version, although `command` asks for no replacement.

@@ -53,9 +53,10 @@ impl Consumer {
     pub const fn deadline(&self, event: &Event) -> Time {
         let custom_timeout = match event.kind {
             EventKind::CredentialRevoked | EventKind::GrantEnded => self.silence.revoked_within,
-            EventKind::CredentialRotated | EventKind::CredentialRestored | EventKind::HoldLifted => {
-                self.silence.rotated_within
-            }
+            EventKind::CredentialStaged
+            | EventKind::CredentialRotated
+            | EventKind::CredentialRestored
+            | EventKind::HoldLifted => self.silence.rotated_within,
         };
         if custom_timeout.0 == 0 { event.deadline } else { event.at.plus(custom_timeout) }
     }

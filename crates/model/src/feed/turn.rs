@@ -252,6 +252,9 @@ impl State {
 
     /// Whether the previous version still works while the event's version is rolled out.
     fn is_in_overlap(&self, revision: u64) -> bool {
+        if self.is_ring_rollout(revision) {
+            return true;
+        }
         let mut announced = self.announced.iter().filter_map(|id| self.rotations.get(id));
         let Some(rotation) = announced.find(|rotation| rotation.published_revision == Some(revision)) else {
             return false;

@@ -51,6 +51,10 @@ impl<'a> FindingSearch<'a> {
             Kind::LoginRefused => Box::new(self.logins_refused()),
             Kind::AccessEnding => Box::new(self.access_ending()),
             Kind::KeyExpiring => Box::new(self.keys_expiring()),
+            Kind::KeyRotationWaiting => Box::new(
+                self.open_rotations().filter_map(move |rotation| self.key_rotation_waiting(rotation)),
+            ),
+            Kind::RevokedKeyTrusted => Box::new(self.revoked_keys_trusted()),
             Kind::SecretLeaked => Box::new(self.secrets_leaked().chain(self.recorded_findings(kind))),
             Kind::WorkerMissing => Box::new(self.workers_missing()),
             Kind::NodeAway => Box::new(self.nodes_unreachable()),

@@ -47,10 +47,12 @@ impl<'a> FindingSearch<'a> {
             last_failure_message(&rotation.progress.retry).or_else(|| describe_still_live(rotation))?
         } else {
             let all: Vec<String> = unreachable.into_iter().collect();
-            format!(
-                "{}. Start the unreachable server, or remove it from the target if it no longer exists",
-                all.join("; ")
-            )
+            let advice = if self.state.is_certificate(&rotation.credential) {
+                "The issuer must revoke it, and each of the target's `addresses` must serve its replacement"
+            } else {
+                "Start the unreachable server, or remove it from the target if it no longer exists"
+            };
+            format!("{}. {advice}", all.join("; "))
         };
         let since = first_attempt_in(rotation, &ENDING_STAGES);
         let versions: Vec<String> =
@@ -131,11 +133,14 @@ impl<'a> FindingSearch<'a> {
             ),
             None => end,
         };
-        let text = format!(
-            "every consumer of `{}` reports that it has switched, but the old login is still used{end}: {}",
-            rotation.credential,
-            sanitize_line(&rotation.used_by)
-        );
+        let (name, users) = (&rotation.credential, sanitize_line(&rotation.used_by));
+        let text = if self.state.is_certificate(name) {
+            format!("not every address serves the current certificate of `{name}`: {users}")
+        } else {
+            format!(
+                "every consumer of `{name}` reports that it has switched, but the old login is still used{end}: {users}"
+            )
+        };
         let next_step = format!("revolve rotation get {}", rotation.id);
         let object = format!("rotation/{}/used", rotation.id);
         Some(
@@ -157,7 +162,7 @@ fn describe_still_live(rotation: &Rotation) -> Option<String> {
     let retired =
         rotation.history[..still_live_index].iter().rfind(|entry| entry.stage == RotationStage::Retire);
     let retired = retired.map_or_else(String::new, |entry| format!(" (`retire` was {})", entry.note));
-    let blocked = if rotation.order == RotationOrder::RevokeFirst {
+    let blocked = if rotation.order == RotationOrder::RevokeFirst && rotation.ring.is_none() {
         ". No new version is created until then"
     } else {
         ""

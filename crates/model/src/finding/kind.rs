@@ -226,6 +226,10 @@ kinds! {
         "Applications are locked out when the key expires.";
     SecretLeaked = "secret-leaked", Critical, "leaked secrets may still work",
         "Anyone who has found the secret can use it.";
+    KeyRotationWaiting = "key-rotation-waiting", Warning, "key rotations are waiting",
+        "The old key stays trusted, and no further rotation can start.";
+    RevokedKeyTrusted = "revoked-key-trusted", Critical, "revoked keys may still be trusted",
+        "Anyone who has the key can forge what these verifiers accept.";
 }
 
 impl Kind {
@@ -264,6 +268,7 @@ impl Kind {
                 | Self::ReceiptLate
                 | Self::RolloutHalted
                 | Self::ReplacementMissing
+                | Self::RevokedKeyTrusted
         ) {
             caps::SELF_HEALING_DELAY
         } else if matches!(

@@ -21,6 +21,7 @@ mod envelope;
 mod expiry;
 mod gate_password;
 mod key_expiry;
+mod key_ring;
 mod kind;
 mod leak;
 mod legacy;

@@ -47,8 +47,10 @@ impl FindingSearch<'_> {
 
     /// Reports that a revocation disabled the last login, and an attempt to create its replacement failed.
     pub(super) fn replacement_missing(self, rotation: &Rotation) -> Option<Finding> {
-        let is_replacing = rotation.order == RotationOrder::RevokeFirst
-            && rotation.completed_stages.contains(RotationStage::ProveRefused);
+        let retired_after =
+            if rotation.ring.is_some() { RotationStage::Retire } else { RotationStage::ProveRefused };
+        let is_replacing =
+            rotation.order == RotationOrder::RevokeFirst && rotation.completed_stages.contains(retired_after);
         let failure = rotation.progress.retry.last_failure.as_ref().filter(|_| is_replacing)?;
         let credential = self
             .state

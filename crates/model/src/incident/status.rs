@@ -144,6 +144,11 @@ impl State {
             Some(_) if self.would_lock_out(leak) => {
                 "; Revolve logs in with it, so it is revoked only after its replacement".to_owned()
             }
+            Some(_)
+                if self.leaked_version(&leak.found).is_some_and(|version| self.protects_data(version)) =>
+            {
+                "; it encrypts data, so it is retired only after that data is re-encrypted".to_owned()
+            }
             Some(at) => format!("; the leaked version will be revoked no later than {at}"),
             None => String::new(),
         };
@@ -183,7 +188,7 @@ impl State {
                 Some(version) if version.state.is_live() => (Works, None),
                 Some(version) if version.state == VersionState::Revoked => (Ending, None),
                 Some(version) if version.refused.is_some() => (Refused, version.refused),
-                None if self.is_version_pruned(name, *number) => (Refused, None),
+                None if self.is_version_pruned(name, *number) && !self.is_key_ring(name) => (Refused, None),
                 Some(_) | None => (Unknown, None),
             },
             LeakSubject::Grant(_) => match self.leaked_grant(found) {

@@ -150,7 +150,9 @@ impl State {
     fn announced_rotation(&self, job: Job) -> Option<RotationId> {
         let Job::Rotation(id) = job else { return None };
         let rotation = self.rotations.get(&id)?;
-        let has_announced = rotation.published_revision.is_some() || rotation.stage == RotationStage::Drain;
+        let has_announced = rotation.published_revision.is_some()
+            || rotation.stage == RotationStage::Drain
+            || rotation.ring.is_some();
         (has_announced && !rotation.stage.is_terminal()).then_some(id)
     }
 

@@ -219,7 +219,8 @@ impl State {
     /// Records which consumer reads a credential. Raises a finding if a different consumer has read it before.
     pub(crate) fn record_read_by_consumer(&mut self, credential: &CredentialName, reader: &ConsumerName) {
         let Some(stored) = self.credentials.get(credential) else { return };
-        let (identity, is_shared) = (stored.identity.clone(), stored.shared.is_some());
+        let (identity, is_shared) =
+            (stored.identity.clone(), stored.shared.is_some() || self.has_key_ring(stored));
         let previous_reader = self.identity_activity(&identity).readers.get(credential).cloned();
         if previous_reader.as_ref() == Some(reader) || is_shared {
             return;

@@ -4,6 +4,7 @@ mod channel;
 mod identity;
 mod outage;
 mod readers;
+mod settings;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,7 +21,7 @@ use crate::{
         turn::{InstanceFailure, Turn},
     },
     level::Level,
-    name::{ConsumerName, CredentialName, IdentityName, TargetName},
+    name::{ConsumerName, CredentialName, TargetName},
     outcome::{CommandEffect, CommandOutcome},
     refusal::{Code, Refusal},
     resource::labels::{LabelSubscription, Labels, check_labels},
@@ -34,6 +35,7 @@ use crate::{
 pub use crate::feed::ranges::RevisionSet;
 pub use channel::{Channel, Webhook};
 pub use readers::CredentialReaders;
+pub use settings::ConsumerSettings;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Consumer {
@@ -85,20 +87,6 @@ pub struct Consumer {
     /// The instances that have failed on a new version, by name. Each halts the rollout of that version.
     #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_4")]
     pub instance_failures: BTreeMap<String, InstanceFailure>,
-}
-
-/// The declared fields that a consumer takes from [`PutConsumer`] unchanged. New ones belong here.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ConsumerSettings {
-    /// The environment that it runs in; empty if not declared.
-    pub environment: String,
-    /// Whether it receives only events and may not read secrets.
-    pub listen_only: bool,
-    /// Whether it is a gate, which admits workloads and holds their leases.
-    pub gate: bool,
-    /// The identity whose workloads may act as this consumer.
-    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_4")]
-    pub identity: Option<IdentityName>,
 }
 
 impl Row for Consumer {
@@ -272,6 +260,7 @@ impl PutConsumer {
         check_labels(&self.labels)?;
         self.silence.check()?;
         state.check_channel(self)?;
+        state.check_consumer_keys(self)?;
         state.check_isolation(self)
     }
 }

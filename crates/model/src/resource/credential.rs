@@ -2,6 +2,7 @@
 
 mod address;
 mod controls;
+mod removal;
 mod strategy;
 
 use std::collections::BTreeMap;
@@ -16,14 +17,14 @@ use crate::{
     incident::LeakAction,
     level::Level,
     name::{CredentialName, IdentityName, RotationId, StoreName, TargetName},
-    outcome::{CommandEffect, CommandOutcome},
+    outcome::CommandOutcome,
     process::attempt::PlaceholderKey,
     refusal::{Code, Refusal},
-    resource::{schedule::RemoveSchedule, target::Target},
+    resource::{key_ring::KeyRingPolicy, target::Target},
     sealed::Ciphertext,
     stored,
     table::Row,
-    time::Span,
+    time::{Span, Time},
 };
 
 pub use super::exception::RuleException;
@@ -31,6 +32,7 @@ pub use super::own_login::{AccessFor, ManagedSystem};
 pub use super::version::{KeyTimes, Version, VersionState};
 pub use address::ConsumerAddress;
 pub use controls::CompensatingControls;
+pub use removal::{ReleaseCredential, RemoveCredential};
 pub use strategy::Strategy;
 
 /// The warning that `apply` prints for a credential with neither a schedule nor an exception.
@@ -59,6 +61,12 @@ pub struct Credential {
     pub settings: CredentialSettings,
     #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_4")]
     pub placeholder: Option<Box<PlaceholderKey>>,
+    /// Until when copies of the JWKS may be cached under an earlier, longer `jwksMaxAge`.
+    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_4")]
+    pub jwks_cached_until: Option<Time>,
+    /// The versions below this number were issued before the `issued_by` bundle changed its authority.
+    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_4")]
+    pub reissue_below: u32,
 }
 
 /// The declared fields that a credential takes from [`PutCredential`] unchanged. New ones belong here.
@@ -77,6 +85,11 @@ pub struct CredentialSettings {
     /// How long `replace-first` waits before it revokes. Zero means [`caps::LEAK_DEADLINE`].
     #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_4")]
     pub leak_deadline: Span,
+    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_4")]
+    pub key_ring: Option<Box<KeyRingPolicy>>,
+    /// The trust bundle that holds the authority of this certificate.
+    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_4")]
+    pub issued_by: Option<CredentialName>,
 }
 
 impl Row for Credential {
@@ -128,17 +141,6 @@ pub struct AdoptedSecret {
     pub times: KeyTimes,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RemoveCredential {
-    pub name: CredentialName,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ReleaseCredential {
-    pub name: CredentialName,
-    pub reason: String,
-}
-
 impl Apply for PutCredential {
     fn level(&self) -> Level {
         // Custom store keys need level 3.
@@ -181,7 +183,10 @@ impl Apply for PutCredential {
             owed: old.and_then(|old| old.owed),
             settings: self.settings.clone(),
             placeholder: old.and_then(|old| old.placeholder.clone()),
+            jwks_cached_until: old.and_then(|old| old.jwks_cached_until_after(self, state.now())),
+            reissue_below: old.map_or(0, |old| old.reissue_below),
         };
+        let old_issuer = state.issuer_of(&self.name);
         let controls_changed =
             old.and_then(|old| old.settings.controls.as_ref()) != self.settings.controls.as_ref();
         if let Some(adopt) = &self.adopt {
@@ -199,110 +204,9 @@ impl Apply for PutCredential {
         if controls_changed {
             state.restart_control_watch(&self.name);
         }
+        state.check_ring_wait_of(&self.name);
+        state.check_issuer_wait(old_issuer);
         Ok(effect)
-    }
-}
-
-impl Apply for RemoveCredential {
-    const REMOVES: bool = true;
-
-    fn object(&self) -> String {
-        format!("credential/{}", self.name)
-    }
-
-    fn scopes<'a>(&'a self, _: &'a State) -> Vec<ChangeScope<'a>> {
-        vec![ChangeScope::Credential(&self.name)]
-    }
-
-    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
-        let credential = state.require_credential(&self.name)?;
-        state.check_not_webhook_signer(&self.name)?;
-        state.check_not_access_credential(&self.name)?;
-        if let Some(rotation) = credential.rotation.or(credential.owed) {
-            return refuse(Code::InUse, format!("credential `{}` is being rotated by {rotation}", self.name));
-        }
-        if let Some(live) = state.versions_of(&self.name).find(|version| version.state.is_live()) {
-            let (number, name) = (live.number, &self.name);
-            // `credential release` exists from level 2 on.
-            let message = if state.level() < Level::SECOND {
-                format!("version {number} of credential `{name}` is still honoured; revoke it first")
-            } else {
-                format!(
-                    "version {number} of credential `{name}` is still honoured; leave its login working with `revolve credential \
-                     release {name} --reason REASON`, or end it: `revolve revocation create credential {name} --reason-code \
-                     cessation-of-operation --reason REASON`"
-                )
-            };
-            return refuse(Code::InUse, message);
-        }
-        if let Some(schedule) = state.index.schedule_of(&self.name) {
-            return refuse(Code::InUse, format!("schedule `{schedule}` rotates credential `{}`", self.name));
-        }
-        state.lost.remove(&self.name);
-        state.control_watches.remove(&self.name);
-        state.readers.remove(&self.name);
-        if let Some(removed) = state.credentials.remove(&self.name) {
-            state.index.remove_credential(&removed);
-        }
-        Ok(CommandEffect::Changed)
-    }
-}
-
-impl Apply for ReleaseCredential {
-    const SINCE: Level = Level::SECOND;
-    const REMOVES: bool = true;
-
-    fn object(&self) -> String {
-        format!("credential/{}", self.name)
-    }
-
-    fn detail(&self) -> String {
-        self.reason.clone()
-    }
-
-    fn scopes<'a>(&'a self, _: &'a State) -> Vec<ChangeScope<'a>> {
-        vec![ChangeScope::Credential(&self.name)]
-    }
-
-    /// Stops managing the credential. The login keeps working at the target; its versions are dropped without being
-    /// declared dead.
-    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
-        check::required_text("reason", &self.reason, Code::TextRequired)?;
-        state.require_credential(&self.name)?;
-        state.check_not_webhook_signer(&self.name)?;
-        state.check_not_access_credential(&self.name)?;
-        if let Some(id) = state.blocking_rotation(&self.name) {
-            let message =
-                format!("credential `{}` is being rotated by {id}: wait for its end, or abort it", self.name);
-            return refuse(Code::RotationInFlight, message);
-        }
-        state.close_overlap(&self.name, "the credential is released: both versions live on");
-        state.abandon_pending_retirements(&self.name);
-        if let Some(schedule) = state.index.schedule_of(&self.name).cloned() {
-            let removal = RemoveSchedule { name: schedule };
-            removal.apply(state, "")?;
-            state.remove_generation(&removal.object());
-        }
-        let now = state.now();
-        let live: Vec<u32> = state
-            .versions_of(&self.name)
-            .filter(|version| version.sealed.is_some())
-            .map(|version| version.number)
-            .collect();
-        for number in live {
-            state.versions.update(&(self.name.clone(), number), |version| {
-                version.state = VersionState::Destroyed;
-                version.sealed = None;
-                version.revoked.get_or_insert(now);
-            });
-        }
-        state.lost.remove(&self.name);
-        state.control_watches.remove(&self.name);
-        state.readers.remove(&self.name);
-        if let Some(removed) = state.credentials.remove(&self.name) {
-            state.index.remove_credential(&removed);
-        }
-        Ok(CommandEffect::Changed)
     }
 }
 
@@ -332,6 +236,7 @@ impl State {
         check::span_in_range("leakDeadline", deadline, Span(0), caps::LEAK_DEADLINE_MAX)?;
         self.check_no_conflicting_credential(command)?;
         self.check_access_for(command)?;
+        self.check_key_settings(command)?;
 
         let own_workload = std::slice::from_ref(&identity.workload);
         let workloads = if command.workloads.is_empty() { own_workload } else { &command.workloads };
@@ -472,7 +377,7 @@ impl State {
     }
 }
 
-fn adopted_version(command: &PutCredential, adopt: &AdoptedSecret, now: crate::time::Time) -> Version {
+fn adopted_version(command: &PutCredential, adopt: &AdoptedSecret, now: Time) -> Version {
     Version {
         credential: command.name.clone(),
         number: adopt.version,

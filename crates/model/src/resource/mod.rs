@@ -8,6 +8,7 @@ pub mod former_server;
 pub mod freeze;
 pub mod generation;
 pub mod identity;
+pub mod key_ring;
 pub mod labels;
 pub mod notification;
 mod own_login;

@@ -69,6 +69,12 @@ pub struct ProviderProfile {
     /// Whether the parameters as a whole identify the system, as with a project at a web service, and not `host` and `port`.
     #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_4")]
     pub is_identified_by_params: bool,
+    /// Whether consumers verify the values themselves, so that they need a new one before it is used.
+    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_4")]
+    pub has_key_ring: bool,
+    /// Whether the values are certificates.
+    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_4")]
+    pub is_certificate: bool,
 }
 
 impl Row for Target {

@@ -44,6 +44,17 @@ pub struct KeyTimes {
     /// When the target itself stops accepting the value.
     pub expires: Option<Time>,
     pub last_used: Option<Time>,
+    /// When a certificate should be renewed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub renew_at: Option<Time>,
+}
+
+impl KeyTimes {
+    /// When to renew a certificate if its issuer suggests no time: after two thirds of its lifetime.
+    #[must_use]
+    pub fn default_renewal(starts: Time, expires: Time) -> Time {
+        Time(expires.0 - expires.since(starts).0 / 3)
+    }
 }
 
 impl Row for Version {

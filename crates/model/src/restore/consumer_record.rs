@@ -81,7 +81,7 @@ impl State {
                     }
                     EventKind::CredentialRevoked => self.replay_revocation(&key, Some(event.revision)),
                     EventKind::HoldLifted => self.replay_hold_lift(&key, holds),
-                    EventKind::GrantEnded => {}
+                    EventKind::CredentialStaged | EventKind::GrantEnded => {}
                 }
             }
             EventSubject::Grant(id) => {

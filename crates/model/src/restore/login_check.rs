@@ -236,6 +236,7 @@ impl State {
         let times = KeyTimes {
             expires: reported.expires.or(version.times.expires),
             last_used: last_used.max(version.times.last_used),
+            renew_at: reported.renew_at.or(version.times.renew_at),
         };
         if times != version.times {
             self.versions.update(key, |version| version.times = times);

@@ -336,6 +336,7 @@ impl State {
             let state = match (version.state, &version.sealed) {
                 (VersionState::Destroyed, _) => continue,
                 (_, Some(_)) if is_current => continue,
+                (VersionState::Tainted, Some(_)) if self.is_key_ring(credential) => continue,
                 (_, Some(_)) => {
                     retiring.push(number);
                     VersionState::Revoked
@@ -364,7 +365,9 @@ impl State {
             self.credentials.update(credential, |credential| credential.current = None);
         }
         summary.to_retire.extend(retiring.iter().map(|number| (credential.clone(), *number)));
-        self.restart_retirement(credential, retiring);
+        if !self.resume_ring_drain(credential, &retiring) {
+            self.restart_retirement(credential, retiring);
+        }
     }
 
     /// Aborts the rotations that were in progress in the backup. They have since advanced or been reversed.

@@ -80,7 +80,7 @@ pub(crate) fn implied_profile(provider: &str) -> ProviderProfile {
         is_manual: provider == "manual",
         naming: if provider == "redis" { ObjectNaming::KeyPatterns } else { ObjectNaming::Tables },
         default_port: (provider == "postgres").then_some(5432),
-        is_identified_by_params: false,
+        ..ProviderProfile::default()
     }
 }
 

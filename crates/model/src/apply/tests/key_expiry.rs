@@ -32,7 +32,7 @@ fn expiring_at(expires: Time) -> Machine {
     let mut machine = Machine::with_target();
     machine.ok(RaiseLevel { to: Level::FOURTH });
     let adopted = AdoptedSecret {
-        times: KeyTimes { expires: Some(expires), last_used: None },
+        times: KeyTimes { expires: Some(expires), ..KeyTimes::default() },
         ..adopt(&overlapping())
     };
     machine.ok(PutCredential { adopt: Some(adopted), ..credential("orders-db", overlapping()) });
@@ -143,10 +143,10 @@ fn a_finding_warns_two_weeks_ahead_when_the_key_cannot_rotate_in_time() {
 fn the_daily_check_updates_the_times_and_ignores_its_own_logins() {
     let mut machine = expiring_at(hour(5_000));
     machine.wait_until(hour(24));
-    let times = KeyTimes { expires: Some(hour(168)), last_used: Some(hour(3)) };
+    let times = KeyTimes { expires: Some(hour(168)), last_used: Some(hour(3)), renew_at: None };
     report(&mut machine, times);
     machine.wait_until(hour(48));
-    report(&mut machine, KeyTimes { expires: None, last_used: Some(hour(24)) });
+    report(&mut machine, KeyTimes { last_used: Some(hour(24)), ..KeyTimes::default() });
     assert_eq!((machine.version(1).times, next_run(&machine)), (times, hour(143)));
 }
 
@@ -169,4 +169,17 @@ fn a_restore_cancels_the_early_run_of_a_key_that_was_replaced_after_the_backup()
     backup.restore(entries, &params).unwrap();
     assert_eq!(backup.versions().get(&(name("orders-db"), 2)).unwrap().times.expires, Some(hour(300)));
     assert_eq!(backup.schedule_of(&name("orders-db")).unwrap().early_run, None);
+}
+
+#[test]
+fn a_certificate_is_renewed_after_two_thirds_of_its_lifetime_or_when_its_issuer_suggests() {
+    let mut machine = expiring_at(hour(1));
+    let target = machine.state.credentials.get(&name("orders-db")).unwrap().target.clone();
+    machine.state.targets.update(&target, |row| row.profile.get_or_insert_default().is_certificate = true);
+    report(&mut machine, KeyTimes { expires: Some(hour(900)), ..KeyTimes::default() });
+    assert_eq!(next_run(&machine), hour(600));
+    for renew_at in [Some(hour(30)), None] {
+        report(&mut machine, KeyTimes { renew_at, ..KeyTimes::default() });
+        assert_eq!(next_run(&machine), hour(30));
+    }
 }

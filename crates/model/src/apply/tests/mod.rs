@@ -32,6 +32,7 @@ mod instances;
 mod isolation;
 mod jobs;
 mod key_expiry;
+mod key_ring;
 mod key_rules;
 mod keys;
 mod labels;

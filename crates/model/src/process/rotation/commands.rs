@@ -62,6 +62,11 @@ impl Apply for AbortRotation {
             let message = format!("{} is in `{}` and cannot go back", self.id, rotation.stage.as_str());
             return refuse(Code::PastAbort, message);
         };
+        if state.may_sign_with_candidate(&rotation) && state.version_in_use(&rotation).is_none() {
+            let message =
+                format!("the new key of {} may be in use, and there is no key to go back to", self.id);
+            return refuse(Code::PastAbort, message);
+        }
         rotation.progress.cancel_attempt();
         rotation.completed_stages = completed;
         state.add_history_entry(&mut rotation, format!("abort asked for: {}", self.reason));
@@ -116,6 +121,7 @@ impl State {
         let id = RotationId(self.counters.rotations);
         let from = self.credentials.get(credential).and_then(|credential| credential.current);
         let retiring: Vec<u32> = from.into_iter().collect();
+        let has_key_ring = self.is_key_ring(credential);
         let mut rotation = Rotation {
             id,
             credential: credential.clone(),
@@ -125,7 +131,7 @@ impl State {
             to: None,
             retiring,
             stage: RotationStage::Prepare,
-            completed_stages: CompletedStages::default(),
+            completed_stages: CompletedStages::none(has_key_ring),
             progress: StepProgress::default(),
             failed_retirements: 0,
             published_revision: None,
@@ -145,6 +151,7 @@ impl State {
             last_used: None,
             reverting: None,
             is_closing_gate_connections: false,
+            ring: has_key_ring.then(Box::default),
         };
         if rotation.retiring.is_empty() && order == RotationOrder::OverlapFirst {
             for stage in [
@@ -176,8 +183,10 @@ impl State {
             rotation.finish_reverse_overlap();
         }
         let (id, stage, credential) = (rotation.id, rotation.stage, rotation.credential.clone());
-        if stage == RotationStage::Drain && !rotation.is_acknowledged {
-            rotation.drain_until = Some(self.now().plus(rotation.policy.overlap_max));
+        rotation.reset_ring_wait(self.now());
+        if stage == RotationStage::Drain && !rotation.is_acknowledged && rotation.ring.is_none() {
+            let has_deadline = !self.has_served_certificate(&credential);
+            rotation.drain_until = has_deadline.then(|| self.now().plus(rotation.policy.overlap_max));
             rotation.is_closing_gate_connections = false;
             rotation.held_until =
                 (rotation.overlap_min > Span(0)).then(|| self.now().plus(rotation.overlap_min));
@@ -197,7 +206,9 @@ impl State {
         }
         if stage == RotationStage::Settled {
             self.rotate_if_exposed(&credential);
+            self.reissue_if_outdated(&credential);
         }
+        self.check_issuer_wait(self.issuer_of(&credential));
     }
 
     /// When a repair finishes, queues the other versions that are still live for an ordinary drain and retirement.

@@ -18,10 +18,13 @@ impl State {
                 self.update_versions(rotation, rotation.to, |version| version.verified = Some(now))
             }
             RotationStage::Publish => self.publish_candidate(rotation),
-            RotationStage::Retire => self.update_versions(rotation, rotation.retiring.clone(), |version| {
-                version.state = version.state.max(VersionState::Revoked);
-                version.revoked.get_or_insert(now);
-            }),
+            RotationStage::Retire => {
+                self.update_versions(rotation, rotation.retiring.clone(), |version| {
+                    version.state = version.state.max(VersionState::Revoked);
+                    version.revoked.get_or_insert(now);
+                });
+                self.announce_dropped_keys(rotation, &rotation.retiring);
+            }
             RotationStage::ProveRefused => {
                 self.mark_inherited_untested(rotation);
                 self.destroy_retired_versions(rotation);
@@ -32,6 +35,7 @@ impl State {
             RotationStage::Prepare
             | RotationStage::Install
             | RotationStage::Uncertain
+            | RotationStage::Distribute
             | RotationStage::Drain
             | RotationStage::Sever
             | RotationStage::Quarantined
@@ -60,6 +64,7 @@ impl State {
             None,
             ack_within,
         );
+        self.reissue_certificates(rotation);
     }
 
     /// Erases the secrets of the old versions and notifies consumers, once the versions are proven to be refused.
@@ -91,7 +96,9 @@ impl State {
             self.versions.update(&key, |version| {
                 version.state = VersionState::Destroyed;
                 version.sealed = None;
-                let is_proven = version.places.iter().all(|place| place.found == PlaceStatus::Refused);
+                // Only check URLs can show that a key is refused.
+                let is_proven = (rotation.ring.is_none() || !version.places.is_empty())
+                    && version.places.iter().all(|place| place.found == PlaceStatus::Refused);
                 version.refused = (is_probed && is_proven).then_some(now);
                 version.revoked_revision = version.revoked_revision.or(revision);
             });
@@ -112,6 +119,7 @@ impl State {
                 version.state = VersionState::Active;
             }
         });
+        self.announce_dropped_keys(rotation, rotation.staged_version().as_slice());
         if rotation.published_revision.is_some() {
             self.credentials.update(&rotation.credential, |credential| credential.current = rotation.from);
             let ack_within = rotation.policy.ack_within;

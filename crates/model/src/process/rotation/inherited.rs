@@ -43,6 +43,11 @@ impl State {
     }
 
     fn inherited_users(&self, credential: &Credential) -> Vec<String> {
+        // Keys and certificates have no user with an earlier password.
+        let profile = self.targets.get(&credential.target).map(|target| target.profile()).unwrap_or_default();
+        if profile.has_key_ring || profile.is_certificate {
+            return Vec::new();
+        }
         // A released version or a rolled-back candidate says nothing about which password works now.
         let is_relevant = |version: &&Version| {
             version.state != VersionState::Destroyed || version.revoked_revision.is_some()

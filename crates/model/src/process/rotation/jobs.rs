@@ -82,7 +82,11 @@ impl State {
 
     /// Rechecks whether a rotation must wait for jobs or consumers, and advances it if not.
     pub(in crate::process) fn recheck_rotation_waits(&mut self, id: RotationId) {
-        if self.rotations.get(&id).is_some_and(|rotation| rotation.stage == RotationStage::Drain) {
+        if self
+            .rotations
+            .get(&id)
+            .is_some_and(|rotation| rotation.stage == RotationStage::Drain || rotation.is_in_ring_wait())
+        {
             self.check_drain(id);
         } else {
             self.update_job_wait(id);
@@ -182,7 +186,8 @@ impl State {
             | RotationStage::Publish => has_no_overlap(credential),
             RotationStage::Retire | RotationStage::Sever => self.retires_user_of(rotation, version),
             RotationStage::Rollback => rotation.to == Some(version) || has_no_overlap(credential),
-            RotationStage::Drain
+            RotationStage::Distribute
+            | RotationStage::Drain
             | RotationStage::ProveRefused
             | RotationStage::Quarantined
             | RotationStage::Settled

@@ -7,16 +7,19 @@
 //! ```
 //! A revocation reverses the order ([`RotationOrder::RevokeFirst`]): retire, sever and prove come first, then prepare through
 //! publish. If an unrevoked older version is still accepted after that, the rotation continues from drain with it.
+//! A key ring adds `distribute` after `install`; see the module `key_ring`.
 
 pub(super) mod commands;
 mod effects;
 mod gates;
 pub(super) mod inherited;
 mod jobs;
+mod key_ring;
 pub mod manual;
 mod outcomes;
 pub(super) mod overlap;
 pub(super) mod pending_retirement;
+mod reorder;
 mod revert;
 mod untouched;
 
@@ -38,6 +41,7 @@ use crate::{
 };
 
 pub use commands::*;
+pub use key_ring::{ReportReencryption, RingProgress};
 pub use manual::ConfirmStep;
 pub use untouched::TargetChange;
 
@@ -98,6 +102,9 @@ pub struct Rotation {
     /// `overlapMax` has passed, and `drain_until` was extended so that gates can close connections on the old version.
     #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_4")]
     pub is_closing_gate_connections: bool,
+    /// Set if the credential is a key ring.
+    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_4")]
+    pub ring: Option<Box<RingProgress>>,
 }
 
 impl Row for Rotation {
@@ -132,7 +139,9 @@ impl JobProcess for Rotation {
     fn step(&self) -> Option<Step> {
         let is_watched = self.stage == RotationStage::Drain && self.is_acknowledged;
         let step = if is_watched { Some(Step::Watch) } else { self.stage.step() };
-        step.filter(|_| self.job_wait_until.is_none() && self.deferred_until.is_none())
+        step.filter(|_| {
+            self.job_wait_until.is_none() && self.deferred_until.is_none() && !self.is_in_ring_wait()
+        })
     }
 
     fn step_timeout(&self) -> Span {
@@ -151,7 +160,7 @@ impl JobProcess for Rotation {
         let overlap = self.held_until.into_iter().chain(self.drain_until).min();
         let waits_until = self.job_wait_until.into_iter().chain(self.deferred_until).min();
         let next = waits_until.or(overlap.filter(|_| self.stage == RotationStage::Drain));
-        next.filter(|_| !is_observing && !self.is_finished())
+        next.or(self.ring_wait_until()).filter(|_| !is_observing && !self.is_finished())
     }
 }
 
@@ -200,7 +209,8 @@ impl RotationOrder {
     #[must_use]
     pub fn next_stage(self, completed: CompletedStages) -> RotationStage {
         let skipped = |stage| stage == RotationStage::Sever && is_mutated(Mutation::SessionsKept);
-        match self.stages().iter().copied().find(|stage| !completed.contains(*stage) && !skipped(*stage)) {
+        let stages = if completed.has_key_ring() { self.ring_stages() } else { self.stages() };
+        match stages.iter().copied().find(|stage| !completed.contains(*stage) && !skipped(*stage)) {
             Some(RotationStage::Install) if completed.contains(RotationStage::Uncertain) => {
                 RotationStage::Uncertain
             }
@@ -235,6 +245,8 @@ pub enum RotationStage {
     /// Finished: the old version is proven to be refused.
     Settled,
     Aborted,
+    /// Verifiers must accept the candidate of a key ring. It follows `Install`, but stages are stored by position.
+    Distribute,
 }
 
 impl RotationStage {
@@ -242,6 +254,7 @@ impl RotationStage {
         Prepare = "prepare",
         Install = "install",
         Uncertain = "uncertain",
+        Distribute = "distribute",
         Verify = "verify",
         Publish = "publish",
         Drain = "drain",
@@ -259,7 +272,7 @@ impl RotationStage {
         matches!(self, Self::Settled | Self::Aborted)
     }
 
-    /// The step that a worker must perform in this stage. `None` while draining, quarantined or finished.
+    /// The step that a worker must perform in this stage. `None` while waiting for consumers, quarantined or finished.
     #[must_use]
     pub const fn step(self) -> Option<Step> {
         match self {
@@ -272,7 +285,7 @@ impl RotationStage {
             Self::Sever => Some(Step::Sever),
             Self::ProveRefused => Some(Step::ProveRefused),
             Self::Rollback => Some(Step::Rollback),
-            Self::Drain | Self::Quarantined | Self::Settled | Self::Aborted => None,
+            Self::Distribute | Self::Drain | Self::Quarantined | Self::Settled | Self::Aborted => None,
         }
     }
 }
@@ -382,12 +395,19 @@ pub fn transition(
             Ok((S::Retire, completed.without(S::Retire).without(S::Sever)))
         }
 
-        (S::Drain, E::Drained) => advance(completed.with(S::Drain)),
+        (S::Distribute | S::Drain, E::Drained) => advance(completed.with(stage)),
         (S::Drain, E::InUse | E::Unfinished | E::Lost | E::Failed { .. }) => Ok((S::Drain, completed)),
         (S::Drain, E::Held) => Ok((S::Quarantined, completed)),
 
         (
-            S::Prepare | S::Install | S::Uncertain | S::Verify | S::Publish | S::Drain | S::Quarantined,
+            S::Prepare
+            | S::Install
+            | S::Uncertain
+            | S::Distribute
+            | S::Verify
+            | S::Publish
+            | S::Drain
+            | S::Quarantined,
             E::AbortRequested,
         ) if can_roll_back(stage, order, completed) => Ok(if completed.contains(S::Prepare) {
             (S::Rollback, completed.with(S::Rollback))
@@ -415,6 +435,7 @@ fn can_roll_back(stage: RotationStage, order: RotationOrder, completed: Complete
         RotationStage::Prepare
         | RotationStage::Install
         | RotationStage::Uncertain
+        | RotationStage::Distribute
         | RotationStage::Verify
         | RotationStage::Publish
         | RotationStage::Drain

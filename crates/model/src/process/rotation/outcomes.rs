@@ -28,9 +28,11 @@ impl State {
         if let StepOutcome::Prepared { principal, .. } | StepOutcome::Reserved { principal } = outcome {
             self.check_candidate(&rotation, principal)?;
         }
+        let replaces_places = rotation.stage == RotationStage::Sever
+            || rotation.stage == RotationStage::Retire && rotation.ring.is_some();
         if let StepOutcome::Observed { places, .. } = outcome {
             self.record_place_statuses(&rotation, places);
-        } else if rotation.stage == RotationStage::Sever && matches!(outcome, StepOutcome::Done { .. }) {
+        } else if replaces_places && matches!(outcome, StepOutcome::Done { .. }) {
             self.record_place_statuses(&rotation, &[]);
         }
         let event = self.prevent_giving_up(&rotation, self.rotation_event_for(&rotation, outcome));
@@ -149,7 +151,8 @@ impl State {
                     self.level() >= Level::THIRD && rotation.order == RotationOrder::RevokeFirst;
                 (rotation.cause == RotationCause::Revoked || is_reordered) && current.is_none()
             }
-            RotationStage::Drain
+            RotationStage::Distribute
+            | RotationStage::Drain
             | RotationStage::Quarantined
             | RotationStage::Settled
             | RotationStage::Aborted => false,

@@ -47,9 +47,18 @@ impl State {
         }
     }
 
+    /// Advances a rotation that waits for consumers, if it can.
+    pub(crate) fn check_drain(&mut self, id: RotationId) {
+        if self.rotations.get(&id).is_some_and(|rotation| rotation.ring.is_some()) {
+            self.check_ring_wait(id);
+        } else {
+            self.check_overlap(id);
+        }
+    }
+
     /// Ends the drain when all required consumers have acknowledged or the overlap has expired, unless a consumer job
     /// still needs it.
-    pub(crate) fn check_drain(&mut self, id: RotationId) {
+    fn check_overlap(&mut self, id: RotationId) {
         if self.update_job_wait(id) || self.extend_overlap_for_gates(id) {
             return;
         }
@@ -159,6 +168,8 @@ impl State {
     fn runs_full_overlap(&self, rotation: &Rotation) -> bool {
         let Some(credential) = self.credentials.get(&rotation.credential) else { return false };
         credential.strategy.has_overlap()
+            && rotation.ring.is_none()
+            && !self.has_served_certificate(&credential.name)
             && !rotation.is_reverted()
             && self.required_consumers_of(rotation).next().is_none()
     }
@@ -217,7 +228,9 @@ impl State {
     /// Rechecks every rotation that waits for consumers.
     pub(crate) fn check_drains(&mut self) {
         let is_draining = |id: &&RotationId| {
-            self.rotations.get(id).is_some_and(|rotation| rotation.stage == RotationStage::Drain)
+            self.rotations
+                .get(id)
+                .is_some_and(|rotation| rotation.stage == RotationStage::Drain || rotation.is_in_ring_wait())
         };
         let waiting: Vec<RotationId> = self.announced.iter().filter(is_draining).copied().collect();
         for id in waiting {

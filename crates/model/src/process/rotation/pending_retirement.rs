@@ -49,7 +49,7 @@ impl State {
             to: None,
             retiring: numbers,
             stage: RotationStage::Retire,
-            completed_stages: CompletedStages::default(),
+            completed_stages: CompletedStages::none(rotation.ring.is_some()),
             progress: StepProgress::default(),
             failed_retirements: 0,
             published_revision: None,
@@ -63,6 +63,7 @@ impl State {
             last_used: None,
             reverting: None,
             is_closing_gate_connections: false,
+            ring: rotation.ring.as_ref().map(|_| Box::default()),
             ..rotation.clone()
         };
         follow_up.progress.retry =

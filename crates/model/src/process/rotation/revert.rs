@@ -19,12 +19,17 @@ impl State {
     /// version as soon as it is verified, even if publishing it to another store fails.
     pub(super) fn needs_reverse_overlap(&self, rotation: &Rotation) -> bool {
         let Some(credential) = self.credentials.get(&rotation.credential) else { return false };
+        if rotation.ring.is_some() {
+            return self.may_sign_with_candidate(rotation) && self.version_in_use(rotation).is_some();
+        }
         // Below feature level 4, an abort always retires the new version immediately.
         self.level() >= Level::FOURTH
             && credential.strategy.has_overlap()
             && rotation.completed_stages.contains(RotationStage::Verify)
             && self.version_in_use(rotation).is_some()
-            && (!credential.stores.is_empty() || !self.consumers_that_may_have_switched(rotation).is_empty())
+            && (!credential.stores.is_empty()
+                || self.has_served_certificate(&credential.name)
+                || !self.consumers_that_may_have_switched(rotation).is_empty())
     }
 
     fn consumers_that_may_have_switched(&self, rotation: &Rotation) -> BTreeSet<ConsumerName> {
@@ -63,6 +68,7 @@ impl State {
             rotation.completed_stages.without(RotationStage::Rollback).with(RotationStage::Publish);
         rotation.overlap_min = Span(0);
         (rotation.is_acknowledged, rotation.used_by, rotation.last_used) = (false, String::new(), None);
+        self.reissue_certificates(rotation);
     }
 }
 

@@ -65,6 +65,7 @@ fn completed_before(stage: RotationStage, order: RotationOrder) -> CompletedStag
         }
         RotationStage::Prepare
         | RotationStage::Install
+        | RotationStage::Distribute
         | RotationStage::Verify
         | RotationStage::Publish
         | RotationStage::Drain

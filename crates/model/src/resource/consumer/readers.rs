@@ -89,7 +89,7 @@ impl State {
     pub fn sharing_warning(&self, put: &PutConsumer) -> Option<String> {
         let named = put.subscription.credentials.iter().filter_map(|name| self.credentials.get(name));
         named
-            .filter(|credential| !put.settings.listen_only && !self.has_sharing_exception(credential))
+            .filter(|credential| !put.settings.listen_only && !self.may_be_shared_by_name(credential))
             .find_map(|credential| {
                 let other = self.readers_of(credential).into_iter().find(|name| **name != put.name)?;
                 Some(sharing_message(credential, other, &put.name))
@@ -112,7 +112,7 @@ impl State {
         {
             let credential = self.require_credential(name)?;
             self.check_environment(&put.name, &put.settings.environment, credential, Code::InvalidRequest)?;
-            if put.settings.listen_only || self.has_sharing_exception(credential) {
+            if put.settings.listen_only || self.may_be_shared_by_name(credential) {
                 continue;
             }
             let is_isolated = |other: &&Consumer| {
@@ -207,6 +207,11 @@ impl State {
             credential.name
         );
         refuse(code, message)
+    }
+
+    /// A key ring is meant for several consumers. A broad subscription still does not start to share one.
+    fn may_be_shared_by_name(&self, credential: &Credential) -> bool {
+        self.has_sharing_exception(credential) || self.has_key_ring(credential)
     }
 
     fn has_sharing_exception(&self, credential: &Credential) -> bool {

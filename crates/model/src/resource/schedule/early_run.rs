@@ -4,7 +4,7 @@ use super::Schedule;
 use crate::{
     State, caps,
     name::CredentialName,
-    resource::credential::Version,
+    resource::credential::{KeyTimes, Version},
     time::{Span, Time},
 };
 
@@ -21,9 +21,23 @@ impl Version {
     pub(crate) fn expiry_margin(&self, expires: Time) -> Span {
         Span(expires.since(self.created).0 / 10).min(caps::KEY_EXPIRY_MARGIN)
     }
+
+    /// When to renew a certificate. If a run has already failed to do so, the next one waits for half of the remaining time.
+    fn renewal_time(&self, expires: Time, last_run: Option<Time>) -> Option<Time> {
+        let wanted = self.times.renew_at.unwrap_or_else(|| KeyTimes::default_renewal(self.created, expires));
+        let wanted = wanted.max(self.created.plus(caps::EARLY_RUN_GAP));
+        let Some(last_run) = last_run.filter(|last_run| *last_run >= wanted) else { return Some(wanted) };
+        let retry = last_run.plus(Span(expires.since(last_run).0 / 2).max(caps::EARLY_RUN_GAP));
+        (retry < expires).then_some(retry)
+    }
 }
 
 impl State {
+    pub(crate) fn is_certificate(&self, credential: &CredentialName) -> bool {
+        let target = self.credentials.get(credential).and_then(|row| self.targets.get(&row.target));
+        target.is_some_and(|target| target.profile().is_certificate)
+    }
+
     /// Updates the early run of a credential's schedule. It changes nothing below feature level 4, where no version has an expiry.
     pub(crate) fn plan_early_run(&mut self, credential: &CredentialName) {
         let Some(schedule) = self.schedule_of(credential) else { return };
@@ -42,6 +56,9 @@ impl State {
         let rotation = credential.rotation.and_then(|id| self.rotations.get(&id));
         if rotation.is_some_and(|rotation| rotation.from == credential.current) {
             return None;
+        }
+        if self.is_certificate(&credential.name) {
+            return version.renewal_time(expires, schedule.last);
         }
         let overlap = if credential.strategy.has_overlap() { schedule.policy.overlap_max } else { Span(0) };
         let wanted = Time(expires.0.saturating_sub(overlap.0 + version.expiry_margin(expires).0));

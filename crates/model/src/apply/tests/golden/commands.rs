@@ -20,6 +20,7 @@ pub(super) fn commands() -> Vec<Command> {
         workers(),
         super::super::approval::golden_commands(),
         crate::apply::tests::calls::golden(),
+        vec![crate::apply::tests::key_ring::reencrypted(Some("edge"), 2).into()],
     ]
     .concat()
 }

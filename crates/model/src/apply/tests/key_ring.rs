@@ -1,0 +1,374 @@
+//! The three phases of a key ring's rotation.
+
+use super::{
+    Machine,
+    key_expiry::finding_texts,
+    machine::{adopt, consumer, credential, identity, overlapping, revoke, schedule, target},
+    name,
+};
+use crate::{
+    State,
+    command::{
+        AbortRotation, Command, ConfirmRestore, LiftRevocation, LockIdentity, PutConsumer, PutCredential,
+        PutTarget, RaiseLevel, Receipt, ReleaseCredential, ReportReencryption, TakeTurn, WaiveReceipt,
+    },
+    feed::event::{
+        EventKind::{CredentialRevoked, CredentialRotated, CredentialStaged},
+        ReasonCode, RevocationSubject,
+    },
+    finding::Kind,
+    ledger::LedgerChainError,
+    level::Level,
+    name::{RevocationId, RotationId},
+    outcome::CommandEffect,
+    process::{attempt::Step, rotation::RotationStage as Stage},
+    refusal::Code,
+    resource::{
+        credential::Strategy,
+        key_ring::{KeyRingPolicy, KeyRole},
+        target::ProviderProfile,
+    },
+    restore::RestoreParams,
+    time::Span,
+};
+
+const LIFETIME: Span = Span::hours(2);
+const CACHE: Span = Span::minutes(5);
+const TOKENS: KeyRingPolicy =
+    KeyRingPolicy { token_lifetime: LIFETIME, jwks_max_age: None, encrypts_data: false };
+const JWKS: KeyRingPolicy = KeyRingPolicy { jwks_max_age: Some(CACHE), ..TOKENS };
+const DATA: KeyRingPolicy = KeyRingPolicy { token_lifetime: Span(0), encrypts_data: true, ..TOKENS };
+
+fn key_target() -> PutTarget {
+    PutTarget { profile: Some(ProviderProfile { has_key_ring: true, ..Default::default() }), ..target("db") }
+}
+
+fn key(policy: KeyRingPolicy) -> PutCredential {
+    let mut put = credential("orders-db", overlapping());
+    put.settings.key_ring = Some(Box::new(policy));
+    put
+}
+
+fn party(text: &str, role: KeyRole) -> PutConsumer {
+    let mut put = consumer(text, true);
+    put.settings.key_role = role;
+    put
+}
+
+fn without_consumers(policy: KeyRingPolicy) -> Machine {
+    let mut machine = Machine::new();
+    machine.ok(RaiseLevel { to: Level::NEWEST });
+    machine.ok(identity("orders"));
+    machine.ok(key_target());
+    machine.ok(PutCredential { adopt: Some(adopt(&overlapping())), ..key(policy) });
+    machine.ok(schedule("nightly", "orders-db"));
+    machine
+}
+
+fn distributing(policy: KeyRingPolicy) -> (Machine, RotationId) {
+    let mut machine = without_consumers(policy);
+    machine.ok(party("signer", KeyRole::Signer));
+    machine.ok(party("verifier", KeyRole::Verifier));
+    let id = machine.trigger();
+    assert_eq!(machine.run(id), [Step::Prepare, Step::Install]);
+    (machine, id)
+}
+
+fn draining(policy: KeyRingPolicy) -> (Machine, RotationId) {
+    let (mut machine, id) = distributing(policy);
+    acknowledge(&mut machine, "verifier");
+    machine.wait(CACHE);
+    assert_eq!(machine.run(id), [Step::Verify, Step::Publish]);
+    (machine, id)
+}
+
+fn acknowledge(machine: &mut Machine, consumer: &str) {
+    machine.deliver(consumer);
+    assert_eq!(machine.send_receipt(consumer, Receipt::Enforced, &[(1, machine.state.revision())]), []);
+}
+
+fn waive(machine: &mut Machine, consumer: &str) {
+    let revision = machine.state.revision();
+    machine.ok(WaiveReceipt {
+        consumer: name(consumer),
+        revision,
+        reason: "it is down".into(),
+        lasts: Span(0),
+    });
+}
+
+fn ring(machine: &Machine) -> Vec<u32> {
+    machine.state.key_ring(&machine.credential()).iter().map(|version| version.number).collect()
+}
+
+fn abort(id: RotationId) -> AbortRotation {
+    AbortRotation { id, reason: "errors".into() }
+}
+
+fn revoke_key(number: u32, code: ReasonCode) -> Command {
+    revoke(RevocationSubject::Version(name("orders-db"), number), code).into()
+}
+
+pub(super) fn reencrypted(consumer: Option<&str>, version: u32) -> ReportReencryption {
+    ReportReencryption {
+        credential: name("orders-db"),
+        version,
+        consumer: consumer.map(name),
+        reason: String::new(),
+    }
+}
+
+#[track_caller]
+fn assert_stalls(machine: &mut Machine, id: RotationId, awaited: &str) {
+    machine.wait(Span::days(90));
+    assert_eq!((machine.run(id), machine.credential().rotation), (vec![], Some(id)));
+    let findings = finding_texts(machine, &[Kind::KeyRotationWaiting]);
+    assert!(findings.contains(awaited), "{findings:?}");
+}
+
+#[track_caller]
+fn assert_waits_exactly(machine: &mut Machine, id: RotationId, span: Span) {
+    machine.wait(Span(span.0 - 1));
+    assert_eq!(machine.run(id), []);
+    machine.wait(Span(1));
+    assert_ne!(machine.run(id), []);
+}
+
+#[test]
+fn each_phase_waits_for_its_consumers_without_a_deadline() {
+    let (mut machine, id) = distributing(TOKENS);
+    assert_stalls(&mut machine, id, "`verifier` to accept the new key");
+    assert_eq!(ring(&machine), [1, 2]);
+    acknowledge(&mut machine, "verifier");
+    machine.run(id);
+    assert_stalls(&mut machine, id, "`signer` to sign");
+    assert_eq!(ring(&machine), [2, 1]);
+    acknowledge(&mut machine, "signer");
+    assert_waits_exactly(&mut machine, id, LIFETIME);
+    assert_eq!(ring(&machine), [2]);
+    assert_stalls(&mut machine, id, "`verifier` to drop the old key");
+    machine.refused(Code::PastAbort, abort(id));
+    acknowledge(&mut machine, "verifier");
+    assert_eq!(machine.run(id), [Step::ProveRefused]);
+    assert_eq!(machine.stage(id), Stage::Settled);
+    assert_eq!(machine.feed(), [CredentialStaged, CredentialRotated, CredentialRevoked]);
+    assert_eq!((machine.version(1).sealed, machine.version(1).refused), (None, None));
+}
+
+#[test]
+fn without_consumers_the_cache_time_and_the_whole_overlap_pass() {
+    let mut machine = without_consumers(JWKS);
+    let id = machine.trigger();
+    machine.run(id);
+    for span in [CACHE, Span::hours(3), CACHE] {
+        assert_waits_exactly(&mut machine, id, span);
+    }
+    assert_eq!(machine.stage(id), Stage::Settled);
+}
+
+#[test]
+fn lowering_the_cache_time_does_not_shorten_the_wait_for_cached_copies() {
+    let mut machine = without_consumers(JWKS);
+    machine.ok(key(TOKENS));
+    let id = machine.trigger();
+    machine.run(id);
+    assert_waits_exactly(&mut machine, id, CACHE);
+}
+
+#[test]
+fn a_verifier_that_registers_during_the_distribution_is_awaited() {
+    let (mut machine, id) = distributing(TOKENS);
+    machine.ok(party("late", KeyRole::Both));
+    acknowledge(&mut machine, "verifier");
+    assert_stalls(&mut machine, id, "for `late` to");
+    acknowledge(&mut machine, "late");
+    assert_eq!(machine.stage(id), Stage::Verify);
+}
+
+#[test]
+fn a_pruned_announcement_does_not_count_as_acknowledged() {
+    let (mut machine, id) = distributing(TOKENS);
+    machine.append_events(1);
+    machine.state.prune_event(1);
+    machine.deliver("verifier");
+    machine.enforce("verifier", 2);
+    assert_eq!(machine.stage(id), Stage::Distribute);
+}
+
+#[test]
+fn an_acknowledgement_during_a_hold_does_not_count() {
+    let (mut machine, id) = distributing(TOKENS);
+    machine.ok(revoke_key(2, ReasonCode::Hold));
+    assert_eq!(ring(&machine), [1]);
+    acknowledge(&mut machine, "verifier");
+    machine.ok(LiftRevocation { id: RevocationId(1), reason: "false alarm".into() });
+    assert_eq!(machine.stage(id), Stage::Distribute);
+    acknowledge(&mut machine, "verifier");
+    assert_eq!(machine.stage(id), Stage::Verify);
+}
+
+#[test]
+fn instances_take_turns_for_a_staged_key_even_after_the_phase_has_ended() {
+    let (mut machine, _) = distributing(TOKENS);
+    acknowledge(&mut machine, "verifier");
+    let turn = |instance: &str| TakeTurn { consumer: name("signer"), instance: instance.into(), revision: 1 };
+    assert_eq!(machine.ok(turn("a")), CommandEffect::Changed);
+    assert_eq!(machine.ok(turn("b")), CommandEffect::Unchanged);
+}
+
+#[test]
+fn an_abort_in_the_first_phase_drops_the_candidate() {
+    let (mut machine, id) = distributing(TOKENS);
+    machine.ok(abort(id));
+    assert_eq!(machine.run(id), [Step::Rollback]);
+    assert_eq!((machine.stage(id), ring(&machine)), (Stage::Aborted, vec![1]));
+    assert_eq!(machine.feed(), [CredentialStaged, CredentialRevoked]);
+}
+
+#[test]
+fn an_abort_in_the_second_phase_keeps_the_new_key_until_its_tokens_expire() {
+    let (mut machine, id) = draining(TOKENS);
+    machine.ok(abort(id));
+    machine.run(id);
+    assert_stalls(&mut machine, id, "`signer`");
+    assert_eq!(ring(&machine), [1, 2]);
+    acknowledge(&mut machine, "signer");
+    assert_waits_exactly(&mut machine, id, LIFETIME);
+    acknowledge(&mut machine, "verifier");
+    machine.run(id);
+    assert_eq!((machine.stage(id), ring(&machine)), (Stage::Aborted, vec![1]));
+}
+
+#[test]
+fn a_revoked_key_leaves_at_once_and_its_replacement_waits_only_for_verifiers() {
+    let (mut machine, id) = draining(JWKS);
+    machine.ok(revoke_key(2, ReasonCode::KeyCompromise));
+    assert_eq!(ring(&machine), [1]);
+    assert_eq!(machine.run(id), [Step::Retire, Step::Prepare, Step::Install]);
+    assert_eq!((machine.credential().current, ring(&machine)), (None, vec![3, 1]));
+    waive(&mut machine, "verifier");
+    assert_eq!(machine.run(id), [Step::Verify, Step::Publish]);
+    assert!(finding_texts(&machine, &[Kind::RevokedKeyTrusted]).contains("`verifier` may still trust it"));
+    acknowledge(&mut machine, "verifier");
+    assert!(finding_texts(&machine, &[Kind::RevokedKeyTrusted]).is_empty());
+    assert_waits_exactly(&mut machine, id, CACHE);
+    assert_eq!((machine.stage(id), ring(&machine)), (Stage::Drain, vec![3, 1]));
+}
+
+#[test]
+fn an_encryption_key_stays_until_every_consumer_has_reported() {
+    let (mut machine, id) = draining(DATA);
+    machine.refused(Code::NotYet, reencrypted(Some("verifier"), 2));
+    waive(&mut machine, "signer");
+    machine.refused(Code::Conflict, reencrypted(Some("verifier"), 1));
+    machine.refused(Code::InvalidRequest, reencrypted(None, 2));
+    machine.ok(reencrypted(Some("verifier"), 2));
+    assert_stalls(&mut machine, id, "for `signer` to report");
+    machine.ok(reencrypted(Some("signer"), 2));
+    assert_eq!(machine.ok(reencrypted(Some("signer"), 2)), CommandEffect::Unchanged);
+    assert_eq!(machine.run(id), [Step::Retire]);
+}
+
+#[test]
+fn an_abort_needs_new_reencryption_reports() {
+    let (mut machine, id) = draining(DATA);
+    acknowledge(&mut machine, "signer");
+    machine.ok(reencrypted(Some("signer"), 2));
+    machine.ok(abort(id));
+    machine.run(id);
+    acknowledge(&mut machine, "signer");
+    assert_stalls(&mut machine, id, "`signer`, `verifier` to report");
+}
+
+#[test]
+fn an_encryption_key_without_consumers_waits_for_an_admin() {
+    let mut machine = without_consumers(DATA);
+    let id = machine.trigger();
+    machine.run(id);
+    assert_stalls(&mut machine, id, "an admin");
+    machine.ok(reencrypted(None, 2));
+    assert_eq!(machine.run(id), [Step::Retire, Step::ProveRefused]);
+}
+
+#[test]
+fn an_encryption_key_is_destroyed_early_only_after_the_loss_is_accepted() {
+    let mut machine = without_consumers(DATA);
+    machine.refused(Code::InUse, revoke_key(1, ReasonCode::KeyCompromise));
+    machine.refused(Code::InUse, ReleaseCredential { name: name("orders-db"), reason: "unused".into() });
+    machine.ok(PutCredential { adopt: Some(adopt(&other_user())), ..credential("other", other_user()) });
+    machine.ok(LockIdentity { name: name("orders"), reason: "suspicious".into() });
+    assert!(ring(&machine).is_empty() && machine.version_state(1).is_live());
+    assert_eq!(machine.state.credentials().get(&name("other")).unwrap().current, None);
+    machine.ok(key(TOKENS));
+    machine.ok(revoke_key(1, ReasonCode::KeyCompromise));
+}
+
+fn other_user() -> Strategy {
+    Strategy::Overlapping { username: "other".into() }
+}
+
+#[test]
+fn a_trust_bundle_keeps_its_old_authority_until_the_certificates_are_replaced() {
+    let mut machine = without_consumers(KeyRingPolicy::default());
+    let profile = Some(ProviderProfile { is_certificate: true, ..Default::default() });
+    let params = [("addresses".to_owned(), "web:443".to_owned())].into();
+    machine.ok(PutTarget { profile, params, ..target("pki") });
+    let mut web = PutCredential { adopt: Some(adopt(&other_user())), ..credential("web", other_user()) };
+    web.settings.issued_by = Some(name("orders-db"));
+    machine.refused(Code::InvalidRequest, web.clone());
+    machine.ok(PutCredential { target: name("pki"), ..web });
+    machine.ok(schedule("web", "web"));
+    let id = machine.trigger();
+    machine.run(id);
+    let reissue = machine.state.blocking_rotation(&name("web")).unwrap();
+    machine.perform(reissue, &[Step::Prepare, Step::Install, Step::Verify, Step::Publish]);
+    assert_stalls(&mut machine, id, "the certificates of `web`");
+    assert_eq!(machine.run(reissue)[0], Step::Watch);
+    assert_eq!(machine.run(id), [Step::Retire, Step::ProveRefused]);
+}
+
+#[test]
+fn key_rings_need_feature_level_4() {
+    let commands: [Command; 4] = [
+        key_target().into(),
+        key(TOKENS).into(),
+        party("a", KeyRole::Signer).into(),
+        reencrypted(None, 1).into(),
+    ];
+    assert_eq!(commands.map(|command| command.level()), [Level::FOURTH; 4]);
+    assert_eq!(Command::from(party("a", KeyRole::Verifier)).level(), Level::FIRST);
+    Machine::with_target().refused(Code::InvalidRequest, key(TOKENS));
+}
+
+fn reload(state: &State) -> State {
+    State::load(state.records().map(Ok::<_, crate::table::LoadError>)).unwrap()
+}
+
+#[test]
+fn a_restore_keeps_the_old_key_until_its_tokens_expire() {
+    let (mut machine, id) = distributing(TOKENS);
+    machine.state.drain_ledger();
+    let mut backup = reload(&machine.state);
+    assert_eq!(backup.rotations().get(&id), Some(&machine.rotation(id)));
+    acknowledge(&mut machine, "verifier");
+    machine.run(id);
+    let params = RestoreParams {
+        at: machine.now,
+        by: "operator".into(),
+        backup_at: machine.now,
+        accepted_loss: None,
+        skipped_revisions: 0,
+        consumer_records: Default::default(),
+    };
+    backup.restore(machine.state.drain_ledger().into_iter().map(Ok::<_, LedgerChainError>), &params).unwrap();
+    // The audit chain is verified on the original state, because a snapshot holds no audit records.
+    let original = std::mem::replace(&mut machine.state, backup);
+    machine.ok(ConfirmRestore { reason: "checked".into() });
+    let resumed = machine.credential().rotation.unwrap();
+    assert_eq!((machine.run(resumed), ring(&machine)), (vec![Step::Publish], vec![2, 1]));
+    acknowledge(&mut machine, "signer");
+    machine.state = reload(&machine.state);
+    assert_waits_exactly(&mut machine, resumed, LIFETIME);
+    assert_eq!(ring(&machine), [2]);
+    machine.state = original;
+}

@@ -1,0 +1,87 @@
+//! Findings about key rings whose consumers have not followed a change.
+
+use super::{Finding, Kind, derive::FindingSearch};
+use crate::{
+    feed::event::{EventKind, EventSubject},
+    process::rotation::{Rotation, RotationStage},
+    resource::consumer::Consumer,
+};
+
+/// Most consumers or certificates that one finding names.
+const MAX_NAMES: usize = 8;
+
+impl<'a> FindingSearch<'a> {
+    /// No deadline ends a phase, so a person must learn that it takes long.
+    pub(super) fn key_rotation_waiting(self, rotation: &Rotation) -> Option<Finding> {
+        let ring = rotation.ring.as_ref().filter(|_| rotation.is_in_ring_wait())?;
+        let (state, id, name) = (self.state, rotation.id, &rotation.credential);
+        let is_draining = rotation.stage == RotationStage::Drain;
+        let started = if is_draining { ring.drain_started } else { rotation.stage_entered_at() };
+        let mut consumers: Vec<&Consumer> = state.awaited_consumers(rotation).collect();
+        let (mut patience, mut next_step) =
+            (rotation.policy.overlap_max, format!("revolve rotation get {id}"));
+        let awaited = if !consumers.is_empty() {
+            patience = patience.min(rotation.policy.ack_within);
+            let action = match rotation.phase()? {
+                1 => "accept the new key",
+                2 => "sign with the current key",
+                _ => "drop the old key",
+            };
+            format!("{} to {action}", list_consumers(&consumers))
+        } else if state.awaits_reencryption(rotation) {
+            consumers.extend(state.awaited_reencryption(rotation));
+            next_step = format!("revolve consumer reencrypted {name} --key-version {}", rotation.to?);
+            let reporter =
+                if consumers.is_empty() { "an admin".to_owned() } else { list_consumers(&consumers) };
+            format!("{reporter} to report that the data is re-encrypted")
+        } else {
+            let certificates: Vec<&str> =
+                state.awaited_certificates(rotation).map(|row| row.name.as_str()).collect();
+            certificates.first()?;
+            format!("the certificates of {} to be replaced", list_names(&certificates))
+        };
+        let since = Some(started.plus(patience)).filter(|since| *since <= self.now)?;
+        let owners =
+            consumers.iter().map(|consumer| consumer.owner.clone()).chain([self.selected_owner_of(name)?]);
+        let (object, text) =
+            (format!("rotation/{id}/keys"), format!("the rotation of `{name}` waits for {awaited}"));
+        Some(Finding::new(Kind::KeyRotationWaiting, object, since, text, next_step).with_owners(owners))
+    }
+
+    pub(super) fn revoked_keys_trusted(self) -> impl Iterator<Item = Finding> + 'a {
+        let revisions = self.state.revocations.values().flat_map(|revocation| {
+            let events = revocation.revisions.iter().filter_map(|revision| self.state.events.get(revision));
+            events.filter(|event| {
+                event.kind == EventKind::CredentialRevoked && event.revocation == Some(revocation.id)
+            })
+        });
+        revisions.filter_map(move |event| {
+            let EventSubject::Version { credential, version: number } = &event.about else { return None };
+            let version = self.state.versions.get(&(credential.clone(), *number));
+            let version = version.filter(|version| version.revoked_revision == Some(event.revision))?;
+            let verifiers: Vec<&Consumer> = self.state.verifiers_trusting(version).collect();
+            let next_step = format!("revolve consumer get {}", verifiers.first()?.name);
+            let text = format!(
+                "`{credential}@{number}` is revoked, but {} may still trust it",
+                list_consumers(&verifiers)
+            );
+            let owners = verifiers.iter().map(|consumer| consumer.owner.clone());
+            let object = format!("credential/{credential}/trusted/{number}");
+            let finding = Finding::new(Kind::RevokedKeyTrusted, object, event.at, text, next_step)
+                .with_owners(owners.chain([self.selected_owner_of(credential)?]));
+            Some(Finding { is_about_revocation: true, ..finding })
+        })
+    }
+}
+
+fn list_consumers(consumers: &[&Consumer]) -> String {
+    list_names(&consumers.iter().map(|consumer| consumer.name.as_str()).collect::<Vec<_>>())
+}
+
+fn list_names(names: &[&str]) -> String {
+    let listed = names[..names.len().min(MAX_NAMES)].join("`, `");
+    match names.len().saturating_sub(MAX_NAMES) {
+        0 => format!("`{listed}`"),
+        more => format!("`{listed}` and {more} more"),
+    }
+}

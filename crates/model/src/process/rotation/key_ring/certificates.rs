@@ -1,0 +1,90 @@
+//! Certificates are the signers of a trust bundle: its old authority stays until all of them have been replaced.
+
+use crate::{
+    State,
+    apply::refuse,
+    name::CredentialName,
+    process::rotation::{Rotation, RotationCause, RotationOrder, RotationStage},
+    refusal::{Code, Refusal},
+    resource::credential::Credential,
+};
+
+impl State {
+    /// Whether the credential is a certificate with declared addresses. Only handshakes end its overlap.
+    #[must_use]
+    pub fn has_served_certificate(&self, name: &CredentialName) -> bool {
+        let target = self.credentials.get(name).and_then(|credential| self.targets.get(&credential.target));
+        target.is_some_and(|target| {
+            target.profile().is_certificate
+                && target.params.get("addresses").is_some_and(|list| !list.trim().is_empty())
+        })
+    }
+
+    /// The certificates that may still be in use with the authority that `rotation` drains.
+    pub fn awaited_certificates<'a>(
+        &'a self,
+        rotation: &'a Rotation,
+    ) -> impl Iterator<Item = &'a Credential> {
+        let names = self
+            .index
+            .certificates_of(&rotation.credential)
+            .filter(|_| rotation.stage == RotationStage::Drain);
+        names.filter_map(|name| self.credentials.get(name)).filter(|certificate| {
+            self.versions_of(&certificate.name)
+                .any(|version| version.state.is_live() && version.number < certificate.reissue_below)
+        })
+    }
+
+    /// Replaces the certificates of a trust bundle whose current authority has just changed.
+    pub(in crate::process::rotation) fn reissue_certificates(&mut self, rotation: &Rotation) {
+        if rotation.from.is_none() && rotation.retiring.is_empty() {
+            return;
+        }
+        for name in self.index.certificates_of(&rotation.credential).cloned().collect::<Vec<_>>() {
+            let next = self.next_version(&name);
+            self.credentials.update(&name, |certificate| certificate.reissue_below = next);
+            self.reissue_if_outdated(&name);
+        }
+    }
+
+    /// Starts a rotation of a certificate from a former authority. Windows and freezes apply unless that was revoked.
+    pub(in crate::process::rotation) fn reissue_if_outdated(&mut self, name: &CredentialName) {
+        let is_outdated = |row: &&Credential| row.current.is_some_and(|current| current < row.reissue_below);
+        let Some(certificate) = self.credentials.get(name).filter(is_outdated) else { return };
+        let Some(schedule) = self.schedule_of(name).filter(|schedule| schedule.paused.is_none()) else {
+            return;
+        };
+        if self.blocking_rotation(name).is_some() || self.is_held(name, self.next_version(name)) {
+            return;
+        }
+        let bundle = certificate.settings.issued_by.as_ref().and_then(|bundle| self.credentials.get(bundle));
+        let bundle_rotation = bundle.and_then(|bundle| self.rotations.get(&bundle.rotation?));
+        let (schedule, policy) = (schedule.name.clone(), schedule.policy.clone());
+        let cause = if bundle_rotation.is_some_and(|rotation| rotation.order == RotationOrder::OverlapFirst) {
+            RotationCause::Due { schedule, at: self.now() }
+        } else {
+            RotationCause::Triggered { schedule }
+        };
+        let before = self.content_digest();
+        let id = self.start_next_rotation(name, cause, policy);
+        let detail = format!("its certificate authority has changed; {id}");
+        self.audit_system_change(before, "rotation.reissue", format!("credential/{name}"), detail);
+    }
+
+    /// Must be called after a credential's versions or declaration have changed, or after it was removed.
+    pub(crate) fn check_issuer_wait(&mut self, issuer: Option<CredentialName>) {
+        if let Some(bundle) = issuer {
+            self.check_ring_wait_of(&bundle);
+        }
+    }
+
+    pub(crate) fn issuer_of(&self, name: &CredentialName) -> Option<CredentialName> {
+        self.credentials.get(name)?.settings.issued_by.clone()
+    }
+
+    pub(crate) fn check_not_issuer(&self, bundle: &CredentialName) -> Result<(), Refusal> {
+        self.index.certificates_of(bundle).next().map_or(Ok(()), |name| {
+            refuse(Code::InUse, format!("credential `{name}` names `{bundle}` in `issuedBy`"))
+        })
+    }
+}

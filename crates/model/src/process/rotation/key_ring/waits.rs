@@ -1,0 +1,158 @@
+//! Decides when each phase of a key ring's rotation is complete.
+
+use crate::{
+    State,
+    feed::event::EventKind,
+    mutations::{Mutation, is_mutated},
+    name::{ConsumerName, CredentialName, RotationId},
+    process::rotation::{Rotation, RotationEvent, RotationStage, transition},
+    resource::{consumer::Consumer, credential::Credential},
+    time::{Span, Time},
+};
+
+/// A phase is complete once nobody is awaited and its time has passed.
+struct PhaseWait {
+    is_acknowledged: bool,
+    until: Option<Time>,
+    /// The history entry for the end of the wait.
+    note: &'static str,
+}
+
+impl State {
+    /// Advances a key ring's rotation if its phase is complete. Does nothing for other rotations.
+    pub(crate) fn check_ring_wait(&mut self, id: RotationId) {
+        if !self.rotations.get(&id).is_some_and(Rotation::is_in_ring_wait) {
+            return;
+        }
+        self.update_job_wait(id);
+        let Some(mut rotation) = self.rotations.get(&id).cloned() else { return };
+        let Some(credential) = self.credentials.get(&rotation.credential).cloned() else { return };
+        let wait = if rotation.stage == RotationStage::Distribute {
+            self.stage_candidate(&mut rotation, &credential);
+            self.distribution_wait(&rotation, &credential)
+        } else if rotation.stage == RotationStage::Drain {
+            self.signer_wait(&mut rotation, &credential)
+        } else {
+            self.drop_wait(&rotation, &credential)
+        };
+        let until = wait.until.filter(|until| *until > self.now());
+        rotation.ring.get_or_insert_default().wait_until = until;
+        if wait.is_acknowledged && until.is_none() {
+            self.finish_ring_wait(rotation, wait.note);
+        } else if self.rotations.get(&id) != Some(&rotation) {
+            self.write_rotation(rotation);
+        }
+    }
+
+    pub(crate) fn check_ring_wait_of(&mut self, credential: &CredentialName) {
+        if let Some(id) = self.credentials.get(credential).and_then(|row| row.rotation) {
+            self.check_ring_wait(id);
+        }
+    }
+
+    /// Adds the candidate to the ring. It is announced again for verifiers that were not there for the last event.
+    fn stage_candidate(&mut self, rotation: &mut Rotation, credential: &Credential) {
+        let Some(to) = rotation.to else { return };
+        let mut ring = rotation.ring.take().unwrap_or_default();
+        let is_held = self.is_held(&credential.name, to);
+        if ring.staged.replace(to) != Some(to) || is_held {
+            ring.staged_at = None;
+            ring.verifiers.clear();
+        }
+        let required = self.verifiers_of(credential).filter(|consumer| consumer.required);
+        let required: Vec<ConsumerName> = required.map(|consumer| consumer.name.clone()).collect();
+        ring.verifiers.retain(|name, _| required.binary_search(name).is_ok());
+        if !is_held
+            && (ring.staged_at.is_none() || ring.verifiers.len() < required.len())
+            && let Some(revision) = self.announce_key(rotation, EventKind::CredentialStaged, to)
+        {
+            ring.staged_at.get_or_insert(self.now());
+            for name in required {
+                ring.verifiers.entry(name).or_insert(revision);
+            }
+        }
+        rotation.ring = Some(ring);
+    }
+
+    fn distribution_wait(&self, rotation: &Rotation, credential: &Credential) -> PhaseWait {
+        let staged_at = rotation.ring.as_ref().and_then(|ring| ring.staged_at);
+        let has_verifiers = rotation.ring.as_ref().is_some_and(|ring| !ring.verifiers.is_empty());
+        // Applications that only read a store cannot acknowledge, so they get the whole overlap.
+        let overlap =
+            if has_verifiers || credential.stores.is_empty() { Span(0) } else { rotation.policy.overlap_max };
+        let until = staged_at.map(|at| credential.jwks_refreshed_at(at).max(at.plus(overlap)));
+        PhaseWait {
+            is_acknowledged: staged_at.is_some()
+                && (self.awaited_consumers(rotation).next().is_none()
+                    || is_mutated(Mutation::KeyUndistributed)),
+            // Without a current key nothing can be signed, so waiting for caches would only prolong the outage.
+            until: credential.current.and(until),
+            note: if has_verifiers {
+                "every required verifier has the new key or is waived"
+            } else {
+                "the new key is in the ring, and no verifier is required to acknowledge it"
+            },
+        }
+    }
+
+    /// Also records when the signers have switched, which is when the token lifetime starts.
+    fn signer_wait(&self, rotation: &mut Rotation, credential: &Credential) -> PhaseWait {
+        let (name, policy) = (&credential.name, credential.key_ring_policy());
+        let has_switched = self.awaited_consumers(rotation).next().is_none()
+            && self.awaited_certificates(rotation).next().is_none()
+            && rotation.job_wait_until.is_none()
+            && rotation.to.is_some_and(|to| !self.is_held(name, to));
+        let is_acknowledged = has_switched && !self.awaits_reencryption(rotation);
+        let is_signer = |consumer: &Consumer| consumer.required && consumer.key_role(name).signs();
+        let is_switch_reported = policy.encrypts_data
+            || self.subscribers_of(name).any(is_signer)
+            || self.index.certificates_of(name).next().is_some();
+        let overlap = if is_switch_reported { Span(0) } else { rotation.policy.overlap_max };
+        let lifetime =
+            if is_mutated(Mutation::TokenLifetimeSkipped) { Span(0) } else { policy.token_lifetime };
+        let ring = rotation.ring.get_or_insert_default();
+        ring.switched_at = has_switched.then(|| ring.switched_at.unwrap_or(self.now()));
+        let tokens_expire =
+            ring.switched_at.map(|at| at.max(ring.drain_started.plus(overlap)).plus(lifetime));
+        let until = tokens_expire.map(|at| at.max(ring.drain_started.plus(rotation.overlap_min)));
+        let note = match (policy.encrypts_data, is_switch_reported) {
+            (true, _) => "the data is reported as re-encrypted",
+            (false, true) => {
+                "every required signer has switched or is waived, and the token lifetime has passed"
+            }
+            (false, false) => {
+                "no signer is required to acknowledge; `overlapMax` and the token lifetime have passed"
+            }
+        };
+        PhaseWait { is_acknowledged, until, note }
+    }
+
+    fn drop_wait(&self, rotation: &Rotation, credential: &Credential) -> PhaseWait {
+        let dropped_at = self.retiring_versions(rotation).filter_map(|version| version.revoked).max();
+        PhaseWait {
+            is_acknowledged: self.awaited_consumers(rotation).next().is_none(),
+            until: dropped_at.map(|at| credential.jwks_refreshed_at(at)),
+            note: "every required verifier has dropped the old key or is waived",
+        }
+    }
+
+    fn finish_ring_wait(&mut self, mut rotation: Rotation, note: &str) {
+        let (before, id, stage) = (self.content_digest(), rotation.id, rotation.stage);
+        if rotation.failed_retirements == 0 {
+            self.add_history_entry(&mut rotation, note.to_owned());
+        }
+        if stage == RotationStage::ProveRefused {
+            rotation.ring.get_or_insert_default().is_dropped = true;
+            return self.write_rotation(rotation);
+        }
+        let Ok((next, completed)) =
+            transition(stage, RotationEvent::Drained, rotation.order, rotation.completed_stages)
+        else {
+            return;
+        };
+        rotation.completed_stages = completed;
+        self.enter_rotation_stage(rotation, next);
+        let action = if stage == RotationStage::Drain { "rotation.drain" } else { "rotation.distribute" };
+        self.audit_system_change(before, action, format!("rotation/{id}"), note.to_owned());
+    }
+}

@@ -1,0 +1,78 @@
+//! What a revocation does to a rotation that is already running.
+
+use super::{Rotation, RotationEvent, RotationOrder, RotationStage, TargetChange, transition};
+use crate::{State, name::RotationId, process::attempt::Step, resource::credential::VersionState};
+
+impl State {
+    /// Reorders the running rotation: it retires the revoked versions first, and then continues.
+    pub(crate) fn reorder_for_revocation(&mut self, id: RotationId, order: RotationOrder, numbers: Vec<u32>) {
+        let Some(mut rotation) = self.rotations.get(&id).cloned() else { return };
+        let cancelled = rotation.progress.attempt.take();
+        let mut completed_stages = rotation.completed_stages;
+        if cancelled.as_ref().is_some_and(|attempt| attempt.step == Step::Install) {
+            completed_stages = completed_stages.with(RotationStage::Uncertain);
+        }
+        rotation.target_change = TargetChange::Possible;
+        // An aborted rotation still ends as aborted only if the version that it restored is not revoked.
+        let stays_reverted = rotation.is_reverted() && rotation.to.is_some_and(|to| !numbers.contains(&to));
+        if !stays_reverted && rotation.reverting.take().is_some() {
+            rotation.from = self.version_in_use(&rotation);
+        }
+        if rotation.to.is_some_and(|to| numbers.contains(&to)) {
+            rotation.to = None;
+            rotation.published_revision = None;
+            for stage in [
+                RotationStage::Prepare,
+                RotationStage::Install,
+                RotationStage::Uncertain,
+                RotationStage::Distribute,
+                RotationStage::Verify,
+                RotationStage::Publish,
+            ] {
+                completed_stages = completed_stages.without(stage);
+            }
+        }
+        for stage in [RotationStage::Retire, RotationStage::Sever, RotationStage::ProveRefused] {
+            completed_stages = completed_stages.without(stage);
+        }
+        if completed_stages.contains(RotationStage::Rollback) {
+            self.withdraw_candidate(&rotation);
+        }
+        if !stays_reverted {
+            rotation.from = rotation.from.filter(|from| !numbers.contains(from));
+        }
+        // A version that was due for normal retirement, but is not revoked, is left alone for now.
+        let is_revoked = |number: &u32| {
+            let key = (rotation.credential.clone(), *number);
+            self.versions.get(&key).is_some_and(|version| version.state == VersionState::Revoked)
+        };
+        let others = numbers.iter().filter(|number| !rotation.retiring.contains(number));
+        let retiring: Vec<u32> = rotation.retiring.iter().chain(others).copied().filter(is_revoked).collect();
+        rotation.retiring = retiring;
+        rotation.order = order;
+        let Ok((stage, completed_stages)) =
+            transition(rotation.stage, RotationEvent::Reordered, order, completed_stages)
+        else {
+            return;
+        };
+        self.add_history_entry(&mut rotation, "turned around by a revocation".to_owned());
+        rotation.progress.retry = rotation.progress.retry.after_cancelling(cancelled);
+        rotation.failed_retirements = 0;
+        rotation.drain_until = None;
+        rotation.completed_stages = completed_stages;
+        self.enter_rotation_stage(rotation, stage);
+    }
+
+    /// A rollback may have removed the candidate at the target, so withdraw it until it is published again.
+    fn withdraw_candidate(&mut self, rotation: &Rotation) {
+        let Some(to) = rotation.to else { return };
+        self.credentials.update(&rotation.credential, |credential| {
+            credential.current = credential.current.filter(|current| *current != to)
+        });
+        self.update_versions(rotation, Some(to), |version| {
+            if version.state == VersionState::Active {
+                version.state = VersionState::Tainted;
+            }
+        });
+    }
+}

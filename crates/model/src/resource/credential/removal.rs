@@ -1,0 +1,133 @@
+//! Removes a credential that has no valid version, or releases one whose login keeps working.
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    State,
+    access::scope::ChangeScope,
+    apply::{Apply, check, refuse},
+    level::Level,
+    name::CredentialName,
+    outcome::{CommandEffect, CommandOutcome},
+    refusal::Code,
+    resource::{credential::VersionState, schedule::RemoveSchedule},
+};
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RemoveCredential {
+    pub name: CredentialName,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReleaseCredential {
+    pub name: CredentialName,
+    pub reason: String,
+}
+
+impl Apply for RemoveCredential {
+    const REMOVES: bool = true;
+
+    fn object(&self) -> String {
+        format!("credential/{}", self.name)
+    }
+
+    fn scopes<'a>(&'a self, _: &'a State) -> Vec<ChangeScope<'a>> {
+        vec![ChangeScope::Credential(&self.name)]
+    }
+
+    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+        let credential = state.require_credential(&self.name)?;
+        state.check_not_webhook_signer(&self.name)?;
+        state.check_not_access_credential(&self.name)?;
+        state.check_not_issuer(&self.name)?;
+        if let Some(rotation) = credential.rotation.or(credential.owed) {
+            return refuse(Code::InUse, format!("credential `{}` is being rotated by {rotation}", self.name));
+        }
+        if let Some(live) = state.versions_of(&self.name).find(|version| version.state.is_live()) {
+            let (number, name) = (live.number, &self.name);
+            // `credential release` exists from level 2 on.
+            let message = if state.level() < Level::SECOND {
+                format!("version {number} of credential `{name}` is still honoured; revoke it first")
+            } else {
+                format!(
+                    "version {number} of credential `{name}` is still honoured; leave its login working with `revolve credential \
+                     release {name} --reason REASON`, or end it: `revolve revocation create credential {name} --reason-code \
+                     cessation-of-operation --reason REASON`"
+                )
+            };
+            return refuse(Code::InUse, message);
+        }
+        if let Some(schedule) = state.index.schedule_of(&self.name) {
+            return refuse(Code::InUse, format!("schedule `{schedule}` rotates credential `{}`", self.name));
+        }
+        state.lost.remove(&self.name);
+        state.control_watches.remove(&self.name);
+        state.readers.remove(&self.name);
+        if let Some(removed) = state.credentials.remove(&self.name) {
+            state.index.remove_credential(&removed);
+            state.check_issuer_wait(removed.settings.issued_by.clone());
+        }
+        Ok(CommandEffect::Changed)
+    }
+}
+
+impl Apply for ReleaseCredential {
+    const SINCE: Level = Level::SECOND;
+    const REMOVES: bool = true;
+
+    fn object(&self) -> String {
+        format!("credential/{}", self.name)
+    }
+
+    fn detail(&self) -> String {
+        self.reason.clone()
+    }
+
+    fn scopes<'a>(&'a self, _: &'a State) -> Vec<ChangeScope<'a>> {
+        vec![ChangeScope::Credential(&self.name)]
+    }
+
+    /// Stops managing the credential. The login keeps working at the target; its versions are dropped without being
+    /// declared dead.
+    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+        check::required_text("reason", &self.reason, Code::TextRequired)?;
+        state.require_credential(&self.name)?;
+        state.check_not_webhook_signer(&self.name)?;
+        state.check_not_access_credential(&self.name)?;
+        state.check_not_issuer(&self.name)?;
+        state.versions_of(&self.name).try_for_each(|version| state.check_protects_no_data(version))?;
+        if let Some(id) = state.blocking_rotation(&self.name) {
+            let message =
+                format!("credential `{}` is being rotated by {id}: wait for its end, or abort it", self.name);
+            return refuse(Code::RotationInFlight, message);
+        }
+        state.close_overlap(&self.name, "the credential is released: both versions live on");
+        state.abandon_pending_retirements(&self.name);
+        if let Some(schedule) = state.index.schedule_of(&self.name).cloned() {
+            let removal = RemoveSchedule { name: schedule };
+            removal.apply(state, "")?;
+            state.remove_generation(&removal.object());
+        }
+        let now = state.now();
+        let live: Vec<u32> = state
+            .versions_of(&self.name)
+            .filter(|version| version.sealed.is_some())
+            .map(|version| version.number)
+            .collect();
+        for number in live {
+            state.versions.update(&(self.name.clone(), number), |version| {
+                version.state = VersionState::Destroyed;
+                version.sealed = None;
+                version.revoked.get_or_insert(now);
+            });
+        }
+        state.lost.remove(&self.name);
+        state.control_watches.remove(&self.name);
+        state.readers.remove(&self.name);
+        if let Some(removed) = state.credentials.remove(&self.name) {
+            state.index.remove_credential(&removed);
+            state.check_issuer_wait(removed.settings.issued_by.clone());
+        }
+        Ok(CommandEffect::Changed)
+    }
+}
