@@ -174,8 +174,10 @@ fn a_restore_cancels_the_early_run_of_a_key_that_was_replaced_after_the_backup()
 #[test]
 fn a_certificate_is_renewed_after_two_thirds_of_its_lifetime_or_when_its_issuer_suggests() {
     let mut machine = expiring_at(hour(1));
-    let target = machine.state.credentials.get(&name("orders-db")).unwrap().target.clone();
-    machine.state.targets.update(&target, |row| row.profile.get_or_insert_default().is_certificate = true);
+    let mut target = super::machine::target("db");
+    let profile = target.profile();
+    target.profile.insert(profile).is_certificate = true;
+    machine.ok(target);
     report(&mut machine, KeyTimes { expires: Some(hour(900)), ..KeyTimes::default() });
     assert_eq!(next_run(&machine), hour(600));
     for renew_at in [Some(hour(30)), None] {
