@@ -25,6 +25,12 @@ fn main() -> Result<()> {
     let pool = compiler.descriptor_pool();
     write_generated_code(&pool)?;
 
+    // Existing programs match the Rust enum `EventKind` exhaustively, so a new variant would break them.
+    let mut descriptors = compiler.file_descriptor_set();
+    for enumeration in descriptors.file.iter_mut().flat_map(|file| &mut file.enum_type) {
+        enumeration.value.retain(|value| value.name() != "EVENT_KIND_CREDENTIAL_STAGED");
+    }
+
     tonic_prost_build::configure()
         .btree_map(".")
         // Generate `Bytes` for these payloads, so that they are shared instead of copied.
@@ -37,7 +43,7 @@ fn main() -> Result<()> {
         // The released type has these traits, and prost omits them for a message with a list of messages.
         .type_attribute(".revolve.v1.Schedule", "#[derive(Eq, Hash)]")
         .skip_debug(redact::messages_with_secrets(&pool).map(|message| format!(".{}", message.full_name())))
-        .compile_fds(compiler.file_descriptor_set())?;
+        .compile_fds(descriptors)?;
     Ok(())
 }
 

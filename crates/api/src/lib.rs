@@ -10,6 +10,18 @@
 pub mod v1 {
     tonic::include_proto!("revolve.v1");
 
+    impl Event {
+        /// The value of `kind` for `credential-staged`. [`EventKind`] has no variant for it, so that exhaustive matches
+        /// keep compiling, and `kind()` returns `Unspecified`.
+        pub const STAGED_KIND: i32 = 6;
+
+        /// Whether a new key has joined a key ring. Verifiers must accept it, and signers do not use it yet.
+        #[must_use]
+        pub const fn is_staged(&self) -> bool {
+            self.kind == Self::STAGED_KIND
+        }
+    }
+
     macro_rules! resource_from {
         ($($kind:ident)*) => {$(
             impl From<$kind> for Resource {
@@ -58,6 +70,8 @@ use model::time::Time;
 pub const INSTANCE: &str = "revolve-instance";
 /// The gRPC metadata key of a watch that lists the credentials the instance follows, separated by commas.
 pub const INSTANCE_CREDENTIALS: &str = "revolve-instance-credentials";
+/// The gRPC metadata key and HTTP header with which a client states that it supports key rings.
+pub const KEY_RINGS: &str = "revolve-key-rings";
 /// The maximum size of an operator's request, chosen to fit a file of declarations.
 pub const REQUEST_BYTES: usize = 4 << 20;
 /// The maximum size of a message that a client accepts from a node. It must fit the response of `apply` for a whole

@@ -31,6 +31,7 @@ use self::{
     receipts::EnforcementStatus,
     report::{BarEnd, RevocationReport},
 };
+use crate::rotations::progress::render_names;
 use crate::{
     change_kind::Change,
     changes::change_button,
@@ -119,6 +120,21 @@ fn render_replacement(state: &State, subject: &RevocationSubject) -> Markup {
     }
 }
 
+fn render_trusting_verifiers(state: &State, report: &RevocationReport<'_>) -> Markup {
+    let mut versions: Vec<_> = report.proof.checks.iter().filter_map(|check| check.version).collect();
+    versions.sort_by_key(|version| (&version.credential, version.number));
+    versions.dedup();
+    let keys = versions.into_iter().map(|version| {
+        let verifiers = state.verifiers_trusting(version).map(|consumer| consumer.name.to_string());
+        (version, verifiers.collect::<Vec<_>>())
+    });
+    html! {
+        @for (key, verifiers) in keys.filter(|(_, verifiers)| !verifiers.is_empty()).take(MAX_ROWS) {
+            p { (key.credential) "@" (key.number) " is " (badge(Tone::Bad, "still trusted")) " by " (render_names(Kind::Consumer, &verifiers)) "." }
+        }
+    }
+}
+
 fn download_response(content_type: &str, name: &str, content: String) -> Response {
     let disposition = format!("attachment; filename=\"{name}\"");
     ([(header::CONTENT_TYPE, content_type.to_owned()), (header::CONTENT_DISPOSITION, disposition)], content)
@@ -137,6 +153,7 @@ fn render_report(request: &PageRequest, state: &State, report: &RevocationReport
         p.revoked-why { (revocation.reason) }
         @if let Some((at, by)) = &revocation.lifted { p { "Lifted by " (by) ", " (render_time(at.0, request.now)) } }
         (render_replacement(state, &revocation.subject))
+        (render_trusting_verifiers(state, report))
         (render_tiles(report))
         div.picture-frame id="picture" tabindex="0" role="region" aria-label="Time since the revocation" {
             (chart::render_inline(report))

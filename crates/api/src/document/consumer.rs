@@ -10,6 +10,7 @@ use model::{
     refusal::Code,
     resource::{
         consumer::{Channel, Consumer, ConsumerSettings, Subscription, Webhook},
+        key_ring::KeyRole,
         labels::LabelSubscription,
     },
     table::Table,
@@ -18,8 +19,9 @@ use model::{
 
 use super::{
     self as document, Moment, Summary, Timestamp, Tone,
-    conversion::{conversions, read, write},
+    conversion::{conversions, read, read_or, write, write_unless},
     field::document,
+    key_ring::{self, ConsumerKeySpec},
     kind::ResourceMessage,
     scalar,
 };
@@ -58,6 +60,13 @@ document! {
         /// What happens when the consumer does not acknowledge an event
         #[serde(default, skip_serializing_if = "SilenceSpec::is_none")]
         silence: SilenceSpec,
+        /// How it uses keys; `verifier` by default. A verifier never receives the private half of a key pair
+        #[serde(default, skip_serializing_if = "String::is_empty", deserialize_with = "scalar::nonempty")]
+        #[schemars(extend("enum" = KeyRole::ALL.map(KeyRole::as_str)))]
+        key_role: String,
+        /// Its role and check URL for individual keys
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        keys: Vec<ConsumerKeySpec>,
     }
 }
 
@@ -180,6 +189,11 @@ conversions! {
         listen_only,
         gate,
         identity,
+        key_role = (
+            |wire| read_or("keyRole", &wire.key_role, KeyRole::Verifier),
+            |row, wire| wire.key_role = write_unless(&row.key_role, KeyRole::Verifier),
+        ),
+        keys = (key_ring::read_keys, key_ring::write_keys),
     }
 }
 

@@ -26,6 +26,7 @@ use model::{
     resource::{
         credential::AccessFor,
         identity::Autonomy,
+        key_ring::KeyRole,
         schedule::{MisfirePolicy, OverlapEndAction},
         target::Alphabet,
     },
@@ -236,7 +237,7 @@ scalars! {
     Span, Time: u64 = |_, wire| Ok(Self(*wire)), |value| value.0;
     Option<Span>: u64 = |_, wire| Ok((*wire > 0).then_some(Span(*wire))), |value| value.unwrap_or_default().0;
     Role: String = |field, wire| parse(field, wire), |value| value.as_str().to_owned();
-    Alphabet, Autonomy, LeakAction, MisfirePolicy, OverlapEndAction: String =
+    Alphabet, Autonomy, KeyRole, LeakAction, MisfirePolicy, OverlapEndAction: String =
         |field, wire| word(field, wire, &Self::ALL.map(|variant| (variant.as_str(), variant))),
         |value| value.as_str().to_owned();
     name::ConsumerName, name::CredentialName, name::FreezeName, name::IdentityName, name::NetworkName,

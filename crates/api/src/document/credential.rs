@@ -15,6 +15,7 @@ use model::{
         CompensatingControls, ConsumerAddress, Credential, CredentialSettings, RuleException,
         SecretPlacement, Strategy, Version,
     },
+    resource::target::Target,
     table::Table,
     time::Time,
 };
@@ -23,6 +24,7 @@ use super::{
     Date, SecretRef, Span, Summary, Timestamp, Tone,
     conversion::{conversions, read, read_or, sealed_later, write, write_unless},
     field::document,
+    key_ring::KeyRingSpec,
     kind::ResourceMessage,
     names::names,
     renamed, scalar,
@@ -43,7 +45,7 @@ document! {
         #[serde(default = "single_user")]
         #[schemars(extend("enum" = Strategy::NAMES))]
         strategy: String,
-        /// One user, or two for `alternating-users`
+        /// One user, or two for `alternating-users`. Omit this and `strategy` for a signing key, certificate or trust bundle
         #[serde(default)]
         usernames: Vec<String>,
         /// The database that its consumers use; the target's by default
@@ -81,6 +83,12 @@ document! {
         /// How long `replace-first` lets a leaked version work at most; `5m` by default
         #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "scalar::nonzero_option")]
         leak_deadline: Option<Span> = leak_deadline_ms,
+        /// The settings of a signing key or trust bundle
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        key_ring: Option<KeyRingSpec>,
+        /// For a certificate: the trust bundle that holds its authority. A rotation of the bundle replaces the certificate
+        #[serde(default, skip_serializing_if = "String::is_empty")]
+        issued_by: String,
         /// The value currently in use, adopted as version 1 of a new credential. It is refused if a test login fails
         #[serde(default, skip_serializing)]
         adopt_password: Option<SecretRef>,
@@ -138,6 +146,9 @@ document! {
         /// The consumers that have read the credential and still have access to it
         #[serde(skip_serializing_if = "Vec::is_empty")]
         readers: Vec<String>,
+        /// The versions in its key ring, with the current one first
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        ring: Vec<u32>,
     }
 }
 
@@ -219,6 +230,11 @@ conversions! {
             |row, wire| wire.on_leak = write_unless(&row.on_leak, LeakAction::Alert),
         ),
         leak_deadline = leak_deadline_ms,
+        key_ring,
+        issued_by = (
+            |wire| read("issuedBy", &wire.issued_by),
+            |row, wire| wire.issued_by = write(&row.issued_by),
+        ),
     }
 }
 
@@ -266,11 +282,13 @@ pub fn to_wire(state: &State, credential: &Credential) -> v1::Credential {
         .map(|(_, version)| v1::Version { look: login_probe(state, version), ..v1::Version::from(version) })
         .collect();
     versions.reverse();
+    let ring = if state.has_key_ring(credential) { state.key_ring(credential) } else { Vec::new() };
     v1::Credential {
         current_version: credential.current.unwrap_or_default(),
         versions,
         rotation: credential.rotation.map(|id| id.to_string()).unwrap_or_default(),
         readers: state.readers_of(credential).into_iter().map(ToString::to_string).collect(),
+        ring: ring.iter().map(|version| version.number).collect(),
         ..credential.into()
     }
 }
@@ -335,6 +353,18 @@ impl ResourceMessage for v1::Credential {
         };
         let about = format!("{} at {}", self.identity, self.target);
         Summary { about, state, tone, credential: Some(self.name.clone()), ..Summary::default() }
+    }
+}
+
+/// Fills in the strategy and user name of a signing key, certificate or trust bundle, which has no user at a server.
+pub fn fill_default_strategy(wire: &mut v1::Credential, target: &Target) {
+    let profile = target.profile();
+    // A document without a strategy arrives as `single-user`.
+    if (profile.has_key_ring || profile.is_certificate)
+        && wire.usernames.is_empty()
+        && matches!(wire.strategy.as_str(), "" | "single-user" | "overlapping")
+    {
+        (wire.strategy, wire.usernames) = ("overlapping".to_owned(), vec![wire.name.clone()]);
     }
 }
 

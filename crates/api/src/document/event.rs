@@ -104,6 +104,7 @@ document! {
 fn kind(wire: &v1::Event) -> &'static str {
     use event::EventKind as ModelKind;
     match wire.kind() {
+        v1::EventKind::Unspecified if wire.is_staged() => ModelKind::CredentialStaged.as_str(),
         v1::EventKind::Unspecified => "unspecified",
         v1::EventKind::CredentialRotated => ModelKind::CredentialRotated.as_str(),
         v1::EventKind::CredentialRevoked => ModelKind::CredentialRevoked.as_str(),
@@ -113,16 +114,15 @@ fn kind(wire: &v1::Event) -> &'static str {
     }
 }
 
-impl From<event::EventKind> for v1::EventKind {
-    fn from(kind: event::EventKind) -> Self {
-        use event::EventKind as ModelKind;
-        match kind {
-            ModelKind::CredentialRotated => Self::CredentialRotated,
-            ModelKind::CredentialRevoked => Self::CredentialRevoked,
-            ModelKind::CredentialRestored => Self::CredentialRestored,
-            ModelKind::HoldLifted => Self::HoldLifted,
-            ModelKind::GrantEnded => Self::GrantEnded,
-        }
+const fn wire_kind(kind: event::EventKind) -> i32 {
+    use event::EventKind as ModelKind;
+    match kind {
+        ModelKind::CredentialRotated => v1::EventKind::CredentialRotated as i32,
+        ModelKind::CredentialRevoked => v1::EventKind::CredentialRevoked as i32,
+        ModelKind::CredentialRestored => v1::EventKind::CredentialRestored as i32,
+        ModelKind::HoldLifted => v1::EventKind::HoldLifted as i32,
+        ModelKind::GrantEnded => v1::EventKind::GrantEnded as i32,
+        ModelKind::CredentialStaged => v1::Event::STAGED_KIND,
     }
 }
 
@@ -137,7 +137,7 @@ pub fn to_wire(event: &event::Event, previous_revision: u64) -> v1::Event {
         revision: event.revision,
         previous_revision,
         at_ms: event.at.0,
-        kind: v1::EventKind::from(event.kind).into(),
+        kind: wire_kind(event.kind),
         credential,
         version,
         grant,

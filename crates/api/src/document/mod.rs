@@ -20,6 +20,7 @@ pub mod freeze;
 pub mod grant;
 pub mod identity;
 pub mod key;
+pub mod key_ring;
 pub mod kind;
 pub mod leak_incident;
 pub mod lease;

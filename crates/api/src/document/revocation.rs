@@ -95,6 +95,9 @@ document! {
         /// The result at each endpoint, if the target has several
         #[serde(skip_serializing_if = "Vec::is_empty")]
         places: Vec<AtPlace>,
+        /// For a key: the verifiers that have not confirmed that they dropped it
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        trusted_by: Vec<String>,
     }
 }
 
@@ -266,21 +269,20 @@ fn target_evidence(state: &State, revocation: &event::Revocation) -> Vec<v1::Evi
         .into_iter()
         .filter_map(|subject| match subject {
             EventSubject::Version { credential, version } => {
-                state.versions().get(&(credential.clone(), *version)).map(v1::Evidence::from)
+                state.versions().get(&(credential.clone(), *version)).map(|row| version_evidence(state, row))
             }
             EventSubject::Grant(id) => state.grants().get(id).map(v1::Evidence::from),
         })
         .collect()
 }
 
-impl From<&Version> for v1::Evidence {
-    fn from(row: &Version) -> Self {
-        Self {
-            subject: format!("{}@{}", row.credential, row.number),
-            state: row.state.as_str().to_owned(),
-            refused_ms: or_zero(row.refused),
-            places: row.places.iter().map(v1::AtPlace::from).collect(),
-        }
+fn version_evidence(state: &State, row: &Version) -> v1::Evidence {
+    v1::Evidence {
+        subject: format!("{}@{}", row.credential, row.number),
+        state: row.state.as_str().to_owned(),
+        refused_ms: or_zero(row.refused),
+        places: row.places.iter().map(v1::AtPlace::from).collect(),
+        trusted_by: state.verifiers_trusting(row).map(|consumer| consumer.name.to_string()).collect(),
     }
 }
 
@@ -297,6 +299,7 @@ impl From<&PasswordEvidence<'_>> for v1::Evidence {
             state: state.to_owned(),
             refused_ms: or_zero(evidence.refused_at),
             places: vec![v1::AtPlace { place, found, note: evidence.note.to_owned() }],
+            trusted_by: Vec::new(),
         }
     }
 }
@@ -318,6 +321,7 @@ impl From<&Grant> for v1::Evidence {
             state: row.stage.as_str().to_owned(),
             refused_ms: or_zero(row.refused_at),
             places: Vec::new(),
+            trusted_by: Vec::new(),
         }
     }
 }
@@ -350,7 +354,8 @@ fn subject_evidence(state: &State, subject: &RevocationSubject) -> Vec<v1::Evide
     match subject {
         RevocationSubject::Grant(id) => state.grants().get(id).map(v1::Evidence::from).into_iter().collect(),
         RevocationSubject::Version(name, number) => {
-            state.versions().get(&(name.clone(), *number)).map(v1::Evidence::from).into_iter().collect()
+            let version = state.versions().get(&(name.clone(), *number));
+            version.map(|row| version_evidence(state, row)).into_iter().collect()
         }
         RevocationSubject::Credential(_)
         | RevocationSubject::Identity(_)

@@ -31,6 +31,9 @@ document! {
         /// Such as `verify`, `drain`, `quarantined`, `settled`
         #[schemars(extend("enum" = names!(RotationStage)))]
         stage: String,
+        /// For a key ring: 1 while verifiers accept the new key, 2 while signers switch to it, 3 while the old key is dropped
+        #[serde(skip_serializing_if = "Option::is_none")]
+        phase: Option<u32>,
         failed_attempts: u32,
         #[schemars(extend("enum" = names!(FailureClass)))]
         failure_class: Option<String>,
@@ -40,6 +43,18 @@ document! {
         /// Their running instances that have not switched yet, as `CONSUMER/INSTANCE`
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         waiting_for_instances: Vec<String>,
+        /// When the token lifetime or cache time that the phase waits for ends
+        #[serde(skip_serializing_if = "Option::is_none")]
+        wait_until: Option<Timestamp> = wait_until_ms,
+        /// Whether the old key is kept until re-encryption is reported
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        awaits_reencryption: bool,
+        /// Consumers that have not reported re-encryption yet
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        waiting_for_reencryption: Vec<String>,
+        /// Certificates that must be replaced before the old authority leaves the trust bundle
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        waiting_for_certificates: Vec<String>,
         /// When the window opens or the freeze ends, if the rotation has changed nothing yet and is waiting for that
         #[serde(skip_serializing_if = "Option::is_none")]
         deferred_until: Option<Timestamp> = (deferred_until),
@@ -61,6 +76,30 @@ document! {
         started: Timestamp = started_ms,
         ended: Timestamp = ended_ms,
         history: Vec<HistoryEntry>,
+    }
+}
+
+impl Rotation {
+    /// Describes the phase of a key rotation, such as `phase 1 of 3: verifiers accept the new key`.
+    #[must_use]
+    pub fn describe_phase(&self) -> Option<String> {
+        let phase = self.phase?;
+        let activity = match phase {
+            1 => "verifiers accept the new key",
+            2 => "signers switch keys",
+            _ => "verifiers drop the unused key",
+        };
+        Some(format!("phase {phase} of 3: {activity}"))
+    }
+
+    /// Describes what `wait_until` waits for.
+    #[must_use]
+    pub fn timer_purpose(&self) -> &'static str {
+        if self.stage == RotationStage::Drain.as_str() {
+            "old tokens to expire"
+        } else {
+            "cached keys to expire"
+        }
     }
 }
 
@@ -144,6 +183,17 @@ pub fn to_wire(state: &State, rotation: &rotation::Rotation) -> v1::Rotation {
             .map(|job| consumer_job::to_wire(state, job))
             .collect(),
         job_wait_until_ms: or_zero(rotation.job_wait_until),
+        phase: rotation.phase().map_or(0, u32::from),
+        wait_until_ms: or_zero(rotation.ring_wait_until()),
+        awaits_reencryption: state.awaits_reencryption(rotation),
+        waiting_for_reencryption: state
+            .awaited_reencryption(rotation)
+            .map(|consumer| consumer.name.to_string())
+            .collect(),
+        waiting_for_certificates: state
+            .awaited_certificates(rotation)
+            .map(|credential| credential.name.to_string())
+            .collect(),
     }
 }
 
@@ -204,12 +254,13 @@ fn awaited_consumers<'a>(
     state: &'a State,
     rotation: &'a rotation::Rotation,
 ) -> impl Iterator<Item = &'a Consumer> {
-    (rotation.stage == RotationStage::Drain).then(|| state.awaited_consumers(rotation)).into_iter().flatten()
+    let may_wait = rotation.stage == RotationStage::Drain || rotation.phase().is_some();
+    may_wait.then(|| state.awaited_consumers(rotation)).into_iter().flatten()
 }
 
 fn awaited_instances(state: &State, rotation: &rotation::Rotation) -> Vec<String> {
-    let revision = rotation.published_revision.unwrap_or_default();
     let instances = awaited_consumers(state, rotation).flat_map(|consumer| {
+        let revision = state.awaited_revision(rotation, consumer).unwrap_or_default();
         let running = state.awaited_instances(consumer, revision).running;
         running.into_iter().map(move |instance| format!("{}/{instance}", consumer.name))
     });

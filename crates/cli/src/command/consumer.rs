@@ -1,16 +1,16 @@
-//! `revolve consumer`: registers consumers, waives acknowledgements and replays webhooks.
+//! `revolve consumer`: registers consumers, waives acknowledgements, replays webhooks and reports re-encryption.
 
 use api::{
     document::{Change, Span},
     resource::Kind,
     v1::{
-        self, ApplyRequest, GetResourceRequest, ReplayConsumerRequest, ResourceKind, WaiveReceiptRequest,
-        resource::Kind::Consumer,
+        self, ApplyRequest, GetResourceRequest, ReplayConsumerRequest, ReportReencryptionRequest,
+        ResourceKind, WaiveReceiptRequest, resource::Kind::Consumer,
     },
 };
 use clap::Subcommand;
 use client::{Client, Error};
-use model::refusal::Code;
+use model::{refusal::Code, resource::key_ring::KeyRole};
 
 use super::{non_empty, resource};
 use crate::{
@@ -52,6 +52,23 @@ pub enum ConsumerCommand {
         #[arg(long, value_name = "REVISION")]
         after: u64,
     },
+    /// Report that all stored data is encrypted with the current key
+    ///
+    /// When every consumer has reported this, the old key is destroyed, and data that still needs it is lost.
+    Reencrypted {
+        /// The credential whose key encrypts the data
+        #[arg(value_parser = non_empty())]
+        credential: String,
+        /// The version of the key that the data is now encrypted with
+        #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u32).range(1..))]
+        key_version: u32,
+        /// Report for this consumer, as an admin [default: the token's consumer]
+        #[arg(long, value_name = "NAME", value_parser = non_empty())]
+        consumer: Option<String>,
+        /// Reason, for the audit log; an admin must give one
+        #[arg(long, value_parser = non_empty())]
+        reason: Option<String>,
+    },
 }
 
 #[derive(Debug, clap::Args)]
@@ -90,6 +107,12 @@ pub struct RegisterConsumerArgs {
     /// Credential that signs the webhook requests; a new webhook without one is signed with Ed25519
     #[arg(long, value_name = "CREDENTIAL", requires = "webhook", value_parser = non_empty())]
     sign_with: Option<String>,
+    /// How it uses keys; a new consumer is a verifier, which gets no private keys
+    #[arg(long, value_name = "ROLE", value_parser = KeyRole::ALL.map(KeyRole::as_str))]
+    key_role: Option<String>,
+    /// Test at this URL which keys of the credential it accepts; may be repeated
+    #[arg(long, value_name = "CREDENTIAL=URL", value_parser = parse_check_url)]
+    check_url: Vec<v1::ConsumerKey>,
 }
 
 pub async fn run(app: &App, verb: ConsumerCommand) -> CommandResult {
@@ -120,6 +143,13 @@ pub async fn run(app: &App, verb: ConsumerCommand) -> CommandResult {
             let duration = if ttl.0 == 0 { String::new() } else { format!(" for {ttl}") };
             app.output.print_note(&format!("consumer `{name}` is excused from {scope}{duration}"));
         }
+        ConsumerCommand::Reencrypted { credential, key_version: version, consumer, reason } => {
+            let note = format!("recorded the re-encryption with version {version} of `{credential}`");
+            let (consumer, reason) = (consumer.unwrap_or_default(), reason.unwrap_or_default());
+            let request = ReportReencryptionRequest { credential, version, consumer, reason };
+            app.client()?.report_reencryption(request).await?;
+            app.output.print_note(&note);
+        }
         ConsumerCommand::Replay { name, after } => {
             let request = ReplayConsumerRequest { name: name.clone(), after_revision: after };
             app.client()?.replay_consumer(request).await?;
@@ -129,6 +159,12 @@ pub async fn run(app: &App, verb: ConsumerCommand) -> CommandResult {
         }
     }
     Ok(ExitKind::Done)
+}
+
+fn parse_check_url(text: &str) -> Result<v1::ConsumerKey, &'static str> {
+    let parts = text.split_once('=').filter(|(credential, url)| !credential.is_empty() && !url.is_empty());
+    let (credential, url) = parts.ok_or("expected CREDENTIAL=URL")?;
+    Ok(v1::ConsumerKey { credential: credential.into(), check_url: url.into(), role: String::new() })
 }
 
 async fn fetch_existing_consumer(client: &Client, name: &str) -> Result<v1::Resource, Error> {
@@ -151,6 +187,13 @@ impl RegisterConsumerArgs {
         };
         let previous_signer = previous.webhook.as_ref().map(|webhook| webhook.sign_with.clone());
         let sign_with = self.sign_with.clone().or(previous_signer).unwrap_or_default();
+        let mut keys = previous.keys;
+        for new in &self.check_url {
+            match keys.iter_mut().find(|key| key.credential == new.credential) {
+                Some(key) => key.check_url.clone_from(&new.check_url),
+                None => keys.push(new.clone()),
+            }
+        }
         let consumer = v1::Consumer {
             name: self.name.clone(),
             owner: self.owner.clone(),
@@ -168,6 +211,9 @@ impl RegisterConsumerArgs {
             environment: self.environment.clone().unwrap_or(previous.environment),
             listen_only: self.listen_only || previous.listen_only,
             gate: previous.gate,
+            identity: previous.identity,
+            key_role: self.key_role.clone().unwrap_or(previous.key_role),
+            keys,
             ..v1::Consumer::default()
         };
         v1::Resource { kind: Some(Consumer(consumer)), labels: existing.labels, ..Default::default() }
@@ -188,12 +234,19 @@ mod tests {
         let register = RegisterConsumerArgs::from_arg_matches(&matches).unwrap();
         let webhook =
             Some(v1::Webhook { url: "https://edge.example/".into(), sign_with: "edge-hook".into() });
-        let before = v1::Consumer { webhook: webhook.clone(), owner: "other".into(), ..Default::default() };
+        let before = v1::Consumer {
+            webhook: webhook.clone(),
+            owner: "other".into(),
+            identity: "edge".into(),
+            key_role: "signer".into(),
+            ..Default::default()
+        };
         let labels = [("team".to_owned(), "shop".to_owned())].into();
         let declared = v1::Resource { kind: Some(Consumer(before)), labels, ..Default::default() };
         let merged = register.apply_to(declared.clone());
         let Some(Consumer(consumer)) = merged.kind else { panic!("expected a consumer") };
         assert_eq!((consumer.webhook, consumer.owner.as_str()), (webhook, "team"));
+        assert_eq!((consumer.identity.as_str(), consumer.key_role.as_str()), ("edge", "signer"));
         assert_eq!(merged.labels, declared.labels);
     }
 }

@@ -56,7 +56,9 @@ impl PruneArgs {
             identity.labels.get(key).cloned()
         };
         for kind in kinds {
-            for resource in query::fetch_all_resources(client, kind).await? {
+            let mut resources = query::fetch_all_resources(client, kind).await?;
+            resources.sort_by_key(|resource| !resource.depends_on_own_kind());
+            for resource in resources {
                 let label =
                     |key| resource.labels.get(key).cloned().or_else(|| inherited_label(&resource, key));
                 let matches = labels.iter().all(|(key, value)| label(key).as_ref() == Some(value));

@@ -1,5 +1,7 @@
 //! `revolve revoke`: revokes a credential or one version, and follows it until it is refused and replaced.
 
+use std::collections::BTreeSet;
+
 use api::{
     document::{RevocationStatus, Span},
     v1::{self, CreateRevocationRequest, GetRevocationRequest, ListRotationsRequest, RevocationSubject},
@@ -65,7 +67,8 @@ pub async fn run(app: &App, args: RevokeArgs) -> CommandResult {
     let id = client.create_revocation(request).await?.id;
     app.output.print_note(&format!("Revoking `{name}` ({id})"));
     let status = fetch_status(&client, &id).await?;
-    if !status.evidence.is_empty() {
+    // A revoked key is tested only after it has been replaced.
+    if !status.evidence.is_empty() && before.ring.is_empty() {
         wait_until_enforced(app, &client, &id, timeout).await?;
     }
     let short_timeout = Span(timeout.0.min(SHORT_WAIT_MS));
@@ -144,8 +147,11 @@ fn conclude(
     before: &v1::Credential,
     after: &v1::Credential,
 ) -> (String, ExitKind) {
+    let has_key_ring = !before.ring.is_empty();
     let proof = match status.evidence.as_slice() {
         [] => "it had no working login",
+        _ if has_key_ring && status.is_refused() => "the check URLs refuse the revoked key",
+        _ if has_key_ring => "no check URL has shown that the key is refused",
         _ if status.is_refused() => "the target refuses the revoked login",
         _ => "no test could show that the target refuses it",
     };
@@ -157,7 +163,12 @@ fn conclude(
     };
     let sentence = format!("`{name}` is revoked: {proof}, and {replacement}");
     let details = format!("see `revolve revocation status {}`", status.revocation.id);
-    if !status.revocation.acked {
+    let verifiers: BTreeSet<_> =
+        status.evidence.iter().flat_map(|evidence| evidence.trusted_by.clone()).collect();
+    if !verifiers.is_empty() {
+        let verifiers = Vec::from_iter(verifiers).join(", ");
+        (format!("{sentence}, but it is still trusted by {verifiers}; {details}."), ExitKind::Attention)
+    } else if !status.revocation.acked {
         (format!("{sentence}, but some consumers have not acknowledged; {details}."), ExitKind::Attention)
     } else if status.is_carried_out() && active.is_some() {
         (format!("{sentence}."), ExitKind::Done)

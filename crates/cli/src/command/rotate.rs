@@ -10,7 +10,7 @@ use model::time::Time;
 
 use super::non_empty;
 use crate::{
-    app::App,
+    app::{self, App},
     exit::{CommandError, CommandResult, ExitKind},
     output::{escape_line, time_format::format_utc},
     query::{self, unexpected_response},
@@ -70,18 +70,23 @@ pub async fn follow_rotation(
     timeout: Span,
 ) -> Result<v1::Rotation, CommandError> {
     let mut printed: Vec<v1::Passage> = Vec::new();
+    let mut has_key_ring = false;
     wait::poll_until(&app.output, timeout, &format!("revolve rotation get {id}"), async || {
         let rotation = client.get_rotation(GetRotationRequest { id: id.to_owned() }).await?.rotation;
         let rotation = rotation.ok_or_else(unexpected_response)?;
+        has_key_ring |= is_key_rotation(&rotation);
         for passage in rotation.history.iter().filter(|passage| !printed.contains(passage)) {
-            wait::print_step(&describe_step(passage));
+            wait::print_step(&describe_step(passage, has_key_ring));
         }
         printed.clone_from(&rotation.history);
-        let awaited = waiting_for_text(&Rotation::from(&rotation));
+        let document = Rotation::from(&rotation);
+        let awaited = waiting_for_text(&document);
         let has_ended = ["settled", "aborted", "quarantined"].contains(&rotation.stage.as_str());
         let waits_long = !rotation.by_hand.is_empty()
             || rotation.deferred_until_ms > 0
+            || is_key_wait_long(&rotation)
             || (rotation.stage == "drain"
+                && !has_key_ring
                 && awaited.is_empty()
                 && is_overlap_long(client, &rotation).await?);
         Ok(if has_ended || waits_long {
@@ -90,6 +95,8 @@ pub async fn follow_rotation(
             PollStatus::Pending(format!("  retrying: {}", escape_line(&rotation.failure)))
         } else if awaited.is_empty() {
             PollStatus::Pending(String::new())
+        } else if let Some(phase) = document.describe_phase() {
+            PollStatus::Pending(format!("  {phase}; waiting for {awaited}"))
         } else {
             let is_replaced = rotation.stage == "drain"
                 && query::fetch_credential(client, &rotation.credential).await?.strategy == "single-user";
@@ -100,10 +107,25 @@ pub async fn follow_rotation(
     .await
 }
 
+fn is_key_rotation(rotation: &v1::Rotation) -> bool {
+    rotation.phase > 0 || rotation.history.iter().any(|passage| passage.stage == "distribute")
+}
+
+/// Whether a key rotation has its acknowledgements, and waits for re-encryption or for more than a minute.
+fn is_key_wait_long(rotation: &v1::Rotation) -> bool {
+    const LONG_WAIT_MS: u64 = 60_000;
+    rotation.waiting_for.is_empty()
+        && (rotation.awaits_reencryption || rotation.wait_until_ms > app::now().0 + LONG_WAIT_MS)
+}
+
 /// Whether a rotation that waits for no acknowledgement stays in its overlap, rather than ending it within seconds.
 async fn is_overlap_long(client: &Client, rotation: &v1::Rotation) -> Result<bool, CommandError> {
     /// After the last acknowledgement, the target is watched for a moment.
     const WATCH_MS: u64 = 5_000;
+    if rotation.drain_until_ms == 0 {
+        // An overlap without a deadline ends as soon as the old version is no longer in use.
+        return Ok(!rotation.used_by.is_empty());
+    }
     let credential = query::fetch_credential(client, &rotation.credential).await?;
     let consumers = query::fetch_all_resources(client, Kind::Consumer).await?;
     let has_required_consumer = consumers.iter().any(|resource| {
@@ -124,12 +146,18 @@ async fn is_overlap_long(client: &Client, rotation: &v1::Rotation) -> Result<boo
 }
 
 /// Describes a step with its result, unless the result only repeats the step.
-fn describe_step(passage: &v1::Passage) -> String {
+fn describe_step(passage: &v1::Passage, has_key_ring: bool) -> String {
     let note = passage.note.trim_start_matches("done: ");
     let is_redundant = note == "candidate sealed" || note.starts_with("no stores beside");
     // The overlap has two entries: the acknowledgements, and then the result of watching the target.
     let is_watch = passage.stage == "drain" && note != passage.note;
-    let step = if is_watch { "watch the old login" } else { describe_stage(&passage.stage) };
+    let step = if has_key_ring {
+        describe_key_stage(&passage.stage)
+    } else if is_watch {
+        "watch the old login"
+    } else {
+        describe_stage(&passage.stage)
+    };
     format!("  {step:<24} {}", escape_line(if is_redundant { "done" } else { note }))
 }
 
@@ -152,6 +180,19 @@ fn describe_stage(stage: &str) -> &str {
     }
 }
 
+fn describe_key_stage(stage: &str) -> &str {
+    match stage {
+        "prepare" => "prepare a new key",
+        "install" => "add it to the key ring",
+        "distribute" => "let verifiers accept it",
+        "verify" => "test the new key",
+        "drain" => "let signers switch",
+        "retire" => "drop the old key",
+        "prove-refused" => "test the old key",
+        other => describe_stage(other),
+    }
+}
+
 /// States the outcome in one sentence.
 fn conclude(rotation: &v1::Rotation, credential: &v1::Credential) -> (String, ExitKind) {
     let v1::Rotation { id, credential: name, from_version: old, to_version: new, .. } = rotation;
@@ -162,6 +203,9 @@ fn conclude(rotation: &v1::Rotation, credential: &v1::Credential) -> (String, Ex
     let details = format!("see `revolve rotation get {id}`");
     match rotation.stage.as_str() {
         "settled" if *old == 0 => (format!("{rotated}."), ExitKind::Done),
+        "settled" if is_refused && is_key_rotation(rotation) => {
+            (format!("{rotated}, and the check URLs refuse version {old}."), ExitKind::Done)
+        }
         "settled" if is_refused => {
             (format!("{rotated}, and the target refuses version {old}."), ExitKind::Done)
         }
@@ -178,6 +222,14 @@ fn conclude(rotation: &v1::Rotation, credential: &v1::Credential) -> (String, Ex
         "aborted" => (format!("The rotation of `{name}` was aborted; {details}."), ExitKind::Failed),
         _ if !rotation.by_hand.is_empty() => {
             (format!("The rotation of `{name}` is waiting for {}.", rotation.by_hand), ExitKind::Attention)
+        }
+        _ if is_key_rotation(rotation) && rotation.deferred_until_ms == 0 => {
+            let awaited = waiting_for_text(&rotation.into());
+            if credential.current_version == *new {
+                (format!("{rotated}, and the rotation is waiting for {awaited}."), ExitKind::Done)
+            } else {
+                (format!("`{name}` will use version {new} after waiting for {awaited}."), ExitKind::Attention)
+            }
         }
         "drain" if rotation.used_by.is_empty() => (
             format!("{rotated}, and version {old} keeps working during the overlap, at most until {until}."),

@@ -152,7 +152,7 @@ pub async fn wait_for_rotation(
             }
             // The new version is in use, and no consumer is outstanding.
             "drain" if rotation.waiting_for.is_empty() => PollStatus::Done(rotation),
-            "drain" => PollStatus::Pending(format!(
+            _ if !rotation.waiting_for.is_empty() => PollStatus::Pending(format!(
                 "{}; `revolve consumer waive` excuses one that has left",
                 show::rotation::summarize_progress(&(&rotation).into())
             )),
@@ -161,7 +161,12 @@ pub async fn wait_for_rotation(
     });
     let ended = ended.await?;
     app.output.clone().with_now(app::now()).print_item(&Rotation::from(&ended))?;
-    if ended.stage == "drain" {
+    if ended.stage == "drain" && (ended.phase > 0 || ended.drain_until_ms == 0) {
+        let version = ended.to_version;
+        app.output.print_note(&format!(
+            "version {version} is current, and the old one is still valid; see `{resume}`"
+        ));
+    } else if ended.stage == "drain" {
         let (version, end) = (ended.to_version, time_format::format_utc(Time(ended.drain_until_ms)));
         app.output.print_note(&match ended.used_by.as_str() {
             "" => format!(

@@ -67,7 +67,7 @@ fn status() -> v1::GetRevocationResponse {
             subject: "orders-db@3".into(),
             state: "revoked".into(),
             refused_ms: NOW.0,
-            places: Vec::new(),
+            ..Default::default()
         }],
     }
 }

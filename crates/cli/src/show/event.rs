@@ -35,7 +35,11 @@ impl TableRow for FeedMessage {
         let revision = self.name().into();
         match self {
             Self::Event(event) => {
-                let tone = if event.kind == "credential-rotated" { Tone::Plain } else { Tone::Warn };
+                let tone = if matches!(event.kind, "credential-rotated" | "credential-staged") {
+                    Tone::Plain
+                } else {
+                    Tone::Warn
+                };
                 vec![
                     revision,
                     time_format::format_utc(Time(event.at.0)).into(),

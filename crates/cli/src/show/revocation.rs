@@ -83,6 +83,9 @@ impl TextView for RevocationStatus {
             };
             // Writing to a string does not fail.
             let _ = write!(text, "\nevidence  {}  {}  {probe_result}", evidence.subject, evidence.state);
+            if !evidence.trusted_by.is_empty() {
+                let _ = write!(text, "\n          still trusted by {}", evidence.trusted_by.join(", "));
+            }
             for line in unproven_places.iter().map(String::as_str).chain(evidence.next_step()) {
                 let _ = write!(text, "\n          {}", escape_line(line));
             }
@@ -98,6 +101,9 @@ impl TextView for RevocationStatus {
 pub fn summarize_unproven(status: &RevocationStatus) -> String {
     let unproven = status.evidence.iter().filter(|evidence| evidence.refused.0 == 0);
     let unproven = unproven.map(|evidence| match evidence.open_places().join("; ") {
+        _ if !evidence.trusted_by.is_empty() => {
+            format!("{} (still trusted by {})", evidence.subject, evidence.trusted_by.join(", "))
+        }
         places if places.is_empty() => evidence.subject.clone(),
         places => format!("{} at {}", evidence.subject, escape_line(&places)),
     });

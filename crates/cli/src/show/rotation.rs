@@ -22,7 +22,7 @@ impl TableRow for Rotation {
             self.id.clone().into(),
             self.credential.clone().into(),
             versions_text(self).into(),
-            TableCell::with_tone(self.stage.clone(), stage_tone(self)),
+            TableCell::with_tone(stage_text(self), stage_tone(self)),
             self.cause.clone().into(),
             time_format::format_with_relative(self.started.0, now).into(),
             self.failed_attempts.to_string().into(),
@@ -41,8 +41,8 @@ impl TableRow for Rotation {
 }
 
 pub fn summarize_progress(rotation: &Rotation) -> String {
-    let Rotation { id, credential, stage, .. } = rotation;
-    let mut line = format!("{id} {credential} {}: {stage}", versions_text(rotation));
+    let Rotation { id, credential, .. } = rotation;
+    let mut line = format!("{id} {credential} {}: {}", versions_text(rotation), stage_text(rotation));
     let awaited = waiting_for_text(rotation);
     if !awaited.is_empty() {
         line.push_str(&format!(", waiting for {awaited}"));
@@ -59,7 +59,7 @@ pub fn summarize_progress(rotation: &Rotation) -> String {
     line
 }
 
-/// Lists what a rotation is waiting for: consumers with their instances, jobs, or its window.
+/// Lists what a rotation is waiting for: consumers with their instances, jobs, its window, or the conditions of a key ring.
 pub fn waiting_for_text(rotation: &Rotation) -> String {
     let jobs = rotation.waiting_for_jobs.iter().map(|job| format!("job {} of {}", job.name, job.consumer));
     let consumers = rotation.waiting_for.iter().map(|consumer| {
@@ -74,7 +74,27 @@ pub fn waiting_for_text(rotation: &Rotation) -> String {
     let window = rotation
         .deferred_until
         .map(|until| format!("its window or a freeze, until {}", time_format::format_utc(Time(until.0))));
-    consumers.chain(jobs).chain(window).collect::<Vec<_>>().join(", ")
+    consumers.chain(jobs).chain(window).chain(key_ring_waits(rotation)).collect::<Vec<_>>().join(", ")
+}
+
+fn key_ring_waits(rotation: &Rotation) -> impl Iterator<Item = String> {
+    let certificates = rotation.waiting_for_certificates.iter().map(|name| format!("certificate {name}"));
+    let reencryption =
+        rotation.awaits_reencryption.then(|| match rotation.waiting_for_reencryption.as_slice() {
+            [] => "an admin to report re-encryption".to_owned(),
+            consumers => format!("re-encryption by {}", consumers.join(", ")),
+        });
+    let timer = rotation
+        .wait_until
+        .map(|until| format!("{} at {}", rotation.timer_purpose(), time_format::format_utc(Time(until.0))));
+    certificates.chain(reencryption).chain(timer)
+}
+
+fn stage_text(rotation: &Rotation) -> String {
+    match rotation.phase {
+        Some(phase) => format!("{} (phase {phase} of 3)", rotation.stage),
+        None => rotation.stage.clone(),
+    }
 }
 
 fn versions_text(rotation: &Rotation) -> String {

@@ -101,13 +101,16 @@ impl RotationActivity {
     fn add_rotation(&mut self, rotation: &Rotation, awaited_revisions: &BTreeSet<u64>) {
         let is_awaited =
             rotation.published_revision.is_some_and(|revision| awaited_revisions.contains(&revision));
+        let overlap_end =
+            if rotation.ring.is_some() { rotation.ring_wait_until() } else { rotation.drain_until };
         if rotation.stage == RotationStage::Drain
             && !is_awaited
+            && overlap_end.is_some()
             && rotation.job_wait_until.is_none()
             && rotation.used_by.is_empty()
         {
             self.in_overlap += 1;
-            self.next_overlap_end = self.next_overlap_end.into_iter().chain(rotation.drain_until).min();
+            self.next_overlap_end = self.next_overlap_end.into_iter().chain(overlap_end).min();
         } else {
             self.in_progress.push(rotation.id);
         }

@@ -32,13 +32,14 @@ const MACHINE_ACTIONS: [&str; 13] = [
 ];
 
 /// The phrase for each action, shown between the person's name and the object.
-const ACTION_PHRASES: [(&str, &str); 31] = [
+const ACTION_PHRASES: [(&str, &str); 32] = [
     ("schedule.pause", "paused"),
     ("schedule.resume", "resumed"),
     ("schedule.trigger", "triggered"),
     ("rotation.abort", "rolled back"),
     ("rotation.retry", "retried"),
     ("rotation.confirm", "confirmed"),
+    ("rotation.reencrypted", "reported re-encryption for"),
     ("revocation.create", "revoked"),
     ("revocation.lift", "lifted the hold"),
     ("feed.waive", "waived an acknowledgement of"),

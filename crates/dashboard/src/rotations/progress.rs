@@ -33,6 +33,16 @@ const RETIRE_STEPS: StepLabels = &[
     (RotationStage::Sever, "close its sessions"),
     (RotationStage::ProveRefused, "verify the revocation"),
 ];
+const KEY_STEPS: StepLabels = &[
+    (RotationStage::Prepare, "prepare a key"),
+    (RotationStage::Install, "add it to the key ring"),
+    (RotationStage::Distribute, "wait for verifiers"),
+    (RotationStage::Verify, "test the new key"),
+    (RotationStage::Publish, "notify signers"),
+    (RotationStage::Drain, "wait until the old key is unused"),
+    (RotationStage::Retire, "drop the old key"),
+    (RotationStage::ProveRefused, "verify that it is refused"),
+];
 const ROLLBACK_STEPS: StepLabels = &[(RotationStage::Rollback, "revoke the new secret")];
 
 /// Renders the steps of the rotation in the order in which it runs them.
@@ -43,12 +53,12 @@ pub(crate) fn render_steps(rotation: &Rotation) -> Markup {
         RotationOrder::RevokeFirst => &[RETIRE_STEPS, CREATE_STEPS],
         RotationOrder::RevokeOnly => &[RETIRE_STEPS],
     };
-    let mut steps = parts.concat();
+    let mut steps = if rotation.ring.is_some() { key_steps(rotation) } else { parts.concat() };
     let is_rolling_back = rotation.completed_stages.contains(RotationStage::Rollback);
     if is_rolling_back {
         steps.retain(|(stage, _)| {
             rotation.completed_stages.contains(*stage)
-                && CREATE_STEPS.iter().any(|(create_stage, _)| create_stage == stage)
+                && (*stage == RotationStage::Distribute || has_stage(CREATE_STEPS, *stage))
         });
         steps.extend(ROLLBACK_STEPS);
     }
@@ -78,23 +88,81 @@ pub(crate) fn render_steps(rotation: &Rotation) -> Markup {
     }
 }
 
+fn has_stage(steps: StepLabels, stage: RotationStage) -> bool {
+    steps.iter().any(|(listed, _)| *listed == stage)
+}
+
+fn key_steps(rotation: &Rotation) -> Vec<(RotationStage, &'static str)> {
+    let needs_old_key = |stage| has_stage(OVERLAP_STEPS, stage) || has_stage(RETIRE_STEPS, stage);
+    let stages =
+        rotation.stages().iter().filter(|stage| !rotation.retiring.is_empty() || !needs_old_key(**stage));
+    stages.filter_map(|stage| KEY_STEPS.iter().find(|(listed, _)| listed == stage).copied()).collect()
+}
+
+/// Lists links to the first few resources.
+pub(crate) fn render_names(kind: Kind, names: &[String]) -> Markup {
+    html! {
+        @for (index, name) in names.iter().take(MAX_NAMES).enumerate() {
+            @if index > 0 { ", " }
+            (resource_link(kind, name))
+        }
+        @if names.len() > MAX_NAMES { " and " (names.len() - MAX_NAMES) " more" }
+    }
+}
+
+/// Describes the phase of a key rotation and its unmet conditions.
+fn render_key_waits(request: &PageRequest, state: &State, rotation: &Rotation) -> Markup {
+    let rotation = api::document::Rotation::from(&api::document::rotation::to_wire(state, rotation));
+    let instances = &rotation.waiting_for_instances;
+    html! {
+        @if let Some(phase) = rotation.describe_phase() { p { "This is " (phase) "." } }
+        @if !rotation.waiting_for.is_empty() {
+            p { "Waiting for " (render_names(Kind::Consumer, &rotation.waiting_for)) " to acknowledge." }
+        }
+        @if !instances.is_empty() {
+            p {
+                "Instances that have not acknowledged yet: " (instances[..instances.len().min(MAX_NAMES)].join(", "))
+                @if instances.len() > MAX_NAMES { " and " (instances.len() - MAX_NAMES) " more" }
+                "."
+            }
+        }
+        @if !rotation.waiting_for_certificates.is_empty() {
+            p { "Waiting for the replacement of " (render_names(Kind::Credential, &rotation.waiting_for_certificates)) "." }
+        }
+        @if rotation.awaits_reencryption {
+            p {
+                "Waiting for "
+                @if rotation.waiting_for_reencryption.is_empty() { "an admin" }
+                (render_names(Kind::Consumer, &rotation.waiting_for_reencryption))
+                " to report re-encryption with "
+                code { "revolve consumer reencrypted " (rotation.credential) " --key-version " (rotation.to_version) } "."
+            }
+        }
+        @if let Some(until) = rotation.wait_until {
+            p { "Waiting for " (rotation.timer_purpose()) " " (render_time(until.0, request.now)) "." }
+        }
+    }
+}
+
 /// Describes what an unfinished rotation is waiting for.
 pub(crate) fn render_wait_reasons(request: &PageRequest, state: &State, rotation: &Rotation) -> Markup {
     let is_draining = !rotation.stage.is_terminal() && effective_stage(rotation) == RotationStage::Drain;
-    let awaited: Vec<_> = if is_draining { state.awaited_consumers(rotation).collect() } else { Vec::new() };
+    let awaited: Vec<_> = if is_draining {
+        state.awaited_consumers(rotation).map(|consumer| consumer.name.to_string()).collect()
+    } else {
+        Vec::new()
+    };
     let jobs: Vec<_> = state.jobs_awaited_by(rotation).take(MAX_NAMES).collect();
     let jobs = jobs.into_iter().map(|job| api::document::consumer_job::to_wire(state, job));
-    let wait_deadline =
-        rotation.job_wait_until.max(rotation.drain_until.filter(|_| rotation.stage == RotationStage::Drain));
+    let wait_deadline = rotation.job_wait_until.max(
+        rotation.drain_until.filter(|_| rotation.stage == RotationStage::Drain && rotation.ring.is_none()),
+    );
     html! {
-        @if !awaited.is_empty() {
+        @if rotation.ring.is_some() {
+            (render_key_waits(request, state, rotation))
+        } @else if !awaited.is_empty() {
             p {
-                "Waiting for "
-                @for (index, consumer) in awaited.iter().take(MAX_NAMES).enumerate() {
-                    @if index > 0 { ", " }
-                    (resource_link(Kind::Consumer, consumer.name.as_str()))
-                }
-                @if awaited.len() > MAX_NAMES { " and " (awaited.len() - MAX_NAMES) " more" }
+                "Waiting for " (render_names(Kind::Consumer, &awaited))
                 " to confirm that the new secret is in use."
             }
             @let instances = api::document::rotation::to_wire(state, rotation).waiting_for_instances;
@@ -109,6 +177,8 @@ pub(crate) fn render_wait_reasons(request: &PageRequest, state: &State, rotation
                     }
                 }
             }
+        } @else if rotation.stage == RotationStage::Drain && rotation.drain_until.is_none() {
+            p { "The old version is revoked when it is no longer in use." }
         } @else if rotation.stage == RotationStage::Drain && state.required_consumers_of(rotation).next().is_none() {
             p { "The new version is in use. No required consumer can confirm the switch, so the full overlap applies." }
         } @else if rotation.stage == RotationStage::Drain {

@@ -92,6 +92,7 @@ mod tests {
         (Action::RefreshToken, "yyyyyyyyy"),
         (Action::ScanStore, "y........"),
         (Action::CheckLeaks, "yy......y"),
+        (Action::ReportReencryption, "y...y...."),
     ];
 
     #[test]

@@ -21,7 +21,17 @@ const TENANT_FIELDS: [(Kind, &[&str]); 3] = [
     (Kind::Identity, &["owner", "purpose", "workload", "environment", "reviewBy", "hours"]),
     (
         Kind::Credential,
-        &["identity", "target", "strategy", "usernames", "database", "workloads", "shared", "adoptPassword"],
+        &[
+            "identity",
+            "target",
+            "strategy",
+            "usernames",
+            "database",
+            "workloads",
+            "shared",
+            "adoptPassword",
+            "keyRing",
+        ],
     ),
     (
         Kind::Schedule,
@@ -73,8 +83,12 @@ impl NamespaceScope<'_> {
         let text = |field: &str| spec[field].as_str().unwrap_or_default();
         if kind == Kind::Credential {
             let usernames = spec["usernames"].as_array().into_iter().flatten();
-            let usernames: Vec<_> =
+            let mut usernames: Vec<_> =
                 usernames.map(|name| name.as_str().unwrap_or_default().to_owned()).collect();
+            if usernames.is_empty() {
+                // Revolve names the user of a key or certificate after its credential.
+                usernames.push(self.access.qualified_name(self.namespace, name));
+            }
             self.access.check_logins(self.namespace, text("target"), &usernames)?;
             resolved["identity"] = self.resolve(Kind::Identity, text("identity"), snapshot)?.into();
             snapshot

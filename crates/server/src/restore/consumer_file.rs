@@ -95,6 +95,7 @@ enum FeedLineKind {
     CredentialRestored,
     HoldLifted,
     GrantEnded,
+    CredentialStaged,
 }
 
 #[derive(Deserialize)]
@@ -166,6 +167,7 @@ impl From<FeedLineKind> for EventKind {
             FeedLineKind::CredentialRevoked => Self::CredentialRevoked,
             FeedLineKind::CredentialRestored => Self::CredentialRestored,
             FeedLineKind::HoldLifted => Self::HoldLifted,
+            FeedLineKind::CredentialStaged => Self::CredentialStaged,
             FeedLineKind::GrantEnded => Self::GrantEnded,
         }
     }

@@ -131,12 +131,32 @@ fn secret_exposure_reason(before: &State, command: &Command) -> Option<String> {
         if let Some(identity) = put.settings.identity.as_ref().filter(|new| Some(*new) != old_identity) {
             return Some(format!("identity `{identity}` would act as consumer `{}`", put.name));
         }
-        return consumer_exposure_reason(before, put);
+        return key_exposure_reason(before, put).or_else(|| consumer_exposure_reason(before, put));
     }
     if let Command::PutCredential(put) = command {
         return credential_exposure_reason(before, put);
     }
     None
+}
+
+/// Detects a new check URL, which receives signed tokens, and a consumer with a valid token that would become a signer.
+fn key_exposure_reason(before: &State, put: &PutConsumer) -> Option<String> {
+    let (old, new) = (before.consumers().get(&put.name), &put.settings);
+    for (credential, key) in &new.keys {
+        if !key.check_url.is_empty() && old.and_then(|old| old.check_url(credential)) != Some(&key.check_url)
+        {
+            return Some(format!("`checkUrl` would receive tokens that are signed with `{credential}`"));
+        }
+    }
+    let old = old?;
+    let starts_signing = |credential| {
+        let role = new.keys.get(credential).and_then(|key| key.role).unwrap_or(new.key_role);
+        role.signs() && !old.key_role(credential).signs()
+    };
+    let signs_more = (new.key_role.signs() && !old.settings.key_role.signs())
+        || new.keys.keys().chain(old.settings.keys.keys()).any(starts_signing);
+    (signs_more && has_live_token(before, &put.name))
+        .then(|| format!("as a signer, consumer `{}` would read private keys", put.name))
 }
 
 /// Detects a consumer that has a valid token and would be able to read more secrets.

@@ -1,13 +1,15 @@
 //! Turns a request into commands, with its secrets sealed.
 
+mod consumer;
+
 use std::{collections::BTreeMap, mem};
 
 use api::{FieldError, resource::Kind, v1};
 use model::{
     State, caps,
     command::{
-        AdoptedSecret, Command, PutConsumer, PutCredential, PutFreeze, PutIdentity, PutLeaseTemplate,
-        PutNotification, PutPolicy, PutSignIn, PutStore, PutTarget, SetLabels,
+        AdoptedSecret, Command, PutCredential, PutFreeze, PutIdentity, PutLeaseTemplate, PutNotification,
+        PutPolicy, PutSignIn, PutStore, PutTarget, SetLabels,
     },
     level::Level,
     name::{CredentialName, StoreName, TargetName},
@@ -17,9 +19,8 @@ use model::{
     timing::{Timing, jitter},
 };
 use policy::PolicyEngine;
-use provider_sdk::{Material, ValueOrigin, notify, store, target};
+use provider_sdk::{Material, notify, store, target};
 use secrecy::{ExposeSecret as _, SecretString};
-use workers::channel::webhook::SigningKey;
 
 use super::findable::resolve_findable;
 use crate::auth::declaration;
@@ -109,6 +110,8 @@ pub(super) async fn plan_changes(
             );
         }
     }
+    let mut ordered = Vec::from_iter(ordered);
+    ordered.sort_by_key(|((kind, _), (_, resource))| (*kind, resource.depends_on_own_kind()));
     let mut parser = ResourceParser {
         secrets,
         call,
@@ -244,6 +247,9 @@ impl ResourceParser<'_> {
         put.secrets.findable = resolve_findable(self.state, &put, kind.capabilities(&put).origin)?;
         let names = access.iter().map(|(name, _)| name);
         kind.description().check_access(names).map_err(|error| FieldError::new("access", error))?;
+        if !access.is_empty() && self.secrets != SecretUse::Ignore {
+            kind.check_access(&access).map_err(|error| FieldError::new("access", error))?;
+        }
         self.targets.insert(put.name.clone(), put.clone());
         let stored = self.state.targets().get(&put.name).and_then(|target| target.admin.as_ref());
         let text = if access.is_empty() { SecretString::default() } else { access.to_text() };
@@ -309,6 +315,9 @@ impl ResourceParser<'_> {
                 || !placement.keys.is_empty()
                 || self.has_store(BUILTIN_STORE)
         });
+        if let Some(target) = wire.target.parse().ok().and_then(|name| self.find_target(&name)) {
+            api::document::credential::fill_default_strategy(&mut wire, target);
+        }
         let mut put = PutCredential::try_from(wire)?;
         if let Some(target) = self.find_target(&put.target)
             && let Ok(kind) = target::find_target_kind(&target.provider)
@@ -374,58 +383,6 @@ impl ResourceParser<'_> {
             .map_err(|error| FieldError::new("accessFor", error))
     }
 
-    fn parse_consumer(&self, wire: v1::Consumer) -> Result<ParsedResource, CallError> {
-        let put = PutConsumer::try_from(wire)?;
-        if let Some(webhook) = put.channel.webhook() {
-            let address_guard = &self.call.context.limits.allowed_addresses;
-            address_guard.check_url(&webhook.url).map_err(|error| FieldError::new("webhook.url", error))?;
-        }
-        if let Some(name) = put.channel.signing_credential() {
-            self.check_can_sign_webhooks(name)?;
-        }
-        Ok((put.into(), None, SuppliedSecret::Absent))
-    }
-
-    /// Refuses a credential whose current or next value cannot sign webhooks.
-    fn check_can_sign_webhooks(&self, name: &CredentialName) -> Result<(), FieldError> {
-        const FIELD: &str = "webhook.signWith";
-        let in_request = self.credentials.get(name);
-        let declared = self.state.credentials().get(name);
-        let Some(target) =
-            in_request.map(|(target, _)| target).or(declared.map(|credential| &credential.target))
-        else {
-            // The model reports a missing credential.
-            return Ok(());
-        };
-        let cannot_sign =
-            |error| FieldError::new(FIELD, format!("the value of credential `{name}` cannot sign: {error}"));
-        if let Some((_, value)) = in_request.filter(|(_, value)| !value.expose_secret().is_empty()) {
-            SigningKey::read(value.expose_secret()).map_err(cannot_sign)?;
-        }
-        let current =
-            declared.and_then(|credential| self.state.versions().get(&(name.clone(), credential.current?)));
-        let sealed = current.and_then(|version| Some((version.sealed.as_ref()?, version.number)));
-        if let Some((sealed, number)) = sealed {
-            let associated_data = associated::version(name, number);
-            // If this node cannot unseal the value, another node may be able to.
-            if let Ok(opened) = self.call.context.keys.open(self.state, sealed, &associated_data) {
-                SigningKey::from_material(&Material::from_text(opened)).map_err(cannot_sign)?;
-            }
-        }
-        let Some(target) = self.find_target(target) else { return Ok(()) };
-        let generates_values = target::find_target_kind(&target.provider)
-            .is_ok_and(|kind| kind.capabilities(target).origin == ValueOrigin::Generated);
-        if generates_values && !SigningKey::accepts_policy(&target.secrets) {
-            let problem = format!(
-                "target `{}` generates values that cannot sign: use 32 to 84 alphanumeric characters, in multiples of four \
-                 (`secrets.length`)",
-                target.name
-            );
-            return Err(FieldError::new(FIELD, problem));
-        }
-        Ok(())
-    }
-
     /// Seals the password in use for a new credential. For an existing credential the password may have been rotated
     /// since, so it is ignored and the same file can be applied again.
     fn seal_adopted_password(
@@ -438,7 +395,13 @@ impl ResourceParser<'_> {
         }
         let version = self.state.next_version(&put.name);
         let associated_data = associated::version(&put.name, version);
-        let sealed = self.call.context.keys.seal(self.state, password, &associated_data)?;
+        let value = match self.find_target(&put.target).map(|target| (target, target::kind_of(target))) {
+            Some((target, Ok(kind))) => kind
+                .import_value(target, password)
+                .map_err(|error| FieldError::new("adoptPassword", error))?,
+            _ => password.clone().into(),
+        };
+        let sealed = self.call.context.keys.seal(self.state, &value.to_text(), &associated_data)?;
         Ok(Some(AdoptedSecret {
             username: put.strategy.next_username(None).to_owned(),
             version,
