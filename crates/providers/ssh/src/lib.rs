@@ -1,0 +1,129 @@
+//! The SSH provider, which rotates an account's key on a list of hosts. Revolve logs in with a key of its own to edit
+//! the account's `authorized_keys`, and tests a key by logging in with it.
+
+mod authorized_keys;
+mod connection;
+mod key;
+mod key_file;
+mod preflight;
+mod provider;
+mod settings;
+
+use std::collections::BTreeMap;
+
+use key::{PRIVATE_KEY, PUBLIC_KEY, SshKey};
+use model::resource::{
+    credential::Strategy,
+    target::{ProviderProfile, Target},
+};
+use provider::SshProvider;
+use provider_sdk::{
+    Capabilities, Fault, KeyRules, KindDocs, Material, NodeSettings, Provider, TargetAddress, Tested,
+    ValueOrigin,
+    key_ring::InvalidValueError,
+    params::{KindDescription, ParamError},
+    target::{StrategyError, TargetKind, invalid_target_fault},
+};
+use secrecy::{ExposeSecret as _, SecretString};
+use settings::{DESCRIPTION, SshSettings, check_user_name};
+
+pub struct Ssh;
+
+impl TargetKind for Ssh {
+    fn description(&self) -> &'static KindDescription {
+        &DESCRIPTION
+    }
+
+    fn documentation(&self) -> KindDocs {
+        KindDocs {
+            account: "the name of an account that exists on every host",
+            rights: &[
+                "a shell as the account itself, as root, or as a user that may `sudo` to the account without a password",
+            ],
+            notes: &[
+                "Connections that are already open stay open after their key is removed.",
+                "A host that is removed from `hosts` keeps the keys that it has.",
+            ],
+            tested: Some(Tested::server("OpenSSH 9.2")),
+        }
+    }
+
+    fn check(&self, target: &Target) -> Result<(), ParamError> {
+        if !target.break_glass_roles.is_empty() {
+            return Err(ParamError::invalid("breakGlassRoles", "an `ssh` target has no temporary users"));
+        }
+        SshSettings::parse(&target.params).map(drop)
+    }
+
+    fn check_access(&self, access: &Material) -> Result<(), ParamError> {
+        SshKey::parse(access.get(PRIVATE_KEY))
+            .map(drop)
+            .map_err(|error| ParamError::invalid(PRIVATE_KEY, error))
+    }
+
+    fn check_strategy(&self, _: &Target, strategy: &Strategy) -> Result<(), StrategyError> {
+        let Strategy::Overlapping { username } = strategy else {
+            return Err(StrategyError::NeedsOverlapping {
+                reason: "an account has several SSH keys at a time",
+            });
+        };
+        Ok(check_user_name(username)?)
+    }
+
+    fn profile(&self) -> ProviderProfile {
+        ProviderProfile { is_identified_by_params: true, ..ProviderProfile::default() }
+    }
+
+    fn capabilities(&self, _: &Target) -> Capabilities {
+        Capabilities { origin: ValueOrigin::Generated, distinguishes_sessions: false, expires_users: false }
+    }
+
+    fn key_rules(&self, _: &Target) -> KeyRules {
+        KeyRules { has_independent_places: true, has_restrictions_per_key: true, ..KeyRules::default() }
+    }
+
+    fn generate_value(&self, target: &Target) -> Result<Option<Material>, Fault> {
+        let key = SshKey::generate(declared_settings(target)?.algorithm);
+        key.and_then(|key| key.to_material()).map(Some).map_err(Fault::permanent)
+    }
+
+    fn import_value(&self, _: &Target, text: &SecretString) -> Result<Material, InvalidValueError> {
+        SshKey::parse(text.expose_secret()).and_then(|key| key.to_material()).map_err(InvalidValueError::new)
+    }
+
+    fn public_fields(&self) -> &'static [&'static str] {
+        &[PUBLIC_KEY]
+    }
+
+    fn connection_fields(&self, target: &Target) -> BTreeMap<String, String> {
+        let declared =
+            ["hosts", "known_hosts"].into_iter().filter_map(|name| target.params.get_key_value(name));
+        declared.map(|(name, value)| (name.clone(), value.clone())).collect()
+    }
+
+    fn address(&self, target: &Target) -> Result<TargetAddress, ParamError> {
+        let first = settings::parse_hosts(&target.params)?.into_iter().next();
+        let (host, port) = first.map(|endpoint| (endpoint.host, endpoint.port)).unzip();
+        Ok(TargetAddress { engine: "ssh".to_owned(), host, port, database: None })
+    }
+
+    /// By default, sshd starts to drop connections when ten are logging in at once.
+    fn max_concurrent_steps(&self, _: &Target) -> usize {
+        2
+    }
+
+    fn connect(
+        &self,
+        target: &Target,
+        access: Material,
+        _: &NodeSettings,
+    ) -> Result<Box<dyn Provider>, Fault> {
+        let login_key = SshKey::parse(access.get(PRIVATE_KEY))
+            .map_err(|error| Fault::wrong_credential(format!("`access.{PRIVATE_KEY}`: {error}")))?;
+        Ok(Box::new(SshProvider { settings: declared_settings(target)?, login_key }))
+    }
+}
+
+fn declared_settings(target: &Target) -> Result<SshSettings, Fault> {
+    SshSettings::parse(&target.params).map_err(|error| invalid_target_fault(target, &error))
+}

@@ -1,0 +1,71 @@
+//! Checks that a rotation can edit the file on every host, and would neither widen access nor lock Revolve out.
+
+use provider_sdk::{Fault, PreflightIssue, Requirements};
+
+use crate::{
+    authorized_keys::find_entries, connection::HostError, key::SshKey, key_file::KeyFile,
+    provider::SshProvider, settings::SshHost,
+};
+
+impl SshProvider {
+    /// Returns the issues, and separately the hosts that could not be checked because they are down.
+    pub(crate) async fn find_issues(
+        &self,
+        requirements: Requirements<'_>,
+    ) -> Result<(Vec<PreflightIssue>, Vec<(String, HostError)>), Fault> {
+        let account = requirements.strategy.map(|strategy| strategy.next_username(None));
+        let current = requirements.current.map(SshKey::of_login).transpose()?;
+        let current = current.as_ref();
+        let (mut issues, mut unreachable) = (Vec::new(), Vec::new());
+        let login_user = self.settings.login_user.as_str();
+        if requirements.is_own_login && account != Some(login_user) {
+            issues.push(PreflightIssue::refused(format!(
+                "with `accessFor`, the user must be `{login_user}`, the target's `login_user`"
+            )));
+        }
+        if !requirements.is_own_login
+            && account.zip(current).is_some_and(|(account, key)| self.is_own_key(account, key))
+        {
+            issues.push(PreflightIssue::refused(
+                "this key is also the target's `access.private_key`, so rotating it would lock Revolve out: give the target a key of its own",
+            ));
+        }
+        let results = self.on_each_host(|host| self.check_host(host, account, current)).await;
+        for (host, result) in results {
+            match result {
+                Ok(issue) => issues.extend(issue),
+                Err(error) if error.is_unreachable() => unreachable.push((host, error)),
+                Err(HostError::Rejected(cause)) => {
+                    issues.push(PreflightIssue::blocking(format!("{host}: {cause}")))
+                }
+                Err(error) => return Err(error.to_fault(&host)),
+            }
+        }
+        Ok((issues, unreachable))
+    }
+
+    async fn check_host(
+        &self,
+        host: &SshHost,
+        account: Option<&str>,
+        current: Option<&SshKey>,
+    ) -> Result<Option<PreflightIssue>, HostError> {
+        let Some(account) = account else { return self.connect_as_login_user(host).await.map(|_| None) };
+        let file = KeyFile::open(self, host, account).await?;
+        let Some(current) = current else { return Ok(None) };
+        // New keys cannot copy their options from the old line, because a revocation removes that first.
+        let declared = self.settings.key_options.as_bytes();
+        let restricted = find_entries(&file.content, &current.public).find(|entry| {
+            !entry.options.is_empty()
+                && entry.options != declared
+                && (declared.is_empty() || !entry.is_managed)
+        });
+        Ok(restricted.map(|entry| {
+            PreflightIssue::refused(format!(
+                "{}: the next key would lose the options of the current one: set the target's `key_options` to `{}`, or edit the line",
+                host.endpoint,
+                String::from_utf8_lossy(entry.options).replace(char::is_control, " ")
+            ))
+        }))
+    }
+}

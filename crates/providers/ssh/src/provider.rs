@@ -1,0 +1,234 @@
+//! The operations of an `ssh` target. Each one runs on all hosts concurrently.
+
+use async_trait::async_trait;
+use futures::future::join_all;
+use model::process::attempt::FailureClass;
+use provider_sdk::{
+    ClosedSessions, Fault, Inspector, InstallRequest, Login, PlaceKind, PreflightIssue, Probe, Provider,
+    Requirements, RetireRequest, TargetPlace, Topology, Verification, preflight::fail_if_blocking,
+};
+
+use crate::{
+    authorized_keys::{with_key, without_key},
+    connection::{HostError, SshConnection},
+    key::SshKey,
+    key_file::KeyFile,
+    settings::{SshHost, SshSettings},
+};
+
+type HostResults<T> = Vec<(String, Result<T, HostError>)>;
+
+pub(crate) struct SshProvider {
+    pub(crate) settings: SshSettings,
+    pub(crate) login_key: SshKey,
+}
+
+#[async_trait]
+impl Provider for SshProvider {
+    async fn check(&self, requirements: Requirements<'_>) -> Result<Vec<PreflightIssue>, Fault> {
+        let (mut issues, unreachable) = self.find_issues(requirements).await?;
+        issues.extend(
+            unreachable.iter().map(|(host, error)| PreflightIssue::blocking(format!("{host}: {error}"))),
+        );
+        Ok(issues)
+    }
+
+    /// Ignores hosts that are down: the install decides whether to wait for them.
+    async fn preflight(&self, requirements: Requirements<'_>) -> Result<(), Fault> {
+        fail_if_blocking(&self.find_issues(requirements).await?.0)
+    }
+
+    async fn install(&self, request: &InstallRequest<'_>) -> Result<String, Fault> {
+        let key = &SshKey::of_login(request.login)?;
+        let files = self.on_each_host(|host| KeyFile::open(self, host, &request.login.principal)).await;
+        summarize(&files, request.is_urgent)?;
+        let edits = files
+            .into_iter()
+            .map(|(host, file)| async move { (host, async { self.add_key(file?, key).await }.await) });
+        let hosts = summarize(&join_all(edits).await, request.is_urgent).map_err(|fault| {
+            if fault.class == FailureClass::Unreachable { Fault::response_lost(fault) } else { fault }
+        })?;
+        Ok(format!("added key {} on {hosts}", key.fingerprint()))
+    }
+
+    /// A key is live only if every host accepts it, so that an interrupted install is repeated.
+    async fn probe(&self, login: &Login) -> Probe {
+        let worst = self.probe_everywhere(login).await.into_iter().min_by_key(|(_, probe)| match probe {
+            Probe::Unknown(_) | Probe::Untestable(_) => 0,
+            Probe::Refused(_) => 1,
+            Probe::Admitted(_) => 2,
+            Probe::Live => 3,
+        });
+        match worst.expect("a target has at least one host") {
+            (host, Probe::Refused(reason)) => Probe::Refused(format!("{host}: {reason}")),
+            (_, probe) => probe,
+        }
+    }
+
+    async fn verify(&self, login: &Login) -> Result<Verification, Fault> {
+        let (account, key) = (&login.principal, SshKey::of_login(login)?);
+        let wrong_key = SshKey::generate(self.settings.algorithm.clone()).map_err(Fault::permanent)?;
+        let results = self.on_each_host(|host| self.verify_host(host, account, &key, &wrong_key)).await;
+        let note =
+            format!("`{account}` logged in, and a wrong key was refused, on {}", summarize(&results, true)?);
+        Ok(Verification { note, places: to_probes(results) })
+    }
+
+    async fn retire(&self, request: &RetireRequest<'_>) -> Result<String, Fault> {
+        let hosts = summarize(&self.remove_key(request).await?, true)?;
+        Ok(format!("removed key {} on {hosts}", SshKey::of_login(request.login)?.fingerprint()))
+    }
+
+    /// Closes no connections, but reports the hosts that may still list the key. A refused login alone would not prove
+    /// that it is gone, because a `from` option may refuse only Revolve.
+    async fn sever(&self, request: &RetireRequest<'_>) -> Result<ClosedSessions, Fault> {
+        let mut closed = ClosedSessions::default();
+        let results = self.remove_key(request).await?.into_iter();
+        closed.missed.extend(results.filter_map(|(host, result)| Some((host, result.err()?.to_string()))));
+        Ok(closed)
+    }
+
+    fn inspector(&self) -> &dyn Inspector {
+        self
+    }
+
+    fn topology(&self) -> Option<&dyn Topology> {
+        Some(self)
+    }
+}
+
+#[async_trait]
+impl Topology for SshProvider {
+    async fn places(&self) -> Result<Vec<TargetPlace>, Fault> {
+        let results = self.on_each_host(|host| self.connect_as_login_user(host)).await.into_iter();
+        let places = results.map(|(name, result)| TargetPlace {
+            name,
+            kind: PlaceKind::Server,
+            unavailable_reason: result.err().map(|error| error.to_string()),
+        });
+        Ok(places.collect())
+    }
+
+    async fn probe_everywhere(&self, login: &Login) -> Vec<(String, Probe)> {
+        match SshKey::of_login(login) {
+            Ok(key) => {
+                to_probes(self.on_each_host(|host| self.probe_host(host, &login.principal, &key)).await)
+            }
+            Err(fault) => vec![(String::new(), Probe::Untestable(fault.message))],
+        }
+    }
+}
+
+#[async_trait]
+impl Inspector for SshProvider {
+    async fn hidden_sessions(&self) -> Result<Option<String>, Fault> {
+        Ok(Some(
+            "SSH connections that were opened with the key stay open: close them on the hosts".to_owned(),
+        ))
+    }
+}
+
+impl SshProvider {
+    pub(crate) async fn on_each_host<'a, T, F>(
+        &'a self,
+        operation: impl Fn(&'a SshHost) -> F,
+    ) -> HostResults<T>
+    where
+        F: Future<Output = Result<T, HostError>>,
+    {
+        let results = join_all(self.settings.hosts.iter().map(operation).collect::<Vec<_>>()).await;
+        self.settings.hosts.iter().map(|host| host.endpoint.to_string()).zip(results).collect()
+    }
+
+    pub(crate) fn is_own_key(&self, account: &str, key: &SshKey) -> bool {
+        account == self.settings.login_user && key.public == self.login_key.public
+    }
+
+    async fn add_key(&self, file: KeyFile<'_>, key: &SshKey) -> Result<(), HostError> {
+        file.edit(|content| with_key(content, &key.public, &self.settings.key_options)).await
+    }
+
+    /// Removes a key. A host that was down while the key was replaced gets the replacement in the same edit.
+    async fn remove_key(&self, request: &RetireRequest<'_>) -> Result<HostResults<()>, Fault> {
+        let (account, key) = (&request.login.principal, SshKey::of_login(request.login)?);
+        let survivor = request
+            .survivor
+            .map(SshKey::of_login)
+            .transpose()?
+            .filter(|survivor| survivor.public != key.public);
+        if survivor.is_none() && self.is_own_key(account, &key) {
+            return Err(Fault::permanent(
+                "this key is the target's own `access.private_key`: give the target another one first",
+            ));
+        }
+        let change = &|content: &[u8]| {
+            let rest = without_key(content, &key.public);
+            match survivor.as_ref().filter(|_| rest != content) {
+                Some(survivor) => with_key(&rest, &survivor.public, &self.settings.key_options),
+                None => rest,
+            }
+        };
+        Ok(self
+            .on_each_host(|host| async move { KeyFile::open(self, host, account).await?.edit(change).await })
+            .await)
+    }
+
+    async fn probe_host(&self, host: &SshHost, account: &str, key: &SshKey) -> Result<Probe, HostError> {
+        SshConnection::open(&self.settings, host).await?.log_in(account, key).await
+    }
+
+    async fn verify_host(
+        &self,
+        host: &SshHost,
+        account: &str,
+        key: &SshKey,
+        wrong_key: &SshKey,
+    ) -> Result<Probe, HostError> {
+        // Both keys are tried on one connection, because hosts may penalize connections that never authenticate.
+        let mut connection = SshConnection::open(&self.settings, host).await?;
+        if !matches!(connection.log_in(account, wrong_key).await?, Probe::Refused(_)) {
+            return Err(HostError::Rejected(format!(
+                "it accepts any key for `{account}`, so a rotation would prove nothing"
+            )));
+        }
+        let mut probe = connection.log_in(account, key).await?;
+        if matches!(probe, Probe::Refused(_)) {
+            // The host may have come back, or been added to the target, since the install.
+            self.add_key(KeyFile::open(self, host, account).await?, key).await?;
+            probe = self.probe_host(host, account, key).await?;
+        }
+        if matches!(probe, Probe::Refused(_)) {
+            return Err(HostError::Rejected(format!(
+                "`{account}` is refused although the key is in `{}`: see the log of sshd, and check its `AuthorizedKeysFile`, \
+                 the permissions of the path, and the target's `key_options`",
+                self.settings.authorized_keys_file
+            )));
+        }
+        Ok(probe)
+    }
+}
+
+/// Describes where an operation succeeded, or returns its failures. With `may_skip_unreachable`, hosts that are down
+/// fail it only if all are.
+fn summarize<T>(results: &HostResults<T>, may_skip_unreachable: bool) -> Result<String, Fault> {
+    let mut errors: Vec<_> =
+        results.iter().filter_map(|(host, result)| Some((host, result.as_ref().err()?))).collect();
+    errors.sort_by_key(|(_, error)| error.is_unreachable());
+    let succeeded = results.len() - errors.len();
+    let summary = format!("{succeeded} of {} hosts", results.len());
+    let Some((host, worst)) = errors.first() else { return Ok(summary) };
+    let message =
+        errors.iter().map(|(host, error)| format!("{host}: {error}")).collect::<Vec<_>>().join("; ");
+    if may_skip_unreachable && succeeded > 0 && worst.is_unreachable() {
+        return Ok(format!("{summary}; not on {message}"));
+    }
+    Err(Fault { message, ..worst.to_fault(host) })
+}
+
+fn to_probes(results: HostResults<Probe>) -> Vec<(String, Probe)> {
+    let probes = results.into_iter().map(|(host, result)| {
+        let probe = result.unwrap_or_else(|error| Probe::Unknown(error.to_fault(&host)));
+        (host, probe)
+    });
+    probes.collect()
+}
