@@ -23,6 +23,7 @@ pub(super) fn allow_any_origin(method: Method) -> CorsLayer {
             header::IF_NONE_MATCH,
             HeaderName::from_static("last-event-id"),
             HeaderName::from_static("revolve-instance"),
+            HeaderName::from_static(api::KEY_RINGS),
         ])
         .expose_headers([header::ETAG, header::RETRY_AFTER, header::WWW_AUTHENTICATE])
         .max_age(PREFLIGHT_TTL)

@@ -3,6 +3,7 @@
 mod cors;
 mod downloads;
 mod feed;
+mod key_ring;
 pub mod leaks;
 mod monitoring;
 mod oauth;
@@ -67,6 +68,7 @@ fn api_router(context: &Arc<ServiceContext>) -> Router {
         )
         .merge(signals::routes(context))
         .merge(webhook_keys::routes(context))
+        .merge(key_ring::routes(context))
         .merge(status_list::routes(context))
         .merge(leaks::routes(context))
         .merge(scim::routes(context))

@@ -379,6 +379,7 @@ impl<'a> TrialRotation<'a> {
             placeholder: self.placeholder.clone(),
             waited: Span(0),
             needed_until: now().plus(Span::days(1)),
+            ring: None,
             watched_since: now(),
             lifetime: Some(Span::days(1)),
             places: std::collections::BTreeMap::new(),

@@ -11,6 +11,7 @@ pub mod certificate;
 pub mod clients;
 pub mod fault;
 pub mod findable;
+pub mod key_ring;
 mod keys;
 mod kinds;
 mod node;

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::Fault;
+use crate::{Fault, http::guard::AddressGuard};
 
 /// The restrictions that a node's configuration puts on its targets and stores.
 #[derive(Clone, Debug, Default)]
@@ -11,6 +11,8 @@ pub struct NodeSettings {
     pub exec_folder: Option<PathBuf>,
     /// The files or directories from which stores may read credentials. `None` allows any file.
     pub store_files: Option<Vec<PathBuf>>,
+    /// Where the check URLs of consumers may lead.
+    pub allowed_addresses: AddressGuard,
 }
 
 impl NodeSettings {

@@ -11,6 +11,9 @@ inventory::submit!(KindRegistry {
     targets: &[
         #[cfg(feature = "aws")]
         &provider_aws::AwsIam,
+        &provider_certificates::ACME,
+        &provider_certificates::TrustBundle,
+        &provider_certificates::VAULT_PKI,
         &provider_demo::Demo,
         &provider_exec::ExecTarget,
         &provider_http::HttpTarget,
@@ -22,6 +25,8 @@ inventory::submit!(KindRegistry {
         &provider_postgres::Postgres,
         &provider_rabbitmq::RabbitMq,
         &provider_redis::Redis,
+        &provider_signing_key::SigningKey,
+        &provider_ssh::Ssh,
     ],
     stores: &[
         #[cfg(feature = "aws")]
@@ -71,6 +76,7 @@ mod tests {
             }
         }
         let listed = [
+            "acme addresses",
             "demo admin_user",
             "kafka admin_user",
             "ldap directory",
@@ -86,6 +92,7 @@ mod tests {
             "postgres admin_user",
             "rabbitmq admin_user",
             "redis admin_user",
+            "vault-pki addresses",
             "pagerduty severity",
             "smtp from",
             "smtp to",

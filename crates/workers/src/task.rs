@@ -9,9 +9,9 @@ use model::{
     sealed::Ciphertext,
     time::{Span, Time},
 };
-use provider_sdk::{Fault, Login, Material, bundle::Bundle};
+use provider_sdk::{Fault, Login, Material, bundle::Bundle, key_ring::KeyRing};
 
-use crate::{placement::StorePlacement, seal::Seal};
+use crate::{placement::StorePlacement, seal::Seal, steps::key_ring::ring_bundle};
 
 #[derive(Clone, Debug)]
 pub struct StepTask {
@@ -32,7 +32,8 @@ impl StepTask {
             StepSubject::Rotation(rotation) => {
                 let single = [&rotation.candidate, &rotation.current, &rotation.survivor];
                 let versions = single.into_iter().flatten().chain(&rotation.retiring);
-                versions.map(|version| &version.login).collect()
+                let ring = rotation.ring.iter().flat_map(|ring| ring.keys.logins());
+                versions.map(|version| &version.login).chain(ring).collect()
             }
             StepSubject::Grant(grant) => grant.login.iter().collect(),
         };
@@ -85,8 +86,9 @@ pub struct RotationContext {
     /// The version that must keep working while others are retired: the candidate once it is installed, or the active
     /// version when another is revoked. `None` if no version must keep working.
     pub survivor: Option<OpenedVersion>,
-    /// The stores other than `builtin`.
+    /// The stores other than `builtin`, unless they are in `ring`.
     pub placements: Vec<StorePlacement>,
+    pub ring: Option<RingContext>,
     /// The principals of all versions that are not destroyed, and the id of the placeholder key.
     pub recorded_principals: Vec<String>,
     pub placeholder: Option<PlaceholderKey>,
@@ -102,6 +104,13 @@ pub struct RotationContext {
     pub lifetime: Option<Span>,
     /// The last observed status of each version at each place.
     pub places: BTreeMap<u32, Vec<PlaceObservation>>,
+}
+
+/// A key ring as it will be once the step is done, and the stores that hold it.
+#[derive(Clone, Debug)]
+pub struct RingContext {
+    pub keys: KeyRing,
+    pub stores: Vec<StorePlacement>,
 }
 
 /// Whether the candidate of a rotation has reached the target.
@@ -162,6 +171,8 @@ pub struct Publication {
     pub users: Vec<String>,
     /// The earlier versions whose secrets are still kept.
     pub former_logins: Vec<Login>,
+    /// If the credential has a key ring, the stores hold it instead of `version`.
+    pub ring: Option<KeyRing>,
     pub stores: Vec<StorePlacement>,
 }
 
@@ -176,6 +187,9 @@ impl Publication {
 
     /// Returns the bundle that this store should hold.
     pub(crate) fn bundle(&self, placement: &StorePlacement) -> Result<Bundle, Fault> {
+        if let Some(ring) = &self.ring {
+            return ring_bundle(&self.credential, &self.target, ring, placement);
+        }
         let OpenedVersion { number, login } = &self.version;
         let bundle = Bundle::new(&self.credential, *number, &self.target, login)
             .map_err(|error| Fault::permanent(format!("target `{}`: {error}", self.target.name)))?;

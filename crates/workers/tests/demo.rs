@@ -267,6 +267,7 @@ fn rotation(candidate: Option<&OpenedVersion>, current: Option<&OpenedVersion>) 
         inherited: Vec::new(),
         recorded_principals: Vec::new(),
         needed_until: Time(4_000_000_000_000),
+        ring: None,
         watched_since: Time(0),
         placeholder: None,
         waited: Default::default(),

@@ -80,6 +80,7 @@ impl Fixture {
             inherited: Vec::new(),
             recorded_principals: recorded.iter().map(|name| (*name).to_owned()).collect(),
             needed_until: Time(0),
+            ring: None,
             watched_since: Time(0),
             placeholder: None,
             waited: Default::default(),

@@ -365,6 +365,7 @@ impl StoreFixture {
             inherited: Vec::new(),
             recorded_principals: Vec::new(),
             needed_until: Time(4_000_000_000_000),
+            ring: None,
             watched_since: Time(0),
             placeholder: None,
             waited: Default::default(),

@@ -16,7 +16,10 @@ use std::{
 use agent::{RenewedFiles, maintain_cluster_access};
 use anyhow::Context as _;
 use clap::{Subcommand, builder::NonEmptyStringValueParser};
-use provider_sdk::NodeSettings;
+use provider_sdk::{
+    NodeSettings,
+    http::guard::{AddressGuard, IpNetwork},
+};
 use tokio::{
     signal::unix::{SignalKind, signal},
     time::{Instant, sleep_until},
@@ -49,6 +52,9 @@ pub struct WorkerArgs {
     /// Directory of the programs that targets of kind `exec` may run
     #[arg(long, value_name = "DIR")]
     exec_folder: Option<PathBuf>,
+    /// Private network in which the check URLs of verifiers may be, such as 10.0.0.0/8; can be repeated
+    #[arg(long, value_name = "CIDR")]
+    allow_check_urls: Vec<IpNetwork>,
     #[command(flatten)]
     proxy: proxy::ProxyFlags,
 }
@@ -138,7 +144,11 @@ async fn serve(flags: GlobalFlags, args: &WorkerArgs, dir: &Path) -> Result<clie
     let mut app = build_app(&flags)?;
     app.settings.renewed_files = RenewedFiles::in_dir(dir.to_owned());
     args.proxy.check_addresses(&app.settings.addresses)?;
-    let node = NodeSettings { exec_folder: args.exec_folder.clone(), ..NodeSettings::default() };
+    let node = NodeSettings {
+        exec_folder: args.exec_folder.clone(),
+        allowed_addresses: AddressGuard::new(args.allow_check_urls.clone()),
+        ..NodeSettings::default()
+    };
     systemd::notify_ready("running");
     tokio::select! {
         refusal = connections::maintain_connections(&app, Arc::new(RealTools { node })) => Ok(refusal),

@@ -27,9 +27,14 @@ impl RefusalSet {
 
     /// The errors of every authenticated call, plus `codes`.
     pub(super) fn for_read(codes: &[Code]) -> Self {
-        Self::default()
+        Self::for_public_read(codes)
             .with_codes(&[InvalidRequest, Unauthenticated, TokenDead, PermissionDenied])
             .with_error(&CallError::Overloaded(""))
+    }
+
+    /// The errors of every linearizable read, plus `codes`.
+    pub(super) fn for_public_read(codes: &[Code]) -> Self {
+        Self::default()
             .with_error(&CallError::ShuttingDown)
             .with_error(&CallError::Internal(String::new()))
             .with_error(&ConsensusError::NoLeader.into())

@@ -15,6 +15,7 @@ use super::{
 };
 use crate::{
     JWKS_PATH, OPENAPI_PATH, WEBHOOK_KEYS_PATH,
+    key_ring::KEY_RING_PATH,
     leaks::{self, github, github_keys},
     monitoring,
     problem::ProblemResponse,
@@ -111,6 +112,10 @@ fn key_set_routes() -> Vec<OpenApiRoute> {
     let webhook_keys_path = format!("{WEBHOOK_KEYS_PATH}/{{consumer}}");
     vec![
         keys(JWKS_PATH, "get_key_set", "Get the keys that verify checkpoints, status lists and signals"),
+        keys(KEY_RING_PATH, "get_public_keys", "Get the public keys of a credential's key ring")
+            .parameter("path", "credential", true, string_schema("A credential with `keyRing.jwksMaxAge`"))
+            .with_response_header("Cache-Control", "How long the keys may be cached")
+            .with_refusals(RefusalSet::for_public_read(&[UnknownCredential]).with_key_errors()),
         keys(&webhook_keys_path, "get_webhook_keys", "Get the keys that verify a consumer's webhooks")
             .parameter("path", "consumer", true, string_schema("The consumer's name"))
             .with_refusals(

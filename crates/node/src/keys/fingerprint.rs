@@ -19,7 +19,7 @@ use zeroize::Zeroizing;
 use super::{KeyError, Keyring};
 
 /// Endings of the names of fields that identify a login or its server. Finding one of them is not a leak.
-const PUBLIC_FIELD_SUFFIXES: [&str; 16] = [
+const PUBLIC_FIELD_SUFFIXES: [&str; 20] = [
     "id",
     "user",
     "name",
@@ -36,6 +36,10 @@ const PUBLIC_FIELD_SUFFIXES: [&str; 16] = [
     "cert",
     "certificate",
     "publickey",
+    "knownhosts",
+    "cabundle",
+    "alg",
+    "jwk",
 ];
 
 /// Seals under the active data key, and attaches fingerprints to the values of versions and grants.

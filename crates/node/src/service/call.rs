@@ -37,6 +37,8 @@ pub struct ApiCall {
     pub certificate: Option<ClientCertificate>,
     /// The client's IP address; empty if unknown.
     pub address: String,
+    /// Whether the client declares that it installs a key ring before it acknowledges an event.
+    pub(crate) supports_key_rings: bool,
     request_id: String,
     /// The idempotency key; empty if there is none.
     idempotency_key: String,
@@ -63,6 +65,7 @@ impl ApiCall {
             caller,
             certificate: extensions.get().cloned(),
             address: address.map(|ClientAddress(address)| address.to_string()).unwrap_or_default(),
+            supports_key_rings: metadata.get(api::KEY_RINGS).is_some_and(|value| value == "1"),
             request_id,
             idempotency_key: key
                 .map(|key| String::from_utf8_lossy(key.as_bytes()).into_owned())
@@ -80,6 +83,7 @@ impl ApiCall {
             caller,
             certificate: None,
             address,
+            supports_key_rings: false,
             request_id: self.request_id.clone(),
             idempotency_key: String::new(),
             action: self.action,

@@ -12,6 +12,7 @@ pub(crate) mod feed_batches;
 pub mod gate;
 pub mod history;
 pub mod join;
+pub mod key_ring;
 mod lease_reevaluation;
 pub mod limits;
 mod lookup_budget;

@@ -2,6 +2,7 @@
 
 pub(crate) mod access;
 pub(crate) mod consumer_address;
+pub(crate) mod key_ring;
 
 use std::{error::Error as _, sync::Arc};
 
@@ -10,7 +11,7 @@ use model::{
     State, WorkItem,
     name::{CredentialName, GrantId, RotationId, TargetName},
     process::{
-        attempt::{FailureClass, Job, PlaceholderKey, StepFailure, StepOutcome},
+        attempt::{FailureClass, Job, PlaceholderKey, Step, StepFailure, StepOutcome},
         rotation::{self, RotationOrder, RotationStage, TargetChange},
     },
     resource::{
@@ -102,7 +103,7 @@ pub fn build_task(state: &State, secrets: &dyn SecretCipher, work: &WorkItem) ->
         .sealing_key(state)
         .map_err(|source| TaskError::CannotOpen { place: "the cluster".into(), source })?;
     let (subject, target) = match work.job {
-        Job::Rotation(id) => rotation_subject(state, secrets, id)?,
+        Job::Rotation(id) => rotation_subject(state, secrets, id, work.step)?,
         Job::Grant(id) => grant_subject(state, secrets, id)?,
     };
     let access = access::target_access(state, secrets, &target)?;
@@ -118,7 +119,7 @@ pub fn build_login_probe(
     let not_found = |object: String| TaskError::NotFound(object);
     let credential =
         state.credentials().get(name).ok_or_else(|| not_found(format!("credential `{name}`")))?;
-    let target = credential_target(state, credential)?;
+    let target = key_ring::target_with_check_urls(state, credential, None)?;
     let access = access::target_access(state, secrets, &target)?;
     let opened =
         open_version(state, secrets, name, number)?.filter(|opened| !opened.login.material.is_empty());
@@ -130,6 +131,7 @@ fn rotation_subject(
     state: &State,
     secrets: &dyn SecretCipher,
     id: RotationId,
+    step: Step,
 ) -> Result<(StepSubject, Target), TaskError> {
     let rotation = state.rotations().get(&id).ok_or_else(|| TaskError::NotFound(id.to_string()))?;
     let name = &rotation.credential;
@@ -151,7 +153,7 @@ fn rotation_subject(
     } else {
         rotation.delay_starts_at().unwrap_or_default()
     };
-    let subject = RotationContext {
+    let mut subject = RotationContext {
         credential: name.clone(),
         strategy: credential.strategy.clone(),
         former_user: previous.map(|version| version.principal.clone()),
@@ -174,12 +176,20 @@ fn rotation_subject(
         placeholder: credential.placeholder.as_deref().cloned(),
         waited: state.now().since(delay_start),
         needed_until: needed_until(state, name),
+        ring: None,
         watched_since,
         last_used: rotation.last_used,
         lifetime: required_lifetime(state, name),
         places: state.versions_of(name).map(|version| (version.number, version.places.clone())).collect(),
     };
-    Ok((StepSubject::Rotation(subject), credential_target(state, credential)?))
+    if state.has_key_ring(credential) {
+        key_ring::add_ring(state, secrets, (credential, rotation), step, &mut subject)?;
+    }
+    let mut target = key_ring::target_with_check_urls(state, credential, Some(rotation))?;
+    if step == Step::Install {
+        key_ring::add_authorities(state, secrets, (credential, rotation), &mut target)?;
+    }
+    Ok((StepSubject::Rotation(subject), target))
 }
 
 fn install_progress(rotation: &rotation::Rotation) -> InstallProgress {
@@ -248,8 +258,10 @@ pub fn build_check(
     target: &TargetName,
     credential: Option<&Credential>,
 ) -> Result<TargetCheck, TaskError> {
-    let mut target = credential
-        .map_or_else(|| find_target(state, target), |credential| credential_target(state, credential))?;
+    let mut target = credential.map_or_else(
+        || find_target(state, target),
+        |credential| key_ring::target_with_check_urls(state, credential, None),
+    )?;
     let access = access::target_access(state, secrets, &target)?;
     let Some(credential) = credential else {
         return Ok(TargetCheck {
@@ -393,6 +405,10 @@ pub fn build_publication(
         version,
         users: credential.strategy.usernames().into_iter().map(str::to_owned).collect(),
         former_logins: former.into_iter().flatten().map(|version| version.login).collect(),
+        ring: state
+            .has_key_ring(credential)
+            .then(|| key_ring::open_ring(state, secrets, credential))
+            .transpose()?,
         stores: open_placements(state, secrets, &credential.stores)?,
     })
 }

@@ -1,7 +1,7 @@
 //! Targets: the systems whose logins Revolve rotates. A [`TargetKind`] describes one kind of system, validates its
 //! declarations, and builds the [`Provider`] that talks to it.
 
-use std::fmt::Display;
+use std::{collections::BTreeMap, fmt::Display};
 
 use model::{
     process::attempt::FailureClass,
@@ -10,10 +10,12 @@ use model::{
         target::{ProviderProfile, Target},
     },
 };
+use secrecy::SecretString;
 
 use crate::{
     Fault, KeyRules, KindDocs, KindSource, Material, NodeSettings, Provider, RetireRequest,
     adoption::Adoptable,
+    key_ring::{InvalidValueError, KeyRing, RenderedRing},
     kinds::registry,
     params::{KindDescription, ParamError},
 };
@@ -100,6 +102,11 @@ pub trait TargetKind: Send + Sync {
     /// Validates a target's parameters and break-glass roles.
     fn check(&self, target: &Target) -> Result<(), ParamError>;
 
+    /// Validates the form of the administrative secrets, if any were given.
+    fn check_access(&self, _access: &Material) -> Result<(), ParamError> {
+        Ok(())
+    }
+
     /// Checks that the strategy can be run at a target.
     fn check_strategy(&self, target: &Target, strategy: &Strategy) -> Result<(), StrategyError>;
 
@@ -112,6 +119,31 @@ pub trait TargetKind: Send + Sync {
 
     fn key_rules(&self, _: &Target) -> KeyRules {
         KeyRules::default()
+    }
+
+    /// Generates a value that is not a password, such as a key pair. With `None`, Revolve generates a password.
+    fn generate_value(&self, _: &Target) -> Result<Option<Material>, Fault> {
+        Ok(None)
+    }
+
+    /// Parses the value that a new credential adopts.
+    fn import_value(&self, _: &Target, text: &SecretString) -> Result<Material, InvalidValueError> {
+        Ok(text.clone().into())
+    }
+
+    /// The fields of a value that are not secret, such as a certificate.
+    fn public_fields(&self) -> &'static [&'static str] {
+        &[]
+    }
+
+    /// The public fields that consumers receive in addition to the address.
+    fn connection_fields(&self, _: &Target) -> BTreeMap<String, String> {
+        BTreeMap::new()
+    }
+
+    /// Renders the fields that consumers of a key ring receive. Only a signer may receive a private key.
+    fn render_ring(&self, _: &KeyRing, _is_signer: bool) -> Result<RenderedRing, Fault> {
+        Err(Fault::permanent("this kind of target has no key ring"))
     }
 
     /// Checks that the administrative login can rotate its own secret with `strategy`.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use cluster::Cluster;
 use model::{State, name::NodeId};
 use node::{config::NodeConfig, keys::Keyring, pki::client_port::ClientPortTls};
-use provider_sdk::NodeSettings;
+use provider_sdk::{NodeSettings, http::guard::AddressGuard};
 use workers::{
     RealTools, RootKey, StepTools,
     remote::{Relay, RemoteTools, WorkerRegistry},
@@ -39,6 +39,7 @@ impl NodeContext {
             node: NodeSettings {
                 exec_folder: self.config.exec_folder.clone(),
                 store_files: self.config.store_files.clone(),
+                allowed_addresses: AddressGuard::new(self.config.webhooks.allow.clone()),
             },
         });
         Arc::new(RemoteTools { local, relay: Arc::clone(&self.networks) as Arc<dyn Relay> })

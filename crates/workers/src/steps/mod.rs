@@ -3,12 +3,14 @@
 //!
 //! A *place* is a server, account or consumer address where a login works. To *sever* a login is to close its sessions.
 
+mod certificate;
 mod check;
 mod ended_lease;
 mod former_server;
 mod grant;
 mod inherited;
 mod key_lookup;
+pub(crate) mod key_ring;
 mod keys;
 mod placeholder;
 mod places;
@@ -72,6 +74,11 @@ pub trait StepTools: Send + Sync {
 
     async fn store(&self, placement: &StorePlacement) -> Result<Box<dyn Store>, Fault>;
 
+    /// Generates a value that is not a password, if the target's kind has such values.
+    fn generate_value(&self, target: &Target) -> Result<Option<Material>, Fault> {
+        target::find_target_kind(&target.provider).map_or(Ok(None), |kind| kind.generate_value(target))
+    }
+
     /// Generates a fresh password.
     fn generate_password(&self, policy: &SecretPolicy) -> Password;
 
@@ -132,7 +139,10 @@ pub async fn step(task: &StepTask, tools: &dyn StepTools) -> StepOutcome {
         StepSubject::Rotation(rotation) => {
             crash_point!("{}.before", task.step.as_str());
             let direct = proxy::bypass(task, rotation);
-            let outcome = rotation::step(direct.as_ref().unwrap_or(task), rotation, tools).await;
+            let outcome = match &rotation.ring {
+                Some(ring) => Box::pin(key_ring::step(task, rotation, ring, tools)).await,
+                None => rotation::step(direct.as_ref().unwrap_or(task), rotation, tools).await,
+            };
             crash_point!("{}.after", task.step.as_str());
             outcome
         }

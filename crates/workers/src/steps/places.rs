@@ -8,7 +8,9 @@ use model::{
     },
     time::Span,
 };
-use provider_sdk::{ClosedSessions, Fault, Login, Probe, Provider, TargetPlace, fault::strip_place_prefix};
+use provider_sdk::{
+    ClosedSessions, Fault, KeyRules, Login, Probe, Provider, TargetPlace, fault::strip_place_prefix,
+};
 
 use super::{StepTools, describe_closed_sessions, done, join_notes, retry_delay, rotation::candidate};
 use crate::{
@@ -115,6 +117,12 @@ fn refused_for_consumers(version: &OpenedVersion, place: &str, reason: &str) -> 
     StepOutcome::Failed { failure, retry_after: REFUSAL_RETRY_DELAY }
 }
 
+/// Whether a place that misses the install will get the new value later.
+pub(super) fn will_catch_up(rotation: &RotationContext, rules: KeyRules) -> bool {
+    !rules.has_independent_places
+        || rotation.places.values().flatten().any(|place| place.found == PlaceStatus::NotReached)
+}
+
 /// Returns a login's liveness, ignoring unreachable places as the install did. Used while there is no other login.
 pub(super) async fn liveness_at_reachable_places(login: &Login, provider: &dyn Provider) -> Liveness {
     let probes = provider.probe_everywhere(login).await;
@@ -172,6 +180,9 @@ pub(super) async fn prove_refused(
             let place_suffix = if place.is_empty() { String::new() } else { format!(" at {place}") };
             let name = &version.login.principal;
             let message = match &probe {
+                Probe::Live if task.target.profile().has_key_ring => {
+                    format!("version {} of `{name}` is still accepted{place_suffix}", version.number)
+                }
                 Probe::Live => format!("`{name}` still logs in{place_suffix}"),
                 Probe::Admitted(reason) => {
                     format!("the password of `{name}` is still accepted{place_suffix}: {reason}")
@@ -205,7 +216,7 @@ fn outcome_with_places(note: String, mut places: Vec<VersionObservation>) -> Ste
     if places.is_empty() { done(note) } else { StepOutcome::Observed { note, places } }
 }
 
-fn to_observation(version: &OpenedVersion, place: String, probe: Probe) -> VersionObservation {
+pub(super) fn to_observation(version: &OpenedVersion, place: String, probe: Probe) -> VersionObservation {
     let (found, note) = match probe {
         Probe::Live => (PlaceStatus::Works, String::new()),
         Probe::Admitted(reason) => (PlaceStatus::Works, reason),

@@ -27,7 +27,7 @@ pub(super) async fn publish(
         crash_point!("publish.staged");
         store.promote(&placement.path, &bundle).await.map_err(with_context)?;
     }
-    let store_note = match rotation.placements.len() {
+    let store_note = match rotation.ring.as_ref().map_or(&rotation.placements, |ring| &ring.stores).len() {
         0 => "no stores beside `builtin`".to_owned(),
         1 => "1 store flipped".to_owned(),
         count => format!("{count} stores flipped"),

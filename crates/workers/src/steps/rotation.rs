@@ -13,8 +13,8 @@ use provider_sdk::{
 };
 
 use super::{
-    StepTools, done, inherited, join_notes, keys, no_such_step, placeholder, places, publish, retry_delay,
-    rollback, wait_for_delay,
+    StepTools, certificate, done, inherited, join_notes, keys, no_such_step, placeholder, places, publish,
+    retry_delay, rollback, wait_for_delay,
 };
 use crate::{
     crash::crash_point,
@@ -39,7 +39,11 @@ pub(super) async fn step(
     let provider = provider?;
     let provider = provider.as_ref();
     let rules = tools.key_rules(&task.target);
+    let is_certificate = task.target.profile().is_certificate;
     match task.step {
+        Step::Watch if is_certificate => certificate::watch(rotation, provider).await,
+        Step::Retire if is_certificate => certificate::retire(rotation, provider).await,
+        Step::ProveRefused if is_certificate => certificate::prove_refused(rotation, provider).await,
         Step::Prepare => keys::reserve(rotation, rules, provider).await,
         Step::Install if origin == ValueOrigin::Issued => keys::issue(task, rotation, tools, provider).await,
         Step::Install => install(task, rotation, tools, provider).await,
@@ -88,6 +92,10 @@ pub(super) fn next_user(rotation: &RotationContext) -> &str {
 fn prepare(task: &StepTask, rotation: &RotationContext, tools: &dyn StepTools) -> Result<StepOutcome, Fault> {
     let associated_data = associated::version(&rotation.credential, rotation.next_version);
     let user = next_user(rotation);
+    if let Some(value) = tools.generate_value(&task.target)? {
+        let sealed = task.seal(&value, &associated_data)?;
+        return Ok(StepOutcome::Prepared { principal: user.to_owned(), sealed });
+    }
     // Active Directory rejects a password that contains a part of the user's name, which may be in the prefix too.
     let mut policy = task.target.secrets.clone();
     policy.findable.take_if(|_| contains_name_part(provider_sdk::findable::PREFIX, user));
@@ -125,10 +133,9 @@ async fn install(
     }
     crash_point!("install.staged");
     let overlaps = matches!(rotation.strategy, Strategy::Overlapping { .. });
-    provider
-        .install(&InstallRequest { overlaps, ..install_request(rotation, &version.login) })
-        .await
-        .map(done)
+    let mut request = InstallRequest { overlaps, ..install_request(rotation, &version.login) };
+    request.is_urgent &= places::will_catch_up(rotation, tools.key_rules(&task.target));
+    provider.install(&request).await.map(done)
 }
 
 async fn probe(

@@ -12,7 +12,7 @@ use secrecy::ExposeSecret as _;
 use serde_json::{Map, Value};
 use text::placeholder::percent_encode;
 
-use super::StepTools;
+use super::{StepTools, key_ring};
 use crate::{deadline::timeout, placement::StorePlacement, task::Publication, thread_pool};
 
 /// Shorter secrets could match as a substring by coincidence.
@@ -92,13 +92,13 @@ pub async fn check_stores(
     })
 }
 
-enum StoreStatus {
+pub(super) enum StoreStatus {
     InSync,
     Repaired(String),
     Problem(PreflightIssue),
 }
 
-fn missing_issue(message: impl Into<String>) -> PreflightIssue {
+pub(super) fn missing_issue(message: impl Into<String>) -> PreflightIssue {
     PreflightIssue { severity: IssueSeverity::Missing, message: message.into(), fix: None }
 }
 
@@ -130,6 +130,9 @@ async fn check_store(
     let Some(stored) = stored.filter(|_| !bundle.login.material.is_empty()) else {
         return Ok(StoreStatus::InSync);
     };
+    if published.ring.is_some() {
+        return key_ring::repair_store(store.as_ref(), path, &stored, &bundle, repair_mode).await;
+    }
     let stored_fields = parse_json_object(stored.data.as_ref());
     if let Some(key) = find_undeclared_key(&bundle, &bundle.login, &stored_fields) {
         return Ok(StoreStatus::Problem(missing_issue(format!(
@@ -374,6 +377,7 @@ mod tests {
             claims: SecretOwnership::default(),
         };
         let published = Publication {
+            ring: None,
             credential: "orders-db".parse().unwrap(),
             target,
             access: Some(admin.material),

@@ -233,6 +233,7 @@ fn rotation(strategy: Strategy) -> RotationContext {
         inherited: Vec::new(),
         recorded_principals: Vec::new(),
         needed_until: Time(4_000_000_000_000),
+        ring: None,
         watched_since: Time(0),
         placeholder: None,
         waited: Default::default(),

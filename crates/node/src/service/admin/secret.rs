@@ -20,7 +20,12 @@ use model::{
 use provider_sdk::{Material, secret::PASSWORD, target::find_target_kind};
 use secrecy::ExposeSecret as _;
 
-use crate::{auth::authenticator::Caller, error::CallError, service::call::ApiCall, task};
+use crate::{
+    auth::authenticator::Caller,
+    error::CallError,
+    service::{call::ApiCall, key_ring},
+    task,
+};
 
 /// Responds only after the read is recorded in the audit log, unless it repeats one that is.
 pub(super) async fn get_secret(
@@ -31,6 +36,9 @@ pub(super) async fn get_secret(
     let name: CredentialName = api::parse("credential", &request.credential)?;
     let state = call.current_state().await?;
     let credential = find_readable_credential(&state, &call.caller, &name)?;
+    if state.has_key_ring(credential) {
+        return key_ring::read_ring(call, &state, credential).await;
+    }
     read_secret_version(call, &state, credential, readable_version(&state, credential)?).await
 }
 
@@ -46,23 +54,40 @@ pub(crate) async fn read_secret_version(
     let sealed = version.sealed.as_ref().ok_or_else(no_secret)?;
     let associated_data = associated::version(name, version.number);
     let material = Material::from_text(call.context.keys.open(state, sealed, &associated_data)?);
-    // The audit record includes the consumer from feature level 2, and its address from level 3.
-    let reader = call.caller.consumer.clone().filter(|_| state.level() >= Level::SECOND);
-    let records_address = reader.is_some() && state.level() >= Level::THIRD;
-    let address = if records_address { call.address.clone() } else { String::new() };
-    let read = RecordSecretRead { credential: name.clone(), version: version.number, reader, address };
-    call.context.repeated_reads.record_or_count(call, state, read).await?;
+    record_read(call, state, name, version.number).await?;
     let is_gate = call.caller.consumer.as_ref().is_some_and(|consumer| state.check_gate(consumer).is_ok());
     let connection = if is_gate { gate_connection_params } else { target_connection_params };
+    let target = task::credential_target(state, credential).ok();
+    let mut connection = target.as_ref().map(connection).unwrap_or_default();
+    let mut secrets = secrets_except_password(&material);
+    if let Some(target) = &target
+        && let Ok(kind) = find_target_kind(&target.provider)
+    {
+        connection.extend(kind.connection_fields(target));
+        connection.extend(kind.public_fields().iter().filter_map(|field| secrets.remove_entry(*field)));
+    }
     Ok(v1::GetSecretResponse {
         version: version.number,
         username: version.principal.clone(),
         password: material.get(PASSWORD).to_owned(),
-        connection: task::credential_target(state, credential)
-            .map(|target| connection(&target))
-            .unwrap_or_default(),
-        secrets: secrets_except_password(&material),
+        connection,
+        secrets,
     })
+}
+
+/// Audits a read, and fails if the model or a policy forbids it.
+pub(crate) async fn record_read(
+    call: &ApiCall,
+    state: &State,
+    name: &CredentialName,
+    version: u32,
+) -> Result<(), CallError> {
+    // The audit record includes the consumer from feature level 2, and its address from level 3.
+    let reader = call.caller.consumer.clone().filter(|_| state.level() >= Level::SECOND);
+    let records_address = reader.is_some() && state.level() >= Level::THIRD;
+    let address = if records_address { call.address.clone() } else { String::new() };
+    let read = RecordSecretRead { credential: name.clone(), version, reader, address };
+    call.context.repeated_reads.record_or_count(call, state, read).await
 }
 
 fn secrets_except_password(material: &Material) -> BTreeMap<String, String> {

@@ -219,6 +219,7 @@ async fn acknowledge_events(
         receipt: api::document::consumer::receipt(request.stage, request.detail)?,
         ranges: request.ranges.iter().map(|range| (range.first, range.last)).collect(),
     };
+    super::key_ring::check_may_acknowledge(call, &acknowledgement).await?;
     let enforced_up_to = call.context.feed_batches.acknowledge(acknowledgement, instance).await?;
     Ok(v1::AcknowledgeResponse { enforced_up_to })
 }

@@ -124,7 +124,7 @@ async fn try_password(
         return LoginResult::Unknown("there is no such target".to_owned());
     };
     let password = match open(&adopt.sealed, &associated::version(&put.name, adopt.version)) {
-        Ok(password) => Material::from(password),
+        Ok(password) => Material::from_text(password),
         Err(error) => return LoginResult::Unknown(error.to_string()),
     };
     let access = access::target_access(state, &*call.context.keys, &target).ok().flatten();
@@ -322,7 +322,17 @@ fn preflight_check_for(
     }
     let lifetime = rotated.and_then(|credential| task::required_lifetime(after, credential));
     let recorded = credential.and_then(|credential| task::stored_principals_for_check(after, credential));
-    Some(TargetCheck { target, access, strategy, login: None, lifetime, is_own_login, recorded, template })
+    let login = adopted_key(call, after, &target, command);
+    Some(TargetCheck { target, access, strategy, login, lifetime, is_own_login, recorded, template })
+}
+
+/// Returns the key that `command` adopts, if the target's preflight check needs it.
+fn adopted_key(call: &ApiCall, state: &State, target: &Target, command: &Command) -> Option<Login> {
+    let Command::PutCredential(put) = command else { return None };
+    let rules = find_target_kind(&target.provider).ok()?.key_rules(target);
+    let adopt = put.adopt.as_ref().filter(|_| rules.has_restrictions_per_key)?;
+    let text = call.context.keys.open(state, &adopt.sealed, &associated::version(&put.name, adopt.version));
+    Some(Login::new(&adopt.username, Material::from_text(text.ok()?)))
 }
 
 fn lacks_admin_secret(target: &Target) -> bool {

@@ -1,0 +1,149 @@
+//! Keeps the stores of a credential in step with its key ring. A store holds the whole ring instead of one version.
+
+use std::{cell::Cell, collections::BTreeMap, convert::Infallible};
+
+use model::{
+    name::CredentialName,
+    process::attempt::{Liveness, ProbeResult, Step, StepOutcome},
+    resource::target::Target,
+    time::Span,
+};
+use provider_sdk::{
+    Fault, Login, Material,
+    bundle::{Bundle, parse_json_object},
+    key_ring::{CURRENT_KEY_FIELDS, KeyRing, RING, SIGNING_KEY},
+    store::{Store, StoredSecret},
+    target::invalid_target_fault,
+};
+use secrecy::{ExposeSecret as _, SecretString};
+use serde_json::Value;
+
+use super::{
+    StepTools, done, rotation,
+    stores::{RepairMode, StoreStatus, missing_issue},
+};
+use crate::{
+    placement::StorePlacement,
+    task::{InstallProgress, RingContext, RotationContext, StepTask},
+};
+
+pub(super) async fn step(
+    task: &StepTask,
+    rotation: &RotationContext,
+    ring: &RingContext,
+    tools: &dyn StepTools,
+) -> Result<StepOutcome, Fault> {
+    let outcome = match task.step {
+        // An abort only changes the ring, so a verifier that is down cannot hold it up.
+        Step::Rollback if rotation.is_reverting => done("signers return to the previous key"),
+        Step::Rollback => done("the new key leaves the ring"),
+        // A key takes effect only through the ring, so an interrupted install can simply be repeated.
+        Step::Probe => return Ok(not_installed(rotation)),
+        Step::Install | Step::Verify | Step::Publish | Step::Retire => {
+            rotation::step(task, rotation, tools).await?
+        }
+        Step::Prepare | Step::Watch | Step::Sever | Step::ProveRefused | Step::Remove => {
+            return rotation::step(task, rotation, tools).await;
+        }
+    };
+    // A store that is down must not keep a revoked key in the others.
+    let mut result = Ok(outcome);
+    for placement in &ring.stores {
+        let written = async {
+            write_store(
+                placement,
+                &ring_bundle(&rotation.credential, &task.target, &ring.keys, placement)?,
+                tools,
+            )
+            .await
+        };
+        if let Err(fault) = written.await {
+            let fault = rotation::with_store_context(fault, placement.store.name.as_str(), &placement.path);
+            // The store may be the very reason why the install failed, and no signer has had the key.
+            if task.step == Step::Rollback && rotation.install != InstallProgress::Installed {
+                result = Ok(done(format!("the new key was never used. A copy of it may remain in {fault}")));
+            } else {
+                result = Err(rotation::without_effect(fault));
+            }
+        }
+    }
+    result
+}
+
+/// Renders the ring for a store. It includes a private key only if the placement's `keys` ask for it.
+pub(crate) fn ring_bundle(
+    credential: &CredentialName,
+    target: &Target,
+    ring: &KeyRing,
+    placement: &StorePlacement,
+) -> Result<Bundle, Fault> {
+    let rendered = ring.render(target, placement.keys.values().any(|source| uses_signing_key(source)))?;
+    let mut fields: BTreeMap<String, SecretString> = BTreeMap::new();
+    if ring.current.is_none() {
+        // Stores keep the fields that a bundle lacks, so those of a revoked key must be overwritten.
+        fields.extend(CURRENT_KEY_FIELDS.map(|name| (name.to_owned(), SecretString::default())));
+    }
+    fields.extend(rendered.public.into_iter().map(|(name, value)| (name, value.into())));
+    fields.extend(rendered.secrets.iter().map(|(name, value)| (name.to_owned(), value.clone())));
+    // Stores tell bundles apart by version and principal, and a ring changes while its current version stays the same.
+    let login = Login::new(format!("{credential}@{}", ring.version_list()), Material::new(fields));
+    Bundle::new(credential, ring.current.unwrap_or(0), target, &login)
+        .map_err(|error| invalid_target_fault(target, &error))?
+        .with_keys(&placement.keys)
+        .map_err(Fault::rejected)
+}
+
+/// Replaces an outdated ring in a store. A secret that no rotation has written yet is left alone.
+pub(super) async fn repair_store(
+    store: &dyn Store,
+    path: &str,
+    stored: &StoredSecret,
+    bundle: &Bundle,
+    mode: RepairMode,
+) -> Result<StoreStatus, Fault> {
+    if holds_ring(stored, bundle) {
+        return Ok(StoreStatus::InSync);
+    }
+    if mode == RepairMode::Never || !parse_json_object(stored.data.as_ref()).contains_key(RING) {
+        return Ok(StoreStatus::Problem(missing_issue(
+            "it does not hold the key ring in use; the next rotation writes it",
+        )));
+    }
+    store.replace(path, stored, bundle).await?;
+    Ok(StoreStatus::Repaired("it held other keys, and has the key ring in use again".to_owned()))
+}
+
+fn holds_ring(stored: &StoredSecret, bundle: &Bundle) -> bool {
+    let fields = parse_json_object(stored.data.as_ref());
+    let mut expected = bundle.login.material.iter().chain(bundle.extra_keys.iter());
+    expected
+        .all(|(name, value)| fields.get(name).and_then(Value::as_str).unwrap_or("") == value.expose_secret())
+}
+
+async fn write_store(
+    placement: &StorePlacement,
+    bundle: &Bundle,
+    tools: &dyn StepTools,
+) -> Result<(), Fault> {
+    let (store, path) = (tools.store(placement).await?, &placement.path);
+    if store.read(path).await?.is_some_and(|stored| holds_ring(&stored, bundle)) {
+        return Ok(());
+    }
+    store.stage(path, bundle).await?;
+    store.promote(path, bundle).await
+}
+
+/// `source` is the name of a field, or a template.
+fn uses_signing_key(source: &str) -> bool {
+    let is_used = Cell::new(source == SIGNING_KEY);
+    let filled = text::placeholder::fill(source, |field| {
+        is_used.set(is_used.get() || field == SIGNING_KEY);
+        Ok::<_, Infallible>(String::new())
+    });
+    filled.is_ok() && is_used.get()
+}
+
+fn not_installed(rotation: &RotationContext) -> StepOutcome {
+    let current = if rotation.current.is_some() { Liveness::Live } else { Liveness::Absent };
+    StepOutcome::Probed(ProbeResult { candidate: Liveness::Refused, current, retry_after: Span::seconds(1) })
+}
