@@ -101,6 +101,20 @@ async fn a_host_that_is_down_delays_the_first_key_but_catches_up_after_a_revocat
 }
 
 #[tokio::test]
+async fn a_revocation_reaches_a_host_that_was_removed_from_the_target() {
+    let stage = SshStage::start(2).await;
+    stage.declare(stage.target(&[]), credential("")).await.unwrap();
+    stage.rotate().await;
+    stage.save_current_key("leaked").await;
+    stage.apply(vec![stage.target(&[("hosts", &stage.servers[0].address())]).into()]).await;
+    assert_eq!(stage.accepted_by("leaked"), [true; 2]);
+
+    wait_until_proven(&stage, &revoke(&stage, "key-compromise", 3_600_000).await).await;
+    assert_eq!(stage.accepted_by("leaked"), [false; 2]);
+    assert_eq!(stage.servers[1].managed_key_count(), 0);
+}
+
+#[tokio::test]
 async fn a_host_with_another_host_key_is_not_logged_in_to() {
     let mut stage = SshStage::start(1).await;
     stage.servers[0].stop();

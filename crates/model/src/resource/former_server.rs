@@ -19,6 +19,9 @@ use crate::{
     time::Time,
 };
 
+/// The parameter of a target that consists of independent hosts.
+const HOSTS_PARAM: &str = "hosts";
+
 /// The former servers of one target, oldest first.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FormerServers(Vec<FormerServer>);
@@ -31,7 +34,7 @@ impl Row for FormerServers {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FormerServer {
-    /// `host:port`, or the host of a URL.
+    /// `host:port`, the host of a URL, or a comma-separated list of hosts.
     pub address: String,
     /// The target's parameters at that time.
     pub params: BTreeMap<String, String>,
@@ -83,6 +86,23 @@ impl Target {
         let (_, host, port) = Self { network: None, profile, ..self.clone() }.server_key();
         if port.is_empty() { host } else { format!("{host}:{port}") }
     }
+
+    /// Returns the address and the parameters of what this target reaches and `new` does not.
+    fn server_left_by(&self, new: &Self) -> Option<(String, BTreeMap<String, String>)> {
+        let (address, mut params) = (self.server_address(), self.params.clone());
+        if address != new.server_address() {
+            return Some((address, params));
+        }
+        let is_removed = |host: &&str| !new.listed_hosts().any(|kept| kept.eq_ignore_ascii_case(host));
+        let removed = self.listed_hosts().filter(is_removed).collect::<Vec<_>>().join(",");
+        params.insert(HOSTS_PARAM.to_owned(), removed.clone());
+        (!removed.is_empty()).then_some((removed, params))
+    }
+
+    fn listed_hosts(&self) -> impl Iterator<Item = &str> {
+        let hosts = self.params.get(HOSTS_PARAM).into_iter().flat_map(|hosts| hosts.split(','));
+        hosts.map(str::trim).filter(|host| !host.is_empty())
+    }
 }
 
 impl State {
@@ -107,12 +127,12 @@ impl State {
         versions.chain(grants.map(|grant| grant.requested)).min()
     }
 
-    /// Records the server of `old` as a former server if `new` has a different address.
+    /// Records the server of `old` as a former server if `new` has a different address, or fewer hosts.
     pub(super) fn record_target_move(&mut self, old: &Target, new: &Target) -> Result<(), Refusal> {
-        let (from, to) = (old.server_address(), new.server_address());
-        let has_moved = from != to && !old.is_manual();
+        let to = new.server_address();
+        let left = old.server_left_by(new).filter(|_| !old.is_manual());
         // Former servers are recorded from level 4 on.
-        if self.level() < Level::FOURTH || !has_moved && !self.former_servers.contains(&old.name) {
+        if self.level() < Level::FOURTH || left.is_none() && !self.former_servers.contains(&old.name) {
             return Ok(());
         }
         let oldest = self.oldest_login_at(&old.name).unwrap_or(Time::MAX);
@@ -121,12 +141,12 @@ impl State {
             .filter(|server| server.address != to)
             .cloned()
             .collect();
-        if has_moved && oldest <= self.now() {
-            let (params, network) = (old.params.clone(), old.network.clone());
+        if let Some((address, params)) = left.filter(|_| oldest <= self.now()) {
+            servers.retain(|server| server.address != address);
             servers.push(FormerServer {
-                address: from,
+                address,
                 params,
-                network,
+                network: old.network.clone(),
                 until: self.now(),
                 has_same_access: true,
             });
