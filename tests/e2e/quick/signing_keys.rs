@@ -61,6 +61,27 @@ async fn only_signers_get_the_private_key_and_only_current_nodes_serve_the_publi
 }
 
 #[tokio::test]
+async fn a_new_ring_neither_waits_for_nor_breaks_a_reader_of_the_whole_feed() {
+    let stage = start(1, "").await;
+    let subscription = Some(v1::Subscription { all: true, ..Default::default() });
+    let partner = v1::Consumer { subscription, keys: Vec::new(), ..consumer("partner", "", "") };
+    stage.apply(vec![partner.into()]).await;
+    let token = stage.cluster.consumer_token("partner").await;
+    stage.apply(resources(target("ES256"), credential())).await;
+    stage.rotate().await;
+
+    let enforced = json!({ "stage": "enforced", "ranges": [{ "first": 1, "last": 1 }] });
+    let path = "/v1/feed/acknowledgements";
+    let (status, body) =
+        http::json_request(&stage.cluster, 1, path, token.expose_secret(), Some(&enforced)).await.unwrap();
+    assert!(status == 200, "{body}");
+    let path = format!("/v1/credentials/{CREDENTIAL}/secret");
+    let headers = format!("Authorization: Bearer {}\r\n{}: 1\r\n", token.expose_secret(), api::KEY_RINGS);
+    let (status, _, body) = http::get_with_headers(&stage.cluster, 1, &path, &headers).await;
+    assert!(status != 200 && body.contains("does not include key rings"), "{status}");
+}
+
+#[tokio::test]
 async fn an_unusable_key_is_refused_with_its_cause_and_a_shared_secret_is_never_published() {
     let stage = start(1, "").await;
     let [pair, other] = [(); 2].map(|()| KeyPair::generate_for(&PKCS_ED25519).unwrap());

@@ -66,6 +66,15 @@ pub struct ConsumerKey {
 }
 
 impl Consumer {
+    /// Whether the consumer may read a key ring and takes part in its phases. A subscription to `all` is not enough:
+    /// a new ring must not turn the existing readers of the whole feed into verifiers.
+    #[must_use]
+    pub fn holds_key_ring(&self, credential: &Credential) -> bool {
+        self.subscription.credentials.contains(&credential.name)
+            || self.subscription.targets.contains(&credential.target)
+            || self.subscription.all && self.settings.keys.contains_key(&credential.name)
+    }
+
     #[must_use]
     pub fn key_role(&self, credential: &CredentialName) -> KeyRole {
         self.settings.keys.get(credential).and_then(|key| key.role).unwrap_or(self.settings.key_role)
@@ -129,9 +138,7 @@ impl State {
         name: &'a CredentialName,
     ) -> impl Iterator<Item = &'a Consumer> {
         self.credentials.get(name).into_iter().flat_map(move |credential| {
-            let consumers = self.consumers.values();
-            consumers
-                .filter(move |consumer| consumer.subscription.covers_credential(name, &credential.target))
+            self.consumers.values().filter(move |consumer| consumer.holds_key_ring(credential))
         })
     }
 

@@ -56,7 +56,14 @@ pub(super) async fn read_ring(
     let is_signer = match &call.caller.consumer {
         Some(_) if !call.supports_key_rings => return Err(outdated_client_error(name)),
         Some(consumer) => {
-            state.consumers().get(consumer).is_some_and(|consumer| consumer.key_role(name).signs())
+            let Some(holder) = state.consumers().get(consumer).filter(|row| row.holds_key_ring(credential))
+            else {
+                let message = format!(
+                    "`all` does not include key rings: add `{name}` to the `keys` of consumer `{consumer}`"
+                );
+                return Err(CallError::refused(Code::InvalidRequest, message));
+            };
+            holder.key_role(name).signs()
         }
         None => call.caller.role == Role::Admin,
     };
@@ -91,11 +98,11 @@ pub(super) async fn check_may_acknowledge(call: &ApiCall, ack: &ConsumerAck) -> 
         return Ok(());
     };
     let subscription = &consumer.subscription;
-    let is_covered_ring = |credential: &&Credential| {
-        subscription.covers_credential(&credential.name, &credential.target) && state.has_key_ring(credential)
-    };
-    let ring = if !subscription.all && subscription.targets.is_empty() {
-        subscription.credentials.iter().filter_map(|name| state.credentials().get(name)).find(is_covered_ring)
+    let is_covered_ring =
+        |credential: &&Credential| consumer.holds_key_ring(credential) && state.has_key_ring(credential);
+    let ring = if subscription.targets.is_empty() {
+        let names = subscription.credentials.iter().chain(consumer.settings.keys.keys());
+        names.filter_map(|name| state.credentials().get(name)).find(is_covered_ring)
     } else if state.targets().values().any(|target| target.profile().has_key_ring) {
         state.credentials().values().find(is_covered_ring)
     } else {
