@@ -6,6 +6,7 @@
 
 mod adoption;
 mod aws;
+mod certificates;
 mod cluster;
 mod dashboard;
 mod drivers;
@@ -14,6 +15,7 @@ mod frameworks;
 mod gate;
 mod http_api;
 mod integrations;
+mod keys;
 mod leaks;
 mod mariadb;
 mod no_outage;
@@ -23,6 +25,7 @@ mod postgres;
 mod recipe_servers;
 mod redis;
 mod sdk;
+mod ssh;
 mod stores;
 mod test_tools;
 

@@ -199,6 +199,18 @@ pub fn scanner(name: &str) -> PathBuf {
     }
 }
 
+/// The binary of Pebble, an ACME server.
+#[must_use]
+pub fn pebble() -> PathBuf {
+    required("REVOLVE_TEST_PEBBLE_BIN").join("pebble")
+}
+
+/// A Python with Django, Flask, Gunicorn and the libraries that sign tokens and webhooks.
+#[must_use]
+pub fn keys_python() -> PathBuf {
+    required("REVOLVE_TEST_KEYS_PYTHON")
+}
+
 /// The Gitea binary.
 #[must_use]
 pub fn gitea() -> PathBuf {

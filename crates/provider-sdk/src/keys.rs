@@ -29,6 +29,10 @@ pub struct KeyRules {
     pub replaces_in_place: bool,
     /// Issuing a value authenticates with the current one.
     pub rotates_itself: bool,
+    /// The places do not replicate. One that misses an install gets the value only when an older one is retired there.
+    pub has_independent_places: bool,
+    /// Restrictions belong to a key instead of its account, so the preflight check must see a key before it is adopted.
+    pub has_restrictions_per_key: bool,
 }
 
 /// A request to create a key.
@@ -73,12 +77,14 @@ pub struct KeyInfo {
     pub id: String,
     pub expires: Option<Time>,
     pub last_used: Option<Time>,
+    /// When a certificate should be renewed.
+    pub renew_at: Option<Time>,
 }
 
 impl KeyInfo {
     #[must_use]
     pub const fn times(&self) -> KeyTimes {
-        KeyTimes { expires: self.expires, last_used: self.last_used }
+        KeyTimes { expires: self.expires, last_used: self.last_used, renew_at: self.renew_at }
     }
 }
 
@@ -111,15 +117,21 @@ pub fn parse_timestamp(text: &str) -> Option<Time> {
 #[serde(untagged)]
 enum SentKeyInfo {
     Id(String),
-    WithTimes { id: String, expires: Option<Time>, last_used: Option<Time> },
+    WithTimes {
+        id: String,
+        expires: Option<Time>,
+        last_used: Option<Time>,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        renew_at: Option<Time>,
+    },
 }
 
 impl From<KeyInfo> for SentKeyInfo {
-    fn from(KeyInfo { id, expires, last_used }: KeyInfo) -> Self {
-        if expires.or(last_used).is_none() {
+    fn from(KeyInfo { id, expires, last_used, renew_at }: KeyInfo) -> Self {
+        if expires.or(last_used).or(renew_at).is_none() {
             Self::Id(id)
         } else {
-            Self::WithTimes { id, expires, last_used }
+            Self::WithTimes { id, expires, last_used, renew_at }
         }
     }
 }
@@ -128,7 +140,9 @@ impl From<SentKeyInfo> for KeyInfo {
     fn from(sent: SentKeyInfo) -> Self {
         match sent {
             SentKeyInfo::Id(id) => id.into(),
-            SentKeyInfo::WithTimes { id, expires, last_used } => Self { id, expires, last_used },
+            SentKeyInfo::WithTimes { id, expires, last_used, renew_at } => {
+                Self { id, expires, last_used, renew_at }
+            }
         }
     }
 }

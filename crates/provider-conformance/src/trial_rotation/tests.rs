@@ -172,7 +172,7 @@ impl KeyIssuer for KeyService {
 
     async fn list_keys(&self, _: &str) -> Result<Vec<KeyInfo>, Fault> {
         let last_used = self.state().last_used;
-        Ok(self.ids().into_iter().map(|id| KeyInfo { id, expires: None, last_used }).collect())
+        Ok(self.ids().into_iter().map(|id| KeyInfo { last_used, ..id.into() }).collect())
     }
 
     async fn identify_key(&self, _: &str, login: &Login) -> Result<Option<KeyInfo>, Fault> {

@@ -7,5 +7,6 @@ mod store;
 mod target;
 
 pub use key_wrapper::CommandKeyWrapper;
+pub use program::{ProgramDirectory, ProgramOutput, read_programs_param};
 pub use store::Exec as ExecStore;
 pub use target::Exec as ExecTarget;

@@ -83,6 +83,7 @@ impl HttpProvider {
                     id: self.join_principal(account, &id)?,
                     expires: time_at(item, pointers.expires.as_deref()),
                     last_used: time_at(item, pointers.last_used.as_deref()),
+                    renew_at: None,
                 });
             }
         }

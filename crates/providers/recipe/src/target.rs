@@ -89,6 +89,7 @@ impl TargetKind for RecipeKind {
             last_use_delay: keys.last_use_delay.0,
             replaces_in_place: keys.replaces_in_place,
             rotates_itself: keys.rotates_itself,
+            ..KeyRules::default()
         }
     }
 
@@ -198,7 +199,8 @@ impl RecipeProvider {
                 .as_ref()
                 .map_or(Ok(None), |time| scope.evaluate(&LENIENT, time).map(|time| parse_time(&time)))
         };
-        Ok(KeyInfo { id, expires: time(&operation.expires)?, last_used: time(&operation.last_used)? })
+        let (expires, last_used) = (time(&operation.expires)?, time(&operation.last_used)?);
+        Ok(KeyInfo { id, expires, last_used, renew_at: None })
     }
 
     fn read_issued_key(&self, run: &mut Run<'_>, account: &str) -> Result<IssuedKey, Stop> {

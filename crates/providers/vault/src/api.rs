@@ -179,6 +179,27 @@ impl VaultClient {
         Ok(reply.json::<DataResponse<T>>()?.data)
     }
 
+    /// Like `get`, for a path that may not exist.
+    pub async fn find<T: DeserializeOwned>(&self, api_path: &str) -> Result<Option<T>, Fault> {
+        let reply = self.call(Method::GET, api_path, None).await?;
+        match reply.status {
+            StatusCode::OK => Ok(Some(reply.json::<DataResponse<T>>()?.data)),
+            StatusCode::NOT_FOUND => Ok(None),
+            _ => Err(self.classify_error(&reply, api_path, "\"read\"").await),
+        }
+    }
+
+    /// Whether the token has the capability `update` on an API path.
+    pub async fn may_update(&self, api_path: &str) -> Result<bool, Fault> {
+        let (endpoint, body) = ("sys/capabilities-self", json!({ "paths": [api_path] }).to_string());
+        let reply = self.call(Method::POST, endpoint, Some(&body)).await?;
+        if !reply.status.is_success() {
+            return Err(self.classify_error(&reply, endpoint, "\"update\"").await);
+        }
+        let data = reply.json::<DataResponse<Value>>()?.data;
+        Ok(data[api_path].as_array().into_iter().flatten().any(|name| name == "update" || name == "root"))
+    }
+
     /// Writes a new version, if `version` still is the newest.
     pub async fn write(&self, path: &str, version: u64, data: &SecretString) -> Result<(), Fault> {
         if self.try_write(path, version, data.expose_secret()).await? {
@@ -229,7 +250,7 @@ impl VaultClient {
         let expires_soon = warning_period.is_some_and(|period| ttl < period.0 / 1_000);
         Ok(expires_soon.then(|| {
             let remaining = Span(ttl / 3_600 * 3_600 * 1_000);
-            format!("its token expires in {remaining} and cannot be renewed: give the store another one")
+            format!("its token expires in {remaining} and cannot be renewed: declare another one")
         }))
     }
 
@@ -331,7 +352,7 @@ impl VaultClient {
 
     fn access_secret(&self, name: &str) -> Result<SecretString, Fault> {
         match self.access.get(name) {
-            "" => Err(Fault::wrong_credential(format!("the access of the store has no `{name}`"))),
+            "" => Err(Fault::wrong_credential(format!("`access` has no `{name}`"))),
             secret => Ok(secret.into()),
         }
     }

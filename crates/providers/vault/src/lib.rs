@@ -7,12 +7,12 @@
 mod api;
 mod docs;
 mod list;
-mod settings;
+pub mod settings;
 mod static_roles;
 mod tokens;
 mod transit;
 
-use api::VaultClient;
+pub use api::VaultClient;
 use async_trait::async_trait;
 use model::resource::store::Store as DeclaredStore;
 use provider_sdk::{

@@ -11,12 +11,12 @@ use provider_sdk::{
 };
 use secrecy::SecretString;
 
-pub(super) const URL: Param = Param::required(
+pub const URL: Param = Param::required(
     "url",
     ParamType::Text,
     "server URL, such as `https://vault.example.com:8200`; `http` only for a loopback host",
 );
-pub(super) const NAMESPACE: Param =
+pub const NAMESPACE: Param =
     Param::optional("namespace", ParamType::Text, "namespace of the mount, in Vault Enterprise and OpenBao");
 pub(super) const AUTH: Param = Param::default(
     "auth",
@@ -24,7 +24,7 @@ pub(super) const AUTH: Param = Param::default(
     "token",
     "how the node logs in",
 );
-pub(super) const AUTH_MOUNT: Param =
+pub const AUTH_MOUNT: Param =
     Param::optional("auth_mount", ParamType::Text, "mount path of the auth method; defaults to its name");
 pub(super) const ROLE: Param = Param::optional("role", ParamType::Text, "role for `kubernetes` auth");
 pub(super) const JWT_FILE: Param = Param::default(
@@ -35,6 +35,11 @@ pub(super) const JWT_FILE: Param = Param::default(
 );
 pub(super) const TIMEOUT: Param =
     Param::default("timeout", ParamType::Duration, "15s", "timeout for one request");
+pub const ACCESS: &[Param] = &[
+    Param::optional("token", ParamType::Text, "token for `token` auth"),
+    Param::optional("role_id", ParamType::Text, "role id for `approle` auth"),
+    Param::optional("secret_id", ParamType::Text, "secret id for `approle` auth, if the role requires one"),
+];
 
 pub(super) static DESCRIPTION: KindDescription = KindDescription {
     name: "vault-kv",
@@ -51,15 +56,7 @@ pub(super) static DESCRIPTION: KindDescription = KindDescription {
         CA_CERT,
         TIMEOUT,
     ],
-    access: &[
-        Param::optional("token", ParamType::Text, "token for `token` auth"),
-        Param::optional("role_id", ParamType::Text, "role id for `approle` auth"),
-        Param::optional(
-            "secret_id",
-            ParamType::Text,
-            "secret id for `approle` auth, if the role requires one",
-        ),
-    ],
+    access: ACCESS,
     is_open: false,
 };
 
@@ -85,7 +82,7 @@ impl VaultSettings {
         Self::read(Params::read(raw_params, &DESCRIPTION)?)
     }
 
-    /// Reads the parameters that the store and the key wrapper share.
+    /// Reads the parameters that all kinds for Vault share.
     pub fn read(params: Params<'_>) -> Result<Self, ParamError> {
         let url = params.required("url")?;
         check_url(url).map_err(|reason| ParamError::invalid("url", reason))?;
@@ -119,7 +116,7 @@ impl VaultSettings {
 }
 
 /// Validates a mount or namespace, and trims the slashes around it.
-pub(super) fn parse_path_param(name: &'static str, text: &str) -> Result<String, ParamError> {
+pub fn parse_path_param(name: &'static str, text: &str) -> Result<String, ParamError> {
     let text = text.trim_matches('/');
     check_path(text).map_err(|reason| ParamError::invalid(name, reason))?;
     Ok(text.to_owned())

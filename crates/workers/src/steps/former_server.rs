@@ -40,8 +40,18 @@ pub async fn end_at_former_server(
 
 async fn retire_login(former: &FormerLogin, tools: &dyn StepTools) -> Result<String, Fault> {
     let LoginProbeRequest { target, access, login } = &former.probe_request;
+    if target.profile().has_key_ring {
+        return Ok("a key is trusted only through its ring, so there is nothing to retire there".to_owned());
+    }
     let provider = tools.provider(target, access.as_ref())?;
     let provider = provider.as_ref();
+    // What the addresses serve says nothing about a former issuer.
+    if target.profile().is_certificate {
+        if !former.can_administer {
+            return Err(Fault::rejected("the target's new `access` is not sent there: revoke it by hand"));
+        }
+        return provider.retire(&RetireRequest { login, survivor: former.survivors.first() }).await;
+    }
     let survivor = former.survivors.iter().find(|survivor| survivor.principal == login.principal);
     let initial_refusal = probe_refusal(provider, login).await?;
     let was_live = initial_refusal.is_none();

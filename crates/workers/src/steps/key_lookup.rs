@@ -113,7 +113,9 @@ async fn identify_key(
     provider: &dyn Provider,
 ) -> Result<Option<KeyInfo>, Fault> {
     // Released workers do not understand this call, and none of their kinds can identify a key.
-    if request.target.network.is_some() && is_builtin_kind(&request.target.provider) {
+    let target = &request.target;
+    let is_new_kind = target.profile().is_certificate || target.profile().has_key_ring;
+    if target.network.is_some() && is_builtin_kind(&target.provider) && !is_new_kind {
         return Ok(None);
     }
     let (accounts, Login { principal, material }) = (strategy.usernames(), &request.login);

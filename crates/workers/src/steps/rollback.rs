@@ -70,6 +70,8 @@ pub(super) async fn rollback(
     }
     match provider.probe(&candidate.login).await {
         Probe::Refused(_) => {}
+        // The issuer has confirmed the revocation, and may have no other way to report it.
+        Probe::Live if task.target.profile().is_certificate => {}
         Probe::Live | Probe::Admitted(_) => {
             return wait_for_delay(rotation, rules.refused_after, "refuse the aborted value")
                 .ok_or_else(|| Fault::retryable(format!("`{}` still logs in", candidate.login.principal)));

@@ -80,6 +80,12 @@ pub const KAFKA: Tools = &[
     Tool::Python("REVOLVE_TEST_KAFKA_PYTHON", venv!("kafka"), "python"),
 ];
 pub const RABBITMQ: Tools = &[program("rabbitmq-env", "rabbitmq-server"), program("epmd", "rabbitmq-server")];
+pub const OPENSSH: Tools = &[
+    program("sshd", "openssh-server"),
+    program("ssh", "openssh-client"),
+    program("sudo", "sudo"),
+    Tool::Root("give each SSH server its own accounts"),
+];
 pub const OPENLDAP: Tools = &[program("slapd", "slapd"), program("slapadd", "slapd")];
 pub const OTHER_DIRECTORIES: Tools = &[
     program("ns-slapd", "389-ds-base"),
@@ -94,6 +100,15 @@ pub const OTHER_DIRECTORIES: Tools = &[
 /// The AWS emulator, and the client that checks what it holds.
 pub const MOTO: Tools = &[Tool::Python("REVOLVE_TEST_MOTO", venv!("moto"), "python")];
 pub const OPENBAO: Tools = &[Tool::Python("REVOLVE_TEST_OPENBAO", venv!("openbao"), "bao")];
+/// An ACME server, with the web server and the name server that it validates. Debian 12's Pebble has no renewal information.
+pub const ACME: Tools = &[
+    Tool::Sid("REVOLVE_TEST_PEBBLE_BIN", &SidPackages { name: "pebble", packages: "pebble" }),
+    program("nginx", "nginx"),
+    program("named", "bind9"),
+    program("nsupdate", "bind9-dnsutils"),
+    program("jq", "jq"),
+    program("openssl", "openssl"),
+];
 pub const MAIL_SERVER: Tools = &[Tool::Python("REVOLVE_TEST_MAIL", venv!("mail"), "python")];
 pub const TINYPROXY: Tools = &[program("tinyproxy", "tinyproxy-bin")];
 pub const RSYSLOG: Tools = &[
@@ -250,6 +265,9 @@ pub const WEBHOOK_LIBRARIES: Tools = &[
     Tool::Python("REVOLVE_TEST_WEBHOOKS_PYTHON", venv!("webhooks"), "python"),
     Tool::Npm("REVOLVE_TEST_NODE_MODULES", npm!("webhooks")),
 ];
+/// Django, Flask, PyJWT, `jose` and Standard Webhooks.
+pub const SIGNING_LIBRARIES: Tools =
+    &[Tool::Python("REVOLVE_TEST_KEYS_PYTHON", venv!("keys"), "python"), NODE[0], WEBHOOK_LIBRARIES[1]];
 pub const SCIM_TESTER: Tools = &[Tool::Python("REVOLVE_TEST_SCIM_PYTHON", venv!("scim"), "python")];
 pub const SCHEMATHESIS: Tools =
     &[Tool::Python("REVOLVE_TEST_SCHEMATHESIS", venv!("schemathesis"), "schemathesis")];

@@ -23,12 +23,12 @@ impl Version {
     }
 
     /// When to renew a certificate. If a run has already failed to do so, the next one waits for half of the remaining time.
-    fn renewal_time(&self, expires: Time, last_run: Option<Time>) -> Option<Time> {
+    /// The runs continue after the expiry, at growing intervals.
+    fn renewal_time(&self, expires: Time, last_run: Option<Time>) -> Time {
         let wanted = self.times.renew_at.unwrap_or_else(|| KeyTimes::default_renewal(self.created, expires));
         let wanted = wanted.max(self.created.plus(caps::EARLY_RUN_GAP));
-        let Some(last_run) = last_run.filter(|last_run| *last_run >= wanted) else { return Some(wanted) };
-        let retry = last_run.plus(Span(expires.since(last_run).0 / 2).max(caps::EARLY_RUN_GAP));
-        (retry < expires).then_some(retry)
+        let Some(last_run) = last_run.filter(|last_run| *last_run >= wanted) else { return wanted };
+        last_run.plus(Span(expires.0.abs_diff(last_run.0) / 2).max(caps::EARLY_RUN_GAP))
     }
 }
 
@@ -57,8 +57,9 @@ impl State {
         if rotation.is_some_and(|rotation| rotation.from == credential.current) {
             return None;
         }
-        if self.is_certificate(&credential.name) {
-            return version.renewal_time(expires, schedule.last);
+        // The only keys of a ring that expire are the certificates of CAs.
+        if self.is_certificate(&credential.name) || self.has_key_ring(credential) {
+            return Some(version.renewal_time(expires, schedule.last));
         }
         let overlap = if credential.strategy.has_overlap() { schedule.policy.overlap_max } else { Span(0) };
         let wanted = Time(expires.0.saturating_sub(overlap.0 + version.expiry_margin(expires).0));

@@ -1,0 +1,239 @@
+//! Parses and validates a certificate with its chain and private key.
+
+use std::net::IpAddr;
+
+use aws_lc_rs::{
+    encoding::AsDer as _,
+    signature::{
+        ECDSA_P256_SHA256_ASN1_SIGNING, ECDSA_P384_SHA384_ASN1_SIGNING, ECDSA_P521_SHA512_ASN1_SIGNING,
+        EcdsaKeyPair, RsaKeyPair,
+    },
+};
+use base64::{Engine as _, prelude::BASE64_STANDARD};
+use model::time::{Span, Time};
+use provider_sdk::{Fault, Login, Material};
+use rcgen::{KeyPair, PublicKeyData as _};
+use rustls_pki_types::{
+    CertificateDer, PrivateKeyDer, UnixTime,
+    pem::{self, PemObject as _},
+};
+use x509_parser::{
+    error::X509Error,
+    parse_x509_certificate,
+    prelude::{ASN1Time, GeneralName, X509Certificate},
+};
+
+pub const CERTIFICATE_FIELD: &str = "certificate";
+const PRIVATE_KEY_FIELD: &str = "private_key";
+/// How far an issuer's clock may be ahead of ours.
+const CLOCK_SKEW: Span = Span::minutes(1);
+
+/// The messages never quote the input, because it may contain a private key.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum CertificateError {
+    #[error("the PEM text is truncated or damaged")]
+    DamagedPem,
+    #[error("there is no `BEGIN CERTIFICATE` section")]
+    NoCertificate,
+    #[error("certificate {0} is not a valid X.509 certificate")]
+    Malformed(usize),
+    #[error(
+        "certificate {0} is not signed by the next one: put the server's certificate first, followed by its issuers"
+    )]
+    BrokenChain(usize),
+    #[error("there is no `BEGIN PRIVATE KEY` section")]
+    NoKey,
+    #[error("the private key is encrypted: decrypt it with `openssl pkey`")]
+    EncryptedKey,
+    #[error(
+        "the private key is damaged, or is not an ECDSA key, an Ed25519 key or an RSA key of at least 2048 bits"
+    )]
+    UnusableKey,
+    #[error("the private key does not belong to the certificate")]
+    KeyMismatch,
+    #[error("the certificate does not list `{0}` among its subject alternative names")]
+    MissingName(String),
+    #[error("the certificate expired at {0}")]
+    Expired(Time),
+    #[error("the certificate is not valid before {0}")]
+    NotYetValid(Time),
+}
+
+/// A certificate followed by its issuers. It is never empty, and every entry can be parsed.
+pub struct CertificateChain(Vec<CertificateDer<'static>>);
+
+impl CertificateChain {
+    pub fn new(certificates: Vec<CertificateDer<'static>>) -> Result<Self, CertificateError> {
+        match certificates.iter().position(|der| parse_x509_certificate(der).is_err()) {
+            Some(index) => Err(CertificateError::Malformed(index + 1)),
+            None if certificates.is_empty() => Err(CertificateError::NoCertificate),
+            None => Ok(Self(certificates)),
+        }
+    }
+
+    pub fn from_pem(text: &str) -> Result<Self, CertificateError> {
+        let certificates: Result<_, _> = CertificateDer::pem_slice_iter(text.as_bytes()).collect();
+        Self::new(certificates.map_err(|_| CertificateError::DamagedPem)?)
+    }
+
+    pub fn from_login(login: &Login) -> Result<Self, Fault> {
+        Self::from_pem(login.material.get(CERTIFICATE_FIELD)).map_err(Fault::permanent)
+    }
+
+    /// Checks that the chain can serve `domains` with `key`, and returns the fields that consumers receive.
+    pub fn to_material(&self, key: &KeyPair, domains: &[String]) -> Result<Material, CertificateError> {
+        let parsed: Vec<_> = self.0.iter().map(parse_checked).collect();
+        if let Some(index) = parsed.windows(2).position(|pair| !is_signed_by(&pair[0], &pair[1])) {
+            return Err(CertificateError::BrokenChain(index + 1));
+        }
+        if *parsed[0].public_key().subject_public_key.data != *key.der_bytes() {
+            return Err(CertificateError::KeyMismatch);
+        }
+        if let Some(missing) = domains.iter().find(|domain| !has_name(&parsed[0], domain)) {
+            return Err(CertificateError::MissingName(missing.clone()));
+        }
+        self.check_validity()?;
+        let chain: String = self.0.iter().map(encode_pem).collect();
+        let fields = [(CERTIFICATE_FIELD, chain), (PRIVATE_KEY_FIELD, key.serialize_pem())];
+        Ok(Material::new(fields.map(|(name, text)| (name.to_owned(), text.into()))))
+    }
+
+    pub fn check_validity(&self) -> Result<(), CertificateError> {
+        let now = Time(UnixTime::now().as_secs() * 1_000);
+        if self.expires() < now {
+            return Err(CertificateError::Expired(self.expires()));
+        }
+        if self.starts() > now.plus(CLOCK_SKEW) {
+            return Err(CertificateError::NotYetValid(self.starts()));
+        }
+        Ok(())
+    }
+
+    pub fn certificates(&self) -> &[CertificateDer<'static>] {
+        &self.0
+    }
+
+    pub fn leaf(&self) -> &CertificateDer<'static> {
+        &self.0[0]
+    }
+
+    pub fn serial_bytes(&self) -> Vec<u8> {
+        parse_checked(self.leaf()).serial.to_bytes_be()
+    }
+
+    pub fn serial(&self) -> String {
+        hex::encode(self.serial_bytes())
+    }
+
+    pub fn starts(&self) -> Time {
+        to_time(parse_checked(self.leaf()).validity().not_before)
+    }
+
+    pub fn expires(&self) -> Time {
+        to_time(parse_checked(self.leaf()).validity().not_after)
+    }
+}
+
+/// Reads the first private key of a PEM text, in the format PKCS #8, PKCS #1 or SEC 1.
+pub fn parse_private_key(text: &str) -> Result<KeyPair, CertificateError> {
+    match PrivateKeyDer::from_pem_slice(text.as_bytes()) {
+        Ok(der) => {
+            to_pkcs8(&der).and_then(|der| KeyPair::try_from(der).ok()).ok_or(CertificateError::UnusableKey)
+        }
+        Err(_) if text.contains("ENCRYPTED") => Err(CertificateError::EncryptedKey),
+        Err(pem::Error::NoItemsFound) => Err(CertificateError::NoKey),
+        Err(_) => Err(CertificateError::DamagedPem),
+    }
+}
+
+pub fn encode_pem(der: &CertificateDer<'_>) -> String {
+    let lines: Vec<_> = der.chunks(48).map(|line| BASE64_STANDARD.encode(line)).collect();
+    format!("-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n", lines.join("\n"))
+}
+
+/// rcgen also reads the older formats, but would write them unchanged under the PEM label of PKCS #8.
+fn to_pkcs8(key: &PrivateKeyDer<'_>) -> Option<Vec<u8>> {
+    let der = key.secret_der();
+    if let PrivateKeyDer::Pkcs1(_) = key {
+        return Some(RsaKeyPair::from_der(der).ok()?.as_der().ok()?.as_ref().to_vec());
+    }
+    if let PrivateKeyDer::Sec1(_) = key {
+        let curves = [
+            &ECDSA_P256_SHA256_ASN1_SIGNING,
+            &ECDSA_P384_SHA384_ASN1_SIGNING,
+            &ECDSA_P521_SHA512_ASN1_SIGNING,
+        ];
+        let pair =
+            curves.into_iter().find_map(|curve| EcdsaKeyPair::from_private_key_der(curve, der).ok())?;
+        return Some(pair.to_pkcs8v1().ok()?.as_ref().to_vec());
+    }
+    Some(der.to_vec())
+}
+
+pub fn parse_checked<'a>(der: &'a CertificateDer<'_>) -> X509Certificate<'a> {
+    parse_x509_certificate(der).expect("the chain was parsed when it was created").1
+}
+
+/// Clients may support a signature algorithm that we do not, so in that case only the names are compared.
+pub fn is_signed_by(certificate: &X509Certificate<'_>, issuer: &X509Certificate<'_>) -> bool {
+    match certificate.verify_signature(Some(issuer.public_key())) {
+        Err(X509Error::SignatureUnsupportedAlgorithm) => certificate.issuer() == issuer.subject(),
+        result => result.is_ok(),
+    }
+}
+
+fn has_name(certificate: &X509Certificate<'_>, domain: &str) -> bool {
+    let Ok(Some(extension)) = certificate.subject_alternative_name() else { return false };
+    extension.value.general_names.iter().any(|name| match (name, domain.parse()) {
+        (GeneralName::DNSName(name), Err(_)) => name.eq_ignore_ascii_case(domain),
+        (GeneralName::IPAddress(octets), Ok(IpAddr::V4(address))) => *octets == address.octets(),
+        (GeneralName::IPAddress(octets), Ok(IpAddr::V6(address))) => *octets == address.octets(),
+        _ => false,
+    })
+}
+
+fn to_time(time: ASN1Time) -> Time {
+    Time(time.timestamp().max(0).unsigned_abs() * 1_000)
+}
+
+#[cfg(test)]
+mod tests {
+    use rcgen::{CertificateParams, date_time_ymd};
+
+    use super::*;
+
+    fn certificate(key: &KeyPair, name: &str, years: [i32; 2]) -> String {
+        let mut params = CertificateParams::new([name.to_owned(), "::1".to_owned()]).unwrap();
+        [params.not_before, params.not_after] = years.map(|year| date_time_ymd(year, 1, 1));
+        params.self_signed(key).unwrap().pem()
+    }
+
+    fn import(text: &str) -> Result<Material, CertificateError> {
+        let key = parse_private_key(text)?;
+        CertificateChain::from_pem(text)?.to_material(&key, &["shop.test".into(), "::1".into()])
+    }
+
+    #[test]
+    fn an_unusable_key_or_certificate_is_refused_with_its_cause() {
+        let pair = KeyPair::generate().unwrap();
+        let (key, valid) = (pair.serialize_pem(), certificate(&pair, "shop.test", [2000, 3000]));
+        let foreign = certificate(&KeyPair::generate().unwrap(), "shop.test", [2000, 3000]);
+        assert_eq!(import(&format!("{valid}{key}")).unwrap().get(CERTIFICATE_FIELD), valid);
+        for (key, chain, cause) in [
+            (key.as_str(), "", "no `BEGIN CERTIFICATE`"),
+            ("", valid.as_str(), "no `BEGIN PRIVATE KEY`"),
+            (&key.replace("PRIVATE", "ENCRYPTED PRIVATE"), &valid, "is encrypted"),
+            (&valid.replace("CERTIFICATE", "PRIVATE KEY"), &valid, "key is damaged"),
+            (&key, &valid[..200], "truncated"),
+            (&key, &key.replace("PRIVATE KEY", "CERTIFICATE"), "not a valid X.509"),
+            (&key, &foreign, "does not belong"),
+            (&key, &format!("{valid}{foreign}"), "1 is not signed by the next"),
+            (&key, &certificate(&pair, "other.test", [2000, 3000]), "does not list `shop.test`"),
+            (&key, &certificate(&pair, "shop.test", [2000, 2001]), "expired at 2001"),
+            (&key, &certificate(&pair, "shop.test", [2999, 3000]), "not valid before 2999"),
+        ] {
+            let error = import(&format!("{key}{chain}")).unwrap_err().to_string();
+            assert!(error.contains(cause), "{cause}: {error}");
+        }
+    }
+}

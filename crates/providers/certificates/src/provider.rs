@@ -1,0 +1,218 @@
+//! The operations on certificates. A certificate is live at the target while it is valid, and live at a place while that
+//! address serves it.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use futures::future::join_all;
+use model::resource::credential::KeyTimes;
+use provider_sdk::{
+    ClosedSessions, Fault, Inspector, InstallRequest, IssueRequest, IssuedKey, KeyInfo, KeyIssuer, Login,
+    PlaceKind, PreflightIssue, Probe, Provider, Requirements, RetireRequest, TargetPlace, Topology,
+    Verification,
+    network::Endpoint,
+    tls::{TargetTls, TlsMode, TrustedCa},
+};
+use tokio::{net::TcpStream, task::spawn_blocking, time::timeout};
+use tokio_rustls::TlsConnector;
+
+use crate::{
+    authority::RootCa,
+    chain::{CertificateChain, CertificateError},
+    kind::CertificateIssuer,
+    settings::CertificateSettings,
+};
+
+pub struct CertificateProvider {
+    pub settings: CertificateSettings,
+    /// The value of [`provider_sdk::key_ring::CURRENT_CA_PARAM`].
+    pub current_ca: Option<String>,
+    pub issuer: Box<dyn CertificateIssuer>,
+}
+
+impl CertificateProvider {
+    /// The root that the credential's `issuedBy` requires.
+    fn required_root(&self) -> Result<Option<RootCa>, Fault> {
+        match self.current_ca.as_deref() {
+            Some("") => Err(Fault::unreachable(
+                "the credential in `issuedBy` has no current CA: check that it is a trust bundle, and rotate it",
+            )),
+            pem => pem.map(RootCa::from_pem).transpose().map_err(Fault::permanent),
+        }
+    }
+
+    /// The handshake proves that the server has the certificate's key. The CA is not checked, because callers compare
+    /// the certificate itself. Each call has a new configuration, so that no session is resumed.
+    async fn served_certificate(&self, address: &Endpoint) -> Result<CertificateChain, Fault> {
+        let config = TargetTls { mode: TlsMode::Require, ca: TrustedCa::System }.client_config(None)?;
+        let connector = TlsConnector::from(Arc::new(config.expect("`require` enables TLS")));
+        let handshake = async {
+            let stream = TcpStream::connect((address.host.as_str(), address.port)).await?;
+            connector.connect(self.settings.server_name.clone(), stream).await
+        };
+        let stream = timeout(self.settings.handshake_timeout, handshake)
+            .await
+            .unwrap_or_else(|elapsed| Err(elapsed.into()))
+            .map_err(|error| Fault::unreachable(format!("the TLS handshake failed: {error}")))?;
+        CertificateChain::new(stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec())
+            .map_err(Fault::retryable)
+    }
+
+    async fn probe_address(&self, address: &Endpoint, login: &Login) -> Result<Probe, Fault> {
+        let served = self.served_certificate(address).await?;
+        if served.leaf() == CertificateChain::from_login(login)?.leaf() {
+            return Ok(Probe::Live);
+        }
+        Ok(Probe::Refused(format!(
+            "it serves certificate {}, valid until {}",
+            served.serial(),
+            served.expires()
+        )))
+    }
+
+    async fn probe_issuer(&self, login: &Login) -> Result<Probe, Fault> {
+        let chain = CertificateChain::from_login(login)?;
+        Ok(match chain.check_validity() {
+            Err(error) => Probe::Refused(error.to_string()),
+            Ok(()) if self.issuer.is_revoked(&chain).await? => {
+                Probe::Refused("the issuer has revoked the certificate".to_owned())
+            }
+            Ok(()) => Probe::Live,
+        })
+    }
+}
+
+#[async_trait]
+impl Provider for CertificateProvider {
+    async fn check(&self, requirements: Requirements<'_>) -> Result<Vec<PreflightIssue>, Fault> {
+        let mut issues = self.issuer.check().await?;
+        if self.settings.addresses.is_empty() {
+            issues.push(PreflightIssue::notice(
+                "without `addresses`, no handshake proves that a new certificate is in use",
+            ));
+        }
+        let Some(current) = requirements.current else { return Ok(issues) };
+        for (address, probe) in self.probe_everywhere(current).await {
+            if let Probe::Refused(reason) | Probe::Unknown(Fault { message: reason, .. }) = probe {
+                issues.push(PreflightIssue::notice(format!(
+                    "{address} does not serve the current certificate: {reason}"
+                )));
+            }
+        }
+        Ok(issues)
+    }
+
+    /// A failed order changes nothing, and reports its own cause.
+    async fn preflight(&self, _: Requirements<'_>) -> Result<(), Fault> {
+        Ok(())
+    }
+
+    async fn install(&self, _: &InstallRequest<'_>) -> Result<String, Fault> {
+        Err(Fault::permanent("a certificate cannot be installed at its issuer"))
+    }
+
+    async fn probe(&self, login: &Login) -> Probe {
+        self.probe_issuer(login).await.unwrap_or_else(Probe::Unknown)
+    }
+
+    async fn verify(&self, login: &Login) -> Result<Verification, Fault> {
+        let chain = CertificateChain::from_login(login)?;
+        chain.check_validity().map_err(Fault::permanent)?;
+        Ok(format!("certificate {} is valid until {}", chain.serial(), chain.expires()).into())
+    }
+
+    async fn retire(&self, request: &RetireRequest<'_>) -> Result<String, Fault> {
+        let chain = CertificateChain::from_login(request.login)?;
+        if let Err(expired @ CertificateError::Expired(_)) = chain.check_validity() {
+            return Ok(expired.to_string());
+        }
+        self.issuer.revoke(&chain, request.survivor.is_some()).await.map_err(|fault| {
+            fault.with_context(&format!(
+                "failed to revoke the certificate, which is valid until {}",
+                chain.expires()
+            ))
+        })?;
+        Ok(format!("the issuer confirms that certificate {} is revoked", chain.serial()))
+    }
+
+    async fn sever(&self, _: &RetireRequest<'_>) -> Result<ClosedSessions, Fault> {
+        Ok(ClosedSessions::default())
+    }
+
+    fn inspector(&self) -> &dyn Inspector {
+        self
+    }
+
+    fn issuer(&self) -> &dyn KeyIssuer {
+        self
+    }
+
+    fn topology(&self) -> Option<&dyn Topology> {
+        Some(self)
+    }
+}
+
+#[async_trait]
+impl Inspector for CertificateProvider {
+    async fn hidden_sessions(&self) -> Result<Option<String>, Fault> {
+        Ok(Some("established TLS connections stay open".to_owned()))
+    }
+}
+
+#[async_trait]
+impl KeyIssuer for CertificateProvider {
+    async fn issue_key(&self, request: &IssueRequest<'_>) -> Result<IssuedKey, Fault> {
+        let (settings, root) = (self.settings.clone(), self.required_root()?);
+        let generated =
+            spawn_blocking(move || settings.generate_request()).await.map_err(Fault::retryable)?;
+        let (key, signing_request) =
+            generated.map_err(|error| Fault::permanent(format!("failed to generate a key: {error}")))?;
+        let current = request.current.map(CertificateChain::from_login).transpose()?;
+        let pem = self
+            .issuer
+            .sign(&signing_request, &self.settings.domains, current.as_ref(), root.as_ref())
+            .await?;
+        let unusable = |error| Fault::permanent(format!("the issuer's response cannot be used: {error}"));
+        let chain = CertificateChain::from_pem(&pem).map_err(unusable)?;
+        let material = chain.to_material(&key, &self.settings.domains).map_err(unusable)?;
+        if let Some(root) = root.filter(|root| !root.has_signed(&chain)) {
+            return Err(Fault::rejected(format!(
+                "the new certificate does not chain to `{}`, the current CA of `issuedBy`: point the target at an \
+                 issuer under that CA",
+                root.subject()
+            )));
+        }
+        Ok(IssuedKey { login: Login::new(chain.serial(), material), expires: Some(chain.expires()) })
+    }
+
+    /// The certificate of an interrupted order needs no cleanup, because its private key was never stored.
+    async fn list_keys(&self, _: &str) -> Result<Vec<KeyInfo>, Fault> {
+        Ok(Vec::new())
+    }
+
+    async fn identify_key(&self, _: &str, login: &Login) -> Result<Option<KeyInfo>, Fault> {
+        let chain = CertificateChain::from_login(login)?;
+        let expires = chain.expires();
+        let suggested = self.issuer.suggested_renewal(&chain).await?.filter(|time| *time < expires);
+        let renew_at = suggested.unwrap_or_else(|| KeyTimes::default_renewal(chain.starts(), expires));
+        Ok(Some(KeyInfo { expires: Some(expires), renew_at: Some(renew_at), ..chain.serial().into() }))
+    }
+}
+
+#[async_trait]
+impl Topology for CertificateProvider {
+    async fn places(&self) -> Result<Vec<TargetPlace>, Fault> {
+        let places = self.settings.addresses.iter().map(|address| async move {
+            let unavailable_reason = self.served_certificate(address).await.err().map(|fault| fault.message);
+            TargetPlace { name: address.to_string(), kind: PlaceKind::Server, unavailable_reason }
+        });
+        Ok(join_all(places).await)
+    }
+
+    async fn probe_everywhere(&self, login: &Login) -> Vec<(String, Probe)> {
+        let probes = self.settings.addresses.iter().map(|address| async move {
+            (address.to_string(), self.probe_address(address, login).await.unwrap_or_else(Probe::Unknown))
+        });
+        join_all(probes).await
+    }
+}

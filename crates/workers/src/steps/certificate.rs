@@ -1,0 +1,97 @@
+//! The steps that differ for certificates. The issuer revokes a certificate, but the target's places are the addresses
+//! that serve it, and only their consumers can change what they serve.
+
+use model::{
+    caps,
+    process::attempt::{FailureClass, StepOutcome},
+};
+use provider_sdk::{Fault, Probe, Provider};
+
+use super::{done, join_notes, places::to_observation, rotation::retire_request};
+use crate::task::{OpenedVersion, RotationContext};
+
+const ISSUER_PLACE: &str = "the issuer";
+
+/// Keeps the overlap going until every address serves the current certificate.
+pub(super) async fn watch(rotation: &RotationContext, provider: &dyn Provider) -> Result<StepOutcome, Fault> {
+    let current =
+        rotation.survivor.as_ref().ok_or_else(|| Fault::retryable("there is no current certificate"))?;
+    let (mut serving, mut behind) = (Vec::new(), Vec::new());
+    for (address, probe) in provider.probe_everywhere(&current.login).await {
+        match probe {
+            Probe::Live | Probe::Admitted(_) => serving.push(address),
+            Probe::Refused(reason)
+            | Probe::Untestable(reason)
+            | Probe::Unknown(Fault { message: reason, .. }) => {
+                behind.push(format!("{address}: {reason}"));
+            }
+        }
+    }
+    if !behind.is_empty() {
+        let by = behind.join("; ");
+        for version in &rotation.retiring {
+            match provider.verify(&version.login).await {
+                Ok(_) => return Ok(StepOutcome::InUse { by, retry_after: caps::WATCH_INTERVAL }),
+                Err(expired) if expired.class == FailureClass::Permanent => {}
+                Err(fault) => return Err(fault),
+            }
+        }
+        // Waiting longer protects nothing, and would hold up the next renewal for the other addresses.
+        return Ok(done(format!("the old certificate has expired, so the rotation continues without {by}")));
+    }
+    Ok(if serving.is_empty() {
+        done("no handshake was made, because the target has no `addresses`")
+    } else {
+        done(format!("handshakes show certificate {} at {}", current.login.principal, serving.join(", ")))
+    })
+}
+
+pub(super) async fn retire(
+    rotation: &RotationContext,
+    provider: &dyn Provider,
+) -> Result<StepOutcome, Fault> {
+    let mut notes = Vec::new();
+    for version in &rotation.retiring {
+        let result = revoke(rotation, version, provider).await?;
+        notes.push(to_observation(version, ISSUER_PLACE.to_owned(), result).observation.note);
+    }
+    Ok(done(join_notes(notes)))
+}
+
+/// Repeats the revocation for the issuer's confirmation, because ACME has no other request for it. An address that still
+/// serves the certificate stays pending and does not fail the step, since it may be waiting for the replacement.
+pub(super) async fn prove_refused(
+    rotation: &RotationContext,
+    provider: &dyn Provider,
+) -> Result<StepOutcome, Fault> {
+    let mut places = Vec::new();
+    for version in &rotation.retiring {
+        places.push(to_observation(
+            version,
+            ISSUER_PLACE.to_owned(),
+            revoke(rotation, version, provider).await?,
+        ));
+        for (address, mut probe) in provider.probe_everywhere(&version.login).await {
+            if probe == Probe::Live {
+                probe = Probe::Unknown(Fault::retryable("it still serves the old certificate"));
+            }
+            places.push(to_observation(version, address, probe));
+        }
+    }
+    let notes = places.iter().map(|place| format!("{}: {}", place.observation.place, place.observation.note));
+    Ok(StepOutcome::Observed { note: join_notes(notes.collect()), places })
+}
+
+/// A refusal of the issuer is recorded instead of failing the step, which would hold up the next certificate.
+async fn revoke(
+    rotation: &RotationContext,
+    version: &OpenedVersion,
+    provider: &dyn Provider,
+) -> Result<Probe, Fault> {
+    match provider.retire(&retire_request(rotation, version)).await {
+        Ok(confirmation) => Ok(Probe::Refused(confirmation)),
+        Err(fault) if fault.class == FailureClass::Permanent => Ok(Probe::Untestable(fault.message)),
+        Err(fault) if fault.class == FailureClass::RejectedByTarget => Ok(Probe::Unknown(fault)),
+        Err(fault) => Err(fault),
+    }
+}

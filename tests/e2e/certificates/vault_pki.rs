@@ -1,0 +1,89 @@
+//! The kind `vault-pki` at OpenBao.
+
+use std::fs;
+
+use harness::{Openbao, port, stage::SingleNode};
+
+use super::{
+    servers::Nginx,
+    site::{
+        Traffic, declaration, rotate, save_current, served_serial, start_agent, trigger, wait_for_output,
+        wait_for_rotation,
+    },
+};
+
+const POLICY: &str = r#"path "pki/sign/web" { capabilities = ["update"] }
+                        path "pki/revoke" { capabilities = ["update"] }"#;
+
+#[tokio::test]
+async fn an_abort_restores_the_certificate_and_clients_refuse_a_revoked_one() {
+    let node = &SingleNode::init();
+    let (_process, bao, port) = (node.start("").await, start_pki(node).await, port::free());
+    node.run(&declaration("shop", &target(&bao, &format!("ttl: 1d, addresses: '127.0.0.1:{port}'")), ""));
+    node.run("revolve target check shop");
+    rotate(node).await;
+    let (_agent, _nginx) = (start_agent(node, "a").await, Nginx::serve_tls(node, "a", port).await);
+    let traffic = Traffic::start(node, port);
+    let request = |port| {
+        format!(
+            "curl -fsS -o crl.pem {}/v1/pki/crl/pem; curl -fsS --cacert root.pem --crlfile crl.pem https://127.0.0.1:{port}",
+            bao.url()
+        )
+    };
+    rotate(node).await;
+    let serial = save_current(node, "leaked");
+
+    // A second consumer never acknowledges, which keeps the overlap open.
+    node.run("revolve consumer register absent --owner web --credential shop");
+    let id = trigger(node);
+    wait_for_rotation(node, &id, "waitingFor", r#"["absent"]"#).await;
+    node.run(&format!("revolve rotation abort {id} --reason test --yes"));
+    wait_for_rotation(node, &id, "stage", "aborted").await;
+    assert_eq!(served_serial(node, port), serial);
+
+    let copy_port = port::free();
+    let _copy = Nginx::serve_tls(node, "leaked", copy_port).await;
+    node.run(&request(copy_port));
+    node.run("revolve revocation create credential shop --reason-code key-compromise --reason leaked --yes");
+    wait_for_output(node, &request(copy_port), "certificate revoked").await;
+    node.run_until_success(&request(port)).await;
+    traffic.assert_no_failure();
+    node.assert_refused(
+        &declaration("again", &target(&bao, ""), "adoptPassword: {file: leaked.pem}"),
+        "has revoked",
+    );
+}
+
+#[tokio::test]
+async fn a_short_lived_certificate_is_renewed_although_an_address_is_down() {
+    let node = &SingleNode::init();
+    let (_process, bao) = (node.start("").await, start_pki(node).await);
+    let address = port::loopback(port::free());
+    node.run(&declaration("shop", &target(&bao, &format!("ttl: 24s, addresses: '{address}'")), ""));
+    rotate(node).await;
+    wait_for_output(node, "revolve secret get shop -o json | jq '.version > 2'", "true").await;
+    wait_for_output(node, "revolve finding list -o json", &format!("{address}: the TLS handshake failed"))
+        .await;
+}
+
+async fn start_pki(node: &SingleNode) -> Openbao {
+    let bao = Openbao::start().await;
+    for command in [
+        "secrets enable pki",
+        "write pki/root/generate/internal common_name=root key_type=ec",
+        "write pki/roles/web allowed_domains=shop.test allow_bare_domains=true key_type=ec",
+    ] {
+        bao.run(&Vec::from_iter(command.split(' ')), "").await.unwrap();
+    }
+    fs::write(node.path("bao.token"), bao.token("revolve", POLICY).await).unwrap();
+    node.run(&format!("chmod 600 bao.token; curl -fsS -o root.pem {}/v1/pki/ca/pem", bao.url()));
+    bao
+}
+
+fn target(bao: &Openbao, params: &str) -> String {
+    format!(
+        "provider: vault-pki, access: {{token: {{file: bao.token}}}}, \
+         params: {{url: '{}', pki_role: web, domains: 'shop.test, 127.0.0.1', {params}}}",
+        bao.url()
+    )
+}
