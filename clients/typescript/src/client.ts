@@ -1,5 +1,6 @@
 import { RevolveError } from "./error.js";
 import { Feed, type FollowOptions } from "./feed.js";
+import { KEY_RING_HEADERS, KeyRing } from "./key-ring.js";
 import { RevocationSet, type RevocationSetOptions } from "./revocation-set.js";
 import { Backoff, type ClientOptions, type Document, sleep, Transport } from "./transport.js";
 import type { Update } from "./update.js";
@@ -221,6 +222,18 @@ export class Client {
   /** The current value of a credential. */
   async secret(credential: string): Promise<Secret> {
     return new Secret(await this.call("GET", `/v1/credentials/${segment(credential)}/secret`));
+  }
+
+  /** Reads a key ring. Read it at startup and for every update, and follow the feed with `keyRings: true`. */
+  async keyRing(credential: string): Promise<KeyRing> {
+    const path = `/v1/credentials/${segment(credential)}/secret`;
+    return new KeyRing(credential, await this.#transport.call({ method: "GET", path, headers: KEY_RING_HEADERS }));
+  }
+
+  /** Reports that all of this consumer's data is encrypted with `version`, so that the old key can be destroyed. */
+  async reportReencryption(credential: string, version: number): Promise<void> {
+    const path = `/v1/credentials/${segment(credential)}/reencrypted`;
+    await this.#transport.call({ method: "POST", path, body: { version }, isIdempotent: true });
   }
 
   /**

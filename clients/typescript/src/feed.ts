@@ -1,5 +1,6 @@
 import type { Checkpoints } from "./checkpoints.js";
 import { describe, RevolveError } from "./error.js";
+import { KEY_RING_HEADERS } from "./key-ring.js";
 import type { Place } from "./place.js";
 import { Backoff, type Document, REQUEST_TIMEOUT_MS, type Request, sleep, TLS, type Transport } from "./transport.js";
 import type { Event, Snapshot, Update } from "./update.js";
@@ -31,6 +32,8 @@ export interface FollowOptions {
   observe?: string;
   /** Use only answers whose checkpoint is good. */
   checkpoints?: Checkpoints;
+  /** Confirms that the application reloads its key rings for every update. A consumer of a key ring must set it. */
+  keyRings?: boolean;
   /** Ends it. */
   signal?: AbortSignal;
   /** Is told why, each time when the feed is lost and tried again: for your log. */
@@ -94,7 +97,8 @@ export class Feed {
     // Rotations wait for an instance that polls under its name, so a run that ends by itself does not.
     const keepsRunning = this.#acknowledges && !options.untilCaughtUp && options.maxEvents === undefined;
     const { instance = "" } = options;
-    this.#headers = keepsRunning && /^[ -~]+$/.test(instance) ? { "revolve-instance": instance } : {};
+    const named = keepsRunning && /^[ -~]+$/.test(instance) ? { "revolve-instance": instance } : {};
+    this.#headers = { ...named, ...(options.keyRings && KEY_RING_HEADERS) };
   }
 
   /** Goes on at the saved place. */

@@ -14,6 +14,7 @@ export {
 } from "./client.js";
 export { RevolveError } from "./error.js";
 export type { FollowOptions } from "./feed.js";
+export type { KeyRing } from "./key-ring.js";
 export type { Place } from "./place.js";
 export type { Health, RevocationSet, RevocationSetOptions, Standing } from "./revocation-set.js";
 export type { ClientOptions, Document, Fetch, TokenSource } from "./transport.js";

@@ -83,6 +83,9 @@ export class RevocationTable {
         }
         versions.set(version, "active");
         break;
+      case "credential-staged":
+        versions.set(version, "tainted");
+        break;
       case "credential-restored":
       case "hold-lifted":
         versions.set(version, "active");
@@ -180,7 +183,7 @@ export class RevocationSet {
 
   async #follow(signal: AbortSignal): Promise<void> {
     const { acknowledge = false, instance } = this.#options;
-    const options = { signal, ...(instance !== undefined && { instance }) };
+    const options = { signal, keyRings: acknowledge, ...(instance !== undefined && { instance }) };
     // Three polls may fail before the set is stale.
     const pollSeconds = Math.max(1, Math.min(POLL_SECONDS, Math.floor(this.#staleAfterMs / 3_000)));
     const defaults = { acknowledges: acknowledge, needsSnapshot: true, pollSeconds };

@@ -1,5 +1,6 @@
 /** What has happened. A later cluster may know more kinds. */
 export type EventKind =
+  | "credential-staged"
   | "credential-rotated"
   | "credential-revoked"
   | "credential-restored"
@@ -28,7 +29,7 @@ export interface Event {
 export interface Version {
   readonly credential: string;
   readonly version: number;
-  /** `tainted`: replaced, and works for now. `held`: revoked, and may come back. */
+  /** `tainted`: accepted, but replaced or only staged. `held`: revoked, and may come back. */
   readonly state: "active" | "tainted" | "held";
 }
 

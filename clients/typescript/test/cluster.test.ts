@@ -183,3 +183,28 @@ test("webhooks with Ed25519 are verified by the published keys", async () => {
   await eventually(() => revisions.every((revision) => seen.has(revision)) || undefined);
   receiver.close();
 });
+
+test("a key rotates only with a handler that loads the ring", async () => {
+  const name = "tokens";
+  const specs = {
+    Identity: identity,
+    Target: { provider: "signing-key", params: { algorithm: "ES256" } },
+    Credential: { identity: name, target: name, keyRing: { tokenLifetime: "1s" } },
+    Schedule: { credential: name, timing: { every: "30d" } },
+    Consumer: { owner: "team", required: true, subscription: { credentials: [name] } },
+  };
+  await cluster.admin.apply(
+    Object.entries(specs).map(([kind, spec]) => ({ apiVersion: "revolve/v1", kind, metadata: { name }, spec })),
+  );
+  const verifier = connect({ addr: cluster.addresses, tokenFile: cluster.token(name) });
+  let ring = await verifier.keyRing(name);
+  assert.deepEqual([ring.version, ring.keys, ring.jwks], [null, [], { keys: [] }]);
+  const loadKeys = async () => {
+    ring = await verifier.keyRing(name);
+  };
+  await cluster.admin.trigger(name);
+  await assert.rejects(verifier.handle(loadKeys, { maxEvents: 1 }), /is a key ring/);
+  await verifier.handle(loadKeys, { maxEvents: 2, keyRings: true });
+  assert.deepEqual([ring.version, ring.key, ring.jwks.keys[0]?.kid], [1, null, ring.kid]);
+  await assert.rejects(verifier.reportReencryption(name, 1), /encrypt/);
+});

@@ -3,6 +3,7 @@
 
 mod acknowledge;
 mod install;
+mod key_ring;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -189,6 +190,12 @@ impl<H: ValueSink> FeedFollower<H> {
     ) -> Result<Vec<Update>, AgentError> {
         let installed_version =
             |name: &String| (name.clone(), self.sink.installed(name).map_or(0, |value| value.version));
+        let rings: BTreeSet<String> = self
+            .credentials
+            .keys()
+            .filter(|name| self.sink.installed_ring(name).is_some())
+            .cloned()
+            .collect();
         let installed: BTreeMap<String, u32> = self.credentials.keys().map(installed_version).collect();
         let mut buffered = Vec::new();
         let reconciliation = self.reconcile(client);
@@ -204,6 +211,9 @@ impl<H: ValueSink> FeedFollower<H> {
                 Update::Snapshot(_) => true,
                 Update::Event(event) if event.kind() == EventKind::CredentialRestored => {
                     installed.contains_key(&event.credential)
+                }
+                Update::Event(event) if rings.contains(&event.credential) && !event.revocation.is_empty() => {
+                    event.kind() == EventKind::CredentialRevoked
                 }
                 Update::Event(event) => {
                     event.kind() == EventKind::CredentialRevoked
@@ -239,7 +249,10 @@ impl<H: ValueSink> FeedFollower<H> {
             return self.warn_unfollowed(&event.credential);
         };
         pending.observe(event);
-        if matches!(event.kind(), EventKind::CredentialRotated | EventKind::CredentialRestored) {
+        let changes_ring = event.is_staged() || self.sink.installed_ring(&event.credential).is_some();
+        if changes_ring
+            || matches!(event.kind(), EventKind::CredentialRotated | EventKind::CredentialRestored)
+        {
             let announcement = VersionAnnouncement::new(event.version, (event.revision, event.revision));
             self.announcements.insert(event.credential.clone(), announcement);
         }
@@ -254,6 +267,9 @@ impl<H: ValueSink> FeedFollower<H> {
                 snapshot,
                 self.sink.installed(name).map(|installed| installed.version),
             );
+            if let Some(ring) = self.sink.installed_ring(name) {
+                pending.observe_ring_snapshot(name, snapshot, &ring);
+            }
             if let Some((version, revisions)) = pending.current.zip(self.snapshot_range) {
                 self.announcements.insert(name.clone(), VersionAnnouncement::new(version, revisions));
             }
@@ -287,11 +303,7 @@ impl<H: ValueSink> FeedFollower<H> {
             .map(|(name, pending)| (name.clone(), pending.clone()));
         // Handle revoked values first, so that slow work does not delay them.
         let (revoked, mut others): (Vec<_>, Vec<_>) = runnable.partition(|(name, pending)| {
-            let is_revoked = self
-                .sink
-                .installed(name)
-                .is_some_and(|installed| pending.invalid_versions.contains(&installed.version));
-            is_revoked && !self.sink.is_missing(name)
+            self.has_revoked_value(name, pending) && !self.sink.is_missing(name)
         });
         for (name, mut pending) in revoked {
             self.reconcile_credential(client, &name, &mut pending, None).await?;
@@ -307,7 +319,10 @@ impl<H: ValueSink> FeedFollower<H> {
             self.unrelated_revisions.clear();
         }
         if let Some(snapshot_range) = self.snapshot_range
-            && self.credentials.values().all(|pending| pending.failures == 0 && !pending.in_grace_period)
+            && self
+                .credentials
+                .values()
+                .all(|pending| pending.failures == 0 && !pending.in_grace_period && !pending.awaits_turn)
             && self.acknowledge(client, ReceiptStage::Enforced, &[snapshot_range], "").await?
         {
             self.snapshot_range = None;
@@ -325,6 +340,8 @@ impl<H: ValueSink> FeedFollower<H> {
         pending.has_new_event = false;
         let outcome = self.install_newest(client, name, pending, fetched).await?;
         pending.in_grace_period = false;
+        pending.awaits_turn = matches!(outcome, InstallOutcome::WaitingForTurn);
+        pending.is_ring_current = matches!(outcome, InstallOutcome::InUse);
         let (stage, detail) = match outcome {
             InstallOutcome::RetryLater => {
                 pending.schedule_retry();
@@ -344,6 +361,7 @@ impl<H: ValueSink> FeedFollower<H> {
             }
             InstallOutcome::Failed(detail) => {
                 tracing::error!(credential = name, "the new value is not in use: {detail}");
+                self.unblock_replacement(client, name, pending).await?;
                 if pending.acknowledged_failure.as_ref() == Some(&detail) {
                     pending.schedule_retry();
                     return Ok(());

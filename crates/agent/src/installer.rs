@@ -11,7 +11,8 @@ use super::config::OutputFile;
 use super::config::UnitAction;
 use super::notify::notify_application;
 use super::render::FileFormat;
-use super::render::render;
+use super::render::RenderError;
+use super::render::render_if_available;
 use super::state::AgentState;
 use super::state::CredentialState;
 use super::state::FileFingerprint;
@@ -126,37 +127,53 @@ impl FileInstaller {
 
     async fn install_value(&mut self, value: &CredentialValue) -> Result<(), SinkError> {
         self.write_and_signal(value).await?;
-        self.notify_and_check(&self.credential_config(&value.credential)?, &value.version.to_string()).await
+        self.notify_and_check(&self.credential_config(&value.credential)?, &hook_version(value)).await
     }
 
     /// Runs the steps that never wait for the application.
     async fn write_and_signal(&mut self, value: &CredentialValue) -> Result<(), SinkError> {
         let name = value.credential.as_str();
         let credential = self.credential_config(name)?;
-        let version = Some(value.version);
+        let (version, ring) = (Some(value.version), value.ring());
         // Render all files first, so that a rendering error changes none.
-        let texts = credential.files.iter().map(|file| render(file.format, &file.template, value));
-        let texts: Vec<SecretString> = texts.collect::<Result<_, _>>()?;
-        let files = || credential.files.iter().zip(texts.iter().map(SecretString::expose_secret));
+        let texts = render_files(&credential, value)?;
+        let files = || {
+            credential
+                .files
+                .iter()
+                .zip(texts.iter().map(|text| text.as_ref().map(SecretString::expose_secret)))
+        };
         let saved = self.state.credentials.get(name).cloned().unwrap_or_default();
-        let is_written =
-            files().all(|(file, text)| secret_file::is_up_to_date(&file.path, text, file.access));
-        if saved.version != version || !is_written || self.modified_externally.contains(name) {
-            let fingerprints =
-                files().map(|(file, text)| (file.path.clone(), FileFingerprint::new(file, text))).collect();
-            let must_notify = saved.version != version || !is_written;
+        let must_notify = needs_notification(&credential, &saved, value, &texts);
+        if must_notify
+            || saved.version != version
+            || saved.ring != ring
+            || self.modified_externally.contains(name)
+        {
+            let fingerprints = files()
+                .filter_map(|(file, text)| Some((file.path.clone(), FileFingerprint::new(file, text?))))
+                .collect();
             // Save before the files change, so that the application is still notified after a crash.
             self.update_state(name, |state| {
-                (state.version, state.is_first) =
-                    (version, saved.version.is_none() || saved.is_first && saved.step == InstallStep::Notify);
+                (state.version, state.ring) = (version, ring);
+                state.lacks_key = texts.iter().any(Option::is_none);
+                state.is_first = saved.version.is_none()
+                    || saved.lacks_key && saved.step == InstallStep::Done
+                    || saved.is_first && saved.step == InstallStep::Notify;
                 if must_notify {
                     (state.step, state.since_ms) = (InstallStep::Notify, clock::now_ms());
                 }
                 state.files = fingerprints;
             })?;
             for (file, text) in files() {
-                if secret_file::write_if_changed(&file.path, text, file.access)? {
-                    tracing::info!(credential = name, version, path = %file.path.display(), "written");
+                let path = file.path.display();
+                if let Some(text) = text {
+                    if secret_file::write_if_changed(&file.path, text, file.access)? {
+                        tracing::info!(credential = name, version, %path, "written");
+                    }
+                } else {
+                    secret_file::remove(&file.path)?;
+                    tracing::warn!(credential = name, %path, "withheld until the ring has a current key");
                 }
             }
             remove_obsolete_files(&saved, &credential.files);
@@ -165,7 +182,7 @@ impl FileInstaller {
         let was_missing = self.missing_at_startup.remove(name);
         // Signal before reporting readiness. Afterwards, it could kill a starting application that has no handler yet.
         let signalled = if matches!(credential.notify, NotifyMethod::Signal { .. }) {
-            self.notify_if_pending(&credential, &value.version.to_string(), was_missing).await
+            self.notify_if_pending(&credential, &hook_version(value), was_missing).await
         } else {
             Ok(())
         };
@@ -190,7 +207,11 @@ impl FileInstaller {
             notify_application(&credential.notify, is_first || was_missing, &hook_env, NOTIFY_TIMEOUT)
                 .await?;
             // No grace period is needed for the first value, or when a check proves the switch.
-            let has_grace = !is_first && !version.is_empty() && credential.check.is_empty();
+            // A ring always needs one of the two, because signers act on the acknowledgement.
+            let has_grace = match self.installed_ring(name) {
+                Some(_) => version.is_empty() || credential.check.is_empty(),
+                None => !is_first && !version.is_empty() && credential.check.is_empty(),
+            };
             let grace_ms =
                 u64::try_from(credential.grace.unwrap_or(DEFAULT_GRACE).as_millis()).unwrap_or(u64::MAX);
             let grace_end_ms = if has_grace { clock::now_ms().saturating_add(grace_ms) } else { 0 };
@@ -265,6 +286,23 @@ impl ValueSink for FileInstaller {
         Some(InstalledValue { version: saved.version?, is_in_use })
     }
 
+    fn installed_ring(&self, credential: &str) -> Option<Vec<u32>> {
+        self.state.credentials.get(credential)?.ring.clone()
+    }
+
+    fn lacks_key(&self, credential: &str) -> bool {
+        self.state.credentials.get(credential).is_some_and(|saved| saved.lacks_key)
+    }
+
+    fn is_changed_by(&self, value: &CredentialValue) -> bool {
+        let credential = self.credentials.iter().find(|credential| credential.name == value.credential);
+        credential.zip(self.state.credentials.get(&value.credential)).is_none_or(|(credential, saved)| {
+            // A rendering error changes nothing, and `install` reports it.
+            render_files(credential, value)
+                .is_ok_and(|texts| needs_notification(credential, saved, value, &texts))
+        })
+    }
+
     fn is_missing(&self, credential: &str) -> bool {
         self.installed(credential).is_none() || self.missing_at_startup.contains(credential)
     }
@@ -331,9 +369,43 @@ impl ValueSink for FileInstaller {
     }
 }
 
+/// Returns the text of each file, or `None` for a file that must not exist.
+fn render_files(
+    credential: &CredentialConfig,
+    value: &CredentialValue,
+) -> Result<Vec<Option<SecretString>>, RenderError> {
+    credential.files.iter().map(|file| render_if_available(file.format, &file.template, value)).collect()
+}
+
+fn needs_notification(
+    credential: &CredentialConfig,
+    saved: &CredentialState,
+    value: &CredentialValue,
+    texts: &[Option<SecretString>],
+) -> bool {
+    let is_written = credential.files.iter().zip(texts).all(|(file, text)| match text {
+        Some(text) => secret_file::is_up_to_date(&file.path, text.expose_secret(), file.access),
+        None => !file.path.exists(),
+    });
+    let ring = value.ring();
+    if ring.is_none() || texts.is_empty() {
+        return !is_written || saved.version != Some(value.version) || saved.ring != ring;
+    }
+    // Most applications need only some phases of a rotation, so the contents decide.
+    let mut fingerprints = credential.files.iter().zip(texts).map(|(file, text)| {
+        (file, text.as_ref().map(|text| FileFingerprint::new(file, text.expose_secret())))
+    });
+    !is_written || fingerprints.any(|(file, new)| saved.files.get(&file.path) != new.as_ref())
+}
+
+/// The value of `REVOLVE_VERSION`, which is empty while no version is current.
+fn hook_version(value: &CredentialValue) -> String {
+    if value.has_no_current_key() { String::new() } else { value.version.to_string() }
+}
+
 fn check_templates(credential: &CredentialConfig, value: &CredentialValue) -> Result<(), AgentError> {
     for file in credential.files.iter().filter(|file| file.format == FileFormat::Template) {
-        render(file.format, &file.template, value)
+        render_if_available(file.format, &file.template, value)
             .map_err(|error| AgentError::Template { path: file.path.clone(), error })?;
     }
     Ok(())
@@ -352,118 +424,4 @@ fn remove_obsolete_files(saved: &CredentialState, configured: &[OutputFile]) {
 }
 
 #[cfg(test)]
-mod tests {
-    use std::{fs, path::Path};
-
-    use super::super::value::tests::value;
-    use super::super::value::tests::version;
-    use super::*;
-    use crate::secret_file::FileAccess;
-
-    fn credential(dir: &Path, files: &[(&str, FileFormat)], hook: &str) -> CredentialConfig {
-        let file = |(name, format): &(&str, FileFormat)| OutputFile {
-            path: dir.join(name),
-            format: *format,
-            template: String::new(),
-            access: FileAccess { mode: 0o600, ..FileAccess::default() },
-        };
-        let script = format!("cd {} && {hook}", dir.display());
-        CredentialConfig {
-            name: "orders-db".into(),
-            files: files.iter().map(file).collect(),
-            notify: NotifyMethod::Hook(["sh", "-c", &script].map(str::to_owned).into()),
-            check: Vec::new(),
-            check_timeout: Duration::ZERO,
-            grace: Some(Duration::from_secs(60)),
-        }
-    }
-
-    /// Starts an installer from the state that a previous one saved.
-    fn start(dir: &Path, credential: CredentialConfig) -> FileInstaller {
-        let (state_dir, state) = StateDir::open(&dir.join("state")).unwrap();
-        FileInstaller::new(vec![credential], state_dir, state, || {})
-    }
-
-    #[tokio::test]
-    async fn notifies_once_per_value_across_restarts() {
-        let dir = tempfile::tempdir().unwrap();
-        let dir = dir.path();
-        let notified = || fs::read_to_string(dir.join("notified")).unwrap_or_default().lines().count();
-        let env = [("db.env", FileFormat::Env)];
-        let failing = credential(dir, &env, "echo the pool is s3cret-word >&2; exit 1");
-        let mut installer = start(dir, failing);
-        assert_eq!(installer.saved_cursor().0, 0);
-        let message = installer.install(&value("s3cret-word")).await.unwrap_err().to_string();
-        assert!(message.ends_with("exit status: 1: the pool is …"), "{message}");
-        assert!(!installer.installed("orders-db").unwrap().is_in_use);
-        installer.record_cursor(7, 1);
-        drop(installer);
-
-        let working = || credential(dir, &env, "echo $REVOLVE_VERSION >>notified");
-        let mut installer = start(dir, working());
-        assert!(!installer.installed("orders-db").unwrap().is_in_use, "the application was never notified");
-        for _ in 0..2 {
-            installer.install(&value("s3cret-word")).await.unwrap();
-            assert_eq!(notified(), 1);
-        }
-        drop(installer);
-        let mut installer = start(dir, working());
-        assert!(installer.installed("orders-db").unwrap().is_in_use);
-        assert_eq!(installer.saved_cursor().0, 7);
-
-        installer.withdraw("orders-db").await.unwrap();
-        installer.withdraw("orders-db").await.unwrap();
-        assert_eq!((notified(), installer.installed("orders-db")), (2, None));
-        assert!(!dir.join("db.env").exists());
-    }
-
-    #[tokio::test]
-    async fn grace_period_applies_except_for_the_first_value_or_with_a_check() {
-        let dir = tempfile::tempdir().unwrap();
-        let env = [("db.env", FileFormat::Env)];
-        let mut installer = start(dir.path(), credential(dir.path(), &env, "true"));
-        installer.install(&value("first")).await.unwrap();
-        assert_eq!(installer.remaining_grace("orders-db"), Duration::ZERO);
-        installer.install(&version(4, "second")).await.unwrap();
-        assert!(installer.remaining_grace("orders-db") > Duration::from_secs(30));
-        drop(installer);
-
-        let checked = || CredentialConfig {
-            check: vec!["true".into()],
-            check_timeout: Duration::from_secs(60),
-            ..credential(dir.path(), &env, "true")
-        };
-        let mut installer = start(dir.path(), checked());
-        assert!(
-            installer.remaining_grace("orders-db") > Duration::from_secs(30),
-            "a restart does not shorten the grace period"
-        );
-        installer.install(&version(5, "third")).await.unwrap();
-        assert_eq!(installer.remaining_grace("orders-db"), Duration::ZERO);
-    }
-
-    #[tokio::test]
-    async fn render_error_changes_no_file_and_obsolete_files_are_removed() {
-        let dir = tempfile::tempdir().unwrap();
-        let dir = dir.path();
-        let both = [("db.env", FileFormat::Env), ("pgpass", FileFormat::Pgpass)];
-        let mut installer = start(dir, credential(dir, &both, "true"));
-        assert!(
-            installer
-                .install(&value("two\nlines"))
-                .await
-                .unwrap_err()
-                .to_string()
-                .contains("`pgpass` cannot hold `password`")
-        );
-        assert!(!dir.join("db.env").exists());
-        installer.install(&value("one-line")).await.unwrap();
-        drop(installer);
-
-        let mut installer = start(dir, credential(dir, &[("db.json", FileFormat::Json)], "true"));
-        assert!(!installer.installed("orders-db").unwrap().is_in_use, "the new file is not written yet");
-        assert!(dir.join("pgpass").exists(), "the old file stays until then");
-        installer.install(&value("one-line")).await.unwrap();
-        assert!(dir.join("db.json").exists() && !dir.join("pgpass").exists());
-    }
-}
+mod tests;

@@ -19,6 +19,14 @@ pub enum MappingError {
     Template { variable: String, error: PlaceholderError<FieldError> },
 }
 
+impl MappingError {
+    /// Whether the mapping is valid, but needs the current key of a ring that has none.
+    pub const fn is_missing_key(&self) -> bool {
+        matches!(self, Self::Field(error) | Self::Template { error: PlaceholderError::Lookup { error, .. }, .. }
+            if matches!(error, FieldError::NoCurrentKey { .. }))
+    }
+}
+
 #[derive(Clone, Debug)]
 pub struct EnvMapping {
     pub variable: String,

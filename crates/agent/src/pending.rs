@@ -19,6 +19,13 @@ pub struct PendingWork {
     pub current: Option<u32>,
     /// Versions that are revoked or on hold.
     pub invalid_versions: BTreeSet<u32>,
+    /// The invalid versions that a revocation has ended, as opposed to an ordinary rotation.
+    pub revoked_keys: BTreeSet<u32>,
+    /// The `credential-staged` events among `revisions`.
+    pub staged_revisions: BTreeSet<u64>,
+    /// Whether the key ring was read and installed after the last event.
+    pub is_ring_current: bool,
+    pub awaits_turn: bool,
     /// The version that `current` has replaced.
     pub previous: Option<u32>,
     /// The version previously in use, either here or, if this instance has just started, at the other instances.
@@ -55,11 +62,14 @@ impl PendingWork {
             }
             EventKind::CredentialRevoked => {
                 self.invalid_versions.insert(version);
+                self.revoked_keys.extend((!event.revocation.is_empty()).then_some(version));
                 self.current = self.current.filter(|current| *current != version);
             }
             EventKind::HoldLifted => drop(self.invalid_versions.remove(&version)),
+            EventKind::Unspecified if event.is_staged() => drop(self.staged_revisions.insert(event.revision)),
             EventKind::GrantEnded | EventKind::Unspecified => self.needs_refetch = true,
         }
+        self.revoked_keys.retain(|version| self.invalid_versions.contains(version));
     }
 
     /// Applies a snapshot. `installed` is the installed version.
@@ -77,7 +87,25 @@ impl PendingWork {
         self.invalid_versions = installed.into_iter().filter(|installed| !is_valid(installed)).collect();
     }
 
+    /// A snapshot does not say why a key has left the installed `ring`. The ring counts as revoked if a key is on hold,
+    /// or if none is left.
+    pub fn observe_ring_snapshot(&mut self, credential: &str, snapshot: &Snapshot, ring: &[u32]) {
+        let listed = || {
+            snapshot
+                .versions
+                .iter()
+                .filter(|entry| entry.credential == credential && ring.contains(&entry.version))
+        };
+        if listed().next().is_none() {
+            self.revoked_keys.extend(ring);
+        }
+        self.revoked_keys.retain(|version| listed().all(|entry| entry.version != *version));
+        self.revoked_keys.extend(listed().filter(|entry| entry.state == "held").map(|entry| entry.version));
+        self.invalid_versions.extend(&self.revoked_keys);
+    }
+
     fn reset_retries(&mut self) {
+        (self.is_ring_current, self.awaits_turn) = (false, false);
         (self.has_new_event, self.failed_value, self.failures, self.acknowledged_failure) =
             (true, None, 0, None);
     }

@@ -86,6 +86,22 @@ pub fn render(
     Ok(text.into())
 }
 
+/// Like [`render`], but returns `None` if the template needs the current key of a ring that has none. An empty key in
+/// its place would let anyone sign.
+pub fn render_if_available(
+    format: FileFormat,
+    template: &str,
+    value: &CredentialValue,
+) -> Result<Option<SecretString>, RenderError> {
+    match render(format, template, value) {
+        Err(RenderError::Template(PlaceholderError::Lookup {
+            error: FieldError::NoCurrentKey { .. },
+            ..
+        })) => Ok(None),
+        result => result.map(Some),
+    }
+}
+
 fn render_env(value: &CredentialValue) -> Result<String, RenderError> {
     let mut text = String::new();
     for (name, field) in value.fields() {
@@ -308,6 +324,8 @@ mod tests {
             error_text(FileFormat::Template, "{{password", "x")
                 .contains("line 1 of the template has `{{` without `}}`")
         );
-        assert!(error_text(FileFormat::Template, "{{password|hex}}", "x").contains("use `url` or `json`"));
+        assert!(
+            error_text(FileFormat::Template, "{{password|hex}}", "x").contains("use `url`, `json` or `list`")
+        );
     }
 }

@@ -52,8 +52,14 @@ pub struct AgentState {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct CredentialState {
-    /// The version in the files, or `None` if no valid version exists.
+    /// The version in the files, or `None` if no valid version exists. It is 0 for a ring without a current key.
     pub version: Option<u32>,
+    /// The versions in the files, if the credential is a key ring.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ring: Option<Vec<u32>>,
+    /// Whether a file is withheld because the ring has no current key.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub lacks_key: bool,
     pub since_ms: u64,
     pub files: BTreeMap<PathBuf, FileFingerprint>,
     /// Whether this is the first value installed.

@@ -9,6 +9,11 @@ use super::url::connection_urls;
 /// Shorter secrets are not redacted, because they would match unrelated text by chance.
 const MIN_REDACTED_BYTES: usize = 4;
 
+/// The field of a key ring that only signers need.
+pub const SIGNING_KEY: &str = "key";
+/// The fields that a key ring has only while one of its keys is current.
+const CURRENT_KEY_FIELDS: [&str; 4] = [SIGNING_KEY, "kid", "alg", "public_key"];
+
 /// Why a field name could not be resolved. Never contains a value.
 #[derive(Debug, thiserror::Error)]
 pub enum FieldError {
@@ -20,6 +25,10 @@ pub enum FieldError {
     Ambiguous { field: String, example_credential: String },
     #[error("the value of `{credential}` was revoked")]
     Revoked { credential: String },
+    #[error("`{credential}` has no current key, so it has no `{field}` until a rotation publishes one")]
+    NoCurrentKey { credential: String, field: String },
+    #[error("only signers receive the `key` of `{credential}`: set `keyRole` to `signer` or `both`")]
+    NotSigner { credential: String },
     #[error("a lease has no field `{field}`")]
     NotInLease { field: String },
     #[error("no login was issued for the step, so there is no `{field}`")]
@@ -68,8 +77,25 @@ impl CredentialValue {
         found.map(|(_, text)| text).ok_or_else(|| self.unknown_field_error(name, &[]))
     }
 
+    /// The versions in the key ring, or `None` if the credential is not a key ring.
+    pub fn ring(&self) -> Option<Vec<u32>> {
+        let field = self.fields.iter().find(|field| field.name == "ring" && !field.is_secret)?;
+        field.text.expose_secret().split_terminator(',').map(|version| version.parse().ok()).collect()
+    }
+
+    /// Whether this is a key ring before its first rotation, or after the revocation of its current key.
+    pub fn has_no_current_key(&self) -> bool {
+        self.version == 0 && self.ring().is_some()
+    }
+
     /// `extra_names` are listed as available in addition to the fields.
     fn unknown_field_error(&self, name: &str, extra_names: &[&str]) -> FieldError {
+        if self.has_no_current_key() && CURRENT_KEY_FIELDS.contains(&name) {
+            return FieldError::NoCurrentKey { credential: self.credential.clone(), field: name.to_owned() };
+        }
+        if name == SIGNING_KEY && self.ring().is_some() && self.field("public_key").is_ok() {
+            return FieldError::NotSigner { credential: self.credential.clone() };
+        }
         let mut available: Vec<String> = self.fields().map(|(key, _)| key.to_owned()).collect();
         available.extend(extra_names.iter().map(|extra| (*extra).to_owned()));
         FieldError::Unknown { credential: self.credential.clone(), field: name.to_owned(), available }
@@ -101,13 +127,23 @@ impl CredentialValue {
 
     /// Redacts this value's secrets in a text, also where they are part of a URL.
     pub fn redact(&self, text: &str) -> String {
-        let secrets = self.fields.iter().filter(|field| field.is_secret);
-        let secrets = secrets
-            .map(|field| field.text.expose_secret())
-            .filter(|secret| secret.len() >= MIN_REDACTED_BYTES);
+        // A program may print one key of a list, or one line of a private key.
+        let keys = self.ring().and(self.field("keys").ok()).unwrap_or_default().split(',');
+        let lines = self.secrets().filter(|secret| secret.starts_with("-----BEGIN")).flat_map(str::lines);
+        let secrets = self.secrets().chain(keys.chain(lines).filter(|part| part.len() >= MIN_REDACTED_BYTES));
         secrets.fold(text.to_owned(), |text, secret| {
             text.replace(secret, "…").replace(&percent_encode(secret), "…")
         })
+    }
+
+    /// Whether a text contains one of this value's secrets in full.
+    pub fn has_secret_in(&self, text: &str) -> bool {
+        self.secrets().any(|secret| text.contains(secret) || text.contains(&percent_encode(secret)))
+    }
+
+    fn secrets(&self) -> impl Iterator<Item = &str> {
+        let secrets = self.fields.iter().filter(|field| field.is_secret);
+        secrets.map(|field| field.text.expose_secret()).filter(|secret| secret.len() >= MIN_REDACTED_BYTES)
     }
 }
 
@@ -139,6 +175,26 @@ pub mod tests {
             ..GetSecretResponse::default()
         };
         CredentialValue::new("orders-db", response)
+    }
+
+    /// Returns a ring of the shared secrets `key-1`, `key-2` and so on.
+    pub fn ring(current: u32, versions: &[u32]) -> CredentialValue {
+        let join = |prefix: &str| {
+            Vec::from_iter(versions.iter().map(|version| format!("{prefix}{version}"))).join(",")
+        };
+        let key = (current != 0).then(|| ("key".into(), format!("key-{current}")));
+        let response = GetSecretResponse {
+            version: current,
+            connection: [("ring".into(), join(""))].into(),
+            secrets: key.into_iter().chain([("keys".into(), join("key-"))]).collect(),
+            ..GetSecretResponse::default()
+        };
+        CredentialValue::new("orders-db", response)
+    }
+
+    #[test]
+    fn each_key_of_a_ring_is_redacted() {
+        assert_eq!(ring(2, &[2, 1]).redact("cannot load key-1"), "cannot load …");
     }
 
     #[test]

@@ -11,6 +11,15 @@ pub trait ValueSink {
     /// Returns the installed version of a credential, if any.
     fn installed(&self, credential: &str) -> Option<InstalledValue>;
 
+    /// Returns the installed versions, if the credential is a key ring.
+    fn installed_ring(&self, credential: &str) -> Option<Vec<u32>>;
+
+    /// Whether the application needs the current key of a ring that has none.
+    fn lacks_key(&self, credential: &str) -> bool;
+
+    /// Whether installing `value` would change what the application has.
+    fn is_changed_by(&self, value: &CredentialValue) -> bool;
+
     /// Whether the application lacks a usable value of this credential.
     fn is_missing(&self, credential: &str) -> bool;
 

@@ -25,6 +25,9 @@ pub struct NamespaceAccessSpec {
     /// The credentials that they may bind to a Secret, by their names in Revolve.
     #[serde(default)]
     pub credentials: Vec<String>,
+    /// The key rings among `credentials` that they may bind as signers, which receive private keys.
+    #[serde(default, rename = "signingKeys")]
+    pub signing_keys: Vec<String>,
     /// The targets at which they may declare credentials of their own.
     #[serde(default)]
     pub targets: Vec<TargetAccess>,
@@ -70,6 +73,18 @@ impl AccessRules {
     /// Whether `namespace` may bind a credential that it has not declared itself.
     pub fn allows_credential(&self, namespace: &str, credential: &str) -> bool {
         self.any_rule(namespace, |rule| rule.credentials.iter().any(|name| name == credential))
+    }
+
+    /// Checks that `namespace` may sign with a key ring that it has not declared itself.
+    pub fn check_signer(&self, namespace: &str, credential: &str) -> Result<(), ReconcileError> {
+        if self.any_rule(namespace, |rule| rule.signing_keys.iter().any(|name| name == credential)) {
+            return Ok(());
+        }
+        let message = format!(
+            "namespace `{namespace}` may not sign with `{credential}`; remove `keyRole`, or ask an admin to list it in `signingKeys` of a NamespaceAccess in namespace `{}`",
+            self.admin_namespace
+        );
+        Err(ReconcileError::blocked("Forbidden", message))
     }
 
     /// Checks that `namespace` may have a credential of its own with these users.
@@ -122,6 +137,7 @@ mod tests {
         rules.replace(vec![NamespaceAccessSpec {
             namespaces: vec!["shop".into()],
             credentials: vec!["orders-db".into()],
+            signing_keys: Vec::new(),
             targets: vec![TargetAccess {
                 name: "pg".into(),
                 usernames: vec!["orders_*".into(), "cart".into()],
@@ -129,6 +145,7 @@ mod tests {
         }]);
         assert!(rules.allows_credential("shop", "orders-db") && rules.allows_credential("revolve", "any"));
         assert!(!rules.allows_credential("shop", "orders") && !rules.allows_credential("blog", "orders-db"));
+        assert!(rules.check_signer("shop", "orders-db").is_err());
         for (namespace, target, users, is_allowed) in [
             ("shop", "pg", &["orders_a", "cart"][..], true),
             ("shop", "pg", &["orders_a", "postgres"], false),

@@ -362,6 +362,7 @@ impl Client {
 
 fn new_request<M>(header: Option<&MetadataValue<Ascii>>, message: M) -> Request<M> {
     let mut request = Request::new(message);
+    request.metadata_mut().insert(api::KEY_RINGS, MetadataValue::from_static("1"));
     if let Some(authorization) = header {
         request.metadata_mut().insert("authorization", authorization.clone());
     }

@@ -15,7 +15,8 @@ const HOLD: &str = "hold";
 pub enum Standing {
     /// Valid.
     Active,
-    /// Still accepted, but replaced: holders must switch to its successor.
+    /// Still accepted, but replaced: holders must switch to its successor. A staged key has this state too: it is
+    /// accepted, but not yet used for signing.
     Tainted,
     /// Temporarily revoked; the hold can be lifted.
     Held,
@@ -127,6 +128,7 @@ impl RevocationSet {
             EventKind::GrantEnded => {
                 self.grants.insert(event.grant.clone());
             }
+            EventKind::Unspecified if event.is_staged() => self.set(event, Standing::Tainted),
             // An event kind from a later protocol version revokes the version it names, to be safe.
             EventKind::Unspecified if event.version > 0 => self.set(event, Standing::Revoked),
             EventKind::Unspecified => {}
@@ -165,6 +167,24 @@ mod tests {
         assert!(set.is_revoked("orders-db", 1) && !set.is_revoked("orders-db", 2));
         assert_eq!(set.complete_up_to(), 3);
         assert_eq!(set.revoked().collect::<Vec<_>>(), [("orders-db", 1)]);
+    }
+
+    #[test]
+    fn a_staged_key_is_accepted_beside_the_current_one() {
+        let mut set = RevocationSet::new();
+        set.observe(&event(1, EventKind::CredentialRotated, 1, ""));
+        let staged = Event {
+            revision: 2,
+            kind: Event::STAGED_KIND,
+            credential: "orders-db".into(),
+            version: 2,
+            ..Event::default()
+        };
+        set.observe(&Update::Event(staged));
+        assert_eq!(
+            [1, 2].map(|version| set.standing("orders-db", version)),
+            [Standing::Active, Standing::Tainted]
+        );
     }
 
     #[test]

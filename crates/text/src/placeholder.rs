@@ -1,4 +1,4 @@
-//! Templates over the fields of a login: `{{field}}`, `{{field|url}}` and `{{field|json}}`.
+//! Templates over the fields of a login: `{{field}}`, `{{field|url}}`, `{{field|json}}` and `{{field|list}}`.
 
 use std::{convert::Infallible, fmt::Write as _};
 
@@ -9,7 +9,7 @@ pub enum PlaceholderError<E> {
     Unclosed { line: usize },
     #[error("line {line} of the template: {error}")]
     Lookup { line: usize, error: E },
-    #[error("line {line} of the template: `{filter}` is not known; use `url` or `json`")]
+    #[error("line {line} of the template: `{filter}` is not known; use `url`, `json` or `list`")]
     UnknownFilter { line: usize, filter: String },
 }
 
@@ -32,6 +32,7 @@ pub fn fill<E>(
             "" => text.push_str(&value),
             "url" => text.push_str(&percent_encode(&value)),
             "json" => text.push_str(&serde_json::Value::from(value).to_string()),
+            "list" => text.push_str(&serde_json::Value::from_iter(value.split_terminator(',')).to_string()),
             other => return Err(PlaceholderError::UnknownFilter { line: line(), filter: other.to_owned() }),
         }
         rest = remainder;

@@ -11,6 +11,7 @@ from ._checkpoint import Checkpoint, Checkpoints
 from ._client import Client
 from ._error import RevolveError
 from ._feed import FollowOptions
+from ._key_ring import KeyRing
 from ._place import FilePlace, Place
 from ._revocation_set import Health, RevocationSet, Standing
 from ._update import Event, Snapshot, Update, Version
@@ -25,6 +26,7 @@ __all__ = [
     "FilePlace",
     "FollowOptions",
     "Health",
+    "KeyRing",
     "Lease",
     "Place",
     "Revocation",

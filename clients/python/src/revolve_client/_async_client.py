@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 from ._calls import Calls, Lease, Revocation, Secret
 from ._error import RevolveError
 from ._feed import HANDLER_BACKOFF, Feed, FollowOptions, logger
+from ._key_ring import KeyRing
 from ._options import Options, StrPath
 from ._revocation_set import RevocationSet, WhenStale
 from ._steps import Backoff, Document, Servers, call
@@ -135,6 +136,14 @@ class AsyncClient:
     async def secret(self, credential: str) -> Secret:
         """Return the current value of a credential."""
         return await self._transport.run(self._calls.secret(credential))
+
+    async def key_ring(self, credential: str) -> KeyRing:
+        """Return a key ring. Read it at startup and for every update, and follow the feed with `key_rings=True`."""
+        return await self._transport.run(self._calls.key_ring(credential))
+
+    async def report_reencryption(self, credential: str, version: int) -> None:
+        """Report that all of this consumer's data is encrypted with `version`, so that the old key can be destroyed."""
+        await self._transport.run(self._calls.report_reencryption(credential, version))
 
     @asynccontextmanager
     async def lease(  # noqa: PLR0913

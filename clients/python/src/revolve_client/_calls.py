@@ -10,6 +10,7 @@ from typing import Any, TypeVar
 from urllib.parse import quote
 
 from ._error import RevolveError
+from ._key_ring import KEY_RING_HEADERS, KeyRing, parse_key_ring
 from ._steps import Document, Servers, Steps, call
 
 PAGE_ROWS = 500
@@ -92,6 +93,17 @@ class Calls:
             secrets=answer.get("secrets") or {},
             connection=answer.get("connection") or {},
         )
+
+    def key_ring(self, credential: str) -> Steps[KeyRing]:
+        """Read a key ring."""
+        path = f"/v1/credentials/{_segment(credential)}/secret"
+        response = yield from call(self.servers, "GET", path, headers=KEY_RING_HEADERS)
+        return parse_key_ring(credential, response)
+
+    def report_reencryption(self, credential: str, version: int) -> Steps[None]:
+        """Report that data is re-encrypted."""
+        path = f"/v1/credentials/{_segment(credential)}/reencrypted"
+        yield from call(self.servers, "POST", path, body={"version": version}, is_idempotent=True)
 
     def lease(self, what: Mapping[str, object]) -> Steps[Lease]:
         """Have a login made."""

@@ -12,6 +12,7 @@ from typing import TypedDict
 
 from ._checkpoint import Checkpoints
 from ._error import RevolveError, describe
+from ._key_ring import KEY_RING_HEADERS
 from ._place import Place
 from ._steps import REQUEST_TIMEOUT, TLS, Backoff, BlockingCall, Document, Request, Servers, Steps, send
 from ._update import Event, Snapshot, Update, parse_instant
@@ -51,6 +52,8 @@ class FollowOptions(TypedDict, total=False):
     """Another consumer, or `*` for all events, with a token that may read them. Nothing is acknowledged then."""
     checkpoints: Checkpoints | None
     """Use only answers whose checkpoint is good."""
+    key_rings: bool
+    """Confirms that the application reloads its key rings for every update. A consumer of a key ring must set it."""
 
 
 class Feed:
@@ -84,6 +87,8 @@ class Feed:
         name = self._instance or ""
         is_named = keeps_running and name != "" and name.isascii()
         self._headers = {"revolve-instance": name} if is_named else {}
+        if options.get("key_rings"):
+            self._headers |= KEY_RING_HEADERS
         self._checkpoints = options.get("checkpoints")
         self._waiting: deque[Update] = deque()
         self._fetched = 0

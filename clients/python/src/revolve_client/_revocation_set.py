@@ -167,7 +167,7 @@ class RevocationSet:
     def _follow(self) -> None:
         feed = Feed(
             Servers(self._options.addresses),
-            FollowOptions(instance=self._instance),
+            FollowOptions(instance=self._instance, key_rings=self._acknowledge),
             acknowledges=self._acknowledge,
             needs_snapshot=True,
             # Three polls may fail before the set is stale.
@@ -207,6 +207,8 @@ def _after(versions: dict[int, Standing], event: Event, version: int) -> dict[in
             number: "tainted" if standing == "active" else standing for number, standing in versions.items()
         }
         return {**replaced, version: "active"}
+    if event.kind == "credential-staged":
+        return {**versions, version: "tainted"}
     if event.kind in {"credential-restored", "hold-lifted"}:
         return {**versions, version: "active"}
     # Also an event of a later version of the cluster: refuse to be safe.

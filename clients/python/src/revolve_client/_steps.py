@@ -111,12 +111,15 @@ def call(  # noqa: PLR0913
     body: object = None,
     idempotency_key: str | None = None,
     is_idempotent: bool = False,
+    headers: Mapping[str, str] | None = None,
 ) -> Steps[Document]:
     """Ask one server after the other, for as long as the call had no effect yet or may be repeated.
 
     While the cluster elects a leader, they are asked again.
     """
-    headers = {} if idempotency_key is None else {"idempotency-key": idempotency_key}
+    headers = dict(headers or {})
+    if idempotency_key is not None:
+        headers["idempotency-key"] = idempotency_key
     may_repeat = is_idempotent or idempotency_key is not None or method == "GET"
     give_up_at = time.monotonic() + REQUEST_TIMEOUT
     backoff, delay = Backoff(), 0.0

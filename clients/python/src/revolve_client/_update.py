@@ -17,7 +17,10 @@ class Event:
     """The event before it that was for this consumer; 0 for the first."""
     at: datetime
     kind: str
-    """`credential-rotated`, `credential-revoked`, `credential-restored`, `hold-lifted` or `grant-ended`."""
+    """`credential-rotated`, `credential-revoked`, `credential-restored`, `hold-lifted` or `grant-ended`.
+
+    A key ring also has `credential-staged`: verifiers must accept the version, and signers do not use it yet.
+    """
     credential: str | None
     version: int | None
     grant: str | None
@@ -53,7 +56,7 @@ class Version:
     credential: str
     version: int
     state: str
-    """`active`, `tainted` (replaced, and works for now) or `held` (revoked, and may come back)."""
+    """`active`, `tainted` (accepted, but replaced or only staged) or `held` (revoked, and may come back)."""
 
 
 @dataclass(frozen=True, kw_only=True)

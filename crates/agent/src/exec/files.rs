@@ -49,6 +49,10 @@ impl FieldFiles {
                 OWNER_ONLY,
             )?;
         }
+        // A ring loses fields when its current key is revoked.
+        if value.ring().is_some() {
+            self.remove_except(&value.credential, |name| value.field(name).is_ok())?;
+        }
         Ok(())
     }
 
@@ -67,10 +71,17 @@ impl FieldFiles {
     }
 
     pub fn remove(&self, credential: &str) -> Result<(), SecretFileError> {
+        self.remove_except(credential, |_| false)
+    }
+
+    fn remove_except(&self, credential: &str, keep: impl Fn(&str) -> bool) -> Result<(), SecretFileError> {
         let dir = self.dir.join(credential);
         let dir_error = |error| SecretFileError::Directory { path: dir.clone(), error };
         for entry in fs::read_dir(&dir).map_err(dir_error)? {
-            secret_file::remove(&entry.map_err(dir_error)?.path())?;
+            let entry = entry.map_err(dir_error)?;
+            if !entry.file_name().to_str().is_some_and(&keep) {
+                secret_file::remove(&entry.path())?;
+            }
         }
         Ok(())
     }

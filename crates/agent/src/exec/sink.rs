@@ -1,6 +1,9 @@
 //! Passes values to the program of `revolve exec`: starts, restarts or signals it, and runs its check.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use nix::sys::signal::Signal;
 use secrecy::{ExposeSecret as _, SecretString};
@@ -20,6 +23,7 @@ use crate::mapping::EnvMapping;
 use crate::mapping::MappingError;
 use crate::value::CredentialValue;
 use crate::value::FieldError;
+use crate::value::SIGNING_KEY;
 use crate::value::env_variable_name;
 use crate::value_sink::InstalledValue;
 use crate::value_sink::ValueSink;
@@ -51,6 +55,8 @@ pub struct ProgramSink {
     /// The values that the program has received. Empty while a request to the supervisor is in flight.
     delivered: BTreeMap<String, CredentialValue>,
     in_use: BTreeMap<String, u32>,
+    /// The key rings whose signing key the program has received.
+    signing_rings: BTreeSet<String>,
     /// When the grace period ends.
     ready_at: Option<Instant>,
 }
@@ -65,6 +71,7 @@ impl ProgramSink {
             is_suspended: false,
             delivered: BTreeMap::new(),
             in_use: BTreeMap::new(),
+            signing_rings: BTreeSet::new(),
             ready_at: None,
         }
     }
@@ -73,13 +80,22 @@ impl ProgramSink {
         self.in_use.remove(&value.credential);
         self.values.insert(value.credential.clone(), value.clone());
         self.write_files()?;
-        if !self.is_complete() {
+        if value.ring().is_some() && value.field(SIGNING_KEY).is_ok() {
+            self.signing_rings.insert(value.credential.clone());
+        }
+        let reloads = self.is_running && self.delivery.on_rotation != OnRotation::Restart;
+        // A program that keeps running without another credential still verifies with its ring.
+        if !(self.is_complete() || reloads && value.ring().is_some()) {
             return Ok(());
+        }
+        if !reloads && self.needs_missing_key() {
+            tracing::warn!("the key ring has no current key; the program is stopped until it has one");
+            return self.suspend().await;
         }
         if !self.has_all_values() {
             self.restart_or_signal().await?;
         }
-        if !self.delivery.check.is_empty() {
+        if self.runs_check(&value.credential) {
             let hook_env = hook::hook_env(&value.credential, &value.version.to_string());
             let checked = hook::run_check(&self.delivery.check, &hook_env, DEFAULT_CHECK_TIMEOUT).await;
             // The program's output may quote any of its credentials.
@@ -99,6 +115,29 @@ impl ProgramSink {
 
     fn is_complete(&self) -> bool {
         self.values.len() == self.delivery.credentials.len()
+    }
+
+    /// A check cannot be expected to pass while a value or a current key is missing.
+    fn runs_check(&self, credential: &str) -> bool {
+        !self.delivery.check.is_empty()
+            && self.is_complete()
+            && !self.values.get(credential).is_some_and(CredentialValue::has_no_current_key)
+    }
+
+    /// Without `--env` or `--files`, a program is assumed to need every signing key that it has had.
+    fn needs_missing_key(&self) -> bool {
+        if self.delivery.mappings.is_empty() && self.delivery.files.is_none() {
+            let mut rings = self.signing_rings.iter().filter_map(|name| self.values.get(name));
+            return rings.any(CredentialValue::has_no_current_key);
+        }
+        self.build_environment().is_err_and(|error| error.is_missing_key())
+    }
+
+    async fn suspend(&mut self) -> Result<(), SinkError> {
+        self.delivered.clear();
+        self.request_action(ChildAction::Stop).await?;
+        (self.is_running, self.is_suspended, self.ready_at) = (false, true, None);
+        Ok(())
     }
 
     /// Whether the program already runs with these values. A version may be delivered twice, or equal another one.
@@ -150,8 +189,7 @@ impl ProgramSink {
                     credential,
                     "the value was revoked; stopping the program until a new one is available"
                 );
-                self.request_action(ChildAction::Stop).await?;
-                (self.is_running, self.is_suspended) = (false, true);
+                self.suspend().await?;
             }
             OnRotation::Signal(signal) => self.request_action(ChildAction::Signal(signal)).await?,
             OnRotation::Nothing => {}
@@ -241,6 +279,19 @@ impl ValueSink for ProgramSink {
         Some(InstalledValue { version, is_in_use: self.in_use.get(credential) == Some(&version) })
     }
 
+    fn installed_ring(&self, credential: &str) -> Option<Vec<u32>> {
+        self.values.get(credential)?.ring()
+    }
+
+    fn lacks_key(&self, credential: &str) -> bool {
+        self.values.get(credential).is_some_and(CredentialValue::has_no_current_key)
+            && self.needs_missing_key()
+    }
+
+    fn is_changed_by(&self, value: &CredentialValue) -> bool {
+        self.delivered.get(&value.credential).is_none_or(|delivered| !delivered.has_same_fields(value))
+    }
+
     fn is_missing(&self, credential: &str) -> bool {
         !self.values.contains_key(credential)
     }
@@ -251,7 +302,7 @@ impl ValueSink for ProgramSink {
 
     async fn stage(&mut self, values: &[&CredentialValue]) -> Result<(), AgentError> {
         self.values.extend(values.iter().map(|value| (value.credential.clone(), (*value).clone())));
-        if self.is_complete() && !self.is_running {
+        if self.is_complete() && !self.is_running && !self.needs_missing_key() {
             self.build_environment().map_err(AgentError::Mapping)?;
             self.write_files()?;
         }
@@ -270,8 +321,8 @@ impl ValueSink for ProgramSink {
         self.is_running && self.delivery.on_rotation == OnRotation::Restart
     }
 
-    fn remaining_grace(&self, _: &str) -> Duration {
-        let ready_at = self.ready_at.filter(|_| self.delivery.check.is_empty());
+    fn remaining_grace(&self, credential: &str) -> Duration {
+        let ready_at = self.ready_at.filter(|_| !self.runs_check(credential));
         ready_at.map_or(Duration::ZERO, |at| at.saturating_duration_since(Instant::now()))
     }
 

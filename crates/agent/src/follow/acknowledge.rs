@@ -20,7 +20,7 @@ const LEAVE_TIMEOUT: Duration = Duration::from_secs(3);
 const FAILURE_TIMEOUT: Duration = Duration::from_secs(10);
 const FAILURE_RETRY_DELAY: Duration = Duration::from_millis(250);
 
-/// The event that made a version the current one.
+/// The event that made a version the current one, or the last event of a key ring.
 pub(super) struct VersionAnnouncement {
     pub version: u32,
     /// The event's revision, or the range that a snapshot has replaced.
@@ -52,8 +52,14 @@ impl<H: ValueSink> FeedFollower<H> {
     /// Reports that the application crashed, if it recently switched to a new version. This halts the rollout.
     pub async fn report_crash(&self, connect: impl Fn() -> Result<Client, AgentError>, detail: &str) {
         let suspects = self.announcements.iter().filter(|(name, announcement)| {
-            self.sink.installed(name).is_some_and(|installed| installed.version == announcement.version)
-                && announcement.acknowledged_at.is_none_or(|at| at.elapsed() < CRASH_BLAME_WINDOW)
+            let has_switched = match self.sink.installed_ring(name) {
+                Some(_) => self.credentials.get(*name).is_some_and(|pending| !pending.awaits_turn),
+                None => self
+                    .sink
+                    .installed(name)
+                    .is_some_and(|installed| installed.version == announcement.version),
+            };
+            has_switched && announcement.acknowledged_at.is_none_or(|at| at.elapsed() < CRASH_BLAME_WINDOW)
         });
         let request = async {
             let client = connect()?;
@@ -118,7 +124,9 @@ impl<H: ValueSink> FeedFollower<H> {
     /// How long to delay the acknowledgement, which may retire the old login. Zero if that login is already revoked.
     pub(super) fn acknowledgement_delay(&self, name: &str, pending: &PendingWork) -> Duration {
         let needs_acknowledgement = !pending.revisions.is_empty() || self.snapshot_range.is_some();
-        if self.options.acknowledges && needs_acknowledgement && !pending.is_previous_invalid() {
+        // An application trusts a revoked key until it has loaded the ring without it.
+        let may_use_previous = self.sink.installed_ring(name).is_some() || !pending.is_previous_invalid();
+        if self.options.acknowledges && needs_acknowledgement && may_use_previous {
             self.sink.remaining_grace(name)
         } else {
             Duration::ZERO

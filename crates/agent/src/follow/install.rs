@@ -12,7 +12,7 @@ use crate::{
 };
 
 /// How long a revoked value may stay installed while its replacement is fetched.
-const REVOKED_FETCH_TIMEOUT: Duration = Duration::from_secs(2);
+pub(super) const REVOKED_FETCH_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) enum InstallOutcome {
     InUse,
@@ -58,9 +58,11 @@ impl<H: ValueSink> FeedFollower<H> {
         pending: &mut PendingWork,
         fetched: Option<FetchResult>,
     ) -> Result<InstallOutcome, AgentError> {
+        if self.sink.installed_ring(name).is_some() {
+            return self.install_ring(client, name, pending, fetched).await;
+        }
         let installed = self.sink.installed(name);
-        let is_revoked =
-            installed.is_some_and(|installed| pending.invalid_versions.contains(&installed.version));
+        let is_revoked = self.has_revoked_value(name, pending);
         let is_behind =
             installed.zip(pending.current).is_some_and(|(installed, current)| installed.version != current);
         // An application that is already failing loses nothing by restarting, so it needs no turn.
@@ -92,8 +94,19 @@ impl<H: ValueSink> FeedFollower<H> {
         self.apply_fetch_result(name, pending, fetched, installed, is_revoked).await
     }
 
+    /// A key that leaves its ring in an ordinary rotation does not count, because the rest of the ring must keep working.
+    pub(super) fn has_revoked_value(&self, name: &str, pending: &PendingWork) -> bool {
+        match self.sink.installed_ring(name) {
+            Some(ring) => ring.iter().any(|version| pending.revoked_keys.contains(version)),
+            None => self
+                .sink
+                .installed(name)
+                .is_some_and(|installed| pending.invalid_versions.contains(&installed.version)),
+        }
+    }
+
     /// Installs a fetched value. Without one, withdraws the `installed` version if it is revoked.
-    async fn apply_fetch_result(
+    pub(super) async fn apply_fetch_result(
         &mut self,
         name: &str,
         pending: &mut PendingWork,
@@ -138,7 +151,7 @@ impl<H: ValueSink> FeedFollower<H> {
 
     /// Returns the value whose installation failed, if any, or else fetches the newest. Fails on a permanent error
     /// while no application is running yet.
-    async fn fetch_or_reuse(
+    pub(super) async fn fetch_or_reuse(
         &self,
         client: &Client,
         name: &str,
@@ -158,7 +171,11 @@ impl<H: ValueSink> FeedFollower<H> {
 
     /// Returns `None` when this instance may restart. While the old login works, that requires the cluster's
     /// permission, so an error never counts as a turn.
-    async fn wait_for_turn(&self, client: &Client, name: &str) -> Result<Option<InstallOutcome>, Error> {
+    pub(super) async fn wait_for_turn(
+        &self,
+        client: &Client,
+        name: &str,
+    ) -> Result<Option<InstallOutcome>, Error> {
         let FollowerOptions { acknowledges, instance, .. } = &self.options;
         let takes_turns = *acknowledges && !instance.is_empty() && self.sink.is_disruptive(name);
         let Some(announcement) = self.announcements.get(name).filter(|_| takes_turns) else {

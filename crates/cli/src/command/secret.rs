@@ -1,5 +1,6 @@
 //! `revolve secret`: reads a credential's current value.
 
+use agent::CredentialValue;
 use api::{document::Login, resource::Kind, v1::GetSecretRequest};
 use clap::Subcommand;
 
@@ -9,7 +10,7 @@ use super::{
 };
 use crate::{
     app::App,
-    exit::{CommandResult, ExitKind},
+    exit::{CommandError, CommandResult, ExitKind},
 };
 
 #[derive(Debug, Subcommand)]
@@ -19,17 +20,28 @@ pub enum SecretCommand {
         /// Credential name
         #[arg(value_parser = non_empty())]
         credential: String,
+        /// Print only this field, unquoted, such as password, jwks or certificate
+        #[arg(long, value_name = "NAME", value_parser = non_empty())]
+        field: Option<String>,
     },
     /// List the credentials, without their values
     List(ListFilter),
 }
 
 pub async fn run(app: &App, verb: SecretCommand) -> CommandResult {
-    let credential = match verb {
-        SecretCommand::Get { credential } => credential,
+    let (credential, field) = match verb {
+        SecretCommand::Get { credential, field } => (credential, field),
         SecretCommand::List(filter) => return list::run(app, Kind::Credential, &filter).await,
     };
-    let secret = app.client()?.get_secret(GetSecretRequest { credential }).await?;
-    app.output.print_view(&Login::from(secret))?;
+    let secret = app.client()?.get_secret(GetSecretRequest { credential: credential.clone() }).await?;
+    if let Some(field) = field {
+        let text = CredentialValue::new(&credential, secret)
+            .lookup(&field)
+            .map_err(|error| CommandError::failed(error.to_string(), "omit `--field` to see all fields"))?;
+        let line_end = if text.is_empty() || text.ends_with('\n') { "" } else { "\n" };
+        app.output.print_text(&text, &format!("{text}{line_end}"))?;
+    } else {
+        app.output.print_view(&Login::from(secret))?;
+    }
     Ok(ExitKind::Done)
 }

@@ -17,7 +17,7 @@ use client::{
 use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt as _;
 
-use super::spec::{CredentialBinding, MAX_NAME_BYTES};
+use super::spec::{CredentialBinding, MAX_NAME_BYTES, is_signing_role};
 use crate::{
     context::{OperatorContext, resource_source},
     error::ReconcileError,
@@ -44,6 +44,8 @@ pub struct ConsumerSession {
     client: Option<Client>,
     /// The events that are received and not yet enforced.
     pending: Option<RangeInclusive<u64>>,
+    /// The `credential-staged` events among them.
+    staged: Vec<u64>,
     reported_failure: Option<String>,
     value: Option<CachedValue>,
 }
@@ -52,7 +54,8 @@ struct CachedValue {
     value: CredentialValue,
     read_at: Instant,
     /// The generation of the credential, and the creation time of its version. A restore can reuse a version number.
-    origin: (u64, Option<u64>),
+    /// The third part is whether it was read as a signer.
+    origin: (u64, Option<u64>, bool),
 }
 
 impl BoundCredential {
@@ -69,6 +72,8 @@ impl BoundCredential {
             Some(consumer)
                 if subscription.as_ref() == Some(&wanted)
                     && consumer.required
+                    && Some(consumer.key_role.as_str()).filter(|role| is_signing_role(role))
+                        == binding.signing_role()
                     && !consumer.identity.is_empty() =>
             {
                 consumer
@@ -87,6 +92,13 @@ impl BoundCredential {
         let replaced = self.credential.versions.iter().filter(|version| version.state == "tainted");
         replaced.map(|version| version.number).max().filter(|_| self.has_overlap())
     }
+}
+
+pub fn no_version_error(name: &str) -> ReconcileError {
+    let message = format!(
+        "credential `{name}` has no valid version; the Secret is written once it has been rotated or replaced, or its hold is lifted"
+    );
+    ReconcileError::blocked(NO_VALID_VERSION, message)
 }
 
 pub async fn find_consumer(
@@ -148,6 +160,8 @@ async fn authorized_credential(
     };
     if is_own {
         access.check_logins(namespace, &credential.target, &credential.usernames)?;
+    } else if binding.signing_role().is_some() {
+        access.check_signer(namespace, name)?;
     }
     Ok((credential, generation))
 }
@@ -169,6 +183,7 @@ async fn declare_consumer(
         identity: identity.clone(),
         subscription: Some(subscription),
         required: true,
+        key_role: binding.signing_role().unwrap_or_default().to_owned(),
         ..Consumer::default()
     };
     let resource = Resource {
@@ -201,41 +216,40 @@ impl ConsumerSession {
         bound: &BoundCredential,
     ) -> Result<CredentialValue, ReconcileError> {
         let client = self.client(context, bound);
-        let pending = outstanding_events(&client, bound).await?;
+        let (pending, staged) = outstanding_events(&client, bound).await?;
         if pending != self.pending {
             if let Some(range) = &pending {
                 // From here on, an abort waits until the pods have switched back.
                 client.acknowledge(ReceiptStage::Received, [range.clone()], "").await?;
             }
             (self.pending, self.value, self.reported_failure) = (pending, None, None);
+            self.staged = staged;
         }
         let Credential { name, current_version, versions, .. } = &bound.credential;
         let created = versions
             .iter()
             .find(|version| version.number == *current_version)
             .map(|version| version.created_ms);
-        let origin = (bound.generation, created);
+        let origin = (bound.generation, created, is_signing_role(&bound.consumer.key_role));
         if let Some(cached) = self
             .value
             .as_ref()
             .filter(|cached| cached.origin == origin && cached.read_at.elapsed() < VALUE_MAX_AGE)
+            .filter(|cached| cached.value.ring().is_none_or(|ring| ring == bound.credential.ring))
         {
             return Ok(cached.value.clone());
         }
-        let no_version = || {
-            let message = format!(
-                "credential `{name}` has no valid version; the Secret is written once it has been rotated or replaced, or its hold is lifted"
-            );
-            ReconcileError::blocked(NO_VALID_VERSION, message)
-        };
-        if *current_version == 0 {
-            return Err(no_version());
+        // A key ring, which always has this strategy, is also delivered without a current key.
+        if *current_version == 0 && bound.credential.strategy != "overlapping" {
+            return Err(no_version_error(name));
         }
         let value = match client.get_secret(GetSecretRequest { credential: name.clone() }).await {
-            Err(Error::Refused(refusal)) if refusal.code == "no_secret" => return Err(no_version()),
+            Err(Error::Refused(refusal)) if refusal.code == "no_secret" => {
+                return Err(no_version_error(name));
+            }
             response => CredentialValue::new(name, response?),
         };
-        if value.version != *current_version {
+        if value.version != *current_version && !value.has_no_current_key() {
             // The event of this version has not been received yet.
             return Err(
                 Error::Unknown { message: format!("`{name}` changed while it was being read") }.into()
@@ -249,6 +263,15 @@ impl ConsumerSession {
         if let (Some(client), Some(range)) = (&self.client, self.pending.clone()) {
             client.acknowledge(ReceiptStage::Enforced, [range], "").await?;
             self.pending = None;
+        }
+        Ok(())
+    }
+
+    /// Lets a key be published although the pods lack it, because they cannot start until it is current.
+    pub async fn acknowledge_staged_keys(&mut self) -> Result<(), Error> {
+        while let (Some(client), Some(&revision)) = (&self.client, self.staged.last()) {
+            client.acknowledge(ReceiptStage::Enforced, [revision..=revision], "").await?;
+            self.staged.pop();
         }
         Ok(())
     }
@@ -305,13 +328,14 @@ impl ConsumerSession {
 }
 
 /// Revolve accepts receipts only for events that it has sent to the consumer itself, so they are read as the consumer.
+/// Returns their range, and the revisions that stage a key.
 async fn outstanding_events(
     client: &Client,
     bound: &BoundCredential,
-) -> Result<Option<RangeInclusive<u64>>, Error> {
+) -> Result<(Option<RangeInclusive<u64>>, Vec<u64>), Error> {
     // A rotation can also wait for an event that is too old to be counted.
     if bound.consumer.outstanding == 0 && bound.credential.rotation.is_empty() {
-        return Ok(None);
+        return Ok((None, Vec::new()));
     }
     let after = bound.consumer.enforced_up_to;
     let mut feed = client.subscribe(SubscribeOptions {
@@ -319,12 +343,15 @@ async fn outstanding_events(
         patience: Some(FEED_PATIENCE),
         ..SubscribeOptions::default()
     });
-    let mut last = None;
+    let (mut last, mut staged) = (None, Vec::new());
     loop {
         match feed.next().await? {
-            Update::Event(event) => last = Some(event.revision),
+            Update::Event(event) => {
+                last = Some(event.revision);
+                staged.extend(last.filter(|_| event.is_staged()));
+            }
             Update::Snapshot(snapshot) => last = Some(snapshot.revision),
-            Update::CaughtUp { .. } => return Ok(last.map(|last| after + 1..=last)),
+            Update::CaughtUp { .. } => return Ok((last.map(|last| after + 1..=last), staged)),
         }
     }
 }

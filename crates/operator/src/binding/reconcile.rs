@@ -15,10 +15,12 @@ use kube::{
 use serde_json::json;
 
 use super::{
-    consumer::{BoundCredential, ConsumerSession, NO_VALID_VERSION, find_consumer, remove_consumer},
+    consumer::{
+        BoundCredential, ConsumerSession, NO_VALID_VERSION, find_consumer, no_version_error, remove_consumer,
+    },
     index::SecretUserIndex,
     rollout::{RolloutPlan, RolloutState, SecretRollout},
-    secret::{contains_secret, sync_secret},
+    secret::{contains_secret, lacks_key, sync_secret},
     spec::{BindingStatus, CredentialBinding, shorten_name},
     users::SecretUsers,
 };
@@ -112,6 +114,14 @@ impl BindingPass<'_> {
         let existing = api.get_opt(binding.secret_name()).await?.unwrap_or_default();
         let other_bindings: Vec<String> =
             self.siblings.iter().map(|sibling| sibling.field_manager()).collect();
+        if lacks_key(binding, value) {
+            // New pods could not start, so the revoked key leaves the Secret without a rollout.
+            if existing.data.is_some() {
+                sync_secret(&api, binding, value, &existing, &other_bindings).await?;
+            }
+            self.session.acknowledge_staged_keys().await?;
+            return Err(no_version_error(&value.credential));
+        }
         let Some(mut secret) = sync_secret(&api, binding, value, &existing, &other_bindings).await? else {
             return Ok(RolloutState::Progressing(format!(
                 "waiting for another tool to write version {} into Secret `{}`; set `writeSecret: true` if none does",
@@ -128,13 +138,18 @@ impl BindingPass<'_> {
             let rolled_out = self.status.secret_update_time.as_ref().and_then(|time| time.parse().ok());
             secret.updated = rolled_out.unwrap_or(secret.updated);
         }
+        let is_previous_valid = match value.ring() {
+            Some(ring) => self.status.version.is_none_or(|version| ring.contains(&version)),
+            None => bound.previous_version().is_some(),
+        };
         let rollout = SecretRollout {
             annotation: binding.rollout_annotation(),
             version: value.version,
+            ring: value.ring(),
             secret,
             min_ready,
             reload_grace,
-            is_old_login_dead: has_events && bound.previous_version().is_none(),
+            is_old_login_dead: has_events && !is_previous_valid,
             now: Timestamp::now(),
         };
         let state = self.advance(&rollout, users).await?;

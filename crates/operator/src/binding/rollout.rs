@@ -20,6 +20,8 @@ pub struct SecretRollout {
     /// The pod template annotation that starts it.
     pub annotation: String,
     pub version: u32,
+    /// The versions of a key ring, which can change twice in one second with the same current version.
+    pub ring: Option<Vec<u32>>,
     pub secret: SecretRevision,
     pub min_ready: Duration,
     pub reload_grace: Duration,
@@ -59,7 +61,8 @@ impl SecretRollout {
     /// Includes the time, because a container that restarted during an aborted rotation has the aborted value, even
     /// in a pod that was created for the restored version.
     pub fn annotation_value(&self) -> String {
-        format!("version {} of {}", self.version, self.secret.updated)
+        let ring = self.ring.as_ref().map(|ring| format!(" with keys {ring:?}")).unwrap_or_default();
+        format!("version {}{ring} of {}", self.version, self.secret.updated)
     }
 
     pub fn plan<'a>(&self, users: &'a SecretUsers) -> RolloutPlan<'a> {

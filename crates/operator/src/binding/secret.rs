@@ -35,8 +35,8 @@ enum SecretPlan {
     Wait,
 }
 
-/// Returns `None` while another tool has yet to write the version. `other_bindings` are the field managers of the other
-/// bindings of the same Secret.
+/// Returns `None` while another tool has yet to write the version, or every key is withheld. `other_bindings` are the
+/// field managers of the other bindings of the same Secret.
 pub async fn sync_secret(
     api: &Api<Secret>,
     binding: &CredentialBinding,
@@ -56,13 +56,34 @@ pub async fn sync_secret(
         resource_version: existing.resource_version(),
         ..ObjectMeta::default()
     };
-    let patch = Patch::Apply(Secret { metadata, data: Some(data.clone()), ..Secret::default() });
+    let patch = Patch::Apply(Secret {
+        metadata,
+        data: Some(data.clone()),
+        type_: binding.spec.secret_type.clone(),
+        ..Secret::default()
+    });
     let written = api.patch(name, &PatchParams::apply(&binding.field_manager()).force(), &patch).await?;
+    if data.is_empty() {
+        return Ok(None);
+    }
     revision_of(&written, data.keys(), false).map(Some)
 }
 
 pub fn contains_secret(bytes: &ByteString, value: &CredentialValue) -> bool {
-    str::from_utf8(&bytes.0).is_ok_and(|text| value.redact(text) != text)
+    str::from_utf8(&bytes.0).is_ok_and(|text| value.has_secret_in(text))
+}
+
+/// Whether the workloads need the current key of a ring that has none.
+pub fn lacks_key(binding: &CredentialBinding, value: &CredentialValue) -> bool {
+    if binding.spec.keys.is_empty() {
+        return value.has_no_current_key() && binding.signing_role().is_some();
+    }
+    binding.spec.keys.values().any(|source| needs_missing_key(source, value))
+}
+
+fn needs_missing_key(source: &str, value: &CredentialValue) -> bool {
+    let mapping = EnvMapping { variable: String::new(), source: source.to_owned() };
+    mapping.resolve(|field| value.lookup(field)).is_err_and(|error| error.is_missing_key())
 }
 
 fn plan_secret(
@@ -75,6 +96,10 @@ fn plan_secret(
     let is_external = binding.spec.write_secret.map_or(has_controller, |writes| !writes);
     let mut data = existing.data.clone().unwrap_or_default();
     let wanted = if is_external && binding.spec.keys.is_empty() {
+        if value.ring().is_some() {
+            let message = "set `keys`, so that the operator can tell when the other tool has written the whole key ring";
+            return Err(ReconcileError::blocked("InvalidSpec", message.to_owned()));
+        }
         data.retain(|_, bytes| contains_secret(bytes, value));
         data.clone()
     } else {
@@ -111,7 +136,7 @@ fn render_keys(binding: &CredentialBinding, value: &CredentialValue) -> Result<S
         })?;
         Ok((key.clone(), ByteString(text.expose_secret().into())))
     };
-    binding.spec.keys.iter().map(render).collect()
+    binding.spec.keys.iter().filter(|(_, source)| !needs_missing_key(source, value)).map(render).collect()
 }
 
 /// Refuses keys that another controller would write back. What a person wrote with kubectl is taken over.

@@ -47,6 +47,11 @@ pub struct CredentialBindingSpec {
     /// The Secret in this namespace. The default is the name of the binding.
     #[schemars(length(max = 253), regex(pattern = "^[a-z0-9][a-z0-9.-]*$"))]
     pub secret_name: Option<String>,
+    /// The type of the Secret, such as `kubernetes.io/tls`. The type of an existing Secret cannot be changed.
+    pub secret_type: Option<String>,
+    /// How the workloads use a key ring: `verifier` (the default), `signer` or `both`.
+    #[schemars(regex(pattern = "^(verifier|signer|both)$"))]
+    pub key_role: Option<String>,
     /// The keys of the Secret, each with a field name or a template. The default is one key for each field.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub keys: BTreeMap<String, String>,
@@ -91,6 +96,11 @@ impl CredentialBinding {
         self.spec.secret_name.as_deref().or(self.metadata.name.as_deref()).unwrap_or_default()
     }
 
+    /// The key role, unless it is the default one, which does not sign.
+    pub fn signing_role(&self) -> Option<&str> {
+        self.spec.key_role.as_deref().filter(|role| is_signing_role(role))
+    }
+
     pub fn binds_secret(&self, namespace: &str, name: &str) -> bool {
         self.namespace_name() == namespace && self.secret_name() == name
     }
@@ -130,6 +140,10 @@ impl CredentialBinding {
     pub fn reload_grace(&self) -> Result<Duration, ReconcileError> {
         parse_duration("reloadGrace", self.spec.reload_grace.as_deref().unwrap_or("3m"))
     }
+}
+
+pub fn is_signing_role(role: &str) -> bool {
+    matches!(role, "signer" | "both")
 }
 
 /// Replaces the end of a long name with a hash. Kubernetes names have no `_`, so no short name gives the same result.

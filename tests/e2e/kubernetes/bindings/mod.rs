@@ -1,5 +1,6 @@
 //! `CredentialBinding`: rollouts as acknowledgements. A cluster takes long to start, so each test has several steps.
 
+mod key_rings;
 mod neighbours;
 mod rollouts;
 mod scale;

@@ -32,6 +32,8 @@ struct AgentStatus {
 struct CredentialStatusRow {
     credential: String,
     version: Option<u32>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    ring: Option<Vec<u32>>,
     since: Timestamp,
     in_use: bool,
     problem: Option<String>,
@@ -44,9 +46,10 @@ pub fn print_status(output: &Output, state_dir: &Path, max_age: Option<Span>) ->
         .map_err(|error| CommandError::failed(error.to_string(), "run this command as the agent's user"))?;
     let rows = state.credentials.into_iter().map(|(credential, saved)| CredentialStatusRow {
         credential,
-        version: saved.version,
+        version: saved.version.filter(|version| *version != 0),
+        ring: saved.ring,
         since: Timestamp(saved.since_ms),
-        in_use: saved.version.is_some() && saved.step == InstallStep::Done,
+        in_use: saved.version.is_some() && !saved.lacks_key && saved.step == InstallStep::Done,
         problem: saved.problem,
     });
     let status = AgentStatus {
@@ -82,6 +85,9 @@ impl TableRow for CredentialStatusRow {
             (Some(problem), _, _) => TableCell::with_tone(problem.clone(), Tone::Warn),
             (None, true, _) => "in use".to_owned().into(),
             (None, false, Some(_)) => "being put in use".to_owned().into(),
+            (None, false, None) if self.ring.is_some() => {
+                TableCell::with_tone("no current key".to_owned(), Tone::Warn)
+            }
             (None, false, None) => TableCell::with_tone("revoked".to_owned(), Tone::Warn),
         };
         let version = self.version.map_or_else(|| "-".to_owned(), |version| version.to_string());

@@ -3,7 +3,10 @@
 use api::v1;
 use model::{
     State,
-    resource::{consumer::Subscription, credential::VersionState},
+    resource::{
+        consumer::Subscription,
+        credential::{Version, VersionState},
+    },
 };
 
 /// Lists the subscribed versions that are valid or may become valid again. All other versions are invalid.
@@ -20,6 +23,8 @@ pub fn build_snapshot(state: &State, subscription: &Subscription) -> v1::Snapsho
     let versions = covered.into_iter().flat_map(|credential| state.versions_of(&credential.name)).filter_map(
         |version| {
             let status = match version.state {
+                // Clients accept a tainted version without using it, which is what a staged key needs.
+                VersionState::Prepared if is_in_key_ring(state, version) => VersionState::Tainted.as_str(),
                 VersionState::Prepared | VersionState::Revoked | VersionState::Destroyed => return None,
                 VersionState::Active | VersionState::Tainted
                     if state.is_held(&version.credential, version.number) =>
@@ -36,4 +41,9 @@ pub fn build_snapshot(state: &State, subscription: &Subscription) -> v1::Snapsho
         },
     );
     v1::Snapshot { revision: state.revision(), versions: versions.collect() }
+}
+
+pub(super) fn is_in_key_ring(state: &State, version: &Version) -> bool {
+    let credential = state.credentials().get(&version.credential).filter(|row| state.has_key_ring(row));
+    credential.is_some_and(|row| state.key_ring(row).iter().any(|key| key.number == version.number))
 }

@@ -117,6 +117,7 @@ fn may_read(state: &State, caller: &Caller, name: &CredentialName) -> bool {
 
 fn version_status(state: &State, version: &Version) -> StatusListValue {
     match version.state {
+        VersionState::Prepared if super::snapshot::is_in_key_ring(state, version) => StatusListValue::Valid,
         VersionState::Prepared => StatusListValue::Suspended,
         VersionState::Active | VersionState::Tainted
             if state.is_held(&version.credential, version.number) =>

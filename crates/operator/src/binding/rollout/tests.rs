@@ -11,6 +11,7 @@ fn rollout(now: i64) -> SecretRollout {
         annotation: "rollout.revolve.dev/db".into(),
         version: 2,
         secret: SecretRevision { updated: at(0), is_first: false, is_external: false },
+        ring: None,
         min_ready: Duration::from_secs(10),
         reload_grace: Duration::from_secs(180),
         is_old_login_dead: false,
