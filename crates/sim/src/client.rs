@@ -109,6 +109,9 @@ impl SimClient {
             65..=74 => self.pause(state),
             75..=84 => self.abort_or_resume(state),
             85..=89 => self.waive(state),
+            _ if state.credentials().values().any(|row| state.has_key_ring(row)) => {
+                self.abort_or_resume(state)
+            }
             _ => self.declare_more(state),
         }
     }

@@ -16,6 +16,7 @@ use secrecy::SecretString;
 use workers::{StepTools, placement::StorePlacement};
 
 use crate::{
+    key_rings::KeyProvider,
     secrets::secret_of,
     target::{Caller, SimTarget},
     target_state::{MULTI_SECRET_PREFIX, TargetRequest, TargetResponse},
@@ -40,7 +41,10 @@ impl SimTools {
 
 #[async_trait]
 impl StepTools for SimTools {
-    fn provider(&self, _: &Declared, _: Option<&Material>) -> Result<Box<dyn Provider>, Fault> {
+    fn provider(&self, target: &Declared, _: Option<&Material>) -> Result<Box<dyn Provider>, Fault> {
+        if target.profile().has_key_ring {
+            return Ok(Box::new(KeyProvider(self.caller.node.local_state())));
+        }
         Ok(Box::new(self.clone()))
     }
 

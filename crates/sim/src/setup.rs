@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 use model::{
     command::{
         AdoptedSecret, Command, PutConsumer, PutCredential, PutIdentity, PutSchedule, PutStore, PutTarget,
+        RaiseLevel,
     },
+    level::Level,
     name::{CredentialName, TargetName},
     resource::{
         consumer::{Channel, Subscription},
@@ -39,7 +41,7 @@ const INITIAL_CREDENTIALS: u64 = 3;
 const FIRST_ADOPTED_SECRET: Secret = 1_000_000;
 
 /// Returns the commands that declare the initial resources, in order.
-pub(crate) fn commands(rng: &mut SeededRng) -> Vec<Command> {
+pub(crate) fn commands(rng: &mut SeededRng, has_key_rings: bool) -> Vec<Command> {
     let mut commands: Vec<Command> = vec![
         PutIdentity {
             name: parsed("orders"),
@@ -60,6 +62,12 @@ pub(crate) fn commands(rng: &mut SeededRng) -> Vec<Command> {
         PutStore { name: parsed(STORE), kind: "simulated".into(), params: BTreeMap::new(), access: None }
             .into(),
     ];
+    if has_key_rings {
+        // Without other credentials, the clients' aborts, revocations and waivers affect keys.
+        commands.push(RaiseLevel { to: Level::NEWEST }.into());
+        commands.extend(crate::key_rings::commands(rng));
+        return commands;
+    }
     for number in 0..INITIAL_CREDENTIALS {
         commands.push(credential(number, adopted(number)).into());
         commands.push(schedule(number, rng).into());

@@ -22,6 +22,7 @@ use crate::client::SimClient;
 use crate::consumer::SimConsumer;
 use crate::faults;
 use crate::jobs;
+use crate::key_rings;
 use crate::member::SimHost;
 use crate::member::any_node;
 use crate::rng::SeededRng;
@@ -40,6 +41,8 @@ const SETTLE_TIMEOUT: Duration = Duration::from_secs(1_800);
 const FAULT_PHASE_MS: std::ops::RangeInclusive<u64> = 10_000..=35_000;
 /// Extra time for an extended world, so that it crosses a minute boundary and a window closes.
 const EXTENDED_BY: Duration = Duration::from_secs(55);
+/// Extra time for a world with key rings, so that each goes through its three phases several times.
+const KEY_RINGS_EXTENDED_BY: Duration = Duration::from_secs(100);
 const CLIENTS: u64 = 3;
 const JOB_RUNNERS: u64 = 3;
 
@@ -81,7 +84,9 @@ async fn simulate(world: &Arc<World>, start_state: StartState, seed: u64, rng: &
     start_state.form_cluster(world, &mut operator, rng).await?;
     // The application is running with the adopted login.
     world.checker.on_consumer_switched(&setup::credential_name(0));
-    for number in 1..=CLIENTS {
+    // More clients would interrupt nearly every key rotation.
+    let clients = if world.has_key_rings { 1 } else { CLIENTS };
+    for number in 1..=clients {
         time::spawn(client(world, seed, number).run(Arc::clone(world)));
     }
     for (index, name) in setup::CONSUMERS.iter().enumerate() {
@@ -101,7 +106,10 @@ async fn simulate(world: &Arc<World>, start_state: StartState, seed: u64, rng: &
     if world.is_remote {
         time::spawn(worker_faults::run(Arc::clone(world), SeededRng::new(seed, 7)));
     }
-    if seed >= EXTENDED_FROM {
+    if world.has_key_rings {
+        faults_end_at += KEY_RINGS_EXTENDED_BY;
+        key_rings::spawn_consumers(world, seed);
+    } else if seed >= EXTENDED_FROM {
         faults_end_at += EXTENDED_BY;
         time::spawn(calendar::run(Arc::clone(world), client(world, seed, CLIENTS + 1)));
         time::spawn(takeover::run(Arc::clone(world), client(world, seed, CLIENTS + 2)));
@@ -156,7 +164,10 @@ async fn settle(world: &World, operator: &mut SimClient, rng: &mut SeededRng) ->
         }
         let running_nodes: Vec<_> = world.members.iter().filter_map(SimHost::node).collect();
         let state = world.checker.reference();
-        let decisions = operator_decisions(&state);
+        let mut decisions = operator_decisions(&state);
+        if world.has_key_rings {
+            decisions.extend(key_rings::lift_holds(&state));
+        }
         if let Some(command) = decisions.into_iter().next() {
             match any_node(&world.members, rng) {
                 Some(node) => drop(operator.propose(&node, command).await),

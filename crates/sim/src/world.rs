@@ -29,6 +29,8 @@ use crate::trace::lock;
 /// Worlds from this seed on also have windows, freezes, jobs, remote workers and unadopted logins. Lower seeds must keep drawing the
 /// same numbers, because the planted bugs are searched from their seeds.
 pub const EXTENDED_FROM: u64 = 1_000_000_000;
+/// Worlds from this seed on have key rings with signers and verifiers instead.
+pub const KEY_RINGS_FROM: u64 = 2_000_000_000;
 
 /// Timeout for forming the cluster.
 pub(crate) const START_TIMEOUT: Duration = Duration::from_secs(60);
@@ -68,6 +70,7 @@ pub(crate) struct World {
     pub(crate) uses_newest_level: bool,
     /// Whether only remote workers reach the target: in three of four extended worlds.
     pub(crate) is_remote: bool,
+    pub(crate) has_key_rings: bool,
     /// The nodes that the cluster was formed of.
     pub(crate) founders: BTreeSet<NodeId>,
     faults_ended: AtomicBool,
@@ -80,7 +83,8 @@ impl World {
         let checker = Checker::new(trace.clone());
         let network = SimNetwork::new(derive(seed, 1));
         let target = SimTarget::new(SeededRng::new(seed, 2), checker.clone(), trace.clone());
-        prepare_target(&target);
+        let has_key_rings = seed >= KEY_RINGS_FROM;
+        prepare_target(&target, has_key_rings);
         let workers = Workers::new(SeededRng::new(seed, 6), checker.clone());
         let founders: BTreeSet<NodeId> = (1..=size).map(NodeId).collect();
         let all_ids: BTreeSet<NodeId> = (1..=size + SPARE_HOSTS).map(NodeId).collect();
@@ -104,7 +108,8 @@ impl World {
             consumers_offline: setup::CONSUMERS.iter().map(|_| Arc::default()).collect(),
             checker,
             uses_newest_level: (seed > 0 && seed.is_multiple_of(4)) || seed >= EXTENDED_FROM,
-            is_remote: seed >= EXTENDED_FROM && seed % 4 != 3,
+            is_remote: (EXTENDED_FROM..KEY_RINGS_FROM).contains(&seed) && seed % 4 != 3,
+            has_key_rings,
             founders,
             faults_ended: AtomicBool::new(false),
             over: AtomicBool::new(false),
@@ -184,10 +189,10 @@ pub(crate) fn start_later(world: &Arc<World>, host_index: usize, pause: Duration
 }
 
 /// Sets up the target to accept the administrative user and the logins that will be adopted.
-fn prepare_target(target: &SimTarget) {
+fn prepare_target(target: &SimTarget, has_key_rings: bool) {
     target.add_user(setup::ADMIN, setup::ADMIN_SECRET);
     target.set_protected(setup::ADMIN, true);
-    for (user, secret) in setup::adopted_logins() {
+    for (user, secret) in setup::adopted_logins().filter(|_| !has_key_rings) {
         target.add_user(&user, secret);
     }
 }

@@ -39,6 +39,10 @@ const SITUATIONS: [&str; 12] = [
     "abort-spares-the-admin",
     "consumer-switches-user",
 ];
+/// The same for worlds with key rings.
+const KEY_RING_SEEDS: u32 = 1;
+const KEY_RING_SITUATIONS: [&str; 5] =
+    ["signer-switches-key", "signer-switches-back", "key-dropped", "key-revoked", "data-reencrypted"];
 
 #[test]
 fn invariants_hold_for_the_first_seeds() {
@@ -49,8 +53,19 @@ fn invariants_hold_for_the_first_seeds() {
 fn invariants_hold_with_windows_freezes_jobs_remote_workers_and_unadopted_logins() {
     let reports =
         assert_seeds_pass(sim::EXTENDED_FROM..sim::EXTENDED_FROM + u64::from(cases(EXTENDED_SEEDS)));
+    assert_situations_occur(&reports, &SITUATIONS);
+}
+
+#[test]
+fn no_signer_uses_a_key_that_a_required_verifier_lacks() {
+    let reports =
+        assert_seeds_pass(sim::KEY_RINGS_FROM..sim::KEY_RINGS_FROM + u64::from(cases(KEY_RING_SEEDS)));
+    assert_situations_occur(&reports, &KEY_RING_SITUATIONS);
+}
+
+fn assert_situations_occur(reports: &[sim::SimReport], expected: &[&str]) {
     let situations: Vec<_> = reports.iter().map(|report| &report.stats.situations).collect();
-    for situation in SITUATIONS {
+    for situation in expected {
         assert!(
             situations.iter().any(|counts| counts.contains_key(situation)),
             "{situation} never occurs: {situations:#?}"

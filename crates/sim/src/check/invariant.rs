@@ -92,6 +92,13 @@ invariants! {
     /// With two users, the login of a required consumer that follows the feed works, unless it was revoked, the consumer was
     /// waived, or `onOverlapEnd: retire` ended the overlap.
     ConsumersKeepLogins = "consumers-keep-logins";
+    /// No signer uses a key that a required verifier or a cached JWKS lacks, unless the key was revoked or put on hold, or
+    /// one of the two consumers was waived.
+    VerifiersHaveSigningKey = "verifiers-have-the-signing-key";
+    /// With the same exceptions, verifiers keep a key until its last token has expired.
+    TokensStayValid = "tokens-stay-valid";
+    /// No key ends while stored data is encrypted with it.
+    DataKeysSurvive = "data-keys-survive";
     /// No step disables the administrative user or cuts its sessions.
     AdminStaysEnabled = "admin-stays-enabled";
     /// A published secret was first verified at the target.

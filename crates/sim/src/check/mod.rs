@@ -4,6 +4,7 @@
 mod applications;
 mod end;
 mod invariant;
+mod key_rings;
 mod members;
 mod raft;
 mod step;
@@ -27,6 +28,7 @@ use model::{
 use tokio::sync::Notify;
 
 pub use invariant::Invariant;
+pub(crate) use key_rings::RingCopy;
 
 use crate::{
     secrets::Secret,
@@ -93,6 +95,7 @@ struct CheckerHistory {
     destroyed_logins: BTreeSet<(String, Secret)>,
     /// The logins that the required consumer uses.
     consumer_logins: BTreeMap<CredentialName, applications::ConsumerLogin>,
+    key_rings: BTreeMap<CredentialName, key_rings::RingUsage>,
     /// The audit log position of each client write, by its unique actor, and whether it was refused.
     committed_writes: BTreeMap<String, (u64, bool)>,
     /// The audit log position of the last acknowledged write.

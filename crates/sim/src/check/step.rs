@@ -12,7 +12,7 @@ use model::{
     resource::credential::{Version, VersionState},
 };
 
-use super::{CheckerHistory, Invariant, InvariantResult, applications, ensure, violated, waiting};
+use super::{CheckerHistory, Invariant, InvariantResult, applications, ensure, key_rings, violated, waiting};
 use crate::secrets::login;
 
 pub(super) fn check(
@@ -48,6 +48,7 @@ pub(super) fn check(
     check_versions(history, before, after, &stamped.command)?;
     check_grants(before, after, &stamped.command)?;
     waiting::check(history, before, after, &stamped.command)?;
+    key_rings::check_step(history, before, after, &stamped.command)?;
     let due = after.next_due().filter(|due| *due <= after.now());
     let is_tick = matches!(stamped.command, Command::Tick(_));
     ensure(!is_tick || due.is_none(), Invariant::TicksLeaveNothing, || {

@@ -87,7 +87,9 @@ pub(super) fn something_logs_in(
     contents: &TargetContents,
     request: &TargetRequest,
 ) -> InvariantResult {
-    for credential in state.credentials().values().filter(|row| row.current.is_some()) {
+    for credential in
+        state.credentials().values().filter(|row| row.current.is_some() && !state.has_key_ring(row))
+    {
         let has_working_login = state
             .versions_of(&credential.name)
             .filter(|version| version.state.is_live())
@@ -102,6 +104,9 @@ pub(super) fn something_logs_in(
 
 /// The secrets of versions that holders should use, with their users.
 pub(super) fn usable_logins(state: &State) -> Vec<(String, Secret)> {
-    let current = state.versions().values().filter(|version| version.state == VersionState::Active);
+    let logins = state.credentials().values().filter(|row| !state.has_key_ring(row));
+    let current = logins
+        .flat_map(|row| state.versions_of(&row.name))
+        .filter(|version| version.state == VersionState::Active);
     current.filter_map(login).collect()
 }
