@@ -1,0 +1,79 @@
+//! The examples of docs/guides/signing-keys.md run under steady traffic while their keys rotate.
+
+mod scenario;
+mod site;
+mod traffic;
+
+use self::{
+    site::{Program, Role, Site},
+    traffic::{Traffic, Validity},
+};
+
+#[tokio::test]
+async fn pyjwt_and_jose_accept_every_token_until_its_key_is_revoked() {
+    let mut site = Site::declare("access-tokens").await;
+    site.add("orders", Role::Verifier, Program::Flask("token_server:app")).await;
+    site.add("login", Role::Signer, Program::Flask("token_server:app")).await;
+    site.add("billing", Role::Both, Program::Node("./tokens.mjs")).await;
+    site.add("gateway", Role::JwksPoller, Program::Node("./gateway.mjs")).await;
+    site.create_first_key().await;
+
+    scenario::rotate_and_revoke(&site, Validity::TokenLifetime).await;
+    assert!(!site.services[0].ring().to_string().contains("PRIVATE KEY"));
+    assert!(site.services[1].ring().to_string().contains("PRIVATE KEY"));
+}
+
+#[tokio::test]
+async fn django_users_stay_signed_in_until_the_key_is_revoked() {
+    let mut site = Site::declare("django-secret").await;
+    site.add("web", Role::Both, Program::Django).await;
+    site.add("web-2", Role::Both, Program::Django).await;
+    assert!(site.services[0].ring()["key"] == site::IMPORTED_SECRET);
+    site.run("python -m django migrate").await;
+
+    scenario::rotate_and_revoke(&site, Validity::Unlimited).await;
+}
+
+#[tokio::test]
+async fn a_receiver_accepts_every_webhook_until_its_secret_is_revoked() {
+    let mut site = Site::declare("webhook-secret").await;
+    site.add("shipping", Role::Verifier, Program::Flask("webhook_server:app")).await;
+    site.add("payments", Role::Signer, Program::Flask("webhook_server:app")).await;
+    site.create_first_key().await;
+
+    scenario::rotate_and_revoke(&site, Validity::TokenLifetime).await;
+}
+
+#[tokio::test]
+async fn stored_data_stays_readable_because_its_key_waits_for_reencryption() {
+    let mut site = Site::declare("notes-key").await;
+    site.add("notes", Role::Both, Program::Flask("note_server:app")).await;
+    site.add("notes-2", Role::Both, Program::Flask("note_server:app")).await;
+    site.create_first_key().await;
+
+    let traffic = Traffic::new(&site, Validity::Unlimited);
+    let rotations = async {
+        for version in 2..=6 {
+            site.run_guide_command("rotate-data-key", &[("version 2", &format!("version {version}"))]).await;
+            traffic.wait_for_rounds().await;
+            site.wait_for_ring(&format!("{version},{}", version - 1)).await;
+            site.run_guide_command("reencrypt", &[]).await;
+            site.stage.wait_until_settled(&site.newest_rotation().await).await;
+            site.wait_for_ring(&version.to_string()).await;
+        }
+
+        site.run("revolve rotate notes-key").await;
+        traffic.wait_for_rounds().await;
+        let id = site.newest_rotation().await;
+        site.run_guide_command("abort", &[("rot-7", &id)]).await;
+        site.wait_for_ring("6,7").await;
+        let is_ready = |it: &client::v1::Rotation| it.awaits_reencryption && it.waiting_for.is_empty();
+        site.stage.wait_for_rotation_state(&id, "only re-encryption is missing", is_ready).await;
+        site.run_guide_command("reencrypt", &[]).await;
+        site.wait_for_ring("6").await;
+
+        let refusal = site.run("! revolve revoke notes-key --yes 2>&1").await;
+        assert!(refusal.contains("encryptsData"), "{refusal}");
+    };
+    traffic.run_during(rotations).await;
+}
