@@ -124,7 +124,7 @@ impl Param {
     /// Whether the value usually has line breaks, judging by the format that its help names.
     #[must_use]
     pub fn is_multiline(&self) -> bool {
-        ["PEM", "YAML", "JSON"].iter().any(|format| self.help.contains(format))
+        ["PEM", "OpenSSH", "YAML", "JSON"].iter().any(|format| self.help.contains(format))
     }
 
     const fn can_redirect_secrets(&self) -> bool {

@@ -50,6 +50,11 @@ spec:
                 maxLength: 63
                 pattern: ^[a-z0-9][a-z0-9._-]*$
                 type: string
+              keyRole:
+                description: "How the workloads use a key ring: `verifier` (the default), `signer` or `both`."
+                nullable: true
+                pattern: ^(verifier|signer|both)$
+                type: string
               keys:
                 additionalProperties:
                   type: string
@@ -74,6 +79,12 @@ spec:
                 maxLength: 253
                 nullable: true
                 pattern: ^[a-z0-9][a-z0-9.-]*$
+                type: string
+              secretType:
+                description: >-
+                  The type of the Secret, such as `kubernetes.io/tls`. The type of an existing
+                  Secret cannot be changed.
+                nullable: true
                 type: string
               writeSecret:
                 description: "`false` waits for another tool to write the Secret, and `true` takes its keys over from other tools."
@@ -208,6 +219,14 @@ spec:
                 type: array
               namespaces:
                 description: The namespaces that get the access.
+                items:
+                  type: string
+                type: array
+              signingKeys:
+                default: []
+                description: >-
+                  The key rings among `credentials` that they may bind as signers, which receive
+                  private keys.
                 items:
                   type: string
                 type: array
@@ -937,6 +956,26 @@ spec:
               identity:
                 description: The identity it belongs to
                 type: string
+              issuedBy:
+                description: "For a certificate: the trust bundle that holds its authority. A rotation of the bundle replaces the certificate"
+                type: string
+              keyRing:
+                description: The settings of a signing key or trust bundle
+                properties:
+                  encryptsData:
+                    description: Keeps an old key until every consumer reports that it has re-encrypted its data
+                    type: boolean
+                  jwksMaxAge:
+                    description: Publishes the public keys as a JWKS, which clients may cache for this long
+                    pattern: ^[0-9]
+                    type: string
+                  tokenLifetime:
+                    description: >-
+                      The longest lifetime of a token or session. Verifiers keep the old key this
+                      long after signers have switched
+                    pattern: ^[0-9]
+                    type: string
+                type: object
               leakDeadline:
                 description: How long `replace-first` lets a leaked version work at most; `5m` by default
                 pattern: ^[0-9]
@@ -1015,7 +1054,9 @@ spec:
                 description: The target that accepts it
                 type: string
               usernames:
-                description: One user, or two for `alternating-users`
+                description: >-
+                  One user, or two for `alternating-users`. Omit this and `strategy` for a
+                  signing key, certificate or trust bundle
                 items:
                   type: string
                 type: array
@@ -1407,6 +1448,39 @@ spec:
                   running instances always must
                 minimum: 1.0
                 type: integer
+              keyRole:
+                description: >-
+                  How it uses keys; `verifier` by default. A verifier never receives the private
+                  half of a key pair
+                enum:
+                - verifier
+                - signer
+                - both
+                type: string
+              keys:
+                description: Its role and check URL for individual keys
+                items:
+                  description: How a consumer uses one key ring
+                  properties:
+                    checkUrl:
+                      description: >-
+                        A URL at which Revolve tests which keys the consumer accepts. Only an admin may
+                        set this
+                      type: string
+                    credential:
+                      description: The credential that has the key ring
+                      type: string
+                    role:
+                      description: The consumer's `keyRole` by default
+                      enum:
+                      - verifier
+                      - signer
+                      - both
+                      type: string
+                  required:
+                  - credential
+                  type: object
+                type: array
               listenOnly:
                 description: Whether it receives only events and no secrets
                 type: boolean
@@ -1692,6 +1766,8 @@ spec:
                   - history-unarchived
                   - key-expiring
                   - secret-leaked
+                  - key-rotation-waiting
+                  - revoked-key-trusted
                   type: string
                 type: array
               kind:
