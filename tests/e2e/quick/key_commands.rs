@@ -17,6 +17,9 @@ async fn declarations_round_trip_and_only_an_admin_exposes_a_key() {
     let cluster = &scene.cluster;
     succeed(cluster, &["plan", "-f", &scene.write("keys.yaml", &declarations(true))]);
     let operator = scene.token_file("operator", &cluster.token("operator", "olga", "operator").await);
+    succeed(cluster, &["consumer", "register", "reader", "--owner=team", "--all"]);
+    let by_name = ["consumer", "register", "reader", "--owner=team", "--credential=data"];
+    assert_refused(&cluster.cli_as(&operator, by_name), "would read the key ring");
     let check_url = format!("--check-url=data=http://{}/check", cluster.client_address(1));
     for (flag, refusal) in
         [("--key-role=signer", "would read private keys"), (&check_url, "would receive tokens")]

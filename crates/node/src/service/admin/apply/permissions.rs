@@ -42,7 +42,10 @@ pub fn check(
             return Err(CallError::refused(Code::PermissionDenied, message));
         }
     }
-    if !can_read_secrets && let Some(reason) = label_exposure_reason(before, &simulation.after) {
+    if !can_read_secrets
+        && let Some(reason) = label_exposure_reason(before, &simulation.after)
+            .or_else(|| ring_exposure_reason(before, &simulation.after))
+    {
         let message = format!("{reason}: an admin has to declare it");
         return Err(CallError::refused(Code::PermissionDenied, message));
     }
@@ -82,6 +85,19 @@ fn label_exposure_reason(before: &State, after: &State) -> Option<String> {
         };
         let credential = consumer.subscription.credentials.iter().find(is_new)?;
         Some(format!("consumer `{}` would read credential `{credential}` by its labels", consumer.name))
+    })
+}
+
+/// Detects a subscriber to `all` that would gain a key ring, which such a subscription does not include.
+fn ring_exposure_reason(before: &State, after: &State) -> Option<String> {
+    before.consumers().values().filter(|old| old.subscription.all).find_map(|old| {
+        let new = after
+            .consumers()
+            .get(&old.name)
+            .filter(|new| *new != old && has_live_token(before, &old.name))?;
+        let mut rings = before.credentials().values().filter(|credential| before.has_key_ring(credential));
+        let ring = rings.find(|ring| new.holds_key_ring(ring) && !old.holds_key_ring(ring))?;
+        Some(format!("consumer `{}` would read the key ring `{}`", old.name, ring.name))
     })
 }
 
