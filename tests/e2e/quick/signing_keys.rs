@@ -70,6 +70,7 @@ async fn a_new_ring_neither_waits_for_nor_breaks_a_reader_of_the_whole_feed() {
     stage.apply(resources(target("ES256"), credential())).await;
     stage.rotate().await;
 
+    http::json_request(&stage.cluster, 1, "/v1/feed?after=0", token.expose_secret(), None).await.unwrap();
     let enforced = json!({ "stage": "enforced", "ranges": [{ "first": 1, "last": 1 }] });
     let path = "/v1/feed/acknowledgements";
     let (status, body) =

@@ -24,6 +24,8 @@ async fn an_existing_key_is_replaced_without_losing_its_restrictions() {
     .await;
 
     stage.declare(stage.target(&[login_user, ("key_options", options)]), credential(&key)).await.unwrap();
+    let check = stage.cluster.cli(["leak", "check", stage.directory.path().join("old").to_str().unwrap()]);
+    assert_eq!(check.status.code(), Some(2), "the original file is recognized: {check:?}");
     stage.save_current_key("adopted").await;
     assert!(stage.accepts(server, "adopted"));
     stage.rotate().await;

@@ -101,8 +101,11 @@ async fn wait_for_replacement(
         let has_value = active_version(&query::fetch_credential(client, credential).await?).is_some();
         let request = ListRotationsRequest { credential: credential.to_owned(), ..Default::default() };
         let mut rotations = client.rotations(request).await?.rotations.into_iter();
-        let rotation =
-            rotations.find(|rotation| rotation.cause == "revoked" && rotation.started_ms >= revocation.at.0);
+        // The open rotation of a key ring goes on as the replacement.
+        let rotation = rotations.find(|rotation| {
+            rotation.cause == "revoked" && rotation.started_ms >= revocation.at.0
+                || !has_value && rotation.stage == "distribute"
+        });
         Ok(if rotation.is_some() || has_value || !is_replaced {
             PollStatus::Done(rotation.map(|rotation| rotation.id))
         } else {

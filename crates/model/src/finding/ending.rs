@@ -135,7 +135,8 @@ impl<'a> FindingSearch<'a> {
         };
         let (name, users) = (&rotation.credential, sanitize_line(&rotation.used_by));
         let text = if self.state.is_certificate(name) {
-            format!("not every address serves the current certificate of `{name}`: {users}")
+            let seen = format_to_second(rotation.last_used.unwrap_or_else(|| rotation.stage_entered_at()));
+            format!("at {seen}, not every address served the current certificate of `{name}`: {users}")
         } else {
             format!(
                 "every consumer of `{name}` reports that it has switched, but the old login is still used{end}: {users}"

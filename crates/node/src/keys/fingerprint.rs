@@ -77,6 +77,22 @@ impl Keyring {
         Ok(matches.collect())
     }
 
+    /// Seals an adopted value. A private key may have been converted, so its original form gets a fingerprint too.
+    pub(crate) fn seal_imported(
+        &self,
+        state: &State,
+        value: &SecretString,
+        original: &SecretString,
+        associated: &[u8],
+    ) -> Result<Ciphertext, KeyError> {
+        let sealed = self.data_key(state)?.seal(value, associated)?;
+        let Some(key) = self.fingerprint_key(state)? else { return Ok(sealed) };
+        let mut fingerprints = fingerprints_of(&key, value);
+        let block = private_key_block(original.expose_secret());
+        fingerprints.extend(block.map(|block| keyed_fingerprint(&key, &Sha256::digest(&*block).into())));
+        Ok(sealed.with_fingerprints(&fingerprints))
+    }
+
     pub fn new_fingerprint_key(&self, state: &State) -> Result<AddFingerprintKey, KeyError> {
         let mut bytes = Zeroizing::new([0; 32]);
         aws_lc_rs::rand::fill(bytes.as_mut_slice()).expect("the system's random generator works");
@@ -113,6 +129,13 @@ impl Keyring {
 
 fn keyed_fingerprint(key: &hmac::Key, digest: &[u8; 32]) -> Fingerprint {
     Fingerprint::from_hash(hmac::sign(key, digest).as_ref().try_into().expect("SHA-256 has 32 bytes"))
+}
+
+/// The first private key in PEM text, without indentation and with Unix line endings.
+fn private_key_block(text: &str) -> Option<Zeroizing<String>> {
+    let lines: Vec<_> = text.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
+    let mut markers = (0..lines.len()).filter(|index| lines[*index].ends_with("PRIVATE KEY-----"));
+    Some(Zeroizing::new(lines[markers.next()?..=markers.next()?].join("\n")))
 }
 
 /// The fingerprints of each secret field, with and without the white space around it.

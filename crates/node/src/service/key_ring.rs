@@ -129,6 +129,11 @@ fn render_ring(
     let cannot_open = |error: TaskError| CallError::Keys(error.to_string_with_causes());
     let target = credential_target(state, credential).map_err(cannot_open)?;
     let ring = open_ring(state, &*context.keys, credential).map_err(cannot_open)?;
+    // Applications still use the lost key, and an empty ring would make them drop it.
+    if ring.keys.is_empty() && state.lost().contains(&credential.name) {
+        let name = &credential.name;
+        return Err(CallError::Keys(format!("a restore lost the key of `{name}`: rotate the credential")));
+    }
     let rendered = ring.render(&target, is_signer).map_err(|fault| CallError::Internal(fault.message))?;
     Ok((ring, rendered))
 }

@@ -171,7 +171,7 @@ pub fn parse_endpoints(
         let port = port_text.map_or(Some(port), |port_text| port_text.parse().ok().filter(|port| *port > 0));
         let host = host.trim_start_matches('[').trim_end_matches(']');
         match port {
-            Some(port) if !host.is_empty() => {
+            Some(port) if !host.is_empty() && !entry.contains("://") => {
                 check_host(name, host)?;
                 Ok(Endpoint { host: host.to_owned(), port })
             }

@@ -401,7 +401,8 @@ impl ResourceParser<'_> {
                 .map_err(|error| FieldError::new("adoptPassword", error))?,
             _ => password.clone().into(),
         };
-        let sealed = self.call.context.keys.seal(self.state, &value.to_text(), &associated_data)?;
+        let sealed =
+            self.call.context.keys.seal_imported(self.state, &value.to_text(), password, &associated_data)?;
         Ok(Some(AdoptedSecret {
             username: put.strategy.next_username(None).to_owned(),
             version,

@@ -225,6 +225,7 @@ pub(super) async fn check_targets(
             && !is_existing_schedule(before, change)
         {
             notes.extend(no_consumer_warning(after, put));
+            notes.extend(no_token_lifetime_warning(after, put));
             notes.extend(rotation_frequency_warning(after, put));
         }
         if let Command::PutCredential(put) = command {
@@ -392,6 +393,20 @@ fn rotation_frequency_warning(state: &State, put: &PutSchedule) -> Option<String
     let credential = state.credentials().get(&put.credential)?;
     let mut stores = credential.stores.iter().filter_map(|placement| state.stores().get(&placement.store));
     stores.find_map(|store| store::find_store_kind(&store.kind).ok()?.frequency_warning(period))
+}
+
+/// Only keys that Revolve generates sign tokens. A trust bundle waits for its certificates instead.
+fn no_token_lifetime_warning(state: &State, put: &PutSchedule) -> Option<String> {
+    let credential = state.credentials().get(&put.credential).filter(|row| state.has_key_ring(row))?;
+    let (policy, target) = (credential.key_ring_policy(), state.targets().get(&credential.target)?);
+    let is_generated =
+        find_target_kind(&target.provider).ok()?.capabilities(target).origin == ValueOrigin::Generated;
+    (is_generated && policy.token_lifetime.0 == 0 && !policy.encrypts_data).then(|| {
+        format!(
+            "`{}` has no `keyRing.tokenLifetime`: its old tokens are refused as soon as the signers have switched",
+            credential.name
+        )
+    })
 }
 
 /// Warns how long the old login keeps working after a rotation if no required consumer acknowledges the switch.
