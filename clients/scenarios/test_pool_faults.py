@@ -1,0 +1,61 @@
+"""The pool helpers, when something goes wrong during a rotation."""
+
+from concurrent.futures import ThreadPoolExecutor
+
+from proxy import problem
+from servers import BLOCKED_ORDER, eventually
+
+
+def test_a_long_query_does_not_delay_a_revocation(app, service, postgres):
+    old = app.login()
+    with ThreadPoolExecutor() as executor, postgres.blocking_order():
+        blocked = executor.submit(service.query, BLOCKED_ORDER)
+        eventually(lambda: "advisory" in postgres.sessions(old["username"]))
+        app.wait_for_stage(app.start_rotation(), "drain")
+        eventually(lambda: service.query() == app.login()["username"])
+        hold = app.revoke("hold")
+        app.wait_for_acknowledgement(hold["revisions"][0])
+        assert blocked.result() is None
+
+
+def test_a_login_that_does_not_work_is_reported_and_not_used(app, service):
+    def corrupt_password(request):
+        response = app.proxy.forward(request)
+        if response and request.route.endswith("/secret"):
+            response.document["password"] += "x"
+        return response
+
+    user, app.proxy.handle = service.query(), corrupt_password
+    rotation = app.start_rotation()
+    app.wait_for_stage(rotation, "drain")
+    eventually(lambda: app.proxy.receipts(app.last_revision(), "failed"))
+    assert service.query() == user
+    assert not app.proxy.receipts(app.last_revision())
+    app.proxy.handle = app.proxy.forward
+    app.wait_for_stage(rotation, "settled")
+    assert service.query() == app.login()["username"] != user
+
+
+def test_a_pool_catches_up_from_a_snapshot(app, service):
+    def refuse_once(_request):
+        app.proxy.handle = app.proxy.forward
+        return problem(410, "history_gone")
+
+    app.proxy.down = {1, 2, 3}
+    rotation = app.start_rotation()
+    app.wait_for_stage(rotation, "drain")
+    app.proxy.handle, app.proxy.down = refuse_once, set()
+    app.wait_for_stage(rotation, "settled")
+    assert service.query() == app.login()["username"]
+
+
+def test_events_about_another_credential_are_not_acknowledged(app, service):
+    other = f"{app.name}-other"
+    login = {"strategy": "overlapping", "usernames": [other], "adoptPassword": {"env": "SECRET"}}
+    app.cluster.declare("Credential", other, secret=3 * other, identity=app.name, target="partner", **login)
+    app.declare("Consumer", owner="team", subscription={"credentials": [app.name, other]})
+    app.wait_for_acknowledgement(app.create_two_events()[-1]["revision"])
+    hold = app.cluster.post("revocations", credential=other, version=1, reasonCode="hold", reason="test")
+    app.wait_for_stage(app.start_rotation(), "settled")
+    assert not app.proxy.receipts(hold["revisions"][0])
+    assert service.query() == app.login()["username"]
