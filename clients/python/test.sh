@@ -16,7 +16,7 @@ python -m build -qq --no-isolation --outdir "$environment/dist" .
 pip install --quiet --disable-pip-version-check --no-deps --no-index --force-reinstall "$environment"/dist/*.whl
 mypy src
 # These see the types of the installed package.
-mypy tests examples
+mypy tests examples scenarios
 python -m pytest --quiet -p no:cacheprovider | tee "$environment/output.txt"
 # As `cargo xtask test` counts.
 echo "test result: ok. $(sed -n 's/ passed.*//p' "$environment/output.txt") passed; 0 failed"

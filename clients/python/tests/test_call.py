@@ -65,3 +65,17 @@ def test_a_lease_is_ended_under_its_id_and_hides_its_password() -> None:
     issued, *ended = [json.loads(json.dumps(request.body)) for request in script.requests]
     assert issued == {"target": "pg-main", "role": "readonly", "task": "t"}
     assert [body["id"] for body in ended] == ["lease-7", "lease-7"]
+
+
+@pytest.mark.parametrize("header", ["3600", "Fri, 01 Jan 2100 00:00:00 GMT"])
+def test_a_retry_after_beyond_the_timeout_is_capped_and_fails_the_call(header: str) -> None:
+    with pytest.raises(RevolveError) as raised:
+        Script(Answer(429, b"", header)).run(Calls(Servers(NODES)).secret("db"))
+    assert raised.value.retry_after == 60
+
+
+@pytest.mark.parametrize("header", ["soon", "-1", "²", "Sat, 01 Jan 2000 00:00:00 GMT"])
+def test_an_invalid_or_past_retry_after_is_ignored(header: str) -> None:
+    script = Script(Answer(429, b"", header), MADE)
+    script.run(Calls(Servers(NODES)).get("revocations", "rev-1"))
+    assert 0 < script.requests[1].delay < 1

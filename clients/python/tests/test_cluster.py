@@ -187,7 +187,7 @@ def test_a_revocation_counts_here_at_once_and_without_news_everything_is_refused
 
 
 def test_the_program_of_the_guide_is_told_of_a_revocation(cluster: Cluster, partner: Client, tmp_path: Path) -> None:
-    (program,) = blocks("python")
+    program, *_ = blocks("python")
     place = FilePlace(tmp_path / "place.json")
     list(partner.follow(place=place, until_caught_up=True))
     with subprocess.Popen(

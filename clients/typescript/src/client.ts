@@ -4,6 +4,7 @@ import { KEY_RING_HEADERS, KeyRing } from "./key-ring.js";
 import { RevocationSet, type RevocationSetOptions } from "./revocation-set.js";
 import { Backoff, type ClientOptions, type Document, sleep, Transport } from "./transport.js";
 import type { Update } from "./update.js";
+import { Watcher, type WatchOptions } from "./watcher.js";
 
 /** Shortest and longest wait before a handler that has failed is called again. */
 const HANDLER_BACKOFF_MS = [1_000, 60_000] as const;
@@ -180,6 +181,11 @@ export class Client {
     }
   }
 
+  /** Reads the logins of `credentials`, and keeps them current for connection pools. */
+  watch(credentials: readonly string[], options: WatchOptions = {}): Promise<Watcher> {
+    return Watcher.start(this, this.#transport.clone(), credentials, options);
+  }
+
   /** Keeps the revocations of this consumer here, so that each request can be checked without a call. */
   revocationSet(options: RevocationSetOptions = {}): RevocationSet {
     return new RevocationSet(this.#transport, options);
@@ -220,8 +226,9 @@ export class Client {
   }
 
   /** The current value of a credential. */
-  async secret(credential: string): Promise<Secret> {
-    return new Secret(await this.call("GET", `/v1/credentials/${segment(credential)}/secret`));
+  async secret(credential: string, options: { signal?: AbortSignal } = {}): Promise<Secret> {
+    const path = `/v1/credentials/${segment(credential)}/secret`;
+    return new Secret(await this.#transport.call({ method: "GET", path, signal: options.signal }));
   }
 
   /** Reads a key ring. Read it at startup and for every update, and follow the feed with `keyRings: true`. */

@@ -5,6 +5,7 @@ export interface ErrorDetails {
   status?: number | undefined;
   requestId?: string | undefined;
   retryable?: boolean;
+  retryAfterMs?: number;
   cause?: unknown;
 }
 
@@ -24,6 +25,8 @@ export class RevolveError extends Error {
   readonly requestId: string | undefined;
   /** Whether the same call may succeed later and cannot take effect twice. */
   readonly retryable: boolean;
+  /** The server's `Retry-After`, or 0. */
+  readonly retryAfterMs: number;
 
   constructor(message: string, details: ErrorDetails = {}) {
     super(message, { cause: details.cause });
@@ -32,6 +35,7 @@ export class RevolveError extends Error {
     this.status = details.status;
     this.requestId = details.requestId;
     this.retryable = details.retryable ?? false;
+    this.retryAfterMs = details.retryAfterMs ?? 0;
   }
 }
 

@@ -40,11 +40,12 @@ export interface FollowOptions {
   onRetry?: (why: RevolveError) => void;
 }
 
-/** What a `RevocationSet` wants otherwise. */
+/** What a `RevocationSet` or a `Watcher` wants otherwise. */
 export interface FeedDefaults {
   acknowledges: boolean;
   needsSnapshot: boolean;
   pollSeconds: number;
+  credentials?: readonly string[];
 }
 
 /**
@@ -99,6 +100,9 @@ export class Feed {
     const { instance = "" } = options;
     const named = keepsRunning && /^[ -~]+$/.test(instance) ? { "revolve-instance": instance } : {};
     this.#headers = { ...named, ...(options.keyRings && KEY_RING_HEADERS) };
+    if (defaults.credentials) {
+      this.#headers["revolve-instance-credentials"] = defaults.credentials.join(",");
+    }
   }
 
   /** Goes on at the saved place. */
@@ -175,14 +179,14 @@ export class Feed {
   }
 
   /** Asks once for what comes next. */
-  async poll(): Promise<void> {
+  async poll({ wait = true } = {}): Promise<void> {
     if (this.#needsSnapshot) {
       await this.#fetchSnapshot();
       return;
     }
     // The first answer says at once how far the cluster is.
     const isUrgent = this.#options.untilCaughtUp || this.heardAt === undefined || this.#unacknowledged !== undefined;
-    const seconds = isUrgent ? 0 : this.#pollSeconds;
+    const seconds = isUrgent || !wait ? 0 : this.#pollSeconds;
     const query = { after: `${this.#fetched}`, wait: `${seconds}s`, limit: `${PAGE_EVENTS}` };
     const askedAt = performance.now();
     const timeoutMs = seconds * 1_000 + REQUEST_TIMEOUT_MS;
@@ -370,7 +374,7 @@ export class Feed {
   #moveOn(why: RevolveError): void {
     this.#options.onRetry?.(why);
     this.#transport.moveOn();
-    this.#delayMs = this.#backoff.waitMs();
+    this.#delayMs = Math.max(this.#backoff.waitMs(), why.retryAfterMs);
   }
 }
 

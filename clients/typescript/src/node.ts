@@ -111,7 +111,8 @@ function fetchWith(files: Certificates): Fetch {
         try {
           const status = response.statusCode ?? 0;
           const body = await text(response);
-          resolve(new Response(status === 204 ? null : body, { status }));
+          const retryAfter = response.headers["retry-after"] ?? "";
+          resolve(new Response(status === 204 ? null : body, { status, headers: { "retry-after": retryAfter } }));
         } catch (error) {
           reject(error);
         }

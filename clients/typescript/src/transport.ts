@@ -2,6 +2,8 @@ import { RevolveError } from "./error.js";
 
 /** Longest wait for an answer, and for a cluster that is electing a leader. */
 export const REQUEST_TIMEOUT_MS = 10_000;
+/** Limits `Retry-After`, so that a wrong header cannot delay a revocation for long. */
+const MAX_RETRY_AFTER_MS = 60_000;
 
 /** Nothing was sent. */
 export const UNREACHABLE = "unreachable";
@@ -107,7 +109,7 @@ export class Transport {
     try {
       const url = `${server}${request.path}${query && `?${query}`}`;
       const response = await this.#fetch(url, { ...init, signal: deadline.signal });
-      return read(response.status, await response.text(), server);
+      return read(response, await response.text(), server);
     } catch (error) {
       request.signal?.throwIfAborted();
       if (error instanceof RevolveError) {
@@ -121,7 +123,7 @@ export class Transport {
 
   /**
    * Asks one server after the other, for as long as the call had no effect yet or may be repeated. While the cluster elects a
-   * leader, they are asked again.
+   * leader, they are asked again. A `Retry-After` beyond the timeout fails the call at once.
    */
   async call(request: Request): Promise<Document> {
     const giveUpAt = performance.now() + REQUEST_TIMEOUT_MS;
@@ -143,12 +145,17 @@ export class Transport {
         if (answer.code === OUTCOME_UNKNOWN && request.method !== "GET") {
           lost ??= answer;
         }
+        // A rate limit applies to this client, so it must wait before it tries another node.
+        if (answer.status === 429) {
+          break;
+        }
       }
+      const retryAfterMs = Math.max(...errors.map((error) => error.retryAfterMs));
       const answered = errors.findLast((error) => error.status !== undefined);
-      if (answered === undefined || performance.now() > giveUpAt) {
+      if (answered === undefined || performance.now() + retryAfterMs > giveUpAt) {
         throw lost ?? answered ?? unanswered(errors);
       }
-      await sleep(backoff.waitMs(), request.signal);
+      await sleep(Math.max(backoff.waitMs(), retryAfterMs), request.signal);
     }
   }
 
@@ -185,7 +192,7 @@ export function invalid(message: string, remedy: string): RevolveError {
 }
 
 /** A signal that is aborted after a time, or with another signal. */
-class Deadline {
+export class Deadline {
   readonly #controller = new AbortController();
   readonly #outer: AbortSignal | undefined;
   readonly #timer: ReturnType<typeof setTimeout>;
@@ -240,18 +247,19 @@ function unanswered(errors: RevolveError[]): RevolveError {
   );
 }
 
-function read(status: number, text: string, server: string): Document | RevolveError {
+function read(response: Response, text: string, server: string): Document | RevolveError {
+  const { status } = response;
   const isSuccess = status >= 200 && status < 300;
   const document = parseObject(text || "{}");
   if (isSuccess && document === undefined) {
     const message = `\`${server}\` does not answer as a node of Revolve does`;
     return new RevolveError(message, { code: "unexpected_answer", remedy: "see REVOLVE_ADDR", status });
   }
-  return isSuccess && document ? document : problem(document ?? {}, status, server);
+  return isSuccess && document ? document : problem(document ?? {}, response, server);
 }
 
 /** Reads `application/problem+json` (RFC 9457). */
-function problem(document: Document, status: number, server: string): RevolveError {
+function problem(document: Document, { status, headers }: Response, server: string): RevolveError {
   const text = (name: string) => (typeof document[name] === "string" ? document[name] || undefined : undefined);
   // Without a code, the answer is of a proxy.
   const code = status === 502 || status === 504 ? OUTCOME_UNKNOWN : `http_${status}`;
@@ -262,7 +270,13 @@ function problem(document: Document, status: number, server: string): RevolveErr
     status,
     requestId: text("requestId"),
     retryable: typeof retryable === "boolean" ? retryable : status === 429 || status === 503,
+    retryAfterMs: parseRetryAfter(headers.get("retry-after") ?? ""),
   });
+}
+
+function parseRetryAfter(header: string): number {
+  const ms = /^\d+$/.test(header) ? Number(header) * 1_000 : Date.parse(header) - Date.now();
+  return ms > 0 ? Math.min(ms, MAX_RETRY_AFTER_MS) : 0;
 }
 
 function parseObject(text: string): Document | undefined {

@@ -15,6 +15,7 @@ from ._key_ring import KeyRing
 from ._place import FilePlace, Place
 from ._revocation_set import Health, RevocationSet, Standing
 from ._update import Event, Snapshot, Update, Version
+from ._watcher import Watcher
 from ._webhook import WebhookAnswer, Webhooks
 
 __all__ = [
@@ -37,6 +38,7 @@ __all__ = [
     "Standing",
     "Update",
     "Version",
+    "Watcher",
     "WebhookAnswer",
     "Webhooks",
 ]

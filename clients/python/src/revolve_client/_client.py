@@ -17,6 +17,7 @@ from ._revocation_set import RevocationSet, WhenStale
 from ._steps import Backoff, Document, Servers, call
 from ._transport import Transport
 from ._update import Update
+from ._watcher import Watcher
 
 if TYPE_CHECKING:
     from typing_extensions import Self, Unpack
@@ -88,6 +89,13 @@ class Client:
         Stop following the feed first. Do not call it after a failure: the rollout should stay halted then.
         """
         self._transport.run(self._calls.leave(instance))
+
+    def watch(self, *credentials: str, instance: str | None = None) -> Watcher:
+        """Read the logins of `credentials`, and keep them current for connection pools.
+
+        `instance` must be unique in the consumer. It defaults to `REVOLVE_INSTANCE`, or else to a generated name.
+        """
+        return Watcher(self._options, credentials, instance)
 
     def revocation_set(
         self,

@@ -11,7 +11,7 @@ class RevolveError(Exception):
 
     `code` is stable and meant for programs: that of the cluster, such as `unknown_credential`, or one of this package,
     such as `unreachable`. `remedy` says what to do next. `retryable` says whether the same call may succeed later and
-    cannot take effect twice.
+    cannot take effect twice. `retry_after` is the server's `Retry-After` in seconds, or 0.
     """
 
     def __init__(  # noqa: PLR0913
@@ -23,6 +23,7 @@ class RevolveError(Exception):
         status: int | None = None,
         request_id: str | None = None,
         retryable: bool = False,
+        retry_after: float = 0.0,
     ) -> None:
         super().__init__(message)
         self.message = message
@@ -31,6 +32,7 @@ class RevolveError(Exception):
         self.status = status
         self.request_id = request_id
         self.retryable = retryable
+        self.retry_after = retry_after
 
     def __str__(self) -> str:
         next_step = f"; next: {self.remedy}" if self.remedy else ""

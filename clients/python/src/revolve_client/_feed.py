@@ -59,7 +59,7 @@ class FollowOptions(TypedDict, total=False):
 class Feed:
     """The state of a subscription. `next` returns an update, which stays the next one until `enforced` is called."""
 
-    def __init__(
+    def __init__(  # noqa: PLR0913
         self,
         servers: Servers,
         options: FollowOptions,
@@ -67,6 +67,7 @@ class Feed:
         acknowledges: bool = True,
         needs_snapshot: bool = False,
         poll_seconds: int = POLL_SECONDS,
+        credentials: tuple[str, ...] = (),
     ) -> None:
         self.position = 0
         """The revision up to which everything is handled."""
@@ -87,6 +88,8 @@ class Feed:
         name = self._instance or ""
         is_named = keeps_running and name != "" and name.isascii()
         self._headers = {"revolve-instance": name} if is_named else {}
+        if credentials:
+            self._headers["revolve-instance-credentials"] = ",".join(credentials)
         if options.get("key_rings"):
             self._headers |= KEY_RING_HEADERS
         self._checkpoints = options.get("checkpoints")
@@ -170,13 +173,13 @@ class Feed:
         if self._acknowledges and revision > 0:
             yield from self._answer((revision, revision), {"stage": "failed", "detail": describe(error)})
 
-    def poll(self) -> Steps[None]:
+    def poll(self, *, wait: bool = True) -> Steps[None]:
         """Ask once for what comes next."""
         if self._needs_snapshot:
             yield from self._fetch_snapshot()
             return
         # The first answer says at once how far the cluster is.
-        is_urgent = self._until_caught_up or self.heard_at is None or self._unacknowledged is not None
+        is_urgent = not wait or self._until_caught_up or self.heard_at is None or self._unacknowledged is not None
         seconds = 0 if is_urgent else self._poll_seconds
         query = {"after": str(self._fetched), "wait": f"{seconds}s", "limit": str(PAGE_EVENTS)}
         asked_at = time.monotonic()
@@ -337,6 +340,7 @@ class Feed:
         if not (is_transient and is_patient):
             raise error
         self._move_on(str(error))
+        self._delay = max(self._delay, error.retry_after)
 
     def _move_on(self, why: str) -> None:
         is_silent = time.monotonic() - self._reached_at > SILENCE_SECONDS

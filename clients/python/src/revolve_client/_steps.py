@@ -7,6 +7,8 @@ import random
 import time
 from collections.abc import Callable, Generator, Mapping, Sequence
 from dataclasses import dataclass, field
+from email.utils import parsedate_to_datetime
+from http import HTTPStatus
 from typing import Any, TypeAlias, TypeVar
 
 from ._error import RevolveError
@@ -15,6 +17,8 @@ REQUEST_TIMEOUT = 10.0
 """Longest wait for an answer, and for a cluster that is electing a leader, in seconds."""
 BACKOFF_MIN, BACKOFF_MAX = 0.1, 5.0
 """Shortest and longest wait between attempts, in seconds."""
+MAX_RETRY_AFTER = 60.0
+"""Limits `Retry-After`, in seconds, so that a wrong header cannot delay a revocation for long."""
 
 UNREACHABLE = "unreachable"
 """Nothing was sent."""
@@ -45,6 +49,7 @@ class Answer:
 
     status: int
     content: bytes = field(repr=False)
+    retry_after: str = ""
 
 
 @dataclass(frozen=True)
@@ -115,7 +120,7 @@ def call(  # noqa: PLR0913
 ) -> Steps[Document]:
     """Ask one server after the other, for as long as the call had no effect yet or may be repeated.
 
-    While the cluster elects a leader, they are asked again.
+    While the cluster elects a leader, they are asked again. A `Retry-After` beyond the timeout fails the call at once.
     """
     headers = dict(headers or {})
     if idempotency_key is not None:
@@ -147,10 +152,14 @@ def call(  # noqa: PLR0913
             # A read has no outcome that could matter.
             if answer.code == OUTCOME_UNKNOWN and method != "GET":
                 lost = lost or answer
+            # A rate limit applies to this client, so it must wait before it tries another node.
+            if answer.status == HTTPStatus.TOO_MANY_REQUESTS:
+                break
+        retry_after = max(error.retry_after for error in errors)
         answered = [error for error in errors if error.status is not None]
-        if not answered or time.monotonic() > give_up_at:
+        if not answered or time.monotonic() + retry_after > give_up_at:
             raise lost or (answered[-1] if answered else _unanswered(errors))
-        delay = backoff.wait()
+        delay = max(backoff.wait(), retry_after)
 
 
 def _unanswered(errors: list[RevolveError]) -> RevolveError:
@@ -172,10 +181,11 @@ def _read(answer: Answer, server: str) -> Document | RevolveError:
             message = f"`{server}` does not answer as a node of Revolve does"
             return RevolveError(message, code="unexpected_answer", remedy="see REVOLVE_ADDR", status=answer.status)
         document = {}
-    return document if is_success else _problem(document, answer.status, server)
+    return document if is_success else _problem(document, answer, server)
 
 
-def _problem(problem: Document, status: int, server: str) -> RevolveError:
+def _problem(problem: Document, answer: Answer, server: str) -> RevolveError:
+    status = answer.status
     # Without a code, the answer is of a proxy.
     code = OUTCOME_UNKNOWN if status in {502, 504} else f"http_{status}"
     return RevolveError(
@@ -185,4 +195,13 @@ def _problem(problem: Document, status: int, server: str) -> RevolveError:
         status=status,
         request_id=problem.get("requestId"),
         retryable=bool(problem.get("retryable", status in {429, 503})),
+        retry_after=_parse_retry_after(answer.retry_after),
     )
+
+
+def _parse_retry_after(header: str) -> float:
+    try:
+        seconds = float(header) if header.isdigit() else parsedate_to_datetime(header).timestamp() - time.time()
+    except (ValueError, OverflowError):
+        return 0.0
+    return min(max(seconds, 0.0), MAX_RETRY_AFTER)

@@ -49,7 +49,7 @@ class Transport:
             response = self._http.request(**_arguments(request, self._options))
         except httpx.HTTPError as error:
             return _explain(error, request, self._options, self._tls)
-        return Answer(response.status_code, response.content)
+        return Answer(response.status_code, response.content, response.headers.get("retry-after", ""))
 
 
 class AsyncTransport:
@@ -84,7 +84,7 @@ class AsyncTransport:
             response = await self._http.request(**_arguments(request, self._options))
         except httpx.HTTPError as error:
             return _explain(error, request, self._options, self._tls)
-        return Answer(response.status_code, response.content)
+        return Answer(response.status_code, response.content, response.headers.get("retry-after", ""))
 
 
 def _connection(options: Options, tls: ssl.SSLContext) -> dict[str, Any]:

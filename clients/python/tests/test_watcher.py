@@ -1,0 +1,97 @@
+"""Orders of events that the shared scenarios, with their real servers, do not reach."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+from datetime import datetime, timezone
+from typing import Any
+
+import httpx
+import pytest
+from cluster import eventually
+from sqlalchemy import StaticPool, create_engine
+
+from revolve_client import Client, RevolveError, Watcher
+from revolve_client.sqlalchemy import follow_credential
+
+
+class Node:
+    """Serves only the latest event of one credential."""
+
+    def __init__(self) -> None:
+        self.refuses_reads, self.reads, self.polls, self.acknowledged = False, 0, 0, 0
+        self.publish(0, "rotated", 1)
+
+    def publish(self, revision: int, kind: str, version: int) -> None:
+        position = {"revision": revision, "previousRevision": revision - 1}
+        self.event: dict[str, Any] = {**position, "kind": f"credential-{kind}", "credential": "db", "version": version}
+
+    def respond(self, request: httpx.Request) -> httpx.Response:
+        event = self.event | {"at": datetime.now(timezone.utc).isoformat(), "state": "active"}
+        match request.url.path.split("/")[-1]:
+            case "secret":
+                self.reads += 1
+                return httpx.Response(500 if self.refuses_reads else 200, json=event)
+            case "feed":
+                self.polls += 1
+            case "acknowledgements":
+                self.acknowledged = json.loads(request.content)["ranges"][0]["last"]
+        return httpx.Response(200, json=event | {"events": [event], "versions": [event], "upTo": event["revision"]})
+
+
+@pytest.fixture
+def node(monkeypatch: pytest.MonkeyPatch) -> Node:
+    node = Node()
+    monkeypatch.setattr(
+        "revolve_client._transport._connection", lambda *_: {"transport": httpx.MockTransport(node.respond)}
+    )
+    return node
+
+
+@pytest.fixture
+def watcher(node: Node) -> Iterator[Watcher]:
+    with Client("https://node.invalid", token="token") as client, client.watch("db") as watcher:
+        eventually(lambda: node.polls > 0)
+        yield watcher
+
+
+def test_a_revocation_applies_during_a_drain_even_if_reads_fail(node: Node, watcher: Watcher) -> None:
+    first = watcher.acquire_login("db")
+    node.publish(1, "rotated", 2)
+    eventually(lambda: first.is_retired)
+    second = watcher.acquire_login("db")
+    node.refuses_reads = True
+    node.publish(2, "revoked", 2)
+    eventually(lambda: second.is_retired)
+    with pytest.raises(RevolveError, match="no_secret"):
+        watcher.secret("db")
+    assert node.acknowledged == 0
+    first.release()
+    second.release()
+    eventually(lambda: node.acknowledged == 2)
+
+
+def test_a_rotation_is_not_acknowledged_until_its_login_is_read(node: Node, watcher: Watcher) -> None:
+    node.refuses_reads = True
+    node.publish(1, "rotated", 2)
+    eventually(lambda: node.reads > 3)
+    assert (watcher.secret("db").version, node.acknowledged) == (1, 0)
+    node.refuses_reads = False
+    eventually(lambda: node.acknowledged == 1)
+
+
+def test_a_snapshot_repairs_a_gap(node: Node, watcher: Watcher) -> None:
+    node.publish(5, "rotated", 3)
+    eventually(lambda: node.acknowledged == 5)
+    assert watcher.secret("db").version == 3
+
+
+def test_misuse_is_explained(watcher: Watcher) -> None:
+    with pytest.raises(RevolveError, match="not watched"):
+        watcher.secret("other")
+    with pytest.raises(RevolveError, match="StaticPool"):
+        follow_credential(watcher, "db", create_engine("sqlite://", poolclass=StaticPool))
+    watcher.close()
+    with pytest.raises(RevolveError, match="closed"):
+        watcher.secret("db")

@@ -1,0 +1,49 @@
+/** A pool for node-postgres that follows a credential. Needs the package `pg`. */
+import process from "node:process";
+import pg from "pg";
+import type { LoginRef, Watcher } from "./watcher.js";
+
+/** Creates a pool that logs in with the watcher's current login, and closes connections with an old one once they are idle. */
+export function createPool(watcher: Watcher, credential: string, config: Omit<pg.PoolConfig, "Client"> = {}): pg.Pool {
+  const logins = new WeakMap<object, LoginRef>();
+
+  class TrackedClient extends pg.Client {
+    declare connectionParameters: { user: string };
+
+    // @ts-expect-error The pool uses only the overload with a callback.
+    override connect(callback: (error: unknown) => void): void {
+      try {
+        const login = watcher.acquireLogin(credential, evictIdle);
+        logins.set(this, login);
+        // A `connectionString` would override a login in the constructor's options.
+        this.user = this.connectionParameters.user = login.secret.username ?? "";
+        this.password = login.secret.password ?? "";
+        this.once("end", login.release);
+        super.connect((error: unknown) => {
+          if (error) {
+            login.release();
+          }
+          callback(error);
+        });
+      } catch (error) {
+        logins.get(this)?.release();
+        process.nextTick(callback, error);
+      }
+    }
+  }
+
+  const pool = new pg.Pool({ ...config, Client: TrackedClient as unknown as typeof pg.Client });
+  pool.on("release", (_error, client) => {
+    if (logins.get(client)?.isRetired()) {
+      // The pool discards a client that is ending.
+      void (client as unknown as pg.Client).end();
+    }
+  });
+
+  /** Borrows all idle connections at once, so that each passes the listener above. */
+  function evictIdle(): Promise<unknown> {
+    return Promise.all(Array.from({ length: pool.idleCount }, async () => (await pool.connect()).release()));
+  }
+
+  return pool;
+}
