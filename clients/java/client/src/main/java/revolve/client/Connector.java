@@ -1,0 +1,154 @@
+package revolve.client;
+
+import java.io.PrintWriter;
+import java.lang.System.Logger.Level;
+import java.sql.Connection;
+import java.sql.SQLException;
+import java.sql.SQLFeatureNotSupportedException;
+import java.sql.SQLTransientConnectionException;
+import java.util.List;
+import java.util.Map;
+import java.util.concurrent.ConcurrentHashMap;
+import java.util.concurrent.CopyOnWriteArrayList;
+import java.util.function.LongPredicate;
+import javax.sql.DataSource;
+import revolve.client.Messages.Login;
+
+/** Opens a pool's physical connections with the current login, and tracks the version that each one uses. */
+final class Connector implements DataSource {
+    private final DataSource driver;
+    private final String credential;
+    private final Map<Connection, Long> versions = new ConcurrentHashMap<>();
+    /** The versions of the connections that are being opened. */
+    private final List<Long> opening = new CopyOnWriteArrayList<>();
+    /** Null while the credential has no valid version. */
+    private volatile Login current;
+
+    Connector(DataSource driver, String credential, Login login) {
+        this.driver = driver;
+        this.credential = credential;
+        current = login;
+    }
+
+    Login requireLogin() throws SQLException {
+        var login = current;
+        if (login == null) {
+            var message = "`%s` is revoked or on hold [no_secret]; next: revolve credential get %1$s";
+            throw new SQLTransientConnectionException(message.formatted(credential), "08004");
+        }
+        return login;
+    }
+
+    /** Keeps the old login unless the new one works from this host. */
+    void switchTo(Login login) throws SQLException {
+        if (!isCurrent(login.version())) {
+            driver.getConnection(login.username(), login.password()).close();
+            synchronized (this) {
+                current = login;
+            }
+            Transport.LOG.log(Level.INFO, "`{0}` switched to version {1}", credential, login.version());
+        }
+    }
+
+    /** Stops using these versions, and aborts their connections even during a query. */
+    void revoke(LongPredicate isRevoked) {
+        synchronized (this) {
+            if (current != null && isRevoked.test(current.version())) {
+                current = null;
+                Transport.LOG.log(Level.WARNING, "`{0}` is revoked or on hold; closing its connections", credential);
+            }
+        }
+        versions.forEach((connection, version) -> {
+            try {
+                if (isRevoked.test(version)) {
+                    connection.abort(Runnable::run);
+                }
+            } catch (SQLException error) {
+                Transport.LOG.log(Level.WARNING, "failed to abort a connection; waiting for it to close", error);
+            }
+        });
+    }
+
+    boolean isDrained() throws SQLException {
+        forgetClosed();
+        // A connection enters `versions` before it leaves `opening`, so this order cannot miss it.
+        return opening.stream().allMatch(this::isCurrent)
+                && versions.values().stream().allMatch(this::isCurrent);
+    }
+
+    @Override
+    public Connection getConnection() throws SQLException {
+        forgetClosed();
+        while (true) {
+            Login login;
+            synchronized (this) {
+                login = requireLogin();
+                opening.add(login.version());
+            }
+            try {
+                var connection = driver.getConnection(login.username(), login.password());
+                versions.put(connection, login.version());
+                if (isCurrent(login.version())) {
+                    return connection;
+                }
+                connection.close();
+            } finally {
+                opening.remove(login.version());
+            }
+        }
+    }
+
+    /** Ignores a login that is left in the pool's settings. */
+    @Override
+    public Connection getConnection(String username, String password) throws SQLException {
+        return getConnection();
+    }
+
+    @Override
+    public PrintWriter getLogWriter() throws SQLException {
+        return driver.getLogWriter();
+    }
+
+    @Override
+    public void setLogWriter(PrintWriter writer) throws SQLException {
+        driver.setLogWriter(writer);
+    }
+
+    @Override
+    public int getLoginTimeout() throws SQLException {
+        return driver.getLoginTimeout();
+    }
+
+    @Override
+    public void setLoginTimeout(int seconds) throws SQLException {
+        driver.setLoginTimeout(seconds);
+    }
+
+    @Override
+    public java.util.logging.Logger getParentLogger() throws SQLFeatureNotSupportedException {
+        return driver.getParentLogger();
+    }
+
+    @Override
+    public <T> T unwrap(Class<T> type) throws SQLException {
+        return driver.unwrap(type);
+    }
+
+    @Override
+    public boolean isWrapperFor(Class<?> type) throws SQLException {
+        return driver.isWrapperFor(type);
+    }
+
+    private boolean isCurrent(long version) {
+        var login = current;
+        return login != null && login.version() == version;
+    }
+
+    private void forgetClosed() throws SQLException {
+        for (var connection : versions.keySet()) {
+            if (connection.isClosed()) {
+                versions.remove(connection);
+            }
+        }
+    }
+}

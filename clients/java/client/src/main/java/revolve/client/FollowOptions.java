@@ -1,0 +1,24 @@
+package revolve.client;
+
+import java.nio.file.Path;
+
+/**
+ * How to follow the feed.
+ *
+ * @param instance the unique name of this process among the consumer's instances, or null if there is only one
+ * @param place the file that keeps the position, or null to start at the oldest event
+ * @param keyRings confirms that the handler reloads its key rings for every update
+ */
+public record FollowOptions(String instance, Path place, boolean keyRings) {
+    public FollowOptions {
+        if (instance != null && !instance.matches("[!-~]{1,253}")) {
+            throw RevolveException.invalidOptions(
+                    "the instance name is invalid", "use 1 to 253 ASCII characters without spaces");
+        }
+    }
+
+    /** Creates the options for a consumer without key rings. */
+    public FollowOptions(String instance, Path place) {
+        this(instance, place, false);
+    }
+}

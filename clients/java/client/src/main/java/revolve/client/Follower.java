@@ -1,0 +1,156 @@
+package revolve.client;
+
+import java.io.IOException;
+import java.lang.System.Logger.Level;
+import java.nio.file.Files;
+import java.nio.file.Path;
+import java.nio.file.StandardCopyOption;
+import java.nio.file.StandardOpenOption;
+import java.util.List;
+import java.util.Map;
+import java.util.concurrent.TimeUnit;
+import revolve.client.Messages.RangeInput;
+
+/** Runs {@link RevolveClient#follow}. */
+final class Follower {
+    /** The saved position, in the Python client's format. {@code unacknowledged} is a first and a last revision. */
+    private record Place(Long revision, String subscription, List<Long> unacknowledged) {}
+
+    private static final int MAX_TLS_FAILURES = 3;
+
+    private final Feed feed;
+    private final Retries retries;
+    private final Path file;
+    private final Update.Handler handler;
+    private Place saved;
+    private int tlsFailures;
+
+    Follower(Transport transport, FollowOptions options, Update.Handler handler) {
+        feed = new Feed(transport, options, Map.of());
+        retries = new Retries(transport);
+        file = options.place();
+        this.handler = handler;
+    }
+
+    void run() throws InterruptedException {
+        load();
+        while (!Thread.interrupted()) {
+            try {
+                enforceAll(feed.poll(Feed.POLL_SECONDS));
+                feed.acknowledge();
+                save(feed.fetched);
+                retries.reset();
+                tlsFailures = 0;
+            } catch (RevolveException error) {
+                pauseOrThrow(error);
+            }
+        }
+        throw new InterruptedException();
+    }
+
+    /** Acknowledges about once a second meanwhile, because a majority of the nodes writes each acknowledgement. */
+    private void enforceAll(List<? extends Update> updates) throws InterruptedException {
+        long acknowledgedAt = System.nanoTime();
+        for (var update : updates) {
+            enforce(update);
+            feed.markEnforced(update);
+            save(update.revision());
+            if (System.nanoTime() - acknowledgedAt > TimeUnit.SECONDS.toNanos(1)) {
+                sendReceipts(update, null);
+                acknowledgedAt = System.nanoTime();
+            }
+        }
+    }
+
+    private void enforce(Update update) throws InterruptedException {
+        var backoff = new Backoff(1_000, 60_000);
+        while (true) {
+            try {
+                handler.handle(update);
+                return;
+            } catch (InterruptedException error) {
+                throw error;
+            } catch (Exception error) {
+                // A shutdown is not a failure that should halt a rollout.
+                if (Thread.interrupted()) {
+                    throw new InterruptedException();
+                }
+                Transport.LOG.log(Level.ERROR, "failed to handle revision " + update.revision(), error);
+                sendReceipts(update, error);
+                Thread.sleep(backoff.nextMs(error));
+            }
+        }
+    }
+
+    private void sendReceipts(Update update, Exception failure) throws InterruptedException {
+        try {
+            feed.acknowledge();
+            if (failure != null) {
+                feed.reportFailure(update, failure);
+            }
+        } catch (RevolveException error) {
+            pauseOrThrow(error);
+        }
+    }
+
+    private void pauseOrThrow(RevolveException error) throws InterruptedException {
+        boolean isTransient =
+                switch (error.code()) {
+                    // A certificate and its key may be replaced one after the other.
+                    case "tls" -> ++tlsFailures <= MAX_TLS_FAILURES;
+                    case "outcome_unknown", "unexpected_answer", "invalid_options" -> true;
+                    default -> error.isRetryable() || error.status() >= 500;
+                };
+        if (!isTransient) {
+            throw error;
+        }
+        retries.pauseAfter(error);
+    }
+
+    private void load() {
+        if (file == null || Files.notExists(file)) {
+            return;
+        }
+        try {
+            saved = Json.parseOrNull(Files.readString(file), Place.class);
+        } catch (IOException error) {
+            throw inaccessible(error);
+        }
+        var range = saved == null ? null : saved.unacknowledged();
+        if (saved == null || saved.revision() == null || range != null && (range.size() != 2 || range.contains(null))) {
+            throw new RevolveException("invalid_place", "`" + file + "` holds no position", "remove it to start over");
+        }
+        feed.fetched = saved.revision();
+        feed.subscription = saved.subscription();
+        if (range != null) {
+            feed.unacknowledged.add(new RangeInput(range.get(0), range.get(1)));
+        }
+    }
+
+    private void save(long revision) throws InterruptedException {
+        var ranges = feed.unacknowledged;
+        var range = ranges.isEmpty()
+                ? null
+                : List.of(ranges.get(0).first(), ranges.get(ranges.size() - 1).last());
+        var place = new Place(revision, feed.subscription, range);
+        if (file == null || place.equals(saved)) {
+            return;
+        }
+        var temporary = file.resolveSibling(file.getFileName() + ".new");
+        try {
+            Files.deleteIfExists(temporary);
+            Files.writeString(temporary, Json.GSON.toJson(place), StandardOpenOption.CREATE, StandardOpenOption.SYNC);
+            Files.move(temporary, file, StandardCopyOption.ATOMIC_MOVE);
+            saved = place;
+        } catch (IOException error) {
+            if (Thread.interrupted()) {
+                throw new InterruptedException();
+            }
+            throw inaccessible(error);
+        }
+    }
+
+    private static RevolveException inaccessible(IOException error) {
+        return new RevolveException("invalid_place", "failed to access the position: " + error, "check its directory");
+    }
+}

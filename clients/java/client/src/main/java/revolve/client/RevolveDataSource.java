@@ -1,0 +1,240 @@
+package revolve.client;
+
+import static java.nio.charset.StandardCharsets.UTF_8;
+
+import com.zaxxer.hikari.HikariConfig;
+import com.zaxxer.hikari.HikariDataSource;
+import com.zaxxer.hikari.util.DriverDataSource;
+import java.lang.System.Logger.Level;
+import java.net.InetAddress;
+import java.net.URLEncoder;
+import java.net.UnknownHostException;
+import java.sql.Connection;
+import java.sql.SQLException;
+import java.time.Duration;
+import java.util.ArrayList;
+import java.util.List;
+import java.util.Map;
+import java.util.concurrent.atomic.AtomicInteger;
+import java.util.regex.Pattern;
+import revolve.client.Messages.Event;
+import revolve.client.Messages.Snapshot;
+
+/**
+ * A HikariCP pool that follows a credential. After a rotation it opens connections with the new login, closes the old
+ * ones as they are returned, and acknowledges once none is left. It keeps its login while the cluster is unreachable.
+ */
+public class RevolveDataSource extends HikariDataSource {
+    private static final Pattern LOGIN_IN_URL = Pattern.compile("(?i)[?&;](user(name)?|password)=|//[^/?;]*@");
+    private static final Map<String, String> SUBPROTOCOLS = Map.of("postgres", "postgresql", "mysql", "mysql");
+    private static final Duration EVICTION_INTERVAL = Duration.ofSeconds(10);
+    private static final AtomicInteger POOL_COUNT = new AtomicInteger();
+
+    private final RevolveClient client;
+    private final String credential;
+    private final String instance;
+    private final Feed feed;
+    private final long startRevision;
+    private final Connector connector;
+    private final Thread follower;
+
+    // Only the follower's thread uses these fields.
+    private final List<Update> pending = new ArrayList<>();
+    private boolean needsLogin;
+    private long evictedAt = System.nanoTime();
+
+    /**
+     * Reads the credential and starts following it. The pool connects at its first use.
+     *
+     * @param instance a name that is unique among the consumer's instances, or null for HOST-PID-CREDENTIAL-NUMBER
+     * @param config the pool's settings; without a JDBC URL, the pool connects to the credential's target
+     */
+    @SuppressWarnings("this-escape") // The class is not final only so that Spring can proxy it.
+    public RevolveDataSource(RevolveClient client, String credential, String instance, HikariConfig config) {
+        checkConfig(config);
+        this.client = client;
+        this.credential = RevolveClient.checkName(credential);
+        this.instance = instance == null ? defaultInstance(credential) : instance;
+        feed = new Feed(
+                client.transport,
+                new FollowOptions(this.instance, null),
+                Map.of("revolve-instance-credentials", credential));
+        // Registering first keeps a rotation from ending the login between the read and the first poll.
+        startRevision = feed.register();
+        try {
+            var login = client.secret(credential);
+            config.copyStateTo(this);
+            if (getJdbcUrl() == null) {
+                setJdbcUrl(targetUrl(login.connection()));
+            }
+            var driver =
+                    new DriverDataSource(getJdbcUrl(), getDriverClassName(), getDataSourceProperties(), null, null);
+            connector = new Connector(driver, credential, login);
+            setDataSource(connector);
+        } catch (RuntimeException error) {
+            leave();
+            throw error;
+        }
+        follower = new Thread(this::follow, "revolve-" + credential);
+        follower.setDaemon(true);
+        follower.start();
+    }
+
+    /** Fails at once while the credential is revoked or on hold. */
+    @Override
+    public Connection getConnection() throws SQLException {
+        connector.requireLogin();
+        return super.getConnection();
+    }
+
+    /** Closes the pool, and deregisters the instance so that rotations stop waiting for it. */
+    @Override
+    public void close() {
+        if (isClosed()) {
+            return;
+        }
+        follower.interrupt();
+        super.close();
+        try {
+            follower.join(getConnectionTimeout());
+        } catch (InterruptedException error) {
+            Thread.currentThread().interrupt();
+        }
+        leave();
+    }
+
+    /** Retries after every error, because an operator can fix even an expired token without a restart. */
+    private void follow() {
+        var retries = new Retries(client.transport);
+        try {
+            while (!isClosed()) {
+                try {
+                    // Polling goes on while connections drain, so that a long query cannot delay a revocation.
+                    feed.poll(pending.isEmpty() ? Feed.POLL_SECONDS : 1).forEach(this::observe);
+                    if (needsLogin) {
+                        reloadLogin();
+                    }
+                    acknowledgeIfDrained();
+                    retries.reset();
+                } catch (SQLException | RuntimeException error) {
+                    retries.pauseAfter(error);
+                }
+            }
+        } catch (InterruptedException closed) {
+            Thread.currentThread().interrupt();
+        }
+    }
+
+    private void observe(Update update) {
+        if (update instanceof Event event
+                && event.credential() != null
+                && !event.credential().equals(credential)) {
+            return;
+        }
+        pending.add(update);
+        // The first login already reflects these updates, such as a hold that has been lifted.
+        if (update.revision() <= startRevision) {
+            return;
+        }
+        if (update instanceof Snapshot snapshot) {
+            var valid = snapshot.versions().stream()
+                    .filter(row ->
+                            row.credential().equals(credential) && row.state().matches("active|tainted"))
+                    .map(row -> row.version())
+                    .toList();
+            connector.revoke(version -> !valid.contains(version));
+            needsLogin = true;
+        } else if (update instanceof Event event && event.credential() != null) {
+            connector.revoke(version -> event.kind().equals("credential-revoked") && event.version() == version);
+            needsLogin = true;
+        }
+    }
+
+    private void reloadLogin() throws SQLException, InterruptedException {
+        try {
+            connector.switchTo(client.secret(credential));
+        } catch (SQLException error) {
+            reportFailure(error);
+            throw error;
+        } catch (RevolveException error) {
+            if (!error.code().equals("no_secret")) {
+                if (error.status() != 0 && !error.isRetryable()) {
+                    reportFailure(error);
+                }
+                throw error;
+            }
+            connector.revoke(version -> true);
+        }
+        needsLogin = false;
+        evictConnections();
+    }
+
+    private void reportFailure(Exception error) throws InterruptedException {
+        if (!isClosed()) {
+            feed.reportFailure(pending.get(pending.size() - 1), error);
+        }
+    }
+
+    private void acknowledgeIfDrained() throws SQLException, InterruptedException {
+        if (connector.isDrained()) {
+            pending.forEach(feed::markEnforced);
+            pending.clear();
+        } else if (System.nanoTime() - evictedAt > EVICTION_INTERVAL.toNanos()) {
+            // An eviction misses a connection that HikariCP is still setting up.
+            evictConnections();
+        }
+        feed.acknowledge();
+    }
+
+    private void evictConnections() {
+        evictedAt = System.nanoTime();
+        var pool = getHikariPoolMXBean();
+        if (pool != null) {
+            pool.softEvictConnections();
+        }
+    }
+
+    private void leave() {
+        try {
+            client.leave(instance);
+        } catch (RevolveException error) {
+            Transport.LOG.log(Level.WARNING, "failed to deregister `{0}`: {1}", instance, error.getMessage());
+        }
+    }
+
+    static void checkConfig(HikariConfig config) {
+        if (config.getDataSource() != null
+                || config.getDataSourceClassName() != null
+                || config.getDataSourceJNDI() != null) {
+            throw RevolveException.invalidOptions("the pool cannot wrap another data source", "set a JDBC URL instead");
+        }
+        if (config.getJdbcUrl() != null
+                && LOGIN_IN_URL.matcher(config.getJdbcUrl()).find()) {
+            throw RevolveException.invalidOptions(
+                    "the login in the JDBC URL would override the credential", "remove it");
+        }
+    }
+
+    private static String targetUrl(Map<String, String> target) {
+        var subprotocol = SUBPROTOCOLS.get(target.getOrDefault("engine", ""));
+        var host = target.get("host");
+        if (subprotocol == null || host == null || host.startsWith("/") || !target.containsKey("port")) {
+            throw RevolveException.invalidOptions(
+                    "the target's JDBC URL is unknown", "set spring.datasource.url or HikariCP's jdbcUrl");
+        }
+        var address =
+                (host.contains(":") && !host.startsWith("[") ? "[" + host + "]" : host) + ":" + target.get("port");
+        return "jdbc:" + subprotocol + "://" + address + "/"
+                + URLEncoder.encode(target.getOrDefault("dbname", ""), UTF_8);
+    }
+
+    /** Two pools with one name would acknowledge for each other. */
+    private static String defaultInstance(String credential) {
+        try {
+            var host = InetAddress.getLocalHost().getHostName();
+            return host + "-" + ProcessHandle.current().pid() + "-" + credential + "-" + POOL_COUNT.incrementAndGet();
+        } catch (UnknownHostException error) {
+            throw RevolveException.invalidOptions("failed to resolve this host's name", "set an instance name");
+        }
+    }
+}
