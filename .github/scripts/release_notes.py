@@ -7,6 +7,7 @@ import re
 import sys
 import tomllib
 from pathlib import Path
+from xml.etree import ElementTree
 
 ROOT = Path(__file__).resolve().parents[2]
 
@@ -16,13 +17,21 @@ def read(path: str) -> str:
     return (ROOT / path).read_text(encoding="utf-8")
 
 
+def maven_version(path: str) -> str:
+    """Return the version of a Maven project, which a module inherits from its parent."""
+    project = ElementTree.fromstring(read(path))
+    return project.findtext("{*}version") or project.findtext("{*}parent/{*}version", "no version")
+
+
 def declared_versions() -> dict[str, str]:
     """Return the version that each manifest declares."""
     chart = dict(re.findall(r"^(\w+): (\S+)$", read("deploy/helm/revolve/Chart.yaml"), re.MULTILINE))
+    poms = [f"clients/java/{module}pom.xml" for module in ("", "client/", "starter/")]
     return {
         "Cargo.toml": tomllib.loads(read("Cargo.toml"))["workspace"]["package"]["version"],
         "clients/python/pyproject.toml": tomllib.loads(read("clients/python/pyproject.toml"))["project"]["version"],
         "clients/typescript/package.json": json.loads(read("clients/typescript/package.json"))["version"],
+        **{pom: maven_version(pom) for pom in poms},
         "deploy/helm/revolve/Chart.yaml (version)": chart["version"],
         "deploy/helm/revolve/Chart.yaml (appVersion)": chart["appVersion"],
     }

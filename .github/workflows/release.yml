@@ -56,6 +56,12 @@ jobs:
         with:
           node-version: 22
           package-manager-cache: false
+      # It installs Go.
+      - uses: mamba-org/setup-micromamba@v3
+        with:
+          micromamba-binary-path: /usr/local/bin/micromamba
+          init-shell: none
+          generate-run-shell: false
       - name: Prepare git and Python
         run: |
           git config --system --add safe.directory "$GITHUB_WORKSPACE"

@@ -1,4 +1,4 @@
-"""The clients for Python and TypeScript, each built in a copy of its folder."""
+"""The clients and integrations, each built in a copy of its directory."""
 
 import shutil
 import sys
@@ -24,3 +24,14 @@ def npm(release: Release) -> None:
         run("npm", "pkg", "set", f"repository={repository}", cwd=folder)
     run("npm", "ci", "--prefer-offline", "--no-audit", "--no-fund", cwd=folder)
     run("npm", "pack", "--pack-destination", release.out, cwd=folder)
+
+
+def scripted(release: Release) -> None:
+    """Build the packages that have their own `package.sh`."""
+    root = release.work / "scripted"
+    for directory in ("clients", "integrations"):
+        copy_tracked(ROOT / directory, root / directory)
+    for name in ("Cargo.toml", "LICENSE"):
+        shutil.copy(ROOT / name, root)
+    for script in sorted(root.glob("*/*/package.sh")):
+        run(script, release.out)

@@ -47,7 +47,8 @@ def _make(release: Release) -> None:
     files = linux.lay_out(release, manifests.pack(release))
     with ThreadPoolExecutor(os.cpu_count()) as pool:
         jobs = [pool.submit(make, release, files) for make in (linux.tar, linux.deb, linux.rpm)]
-        jobs += [pool.submit(make, release) for make in (image.pack, libraries.wheel, libraries.npm, sbom.pack)]
+        others = (libraries.scripted, image.pack, libraries.wheel, libraries.npm, sbom.pack)
+        jobs += [pool.submit(make, release) for make in others]
     for job in jobs:
         job.result()
 

@@ -15,7 +15,7 @@ from surroundings import DIST, PROGRAM, packed
 
 def test_every_file_has_its_checksum() -> None:
     checked = run("sha256sum", "--check", "--strict", "SHA256SUMS", cwd=DIST).splitlines()
-    assert len(checked) == len(list(DIST.iterdir())) - 1 == 9
+    assert len(checked) == len(list(DIST.iterdir())) - 1 == 13
 
 
 def test_every_package_has_the_version_of_the_program() -> None:
@@ -38,6 +38,9 @@ def test_the_clients_carry_the_licence() -> None:
     with zipfile.ZipFile(packed("*.whl")) as wheel:
         assert [wheel.read(name).decode() for name in wheel.namelist() if name.endswith("/LICENSE")] == [licence]
     assert run("tar", "-xOf", packed("revolve-client-*.tgz"), "package/LICENSE") == licence
+    assert run("tar", "-xOf", packed("revolve-go-*"), "revolve-go/LICENSE") == licence
+    assert run("tar", "-xOf", packed("revolve-action-*"), "LICENSE") == licence
+    assert zipfile.Path(packed("terraform-provider-*"), "LICENSE").read_text() == licence
 
 
 def test_the_sbom_lists_the_crates_of_the_program_and_not_of_its_tests() -> None:

@@ -41,6 +41,16 @@ runs:
         key: cargo-${{ inputs.cache-name }}-rust-1.95-${{ hashFiles('Cargo.lock', 'Cargo.toml') }}
         restore-keys: cargo-${{ inputs.cache-name }}-rust-1.95-
 
+    - name: Cache the Go builds
+      uses: actions/cache@v5
+      with:
+        path: |
+          ~/.cache/go-build
+          ~/.cache/staticcheck
+          ~/go/pkg/mod
+        key: clients-${{ inputs.cache-name }}-${{ hashFiles('clients/**/go.sum', 'integrations/*/go.sum', 'crates/xtask/pins/go-*') }}
+        restore-keys: clients-${{ inputs.cache-name }}-
+
     - name: Cache the binaries of earlier releases
       uses: actions/cache@v5
       with:

@@ -61,8 +61,9 @@ pub fn prepare_test_host() -> Result<PathBuf> {
 }
 
 fn build_packages(package: &PackageArgs) -> Result<()> {
-    tools::install(PACKAGING)?;
+    let variables = tools::install(PACKAGING)?;
     let mut pack = script_command("pack.py")?;
+    pack.envs(variables);
     match &package.program {
         Some(program) => pack.arg("--quick").arg(program),
         None => pack.arg(release::build()?),

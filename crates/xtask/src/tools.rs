@@ -187,7 +187,7 @@ pub fn install(tools: &[Tool]) -> Result<TestVariables> {
 
 /// Installs what is missing except system packages, and returns the variables that point to all of `tools`.
 pub fn prepare(tools: &[Tool]) -> Result<TestVariables> {
-    let (mut variables, mut programs) = (TestVariables::new(), Vec::new());
+    let (mut variables, mut programs, mut go_tools) = (TestVariables::new(), Vec::new(), Vec::new());
     for tool in tools {
         match *tool {
             Tool::File(variable, _)
@@ -217,7 +217,9 @@ pub fn prepare(tools: &[Tool]) -> Result<TestVariables> {
             Tool::Go(variable, modules) => {
                 let go =
                     variables.get(catalog::GO_VARIABLE).context("Go must be listed before its modules")?;
-                variables.insert(variable, modules.prepare(go)?.into());
+                let directory = modules.prepare(go)?;
+                go_tools.push(directory.join("bin"));
+                variables.insert(variable, directory.into());
             }
             Tool::Conda(variable, environments, path) => {
                 let paths = environments.iter().map(|it| Ok(it.prepare()?.join(path)));
@@ -234,6 +236,9 @@ pub fn prepare(tools: &[Tool]) -> Result<TestVariables> {
             }
             Tool::Root(_) => {}
         }
+    }
+    if let Some(go) = variables.get(catalog::GO_VARIABLE) {
+        variables.extend(go::script_variables(go.as_ref(), go_tools)?);
     }
     variables.insert(PROGRAMS_VARIABLE, std::env::join_paths(programs)?);
     Ok(variables)

@@ -67,8 +67,9 @@ pub fn collect(
 }
 
 fn script_command(script: &str, revolve: &Path) -> Command {
-    let mut command = clean_command(workspace_root().join(script));
-    command.arg(revolve);
+    let (path, arguments) = script.split_once(' ').unwrap_or((script, ""));
+    let mut command = clean_command(workspace_root().join(path));
+    command.arg(revolve).args(arguments.split_whitespace());
     command
 }
 

@@ -14,7 +14,7 @@ pub struct Suite {
     pub is_core: bool,
     /// The test targets of the package `tests` that have tests of this suite.
     pub targets: &'static [&'static str],
-    /// Scripts that take the `revolve` binary and run tests in another language.
+    /// Scripts that take the `revolve` binary and run tests in another language. Further arguments follow the path.
     pub scripts: &'static [&'static str],
     needs: &'static [Tools],
 }
@@ -36,9 +36,10 @@ pub const SUITES: &[Suite] = &[
     Suite::new("gate", E2E, &[tools::POSTGRES, tools::PGBOUNCER, tools::CURL, tools::MCP, tools::GENERATORS],
         "The gate between real PostgreSQL, HTTP and MCP clients and servers").core(),
     Suite::new("dashboard", E2E, &[tools::BROWSER, tools::POSTGRES], "The dashboard in Chromium, with accessibility checks").core(),
-    Suite::new("sdk", E2E, &[tools::PYTHON_CLIENT_TOOLS, tools::GENERATORS],
-        "The Python and TypeScript clients, and clients generated from the OpenAPI document")
-        .with_scripts(&["clients/python/test.sh", "clients/typescript/test.sh"]).core(),
+    Suite::new("sdk", E2E, &[tools::PYTHON_CLIENT_TOOLS, tools::GENERATORS, tools::GO_CHECKS, tools::JAVA],
+        "Linters, unit tests and generated code of the clients, the Terraform provider and the GitHub Action")
+        .with_scripts(&["clients/python/test.sh", "clients/typescript/test.sh", "clients/go/check.sh", "clients/java/check.sh",
+            "clients/check-protos.sh", "integrations/terraform/check.sh", "integrations/github-action/check.sh"]).core(),
     Suite::new("upgrade", &["upgrade"],
         &[&[Tool::Releases], tools::XZ, tools::FAKETIME, tools::POSTGRES, tools::AGE, tools::PYTHON, tools::GENERATORS],
         "Data, rolling upgrades, scripts and APIs of every earlier release").core(),
@@ -59,6 +60,15 @@ pub const SUITES: &[Suite] = &[
         "The tests of asyncpg and psycopg2 through a rotating gate, and the recorded use of real drivers"),
     Suite::new("frameworks", E2E, &[tools::POSTGRES, tools::FRAMEWORKS],
         "The guide's snippets for Django, Rails, Spring, Node.js and Go, under traffic through rotations and a revocation"),
+    Suite::new("clients", &[], &[tools::POSTGRES, tools::PYTHON_CLIENT_TOOLS, &[tools::GO], tools::JAVA, tools::NODE],
+        "The shared scenarios of the Go, Java, Python and TypeScript clients, and their pools under traffic")
+        .with_scripts(&["clients/scenarios/test.sh --language python", "clients/scenarios/test.sh --language java",
+            "clients/scenarios/test.sh --language go", "clients/scenarios/test.sh --language typescript"]),
+    Suite::new("terraform", &[], &[tools::POSTGRES, tools::PYTHON_CLIENT_TOOLS, &[tools::GO], tools::OPENTOFU],
+        "The Terraform provider with OpenTofu: apply, import, drift, and a search of state and plan for secrets")
+        .with_scripts(&["integrations/terraform/test.sh"]),
+    Suite::new("github-action", &[], &[tools::POSTGRES, tools::PYTHON_CLIENT_TOOLS, tools::NODE, tools::WORKFLOWS],
+        "The GitHub Action in act, with a local OIDC issuer").with_scripts(&["integrations/github-action/test.sh"]),
     Suite::new("psycopg", E2E, &[tools::POSTGRES, tools::PSYCOPG_TESTS], "The tests of psycopg 3 through a rotating gate"),
     Suite::new("http-api", E2E, &[tools::SCHEMATHESIS, tools::BROWSER, tools::IPROUTE], "The HTTP API under schemathesis, and from another origin"),
     Suite::new("aws", BOTH, &[tools::MOTO, tools::POSTGRES], "AWS access keys and Secrets Manager at the moto emulator; searches for leaks"),

@@ -17,6 +17,16 @@ macro_rules! npm {
     };
 }
 
+macro_rules! go_modules {
+    ($name:literal) => {
+        &GoModules {
+            name: $name,
+            go_mod: include_str!(concat!("../../pins/go-", $name, ".mod")),
+            go_sum: include_str!(concat!("../../pins/go-", $name, ".sum")),
+        }
+    };
+}
+
 /// Tools that are used together.
 pub type Tools = &'static [Tool];
 
@@ -117,17 +127,7 @@ pub const RSYSLOG: Tools = &[
     program("/usr/lib/*/rsyslog/lmnsd_gtls.so", "rsyslog-gnutls"),
 ];
 /// The OTLP receiver of the OpenTelemetry Collector, as a library.
-pub const OTLP_RECEIVER: Tools = &[
-    GO,
-    Tool::Go(
-        "REVOLVE_TEST_OTLP_MODULES",
-        &GoModules {
-            name: "otlp",
-            go_mod: include_str!("../../pins/go-otlp.mod"),
-            go_sum: include_str!("../../pins/go-otlp.sum"),
-        },
-    ),
-];
+pub const OTLP_RECEIVER: Tools = &[GO, Tool::Go("REVOLVE_TEST_OTLP_MODULES", go_modules!("otlp"))];
 /// A certified OpenID provider. Its version 9 needs Node.js 22.
 pub const OPENID_PROVIDER: Tools = &[Tool::Npm("REVOLVE_TEST_OPENID_MODULES", npm!("openid"))];
 /// A Kubernetes cluster with running pods, and the contents of its images.
@@ -251,14 +251,7 @@ pub const FRAMEWORKS: Tools = &[
     NODE[0],
     Tool::Npm("REVOLVE_TEST_PG_MODULES", npm!("pg")),
     GO,
-    Tool::Go(
-        "REVOLVE_TEST_PGX_MODULES",
-        &GoModules {
-            name: "pgx",
-            go_mod: include_str!("../../pins/go-pgx.mod"),
-            go_sum: include_str!("../../pins/go-pgx.sum"),
-        },
-    ),
+    Tool::Go("REVOLVE_TEST_PGX_MODULES", go_modules!("pgx")),
 ];
 /// The libraries with which partners verify webhooks, shared signals and status lists.
 pub const WEBHOOK_LIBRARIES: Tools = &[
@@ -289,6 +282,21 @@ pub const MAVEN: Tool = program("mvn", "maven");
 pub const GO_VARIABLE: &str = "REVOLVE_TEST_GO";
 pub const GO: Tool =
     Tool::Conda(GO_VARIABLE, &[CondaEnvironment { name: "go", package: "go-nocgo=1.26" }], "bin/go");
+/// Go with staticcheck, and protoc with the Go plugins. These use the Terraform provider's version of gRPC, so that it
+/// is compiled only once.
+pub const GO_CHECKS: Tools = &[
+    GO,
+    Tool::Go("REVOLVE_TEST_STATICCHECK_MODULES", go_modules!("staticcheck")),
+    Tool::Go("REVOLVE_TEST_PROTOBUF_MODULES", go_modules!("protobuf")),
+    program("protoc", "protobuf-compiler"),
+    program("/usr/include/google/protobuf/descriptor.proto", "libprotobuf-dev"),
+];
+pub const JAVA: Tools = &[JDBC[0], JDBC[1], MAVEN];
+pub const OPENTOFU: Tools = &[Tool::Conda(
+    "REVOLVE_TEST_TOFU",
+    &[CondaEnvironment { name: "opentofu", package: "opentofu=1.11.5" }],
+    "bin/tofu",
+)];
 /// The tools that build, lint and test the Python client.
 pub const PYTHON_CLIENT_TOOLS: Tools = &[Tool::Python(
     "REVOLVE_TEST_CLIENT_PYTHON",
@@ -336,11 +344,16 @@ pub const LINTERS: Tools = &[
     PACKAGING[0],
     PROMTOOL[0],
     SYSTEMD_ANALYZE[0],
+    WORKFLOWS[0],
+];
+/// The tools that lint and run GitHub workflows.
+pub const WORKFLOWS: Tools = &[
     Tool::Conda(
         ACTIONLINT_VARIABLE,
         &[CondaEnvironment { name: "actionlint", package: "actionlint=1.7" }],
         "bin/actionlint",
     ),
+    Tool::Conda("REVOLVE_TEST_ACT", &[CondaEnvironment { name: "act", package: "act=0.2.87" }], "bin/act"),
 ];
 pub const PACKAGING: Tools = &[
     Tool::Python("REVOLVE_TEST_PACKAGE_PYTHON", PACKAGE_VENV, "python"),
@@ -350,6 +363,9 @@ pub const PACKAGING: Tools = &[
     program("podman", "podman"),
     program("runc", "runc"),
     program("npm", "npm"),
+    program("javac", "default-jdk-headless"),
+    MAVEN,
+    GO,
 ];
 /// The tools that run containers on their own network.
 pub const CONTAINERS: Tools = &[

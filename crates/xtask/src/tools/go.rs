@@ -2,13 +2,17 @@
 
 use std::ffi::OsStr;
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::Result;
 
-use super::CachedInstall;
+use super::{CachedInstall, TestVariables};
 use crate::cargo::{run_checked, test_env_dir};
+
+/// With the same settings everywhere, builds in different directories share Go's build cache.
+const BUILD_SETTINGS: [(&str, &str); 3] =
+    [("CGO_ENABLED", "0"), ("GOFLAGS", "-trimpath"), ("GOTOOLCHAIN", "local")];
 
 /// The content of one module cache.
 pub struct GoModules {
@@ -22,7 +26,8 @@ impl GoModules {
         self.cache().is_ready()
     }
 
-    /// Downloads the modules if they are missing. Returns a directory with `go.mod`, `go.sum` and the cache `modules`.
+    /// Downloads the modules if they are missing. Returns a directory with `go.mod`, `go.sum`, the cache `modules`,
+    /// and in `bin` the tools that `go.mod` names.
     pub fn prepare(&self, go: &OsStr) -> Result<PathBuf> {
         let cache = self.cache();
         cache.prepare(|directory| {
@@ -32,7 +37,14 @@ impl GoModules {
             let mut download = Command::new(go);
             // Without `-modcacherw`, `cargo clean` could not remove the files.
             download.args(["mod", "download", "-modcacherw"]).env("GOMODCACHE", directory.join("modules"));
-            run_checked(download.current_dir(directory))
+            run_checked(download.current_dir(directory))?;
+            if self.go_mod.contains("\ntool ") {
+                let mut install = Command::new(go);
+                install.args(["install", "-modcacherw", "tool"]).envs(BUILD_SETTINGS);
+                install.env("GOMODCACHE", directory.join("modules")).env("GOBIN", directory.join("bin"));
+                run_checked(install.current_dir(directory))?;
+            }
+            Ok(())
         })?;
         Ok(cache.directory)
     }
@@ -40,4 +52,13 @@ impl GoModules {
     fn cache(&self) -> CachedInstall<'static> {
         CachedInstall { directory: test_env_dir().join(format!("go-{}", self.name)), packages: self.go_sum }
     }
+}
+
+/// The variables with which scripts find `go`, `gofmt` and the tools in `directories` by name.
+pub fn script_variables(go: &Path, mut directories: Vec<PathBuf>) -> Result<TestVariables> {
+    directories.extend(go.canonicalize()?.parent().map(Path::to_owned));
+    directories.extend(std::env::var_os("PATH").iter().flat_map(std::env::split_paths));
+    let mut variables = TestVariables::from(BUILD_SETTINGS.map(|(name, value)| (name, value.into())));
+    variables.insert("PATH", std::env::join_paths(directories)?);
+    Ok(variables)
 }
