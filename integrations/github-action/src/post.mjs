@@ -1,0 +1,4 @@
+import { endLease } from "./lease.mjs";
+import { failStep } from "./runner.mjs";
+
+await endLease().catch(failStep);
