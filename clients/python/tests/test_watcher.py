@@ -36,7 +36,7 @@ class Node:
             case "feed":
                 self.polls += 1
             case "acknowledgements":
-                self.acknowledged = json.loads(request.content)["ranges"][0]["last"]
+                self.acknowledged = json.loads(request.content)["ranges"][-1]["last"]
         return httpx.Response(200, json=event | {"events": [event], "versions": [event], "upTo": event["revision"]})
 
 

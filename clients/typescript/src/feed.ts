@@ -139,6 +139,11 @@ export class Feed {
     return [...this.#waiting];
   }
 
+  /** Removes the updates in hand, for a caller that sends their receipts itself. */
+  takeUpdates(): Update[] {
+    return this.#waiting.splice(0);
+  }
+
   /**
    * Saves the place behind the update that `next` returned. It is acknowledged before the next request for more, or after a
    * second: together with others, because each acknowledgement is written by a majority of the nodes.
@@ -163,7 +168,7 @@ export class Feed {
 
   /** Tries once to tell the cluster what is enforced, if there is anything to tell. */
   async acknowledge(): Promise<void> {
-    if (this.#unacknowledged && (await this.#answer(this.#unacknowledged, { stage: "enforced" }))) {
+    if (this.#unacknowledged && (await this.sendReceipt([this.#unacknowledged], { stage: "enforced" }))) {
       this.#unacknowledged = undefined;
       this.#acknowledgedAt = performance.now();
       this.#backoff.reset();
@@ -174,7 +179,7 @@ export class Feed {
   async failed(error: unknown): Promise<void> {
     const revision = this.#waiting[0]?.revision ?? 0;
     if (this.#acknowledges && revision > 0) {
-      await this.#answer([revision, revision], { stage: "failed", detail: describe(error) });
+      await this.sendReceipt([[revision, revision]], { stage: "failed", detail: describe(error) });
     }
   }
 
@@ -308,10 +313,14 @@ export class Feed {
     }
   }
 
-  /** Sends a receipt for a range of events. Returns whether nothing is left to do. */
-  async #answer([first, last]: Range, receipt: { stage: string; detail?: string }): Promise<boolean> {
+  /** Sends a receipt for ranges of events. Returns whether nothing is left to do. */
+  async sendReceipt(ranges: Range[], receipt: { stage: string; detail?: string }): Promise<boolean> {
     const { instance } = this.#options;
-    const body = { ...receipt, ranges: [{ first, last }], ...(instance && { instance }) };
+    const body = {
+      ...receipt,
+      ranges: ranges.map(([first, last]) => ({ first, last })),
+      ...(instance && { instance }),
+    };
     const answer = await this.#send({ method: "POST", path: "/v1/feed/acknowledgements", body });
     // The subscription may have changed since the event was sent.
     if (answer instanceof RevolveError && answer.code !== "not_subscribed") {
@@ -379,7 +388,7 @@ export class Feed {
 }
 
 /** First and last revision, both included. */
-type Range = [number, number];
+export type Range = [number, number];
 
 interface SavedPlace {
   revision: number;

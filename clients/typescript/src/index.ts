@@ -19,5 +19,5 @@ export type { Place } from "./place.js";
 export type { Health, RevocationSet, RevocationSetOptions, Standing } from "./revocation-set.js";
 export type { ClientOptions, Document, Fetch, TokenSource } from "./transport.js";
 export type { Event, EventKind, Snapshot, Update, Version } from "./update.js";
-export type { LoginRef, Watcher, WatchOptions } from "./watcher.js";
+export type { LoginRef, PoolAdapter, Watcher, WatchOptions } from "./watcher.js";
 export { type WebhookAnswer, type WebhookHeaders, Webhooks } from "./webhooks.js";

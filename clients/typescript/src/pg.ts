@@ -1,6 +1,8 @@
 /** A pool for node-postgres that follows a credential. Needs the package `pg`. */
 import process from "node:process";
 import pg from "pg";
+import type { Secret } from "./client.js";
+import { REQUEST_TIMEOUT_MS } from "./transport.js";
 import type { LoginRef, Watcher } from "./watcher.js";
 
 /** Creates a pool that logs in with the watcher's current login, and closes connections with an old one once they are idle. */
@@ -8,16 +10,12 @@ export function createPool(watcher: Watcher, credential: string, config: Omit<pg
   const logins = new WeakMap<object, LoginRef>();
 
   class TrackedClient extends pg.Client {
-    declare connectionParameters: { user: string };
-
     // @ts-expect-error The pool uses only the overload with a callback.
     override connect(callback: (error: unknown) => void): void {
       try {
-        const login = watcher.acquireLogin(credential, evictIdle);
+        const login = watcher.acquireLogin(credential, () => interrupt(this));
         logins.set(this, login);
-        // A `connectionString` would override a login in the constructor's options.
-        this.user = this.connectionParameters.user = login.secret.username ?? "";
-        this.password = login.secret.password ?? "";
+        setLogin(this, login.secret);
         this.once("end", login.release);
         super.connect((error: unknown) => {
           if (error) {
@@ -45,5 +43,28 @@ export function createPool(watcher: Watcher, credential: string, config: Omit<pg
     return Promise.all(Array.from({ length: pool.idleCount }, async () => (await pool.connect()).release()));
   }
 
+  watcher.addPool({ credential, evictIdle, checkLogin: async (secret) => pool.ending || checkLogin(config, secret) });
   return pool;
+}
+
+function setLogin(client: object, { username, password }: Secret): void {
+  // A `connectionString` would override a login in the constructor's options.
+  Object.assign(client, { user: username, password });
+  Object.assign(Reflect.get(client, "connectionParameters"), { user: username });
+}
+
+async function checkLogin(config: pg.ClientConfig, secret: Secret): Promise<void> {
+  const client = new pg.Client({ ...config, connectionTimeoutMillis: REQUEST_TIMEOUT_MS });
+  setLogin(client, secret);
+  try {
+    await new Promise((resolve, reject) => client.on("error", reject).connect().then(resolve, reject));
+  } finally {
+    await client.end();
+  }
+}
+
+function interrupt(client: NodeJS.EventEmitter & Pick<pg.Client, "connection">): void {
+  // Its queries report the failure. Without a listener, the event would end the process.
+  client.on("error", () => {});
+  client.connection.stream.destroy();
 }

@@ -192,7 +192,7 @@ export function invalid(message: string, remedy: string): RevolveError {
 }
 
 /** A signal that is aborted after a time, or with another signal. */
-export class Deadline {
+class Deadline {
   readonly #controller = new AbortController();
   readonly #outer: AbortSignal | undefined;
   readonly #timer: ReturnType<typeof setTimeout>;

@@ -1,12 +1,11 @@
 import type { Client, Secret } from "./client.js";
-import { RevolveError } from "./error.js";
-import { Feed, POLL_SECONDS } from "./feed.js";
-import { Backoff, Deadline, invalid, sleep, type Transport } from "./transport.js";
+import { describe, RevolveError } from "./error.js";
+import { Feed, POLL_SECONDS, type Range } from "./feed.js";
+import { Backoff, invalid, sleep, type Transport } from "./transport.js";
 import type { Update } from "./update.js";
 
 const NO_SECRET = "no_secret";
-/** How long a revoked login stays in use while its replacement is read. */
-const REVOKED_READ_MS = 2_000;
+const MAX_RECEIPT_RANGES = 1_024;
 
 /** The options of `Client.watch`. */
 export interface WatchOptions {
@@ -16,8 +15,18 @@ export interface WatchOptions {
   onError?: (error: unknown) => void;
 }
 
+/** What a watcher needs from a connection pool. */
+export interface PoolAdapter {
+  readonly credential: string;
+  /** Opens and closes a connection. While that fails, the watcher keeps the old login and reports the failure. */
+  checkLogin(secret: Secret): Promise<unknown>;
+  /** Closes the idle connections, after their login was retired. */
+  evictIdle(): Promise<unknown>;
+}
+
 /** One connection's use of a login. */
 export interface LoginRef {
+  readonly credential: string;
   readonly secret: Secret;
   /** Whether the login was replaced or revoked, so that the connection must not be reused. */
   isRetired(): boolean;
@@ -34,10 +43,12 @@ export class Watcher {
   readonly #instance: string;
   readonly #onError: (error: unknown) => void;
   readonly #logins = new Map<string, Secret | undefined>();
-  /** The credentials to read again, and whether their login is known to be revoked. */
-  readonly #outdated = new Map<string, boolean>();
-  /** The open connections, each with the `evictIdle` of its pool. */
-  readonly #refs = new Map<LoginRef, () => Promise<unknown>>();
+  /** The credentials to read again, each with the revision that changed it. */
+  readonly #outdated = new Map<string, number>();
+  /** The open connections, each with the function that interrupts it. */
+  readonly #refs = new Map<LoginRef, () => void>();
+  readonly #pools: PoolAdapter[] = [];
+  #unacknowledged: Range[] = [];
   readonly #backoff = new Backoff();
   readonly #stop = new AbortController();
   #following: Promise<void> | undefined;
@@ -92,17 +103,20 @@ export class Watcher {
     return secret;
   }
 
-  /**
-   * Returns the login for one new connection. Only an adapter for a connection pool needs this. When the login is retired, each
-   * distinct `evictIdle` is called once, to close the pool's idle connections.
-   */
-  acquireLogin(credential: string, evictIdle: () => Promise<unknown>): LoginRef {
+  /** Registers a pool. Only a pool's adapter needs this. */
+  addPool(pool: PoolAdapter): void {
+    this.#pools.push(pool);
+  }
+
+  /** Returns the login for one new connection, and calls `interrupt` if it is revoked. Only a pool's adapter needs this. */
+  acquireLogin(credential: string, interrupt: () => void): LoginRef {
     const ref: LoginRef = {
+      credential,
       secret: this.secret(credential),
       isRetired: () => this.#logins.get(credential) !== ref.secret,
       release: () => this.#refs.delete(ref),
     };
-    this.#refs.set(ref, evictIdle);
+    this.#refs.set(ref, interrupt);
     return ref;
   }
 
@@ -135,19 +149,22 @@ export class Watcher {
   async #follow(feed: Feed): Promise<never> {
     for (;;) {
       // Polling continues during a drain, so that a long transaction does not delay a revocation.
-      const pending = feed.inHand().length;
-      await feed.poll({ wait: pending === 0 && this.#outdated.size === 0 });
-      for (const update of feed.inHand().slice(pending)) {
-        this.#markOutdated(update);
+      await feed.poll({ wait: this.#unacknowledged.length === 0 && this.#outdated.size === 0 });
+      for (const update of feed.takeUpdates()) {
+        this.#apply(update);
       }
-      const delaysMs = await Promise.all([...this.#outdated.keys()].map((name) => this.#reread(name)));
-      if ((await this.#drain()) && ![...this.#outdated.keys()].some((name) => this.#logins.get(name))) {
-        for (const _ of feed.inHand()) {
-          await feed.enforced();
+      const results = await Promise.all([...this.#outdated.keys()].map((name) => this.#reread(feed, name)));
+      const delaysMs = results.filter((delayMs) => delayMs !== undefined);
+      const isEnforced = (await this.#drain()) && ![...this.#outdated.keys()].some((name) => this.#logins.get(name));
+      const ranges = this.#unacknowledged.slice(0, MAX_RECEIPT_RANGES);
+      if (isEnforced && ranges.length > 0) {
+        if (await feed.sendReceipt(ranges, { stage: "enforced" })) {
+          this.#unacknowledged.splice(0, ranges.length);
+        } else {
+          delaysMs.push(0);
         }
       }
-      await feed.acknowledge();
-      if (this.#outdated.size > 0) {
+      if (delaysMs.length > 0) {
         await sleep(Math.max(this.#backoff.waitMs(), ...delaysMs), this.#stop.signal);
       } else if (feed.heardAt !== undefined) {
         this.#backoff.reset();
@@ -155,40 +172,78 @@ export class Watcher {
     }
   }
 
-  #markOutdated(update: Update): void {
-    for (const [credential, secret] of this.#logins) {
-      if (update.kind === "snapshot") {
-        const row = update.versions.find((row) => row.credential === credential && row.version === secret?.version);
-        this.#outdated.set(credential, row?.state !== "active" && row?.state !== "tainted");
-      } else if (update.credential === credential) {
-        const isRevoked = update.kind === "credential-revoked" && update.version === secret?.version;
-        this.#outdated.set(credential, this.#outdated.get(credential) || isRevoked);
+  #apply(update: Update): void {
+    const { revision } = update;
+    if (update.kind === "snapshot") {
+      const valid = update.versions.filter(({ state }) => state === "active" || state === "tainted");
+      for (const name of this.#logins.keys()) {
+        this.#outdated.set(name, revision);
+        this.#revoke(name, (version) => !valid.some((row) => row.credential === name && row.version === version));
+      }
+      this.#unacknowledged = revision > 0 ? [[1, revision]] : [];
+      return;
+    }
+    if (update.credential) {
+      if (!this.#logins.has(update.credential)) {
+        return;
+      }
+      this.#outdated.set(update.credential, revision);
+      // A version that a rotation or its abort replaces is drained instead.
+      if (update.kind === "credential-revoked" && (update.reasonCode !== "superseded" || update.revocation)) {
+        this.#revoke(update.credential, (version) => version === update.version);
+      }
+    }
+    this.#unacknowledged.push([revision, revision]);
+  }
+
+  #revoke(credential: string, matches: (version: number) => boolean): void {
+    const current = this.#logins.get(credential);
+    if (current && matches(current.version)) {
+      this.#replaceLogin(credential, undefined);
+    }
+    for (const [ref, interrupt] of this.#refs) {
+      if (ref.credential === credential && matches(ref.secret.version)) {
+        interrupt();
       }
     }
   }
 
-  /** Returns the `Retry-After` of a failure, or 0. */
-  async #reread(credential: string): Promise<number> {
-    const isRevoked = this.#outdated.get(credential) && this.#logins.get(credential) !== undefined;
-    const deadline = isRevoked ? new Deadline(REVOKED_READ_MS, this.#stop.signal) : undefined;
-    const { signal } = deadline ?? this.#stop;
+  /** Returns the `Retry-After` of a failure, or `undefined` on success. */
+  async #reread(feed: Feed, credential: string): Promise<number | undefined> {
+    const { signal } = this.#stop;
     try {
-      this.#replaceLogin(credential, await this.#client.secret(credential, { signal }));
-    } catch (error) {
-      this.#stop.signal.throwIfAborted();
-      const failure = error instanceof RevolveError ? error : undefined;
-      if (isRevoked || failure?.code === NO_SECRET) {
-        this.#replaceLogin(credential, undefined);
+      const secret = await this.#client.secret(credential, { signal });
+      const current = this.#logins.get(credential);
+      if (current && current.version !== secret.version) {
+        await this.#checkLogin(feed, credential, secret);
       }
+      this.#replaceLogin(credential, secret);
+    } catch (error) {
+      signal.throwIfAborted();
       this.#onError(error);
+      const failure = error instanceof RevolveError ? error : undefined;
       if (failure?.code !== NO_SECRET) {
         return failure?.retryAfterMs ?? 0;
       }
-    } finally {
-      deadline?.clear();
+      this.#revoke(credential, () => true);
     }
     this.#outdated.delete(credential);
-    return 0;
+    return undefined;
+  }
+
+  async #checkLogin(feed: Feed, credential: string, secret: Secret): Promise<void> {
+    try {
+      await Promise.all(this.#pools.map((pool) => pool.credential === credential && pool.checkLogin(secret)));
+    } catch (error) {
+      const failure = new RevolveError(
+        `failed to log in with version ${secret.version} of \`${credential}\`: ${error}`,
+      );
+      const revision = this.#outdated.get(credential);
+      if (revision) {
+        await feed.sendReceipt([[revision, revision]], { stage: "failed", detail: describe(failure) });
+      }
+      throw failure;
+    }
   }
 
   #replaceLogin(credential: string, secret: Secret | undefined): void {
@@ -196,9 +251,8 @@ export class Watcher {
       return;
     }
     this.#logins.set(credential, secret);
-    const old = [...this.#refs].filter(([ref]) => ref.isRetired());
-    for (const evictIdle of new Set(old.map(([, evictIdle]) => evictIdle))) {
-      evictIdle().catch(this.#onError);
+    for (const pool of this.#pools.filter((pool) => pool.credential === credential)) {
+      pool.evictIdle().catch(this.#onError);
     }
   }
 

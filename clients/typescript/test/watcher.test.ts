@@ -19,7 +19,7 @@ async function watch(context: TestContext) {
       return Response.json(latest, { status: node.refusesReads ? 500 : 200 });
     }
     if (url.endsWith("/acknowledgements")) {
-      node.acknowledged = JSON.parse(String(init.body)).ranges[0].last;
+      node.acknowledged = JSON.parse(String(init.body)).ranges.at(-1).last;
     }
     node.polls += Number(url.includes("/feed?"));
     return Response.json({ ...latest, events: [latest], versions: [], upTo: latest.revision, at: new Date() });
@@ -32,10 +32,10 @@ async function watch(context: TestContext) {
 
 test("a revocation applies during a drain, even if reads fail", async (context) => {
   const { node, watcher } = await watch(context);
-  const first = watcher.acquireLogin("orders-db", async () => {});
+  const first = watcher.acquireLogin("orders-db", () => {});
   node.latest = event({ version: 2 });
   await until(first.isRetired);
-  const second = watcher.acquireLogin("orders-db", async () => {});
+  const second = watcher.acquireLogin("orders-db", () => {});
   node.refusesReads = true;
   node.latest = event({ kind: "credential-revoked", revision: 2, version: 2 });
   await until(second.isRetired);

@@ -143,6 +143,11 @@ class Feed:
         """Return the updates that came and are not enforced yet."""
         return tuple(self._waiting)
 
+    def take_updates(self) -> deque[Update]:
+        """Remove the updates in hand, for a caller that sends their receipts itself."""
+        updates, self._waiting = self._waiting, deque()
+        return updates
+
     def enforced(self) -> Steps[None]:
         """Save the place behind the update that `next` returned.
 
@@ -162,7 +167,7 @@ class Feed:
 
     def acknowledge(self) -> Steps[None]:
         """Try once to tell the cluster what is enforced, if there is anything to tell."""
-        if self._unacknowledged is not None and (yield from self._answer(self._unacknowledged, {"stage": "enforced"})):
+        if self._unacknowledged is not None and (yield from self.send_receipt([self._unacknowledged])):
             self._unacknowledged = None
             self._acknowledged_at = time.monotonic()
             self._backoff.reset()
@@ -171,7 +176,7 @@ class Feed:
         """Try once to tell the cluster why the update that `next` returned could not be handled."""
         revision = self._waiting[0].revision
         if self._acknowledges and revision > 0:
-            yield from self._answer((revision, revision), {"stage": "failed", "detail": describe(error)})
+            yield from self.send_receipt([(revision, revision)], error)
 
     def poll(self, *, wait: bool = True) -> Steps[None]:
         """Ask once for what comes next."""
@@ -273,10 +278,10 @@ class Feed:
             return error
         return answer
 
-    def _answer(self, events: tuple[int, int], receipt: dict[str, str]) -> Steps[bool]:
-        """Send a receipt for a range of events. Returns whether nothing is left to do."""
-        first, last = events
-        body: Document = {**receipt, "ranges": [{"first": first, "last": last}]}
+    def send_receipt(self, ranges: list[tuple[int, int]], error: Exception | None = None) -> Steps[bool]:
+        """Report ranges of events as enforced, or as failed with `error`. Returns whether nothing is left to do."""
+        body: Document = {"stage": "enforced"} if error is None else {"stage": "failed", "detail": describe(error)}
+        body["ranges"] = [{"first": first, "last": last} for first, last in ranges]
         if self._instance is not None:
             body["instance"] = self._instance
         answer = yield from send(self._request("POST", "/v1/feed/acknowledgements", body=body))

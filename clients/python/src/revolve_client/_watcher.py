@@ -3,22 +3,23 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 import os
 import re
 import socket
 import threading
 import uuid
 import weakref
-from collections.abc import Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from ._calls import Calls, Secret
 from ._error import RevolveError
 from ._feed import Feed, logger
 from ._options import Options
-from ._steps import Backoff, Servers
+from ._steps import REQUEST_TIMEOUT, Backoff, Servers
 from ._transport import AsyncTransport, Transport
 from ._update import Snapshot, Update
 
@@ -26,8 +27,9 @@ if TYPE_CHECKING:
     from typing_extensions import Self
 
 NO_SECRET = "no_secret"  # noqa: S105
-REVOKED_READ_SECONDS = 2.0
-"""How long a revoked login stays in use while its replacement is read."""
+MAX_RECEIPT_RANGES = 1024
+
+LoginCheck = Callable[[Secret], Awaitable[object]]
 
 
 @dataclass(eq=False)
@@ -38,13 +40,26 @@ class LoginRef:
     secret: Secret
     evict: Callable[[], object] | None = None
     """Closes the connection if it is idle. The watcher's thread calls it repeatedly from retirement until release."""
+    connection: weakref.ref[Any] | None = None
+    """The driver's connection, if it has `fileno` and `closed`, so that a revocation can interrupt it."""
     is_retired: bool = False
+    is_revoked: bool = False
     is_released: bool = False
 
-    @property
-    def connect_arguments(self) -> dict[str, str | None]:
-        """The login as keyword arguments for a database driver."""
-        return {"user": self.secret.username, "password": self.secret.password}
+    def interrupt(self) -> bool:
+        """Shut down the connection's socket, which is safe during a query. Returns whether that is possible."""
+        connection = self.connection() if self.connection else None
+        if connection is None:
+            return False
+        try:
+            with socket.socket(fileno=socket.dup(connection.fileno())) as duplicate:
+                # The descriptor of a connection that has closed meanwhile may belong to something else.
+                if not connection.closed:
+                    duplicate.shutdown(socket.SHUT_RDWR)
+        except Exception as error:
+            if not connection.closed and getattr(error, "errno", None) != errno.ENOTCONN:
+                raise
+        return True
 
     def release(self) -> None:
         """Report that the connection is closed."""
@@ -76,14 +91,16 @@ class Watcher:
         self._calls = Calls(Servers(options.addresses))
         with closing(Transport(options)) as transport:
             self._logins = {credential: self._read_first(transport, credential) for credential in credentials}
-        self._outdated: dict[str, bool] = {}
-        """The credentials to read again, and whether their login is known to be revoked."""
+        self._outdated: dict[str, int] = {}
+        """The credentials to read again, each with the revision that changed it."""
+        self._unacknowledged: list[tuple[int, int]] = []
+        self._checks: weakref.WeakKeyDictionary[object, tuple[str, LoginCheck]] = weakref.WeakKeyDictionary()
         self._refs: weakref.WeakSet[LoginRef] = weakref.WeakSet()
         self._lock = threading.Lock()
         self._backoff = Backoff()
         # An event loop lets `close` interrupt a request, which could otherwise register the instance after it has left.
         self._transport = AsyncTransport(options)
-        self._loop = asyncio.new_event_loop()
+        self._loop = asyncio.SelectorEventLoop()
         self._task = self._loop.create_task(self._follow_forever())
         self._thread = threading.Thread(target=self._run, name="revolve-watcher", daemon=True)
         self._thread.start()
@@ -99,8 +116,13 @@ class Watcher:
             raise RevolveError(message, code=NO_SECRET, remedy="check `revolve status`")
         return secret
 
+    def set_login_check(self, pool: object, credential: str, check: LoginCheck) -> None:
+        """Try each new login before it replaces a valid one, while `pool` exists. Only a pool's adapter needs this."""
+        with self._lock:
+            self._checks[pool] = (credential, check)
+
     def acquire_login(self, credential: str) -> LoginRef:
-        """Return the login for one new connection. Only an adapter for a connection pool needs this."""
+        """Return the login for one new connection. Only a pool's adapter needs this."""
         with self._lock:
             ref = LoginRef(credential, self.secret(credential))
             self._refs.add(ref)
@@ -154,48 +176,73 @@ class Watcher:
         feed = Feed(servers, {"instance": self._instance}, needs_snapshot=True, credentials=tuple(self._logins))
         while True:
             # Polling continues during a drain, so that a long transaction does not delay a revocation.
-            pending = len(feed.in_hand())
-            await run(feed.poll(wait=not pending and not self._outdated))
-            for update in feed.in_hand()[pending:]:
-                self._mark_outdated(update)
-            delays = [await self._reread(credential) for credential in list(self._outdated)]
-            if await self._drain() and not any(self._logins[credential] for credential in self._outdated):
-                for _ in feed.in_hand():
-                    await run(feed.enforced())
-            await run(feed.acknowledge())
-            if self._outdated:
-                await asyncio.sleep(max(self._backoff.wait(), *delays))
+            await run(feed.poll(wait=not self._unacknowledged and not self._outdated))
+            for update in feed.take_updates():
+                self._apply(update)
+            self._evict()
+            delays = [await self._reread(feed, credential) for credential in list(self._outdated)]
+            is_enforced = await self._drain() and not any(self._logins[name] for name in self._outdated)
+            if is_enforced and (ranges := self._unacknowledged[:MAX_RECEIPT_RANGES]):
+                if await run(feed.send_receipt(ranges)):
+                    del self._unacknowledged[: len(ranges)]
+                else:
+                    delays.append(0)
+            if retry_afters := [delay for delay in delays if delay is not None]:
+                await asyncio.sleep(max(self._backoff.wait(), *retry_afters))
             elif feed.heard_at is not None:
                 self._backoff.reset()
 
-    def _mark_outdated(self, update: Update) -> None:
-        for credential, secret in self._logins.items():
-            version = secret.version if secret else None
-            if isinstance(update, Snapshot):
-                self._outdated[credential] = (credential, version) not in update.valid
-            elif update.credential == credential:
-                is_revoked = update.kind == "credential-revoked" and update.version == version
-                self._outdated[credential] = self._outdated.get(credential) or is_revoked
+    def _apply(self, update: Update) -> None:
+        if isinstance(update, Snapshot):
+            self._outdated = dict.fromkeys(self._logins, update.revision)
+            self._unacknowledged = [(1, update.revision)] if update.revision else []
+            self._revoke(lambda name, version: (name, version) not in update.valid)
+            return
+        if update.credential:
+            if update.credential not in self._logins:
+                return
+            self._outdated[update.credential] = update.revision
+        self._unacknowledged.append((update.revision, update.revision))
+        # A version that a rotation or its abort replaces is drained instead.
+        if update.kind == "credential-revoked" and (update.reason_code != "superseded" or update.revocation):
+            self._revoke(lambda name, version: (name, version) == (update.credential, update.version))
 
-    async def _reread(self, credential: str) -> float:
-        """Return the `Retry-After` of a failure, or 0."""
-        is_revoked = self._outdated[credential] and self._logins[credential] is not None
-        reading = self._transport.run(self._calls.secret(credential))
-        try:
-            self._replace_login(
-                credential, await asyncio.wait_for(reading, REVOKED_READ_SECONDS if is_revoked else None)
-            )
-        except asyncio.TimeoutError:
-            self._replace_login(credential, None)
-            return 0
-        except RevolveError as error:
-            if is_revoked or error.code == NO_SECRET:
+    def _revoke(self, matches: Callable[[str, int], bool]) -> None:
+        for credential, secret in self._logins.items():
+            if secret and matches(credential, secret.version):
                 self._replace_login(credential, None)
+        with self._lock:
+            for ref in self._refs:
+                ref.is_revoked |= matches(ref.credential, ref.secret.version)
+
+    async def _reread(self, feed: Feed, credential: str) -> float | None:
+        """Return the `Retry-After` of a failure, or `None` on success."""
+        try:
+            secret = await self._transport.run(self._calls.secret(credential))
+            if self._logins[credential] not in (None, secret):
+                await self._check_login(feed, credential, secret)
+            self._replace_login(credential, secret)
+        except RevolveError as error:
             if error.code != NO_SECRET:
-                logger.warning("failed to read `%s`; retrying: %s", credential, error)
+                logger.warning("failed to update `%s`; retrying: %s", credential, error)
                 return error.retry_after
+            self._revoke(lambda name, _version: name == credential)
         del self._outdated[credential]
-        return 0
+        return None
+
+    async def _check_login(self, feed: Feed, credential: str, secret: Secret) -> None:
+        with self._lock:
+            checks = [check for name, check in self._checks.values() if name == credential]
+        try:
+            for check in checks:
+                await asyncio.wait_for(check(secret), REQUEST_TIMEOUT)
+        except Exception as error:
+            # Some drivers quote their connection string.
+            cause = str(error).replace(secret.password, "[redacted]") if secret.password else str(error)
+            failure = RevolveError(f"failed to log in with version {secret.version}: {cause or type(error).__name__}")
+            if revision := self._outdated[credential]:
+                await self._transport.run(feed.send_receipt([(revision, revision)], failure))
+            raise failure from None
 
     def _replace_login(self, credential: str, secret: Secret | None) -> None:
         if secret == self._logins[credential]:
@@ -212,16 +259,25 @@ class Watcher:
     async def _drain(self) -> bool:
         """Return whether all old connections are closed, and wait up to a second for that."""
         for _ in range(10):
-            with self._lock:
-                old = [ref for ref in self._refs if ref.is_retired and not ref.is_released]
-            if not old:
+            if self._evict() == 0:
                 return True
-            for ref in old:
-                if ref.evict:
-                    ref.evict()
             await asyncio.sleep(0.1)
-        logger.debug("waiting for %d connections with an old login to close", len(old))
+        logger.debug("waiting for connections with an old login to close")
         return False
+
+    def _evict(self) -> int:
+        """Close the old connections that are idle or revoked, and return how many are left."""
+        with self._lock:
+            old = [ref for ref in self._refs if ref.is_retired and not ref.is_released]
+        for ref in old:
+            if ref.evict:
+                ref.evict()
+        return sum(not (ref.is_released or (ref.is_revoked and ref.interrupt())) for ref in old)
+
+
+def with_login(arguments: dict[str, Any], secret: Secret) -> dict[str, Any]:
+    """Add a login to the keyword arguments of a database driver."""
+    return arguments | {"user": secret.username, "password": secret.password}
 
 
 def _invalid(message: str, remedy: str) -> RevolveError:

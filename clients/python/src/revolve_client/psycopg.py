@@ -14,8 +14,9 @@ import psycopg_pool
 from psycopg import AsyncConnection, Connection
 from psycopg_pool.abc import ACT, CT
 
+from ._calls import Secret
 from ._error import RevolveError
-from ._watcher import LoginRef, Watcher
+from ._watcher import LoginRef, Watcher, with_login
 
 __all__ = ["AsyncConnectionPool", "ConnectionPool"]
 
@@ -36,9 +37,13 @@ class ConnectionPool(psycopg_pool.ConnectionPool[CT]):
         class TrackedConnection(base):  # type: ignore[valid-type,misc]
             @classmethod
             def connect(cls, *args: Any, **kwargs: Any) -> Any:
+                async def check(secret: Secret) -> None:
+                    await asyncio.to_thread(lambda: base.connect(*args, **with_login(kwargs, secret)).close())
+
+                watcher.set_login_check(self, credential, check)
                 login = watcher.acquire_login(credential)
                 with login.releasing_on_error():
-                    connection = super().connect(*args, **(kwargs | login.connect_arguments))
+                    connection = super().connect(*args, **with_login(kwargs, login.secret))
                 _track(connection, login, evict)
                 return connection
 
@@ -69,9 +74,13 @@ class AsyncConnectionPool(psycopg_pool.AsyncConnectionPool[ACT]):
         class TrackedConnection(base):  # type: ignore[valid-type,misc]
             @classmethod
             async def connect(cls, *args: Any, **kwargs: Any) -> Any:
+                async def check(secret: Secret) -> None:
+                    await (await base.connect(*args, **with_login(kwargs, secret))).close()
+
+                watcher.set_login_check(self, credential, check)
                 login, loop = watcher.acquire_login(credential), asyncio.get_running_loop()
                 with login.releasing_on_error():
-                    connection = await super().connect(*args, **(kwargs | login.connect_arguments))
+                    connection = await super().connect(*args, **with_login(kwargs, login.secret))
                 _track(connection, login, lambda old: asyncio.run_coroutine_threadsafe(evict(old), loop))
                 return connection
 
@@ -90,7 +99,7 @@ class AsyncConnectionPool(psycopg_pool.AsyncConnectionPool[ACT]):
 
 def _track(connection: Any, login: LoginRef, evict: Callable[[Any], object]) -> None:
     # The pool drops some connections without closing them, which a strong reference would keep open.
-    reference = weakref.ref(connection)
+    login.connection = reference = weakref.ref(connection)
     connection.revolve_login = login
 
     def release_or_evict() -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import weakref
+from collections.abc import Awaitable
 from contextlib import ExitStack, suppress
 from typing import Any
 
@@ -12,8 +13,9 @@ from sqlalchemy.exc import DisconnectionError
 from sqlalchemy.pool import ConnectionPoolEntry, NullPool, Pool, QueuePool
 from sqlalchemy.util import greenlet_spawn, queue
 
+from ._calls import Secret
 from ._error import RevolveError
-from ._watcher import LoginRef, Watcher
+from ._watcher import LoginRef, Watcher, with_login
 
 __all__ = ["follow_credential"]
 
@@ -33,10 +35,17 @@ def follow_credential(watcher: Watcher, credential: str, engine: Engine) -> None
 
     @event.listens_for(engine, "do_connect")
     def connect(dialect: Dialect, entry: ConnectionPoolEntry, args: list[Any], kwargs: dict[str, Any]) -> object:
+        def check(secret: Secret) -> Awaitable[None]:
+            run = greenlet_spawn if dialect.is_async else asyncio.to_thread
+            return run(lambda: dialect.connect(*args, **with_login(kwargs, secret)).close())
+
+        watcher.set_login_check(engine, credential, check)
         login, pool = watcher.acquire_login(credential), engine.pool
         with login.releasing_on_error():
-            connection = dialect.connect(*args, **(kwargs | login.connect_arguments))
+            connection = dialect.connect(*args, **with_login(kwargs, login.secret))
         entry.info[_LOGIN] = logins[id(connection)] = login
+        if dialect.driver in {"psycopg", "psycopg2"}:
+            login.connection = weakref.ref(dialect.get_driver_connection(connection))
         if dialect.is_async:
             loop = asyncio.get_running_loop()
             login.evict = lambda: asyncio.run_coroutine_threadsafe(greenlet_spawn(_evict_idle, pool), loop)
