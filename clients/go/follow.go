@@ -1,0 +1,156 @@
+package revolve
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"io/fs"
+	"os"
+	"time"
+)
+
+// Handler enforces an update, and must be safe to repeat. The text of its error is logged and sent to the cluster.
+type Handler func(context.Context, Update) error
+
+// FollowOptions configures [Client.Follow].
+type FollowOptions struct {
+	// PlaceFile keeps the position across restarts. Without it, following starts at the oldest event.
+	PlaceFile string
+	// Instance names this process, so that rotations wait for it. Call [Client.Leave] on a clean shutdown.
+	Instance string
+	// KeyRings confirms that the handler reloads its key rings for every update. A consumer of a key ring must set it.
+	KeyRings bool
+}
+
+// Follow calls the handler for each update in order, and acknowledges the update when the handler returns nil.
+// Otherwise it reports the failure, and delivers the update again after a growing delay.
+//
+// It waits for an unavailable cluster, and returns only the error of ctx, or one that a retry cannot fix.
+func (c *Client) Follow(ctx context.Context, options FollowOptions, handler Handler) error {
+	feed, err := c.newFeed(options.Instance)
+	if err != nil {
+		return err
+	}
+	if options.KeyRings {
+		feed.header.Set(keyRingsHeader, "1")
+	}
+	if feed.place, err = loadPlace(options.PlaceFile); err != nil {
+		return err
+	}
+	for {
+		if err := feed.followPage(ctx, options.PlaceFile, handler); err != nil {
+			return err
+		}
+	}
+}
+
+func (f *feed) followPage(ctx context.Context, placeFile string, handler Handler) error {
+	before := f.place
+	if err := f.tolerate(ctx, f.acknowledge(ctx)); err != nil {
+		return err
+	}
+	// A cluster that cannot store an acknowledgement may still have revocations to deliver.
+	wait := pollWait
+	if f.Unacknowledged != nil {
+		wait = 0
+	}
+	updates, err := f.fetch(ctx, wait)
+	if err != nil {
+		return f.tolerate(ctx, err)
+	}
+	if f.Unacknowledged == nil {
+		f.delays = backoff{}
+	}
+	if len(updates) == 0 && f.place != before {
+		return f.save(placeFile)
+	}
+	batchStart := time.Now()
+	for _, update := range updates {
+		// Each acknowledgement is a write to the cluster, so those of one second are combined.
+		if time.Since(batchStart) > time.Second {
+			if err := f.tolerate(ctx, f.acknowledge(ctx)); err != nil {
+				return err
+			}
+			batchStart = time.Now()
+		}
+		if err := f.deliver(ctx, update, handler); err != nil {
+			return err
+		}
+		if err := f.save(placeFile); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// deliver calls the handler until it succeeds.
+func (f *feed) deliver(ctx context.Context, update Update, handler Handler) error {
+	revision := update.revisions().Last
+	for delay := time.Second; ctx.Err() == nil; delay = min(2*delay, time.Minute) {
+		failure := handler(ctx, update)
+		if failure == nil {
+			f.advance(update)
+			return nil
+		}
+		f.client.logger().ErrorContext(ctx, "failed to handle an update from Revolve", "revision", revision, "error", failure)
+		err := f.acknowledge(ctx)
+		if err == nil {
+			err = f.reportFailure(ctx, revision, failure)
+		}
+		if err := f.tolerate(ctx, err); err != nil {
+			return err
+		}
+		if err := sleep(ctx, delay); err != nil {
+			return err
+		}
+	}
+	return ctx.Err()
+}
+
+// tolerate waits after a transient error, and returns any other.
+func (f *feed) tolerate(ctx context.Context, err error) error {
+	if isTransient(err) {
+		return f.backOff(ctx, err)
+	}
+	return err
+}
+
+// place is a position in the feed.
+type place struct {
+	Revision     uint64 `json:"revision"`
+	Subscription string `json:"subscription,omitzero"`
+	// Unacknowledged holds the first and last revision that are still to be acknowledged.
+	Unacknowledged *[2]uint64 `json:"unacknowledged,omitzero"`
+}
+
+func loadPlace(path string) (saved place, err error) {
+	data, err := os.ReadFile(path)
+	if path == "" || errors.Is(err, fs.ErrNotExist) {
+		return saved, saved.save(path)
+	}
+	if err == nil {
+		err = json.Unmarshal(data, &saved)
+	}
+	if err != nil {
+		return saved, &Error{Code: CodeInvalidPlace, Message: "failed to read `" + path + "`: " + err.Error(), Remedy: "remove it to start again"}
+	}
+	return saved, nil
+}
+
+// save replaces the file atomically.
+func (p place) save(path string) error {
+	if path == "" {
+		return nil
+	}
+	file, err := os.Create(path + ".new")
+	if err == nil {
+		err = errors.Join(json.NewEncoder(file).Encode(p), file.Sync(), file.Close())
+	}
+	if err == nil {
+		err = os.Rename(file.Name(), path)
+	}
+	if err != nil {
+		return &Error{Code: CodeInvalidPlace, Message: "failed to save the position: " + err.Error(), Remedy: "put PlaceFile in a writable directory"}
+	}
+	return nil
+}

@@ -1,0 +1,3 @@
+module revolve.invalid/client
+
+go 1.24

@@ -1,0 +1,162 @@
+package revolve
+
+import (
+	"context"
+	"database/sql"
+	"database/sql/driver"
+	"encoding/json"
+	"errors"
+	"net/http"
+	"path"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+)
+
+// These tests force orders of events that the shared scenarios, with their real servers, do not reach.
+
+func TestARevocationAppliesDuringADrainEvenIfReadsFail(t *testing.T) {
+	node, watcher := watchScriptedNode(t)
+	busy := must(watcher.AcquireLogin("db", func() {}))
+	node.publish(KindCredentialRotated, 2)
+	eventually(t, busy.IsRetired)
+	second := must(watcher.AcquireLogin("db", func() {}))
+	node.refusesReads.Store(true)
+	node.publish(KindCredentialRevoked, 2)
+	eventually(t, second.IsRetired)
+	_, err := watcher.AcquireLogin("db", nil)
+	expect(t, ErrorCode(err), CodeNoSecret)
+	expect(t, node.acknowledged.Load(), 0)
+	busy.Release()
+	second.Release()
+	eventually(t, func() bool { return node.acknowledged.Load() == 2 })
+}
+
+func TestARotationIsNotAcknowledgedUntilItsLoginIsRead(t *testing.T) {
+	node, watcher := watchScriptedNode(t)
+	node.refusesReads.Store(true)
+	node.publish(KindCredentialRotated, 2)
+	eventually(t, func() bool { return node.reads.Load() > 3 })
+	must(watcher.AcquireLogin("db", func() {})).Release()
+	expect(t, node.acknowledged.Load(), 0)
+	node.refusesReads.Store(false)
+	eventually(t, func() bool { return node.acknowledged.Load() == 1 })
+}
+
+func TestAnAbortDrainsConnectionsInsteadOfInterruptingThem(t *testing.T) {
+	node, watcher := watchScriptedNode(t)
+	busy := must(watcher.AcquireLogin("db", func() {}))
+	node.latest.Store(&Event{Revision: 1, Kind: KindCredentialRevoked, ReasonCode: "superseded", Credential: "db", Version: 1})
+	eventually(t, func() bool { return node.reads.Load() > 1 })
+	node.publish(KindCredentialRestored, 0)
+	eventually(t, busy.IsRetired)
+	expect(t, busy.revoked.Err(), nil)
+}
+
+func TestAFailedLoginCheckDoesNotQuoteThePassword(t *testing.T) {
+	_, watcher := watchScriptedNode(t)
+	password := "p@ss word"
+	watcher.AddLoginCheck("db", func(context.Context, Secret) error { return errors.New("p@ss word, p%40ss%20word") })
+	err := watcher.checkLogin(t.Context(), "db", Secret{Version: 2, Password: Sensitive{&password}})
+	expect(t, err.Error(), "failed to log in with version 2 of `db`: [redacted], [redacted]")
+}
+
+func TestAWatcherRepairsAGapWithASnapshot(t *testing.T) {
+	node, watcher := watchScriptedNode(t)
+	node.latest.Store(&Event{Revision: 5, PreviousRevision: 4, Version: 3})
+	eventually(t, func() bool { return node.acknowledged.Load() == 5 })
+	expect(t, must(watcher.AcquireLogin("db", func() {})).Secret.Version, 3)
+}
+
+func TestAFullPoolSwitchesWithoutAnErrorAndThenDrainsWhileIdle(t *testing.T) {
+	node, watcher := watchScriptedNode(t)
+	failure := errors.ErrUnsupported
+	db := watcher.OpenDB("db", func(Secret, DialFunc) (driver.Connector, error) { return emptyConnector{}, failure })
+	expect(t, db.Ping(), failure)
+	failure = nil
+	defer db.Close()
+	db.SetMaxOpenConns(8)
+	db.SetMaxIdleConns(8)
+	var workers sync.WaitGroup
+	for range 16 {
+		workers.Add(1)
+		go func() {
+			defer workers.Done()
+			for node.acknowledged.Load() == 0 && !t.Failed() {
+				if err := db.Ping(); err != nil {
+					t.Error(err)
+				}
+			}
+		}()
+	}
+	node.publish(KindCredentialRotated, 2)
+	workers.Wait()
+	var conns []*sql.Conn
+	for range 8 {
+		conns = append(conns, must(db.Conn(t.Context())))
+	}
+	for _, conn := range conns {
+		expect(t, conn.Close(), nil)
+	}
+	node.publish(KindCredentialRotated, 3)
+	eventually(t, func() bool { return node.acknowledged.Load() == 2 })
+	eventually(t, func() bool { return db.Stats().OpenConnections == 0 })
+}
+
+type emptyConnector struct{ driver.Connector }
+type emptyConn struct{ contextConn }
+
+func (emptyConnector) Connect(context.Context) (driver.Conn, error) { return emptyConn{}, nil }
+func (emptyConn) Close() error                                      { return nil }
+func (emptyConn) Ping(ctx context.Context) error                    { return sleep(ctx, time.Millisecond) }
+
+// scriptedNode serves the latest event of one credential.
+type scriptedNode struct {
+	latest              atomic.Pointer[Event]
+	refusesReads        atomic.Bool
+	reads, acknowledged atomic.Uint64
+}
+
+func (n *scriptedNode) publish(kind string, version uint32) {
+	last := n.latest.Load().Revision
+	n.latest.Store(&Event{Revision: last + 1, PreviousRevision: last, Kind: kind, Credential: "db", Version: version})
+}
+
+func watchScriptedNode(t *testing.T) (*scriptedNode, *Watcher) {
+	t.Parallel()
+	node := &scriptedNode{}
+	node.latest.Store(&Event{Version: 1})
+	client := serve(t, func(w http.ResponseWriter, r *http.Request) {
+		var response any
+		switch event := *node.latest.Load(); path.Base(r.URL.Path) {
+		case "feed":
+			response = feedPage{Events: []Event{event}}
+		case "snapshot":
+			response = Snapshot{Revision: event.Revision}
+		case "secret":
+			response = Secret{Version: event.Version}
+			if node.reads.Add(1); node.refusesReads.Load() {
+				w.WriteHeader(http.StatusInternalServerError)
+			}
+		case "acknowledgements":
+			var receipt acknowledgeRequest
+			if json.NewDecoder(r.Body).Decode(&receipt) == nil {
+				node.acknowledged.Store(receipt.Ranges[len(receipt.Ranges)-1].Last)
+			}
+		}
+		w.Write(must(json.Marshal(response)))
+	})
+	watcher := must(client.Watch(t.Context(), WatchOptions{Credentials: []string{"db"}}))
+	t.Cleanup(func() { expect(t, watcher.Close(), nil) })
+	return node, watcher
+}
+
+func eventually(t *testing.T, condition func() bool) {
+	t.Helper()
+	for deadline := time.Now().Add(time.Minute); !condition(); time.Sleep(10 * time.Millisecond) {
+		if time.Now().After(deadline) {
+			t.Fatal("the condition was not met in time")
+		}
+	}
+}
