@@ -10,4 +10,6 @@ cd "$java_client"
 ./generate.sh "$REVOLVE_BIN" --check
 rm -rf client/target/surefire-reports
 maven verify -Dmaven.test.redirectTestOutputToFile -DargLine=-XX:TieredStopAtLevel=1
+# Debian's Maven leaves terminal codes on an unfinished line.
+echo
 echo "test result: ok. $(cat client/target/surefire-reports/*.xml | grep -c '<testcase ') passed; 0 failed"
