@@ -31,7 +31,10 @@ export function writeValue(file, name, value) {
 
 /** @param {string} secret */
 export function mask(secret) {
-  if (secret) sendCommand("add-mask", secret);
+  // The runner act ends a command's name at the last `::`, and would print such a secret instead of masking it.
+  for (const part of secret.split(/^:+|::+/)) {
+    if (part.trim()) sendCommand("add-mask", part);
+  }
 }
 
 /**
