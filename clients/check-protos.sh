@@ -6,7 +6,7 @@ cd "$(dirname "${BASH_SOURCE[0]}")/../proto"
 out=$(mktemp -d)
 trap 'rm -rf "$out"' EXIT
 
-protoc --go_out="$out" --go-grpc_out="$out" revolve/v1/*.proto
+"$REVOLVE_TEST_PROTOC" --go_out="$out" --go-grpc_out="$out" revolve/v1/*.proto
 cd "$out/revolve.invalid/proto"
 cp "$modules"/go.{mod,sum} .
 GOMODCACHE=$modules/modules go build ./revolve/v1

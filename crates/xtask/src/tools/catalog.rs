@@ -288,8 +288,12 @@ pub const GO_CHECKS: Tools = &[
     GO,
     Tool::Go("REVOLVE_TEST_STATICCHECK_MODULES", go_modules!("staticcheck")),
     Tool::Go("REVOLVE_TEST_PROTOBUF_MODULES", go_modules!("protobuf")),
-    program("protoc", "protobuf-compiler"),
-    program("/usr/include/google/protobuf/descriptor.proto", "libprotobuf-dev"),
+    // Debian 12's protoc is too old for the option `debug_redact`.
+    Tool::Conda(
+        "REVOLVE_TEST_PROTOC",
+        &[CondaEnvironment { name: "protoc", package: "libprotobuf=7.35" }],
+        "bin/protoc",
+    ),
 ];
 pub const JAVA: Tools = &[JDBC[0], JDBC[1], MAVEN];
 pub const OPENTOFU: Tools = &[Tool::Conda(
