@@ -24,7 +24,7 @@ export async function takeLease() {
   const request = { target, role, task, step: readInput("step") || null, ttl: readInput("ttl") || null };
   const lease = await client.post("/v1/leases", request);
   writeValue("GITHUB_STATE", "id", requireString(lease, "id"));
-  for (const encoding of secretEncodings(requireString(lease, "password"))) mask(encoding);
+  mask(...secretEncodings(requireString(lease, "password")));
 
   const fields = leaseFields(lease);
   for (const { name, template } of variables) writeValue("GITHUB_ENV", name, renderTemplate(template, fields));

@@ -29,12 +29,12 @@ export function writeValue(file, name, value) {
   appendFileSync(path, `${name}<<${delimiter}\n${value}\n${delimiter}\n`);
 }
 
-/** @param {string} secret */
-export function mask(secret) {
+/** @param {string[]} secrets */
+export function mask(...secrets) {
   // The runner act ends a command's name at the last `::`, and would print such a secret instead of masking it.
-  for (const part of secret.split(/^:+|::+/)) {
-    if (part.trim()) sendCommand("add-mask", part);
-  }
+  const parts = secrets.flatMap((secret) => secret.split(/^:+|::+/)).filter((part) => part.trim());
+  // It also applies masks in order, so a short one would keep a longer one that contains it from matching.
+  for (const part of parts.sort((a, b) => b.length - a.length)) sendCommand("add-mask", part);
 }
 
 /**
