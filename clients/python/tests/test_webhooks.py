@@ -48,13 +48,18 @@ def test_a_snapshot_is_delivered_too() -> None:
     assert Webhooks(SECRET).verify(headers(body, SECRET), body) == Snapshot(revision=9, versions=())
 
 
+def test_a_delivery_from_the_future_is_refused() -> None:
+    # A parameter would be signed at collection, and become valid during a slow run.
+    with pytest.raises(RevolveError, match="webhook_refused"):
+        Webhooks(SECRET).verify(headers(BODY, SECRET, age=-400), BODY)
+
+
 @pytest.mark.parametrize(
     ("forged", "body"),
     [
         (headers(BODY, OTHER), BODY),
         (headers(BODY, SECRET), BODY.replace(b"7", b"8")),
         (headers(BODY, SECRET, age=400), BODY),
-        (headers(BODY, SECRET, age=-400), BODY),
         (headers(BODY, SECRET) | {"Webhook-Id": "event-8"}, BODY),
         (headers(BODY, SECRET) | {"Webhook-Signature": "v1, é"}, BODY),
         (headers(BODY, SECRET) | {"Webhook-Timestamp": "now"}, BODY),
