@@ -38,8 +38,8 @@ pub const SUITES: &[Suite] = &[
     Suite::new("dashboard", E2E, &[tools::BROWSER, tools::POSTGRES], "The dashboard in Chromium, with accessibility checks").core(),
     Suite::new("sdk", E2E, &[tools::PYTHON_CLIENT_TOOLS, tools::GENERATORS, tools::GO_CHECKS, tools::JAVA],
         "Linters, unit tests and generated code of the clients, the Terraform provider and the GitHub Action")
-        .with_scripts(&["clients/python/test.sh", "clients/typescript/test.sh", "clients/go/check.sh", "clients/java/check.sh",
-            "clients/check-protos.sh", "integrations/terraform/check.sh", "integrations/github-action/check.sh"]).core(),
+        .with_scripts(&["clients/python/test.sh", "clients/check-node.sh", "clients/go/check.sh", "clients/java/check.sh",
+            "clients/check-protos.sh", "integrations/terraform/check.sh"]).core(),
     Suite::new("upgrade", &["upgrade"],
         &[&[Tool::Releases], tools::XZ, tools::FAKETIME, tools::POSTGRES, tools::AGE, tools::PYTHON, tools::GENERATORS],
         "Data, rolling upgrades, scripts and APIs of every earlier release").core(),
