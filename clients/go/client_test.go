@@ -66,6 +66,16 @@ func TestUnsafeOptionsAreRefused(t *testing.T) {
 	expect(t, ErrorCode(err), CodePlaintext)
 }
 
+func TestATokenFileFromWindowsIsRead(t *testing.T) {
+	for _, content := range []string{"ab\r\n", "\ufeffab\r\n", "\xff\xfea\x00b\x00\r\x00\n\x00"} {
+		expect(t, must(Options{TokenFile: writeFile(t, []byte(content))}.currentToken()), "ab")
+	}
+	for _, content := range []string{"\ufeff", "\xff\xfe", "\xff\xfea\x00b"} {
+		_, err := NewClient(Options{TokenFile: writeFile(t, []byte(content))})
+		expect(t, ErrorCode(err), CodeInvalidOptions)
+	}
+}
+
 func TestTheServerNeedsATrustedCertificate(t *testing.T) {
 	server := httptest.NewTLSServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, "{}") }))
 	defer server.Close()

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"crypto/tls"
 	"crypto/x509"
+	"encoding/binary"
 	"fmt"
 	"log/slog"
 	"net"
@@ -12,6 +13,7 @@ import (
 	"runtime"
 	"strings"
 	"time"
+	"unicode/utf16"
 )
 
 const (
@@ -146,7 +148,20 @@ func readTokenFile(path string) (string, error) {
 	if err != nil {
 		return "", invalidOptions("check REVOLVE_TOKEN_FILE", "failed to read the token file: %v", err)
 	}
-	return string(content), nil
+	return decodeText(content), nil
+}
+
+// decodeText honours the byte order marks that Windows editors (UTF-8) and PowerShell (UTF-16LE) write.
+func decodeText(content []byte) string {
+	text := string(content)
+	if strings.HasPrefix(text, "\xff\xfe") && len(content)%2 == 0 {
+		units := make([]uint16, len(content)/2)
+		for i := range units {
+			units[i] = binary.LittleEndian.Uint16(content[2*i:])
+		}
+		text = string(utf16.Decode(units))
+	}
+	return strings.TrimPrefix(text, "\ufeff")
 }
 
 func invalidOptions(remedy, format string, arguments ...any) error {

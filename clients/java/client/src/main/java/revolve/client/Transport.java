@@ -10,6 +10,7 @@ import java.net.http.HttpRequest;
 import java.net.http.HttpRequest.BodyPublishers;
 import java.net.http.HttpResponse;
 import java.net.http.HttpResponse.BodyHandlers;
+import java.nio.charset.StandardCharsets;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.nio.file.attribute.PosixFilePermissions;
@@ -249,7 +250,11 @@ final class Transport {
                             .endsWith("---")) {
                 throw RevolveException.invalidOptions("every user can access the token file", "chmod 600 " + tokenFile);
             }
-            return Files.readString(tokenFile);
+            // Windows editors write a byte order mark, and PowerShell writes UTF-16LE.
+            var bytes = Files.readAllBytes(tokenFile);
+            boolean isUtf16 = bytes.length >= 2 && bytes[0] == (byte) 0xff && bytes[1] == (byte) 0xfe;
+            var text = new String(bytes, isUtf16 ? StandardCharsets.UTF_16LE : StandardCharsets.UTF_8);
+            return text.replaceFirst("^\\uFEFF", "");
         } catch (IOException error) {
             throw RevolveException.invalidOptions("failed to read the token: " + error, "check REVOLVE_TOKEN_FILE");
         }

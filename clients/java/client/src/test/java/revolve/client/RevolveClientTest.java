@@ -8,6 +8,7 @@ import com.zaxxer.hikari.HikariConfig;
 import java.io.IOException;
 import java.net.InetAddress;
 import java.net.ServerSocket;
+import java.nio.charset.StandardCharsets;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.nio.file.attribute.PosixFilePermissions;
@@ -115,6 +116,11 @@ class RevolveClientTest {
                 Thread.sleep(50);
             }
             assertCode("unknown_credential", () -> client.secret("db"));
+            var windowsToken = "\uFEFF" + Files.readString(files.resolve("admin.token")) + "\r\n";
+            for (var charset : List.of(StandardCharsets.UTF_8, StandardCharsets.UTF_16LE)) {
+                Files.writeString(files.resolve("admin.token"), windowsToken, charset);
+                assertCode("unknown_credential", () -> client.secret("db"));
+            }
             assertCode("tls", () -> anonymous.secret("db"));
             assertCode("tls", () -> new RevolveClient(options.cacert(null)).secret("db"));
             Files.writeString(ca, Files.readString(files.resolve("admin.pem")));
