@@ -151,7 +151,11 @@ func (r *kindResource) write(
 		change.Notes = slices.DeleteFunc(change.Notes, func(note string) bool { return strings.HasPrefix(note, "no schedule rotates") })
 	}
 	if len(change.Notes) > 0 {
-		diagnostics.AddWarning("Revolve's checks of "+r.label(name), r.root.renameFields(strings.Join(change.Notes, "\n")))
+		detail := r.root.renameFields(strings.Join(change.Notes, "\n"))
+		if r.name == "Target" && secrets != nil {
+			detail += "\n\nIf you correct a secret, also change " + secretsVersion + ", or it is not sent."
+		}
+		diagnostics.AddWarning("Revolve's checks of "+r.label(name), detail)
 	}
 	return baseline{Declared: declared, Stored: change.After.flatten(), Generation: change.After.Metadata.Generation}
 }
