@@ -84,7 +84,9 @@ async function readSecret(path: string): Promise<string> {
   if (process.platform !== "win32" && (await stat(path)).mode & 0o007) {
     throw invalid(`\`${path}\` holds a secret, and everyone on this machine may read it`, `chmod 600 ${path}`);
   }
-  return readFile(path, "utf8");
+  const content = await readFile(path);
+  // PowerShell writes UTF-16 with a byte order mark.
+  return new TextDecoder(content[0] === 0xff && content[1] === 0xfe ? "utf-16le" : "utf-8").decode(content);
 }
 
 /** The files of a TLS connection. */

@@ -116,7 +116,10 @@ def _read_secret(path: Path) -> str:
         if os.name == "posix" and path.stat().st_mode & 0o007:
             message = f"`{path}` holds a secret, and everyone on this machine may read it"
             raise _invalid(message, f"chmod 600 {path}")
-        return path.read_text().strip()
+        content = path.read_bytes()
+        # Windows editors and PowerShell write a byte order mark.
+        encoding = "utf-16" if content.startswith(b"\xff\xfe") else "utf-8-sig"
+        return content.decode(encoding, errors="replace").strip()
     except OSError as error:
         raise _invalid(f"the token file cannot be read: {error}", "see REVOLVE_TOKEN_FILE") from error
 

@@ -113,8 +113,8 @@ pub(super) async fn check_may_acknowledge(call: &ApiCall, ack: &ConsumerAck) -> 
 
 fn outdated_client_error(name: &CredentialName) -> CallError {
     let message = format!(
-        "credential `{name}` is a key ring, which this client does not support: upgrade it, and in Python or \
-         TypeScript use the SDK's key ring method and option; a client of your own must send `{}: 1`",
+        "credential `{name}` is a key ring, which this client does not support: upgrade it, and with an \
+         SDK use its key ring method and option; a client of your own must send `{}: 1`",
         api::KEY_RINGS
     );
     CallError::refused(Code::InvalidRequest, message)

@@ -128,7 +128,7 @@ func (l *oidcLogin) token(ctx context.Context, client *revolve.Client, scope tok
 		if err != nil {
 			return "", fmt.Errorf("failed to read proof_file: %w", err)
 		}
-		proof = string(content)
+		proof = strings.TrimPrefix(string(content), "\ufeff")
 	}
 	form := url.Values{
 		"grant_type":         {"urn:ietf:params:oauth:grant-type:token-exchange"},

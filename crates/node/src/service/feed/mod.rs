@@ -236,7 +236,9 @@ fn requested_view(caller: &Caller, request: &v1::WatchRequest) -> Result<FeedVie
     }
     match (request.consumer.as_str(), request.all) {
         ("", true) => Ok(FeedView::All),
-        ("", false) => Err(FieldError::new("consumer", "is required unless `all` is set").into()),
+        ("", false) => {
+            Err(FieldError::new("consumer", "use a consumer's token, name a consumer, or set `all`").into())
+        }
         (name, false) => Ok(FeedView::Observed(api::parse("consumer", name)?)),
         (_, true) => Err(FieldError::new("all", "cannot be combined with `consumer`").into()),
     }
