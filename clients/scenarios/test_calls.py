@@ -22,7 +22,10 @@ def test_read_returns_the_login_and_rereads_the_token(app, driver):
     app.token_file.write_text("invalid")
     assert driver.read() == {"error": "unauthenticated"}
     app.issue_token(role="consumer", consumer=app.name)
-    assert driver.read() == login
+    token = app.token_file.read_text().strip()
+    for encoding in ("utf-8", "utf-8-sig", "utf-16"):
+        app.token_file.write_bytes(f"{token}\r\n".encode(encoding))
+        assert driver.read() == login, encoding
 
 
 def test_a_call_fails_over_to_any_node(app, driver):
