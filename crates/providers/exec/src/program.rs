@@ -44,7 +44,7 @@ pub const PROGRAMS_PARAM: Param = Param::required(
     "directory that holds the programs, under each node's `exec_folder`",
 );
 
-/// Reads [`PROGRAMS_PARAM`] and rejects a value that escapes the node's `exec_folder`.
+/// Reads the parameter `programs` and rejects a value that escapes the node's `exec_folder`.
 pub fn read_programs_param(params: Params<'_>) -> Result<&str, ParamError> {
     let directory = params.required(PROGRAMS_PARAM.name)?;
     if directory.starts_with('.') || directory.contains(['/', '\\']) {
