@@ -93,7 +93,7 @@ async fn respond(State(keys): State<Keys>, request: Request) -> Result<String, S
 #[tokio::test]
 async fn a_loaded_recipe_is_listed_explained_completed_and_suggested() {
     let mut user = Workspace::start().await;
-    let error = user.check("target explain acme-key", 64, &["revolve target kinds", "revolve help recipes"]);
+    let error = user.check("target explain unloaded", 64, &["revolve target kinds", "revolve help recipes"]);
     assert!(!error.contains("postgres"), "{error}");
     let docs = [
         "`usernames`: The name of the project.",
@@ -106,7 +106,7 @@ async fn a_loaded_recipe_is_listed_explained_completed_and_suggested() {
     for line in ["target kinds", "completion zsh"] {
         user.check(line, 0, &["acme-key", "postgres"]);
     }
-    user.check("target explain acme", 64, &["try `acme-key`"]);
+    user.check("target explain acme-ke", 64, &["try `acme-key`"]);
     user.check("target explain postgers", 64, &["try `postgres`"]);
     user.check("store explain github", 64, &["`github-actions-secret`", "revolve store kinds"]);
 }

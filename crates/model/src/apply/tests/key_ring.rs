@@ -51,6 +51,8 @@ fn key(policy: KeyRingPolicy) -> PutCredential {
 
 fn party(text: &str, role: KeyRole) -> PutConsumer {
     let mut put = consumer(text, true);
+    put.subscription.all = false;
+    put.subscription.credentials.insert(name("orders-db"));
     put.settings.key_role = role;
     put
 }
