@@ -4,6 +4,7 @@ import base64
 import json
 import secrets
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from servers import eventually
@@ -94,6 +95,22 @@ def test_ephemeral_logins_work_and_the_lease_ends_with_the_run(project):
     assert project.plan() == {}
     project.assert_empty_plan()
     project.destroy()
+
+
+def test_destroy_waits_for_a_lease_that_is_still_ending(project):
+    # Revolve cannot end the lease while it is not allowed to change roles.
+    project.write(project.quick_start, project.logins)
+    project.apply()
+    lease = "--target", "pg-main", "--role", "orders", "--identity", "orders", "--task", "slow"
+    project.revolve("lease", "issue", *lease)
+    project.postgres.sql("ALTER ROLE revolve NOCREATEROLE")
+    project.write(project.quick_start)
+    with ThreadPoolExecutor() as executor:
+        destroy = executor.submit(project.destroy)
+        eventually(lambda: "in_use" in project.revolve("audit", "list", "--object", "target/pg-main", "-o", "json"))
+        project.postgres.sql("ALTER ROLE revolve CREATEROLE")
+        destroy.result()
+    assert project.query("target", "list") == []
 
 
 def test_lease_is_renewed_and_ends_after_a_failure(project):
