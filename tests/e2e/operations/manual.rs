@@ -33,7 +33,7 @@ const EXIT_NO_RESPONSE: i32 = 3;
 
 /// Pages that have no commands to run against the test nodes.
 const PROSE_PAGES: &[&str] =
-    &["alerts", "deploy", "expiry", "history", "sizes", "troubleshooting", "wrap-the-root-key"];
+    &["alerts", "deploy", "expiry", "helm", "history", "sizes", "troubleshooting", "wrap-the-root-key"];
 /// Pages whose commands are run.
 const TESTED_PAGES: &[&str] = &[
     "certificates",
