@@ -47,7 +47,7 @@ pub enum LeakSubject {
     Version(CredentialName, u32),
     /// A break-glass grant or a lease.
     Grant(GrantId),
-    /// `created` is when the token was issued. It tells tokens with the same name apart.
+    /// `created` is when the token was issued. It distinguishes tokens with the same name.
     Token {
         name: TokenName,
         created: Time,

@@ -85,7 +85,7 @@ pub(crate) fn ring_bundle(
     }
     fields.extend(rendered.public.into_iter().map(|(name, value)| (name, value.into())));
     fields.extend(rendered.secrets.iter().map(|(name, value)| (name.to_owned(), value.clone())));
-    // Stores tell bundles apart by version and principal, and a ring changes while its current version stays the same.
+    // Stores distinguish bundles by version and principal, and a ring changes while its current version stays the same.
     let login = Login::new(format!("{credential}@{}", ring.version_list()), Material::new(fields));
     Bundle::new(credential, ring.current.unwrap_or(0), target, &login)
         .map_err(|error| invalid_target_fault(target, &error))?

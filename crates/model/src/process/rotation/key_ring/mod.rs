@@ -179,7 +179,7 @@ impl State {
         is_recent || rotation.is_some_and(|rotation| self.verifier_revisions(rotation).contains(&revision))
     }
 
-    /// Tells consumers that these keys have left the ring, unless a revocation has done so.
+    /// Notifies consumers that these keys have left the ring, unless a revocation has done so.
     pub(super) fn announce_dropped_keys(&mut self, rotation: &Rotation, numbers: &[u32]) {
         for number in numbers.iter().filter(|_| rotation.ring.is_some()) {
             let key = (rotation.credential.clone(), *number);
