@@ -83,7 +83,9 @@ async fn gitlab_lists_the_types_and_revokes_with_a_bare_token() {
     assert_eq!(scene.post(REVOKE, &headers, &report).await.status, 204);
     scene.assert_replaced().await;
     assert_eq!(scene.incidents().await[0].location, "https://gitlab.example/shop/.env");
-    assert_eq!(scene.post(GITHUB, &[], "[]").await.status, 404, "GitHub's endpoint is off by default");
+    let signed = [("Github-Public-Key-Identifier", "id"), ("Github-Public-Key-Signature", "c2ln")];
+    assert_eq!(scene.post(GITHUB, &[], "[]").await.status, 401);
+    assert_eq!(scene.post(GITHUB, &signed, "[]").await.status, 404, "GitHub's endpoint is off by default");
 }
 
 #[tokio::test]

@@ -45,7 +45,6 @@ async fn read_signed_body(
     head: &Parts,
     body: Body,
 ) -> Result<Bytes, ProblemResponse> {
-    let keys = endpoints.github_keys.as_ref().ok_or_else(not_enabled)?;
     let header = |name: &str| head.headers.get(name)?.to_str().ok();
     let refuse = |message: &str| {
         let error = CallError::refused(Code::Unauthenticated, message);
@@ -58,6 +57,7 @@ async fn read_signed_body(
     let (Some(key_id), Some(signature)) = (header(KEY_HEADER), signature) else {
         return Err(refuse(&format!("the request needs `{KEY_HEADER}`, and `{SIGNATURE_HEADER}` in base64")));
     };
+    let keys = endpoints.github_keys.as_ref().ok_or_else(not_enabled)?;
     let key = keys.find(key_id).await?.ok_or_else(|| refuse("the signing key is not one of GitHub's"))?;
     let body = SIGNED_BODIES.read(body).await?;
     key.verify(&body, &signature).map_err(|_| refuse("the signature does not match the body"))?;
