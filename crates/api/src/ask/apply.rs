@@ -48,7 +48,7 @@ fn declarations<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Declar
                 *value = value.to_string().into();
             }
         }
-        serde_json::from_value(document)
+        serde_path_to_error::deserialize(document)
             .map_err(|error| de::Error::custom(format!("resources[{index}]: {error}")))
     });
     declarations.collect()

@@ -36,6 +36,16 @@ fn apply_resolves_secret_references_from_the_secrets_field() {
 }
 
 #[test]
+fn apply_names_the_field_that_is_invalid() {
+    let schedule = json!({
+        "apiVersion": "revolve/v1", "kind": "Schedule", "metadata": { "name": "db" },
+        "spec": { "credential": "db", "timing": { "every": "soon" } },
+    });
+    let error = to_message::<ApplyBody, v1::ApplyRequest>(json!({ "resources": [schedule] })).unwrap_err();
+    assert!(error.starts_with("resources[0]: spec.timing.every: "), "{error}");
+}
+
+#[test]
 fn a_revocation_needs_exactly_one_subject() {
     let revoke = |mut body: serde_json::Value| {
         body["reasonCode"] = "hold".into();

@@ -10,7 +10,7 @@ import (
 )
 
 // positionPrefix is a resource's place in a request, which says nothing when each request has only one.
-var positionPrefix = regexp.MustCompile(`^resources: |resources\[0\]( \([^)]*\))?(: |\.spec\.|\.)`)
+var positionPrefix = regexp.MustCompile(`^resources: |resources\[0\]( \([^)]*\))?(: |\.)(spec\.)?`)
 
 // reportError adds a diagnostic and returns true, unless err is nil.
 func reportError(diagnostics *diag.Diagnostics, action string, err error) bool {
