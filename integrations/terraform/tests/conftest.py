@@ -54,6 +54,12 @@ class Project:
             "TF_LOG_PATH": str(home / "tofu.log"),
         }
 
+    def use_mutual_tls(self):
+        self.env["REVOLVE_ADDR"] = self.env["REVOLVE_ADDR"].replace("http:", "https:")
+        for variable, name in {"CACERT": "ca.pem", "CLIENT_CERT": "admin.pem", "CLIENT_KEY": "admin.key"}.items():
+            self.env[f"REVOLVE_{variable}"] = str(self.home / "cluster" / name)
+        self.secrets.add((self.home / "cluster/admin.key").read_text().splitlines()[1])
+
     def write(self, *blocks):
         (self.directory / "main.tf").write_text("\n".join(blocks))
 
@@ -149,15 +155,22 @@ def postgres():
 
 
 @pytest.fixture
-def project(tmp_path, postgres):
+def project(request, tmp_path, postgres):
     """Every test ends with a search for secrets in all states, plans, outputs and logs."""
     port = free_ports(3)
-    run(REVOLVE, "server", "init", "--dir", tmp_path / "cluster", "--nodes", "1", "--port", str(port))
+    uses_tls = getattr(request, "param", None) == "mutual-tls"
+    if uses_tls:
+        listeners = ["--listen-client", f"127.0.0.1:{port}", "--listen-peer", f"127.0.0.1:{port + 1}"]
+        run(REVOLVE, "cluster", "init", "--dir", tmp_path / "cluster", *listeners)
+    else:
+        run(REVOLVE, "server", "init", "--dir", tmp_path / "cluster", "--nodes", "1", "--port", str(port))
     config = tmp_path / "cluster/node-1.toml"
     config.write_text(config.read_text() + '\n[webhooks]\nallow = ["127.0.0.0/8"]\n')
     command = [REVOLVE, "server", "--config", config, "--until-stdin-closes"]
     with (tmp_path / "node.log").open("w") as log, subprocess.Popen(command, stdin=subprocess.PIPE, stderr=log):
         project = Project(tmp_path, port, postgres)
+        if uses_tls:
+            project.use_mutual_tls()
         run("sh", "-ec", guide_blocks("sh")[0], env=project.env, cwd=os.environ["PROVIDER_DIST"])
         project.write(project.quick_start)
         project.tofu("init")

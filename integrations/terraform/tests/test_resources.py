@@ -133,7 +133,7 @@ def test_mistakes_fail_in_the_plan(project):
     project.apply()
     for old, new, message in [
         ("0 9 * * 1", "0 25 * * 1", "cron"),
-        ("2099-12-31", "soon", "`soon` is not a date"),
+        ("2099-12-31", "soon", "review_by: `soon` is not a date"),
         ("2099-12-31", "2001-01-01", "`review_by`"),
         ("alternating-users", "alternating", "must be one of"),
         ('"postgres"', '"postgress"', "postgress"),
@@ -171,3 +171,17 @@ def test_destroy_does_not_end_the_login_of_a_consumer_that_has_not_switched(proj
     login = project.login()
     project.destroy()
     assert project.postgres.accepts(*login)
+
+
+@pytest.mark.parametrize("project", ["mutual-tls"], indirect=True)
+def test_certificates_come_from_the_environment_or_from_arguments(project):
+    project.apply()
+    assert project.postgres.accepts(*project.login())
+    certificate, key = project.env.pop("REVOLVE_CLIENT_CERT"), project.env.pop("REVOLVE_CLIENT_KEY")
+    assert "certificate" in project.tofu("plan", status=1)
+    authority = project.env.pop("REVOLVE_CACERT")
+    arguments = f'client_cert_file = "{certificate}"\nclient_key_file = "{key}"'
+    project.write(project.quick_start, 'provider "revolve" {', arguments, "}")
+    assert "Code: tls" in project.tofu("plan", status=1)
+    project.edit(arguments, f'{arguments}\nca_cert_file = "{authority}"')
+    project.assert_empty_plan()
