@@ -2,6 +2,7 @@
 
 use std::{io::ErrorKind, net::TcpListener};
 
+use api::v1;
 use harness::{Postgres, eventually, stage::WITHIN};
 use serde_json::json;
 
@@ -140,4 +141,56 @@ async fn the_yaml_for_a_static_role_replaces_it() {
     let new = vault.get("database/static-creds/shop").await;
     postgres.try_login("shop", new["password"].as_str().unwrap()).await.unwrap();
     postgres.try_login("shop", old["password"].as_str().unwrap()).await.unwrap_err();
+}
+
+#[tokio::test]
+async fn overlapping_adoptions_of_one_login_create_one_credential() {
+    let estate = Estate::start().await;
+    let (vault, postgres) = tokio::join!(estate.add_vault(), estate.add_postgres(&["shop"]));
+    vault.put("shop", secret_with_keys(postgres.port(), "shop")).await;
+    let (admin, store) = (estate.node.admin(), || "estate".to_owned());
+    let mut pages =
+        admin.scan_store(v1::ScanStoreRequest { store: store(), ..Default::default() }).await.unwrap();
+    let value_id = pages.message().await.unwrap().unwrap().secrets[0].logins[0].value_id;
+    let login = v1::StoredLogin {
+        paths: vec!["shop".into()],
+        value_id,
+        username: "shop".into(),
+        target: "pg".into(),
+    };
+    let request = v1::CheckStoredLoginsRequest {
+        store: store(),
+        logins: vec![login.clone()],
+        max_failed_logins: 1,
+        ..Default::default()
+    };
+    let mut checks = admin.check_stored_logins(request).await.unwrap();
+    let plan = checks.message().await.unwrap().unwrap().plan.unwrap();
+
+    let adoptions = ["shop", "shop", "shop-2"].map(|name| {
+        let identity = v1::Identity {
+            name: name.into(),
+            owner: "team-shop".into(),
+            purpose: "sells".into(),
+            workload: "shop".into(),
+            environment: "test".into(),
+            review_by_ms: 4_000_000_000_000,
+            ..Default::default()
+        };
+        let credential = v1::Credential { name: name.into(), identity: name.into(), ..plan.clone() };
+        v1::StoredLoginAdoption {
+            login: Some(login.clone()),
+            resources: vec![identity.into(), credential.into()],
+        }
+    });
+    let request =
+        v1::AdoptStoredLoginsRequest { store: store(), adoptions: adoptions.into(), max_failed_logins: 1 };
+    let (mut results, mut managed_by) = (admin.adopt_stored_logins(request).await.unwrap(), Vec::new());
+    while let Some(result) = results.message().await.unwrap() {
+        assert_eq!(result.error, "");
+        managed_by.push(result.managed_by);
+    }
+    managed_by.sort();
+    let identities = estate.node.run("revolve identity list -o name");
+    assert_eq!(managed_by, ["", identities.trim(), identities.trim()]);
 }

@@ -3,6 +3,7 @@
 use std::{fs, os::unix::fs::symlink, path::PathBuf, process::Command};
 
 use crate::{eventually, port, process::Child, surroundings};
+use client::{Client, Options};
 use tempfile::TempDir;
 
 use super::WITHIN;
@@ -30,6 +31,15 @@ impl SingleNode {
         let child = self.spawn("node", &format!("env {variables} revolve server --config node-1.toml"));
         self.run_until_success("revolve token list").await;
         child
+    }
+
+    /// A client with the admin's token and certificate.
+    pub fn admin(&self) -> Client {
+        let read = |name| fs::read_to_string(self.path(name)).unwrap();
+        let options =
+            Options { timeout: WITHIN, ..Options::new([format!("https://127.0.0.1:{}", self.port)]) };
+        let options = options.ca(read("ca.pem")).certificate(read("admin.pem"), read("admin.key").into());
+        Client::connect(options.token(read("admin.token").trim().into())).unwrap()
     }
 
     pub fn path(&self, name: &str) -> PathBuf {

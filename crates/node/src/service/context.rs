@@ -74,6 +74,8 @@ pub struct ServiceParts {
     pub refusals: Arc<RefusalBatcher>,
     pub(crate) repeated_reads: SharedReadCounter,
     pub(crate) lookup_budget: LookupBudget,
+    /// Serializes the adoptions of one login from a store. The password's id selects the lock.
+    pub(crate) adoption_locks: [tokio::sync::Mutex<()>; 32],
     pub feed_batches: FeedBatches,
     pub(crate) issuers: IssuerRegistry,
     pub policy_evaluator: PolicyEvaluator,
@@ -112,6 +114,7 @@ impl ServiceContext {
             policy_evaluator: PolicyEvaluator::default(),
             refusals: Arc::default(),
             repeated_reads: SharedReadCounter::default(),
+            adoption_locks: Default::default(),
             lookup_budget: LookupBudget::default(),
             stream_limit: StreamLimit::new(&limits),
             read_limit: ConcurrencyLimit::new(&limits),

@@ -173,7 +173,9 @@ async fn send_adoptions(
                     "Stopped after {done} of {total} logins. Repeat the command for the rest."
                 ));
             })?;
-            if result.error.is_empty() {
+            if !result.managed_by.is_empty() {
+                account.check.managed_by = result.managed_by;
+            } else if result.error.is_empty() {
                 account.adopted_as = Some(name.clone());
             } else {
                 account.problems.push(result.error);

@@ -70,19 +70,35 @@ pub(super) async fn adopt(
     adoption: v1::StoredLoginAdoption,
     max_failures: u32,
 ) -> Result<v1::AdoptStoredLoginsResponse, CallError> {
-    match try_adopt(&scan, adoption, max_failures).await {
+    let wanted = adoption.login.unwrap_or_default();
+    // The adoptions of an interrupted command may still be running when the command is repeated.
+    let locks = &scan.call.context.adoption_locks;
+    let _guard = locks[usize::from(wanted.value_id.to_le_bytes()[0]) % locks.len()].lock().await;
+    if let Some(managed_by) = managing_credential(&scan, &*scan.call.current_state().await?, &wanted) {
+        return Ok(v1::AdoptStoredLoginsResponse { managed_by, ..Default::default() });
+    }
+    match try_adopt(&scan, wanted, adoption.resources, max_failures).await {
         Ok(()) => Ok(v1::AdoptStoredLoginsResponse::default()),
-        Err(LoginError::Problem(error)) => Ok(v1::AdoptStoredLoginsResponse { error }),
+        Err(LoginError::Problem(error)) => Ok(v1::AdoptStoredLoginsResponse { error, ..Default::default() }),
         Err(LoginError::Call(error)) => Err(error),
     }
 }
 
+/// The credential that rotates the login and writes all of its secrets.
+fn managing_credential(scan: &StoreScan, state: &State, login: &v1::StoredLogin) -> Option<String> {
+    let target = state.targets().get(&login.target.parse().ok()?)?;
+    let credential = state.credential_of_user(target, &login.username)?;
+    let is_written =
+        |path: &String| state.credential_in_store(&scan.placement.store.name, path) == Some(credential);
+    login.paths.iter().all(is_written).then(|| credential.to_string())
+}
+
 async fn try_adopt(
     scan: &StoreScan,
-    adoption: v1::StoredLoginAdoption,
+    wanted: v1::StoredLogin,
+    mut resources: Vec<v1::Resource>,
     max_failures: u32,
 ) -> Result<(), LoginError> {
-    let (wanted, mut resources) = (adoption.login.unwrap_or_default(), adoption.resources);
     let credential = match &mut resources[..] {
         [identity, v1::Resource { kind: Some(Message::Credential(credential)), .. }, schedules @ ..]
             if matches!(identity.kind, Some(Message::Identity(_)))
