@@ -55,7 +55,7 @@ def cluster(tmp_path_factory, postgres, issuer):
         target = {"provider": "postgres", "params": params, "adminPassword": {"env": "SECRET"}}
         cluster.declare("Target", "pg-main", secret=postgres.admin_password, **target)
         github = "https://token.actions.githubusercontent.com"
-        for page in ["leases", "gitops"]:
+        for page in ["leases", "gitops", "github-actions"]:
             cluster.cli("apply", "-f", "-", input=guide_yaml(page, github).replace(github, issuer.address))
         yield cluster
 

@@ -59,10 +59,8 @@ def test_an_invalid_file_fails_the_plan(repository):
 
 
 def test_the_guides_leak_check_fails_only_for_a_working_value(repository, cluster, proxy):
-    token = cluster.post("tokens", name="ci-scanner", role="scanner")["token"]
     lease = cluster.post("leases", identity="nightly-report", target="pg-main", role="readonly", task="leaked")
-    proxy.secrets.update([token, lease["password"]])
-    (repository.root / ".secrets").write_text(f"REVOLVE_SCANNER_TOKEN={token}")
+    proxy.secrets.add(lease["password"])
     (repository.root / "app.env").write_text(f"PASSWORD={lease['password']}\n")
     guide = guide_yaml("github-actions", "name: leaks")
     log = repository.run(guide, "push", succeeds=False)
@@ -74,10 +72,14 @@ def test_the_guides_leak_check_fails_only_for_a_working_value(repository, cluste
     repository.lint()
 
 
-def test_leak_check_signs_in_with_oidc_and_can_accept_an_empty_report(repository):
+def test_leak_check_takes_a_stored_token_and_can_accept_an_empty_report(repository, cluster, proxy):
+    token = cluster.post("tokens", name="ci-scanner", role="scanner")["token"]
+    proxy.secrets.add(token)
+    (repository.root / ".secrets").write_text(f"REVOLVE_SCANNER_TOKEN={token}")
+    inputs = {"command": "leak check", "files": "--report", "token": "${{ secrets.REVOLVE_SCANNER_TOKEN }}"}
     (repository.root / "--report").touch()
-    repository.run(workflow(action(command="leak check", files="--report")), "push", succeeds=False)
-    repository.run(workflow(action(command="leak check", files="--report", allow_empty=True)), "push")
+    repository.run(workflow(action(**inputs)), succeeds=False)
+    repository.run(workflow(action(**inputs, allow_empty=True)))
 
 
 def test_mutual_tls_verifies_the_node(repository, cluster):

@@ -73,12 +73,12 @@ document! {
     #[serde(default)]
     struct ApiAccessSpec declares v1::ApiAccess {
         /// The role of the tokens
-        #[schemars(extend("enum" = ["admin", "operator", "auditor"]))]
+        #[schemars(extend("enum" = ["admin", "operator", "auditor", "scanner"]))]
         role: String,
-        /// For role `operator`: only allow changes in these environments
+        /// For an operator or scanner: only allow changes in these environments
         #[serde(skip_serializing_if = "Vec::is_empty")]
         environments: Vec<String>,
-        /// For role `operator`: only allow changes to resources of these owners
+        /// For an operator or scanner: only allow changes to resources of these owners
         #[serde(skip_serializing_if = "Vec::is_empty")]
         owners: Vec<String>,
     }

@@ -59,12 +59,13 @@ pub struct RefreshToken {
 
 impl Token {
     /// Whether the holder may keep the token valid without a limit. Tokens of people always expire, and so does a
-    /// workload token that was exchanged or issued with a TTL.
+    /// token that was exchanged for a proof, and a workload token with a TTL.
     #[must_use]
     pub fn is_refreshable(&self) -> bool {
         match self.role {
             Role::Consumer => !self.is_exchanged_for_consumer(),
-            Role::Backup | Role::Scanner => true,
+            Role::Backup => true,
+            Role::Scanner => !self.is_exchanged(),
             Role::Worker => self.terms.is_enrolled_worker(),
             Role::Workload => self.terms == TokenTerms::Sliding,
             Role::Admin | Role::Operator | Role::Approver | Role::Auditor => false,

@@ -276,14 +276,16 @@ impl ApiAccess {
         if identity.authentication.as_ref().is_none_or(|authentication| authentication.issuer.is_empty()) {
             return refuse(Code::InvalidRequest, "`apiAccess` needs `authentication` with an `issuer`");
         }
-        if !matches!(self.role, Role::Admin | Role::Operator | Role::Auditor) {
-            return refuse(Code::OutOfRange, "`apiAccess.role` must be `admin`, `operator` or `auditor`");
+        if !matches!(self.role, Role::Admin | Role::Operator | Role::Auditor | Role::Scanner) {
+            let message = "`apiAccess.role` must be `admin`, `operator`, `auditor` or `scanner`";
+            return refuse(Code::OutOfRange, message);
         }
         for (field, texts) in
             [("apiAccess.environments", &self.environments), ("apiAccess.owners", &self.owners)]
         {
-            if !texts.is_empty() && self.role != Role::Operator {
-                return refuse(Code::OutOfRange, format!("`{field}` limits only the role `operator`"));
+            if !texts.is_empty() && !matches!(self.role, Role::Operator | Role::Scanner) {
+                let message = format!("`{field}` limits only the roles `operator` and `scanner`");
+                return refuse(Code::OutOfRange, message);
             }
             check::max_count(field, texts.len(), caps::MAX_LIST_ENTRIES)?;
             texts.iter().try_for_each(|text| check::required_text(field, text, Code::TextRequired))?;

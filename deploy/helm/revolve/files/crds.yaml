@@ -301,12 +301,12 @@ spec:
                   only an admin may set it
                 properties:
                   environments:
-                    description: "For role `operator`: only allow changes in these environments"
+                    description: "For an operator or scanner: only allow changes in these environments"
                     items:
                       type: string
                     type: array
                   owners:
-                    description: "For role `operator`: only allow changes to resources of these owners"
+                    description: "For an operator or scanner: only allow changes to resources of these owners"
                     items:
                       type: string
                     type: array
@@ -316,6 +316,7 @@ spec:
                     - admin
                     - operator
                     - auditor
+                    - scanner
                     type: string
                 type: object
               authentication:

@@ -19,6 +19,7 @@ use crate::{
     finding::Kind,
     level::Level,
     refusal::Code,
+    resource::identity::{ApiAccess, WorkloadAuthentication},
     stored,
     time::Span,
 };
@@ -88,6 +89,28 @@ fn the_token_is_neither_renewed_nor_reported_as_expiring() {
     machine.wait(Span::minutes(1));
     machine.ok(exchange(&machine, 2));
     assert_eq!(machine.state.tokens().values().count(), 1);
+}
+
+#[test]
+fn an_exchanged_scanner_token_is_not_renewed_either() {
+    let mut machine = signed_in();
+    let mut pod = identity("pod");
+    let authentication = WorkloadAuthentication {
+        issuer: "https://issuer.example".into(),
+        audience: "revolve".into(),
+        claims: [("sub".into(), "pod".into())].into(),
+        keys: String::new(),
+        certificate: String::new(),
+        authorities: String::new(),
+    };
+    pod.authentication = Some(authentication);
+    pod.api_access = Some(Box::new(ApiAccess { role: Role::Scanner, environments: vec![], owners: vec![] }));
+    machine.ok(pod);
+    machine.ok(IssueToken { role: Role::Scanner, consumer: None, ..exchange(&machine, 2) });
+    machine.wait(Span::minutes(9));
+    let token = machine.state.tokens().get(&name("exchanged.2")).unwrap();
+    assert!(!token.is_refreshable() && token.renewed_expiry(machine.now).is_none());
+    assert!(findings_of(&machine, Kind::AccessEnding).is_empty());
 }
 
 #[test]
