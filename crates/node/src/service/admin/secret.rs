@@ -152,7 +152,9 @@ pub(crate) fn find_readable_credential<'a>(
                 consumer.is_some_and(|c| c.subscription.covers_credential(name, &credential.target))
             })
             .ok_or_else(|| {
-                let message = format!("credential `{name}` is not covered by the subscription");
+                let message = format!(
+                    "credential `{name}` is not covered by the subscription: check its name, and the consumer's `subscription`"
+                );
                 CallError::refused(Code::PermissionDenied, message)
             });
     }
