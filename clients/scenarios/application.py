@@ -40,9 +40,11 @@ class Application(ExitStack):
         self.cluster.declare(kind, self.name, **spec)
 
     def issue_token(self, **scope):
-        token = self.cluster.post("tokens", name=f"token-{secrets.token_hex(4)}", **scope)["token"]
+        name = f"token-{secrets.token_hex(4)}"
+        token = self.cluster.post("tokens", name=name, **scope)["token"]
         self.secrets.add(token)
         self.token_file.write_text(token + "\n")
+        return name
 
     def login(self):
         login = self.cluster.get(f"credentials/{self.name}/secret")
@@ -138,6 +140,7 @@ class Driver:
 
 class Service:
     def __init__(self, app, executable):
+        self.executable = executable
         self.name, self.port = f"{executable.parent.name}-{executable.name}", free_ports(1)
         variables = {"PORT": str(self.port), "REVOLVE_CREDENTIAL": app.name, "REVOLVE_INSTANCE": self.name}
         self.process = app.spawn(executable, **variables)

@@ -2,6 +2,7 @@
 
 from concurrent.futures import ThreadPoolExecutor
 
+from application import Service
 from proxy import problem
 from servers import BLOCKED_ORDER, eventually
 
@@ -58,4 +59,20 @@ def test_events_about_another_credential_are_not_acknowledged(app, service):
     hold = app.cluster.post("revocations", credential=other, version=1, reasonCode="hold", reason="test")
     app.wait_for_stage(app.start_rotation(), "settled")
     assert not app.proxy.receipts(hold["revisions"][0])
+    assert service.query() == app.login()["username"]
+
+    # The snapshot that a pool reads at startup spans the hold.
+    service.process.kill()
+    Service(app, service.executable)
+    app.wait_for_stage(app.start_rotation(), "settled")
+    assert app.consumer_status()["enforcedUpTo"] < hold["revisions"][0]
+
+
+def test_a_pool_keeps_its_token_valid(app, service):
+    def expiry():
+        return next(token["expires"] for token in app.cluster.get("tokens")["items"] if token["name"] == name)
+
+    name = app.issue_token(role="consumer", consumer=app.name, ttl="30s")
+    original = expiry()
+    eventually(lambda: expiry() > original)
     assert service.query() == app.login()["username"]

@@ -45,7 +45,7 @@ export interface FeedDefaults {
   acknowledges: boolean;
   needsSnapshot: boolean;
   pollSeconds: number;
-  credentials?: readonly string[];
+  headers?: Record<string, string>;
 }
 
 /**
@@ -99,10 +99,7 @@ export class Feed {
     const keepsRunning = this.#acknowledges && !options.untilCaughtUp && options.maxEvents === undefined;
     const { instance = "" } = options;
     const named = keepsRunning && /^[ -~]+$/.test(instance) ? { "revolve-instance": instance } : {};
-    this.#headers = { ...named, ...(options.keyRings && KEY_RING_HEADERS) };
-    if (defaults.credentials) {
-      this.#headers["revolve-instance-credentials"] = defaults.credentials.join(",");
-    }
+    this.#headers = { ...named, ...(options.keyRings && KEY_RING_HEADERS), ...defaults.headers };
   }
 
   /** Goes on at the saved place. */

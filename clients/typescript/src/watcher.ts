@@ -130,9 +130,9 @@ export class Watcher {
   async #followUntilClosed(transport: Transport): Promise<void> {
     const { signal } = this.#stop;
     const options = { instance: this.#instance, onRetry: this.#onError, signal };
-    const credentials = [...this.#logins.keys()];
+    const headers = { "revolve-instance-credentials": [...this.#logins.keys()].join(","), "revolve-renew-token": "1" };
     // Only the current state matters, so the snapshot after an error also repairs a gap.
-    const defaults = { acknowledges: true, needsSnapshot: true, pollSeconds: POLL_SECONDS, credentials };
+    const defaults = { acknowledges: true, needsSnapshot: true, pollSeconds: POLL_SECONDS, headers };
     for (let delayMs = 0; ; delayMs = this.#backoff.waitMs()) {
       try {
         await sleep(delayMs, signal);

@@ -68,10 +68,12 @@ use model::time::Time;
 
 /// The gRPC metadata key that names the consumer instance that sends an acknowledgement.
 pub const INSTANCE: &str = "revolve-instance";
-/// The gRPC metadata key of a watch that lists the credentials the instance follows, separated by commas.
+/// The gRPC metadata key of a watch or acknowledgement that lists the instance's credentials, separated by commas.
 pub const INSTANCE_CREDENTIALS: &str = "revolve-instance-credentials";
 /// The gRPC metadata key and HTTP header with which a client states that it supports key rings.
 pub const KEY_RINGS: &str = "revolve-key-rings";
+/// The HTTP header with which a poll of the feed also renews the reader's token.
+pub const RENEW_TOKEN: &str = "revolve-renew-token";
 /// The maximum size of an operator's request, chosen to fit a file of declarations.
 pub const REQUEST_BYTES: usize = 4 << 20;
 /// The maximum size of a message that a client accepts from a node. It must fit the response of `apply` for a whole

@@ -67,7 +67,7 @@ class Feed:
         acknowledges: bool = True,
         needs_snapshot: bool = False,
         poll_seconds: int = POLL_SECONDS,
-        credentials: tuple[str, ...] = (),
+        headers: dict[str, str] | None = None,
     ) -> None:
         self.position = 0
         """The revision up to which everything is handled."""
@@ -88,8 +88,7 @@ class Feed:
         name = self._instance or ""
         is_named = keeps_running and name != "" and name.isascii()
         self._headers = {"revolve-instance": name} if is_named else {}
-        if credentials:
-            self._headers["revolve-instance-credentials"] = ",".join(credentials)
+        self._headers |= headers or {}
         if options.get("key_rings"):
             self._headers |= KEY_RING_HEADERS
         self._checkpoints = options.get("checkpoints")

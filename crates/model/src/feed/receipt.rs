@@ -1,6 +1,6 @@
 //! Records which events were delivered to consumers, and their acknowledgements.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -158,6 +158,50 @@ impl State {
             }
         }
         Some(revision)
+    }
+
+    /// Splits the ranges of `ack` around the unenforced events about other credentials than `followed`. An instance
+    /// cannot do that for a snapshot, which does not list the events that it replaces.
+    #[must_use]
+    pub fn ranges_for_credentials(&self, ack: &ConsumerAck, followed: &[CredentialName]) -> Vec<(u64, u64)> {
+        let is_valid = ack.ranges.iter().all(|(first, last)| first <= last && *last <= self.revision());
+        // An invalid acknowledgement is refused when it is applied.
+        let Some(consumer) = self.consumers.get(&ack.consumer).filter(|_| is_valid) else {
+            return ack.ranges.clone();
+        };
+        let others = self.revisions_of_other_credentials(consumer, followed);
+        let (mut ranges, mut next) = (Vec::new(), 0);
+        for &(first, last) in BTreeSet::from_iter(&ack.ranges) {
+            next = first.max(next);
+            for &other in others.range(next..).take_while(|other| **other <= last) {
+                ranges.push((next, other - 1));
+                next = other + 1;
+            }
+            ranges.push((next, last));
+            next = next.max(last + 1);
+        }
+        ranges.retain(|&(first, last)| first <= last && !self.is_unsubscribed(consumer, (first, last)));
+        ranges
+    }
+
+    fn revisions_of_other_credentials(
+        &self,
+        consumer: &Consumer,
+        followed: &[CredentialName],
+    ) -> BTreeSet<u64> {
+        let retained = self.events_for_consumer(consumer, consumer.enforced.cursor()).filter(|event| {
+            matches!(&event.about, EventSubject::Version { credential, .. } if !followed.contains(credential))
+        });
+        let announced = self.awaited_announcements().into_iter().filter(|(_, credential, target)| {
+            consumer.subscription.covers_credential(credential, target) && !followed.contains(credential)
+        });
+        let revisions = retained.map(|event| event.revision).chain(announced.map(|(revision, ..)| revision));
+        revisions.filter(|revision| !consumer.enforced.contains(*revision)).collect()
+    }
+
+    /// Whether a range names a single event, which is not for the consumer.
+    fn is_unsubscribed(&self, consumer: &Consumer, (first, last): (u64, u64)) -> bool {
+        first == last && self.events.get(&first).is_some_and(|event| !consumer.is_recipient_of(event))
     }
 
     /// Audits each refused acknowledgement under the consumer that it claimed to come from.
@@ -324,9 +368,7 @@ impl State {
                 format!("event {last} was never sent to consumer `{}`", consumer.name),
             );
         }
-        let is_unsubscribed =
-            first == last && self.events.get(&first).is_some_and(|event| !consumer.is_recipient_of(event));
-        if is_unsubscribed {
+        if self.is_unsubscribed(consumer, (first, last)) {
             return refuse(
                 Code::NotSubscribed,
                 format!("event {first} is not for consumer `{}`", consumer.name),

@@ -32,7 +32,7 @@ pub mod status;
 mod store_scan;
 mod task;
 mod task_receipt;
-mod token;
+pub(super) mod token;
 mod usage;
 
 use std::sync::Arc;

@@ -4,9 +4,10 @@ use std::ops::Bound;
 
 use api::v1;
 use model::{
+    State,
     access::token::{Role, TokenTerms},
     caps,
-    command::{IssueToken, RefreshToken, RenewToken, RevokeToken},
+    command::{Command, IssueToken, RefreshToken, RenewToken, RevokeToken},
     level::Level,
     name::TokenName,
     retention::HistoryKind,
@@ -93,19 +94,10 @@ pub(super) async fn refresh_token(
     let (name, now) = (&call.caller.token, call.now());
     call.record_object("token", name.as_str());
     let mut state = call.current_state().await?;
-    let mut successor = None;
-    if let (Some(token), Some(hash)) = (state.tokens().get(name).cloned(), call.caller.secret_hash) {
-        let bearer = request.can_replace.then(|| BearerToken::generate(name.clone()));
-        let refresh =
-            RefreshToken { name: name.clone(), hash, successor: bearer.as_ref().map(BearerToken::hash) };
-        let can_refresh = state.level() >= Level::FOURTH && token.is_refreshable();
-        if can_refresh && refresh.refreshed(&token, now).is_some() {
-            call.propose(refresh).await?;
-            (state, successor) = (call.current_state().await?, bearer);
-        } else if !can_refresh && token.renewed_expiry(now).is_some() {
-            call.propose(RenewToken { name: name.clone() }).await?;
-            state = call.current_state().await?;
-        }
+    let successor = request.can_replace.then(|| BearerToken::generate(name.clone()));
+    if let Some(renewal) = due_renewal(call, &state, successor.as_ref()) {
+        call.propose(renewal).await?;
+        state = call.current_state().await?;
     }
     let token = state.tokens().get(name);
     let successor =
@@ -114,6 +106,23 @@ pub(super) async fn refresh_token(
         expires_ms: token.and_then(|token| token.expires).map_or(0, |at| at.0),
         token: successor.map(|bearer| bearer.to_text().expose_secret().to_owned()).unwrap_or_default(),
     })
+}
+
+/// Extends the caller's own token. It is cheap enough for every poll, because it reads only the local state.
+pub(in crate::service) async fn extend_if_due(call: &ApiCall) -> Result<(), CallError> {
+    let Some(renewal) = due_renewal(call, &call.local_state(), None) else { return Ok(()) };
+    call.propose(renewal).await.map(drop)
+}
+
+fn due_renewal(call: &ApiCall, state: &State, successor: Option<&BearerToken>) -> Option<Command> {
+    let (token, hash) = state.tokens().get(&call.caller.token).zip(call.caller.secret_hash)?;
+    let name = token.name.clone();
+    if state.level() >= Level::FOURTH && token.is_refreshable() {
+        let refresh = RefreshToken { name, hash, successor: successor.map(BearerToken::hash) };
+        refresh.refreshed(token, call.now()).map(|_| refresh.into())
+    } else {
+        token.renewed_expiry(call.now()).map(|_| RenewToken { name }.into())
+    }
 }
 
 pub(super) async fn list_tokens(

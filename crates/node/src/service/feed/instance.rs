@@ -5,7 +5,7 @@ use std::{convert::Infallible, time::Duration};
 use api::v1;
 use model::{
     caps,
-    command::{RemoveInstance, ReportInstance},
+    command::{ConsumerAck, RemoveInstance, ReportInstance},
     level::Level,
     name::CredentialName,
 };
@@ -28,13 +28,36 @@ pub(super) fn instance_name<M>(request: &Request<M>) -> String {
 pub(super) fn instance_report<M>(request: &Request<M>, view: &FeedView) -> Option<ReportInstance> {
     let FeedView::Own(consumer) = view else { return None };
     let instance = Some(instance_name(request)).filter(|name| !name.is_empty())?;
-    let list = request.metadata().get(api::INSTANCE_CREDENTIALS).and_then(|list| list.to_str().ok());
     // Without a valid list, rotations of every credential wait for this instance, which is the safe default.
-    let credentials: Option<Vec<CredentialName>> =
-        list.and_then(|list| list.split(',').map(|name| name.parse().ok()).collect());
     let credentials =
-        credentials.filter(|names| names.len() <= caps::MAX_INSTANCE_CREDENTIALS).unwrap_or_default();
-    Some(ReportInstance { consumer: consumer.clone(), instance, credentials })
+        followed_credentials(request).filter(|names| names.len() <= caps::MAX_INSTANCE_CREDENTIALS);
+    Some(ReportInstance {
+        consumer: consumer.clone(),
+        instance,
+        credentials: credentials.unwrap_or_default(),
+    })
+}
+
+/// Returns the credentials that the request's metadata lists, if the list is valid.
+pub(super) fn followed_credentials<M>(request: &Request<M>) -> Option<Vec<CredentialName>> {
+    let list = request.metadata().get(api::INSTANCE_CREDENTIALS)?.to_str().ok()?;
+    list.split(',').map(|name| name.trim().parse().ok()).collect()
+}
+
+/// Acknowledges for an instance that uses only the `followed` credentials, and returns the consumer's cursor.
+pub(super) async fn acknowledge_followed(
+    call: &ApiCall,
+    ack: ConsumerAck,
+    instance: String,
+    followed: &[CredentialName],
+) -> Result<u64, CallError> {
+    let state = call.current_state().await?;
+    let mut cursor = state.consumers().get(&ack.consumer).map_or(0, |consumer| consumer.enforced.cursor());
+    for ranges in state.ranges_for_credentials(&ack, followed).chunks(caps::MAX_ACK_RANGES) {
+        let part = ConsumerAck { ranges: ranges.to_vec(), ..ack.clone() };
+        cursor = call.context.feed_batches.acknowledge(part, instance.clone()).await?;
+    }
+    Ok(cursor)
 }
 
 /// Records that an instance is running, unless that was done recently.

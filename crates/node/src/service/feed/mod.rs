@@ -37,6 +37,7 @@ use crate::{
     auth::{authenticator::Caller, permission::Action},
     error::CallError,
     service::{
+        admin::token,
         call::ApiCall,
         context::ServiceContext,
         stream::{self, ResponseStream},
@@ -93,6 +94,11 @@ impl FeedHandler {
             && let Err(error) = instance::report_instance(&call, reader).await
         {
             tracing::warn!(%error, "failed to record the instance as running");
+        }
+        if request.metadata().contains_key(api::RENEW_TOKEN)
+            && let Err(error) = token::extend_if_due(&call).await
+        {
+            tracing::warn!(%error, "failed to renew the reader's token");
         }
         poll::poll_events(&call, &view, request.into_inner()).await.map_err(|error| call.error_status(&error))
     }
@@ -154,8 +160,7 @@ impl FeedService for FeedHandler {
         request: Request<v1::AcknowledgeRequest>,
     ) -> Result<Response<v1::AcknowledgeResponse>, Status> {
         let call = self.context.authorize(&request, Action::Acknowledge).await?;
-        let instance = instance::instance_name(&request);
-        call.respond(acknowledge_events(&call, request.into_inner(), instance).await)
+        call.respond(acknowledge_events(&call, request).await)
     }
 }
 
@@ -200,9 +205,10 @@ impl InstanceService for FeedHandler {
 /// The token determines the consumer, so a request cannot acknowledge for another one.
 async fn acknowledge_events(
     call: &ApiCall,
-    request: v1::AcknowledgeRequest,
-    instance: String,
+    request: Request<v1::AcknowledgeRequest>,
 ) -> Result<v1::AcknowledgeResponse, CallError> {
+    let (instance, followed) = (instance::instance_name(&request), instance::followed_credentials(&request));
+    let request = request.into_inner();
     let consumer = caller_consumer(&call.caller)?;
     call.record_object("consumer", consumer.as_str());
     if request.ranges.len() > caps::MAX_ACK_RANGES {
@@ -220,7 +226,10 @@ async fn acknowledge_events(
         ranges: request.ranges.iter().map(|range| (range.first, range.last)).collect(),
     };
     super::key_ring::check_may_acknowledge(call, &acknowledgement).await?;
-    let enforced_up_to = call.context.feed_batches.acknowledge(acknowledgement, instance).await?;
+    let enforced_up_to = match followed {
+        Some(followed) => instance::acknowledge_followed(call, acknowledgement, instance, &followed).await?,
+        None => call.context.feed_batches.acknowledge(acknowledgement, instance).await?,
+    };
     Ok(v1::AcknowledgeResponse { enforced_up_to })
 }
 

@@ -210,6 +210,26 @@ async fn delivery_is_committed_before_an_event_is_sent() {
 }
 
 #[tokio::test]
+async fn a_range_covers_only_the_credentials_that_the_instance_lists() {
+    let node = node();
+    for credential in ["first", "second", "first"] {
+        hold_and_lift(&node, credential);
+    }
+    node.context.feed_batches.record_delivery(&"all".parse().unwrap(), 6).await.unwrap();
+    let acknowledge_for = async |credentials: &str, first, last| {
+        let (stage, ranges) = (v1::ReceiptStage::Enforced.into(), vec![v1::RevisionRange { first, last }]);
+        let mut request =
+            node.request("all", v1::AcknowledgeRequest { stage, ranges, detail: String::new() });
+        request.metadata_mut().insert(api::INSTANCE_CREDENTIALS, credentials.parse().unwrap());
+        node.feed().acknowledge(request).await.map(|response| response.into_inner().enforced_up_to)
+    };
+    assert_eq!(acknowledge_for("first", 1, 6).await.unwrap(), 2);
+    assert_eq!(acknowledge_for("first", 3, 4).await.unwrap(), 2);
+    assert_eq!(reason(&acknowledge_for("first", 1, u64::MAX).await.unwrap_err()), "unknown_revision");
+    assert_eq!(acknowledge_for("second", 1, 4).await.unwrap(), 6);
+}
+
+#[tokio::test]
 async fn watching_another_consumer_needs_the_right_role_and_is_not_a_delivery() {
     let node = node();
     hold_and_lift(&node, "first");
