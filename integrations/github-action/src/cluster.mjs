@@ -2,7 +2,7 @@
 
 import { randomUUID } from "node:crypto";
 import { readFileSync } from "node:fs";
-import { requireString, ServerGroup } from "./http.mjs";
+import { ResponseError, requireString, ServerGroup } from "./http.mjs";
 import { mask, readInput } from "./runner.mjs";
 
 /** @typedef {ReturnType<typeof readSettings>} ClusterSettings */
@@ -29,7 +29,7 @@ export class ClusterClient {
     if (files.some((file) => file?.includes("-----BEGIN"))) {
       throw new Error("`cacert`, `client-cert` and `client-key` take the path of a file, not its content");
     }
-    const [ca, cert, key] = files.map((file) => (file ? readFileSync(file) : undefined));
+    const [ca, cert, key] = files.map((file) => (file ? readPemFile(file) : undefined));
     if (!cert !== !key) throw new Error("set both `client-cert` and `client-key`");
     this.nodes = new ServerGroup(settings.addresses, { ca, cert, key });
     this.settings = settings;
@@ -49,7 +49,8 @@ export class ClusterClient {
       const response = await this.nodes.call({ method: "POST", path: "/oauth/token", headers, body: String(form) });
       this.#token = requireString(response, "access_token");
     } catch (cause) {
-      throw new Error("failed to sign in (check `addr`, `cacert` and the identity's `authentication`)", { cause });
+      const suspects = cause instanceof ResponseError ? "`audience` and the identity" : "`addr` and the certificates";
+      throw new Error(`failed to sign in (check ${suspects})`, { cause });
     }
     mask(this.#token);
     return this.#token;
@@ -66,6 +67,15 @@ export class ClusterClient {
       "idempotency-key": randomUUID(),
     };
     return this.nodes.call({ method: "POST", path, headers, body: JSON.stringify(body) });
+  }
+}
+
+/** @param {string} path */
+function readPemFile(path) {
+  try {
+    return readFileSync(path);
+  } catch (cause) {
+    throw new Error("failed to read the file of `cacert`, `client-cert` or `client-key`", { cause });
   }
 }
 

@@ -2,6 +2,7 @@
 
 import { spawn } from "node:child_process";
 import { once } from "node:events";
+import { existsSync } from "node:fs";
 import { createInterface } from "node:readline";
 import { ClusterClient, readSettings } from "./cluster.mjs";
 import { log, mask, nonEmptyLines, readInput, writeValue } from "./runner.mjs";
@@ -40,6 +41,8 @@ function commandArguments(command) {
   const files = nonEmptyLines(readInput("files"));
   if (files.length === 0 || files.includes("-"))
     throw new Error(`set \`files\` to the paths that \`${command}\` reads`);
+  const pattern = files.find((file) => file.includes("*") && !existsSync(file));
+  if (pattern) throw new Error(`wildcards such as \`${pattern}\` are not expanded; list each path in \`files\``);
   if (command === "leak check") return ["leak", "check", ...booleanFlag("allow-empty"), "--", ...files];
   const args = [command, ...booleanFlag("compare-only"), ...files.map((file) => `--file=${file}`)];
   const selector = readInput("prune");

@@ -8,6 +8,12 @@ export function readInput(name) {
   return (process.env[`INPUT_${name.toUpperCase()}`] ?? "").trim();
 }
 
+/** The names of the inputs that have a value, including those that action.yml does not declare. */
+export function providedInputs() {
+  const variables = Object.keys(process.env).filter((variable) => variable.startsWith("INPUT_"));
+  return variables.map((variable) => variable.slice("INPUT_".length).toLowerCase()).filter(readInput);
+}
+
 /** @param {string} text */
 export function nonEmptyLines(text) {
   return text
