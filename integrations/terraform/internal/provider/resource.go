@@ -172,8 +172,8 @@ func (r *kindResource) remove(ctx context.Context, name string) error {
 	request := revolve.Request{Method: http.MethodDelete, Path: itemPath(r.collection, name), Idempotent: true}
 	return r.cluster.waitForRotation(ctx, func() (bool, error) {
 		err := r.cluster.call(ctx, manageScope, request, nil)
-		// A lease that this run has revoked blocks the removal until its user is gone. Only the message names it.
-		return revolve.ErrorCode(err) != "in_use" || !strings.Contains(err.Error(), "grant `lease-"), err
+		// A lease ends only some time after this run has revoked it or removed its template.
+		return revolve.ErrorCode(err) != "in_use" || !blockedByLease.MatchString(err.Error()), err
 	})
 }
 
