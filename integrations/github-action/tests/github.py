@@ -30,7 +30,7 @@ def workflow(*steps):
     job = {"runs-on": "self-hosted", "steps": [{"uses": "actions/checkout@v6"}, *steps]}
     return json.dumps(
         {
-            "on": ["schedule", "push", "pull_request"],
+            "on": ["schedule", "push", "pull_request", "workflow_dispatch"],
             "env": {"REVOLVE_ADDR": "${{ vars.REVOLVE_ADDR }}"},
             "jobs": {"test": job},
         }

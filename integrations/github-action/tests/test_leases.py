@@ -141,6 +141,7 @@ def test_a_redirect_is_not_followed(repository, proxy):
     [
         ("schedule", {"audience": "other"}, "failed to sign in"),
         ("pull_request", {"identity": "nightly-report"}, "failed to sign in"),
+        ("workflow_dispatch", {}, "no identity matches its issuer and claims"),
         ("schedule", {"ttl": "2h"}, "lease_too_long"),
     ],
 )

@@ -385,10 +385,14 @@ fn candidate_identities<'a>(
     };
     let mut candidates: Vec<_> = state.identities().values().filter(is_candidate).collect();
     let matches_audience = |declared: &&Identity| {
-        declared.authentication.as_ref().is_some_and(|auth| claims.matches_audience(auth))
+        declared
+            .authentication
+            .as_ref()
+            .is_some_and(|auth| claims.matches_issuer(auth) && claims.matches_audience(auth))
+            && identity_filter.allows(&declared.name)
     };
-    // If no audience matches, keep all candidates, so that the refusal can name the declared audience.
-    if candidates.iter().any(matches_audience) {
+    // If no identity has the proof's audience, keep all candidates, so that the refusal can name the declared one.
+    if state.identities().values().any(|declared| matches_audience(&declared)) {
         candidates.retain(matches_audience);
     }
     if candidates.is_empty() {
