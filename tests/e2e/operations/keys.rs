@@ -3,7 +3,7 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Output;
+use std::process::{Command, Output};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -221,6 +221,65 @@ async fn a_node_with_only_the_old_key_stops_after_catching_up() {
         if finished.status.success() { Ok(()) } else { Err(combined_output(&finished)) }
     })
     .await;
+}
+
+#[tokio::test]
+async fn the_new_key_suffices_when_a_crash_leaves_an_older_stored_state() {
+    let setup = harness::Setup { nodes: 1, own_root_keys: true, ..harness::Setup::default() };
+    let mut cluster = Cluster::start_with(setup).await;
+    let (state, older_state) = (cluster.folder().join("node-1/state"), cluster.folder().join("older-state"));
+    eventually("the first data key", WITHIN, async || !key_status(&cluster).await.data_keys.is_empty()).await;
+    cluster.stop_node(1, WITHIN).await;
+    assert!(Command::new("cp").arg("-a").args([&state, &older_state]).status().unwrap().success());
+    cluster.start_node(1);
+    cluster.leader().await;
+    replace_root_key(&cluster).await;
+
+    cluster.kill_node(1);
+    fs::remove_dir_all(&state).unwrap();
+    fs::rename(older_state, state).unwrap();
+    cluster.start_node(1);
+    cluster.leader().await;
+}
+
+#[tokio::test]
+async fn the_new_key_suffices_to_replay_the_log_onto_an_empty_disk() {
+    let setup = harness::Setup { own_root_keys: true, ..harness::Setup::default() };
+    let mut cluster = Cluster::start_with(setup).await;
+    // Enough entries that the node receives the rotation well after the first data key.
+    for batch in 0..20 {
+        let identities =
+            (0..50).map(|n| v1::Identity { name: format!("i-{batch}-{n}"), ..identity() }.into());
+        let request = v1::ApplyRequest { resources: identities.collect(), ..Default::default() };
+        retry_until_response("identities", WITHIN, async || cluster.admin().apply(request.clone()).await)
+            .await
+            .unwrap();
+    }
+    replace_root_key(&cluster).await;
+
+    let leader = cluster.leader().await;
+    let lost = cluster.ids().into_iter().find(|node| *node != leader).unwrap();
+    cluster.kill_node(lost);
+    fs::remove_dir_all(cluster.folder().join(format!("node-{lost}"))).unwrap();
+    cluster.start_node(lost);
+    // Only a node that has checked its keys, and is still running, reports another one.
+    install_next_key(&generate_root_key(cluster.folder(), "third.key"), &cluster, lost);
+    wait_for_next_key(&cluster, &[lost]).await;
+}
+
+/// Rotates the root key, and removes the old one from every node.
+async fn replace_root_key(cluster: &Cluster) {
+    let new = generate_root_key(cluster.folder(), "new.key");
+    for node in cluster.ids() {
+        install_next_key(&new, cluster, node);
+    }
+    wait_for_next_key(cluster, &cluster.ids()).await;
+    for step in ["rotate", "finish"] {
+        expect_exit(&cluster.cli(["key", step, "root", "--reason", "yearly", "--yes"]), 0);
+    }
+    for key_file in cluster.ids().into_iter().map(|node| cluster.root_key_file(node)) {
+        fs::rename(next_key_path(&key_file), &key_file).unwrap();
+    }
 }
 
 /// A background task that applies one identity after another until it is stopped.

@@ -52,7 +52,6 @@ pub(super) async fn start(
     let peers = PeerClients::new(&settings, &tls)?;
     peers.set_members(last_members::read(&settings.data_dir));
     let recovered = RecoveredData::open(&data, &peers, settings.rejoin, &space).await?;
-    settings.state_check.run(&recovered.state)?;
     let may_renew = settings.rejoin == RejoinPolicy::Automatic && !peers.known_nodes().is_empty();
     let storage = load_storage_id(&data, may_renew).map_err(data_dir_error(&settings.data_dir))?;
 
@@ -69,9 +68,12 @@ pub(super) async fn start(
     let timeout = settings.timing.election_max;
     let network = NetworkFactory::new(settings.node, peers.clone(), Arc::clone(&acked_positions), timeout);
     let raft = Raft::build(settings.node.0, config, network, log, machine).await;
+    let raft = raft.map_err(|error| StartError::Raft(error.to_string()))?;
+    // Only now has the log been replayed. After a crash, the stored state may predate a change of the root key.
+    settings.state_check.run(&view.state())?;
     let context = Arc::new(NodeContext {
         data,
-        raft: raft.map_err(|error| StartError::Raft(error.to_string()))?,
+        raft,
         log: monitor,
         view,
         history,

@@ -38,12 +38,20 @@ pub(super) async fn run(
         }
         let data_keys: Vec<DataKey> = state.data_keys().values().cloned().collect();
         if data_keys != checked_keys {
-            if let Err(error) = node.keys.check_data_keys(&state) {
-                key_failure.send_replace(Some(error.to_string_with_remedy()));
-                return;
+            match node.keys.check_data_keys(&state) {
+                Ok(()) => {
+                    node.keys.evict_destroyed(&state);
+                    checked_keys = data_keys;
+                }
+                // A node with an empty disk replays the log from a time when a former root key was in use.
+                Err(error) if checked_keys.is_empty() && !lacks_current_root_key(&node).await => {
+                    tracing::debug!(%error, "checking the root key again after catching up");
+                }
+                Err(error) => {
+                    key_failure.send_replace(Some(error.to_string_with_remedy()));
+                    return;
+                }
             }
-            node.keys.evict_destroyed(&state);
-            checked_keys = data_keys;
         }
         let ids: Vec<RootKeyId> = node.keys.root_keys(&state).iter().map(|root| root.id()).collect();
         certificates.update(ids, is_due, || node.apply_root_keys(&state));
@@ -57,6 +65,11 @@ pub(super) async fn run(
             changed = RaftProgress::wait_for_change(&mut changes, MIN_PAUSE) => if changed.is_err() { return },
         }
     }
+}
+
+/// Returns false while the cluster's current state cannot be read.
+async fn lacks_current_root_key(node: &NodeContext) -> bool {
+    node.cluster.read().await.is_ok_and(|state| node.keys.check_data_keys(&state).is_err())
 }
 
 /// The last attempt to issue this node's certificates under a set of root keys.
