@@ -226,7 +226,8 @@ async fn acknowledge_events(
         ranges: request.ranges.iter().map(|range| (range.first, range.last)).collect(),
     };
     super::key_ring::check_may_acknowledge(call, &acknowledgement).await?;
-    let enforced_up_to = match followed {
+    // An acknowledgement without ranges goes to the model unchanged, which refuses it.
+    let enforced_up_to = match followed.filter(|_| !acknowledgement.ranges.is_empty()) {
         Some(followed) => instance::acknowledge_followed(call, acknowledgement, instance, &followed).await?,
         None => call.context.feed_batches.acknowledge(acknowledgement, instance).await?,
     };

@@ -230,6 +230,21 @@ async fn a_range_covers_only_the_credentials_that_the_instance_lists() {
 }
 
 #[tokio::test]
+async fn invalid_ranges_are_refused_when_the_instance_lists_its_credentials() {
+    let node = node();
+    hold_and_lift(&node, "first");
+    node.context.feed_batches.record_delivery(&"all".parse().unwrap(), 2).await.unwrap();
+    let range = |first, last| v1::RevisionRange { first, last };
+    for ranges in [vec![], vec![range(0, 2)], vec![range(2, 1)]] {
+        let stage = v1::ReceiptStage::Enforced.into();
+        let mut request =
+            node.request("all", v1::AcknowledgeRequest { stage, ranges, detail: String::new() });
+        request.metadata_mut().insert(api::INSTANCE_CREDENTIALS, "second".parse().unwrap());
+        assert_eq!(reason(&node.feed().acknowledge(request).await.unwrap_err()), "invalid_range");
+    }
+}
+
+#[tokio::test]
 async fn watching_another_consumer_needs_the_right_role_and_is_not_a_delivery() {
     let node = node();
     hold_and_lift(&node, "first");
