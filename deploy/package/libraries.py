@@ -18,8 +18,6 @@ def wheel(release: Release) -> None:
 def npm(release: Release) -> None:
     """Make the package for npm."""
     folder = copy_tracked(ROOT / "clients/typescript", release.work / "clients/typescript")
-    # Its `prepack` takes the licence from two folders above.
-    shutil.copy(ROOT / "LICENSE", release.work)
     if repository := release.addresses.repository:
         run("npm", "pkg", "set", f"repository={repository}", cwd=folder)
     run("npm", "ci", "--prefer-offline", "--no-audit", "--no-fund", cwd=folder)

@@ -5,12 +5,10 @@ client=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
 cd "${1:?usage: build.sh OUTDIR}"
 
 # Packs a copy, because test.sh may be rebuilding the checkout's `dist` at the same time.
-copy=source/clients/typescript
-mkdir -p "$copy"
-cp -R "$client"/{src,examples,README.md,*.json} "$copy"
-cp "$client/../../LICENSE" source
-(cd "$copy" && npm ci --prefer-offline --no-audit --no-fund && npm pack --pack-destination ../../..)
-pg_version=$(node --print "require('./$copy/package.json').devDependencies.pg")
+mkdir -p source
+cp -R "$client"/{src,examples,LICENSE,README.md,*.json} source
+(cd source && npm ci --prefer-offline --no-audit --no-fund && npm pack --pack-destination ..)
+pg_version=$(node --print "require('./source/package.json').devDependencies.pg")
 rm -r source
 
 echo '{ "private": true, "type": "module" }' >package.json
