@@ -135,7 +135,7 @@ codes! {
     UnknownTemplate = "unknown_template", "list them with `revolve template list`";
     /// No template allows this lease.
     NotLeased = "not_leased", "see `revolve template list`; ask the target's owner to declare a template";
-    LeaseTooLong = "lease_too_long", "shorten `ttl`, or `maxTtl` in a template, and renew the lease as needed";
+    LeaseTooLong = "lease_too_long", "request a `ttl` within the limit, and renew the lease as needed; when declaring a template, lower its `maxTtl`";
     TooManyLeases = "too_many_leases", "end the leases that are no longer needed, or wait until one expires";
     ReviewOverdue = "review_overdue", "check that the identity is still needed, and declare it with a new `reviewBy`";
     IdentityLocked = "identity_locked", "see why with `revolve revocation list`; `revolve identity unlock` lifts the lock";

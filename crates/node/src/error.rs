@@ -15,7 +15,7 @@ use tonic_types::{ErrorDetails, StatusExt as _};
 use crate::{consensus::ConsensusError, keys::KeyError};
 
 /// The remedy that a workload gets in place of one that names a CLI command.
-const WORKLOAD_REMEDY: &str = "contact the owner of this identity; an operator can investigate";
+const WORKLOAD_REMEDY: &str = "check the request; if it is correct, contact the owner of this identity";
 /// The domain of every `ErrorInfo`.
 const ERROR_DOMAIN: &str = "revolve";
 

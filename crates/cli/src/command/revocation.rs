@@ -212,7 +212,9 @@ async fn wait_and_print_status(
     let status = wait_for_condition(app, client, id, condition, timeout).await?;
     print_status(app, &status)?;
     if matches!(condition, WaitCondition::Refused) && !status.is_refused() {
-        app.output.print_note("it has ended, and no login was seen to be refused at some places: see above");
+        app.output.print_note(
+            "the revocation has ended without proof that every endpoint refuses the login; see above",
+        );
         return Ok(ExitKind::Attention);
     }
     Ok(ExitKind::Done)

@@ -69,7 +69,8 @@ pub struct IssueTokenArgs {
     /// For role workload: the identity that holds its leases
     #[arg(long, value_parser = non_empty(), required_if_eq("role", "workload"))]
     identity: Option<String>,
-    /// Lifetime, such as 90d; at most 2 years, or 5 with --reason [default: until unused for 90 days, at most 2 years]
+    /// Lifetime, such as 90d; at most 2 years, or 5 with --reason.
+    /// Running consumers, workers and backup jobs extend their tokens [default: until unused for 90 days, at most 2 years]
     #[arg(long, value_name = "SPAN", value_parser = Span::parse_nonzero)]
     ttl: Option<Span>,
     /// Limit an operator's, approver's or scanner's changes to this environment; may be repeated

@@ -75,8 +75,8 @@ impl TextView for RevocationStatus {
         for evidence in &self.evidence {
             let unproven_places = evidence.open_places();
             let probe_result = match evidence.refused.0 {
-                0 if unproven_places.is_empty() => "no login was seen to be refused yet".to_owned(),
-                0 => "not seen to be refused everywhere".to_owned(),
+                0 if unproven_places.is_empty() => "refusal not confirmed yet".to_owned(),
+                0 => "refusal not confirmed at every endpoint".to_owned(),
                 refused_ms => {
                     format!("login refused {}", time_format::format_with_relative(refused_ms, output.now()))
                 }
@@ -108,7 +108,7 @@ pub fn summarize_unproven(status: &RevocationStatus) -> String {
         places => format!("{} at {}", evidence.subject, escape_line(&places)),
     });
     let unproven: Vec<String> = unproven.collect();
-    format!("{}: no login was seen to be refused yet with {}", status.revocation.id, unproven.join(", "))
+    format!("{}: refusal not confirmed yet for {}", status.revocation.id, unproven.join(", "))
 }
 
 /// Summarizes in one line the required consumers that have not acknowledged yet.
