@@ -18,8 +18,9 @@ cpu_weight=3
 create_v1_cgroups() {
     local controllers path parent
     while IFS=: read -r _ controllers path; do
-        [[ $controllers ]] || continue
         parent=/sys/fs/cgroup/${controllers#name=}
+        # The kernel also lists hierarchies that are mounted only in some container.
+        [[ $controllers && -d $parent ]] || continue
         # In a container, the caller's own cgroup may be mounted as the root.
         [[ ! -d $parent$path ]] || parent+=$path
         mkdir "$parent/$cgroup_name"

@@ -39,17 +39,24 @@ shadow_file() {
     mount --bind "$replacement" "$1"
 }
 
+# The cluster has its own cgroup only in the hierarchies that the host has mounted.
+list_v1_hierarchies() {
+    local controllers
+    while IFS=: read -r _ controllers _; do
+        if [[ $controllers && -d /sys/fs/cgroup/${controllers#name=} ]]; then echo "$controllers"; fi
+    done </proc/self/cgroup
+}
+
 mount_v1_cgroups() {
     local controllers controller
     mount -t tmpfs tmpfs /sys/fs/cgroup
-    while IFS=: read -r _ controllers _; do
-        [[ $controllers ]] || continue
+    for controllers; do
         mount --mkdir -t cgroup -o "${controllers/#name=/none,name=}" cgroup "/sys/fs/cgroup/${controllers#name=}"
         [[ $controllers = *,* ]] || continue
         for controller in ${controllers//,/ }; do
             ln -s "$controllers" "/sys/fs/cgroup/$controller"
         done
-    done </proc/self/cgroup
+    done
 }
 
 mount_v2_cgroups() {
@@ -61,7 +68,8 @@ mount_v2_cgroups() {
 }
 
 isolate_filesystems() {
-    local mount_cgroups=mount_v1_cgroups path
+    local mount_cgroups=mount_v1_cgroups hierarchies path
+    mapfile -t hierarchies < <(list_v1_hierarchies)
     [[ ! -e /sys/fs/cgroup/cgroup.controllers ]] || mount_cgroups=mount_v2_cgroups
     mount --no-mtab -t proc proc /proc
     # All state is in memory, so it needs no disk syncs and disappears with the namespace.
@@ -69,7 +77,7 @@ isolate_filesystems() {
         mount --no-mtab -t tmpfs -o mode=755 tmpfs $path
     done
     mount -t sysfs sysfs /sys
-    $mount_cgroups
+    $mount_cgroups "${hierarchies[@]}"
     # The kubelet writes these kernel settings, which no namespace isolates.
     for path in /proc/sys/{kernel/{panic,panic_on_oops,keys/root_max{keys,bytes}},vm/{overcommit_memory,panic_on_oom}}; do
         [[ ! -e $path ]] || shadow_file "$path" "$(<"$path")"
