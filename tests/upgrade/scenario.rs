@@ -7,6 +7,7 @@
 mod v0_1_0;
 mod v0_2_0;
 mod v0_3_0;
+mod v0_4_0;
 
 use std::fs;
 use std::io::Write as _;
@@ -84,6 +85,9 @@ impl Scenario {
         }
         if release.is_at_least("0.3.0") {
             v0_3_0::run(&mut scenario).await;
+        }
+        if release.is_at_least("0.4.0") {
+            v0_4_0::run(&mut scenario).await;
         }
         scenario.finish().await;
         scenario

@@ -26,7 +26,7 @@ impl Level {
     pub const SECOND: Self = Self(2);
     /// Release 0.3: gates, remote workers, freezes, rolling restarts and usage measurement.
     pub const THIRD: Self = Self(3);
-    /// After release 0.3: the tagged encoding, generations, running instances and SCIM users.
+    /// Release 0.4: the tagged encoding, generations, running instances and SCIM users.
     pub const FOURTH: Self = Self(4);
     /// The highest level that this build supports.
     pub const NEWEST: Self = Self::FOURTH;
