@@ -113,6 +113,10 @@ macro_rules! commands {
         pub enum Command { $($name($name),)* }
 
         impl Command {
+            /// The number, the name and the first feature level of every command.
+            #[cfg(test)]
+            pub(crate) const TYPES: &[(u16, &str, Level)] = &[$(($tag, stringify!($name), <$name as Apply>::SINCE),)*];
+
             /// The persisted command number. Numbers are never reused.
             #[must_use]
             pub const fn tag(&self) -> u16 {

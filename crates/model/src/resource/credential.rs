@@ -224,7 +224,7 @@ impl State {
         let stored =
             self.credentials.get(&command.name).and_then(|credential| credential.unrotated.as_deref());
         if let Some(exception) = command.unrotated.as_ref().filter(|exception| Some(*exception) != stored) {
-            exception.check("unrotated", Code::ExceptionRequired, self.now())?;
+            exception.check("unrotated", Code::ExceptionRequired, self)?;
         }
         if let Some(controls) = &command.settings.controls {
             controls.check(command.unrotated.as_ref(), self.now())?;
@@ -256,7 +256,7 @@ impl State {
                 );
                 return refuse(Code::SharedExceptionRequired, message);
             }
-            Some(exception) => exception.check("shared", Code::SharedExceptionRequired, self.now())?,
+            Some(exception) => exception.check("shared", Code::SharedExceptionRequired, self)?,
         }
         Ok(workloads.to_vec())
     }

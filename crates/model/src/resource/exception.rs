@@ -3,7 +3,9 @@
 use serde::{Deserialize, Serialize};
 
 use crate::{
+    State,
     apply::{check, refuse},
+    level::Level,
     refusal::{Code, Refusal},
     time::Time,
 };
@@ -18,11 +20,13 @@ pub struct RuleException {
 
 impl RuleException {
     /// Refuses, with `code`, an exception that has no owner, has no reason or has expired.
-    pub(crate) fn check(&self, field: &str, code: Code, now: Time) -> Result<(), Refusal> {
+    pub(crate) fn check(&self, field: &str, code: Code, state: &State) -> Result<(), Refusal> {
         check::required_text(&format!("{field}.owner"), &self.owner, code)?;
         check::required_text(&format!("{field}.reason"), &self.reason, code)?;
-        if self.ends <= now {
-            return refuse(code, format!("`{field}.expires` is missing or lies in the past"));
+        if self.ends <= state.now() {
+            // The message is part of the audit log, and so of the state. Release 0.3 renamed the field.
+            let expiry = if state.level() >= Level::THIRD { "expires" } else { "ends" };
+            return refuse(code, format!("`{field}.{expiry}` is missing or lies in the past"));
         }
         Ok(())
     }

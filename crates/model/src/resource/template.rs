@@ -249,7 +249,7 @@ impl Apply for PutLeaseTemplate {
             return Ok(CommandEffect::Unchanged);
         }
         if let Some(exception) = &self.exception {
-            exception.check("exception", Code::ExceptionRequired, state.now())?;
+            exception.check("exception", Code::ExceptionRequired, state)?;
         }
         self.check_breadth(naming)?;
         self.check_unambiguous(state)?;

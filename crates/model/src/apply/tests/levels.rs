@@ -11,9 +11,6 @@ use crate::{
     time::Time,
 };
 
-/// Commands with the digests that they led to, as the released build applied them.
-const RELEASED: &[(&str, &[u8])] = &[("0.1.0", include_bytes!("released/0.1.0.histories"))];
-
 fn token(text: &str, reason: &str) -> IssueToken {
     let (principal, reason) = (text.to_owned(), reason.to_owned());
     IssueToken {
@@ -83,40 +80,4 @@ fn a_newer_level_fails_to_decode_and_load() {
     let record =
         RowRecord { table: FeatureLevel::TAG, key: vec![0], value: Some(postcard::to_stdvec(&row).unwrap()) };
     assert_eq!(State::load([Ok(record)]).err(), Some(LoadError::NewerLevel(newer)));
-}
-
-/// Each history is the number of its commands, and of each command its length, its bytes and the first eight bytes of the
-/// digest that it led to. A difference means that a released node beside this build would reach a different state.
-/// New behaviour must be gated on a feature level.
-#[test]
-fn released_histories_lead_to_the_same_states() {
-    for (release, mut bytes) in RELEASED.iter().copied() {
-        let mut histories = 0;
-        while !bytes.is_empty() {
-            let mut state = State::default();
-            for index in 0..read_u32(&mut bytes) {
-                let length = read_u32(&mut bytes);
-                let command = StampedCommand::decode(take(&mut bytes, length)).unwrap();
-                drop(state.apply(&command));
-                let digest = take(&mut bytes, 8);
-                assert_eq!(
-                    &state.digest().to_bytes()[..8],
-                    digest,
-                    "{release}, history {histories}, command {index}: {command:?}"
-                );
-            }
-            histories += 1;
-        }
-        assert!(histories > 10, "{release}");
-    }
-}
-
-fn read_u32(bytes: &mut &[u8]) -> usize {
-    u32::from_le_bytes(take(bytes, 4).try_into().unwrap()) as usize
-}
-
-fn take<'a>(bytes: &mut &'a [u8], length: usize) -> &'a [u8] {
-    let (taken, rest) = bytes.split_at(length);
-    *bytes = rest;
-    taken
 }

@@ -54,6 +54,7 @@ mod policy;
 mod properties;
 mod reach;
 mod receipts;
+mod released;
 mod renewal;
 mod retention;
 mod retry;
