@@ -13,6 +13,7 @@
 
 mod placement;
 mod positional;
+mod tagged_reader;
 #[cfg(test)]
 mod tests;
 
@@ -44,7 +45,7 @@ pub(crate) fn encode<T: Serialize + Any>(value: &T, since: Level) -> Vec<u8> {
 pub(crate) fn decode<T: Serialize + DeserializeOwned + Any>(bytes: &[u8], since: Level) -> Option<T> {
     let positional = || (since < Level::FOURTH).then(|| positional::decode(bytes)).flatten();
     let Some(body) = bytes.strip_prefix(&TAGGED) else { return positional() };
-    let tagged = T::deserialize(&mut rmp_serde::Deserializer::from_read_ref(body).with_human_readable());
+    let tagged = T::deserialize(&mut tagged_reader::TaggedReader::new(body));
     // A positional value that starts with a hash may start with the marker too. Encoding the result again rejects
     // damaged tagged bytes that happen to parse as positional, and unknown fields, which serde would drop.
     tagged.ok().or_else(positional).filter(|value| encode(value, since) == bytes)
