@@ -1,29 +1,19 @@
-//! Wraps the root key with a symmetric key in AWS KMS. The two operations that this needs are signed directly, which
-//! saves compiling the KMS SDK.
-
-use std::time::SystemTime;
+//! Wraps the root key with a symmetric key in AWS KMS.
 
 use async_trait::async_trait;
-use aws_config::SdkConfig;
-use aws_sdk_secretsmanager::{config::ProvideCredentials as _, error::DisplayErrorContext};
-use aws_sigv4::{
-    http_request::{SignableBody, SignableRequest, SigningSettings, sign},
-    sign::v4,
-};
-use aws_smithy_runtime_api::client::identity::Identity;
 use provider_sdk::{
     Fault,
     http::{ParsedResponse, check_url, one_line_excerpt},
     key_wrapper::{KeyWrapperKind, WrapRequest},
     params::{KindDescription, Param, ParamType, Params},
 };
-use reqwest::Method;
 use secrecy::{ExposeSecret as _, SecretString};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use crate::client::{
-    AwsSettings, CONNECT_TIMEOUT, ENDPOINT_URL, OPERATION_TIMEOUT, REGION, classify_error_code,
+    AwsSettings, CONNECT_TIMEOUT, ENDPOINT_URL, OPERATION_TIMEOUT, REGION, SignedRequest,
+    classify_error_code, load_credentials,
 };
 
 /// The name in the encryption context under which key policies and CloudTrail see the root key's id.
@@ -91,31 +81,13 @@ async fn call(request: WrapRequest<'_>, operation: &str, mut body: Value) -> Res
     let settings = settings.map_err(Fault::permanent)?;
     let config = settings.sdk_config(None).await;
     let url = endpoint(settings.region(), settings.endpoint_url().or(config.endpoint_url()))?;
-    let identity = ambient_identity(&config).await?;
+    let credentials = load_credentials(&config).await?;
     body["EncryptionContext"] = json!({ CONTEXT_NAME: request.root_key_id });
     let (body, target) = (body.to_string(), format!("TrentService.{operation}"));
     let headers = [("content-type", "application/x-amz-json-1.1"), ("x-amz-target", target.as_str())];
-
-    let unsigned = || Fault::permanent("failed to sign the request to AWS KMS");
-    let signing = v4::SigningParams::builder()
-        .identity(&identity)
-        .region(settings.region())
-        .name("kms")
-        .time(SystemTime::now())
-        .settings(SigningSettings::default())
-        .build()
-        .map_err(|_| unsigned())?;
-    let signable =
-        SignableRequest::new("POST", url.as_str(), headers.into_iter(), SignableBody::Bytes(body.as_bytes()));
-    let signed = signable.and_then(|signable| sign(signable, &signing.into())).map_err(|_| unsigned())?;
-    let (signature, _) = signed.into_parts();
-
-    let http = settings.http_client()?;
-    let mut builder = http.request(Method::POST, &url);
-    for (name, value) in headers.into_iter().chain(signature.headers()) {
-        builder = builder.header(name, value);
-    }
-    let response = http.send(builder.body(body)).await?;
+    let request =
+        SignedRequest { service: "kms", region: settings.region(), url: &url, headers: &headers, body };
+    let response = request.send(&settings, credentials).await?;
     if response.status.is_success() {
         return Ok(response);
     }
@@ -134,16 +106,6 @@ fn endpoint(region: &str, configured: Option<&str>) -> Result<String, Fault> {
     check_url(url)
         .map_err(|error| Fault::permanent(format!("the endpoint of AWS KMS is refused: {error}")))?;
     Ok(format!("{}/", url.trim_end_matches('/')))
-}
-
-/// A failure counts as temporary, because an instance's role may not be available yet at boot.
-async fn ambient_identity(config: &SdkConfig) -> Result<Identity, Fault> {
-    let missing = |cause: String| Fault::unreachable(format!("found no AWS credentials: {cause}"));
-    let provider = config.credentials_provider().ok_or_else(|| missing("there is no provider".to_owned()))?;
-    let credentials = provider.provide_credentials().await;
-    Ok(credentials
-        .map_err(|error| missing(one_line_excerpt(&DisplayErrorContext(error).to_string())))?
-        .into())
 }
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
 //! Parameters, credentials and client configuration that the AWS kinds share.
 
 mod error;
+mod signed;
 mod transport;
 
 use std::time::Duration;
@@ -10,11 +11,12 @@ use aws_sdk_secretsmanager::config::{Credentials, SharedCredentialsProvider};
 pub use error::{classify_error, classify_error_code, has_error_code};
 use provider_sdk::{
     Fault, Material,
-    http::{OutboundHttpClient, check_url},
+    http::check_url,
     params::{AccessError, Param, ParamError, ParamType, Params},
 };
 use secrecy::{ExposeSecret, SecretString};
 use serde::Deserialize;
+pub use signed::{SignedRequest, load_credentials};
 
 pub const REGION: Param = Param::required("region", ParamType::Text, "AWS region, such as `eu-west-1`");
 pub const ENDPOINT_URL: Param = Param::optional(
@@ -77,11 +79,6 @@ impl AwsSettings {
 
     pub fn region(&self) -> &str {
         &self.region
-    }
-
-    /// A client for requests that are signed without the SDK.
-    pub fn http_client(&self) -> Result<OutboundHttpClient, Fault> {
-        transport::proxied_client(self.operation_timeout)
     }
 
     /// Uses the given credentials, or else ambient ones: environment, profile, container or instance role. Each client

@@ -1,16 +1,17 @@
 //! Temporary IAM users for break-glass: group members who sign in at the console with a generated password. AWS has no
 //! API to test such a password, so Revolve relies on what IAM reports.
 
-use aws_sdk_iam::{
-    Client,
-    error::{ProvideErrorMetadata, SdkError},
-};
+use std::collections::BTreeMap;
+
 use model::time::Time;
 use provider_sdk::{Fault, Login, PreflightIssue, Probe, TEMPORARY_PREFIX, TemporaryUser};
+use serde::{Deserialize, de::IgnoredAny};
 use serde_json::json;
 
-use super::{IamProvider, NO_SUCH_ENTITY};
-use crate::client;
+use super::{
+    IamProvider,
+    query::{IamClient, Members, ignore_error, ignore_missing},
+};
 
 /// IAM's error code for a name that already exists.
 const ALREADY_EXISTS: &str = "EntityAlreadyExists";
@@ -18,6 +19,34 @@ const ALREADY_EXISTS: &str = "EntityAlreadyExists";
 const DELETE_CONFLICT: &str = "DeleteConflict";
 /// The name of the inline policy through which AWS itself expires a user.
 const EXPIRY_POLICY: &str = "revolve-end";
+
+/// Something that a user can have: the action that lists it, the action that removes it, and the field that names it.
+type Attachment = (&'static str, &'static str, &'static str);
+
+const GROUPS: Attachment = ("ListGroupsForUser", "RemoveUserFromGroup", "GroupName");
+const MANAGED_POLICIES: Attachment = ("ListAttachedUserPolicies", "DetachUserPolicy", "PolicyArn");
+const MFA_DEVICES: Attachment = ("ListMFADevices", "DeactivateMFADevice", "SerialNumber");
+/// The credentials that a user can create for itself.
+const OTHER_CREDENTIALS: [Attachment; 3] = [
+    ("ListSSHPublicKeys", "DeleteSSHPublicKey", "SSHPublicKeyId"),
+    ("ListSigningCertificates", "DeleteSigningCertificate", "CertificateId"),
+    ("ListServiceSpecificCredentials", "DeleteServiceSpecificCredential", "ServiceSpecificCredentialId"),
+];
+
+/// The result of any action that lists an [`Attachment`].
+#[derive(Deserialize)]
+struct AttachmentList {
+    #[serde(default, rename = "Groups", alias = "AttachedPolicies", alias = "MFADevices")]
+    #[serde(alias = "SSHPublicKeys", alias = "Certificates", alias = "ServiceSpecificCredentials")]
+    entries: Members<BTreeMap<String, String>>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct InlinePolicies {
+    #[serde(default)]
+    policy_names: Members<String>,
+}
 
 pub(super) fn is_temporary_user(login: &Login) -> bool {
     login.principal.starts_with(TEMPORARY_PREFIX)
@@ -28,8 +57,12 @@ impl IamProvider {
     pub(super) async fn check_groups(&self, groups: &[String]) -> Result<Vec<PreflightIssue>, Fault> {
         let mut issues = Vec::new();
         for group in groups {
-            let result = self.client().await.get_group().group_name(group).max_items(1).send().await;
-            if ignore_missing(result.map(drop))?.is_none() {
+            let result = self
+                .client()
+                .await
+                .query::<IgnoredAny>("GetGroup", &[("GroupName", group), ("MaxItems", "1")])
+                .await;
+            if ignore_missing(result)?.is_none() {
                 let fix = format!("aws iam create-group --group-name {group}");
                 issues.push(PreflightIssue::missing(format!("there is no IAM group `{group}`"), fix));
             }
@@ -41,17 +74,18 @@ impl IamProvider {
     pub(super) async fn install_console_user(&self, temporary: &TemporaryUser) -> Result<String, Fault> {
         let (client, user, group) = (self.client().await, &temporary.login.principal, &temporary.role);
         let name = require_temporary_user(user)?;
-        ignore_existing(client.create_user().user_name(name).send().await.map(drop))?;
+        ignore_error(ALREADY_EXISTS, client.call("CreateUser", &[("UserName", name)]).await)?;
         put_deny_policy(client, name, Some(temporary.valid_until)).await?;
-        let join_result = client.add_user_to_group().user_name(name).group_name(group).send().await;
-        if ignore_missing(join_result.map(drop))?.is_none() {
+        let join_result = client.call("AddUserToGroup", &[("UserName", name), ("GroupName", group)]).await;
+        if ignore_missing(join_result)?.is_none() {
             return Err(Fault::rejected(format!("there is no IAM group `{group}`")));
         }
         let password = temporary.login.password();
-        let create_result = client.create_login_profile().user_name(name).password(password).send().await;
-        if !ignore_existing(create_result.map(drop)).map_err(|fault| redact_password(fault, password))? {
-            let update_result = client.update_login_profile().user_name(name).password(password).send().await;
-            ignore_missing(update_result.map(drop)).map_err(|fault| redact_password(fault, password))?;
+        let profile = [("UserName", name), ("Password", password)];
+        let created = ignore_error(ALREADY_EXISTS, client.call("CreateLoginProfile", &profile).await);
+        if created.map_err(|fault| redact_password(fault, password))?.is_none() {
+            ignore_missing(client.call("UpdateLoginProfile", &profile).await)
+                .map_err(|fault| redact_password(fault, password))?;
         }
         Ok(format!(
             "`{user}` is in the group `{group}` until {}, and signs in at the console",
@@ -60,9 +94,9 @@ impl IamProvider {
     }
 
     pub(super) async fn probe_login_profile(&self, login: &Login) -> Probe {
-        let result = self.client().await.get_login_profile().user_name(&login.principal).send().await;
-        match ignore_missing(result.map(drop)) {
-            Ok(Some(())) => Probe::Live,
+        let result = self.client().await.query("GetLoginProfile", &[("UserName", &login.principal)]).await;
+        match ignore_missing(result) {
+            Ok(Some(IgnoredAny)) => Probe::Live,
             Ok(None) => Probe::Refused("IAM has no password for this user".into()),
             Err(fault) => Probe::Unknown(fault),
         }
@@ -74,10 +108,10 @@ impl IamProvider {
         if put_deny_policy(client, name, None).await?.is_none() {
             return Ok(format!("there is no IAM user `{user}`"));
         }
-        ignore_missing(client.delete_login_profile().user_name(name).send().await.map(drop))?;
+        ignore_missing(client.call("DeleteLoginProfile", &[("UserName", name)]).await)?;
         for key in self.list_key_ids(name).await?.unwrap_or_default() {
             ignore_missing(
-                client.delete_access_key().user_name(name).access_key_id(key).send().await.map(drop),
+                client.call("DeleteAccessKey", &[("UserName", name), ("AccessKeyId", &key)]).await,
             )?;
         }
         Ok(format!("`{user}` has no password, and is forbidden everything"))
@@ -87,30 +121,17 @@ impl IamProvider {
     pub(super) async fn remove_console_user(&self, user: &str) -> Result<String, Fault> {
         self.disable_console_user(user).await?;
         let (client, name) = (self.client().await, require_temporary_user(user)?);
-        let groups = ignore_missing(client.list_groups_for_user().user_name(name).send().await)?;
-        for group in groups.into_iter().flat_map(|response| response.groups) {
-            let remove_request = client.remove_user_from_group().user_name(name).group_name(group.group_name);
-            ignore_missing(remove_request.send().await.map(drop))?;
-        }
-        let attached = ignore_missing(client.list_attached_user_policies().user_name(name).send().await)?;
-        for policy in attached.into_iter().flat_map(|response| response.attached_policies.unwrap_or_default())
-        {
-            let detach_request =
-                client.detach_user_policy().user_name(name).set_policy_arn(policy.policy_arn);
-            ignore_missing(detach_request.send().await.map(drop))?;
-        }
-        let devices = ignore_missing(client.list_mfa_devices().user_name(name).send().await)?;
-        for device in devices.into_iter().flat_map(|response| response.mfa_devices) {
-            let serial = device.serial_number;
-            let deactivate_result =
-                client.deactivate_mfa_device().user_name(name).serial_number(&serial).send().await;
-            ignore_missing(deactivate_result.map(drop))?;
-            ignore_missing(client.delete_virtual_mfa_device().serial_number(serial).send().await.map(drop))?;
+        remove_attachments(client, name, GROUPS).await?;
+        remove_attachments(client, name, MANAGED_POLICIES).await?;
+        for serial in remove_attachments(client, name, MFA_DEVICES).await? {
+            ignore_missing(client.call("DeleteVirtualMFADevice", &[("SerialNumber", &serial)]).await)?;
         }
         // Look for other credentials only after a conflict, so that a normal removal needs no permissions for them.
         if !delete_user(client, name).await? {
             put_deny_policy(client, name, None).await?;
-            delete_other_credentials(client, name).await?;
+            for credentials in OTHER_CREDENTIALS {
+                remove_attachments(client, name, credentials).await?;
+            }
             if !delete_user(client, name).await? {
                 put_deny_policy(client, name, None).await?;
                 return Err(Fault::retryable(format!(
@@ -123,50 +144,47 @@ impl IamProvider {
 }
 
 /// Deletes a user with its inline policies. Returns false if IAM refuses because the user still has something else.
-async fn delete_user(client: &Client, user: &str) -> Result<bool, Fault> {
+async fn delete_user(client: &IamClient, user: &str) -> Result<bool, Fault> {
     // Delete the deny-all policy last.
-    let policies = ignore_missing(client.list_user_policies().user_name(user).send().await)?;
-    let mut policies = policies.map(|response| response.policy_names).unwrap_or_default();
+    let listed =
+        ignore_missing(client.query::<InlinePolicies>("ListUserPolicies", &[("UserName", user)]).await)?;
+    let Some(InlinePolicies { policy_names: Members { member: mut policies } }) = listed else {
+        return Ok(true);
+    };
     policies.sort_by_key(|policy| policy == EXPIRY_POLICY);
     for policy in policies {
         ignore_missing(
-            client.delete_user_policy().user_name(user).policy_name(policy).send().await.map(drop),
+            client.call("DeleteUserPolicy", &[("UserName", user), ("PolicyName", &policy)]).await,
         )?;
     }
-    match client.delete_user().user_name(user).send().await {
-        Err(error) if client::has_error_code(&error, DELETE_CONFLICT) => Ok(false),
-        deleted => ignore_missing(deleted.map(drop)).map(|_| true),
+    match client.call("DeleteUser", &[("UserName", user)]).await {
+        Err(error) if error.has_code(DELETE_CONFLICT) => Ok(false),
+        deleted => ignore_missing(deleted).map(|_| true),
     }
 }
 
-/// Deletes the SSH keys, signing certificates and service-specific credentials that a user has created for itself.
-async fn delete_other_credentials(client: &Client, user: &str) -> Result<(), Fault> {
-    let keys = ignore_missing(client.list_ssh_public_keys().user_name(user).send().await)?;
-    for key in keys.and_then(|response| response.ssh_public_keys).unwrap_or_default() {
-        let delete = client.delete_ssh_public_key().user_name(user).ssh_public_key_id(key.ssh_public_key_id);
-        ignore_missing(delete.send().await.map(drop))?;
+/// Removes all attachments of one kind from a user, and returns their names.
+async fn remove_attachments(
+    client: &IamClient,
+    user: &str,
+    (list, remove, field): Attachment,
+) -> Result<Vec<String>, Fault> {
+    let listed = ignore_missing(client.query::<AttachmentList>(list, &[("UserName", user)]).await)?;
+    let entries = listed.into_iter().flat_map(|list| list.entries.member);
+    let names: Vec<_> = entries.map(|mut entry| entry.remove(field).unwrap_or_default()).collect();
+    for name in &names {
+        ignore_missing(client.call(remove, &[("UserName", user), (field, name)]).await)?;
     }
-    let certificates = ignore_missing(client.list_signing_certificates().user_name(user).send().await)?;
-    for certificate in certificates.into_iter().flat_map(|response| response.certificates) {
-        let delete =
-            client.delete_signing_certificate().user_name(user).certificate_id(certificate.certificate_id);
-        ignore_missing(delete.send().await.map(drop))?;
-    }
-    let credentials =
-        ignore_missing(client.list_service_specific_credentials().user_name(user).send().await)?;
-    for credential in
-        credentials.and_then(|response| response.service_specific_credentials).unwrap_or_default()
-    {
-        let delete = client.delete_service_specific_credential().user_name(user);
-        let delete = delete.service_specific_credential_id(credential.service_specific_credential_id);
-        ignore_missing(delete.send().await.map(drop))?;
-    }
-    Ok(())
+    Ok(names)
 }
 
 /// Denies a user all actions from `deny_from` on, or immediately if that is `None`. Returns `None` if the user does not
 /// exist.
-async fn put_deny_policy(client: &Client, user: &str, deny_from: Option<Time>) -> Result<Option<()>, Fault> {
+async fn put_deny_policy(
+    client: &IamClient,
+    user: &str,
+    deny_from: Option<Time>,
+) -> Result<Option<()>, Fault> {
     let mut statement = json!({ "Effect": "Deny", "Action": "*", "Resource": "*" });
     if let Some(deny_from) = deny_from {
         // IAM writes timestamps in whole seconds.
@@ -174,32 +192,8 @@ async fn put_deny_policy(client: &Client, user: &str, deny_from: Option<Time>) -
         statement["Condition"] = json!({ "DateGreaterThan": { "aws:CurrentTime": deny_from } });
     }
     let document = json!({ "Version": "2012-10-17", "Statement": [statement] }).to_string();
-    let put = client.put_user_policy().user_name(user).policy_name(EXPIRY_POLICY).policy_document(document);
-    ignore_missing(put.send().await.map(drop))
-}
-
-/// Converts the result of a call, mapping `NoSuchEntity` to `None`.
-fn ignore_missing<T, E>(result: Result<T, SdkError<E>>) -> Result<Option<T>, Fault>
-where
-    E: ProvideErrorMetadata + std::error::Error + 'static,
-{
-    match result {
-        Ok(response) => Ok(Some(response)),
-        Err(error) if client::has_error_code(&error, NO_SUCH_ENTITY) => Ok(None),
-        Err(error) => Err(client::classify_error(&error)),
-    }
-}
-
-/// Converts the result of a create call. Returns false if the entity already existed.
-fn ignore_existing<E>(result: Result<(), SdkError<E>>) -> Result<bool, Fault>
-where
-    E: ProvideErrorMetadata + std::error::Error + 'static,
-{
-    match result {
-        Ok(()) => Ok(true),
-        Err(error) if client::has_error_code(&error, ALREADY_EXISTS) => Ok(false),
-        Err(error) => Err(client::classify_error(&error)),
-    }
+    let policy = [("UserName", user), ("PolicyName", EXPIRY_POLICY), ("PolicyDocument", &document)];
+    ignore_missing(client.call("PutUserPolicy", &policy).await)
 }
 
 fn redact_password(mut fault: Fault, password: &str) -> Fault {

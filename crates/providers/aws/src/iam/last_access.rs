@@ -2,27 +2,85 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use aws_sdk_iam::types::{JobStatusType, ServiceLastAccessed};
+use chrono::{DateTime, Utc};
 use model::{
     process::attempt::FailureClass,
     usage::{AccessAction, AccessRight, ObservedUsage, UsageCoverage},
 };
 use provider_sdk::{Fault, TEMPORARY_PREFIX};
+use serde::Deserialize;
 use tokio::time::sleep;
 
-use super::{IamProvider, NO_SUCH_ENTITY};
-use crate::client;
+use super::{
+    IamProvider,
+    query::{ErrorDetails, Members, ignore_missing},
+};
 
 /// Maximum number of requests for a report, including further pages. AWS takes several seconds to generate one.
 const MAX_POLLS: u32 = 16;
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-const SERVICES_PER_PAGE: i32 = 1_000;
+const SERVICES_PER_PAGE: &str = "1000";
 const LAST_ACCESSED_GAP: &str =
     "AWS tells the last attempt at each service, up to four hours late; CloudTrail has each call";
 const PERMISSIONS_HINT: &str =
     "allow `iam:GetUser`, `iam:GenerateServiceLastAccessedDetails` and `iam:GetServiceLastAccessedDetails`";
 
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub(super) struct KeyUse {
+    pub user_name: Option<String>,
+    pub access_key_last_used: Option<LastUse>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub(super) struct LastUse {
+    pub last_used_date: Option<DateTime<Utc>>,
+    pub service_name: String,
+    pub region: String,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct UserResult {
+    user: UserDetails,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct UserDetails {
+    arn: String,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct ReportJob {
+    job_id: String,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct ReportPage {
+    job_status: String,
+    error: Option<ErrorDetails>,
+    services_last_accessed: Members<ServiceLastAccessed>,
+    is_truncated: bool,
+    marker: Option<String>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct ServiceLastAccessed {
+    service_namespace: String,
+    last_authenticated: Option<String>,
+}
+
 impl IamProvider {
+    /// Returns the owner and the last use of a key, or `None` if the key does not exist.
+    pub(super) async fn key_use(&self, id: &str) -> Result<Option<KeyUse>, Fault> {
+        ignore_missing(self.client().await.query("GetAccessKeyLastUsed", &[("AccessKeyId", id)]).await)
+    }
+
     pub(super) async fn allowed_services(&self, principal: &str) -> Result<BTreeSet<AccessRight>, Fault> {
         let Some((user, _)) = self.last_use(principal).await? else { return Ok(BTreeSet::new()) };
         match self.last_accessed_report(&user).await {
@@ -70,12 +128,7 @@ impl IamProvider {
         if principal.starts_with(TEMPORARY_PREFIX) {
             return Ok(Some((principal.to_owned(), None)));
         }
-        let response =
-            match self.client().await.get_access_key_last_used().access_key_id(principal).send().await {
-                Ok(response) => response,
-                Err(error) if client::has_error_code(&error, NO_SUCH_ENTITY) => return Ok(None),
-                Err(error) => return Err(client::classify_error(&error)),
-            };
+        let Some(response) = self.key_use(principal).await? else { return Ok(None) };
         let last_service = response.access_key_last_used.filter(|last_use| last_use.last_used_date.is_some());
         Ok(response.user_name.map(|user| {
             (user, last_service.map(|last_use| AccessRight::new(AccessAction::Other, last_use.service_name)))
@@ -84,24 +137,22 @@ impl IamProvider {
 
     async fn last_accessed_report(&self, user: &str) -> Result<Vec<ServiceLastAccessed>, Fault> {
         let client = self.client().await;
-        let response =
-            client.get_user().user_name(user).send().await.map_err(|error| client::classify_error(&error))?;
-        let request =
-            client.generate_service_last_accessed_details().set_arn(response.user.map(|info| info.arn));
-        let job = request.send().await.map_err(|error| client::classify_error(&error))?.job_id;
-        let (mut services, mut marker) = (Vec::new(), None);
+        let UserResult { user } = client.query("GetUser", &[("UserName", user)]).await?;
+        let ReportJob { job_id } =
+            client.query("GenerateServiceLastAccessedDetails", &[("Arn", &user.arn)]).await?;
+        let (mut services, mut marker) = (Vec::new(), None::<String>);
         for _ in 0..MAX_POLLS {
-            let request = client.get_service_last_accessed_details().set_job_id(job.clone());
-            let request = request.max_items(SERVICES_PER_PAGE).set_marker(marker.clone());
-            let page = request.send().await.map_err(|error| client::classify_error(&error))?;
-            if page.job_status == JobStatusType::InProgress {
+            let mut fields = vec![("JobId", job_id.as_str()), ("MaxItems", SERVICES_PER_PAGE)];
+            fields.extend(marker.as_deref().map(|marker| ("Marker", marker)));
+            let page: ReportPage = client.query("GetServiceLastAccessedDetails", &fields).await?;
+            if page.job_status == "IN_PROGRESS" {
                 sleep(POLL_INTERVAL).await;
                 continue;
             }
             if let Some(error) = page.error {
-                return Err(Fault::retryable(error.message));
+                return Err(Fault::retryable(error.message.unwrap_or_default()));
             }
-            services.extend(page.services_last_accessed);
+            services.extend(page.services_last_accessed.member);
             if !page.is_truncated {
                 return Ok(services);
             }

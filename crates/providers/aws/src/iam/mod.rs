@@ -2,12 +2,13 @@
 //! login, and STS is used to test whether a key is accepted.
 
 mod console_users;
+mod endpoint;
 mod last_access;
+mod query;
 
 use std::collections::BTreeSet;
 
 use async_trait::async_trait;
-use aws_sdk_iam::{Client, config};
 use aws_sdk_sts::{
     Client as StsClient, config as sts_config, error::SdkError,
     operation::get_caller_identity::GetCallerIdentityError,
@@ -25,8 +26,11 @@ use provider_sdk::{
     provider,
     target::{AccountNameError, StrategyError, TargetKind, invalid_target_fault},
 };
+use secrecy::SecretString;
+use serde::Deserialize;
 use tokio::sync::OnceCell;
 
+use self::query::{IamClient, Members, ignore_missing};
 use crate::{
     client,
     client::{AwsCredentials, AwsSettings, SECRET_ACCESS_KEY},
@@ -42,8 +46,6 @@ static DESCRIPTION: KindDescription = KindDescription {
 
 /// Maximum number of access keys per user.
 const MAX_KEYS_PER_USER: usize = 2;
-/// IAM's error code for a user or key that does not exist.
-const NO_SUCH_ENTITY: &str = "NoSuchEntity";
 /// AWS only records the first use of a key within this interval (IAM User Guide, credential reports).
 const LAST_USED_GRANULARITY: Span = Span::minutes(15);
 /// STS error codes for a key that is not accepted.
@@ -124,19 +126,37 @@ struct IamProvider {
     settings: AwsSettings,
     access: Option<AwsCredentials>,
     /// Created on first use, because that fetches the credentials of a role.
-    client: OnceCell<Client>,
+    client: OnceCell<IamClient>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct KeyPage {
+    #[serde(default)]
+    access_key_metadata: Members<AccessKey>,
+    #[serde(default)]
+    is_truncated: bool,
+    #[serde(default)]
+    marker: String,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct CreatedKey {
+    access_key: AccessKey,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct AccessKey {
+    access_key_id: String,
+    /// Only in the response that creates the key.
+    secret_access_key: Option<SecretString>,
 }
 
 impl IamProvider {
-    async fn client(&self) -> &Client {
-        let connect = async || {
-            let mut builder = config::Builder::from(&self.settings.sdk_config(self.access.clone()).await);
-            if let Some(url) = self.settings.endpoint_url() {
-                builder.set_endpoint_url(Some(url.to_owned()));
-            }
-            Client::from_conf(builder.build())
-        };
-        self.client.get_or_init(connect).await
+    async fn client(&self) -> &IamClient {
+        self.client.get_or_init(|| IamClient::new(&self.settings, self.access.clone())).await
     }
 
     /// Tests credentials with STS `GetCallerIdentity`, which needs no permissions.
@@ -153,33 +173,29 @@ impl IamProvider {
 
     /// Lists the ids of a user's keys, including disabled ones. Returns `None` if the user does not exist.
     async fn list_key_ids(&self, user: &str) -> Result<Option<Vec<String>>, Fault> {
-        let (mut ids, mut marker) = (Vec::new(), None);
+        let (mut ids, mut marker) = (Vec::new(), None::<String>);
         loop {
-            let request = self.client().await.list_access_keys().user_name(user).set_marker(marker);
-            let page = match request.send().await {
-                Ok(page) => page,
-                Err(error) if client::has_error_code(&error, NO_SUCH_ENTITY) => return Ok(None),
-                Err(error) => return Err(client::classify_error(&error)),
-            };
-            ids.extend(page.access_key_metadata.into_iter().filter_map(|key| key.access_key_id));
+            let mut fields = vec![("UserName", user)];
+            fields.extend(marker.as_deref().map(|marker| ("Marker", marker)));
+            let page = self.client().await.query::<KeyPage>("ListAccessKeys", &fields).await;
+            let Some(page) = ignore_missing(page)? else { return Ok(None) };
+            ids.extend(page.access_key_metadata.member.into_iter().map(|key| key.access_key_id));
             if !page.is_truncated {
                 return Ok(Some(ids));
             }
-            marker = page.marker;
+            marker = Some(page.marker);
         }
     }
 
     /// Returns the user that owns the key, or `None` if the key no longer exists.
     async fn key_owner(&self, login: &Login) -> Result<Option<String>, Fault> {
-        let request = self.client().await.get_access_key_last_used().access_key_id(&login.principal);
-        let error = match request.send().await {
-            Ok(response) => return Ok(response.user_name),
-            Err(error) if client::has_error_code(&error, NO_SUCH_ENTITY) => return Ok(None),
-            Err(error) => error,
+        let fault = match self.key_use(&login.principal).await {
+            Ok(key_use) => return Ok(key_use.and_then(|key_use| key_use.user_name)),
+            Err(fault) => fault,
         };
         // IAM may deny a request about a key that no longer exists.
         let is_dead = !login.material.is_empty() && matches!(self.probe(login).await, Probe::Refused(_));
-        if is_dead { Ok(None) } else { Err(client::classify_error(&error)) }
+        if is_dead { Ok(None) } else { Err(fault) }
     }
 }
 
@@ -258,12 +274,11 @@ impl Provider for IamProvider {
         let already_deleted = || format!("the access key `{id}` was gone already");
         let Some(owner) = self.key_owner(request.login).await? else { return Ok(already_deleted()) };
         let deleted =
-            self.client().await.delete_access_key().user_name(&owner).access_key_id(id).send().await;
-        match deleted {
-            Ok(_) => Ok(format!("the access key `{id}` of `{owner}` is deleted")),
-            Err(error) if client::has_error_code(&error, NO_SUCH_ENTITY) => Ok(already_deleted()),
-            Err(error) => Err(client::classify_error(&error)),
-        }
+            self.client().await.call("DeleteAccessKey", &[("UserName", &owner), ("AccessKeyId", id)]).await;
+        Ok(match ignore_missing(deleted)? {
+            Some(()) => format!("the access key `{id}` of `{owner}` is deleted"),
+            None => already_deleted(),
+        })
     }
 
     /// There are no sessions to close: AWS authenticates each request separately.
@@ -287,11 +302,13 @@ impl Provider for IamProvider {
 #[async_trait]
 impl KeyIssuer for IamProvider {
     async fn issue_key(&self, request: &IssueRequest<'_>) -> Result<IssuedKey, Fault> {
-        let created = self.client().await.create_access_key().user_name(request.account).send().await;
-        let key = created.map_err(|error| client::classify_error(&error))?.access_key;
-        let key =
-            key.ok_or_else(|| Fault::response_lost("the response from AWS does not contain the new key"))?;
-        let secret = (SECRET_ACCESS_KEY.to_owned(), key.secret_access_key.into());
+        let created: CreatedKey =
+            self.client().await.query("CreateAccessKey", &[("UserName", request.account)]).await?;
+        let key = created.access_key;
+        let secret = key
+            .secret_access_key
+            .ok_or_else(|| Fault::response_lost("the response from AWS does not contain the new key"))?;
+        let secret = (SECRET_ACCESS_KEY.to_owned(), secret);
         Ok(Login::new(key.access_key_id, Material::new([secret])).into())
     }
 
@@ -332,21 +349,13 @@ impl Inspector for IamProvider {
         if console_users::is_temporary_user(login) {
             return Ok(LoginActivity::Unsupported);
         }
-        let result =
-            self.client().await.get_access_key_last_used().access_key_id(&login.principal).send().await;
-        let last_use = match result {
-            Ok(response) => response.access_key_last_used,
-            Err(error) if client::has_error_code(&error, NO_SUCH_ENTITY) => None,
-            Err(error) => return Err(client::classify_error(&error)),
-        };
-        let Some((last_use, last_used_at)) =
-            last_use.and_then(|last_use| Some((last_use.clone(), last_use.last_used_date?)))
+        let last_use = self.key_use(&login.principal).await?.and_then(|key_use| key_use.access_key_last_used);
+        let Some((last_used_at, last_use)) =
+            last_use.and_then(|last_use| Some((last_use.last_used_date?, last_use)))
         else {
             return Ok(LoginActivity::Idle);
         };
-        let last_used_at = Time(
-            last_used_at.to_millis().ok().and_then(|millis| u64::try_from(millis).ok()).unwrap_or_default(),
-        );
+        let last_used_at = Time(u64::try_from(last_used_at.timestamp_millis()).unwrap_or_default());
         Ok(if last_used_at > since {
             LoginActivity::Active(format!(
                 "{} in {}, last at {last_used_at}",

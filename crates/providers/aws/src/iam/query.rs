@@ -1,0 +1,153 @@
+//! Calls IAM's query API: a signed form as the request, and XML as the response.
+
+use std::time::{Duration, SystemTime};
+
+use aws_config::SdkConfig;
+use aws_sdk_secretsmanager::config::Credentials;
+use provider_sdk::{Effect, Fault, http::ParsedResponse};
+use serde::{Deserialize, de::DeserializeOwned};
+use tokio::sync::Mutex;
+
+use super::endpoint::IamEndpoint;
+use crate::client::{AwsCredentials, AwsSettings, SignedRequest, classify_error_code, load_credentials};
+
+const API_VERSION: &str = "2010-05-08";
+/// IAM's error code for a user, key or other entity that does not exist.
+const NO_SUCH_ENTITY: &str = "NoSuchEntity";
+/// The credentials of a role are fetched again this long before they expire.
+const REFRESH_MARGIN: Duration = Duration::from_secs(60);
+
+type Fields<'a> = &'a [(&'a str, &'a str)];
+
+pub(super) struct IamClient {
+    settings: AwsSettings,
+    config: SdkConfig,
+    endpoint: IamEndpoint,
+    credentials: Mutex<Option<Credentials>>,
+}
+
+/// A failed call, with IAM's error code if it sent one.
+pub(super) struct IamError {
+    code: Option<String>,
+    fault: Fault,
+}
+
+/// A list in a result.
+#[derive(Deserialize)]
+#[serde(bound = "T: DeserializeOwned")]
+pub(super) struct Members<T> {
+    #[serde(default)]
+    pub member: Vec<T>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct ErrorResponse {
+    error: ErrorDetails,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub(super) struct ErrorDetails {
+    code: Option<String>,
+    pub message: Option<String>,
+}
+
+impl IamClient {
+    pub(super) async fn new(settings: &AwsSettings, access: Option<AwsCredentials>) -> Self {
+        let config = settings.sdk_config(access).await;
+        let endpoint = IamEndpoint::resolve(settings, &config);
+        Self { settings: settings.clone(), config, endpoint, credentials: Mutex::default() }
+    }
+
+    /// Performs an action whose result is not needed.
+    pub(super) async fn call(&self, action: &str, fields: Fields<'_>) -> Result<(), IamError> {
+        self.send(action, fields).await.map(drop)
+    }
+
+    /// Performs an action, and returns its result.
+    pub(super) async fn query<T: DeserializeOwned>(
+        &self,
+        action: &str,
+        fields: Fields<'_>,
+    ) -> Result<T, IamError> {
+        let response = self.send(action, fields).await?;
+        // The deserializer reads the first element, and its error could quote a secret.
+        let text = std::str::from_utf8(&response.body).unwrap_or_default();
+        let result = text.find(&format!("<{action}Result")).map(|start| &text[start..]);
+        result.and_then(|result| quick_xml::de::from_str(result).ok()).ok_or_else(|| {
+            Fault { effect: Effect::Unknown, ..Fault::retryable("failed to parse the response from AWS") }
+                .into()
+        })
+    }
+
+    async fn send(&self, action: &str, fields: Fields<'_>) -> Result<ParsedResponse, IamError> {
+        let form = [&[("Action", action), ("Version", API_VERSION)], fields].concat();
+        // Signature version 4 knows a space only as `%20`.
+        let body =
+            serde_urlencoded::to_string(form).expect("pairs of text always encode").replace('+', "%20");
+        let request = SignedRequest {
+            service: "iam",
+            region: self.endpoint.region,
+            url: &self.endpoint.url,
+            headers: &[("content-type", "application/x-www-form-urlencoded")],
+            body,
+        };
+        let response = request.send(&self.settings, self.current_credentials().await?).await?;
+        if response.status.is_success() {
+            return Ok(response);
+        }
+        let parsed = quick_xml::de::from_str::<ErrorResponse>(&String::from_utf8_lossy(&response.body));
+        let (code, message) = parsed.map_or((None, None), |it| (it.error.code, it.error.message));
+        let fault =
+            classify_error_code(code.as_deref(), message.as_deref(), response.status.is_server_error());
+        Err(IamError { code, fault })
+    }
+
+    async fn current_credentials(&self) -> Result<Credentials, Fault> {
+        let mut cached = self.credentials.lock().await;
+        let soon = SystemTime::now() + REFRESH_MARGIN;
+        match cached.as_ref().filter(|credentials| credentials.expiry().is_none_or(|expiry| expiry > soon)) {
+            Some(credentials) => Ok(credentials.clone()),
+            None => Ok(cached.insert(load_credentials(&self.config).await?).clone()),
+        }
+    }
+}
+
+/// Converts the result of a call, mapping the error `code` to `None`.
+pub(super) fn ignore_error<T>(code: &str, result: Result<T, IamError>) -> Result<Option<T>, Fault> {
+    match result {
+        Ok(response) => Ok(Some(response)),
+        Err(error) if error.has_code(code) => Ok(None),
+        Err(error) => Err(error.fault),
+    }
+}
+
+/// Converts the result of a call, mapping `NoSuchEntity` to `None`.
+pub(super) fn ignore_missing<T>(result: Result<T, IamError>) -> Result<Option<T>, Fault> {
+    ignore_error(NO_SUCH_ENTITY, result)
+}
+
+impl IamError {
+    pub(super) fn has_code(&self, code: &str) -> bool {
+        self.code.as_deref() == Some(code)
+    }
+}
+
+impl<T> Default for Members<T> {
+    fn default() -> Self {
+        Self { member: Vec::new() }
+    }
+}
+
+impl From<Fault> for IamError {
+    fn from(fault: Fault) -> Self {
+        Self { code: None, fault }
+    }
+}
+
+impl From<IamError> for Fault {
+    fn from(error: IamError) -> Self {
+        error.fault
+    }
+}
