@@ -2,7 +2,7 @@
 
 use super::annotation::{Idempotency, Rpc, doc_attribute};
 
-/// Returns rows of the form `#[doc = "…"] Effect method = rpc: Request -> Response;`.
+/// Returns rows of the form `#[doc = "…"] Effect method = Rpc: Request -> Response;`.
 pub fn rows(rpcs: &[Rpc]) -> String {
     rpcs.iter().filter(|rpc| !rpc.call.flag("sdk_handwritten")).map(row).collect()
 }
@@ -19,5 +19,5 @@ fn row(rpc: &Rpc) -> String {
         response = format!("Streaming<{response}>");
     }
     let doc = doc_attribute(&format!(" {}", rpc.comment));
-    format!("{doc}{effect} {method} = {}: {} -> {response};\n", rpc.name, rpc.method.input().name())
+    format!("{doc}{effect} {method} = {}: {} -> {response};\n", rpc.method.name(), rpc.method.input().name())
 }

@@ -2,11 +2,7 @@
 
 use tonic::Streaming;
 
-use crate::{
-    Client, Error,
-    connection::{Effect, admin},
-    proto::{self as v1, join_service_client::JoinServiceClient},
-};
+use crate::{Client, Error, connection::Effect, proto as v1};
 
 macro_rules! calls {
     ($($(#[$doc:meta])* $effect:ident $name:ident = $rpc:ident: $request:ident -> $response:ty;)*) => {
@@ -16,10 +12,7 @@ macro_rules! calls {
             /// # Errors
             /// [`Error`] tells whether the call was refused, was never sent, or may have taken effect.
             pub async fn $name(&self, request: v1::$request) -> Result<$response, Error> {
-                self.call(Effect::$effect, request, |channel, request| async move {
-                    admin(channel).$rpc(request).await
-                })
-                .await
+                self.rpc(Effect::$effect, concat!("/revolve.v1.AdminService/", stringify!($rpc)), request).await
             }
         )*}
     };
@@ -33,10 +26,7 @@ impl Client {
     /// # Errors
     /// [`Error`] tells whether the call was refused, was never sent, or may have taken effect.
     pub async fn recover(&self, request: v1::RecoverRequest) -> Result<v1::RecoverResponse, Error> {
-        self.call(Effect::Idempotent, request, |channel, request| async move {
-            JoinServiceClient::new(channel).recover(request).await
-        })
-        .await
+        self.rpc(Effect::Idempotent, "/revolve.v1.JoinService/Recover", request).await
     }
 
     /// Joins a new node to the cluster. Repeating the call for the same storage returns the same node id.
@@ -44,9 +34,6 @@ impl Client {
     /// # Errors
     /// [`Error`] tells whether the call was refused, was never sent, or may have taken effect.
     pub async fn join(&self, request: v1::JoinRequest) -> Result<v1::JoinResponse, Error> {
-        self.call(Effect::Idempotent, request, |channel, request| async move {
-            JoinServiceClient::new(channel).join(request).await
-        })
-        .await
+        self.rpc(Effect::Idempotent, "/revolve.v1.JoinService/Join", request).await
     }
 }

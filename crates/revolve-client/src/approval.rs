@@ -1,10 +1,6 @@
 //! The call of `ApprovalService`.
 
-use crate::{
-    Client, Error,
-    connection::Effect,
-    proto::{self as v1, approval_service_client::ApprovalServiceClient},
-};
+use crate::{Client, Error, connection::Effect, proto as v1};
 
 impl Client {
     /// For gates: consumes the approval of a call if there is one, and otherwise requests an approval.
@@ -15,9 +11,6 @@ impl Client {
         &self,
         request: v1::AskApprovalRequest,
     ) -> Result<v1::AskApprovalResponse, Error> {
-        self.call(Effect::Once, request, |channel, request| async move {
-            ApprovalServiceClient::new(channel).ask(request).await
-        })
-        .await
+        self.rpc(Effect::Once, "/revolve.v1.ApprovalService/Ask", request).await
     }
 }

@@ -24,7 +24,7 @@ use crate::{
     transport::NodeTransport,
     v1::{
         AcknowledgeRequest, LeaveInstanceRequest, RevisionRange, TakeTurnRequest, WatchRequest,
-        WatchResponse, admin_service_client::AdminServiceClient, feed_service_client::FeedServiceClient,
+        WatchResponse, feed_service_client::FeedServiceClient,
         instance_service_client::InstanceServiceClient, turn_service_client::TurnServiceClient,
     },
 };
@@ -367,10 +367,6 @@ fn new_request<M>(header: Option<&MetadataValue<Ascii>>, message: M) -> Request<
         request.metadata_mut().insert("authorization", authorization.clone());
     }
     request
-}
-
-pub(crate) fn admin(channel: Channel) -> AdminServiceClient<Channel> {
-    AdminServiceClient::new(channel).max_decoding_message_size(MESSAGE_BYTES)
 }
 
 /// Converts an instance name to the value of the `revolve-instance` metadata. Returns `None` for an empty name.

@@ -1,14 +1,6 @@
 //! The calls of `GateService`.
 
-use api::MESSAGE_BYTES;
-
-use crate::{
-    Client, Error,
-    connection::Effect,
-    proto::{
-        self as v1, gate_login_service_client::GateLoginServiceClient, gate_service_client::GateServiceClient,
-    },
-};
+use crate::{Client, Error, connection::Effect, proto as v1};
 
 impl Client {
     /// Verifies the proof of a gate's caller, and issues a lease for its task if the request names a target.
@@ -17,10 +9,7 @@ impl Client {
     /// [`Error`] tells whether the call was refused, was never sent, or may have taken effect.
     pub async fn admit(&self, request: v1::AdmitRequest) -> Result<v1::AdmitResponse, Error> {
         let effect = if request.target.is_empty() { Effect::Idempotent } else { Effect::Once };
-        self.call(effect, request, |channel, request| async move {
-            GateServiceClient::new(channel).admit(request).await
-        })
-        .await
+        self.rpc(effect, "/revolve.v1.GateService/Admit", request).await
     }
 
     /// Extends a lease that was issued through this gate.
@@ -28,10 +17,7 @@ impl Client {
     /// # Errors
     /// As [`Client::admit`].
     pub async fn extend_gate_lease(&self, request: v1::ExtendRequest) -> Result<v1::ExtendResponse, Error> {
-        self.call(Effect::Idempotent, request, |channel, request| async move {
-            GateServiceClient::new(channel).extend(request).await
-        })
-        .await
+        self.rpc(Effect::Idempotent, "/revolve.v1.GateService/Extend", request).await
     }
 
     /// Revokes a lease that was issued through this gate.
@@ -39,10 +25,7 @@ impl Client {
     /// # Errors
     /// As [`Client::admit`].
     pub async fn leave(&self, request: v1::LeaveRequest) -> Result<v1::LeaveResponse, Error> {
-        self.call(Effect::Idempotent, request, |channel, request| async move {
-            GateServiceClient::new(channel).leave(request).await
-        })
-        .await
+        self.rpc(Effect::Idempotent, "/revolve.v1.GateService/Leave", request).await
     }
 
     /// Reads the version of a credential that a rotation is replacing.
@@ -53,10 +36,7 @@ impl Client {
         &self,
         request: v1::GetPreviousLoginRequest,
     ) -> Result<v1::GetPreviousLoginResponse, Error> {
-        self.call(Effect::Read, request, |channel, request| async move {
-            GateLoginServiceClient::new(channel).get_previous_login(request).await
-        })
-        .await
+        self.rpc(Effect::Read, "/revolve.v1.GateLoginService/GetPreviousLogin", request).await
     }
 
     /// Returns the sessions that this gate must close, and the current policies.
@@ -64,9 +44,6 @@ impl Client {
     /// # Errors
     /// As [`Client::admit`].
     pub async fn review(&self, request: v1::ReviewRequest) -> Result<v1::ReviewResponse, Error> {
-        self.call(Effect::Read, request, |channel, request| async move {
-            GateServiceClient::new(channel).max_decoding_message_size(MESSAGE_BYTES).review(request).await
-        })
-        .await
+        self.rpc(Effect::Read, "/revolve.v1.GateService/Review", request).await
     }
 }

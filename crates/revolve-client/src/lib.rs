@@ -36,6 +36,7 @@ mod options;
 mod records;
 mod released;
 mod revocation_set;
+mod rpc;
 mod subscriber;
 mod transport;
 mod worker;

@@ -1,10 +1,6 @@
 //! List calls that fetch the server's pages and return them as one list.
 
-use crate::{
-    Client, Error,
-    connection::{Effect, admin},
-    proto as v1,
-};
+use crate::{Client, Error, connection::Effect, proto as v1};
 
 /// Rows per page.
 const PAGE_SIZE: u32 = 1_000;
@@ -27,11 +23,8 @@ macro_rules! lists {
                         return Ok(list);
                     }
                     request.$size = PAGE_SIZE.min(limit - fetched);
-                    let mut page = self
-                        .call(Effect::Read, request.clone(), |channel, request| async move {
-                            admin(channel).$name(request).await
-                        })
-                        .await?;
+                    let path = concat!("/revolve.v1.AdminService/", stringify!($name));
+                    let mut page: v1::$response = self.rpc(Effect::Read, path, request.clone()).await?;
                     // The last page supplies the fields other than the rows.
                     list.$rows.append(&mut page.$rows);
                     page.$rows = list.$rows;
@@ -48,18 +41,18 @@ macro_rules! lists {
 
 lists! {
     /// Lists all tokens, without their secrets.
-    list_tokens: ListTokensRequest(page_size, no_limit) -> ListTokensResponse(tokens);
+    ListTokens: ListTokensRequest(page_size, no_limit) -> ListTokensResponse(tokens);
     /// Lists the client certificates and the revoked nodes.
-    list_certificates: ListCertificatesRequest(page_size, no_limit) -> ListCertificatesResponse(certificates);
+    ListCertificates: ListCertificatesRequest(page_size, no_limit) -> ListCertificatesResponse(certificates);
     /// Lists findings, the most severe first. A `page_size` above 0 limits their number, and `next_page_token` is then
     /// set if there are more.
-    list_findings: ListFindingsRequest(page_size, limit_or_all) -> ListFindingsResponse(findings);
+    ListFindings: ListFindingsRequest(page_size, limit_or_all) -> ListFindingsResponse(findings);
     /// Lists rotations, newest first. `next_page_token` is set if there are more than the limit.
-    list_rotations: ListRotationsRequest(limit, limit_or_default) -> ListRotationsResponse(rotations);
+    ListRotations: ListRotationsRequest(limit, limit_or_default) -> ListRotationsResponse(rotations);
     /// Lists revocations, newest first. `next_page_token` is set if there are more than the limit.
-    list_revocations: ListRevocationsRequest(limit, limit_or_default) -> ListRevocationsResponse(revocations);
+    ListRevocations: ListRevocationsRequest(limit, limit_or_default) -> ListRevocationsResponse(revocations);
     /// Lists grants, newest first. `next_page_token` is set if there are more than the limit.
-    list_grants: ListGrantsRequest(limit, limit_or_default) -> ListGrantsResponse(grants);
+    ListGrants: ListGrantsRequest(limit, limit_or_default) -> ListGrantsResponse(grants);
 }
 
 const fn no_limit(_: u32) -> u32 {

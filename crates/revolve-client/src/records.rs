@@ -1,10 +1,6 @@
 //! The calls of `RecordService`.
 
-use crate::{
-    Client, Error,
-    connection::Effect,
-    proto::{self as v1, record_service_client::RecordServiceClient},
-};
+use crate::{Client, Error, connection::Effect, proto as v1};
 
 impl Client {
     /// Returns how far a chain of a gate's records is committed.
@@ -12,10 +8,7 @@ impl Client {
     /// # Errors
     /// [`Error`] tells whether the call was refused, was never sent, or may have taken effect.
     pub async fn get_chain(&self, request: v1::GetChainRequest) -> Result<v1::GetChainResponse, Error> {
-        self.call(Effect::Read, request, |channel, request| async move {
-            RecordServiceClient::new(channel).get_chain(request).await
-        })
-        .await
+        self.rpc(Effect::Read, "/revolve.v1.RecordService/GetChain", request).await
     }
 
     /// Commits the next segment of a gate's records.
@@ -26,9 +19,6 @@ impl Client {
         &self,
         request: v1::CommitSegmentRequest,
     ) -> Result<v1::CommitSegmentResponse, Error> {
-        self.call(Effect::Idempotent, request, |channel, request| async move {
-            RecordServiceClient::new(channel).commit_segment(request).await
-        })
-        .await
+        self.rpc(Effect::Idempotent, "/revolve.v1.RecordService/CommitSegment", request).await
     }
 }

@@ -15,10 +15,7 @@ use tonic::{Code, Streaming, metadata::AsciiMetadataValue};
 use crate::{
     Client, Error, ReceiptStage,
     connection::{Effect, instance_metadata},
-    v1::{
-        self, WatchRequest, WatchResponse, checkpoint_service_client::CheckpointServiceClient,
-        watch_response::Message,
-    },
+    v1::{self, WatchRequest, WatchResponse, watch_response::Message},
 };
 
 /// The bounds of the delay before reconnecting. The delay doubles with each attempt, and has random jitter.
@@ -327,10 +324,9 @@ impl Subscriber {
             consumer: self.options.consumer.clone().unwrap_or_default(),
             all: self.options.all,
         };
-        let response = self.client.call(Effect::Read, request, |channel, request| async move {
-            CheckpointServiceClient::new(channel).get_checkpoint(request).await
-        });
-        Ok(response.await?.checkpoint)
+        let response: v1::GetCheckpointResponse =
+            self.client.rpc(Effect::Read, "/revolve.v1.CheckpointService/GetCheckpoint", request).await?;
+        Ok(response.checkpoint)
     }
 
     /// Waits for the backoff, then opens a stream. Dropping the future does not reset the backoff.

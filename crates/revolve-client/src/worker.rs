@@ -23,10 +23,7 @@ impl Client {
         &self,
         request: v1::InviteWorkerRequest,
     ) -> Result<v1::InviteWorkerResponse, Error> {
-        self.call(Effect::Once, request, |channel, request| async move {
-            WorkerServiceClient::new(channel).invite(request).await
-        })
-        .await
+        self.rpc(Effect::Once, "/revolve.v1.WorkerService/Invite", request).await
     }
 
     /// Exchanges this client's invitation for a token of its own.
@@ -37,10 +34,7 @@ impl Client {
         &self,
         request: v1::EnrollWorkerRequest,
     ) -> Result<v1::EnrollWorkerResponse, Error> {
-        self.call(Effect::Once, request, |channel, request| async move {
-            WorkerServiceClient::new(channel).enroll(request).await
-        })
-        .await
+        self.rpc(Effect::Once, "/revolve.v1.WorkerService/Enroll", request).await
     }
 
     /// Lists the remote workers.
@@ -48,10 +42,9 @@ impl Client {
     /// # Errors
     /// As [`Client::invite_worker`].
     pub async fn workers(&self) -> Result<Vec<v1::Worker>, Error> {
-        let response = self.call(Effect::Read, v1::ListWorkersRequest {}, |channel, request| async move {
-            WorkerServiceClient::new(channel).list(request).await
-        });
-        Ok(response.await?.workers)
+        let response: v1::ListWorkersResponse =
+            self.rpc(Effect::Read, "/revolve.v1.WorkerService/List", v1::ListWorkersRequest {}).await?;
+        Ok(response.workers)
     }
 
     /// Opens the stream between a remote worker and one node.

@@ -13,6 +13,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
+use futures::future::BoxFuture;
 use guard::AddressGuard;
 use proxied::ProxiedClient;
 use proxy::OutboundProxy;
@@ -168,7 +169,12 @@ impl OutboundHttpClient {
     }
 
     /// Like `send`, with all headers.
-    pub async fn send_raw(&self, request: RequestBuilder) -> Result<RawResponse, Fault> {
+    // Boxed, because each crate that awaits an `async fn` compiles it again, and this one contains the HTTP client.
+    pub fn send_raw(&self, request: RequestBuilder) -> BoxFuture<'_, Result<RawResponse, Fault>> {
+        Box::pin(self.exchange(request))
+    }
+
+    async fn exchange(&self, request: RequestBuilder) -> Result<RawResponse, Fault> {
         let request = request.build().map_err(|error| Fault::unreachable(describe_request_error(&error)))?;
         if let Some(address_guard) = &self.address_guard {
             // An IP literal bypasses the resolver.

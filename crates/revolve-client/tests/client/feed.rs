@@ -1,7 +1,5 @@
 //! Tests of the subscriber against a fake feed that misbehaves.
 
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
-
 use std::{
     collections::{HashMap, VecDeque},
     net::SocketAddr,

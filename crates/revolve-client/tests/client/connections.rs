@@ -1,7 +1,5 @@
 //! Tests of connection failures against servers that speak HTTP/2 frame by frame.
 
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
-
 use std::{net::SocketAddr, sync::Arc};
 
 use bytes::Bytes;

@@ -1,7 +1,5 @@
 //! Tests of refused, interrupted and paged calls against a fake admin service.
 
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
-
 use std::{
     collections::HashMap,
     convert::Infallible,

@@ -1,7 +1,5 @@
 //! Tests of `WorkloadLogin` against a fake node, whose tokens can expire much sooner than real ones.
 
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
-
 use std::{
     sync::{
         Arc,

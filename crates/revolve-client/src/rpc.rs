@@ -1,0 +1,154 @@
+//! Sends unary calls as bytes. Only encoding and decoding depend on the type of a message, so a program has one copy
+//! of the gRPC client and of the failover, instead of one for each method.
+
+use api::MESSAGE_BYTES;
+use bytes::{Buf as _, BufMut as _, Bytes};
+use futures::{FutureExt as _, future::BoxFuture};
+use http::uri::PathAndQuery;
+use prost::Message;
+use tonic::{
+    Request, Response, Status, Streaming,
+    client::Grpc,
+    codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder},
+    transport::Channel,
+};
+use tonic_prost::ProstCodec;
+
+use crate::{Client, Error, connection::Effect};
+
+impl Client {
+    /// Calls the method at `path`, such as `/revolve.v1.AdminService/GetSecret`.
+    pub(crate) fn rpc<R: RpcResponse<Shape>, Shape>(
+        &self,
+        effect: Effect,
+        path: &'static str,
+        request: impl Message,
+    ) -> BoxFuture<'_, Result<R, Error>> {
+        R::request(self, effect, path, request.encode_to_vec().into())
+    }
+
+    fn unary(
+        &self,
+        effect: Effect,
+        path: &'static str,
+        request: Bytes,
+    ) -> BoxFuture<'_, Result<Bytes, Error>> {
+        Box::pin(self.call(effect, request, move |channel, request| {
+            async move {
+                    open(channel).await?.unary(request, PathAndQuery::from_static(path), BytesCodec).await
+                }
+                .boxed()
+        }))
+    }
+}
+
+/// A message, or a stream of messages. `Shape` only tells the two implementations apart.
+pub(crate) trait RpcResponse<Shape>: Sized {
+    fn request<'a>(
+        client: &'a Client,
+        effect: Effect,
+        path: &'static str,
+        request: Bytes,
+    ) -> BoxFuture<'a, Result<Self, Error>>;
+}
+
+pub(crate) enum OneMessage {}
+pub(crate) enum ManyMessages {}
+
+impl<M: Message + Default + 'static> RpcResponse<OneMessage> for M {
+    fn request<'a>(
+        client: &'a Client,
+        effect: Effect,
+        path: &'static str,
+        request: Bytes,
+    ) -> BoxFuture<'a, Result<Self, Error>> {
+        let response = client.unary(effect, path, request);
+        Box::pin(async {
+            M::decode(response.await?).map_err(|error| Error::Failed { message: error.to_string() })
+        })
+    }
+}
+
+impl<M: Message + Default + 'static> RpcResponse<ManyMessages> for Streaming<M> {
+    fn request<'a>(
+        client: &'a Client,
+        effect: Effect,
+        path: &'static str,
+        request: Bytes,
+    ) -> BoxFuture<'a, Result<Self, Error>> {
+        Box::pin(client.call(effect, request, move |channel, request| open_stream(channel, path, request)))
+    }
+}
+
+fn open_stream<M: Message + Default + 'static>(
+    channel: Channel,
+    path: &'static str,
+    request: Request<Bytes>,
+) -> BoxFuture<'static, Result<Response<Streaming<M>>, Status>> {
+    Box::pin(async move {
+        let codec = StreamCodec(ProstCodec::<(), M>::default());
+        open(channel).await?.server_streaming(request, PathAndQuery::from_static(path), codec).await
+    })
+}
+
+async fn open(channel: Channel) -> Result<Grpc<Channel>, Status> {
+    let mut grpc = Grpc::new(channel).max_decoding_message_size(MESSAGE_BYTES);
+    grpc.ready().await.map_err(|error| Status::unknown(format!("the connection is not ready: {error}")))?;
+    Ok(grpc)
+}
+
+/// Passes encoded messages through.
+#[derive(Clone, Copy)]
+struct BytesCodec;
+
+impl Codec for BytesCodec {
+    type Encode = Bytes;
+    type Decode = Bytes;
+    type Encoder = Self;
+    type Decoder = Self;
+
+    fn encoder(&mut self) -> Self {
+        Self
+    }
+
+    fn decoder(&mut self) -> Self {
+        Self
+    }
+}
+
+impl Encoder for BytesCodec {
+    type Item = Bytes;
+    type Error = Status;
+
+    fn encode(&mut self, message: Bytes, buffer: &mut EncodeBuf<'_>) -> Result<(), Status> {
+        buffer.put(message);
+        Ok(())
+    }
+}
+
+impl Decoder for BytesCodec {
+    type Item = Bytes;
+    type Error = Status;
+
+    fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<Bytes>, Status> {
+        Ok(Some(buffer.copy_to_bytes(buffer.remaining())))
+    }
+}
+
+/// Sends an encoded request, and decodes the responses with the inner codec.
+struct StreamCodec<C>(C);
+
+impl<C: Codec> Codec for StreamCodec<C> {
+    type Encode = Bytes;
+    type Decode = C::Decode;
+    type Encoder = BytesCodec;
+    type Decoder = C::Decoder;
+
+    fn encoder(&mut self) -> BytesCodec {
+        BytesCodec
+    }
+
+    fn decoder(&mut self) -> C::Decoder {
+        self.0.decoder()
+    }
+}
