@@ -53,6 +53,7 @@ pub mod response;
 #[cfg(feature = "documents")]
 mod field_error;
 mod redacted;
+mod rpc_method;
 
 #[cfg(feature = "documents")]
 pub use document::kind as resource;

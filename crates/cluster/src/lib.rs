@@ -13,14 +13,14 @@ pub mod fuzz;
 mod log;
 mod machine;
 mod membership;
-#[cfg(all(test, feature = "mutations"))]
+#[cfg(all(test, debug_assertions))]
 mod mutations;
 mod node;
 mod peer;
 mod raft;
 mod replicate;
 mod settings;
-#[cfg(feature = "sim")]
+#[doc(hidden)]
 pub mod sim;
 mod sync;
 pub mod trace;

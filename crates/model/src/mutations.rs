@@ -1,5 +1,5 @@
 //! Deliberate bugs for mutation testing. Tests activate them one at a time to check that other tests catch them. Each
-//! is a single line elsewhere that calls [`is_mutated`], which always returns false without the `mutations` feature.
+//! is a single line elsewhere that calls [`is_mutated`], which always returns false in a release build.
 
 macro_rules! mutations {
     ($($(#[doc = $doc:literal])+ $variant:ident = $name:literal;)*) => {
@@ -61,16 +61,16 @@ mutations! {
 pub const MUTATION_ENV_VAR: &str = "REVOLVE_MUTATION";
 
 /// Whether `bug` is active. Always false in this build.
-#[cfg(not(feature = "mutations"))]
+#[cfg(not(debug_assertions))]
 #[must_use]
 pub const fn is_mutated(_bug: Mutation) -> bool {
     false
 }
 
-#[cfg(feature = "mutations")]
+#[cfg(debug_assertions)]
 pub use planting::{activate, is_mutated};
 
-#[cfg(feature = "mutations")]
+#[cfg(debug_assertions)]
 mod planting {
     use std::sync::{LazyLock, Mutex, PoisonError};
 

@@ -18,7 +18,7 @@ pub mod notification;
 pub mod pki;
 pub mod service;
 pub mod task;
-#[cfg(any(test, feature = "testing"))]
+#[doc(hidden)]
 #[allow(clippy::unwrap_used, reason = "only tests use it")]
 pub mod testing;
 pub mod time_zones;

@@ -1,5 +1,5 @@
 //! Test fixtures: a fake cluster without consensus that runs the real model, and whose clock advances with every
-//! command.
+//! command. They are not behind a feature, because tests would then compile this crate and its dependents a second time.
 
 use std::{
     collections::BTreeMap,

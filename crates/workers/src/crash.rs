@@ -1,5 +1,5 @@
-//! Named crash points, so that tests can abort the process at the worst moments. Compiled only with the `failpoints`
-//! feature; a normal build contains neither the points nor their names.
+//! Named crash points, so that tests can abort the process at the worst moments. Only debug builds have them; a
+//! release build contains neither the points nor their names.
 //!
 //! With `REVOLVE_CRASH_AT=<point>`, the process aborts when it reaches that point:
 //!
@@ -16,7 +16,7 @@
 //! file is removed first, so only one of the processes that share it crashes.
 
 /// Ends the process here if the environment names this point.
-#[cfg(feature = "failpoints")]
+#[cfg(debug_assertions)]
 macro_rules! crash_point {
     ($($name:tt)+) => {
         crate::crash::reached(&format!($($name)+))
@@ -24,7 +24,7 @@ macro_rules! crash_point {
 }
 
 /// Expands to nothing: this build has no crash points.
-#[cfg(not(feature = "failpoints"))]
+#[cfg(not(debug_assertions))]
 macro_rules! crash_point {
     ($($name:tt)+) => {};
 }
@@ -32,7 +32,7 @@ macro_rules! crash_point {
 pub(crate) use crash_point;
 
 /// Aborts, without unwinding or running destructors, when `name` is the point asked for.
-#[cfg(feature = "failpoints")]
+#[cfg(debug_assertions)]
 pub fn reached(name: &str) {
     let is_selected = std::env::var("REVOLVE_CRASH_AT").is_ok_and(|wanted| wanted == name);
     if (is_selected && first_time()) || is_requested(name) {
@@ -40,13 +40,13 @@ pub fn reached(name: &str) {
     }
 }
 
-#[cfg(feature = "failpoints")]
+#[cfg(debug_assertions)]
 fn first_time() -> bool {
     let Some(marker) = std::env::var_os("REVOLVE_CRASH_MARKER") else { return true };
     std::fs::File::create_new(marker).and_then(|file| file.sync_all()).is_ok()
 }
 
-#[cfg(feature = "failpoints")]
+#[cfg(debug_assertions)]
 fn is_requested(name: &str) -> bool {
     let Some(file) = std::env::var_os("REVOLVE_CRASH_FILE") else { return false };
     std::fs::read_to_string(&file).is_ok_and(|wanted| wanted == name) && std::fs::remove_file(&file).is_ok()

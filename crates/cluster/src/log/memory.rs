@@ -121,7 +121,6 @@ impl<C: SharedTypeConfig> MemoryLog<C> {
     }
 
     /// The number of writes that are not durable.
-    #[cfg(feature = "sim")]
     pub(crate) fn unflushed_count(&self) -> usize {
         self.lock().unflushed.len()
     }
@@ -142,7 +141,6 @@ impl<C: SharedTypeConfig> MemoryLog<C> {
         Self::from_images(durable.clone(), durable)
     }
 
-    #[cfg(feature = "sim")]
     pub(crate) fn truncate_conflicting(&self, applied: LogId) {
         let mut copies = self.lock();
         let (term, index) = term_and_index(applied);
@@ -153,7 +151,6 @@ impl<C: SharedTypeConfig> MemoryLog<C> {
     }
 
     /// The term of the entry at `index`, which may be the last purged one.
-    #[cfg(feature = "sim")]
     pub(crate) fn term_of(&self, index: u64) -> Option<u64> {
         let copies = self.lock();
         let purged = copies.volatile.purged.map(term_and_index).filter(|(_, last)| *last == index);
@@ -161,7 +158,6 @@ impl<C: SharedTypeConfig> MemoryLog<C> {
     }
 
     /// Returns the unpurged entries in `from..=to`.
-    #[cfg(feature = "sim")]
     pub(crate) fn entries(&self, from: u64, to: u64) -> io::Result<Vec<Entry>> {
         self.read(from, to.saturating_add(1), usize::MAX)
     }

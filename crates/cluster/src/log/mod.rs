@@ -5,7 +5,6 @@ mod codec;
 mod disk_log;
 pub(crate) mod durable_mark;
 mod flusher;
-#[cfg(any(test, feature = "sim"))]
 mod memory;
 mod monitor;
 mod preallocate;
@@ -17,7 +16,6 @@ use std::ops::{Bound, RangeBounds};
 
 pub(crate) use acked_positions::AckedPositions;
 pub(crate) use disk_log::DiskLog;
-#[cfg(feature = "sim")]
 pub(crate) use memory::MemoryLog;
 pub(crate) use monitor::{LogChunk, LogMonitor};
 

@@ -201,15 +201,31 @@ fn data_loss_status(error: io::Error) -> Status {
     Status::data_loss(error.to_string())
 }
 
-#[tonic::async_trait]
-impl Peer for PeerService {
-    type AppendStream = Pin<Box<dyn Stream<Item = Result<v1::PeerAppendResponse, Status>> + Send>>;
-    type FetchSnapshotStream = Pin<Box<dyn Stream<Item = Result<v1::PeerSnapshotPart, Status>> + Send>>;
+type PeerStream<M> = Pin<Box<dyn Stream<Item = Result<M, Status>> + Send>>;
 
-    async fn append(
+impl Peer for PeerService {
+    type AppendStream = PeerStream<v1::PeerAppendResponse>;
+    type FetchSnapshotStream = PeerStream<v1::PeerSnapshotPart>;
+
+    api::rpc_method!(PeerService::append(Streaming<v1::PeerAppendRequest>) -> PeerStream<v1::PeerAppendResponse> = PeerService::handle_append);
+    api::rpc_method!(PeerService::vote(v1::PeerVoteRequest) -> v1::PeerVoteResponse = PeerService::handle_vote);
+    api::rpc_method!(PeerService::hold_snapshot(v1::PeerHoldSnapshotRequest) -> v1::PeerHoldSnapshotResponse = PeerService::handle_hold_snapshot);
+    api::rpc_method!(PeerService::install_snapshot(Streaming<v1::PeerSnapshotPart>) -> v1::PeerSnapshotResponse = PeerService::handle_install_snapshot);
+    api::rpc_method!(PeerService::transfer_leader(v1::PeerTransferLeaderRequest) -> v1::PeerTransferLeaderResponse = PeerService::handle_transfer_leader);
+    api::rpc_method!(PeerService::propose(v1::PeerProposeRequest) -> v1::PeerProposeResponse = PeerService::handle_propose);
+    api::rpc_method!(PeerService::read_index(v1::PeerReadIndexRequest) -> v1::PeerReadIndexResponse = PeerService::handle_read_index);
+    api::rpc_method!(PeerService::describe(v1::PeerDescribeRequest) -> v1::PeerDescribeResponse = PeerService::handle_describe);
+    api::rpc_method!(PeerService::rejoin(v1::PeerRejoinRequest) -> v1::PeerRejoinResponse = PeerService::handle_rejoin);
+    api::rpc_method!(PeerService::steer(v1::PeerSteerRequest) -> v1::PeerSteerResponse = PeerService::handle_steer);
+    api::rpc_method!(PeerService::fetch_ledger(v1::PeerFetchLedgerRequest) -> v1::PeerFetchLedgerResponse = PeerService::handle_fetch_ledger);
+    api::rpc_method!(PeerService::fetch_snapshot(v1::PeerFetchSnapshotRequest) -> PeerStream<v1::PeerSnapshotPart> = PeerService::handle_fetch_snapshot);
+}
+
+impl PeerService {
+    async fn handle_append(
         &self,
         request: Request<Streaming<v1::PeerAppendRequest>>,
-    ) -> Result<Response<Self::AppendStream>, Status> {
+    ) -> Result<Response<PeerStream<v1::PeerAppendResponse>>, Status> {
         self.check_raft_message(&request)?;
         let certificates = request.peer_certs();
         let context = Arc::clone(&self.context);
@@ -239,7 +255,7 @@ impl Peer for PeerService {
         Ok(Response::new(Box::pin(results)))
     }
 
-    async fn vote(
+    async fn handle_vote(
         &self,
         request: Request<v1::PeerVoteRequest>,
     ) -> Result<Response<v1::PeerVoteResponse>, Status> {
@@ -257,7 +273,7 @@ impl Peer for PeerService {
         Ok(Response::new(wire::write_vote_response(&response.map_err(stopping_status)?)))
     }
 
-    async fn hold_snapshot(
+    async fn handle_hold_snapshot(
         &self,
         request: Request<v1::PeerHoldSnapshotRequest>,
     ) -> Result<Response<v1::PeerHoldSnapshotResponse>, Status> {
@@ -269,7 +285,7 @@ impl Peer for PeerService {
         Ok(Response::new(v1::PeerHoldSnapshotResponse { frames }))
     }
 
-    async fn install_snapshot(
+    async fn handle_install_snapshot(
         &self,
         request: Request<Streaming<v1::PeerSnapshotPart>>,
     ) -> Result<Response<v1::PeerSnapshotResponse>, Status> {
@@ -305,7 +321,7 @@ impl Peer for PeerService {
         Ok(Response::new(v1::PeerSnapshotResponse { ballot: Some(wire::write_vote(&response.vote)) }))
     }
 
-    async fn transfer_leader(
+    async fn handle_transfer_leader(
         &self,
         request: Request<v1::PeerTransferLeaderRequest>,
     ) -> Result<Response<v1::PeerTransferLeaderResponse>, Status> {
@@ -317,7 +333,7 @@ impl Peer for PeerService {
         Ok(Response::new(wire::write_transfer_response(response)))
     }
 
-    async fn propose(
+    async fn handle_propose(
         &self,
         request: Request<v1::PeerProposeRequest>,
     ) -> Result<Response<v1::PeerProposeResponse>, Status> {
@@ -333,7 +349,7 @@ impl Peer for PeerService {
         Ok(Response::new(v1::PeerProposeResponse { results }))
     }
 
-    async fn read_index(
+    async fn handle_read_index(
         &self,
         request: Request<v1::PeerReadIndexRequest>,
     ) -> Result<Response<v1::PeerReadIndexResponse>, Status> {
@@ -348,7 +364,7 @@ impl Peer for PeerService {
         Ok(Response::new(v1::PeerReadIndexResponse { result: Some(result) }))
     }
 
-    async fn describe(
+    async fn handle_describe(
         &self,
         request: Request<v1::PeerDescribeRequest>,
     ) -> Result<Response<v1::PeerDescribeResponse>, Status> {
@@ -357,7 +373,7 @@ impl Peer for PeerService {
         Ok(Response::new(wire::write_peer_info(self.peer_info(initialised, caller))))
     }
 
-    async fn rejoin(
+    async fn handle_rejoin(
         &self,
         request: Request<v1::PeerRejoinRequest>,
     ) -> Result<Response<v1::PeerRejoinResponse>, Status> {
@@ -370,7 +386,7 @@ impl Peer for PeerService {
         Ok(Response::new(wire::write_rejoin_result(result)))
     }
 
-    async fn steer(
+    async fn handle_steer(
         &self,
         request: Request<v1::PeerSteerRequest>,
     ) -> Result<Response<v1::PeerSteerResponse>, Status> {
@@ -380,7 +396,7 @@ impl Peer for PeerService {
         Ok(Response::new(wire::write_operation_result(result)))
     }
 
-    async fn fetch_ledger(
+    async fn handle_fetch_ledger(
         &self,
         request: Request<v1::PeerFetchLedgerRequest>,
     ) -> Result<Response<v1::PeerFetchLedgerResponse>, Status> {
@@ -394,10 +410,10 @@ impl Peer for PeerService {
         Ok(Response::new(v1::PeerFetchLedgerResponse { entries }))
     }
 
-    async fn fetch_snapshot(
+    async fn handle_fetch_snapshot(
         &self,
         request: Request<v1::PeerFetchSnapshotRequest>,
-    ) -> Result<Response<Self::FetchSnapshotStream>, Status> {
+    ) -> Result<Response<PeerStream<v1::PeerSnapshotPart>>, Status> {
         self.check_caller(&request, false)?;
         let v1::PeerFetchSnapshotRequest { covers, held_head, held_frames } = request.into_inner();
         let newest = match self.snapshot_covering(covers) {

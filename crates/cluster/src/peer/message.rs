@@ -34,7 +34,6 @@ pub(crate) struct PeerInfo {
 
 impl PeerInfo {
     /// Creates a report that contains only a membership, with defaults for everything else.
-    #[cfg(any(test, feature = "sim"))]
     pub(crate) fn with_membership(node: NodeId, storage: Uuid, membership: MembershipView) -> Self {
         Self {
             node,

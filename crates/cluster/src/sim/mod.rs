@@ -1,5 +1,8 @@
 //! Simulated nodes: the real Raft core, state machine and admission task, run in virtual time on an in-memory disk and
-//! network whose faults the caller controls. For tests only; compiled with the `sim` feature.
+//! network whose faults the caller controls. For tests only.
+//!
+//! The module is not behind a feature, because tests would then compile this crate and its dependents a second time.
+//! Its futures are compiled where they are awaited, so a program that starts no simulated node does not contain them.
 
 mod admission;
 mod disk;

@@ -7,7 +7,6 @@ use std::{
 };
 
 use bytes::Bytes;
-use futures::future::BoxFuture;
 use model::{
     State,
     command::{Command, StampedCommand},
@@ -84,18 +83,7 @@ enum ProposalResult {
 }
 
 impl SimNode {
-    // Boxed so that the future is compiled here, and not in every binary and test that starts a node.
-    pub fn start<'parts>(
-        settings: &'parts ClusterSettings,
-        disk: &'parts SimDisk,
-        network: &'parts SimNetwork,
-        clock: SimClock,
-        observer: Arc<dyn NodeObserver>,
-    ) -> BoxFuture<'parts, Result<Self, StartError>> {
-        Box::pin(Self::start_inner(settings, disk, network, clock, observer))
-    }
-
-    async fn start_inner(
+    pub async fn start(
         settings: &ClusterSettings,
         disk: &SimDisk,
         network: &SimNetwork,
@@ -159,6 +147,8 @@ impl SimNode {
 
     /// Crashes the node: it is disconnected, and its disk keeps or loses unflushed writes according to `loss`. Returns
     /// the number of log writes that were lost.
+    // Inlined, so that only a program that calls it contains the shutdown of the simulated Raft.
+    #[inline]
     pub fn crash(&self, loss: super::CrashLoss) -> usize {
         self.inner.dead.cancel();
         self.network.detach(&self.inner);

@@ -7,7 +7,7 @@ mod cut_off;
 mod diverged;
 mod kill;
 mod membership;
-#[cfg(feature = "mutations")]
+#[cfg(debug_assertions)]
 mod mutations;
 mod nodes;
 mod repair;

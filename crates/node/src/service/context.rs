@@ -6,7 +6,7 @@ use std::{ops::Deref, sync::Arc};
 use cluster::Cluster;
 use model::{command::split_actor, refusal::Code};
 use tokio_util::sync::CancellationToken;
-use tonic::{Request, Status};
+use tonic::{Extensions, Request, Status, metadata::MetadataMap};
 use workers::StepTools;
 
 use super::call::ApiCall;
@@ -149,41 +149,40 @@ impl ServiceContext {
     }
 
     /// Authenticates the caller, checks its role and takes a concurrency slot.
-    pub async fn authorize<M>(
-        self: &Arc<Self>,
-        request: &Request<M>,
+    pub fn authorize<'a, M>(
+        self: &'a Arc<Self>,
+        request: &'a Request<M>,
         action: Action,
-    ) -> Result<ApiCall, Status> {
-        self.authorize_as(request, action, |_| action).await
+    ) -> impl Future<Output = Result<ApiCall, Status>> + use<'a, M> {
+        self.authorize_as((request.metadata(), request.extensions()), action, None)
     }
 
-    /// Like [`Self::authorize`], for an action that depends on the caller. If authentication fails, the audit log
-    /// records the action `presumed`.
-    pub(crate) async fn authorize_as<M>(
+    /// Like [`Self::authorize`]. With `action_of`, the action depends on the caller, and the audit log records the
+    /// action `presumed` if authentication fails.
+    pub(crate) async fn authorize_as(
         self: &Arc<Self>,
-        request: &Request<M>,
+        (metadata, extensions): (&MetadataMap, &Extensions),
         presumed: Action,
-        action: impl FnOnce(&Caller) -> Action,
+        action_of: Option<&(dyn Fn(&Caller) -> Action + Sync)>,
     ) -> Result<ApiCall, Status> {
-        let request_id = trace::request_id(request.metadata());
+        let request_id = trace::request_id(metadata);
         if self.shutdown.is_cancelled() {
             return Err(CallError::ShuttingDown.to_status(&request_id));
         }
-        let caller = match self.authenticator.authenticate(request.metadata()).await {
+        let caller = match self.authenticator.authenticate(metadata).await {
             Ok(caller) => caller,
             Err(AuthenticationError { actor, error }) => {
                 return Err(self.error_status(&request_id, &actor, presumed, "", &error));
             }
         };
         trace::record_actor(&caller.principal);
-        let action = action(&caller);
-        let is_read = action == Action::Read || request.extensions().get::<ReadOnlyRequest>().is_some();
+        let action = action_of.map_or(presumed, |action_of| action_of(&caller));
+        let is_read = action == Action::Read || extensions.get::<ReadOnlyRequest>().is_some();
         let limit = if is_read { &self.read_limit } else { &self.write_limit };
         let slot = limit.acquire().await.map_err(|error| error.to_status(&request_id))?;
-        let request_parts = (request.metadata(), request.extensions());
-        let call = ApiCall::new(Arc::clone(self), request_id, request_parts, caller, action, slot);
+        let call = ApiCall::new(Arc::clone(self), request_id, (metadata, extensions), caller, action, slot);
         if let Some(scope) = call.caller.scope {
-            scope.check_allows(action, request.extensions()).map_err(|error| call.error_status(&error))?;
+            scope.check_allows(action, extensions).map_err(|error| call.error_status(&error))?;
         }
         match check_role(call.caller.role, action) {
             Ok(()) => Ok(call),

@@ -125,7 +125,7 @@ pub(super) async fn remove_node(
     call.context.operations.change_members(MemberChange::CheckRemove(node)).await?;
     let highest = call.context.consensus.view().highest_id();
     call.propose(RemoveNode { node, reason: request.reason, highest }).await?;
-    #[cfg(feature = "failpoints")]
+    #[cfg(debug_assertions)]
     workers::crash::reached("remove.committed");
     let result = call.context.operations.change_members(MemberChange::Remove(node)).await;
     result.map_err(|error| CallError::from(error).after_partial_commit())?;

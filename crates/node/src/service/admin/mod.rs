@@ -75,17 +75,27 @@ macro_rules! service {
         unary { $($call:ident($request:ident) -> $response:ident = $action:ident $module:ident;)* }
         streams { $($stream:ident($stream_request:ident) -> $name:ident<$message:ident> = $needed:ident $stream_module:ident;)* }
     ) => {
-        #[tonic::async_trait]
         impl AdminService for AdminHandler {
-            $(async fn $call(&self, request: Request<v1::$request>) -> Result<Response<v1::$response>, Status> {
-                let call = self.context.authorize(&request, required_action(request.get_ref(), Action::$action)).await?;
-                call.respond($module::$call(&call, request.into_inner()).await)
-            })*
+            $(api::rpc_method!(AdminHandler::$call(v1::$request) -> v1::$response = handlers::$call);)*
 
             $(type $name = ResponseStream<v1::$message>;
 
-            async fn $stream(&self, request: Request<v1::$stream_request>) -> Result<Response<Self::$name>, Status> {
-                let call = self.context.authorize(&request, Action::$needed).await?;
+            api::rpc_method!(AdminHandler::$stream(v1::$stream_request) -> ResponseStream<v1::$message> = handlers::$stream);)*
+        }
+
+        mod handlers {
+            use super::*;
+
+            $(pub async fn $call(admin: &AdminHandler, request: Request<v1::$request>) -> Result<Response<v1::$response>, Status> {
+                let call = admin.context.authorize(&request, required_action(request.get_ref(), Action::$action)).await?;
+                call.respond($module::$call(&call, request.into_inner()).await)
+            })*
+
+            $(pub async fn $stream(
+                admin: &AdminHandler,
+                request: Request<v1::$stream_request>,
+            ) -> Result<Response<ResponseStream<v1::$message>>, Status> {
+                let call = admin.context.authorize(&request, Action::$needed).await?;
                 stream::open_stream(call, |call, sender| $stream_module::$stream(call, request.into_inner(), sender))
             })*
         }

@@ -8,7 +8,7 @@ pub mod signals;
 mod signing_key;
 pub mod snapshot;
 pub mod status_list;
-#[cfg(any(test, feature = "testing"))]
+#[doc(hidden)]
 #[allow(clippy::unwrap_used, reason = "only tests use it")]
 pub mod test_receiver;
 mod turn;
@@ -121,17 +121,39 @@ impl FeedHandler {
         let action = |caller: &Caller| {
             if is_own_feed(caller, watch) { Action::WatchOwnFeed } else { Action::WatchAnyFeed }
         };
-        let call = self.context.authorize_as(request, Action::WatchOwnFeed, action).await?;
+        let call = self
+            .context
+            .authorize_as((request.metadata(), request.extensions()), Action::WatchOwnFeed, Some(&action))
+            .await?;
         let view = requested_view(&call.caller, watch).map_err(|error| call.error_status(&error))?;
         Ok((call, view))
     }
 }
 
-#[tonic::async_trait]
 impl FeedService for FeedHandler {
     type WatchStream = ResponseStream<v1::WatchResponse>;
 
-    async fn watch(&self, request: Request<v1::WatchRequest>) -> Result<Response<Self::WatchStream>, Status> {
+    api::rpc_method!(FeedHandler::watch(v1::WatchRequest) -> ResponseStream<v1::WatchResponse> = FeedHandler::handle_watch);
+    api::rpc_method!(FeedHandler::acknowledge(v1::AcknowledgeRequest) -> v1::AcknowledgeResponse = FeedHandler::handle_acknowledge);
+}
+
+impl CheckpointService for FeedHandler {
+    api::rpc_method!(FeedHandler::get_checkpoint(v1::GetCheckpointRequest) -> v1::GetCheckpointResponse = FeedHandler::handle_get_checkpoint);
+}
+
+impl TurnService for FeedHandler {
+    api::rpc_method!(FeedHandler::take_turn(v1::TakeTurnRequest) -> v1::TakeTurnResponse = FeedHandler::handle_take_turn);
+}
+
+impl InstanceService for FeedHandler {
+    api::rpc_method!(FeedHandler::leave(v1::LeaveInstanceRequest) -> v1::LeaveInstanceResponse = FeedHandler::handle_leave);
+}
+
+impl FeedHandler {
+    async fn handle_watch(
+        &self,
+        request: Request<v1::WatchRequest>,
+    ) -> Result<Response<ResponseStream<v1::WatchResponse>>, Status> {
         let (call, view) = self.authorize_reader(&request, |watch| watch).await?;
         let reader = instance::instance_report(&request, &view);
         let request = request.into_inner();
@@ -155,18 +177,15 @@ impl FeedService for FeedHandler {
         })
     }
 
-    async fn acknowledge(
+    async fn handle_acknowledge(
         &self,
         request: Request<v1::AcknowledgeRequest>,
     ) -> Result<Response<v1::AcknowledgeResponse>, Status> {
         let call = self.context.authorize(&request, Action::Acknowledge).await?;
         call.respond(acknowledge_events(&call, request).await)
     }
-}
 
-#[tonic::async_trait]
-impl CheckpointService for FeedHandler {
-    async fn get_checkpoint(
+    async fn handle_get_checkpoint(
         &self,
         request: Request<v1::GetCheckpointRequest>,
     ) -> Result<Response<v1::GetCheckpointResponse>, Status> {
@@ -178,22 +197,16 @@ impl CheckpointService for FeedHandler {
         let (call, view) = self.authorize_reader(&request, |watch| watch).await?;
         call.respond(poll::get_checkpoint(&call, &view).await)
     }
-}
 
-#[tonic::async_trait]
-impl TurnService for FeedHandler {
-    async fn take_turn(
+    async fn handle_take_turn(
         &self,
         request: Request<v1::TakeTurnRequest>,
     ) -> Result<Response<v1::TakeTurnResponse>, Status> {
         let call = self.context.authorize(&request, Action::Acknowledge).await?;
         call.respond(turn::take_turn(&call, request.into_inner()).await)
     }
-}
 
-#[tonic::async_trait]
-impl InstanceService for FeedHandler {
-    async fn leave(
+    async fn handle_leave(
         &self,
         request: Request<v1::LeaveInstanceRequest>,
     ) -> Result<Response<v1::LeaveInstanceResponse>, Status> {

@@ -1,5 +1,4 @@
 //! Values that the target issues. Each version has exactly one, even if a response is lost.
-#![expect(clippy::unwrap_used, reason = "in the functions that tests share, as in the tests themselves")]
 
 use std::{fs, os::unix::fs::PermissionsExt as _, path::Path, sync::Arc, time::Duration};
 
@@ -21,10 +20,10 @@ use workers::{
 };
 
 const PROGRAMS: [(&str, &str); 4] = [
-    ("list", include_str!("../../../tests/programs/list")),
-    ("issue", include_str!("../../../tests/programs/issue")),
-    ("probe", include_str!("../../../tests/programs/probe")),
-    ("retire", include_str!("../../../tests/programs/retire")),
+    ("list", include_str!("../../../../tests/programs/list")),
+    ("issue", include_str!("../../../../tests/programs/issue")),
+    ("probe", include_str!("../../../../tests/programs/probe")),
+    ("retire", include_str!("../../../../tests/programs/retire")),
 ];
 
 struct Fixture {

@@ -1,5 +1,4 @@
 //! Runs a credential's whole lifecycle against the demo service, task by task, over real TCP.
-#![expect(clippy::unwrap_used, reason = "in the functions that tests share, as in the tests themselves")]
 
 use std::{sync::Arc, time::Duration};
 
