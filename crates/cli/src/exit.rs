@@ -73,6 +73,11 @@ impl CommandError {
         Self::Local { exit: ExitKind::Usage, message: message.into(), next: next.into() }
     }
 
+    #[cfg(not(feature = "full"))]
+    pub fn not_in_slim_build(part: &str) -> Self {
+        Self::usage(format!("this slim build leaves out {part}"), provider_sdk::FULL_BUILD_ADVICE)
+    }
+
     pub fn refused(message: impl Into<String>, next: impl Into<String>) -> Self {
         Self::Local { exit: ExitKind::Refused, message: message.into(), next: next.into() }
     }
@@ -273,7 +278,7 @@ fn server_exit_kind(error: &ServerError) -> ExitKind {
         | ServerError::Cluster(StartError::Log { .. } | StartError::Quarantined { .. }) => {
             ExitKind::Protected
         }
-        ServerError::Reload(_) | ServerError::UnusableRootKeys(_) => ExitKind::Refused,
+        ServerError::Reload(_) | ServerError::UnusableState(_) => ExitKind::Refused,
         ServerError::RootKey(error) if error.is_temporary() => ExitKind::Failed,
         ServerError::Config(_)
         | ServerError::Recipes(_)

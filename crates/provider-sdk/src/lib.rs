@@ -31,7 +31,10 @@ pub use kinds::{
     bundle,
     docs::{KindDocs, Tested, TestedAgainst},
     key_wrapper, notify,
-    registry::{KindRegistry, KindSource, RecipeLoadError, RuntimeKinds, is_builtin_kind, load_recipes},
+    registry::{
+        FULL_BUILD_ADVICE, KindRegistry, KindSource, OmittedKinds, RecipeLoadError, RuntimeKinds,
+        is_builtin_kind, is_omitted_kind, is_slim_build, load_recipes,
+    },
     store, target,
     target::{Capabilities, TargetAddress, ValueOrigin},
 };

@@ -136,6 +136,8 @@ impl Param {
 pub enum ParamError {
     #[error("`{given}` is not a known kind: {advice}")]
     UnknownKind { given: String, advice: String },
+    #[error("this slim build leaves out the kind `{0}`; {advice}", advice = crate::FULL_BUILD_ADVICE)]
+    OmittedKind(String),
     #[error("unknown parameter `{name}`: use {known}")]
     Unknown { name: String, known: String },
     #[error("unknown secret `{name}`: use {known}")]

@@ -9,32 +9,16 @@ inventory::submit!(RuntimeKinds(&provider_recipe::Recipes));
 
 inventory::submit!(KindRegistry {
     targets: &[
-        #[cfg(feature = "aws")]
-        &provider_aws::AwsIam,
-        &provider_certificates::ACME,
-        &provider_certificates::TrustBundle,
-        &provider_certificates::VAULT_PKI,
         &provider_demo::Demo,
         &provider_exec::ExecTarget,
         &provider_http::HttpTarget,
-        &provider_kafka::Kafka,
-        &provider_ldap::Ldap,
         &provider_manual::Manual,
-        &provider_mongodb::MongoDb,
         &provider_mysql::MySql,
         &provider_postgres::Postgres,
-        &provider_rabbitmq::RabbitMq,
         &provider_redis::Redis,
         &provider_signing_key::SigningKey,
-        &provider_ssh::Ssh,
     ],
-    stores: &[
-        #[cfg(feature = "aws")]
-        &provider_aws::AwsSecretsManager,
-        &provider_exec::ExecStore,
-        &provider_kubernetes::KubernetesSecret,
-        &provider_vault::VaultKv,
-    ],
+    stores: &[&provider_exec::ExecStore],
     notifiers: &[
         &provider_notifiers::pagerduty::PagerDuty,
         &provider_notifiers::slack::Slack,
@@ -45,19 +29,72 @@ inventory::submit!(KindRegistry {
         &provider_notifiers::audit::otlp::OtlpAuditSink,
         &provider_notifiers::audit::syslog::SyslogAuditSink,
     ],
-    key_wrappers: &[
-        #[cfg(feature = "aws")]
-        &provider_aws::AwsKms,
-        &provider_exec::CommandKeyWrapper,
-        &provider_vault::VaultTransit,
-    ],
+    key_wrappers: &[&provider_exec::CommandKeyWrapper],
 });
 
-#[cfg(test)]
+#[cfg(feature = "full")]
+const FULL_ONLY: KindRegistry = KindRegistry {
+    targets: &[
+        &provider_certificates::ACME,
+        &provider_aws::AwsIam,
+        &provider_kafka::Kafka,
+        &provider_ldap::Ldap,
+        &provider_mongodb::MongoDb,
+        &provider_rabbitmq::RabbitMq,
+        &provider_ssh::Ssh,
+        &provider_certificates::TrustBundle,
+        &provider_certificates::VAULT_PKI,
+    ],
+    stores: &[
+        &provider_aws::AwsSecretsManager,
+        &provider_kubernetes::KubernetesSecret,
+        &provider_vault::VaultKv,
+    ],
+    notifiers: &[],
+    key_wrappers: &[&provider_aws::AwsKms, &provider_vault::VaultTransit],
+};
+
+#[cfg(feature = "full")]
+inventory::submit!(FULL_ONLY);
+
+/// The names of the kinds that only the full build has.
+#[cfg(any(test, not(feature = "full")))]
+const FULL_ONLY_NAMES: &[&str] = &[
+    "acme",
+    "aws-iam",
+    "kafka",
+    "ldap",
+    "mongodb",
+    "rabbitmq",
+    "ssh",
+    "trust-bundle",
+    "vault-pki",
+    "aws-secrets-manager",
+    "kubernetes-secret",
+    "vault-kv",
+    "aws-kms",
+    "vault-transit",
+];
+
+#[cfg(not(feature = "full"))]
+inventory::submit!(provider_sdk::OmittedKinds(FULL_ONLY_NAMES));
+
+#[cfg(all(test, feature = "full"))]
 mod tests {
     use std::collections::BTreeMap;
 
     use provider_sdk::{notify, params::ParamType, store, target};
+
+    use super::{FULL_ONLY, FULL_ONLY_NAMES};
+
+    #[test]
+    fn the_slim_build_knows_the_name_of_every_kind_that_it_leaves_out() {
+        let targets = FULL_ONLY.targets.iter().map(|kind| kind.description().name);
+        let stores = FULL_ONLY.stores.iter().map(|kind| kind.description().name);
+        let wrappers = FULL_ONLY.key_wrappers.iter().map(|kind| kind.description().name);
+        assert_eq!(targets.chain(stores).chain(wrappers).collect::<Vec<_>>(), FULL_ONLY_NAMES);
+        assert!(FULL_ONLY.notifiers.is_empty(), "a slim node checks only targets and stores");
+    }
 
     #[test]
     fn only_the_listed_parameters_are_marked_as_unable_to_redirect_secrets() {

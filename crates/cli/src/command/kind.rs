@@ -92,6 +92,12 @@ pub fn kind_name_parser(kinds: &[KindDetails]) -> PossibleValuesParser {
 
 pub fn list_kinds(app: &App, kinds: &[KindDetails]) -> CommandResult {
     app.output.print_list(kinds)?;
+    if provider_sdk::is_slim_build() {
+        app.output.print_note(&format!(
+            "this slim build leaves some kinds out; {}",
+            provider_sdk::FULL_BUILD_ADVICE
+        ));
+    }
     Ok(ExitKind::Done)
 }
 

@@ -283,14 +283,22 @@ pub async fn run(cli: Cli) -> ExitCode {
     let Cli { flags, command } = cli;
     let outcome = match command {
         Command::Server(args) => return to_exit_code(server::run(args).await),
+        #[cfg(not(feature = "full"))]
+        Command::Dev(args) if args.gate => Err(CommandError::not_in_slim_build("the gate")),
         Command::Dev(args) => return to_exit_code(dev::run(args, recipes.as_deref()).await),
         Command::Exec(args) => {
             return exec::run(&flags, *args).await.unwrap_or_else(|error| error.report().into());
         }
         Command::Agent(args) => agent::run(&flags, *args).await,
-        Command::Gate(args) => crate::gate::run(&flags, *args).await,
         Command::Worker(args) => worker::run(&flags, *args).await,
+        #[cfg(feature = "full")]
+        Command::Gate(args) => crate::gate::run(&flags, *args).await,
+        #[cfg(feature = "full")]
         Command::Operator(args) => operator::run(&flags, *args).await,
+        #[cfg(not(feature = "full"))]
+        Command::Gate(_) => Err(CommandError::not_in_slim_build("the gate")),
+        #[cfg(not(feature = "full"))]
+        Command::Operator(_) => Err(CommandError::not_in_slim_build("the Kubernetes operator")),
         Command::Help(args) => help::run(&args),
         Command::Completion(args) => completion::run(&args),
         Command::Man { dir } => help::write_man_pages(&dir),

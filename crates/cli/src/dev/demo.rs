@@ -10,10 +10,11 @@ use tokio::sync::mpsc;
 
 use super::consumer;
 use super::consumer::ConsumerAction;
-use super::gate;
+#[cfg(feature = "full")]
 use super::gate::DemoGate;
 use super::lease;
 use super::nodes::DevCluster;
+use super::previous_gate::remove_previous_gate;
 use super::print_line;
 use super::target::ADMIN;
 use super::target::DemoSession;
@@ -34,6 +35,7 @@ const DAY_MS: u64 = 86_400_000;
 pub struct DemoScript {
     nodes: Option<DevCluster>,
     target: DemoTarget,
+    #[cfg(feature = "full")]
     gate: Option<DemoGate>,
     is_persistent: bool,
     printed_rotations: BTreeSet<String>,
@@ -48,6 +50,7 @@ impl DemoScript {
         Self {
             nodes: Some(nodes),
             target,
+            #[cfg(feature = "full")]
             gate: None,
             is_persistent,
             printed_rotations: BTreeSet::new(),
@@ -68,7 +71,7 @@ impl DemoScript {
             self.leader
         ))?;
         if self.is_persistent {
-            gate::remove_previous_gate(&admin).await?;
+            remove_previous_gate(&admin).await?;
         }
         self.declare_resources(&admin).await?;
 
@@ -84,7 +87,10 @@ impl DemoScript {
             "waits for you     demo-reports sleeps while its login rotates, and sam asks for access",
         )?;
         if with_gate {
-            self.gate = Some(DemoGate::start(self.nodes(), &admin, self.target.port()).await?);
+            #[cfg(feature = "full")]
+            {
+                self.gate = Some(DemoGate::start(self.nodes(), &admin, self.target.port()).await?);
+            }
             self.print_event("gate opened       takes a fixed password, and puts in the one that rotates")?;
         }
         self.print_next_commands(&self.sign_in_link().await?)?;
@@ -94,6 +100,7 @@ impl DemoScript {
     }
 
     pub async fn stop(&mut self) {
+        #[cfg(feature = "full")]
         if let Some(gate) = self.gate.take() {
             gate.stop().await;
         }
@@ -292,11 +299,16 @@ impl DemoScript {
         print_line(&format!("  token file  {}", token.display()))?;
         print_line("")?;
         print_line("Try, in another terminal:")?;
-        print_line(&format!("  export REVOLVE_ADDR={addresses} REVOLVE_TOKEN_FILE={}", token.display()))?;
+        print_line(&format!(
+            "  export REVOLVE_ADDR={addresses} REVOLVE_TOKEN_FILE={}{}",
+            token.display(),
+            super::path_assignment()
+        ))?;
         print_line("  revolve status")?;
         print_line("  revolve rotate demo")?;
         print_line("  revolve revoke demo")?;
         print_line("  revolve adopt postgres://USER@127.0.0.1/DATABASE")?;
+        #[cfg(feature = "full")]
         match &self.gate {
             Some(gate) => print_line(&gate.example_commands())?,
             None => print_line(
@@ -330,6 +342,7 @@ impl DemoScript {
             while let Ok(action) = actions.try_recv() {
                 self.print_event(&format!("{CONSUMER:<17} {action}"))?;
             }
+            #[cfg(feature = "full")]
             if let Some(gate) = &mut self.gate {
                 gate.check().await?;
             }

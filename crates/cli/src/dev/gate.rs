@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use anyhow::{Context as _, anyhow, bail};
+use anyhow::{Context as _, anyhow};
 use api::v1;
 use client::Client;
 use gate::{
@@ -21,10 +21,10 @@ use tokio_util::sync::CancellationToken;
 
 use super::nodes::DevCluster;
 use super::orders;
+use super::previous_gate::CONSUMER;
 use crate::dev::demo::CREDENTIAL;
 use crate::dev::demo::issue_consumer_token;
 
-const CONSUMER: &str = "demo-gate";
 /// Also used as the task name of the listener's callers.
 const LISTENER: &str = "demo-orders";
 const USERNAME: &str = "app";
@@ -96,23 +96,6 @@ impl DemoGate {
             tracing::warn!("the gate did not shut down cleanly: {error:#}");
         }
     }
-}
-
-/// Removes the gate of a previous run from the saved state, because rotations would wait for it.
-pub async fn remove_previous_gate(admin: &Client) -> anyhow::Result<()> {
-    let kind = v1::ResourceKind::Consumer.into();
-    match admin.resource(v1::GetResourceRequest { kind, name: CONSUMER.into() }).await {
-        Ok(_) => {}
-        Err(client::Error::Refused(refused)) if refused.code == "unknown_consumer" => return Ok(()),
-        Err(error) => bail!("failed to look up the previous run's gate: {error}"),
-    }
-    let tokens = admin.tokens(v1::ListTokensRequest::default()).await?.tokens;
-    for token in tokens.into_iter().filter(|token| token.consumer == CONSUMER && token.revoked_ms == 0) {
-        let request = v1::RevokeTokenRequest { name: token.name, reason: "its run has ended".into() };
-        admin.revoke_token(request).await.context("failed to revoke the token of the previous run's gate")?;
-    }
-    let request = v1::RemoveResourceRequest { kind, name: CONSUMER.into() };
-    admin.remove_resource(request).await.map(drop).context("failed to remove the previous run's gate")
 }
 
 fn stopped_error(result: Result<(), GateError>) -> anyhow::Error {

@@ -3,11 +3,14 @@
 
 mod consumer;
 mod demo;
+#[cfg(feature = "full")]
 mod gate;
 mod lease;
 mod nodes;
+#[cfg(feature = "full")]
 mod orders;
 mod pending_work;
+mod previous_gate;
 mod target;
 
 use std::{
@@ -21,6 +24,7 @@ use anyhow::Context;
 use api::{resource::Kind, v1::Resource};
 use clap::Args as ClapArgs;
 use client::Client;
+use provider_sdk::shell::shell_quote;
 use tokio::signal::unix::{SignalKind, signal};
 
 use demo::DemoScript;
@@ -45,7 +49,7 @@ pub struct DevArgs {
     port: u16,
     /// Also run a gate in front of a demo HTTP service
     #[arg(long)]
-    gate: bool,
+    pub gate: bool,
     /// Print the nodes' logs to stderr
     #[arg(long)]
     log: bool,
@@ -102,6 +106,16 @@ async fn watch_for_own_target(admin: &Client, has_own_target: &mut bool) -> Infa
         *has_own_target = targets.is_ok_and(|targets| targets.iter().any(is_own));
     }
     std::future::pending().await
+}
+
+/// Returns ` PATH=…` with the directory of this binary, or nothing if the shell finds a `revolve` already.
+fn path_assignment() -> String {
+    let search_path = std::env::var_os("PATH").unwrap_or_default();
+    let is_installed =
+        std::env::split_paths(&search_path).any(|directory| directory.join("revolve").is_file());
+    let binary = std::env::current_exe().ok().filter(|_| !is_installed);
+    let directory = binary.as_deref().and_then(Path::parent).and_then(Path::to_str);
+    directory.map(|directory| format!(" PATH={}:\"$PATH\"", shell_quote(directory))).unwrap_or_default()
 }
 
 /// Waits for SIGTERM. Handling it ensures that the temporary directory is removed.

@@ -90,6 +90,7 @@ impl DevCluster {
         self.addresses.len()
     }
 
+    #[cfg(feature = "full")]
     pub fn dir(&self) -> &Path {
         &self.dir
     }

@@ -140,7 +140,7 @@ fn render_example(resource_kind: Kind, kind: &KindDescription) -> String {
     )
 }
 
-#[cfg(test)]
+#[cfg(all(test, feature = "full"))]
 mod tests {
     use provider_sdk::TestedAgainst;
 

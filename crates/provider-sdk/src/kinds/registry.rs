@@ -38,6 +38,27 @@ pub struct RuntimeKinds(pub &'static dyn KindSource);
 
 inventory::collect!(RuntimeKinds);
 
+/// The names of the kinds that this binary was built without. Only the slim build submits them.
+pub struct OmittedKinds(pub &'static [&'static str]);
+
+inventory::collect!(OmittedKinds);
+
+/// The next step for a user who needs something that the slim build leaves out.
+pub const FULL_BUILD_ADVICE: &str =
+    "use the full build: `cargo install --locked --path crates/cli`, or `cargo run --` in the checkout";
+
+/// Whether only the full build has a kind with this name, and this is the slim build.
+#[must_use]
+pub fn is_omitted_kind(name: &str) -> bool {
+    inventory::iter::<OmittedKinds>().any(|omitted| omitted.0.contains(&name))
+}
+
+/// Whether this binary was built without some kinds.
+#[must_use]
+pub fn is_slim_build() -> bool {
+    inventory::iter::<OmittedKinds>().next().is_some()
+}
+
 /// A recipe cannot be read or is invalid. The message names its file.
 pub type RecipeLoadError = Box<dyn std::error::Error + Send + Sync>;
 
@@ -49,10 +70,11 @@ pub fn load_recipes(directory: &Path) -> Result<(), RecipeLoadError> {
 /// Whether a kind of target or store with this name is implemented in Rust.
 #[must_use]
 pub fn is_builtin_kind(name: &str) -> bool {
-    inventory::iter::<KindRegistry>().any(|registry| {
-        registry.targets.iter().any(|kind| kind.description().name == name)
-            || registry.stores.iter().any(|kind| kind.description().name == name)
-    })
+    is_omitted_kind(name)
+        || inventory::iter::<KindRegistry>().any(|registry| {
+            registry.targets.iter().any(|kind| kind.description().name == name)
+                || registry.stores.iter().any(|kind| kind.description().name == name)
+        })
 }
 
 pub(crate) fn sources() -> impl Iterator<Item = &'static dyn KindSource> {
@@ -61,6 +83,10 @@ pub(crate) fn sources() -> impl Iterator<Item = &'static dyn KindSource> {
 
 /// The node that accepted a declaration had a kind that this process lacks.
 pub(crate) fn missing_kind_fault(name: &str) -> Fault {
+    if is_omitted_kind(name) {
+        // A node with the full build can repeat the step.
+        return Fault::unreachable(ParamError::OmittedKind(name.to_owned()).to_string());
+    }
     Fault::permanent(format!(
         "`{name}` is not a known kind here: give every node and worker the same version and `recipes`"
     ))
@@ -79,6 +105,9 @@ pub(crate) fn unknown_kind_error(
 ) -> ParamError {
     const MIN_SIMILARITY: f64 = 0.85;
     const MAX_SUGGESTIONS: usize = 3;
+    if is_omitted_kind(given) {
+        return ParamError::OmittedKind(given.to_owned());
+    }
     let wanted = given.to_lowercase();
     let mut similar: Vec<_> = known
         .map(|name| (strsim::jaro_winkler(&wanted, name), name))
@@ -102,6 +131,9 @@ pub(crate) fn find_by_name<K: ?Sized>(
     name: &str,
     describe: fn(&K) -> &'static KindDescription,
 ) -> Result<&'static K, ParamError> {
+    if is_omitted_kind(name) {
+        return Err(ParamError::OmittedKind(name.to_owned()));
+    }
     kinds.iter().copied().find(|kind| describe(kind).name == name).ok_or_else(|| ParamError::UnknownKind {
         given: name.to_owned(),
         advice: format!(

@@ -23,9 +23,9 @@ pub enum ServerError {
     RootKey(#[from] RootKeyError),
     #[error(transparent)]
     Certificates(#[from] PkiError),
-    /// This node's root keys cannot decrypt the cluster's secrets.
+    /// This node's root keys cannot decrypt the cluster's secrets, or its build lacks a kind that the cluster uses.
     #[error("this node refuses to run: {0}")]
-    UnusableRootKeys(String),
+    UnusableState(String),
     #[error(transparent)]
     BootstrapToken(#[from] BootstrapTokenError),
     #[error("cannot listen on {address}")]
@@ -46,14 +46,14 @@ impl ServerError {
     /// Whether the node refused to run, as opposed to failing.
     #[must_use]
     pub const fn is_refusal(&self) -> bool {
-        matches!(self, Self::UnusableRootKeys(_))
+        matches!(self, Self::UnusableState(_))
     }
 }
 
 impl From<StartError> for ServerError {
     fn from(error: StartError) -> Self {
         if let StartError::StateRejected(reason) = error {
-            return Self::UnusableRootKeys(reason);
+            return Self::UnusableState(reason);
         }
         Self::Cluster(error)
     }

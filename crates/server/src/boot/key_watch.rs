@@ -17,7 +17,7 @@ use super::context::NodeContext;
 /// How often the keys are checked and a failed announcement or certificate reissue is retried.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Minimum time between two reads of the state.
-const MIN_PAUSE: Duration = Duration::from_millis(20);
+pub(super) const MIN_PAUSE: Duration = Duration::from_millis(20);
 
 /// Runs until `shutdown`, or until it sets `key_failure` to the reason why the node must stop.
 pub(super) async fn run(

@@ -11,3 +11,4 @@ mod offline_certificates;
 pub mod probe_certificates;
 mod root_key_files;
 mod root_key_reload;
+mod slim_build;

@@ -31,7 +31,7 @@ use super::{
     join::assign_node_id,
     key_watch, offline_certificates,
     root_key_files::{RootKeyFiles, open_for_command},
-    root_key_reload,
+    root_key_reload, slim_build,
 };
 pub use super::{
     error::ServerError,
@@ -153,7 +153,8 @@ impl Server {
     pub async fn wait_for_shutdown(&mut self) -> Result<(), ServerError> {
         tokio::select! {
             () = self.shutdown.cancelled() => Ok(()),
-            Ok(reason) = self.key_failure.wait_for(Option::is_some) => Err(ServerError::UnusableRootKeys(reason.clone().unwrap_or_default())),
+            Ok(reason) = self.key_failure.wait_for(Option::is_some) => Err(ServerError::UnusableState(reason.clone().unwrap_or_default())),
+            reason = slim_build::wait_for_omitted_kind(&self.node.cluster) => Err(ServerError::UnusableState(reason)),
             reason = self.node.cluster.wait_for_fatal_error() => Err(ServerError::Fatal(reason)),
             result = &mut self.client_port => result.unwrap_or_else(|panic| Err(ServerError::Fatal(panic.to_string()))),
         }
@@ -184,6 +185,7 @@ fn cluster_settings(
     settings.segment_bytes = config.history.segment_bytes();
     let keys = Arc::clone(keys);
     settings.state_check = StateCheck::new(move |state| {
+        slim_build::check_kinds(state)?;
         keys.check_data_keys(state).map_err(|error| error.to_string_with_remedy())
     });
     Ok(settings)

@@ -17,6 +17,7 @@ use server::{
 };
 use tokio::time::{Instant, sleep};
 
+use super::{IssuerKeys, SetupArgs};
 use crate::{
     app::{App, is_outage},
     command::certificate::{DEFAULT_TTL, request_certificate},
@@ -33,45 +34,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(2);
 /// A new cluster accepts its first token only shortly after it has a leader.
 const MAX_TOKEN_REFUSALS: u32 = 5;
 
-#[derive(Debug, clap::Args)]
-pub struct SetupArgs {
-    /// Identity to declare
-    #[arg(long, value_name = "NAME", default_value = "kubernetes")]
-    identity: IdentityName,
-    /// The operator's service account, in the namespace of this pod
-    #[arg(long, value_name = "NAME", default_value = "revolve-operator")]
-    service_account: String,
-    /// How the nodes get the keys that sign service account tokens
-    #[arg(long, value_name = "SOURCE", value_enum, default_value = "api-server")]
-    issuer_keys: IssuerKeys,
-    /// Secret with admin.token, and optionally ca.pem, admin.pem and admin.key
-    #[arg(long, value_name = "NAME")]
-    admin_secret: String,
-    /// Secret with root.key, from which missing certificates are derived
-    #[arg(long, value_name = "NAME")]
-    root_key_secret: Option<String>,
-    /// Generate a root key and an admin token, unless the root key's Secret exists
-    #[arg(long, requires = "root_key_secret")]
-    generate_keys: bool,
-    /// Config map to publish Revolve's CA certificates in
-    #[arg(long, value_name = "NAME", default_value = "revolve-ca")]
-    ca_config_map: String,
-    /// Secret to create with a client certificate for the operator
-    #[arg(long, value_name = "NAME")]
-    certificate_secret: Option<String>,
-}
-
-#[derive(Clone, Copy, Debug, clap::ValueEnum)]
-enum IssuerKeys {
-    /// From the API server, for nodes in this Kubernetes cluster
-    ApiServer,
-    /// By discovery at the issuer's URL
-    Discovery,
-    /// Copy the current keys into the identity
-    Copy,
-}
-
-pub async fn run(app: &App, namespace: &OwnNamespace, args: &SetupArgs) -> CommandResult {
+pub(super) async fn run(app: &App, namespace: &OwnNamespace, args: &SetupArgs) -> CommandResult {
     if let Some(name) = args.root_key_secret.as_ref().filter(|_| args.generate_keys)
         && namespace.read_secret(name).await?.is_none()
     {

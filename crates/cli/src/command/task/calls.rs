@@ -6,7 +6,7 @@ use api::{
     document::{Date, Timestamp},
     v1::GetTaskCallsRequest,
 };
-use gate::record::{self, CallQuery, ListedCall, ListingError};
+use gate_records::{self as record, CallQuery, ListedCall, ListingError};
 use model::{refusal::Code, time::Time};
 use serde::Serialize;
 use server::evidence::task_calls::TaskCalls;
