@@ -69,6 +69,6 @@ jobs:
       - uses: ./.github/actions/setup
         with:
           cache-name: core
-      - run: .ci/run cluster recipes
+      - run: .ci/run
       - name: Keep only dependencies in the cache
         run: cargo clean --workspace --target-dir "$HOME/.cache/revolve-ci/target"

@@ -477,7 +477,7 @@ impl Cluster {
         issued.await.token.into()
     }
 
-    /// Runs the `revolve` CLI against this cluster as admin, and retries until it responds. See [`output_with_retries`].
+    /// Runs the `revolve` CLI once against this cluster as admin.
     pub fn cli<'a>(&self, arguments: impl IntoIterator<Item = &'a str>) -> Output {
         self.cli_as(&self.token_file(), arguments)
     }
@@ -488,9 +488,24 @@ impl Cluster {
     ///
     /// If it cannot be run.
     pub fn cli_as<'a>(&self, token_file: &Path, arguments: impl IntoIterator<Item = &'a str>) -> Output {
-        // Retrying is pointless if no node is running.
-        let retry_timeout = if self.running().is_empty() { Duration::ZERO } else { CLUSTER_READY_TIMEOUT };
-        output_with_retries(self.command(arguments).env("REVOLVE_TOKEN_FILE", token_file), retry_timeout)
+        self.command(arguments).env("REVOLVE_TOKEN_FILE", token_file).output().expect("`revolve` can be run")
+    }
+
+    /// Like [`Cluster::cli`], for a test that has just caused an outage. See [`output_with_retries`].
+    pub fn cli_with_retries<'a>(&self, arguments: impl IntoIterator<Item = &'a str>) -> Output {
+        self.cli_as_with_retries(&self.token_file(), arguments)
+    }
+
+    /// Like [`Cluster::cli_with_retries`], with the token in `token_file`.
+    pub fn cli_as_with_retries<'a>(
+        &self,
+        token_file: &Path,
+        arguments: impl IntoIterator<Item = &'a str>,
+    ) -> Output {
+        output_with_retries(
+            self.command(arguments).env("REVOLVE_TOKEN_FILE", token_file),
+            CLUSTER_READY_TIMEOUT,
+        )
     }
 
     /// A `revolve` command with the cluster's addresses and the admin token.
@@ -533,7 +548,12 @@ pub fn output_with_retries(command: &mut Command, within: Duration) -> Output {
 
 /// The `revolve` binary with these arguments.
 pub fn revolve<'a>(arguments: impl IntoIterator<Item = &'a str>) -> Command {
-    let mut command = Command::new(surroundings::revolve_bin());
+    revolve_at(&surroundings::revolve_bin(), arguments)
+}
+
+/// Like [`revolve`], with another binary.
+pub fn revolve_at<'a>(binary: &Path, arguments: impl IntoIterator<Item = &'a str>) -> Command {
+    let mut command = Command::new(binary);
     command.args(arguments);
     for (name, _) in std::env::vars_os() {
         if name.to_string_lossy().starts_with("REVOLVE_") {

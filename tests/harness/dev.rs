@@ -1,8 +1,10 @@
 //! `revolve dev` as a process.
 
+use std::path::Path;
+
 use tempfile::TempDir;
 
-use crate::{Child, cluster::revolve, eventually, port, stage::WITHIN};
+use crate::{Child, cluster::revolve_at, eventually, port, stage::WITHIN, surroundings};
 
 /// The last heading of the introduction; after it the demo continues by itself.
 const LAST_INTRO_HEADING: &str = "Try, in another terminal:";
@@ -15,10 +17,14 @@ pub struct Dev {
 
 impl Dev {
     pub async fn start(arguments: &[&str]) -> Self {
+        Self::start_binary(&surroundings::revolve_bin(), arguments).await
+    }
+
+    pub async fn start_binary(binary: &Path, arguments: &[&str]) -> Self {
         let folder =
             tempfile::Builder::new().prefix("revolve-dev-").tempdir().expect("a temporary directory");
         let port = port::free_range(6).to_string();
-        let mut command = revolve(["dev", "--port", &port]);
+        let mut command = revolve_at(binary, ["dev", "--port", &port]);
         command.args(arguments).env("TMPDIR", folder.path());
         let mut process = Child::spawn("dev", folder.path(), command);
         eventually("the introduction of `revolve dev`", WITHIN, async || {

@@ -288,5 +288,5 @@ impl Prefix {
     }
 }
 
-#[cfg(test)]
+#[cfg(all(test, feature = "full"))]
 mod tests;

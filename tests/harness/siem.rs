@@ -61,7 +61,7 @@ pub fn write_audit_records(cluster: &Cluster, numbers: Range<u32>) {
 /// If it prints no JSON.
 #[must_use]
 pub fn cli_json(cluster: &Cluster, arguments: &[&str]) -> Value {
-    let output = cluster.cli(arguments.iter().copied().chain(["-o", "json"]));
+    let output = cluster.cli_with_retries(arguments.iter().copied().chain(["-o", "json"]));
     serde_json::from_slice(&output.stdout).unwrap_or_else(|error| panic!("{error}: {output:?}"))
 }
 

@@ -253,6 +253,16 @@ pub fn revolve_bin() -> PathBuf {
     })
 }
 
+/// The `revolve` binary of the slim build.
+///
+/// # Panics
+///
+/// Outside the suite `slim`.
+#[must_use]
+pub fn slim_revolve_bin() -> PathBuf {
+    std::env::var_os("REVOLVE_SLIM_BIN").expect("`cargo xtask test slim` builds the slim binary").into()
+}
+
 /// A directory for what the tests of one run share. There is none outside `cargo xtask test`.
 #[must_use]
 pub fn shared_directory() -> Option<PathBuf> {

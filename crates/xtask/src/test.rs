@@ -4,6 +4,7 @@ mod build;
 mod jobs;
 mod report;
 mod runner;
+mod slim;
 mod suites;
 
 use std::fs;
@@ -17,10 +18,10 @@ use clap::Args;
 use clap::builder::PossibleValuesParser;
 
 use self::build::Lints;
-use self::jobs::PreparedSuite;
+use self::jobs::{Builds, PreparedSuite};
 use self::report::TestReport;
 use self::runner::JobRunner;
-use self::suites::{PACKAGES, QUICK, SUITES, Suite};
+use self::suites::{PACKAGES, QUICK, SLIM, SUITES, Suite};
 use crate::cargo::test_env_dir;
 use crate::tools::{self, InstallPlan, catalog};
 use crate::{package, verify};
@@ -111,8 +112,14 @@ fn run_suites(args: &TestArgs, report: &mut TestReport) -> Result<()> {
     if args.verify && !verify::run_checks_without_build() {
         report.record_step_failure("the checks of `cargo xtask verify`");
     }
-    let built = build::build(&suites, lints)?;
-    if args.verify && !built.warnings.is_empty() {
+    let is_selected = |name| suites.iter().any(|suite| suite.name == name);
+    let needs_slim = is_selected(QUICK) || is_selected(SLIM);
+    let needs_full = args.verify || suites.iter().any(|suite| suite.name != QUICK);
+    let built = Builds {
+        slim: needs_slim.then(|| build::build_slim(is_selected(QUICK), lints)).transpose()?,
+        full: needs_full.then(|| build::build_full(&suites, lints)).transpose()?,
+    };
+    if args.verify && built.slim.iter().chain(&built.full).any(|built| !built.warnings.is_empty()) {
         report.record_step_failure("the lints and the documentation");
     }
     let build_time = started.elapsed();

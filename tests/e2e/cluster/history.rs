@@ -198,7 +198,7 @@ fn data_dir(cluster: &Cluster, id: u64) -> PathBuf {
 
 /// Returns the standard output, or both outputs if the command fails. Exit code 2 only asks for attention.
 fn run(cluster: &Cluster, line: &str) -> Result<String, String> {
-    let output = cluster.cli(line.split(' '));
+    let output = cluster.cli_with_retries(line.split(' '));
     let stdout = String::from_utf8(output.stdout).unwrap();
     if matches!(output.status.code(), Some(0 | 2)) {
         Ok(stdout)

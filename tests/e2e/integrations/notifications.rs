@@ -54,7 +54,7 @@ async fn an_approver_is_mailed_the_next_command_despite_a_leader_crash() {
 
     let token: SecretString = cluster.token("bob", "bob", "approver").await;
     let token_file = write_private(dir.path(), "bob.token", token.expose_secret());
-    let approved = cluster.cli_as(&token_file, next.split(' '));
+    let approved = cluster.cli_as_with_retries(&token_file, next.split(' '));
     assert!(approved.status.success(), "{}", String::from_utf8_lossy(&approved.stderr));
     eventually("the resolved finding to be cleared", WITHIN, async || {
         let all: Value =

@@ -118,7 +118,7 @@ async fn receivers_get_all_events_in_order_despite_leader_and_receiver_failures(
     assert_eq!(response.unwrap().0, 204);
     eventually("the verification", WITHIN, async || pushed.stdout().contains("are you there?")).await;
     eventually("the receipts to be recorded", WITHIN, async || {
-        let output = fixture.cluster.cli(["consumer", "list", "-o", "json"]);
+        let output = fixture.cluster.cli_with_retries(["consumer", "list", "-o", "json"]);
         let text = String::from_utf8_lossy(&output.stdout).into_owned();
         let received = format!("\"receivedUpTo\":{last}");
         let found = text.replace(char::is_whitespace, "").matches(&received).count();

@@ -99,7 +99,7 @@ async fn followers_outlast_a_long_outage() {
     let identity = stage.credential().await.identity;
     let cluster = &mut stage.cluster;
     let run = |cluster: &Cluster, line: String| {
-        let output = cluster.cli(line.split(' '));
+        let output = cluster.cli_with_retries(line.split(' '));
         assert!(output.status.success(), "{output:?}");
     };
     run(cluster, format!("identity lock {identity} --reason test --yes"));

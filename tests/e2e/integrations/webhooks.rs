@@ -54,7 +54,7 @@ async fn a_partner_gets_all_events_in_order_despite_leader_and_receiver_failures
     assert_eq!(first_deliveries(&partner.requests()), (1..=last).collect::<Vec<u64>>());
 
     eventually("the reason to be shown", WITHIN, async || {
-        let output = fixture.cluster.cli(["revocation", "status", &first]);
+        let output = fixture.cluster.cli_with_retries(["revocation", "status", &first]);
         let text = String::from_utf8_lossy(&output.stdout).into_owned();
         if text.contains("failed: HTTP 503") { Ok(()) } else { Err(text) }
     })

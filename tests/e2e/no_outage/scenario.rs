@@ -147,7 +147,7 @@ impl Scenario {
                 let arguments =
                     ["job", if is_held { "start" } else { "end" }, "import", "--credential", CREDENTIAL];
                 let token = self.fleet.launcher.token_file(Service::Psycopg);
-                let output = self.revolve.cluster.cli_as(&token, arguments);
+                let output = self.revolve.cluster.cli_as_with_retries(&token, arguments);
                 assert!(output.status.success(), "{output:?}");
             }
             AbortStage::Install | AbortStage::Uncertain => {

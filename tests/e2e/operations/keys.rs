@@ -64,7 +64,7 @@ async fn a_data_key_rotation_under_load_survives_a_leader_crash() {
     assert!(stage.secret().await.works(&stage.postgres).await);
     let replaced = stage.audit("data-key/2").await;
     assert!(replaced.iter().any(|record| record.action == "key.add" && record.detail == "yearly"));
-    let waited = stage.cluster.cli([
+    let waited = stage.cluster.cli_with_retries([
         "key",
         "rotate",
         "data",

@@ -144,7 +144,7 @@ impl SplitFixture {
     }
 
     fn names(&self, kind: &str) -> Vec<String> {
-        let listed = self.stage.cluster.cli([kind, "list", "-o", "name"]).stdout;
+        let listed = self.stage.cluster.cli_with_retries([kind, "list", "-o", "name"]).stdout;
         let listed = String::from_utf8(listed).unwrap();
         listed.lines().map(|line| line.rsplit('/').next().unwrap().to_owned()).collect()
     }

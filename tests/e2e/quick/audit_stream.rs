@@ -56,7 +56,7 @@ async fn audit_tail_resumes_without_gap_or_duplicate_after_its_node_was_killed()
     .await;
     assert_eq!(json_lines(&follower.stdout())[..log.len()], log[..]);
 
-    let beyond = cluster.cli(["audit", "tail", "--follow", "--after", "100000"]);
+    let beyond = cluster.cli_with_retries(["audit", "tail", "--follow", "--after", "100000"]);
     assert_eq!(beyond.status.code(), Some(1));
     assert!(String::from_utf8_lossy(&beyond.stderr).contains("does not continue from record 100000"));
 }

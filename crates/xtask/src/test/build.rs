@@ -1,4 +1,4 @@
-//! Builds the tests. Every build selects the whole workspace, so that all have the same features and share their results.
+//! Builds the tests, on the slim or on the full build. Both have the same features, and so share most of their results.
 
 use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader};
@@ -8,7 +8,8 @@ use std::process::{Command, Stdio};
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
-use super::suites::{SUITES, Suite};
+use super::slim;
+use super::suites::{QUICK, SUITES, Suite};
 use crate::cargo::{cargo, clean_command, command_line, test_env_dir, workspace_root};
 
 /// Takes the place of rustc, to lint each crate while it is compiled.
@@ -29,7 +30,7 @@ pub struct BuildOutput {
     pub warnings: BTreeSet<String>,
     /// The library that simulates a node's disk.
     pub volatile_layer: Option<PathBuf>,
-    revolve: Option<PathBuf>,
+    pub revolve: PathBuf,
 }
 
 /// An executable with tests.
@@ -41,31 +42,41 @@ pub struct TestBinary {
     package_directory: PathBuf,
 }
 
-/// Builds the tests of `suites` and the `revolve` binary. With lints, it builds every target, so that all are checked.
-pub fn build(suites: &[&Suite], lints: Lints) -> Result<BuildOutput> {
+/// Builds the slim `revolve` binary and, with `tests`, the quick tests.
+pub fn build_slim(tests: bool, lints: Lints) -> Result<BuildOutput> {
+    let mut command = cargo_command("build", lints);
+    command.args(slim::cargo_arguments()?).arg("--bins").args(tests.then_some("--tests"));
     let mut built = BuildOutput::default();
+    built.run_cargo(command)?;
+    built.finish("slim-build")
+}
+
+/// Builds the tests of `suites` and the full `revolve` binary. With lints, it builds every target, so that all are checked.
+pub fn build_full(suites: &[&Suite], lints: Lints) -> Result<BuildOutput> {
+    let mut built = BuildOutput::default();
+    let mut build = |selection: &[&str]| {
+        let mut command = cargo_command("build", lints);
+        command.arg("--workspace").args(selection);
+        built.run_cargo(command)
+    };
     // Two builds, because `--tests` makes cargo ignore `--test NAME`.
     if lints == Lints::Reported {
-        built.run_cargo(&["--lib", "--bins", "--tests"], lints)?;
-    } else if suites.iter().any(|suite| suite.has_default_targets()) {
-        built.run_cargo(&["--tests"], lints)?;
+        build(&["--lib", "--bins", "--tests"])?;
+    } else if suites.iter().any(|suite| suite.name != QUICK && suite.has_default_targets()) {
+        build(&["--tests"])?;
     }
     let linted = if lints == Lints::Reported { SUITES } else { &[] };
     let targets = suites.iter().copied().chain(linted).flat_map(|suite| suite.targets);
-    // With `golden`, cargo builds the `revolve` binary with the features of its dev-dependencies.
-    let mut selection = vec!["--lib", "--test", "golden"];
+    let mut selection = vec!["--lib", "--bin", "revolve"];
     selection.extend(BTreeSet::from_iter(targets).into_iter().flat_map(|target| ["--test", target]));
-    built.run_cargo(&selection, lints)?;
-    // Cargo reports them in the order in which they were finished, and `golden` twice.
-    built.test_binaries.sort_by_key(|binary| (std::cmp::Reverse(binary.label()), binary.executable.clone()));
-    built.test_binaries.dedup();
-    Ok(built)
+    build(&selection)?;
+    built.finish("full-build")
 }
 
-/// A cargo command for all packages.
-pub fn workspace_command(subcommand: &str, lints: Lints) -> Command {
+/// A cargo command that shares its results with the other builds of this run.
+pub fn cargo_command(subcommand: &str, lints: Lints) -> Command {
     let mut command = cargo();
-    command.args([subcommand, "--workspace", "--locked"]);
+    command.args([subcommand, "--locked"]);
     if lints == Lints::Reported {
         command.env("RUSTC_WORKSPACE_WRAPPER", workspace_root().join(LINTING_WRAPPER));
     }
@@ -73,21 +84,23 @@ pub fn workspace_command(subcommand: &str, lints: Lints) -> Command {
 }
 
 impl BuildOutput {
-    /// Copies the binary with crash points to where a `cargo run` during the tests does not replace it.
-    pub fn copy_revolve(&self) -> Result<PathBuf> {
-        let built = self.revolve.as_ref().context("cargo did not build `revolve`")?;
-        let copy = test_env_dir().join("revolve");
+    /// Sorts the tests, and copies the binary to where another build during the tests does not replace it.
+    fn finish(mut self, name: &str) -> Result<Self> {
+        // Cargo reports them in the order in which they were finished.
+        self.test_binaries
+            .sort_by_key(|binary| (std::cmp::Reverse(binary.label()), binary.executable.clone()));
+        self.test_binaries.dedup();
+        let copy = test_env_dir().join(name).join("revolve");
         let temporary = copy.with_extension(std::process::id().to_string());
-        std::fs::create_dir_all(test_env_dir())?;
-        std::fs::copy(built, &temporary).with_context(|| format!("failed to copy `{}`", built.display()))?;
+        std::fs::create_dir_all(test_env_dir().join(name))?;
+        std::fs::copy(&self.revolve, &temporary).context("failed to copy the `revolve` binary")?;
         // A rename, so that a server that still runs from the old file keeps it.
         std::fs::rename(&temporary, &copy)?;
-        Ok(copy)
+        Ok(Self { revolve: copy, ..self })
     }
 
-    fn run_cargo(&mut self, selection: &[&str], lints: Lints) -> Result<()> {
-        let mut command = workspace_command("build", lints);
-        command.args(selection).arg("--message-format=json").stdout(Stdio::piped());
+    fn run_cargo(&mut self, mut command: Command) -> Result<()> {
+        command.args(["--keep-going", "--message-format=json"]).stdout(Stdio::piped());
         let mut child = command.spawn().context("failed to start `cargo`")?;
         for line in BufReader::new(child.stdout.take().expect("stdout is a pipe")).lines() {
             self.read_message(&line?);
@@ -118,7 +131,7 @@ impl BuildOutput {
             self.volatile_layer =
                 files.filter_map(Value::as_str).find(|file| file.ends_with(".so")).map(PathBuf::from);
         } else if target["kind"] == json!(["bin"]) && target["name"] == "revolve" {
-            self.revolve = executable;
+            self.revolve = executable.unwrap_or_default();
         }
     }
 }
@@ -163,7 +176,7 @@ mod tests {
         ] {
             built.read_message(line);
         }
-        assert_eq!(built.revolve, Some(PathBuf::from("/t/debug/revolve")));
+        assert_eq!(built.revolve, PathBuf::from("/t/debug/revolve"));
         assert_eq!(built.volatile_layer, Some(PathBuf::from("/t/debug/libvolatile_layer.so")));
         assert_eq!(
             built.test_binaries.iter().map(TestBinary::label).collect::<Vec<_>>(),

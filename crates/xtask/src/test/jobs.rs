@@ -7,7 +7,7 @@ use anyhow::{Context, Result, ensure};
 
 use super::build::{self, BuildOutput, Lints, TestBinary};
 use super::runner::TestJob;
-use super::suites::{QUICK, Suite, suite_of};
+use super::suites::{FULL, QUICK, Suite, suite_of};
 use crate::cargo::{clean_command, workspace_root};
 use crate::tools::TestVariables;
 
@@ -17,43 +17,54 @@ pub struct PreparedSuite {
     pub variables: TestVariables,
 }
 
+/// The builds that the chosen suites need. The quick tests run on the slim build, and all others on the full one.
+pub struct Builds {
+    pub slim: Option<BuildOutput>,
+    pub full: Option<BuildOutput>,
+}
+
 /// The jobs of `suites` whose name contains one of `filters`, or all if there is no filter.
 pub fn collect(
     suites: &[PreparedSuite],
-    built: &BuildOutput,
+    builds: &Builds,
     lints: Lints,
     filters: &[String],
 ) -> Result<Vec<TestJob>> {
-    let revolve = built.copy_revolve()?;
-    let job = |prepared: &PreparedSuite, name: String, mut command: Command| {
-        command.envs(&prepared.variables).env("REVOLVE_BIN", &revolve);
+    let job = |prepared: &PreparedSuite, built: &BuildOutput, name: String, mut command: Command| {
+        command.envs(&prepared.variables).env("REVOLVE_BIN", &built.revolve);
+        command.envs(builds.slim.iter().map(|slim| ("REVOLVE_SLIM_BIN", &slim.revolve)));
         command.envs(built.volatile_layer.iter().map(|library| ("REVOLVE_TEST_VOLATILE", library)));
         TestJob { suite: prepared.suite.name, name, command }
     };
     let mut jobs = Vec::new();
-    for prepared in suites {
+    for (prepared, built) in suites.iter().filter_map(|prepared| Some((prepared, builds.full.as_ref()?))) {
         for script in prepared.suite.scripts {
-            jobs.push(job(prepared, (*script).to_owned(), script_command(script, &revolve)));
+            jobs.push(job(prepared, built, (*script).to_owned(), script_command(script, &built.revolve)));
         }
-        if prepared.suite.name == QUICK {
-            let mut doctests = build::workspace_command("test", lints);
-            doctests.arg("--doc");
-            jobs.push(job(prepared, "doctests".to_owned(), doctests));
+        if prepared.suite.name == FULL {
+            let mut doctests = build::cargo_command("test", lints);
+            doctests.args(["--workspace", "--doc"]);
+            jobs.push(job(prepared, built, "doctests".to_owned(), doctests));
         }
     }
-    for binary in &built.test_binaries {
-        for test in list_tests(binary)? {
-            let suite = suite_of(&binary.target, &test).with_context(|| {
-                format!(
-                    "`{test}` in `{}` belongs to no suite; see crates/xtask/src/test/suites.rs",
-                    binary.target
-                )
-            })?;
-            if let Some(prepared) = suites.iter().find(|prepared| prepared.suite.name == suite.name) {
-                let mut command = binary.command();
-                // `#[ignore]` keeps a test out of `cargo test`; here its suite decides.
-                command.args(["--exact", &test, "--include-ignored"]);
-                jobs.push(job(prepared, format!("{} {test}", binary.label()), command));
+    for (built, is_slim) in [(&builds.full, false), (&builds.slim, true)] {
+        let Some(built) = built else { continue };
+        for binary in &built.test_binaries {
+            let is_shared = builds.slim.as_ref().is_some_and(|slim| slim.test_binaries.contains(binary));
+            for test in list_tests(binary)? {
+                let suite = suite_of(&binary.target, &test).with_context(|| {
+                    format!(
+                        "`{test}` in `{}` belongs to no suite; see crates/xtask/src/test/suites.rs",
+                        binary.target
+                    )
+                })?;
+                let Some(suite) = suite_in_build(suite.name, is_slim, is_shared) else { continue };
+                if let Some(prepared) = suites.iter().find(|prepared| prepared.suite.name == suite) {
+                    let mut command = binary.command();
+                    // `#[ignore]` keeps a test out of `cargo test`; here its suite decides.
+                    command.args(["--exact", &test, "--include-ignored"]);
+                    jobs.push(job(prepared, built, format!("{} {test}", binary.label()), command));
+                }
             }
         }
     }
@@ -62,8 +73,18 @@ pub fn collect(
     }
     jobs.retain(|job| filters.is_empty() || filters.iter().any(|filter| job.name.contains(filter)));
     // The quick tests are short and keep the cores busy while the last long tests finish.
-    jobs.sort_by_key(|job| job.suite == QUICK);
+    jobs.sort_by_key(|job| (job.suite == QUICK, job.suite == FULL));
     Ok(jobs)
+}
+
+/// The suite under which a test runs in one of the builds, if it runs there. The full build repeats a quick test unless
+/// its binary `is_shared` with the slim build.
+fn suite_in_build(suite: &'static str, is_slim: bool, is_shared: bool) -> Option<&'static str> {
+    match (suite == QUICK, is_slim) {
+        (true, true) | (false, false) => Some(suite),
+        (true, false) => (!is_shared).then_some(FULL),
+        (false, true) => None,
+    }
 }
 
 fn script_command(script: &str, revolve: &Path) -> Command {

@@ -3,8 +3,33 @@
 use crate::tools::Tool;
 use crate::tools::catalog::{self as tools, Tools};
 
-/// The suite that runs when none is named. It has exactly the tests of `cargo test --workspace`.
+/// The suite that runs when none is named. It runs on the slim build.
 pub const QUICK: &str = "quick";
+/// The tests of `cargo test --workspace` on the full build, and the slower unit tests.
+pub const FULL: &str = "full";
+/// The end-to-end tests that need both builds.
+pub const SLIM: &str = "slim";
+
+/// Tests that take too long for every run, or need a kind that the slim build lacks, by their target and the start of
+/// their name. They are in [`FULL`].
+const NOT_QUICK: &[(&str, &str)] = &[
+    ("cluster", "admission::"),
+    ("cluster", "cut_off::"),
+    ("cluster", "mutations::"),
+    ("cluster", "resume::"),
+    ("cluster", "trim::"),
+    ("damage", ""),
+    ("http_api", "tests::reading_before_the_retained_history"),
+    ("model", "apply::tests::alerts::a_flood"),
+    ("model", "apply::tests::properties::replicas_agree"),
+    ("model", "apply::tests::properties::restore::"),
+    ("model", "apply::tests::properties::seen::"),
+    ("model", "apply::tests::properties::the_moves_reach"),
+    ("node", "service::admin::tests::secret_redirects::a_store_that_uses_the_nodes_own"),
+    ("node", "service::feed::tests::a_consumer_behind_the_retained_history"),
+    ("quick", "export::"),
+    ("quick", "fingerprints::"),
+];
 
 /// A set of tests that need the same servers and tools.
 pub struct Suite {
@@ -26,7 +51,9 @@ const BOTH: &[&str] = &["e2e", "conformance"];
 #[rustfmt::skip]
 pub const SUITES: &[Suite] = &[
     Suite::new(QUICK, &[], &[],
-        "Unit and property tests, the simulation, and three-node clusters with the demo target").core(),
+        "Unit and property tests of the slim build, and three-node clusters with the demo target").core(),
+    Suite::new(FULL, &[], &[], "Unit tests of the full build, the simulation with its planted bugs, and the doctests").core(),
+    Suite::new(SLIM, E2E, &[tools::POSTGRES], "The README's three commands on the slim build, and its refusal of a full node's data").core(),
     Suite::new("postgres", BOTH, &[tools::POSTGRES, tools::PGBOUNCER],
         "Rotations, crashes, revocations, grants and leases at PostgreSQL; the README's quick start").core(),
     Suite::new("no-outage", E2E, &[tools::POSTGRES, tools::PSYCOPG, tools::JDBC, tools::CURL],
@@ -44,13 +71,14 @@ pub const SUITES: &[Suite] = &[
         &[&[Tool::Releases], tools::XZ, tools::FAKETIME, tools::POSTGRES, tools::AGE, tools::PYTHON, tools::GENERATORS],
         "Data, rolling upgrades, scripts and APIs of every earlier release").core(),
     Suite::new("scale", &[], &[], "The unit tests that take long: more simulated worlds, and 100,000 credentials"),
-    Suite::new("cluster", E2E, &[], "Agents, membership, restarts, TLS, backup and restore"),
+    Suite::new("cluster", E2E, &[], "Agents, membership, restarts, TLS, backup and restore").core(),
+    Suite::new("durability", E2E, &[tools::IPROUTE], "Power cuts, and linearizability under node and network faults").core(),
     Suite::new("generic-targets", CONFORMANCE, &[], "The `demo`, `exec` and `http` kinds").core(),
-    Suite::new("recipes", CONFORMANCE, &[tools::RECIPE_MOCKS], "The recipes for hosted services, against mocks"),
+    Suite::new("recipes", CONFORMANCE, &[tools::RECIPE_MOCKS], "The recipes for hosted services, against mocks").core(),
     Suite::new("operations", E2E, &[tools::POSTGRES, tools::PROMTOOL, tools::AGE, tools::GNUPG, tools::IPROUTE, tools::CURL],
         "The operator's manual as written, `deploy/`, key rotation, envelopes and remote workers"),
     Suite::new("faults", E2E, &[tools::FAKETIME, tools::POSTGRES, tools::PYTHON, tools::IPROUTE],
-        "Wrong clocks, daylight saving time, failing disks, power cuts, partitions and interrupted membership changes"),
+        "Wrong clocks, daylight saving time, failing disks and interrupted membership changes"),
     Suite::new("integrations", E2E,
         &[tools::WEBHOOK_LIBRARIES, tools::MAIL_SERVER, tools::TINYPROXY, tools::OPENID_PROVIDER, tools::SCIM_TESTER, tools::MOTO,
             tools::POSTGRES, tools::RSYSLOG, tools::OTLP_RECEIVER],
@@ -135,6 +163,7 @@ pub fn suite_of(target: &str, test: &str) -> Option<&'static Suite> {
     let modules = test.rsplit_once("::").map_or("", |(modules, _)| modules);
     let name = match modules.split("::").find_map(|module| module.strip_prefix("suite_")) {
         Some(name) => name,
+        None if NOT_QUICK.iter().any(|(name, start)| *name == target && test.starts_with(start)) => FULL,
         None if is_default_target => QUICK,
         None if SUITES.iter().any(|suite| suite.name == target) => target,
         None => modules.split("::").next()?,
@@ -153,6 +182,7 @@ mod tests {
         let name = |target, test| suite_of(target, test).map(|suite| suite.name);
         assert_eq!(name("model", "postgres::tests::one"), Some(QUICK));
         assert_eq!(name("model", "tests::suite_scale::one"), Some("scale"));
+        assert_eq!(name("cluster", "trim::one"), Some(FULL));
         assert_eq!(name("e2e", "gate::postgres::one"), Some("gate"));
         assert_eq!(name("e2e", "http_api::one"), Some("http-api"));
         assert_eq!(name("e2e", "postgres::crash::suite_aws::one"), Some("aws"));

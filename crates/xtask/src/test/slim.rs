@@ -1,0 +1,62 @@
+//! Which packages the slim build of `cargo dev` consists of.
+
+use std::collections::BTreeSet;
+
+use anyhow::{Result, ensure};
+
+use crate::cargo::{cargo, workspace_root};
+
+const SLIM_BUILD: [&str; 5] = ["--package", "revolve", "--no-default-features", "--edges", "no-dev"];
+
+/// The arguments that select the slim build's packages of this workspace, and the quick end-to-end tests.
+pub fn cargo_arguments() -> Result<Vec<String>> {
+    let root = workspace_root().to_string_lossy();
+    let own = dependencies(&SLIM_BUILD)?.into_iter().filter(|line| line.contains(&format!("({root}")));
+    let names = own.filter_map(|line| Some(line.split_once(' ')?.0.to_owned())).chain(["tests".to_owned()]);
+    Ok(names.map(|name| format!("--package={name}")).chain(["--no-default-features".to_owned()]).collect())
+}
+
+/// Returns one line for each crate that `selection` compiles, with its version, directory and features.
+fn dependencies(selection: &[&str]) -> Result<BTreeSet<String>> {
+    let mut command = cargo();
+    command.args(["tree", "--locked", "--prefix", "none", "--format", "{p} [{f}]"]).args(selection);
+    let output = command.output()?;
+    ensure!(output.status.success(), "`cargo tree` failed: {}", String::from_utf8_lossy(&output.stderr));
+    let lines = String::from_utf8(output.stdout)?;
+    Ok(lines.lines().map(|line| line.trim_end_matches(" (*)").to_owned()).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Asserts that `other` reuses everything that `selection` has compiled, except for the named packages.
+    fn assert_reused(selection: &[&str], other: &[&str], except: &[&str], manifest: &str) {
+        let (compiled, wanted) = (dependencies(selection).unwrap(), dependencies(other).unwrap());
+        let mut differences = Vec::new();
+        for line in compiled.difference(&wanted) {
+            let (package, _) = line.split_once(" [").unwrap();
+            if !except.iter().any(|name| package.starts_with(&format!("{name} "))) {
+                let others: Vec<_> = wanted.iter().filter(|other| other.starts_with(package)).collect();
+                differences.push(format!("{line} against {others:?}"));
+            }
+        }
+        assert!(
+            differences.is_empty(),
+            "add the missing features to {manifest}:\n{}",
+            differences.join("\n")
+        );
+    }
+
+    #[test]
+    fn the_tests_and_the_full_build_reuse_the_libraries_of_the_slim_build() {
+        let manifest = "crates/shared-features/Cargo.toml";
+        assert_reused(&SLIM_BUILD, &["--workspace"], &["revolve", "providers"], manifest);
+    }
+
+    #[test]
+    fn xtask_reuses_the_libraries_of_the_slim_build() {
+        let xtask = ["--package", "xtask", "--edges", "no-dev"];
+        assert_reused(&xtask, &SLIM_BUILD, &["xtask"], "crates/xtask/Cargo.toml");
+    }
+}
