@@ -77,7 +77,7 @@ async fn check_with_cluster(app: &App, client: &Client, config: &GateConfig) -> 
         fixed_passwords: Some(report),
         ..Default::default()
     };
-    let review = client.review(request).await.map_err(super::explain_cluster_error)?;
+    let review = client.review(request).await.map_err(super::process::explain_cluster_error)?;
     if let Some(name) =
         credentials.iter().find(|name| review.credentials.iter().all(|credential| credential.name != **name))
     {

@@ -140,7 +140,8 @@ fn render_example(resource_kind: Kind, kind: &KindDescription) -> String {
     )
 }
 
-#[cfg(all(test, feature = "full"))]
+#[cfg(test)]
+#[cfg(feature = "full")]
 mod tests {
     use provider_sdk::TestedAgainst;
 

@@ -222,6 +222,7 @@ impl Peer for PeerService {
 }
 
 impl PeerService {
+    #[expect(clippy::unused_async, reason = "every handler of a method is async")]
     async fn handle_append(
         &self,
         request: Request<Streaming<v1::PeerAppendRequest>>,

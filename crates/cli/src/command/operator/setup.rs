@@ -6,7 +6,7 @@ use std::{fs, time::Duration};
 use anyhow::Context as _;
 use api::v1;
 use client::{Client, Error, Options};
-use model::{name::IdentityName, refusal::Code};
+use model::refusal::Code;
 use operator::process::{CERTIFICATE_KEY, OwnNamespace, SecretFiles};
 use secrecy::ExposeSecret as _;
 use server::{
