@@ -7,7 +7,6 @@ use anyhow::{Context, Result};
 use clap::Subcommand;
 
 use crate::cargo::{cargo, run_checked, target_dir, workspace_root};
-use crate::release;
 use crate::steps::exit_code;
 use crate::tools;
 use crate::tools::catalog::{OPENBAO, PGBOUNCER, POSTGRES, Tools, program};
@@ -97,9 +96,11 @@ pub enum BenchCommand {
 
 /// Builds and runs a benchmark. The exit code says whether every measurement completed, not which side was faster.
 /// Only `cost` and `age` fail because of a result.
-pub fn run(bench: &BenchCommand) -> ExitCode {
+pub fn run(bench: &BenchCommand, profile: &str) -> ExitCode {
+    let run_cluster_bench =
+        |program, needs: &[Tools], args: &[String]| run_cluster_bench(profile, program, needs, args);
     match bench {
-        BenchCommand::Raft { args } => exit_code(run_raft_bench(args)),
+        BenchCommand::Raft { args } => exit_code(run_raft_bench(profile, args)),
         BenchCommand::Rotate { args } => exit_code(run_cluster_bench("bench-rotate", &[POSTGRES], args)),
         BenchCommand::Feed { args } => exit_code(run_cluster_bench("bench-feed", &[NATS], args)),
         BenchCommand::Gate { args } => {
@@ -116,28 +117,28 @@ pub fn run(bench: &BenchCommand) -> ExitCode {
     }
 }
 
-/// Needs no optimised build, because it counts allocations and not time. Selecting a test gives the dependencies the
-/// features that they have in the tests' build, so that none is compiled again.
+/// Needs no optimised build, because it counts allocations and not time.
 fn run_cost_check(update: bool) -> Result<()> {
     let variables = tools::install(POSTGRES)?;
-    run_checked(cargo().args(["build", "--workspace", "--test", "golden", "--bin", "bench-cost"]))?;
+    run_checked(cargo().args(["build", "--workspace", "--bin", "bench-cost"]))?;
     let mut check = Command::new(target_dir().join("debug/bench-cost"));
     check.arg(workspace_root().join("benches/cluster/cost.json")).args(update.then_some("--update"));
     run_checked(check.envs(variables))
 }
 
-fn run_raft_bench(args: &[String]) -> Result<()> {
-    let mut bench = raft_bench_command(&release::build()?)?;
+fn run_raft_bench(profile: &str, args: &[String]) -> Result<()> {
+    run_checked(cargo().args(["build", "--profile", profile, "--package", "revolve"]))?;
+    let mut bench = raft_bench_command(&target_dir().join(profile).join("revolve"))?;
     bench.args(args);
     run_checked(&mut bench).context("the benchmark did not complete")
 }
 
 /// Builds and runs a binary of `benches/cluster`.
-fn run_cluster_bench(program: &str, needs: &[Tools], args: &[String]) -> Result<()> {
+fn run_cluster_bench(profile: &str, program: &str, needs: &[Tools], args: &[String]) -> Result<()> {
     let variables = tools::install(&needs.concat())?;
     let packages = ["--package", "revolve", "--package", "benches", "--bin", "revolve", "--bin", program];
-    run_checked(cargo().env_remove("CARGO_TARGET_DIR").args(["build", "--release"]).args(packages))?;
-    let built = workspace_root().join("target/release");
+    run_checked(cargo().args(["build", "--profile", profile]).args(packages))?;
+    let built = target_dir().join(profile);
     let mut bench = Command::new(built.join(program));
     bench.env("REVOLVE_BIN", built.join("revolve")).envs(variables);
     run_checked(bench.args(args)).context("the benchmark did not complete")

@@ -6,6 +6,9 @@ use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 
+/// The optimised profile that is quick to rebuild.
+pub const BENCHMARK_PROFILE: &str = "benchmark";
+
 /// The root of the workspace.
 pub fn workspace_root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))

@@ -1,4 +1,4 @@
-//! `cargo xtask chaos`: runs a release build as a cluster under load and faults, and checks what its clients observed.
+//! `cargo xtask chaos`: runs an optimised build as a cluster under load and faults, and checks what its clients observed.
 
 use std::process::{Command, ExitCode};
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -6,7 +6,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use anyhow::Result;
 use clap::Args;
 
-use crate::cargo::{cargo, run_checked, workspace_root};
+use crate::cargo::{BENCHMARK_PROFILE, cargo, run_checked, target_dir, workspace_root};
 use crate::steps::exit_code;
 
 /// The duration and faults of a chaos run.
@@ -34,9 +34,8 @@ fn try_run(chaos: &ChaosArgs) -> Result<()> {
         None => SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs(),
     };
     let packages = ["--package", "revolve", "--package", "tests", "--bin", "revolve", "--bin", "chaos"];
-    // Ignore a custom target directory, because the binaries are expected in target/release.
-    run_checked(cargo().env_remove("CARGO_TARGET_DIR").args(["build", "--release"]).args(packages))?;
-    let built = workspace_root().join("target/release");
+    run_checked(cargo().args(["build", "--profile", BENCHMARK_PROFILE]).args(packages))?;
+    let built = target_dir().join(BENCHMARK_PROFILE);
     let mut command = Command::new(built.join("chaos"));
     command.env("REVOLVE_BIN", built.join("revolve"));
     command.args(["--minutes", &chaos.minutes.to_string(), "--seed", &seed.to_string()]);

@@ -22,6 +22,7 @@ use std::process::ExitCode;
 
 use clap::Parser;
 
+use crate::cargo::BENCHMARK_PROFILE;
 use crate::steps::exit_code;
 
 /// Tests, lints, benchmarks and packages the workspace.
@@ -36,6 +37,9 @@ enum Task {
     Package(package::PackageArgs),
     /// Run a benchmark that compares Revolve with the alternatives.
     Bench {
+        /// Measure the release build, which takes much longer to rebuild than the profile `benchmark`.
+        #[arg(long)]
+        release: bool,
         #[command(subcommand)]
         bench: bench::BenchCommand,
     },
@@ -72,7 +76,9 @@ fn main() -> ExitCode {
         Task::Test(test) => test::run(&test),
         Task::Release => release::run(),
         Task::Package(package) => package::run(&package),
-        Task::Bench { bench } => bench::run(&bench),
+        Task::Bench { release, bench } => {
+            bench::run(&bench, if release { "release" } else { BENCHMARK_PROFILE })
+        }
         Task::Chaos(chaos) => chaos::run(&chaos),
         Task::Sim(sim) => sim::run(&sim),
         Task::Verify { quick } => verify::run(quick),

@@ -4,7 +4,7 @@ use std::process::ExitCode;
 
 use clap::Args;
 
-use crate::cargo::{cargo, run_checked};
+use crate::cargo::{BENCHMARK_PROFILE, cargo, run_checked};
 use crate::steps::exit_code;
 
 /// The seeds to simulate.
@@ -27,7 +27,7 @@ pub struct SimArgs {
 /// Builds the simulation and runs it. Fails if an invariant was violated.
 pub fn run(sim: &SimArgs) -> ExitCode {
     let mut command = cargo();
-    command.args(["run", "--quiet", "--release", "--package", "sim", "--"]);
+    command.args(["run", "--quiet", "--profile", BENCHMARK_PROFILE, "--package", "sim", "--"]);
     command.args(["--seeds", &sim.seeds.to_string(), "--from", &sim.from.to_string()]);
     if let Some(threads) = sim.threads {
         command.args(["--threads", &threads.to_string()]);
