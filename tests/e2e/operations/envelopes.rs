@@ -89,11 +89,8 @@ async fn an_envelope_opened_offline_by_two_holders_is_reported_and_replaced() {
     let review = client::v1::ReviewGrantRequest { id: "bg-1".into(), note: "as told".into() };
     approver.review_grant(review).await.unwrap();
 
-    fs::write(
-        holders.path("paper"),
-        expect_success(&stage.cluster.cli_with_retries(["breakglass", "print", "bg-2"])),
-    )
-    .unwrap();
+    fs::write(holders.path("paper"), expect_success(&stage.cluster.cli(["breakglass", "print", "bg-2"])))
+        .unwrap();
     let next =
         parse_login(&holders.offline("open paper --holder ann=ann.key --holder carol=carol.key -ojson"));
     assert!(next.username != login.username && next.password != login.password);
