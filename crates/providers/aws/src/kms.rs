@@ -81,13 +81,13 @@ async fn call(request: WrapRequest<'_>, operation: &str, mut body: Value) -> Res
     let settings = settings.map_err(Fault::permanent)?;
     let config = settings.sdk_config(None).await;
     let url = endpoint(settings.region(), settings.endpoint_url().or(config.endpoint_url()))?;
-    let credentials = load_credentials(&config).await?;
+    let credentials = load_credentials(&settings, &config).await?;
     body["EncryptionContext"] = json!({ CONTEXT_NAME: request.root_key_id });
     let (body, target) = (body.to_string(), format!("TrentService.{operation}"));
     let headers = [("content-type", "application/x-amz-json-1.1"), ("x-amz-target", target.as_str())];
     let request =
         SignedRequest { service: "kms", region: settings.region(), url: &url, headers: &headers, body };
-    let response = request.send(&settings, credentials).await?;
+    let response = request.send(&settings.http_client()?, &settings, credentials).await?;
     if response.status.is_success() {
         return Ok(response);
     }

@@ -11,7 +11,7 @@ use aws_sdk_secretsmanager::config::{Credentials, SharedCredentialsProvider};
 pub use error::{classify_error, classify_error_code, has_error_code};
 use provider_sdk::{
     Fault, Material,
-    http::check_url,
+    http::{OutboundHttpClient, check_url},
     params::{AccessError, Param, ParamError, ParamType, Params},
 };
 use secrecy::{ExposeSecret, SecretString};
@@ -79,6 +79,11 @@ impl AwsSettings {
 
     pub fn region(&self) -> &str {
         &self.region
+    }
+
+    /// A client for requests that are signed without the SDK.
+    pub fn http_client(&self) -> Result<OutboundHttpClient, Fault> {
+        transport::proxied_client(self.connect_timeout)
     }
 
     /// Uses the given credentials, or else ambient ones: environment, profile, container or instance role. Each client

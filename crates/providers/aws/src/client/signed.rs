@@ -13,11 +13,11 @@ use aws_sigv4::{
 };
 use provider_sdk::{
     Fault,
-    http::{ParsedResponse, one_line_excerpt},
+    http::{OutboundHttpClient, ParsedResponse, one_line_excerpt},
 };
 use reqwest::Method;
 
-use super::{AwsSettings, transport};
+use super::AwsSettings;
 
 /// A `POST` request to a service of AWS.
 pub struct SignedRequest<'a> {
@@ -29,9 +29,10 @@ pub struct SignedRequest<'a> {
 }
 
 impl SignedRequest<'_> {
-    /// Returns the response, whatever its status.
+    /// Returns the response, whatever its status. `http` is the client of [`AwsSettings::http_client`].
     pub async fn send(
         self,
+        http: &OutboundHttpClient,
         settings: &AwsSettings,
         credentials: Credentials,
     ) -> Result<ParsedResponse, Fault> {
@@ -50,7 +51,6 @@ impl SignedRequest<'_> {
         let signed = signable.and_then(|signable| sign(signable, &signing.into())).map_err(|_| unsigned())?;
         let (signature, _) = signed.into_parts();
 
-        let http = transport::proxied_client(settings.connect_timeout)?;
         let mut builder = http.request(Method::POST, self.url).timeout(settings.operation_timeout);
         for (name, value) in self.headers.iter().copied().chain(signature.headers()) {
             builder = builder.header(name, value);
@@ -60,9 +60,11 @@ impl SignedRequest<'_> {
 }
 
 /// A failure counts as temporary, because an instance's role may not be available yet at boot.
-pub async fn load_credentials(config: &SdkConfig) -> Result<Credentials, Fault> {
+pub async fn load_credentials(settings: &AwsSettings, config: &SdkConfig) -> Result<Credentials, Fault> {
     let missing = |cause: String| Fault::unreachable(format!("found no AWS credentials: {cause}"));
     let provider = config.credentials_provider().ok_or_else(|| missing("there is no provider".to_owned()))?;
-    let credentials = provider.provide_credentials().await;
+    let credentials = tokio::time::timeout(settings.operation_timeout, provider.provide_credentials()).await;
+    let credentials =
+        credentials.map_err(|_| missing("their provider did not respond in time".to_owned()))?;
     credentials.map_err(|error| missing(one_line_excerpt(&DisplayErrorContext(error).to_string())))
 }

@@ -4,7 +4,10 @@ use std::time::{Duration, SystemTime};
 
 use aws_config::SdkConfig;
 use aws_sdk_secretsmanager::config::Credentials;
-use provider_sdk::{Effect, Fault, http::ParsedResponse};
+use provider_sdk::{
+    Effect, Fault,
+    http::{OutboundHttpClient, ParsedResponse},
+};
 use serde::{Deserialize, de::DeserializeOwned};
 use tokio::sync::Mutex;
 
@@ -23,6 +26,7 @@ pub(super) struct IamClient {
     settings: AwsSettings,
     config: SdkConfig,
     endpoint: IamEndpoint,
+    http: Result<OutboundHttpClient, Fault>,
     credentials: Mutex<Option<Credentials>>,
 }
 
@@ -57,7 +61,13 @@ impl IamClient {
     pub(super) async fn new(settings: &AwsSettings, access: Option<AwsCredentials>) -> Self {
         let config = settings.sdk_config(access).await;
         let endpoint = IamEndpoint::resolve(settings, &config);
-        Self { settings: settings.clone(), config, endpoint, credentials: Mutex::default() }
+        Self {
+            settings: settings.clone(),
+            config,
+            endpoint,
+            http: settings.http_client(),
+            credentials: Mutex::default(),
+        }
     }
 
     /// Performs an action whose result is not needed.
@@ -93,7 +103,8 @@ impl IamClient {
             headers: &[("content-type", "application/x-www-form-urlencoded")],
             body,
         };
-        let response = request.send(&self.settings, self.current_credentials().await?).await?;
+        let http = self.http.as_ref().map_err(Fault::clone)?;
+        let response = request.send(http, &self.settings, self.current_credentials().await?).await?;
         if response.status.is_success() {
             return Ok(response);
         }
@@ -109,7 +120,7 @@ impl IamClient {
         let soon = SystemTime::now() + REFRESH_MARGIN;
         match cached.as_ref().filter(|credentials| credentials.expiry().is_none_or(|expiry| expiry > soon)) {
             Some(credentials) => Ok(credentials.clone()),
-            None => Ok(cached.insert(load_credentials(&self.config).await?).clone()),
+            None => Ok(cached.insert(load_credentials(&self.settings, &self.config).await?).clone()),
         }
     }
 }
