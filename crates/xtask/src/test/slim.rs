@@ -51,7 +51,11 @@ mod tests {
     #[test]
     fn the_tests_and_the_full_build_reuse_the_libraries_of_the_slim_build() {
         let manifest = "crates/shared-features/Cargo.toml";
-        assert_reused(&SLIM_BUILD, &["--workspace"], &["revolve", "providers"], manifest);
+        // Without build scripts and macros, whose features `cargo tree` does not keep apart from the program's.
+        let program = ["--edges", "no-build,no-proc-macro"];
+        let (slim, workspace) =
+            ([&SLIM_BUILD[..], &program].concat(), [&["--workspace"][..], &program].concat());
+        assert_reused(&slim, &workspace, &["revolve", "providers"], manifest);
     }
 
     #[test]
