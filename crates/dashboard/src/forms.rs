@@ -62,7 +62,13 @@ pub(super) async fn create_page(request: PageRequest, Path(noun): Path<String>) 
         return render_page(
             &request,
             &create_title(kind),
-            &html! { p { "Choose the kind of " (kind) "." } (choice) },
+            &html! {
+                p { "Choose the kind of " (kind) "." }
+                (choice)
+                @if provider_sdk::is_slim_build() && kind != Kind::Notification {
+                    p.hint { (render_message(&format!("This slim build leaves some kinds out; {}.", provider_sdk::FULL_BUILD_ADVICE))) }
+                }
+            },
         );
     }
     let form = ResourceForm::creating(&state, kind, provider)?;

@@ -94,7 +94,11 @@ fn access_comments(kinds: &[KindDetails], kind_name: &str, file_stem: &str) -> V
         let remark = if secret.requiredness == Requiredness::Required { "" } else { "  # optional" };
         lines.push(format!("  {0}: {{file: {file_stem}.{0}}}{remark}", secret.name));
     }
-    if description.is_none_or(|kind| kind.is_open) {
+    if provider_sdk::is_omitted_kind(kind_name) {
+        lines.push(format!(
+            "  # this slim build does not know the secrets of `{kind_name}`; the full build lists them"
+        ));
+    } else if description.is_none_or(|kind| kind.is_open) {
         lines.push("  # and any secrets with names of your own, as NAME: {file: PATH}".to_owned());
     }
     lines

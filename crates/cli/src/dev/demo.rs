@@ -301,7 +301,7 @@ impl DemoScript {
         print_line("Try, in another terminal:")?;
         print_line(&format!(
             "  export REVOLVE_ADDR={addresses} REVOLVE_TOKEN_FILE={}{}",
-            token.display(),
+            provider_sdk::shell::shell_quote(&token.to_string_lossy()),
             super::path_assignment()
         ))?;
         print_line("  revolve status")?;

@@ -19,7 +19,7 @@ use model::{
     timing::{Timing, jitter},
 };
 use policy::PolicyEngine;
-use provider_sdk::{Material, notify, store, target};
+use provider_sdk::{FULL_BUILD_ADVICE, Material, notify, params::ParamError, store, target};
 use secrecy::{ExposeSecret as _, SecretString};
 
 use super::findable::resolve_findable;
@@ -240,8 +240,7 @@ impl ResourceParser<'_> {
     fn parse_target(&mut self, mut wire: v1::Target) -> Result<ParsedResource, CallError> {
         let access = take_target_access(&mut wire)?;
         let mut put = PutTarget::try_from(wire)?;
-        let kind =
-            target::find_target_kind(&put.provider).map_err(|error| FieldError::new("provider", error))?;
+        let kind = target::find_target_kind(&put.provider).map_err(|error| kind_error("provider", error))?;
         kind.check(&put).map_err(|error| FieldError::new("params", error))?;
         put.set_profile(kind.profile());
         put.secrets.findable = resolve_findable(self.state, &put, kind.capabilities(&put).origin)?;
@@ -262,7 +261,7 @@ impl ResourceParser<'_> {
         let access = access_to_json(&mem::take(&mut wire.access));
         let mut put = PutStore::try_from(wire)?;
         self.store_kinds.insert(put.name.clone(), put.kind.clone());
-        let kind = store::find_store_kind(&put.kind).map_err(|error| FieldError::new("kind", error))?;
+        let kind = store::find_store_kind(&put.kind).map_err(|error| kind_error("kind", error))?;
         if self.state.level() < Level::FOURTH && !provider_sdk::is_builtin_kind(&put.kind) {
             return Err(FieldError::new("kind", "recipes need all nodes to run the new version").into());
         }
@@ -466,4 +465,15 @@ fn access_to_json(access: &BTreeMap<String, String>) -> SecretString {
         return SecretString::default();
     }
     serde_json::to_string(access).expect("a string map serializes to JSON").into()
+}
+
+/// Names the node as the slim build, because the command line may be a full one.
+fn kind_error(field: &'static str, error: ParamError) -> FieldError {
+    let ParamError::OmittedKind(kind) = error else { return FieldError::new(field, error) };
+    FieldError::new(
+        field,
+        format!(
+            "the node is a slim build, which leaves out the kind `{kind}`; stop it and {FULL_BUILD_ADVICE}"
+        ),
+    )
 }
