@@ -111,7 +111,8 @@ impl SimHost {
         checker.on_node_started(self.id);
         let skew = self.skew.clone();
         let clock = Arc::new(move || skew.now());
-        let started = SimNode::start(&self.settings, &self.disk, network, clock, checker.observer()).await;
+        let started =
+            Box::pin(SimNode::start(&self.settings, &self.disk, network, clock, checker.observer())).await;
         let node = match started {
             Ok(node) => node,
             Err(error) => return checker.fail(Invariant::NodesGoOn, format!("{}: {error}", self.id)),

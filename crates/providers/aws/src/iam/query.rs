@@ -104,7 +104,12 @@ impl IamClient {
             body,
         };
         let http = self.http.as_ref().map_err(Fault::clone)?;
-        let response = request.send(http, &self.settings, self.current_credentials().await?).await?;
+        let response = request.send(http, &self.settings, self.current_credentials().await?).await;
+        // IAM was reached if only the response is lost.
+        let response = response.map_err(|fault| match fault.effect == Effect::Unknown {
+            true => Fault { effect: Effect::Unknown, ..Fault::retryable(fault.message) },
+            false => fault,
+        })?;
         if response.status.is_success() {
             return Ok(response);
         }
