@@ -93,9 +93,9 @@ impl IamClient {
 
     async fn send(&self, action: &str, fields: Fields<'_>) -> Result<ParsedResponse, IamError> {
         let form = [&[("Action", action), ("Version", API_VERSION)], fields].concat();
-        // Signature version 4 knows a space only as `%20`.
-        let body =
-            serde_urlencoded::to_string(form).expect("pairs of text always encode").replace('+', "%20");
+        let body = serde_urlencoded::to_string(form).expect("pairs of text always encode");
+        // Escape as RFC 3986 and AWS's own clients do, because a server may encode the form again to check the signature.
+        let body = body.replace('+', "%20").replace('*', "%2A").replace("%7E", "~");
         let request = SignedRequest {
             service: "iam",
             region: self.endpoint.region,
