@@ -6,19 +6,19 @@ use protox::prost_reflect::{DescriptorPool, EnumDescriptor, EnumValueDescriptor,
 
 use super::annotation::{Annotation, Result, Rpc, doc_attribute, extension, leading_comment, pascal_case};
 
-/// Returns `unary { rpc(Request) -> Response = Permission module; … }`, followed by `streams { … }`, in which the
+/// Returns `unary { "Rpc" rpc(Request) -> Response = Permission module; … }`, followed by `streams { … }`, in which the
 /// response is `StreamType<Message>`.
 pub fn call_rows(rpcs: &[Rpc]) -> Result<String> {
     let (mut unary, mut streams) = (String::new(), String::new());
     for rpc in rpcs {
         let module = rpc.call.text("module").ok_or_else(|| rpc.needs("`option (call)` with a `module`"))?;
         let permission = variant_name(&required_permission(rpc)?);
-        let (request, response) = (rpc.method.input(), rpc.method.output());
+        let (name, request, response) = (rpc.method.name(), rpc.method.input(), rpc.method.output());
         let (rows, response) = match rpc.method.is_server_streaming() {
-            true => (&mut streams, format!("{}Stream<{}>", rpc.method.name(), response.name())),
+            true => (&mut streams, format!("{name}Stream<{}>", response.name())),
             false => (&mut unary, response.name().to_owned()),
         };
-        writeln!(rows, "{}({}) -> {response} = {permission} {module};", rpc.name, request.name())?;
+        writeln!(rows, "{name:?} {}({}) -> {response} = {permission} {module};", rpc.name, request.name())?;
     }
     Ok(format!("unary {{\n{unary}}}\nstreams {{\n{streams}}}\n"))
 }

@@ -50,10 +50,14 @@ pub mod released;
 #[cfg(feature = "documents")]
 pub mod response;
 
+mod bytes_codec;
 #[cfg(feature = "documents")]
 mod field_error;
 mod redacted;
 mod rpc_method;
+
+#[doc(hidden)]
+pub use bytes_codec::BytesCodec;
 
 #[cfg(feature = "documents")]
 pub use document::kind as resource;

@@ -1,17 +1,12 @@
 //! Sends unary calls as bytes. Only encoding and decoding depend on the type of a message, so a program has one copy
 //! of the gRPC client and of the failover, instead of one for each method.
 
-use api::MESSAGE_BYTES;
-use bytes::{Buf as _, BufMut as _, Bytes};
+use api::{BytesCodec, MESSAGE_BYTES};
+use bytes::Bytes;
 use futures::{FutureExt as _, future::BoxFuture};
 use http::uri::PathAndQuery;
 use prost::Message;
-use tonic::{
-    Request, Response, Status, Streaming,
-    client::Grpc,
-    codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder},
-    transport::Channel,
-};
+use tonic::{Request, Response, Status, Streaming, client::Grpc, codec::Codec, transport::Channel};
 use tonic_prost::ProstCodec;
 
 use crate::{Client, Error, connection::Effect};
@@ -42,7 +37,7 @@ impl Client {
     }
 }
 
-/// A message, or a stream of messages. `Shape` only tells the two implementations apart.
+/// A message, or a stream of messages. `Shape` only distinguishes the two implementations.
 pub(crate) trait RpcResponse<Shape>: Sized {
     fn request<'a>(
         client: &'a Client,
@@ -95,44 +90,6 @@ async fn open(channel: Channel) -> Result<Grpc<Channel>, Status> {
     let mut grpc = Grpc::new(channel).max_decoding_message_size(MESSAGE_BYTES);
     grpc.ready().await.map_err(|error| Status::unknown(format!("the connection is not ready: {error}")))?;
     Ok(grpc)
-}
-
-/// Passes encoded messages through.
-#[derive(Clone, Copy)]
-struct BytesCodec;
-
-impl Codec for BytesCodec {
-    type Encode = Bytes;
-    type Decode = Bytes;
-    type Encoder = Self;
-    type Decoder = Self;
-
-    fn encoder(&mut self) -> Self {
-        Self
-    }
-
-    fn decoder(&mut self) -> Self {
-        Self
-    }
-}
-
-impl Encoder for BytesCodec {
-    type Item = Bytes;
-    type Error = Status;
-
-    fn encode(&mut self, message: Bytes, buffer: &mut EncodeBuf<'_>) -> Result<(), Status> {
-        buffer.put(message);
-        Ok(())
-    }
-}
-
-impl Decoder for BytesCodec {
-    type Item = Bytes;
-    type Error = Status;
-
-    fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<Bytes>, Status> {
-        Ok(Some(buffer.copy_to_bytes(buffer.remaining())))
-    }
 }
 
 /// Sends an encoded request, and decodes the responses with the inner codec.

@@ -13,6 +13,7 @@ mod debug;
 mod envelope;
 pub mod finding;
 mod grant;
+mod grpc;
 mod identity;
 mod job;
 mod join_token;
@@ -39,8 +40,9 @@ use std::sync::Arc;
 
 use api::v1;
 use tonic::{Request, Response, Status};
-use v1::admin_service_server::{AdminService, AdminServiceServer};
+use v1::admin_service_server::AdminService;
 
+pub use self::grpc::AdminServer;
 use super::{
     context::ServiceContext,
     stream::{self, ResponseStream},
@@ -56,10 +58,8 @@ impl AdminHandler {
         Self { context }
     }
 
-    pub fn grpc_server(context: Arc<ServiceContext>) -> AdminServiceServer<Self> {
-        AdminServiceServer::new(Self::new(context))
-            .max_decoding_message_size(api::REQUEST_BYTES)
-            .max_encoding_message_size(api::MESSAGE_BYTES)
+    pub fn grpc_server(context: Arc<ServiceContext>) -> AdminServer {
+        AdminServer(Arc::new(Self::new(context)))
     }
 }
 
@@ -72,8 +72,8 @@ fn required_action(request: &dyn std::any::Any, declared: Action) -> Action {
 /// Each row names an RPC, its messages, the action that the caller's role must allow, and the module of the handler.
 macro_rules! service {
     (
-        unary { $($call:ident($request:ident) -> $response:ident = $action:ident $module:ident;)* }
-        streams { $($stream:ident($stream_request:ident) -> $name:ident<$message:ident> = $needed:ident $stream_module:ident;)* }
+        unary { $($call_name:literal $call:ident($request:ident) -> $response:ident = $action:ident $module:ident;)* }
+        streams { $($stream_name:literal $stream:ident($stream_request:ident) -> $name:ident<$message:ident> = $needed:ident $stream_module:ident;)* }
     ) => {
         impl AdminService for AdminHandler {
             $(api::rpc_method!(AdminHandler::$call(v1::$request) -> v1::$response = handlers::$call);)*
@@ -81,6 +81,14 @@ macro_rules! service {
             $(type $name = ResponseStream<v1::$message>;
 
             api::rpc_method!(AdminHandler::$stream(v1::$stream_request) -> ResponseStream<v1::$message> = handlers::$stream);)*
+        }
+
+        fn find_method(name: &str) -> Option<grpc::Method> {
+            Some(match name {
+                $($call_name => grpc::Method::Unary(|admin, request| grpc::unary(admin, request, |admin, request| admin.$call(request))),)*
+                $($stream_name => grpc::Method::Stream(|admin, request| grpc::stream(admin, request, |admin, request| admin.$stream(request))),)*
+                _ => return None,
+            })
         }
 
         mod handlers {
