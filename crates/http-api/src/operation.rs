@@ -56,22 +56,20 @@ impl HttpOperation {
         Input: Ask<Message> + DeserializeOwned + JsonSchema + Send,
         Document: Serialize + JsonSchema + 'static,
         Message: Default + Send,
-        CallFuture: Future<Output = Result<tonic::Response<Reply>, Status>> + Send,
+        CallFuture: Future<Output = Result<tonic::Response<Reply>, Status>> + Send + 'static,
     {
-        let run = move |context: Arc<ServiceContext>, raw: RawRequest| -> BoxFuture<'static, Response> {
+        let run = move |context: Arc<ServiceContext>, raw: RawRequest| {
             let (call, to_document) = (call.clone(), to_document.clone());
-            Box::pin(async move {
-                let result = async {
-                    let request = raw.into_service_request::<Input, Message>().await?;
-                    Ok::<_, ProblemResponse>(
-                        call(admin::AdminHandler::new(context), request).await?.into_inner(),
-                    )
-                };
-                match result.await {
-                    Ok(reply) => document_response(&to_document(reply)),
-                    Err(problem) => problem.into_response(),
-                }
-            })
+            respond(
+                raw,
+                Box::new(move |read| {
+                    let request = read.into_service_request::<Input, Message>()?;
+                    let reply = call(admin::AdminHandler::new(context), request);
+                    Ok(Box::pin(
+                        async move { Ok(document_response(&to_document(reply.await?.into_inner()))) },
+                    ))
+                }),
+            )
         };
         let is_empty_response = TypeId::of::<Document>() == TypeId::of::<()>();
         Self {
@@ -89,6 +87,17 @@ impl HttpOperation {
     pub(super) fn with_response_kind(self, response_kind: ResponseKind) -> Self {
         Self { response_kind, ..self }
     }
+}
+
+type StartedCall = BoxFuture<'static, Result<Response, Status>>;
+type StartCall = Box<dyn FnOnce(ReadRequest) -> Result<StartedCall, ProblemResponse> + Send>;
+
+/// The part of an operation that does not depend on its types, and is therefore compiled only once.
+fn respond(raw: RawRequest, start: StartCall) -> BoxFuture<'static, Response> {
+    Box::pin(async move {
+        let response = async { Ok::<_, ProblemResponse>(start(raw.read().await?)?.await?) };
+        response.await.unwrap_or_else(ProblemResponse::into_response)
+    })
 }
 
 /// An HTTP request whose parameters and body have not been parsed yet.
@@ -109,36 +118,33 @@ impl RawRequest {
         Self { params, query, headers: parts.headers, extensions: parts.extensions, body }
     }
 
-    /// Builds the service request. An unauthenticated body is not read, because the service refuses the call.
     pub(super) async fn into_service_request<Input, Message>(
-        mut self,
+        self,
     ) -> Result<Request<Message>, ProblemResponse>
     where
         Input: Ask<Message> + DeserializeOwned,
         Message: Default,
     {
-        if AUTHENTICATED.try_with(Result::is_err).unwrap_or_default() {
-            return Ok(self.with_message(Message::default()));
-        }
-        let message = self.parse_parameters::<Input>().await?.into_message();
-        let message = message.map_err(|error| ProblemResponse::malformed(error.to_string()))?;
-        Ok(self.with_message(message))
+        self.read().await?.into_service_request::<Input, Message>()
     }
 
-    pub(super) fn with_message<Message>(self, message: Message) -> Request<Message> {
-        Request::from_parts(MetadataMap::from_headers(self.headers), self.extensions, message)
+    /// An unauthenticated body is not read, because the service refuses the call.
+    async fn read(mut self) -> Result<ReadRequest, ProblemResponse> {
+        let is_refused = AUTHENTICATED.try_with(Result::is_err).unwrap_or_default();
+        let parameters = if is_refused { Parameters::Unread } else { self.read_parameters().await? };
+        Ok(ReadRequest(Request::from_parts(
+            MetadataMap::from_headers(self.headers),
+            self.extensions,
+            parameters,
+        )))
     }
 
-    /// Parses the path parameters together with the query or the body.
-    pub(super) async fn parse_parameters<Input: DeserializeOwned>(
-        &mut self,
-    ) -> Result<Input, ProblemResponse> {
+    /// Combines the path parameters with the query or the body.
+    async fn read_parameters(&mut self) -> Result<Parameters, ProblemResponse> {
         let Some(body) = self.body.take() else {
             let path = serde_urlencoded::to_string(&self.params).unwrap_or_default();
             let query = [path.as_str(), &self.query].into_iter().filter(|part| !part.is_empty());
-            let query = query.collect::<Vec<_>>().join("&");
-            return serde_urlencoded::from_str(&query)
-                .map_err(|error| ProblemResponse::malformed(error.to_string()));
+            return Ok(Parameters::Query(query.collect::<Vec<_>>().join("&")));
         };
         if !self.query.is_empty() {
             return Err(ProblemResponse::malformed(
@@ -151,9 +157,39 @@ impl RawRequest {
                 return Err(ProblemResponse::malformed(format!("`{name}` is already in the path")));
             }
         }
-        serde_path_to_error::deserialize(Value::Object(fields))
-            .map_err(|error| ProblemResponse::malformed(error.to_string()))
+        Ok(Parameters::Body(Value::Object(fields)))
     }
+}
+
+enum Parameters {
+    Unread,
+    Query(String),
+    Body(Value),
+}
+
+/// A request whose body has arrived.
+struct ReadRequest(Request<Parameters>);
+
+impl ReadRequest {
+    fn into_service_request<Input, Message>(self) -> Result<Request<Message>, ProblemResponse>
+    where
+        Input: Ask<Message> + DeserializeOwned,
+        Message: Default,
+    {
+        let (metadata, extensions, parameters) = self.0.into_parts();
+        let convert = |input: Input| input.into_message().map_err(malformed);
+        let message = match parameters {
+            Parameters::Unread => Message::default(),
+            Parameters::Query(query) => convert(serde_urlencoded::from_str(&query).map_err(malformed)?)?,
+            Parameters::Body(body) => convert(serde_path_to_error::deserialize(body).map_err(malformed)?)?,
+        };
+        Ok(Request::from_parts(metadata, extensions, message))
+    }
+}
+
+#[inline(never)]
+fn malformed(error: impl ToString) -> ProblemResponse {
+    ProblemResponse::malformed(error.to_string())
 }
 
 /// Parses a JSON object; an empty body has no fields. Ignores the content type, because `curl -d` sends the wrong one.
