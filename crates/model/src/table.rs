@@ -152,8 +152,12 @@ impl<V> Deref for HashedRow<V> {
 /// A key that was written or removed, with its previous row.
 pub(crate) type PreviousRow<V> = (<V as Row>::Key, Option<Arc<HashedRow<V>>>);
 
+/// The content is behind `Arc`, because every write clones the whole state but changes only a few of its tables.
 #[derive(Clone)]
-pub struct Table<V: Row> {
+pub struct Table<V: Row>(Arc<TableContent<V>>);
+
+#[derive(Clone)]
+struct TableContent<V: Row> {
     /// Rows are behind `Arc`, so a write copies the shared tree nodes on its path, but never the neighbouring rows.
     rows: OrdMap<V::Key, Arc<HashedRow<V>>>,
     digest: StateDigest,
@@ -167,87 +171,88 @@ pub struct Table<V: Row> {
 
 impl<V: Row> Default for Table<V> {
     fn default() -> Self {
-        Self {
+        Self(Arc::new(TableContent {
             rows: OrdMap::new(),
             digest: StateDigest::default(),
             changes: Vec::new(),
             sealed_counts: OrdMap::new(),
             without_fingerprints: 0,
             previous_rows: Vec::new(),
-        }
+        }))
     }
 }
 
 impl<V: Row> Table<V> {
     #[must_use]
     pub fn get(&self, key: &V::Key) -> Option<&V> {
-        self.rows.get(key).map(|row| &row.value)
+        self.0.rows.get(key).map(|row| &row.value)
     }
 
     #[must_use]
     pub fn contains(&self, key: &V::Key) -> bool {
-        self.rows.contains_key(key)
+        self.0.rows.contains_key(key)
     }
 
     pub fn iter(&self) -> impl DoubleEndedIterator<Item = (&V::Key, &V)> {
-        self.rows.iter().map(|(key, row)| (key, &row.value))
+        self.0.rows.iter().map(|(key, row)| (key, &row.value))
     }
 
     pub(crate) fn keys(&self) -> impl DoubleEndedIterator<Item = &V::Key> {
-        self.rows.keys()
+        self.0.rows.keys()
     }
 
     pub fn range<R: std::ops::RangeBounds<V::Key>>(
         &self,
         range: R,
     ) -> impl DoubleEndedIterator<Item = (&V::Key, &V)> {
-        self.rows.range(range).map(|(key, row)| (key, &row.value))
+        self.0.rows.range(range).map(|(key, row)| (key, &row.value))
     }
 
     pub fn values(&self) -> impl DoubleEndedIterator<Item = &V> + Clone {
-        self.rows.iter().map(|(_, row)| &row.value)
+        self.0.rows.iter().map(|(_, row)| &row.value)
     }
 
     #[must_use]
     pub fn len(&self) -> usize {
-        self.rows.len()
+        self.0.rows.len()
     }
 
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.rows.is_empty()
+        self.0.rows.is_empty()
     }
 
     #[must_use]
-    pub const fn digest(&self) -> StateDigest {
-        self.digest
+    pub fn digest(&self) -> StateDigest {
+        self.0.digest
     }
 
     /// How many rows hold a secret that is sealed under this data key.
     #[must_use]
     pub fn count_sealed_under(&self, key: u32) -> u64 {
-        self.sealed_counts.get(&key).copied().unwrap_or_default()
+        self.0.sealed_counts.get(&key).copied().unwrap_or_default()
     }
 
     /// How many rows hold a sealed secret that carries no fingerprints.
-    pub(crate) const fn count_without_fingerprints(&self) -> u64 {
-        self.without_fingerprints
+    pub(crate) fn count_without_fingerprints(&self) -> u64 {
+        self.0.without_fingerprints
     }
 
     /// The keys whose rows were added, changed or removed since `earlier`. Rows that both share are not visited.
     pub(crate) fn changed_keys<'a>(&'a self, earlier: &'a Self) -> impl Iterator<Item = &'a V::Key> {
-        earlier.rows.diff(&self.rows).map(|change| match change {
+        earlier.0.rows.diff(&self.0.rows).map(|change| match change {
             DiffItem::Add(key, _) | DiffItem::Update { new: (key, _), .. } | DiffItem::Remove(key, _) => key,
         })
     }
 
     pub(crate) fn put(&mut self, key: V::Key, value: V) {
+        let content = Arc::make_mut(&mut self.0);
         let key_bytes = encode(&key);
         let value_bytes = stored::encode(&value, V::SINCE);
         let ledger_key = V::IN_LEDGER.then(|| key.clone());
-        let old = self.insert_hashed(key, value, &key_bytes, &value_bytes);
-        self.previous_rows.extend(ledger_key.map(|key| (key, old)));
-        self.changes.push(RowRecord { table: V::TAG, key: key_bytes, value: Some(value_bytes) });
+        let old = content.insert_hashed(key, value, &key_bytes, &value_bytes);
+        content.previous_rows.extend(ledger_key.map(|key| (key, old)));
+        content.changes.push(RowRecord { table: V::TAG, key: key_bytes, value: Some(value_bytes) });
     }
 
     /// Updates the row under `key`. Returns `None` if there is no such row.
@@ -259,31 +264,38 @@ impl<V: Row> Table<V> {
     }
 
     pub(crate) fn remove(&mut self, key: &V::Key) -> Option<V> {
-        let row = self.rows.remove(key)?;
-        self.subtract_row(&row);
-        self.changes.push(RowRecord { table: V::TAG, key: encode(key), value: None });
+        let content = Arc::make_mut(&mut self.0);
+        let row = content.rows.remove(key)?;
+        content.subtract_row(&row);
+        content.changes.push(RowRecord { table: V::TAG, key: encode(key), value: None });
         if V::IN_LEDGER {
-            self.previous_rows.push((key.clone(), Some(Arc::clone(&row))));
+            content.previous_rows.push((key.clone(), Some(Arc::clone(&row))));
         }
         Some(Arc::unwrap_or_clone(row).value)
     }
 
     /// Removes a row that will be stored elsewhere, and returns it with its digest. No deletion is recorded.
     pub(crate) fn take_untracked(&mut self, key: &V::Key) -> Option<(V, StateDigest)> {
-        let row = self.rows.remove(key)?;
-        self.subtract_row(&row);
+        let content = Arc::make_mut(&mut self.0);
+        let row = content.rows.remove(key)?;
+        content.subtract_row(&row);
         let digest = row.digest;
         Some((Arc::unwrap_or_clone(row).value, digest))
     }
 
     /// Appends the records written or removed since the last call to `into`, in order.
     pub(crate) fn drain_changes(&mut self, into: &mut Vec<RowRecord>) {
-        into.append(&mut mem::take(&mut self.changes));
+        if !self.0.changes.is_empty() {
+            into.append(&mut mem::take(&mut Arc::make_mut(&mut self.0).changes));
+        }
     }
 
     /// Takes the keys that were written or removed since the last call, each once, with their previous rows.
     pub(crate) fn take_previous_rows(&mut self) -> Vec<PreviousRow<V>> {
-        let mut previous_rows = mem::take(&mut self.previous_rows);
+        if self.0.previous_rows.is_empty() {
+            return Vec::new();
+        }
+        let mut previous_rows = mem::take(&mut Arc::make_mut(&mut self.0).previous_rows);
         if previous_rows.len() > 1 {
             let mut seen = BTreeSet::new();
             previous_rows.retain(|(key, _)| seen.insert(key.clone()));
@@ -293,7 +305,7 @@ impl<V: Row> Table<V> {
 
     /// All rows as records, in key order.
     pub(crate) fn records(&self) -> impl Iterator<Item = RowRecord> {
-        self.rows.iter().map(|(key, row)| RowRecord {
+        self.0.rows.iter().map(|(key, row)| RowRecord {
             table: V::TAG,
             key: encode(key),
             value: Some(stored::encode(&row.value, V::SINCE)),
@@ -301,16 +313,18 @@ impl<V: Row> Table<V> {
     }
 
     /// Moves all rows of `other` into this table. Returns whether all of their keys were new.
+    #[inline(never)]
     pub(crate) fn merge_rows(&mut self, other: Self) -> bool {
+        let content = Arc::make_mut(&mut self.0);
         let mut are_new = true;
-        self.without_fingerprints += other.without_fingerprints;
-        for (key, rows) in other.sealed_counts {
-            *self.sealed_counts.entry(key).or_default() += rows;
+        content.without_fingerprints += other.0.without_fingerprints;
+        for (key, rows) in &other.0.sealed_counts {
+            *content.sealed_counts.entry(*key).or_default() += rows;
         }
-        for (key, row) in every_other_first(other.rows.iter()) {
-            self.digest.add(row.digest);
-            if let Some(old) = self.rows.insert(key.clone(), Arc::clone(row)) {
-                self.subtract_row(&old);
+        for (key, row) in every_other_first(other.0.rows.iter()) {
+            content.digest.add(row.digest);
+            if let Some(old) = content.rows.insert(key.clone(), Arc::clone(row)) {
+                content.subtract_row(&old);
                 are_new = false;
             }
         }
@@ -323,22 +337,25 @@ impl<V: Row> Table<V> {
 
     /// Loads a record written by [`Table::records`] or [`Table::drain_changes`], without tracking it as a change.
     pub(crate) fn load(&mut self, record: RowRecordRef<'_>) -> Result<(), LoadError> {
+        let content = Arc::make_mut(&mut self.0);
         let undecodable = LoadError::Undecodable { table: V::TAG };
         let key: V::Key = postcard::from_bytes(record.key).map_err(|_| undecodable.clone())?;
         match record.value {
             Some(bytes) => {
                 let value = stored::decode(bytes, V::SINCE).ok_or(undecodable)?;
-                self.insert_hashed(key, value, record.key, bytes);
+                content.insert_hashed(key, value, record.key, bytes);
             }
             None => {
-                if let Some(row) = self.rows.remove(&key) {
-                    self.subtract_row(&row);
+                if let Some(row) = content.rows.remove(&key) {
+                    content.subtract_row(&row);
                 }
             }
         }
         Ok(())
     }
+}
 
+impl<V: Row> TableContent<V> {
     fn insert_hashed(
         &mut self,
         key: V::Key,
@@ -364,7 +381,7 @@ impl<V: Row> Table<V> {
         self.digest.subtract(old.digest);
         self.without_fingerprints -= u64::from(lacks_fingerprints(&old.value));
         let Some(key) = old.value.sealed_secret().and_then(Ciphertext::data_key_id) else { return };
-        let remaining = self.count_sealed_under(key).saturating_sub(1);
+        let remaining = self.sealed_counts.get(&key).map_or(0, |count| count.saturating_sub(1));
         if remaining > 0 {
             self.sealed_counts.insert(key, remaining);
         } else {
