@@ -98,21 +98,17 @@ pub enum BenchCommand {
 /// Only `cost` and `age` fail because of a result.
 pub fn run(bench: &BenchCommand, profile: &str) -> ExitCode {
     let run_cluster_bench =
-        |program, needs: &[Tools], args: &[String]| run_cluster_bench(profile, program, needs, args);
+        |name, needs: &[Tools], args: &[String]| run_cluster_bench(profile, name, needs, args);
     match bench {
         BenchCommand::Raft { args } => exit_code(run_raft_bench(profile, args)),
-        BenchCommand::Rotate { args } => exit_code(run_cluster_bench("bench-rotate", &[POSTGRES], args)),
-        BenchCommand::Feed { args } => exit_code(run_cluster_bench("bench-feed", &[NATS], args)),
-        BenchCommand::Gate { args } => {
-            exit_code(run_cluster_bench("bench-gate", &[POSTGRES, PGBOUNCER], args))
-        }
-        BenchCommand::Size { args } => exit_code(run_cluster_bench("bench-size", &[], args)),
-        BenchCommand::Age { args } => exit_code(run_cluster_bench("bench-age", &[], args)),
-        BenchCommand::Webhooks { args } => exit_code(run_cluster_bench("bench-webhooks", &[], args)),
-        BenchCommand::Lease { args } => exit_code(run_cluster_bench("bench-lease", &[POSTGRES], args)),
-        BenchCommand::Openbao { args } => {
-            exit_code(run_cluster_bench("bench-openbao", &[POSTGRES, OPENBAO], args))
-        }
+        BenchCommand::Rotate { args } => exit_code(run_cluster_bench("rotate", &[POSTGRES], args)),
+        BenchCommand::Feed { args } => exit_code(run_cluster_bench("feed", &[NATS], args)),
+        BenchCommand::Gate { args } => exit_code(run_cluster_bench("gate", &[POSTGRES, PGBOUNCER], args)),
+        BenchCommand::Size { args } => exit_code(run_cluster_bench("size", &[], args)),
+        BenchCommand::Age { args } => exit_code(run_cluster_bench("age", &[], args)),
+        BenchCommand::Webhooks { args } => exit_code(run_cluster_bench("webhooks", &[], args)),
+        BenchCommand::Lease { args } => exit_code(run_cluster_bench("lease", &[POSTGRES], args)),
+        BenchCommand::Openbao { args } => exit_code(run_cluster_bench("openbao", &[POSTGRES, OPENBAO], args)),
         BenchCommand::Cost { update } => exit_code(run_cost_check(*update)),
     }
 }
@@ -133,15 +129,15 @@ fn run_raft_bench(profile: &str, args: &[String]) -> Result<()> {
     run_checked(&mut bench).context("the benchmark did not complete")
 }
 
-/// Builds and runs a binary of `benches/cluster`.
-fn run_cluster_bench(profile: &str, program: &str, needs: &[Tools], args: &[String]) -> Result<()> {
+/// Builds and runs a benchmark of `benches/cluster`.
+fn run_cluster_bench(profile: &str, name: &str, needs: &[Tools], args: &[String]) -> Result<()> {
     let variables = tools::install(&needs.concat())?;
-    let packages = ["--package", "revolve", "--package", "benches", "--bin", "revolve", "--bin", program];
+    let packages = ["--package", "revolve", "--package", "benches", "--bin", "revolve", "--bin", "bench"];
     run_checked(cargo().args(["build", "--profile", profile]).args(packages))?;
     let built = target_dir().join(profile);
-    let mut bench = Command::new(built.join(program));
+    let mut bench = Command::new(built.join("bench"));
     bench.env("REVOLVE_BIN", built.join("revolve")).envs(variables);
-    run_checked(bench.args(args)).context("the benchmark did not complete")
+    run_checked(bench.arg(name).args(args)).context("the benchmark did not complete")
 }
 
 /// Installs etcd, builds the Raft benchmark, and returns the command that runs it against `revolve`.

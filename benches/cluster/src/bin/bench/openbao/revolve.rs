@@ -7,7 +7,7 @@ use harness::{Cluster, Postgres, Setup};
 use secrecy::ExposeSecret as _;
 use serde_json::json;
 
-use crate::{CALLERS, JsonApi, SecretManager};
+use super::{CALLERS, JsonApi, SecretManager};
 
 pub struct RevolveCluster {
     cluster: Cluster,

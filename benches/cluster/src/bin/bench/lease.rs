@@ -1,12 +1,10 @@
 //! `cargo xtask bench lease`: issues and revokes PostgreSQL logins, compared with the same statements and logins in a bare loop.
 //! It also measures policy decisions with many policies.
-#![expect(clippy::print_stdout, reason = "the benchmark prints its results")]
-#![expect(clippy::unwrap_used, reason = "the benchmark aborts on any error")]
 
 use std::time::{Duration, Instant};
 
 use benches::{ADMIN, declare_target, issue_and_end_lease, prepare_postgres, wait_for_leases_to_end};
-use clap::Parser;
+use clap::Args;
 use client::Client;
 use futures::{StreamExt as _, stream};
 use harness::{Cluster, Postgres};
@@ -14,8 +12,8 @@ use model::{resource::target::SecretPolicy, time::Time};
 use policy::{Action, Kind, PolicyEngine, PolicyEntity, PolicyRequest};
 use provider_sdk::Password;
 
-#[derive(Parser)]
-struct Options {
+#[derive(Args)]
+pub struct Options {
     /// Number of logins to issue and revoke
     #[arg(long, default_value_t = 300)]
     leases: usize,
@@ -28,8 +26,7 @@ struct Options {
 }
 
 #[tokio::main]
-async fn main() {
-    let options = Options::parse();
+pub async fn run(options: Options) {
     if options.policies > 0 {
         measure_decisions(options.policies);
     }

@@ -1,6 +1,4 @@
 //! `cargo xtask bench size`: grows one cluster through several sizes, and reports memory, disk usage and timings at each.
-#![expect(clippy::print_stdout, reason = "the benchmark prints its results")]
-#![expect(clippy::unwrap_used, reason = "the benchmark aborts on any error")]
 
 use std::{
     fs,
@@ -10,7 +8,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use clap::Parser;
+use clap::Args;
 use client::{Client, SubscribeOptions, Update, v1};
 use futures::{StreamExt as _, stream};
 use harness::{Cluster, Setup, eventually, hold::hold, http, retry_expecting_success};
@@ -41,8 +39,8 @@ const PAGES: [&str; 10] = [
     "/metrics",
 ];
 
-#[derive(Parser)]
-struct Options {
+#[derive(Args)]
+pub struct Options {
     /// Sizes in credentials; each has a value and a schedule, ten share an identity, and every hundredth has a consumer
     #[arg(long, value_delimiter = ',', default_value = "100000,1000000")]
     credentials: Vec<usize>,
@@ -55,8 +53,7 @@ struct Options {
 }
 
 #[tokio::main]
-async fn main() {
-    let options = Options::parse();
+pub async fn run(options: Options) {
     let deadline = Instant::now() + Duration::from_secs(options.seconds);
     let environment = vec![("REVOLVE_LOG".into(), "info".into())];
     let setup = Setup { nodes: options.nodes, environment, ..Setup::default() };

@@ -1,7 +1,5 @@
 //! `cargo xtask bench rotate`: rotates many PostgreSQL roles at once, compared with the same logins and statements in a bare
 //! loop. It then kills the leader while many schedules are due at the same time.
-#![expect(clippy::print_stdout, reason = "the benchmark prints its results")]
-#![expect(clippy::unwrap_used, reason = "the benchmark aborts on any error")]
 
 use std::{
     collections::BTreeMap,
@@ -13,7 +11,7 @@ use benches::{
     ADMIN, TIMEOUT, declare, declare_rotated_roles, declare_target, identity, prepare_postgres, rotate_all,
     scheduled_credential, target,
 };
-use clap::Parser;
+use clap::Args;
 use client::{Client, v1};
 use futures::{StreamExt as _, stream};
 use harness::{Cluster, Postgres, eventually};
@@ -27,8 +25,8 @@ const CONNECTIONS: usize = 12;
 /// One in this many schedules belongs to a target that never responds.
 const HANGING_EVERY: usize = 100;
 
-#[derive(Parser)]
-struct Options {
+#[derive(Args)]
+pub struct Options {
     /// Number of PostgreSQL roles to rotate at once
     #[arg(long, default_value_t = 300)]
     roles: usize,
@@ -38,8 +36,7 @@ struct Options {
 }
 
 #[tokio::main]
-async fn main() {
-    let options = Options::parse();
+pub async fn run(options: Options) {
     if options.roles > 0 {
         measure_roles(options.roles).await;
     }

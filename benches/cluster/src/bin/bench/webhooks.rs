@@ -1,7 +1,5 @@
 //! `cargo xtask bench webhooks`: delivers events to many local receivers, compared with a bare loop that sends the same requests
 //! with the same HTTP client. In both cases the sender is a separate process.
-#![expect(clippy::print_stdout, reason = "the benchmark prints its results")]
-#![expect(clippy::unwrap_used, reason = "the benchmark aborts on any error")]
 
 use std::{
     fs,
@@ -12,7 +10,7 @@ use std::{
 };
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
-use clap::Parser;
+use clap::Args;
 use client::{Client, v1};
 use futures::{StreamExt as _, stream};
 use harness::{
@@ -27,8 +25,8 @@ use workers::channel::webhook::{REQUEST_TIMEOUT, SigningKey, WebhookMessage, pos
 const TIMEOUT: Duration = Duration::from_secs(300);
 const LOOPBACK: &str = "[webhooks]\nallow = [\"127.0.0.0/8\"]\n";
 
-#[derive(Parser)]
-struct Options {
+#[derive(Args)]
+pub struct Options {
     /// Number of consumers with a webhook
     #[arg(long, default_value_t = 200)]
     receivers: usize,
@@ -50,8 +48,7 @@ struct Options {
 type Plan = (String, Vec<String>, Vec<(String, String)>);
 
 #[tokio::main]
-async fn main() {
-    let options = Options::parse();
+pub async fn run(options: Options) {
     match &options.bare {
         Some(path) => println!("{}", send(path).await.as_secs_f64()),
         None => measure(&options).await,
@@ -107,7 +104,11 @@ async fn measure_delivery(client: &Client, events: usize, receivers: &[Receiver]
 }
 
 fn bare_loop(plan: &Path) -> f64 {
-    let output = Command::new(std::env::current_exe().unwrap()).arg("--bare").arg(plan).output().unwrap();
+    let output = Command::new(std::env::current_exe().unwrap())
+        .args(["webhooks", "--bare"])
+        .arg(plan)
+        .output()
+        .unwrap();
     assert!(output.status.success(), "{output:?}");
     String::from_utf8(output.stdout).unwrap().trim().parse().unwrap()
 }

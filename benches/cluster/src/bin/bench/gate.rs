@@ -1,12 +1,10 @@
 //! `cargo xtask bench gate`: runs pgbench's one-row `SELECT` through PgBouncer and through three gate listeners. `passed` only
 //! counts it, `recorded` has the default settings and no matching policy, and `judged` has a matching policy.
-#![expect(clippy::print_stdout, reason = "the benchmark prints its results")]
-#![expect(clippy::unwrap_used, reason = "the benchmark aborts on any error")]
 
 use std::{fs, process::Command, time::Duration};
 
 use benches::cpu_seconds;
-use clap::Parser;
+use clap::Args;
 use harness::{Cluster, Postgres, Setup, eventually, gate::Gate, pgbouncer::PgBouncer, surroundings};
 
 const TIMEOUT: Duration = Duration::from_secs(120);
@@ -35,8 +33,8 @@ const RESOURCES: [(&str, &str); 6] = [
     ),
 ];
 
-#[derive(Parser)]
-struct Options {
+#[derive(Args)]
+pub struct Options {
     /// Duration of each measurement
     #[arg(long, default_value_t = 5)]
     seconds: u32,
@@ -56,8 +54,7 @@ struct Measurement {
 }
 
 #[tokio::main]
-async fn main() {
-    let options = Options::parse();
+pub async fn run(options: Options) {
     let setup = Setup { nodes: 1, ..Setup::default() };
     let (cluster, postgres) = tokio::join!(Cluster::start_with(setup), Postgres::start());
     postgres.admin().await.batch_execute(ROLES).await.unwrap();

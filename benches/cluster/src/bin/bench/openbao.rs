@@ -1,15 +1,13 @@
 //! `cargo xtask bench openbao`: compares three Revolve nodes with three OpenBao nodes. Both clusters run throughout, manage
 //! the same PostgreSQL server, and are called in turn at their leader, over HTTP.
-#![expect(clippy::print_stdout, reason = "the benchmark prints its results")]
-#![expect(clippy::unwrap_used, reason = "the benchmark aborts on any error")]
 
-mod openbao;
+mod peer;
 mod revolve;
 
 use std::time::{Duration, Instant};
 
 use benches::{cpu_seconds, median, prepare_postgres, resident_mib};
-use clap::Parser;
+use clap::Args;
 use futures::{StreamExt as _, stream};
 use harness::Postgres;
 use reqwest::Method;
@@ -22,8 +20,8 @@ const CALLERS: usize = 12;
 /// The number of leases that a single caller waits for.
 const SINGLE_LEASES: usize = 21;
 
-#[derive(Parser)]
-struct Options {
+#[derive(Args)]
+pub struct Options {
     /// Number of leases and of rotations in each round
     #[arg(long, default_value_t = 100)]
     count: usize,
@@ -52,13 +50,12 @@ trait SecretManager {
 type Figures = Vec<(&'static str, f64)>;
 
 #[tokio::main(flavor = "current_thread")]
-async fn main() {
-    let options = Options::parse();
+pub async fn run(options: Options) {
     rustls::crypto::aws_lc_rs::default_provider().install_default().unwrap();
     let postgres = Postgres::start().await;
     prepare_postgres(&postgres).await;
     let ours = revolve::RevolveCluster::start(&postgres, options.count).await;
-    let theirs = openbao::OpenbaoCluster::start(&postgres, options.count).await;
+    let theirs = peer::OpenbaoCluster::start(&postgres, options.count).await;
     let mut rounds = Vec::new();
     for _ in 0..options.rounds {
         rounds.push([measure_round(&ours, &options).await, measure_round(&theirs, &options).await]);

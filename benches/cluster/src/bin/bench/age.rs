@@ -1,6 +1,4 @@
 //! `cargo xtask bench age`: checks that a node's memory, snapshot and restart time do not grow with its history.
-#![expect(clippy::print_stdout, reason = "the benchmark prints its results")]
-#![expect(clippy::unwrap_used, reason = "the benchmark aborts on any error")]
 
 use std::{
     fs,
@@ -13,7 +11,7 @@ use benches::{
     ADMIN, TIMEOUT, declare, declare_lease_target, issue_and_end_lease, median, resident_mib, rotate_all,
     scheduled_credential, target, wait_for_leases_to_end,
 };
-use clap::Parser;
+use clap::Args;
 use client::{Client, v1};
 use futures::{StreamExt as _, stream};
 use harness::{Cluster, Setup};
@@ -34,8 +32,8 @@ const FIGURES: [&str; 4] = [
     "restart until the first read, ms",
 ];
 
-#[derive(Parser)]
-struct Options {
+#[derive(Args)]
+pub struct Options {
     /// Number of leases, each with ten reads of a secret
     #[arg(long, default_value_t = 100_000)]
     leases: usize,
@@ -45,8 +43,8 @@ struct Options {
 }
 
 #[tokio::main]
-async fn main() -> ExitCode {
-    let Options { leases, first } = Options::parse();
+pub async fn run(options: Options) -> ExitCode {
+    let Options { leases, first } = options;
     let first = first.unwrap_or(leases / 10);
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let port = listener.local_addr().unwrap().port().to_string();

@@ -1,13 +1,11 @@
 //! `cargo xtask bench feed`: times a revocation on three nodes, from the call until the last consumer's acknowledgement is
 //! committed. The baseline is a NATS JetStream message with one durable consumer per receiver and confirmed acknowledgements.
-#![expect(clippy::print_stdout, reason = "the benchmark prints its results")]
-#![expect(clippy::unwrap_used, reason = "the benchmark aborts on any error")]
 
 mod jetstream;
 
 use std::time::{Duration, Instant};
 
-use clap::Parser;
+use clap::Args;
 use client::{Client, ReceiptStage, SubscribeOptions, Subscriber, Update, v1};
 use futures::{StreamExt as _, stream};
 use harness::{
@@ -23,8 +21,8 @@ const IDLE_PAUSE: Duration = Duration::from_secs(1);
 /// The number of concurrent setup requests.
 const SETUP_CONCURRENCY: usize = 32;
 
-#[derive(Parser)]
-struct Options {
+#[derive(Args)]
+pub struct Options {
     /// Numbers of consumers; each is measured separately
     #[arg(long, value_delimiter = ',', default_value = "1,100,1000")]
     consumers: Vec<usize>,
@@ -45,8 +43,7 @@ trait Feed {
 }
 
 #[tokio::main]
-async fn main() {
-    let options = Options::parse();
+pub async fn run(options: Options) {
     println!("consumers  events  revolve ms  jetstream ms  ratio");
     for count in &options.consumers {
         let row = (options.consumers.last() == Some(count) && options.row > 0).then_some(options.row);

@@ -8,7 +8,7 @@ use harness::{Child, Postgres, eventually, port, surroundings};
 use serde_json::json;
 use tempfile::TempDir;
 
-use crate::{CALLERS, JsonApi, SecretManager};
+use super::{CALLERS, JsonApi, SecretManager};
 
 const NODES: usize = 3;
 
