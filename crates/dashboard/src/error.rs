@@ -6,6 +6,7 @@ use axum::{
 };
 use http_api::problem::ProblemResponse;
 use maud::{Markup, html};
+use provider_sdk::params::ParamError;
 use tonic::Status;
 
 use crate::{HOME, components::render_message, document::render_bare_page, redirects::SIGN_IN_PATH};
@@ -22,6 +23,14 @@ impl PageError {
 
     pub(super) fn not_found(kind: &str, name: &str) -> Self {
         Self::new(StatusCode::NOT_FOUND, format!("there is no {kind} `{name}`"))
+    }
+
+    /// Like [`Self::not_found`], but says how to get a kind that the slim build leaves out.
+    pub(super) fn unknown_kind(noun: &str, name: &str) -> Self {
+        if provider_sdk::is_omitted_kind(name) {
+            return Self::new(StatusCode::NOT_FOUND, ParamError::OmittedKind(name.to_owned()).to_string());
+        }
+        Self::not_found(noun, name)
     }
 
     /// Returns the status, and the rendered message with the suggested next step.

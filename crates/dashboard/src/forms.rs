@@ -115,7 +115,7 @@ impl ResourceForm {
         let mut base = json!({ "apiVersion": API_VERSION, "kind": kind, "metadata": {}, "spec": {} });
         let provider = find_provider(kind, provider_name);
         if let Some(providers) = providers_of(kind) {
-            let provider = provider.ok_or_else(|| PageError::not_found("provider", provider_name))?;
+            let provider = provider.ok_or_else(|| PageError::unknown_kind("provider", provider_name))?;
             base["spec"][providers.key] = provider.name.into();
         }
         let mut fields = vec![Field::new("metadata.name", "Name", Control::Text, NAME_HINT).required()];
