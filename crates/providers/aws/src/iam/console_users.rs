@@ -10,7 +10,7 @@ use serde_json::json;
 
 use super::{
     IamProvider,
-    query::{IamClient, Members, ignore_error, ignore_missing},
+    query::{IamClient, XmlList, ignore_error, ignore_missing},
 };
 
 /// IAM's error code for a name that already exists.
@@ -38,14 +38,14 @@ const OTHER_CREDENTIALS: [Attachment; 3] = [
 struct AttachmentList {
     #[serde(default, rename = "Groups", alias = "AttachedPolicies", alias = "MFADevices")]
     #[serde(alias = "SSHPublicKeys", alias = "Certificates", alias = "ServiceSpecificCredentials")]
-    entries: Members<BTreeMap<String, String>>,
+    entries: XmlList<BTreeMap<String, String>>,
 }
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
 struct InlinePolicies {
     #[serde(default)]
-    policy_names: Members<String>,
+    policy_names: XmlList<String>,
 }
 
 pub(super) fn is_temporary_user(login: &Login) -> bool {
@@ -148,7 +148,7 @@ async fn delete_user(client: &IamClient, user: &str) -> Result<bool, Fault> {
     // Delete the deny-all policy last.
     let listed =
         ignore_missing(client.query::<InlinePolicies>("ListUserPolicies", &[("UserName", user)]).await)?;
-    let Some(InlinePolicies { policy_names: Members { member: mut policies } }) = listed else {
+    let Some(InlinePolicies { policy_names: XmlList { member: mut policies } }) = listed else {
         return Ok(true);
     };
     policies.sort_by_key(|policy| policy == EXPIRY_POLICY);

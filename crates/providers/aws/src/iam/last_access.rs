@@ -13,7 +13,7 @@ use tokio::time::sleep;
 
 use super::{
     IamProvider,
-    query::{ErrorDetails, Members, ignore_missing},
+    query::{ErrorDetails, XmlList, ignore_missing},
 };
 
 /// Maximum number of requests for a report, including further pages. AWS takes several seconds to generate one.
@@ -63,7 +63,7 @@ struct ReportJob {
 struct ReportPage {
     job_status: String,
     error: Option<ErrorDetails>,
-    services_last_accessed: Members<ServiceLastAccessed>,
+    services_last_accessed: XmlList<ServiceLastAccessed>,
     is_truncated: bool,
     marker: Option<String>,
 }

@@ -30,7 +30,7 @@ use secrecy::SecretString;
 use serde::Deserialize;
 use tokio::sync::OnceCell;
 
-use self::query::{IamClient, Members, ignore_missing};
+use self::query::{IamClient, XmlList, ignore_missing};
 use crate::{
     client,
     client::{AwsCredentials, AwsSettings, SECRET_ACCESS_KEY},
@@ -133,7 +133,7 @@ struct IamProvider {
 #[serde(rename_all = "PascalCase")]
 struct KeyPage {
     #[serde(default)]
-    access_key_metadata: Members<AccessKey>,
+    access_key_metadata: XmlList<AccessKey>,
     #[serde(default)]
     is_truncated: bool,
     #[serde(default)]

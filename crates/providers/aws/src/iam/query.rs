@@ -39,7 +39,7 @@ pub(super) struct IamError {
 /// A list in a result.
 #[derive(Deserialize)]
 #[serde(bound = "T: DeserializeOwned")]
-pub(super) struct Members<T> {
+pub(super) struct XmlList<T> {
     #[serde(default)]
     pub member: Vec<T>,
 }
@@ -150,7 +150,7 @@ impl IamError {
     }
 }
 
-impl<T> Default for Members<T> {
+impl<T> Default for XmlList<T> {
     fn default() -> Self {
         Self { member: Vec::new() }
     }
