@@ -1,5 +1,7 @@
 //! A cluster of real `revolve server` processes on loopback, each with its own data directory and log.
 
+mod commands;
+
 use std::{
     collections::BTreeMap,
     fs::{self, File},
@@ -7,8 +9,8 @@ use std::{
     net::SocketAddr,
     os::unix::fs::OpenOptionsExt as _,
     path::{Path, PathBuf},
-    process::{Command, ExitStatus, Output},
-    time::{Duration, Instant},
+    process::ExitStatus,
+    time::Duration,
 };
 
 use client::{Client, Options, v1};
@@ -17,6 +19,7 @@ use secrecy::SecretString;
 use tempfile::TempDir;
 use tls::AuthorityKind;
 
+pub use self::commands::{output_with_retries, revolve, revolve_at};
 use crate::{
     Child,
     answer::retry_expecting_success,
@@ -24,7 +27,7 @@ use crate::{
     certificates::Authorities,
     eventually, false_clock,
     network::{Network, Wiring},
-    power, surroundings,
+    power,
 };
 
 /// How long a cluster may take to elect a leader and respond on a busy host.
@@ -35,10 +38,6 @@ pub const PATIENT: &str = "[timing]\nheartbeat_ms = 150\nelection_min_ms = 1000\
 pub const QUICK: &str = "[timing]\nheartbeat_ms = 100\nelection_min_ms = 500\nelection_max_ms = 1000\n";
 /// The request timeout. It is generous because a busy host is slow, and a request that times out has an unknown outcome.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
-/// The exit code of a command that received no response, or an incomplete one.
-const EXIT_NO_RESPONSE: i32 = 3;
-/// The delay before such a command is retried.
-const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// The default log filter of the nodes.
 const LOG_FILTER: &str = "info,openraft=warn,server=debug,node=debug,reconcile=debug,http_api=debug,dashboard=debug,cluster=debug,workers=debug,provider=debug";
 /// The log filter for tests that search for leaks. It includes every Raft step, which is very verbose.
@@ -476,91 +475,6 @@ impl Cluster {
         });
         issued.await.token.into()
     }
-
-    /// Runs the `revolve` CLI once against this cluster as admin.
-    pub fn cli<'a>(&self, arguments: impl IntoIterator<Item = &'a str>) -> Output {
-        self.cli_as(&self.token_file(), arguments)
-    }
-
-    /// Like [`Cluster::cli`], with the token in `token_file`.
-    ///
-    /// # Panics
-    ///
-    /// If it cannot be run.
-    pub fn cli_as<'a>(&self, token_file: &Path, arguments: impl IntoIterator<Item = &'a str>) -> Output {
-        self.command(arguments).env("REVOLVE_TOKEN_FILE", token_file).output().expect("`revolve` can be run")
-    }
-
-    /// Like [`Cluster::cli`], for a test that has just caused an outage. See [`output_with_retries`].
-    pub fn cli_with_retries<'a>(&self, arguments: impl IntoIterator<Item = &'a str>) -> Output {
-        self.cli_as_with_retries(&self.token_file(), arguments)
-    }
-
-    /// Like [`Cluster::cli_with_retries`], with the token in `token_file`.
-    pub fn cli_as_with_retries<'a>(
-        &self,
-        token_file: &Path,
-        arguments: impl IntoIterator<Item = &'a str>,
-    ) -> Output {
-        output_with_retries(
-            self.command(arguments).env("REVOLVE_TOKEN_FILE", token_file),
-            CLUSTER_READY_TIMEOUT,
-        )
-    }
-
-    /// A `revolve` command with the cluster's addresses and the admin token.
-    #[must_use]
-    pub fn command<'a>(&self, arguments: impl IntoIterator<Item = &'a str>) -> Command {
-        let mut command = revolve(arguments);
-        if let Some(authority) = self.network.ca_file() {
-            command.env("REVOLVE_CACERT", authority);
-        }
-        if self.setup.mutual_tls {
-            let at = |name| self.folder.path().join(name);
-            command.env("REVOLVE_CACERT", at("ca.pem"));
-            command.env("REVOLVE_CLIENT_CERT", at("admin.pem")).env("REVOLVE_CLIENT_KEY", at("admin.key"));
-        }
-        command
-            .env("REVOLVE_TIMEOUT", format!("{}s", REQUEST_TIMEOUT.as_secs()))
-            .env("REVOLVE_ADDR", self.addresses().join(","))
-            .env("REVOLVE_TOKEN_FILE", self.token_file())
-            .env("XDG_CONFIG_HOME", self.folder.path());
-        command
-    }
-}
-
-/// Runs a `revolve` command and retries while the cluster does not respond, as during an election. After an attempt with an
-/// unknown outcome, the response may be that the change has already been made.
-///
-/// # Panics
-///
-/// If it cannot be run.
-pub fn output_with_retries(command: &mut Command, within: Duration) -> Output {
-    let started = Instant::now();
-    loop {
-        let output = command.output().expect("`revolve` can be run");
-        if output.status.code() != Some(EXIT_NO_RESPONSE) || started.elapsed() >= within {
-            return output;
-        }
-        std::thread::sleep(RETRY_DELAY);
-    }
-}
-
-/// The `revolve` binary with these arguments.
-pub fn revolve<'a>(arguments: impl IntoIterator<Item = &'a str>) -> Command {
-    revolve_at(&surroundings::revolve_bin(), arguments)
-}
-
-/// Like [`revolve`], with another binary.
-pub fn revolve_at<'a>(binary: &Path, arguments: impl IntoIterator<Item = &'a str>) -> Command {
-    let mut command = Command::new(binary);
-    command.args(arguments);
-    for (name, _) in std::env::vars_os() {
-        if name.to_string_lossy().starts_with("REVOLVE_") {
-            command.env_remove(name);
-        }
-    }
-    command
 }
 
 fn configuration_path(folder: &Path, id: u64) -> PathBuf {

@@ -4,8 +4,10 @@ use std::fmt::{Debug, Display};
 use std::panic::Location;
 use std::time::{Duration, Instant};
 
-/// The delay between two checks.
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// The pause between two checks is a quarter of the time waited so far, within these limits. A check usually calls an
+/// unoptimised cluster, so frequent checks during a long wait would take most of a test's processor time.
+const MIN_PAUSE: Duration = Duration::from_millis(20);
+const MAX_PAUSE: Duration = Duration::from_millis(200);
 
 /// The result of one check. `Some`, `Ok` and `true` mean that the condition holds.
 pub trait CheckResult {
@@ -53,12 +55,23 @@ pub fn eventually<L: CheckResult, F: AsyncFnMut() -> L>(
     within: Duration,
     check: F,
 ) -> impl Future<Output = L::Value> {
-    poll(what.to_string(), within, check, Location::caller())
+    poll(what.to_string(), within, MAX_PAUSE, check, Location::caller())
+}
+
+/// Like [`eventually`], but never lengthens the pause. This is for a check that also asserts what must hold at every moment.
+#[track_caller]
+pub fn sample_until<L: CheckResult, F: AsyncFnMut() -> L>(
+    what: impl Display,
+    within: Duration,
+    check: F,
+) -> impl Future<Output = L::Value> {
+    poll(what.to_string(), within, MIN_PAUSE, check, Location::caller())
 }
 
 async fn poll<L: CheckResult, F: AsyncFnMut() -> L>(
     what: String,
     within: Duration,
+    max_pause: Duration,
     mut check: F,
     caller: &'static Location<'static>,
 ) -> L::Value {
@@ -70,7 +83,7 @@ async fn poll<L: CheckResult, F: AsyncFnMut() -> L>(
             Ok(Err(instead)) => seen = instead,
             Err(_elapsed) => break,
         }
-        tokio::time::sleep(POLL_INTERVAL).await;
+        tokio::time::sleep((start.elapsed() / 4).clamp(MIN_PAUSE, max_pause)).await;
     }
     panic!("{caller}: waited {:.1} s for {what}; last seen: {seen}", start.elapsed().as_secs_f64());
 }

@@ -50,7 +50,7 @@ pub mod tls_front;
 pub use answer::{refusal_code, retry_expecting_success, retry_until_response};
 pub use cluster::{Cluster, Setup};
 pub use ds389::DirectoryServer;
-pub use eventually::{CheckResult, eventually};
+pub use eventually::{CheckResult, eventually, sample_until};
 pub use hook::Hook;
 pub use kubernetes::Kubernetes;
 pub use machines::Machines;

@@ -2,6 +2,7 @@
 
 mod build;
 mod jobs;
+mod load;
 mod report;
 mod runner;
 mod slim;
@@ -18,7 +19,7 @@ use clap::Args;
 use clap::builder::PossibleValuesParser;
 
 use self::build::Lints;
-use self::jobs::{Builds, PreparedSuite};
+use self::jobs::{BuildOutputs, PreparedSuite};
 use self::report::TestReport;
 use self::runner::JobRunner;
 use self::suites::{PACKAGES, QUICK, SLIM, SUITES, Suite};
@@ -46,7 +47,7 @@ pub struct TestArgs {
     /// Run only the tests whose name contains this text; may be repeated
     #[arg(long = "filter", short, value_name = "TEXT")]
     filters: Vec<String>,
-    /// How many tests run at a time [default: twice the number of cores]
+    /// How many tests run at a time [default: two for each core, and up to four while the cores are partly idle]
     #[arg(long, short)]
     jobs: Option<NonZeroUsize>,
     /// Also run the checks of `cargo xtask verify`, in the same build
@@ -115,7 +116,7 @@ fn run_suites(args: &TestArgs, report: &mut TestReport) -> Result<()> {
     let is_selected = |name| suites.iter().any(|suite| suite.name == name);
     let needs_slim = is_selected(QUICK) || is_selected(SLIM);
     let needs_full = args.verify || suites.iter().any(|suite| suite.name != QUICK);
-    let built = Builds {
+    let built = BuildOutputs {
         slim: needs_slim.then(|| build::build_slim(is_selected(QUICK), lints)).transpose()?,
         full: needs_full.then(|| build::build_full(&suites, lints)).transpose()?,
     };
@@ -132,7 +133,7 @@ fn run_suites(args: &TestArgs, report: &mut TestReport) -> Result<()> {
         Vec::from_iter(suites.iter().map(|suite| suite.name)).join(", "),
         args.filters.join("` or `"),
     );
-    // End-to-end tests spend about half of their time waiting.
+    // End-to-end tests spend much of their time waiting.
     let default_jobs = 2 * thread::available_parallelism()?.get();
     let run_directory = test_env_dir().join(format!("run-{}", std::process::id()));
     fs::create_dir_all(&run_directory)?;
@@ -141,6 +142,7 @@ fn run_suites(args: &TestArgs, report: &mut TestReport) -> Result<()> {
     }
     let runner = JobRunner {
         parallel_jobs: args.jobs.map_or(default_jobs, NonZeroUsize::get),
+        extra_jobs: if args.jobs.is_some() { 0 } else { default_jobs },
         timeout: if args.thorough { Duration::MAX } else { TEST_TIMEOUT },
         output_directory: &run_directory,
     };

@@ -35,6 +35,7 @@ async fn rsyslog_gets_every_record_despite_its_outage_and_a_leader_crash() {
         assert!(wait_for_failure(&cluster, framing).await.contains("records waiting"));
     }
     cluster.kill_node(cluster.leader().await);
+    cluster.leader().await;
     write_audit_records(&cluster, 600..610);
     let _rsyslog = start_rsyslog(&directory, ports).await;
     for framing in FRAMINGS {

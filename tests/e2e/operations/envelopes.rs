@@ -80,6 +80,9 @@ async fn an_envelope_opened_offline_by_two_holders_is_reported_and_replaced() {
     for node in 1..=3 {
         stage.cluster.start_node(node);
     }
+    for node in 1..=3 {
+        stage.cluster.ready(node).await;
+    }
     let reports_opening = |posted: &Value| posted.to_string().contains("was opened");
     eventually("the Slack notification", WITHIN, async || slack.posted().iter().any(reports_opening)).await;
     assert!(login.works(&stage.postgres).await, "the login keeps working during the repair");

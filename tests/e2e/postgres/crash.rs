@@ -145,7 +145,7 @@ impl CrashTest {
 
     /// Waits for the rotation to settle. With two roles, the published version must log in throughout.
     async fn wait_until_settled(&self, id: &str, point: &str) {
-        eventually(format!("{id} to settle after a crash at {point}"), WITHIN, async || {
+        harness::sample_until(format!("{id} to settle after a crash at {point}"), WITHIN, async || {
             if matches!(self.strategy, Strategy::AlternatingUsers { .. }) {
                 let published = self.stage.secret().await;
                 if !published.works(&self.stage.postgres).await {

@@ -7,7 +7,7 @@ use anyhow::{Context, Result, ensure};
 
 use super::build::{self, BuildOutput, Lints, TestBinary};
 use super::runner::TestJob;
-use super::suites::{FULL, QUICK, Suite, suite_of};
+use super::suites::{FULL, QUICK, Suite, check_not_quick_list, suite_of};
 use crate::cargo::{clean_command, workspace_root};
 use crate::tools::TestVariables;
 
@@ -18,7 +18,7 @@ pub struct PreparedSuite {
 }
 
 /// The builds that the chosen suites need. The quick tests run on the slim build, and all others on the full one.
-pub struct Builds {
+pub struct BuildOutputs {
     pub slim: Option<BuildOutput>,
     pub full: Option<BuildOutput>,
 }
@@ -26,7 +26,7 @@ pub struct Builds {
 /// The jobs of `suites` whose name contains one of `filters`, or all if there is no filter.
 pub fn collect(
     suites: &[PreparedSuite],
-    builds: &Builds,
+    builds: &BuildOutputs,
     lints: Lints,
     filters: &[String],
 ) -> Result<Vec<TestJob>> {
@@ -47,6 +47,7 @@ pub fn collect(
             jobs.push(job(prepared, built, "doctests".to_owned(), doctests));
         }
     }
+    let mut all_tests = Vec::new();
     for (built, is_slim) in [(&builds.full, false), (&builds.slim, true)] {
         let Some(built) = built else { continue };
         for binary in &built.test_binaries {
@@ -58,6 +59,7 @@ pub fn collect(
                         binary.target
                     )
                 })?;
+                all_tests.push((binary.target.as_str(), test.clone()));
                 let Some(suite) = suite_in_build(suite.name, is_slim, is_shared) else { continue };
                 if let Some(prepared) = suites.iter().find(|prepared| prepared.suite.name == suite) {
                     let mut command = binary.command();
@@ -70,6 +72,9 @@ pub fn collect(
     }
     for PreparedSuite { suite, .. } in suites {
         ensure!(jobs.iter().any(|job| job.suite == suite.name), "the suite `{}` has no tests", suite.name);
+    }
+    if suites.iter().any(|prepared| prepared.suite.name == FULL) {
+        check_not_quick_list(&all_tests)?;
     }
     jobs.retain(|job| filters.is_empty() || filters.iter().any(|filter| job.name.contains(filter)));
     // The quick tests are short and keep the cores busy while the last long tests finish.

@@ -9,6 +9,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 
+use super::load;
+
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// One test, or a script that runs several.
@@ -31,6 +33,8 @@ pub struct JobResult {
 /// How jobs are run.
 pub struct JobRunner<'a> {
     pub parallel_jobs: usize,
+    /// How many more jobs may run. Each of them starts only when the processors have time to spare.
+    pub extra_jobs: usize,
     /// A job is killed after this time.
     pub timeout: Duration,
     /// Holds the output of the jobs that are running.
@@ -41,14 +45,21 @@ impl JobRunner<'_> {
     /// Starts the jobs in order, and passes each to `finished` when it has ended.
     pub fn run(&self, jobs: Vec<TestJob>, finished: impl FnMut(JobResult)) {
         let queue = Mutex::new(jobs.into_iter());
-        let next = || queue.lock().unwrap_or_else(PoisonError::into_inner).next();
+        let queue = || queue.lock().unwrap_or_else(PoisonError::into_inner);
+        // Extra jobs start one after the other, so that each sample includes the load of the previous job.
+        let sampling = Mutex::new(());
+        let next = |is_extra: bool| {
+            let _sampling = is_extra.then(|| sampling.lock());
+            while is_extra && queue().len() > 0 && !load::has_spare_time()? {}
+            queue().next()
+        };
         let (sender, receiver) = mpsc::channel();
         thread::scope(|scope| {
-            for slot in 0..self.parallel_jobs {
+            for slot in 0..self.parallel_jobs + self.extra_jobs {
                 let (sender, next) = (sender.clone(), &next);
                 scope.spawn(move || {
                     let log = self.output_directory.join(format!("output-{slot}.txt"));
-                    while let Some(job) = next() {
+                    while let Some(job) = next(slot >= self.parallel_jobs) {
                         sender.send(self.run_one(job, &log)).expect("the receiver outlives every sender");
                     }
                 });
@@ -97,7 +108,8 @@ mod tests {
             TestJob { suite: "suite", name: (*script).to_owned(), command }
         });
         let (directory, mut results) = (tempfile::tempdir().unwrap(), Vec::new());
-        let runner = JobRunner { parallel_jobs: 2, timeout, output_directory: directory.path() };
+        let runner =
+            JobRunner { parallel_jobs: 2, extra_jobs: 1, timeout, output_directory: directory.path() };
         runner.run(jobs.collect(), |result| results.push(result));
         results.sort_by(|left, right| left.name.cmp(&right.name));
         results

@@ -172,6 +172,17 @@ pub fn suite_of(target: &str, test: &str) -> Option<&'static Suite> {
     (suite.targets.contains(&target) || (is_default_target && suite.has_default_targets())).then_some(suite)
 }
 
+/// Fails if an entry of [`NOT_QUICK`] matches none of `tests`, which are pairs of a test target and a test.
+pub fn check_not_quick_list(tests: &[(&str, String)]) -> anyhow::Result<()> {
+    for (name, start) in NOT_QUICK {
+        anyhow::ensure!(
+            tests.iter().any(|(target, test)| target == name && test.starts_with(start)),
+            "no test of `{name}` starts with `{start}`; correct `NOT_QUICK` in crates/xtask/src/test/suites.rs"
+        );
+    }
+    Ok(())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
