@@ -5,7 +5,7 @@ use std::{
     time::Duration,
 };
 
-use futures::FutureExt as _;
+use futures::{FutureExt as _, future::BoxFuture};
 use tokio::{
     net::TcpListener,
     task::JoinSet,
@@ -176,7 +176,12 @@ impl Gate {
     }
 
     /// Serves until `stop` is cancelled. Then lets transactions finish, revokes the leases and commits the records.
-    pub async fn run(&self, stop: CancellationToken) -> Result<(), GateError> {
+    // Boxed, so that it is compiled here, with this crate's optimisation level.
+    pub fn run(&self, stop: CancellationToken) -> BoxFuture<'_, Result<(), GateError>> {
+        Box::pin(self.run_unboxed(stop))
+    }
+
+    async fn run_unboxed(&self, stop: CancellationToken) -> Result<(), GateError> {
         let mut serving = JoinSet::new();
         let sockets = std::mem::take(&mut *self.0.sockets.lock().expect("nothing panics under this lock"));
         let monitor = MonitoringServer {
