@@ -222,8 +222,8 @@ impl PeerTls {
 
     /// Returns the node that the certificate identifies.
     pub(crate) fn caller_id(&self, certificates: Option<&[CertificateDer<'static>]>) -> Option<NodeId> {
-        let info = tls::parse_certificate(certificates?.first()?).ok()?;
-        info.hosts.iter().find_map(|host| host.strip_suffix(HOST_SUFFIX)?.parse().ok())
+        let leaf = webpki::EndEntityCert::try_from(certificates?.first()?).ok()?;
+        leaf.valid_dns_names().find_map(|host| host.strip_suffix(HOST_SUFFIX)?.parse().ok())
     }
 
     /// Logs a refusal and sends it to the subscribers. Identical refusals are reported at most once a minute.
