@@ -80,9 +80,6 @@ async fn an_envelope_opened_offline_by_two_holders_is_reported_and_replaced() {
     for node in 1..=3 {
         stage.cluster.start_node(node);
     }
-    for node in 1..=3 {
-        stage.cluster.ready(node).await;
-    }
     let reports_opening = |posted: &Value| posted.to_string().contains("was opened");
     eventually("the Slack notification", WITHIN, async || slack.posted().iter().any(reports_opening)).await;
     assert!(login.works(&stage.postgres).await, "the login keeps working during the repair");
@@ -145,6 +142,9 @@ async fn an_envelope_opened_at_a_standby_is_detected_by_its_session() {
 }
 
 async fn end_opened_envelope(stage: &Stage, approver: &Client) -> client::v1::Grant {
+    for node in 1..=3 {
+        stage.cluster.ready(node).await;
+    }
     expect_success(&stage.cluster.cli(["breakglass", "end", "bg-1", "--reason", "repaired", "--yes"]));
     wait_for_grant_end(stage, approver, "bg-1").await
 }
