@@ -95,7 +95,7 @@ mod suite_topologies {
         let moved = "provider: postgres, params: {host: 127.0.0.2, admin_user: revolve}, adminPassword: {file: first}";
         node.assert_refused(
             &format!("REVOLVE_TOKEN_FILE=op {}", SingleNode::apply("Target", "db", moved)),
-            "let an admin",
+            "an admin has to declare it",
         );
     }
 }
@@ -129,7 +129,7 @@ mod suite_postgres {
         node.run("revolve token issue op --role operator --out op; echo guessed > other");
         node.assert_refused(
             &format!("REVOLVE_TOKEN_FILE=op {}", apply_second_target("first")),
-            "let an admin",
+            "an admin has to declare it",
         );
         node.run(&apply_second_target("other"));
         node.assert_refused(
@@ -146,7 +146,7 @@ mod suite_postgres {
         assert!(secret.contains(r#""dbname": "invoices""#), "{secret}");
         let redirected = "identity: billing, target: second, usernames: [billing], consumerHost: 127.0.0.2";
         let redirected = SingleNode::apply("Credential", "billing", redirected);
-        node.assert_refused(&format!("REVOLVE_TOKEN_FILE=op {redirected}"), "let an admin");
+        node.assert_refused(&format!("REVOLVE_TOKEN_FILE=op {redirected}"), "an admin has to declare it");
     }
 }
 

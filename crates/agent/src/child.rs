@@ -211,8 +211,8 @@ impl<'a> ChildSupervisor<'a> {
             return Err(AgentError::NoProgram);
         };
         let mut command = Command::new(program);
-        // The child gets its values, but not the token that could read others.
-        command.args(arguments).env_remove("REVOLVE_TOKEN");
+        // The child gets its values, but no access with which it could read others.
+        crate::hook::remove_access_variables(command.args(arguments));
         command.envs(variables.iter().map(|(name, text)| (name, text.expose_secret())));
         // Only the foreground process group may read from a terminal, so the program stays in ours.
         let shared_group = io::stdin().is_terminal().then(ProcessGroup::shared);

@@ -127,13 +127,12 @@ impl CredentialValue {
 
     /// Redacts this value's secrets in a text, also where they are part of a URL.
     pub fn redact(&self, text: &str) -> String {
-        // A program may print one key of a list, or one line of a private key.
+        // A program may print one key of a list.
         let keys = self.ring().and(self.field("keys").ok()).unwrap_or_default().split(',');
-        let lines = self.secrets().filter(|secret| secret.starts_with("-----BEGIN")).flat_map(str::lines);
-        let secrets = self.secrets().chain(keys.chain(lines).filter(|part| part.len() >= MIN_REDACTED_BYTES));
-        secrets.fold(text.to_owned(), |text, secret| {
-            text.replace(secret, "…").replace(&percent_encode(secret), "…")
-        })
+        text::redaction::redact(
+            text,
+            self.secrets().chain(keys.filter(|key| key.len() >= MIN_REDACTED_BYTES)),
+        )
     }
 
     /// Whether a text contains one of this value's secrets in full.

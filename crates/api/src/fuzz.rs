@@ -116,7 +116,7 @@ mod tests {
             resources: vec![identity.clone().into(), target.clone().into()],
             dry_run: true,
             brief: true,
-            compare_only: false,
+            ..Default::default()
         };
         let seeds = vec![
             seed(0, &identity),

@@ -278,6 +278,8 @@ crate::resource::commands_with_resources! {
     630 "notification.stream" RecordAuditDelivery in resource::notification;
     170 "resource.label" SetLabels in resource::labels;
     171 "resource.update" IfGeneration in resource::generation;
+    720 "resource.update" IfUnchanged in resource::if_unchanged;
+    721 "resource.provenance" RecordProvenance in resource::provenance;
     540 "resource.source" RecordSources in resource::generation;
     182 "lease.issue" IssueLease in process::lease;
     183 "lease.renew" RenewLease in process::lease;

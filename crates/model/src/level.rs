@@ -28,8 +28,10 @@ impl Level {
     pub const THIRD: Self = Self(3);
     /// Release 0.4: the tagged encoding, generations, running instances and SCIM users.
     pub const FOURTH: Self = Self(4);
+    /// Release 0.5: the provenance of resources, and personal tokens.
+    pub const FIFTH: Self = Self(5);
     /// The highest level that this build supports.
-    pub const NEWEST: Self = Self::FOURTH;
+    pub const NEWEST: Self = Self::FIFTH;
 }
 
 impl Default for Level {
@@ -88,6 +90,9 @@ impl Apply for RaiseLevel {
             state.discard_unconfirmed_streaks();
             state.start_generations();
             state.detach_audit_log();
+        }
+        if state.level() < Level::FIFTH && self.to >= Level::FIFTH {
+            state.reserve_subscribed_names();
         }
         state.levels.put(0, FeatureLevel { level: self.to, since: state.now() });
         Ok(CommandEffect::Changed)

@@ -246,6 +246,10 @@ crate::resource::tables_with_resources! {
     fingerprints: crate::fingerprint::SubjectFingerprints;
     removed_subjects: crate::fingerprint::RemovedSubject;
     pub leaks: crate::incident::Leak;
+    /// By `kind/name`.
+    pub provenances: crate::resource::provenance::Provenance;
+    reservations: crate::resource::provenance::Reservation;
+    latest_authorization: crate::resource::if_unchanged::AuthorizationBasis;
 }
 
 impl State {
@@ -320,7 +324,8 @@ impl State {
 
     /// The digest that audit records store. It excludes bookkeeping that even a refused command may change: the audit
     /// log, the ledger head, the counters, idempotency records, findings and recorded requests. It also excludes the
-    /// positions of audit streams, fingerprints and leak incidents, which change without an audit record.
+    /// positions of audit streams, fingerprints, leak incidents and the latest authorization, which change without an
+    /// audit record.
     pub(crate) fn content_digest(&self) -> [u8; 32] {
         let mut digest = StateDigest::default();
         let excluded = [
@@ -336,6 +341,7 @@ impl State {
             crate::fingerprint::SubjectFingerprints::TAG,
             crate::fingerprint::RemovedSubject::TAG,
             crate::incident::Leak::TAG,
+            crate::resource::if_unchanged::AuthorizationBasis::TAG,
         ];
         each_table!(read self, table => if !excluded.iter().any(|tag| table.has_tag(*tag)) {
             digest.add(table.digest());

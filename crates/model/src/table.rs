@@ -239,7 +239,7 @@ impl<V: Row> Table<V> {
     }
 
     /// The keys whose rows were added, changed or removed since `earlier`. Rows that both share are not visited.
-    pub(crate) fn changed_keys<'a>(&'a self, earlier: &'a Self) -> impl Iterator<Item = &'a V::Key> {
+    pub fn changed_keys<'a>(&'a self, earlier: &'a Self) -> impl Iterator<Item = &'a V::Key> {
         earlier.0.rows.diff(&self.0.rows).map(|change| match change {
             DiffItem::Add(key, _) | DiffItem::Update { new: (key, _), .. } | DiffItem::Remove(key, _) => key,
         })

@@ -184,7 +184,11 @@ impl TestNode {
 
     /// Starts a node whose cluster is at the newest feature level.
     pub fn start_upgraded() -> Self {
-        let node = Self::start();
+        Self::start().upgraded()
+    }
+
+    pub(crate) fn upgraded(self) -> Self {
+        let node = self;
         let raise = model::command::RaiseLevel { to: model::level::Level::NEWEST };
         node.cluster.apply("system", raise.into()).unwrap();
         let key = node.context.keys.new_fingerprint_key(&node.cluster.local()).unwrap();
@@ -201,10 +205,12 @@ impl TestNode {
         let added = keys.new_data_key(&cluster.local(), "test".to_owned()).unwrap();
         cluster.apply("node-1", added.into()).unwrap();
         let shutdown = CancellationToken::new();
+        let allowed_addresses = limits.allowed_addresses.clone();
+        let node = provider_sdk::NodeSettings { allowed_addresses, ..Default::default() };
         let context = ServiceContext::new(
             Arc::clone(&cluster),
             keys,
-            Arc::new(workers::RealTools::default()),
+            Arc::new(workers::RealTools { node }),
             tls,
             limits,
             None,
@@ -233,20 +239,18 @@ impl TestNode {
         expires: Option<Time>,
         environments: &[&str],
     ) {
+        self.issue_token_with(name, role, |token| {
+            (token.consumer, token.expires) = (consumer.map(|consumer| consumer.parse().unwrap()), expires);
+            token.environments = environments.iter().map(ToString::to_string).collect();
+        });
+    }
+
+    /// Issues a token after `customize` has changed the command.
+    pub(crate) fn issue_token_with(&self, name: &str, role: Role, customize: impl FnOnce(&mut IssueToken)) {
         let bearer = BearerToken::generate(name.parse().unwrap());
-        let command = IssueToken {
-            name: bearer.name().clone(),
-            principal: name.to_owned(),
-            role,
-            consumer: consumer.map(|consumer| consumer.parse().unwrap()),
-            hash: bearer.hash(),
-            expires,
-            reason: String::new(),
-            environments: environments.iter().map(ToString::to_string).collect(),
-            owners: Vec::new(),
-            identity: None,
-            terms: Default::default(),
-        };
+        let mut command =
+            IssueToken { role, ..IssueToken::admin(bearer.name().clone(), name.to_owned(), bearer.hash()) };
+        customize(&mut command);
         self.cluster.apply("test", command.into()).unwrap();
         self.tokens.lock().unwrap().insert(name.to_owned(), bearer.to_text().expose_secret().to_owned());
     }

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use model::resource::target::{Alphabet, SecretPolicy};
 use rand::distr::{Distribution, slice::Choose};
 use secrecy::{ExposeSecret, SecretString};
+pub use text::redaction::redact;
 
 use crate::findable;
 
@@ -165,11 +166,7 @@ pub fn contains_name_part(password: &str, name: &str) -> bool {
 /// Redacts these secrets from `text`: a server's response may echo its input.
 pub fn redact_secrets<'a>(text: &str, materials: impl IntoIterator<Item = &'a Material>) -> String {
     let secrets = materials.into_iter().flat_map(Material::iter).map(|(_, secret)| secret.expose_secret());
-    // A secret that was read from a file may end with a line break, which is not sent.
-    secrets
-        .map(str::trim)
-        .filter(|secret| !secret.is_empty())
-        .fold(text.to_owned(), |text, secret| text.replace(secret, "…"))
+    redact(text, secrets)
 }
 
 /// A principal and its secrets.

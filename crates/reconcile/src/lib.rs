@@ -11,6 +11,7 @@ pub mod leader;
 pub mod login_checks;
 pub mod networks;
 pub mod notifications;
+pub mod provenance;
 pub mod retention;
 pub mod runtime;
 #[cfg(test)]

@@ -1,6 +1,8 @@
-//! Decodes text files that may have a byte-order mark or be UTF-16, and fills templates.
+//! Decodes text files that may have a byte-order mark or be UTF-16, fills templates, and redacts secrets.
 
+pub mod escapes;
 pub mod placeholder;
+pub mod redaction;
 
 use std::{fs, io, path::Path};
 

@@ -119,7 +119,7 @@ impl OpenIdClient {
         let mut response = fetch_json(&self.http, with_form(request, &form), url).await?;
         // A provider may quote the request in its error.
         if let (Some(secret), Some(Value::String(text))) = (secret, response.get_mut("error_description")) {
-            *text = text.replace(secret, "[redacted]").replace(&form_encode(secret), "[redacted]");
+            *text = provider_sdk::secret::redact(text, [secret]);
         }
         check_oauth_error(response)
     }

@@ -117,7 +117,7 @@ async fn client_secret_and_user_mapping_survive_key_rotation_and_restore() {
 
     write_secret(&cluster.folder().join("other.secret"), "of: last year");
     let refusal = provider.login_error(&cluster).await;
-    assert!(refusal.contains("not revolve:[redacted]") && refusal.contains("`clientSecret`"), "{refusal}");
+    assert!(refusal.contains("not revolve:…") && refusal.contains("`clientSecret`"), "{refusal}");
     let declared = fs::read_to_string(&provider.declaration).unwrap();
     fs::write(&provider.declaration, declared.replace(&provider.issuer, &format!("{}/", provider.issuer)))
         .unwrap();

@@ -90,6 +90,16 @@ async fn child_receives_rendered_templates_and_the_systemd_socket() {
 }
 
 #[tokio::test]
+async fn child_inherits_no_access_to_the_cluster() {
+    let stage = DemoStage::with_credential(Setup { nodes: 1, ..Setup::default() }).await;
+    let (_directory, mut exec) = spawn(&stage, exec_command(&["--", "env"]));
+    assert!(exec.wait(WITHIN).await.success(), "{}", exec.tail());
+    let variables = exec.stdout();
+    assert!(variables.contains("ORDERS_DB_PASSWORD="), "the child did not run");
+    assert_eq!(variables.lines().find(|line| line.starts_with("REVOLVE_")), None);
+}
+
+#[tokio::test]
 async fn permanent_error_stops_exec_before_the_child_starts() {
     let stage = DemoStage::with_credential(Setup { nodes: 1, ..Setup::default() }).await;
     let token = stage.consumer_token("orders").await;

@@ -31,6 +31,9 @@ pub struct ApplyBody {
     /// With `dryRun`: only compare with the cluster's state, which needs no secrets and only the right to read
     #[serde(default)]
     pub compare_only: bool,
+    /// Confirm changes that can destroy data for good, which a dry run lists in its notes; only an admin may
+    #[serde(default)]
+    pub accept_loss: bool,
 }
 
 /// Deserializes the declarations, and includes the index of an invalid one in the error. Numbers and booleans in
@@ -75,6 +78,7 @@ impl Ask<v1::ApplyRequest> for ApplyBody {
             dry_run: self.dry_run,
             brief: false,
             compare_only: self.compare_only,
+            accept_loss: self.accept_loss,
         })
     }
 }

@@ -44,6 +44,9 @@ pub struct ApplyArgs {
     /// Prune without confirmation
     #[arg(long, requires = "prune")]
     yes: bool,
+    /// Confirm changes that can destroy data for good, which `plan` lists; needs an admin
+    #[arg(long)]
+    accept_loss: bool,
 }
 
 #[derive(Debug, clap::Args)]
@@ -71,7 +74,8 @@ pub async fn run(app: &App, args: ApplyArgs) -> CommandResult {
     let mut declared = source::read_all(&args.files)?;
     git::set_sources(&mut declared);
     let client = args.pipeline.client(app)?;
-    let changes = send_resources(app, &client, &declared, SendMode::Apply).await?;
+    let changes =
+        send_resources(app, &client, &declared, SendMode::Apply { accept_loss: args.accept_loss }).await?;
     app.output.print_list(&changes)?;
     let notes: Vec<String> = changes.iter().flat_map(prefixed_notes).collect();
     notes.iter().take(MAX_NOTES).for_each(|note| app.output.print_note(note));
@@ -132,7 +136,7 @@ fn is_role_refusal(refused: &client::Refused) -> bool {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum SendMode {
-    Apply,
+    Apply { accept_loss: bool },
     DryRun,
     CompareOnly,
 }
@@ -144,7 +148,8 @@ async fn send_resources(
     declared: &[LocatedResource],
     mode: SendMode,
 ) -> Result<Vec<Change>, CommandError> {
-    let (dry_run, compare_only) = (mode != SendMode::Apply, mode == SendMode::CompareOnly);
+    let (dry_run, compare_only) = (!matches!(mode, SendMode::Apply { .. }), mode == SendMode::CompareOnly);
+    let accept_loss = mode == SendMode::Apply { accept_loss: true };
     let batches = split_into_batches(declared, dry_run)?;
     if let Some(field) = declared.iter().find_map(|located| find_level_4_field(&located.resource)) {
         check_level_4(client, field).await?;
@@ -155,14 +160,20 @@ async fn send_resources(
     {
         let resources = single_batch.concat().into_iter().map(|located| located.resource).collect();
         let validated = client
-            .apply_resources(ApplyRequest { resources, dry_run: true, brief: true, compare_only })
+            .apply_resources(ApplyRequest {
+                resources,
+                dry_run: true,
+                brief: true,
+                compare_only,
+                accept_loss,
+            })
             .await;
         validated.map_err(|error| locate_refusal(error, declared, 0, declared.len()))?;
     }
     let mut changes = Vec::with_capacity(declared.len());
     for batch in batches {
         let resources = batch.iter().map(|located| located.resource.clone()).collect();
-        let request = ApplyRequest { resources, dry_run, brief: false, compare_only };
+        let request = ApplyRequest { resources, dry_run, brief: false, compare_only, accept_loss };
         let response = client
             .apply_resources(request)
             .await

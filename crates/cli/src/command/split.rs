@@ -108,7 +108,7 @@ impl CredentialSplit<'_> {
         if resources.is_empty() {
             return Ok(Vec::new());
         }
-        let request = v1::ApplyRequest { resources, dry_run: true, brief: false, compare_only: false };
+        let request = v1::ApplyRequest { resources, dry_run: true, ..Default::default() };
         let changes = self.client.apply_resources(request).await?.changes;
         let users: Vec<&String> = plan.moves.iter().flat_map(|migration| &migration.usernames).collect();
         // Other notes are only advice, or also turn up in the check of the shared credential.

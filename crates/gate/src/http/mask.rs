@@ -1,24 +1,20 @@
 //! Masks a login's secrets in upstream responses. Each byte of a secret becomes an asterisk, so lengths do not change.
 
-use base64::{Engine as _, engine::general_purpose::STANDARD_NO_PAD};
 use bytes::Bytes;
 use memchr::memmem;
-use secrecy::{ExposeSecret as _, SecretSlice};
+use secrecy::ExposeSecret as _;
+use text::{escapes::EscapeLayers, redaction::Redactor};
 
-use super::{escapes::EscapeLayers, template};
+use super::template;
 use crate::{Refusal, session::UpstreamLogin};
 
-/// Shorter fragments of a secret would match unrelated text.
-const MIN_PART_BYTES: usize = 8;
 /// The longest form of one escaped byte that a stream is searched for, such as `\u0026#x002F;`.
 const MAX_ESCAPE_BYTES: usize = 16;
 /// If a paused stream ends with this many bytes of a secret, they are held back until the rest arrives.
 const PREFIX_BYTES: usize = 4;
 
 #[derive(Clone, Default)]
-pub struct SecretMask {
-    patterns: Vec<SecretSlice<u8>>,
-}
+pub struct SecretMask(Redactor);
 
 /// Masks a stream, in which a secret may span chunks.
 ///
@@ -50,41 +46,19 @@ impl SecretMask {
         referenced_fields.filter_map(|field| secret(&field)).for_each(|value| mask.add(value));
         if let Some(password) = secret("password") {
             mask.add(password);
-            mask.add_pattern(login.fill_template("{{basic}}")?.expose_secret().trim_end_matches('='));
+            mask.0.add_pattern(login.fill_template("{{basic}}")?.expose_secret().trim_end_matches('='));
         }
-        login.secrets().for_each(|secret| mask.add_fragments(secret.expose_secret()));
+        login.secrets().for_each(|secret| mask.0.add_fragments(secret.expose_secret()));
         Ok(mask)
     }
 
     pub(crate) fn add(&mut self, secret: &str) {
-        self.add_pattern(secret);
-        self.add_pattern(&secret.replace(' ', "+"));
-        self.add_pattern(&STANDARD_NO_PAD.encode(secret));
-    }
-
-    /// Adds the fragments of a secret that appear in a log that is read line by line, or in a base64-encoded file.
-    fn add_fragments(&mut self, secret: &str) {
-        // In a longer text, a secret starts at one of three offsets in a base64 group. Match its complete groups.
-        let encoded = (0..3).filter_map(|skipped| {
-            let rest = secret.as_bytes().get(skipped..)?;
-            Some(STANDARD_NO_PAD.encode(&rest[..rest.len() / 3 * 3]))
-        });
-        let parts = secret.lines().map(str::to_owned).chain(encoded);
-        parts.filter(|part| part.len() >= MIN_PART_BYTES).for_each(|part| self.add_pattern(&part));
-    }
-
-    /// A secret may itself contain what looks like an escape, which is then decoded along with the real ones.
-    fn add_pattern(&mut self, pattern: &str) {
-        for text in EscapeLayers::new(pattern.as_bytes()).texts() {
-            if !text.is_empty() && self.patterns().all(|known| known != text) {
-                self.patterns.push(text.to_vec().into());
-            }
-        }
+        self.0.add_whole(secret);
     }
 
     #[must_use]
     pub const fn is_empty(&self) -> bool {
-        self.patterns.is_empty()
+        self.0.is_empty()
     }
 
     #[must_use]
@@ -106,19 +80,7 @@ impl SecretMask {
 
     /// Returns whether `text` contains a secret.
     fn overwrite(&self, text: &[u8], masked: &mut [u8]) -> bool {
-        let (layers, mut is_found) = (EscapeLayers::new(text), false);
-        for (depth, text) in layers.texts().enumerate() {
-            for pattern in self.patterns() {
-                let mut from = 0;
-                while let Some(start) = memmem::find(&text[from..], pattern).map(|found| from + found) {
-                    let [first, end] =
-                        [start, start + pattern.len()].map(|offset| layers.original_offset(depth, offset));
-                    masked[first..end].fill(b'*');
-                    (from, is_found) = (start + 1, true);
-                }
-            }
-        }
-        is_found
+        self.0.mark(text, masked, b'*')
     }
 
     /// Returns the offset at which a possibly incomplete secret starts.
@@ -141,7 +103,7 @@ impl SecretMask {
     }
 
     fn patterns(&self) -> impl Iterator<Item = &[u8]> {
-        self.patterns.iter().map(|pattern| pattern.expose_secret())
+        self.0.patterns()
     }
 }
 
@@ -184,6 +146,8 @@ impl StreamMask {
 
 #[cfg(test)]
 mod tests {
+    use base64::{Engine as _, engine::general_purpose::STANDARD_NO_PAD};
+
     use super::*;
 
     const KEY: &str = "Zm9y+Qml/Tm==";
@@ -239,7 +203,7 @@ mod tests {
     #[test]
     fn a_secret_is_hidden_in_single_lines_and_in_base64_files() {
         let (secret, mut mask) = ("first-line-of-it\nsecond-line-of-it", SecretMask::default());
-        mask.add_fragments(secret);
+        mask.0.add_fragments(secret);
         assert_eq!(mask.apply(b"key: second-line-of-it"), b"key: *****************");
         for before in ["", "K", "K=", "KE="] {
             let file = mask.apply(STANDARD_NO_PAD.encode(format!("{before}{secret} and more")).as_bytes());

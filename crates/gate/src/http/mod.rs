@@ -5,7 +5,6 @@ mod caller_settings;
 mod coding;
 mod connection;
 mod error;
-mod escapes;
 mod filter;
 mod forwarded;
 #[cfg(any(test, feature = "fuzz"))]

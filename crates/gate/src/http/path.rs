@@ -1,7 +1,8 @@
 //! Normalizes request paths when a policy reads them. The upstream receives the same normalized path. Paths that
 //! servers interpret in different ways are refused.
 
-use super::escapes::hex_bytes;
+use text::escapes::hex_bytes;
+
 use crate::{Refusal, RefusalCause};
 
 const MAX_BYTES: usize = 4096;

@@ -296,13 +296,14 @@ impl State {
             return None;
         }
         let version = |number: u32| self.versions.get(&(credential.name.clone(), number));
-        let reads = self
-            .identity_activities
-            .get(&credential.identity)
-            .and_then(|activity| activity.read_by.get(&credential.name));
-        let live = reads
-            .into_iter()
-            .flatten()
+        let activity = self.identity_activities.get(&credential.identity);
+        let latest =
+            activity.and_then(|activity| activity.read_by.get(&credential.name)).into_iter().flatten();
+        let earlier = activity.into_iter().flat_map(|activity| &activity.also_read);
+        let earlier =
+            earlier.filter(|(name, ..)| *name == credential.name).map(|(_, person, number)| (person, number));
+        let live = latest
+            .chain(earlier)
             .filter(|(_, number)| version(**number).is_some_and(|version| version.state.is_live()));
         let reader =
             live.filter_map(|(person, _)| self.departures.get(person)).min_by_key(|departure| departure.at);

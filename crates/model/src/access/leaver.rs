@@ -6,7 +6,7 @@ use super::{
     directory::{DirectoryUser, EarlierName, is_same_name},
     token::{Role, Token, TokenTerms},
 };
-use crate::{State, time::Time};
+use crate::{State, level::Level, time::Time};
 
 /// The names of one person.
 pub(super) struct DepartedPerson {
@@ -89,13 +89,16 @@ impl State {
 
     /// Whether a token belongs to a person, and so is revoked when they leave. This takes heuristics, because people
     /// and machines share one namespace, and a token's principal defaults to the token's name.
-    pub(super) fn is_personal_token(&self, token: &Token) -> bool {
+    pub fn is_personal_token(&self, token: &Token) -> bool {
         let principal = token.principal.as_str();
         match token.role {
+            _ if token.is_personal => true,
             Role::Operator | Role::Approver | Role::Auditor => true,
-            // A cluster's first token and spare admin tokens act under their own names and have fixed lifetimes.
+            // A cluster's first token and spare admin tokens act under their own names and have fixed lifetimes. From
+            // level 5 on, a token that expires counts as a spare one only if it was issued with a reason.
             Role::Admin => {
                 !token.acts_under_own_name()
+                    || self.level() >= Level::FIFTH && token.expires.is_some() && token.reason.is_empty()
                     || token.terms != TokenTerms::Fixed
                     || self.has_known_person(token)
                     || self.identities.values().any(|identity| is_same_name(&identity.owner, principal))
@@ -115,6 +118,16 @@ impl State {
             }
             Role::Worker => false,
         }
+    }
+
+    /// Whether a person reads with this consumer token. Such reads count as theirs from level 5 on.
+    #[must_use]
+    pub fn is_held_by_person(&self, token: &str) -> bool {
+        let token = token.parse().ok().and_then(|name| self.tokens.get(&name));
+        self.level() >= Level::FIFTH
+            && token.is_some_and(|token| {
+                token.is_personal || token.principal.contains('@') && self.is_personal_token(token)
+            })
     }
 
     /// Whether something other than the token itself shows that its principal is a person.

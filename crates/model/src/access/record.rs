@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     State,
     apply::Apply,
+    command::split_actor,
     name::{ConsumerName, CredentialName},
     outcome::{CommandEffect, CommandOutcome},
     refusal::{Code, Refusal},
@@ -57,6 +58,8 @@ impl RecordSecretRead {
 }
 
 impl Apply for RecordSecretRead {
+    const NEEDS_REQUESTER: bool = true;
+
     fn object(&self) -> String {
         format!("credential/{}", self.credential)
     }
@@ -74,9 +77,12 @@ impl Apply for RecordSecretRead {
             let identity = credential.identity.clone();
             state.record_identity_use(&identity);
         }
-        match &self.reader {
-            Some(reader) => state.record_read_by_consumer(&self.credential, reader),
-            None => state.record_read_by_person(&self.credential, self.version, actor),
+        if let Some(reader) = &self.reader {
+            state.record_read_by_consumer(&self.credential, reader);
+        }
+        let (principal, token) = split_actor(actor);
+        if self.reader.is_none() || token.is_some_and(|token| state.is_held_by_person(token)) {
+            state.record_read_by_person(&self.credential, self.version, principal);
         }
         Ok(CommandEffect::Unchanged)
     }

@@ -63,6 +63,7 @@ impl Token {
     #[must_use]
     pub fn is_refreshable(&self) -> bool {
         match self.role {
+            _ if self.is_personal => false,
             Role::Consumer => !self.is_exchanged_for_consumer(),
             Role::Backup => true,
             Role::Scanner => !self.is_exchanged(),
@@ -97,6 +98,7 @@ impl Token {
             return (is_due && self.is_live(now) && Some(renewed) > self.expires).then_some(renewed);
         }
         let renewal_window = match self.role {
+            _ if self.is_personal => return None,
             // The workload has to show a valid proof again.
             Role::Consumer if self.is_exchanged_for_consumer() => return None,
             Role::Consumer => caps::TOKEN_RENEWAL_WINDOW,

@@ -50,6 +50,9 @@ pub struct Token {
     /// The secrets with their own expiries, once one was replaced or extended. Until then, `hash` is the only one.
     #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_4")]
     pub secrets: Vec<TokenSecret>,
+    /// Whether it has a machine's role, but was issued to a person. Its holder cannot extend it.
+    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_5")]
+    pub is_personal: bool,
 }
 
 /// How a token was obtained, and how its expiry behaves.
@@ -243,7 +246,7 @@ impl Apply for IssueToken {
         if !prunes_before_checks {
             state.prune_exchanged_tokens();
         }
-        let token = Token {
+        let mut token = Token {
             name: self.name.clone(),
             principal: self.principal.clone(),
             role: self.role,
@@ -261,7 +264,10 @@ impl Apply for IssueToken {
             identity: self.identity.clone(),
             terms: self.terms.clone(),
             secrets: Vec::new(),
+            is_personal: false,
         };
+        token.is_personal =
+            state.level() >= Level::FIFTH && token.is_refreshable() && state.is_personal_token(&token);
         if let Some((_, identity)) = self.exchanged_consumer() {
             state.record_identity_use(identity);
         }

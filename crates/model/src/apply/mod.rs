@@ -94,14 +94,22 @@ pub(crate) fn apply(state: &mut State, stamped: &StampedCommand) -> CommandOutco
 }
 
 fn apply_without_key(state: &mut State, stamped: &StampedCommand) -> CommandOutcome {
+    let inner = |command: &Command| StampedCommand {
+        at: stamped.at,
+        actor: stamped.actor.clone(),
+        command: command.clone(),
+    };
     if let Command::IfGeneration(conditional) = &stamped.command
         && conditional.check(state).is_ok()
     {
-        let command = Command::clone(&conditional.command);
-        return apply_without_key(
-            state,
-            &StampedCommand { at: stamped.at, actor: stamped.actor.clone(), command },
-        );
+        return apply_without_key(state, &inner(&conditional.command));
+    }
+    if let Command::IfUnchanged(conditional) = &stamped.command
+        && conditional.holds(state)
+    {
+        let effect = apply_without_key(state, &inner(&conditional.command))?;
+        conditional.record_progress(state);
+        return Ok(effect);
     }
     let outcome = state.apply_and_audit(stamped);
     state.append_ledger_entries(stamped, || stamped.command.detail());
@@ -110,15 +118,20 @@ fn apply_without_key(state: &mut State, stamped: &StampedCommand) -> CommandOutc
 
 impl State {
     /// Applies a declaration to a scratch copy of the state, to learn its outcome and the resulting resources. It leaves
-    /// out the audit record and the ledger entries, so the copy must not be stored.
+    /// out the audit record and the ledger entries, and records the provenance at every level, so the copy must not be
+    /// stored.
     pub fn simulate(&mut self, at: Time, actor: &str, command: &Command) -> CommandOutcome {
         self.counters.now = self.counters.now.max(at);
-        self.transition(command, actor)
+        self.transition(command, actor, true)
     }
 
-    fn transition(&mut self, command: &Command, actor: &str) -> CommandOutcome {
+    fn transition(&mut self, command: &Command, actor: &str, records_provenance: bool) -> CommandOutcome {
+        let provenance = records_provenance.then(|| self.plan_provenance(command, actor)).flatten();
         let effect =
             command.apply(self, if command.needs_requester() { actor } else { split_actor(actor).0 })?;
+        if let Some(update) = provenance {
+            self.update_provenance(update);
+        }
         if command.removes() {
             self.remove_labels(&command.object());
             self.remove_generation(&command.object());
@@ -141,7 +154,8 @@ impl State {
         }
         let before = self.content_digest();
         let authorized = decision.as_ref().map_or(Ok(()), |decision| decision.check(self));
-        let outcome = authorized.and_then(|()| self.transition(command, &stamped.actor));
+        let outcome =
+            authorized.and_then(|()| self.transition(command, &stamped.actor, self.level() >= Level::FIFTH));
         let mut detail = command.detail();
         let refusal_code = match &outcome {
             Ok(effect) => {

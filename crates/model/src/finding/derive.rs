@@ -55,6 +55,7 @@ impl<'a> FindingSearch<'a> {
                 self.open_rotations().filter_map(move |rotation| self.key_rotation_waiting(rotation)),
             ),
             Kind::RevokedKeyTrusted => Box::new(self.revoked_keys_trusted()),
+            Kind::DestinationUnapproved => Box::new(self.destinations_unapproved()),
             Kind::SecretLeaked => Box::new(self.secrets_leaked().chain(self.recorded_findings(kind))),
             Kind::WorkerMissing => Box::new(self.workers_missing()),
             Kind::NodeAway => Box::new(self.nodes_unreachable()),

@@ -230,6 +230,8 @@ kinds! {
         "The old key stays trusted, and no further rotation can start.";
     RevokedKeyTrusted = "revoked-key-trusted", Critical, "revoked keys may still be trusted",
         "Anyone who has the key can forge what these verifiers accept.";
+    DestinationUnapproved = "destination-unapproved", Warning, "secrets go where no admin has approved",
+        "An operator may be able to read the secrets.";
 }
 
 impl Kind {

@@ -16,6 +16,7 @@ mod approval;
 mod breakglass;
 mod delay;
 mod derive;
+mod destination;
 mod ending;
 mod envelope;
 mod expiry;

@@ -4,6 +4,7 @@
 //! Nothing is recorded until the cluster has a fingerprint key (docs/internals/keys.md).
 
 mod commands;
+mod ended;
 mod record;
 
 use std::fmt;
@@ -11,6 +12,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 pub use self::commands::{AddFingerprintKey, AttachFingerprints, FingerprintedValue};
+pub use self::ended::EndedValue;
 pub(crate) use self::record::RemovedSubject;
 use crate::{
     State,

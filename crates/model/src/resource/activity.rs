@@ -1,6 +1,6 @@
 //! Observed facts about an identity: last use, risk level, last review, and who has read its secrets.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -15,6 +15,7 @@ use crate::{
     outcome::{CommandEffect, CommandOutcome},
     refusal::Code,
     resource::identity::Identity,
+    stored,
     table::Row,
     time::{Span, Time},
 };
@@ -31,8 +32,11 @@ pub struct IdentityActivity {
     pub review: Option<CompletedReview>,
     /// The consumer that reads each of its credentials.
     pub readers: BTreeMap<CredentialName, ConsumerName>,
-    /// For each credential, the people who have read it (in lower case) and the newest version that they saw.
+    /// For each credential, the people who have read it (in lower case) and the version that they saw last.
     pub read_by: BTreeMap<CredentialName, BTreeMap<String, u32>>,
+    /// The versions that people saw besides the one in `read_by`, while those may still work.
+    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_5")]
+    pub also_read: BTreeSet<(CredentialName, String, u32)>,
 }
 
 impl Row for IdentityActivity {
@@ -209,10 +213,17 @@ impl State {
             .versions_of(credential)
             .find(|version| version.state.is_live())
             .map_or(version, |version| version.number);
+        let keeps_earlier_reads = self.level() >= Level::FIFTH;
         self.update_activity(&stored.identity.clone(), |activity| {
             let people = activity.read_by.entry(credential.clone()).or_default();
             people.retain(|_, read_version| *read_version >= oldest);
-            people.insert(person.to_lowercase(), version);
+            let earlier = people.insert(person.to_lowercase(), version).filter(|earlier| *earlier != version);
+            if keeps_earlier_reads {
+                activity.also_read.retain(|(name, _, number)| name != credential || *number >= oldest);
+                activity
+                    .also_read
+                    .extend(earlier.map(|number| (credential.clone(), person.to_lowercase(), number)));
+            }
         });
     }
 

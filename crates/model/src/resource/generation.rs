@@ -170,24 +170,40 @@ impl State {
 }
 
 /// Encodes a command within a command as its number and its bytes.
-mod inner_command {
+pub(super) mod inner_command {
     use serde::{Deserialize as _, Deserializer, Serialize as _, Serializer, de::Error as _};
     use serde_bytes::ByteBuf;
 
     use crate::command::Command;
 
-    /// The number of [`super::IfGeneration`]. Nesting it would allow unbounded recursion.
+    /// The numbers of the commands that contain others. Nesting them freely would allow unbounded recursion.
     const IF_GENERATION_TAG: u16 = 171;
+    const IF_UNCHANGED_TAG: u16 = 720;
 
-    pub(super) fn serialize<S: Serializer>(command: &Command, to: S) -> Result<S::Ok, S::Error> {
+    pub(crate) fn serialize<S: Serializer>(command: &Command, to: S) -> Result<S::Ok, S::Error> {
         (command.tag(), ByteBuf::from(command.encode_body())).serialize(to)
     }
 
     pub(super) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Box<Command>, D::Error> {
-        match <(u16, ByteBuf)>::deserialize(from)? {
-            (IF_GENERATION_TAG, _) => Err(D::Error::custom("conditional commands cannot be nested")),
-            (tag, body) => Command::decode_body(tag, &body).map(Box::new).map_err(D::Error::custom),
+        deserialize_except(from, &[IF_GENERATION_TAG, IF_UNCHANGED_TAG])
+    }
+
+    /// Also accepts an [`super::IfGeneration`].
+    pub(crate) fn deserialize_conditional<'de, D: Deserializer<'de>>(
+        from: D,
+    ) -> Result<Box<Command>, D::Error> {
+        deserialize_except(from, &[IF_UNCHANGED_TAG])
+    }
+
+    fn deserialize_except<'de, D: Deserializer<'de>>(
+        from: D,
+        refused: &[u16],
+    ) -> Result<Box<Command>, D::Error> {
+        let (tag, body) = <(u16, ByteBuf)>::deserialize(from)?;
+        if refused.contains(&tag) {
+            return Err(D::Error::custom("conditional commands cannot be nested"));
         }
+        Command::decode_body(tag, &body).map(Box::new).map_err(D::Error::custom)
     }
 }
 

@@ -307,8 +307,12 @@ impl State {
         if kind == ResourceKind::Credential {
             affected.credentials.extend(name.parse::<CredentialName>().ok());
         }
+        let resource = format!("{}/{name}", kind.as_str());
+        if self.level() >= crate::level::Level::FIFTH {
+            self.update_provenance(self.plan_removal(resource.clone()));
+        }
         self.remove_row(kind, name);
-        self.remove_generation(&format!("{}/{name}", kind.as_str()));
+        self.remove_generation(&resource);
     }
 
     fn replay_cursor(&mut self, cursor: &ConsumerCursor) {

@@ -100,5 +100,4 @@ macro_rules! fields_of_level {
 }
 
 fields_of_level!(level_4 = Level::FOURTH);
-#[cfg(test)]
-fields_of_level!(level_5 = Level(5));
+fields_of_level!(level_5 = Level::FIFTH);

@@ -5,10 +5,11 @@ use std::sync::{Arc, Mutex, PoisonError};
 use model::{
     State,
     access::token::Role,
-    command::{Command, IfGeneration, actor_with_token, with_idempotency_key},
+    command::{Command, IfGeneration, IfUnchanged, actor_with_token, with_idempotency_key},
     level::Level,
     outcome::CommandEffect,
     refusal::Code,
+    resource::if_unchanged::AuthorizationBasis,
     time::Time,
 };
 use tokio::sync::OwnedSemaphorePermit;
@@ -29,6 +30,26 @@ const IDEMPOTENCY_KEY: &str = "idempotency-key";
 const MAX_IDEMPOTENCY_KEY_BYTES: usize = 255;
 /// How many times a command is evaluated at most if the policies keep changing.
 const MAX_POLICY_EVALUATIONS: usize = 5;
+
+/// What must hold when a command is applied.
+#[derive(Default)]
+pub(crate) struct Conditions {
+    /// A resource, as `kind/name`, and its generation.
+    pub generation: Option<(String, u64)>,
+    pub basis: Option<AuthorizationBasis>,
+}
+
+impl Conditions {
+    fn wrap(&self, mut command: Command) -> Command {
+        if let Some((resource, generation)) = self.generation.clone() {
+            command = IfGeneration { resource, generation, command: Box::new(command) }.into();
+        }
+        match self.basis {
+            Some(basis) => IfUnchanged { basis, command: Box::new(command) }.into(),
+            None => command,
+        }
+    }
+}
 
 pub struct ApiCall {
     pub context: Arc<ServiceContext>,
@@ -104,6 +125,10 @@ impl ApiCall {
         *self.object.lock().unwrap_or_else(PoisonError::into_inner) = format!("{kind}/{name}");
     }
 
+    pub(crate) fn is_admin(&self) -> bool {
+        self.caller.role == Role::Admin
+    }
+
     /// The time against which expiries are checked.
     pub fn now(&self) -> Time {
         self.context.consensus.now()
@@ -124,16 +149,16 @@ impl ApiCall {
 
     /// Commits a command in the caller's name.
     pub async fn propose(&self, command: impl Into<Command>) -> Result<CommandEffect, CallError> {
-        self.propose_with_key("", None, command.into()).await
+        self.propose_with_key("", Conditions::default(), command.into()).await
     }
 
-    /// Commits a command. With a precondition, it applies only if that resource (`kind/name`) has that generation.
+    /// Commits a command that applies only under these conditions.
     pub(crate) async fn propose_if(
         &self,
-        precondition: Option<(String, u64)>,
+        conditions: Conditions,
         command: Command,
     ) -> Result<CommandEffect, CallError> {
-        self.propose_with_key("", precondition, command).await
+        self.propose_with_key("", conditions, command).await
     }
 
     /// Commits a command at most once per idempotency key.
@@ -141,13 +166,13 @@ impl ApiCall {
         if !self.idempotency_key.is_empty() {
             self.check_idempotency_key(&self.local_state())?;
         }
-        self.propose_with_key(&self.idempotency_key, None, command.into()).await
+        self.propose_with_key(&self.idempotency_key, Conditions::default(), command.into()).await
     }
 
     async fn propose_with_key(
         &self,
         key: &str,
-        precondition: Option<(String, u64)>,
+        conditions: Conditions,
         command: Command,
     ) -> Result<CommandEffect, CallError> {
         let mut state = self.local_state();
@@ -166,13 +191,7 @@ impl ApiCall {
             if !key.is_empty() {
                 actor = with_idempotency_key(&actor, key);
             }
-            let proposal = match precondition.clone() {
-                Some((resource, generation)) => {
-                    IfGeneration { resource, generation, command: Box::new(command.clone()) }.into()
-                }
-                None => command.clone(),
-            };
-            match self.context.consensus.propose(actor, proposal).await? {
+            match self.context.consensus.propose(actor, conditions.wrap(command.clone())).await? {
                 Err(refusal) if refusal.code == Code::PoliciesChanged => state = self.current_state().await?,
                 outcome => return outcome.map_err(CallError::RefusedByModel),
             }

@@ -76,6 +76,8 @@ pub struct ServiceParts {
     pub(crate) lookup_budget: LookupBudget,
     /// Serializes the adoptions of one login from a store. The password's id selects the lock.
     pub(crate) adoption_locks: [tokio::sync::Mutex<()>; 32],
+    /// Serializes the commits of operators' declarations, which would otherwise keep invalidating each other.
+    pub(crate) operator_commits: tokio::sync::Mutex<()>,
     pub feed_batches: FeedBatches,
     pub(crate) issuers: IssuerRegistry,
     pub policy_evaluator: PolicyEvaluator,
@@ -115,6 +117,7 @@ impl ServiceContext {
             refusals: Arc::default(),
             repeated_reads: SharedReadCounter::default(),
             adoption_locks: Default::default(),
+            operator_commits: Default::default(),
             lookup_budget: LookupBudget::default(),
             stream_limit: StreamLimit::new(&limits),
             read_limit: ConcurrencyLimit::new(&limits),

@@ -1,6 +1,9 @@
 //! Serves key rings: to consumers according to their role, and to the public as a JSON Web Key Set.
 
-use std::time::{Duration, Instant};
+use std::{
+    collections::BTreeSet,
+    time::{Duration, Instant},
+};
 
 use api::v1;
 use model::{
@@ -68,8 +71,12 @@ pub(super) async fn read_ring(
         None => call.caller.role == Role::Admin,
     };
     let (ring, rendered) = render_ring(&call.context, state, credential, is_signer)?;
-    if let Some((number, _)) = ring.keys.first() {
-        record_read(call, state, name, *number).await?;
+    // A person's departure exposes each key that they saw. The oldest comes first, because below feature level 5 only
+    // the last read is remembered.
+    let is_person = call.caller.consumer.is_none() || state.is_held_by_person(call.caller.token.as_str());
+    let keys = ring.keys.iter().take(if is_person { usize::MAX } else { 1 });
+    for number in keys.map(|(number, _)| *number).collect::<BTreeSet<_>>() {
+        record_read(call, state, name, number).await?;
     }
     let secrets =
         rendered.secrets.iter().map(|(field, secret)| (field.to_owned(), secret.expose_secret().to_owned()));

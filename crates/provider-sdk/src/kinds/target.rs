@@ -18,7 +18,11 @@ use crate::{
     key_ring::{InvalidValueError, KeyRing, RenderedRing},
     kinds::registry,
     params::{KindDescription, ParamError},
+    secret::PASSWORD,
 };
+
+/// A shorter password can be guessed.
+const MIN_PASSWORD_CHARS: usize = 8;
 
 /// A target does not support a rotation strategy.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -107,6 +111,11 @@ pub trait TargetKind: Send + Sync {
         Ok(())
     }
 
+    /// Whether the target works with access that the node has, such as its cloud identity or its programs.
+    fn uses_ambient_credentials(&self, target: &Target) -> bool {
+        self.description().uses_ambient_credentials(target.admin.is_some())
+    }
+
     /// Checks that the strategy can be run at a target.
     fn check_strategy(&self, target: &Target, strategy: &Strategy) -> Result<(), StrategyError>;
 
@@ -129,6 +138,12 @@ pub trait TargetKind: Send + Sync {
     /// Parses the value that a new credential adopts.
     fn import_value(&self, _: &Target, text: &SecretString) -> Result<Material, InvalidValueError> {
         Ok(text.clone().into())
+    }
+
+    /// Describes why an imported value is too weak, if it is.
+    fn weakness(&self, value: &Material) -> Option<String> {
+        let is_short = (1..MIN_PASSWORD_CHARS).contains(&value.get(PASSWORD).chars().count());
+        is_short.then(|| format!("it has fewer than {MIN_PASSWORD_CHARS} characters"))
     }
 
     /// The fields of a value that are not secret, such as a certificate.

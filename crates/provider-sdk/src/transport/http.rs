@@ -274,13 +274,9 @@ impl ParsedResponse {
         if self.status.is_success() {
             return self;
         }
-        for secret in secrets.into_iter().map(str::trim).filter(|secret| secret.len() >= 8) {
-            let quoted = Zeroizing::new(Value::from(secret).to_string());
-            for form in [&quoted[1..quoted.len() - 1], secret] {
-                self.body =
-                    Zeroizing::new(String::from_utf8_lossy(&self.body).replace(form, "…").into_bytes());
-            }
-        }
+        let secrets = secrets.into_iter().filter(|secret| secret.trim().len() >= 8);
+        self.body =
+            Zeroizing::new(crate::secret::redact(&String::from_utf8_lossy(&self.body), secrets).into_bytes());
         self
     }
 

@@ -76,6 +76,12 @@ impl TargetKind for CertificateKind {
         self.docs
     }
 
+    /// The programs that answer a challenge run on the node, and may have access of their own.
+    fn uses_ambient_credentials(&self, target: &Target) -> bool {
+        target.params.contains_key("programs")
+            || self.description.uses_ambient_credentials(target.admin.is_some())
+    }
+
     fn check(&self, target: &Target) -> Result<(), ParamError> {
         if !target.break_glass_roles.is_empty() {
             return Err(ParamError::invalid("breakGlassRoles", "a certificate has no temporary users"));

@@ -45,9 +45,9 @@ impl StoreKind for Exec {
         program::read_programs_param(Params::read(&store.params, &DESCRIPTION)?).map(drop)
     }
 
-    /// Programs get no ambient credentials.
+    /// The programs run on the node, and may have access of their own.
     fn uses_ambient_credentials(&self, _: &DeclaredStore, _: bool) -> bool {
-        false
+        true
     }
 
     fn check_path(&self, path: &str) -> Result<(), SecretPathError> {

@@ -55,6 +55,11 @@ impl TargetKind for Exec {
         ExecSettings::parse(&target.params)?.values.check_roles(target)
     }
 
+    /// The programs run on the node, and may have access of their own.
+    fn uses_ambient_credentials(&self, _: &Target) -> bool {
+        true
+    }
+
     fn check_strategy(&self, target: &Target, strategy: &Strategy) -> Result<(), StrategyError> {
         value_settings(target).check_strategy(strategy)
     }

@@ -2,10 +2,10 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use base64::{Engine as _, prelude::BASE64_STANDARD};
 use provider_sdk::{
     Effect, Fault, Material,
     http::{OutboundHttpClient, ParsedResponse},
+    secret::redact,
 };
 use reqwest::{
     RequestBuilder, StatusCode,
@@ -156,18 +156,14 @@ impl TargetApiClient {
     pub fn redact(&self, request: &RequestSpec, variables: &[(&'static str, &str)], text: &str) -> String {
         let passwords = variables.iter().filter(|(name, _)| ["password", "random"].contains(name));
         let access = self.access.iter().map(|(_, secret)| secret.expose_secret());
-        let secrets = passwords.map(|(_, secret)| *secret).chain(access).filter(|secret| !secret.is_empty());
-        let mut encodings: Vec<_> = secrets
-            .flat_map(|secret| [secret.to_owned(), percent_encode(secret)])
-            .map(Zeroizing::new)
-            .collect();
-        if let Some((user, password)) = &request.basic
-            && let (Ok(user), Ok(password)) =
-                (self.fill_template(user, variables), self.fill_template(password, variables))
-        {
-            encodings.push(Zeroizing::new(BASE64_STANDARD.encode(format!("{}:{}", *user, *password))));
-        }
-        encodings.iter().fold(text.to_owned(), |text, encoding| text.replace(encoding.as_str(), "…"))
+        let basic = request.basic.as_ref().and_then(|(user, password)| {
+            let [user, password] = [user, password].map(|part| self.fill_template(part, variables).ok());
+            Some(Zeroizing::new(format!("{}:{}", *user?, *password?)))
+        });
+        redact(
+            text,
+            passwords.map(|(_, secret)| *secret).chain(access).chain(basic.as_deref().map(String::as_str)),
+        )
     }
 }
 

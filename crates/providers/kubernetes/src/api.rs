@@ -7,14 +7,13 @@ mod list;
 
 use std::collections::BTreeMap;
 
-use base64::{Engine as _, prelude::BASE64_STANDARD};
 use k8s_openapi::{ByteString, api::core::v1::Secret};
 use kube::core::{
     ObjectMeta, Request, Resource as _, Status,
     params::{GetParams, Patch, PatchParams},
 };
 use provider_sdk::{
-    Fault, Material,
+    Fault,
     bundle::Bundle,
     http::{OutboundHttpClient, ParsedResponse},
     secret::redact_secrets,
@@ -148,14 +147,9 @@ fn fault_from_reply(reply: &ParsedResponse, bundle: Option<&Bundle>) -> Fault {
             conflicts.join(", ")
         ));
     }
-    let secrets: Vec<_> =
-        bundle.iter().flat_map(|bundle| [&bundle.login.material, &bundle.extra_keys]).collect();
-    let encoded = |(name, secret): (&str, &SecretString)| {
-        (name.to_owned(), BASE64_STANDARD.encode(secret.expose_secret()).into())
-    };
-    let encoded: Vec<_> = secrets.iter().map(|secrets| Material::new(secrets.iter().map(encoded))).collect();
+    let secrets = bundle.iter().flat_map(|bundle| [&bundle.login.material, &bundle.extra_keys]);
     let message = if message.is_empty() { "no reason is given" } else { &message };
-    let fault = reply.to_fault(&redact_secrets(message, secrets.into_iter().chain(&encoded)));
+    let fault = reply.to_fault(&redact_secrets(message, secrets));
     match reply.status {
         StatusCode::FORBIDDEN => {
             fault.with_advice("a Role has to allow `get`, `create` and `patch` for `secrets` there")

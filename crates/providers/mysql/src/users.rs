@@ -420,7 +420,7 @@ impl UserManager<'_> {
                 self.session.query("SHOW WARNINGS").await.unwrap_or_default();
             fault = errors::with_warnings(fault, &warnings);
         }
-        fault.message = fault.message.replace(login.password(), "…");
+        fault.message = provider_sdk::secret::redact(&fault.message, [login.password()]);
         Err(fault)
     }
 }

@@ -64,7 +64,7 @@ pub fn classify_password_error(error: &tokio_postgres::Error, login: &Login, for
         return Fault::rejected(format!("role `{name}` does not exist: create it with its grants first"));
     }
     let mut fault = errors::classify_write_error(error);
-    fault.message = fault.message.replace(login.password(), "…");
+    fault.message = provider_sdk::secret::redact(&fault.message, [login.password()]);
     if form == PasswordForm::Hashed && errors::may_need_plaintext(error) {
         return fault
             .with_advice("if the server does not accept hashed passwords, declare `password_form: plain`");

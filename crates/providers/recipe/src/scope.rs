@@ -1,11 +1,10 @@
 //! The variables of one operation. Evaluates templates over them, and tracks the secrets that messages must not show.
 
-use std::{cmp::Reverse, collections::BTreeMap, fmt::Display};
+use std::{collections::BTreeMap, fmt::Display};
 
-use base64::prelude::{BASE64_STANDARD, Engine as _};
 use minijinja::{Error, Value, value::ValueKind};
 use provider_sdk::{Fault, http::one_line_excerpt};
-use text::placeholder::percent_encode;
+use text::{placeholder::percent_encode, redaction::redact};
 use zeroize::Zeroizing;
 
 use crate::{
@@ -203,23 +202,17 @@ impl Scope {
 
     /// Registers a secret for redaction. If it is JSON, such as a key file, that includes its longer strings.
     pub fn hide(&mut self, secret: &str) {
-        let trimmed = secret.trim();
-        if trimmed.is_empty() || self.secrets.iter().any(|known| **known == trimmed) {
+        if self.secrets.iter().any(|known| **known == secret) {
             return;
         }
-        let json = serde_json::Value::from(trimmed).to_string();
-        let escaped = json[1..json.len() - 1].to_owned();
-        let forms = [trimmed.to_owned(), escaped, percent_encode(trimmed), BASE64_STANDARD.encode(secret)];
-        self.secrets.extend(forms.map(Zeroizing::new));
-        // Longest first, because one secret can contain another.
-        self.secrets.sort_by_key(|secret| Reverse(secret.len()));
+        self.secrets.push(Zeroizing::new(secret.to_owned()));
         if let Some(parts) = parse_json(secret.as_bytes()) {
             self.hide_derived(&parts);
         }
     }
 
     pub fn redact(&self, text: &str) -> String {
-        self.secrets.iter().fold(text.to_owned(), |text, secret| text.replace(secret.as_str(), "…"))
+        redact(text, self.secrets.iter().map(|secret| secret.as_str()))
     }
 
     /// Redacts a message, and adds where in the recipe it comes from.

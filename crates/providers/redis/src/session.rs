@@ -225,7 +225,7 @@ impl RedisSession {
         self.execute(&args).await.map_err(|mut fault| {
             // The error quotes the rejected rule, which may be a password hash.
             for rule in rules.iter().filter(|rule| rule.starts_with('#')) {
-                fault.message = fault.message.replace(rule.as_str(), "#…");
+                fault.message = provider_sdk::secret::redact(&fault.message, [rule.as_str()]);
             }
             fault
         })

@@ -15,6 +15,7 @@ use provider_sdk::{
     ValueOrigin,
     key_ring::{CHECK_URL_PREFIX, InvalidValueError, KeyRing, RenderedRing},
     params::{KindDescription, Param, ParamError, ParamType, Params},
+    secret::PASSWORD,
     target::{StrategyError, TargetKind, invalid_target_fault},
 };
 use secrecy::{ExposeSecret as _, SecretString};
@@ -27,6 +28,8 @@ use crate::{
 
 /// HS512 needs a key as long as its hash (RFC 7518, section 3.2).
 const MIN_SECRET_CHARS: u16 = 64;
+/// The same rule for HS256.
+const MIN_IMPORTED_BYTES: usize = 32;
 
 static DESCRIPTION: KindDescription = KindDescription {
     name: "signing-key",
@@ -118,6 +121,12 @@ impl TargetKind for SigningKey {
     fn import_value(&self, target: &Target, text: &SecretString) -> Result<Material, InvalidValueError> {
         let settings = KeySettings::read(target).map_err(InvalidValueError::new)?;
         key::import(settings.algorithm, text.expose_secret(), settings.imported_kid)
+    }
+
+    fn weakness(&self, value: &Material) -> Option<String> {
+        (key::is_shared(value) && value.get(PASSWORD).len() < MIN_IMPORTED_BYTES).then(|| {
+            format!("it has fewer than {MIN_IMPORTED_BYTES} bytes, so anyone with a signed token can try to guess it")
+        })
     }
 
     fn render_ring(&self, ring: &KeyRing, is_signer: bool) -> Result<RenderedRing, Fault> {

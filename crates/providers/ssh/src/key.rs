@@ -72,13 +72,14 @@ impl SshKey {
         self.private.fingerprint(HashAlg::Sha256).to_string()
     }
 
-    fn new(mut private: PrivateKey) -> Result<Self, SshKeyError> {
+    fn new(private: PrivateKey) -> Result<Self, SshKeyError> {
         let algorithm = private.algorithm();
         if !matches!(algorithm, Algorithm::Ed25519 | Algorithm::Ecdsa { .. } | Algorithm::Rsa { .. }) {
             return Err(SshKeyError::Unsupported(algorithm));
         }
-        // A comment can contain line breaks, which must not reach `authorized_keys`.
-        private.set_comment("");
+        // A comment can contain line breaks, which must not reach `authorized_keys`. Without it and the file's random
+        // check number, a key has only one form, by which it is recognized after its revocation.
+        let private = PrivateKey::new(private.key_data().clone(), "")?;
         Ok(Self { public: private.public_key().to_openssh()?, private: Arc::new(private) })
     }
 }

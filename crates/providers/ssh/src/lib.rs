@@ -91,6 +91,12 @@ impl TargetKind for Ssh {
         SshKey::parse(text.expose_secret()).and_then(|key| key.to_material()).map_err(InvalidValueError::new)
     }
 
+    fn weakness(&self, value: &Material) -> Option<String> {
+        let key = russh::keys::PublicKey::from_openssh(value.get(PUBLIC_KEY)).ok()?;
+        let bits = key.key_data().rsa()?.key_size();
+        (bits < 2048).then(|| format!("it is an RSA key of only {bits} bits"))
+    }
+
     fn public_fields(&self) -> &'static [&'static str] {
         &[PUBLIC_KEY]
     }

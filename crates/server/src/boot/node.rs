@@ -214,6 +214,7 @@ fn spawn_reconcilers(
     let key_lifetime = node.config.keys.data_key_lifetime();
     tasks.spawn(reconcile::data_keys::run(context.clone(), key_lifetime, shutdown.clone()));
     tasks.spawn(reconcile::fingerprints::run(context.clone(), shutdown.clone()));
+    tasks.spawn(reconcile::provenance::run(context.clone(), node.cluster.history().audit, shutdown.clone()));
     tasks.spawn(reconcile::retention::run(context.clone(), shutdown.clone()));
     let retention =
         archive::RetentionPolicy { config: node.config.history.clone(), archive: node.archive.clone() };

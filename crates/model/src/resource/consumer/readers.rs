@@ -48,6 +48,16 @@ impl Consumer {
 }
 
 impl State {
+    /// Whether a consumer's declaration lets it read a credential.
+    #[must_use]
+    pub fn is_readable_by(&self, credential: &Credential, consumer: &Consumer) -> bool {
+        let environment = &consumer.settings.environment;
+        consumer.may_read(credential)
+            && credential.settings.access_for.is_none()
+            && (!self.has_key_ring(credential) || consumer.holds_key_ring(credential))
+            && self.check_environment(&consumer.name, environment, credential, Code::PermissionDenied).is_ok()
+    }
+
     /// Returns the consumers that have read a credential and are still allowed to.
     #[must_use]
     pub fn readers_of(&self, credential: &Credential) -> BTreeSet<&ConsumerName> {

@@ -8,7 +8,6 @@ use api::{
 };
 use model::{
     State,
-    access::token::Role,
     command::{ForgetOldServers, ReleaseCredential},
     level::Level,
     refusal::Code,
@@ -53,19 +52,30 @@ pub(super) async fn remove_resource(
     let kind = Kind::named(request.kind)?;
     let name = request.name.as_str();
     call.record_object(kind.as_str(), name);
-    if kind == Kind::Policy && call.caller.role != Role::Admin {
+    if kind == Kind::Policy && !call.is_admin() {
         let message =
             format!("removing policy `{name}` may widen other users' access: an admin has to remove it");
         return Err(CallError::refused(Code::PermissionDenied, message));
     }
     if kind == Kind::Notification
-        && call.caller.role != Role::Admin
+        && !call.is_admin()
         && call.current_state().await?.audit_streams().any(|stream| stream.name.as_str() == name)
     {
         let message = format!("notification `{name}` exports the audit log: an admin has to remove it");
         return Err(CallError::refused(Code::PermissionDenied, message));
     }
-    call.propose(kind.removal(name)?).await?;
+    let removal = kind.removal(name)?;
+    if kind == Kind::Consumer && !call.is_admin() {
+        let before = call.current_state().await?;
+        let mut after = State::clone(&before);
+        // If the model refuses the removal, it does so again below, and audits that.
+        if call.check_token_scope(&before, &removal).is_ok()
+            && after.simulate(call.now(), "", &removal).is_ok()
+        {
+            super::apply::check_losses(call, [&before, &after], false)?;
+        }
+    }
+    call.propose(removal).await?;
     Ok(v1::RemoveResourceResponse {})
 }
 

@@ -4,6 +4,7 @@ use api::v1;
 use model::{
     State,
     command::{AbortRotation, ConfirmStep, RetryRotation},
+    fingerprint::EndedValue,
     name::{CredentialName, RotationId},
     process::rotation::Rotation,
     refusal::Code,
@@ -95,10 +96,15 @@ pub(super) async fn confirm_rotation(
         check_signing_format(&state, version, &secret)?;
         let associated_data = associated::version(&version.credential, version.number);
         let keys = &call.context.keys;
-        sealed = Some(
-            keys.seal(&state, &secret, &associated_data)
-                .map_err(|error| CallError::Keys(error.to_string()))?,
-        );
+        let value = keys
+            .seal(&state, &secret, &associated_data)
+            .map_err(|error| CallError::Keys(error.to_string()))?;
+        if let Some(EndedValue::Revoked(name) | EndedValue::Retired(name)) = state.find_ended_value(&value) {
+            let message =
+                format!("the supplied secret is the value of `{name}`, which has ended: create a new one");
+            return Err(CallError::refused(Code::InvalidRequest, message));
+        }
+        sealed = Some(value);
     }
     call.propose(ConfirmStep { id, evidence, principal, sealed }).await?;
     Ok(v1::ConfirmRotationResponse {})

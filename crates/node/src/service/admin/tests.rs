@@ -10,7 +10,7 @@ mod leases;
 mod lists;
 mod notifications;
 mod repeated_reads;
-mod secret_redirects;
+mod routes;
 mod tokens;
 mod usage;
 
@@ -90,8 +90,7 @@ async fn apply(
     resources: Vec<v1::Resource>,
     dry_run: bool,
 ) -> Result<v1::ApplyResponse, Status> {
-    let request =
-        node.request("operator", v1::ApplyRequest { resources, dry_run, brief: false, compare_only: false });
+    let request = node.request("operator", v1::ApplyRequest { resources, dry_run, ..Default::default() });
     node.admin().apply(request).await.map(Response::into_inner)
 }
 
@@ -105,7 +104,7 @@ fn actions(response: &v1::ApplyResponse) -> Vec<(Kind, v1::ChangeAction)> {
 
 #[tokio::test]
 async fn apply_follows_dependency_order_and_is_idempotent() {
-    let node = TestNode::start();
+    let node = TestNode::start_upgraded();
     let first = apply(&node, everything(), false).await.unwrap();
     let order = [Kind::Identity, Kind::Target, Kind::Credential, Kind::Consumer, Kind::Schedule];
     assert_eq!(actions(&first), order.map(|kind| (kind, v1::ChangeAction::Created)));
@@ -234,7 +233,7 @@ async fn no_secret_is_in_any_response_command_or_record() {
     }
     assert_free_of_secrets(&format!(
         "{:?}",
-        v1::ApplyRequest { resources: everything(), dry_run: true, brief: false, compare_only: false }
+        v1::ApplyRequest { resources: everything(), dry_run: true, ..Default::default() }
     ));
 }
 
@@ -248,7 +247,7 @@ async fn a_consumer_reads_only_subscribed_secrets_and_reads_are_audited() {
     apply(&node, everything(), false).await.unwrap();
     let mut other = credential();
     (other.name, other.usernames) = ("billing-db".into(), vec!["billing_a".into(), "billing_b".into()]);
-    apply(&node, vec![other.into()], false).await.unwrap();
+    apply(&node, vec![target().into(), other.into()], false).await.unwrap();
     node.issue_token("gate", Role::Consumer, Some("gate"), None);
     let get = |token: &str, name: &str| {
         let request = node.request(token, v1::GetSecretRequest { credential: name.into() });

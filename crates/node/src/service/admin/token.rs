@@ -28,6 +28,7 @@ pub(super) async fn issue_token(
 ) -> Result<v1::IssueTokenResponse, CallError> {
     call.record_object("token", &request.name);
     let bearer = BearerToken::generate(api::parse("name", &request.name)?);
+    let has_principal = !request.principal.is_empty();
     let principal = if request.principal.is_empty() { request.name } else { request.principal };
     check_principal(&principal)?;
     let consumer = match request.consumer.as_str() {
@@ -61,7 +62,18 @@ pub(super) async fn issue_token(
     };
     call.propose(command).await?;
     let token = bearer.to_text().expose_secret().to_owned();
-    let warnings = departure_warning.into_iter().collect();
+    let state = call.local_state();
+    let has_ttl = request.ttl_ms > 0;
+    let renewable =
+        state.tokens().get(bearer.name()).filter(|row| has_principal && has_ttl && row.is_refreshable());
+    let renewal_warning = renewable.map(|row| {
+        format!(
+            "`{}` is not known as a person, so the holder can renew this token without a limit; for a token that \
+             ends at its `--ttl`, use the person's email address as the principal",
+            row.principal
+        )
+    });
+    let warnings = departure_warning.into_iter().chain(renewal_warning).collect();
     Ok(v1::IssueTokenResponse { token, expires_ms: expires.map_or(0, |at| at.0), warnings })
 }
 

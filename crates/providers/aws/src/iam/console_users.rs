@@ -197,7 +197,7 @@ async fn put_deny_policy(
 }
 
 fn redact_password(mut fault: Fault, password: &str) -> Fault {
-    fault.message = fault.message.replace(password, "…");
+    fault.message = provider_sdk::secret::redact(&fault.message, [password]);
     fault
 }
 

@@ -7,7 +7,7 @@ use provider_sdk::{
     http::{OutboundHttpClient, ParsedResponse, check_url},
     notify::{AuditBatch, AuditSink, NotificationMessage, NotifierKind, NotifierParams},
     params::{AccessError, KindDescription, Param, ParamError, ParamType, Params},
-    secret::redact_secrets,
+    secret::{redact, redact_secrets},
     tls::{CA_CERT, CA_FILE, TargetTls, TlsMode, TrustedCa},
 };
 use reqwest::{
@@ -193,8 +193,5 @@ fn authorization(access: &Material) -> Result<Option<HeaderValue>, AccessError> 
 /// The body of a response without secrets. A server may quote the token without the scheme that precedes it.
 fn redact_response(response: &ParsedResponse, access: &Material) -> String {
     let text = redact_secrets(&String::from_utf8_lossy(&response.body), [access]);
-    match access.get("authorization").split_whitespace().next_back() {
-        Some(token) => text.replace(token, "…"),
-        None => text,
-    }
+    redact(&text, access.get("authorization").split_whitespace().next_back())
 }

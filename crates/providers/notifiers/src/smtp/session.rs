@@ -89,7 +89,7 @@ impl SmtpSession {
             response = self.command("\r\n").await;
         }
         response.map(drop).map_err(|fault| {
-            let message = fault.message.replace(line.trim_end(), "…").replace(token, "…");
+            let message = provider_sdk::secret::redact(&fault.message, [line.as_str(), token]);
             Fault { message, ..fault }.with_advice("check that the client may send as `user`")
         })
     }

@@ -33,6 +33,7 @@ use crate::task::consumer_address;
 const BUILTIN_STORE: &str = "builtin";
 
 /// A planned command's metadata, from which the response is built.
+#[derive(Clone)]
 pub struct PlannedChange {
     /// The resource's position in the request, for refusals.
     pub position: String,
@@ -391,6 +392,13 @@ impl ResourceParser<'_> {
     ) -> Result<Option<AdoptedSecret>, CallError> {
         if password.expose_secret().is_empty() || self.state.credentials().contains(&put.name) {
             return Ok(None);
+        }
+        if password.expose_secret().len() > caps::SEALED_BYTES {
+            return Err(FieldError::new(
+                "adoptPassword",
+                format!("is larger than {} KiB", caps::SEALED_BYTES >> 10),
+            )
+            .into());
         }
         let version = self.state.next_version(&put.name);
         let associated_data = associated::version(&put.name, version);

@@ -44,6 +44,9 @@ pub(super) async fn check_stores(
     });
     let changed: Vec<Option<&Credential>> = changed.collect();
     check_no_shared_secrets(call, after, planned, &simulation.outcomes, &changed)?;
+    for (credential, notes) in changed.iter().zip(&mut *notes) {
+        notes.extend(credential.iter().flat_map(|credential| unapproved_store_warnings(after, credential)));
+    }
     let deadline = Instant::now() + TIMEOUT;
     let inspections: Vec<_> =
         changed.into_iter().map(|credential| inspect_stores(call, after, credential, deadline)).collect();
@@ -58,6 +61,19 @@ pub(super) async fn check_stores(
         notes.extend(inspection.issues.iter().map(describe_issue));
     }
     Ok(())
+}
+
+/// Tells an admin that a store is an operator's, because its name alone does not show that.
+fn unapproved_store_warnings(state: &State, credential: &Credential) -> Vec<String> {
+    let stores = credential.stores.iter().map(|placement| &placement.store);
+    let unapproved = stores.filter(|store| !state.is_store_provided_for(store, &credential.target));
+    let warning = |store| {
+        Some(format!(
+            "operator `{}` chose store `{store}`, and may read the secret there",
+            state.store_operator(store)?
+        ))
+    };
+    unapproved.filter_map(warning).collect()
 }
 
 async fn inspect_stores(

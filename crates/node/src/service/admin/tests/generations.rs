@@ -37,7 +37,8 @@ async fn an_update_from_a_stale_generation_is_refused_and_changes_nothing() {
         "an unchanged resource keeps its generation"
     );
     let proposed = node.cluster.proposed_commands();
-    assert_eq!(proposed.iter().filter(|(_, command)| matches!(command, Command::IfGeneration(_))).count(), 2);
+    let is_conditional = |command: &Command| matches!(command, Command::IfUnchanged(outer) if matches!(*outer.command, Command::IfGeneration(_)));
+    assert_eq!(proposed.iter().filter(|(_, command)| is_conditional(command)).count(), 2);
 }
 
 #[tokio::test]

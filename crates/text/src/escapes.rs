@@ -9,7 +9,7 @@ const ENTITIES: &str = "amp& lt< gt> quot\" apos' plus+ sol/ equals= excl! num# 
 const MAX_ENTITY_BYTES: usize = 12;
 
 /// A text, and the result of each successive round of unescaping it.
-pub(super) struct EscapeLayers<'a> {
+pub struct EscapeLayers<'a> {
     original: &'a [u8],
     decoded: Vec<DecodedLayer>,
 }
@@ -21,18 +21,18 @@ struct DecodedLayer {
 }
 
 impl<'a> EscapeLayers<'a> {
-    pub(super) fn new(original: &'a [u8]) -> Self {
+    pub fn new(original: &'a [u8]) -> Self {
         let decoded =
             std::iter::successors(DecodedLayer::decode(original), |layer| DecodedLayer::decode(&layer.text));
         Self { original, decoded: decoded.take(MAX_DEPTH).collect() }
     }
 
     /// Iterates over the layers, starting with the original. The index of a layer is its depth.
-    pub(super) fn texts(&self) -> impl Iterator<Item = &[u8]> {
+    pub fn texts(&self) -> impl Iterator<Item = &[u8]> {
         std::iter::once(self.original).chain(self.decoded.iter().map(|layer| layer.text.as_slice()))
     }
 
-    pub(super) fn original_offset(&self, depth: usize, offset: usize) -> usize {
+    pub fn original_offset(&self, depth: usize, offset: usize) -> usize {
         self.decoded[..depth].iter().rev().fold(offset, |offset, layer| {
             let earlier = layer.escape_ends.partition_point(|(end, _)| *end <= offset);
             layer.escape_ends[..earlier].last().map_or(offset, |(end, source_end)| source_end + offset - end)
@@ -105,7 +105,8 @@ fn decode_entity(name: &str) -> Option<char> {
     char::from_u32(code.ok()?)
 }
 
-pub(super) fn hex_bytes<const N: usize>(digits: &[u8]) -> Option<[u8; N]> {
+/// Decodes the hexadecimal digits at the start of `digits`.
+pub fn hex_bytes<const N: usize>(digits: &[u8]) -> Option<[u8; N]> {
     let mut bytes = [0; N];
     hex::decode_to_slice(digits.get(..2 * N)?, &mut bytes).ok()?;
     Some(bytes)

@@ -1,0 +1,60 @@
+//! Findings about destinations of secrets that no admin is known to have chosen.
+
+use std::collections::BTreeMap;
+
+use super::{Finding, Kind, derive::FindingSearch};
+use crate::{name::StoreName, resource::credential::Credential};
+
+impl<'a> FindingSearch<'a> {
+    pub(super) fn destinations_unapproved(self) -> impl Iterator<Item = Finding> + 'a {
+        let state = self.state;
+        let mut unapproved = state.provenances.iter().filter(|(_, row)| row.needs_approval).peekable();
+        let mut exposed: BTreeMap<&StoreName, Vec<&Credential>> = BTreeMap::new();
+        if unapproved.peek().is_some() {
+            for credential in state.credentials.values() {
+                let stores = credential.stores.iter().map(|placement| &placement.store);
+                for store in stores.filter(|store| !state.is_store_provided_for(store, &credential.target)) {
+                    exposed.entry(store).or_default().push(credential);
+                }
+            }
+        }
+        unapproved.filter_map(move |(resource, row)| {
+            let (kind, name) = resource.split_once('/')?;
+            let (problem, owners) = match kind {
+                "store" => {
+                    let credentials = exposed.get(&name.parse::<StoreName>().ok()?)?;
+                    let others = match credentials.len() - 1 {
+                        0 => String::new(),
+                        count => format!(" and {count} more"),
+                    };
+                    let chooser = row.operator.as_ref().map(|name| format!(" of operator `{name}`"));
+                    let (chooser, first) = (chooser.unwrap_or_default(), &credentials.first()?.name);
+                    let owners = credentials.iter().filter_map(|row| self.selected_owner_of(&row.name));
+                    let owners = Some(owners.collect::<Vec<_>>()).filter(|owners| !owners.is_empty())?;
+                    (format!("store `{name}`{chooser} receives credential `{first}`{others}"), owners)
+                }
+                "target" => (
+                    format!("an operator declared target `{name}`, which uses the node's own access"),
+                    self.selected_owners_at(&name.parse().ok()?)?,
+                ),
+                "credential" => (
+                    format!("an admin's credential `{name}` is at an operator's target"),
+                    vec![self.selected_owner_of(&name.parse().ok()?)?],
+                ),
+                _ => {
+                    let signer = state.consumers.get(&name.parse().ok()?)?.channel.signing_credential()?;
+                    let problem = format!("an operator's webhook `{name}` gets signatures by `{signer}`");
+                    (problem, vec![self.selected_owner_of(signer)?])
+                }
+            };
+            let text = format!(
+                "{problem}, and no admin has approved that: let an admin apply its declaration, or remove it and revoke \
+                 the credentials"
+            );
+            let since = state.levels.get(&0)?.since;
+            let next_step = format!("revolve {kind} get {name}");
+            let finding = Finding::new(Kind::DestinationUnapproved, resource.clone(), since, text, next_step);
+            Some(finding.with_owners(owners))
+        })
+    }
+}

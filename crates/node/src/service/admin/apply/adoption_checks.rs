@@ -1,0 +1,118 @@
+//! Decides whether a new credential may take over its login and its value, once the target has been asked about them.
+
+use model::{
+    State,
+    command::{Command, PutCredential},
+    fingerprint::EndedValue,
+    refusal::Code,
+    sealed::associated,
+};
+use provider_sdk::{Material, target};
+
+use super::{
+    PlannedChange,
+    route_check::{Operator, can_test_values},
+};
+use crate::{error::CallError, service::call::ApiCall};
+
+/// Refuses a value that was revoked. It needs no target, so no revoked value is sent to one.
+pub(super) fn check_not_revoked(
+    call: &ApiCall,
+    state: &State,
+    planned: &[(PlannedChange, Command)],
+) -> Result<(), CallError> {
+    for (change, put) in credentials(planned) {
+        let ended = put.adopt.as_ref().and_then(|adopt| state.find_ended_value(&adopt.sealed));
+        if let Some(EndedValue::Revoked(name)) = ended {
+            return Err(ended_value_error(call, change, &format!("`{name}`, which was revoked")));
+        }
+    }
+    Ok(())
+}
+
+/// Checks what depends on the test logins, and adds a note about each weak value.
+pub(super) fn check(
+    call: &ApiCall,
+    operator: Option<&Operator<'_>>,
+    [before, after]: [&State; 2],
+    planned: &[(PlannedChange, Command)],
+    notes: &mut [Vec<String>],
+) -> Result<(), CallError> {
+    for ((change, command), notes) in planned.iter().zip(notes) {
+        let Command::PutCredential(put) = command else { continue };
+        let denied = |message: String| {
+            call.record_object(change.kind.as_str(), &change.name);
+            CallError::refused(Code::PermissionDenied, message)
+        };
+        if let Some(reason) = login_takeover_reason(call, before, change.verified_username.as_deref(), put) {
+            return Err(denied(reason));
+        }
+        let Some((adopt, credential)) = put.adopt.as_ref().zip(after.credentials().get(&put.name)) else {
+            continue;
+        };
+        let can_test = can_test_values(after, credential);
+        let is_in_use = can_test && change.verified_username.is_some();
+        // Several logins may have shared a password. Adopting one that still has it is the way to end that.
+        if let Some(EndedValue::Retired(name)) = before.find_ended_value(&adopt.sealed).filter(|_| !is_in_use)
+        {
+            return Err(ended_value_error(call, change, &format!("`{name}`, which has ended")));
+        }
+        if can_test
+            && !is_in_use
+            && operator.is_some_and(|caller| !caller.controls_credential(after, credential))
+        {
+            return Err(denied(format!(
+                "target `{}` has not confirmed the `adoptPassword` of credential `{}`, and an aborted rotation would \
+                 install that value there: try again when the target responds, or an admin has to declare it",
+                put.target, put.name
+            )));
+        }
+        let value =
+            call.context.keys.open(before, &adopt.sealed, &associated::version(&put.name, adopt.version))?;
+        let kind = after.targets().get(&put.target).and_then(|target| target::kind_of(target).ok());
+        let weakness = kind.and_then(|kind| kind.weakness(&Material::from_text(value)));
+        notes.extend(
+            weakness.map(|weakness| format!("the adopted value is weak, because {weakness}: rotate it soon")),
+        );
+    }
+    Ok(())
+}
+
+fn credentials(
+    planned: &[(PlannedChange, Command)],
+) -> impl Iterator<Item = (&PlannedChange, &PutCredential)> {
+    planned.iter().filter_map(|(change, command)| {
+        if let Command::PutCredential(put) = command { Some((change, put)) } else { None }
+    })
+}
+
+fn ended_value_error(call: &ApiCall, change: &PlannedChange, origin: &str) -> CallError {
+    call.record_object(change.kind.as_str(), &change.name);
+    let message = format!(
+        "{}: `adoptPassword` is the value of {origin}: remove `adoptPassword`, and rotate the credential to get a new value",
+        change.position
+    );
+    CallError::refused(Code::InvalidRequest, message)
+}
+
+/// Refuses to let a limited token take over a login that no credential owns yet, because it may belong to another team.
+fn login_takeover_reason(
+    call: &ApiCall,
+    before: &State,
+    verified_username: Option<&str>,
+    put: &PutCredential,
+) -> Option<String> {
+    let token = before.tokens().get(&call.caller.token)?;
+    let old = before.credentials().get(&put.name).filter(|old| old.target == put.target);
+    let is_owned = |user: &str| {
+        verified_username == Some(user) || old.is_some_and(|old| old.strategy.usernames().contains(&user))
+    };
+    let user = put.strategy.usernames().into_iter().find(|user| !is_owned(user))?;
+    (!before.is_target_in_scope(token, &put.target)).then(|| {
+        format!(
+            "token `{}` is limited, and `{user}` at target `{}` may belong to someone else: provide its password as `adoptPassword`, \
+             or let an unlimited operator declare it",
+            token.name, put.target
+        )
+    })
+}

@@ -1,0 +1,102 @@
+//! Applies the commands of a request to a copy of the state.
+
+use std::sync::Arc;
+
+use model::{
+    State,
+    command::{Command, actor_with_token},
+    level::Level,
+    outcome::CommandEffect,
+};
+
+use super::plan::{PlannedChange, with_position};
+use crate::{cooperative::YieldTimer, error::CallError, service::call::ApiCall};
+
+pub(super) struct ApplySimulation {
+    pub after: Arc<State>,
+    /// The state after each kind of resource but the last.
+    pub between_kinds: Vec<State>,
+    pub outcomes: Vec<CommandEffect>,
+    expected: Vec<ExpectedChange>,
+}
+
+/// Which commands must be proposed for one resource.
+pub(super) struct ExpectedChange {
+    /// Also true if an admin approves an unchanged declaration by applying it.
+    pub spec_changed: bool,
+    pub labels_changed: bool,
+}
+
+impl ApplySimulation {
+    pub(super) fn into_expected_changes(self) -> Vec<ExpectedChange> {
+        self.expected
+    }
+
+    /// The outcome for each resource, including its labels.
+    pub(super) fn effects_with_labels(&self) -> impl Iterator<Item = CommandEffect> {
+        let outcomes = self.outcomes.iter().zip(&self.expected);
+        outcomes.map(|(outcome, expected)| effect_with_labels(outcome.clone(), expected.labels_changed))
+    }
+}
+
+/// A change of labels alone counts as a change.
+pub(super) fn effect_with_labels(outcome: CommandEffect, labels_changed: bool) -> CommandEffect {
+    if labels_changed && outcome == CommandEffect::Unchanged { CommandEffect::Changed } else { outcome }
+}
+
+/// Applies the commands to a copy of the state, with the same code and refusals as a commit. The local state may be
+/// stale, so a refusal or an unchanged resource is confirmed against the current state.
+pub(super) async fn simulate_apply(
+    call: &ApiCall,
+    local: Arc<State>,
+    planned: &[(PlannedChange, Command)],
+    is_current: bool,
+) -> Result<(Arc<State>, ApplySimulation), CallError> {
+    let simulation = simulate_on_state(call, &local, planned).await;
+    let changes_all = |simulation: &ApplySimulation| !simulation.outcomes.contains(&CommandEffect::Unchanged);
+    if is_current || simulation.as_ref().is_ok_and(changes_all) {
+        return Ok((local, simulation?));
+    }
+    let current = call.current_state().await?;
+    let simulation = simulate_on_state(call, &current, planned).await?;
+    Ok((current, simulation))
+}
+
+pub(super) async fn simulate_on_state(
+    call: &ApiCall,
+    before: &State,
+    planned: &[(PlannedChange, Command)],
+) -> Result<ApplySimulation, CallError> {
+    // The provenance follows from the token, so the actor names it at every level.
+    let (mut state, at) = (before.clone(), call.now());
+    let actor = actor_with_token(&call.caller.principal, &call.caller.token);
+    let (mut outcomes, mut expected) = (Vec::with_capacity(planned.len()), Vec::with_capacity(planned.len()));
+    let (mut between_kinds, mut previous_kind) = (Vec::new(), None);
+    let mut yield_timer = YieldTimer::new();
+    for (change, command) in planned {
+        if previous_kind.replace(change.kind).is_some_and(|kind| kind != change.kind) && !call.is_admin() {
+            between_kinds.push(state.clone());
+        }
+        let refused = |refusal| {
+            call.record_object(change.kind.as_str(), &change.name);
+            with_position(CallError::Refused(refusal), &change.position)
+        };
+        if let Some((resource, generation)) = change.precondition() {
+            state.check_generation(&resource, generation).map_err(refused)?;
+        }
+        let provenances = state.provenances().digest();
+        let outcome = state.simulate(at, &actor, command).map_err(refused)?;
+        let is_approved = state.level() >= Level::FIFTH && state.provenances().digest() != provenances;
+        let labels = change.labels.clone().map(|set| state.simulate(at, &actor, &set.into()));
+        expected.push(ExpectedChange {
+            spec_changed: outcome != CommandEffect::Unchanged || is_approved,
+            labels_changed: labels
+                .transpose()
+                .map_err(refused)?
+                .is_some_and(|set| set != CommandEffect::Unchanged),
+        });
+        outcomes.push(outcome);
+        yield_timer.yield_if_due().await;
+    }
+    Ok(ApplySimulation { after: Arc::new(state), between_kinds, outcomes, expected })
+}

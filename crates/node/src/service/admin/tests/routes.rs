@@ -1,0 +1,366 @@
+//! An operator cannot obtain secrets by declaring resources.
+
+mod estate;
+mod random;
+mod secrets;
+
+use estate::{Estate, OWN_SECRET, VAULT_TOKEN, by_label, key_target, login, ring, strings, subscriber};
+use provider_sdk::params::ParamType;
+
+use super::*;
+
+#[track_caller]
+fn assert_refused(result: Result<impl std::fmt::Debug, Status>, expected: &str) {
+    let error = result.unwrap_err();
+    assert!(error.message().contains(expected), "{}", error.message());
+}
+
+fn findings(estate: &Estate, kind: model::finding::Kind) -> Vec<String> {
+    let state = estate.node.context.consensus.local();
+    let findings = state.findings_of_kinds([kind], &Default::default(), state.now(), &Default::default());
+    findings.into_iter().map(|finding| finding.object).collect()
+}
+
+fn target_with(params: &[(&str, &str)], password: &str) -> v1::Resource {
+    let mut changed = target();
+    changed.params.extend(params.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())));
+    changed.admin_password = password.into();
+    changed.into()
+}
+
+async fn as_admin(node: &TestNode, resource: v1::Resource) -> Result<(), Status> {
+    let request = v1::ApplyRequest { resources: vec![resource], ..Default::default() };
+    node.admin().apply(node.request("admin", request)).await.map(drop)
+}
+
+fn store(name: &str, params: &[(&str, &str)], token: &str) -> v1::Resource {
+    let access = Some(token).filter(|token| !token.is_empty());
+    v1::Store {
+        name: name.into(),
+        kind: "vault-kv".into(),
+        params: params.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect(),
+        access: access.map(|token| ("token".to_owned(), token.to_owned())).into_iter().collect(),
+        ..Default::default()
+    }
+    .into()
+}
+
+#[tokio::test]
+async fn redirecting_a_password_requires_that_password_or_an_admin() {
+    let node = TestNode::start();
+    apply(&node, everything(), false).await.unwrap();
+    for param in [("standbys", "127.0.0.1:1"), ("consumer_host", "127.0.0.2"), ("tls", "disable")] {
+        for wrong_password in ["", "guessed"] {
+            let error = apply(&node, vec![target_with(&[param], wrong_password)], true).await.unwrap_err();
+            assert!(error.message().contains(&format!("`{}` has changed", param.0)), "{error:?}");
+        }
+        apply(&node, vec![target_with(&[param], CANARY)], true).await.unwrap();
+    }
+    apply(&node, vec![target_with(&[("connect_timeout", "1s")], "")], false).await.unwrap();
+    as_admin(&node, target_with(&[("standbys", "127.0.0.1:1")], "")).await.unwrap();
+}
+
+#[tokio::test]
+async fn moving_a_target_to_another_network_requires_its_password_or_an_admin() {
+    let node = TestNode::start_upgraded();
+    let request = v1::ApplyRequest { resources: everything(), ..Default::default() };
+    node.admin().apply(node.request("admin", request)).await.unwrap();
+    let moved = |network: &str, password: &str| {
+        v1::Resource::from(v1::Target {
+            network: network.into(),
+            admin_password: password.into(),
+            ..target()
+        })
+    };
+    for network in ["dmz", "office", ""] {
+        for wrong_password in ["", "guessed"] {
+            let error = apply(&node, vec![moved(network, wrong_password)], true).await.unwrap_err();
+            assert!(error.message().contains("`network` has changed"), "{error:?}");
+        }
+        apply(&node, vec![moved(network, CANARY)], true).await.unwrap();
+        as_admin(&node, moved(network, "")).await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn a_store_that_uses_the_nodes_own_credentials_requires_an_admin() {
+    let node = TestNode::start();
+    let kubernetes_auth =
+        [("url", "http://127.0.0.1:1"), ("auth", "kubernetes"), ("role", "x"), ("jwt_file", "/root.key")];
+    for token in ["", "s.given"] {
+        let error = apply(&node, vec![store("mine", &kubernetes_auth, token)], false).await.unwrap_err();
+        assert!(error.message().contains("the node's own credentials"), "{error:?}");
+    }
+    as_admin(&node, store("ours", &kubernetes_auth, "")).await.unwrap();
+    apply(&node, vec![store("ours", &kubernetes_auth, "")], false).await.unwrap();
+
+    let original_url = [("url", "http://127.0.0.1:1")];
+    apply(&node, vec![store("kept", &original_url, CANARY)], false).await.unwrap();
+    let other_url = [("url", "http://127.0.0.1:2")];
+    let error = apply(&node, vec![store("kept", &other_url, "")], false).await.unwrap_err();
+    assert!(error.message().contains("`url` has changed"), "{error:?}");
+    apply(&node, vec![store("kept", &other_url, CANARY)], false).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_limited_token_cannot_take_over_an_unowned_login() {
+    let node = TestNode::start();
+    apply(&node, everything(), false).await.unwrap();
+    node.issue_token_for_environments("narrow", Role::Operator, None, None, &["staging"]);
+    let staging_identity = v1::Identity {
+        name: "staging".into(),
+        owner: "team-orders".into(),
+        purpose: "tries orders".into(),
+        workload: "staging".into(),
+        environment: "staging".into(),
+        review_by_ms: REVIEW,
+        ..Default::default()
+    };
+    let takeover = v1::Credential {
+        name: "mine".into(),
+        identity: "staging".into(),
+        target: "db".into(),
+        strategy: "single-user".into(),
+        usernames: vec!["billing".into()],
+        ..Default::default()
+    };
+    let request =
+        v1::ApplyRequest { resources: vec![staging_identity.into(), takeover.into()], ..Default::default() };
+    let error = node.admin().apply(node.request("narrow", request.clone())).await.unwrap_err();
+    assert!(error.message().contains("may belong to someone else"), "{error:?}");
+    node.admin().apply(node.request("operator", request)).await.unwrap();
+}
+
+#[tokio::test]
+async fn no_parameter_of_any_kind_redirects_an_admins_secret_unless_it_is_marked_as_harmless() {
+    let node = TestNode::start_upgraded();
+    let (name, sealed) = ("it", || Some(vec![1; 8].try_into().unwrap()));
+    let targets =
+        provider_sdk::target::target_kinds().into_iter().map(|kind| (kind.description(), Kind::Target));
+    let stores = provider_sdk::store::store_kinds().into_iter().map(|kind| (kind.description(), Kind::Store));
+    let notifiers = provider_sdk::notify::notifier_kinds()
+        .into_iter()
+        .map(|kind| (kind.description(), Kind::Notification));
+    let call = node.context.authorize(&node.request("operator", ()), Action::Apply).await.unwrap();
+    for (description, kind) in targets.chain(stores).chain(notifiers) {
+        let declared = |state: &model::State, actor: &str, params, access| {
+            let (name, provider) = (name.to_owned(), description.name.to_owned());
+            let command: Command = if kind == Kind::Target {
+                let put =
+                    model::command::PutTarget::try_from(v1::Target { name, provider, ..Default::default() });
+                model::command::PutTarget { params, admin: access, ..put.unwrap() }.into()
+            } else if kind == Kind::Store {
+                model::command::PutStore { name: name.parse().unwrap(), kind: provider, params, access }
+                    .into()
+            } else {
+                let (owner, settings) = ("ann".into(), Default::default());
+                let name = name.parse().unwrap();
+                model::command::PutNotification {
+                    name,
+                    owner,
+                    settings,
+                    kind: provider,
+                    params,
+                    access,
+                    repeat_every: None,
+                }
+                .into()
+            };
+            let mut state = state.clone();
+            state.simulate(state.now(), actor, &command).unwrap();
+            state
+        };
+        let before = declared(&node.context.consensus.local(), "admin", [].into(), sealed());
+        let is_harmless = |param: &provider_sdk::params::Param| {
+            param.is_harmless || matches!(param.param_type, ParamType::Count(_) | ParamType::Duration)
+        };
+        let params = description.params.iter().map(|param| (param.name, is_harmless(param)));
+        for (param, is_harmless) in params.chain([("undescribed", false)]) {
+            let after = declared(&before, "operator\u{1f}operator", strings(&[(param, "elsewhere")]), None);
+            let result = apply::Operator::new(&call, &before, &[]).check_step(&call, &before, &after);
+            assert_eq!(result.is_ok(), is_harmless, "{} {param}", description.name);
+        }
+    }
+}
+
+#[tokio::test]
+async fn an_operator_uses_an_admins_target_and_store_and_manages_their_own() {
+    let estate = Estate::start().await;
+    let own = vec![
+        estate.web_target("own", "mine", OWN_SECRET).into(),
+        estate.store("own-vault", "mine", OWN_SECRET).into(),
+        login("reports", "erp", &[("vault", "reports")]).into(),
+        login("shop", "own", &[("vault", "shop")]).into(),
+        subscriber("shop", &["shop", "reports"]).into(),
+    ];
+    estate.apply("operator", own).await.unwrap();
+    estate.node.issue_token("shop", Role::Consumer, Some("shop"), None);
+    let edits = vec![
+        estate.web_target("own", "mine/moved", "another-secret").into(),
+        estate.store("own-vault", "mine/moved", "").into(),
+        login("shop", "own", &[("own-vault", "shop")]).into(),
+    ];
+    estate.apply("operator", edits).await.unwrap();
+    estate.release("operator", "shop").await.unwrap();
+    estate.apply("operator", vec![login("shop", "own", &[("vault", "shop")]).into()]).await.unwrap();
+    assert_eq!(findings(&estate, model::finding::Kind::DestinationUnapproved), [""; 0]);
+
+    estate.node.issue_token("second", Role::Operator, None, None);
+    assert_refused(
+        estate.apply("second", vec![estate.web_target("own", "erp", "").into()]).await,
+        "has changed",
+    );
+}
+
+#[tokio::test]
+async fn a_new_credential_goes_only_to_a_store_that_an_admin_has_approved() {
+    let estate = Estate::start().await;
+    let (store, reports) =
+        (estate.store("own-vault", "mine", OWN_SECRET), login("reports", "erp", &[("own-vault", "a")]));
+    assert_refused(
+        estate.apply("operator", vec![store.clone().into(), reports.clone().into()]).await,
+        "no admin has approved",
+    );
+    estate.apply("operator", vec![store.clone().into()]).await.unwrap();
+    assert_refused(estate.apply("operator", vec![reports.clone().into()]).await, "no admin has approved");
+
+    let chosen =
+        estate.apply("admin", vec![login("other", "erp", &[("own-vault", "b")]).into()]).await.unwrap();
+    assert!(
+        chosen.changes[0].notes.iter().any(|note| note.contains("operator `operator` chose")),
+        "{chosen:?}"
+    );
+    assert_eq!(findings(&estate, model::finding::Kind::DestinationUnapproved), ["store/own-vault"]);
+    estate.apply("admin", vec![store.into()]).await.unwrap();
+    assert_eq!(findings(&estate, model::finding::Kind::DestinationUnapproved), [""; 0]);
+    estate.apply("operator", vec![reports.into()]).await.unwrap();
+    let moved = estate.store("own-vault", "mine/moved", OWN_SECRET);
+    assert_refused(estate.apply("operator", vec![moved.into()]).await, "`url` has changed");
+}
+
+#[tokio::test]
+async fn an_operator_cannot_redirect_an_admins_credential_in_two_steps() {
+    let estate = Estate::start().await;
+    let mut twin = estate.web_target("own", "mine", OWN_SECRET);
+    twin.params.insert("host".into(), "erp".into());
+    estate.apply("operator", vec![twin.into(), key_target("own-keys").into()]).await.unwrap();
+    let hook = Some(v1::Webhook { url: estate.url("mine"), sign_with: "sessions".into() });
+    let labelled =
+        v1::Resource { labels: strings(&[("team", "tools")]), ..login("reports", "erp", &[]).into() };
+    let requests: [(Vec<v1::Resource>, &str); 8] = [
+        (vec![login("billing", "own", &[("vault", "billing")]).into()], "`target` has changed"),
+        (vec![ring("sessions", "own-keys").into()], "`target` has changed"),
+        // The operator could then show this secret as a proof.
+        (vec![estate.web_target("erp", "erp", OWN_SECRET).into()], "`access` has changed"),
+        // The second change could fail after the first.
+        (
+            vec![estate.store("vault", "mine", OWN_SECRET).into(), login("billing", "erp", &[]).into()],
+            "store `vault`",
+        ),
+        (vec![estate.store("vault", "mine", VAULT_TOKEN).into()], "store `vault`"),
+        (
+            vec![v1::Consumer { webhook: hook, ..subscriber("spare", &["billing"]) }.into()],
+            "would sign requests",
+        ),
+        (vec![labelled], "whose token the caller holds"),
+        (vec![by_label("app", "team", "next").into()], "`subscription` has changed"),
+    ];
+    let requests_before = estate.servers.lock().unwrap().request_count;
+    for (resources, expected) in requests {
+        assert_refused(estate.apply("operator", resources).await, expected);
+    }
+    assert_eq!(
+        estate.servers.lock().unwrap().request_count,
+        requests_before,
+        "a refused request contacts nothing"
+    );
+}
+
+#[tokio::test]
+async fn an_operators_values_never_replace_an_admins_after_a_release() {
+    let estate = Estate::start().await;
+    estate.apply("operator", vec![estate.web_target("own", "mine", OWN_SECRET).into()]).await.unwrap();
+    for name in ["billing", "sessions"] {
+        estate.release("operator", name).await.unwrap();
+    }
+    let own_key = v1::Credential { adopt_password: OWN_SECRET.into(), ..ring("sessions", "keys") };
+    for credential in [login("billing", "own", &[]), login("other", "own", &[("vault", "billing")]), own_key]
+    {
+        assert_refused(
+            estate.apply("operator", vec![credential.into()]).await,
+            "applications expect an admin's",
+        );
+    }
+    estate.apply("operator", vec![login("billing", "erp", &[("vault", "billing")]).into()]).await.unwrap();
+}
+
+#[tokio::test]
+async fn an_operator_cannot_adopt_a_password_that_an_admins_target_has_not_confirmed() {
+    let estate = Estate::start().await;
+    let mut unreachable = estate.web_target("erp", "erp", "");
+    unreachable.params.insert("url".into(), "http://127.0.0.1:1".into());
+    estate.apply("admin", vec![unreachable.into()]).await.unwrap();
+    let chosen = v1::Credential { adopt_password: OWN_SECRET.into(), ..login("reports", "erp", &[]) };
+    assert_refused(estate.apply("operator", vec![chosen.clone().into()]).await, "has not confirmed");
+    estate.apply("admin", vec![chosen.into()]).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_plan_outside_a_tokens_limits_contacts_nothing() {
+    let estate = Estate::start().await;
+    estate.node.issue_token_for_environments("limited", Role::Operator, None, None, &["test"]);
+    let adopted = v1::Credential { adopt_password: OWN_SECRET.into(), ..login("shop", "own", &[]) };
+    let resources = vec![estate.web_target("own", "mine", OWN_SECRET).into(), adopted.into()];
+    let request = v1::ApplyRequest { resources, dry_run: true, ..Default::default() };
+    assert_refused(estate.send("limited", request).await, "is limited to");
+    assert_eq!(estate.servers.lock().unwrap().received, "");
+}
+
+#[tokio::test]
+async fn of_two_requests_that_together_would_leak_a_secret_one_is_refused() {
+    let estate = Estate::start().await;
+    estate.apply("admin", vec![estate.store("spare", "vault", VAULT_TOKEN).into()]).await.unwrap();
+    let authorized_on = estate.node.context.consensus.local().declarations_digest();
+    let (credential, store) =
+        (login("reports", "erp", &[("spare", "a")]), estate.store("spare", "mine", OWN_SECRET));
+    let (first, second) = tokio::join!(
+        estate.apply("operator", vec![credential.into()]),
+        estate.apply("operator", vec![store.into()])
+    );
+    assert!(first.is_ok() != second.is_ok(), "{first:?} {second:?}");
+
+    // Another node has no share in this node's lock.
+    let (actor, command) = estate
+        .node
+        .cluster
+        .proposed_commands()
+        .into_iter()
+        .rfind(|(_, command)| matches!(command, Command::IfUnchanged(_)))
+        .unwrap();
+    let Command::IfUnchanged(mut stale) = command else { unreachable!() };
+    assert_eq!(stale.basis.declarations, authorized_on);
+    stale.basis.request ^= 1;
+    assert_eq!(
+        estate.node.cluster.apply(&actor, stale.into()).unwrap_err().code,
+        model::refusal::Code::Conflict
+    );
+}
+
+#[tokio::test]
+async fn programs_on_the_node_need_an_admin() {
+    let estate = Estate::start().await;
+    let params = strings(&[("programs", "erp")]);
+    let target = v1::Target {
+        name: "own".into(),
+        provider: "exec".into(),
+        params: params.clone(),
+        ..Default::default()
+    };
+    let store = v1::Store { name: "own".into(), kind: "exec".into(), params, ..Default::default() };
+    for resource in [target.into(), store.into()] {
+        assert_refused(
+            estate.apply("operator", vec![resource]).await,
+            "the node's own credentials or programs",
+        );
+    }
+}
