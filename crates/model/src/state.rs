@@ -248,7 +248,8 @@ crate::resource::tables_with_resources! {
     pub leaks: crate::incident::Leak;
     /// By `kind/name`.
     pub provenances: crate::resource::provenance::Provenance;
-    reservations: crate::resource::provenance::Reservation;
+    /// By `kind/name`.
+    pub reservations: crate::resource::provenance::Reservation;
     latest_authorization: crate::resource::if_unchanged::AuthorizationBasis;
 }
 

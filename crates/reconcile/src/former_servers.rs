@@ -42,12 +42,14 @@ pub(super) fn logins_to_invalidate(
 ) -> Result<Vec<FormerServerLogin>, TaskError> {
     let mut logins = Vec::new();
     let mut add = |version: u32, created, login: &Login, survivors: &[Login], role: Option<&String>| {
-        logins.extend(state.former_servers_of(&task.target.name, created).map(|server| FormerServerLogin {
+        let servers = state.former_servers_of(&task.target.name, created);
+        let servers = servers.map(|server| (server, may_receive_access(state, &task.target, server)));
+        logins.extend(servers.map(|(server, has_access)| FormerServerLogin {
             version,
             place: format!("{PLACE_PREFIX}{}", server.address),
             login: FormerLogin {
-                probe_request: build_probe_request(task, server, login),
-                can_administer: server.has_same_access,
+                probe_request: build_probe_request(task, server, login, has_access),
+                can_administer: has_access,
                 survivors: survivors.to_vec(),
                 temporary_role: role.cloned(),
             },
@@ -79,14 +81,25 @@ pub(super) fn logins_to_invalidate(
     Ok(logins)
 }
 
-fn build_probe_request(task: &StepTask, server: &FormerServer, login: &Login) -> LoginProbeRequest {
+/// A former server gets no administrative secret that is newer than the move, whether it was declared or rotated.
+fn may_receive_access(state: &State, target: &Target, server: &FormerServer) -> bool {
+    let rotated = state.credential_rotating_admin(target).into_iter();
+    let mut versions = rotated.flat_map(|credential| state.versions_of(&credential.name));
+    server.has_same_access && versions.all(|version| version.created <= server.until)
+}
+
+fn build_probe_request(
+    task: &StepTask,
+    server: &FormerServer,
+    login: &Login,
+    has_access: bool,
+) -> LoginProbeRequest {
     let target =
         Target { params: server.params.clone(), network: server.network.clone(), ..task.target.clone() };
     let placeholder = |access: &Material| {
         Material::new(access.iter().map(|(name, _)| (name.to_owned(), SecretString::from("withheld"))))
     };
-    let access =
-        if server.has_same_access { task.access.clone() } else { task.access.as_ref().map(placeholder) };
+    let access = if has_access { task.access.clone() } else { task.access.as_ref().map(placeholder) };
     LoginProbeRequest { target, access, login: login.clone() }
 }
 

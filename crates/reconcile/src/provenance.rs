@@ -12,7 +12,7 @@ use model::{
     command::{RecordProvenance, split_actor},
     level::Level,
     name::TargetName,
-    resource::provenance::Provenance,
+    resource::provenance::{OPERATOR_PATHS_LABEL, Provenance},
 };
 use provider_sdk::target::kind_of;
 use tokio_util::sync::CancellationToken;
@@ -180,6 +180,15 @@ impl DeclarationHistory {
             }
             Some(("target" | "store" | "credential" | "consumer", "remove" | "release")) => {
                 self.authors.remove(&record.object);
+            }
+            // Only an admin may offer paths to operators.
+            Some(("resource", "label")) if record.detail.contains(OPERATOR_PATHS_LABEL) => {
+                let author = self.author_of(state, &record.actor);
+                if let Some(authors) =
+                    self.authors.get_mut(&record.object).filter(|_| author != Author::Admin)
+                {
+                    authors.last = author;
+                }
             }
             Some(("target" | "store" | "credential" | "consumer", "put")) => {
                 let author = self.author_of(state, &record.actor);

@@ -10,6 +10,8 @@ use crate::escapes::EscapeLayers;
 
 /// Shorter fragments of a secret would match unrelated text.
 const MIN_FRAGMENT_BYTES: usize = 8;
+/// So would the base64 form of a shorter secret.
+const MIN_ENCODED_BYTES: usize = 4;
 
 /// Replaces each of the secrets in `text` with an ellipsis.
 pub fn redact<'a>(text: &str, secrets: impl IntoIterator<Item = &'a str>) -> String {
@@ -29,7 +31,7 @@ impl Redactor {
     pub fn add(&mut self, secret: &str) {
         // A secret that was read from a file may end with a line break, which is not sent.
         let trimmed = secret.trim();
-        if trimmed.len() < MIN_FRAGMENT_BYTES {
+        if trimmed.len() < MIN_ENCODED_BYTES {
             self.add_pattern(trimmed);
         } else {
             self.add_whole(trimmed);

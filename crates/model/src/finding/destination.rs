@@ -13,7 +13,7 @@ impl<'a> FindingSearch<'a> {
         if unapproved.peek().is_some() {
             for credential in state.credentials.values() {
                 let stores = credential.stores.iter().map(|placement| &placement.store);
-                for store in stores.filter(|store| !state.is_store_provided_for(store, &credential.target)) {
+                for store in stores.filter(|store| !state.is_store_approved_for(store, &credential.target)) {
                     exposed.entry(store).or_default().push(credential);
                 }
             }

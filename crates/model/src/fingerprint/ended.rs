@@ -1,7 +1,15 @@
 //! Recognizes an imported value that the cluster has ended before, under any name.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use super::LeakSubject;
-use crate::{State, feed::event::EventSubject, sealed::Ciphertext};
+use crate::{
+    State,
+    feed::event::EventSubject,
+    level::Level,
+    resource::credential::{PutCredential, Version},
+    sealed::Ciphertext,
+};
 
 /// How a value was ended. Each variant has the name that the value had.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -13,32 +21,78 @@ pub enum EndedValue {
 }
 
 impl State {
-    /// Looks up the fingerprints of a newly sealed value. The value of a released credential has not ended.
+    /// Looks up the fingerprints of newly sealed values. The value of a released credential has not ended.
     #[must_use]
-    pub fn find_ended_value(&self, sealed: &Ciphertext) -> Option<EndedValue> {
-        let matches = sealed.fingerprints().flat_map(|fingerprint| self.find_by_fingerprint(fingerprint));
-        matches.filter_map(|found| self.end_of(&found.subject)).min()
+    pub fn find_ended_values<'a>(
+        &self,
+        values: impl IntoIterator<Item = Option<&'a Ciphertext>>,
+    ) -> Vec<Option<EndedValue>> {
+        // Many logins may share one password.
+        let (mut known, mut revocations) = (BTreeMap::new(), None);
+        let mut end_of = |fingerprint| -> Option<EndedValue> {
+            let ended = known.entry(fingerprint).or_insert_with(|| {
+                let subjects = self.index.subjects_with(fingerprint);
+                let ends = subjects.filter_map(|subject| {
+                    self.end_of(subject, revocations.get_or_insert_with(|| self.revocation_revisions()))
+                });
+                ends.min()
+            });
+            ended.clone()
+        };
+        values.into_iter().map(|value| value?.fingerprints().filter_map(&mut end_of).min()).collect()
     }
 
-    fn end_of(&self, subject: &LeakSubject) -> Option<EndedValue> {
+    /// The revoked versions of key rings, and of credentials that are gone. A trust bundle names a version after its
+    /// public key, and so recognizes it in another certificate too.
+    pub fn revoked_keys(&self) -> impl Iterator<Item = &Version> {
+        let revisions = self.revocation_revisions();
+        self.versions.values().filter(move |version| {
+            version.revoked_revision.is_some_and(|revision| revisions.contains(&revision))
+                && self.credentials.get(&version.credential).is_none_or(|row| self.has_key_ring(row))
+        })
+    }
+
+    /// People who have read a released credential still know its value when it is adopted again.
+    pub(crate) fn inherit_reads(&mut self, put: &PutCredential) {
+        let Some(adopt) = put.adopt.as_ref().filter(|_| self.level() >= Level::FIFTH) else { return };
+        let Some(activity) = self.identity_activities.get(&put.identity) else { return };
+        let latest = activity.read_by.get(&put.name).into_iter().flatten();
+        let earlier = activity.also_read.iter().filter(|(name, ..)| *name == put.name);
+        let has_same_value = |number: u32| {
+            let known = self.fingerprints.get(&LeakSubject::Version(put.name.clone(), number));
+            known.is_some_and(|row| adopt.sealed.fingerprints().any(|value| row.values.contains(&value)))
+        };
+        let reads = latest.chain(earlier.map(|(_, person, number)| (person, number)));
+        let people: Vec<_> =
+            reads.filter(|(_, number)| has_same_value(**number)).map(|(person, _)| person.clone()).collect();
+        for person in people {
+            self.record_read_by_person(&put.name, adopt.version, &person);
+        }
+    }
+
+    fn revocation_revisions(&self) -> BTreeSet<u64> {
+        self.revocations.values().flat_map(|revocation| &revocation.revisions).copied().collect()
+    }
+
+    fn end_of(&self, subject: &LeakSubject, revocations: &BTreeSet<u64>) -> Option<EndedValue> {
         let (credential, number) = match subject {
             LeakSubject::Version(credential, number) => (credential, *number),
             LeakSubject::Grant(id) => return Some(EndedValue::Retired(id.to_string())),
             LeakSubject::Token { .. } => return None,
         };
-        let name = format!("{credential}@{number}");
+        let name = || format!("{credential}@{number}");
         let Some(version) = self.versions.get(&(credential.clone(), number)) else {
-            return Some(EndedValue::Retired(name));
+            return Some(EndedValue::Retired(name()));
         };
-        let is_in_revocation =
-            |revision| self.revocations.values().any(|row| row.revisions.contains(&revision));
         // A hold outlives the release of its credential.
         let about = EventSubject::Version { credential: credential.clone(), version: number };
         let mut held =
             self.active_holds().flat_map(|hold| &hold.revisions).filter_map(|at| self.events.get(at));
-        if version.revoked_revision.is_some_and(is_in_revocation) || held.any(|event| event.about == about) {
-            return Some(EndedValue::Revoked(name));
+        if version.revoked_revision.is_some_and(|at| revocations.contains(&at))
+            || held.any(|event| event.about == about)
+        {
+            return Some(EndedValue::Revoked(name()));
         }
-        (version.revoked_revision.is_some() || version.refused.is_some()).then_some(EndedValue::Retired(name))
+        (version.revoked_revision.is_some() || version.refused.is_some()).then(|| EndedValue::Retired(name()))
     }
 }

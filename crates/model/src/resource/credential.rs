@@ -199,6 +199,7 @@ impl Apply for PutCredential {
         }
         state.index.add_credential(&credential);
         let effect = put_if_changed(&mut state.credentials, self.name.clone(), credential);
+        state.inherit_reads(self);
         state.reevaluate_selectors(&self.name);
         state.clear_unmanaged_findings(&self.target, &self.strategy);
         if controls_changed {

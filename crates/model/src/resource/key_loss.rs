@@ -10,6 +10,8 @@ pub struct KeyLoss {
     /// The resource whose change causes it, as `kind/name`.
     pub resource: String,
     pub description: String,
+    /// Whether the key is being rotated now.
+    pub is_imminent: bool,
 }
 
 impl State {
@@ -32,7 +34,7 @@ impl State {
             } else {
                 return None;
             };
-            Some(KeyLoss { resource: format!("credential/{name}"), description })
+            Some(KeyLoss { resource: format!("credential/{name}"), description, is_imminent: old.rotation.is_some() })
         });
         let consumers = self.consumers.changed_keys(&earlier.consumers);
         let unawaited = consumers.filter_map(|name| earlier.consumers.get(name)).flat_map(|old| {
@@ -47,7 +49,7 @@ impl State {
                     old.name,
                     earlier.describe_data_keys(ring)?
                 );
-                Some(KeyLoss { resource: format!("consumer/{}", old.name), description })
+                Some(KeyLoss { resource: format!("consumer/{}", old.name), description, is_imminent: ring.rotation.is_some() })
             })
         });
         let mut losses: Vec<KeyLoss> = unprotected.chain(unawaited).collect();

@@ -79,6 +79,13 @@ impl State {
         self.credentials.get(self.index.own_login(system)?)
     }
 
+    /// The credential that rotates the target's administrative user, also if it is declared for another target.
+    #[must_use]
+    pub fn credential_rotating_admin<'a>(&'a self, target: &'a Target) -> Option<&'a Credential> {
+        let mut targets = [target].into_iter().chain(self.targets_with_same_admin(target));
+        targets.find_map(|target| self.access_credential(&ManagedSystem::Target(target.name.clone())))
+    }
+
     /// Returns the other targets with the same server and the same administrative user.
     pub fn targets_with_same_admin<'a>(&'a self, target: &'a Target) -> impl Iterator<Item = &'a Target> {
         let admin = |target: &'a Target| target.params.get("admin_user").map(|user| user.trim());

@@ -4,8 +4,9 @@
 //! - A target or store belongs to whoever supplied its secret. One without a secret belongs to the operator who
 //!   created it, until an admin applies it. A credential belongs to whoever created it.
 //! - A store whose address or secret an operator chose needs approval. An admin gives it by applying the store.
-//! - When a credential at an admin's target gives up its name or a path in a store, that name or path stays reserved,
-//!   because applications may still trust what they find there.
+//! - The label `operator-paths` of an approved store names the paths at which operators may put any content.
+//! - The name of an admin's target or store stays reserved after its removal, and so does that of a credential at such
+//!   a target, because applications and admins may still trust it.
 
 use std::collections::BTreeMap;
 
@@ -20,13 +21,12 @@ use crate::{
     level::Level,
     name::{CredentialName, StoreName, TargetName},
     outcome::{CommandEffect, CommandOutcome},
-    resource::{
-        credential::{Credential, PutCredential},
-        store::Store,
-        target::Target,
-    },
-    table::Row,
+    resource::{store::Store, target::Target},
+    table::{Row, Table},
 };
+
+/// Its value is a list of paths, separated by spaces. A `*` at the end of one matches any further text.
+pub const OPERATOR_PATHS_LABEL: &str = "operator-paths";
 
 /// A resource without a row counts as an admin's. A store without a row has not been approved.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -44,15 +44,16 @@ impl Row for Provenance {
     const SINCE: Level = Level::FIFTH;
 }
 
-/// A name or path under which applications may still expect an admin's credential.
+/// The name of a removed resource that an admin provided.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Reservation {}
-
-/// A store and a path in it, or `None` and the name of a credential.
-type ReservedName = (Option<StoreName>, String);
+pub struct Reservation {
+    /// The target of a credential, if it is known.
+    pub target: Option<TargetName>,
+}
 
 impl Row for Reservation {
-    type Key = ReservedName;
+    /// The kind and name.
+    type Key = String;
     const TAG: u8 = 252;
     const SINCE: Level = Level::FIFTH;
 }
@@ -93,8 +94,7 @@ impl Apply for RecordProvenance {
 pub(crate) struct ProvenanceUpdate {
     resource: String,
     row: Option<Provenance>,
-    reserved: Vec<ReservedName>,
-    taken: Vec<ReservedName>,
+    reservation: Option<Reservation>,
 }
 
 impl State {
@@ -120,47 +120,49 @@ impl State {
         self.provenances.get(&resource)?.operator.as_deref()
     }
 
-    /// Whether an admin, or the operator to whom the target belongs, chose this store.
+    /// Whether a store needs no approval, or belongs to the same operator as the target.
     #[must_use]
-    pub fn is_store_provided_for(&self, store: &StoreName, target: &TargetName) -> bool {
-        match self.provenances.get(&format!("store/{store}")) {
-            Some(row) if row.needs_approval => {
-                row.operator.is_some() && row.operator.as_deref() == self.target_operator(target)
-            }
-            Some(_) => true,
-            // Nothing can be recorded until all nodes are upgraded, and pipelines must keep working meanwhile.
-            None => self.level() < Level::FIFTH,
-        }
+    pub fn is_store_approved_for(&self, store: &StoreName, target: &TargetName) -> bool {
+        self.is_store_approved(store) || self.have_same_operator(store, target)
     }
 
-    /// Whether the name belonged to a credential at an admin's target.
+    fn is_store_approved(&self, store: &StoreName) -> bool {
+        // Nothing can be recorded until all nodes are upgraded, and pipelines must keep working meanwhile.
+        let row = self.provenances.get(&format!("store/{store}"));
+        row.map_or(self.level() < Level::FIFTH, |row| !row.needs_approval)
+    }
+
+    /// Whether one operator supplied the secrets of both, and Revolve has not taken over that of the target.
     #[must_use]
-    pub fn is_name_reserved(&self, name: &CredentialName) -> bool {
-        self.reservations.contains(&(None, name.to_string()))
+    pub fn have_same_operator(&self, store: &StoreName, target: &TargetName) -> bool {
+        self.store_operator(store).is_some_and(|operator| self.target_operator(target) == Some(operator))
+            && self.targets.get(target).is_some_and(|target| self.credential_rotating_admin(target).is_none())
     }
 
-    /// The paths in a store that belong, or belonged, to credentials at an admin's target.
-    pub fn reserved_paths<'a>(&'a self, store: &'a StoreName) -> impl Iterator<Item = &'a str> {
-        let in_use = self.credentials.values().flat_map(move |credential| {
-            let placements = credential.stores.iter().filter(move |placement| {
-                placement.store == *store && self.target_operator(&credential.target).is_none()
-            });
-            placements.map(|placement| placement.path.as_str())
-        });
-        self.vacated_paths(store).chain(in_use)
+    /// The value of a store's [`OPERATOR_PATHS_LABEL`].
+    #[must_use]
+    pub fn operator_paths(&self, store: &StoreName) -> Option<&str> {
+        self.labels_of(&format!("store/{store}")).get(OPERATOR_PATHS_LABEL).map(String::as_str)
     }
 
-    fn vacated_paths<'a>(&'a self, store: &'a StoreName) -> impl Iterator<Item = &'a str> {
-        let keys = self.reservations.range((Some(store.clone()), String::new())..).map(|(key, _)| key);
-        keys.take_while(move |(other, _)| other.as_ref() == Some(store)).map(|(_, path)| path.as_str())
+    /// Whether an admin lets operators put any content at this path.
+    #[must_use]
+    pub fn is_path_offered(&self, store: &StoreName, path: &str) -> bool {
+        let matches = |pattern: &str| match pattern.strip_suffix('*') {
+            Some(prefix) => path.starts_with(prefix) && !path.contains("..") && !path.contains('%'),
+            None => path == pattern,
+        };
+        self.is_store_approved(store)
+            && (self.level() < Level::FIFTH
+                || self.operator_paths(store).is_some_and(|list| list.split(' ').any(matches)))
     }
 
     /// Reserves the names of removed credentials that consumers still subscribe to, when the cluster reaches level 5.
     pub(crate) fn reserve_subscribed_names(&mut self) {
         let subscribed = self.consumers.values().flat_map(|consumer| &consumer.subscription.credentials);
         let removed = subscribed.filter(|name| !self.credentials.contains(name));
-        for name in removed.map(ToString::to_string).collect::<Vec<_>>() {
-            self.reservations.put((None, name), Reservation {});
+        for resource in removed.map(|name| format!("credential/{name}")).collect::<Vec<_>>() {
+            self.reservations.put(resource, Reservation { target: None });
         }
     }
 
@@ -169,58 +171,53 @@ impl State {
         if command.removes() {
             return Some(self.plan_removal(command.object()));
         }
-        let (mut reserved, mut taken) = (Vec::new(), Vec::new());
         let old = || self.provenances.get(&command.object()).cloned();
         let row = if let Command::PutTarget(put) = command {
             self.target_provenance(put, self.operator_behind(actor), old())
         } else if let Command::PutStore(put) = command {
             self.store_provenance(put, self.operator_behind(actor), old())
         } else if let Command::PutCredential(put) = command {
-            let stored = self.credentials.get(&put.name);
-            taken = names_of(put);
-            reserved.extend(stored.into_iter().flat_map(|stored| self.reserved_by(stored)));
-            reserved.retain(|name| !taken.contains(name));
-            match (stored, self.operator_behind(actor)) {
-                (None, operator) => {
+            match (self.credentials.contains(&put.name), self.operator_behind(actor)) {
+                (false, operator) => {
                     operator.is_some().then_some(Provenance { operator, needs_approval: false })
                 }
-                (Some(_), None) => old().filter(|row| !row.needs_approval),
-                (Some(_), Some(_)) => old(),
+                (true, None) => old().filter(|row| !row.needs_approval),
+                (true, Some(_)) => old(),
             }
         } else if let Command::PutConsumer(_) = command {
             old().filter(|_| self.operator_behind(actor).is_some())
         } else {
             return None;
         };
-        Some(ProvenanceUpdate { resource: command.object(), row, reserved, taken })
+        Some(ProvenanceUpdate { resource: command.object(), row, reservation: None })
     }
 
     pub(crate) fn plan_removal(&self, resource: String) -> ProvenanceUpdate {
-        let credential = resource.strip_prefix("credential/").and_then(|name| name.parse().ok());
-        let credential = credential.and_then(|name| self.credentials.get(&name));
-        let reserved = credential.map(|credential| self.reserved_by(credential)).unwrap_or_default();
-        let store: Option<StoreName> = resource.strip_prefix("store/").and_then(|name| name.parse().ok());
-        let paths = store.iter().flat_map(|store| self.vacated_paths(store));
-        let taken = paths.map(|path| (store.clone(), path.to_owned())).collect();
-        ProvenanceUpdate { resource, row: None, reserved, taken }
+        let reservation = match resource.split_once('/') {
+            Some(("target" | "store", _)) => {
+                self.operator_of(resource.clone()).is_none().then_some(Reservation { target: None })
+            }
+            Some(("credential", name)) => {
+                let target =
+                    name.parse().ok().and_then(|name| self.credentials.get(&name)).map(|row| &row.target);
+                let target = target.filter(|target| self.target_operator(target).is_none());
+                target.map(|target| Reservation { target: Some(target.clone()) })
+            }
+            Some(_) | None => None,
+        };
+        ProvenanceUpdate { resource, row: None, reservation }
     }
 
     pub(crate) fn update_provenance(&mut self, update: ProvenanceUpdate) {
-        let ProvenanceUpdate { resource, row, reserved, taken } = update;
-        if self.provenances.get(&resource) != row.as_ref() {
+        fn set<V: Row<Key = String> + PartialEq>(table: &mut Table<V>, key: &String, row: Option<V>) {
             match row {
-                Some(row) => self.provenances.put(resource, row),
-                None => drop(self.provenances.remove(&resource)),
+                _ if table.get(key) == row.as_ref() => {}
+                Some(row) => table.put(key.clone(), row),
+                None => drop(table.remove(key)),
             }
         }
-        for name in taken {
-            if self.reservations.contains(&name) {
-                self.reservations.remove(&name);
-            }
-        }
-        for name in reserved {
-            self.reservations.put(name, Reservation {});
-        }
+        set(&mut self.provenances, &update.resource, update.row);
+        set(&mut self.reservations, &update.resource, update.reservation);
     }
 
     fn target_provenance(
@@ -262,17 +259,4 @@ impl State {
         let token = token?.parse().ok().and_then(|name| self.tokens.get(&name));
         token.is_none_or(|token| token.role != Role::Admin).then(|| principal.to_lowercase())
     }
-
-    fn reserved_by(&self, credential: &Credential) -> Vec<ReservedName> {
-        if self.target_operator(&credential.target).is_some() {
-            return Vec::new();
-        }
-        let paths = credential.stores.iter().map(|place| (Some(place.store.clone()), place.path.clone()));
-        paths.chain([(None, credential.name.to_string())]).collect()
-    }
-}
-
-fn names_of(put: &PutCredential) -> Vec<ReservedName> {
-    let paths = put.stores.iter().map(|place| (Some(place.store.clone()), place.path.clone()));
-    paths.chain([(None, put.name.to_string())]).collect()
 }

@@ -95,7 +95,8 @@ pub(super) fn add_authorities(
     {
         let others =
             state.versions_of(&credential.name).filter(|version| Some(version.number) != rotation.to);
-        let used: Vec<_> = others.map(|version| version.principal.as_str()).collect();
+        let used: Vec<_> =
+            others.chain(state.revoked_keys()).map(|version| version.principal.as_str()).collect();
         target.params.insert(USED_KEYS_PARAM.to_owned(), used.join(","));
     }
     Ok(())

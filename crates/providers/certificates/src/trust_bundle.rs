@@ -84,6 +84,11 @@ impl TargetKind for TrustBundle {
         &DESCRIPTION
     }
 
+    /// Its secrets are optional only because a bundle with `next_ca` contacts no server.
+    fn uses_ambient_credentials(&self, _: &Target) -> bool {
+        false
+    }
+
     fn documentation(&self) -> KindDocs {
         KindDocs {
             account: "not needed; each version is named by a hash of its CA's public key",

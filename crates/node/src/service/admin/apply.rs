@@ -50,13 +50,20 @@ pub(super) async fn apply(call: &ApiCall, request: v1::ApplyRequest) -> Result<v
     let (before, mut simulation) = simulate_apply(call, planned_on, &planned, needs_current).await?;
     permissions::check(call, operator.as_ref(), &before, &planned, &simulation)?;
     check_losses(call, [&before, &simulation.after], accept_loss || dry_run)?;
-    adoption_checks::check_not_revoked(call, &before, &planned)?;
+    let retired = adoption_checks::check_not_revoked(call, &before, &planned)?;
     let mut notes = target_checks::try_adopted_passwords(call, &before, &mut planned).await?;
     // The test logins may have corrected the users of adopted values.
     if planned.iter().any(|(change, _)| change.verified_username.is_some()) {
         simulation = simulate_on_state(call, &before, &planned).await?;
     }
-    adoption_checks::check(call, operator.as_ref(), [&before, &simulation.after], &planned, &mut notes)?;
+    adoption_checks::check(
+        call,
+        operator.as_ref(),
+        [&before, &simulation.after],
+        &planned,
+        retired,
+        &mut notes,
+    )?;
     permissions::note_losses([&before, &simulation.after], &planned, &mut notes);
     let mut notes = target_checks::check_targets(call, &before, &simulation, &planned, notes).await?;
     store_checks::check_stores(call, &simulation, &planned, &mut notes).await?;

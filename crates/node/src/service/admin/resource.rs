@@ -8,7 +8,7 @@ use api::{
 };
 use model::{
     State,
-    command::{ForgetOldServers, ReleaseCredential},
+    command::{Command, ForgetOldServers, ReleaseCredential},
     level::Level,
     refusal::Code,
 };
@@ -65,18 +65,29 @@ pub(super) async fn remove_resource(
         return Err(CallError::refused(Code::PermissionDenied, message));
     }
     let removal = kind.removal(name)?;
-    if kind == Kind::Consumer && !call.is_admin() {
-        let before = call.current_state().await?;
-        let mut after = State::clone(&before);
-        // If the model refuses the removal, it does so again below, and audits that.
-        if call.check_token_scope(&before, &removal).is_ok()
-            && after.simulate(call.now(), "", &removal).is_ok()
-        {
-            super::apply::check_losses(call, [&before, &after], false)?;
-        }
+    if kind == Kind::Consumer {
+        check_keeps_data_keys(call, &removal).await?;
     }
     call.propose(removal).await?;
     Ok(v1::RemoveResourceResponse {})
+}
+
+/// Only an admin may remove a consumer of a key that encrypts data, and not while that key is being rotated.
+async fn check_keeps_data_keys(call: &ApiCall, removal: &Command) -> Result<(), CallError> {
+    let before = call.current_state().await?;
+    let mut after = State::clone(&before);
+    // The proposal meets these refusals again, and audits them.
+    if call.check_token_scope(&before, removal).is_err() || after.simulate(call.now(), "", removal).is_err() {
+        return Ok(());
+    }
+    match after.key_losses_since(&before).into_iter().find(|loss| loss.is_imminent) {
+        Some(loss) if call.is_admin() => {
+            let advice =
+                "let it report first, or give it `listenOnly: true` with `revolve apply --accept-loss`";
+            Err(CallError::refused(Code::InUse, format!("{}: {advice}", loss.description)))
+        }
+        Some(_) | None => super::apply::check_losses(call, [&before, &after], true),
+    }
 }
 
 pub(super) async fn release_credential(

@@ -99,7 +99,9 @@ pub(super) async fn confirm_rotation(
         let value = keys
             .seal(&state, &secret, &associated_data)
             .map_err(|error| CallError::Keys(error.to_string()))?;
-        if let Some(EndedValue::Revoked(name) | EndedValue::Retired(name)) = state.find_ended_value(&value) {
+        if let Some(EndedValue::Revoked(name) | EndedValue::Retired(name)) =
+            state.find_ended_values([Some(&value)]).remove(0)
+        {
             let message =
                 format!("the supplied secret is the value of `{name}`, which has ended: create a new one");
             return Err(CallError::refused(Code::InvalidRequest, message));

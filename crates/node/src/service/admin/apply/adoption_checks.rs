@@ -15,19 +15,24 @@ use super::{
 };
 use crate::{error::CallError, service::call::ApiCall};
 
-/// Refuses a value that was revoked. It needs no target, so no revoked value is sent to one.
+/// Refuses a value that was revoked, before any target sees it. Returns for each change whether its value was retired.
 pub(super) fn check_not_revoked(
     call: &ApiCall,
     state: &State,
     planned: &[(PlannedChange, Command)],
-) -> Result<(), CallError> {
-    for (change, put) in credentials(planned) {
-        let ended = put.adopt.as_ref().and_then(|adopt| state.find_ended_value(&adopt.sealed));
-        if let Some(EndedValue::Revoked(name)) = ended {
-            return Err(ended_value_error(call, change, &format!("`{name}`, which was revoked")));
-        }
-    }
-    Ok(())
+) -> Result<Vec<Option<String>>, CallError> {
+    let values = planned.iter().map(|(_, command)| {
+        if let Command::PutCredential(put) = command { Some(&put.adopt.as_ref()?.sealed) } else { None }
+    });
+    let retired =
+        planned.iter().zip(state.find_ended_values(values)).map(|((change, _), ended)| match ended {
+            Some(EndedValue::Revoked(name)) => {
+                Err(ended_value_error(call, change, &format!("`{name}`, which was revoked")))
+            }
+            Some(EndedValue::Retired(name)) => Ok(Some(name)),
+            None => Ok(None),
+        });
+    retired.collect()
 }
 
 /// Checks what depends on the test logins, and adds a note about each weak value.
@@ -36,9 +41,10 @@ pub(super) fn check(
     operator: Option<&Operator<'_>>,
     [before, after]: [&State; 2],
     planned: &[(PlannedChange, Command)],
+    retired: Vec<Option<String>>,
     notes: &mut [Vec<String>],
 ) -> Result<(), CallError> {
-    for ((change, command), notes) in planned.iter().zip(notes) {
+    for (((change, command), retired), notes) in planned.iter().zip(retired).zip(notes) {
         let Command::PutCredential(put) = command else { continue };
         let denied = |message: String| {
             call.record_object(change.kind.as_str(), &change.name);
@@ -53,8 +59,7 @@ pub(super) fn check(
         let can_test = can_test_values(after, credential);
         let is_in_use = can_test && change.verified_username.is_some();
         // Several logins may have shared a password. Adopting one that still has it is the way to end that.
-        if let Some(EndedValue::Retired(name)) = before.find_ended_value(&adopt.sealed).filter(|_| !is_in_use)
-        {
+        if let Some(name) = retired.filter(|_| !is_in_use) {
             return Err(ended_value_error(call, change, &format!("`{name}`, which has ended")));
         }
         if can_test
@@ -67,6 +72,17 @@ pub(super) fn check(
                 put.target, put.name
             )));
         }
+        let is_named_by_key =
+            after.has_key_ring(credential) && !put.strategy.usernames().contains(&&*adopt.username);
+        let revoked =
+            is_named_by_key.then(|| before.revoked_keys().find(|key| key.principal == adopt.username));
+        if let Some(key) = revoked.flatten() {
+            return Err(ended_value_error(
+                call,
+                change,
+                &format!("`{}@{}`, which was revoked", key.credential, key.number),
+            ));
+        }
         let value =
             call.context.keys.open(before, &adopt.sealed, &associated::version(&put.name, adopt.version))?;
         let kind = after.targets().get(&put.target).and_then(|target| target::kind_of(target).ok());
@@ -76,14 +92,6 @@ pub(super) fn check(
         );
     }
     Ok(())
-}
-
-fn credentials(
-    planned: &[(PlannedChange, Command)],
-) -> impl Iterator<Item = (&PlannedChange, &PutCredential)> {
-    planned.iter().filter_map(|(change, command)| {
-        if let Command::PutCredential(put) = command { Some((change, put)) } else { None }
-    })
 }
 
 fn ended_value_error(call: &ApiCall, change: &PlannedChange, origin: &str) -> CallError {

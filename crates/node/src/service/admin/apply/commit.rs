@@ -19,7 +19,7 @@ use crate::{
     service::call::{ApiCall, Conditions},
 };
 
-/// How long an operator's request is authorized again while other requests keep changing the declarations.
+/// How long an operator's request is authorized again while other requests keep it from making any progress.
 const CONFLICT_PATIENCE: Duration = Duration::from_secs(5);
 
 /// What has been committed of one resource.
@@ -52,16 +52,16 @@ pub(super) async fn commit_as_operator(
     planned: &[(PlannedChange, Command)],
 ) -> Result<Vec<CommandEffect>, CallError> {
     let _turn = call.context.operator_commits.lock().await;
-    let deadline = Instant::now() + CONFLICT_PATIENCE;
+    let mut deadline = Instant::now() + CONFLICT_PATIENCE;
     let mut effects = vec![CommandEffect::Unchanged; planned.len()];
     let (mut indexes, mut remaining): (Vec<usize>, _) = ((0..planned.len()).collect(), planned.to_vec());
     loop {
         let is_partial = effects.iter().any(|effect| *effect != CommandEffect::Unchanged);
-        let adjust = |error: CallError| if is_partial { error.after_partial_commit() } else { error };
+        let adjust = |error: CallError| if is_partial { note_partial_commit(error) } else { error };
         let state = call.current_state().await.map_err(adjust)?;
-        let simulation = simulate_on_state(call, &state, &remaining).await?;
-        permissions::check(call, Some(operator), &state, &remaining, &simulation)?;
-        permissions::check_losses(call, [&state, &simulation.after], false)?;
+        let simulation = simulate_on_state(call, &state, &remaining).await.map_err(adjust)?;
+        permissions::check(call, Some(operator), &state, &remaining, &simulation).map_err(adjust)?;
+        permissions::check_losses(call, [&state, &simulation.after], false).map_err(adjust)?;
         let basis = AuthorizationBasis { request: rand::random(), declarations: state.declarations_digest() };
         let basis = (state.level() >= Level::FIFTH).then_some(basis);
         let (expected, mut progress) =
@@ -72,6 +72,7 @@ pub(super) async fn commit_as_operator(
         {
             if progress.effect != CommandEffect::Unchanged {
                 effects[index] = progress.effect;
+                deadline = Instant::now() + CONFLICT_PATIENCE;
             }
             // Only its labels are missing.
             if progress.is_begun {
@@ -89,6 +90,14 @@ pub(super) async fn commit_as_operator(
             result => return result.map(|()| effects).map_err(adjust),
         }
     }
+}
+
+fn note_partial_commit(error: CallError) -> CallError {
+    let CallError::Refused(refusal) = error else { return error.after_partial_commit() };
+    CallError::refused(
+        refusal.code,
+        format!("{}; a part of the request was already applied", refusal.message),
+    )
 }
 
 async fn commit_plan(

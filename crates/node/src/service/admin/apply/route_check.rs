@@ -2,9 +2,10 @@
 //!
 //! - An operator *controls* a target or store whose secret they supplied, and the credentials at such a target. They
 //!   may send those secrets anywhere. Supplying a stored secret again gives control for that request.
-//! - A new credential at another target may go to that target, to the stores that an admin has approved, and to the
-//!   consumers whose subscription already covers it.
-//! - Values that an operator chooses never take the place of values that an admin provided.
+//! - A new credential at another target may go to that target, to an admin's stores, and to the consumers whose
+//!   subscription already covers it.
+//! - Content that an operator chooses goes only to their own stores and to the paths that an admin has offered, and
+//!   never takes the name of something that an admin provided.
 //! - Every other route needs an admin.
 
 use std::collections::BTreeSet;
@@ -13,15 +14,18 @@ use api::resource::Kind;
 use model::{
     State,
     command::Command,
-    name::{ConsumerName, CredentialName, StoreName, TargetName},
+    name::{ConsumerName, CredentialName, IdentityName, StoreName, TargetName},
     refusal::Code,
-    resource::credential::{Credential, ManagedSystem, VersionState},
+    resource::{
+        credential::{Credential, VersionState},
+        provenance::OPERATOR_PATHS_LABEL,
+    },
 };
 use provider_sdk::{store, target};
 
 use super::{
     PlannedChange, SuppliedSecret,
-    routes::{Address, Place, Privilege, Route, TokenHolders, derive_routes, has_token},
+    routes::{Address, Place, Privilege, Route, TokenHolders, derive_routes},
 };
 use crate::{error::CallError, service::call::ApiCall};
 
@@ -34,6 +38,8 @@ pub(crate) struct Operator<'a> {
     /// The resources for which the request has the stored secret.
     proofs: BTreeSet<(Kind, String)>,
     holders: TokenHolders,
+    /// The identity that a pipeline has proven.
+    identity: Option<IdentityName>,
 }
 
 impl<'a> Operator<'a> {
@@ -50,6 +56,7 @@ impl<'a> Operator<'a> {
             planned_on,
             proofs: proven.map(|(change, _)| (change.kind, change.name.clone())).collect(),
             holders,
+            identity: planned_on.tokens().get(&call.caller.token).and_then(|token| token.identity.clone()),
         }
     }
 
@@ -98,10 +105,7 @@ impl<'a> Operator<'a> {
     fn controls_target(&self, state: &State, name: &TargetName) -> bool {
         let Some(target) = state.targets().get(name) else { return false };
         // Once Revolve rotates the administrative login, knowing the declared secret means nothing.
-        let is_rotated = [target]
-            .into_iter()
-            .chain(state.targets_with_same_admin(target))
-            .any(|target| state.access_credential(&ManagedSystem::Target(target.name.clone())).is_some());
+        let is_rotated = state.credential_rotating_admin(target).is_some();
         let is_proven = self.has_proof(Kind::Target, name.as_str())
             && self.planned_on.targets().get(name).is_some_and(|compared| compared.admin == target.admin);
         (is_proven || state.target_operator(name) == Some(&self.principal))
@@ -128,7 +132,7 @@ enum Reason {
     /// Supplying the current secret of this resource would do too.
     Unproven(&'static str, String),
     AmbientCredentials,
-    UnapprovedStore,
+    PathNotOffered,
     Reserved,
     OwnToken,
     ChosenKeys,
@@ -145,12 +149,13 @@ impl Reason {
             Self::AmbientCredentials => {
                 format!("{kind} `{name}` would use the node's own credentials or programs: {advice}")
             }
-            Self::UnapprovedStore => format!(
-                "{route}, which no admin has approved: {advice}, or approve the store by applying its declaration"
+            Self::PathNotOffered => format!(
+                "{route}, which no admin has provided for that: {advice}, or apply the store with this path in its \
+                 label `{OPERATOR_PATHS_LABEL}`"
             ),
             Self::Reserved => format!(
-                "{kind} `{name}` would put an operator's values under a name or path where applications expect an \
-                 admin's: choose another one, or {advice}"
+                "{kind} `{name}` would take a name under which an admin's {kind} is still expected: choose another \
+                 one, or {advice}"
             ),
             Self::OwnToken => format!("{route}, whose token the caller holds: {advice}"),
             Self::ChosenKeys => format!("{route}, which would trust keys that an operator chose: {advice}"),
@@ -179,15 +184,17 @@ impl Step<'_> {
                 let credential = after.credentials().get(name).ok_or(Reason::AdminOnly)?;
                 self.check_values(credential, place, is_new)
             }
-            Route::TargetLogin(name) => {
-                require(!uses_ambient_credentials(address), Reason::AmbientCredentials)?;
-                require(!is_new || !before.targets().contains(name), Reason::AdminOnly)?;
-                require(operator.controls_target(after, name), unproven())
+            Route::TargetLogin(target) => {
+                let exists = before.targets().contains(target);
+                self.check_login(route, address, is_new && exists)?;
+                let mut states = [after].into_iter().chain(exists.then_some(before));
+                require(states.all(|state| operator.controls_target(state, target)), unproven())
             }
-            Route::StoreLogin(name) => {
-                require(!uses_ambient_credentials(address), Reason::AmbientCredentials)?;
-                require(!is_new || !before.stores().contains(name), Reason::AdminOnly)?;
-                require(operator.controls_store(after, name), unproven())
+            Route::StoreLogin(store) => {
+                let exists = before.stores().contains(store);
+                self.check_login(route, address, is_new && exists)?;
+                let mut states = [after].into_iter().chain(exists.then_some(before));
+                require(states.all(|state| operator.controls_store(state, store)), unproven())
             }
             Route::NotificationLogin(name) => {
                 let [compared, old, new] = [operator.planned_on, before, after]
@@ -195,14 +202,23 @@ impl Step<'_> {
                 let is_proven = operator.has_proof(Kind::Notification, name.as_str()) && compared == new;
                 require(old != new || is_proven, unproven())
             }
-            Route::Clients(name) => {
-                let is_controlled = [before, after].iter().all(|state| operator.controls_target(state, name));
-                require(is_controlled || !self.has_clients(name), Reason::AdminOnly)
-            }
             // Nothing can sign in as a new identity until an admin allows it.
             Route::Privilege(Privilege::TaskAuthors(_)) => require(is_new, Reason::AdminOnly),
             Route::Subscription(_) | Route::Privilege(_) => Err(Reason::AdminOnly),
         }
+    }
+
+    /// `ends_access_for` is true if the system returns from a rotated secret to its declared one.
+    fn check_login(
+        &self,
+        route: Route<'_>,
+        address: Address<'_>,
+        ends_access_for: bool,
+    ) -> Result<(), Reason> {
+        let (kind, name) = route.object();
+        require(!uses_ambient_credentials(address), Reason::AmbientCredentials)?;
+        require(!self.before.reservations().contains(&format!("{kind}/{name}")), Reason::Reserved)?;
+        require(!ends_access_for, Reason::AdminOnly)
     }
 
     fn check_values(&self, credential: &Credential, place: Place<'_>, is_new: bool) -> Result<(), Reason> {
@@ -218,24 +234,35 @@ impl Step<'_> {
         };
         match place {
             Place::Target if old.is_none() => {
-                let is_reserved = before.is_name_reserved(&credential.name);
-                require(!is_reserved || !self.has_chosen_values(credential), Reason::Reserved)
+                let reservation = before.reservations().get(&format!("credential/{}", credential.name));
+                let is_same_source =
+                    |target| target == Some(&credential.target) && !self.has_chosen_values(credential);
+                require(reservation.is_none_or(|row| is_same_source(row.target.as_ref())), Reason::Reserved)
             }
-            Place::Target | Place::ConsumerHost(..) | Place::Url(_) => require(is_controlled, unproven()),
-            Place::Store(store, path, _) => {
-                if !is_controlled {
-                    require(old.is_none(), unproven())?;
-                    require(after.is_store_provided_for(store, &credential.target), Reason::UnapprovedStore)?;
-                }
-                let takes_over =
-                    is_new && self.has_chosen_values(credential) && self.is_reserved(store, path);
-                require(!takes_over, Reason::Reserved)
+            Place::Target | Place::ConsumerHost(..) | Place::Name(_) | Place::Url(_) => {
+                require(is_controlled, unproven())
+            }
+            Place::Store(store, path, keys) => {
+                require(is_controlled || old.is_none(), unproven())?;
+                // A template can add any text, such as another host. The check of a store also tests the login that
+                // it finds there at the target, once the credential has a value.
+                let is_chosen = self.has_chosen_values(credential)
+                    || old.is_some()
+                    || keys.values().any(|content| content.contains("{{"));
+                let is_admins_store = after.store_operator(store).is_none()
+                    && after.is_store_approved_for(store, &credential.target);
+                let is_provided = is_admins_store && !is_chosen
+                    || is_controlled && operator.controls_store(after, store)
+                    || after.have_same_operator(store, &credential.target)
+                    || after.is_path_offered(store, path);
+                require(is_provided || !is_new, Reason::PathNotOffered)
             }
             Place::Reader(consumer) | Place::Signer(consumer) => {
-                require(old.is_none(), Reason::AdminOnly)?;
-                let holders = operator.holders.get(consumer);
-                let holds_token = holders.is_some_and(|holders| holders.contains(&operator.principal));
-                require(is_controlled || !holds_token, Reason::OwnToken)?;
+                // After a conflict, a request may have created the credential but not yet set its labels.
+                let is_unfinished = !operator.planned_on.credentials().contains(&credential.name)
+                    && before.credential_operator(&credential.name) == Some(&operator.principal);
+                require(old.is_none() || is_unfinished, Reason::AdminOnly)?;
+                require(is_controlled || !self.holds_token(consumer), Reason::OwnToken)?;
                 let has_chosen_keys = after.has_key_ring(credential) && self.has_chosen_values(credential);
                 let is_accepted =
                     is_controlled && self.names_source(consumer, &credential.name, &credential.target);
@@ -245,20 +272,21 @@ impl Step<'_> {
         }
     }
 
-    /// Whether an operator decides what the credential's consumers trust: through its target, or through an adopted
-    /// value that no server vouches for.
+    /// Whether an operator decides what the credential's consumers trust: through its target, by handing values over
+    /// at a manual one, or by adopting a key.
     fn has_chosen_values(&self, credential: &Credential) -> bool {
         let state = self.after;
-        let is_adopted =
-            credential.current.is_some() && !self.before.credentials().contains(&credential.name);
+        let is_adopted = credential.current.is_some()
+            && !self.operator.planned_on.credentials().contains(&credential.name);
         state.target_operator(&credential.target).is_some()
-            || is_adopted && !can_test_values(state, credential)
+            || !can_test_values(state, credential) && (is_adopted || !state.has_key_ring(credential))
     }
 
-    fn is_reserved(&self, name: &StoreName, path: &str) -> bool {
-        let kind = self.after.stores().get(name).and_then(|store| store::find_store_kind(&store.kind).ok());
-        let mut reserved = self.before.reserved_paths(name);
-        reserved.any(|other| kind.is_none_or(|kind| kind.may_be_same_secret(other, path)))
+    fn holds_token(&self, consumer: &ConsumerName) -> bool {
+        let Operator { holders, principal, identity, .. } = self.operator;
+        let signs_in = self.after.consumers().get(consumer).and_then(|row| row.settings.identity.as_ref());
+        holders.get(consumer).is_some_and(|holders| holders.contains(principal))
+            || signs_in.is_some() && signs_in == identity.as_ref()
     }
 
     /// Whether the consumer subscribes to the credential or its target by name, and not merely by labels.
@@ -271,15 +299,6 @@ impl Step<'_> {
         let consumer = self.after.consumers().get(consumer);
         consumer
             .is_some_and(|row| row.lists_credential(credential) || row.subscription.targets.contains(target))
-    }
-
-    fn has_clients(&self, target: &TargetName) -> bool {
-        let state = self.after;
-        let mut subscribers =
-            state.consumers().values().filter(|row| row.subscription.targets.contains(target));
-        subscribers.any(|consumer| has_token(consumer, &self.operator.holders))
-            || state.templates().values().any(|template| template.target == *target)
-            || state.grants().values().any(|grant| grant.target == *target && !grant.stage.is_terminal())
     }
 }
 

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 pub(super) use address::Address;
+use address::{is_risky_database, is_risky_user};
 use model::{
     State,
     name::{
@@ -31,8 +32,6 @@ pub(super) enum Route<'a> {
     TargetLogin(&'a TargetName),
     StoreLogin(&'a StoreName),
     NotificationLogin(&'a NotificationName),
-    /// Leases, grants and the subscribers of a target rely on its address.
-    Clients(&'a TargetName),
     /// A consumer that has a token reads the credentials that will match its subscription.
     Subscription(&'a ConsumerName),
     Privilege(Privilege<'a>),
@@ -43,6 +42,8 @@ pub(super) enum Place<'a> {
     /// The credential's own target, whose address, root or host key its consumers also trust.
     Target,
     ConsumerHost(&'a str, u16),
+    /// A user or database name with characters that can change the meaning of a consumer's connection string.
+    Name(&'a str),
     /// A store, the path in it, and the custom keys.
     Store(&'a StoreName, &'a str, &'a BTreeMap<String, String>),
     /// A consumer that has a token.
@@ -59,6 +60,7 @@ pub(super) enum Place<'a> {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Privilege<'a> {
     BreakGlass(&'a TargetName),
+    OperatorPaths(&'a StoreName),
     Gate(&'a ConsumerName),
     ActAsConsumer(&'a IdentityName, &'a ConsumerName),
     Authentication(&'a IdentityName),
@@ -85,7 +87,7 @@ pub(super) fn derive_routes<'a>(states: [&'a State; 2], holders: &TokenHolders) 
 }
 
 /// Whether anyone can read as this consumer. The workloads of its `identity` can obtain a token at any time.
-pub(super) fn has_token(consumer: &Consumer, holders: &TokenHolders) -> bool {
+fn has_token(consumer: &Consumer, holders: &TokenHolders) -> bool {
     consumer.settings.identity.is_some() || holders.contains_key(&consumer.name)
 }
 
@@ -147,6 +149,11 @@ impl<'a> Derivation<'a, '_> {
         match kind {
             ResourceKind::Target => scope.targets.iter().for_each(|name| self.add_target(name)),
             ResourceKind::Store => {
+                for store in state.stores().values() {
+                    if let Some(paths) = state.operator_paths(&store.name) {
+                        self.add_privilege(Privilege::OperatorPaths(&store.name), Address::Paths(paths));
+                    }
+                }
                 for store in scope.stores.iter().filter_map(|name| state.stores().get(name)) {
                     if state.access_credential(&ManagedSystem::Store(store.name.clone())).is_none() {
                         self.routes.insert(Route::StoreLogin(&store.name), Address::Store(store));
@@ -188,7 +195,6 @@ impl<'a> Derivation<'a, '_> {
 
     fn add_target(&mut self, name: &TargetName) {
         let Some(target) = self.state.targets().get(name) else { return };
-        self.routes.insert(Route::Clients(&target.name), Address::Target(target));
         if self.state.access_credential(&ManagedSystem::Target(name.clone())).is_none() {
             self.routes.insert(Route::TargetLogin(&target.name), Address::Target(target));
         }
@@ -206,6 +212,13 @@ impl<'a> Derivation<'a, '_> {
         let address = credential.settings.address.as_deref();
         if let Some(address) = address.filter(|address| !address.host.is_empty() || address.port != 0) {
             add(Place::ConsumerHost(&address.host, address.port), Address::Fixed);
+        }
+        let database =
+            address.map(|address| address.database.as_str()).filter(|name| is_risky_database(name));
+        for name in
+            credential.strategy.usernames().into_iter().filter(|name| is_risky_user(name)).chain(database)
+        {
+            add(Place::Name(name), Address::Fixed);
         }
         for placement in &credential.stores {
             if let Some(store) = state.stores().get(&placement.store) {
@@ -279,10 +292,12 @@ impl Route<'_> {
     pub(super) fn object(&self) -> (&'static str, &str) {
         match *self {
             Self::Values(name, _) => ("credential", name.as_str()),
-            Self::TargetLogin(name) | Self::Clients(name) | Self::Privilege(Privilege::BreakGlass(name)) => {
+            Self::TargetLogin(name) | Self::Privilege(Privilege::BreakGlass(name)) => {
                 ("target", name.as_str())
             }
-            Self::StoreLogin(name) => ("store", name.as_str()),
+            Self::StoreLogin(name) | Self::Privilege(Privilege::OperatorPaths(name)) => {
+                ("store", name.as_str())
+            }
             Self::NotificationLogin(name) | Self::Privilege(Privilege::AuditStream(name)) => {
                 ("notification", name.as_str())
             }
@@ -308,6 +323,9 @@ impl fmt::Display for Route<'_> {
         match *self {
             Self::Values(_, Place::Target) => f.write_str("and its consumers would trust another server"),
             Self::Values(_, Place::ConsumerHost(..)) => f.write_str("would be sent to its `consumerHost`"),
+            Self::Values(_, Place::Name(_)) => {
+                f.write_str("has a user or database name that could redirect a connection string")
+            }
             Self::Values(_, Place::Store(store, path, _)) => {
                 write!(f, "would be written to `{path}` in store `{store}`")
             }
@@ -322,7 +340,6 @@ impl fmt::Display for Route<'_> {
             Self::TargetLogin(_) | Self::StoreLogin(_) | Self::NotificationLogin(_) => {
                 f.write_str("would use access that the caller has not supplied")
             }
-            Self::Clients(_) => f.write_str("would lead its leases, grants or subscribers to another server"),
             Self::Subscription(_) => f.write_str("has a token, and would read more secrets"),
             Self::Privilege(privilege) => f.write_str(privilege.effect()),
         }
@@ -333,6 +350,7 @@ impl Privilege<'_> {
     const fn effect(self) -> &'static str {
         match self {
             Self::BreakGlass(_) => "would allow more break-glass without an approver",
+            Self::OperatorPaths(_) => "would offer other paths to operators",
             Self::Gate(_) => "would act on behalf of workloads, as a gate",
             Self::ActAsConsumer(..) => "would issue its tokens to the workloads of its `identity`",
             Self::Authentication(_) => "would accept other proofs, which obtain its leases",

@@ -66,7 +66,7 @@ pub(super) async fn check_stores(
 /// Tells an admin that a store is an operator's, because its name alone does not show that.
 fn unapproved_store_warnings(state: &State, credential: &Credential) -> Vec<String> {
     let stores = credential.stores.iter().map(|placement| &placement.store);
-    let unapproved = stores.filter(|store| !state.is_store_provided_for(store, &credential.target));
+    let unapproved = stores.filter(|store| !state.is_store_approved_for(store, &credential.target));
     let warning = |store| {
         Some(format!(
             "operator `{}` chose store `{store}`, and may read the secret there",

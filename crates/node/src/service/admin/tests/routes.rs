@@ -183,14 +183,19 @@ async fn no_parameter_of_any_kind_redirects_an_admins_secret_unless_it_is_marked
     }
 }
 
+fn offering(store: v1::Store, paths: &str) -> v1::Resource {
+    v1::Resource { labels: strings(&[("operator-paths", paths)]), ..store.into() }
+}
+
 #[tokio::test]
 async fn an_operator_uses_an_admins_target_and_store_and_manages_their_own() {
     let estate = Estate::start().await;
+    estate.apply("admin", vec![offering(estate.store("vault", "vault", ""), "other team/*")]).await.unwrap();
     let own = vec![
         estate.web_target("own", "mine", OWN_SECRET).into(),
         estate.store("own-vault", "mine", OWN_SECRET).into(),
         login("reports", "erp", &[("vault", "reports")]).into(),
-        login("shop", "own", &[("vault", "shop")]).into(),
+        login("shop", "own", &[("vault", "team/shop")]).into(),
         subscriber("shop", &["shop", "reports"]).into(),
     ];
     estate.apply("operator", own).await.unwrap();
@@ -202,9 +207,15 @@ async fn an_operator_uses_an_admins_target_and_store_and_manages_their_own() {
     ];
     estate.apply("operator", edits).await.unwrap();
     estate.release("operator", "shop").await.unwrap();
-    estate.apply("operator", vec![login("shop", "own", &[("vault", "shop")]).into()]).await.unwrap();
+    estate.apply("operator", vec![login("shop", "own", &[("vault", "team/shop")]).into()]).await.unwrap();
     assert_eq!(findings(&estate, model::finding::Kind::DestinationUnapproved), [""; 0]);
 
+    for path in ["legacy", "team/../legacy"] {
+        let outside = vec![login("shop", "own", &[("vault", path)]).into()];
+        assert_refused(estate.apply("operator", outside).await, "`operator-paths`");
+    }
+    let widened = vec![offering(estate.store("vault", "vault", ""), "*")];
+    assert_refused(estate.apply("operator", widened).await, "would offer other paths");
     estate.node.issue_token("second", Role::Operator, None, None);
     assert_refused(
         estate.apply("second", vec![estate.web_target("own", "erp", "").into()]).await,
@@ -213,16 +224,15 @@ async fn an_operator_uses_an_admins_target_and_store_and_manages_their_own() {
 }
 
 #[tokio::test]
-async fn a_new_credential_goes_only_to_a_store_that_an_admin_has_approved() {
+async fn a_new_credential_goes_to_an_operators_store_only_at_a_path_that_an_admin_has_offered() {
     let estate = Estate::start().await;
-    let (store, reports) =
-        (estate.store("own-vault", "mine", OWN_SECRET), login("reports", "erp", &[("own-vault", "a")]));
+    let store = estate.store("own-vault", "mine", OWN_SECRET);
+    let reports = || v1::Resource::from(login("reports", "erp", &[("own-vault", "a")]));
     assert_refused(
-        estate.apply("operator", vec![store.clone().into(), reports.clone().into()]).await,
-        "no admin has approved",
+        estate.apply("operator", vec![store.clone().into(), reports()]).await,
+        "no admin has provided",
     );
     estate.apply("operator", vec![store.clone().into()]).await.unwrap();
-    assert_refused(estate.apply("operator", vec![reports.clone().into()]).await, "no admin has approved");
 
     let chosen =
         estate.apply("admin", vec![login("other", "erp", &[("own-vault", "b")]).into()]).await.unwrap();
@@ -231,11 +241,47 @@ async fn a_new_credential_goes_only_to_a_store_that_an_admin_has_approved() {
         "{chosen:?}"
     );
     assert_eq!(findings(&estate, model::finding::Kind::DestinationUnapproved), ["store/own-vault"]);
-    estate.apply("admin", vec![store.into()]).await.unwrap();
+    estate.apply("admin", vec![store.clone().into()]).await.unwrap();
     assert_eq!(findings(&estate, model::finding::Kind::DestinationUnapproved), [""; 0]);
-    estate.apply("operator", vec![reports.into()]).await.unwrap();
-    let moved = estate.store("own-vault", "mine/moved", OWN_SECRET);
-    assert_refused(estate.apply("operator", vec![moved.into()]).await, "`url` has changed");
+    assert_refused(estate.apply("operator", vec![reports()]).await, "no admin has provided");
+
+    estate.apply("admin", vec![offering(store, "a")]).await.unwrap();
+    estate.apply("operator", vec![reports()]).await.unwrap();
+    let moved = offering(estate.store("own-vault", "mine/moved", OWN_SECRET), "a");
+    assert_refused(estate.apply("operator", vec![moved]).await, "`url` has changed");
+}
+
+#[tokio::test]
+async fn an_operator_loses_a_target_when_revolve_takes_over_its_secret() {
+    let estate = Estate::start().await;
+    let own = vec![
+        estate.web_target("own", "mine", OWN_SECRET).into(),
+        estate.store("own-vault", "mine", OWN_SECRET).into(),
+    ];
+    estate.apply("operator", own).await.unwrap();
+    let rotated = |access_for: &str| {
+        vec![v1::Credential { access_for: access_for.into(), ..login("admin", "erp", &[]) }.into()]
+    };
+    estate.apply("admin", rotated("target/own#token")).await.unwrap();
+    for resources in [rotated(""), vec![login("shop", "own", &[("own-vault", "shop")]).into()]] {
+        assert_refused(estate.apply("operator", resources).await, "an admin has to declare it");
+    }
+}
+
+#[tokio::test]
+async fn a_name_that_could_redirect_a_connection_string_needs_the_targets_secret() {
+    let node = TestNode::start_upgraded();
+    let request = v1::ApplyRequest { resources: everything(), ..Default::default() };
+    node.admin().apply(node.request("admin", request)).await.unwrap();
+    let with_database =
+        |database: &str| vec![v1::Credential { database: database.into(), ..credential() }.into()];
+    apply(&node, with_database("orders_2"), true).await.unwrap();
+    let user = v1::Credential { usernames: vec!["a:b@elsewhere/?".into()], ..login("other", "db", &[]) };
+    for resources in [with_database("orders?host=elsewhere"), vec![user.into()]] {
+        assert_refused(apply(&node, resources, true).await, "could redirect a connection string");
+    }
+    let redirected = target_with(&[("database", "orders host=elsewhere")], "");
+    assert_refused(apply(&node, vec![redirected], true).await, "`database` has changed");
 }
 
 #[tokio::test]
@@ -284,14 +330,21 @@ async fn an_operators_values_never_replace_an_admins_after_a_release() {
         estate.release("operator", name).await.unwrap();
     }
     let own_key = v1::Credential { adopt_password: OWN_SECRET.into(), ..ring("sessions", "keys") };
-    for credential in [login("billing", "own", &[]), login("other", "own", &[("vault", "billing")]), own_key]
-    {
-        assert_refused(
-            estate.apply("operator", vec![credential.into()]).await,
-            "applications expect an admin's",
-        );
+    for credential in [login("billing", "own", &[]), own_key] {
+        assert_refused(estate.apply("operator", vec![credential.into()]).await, "is still expected");
+    }
+    let mut with_url = login("billing", "erp", &[("vault", "billing")]);
+    with_url.stores[0].keys = strings(&[("URL", "https://{{username}}:{{password}}@elsewhere")]);
+    for credential in [login("other", "own", &[("vault", "billing")]), with_url] {
+        assert_refused(estate.apply("operator", vec![credential.into()]).await, "no admin has provided");
     }
     estate.apply("operator", vec![login("billing", "erp", &[("vault", "billing")]).into()]).await.unwrap();
+
+    estate.release("operator", "billing").await.unwrap();
+    let replacement = || vec![estate.web_target("erp", "mine", OWN_SECRET).into()];
+    assert_refused(estate.apply("operator", replacement()).await, "has changed");
+    estate.remove("operator", Kind::Target, "erp").await.unwrap();
+    assert_refused(estate.apply("operator", replacement()).await, "is still expected");
 }
 
 #[tokio::test]
@@ -322,7 +375,7 @@ async fn of_two_requests_that_together_would_leak_a_secret_one_is_refused() {
     estate.apply("admin", vec![estate.store("spare", "vault", VAULT_TOKEN).into()]).await.unwrap();
     let authorized_on = estate.node.context.consensus.local().declarations_digest();
     let (credential, store) =
-        (login("reports", "erp", &[("spare", "a")]), estate.store("spare", "mine", OWN_SECRET));
+        (login("reports", "erp", &[("spare", "a")]), estate.store("spare", "mine", VAULT_TOKEN));
     let (first, second) = tokio::join!(
         estate.apply("operator", vec![credential.into()]),
         estate.apply("operator", vec![store.into()])

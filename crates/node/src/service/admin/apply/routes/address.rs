@@ -29,6 +29,7 @@ pub(in super::super) enum Address<'a> {
     // Any change of these counts.
     Authentication(&'a WorkloadAuthentication, Option<&'a KeySource>),
     ApiAccess(&'a ApiAccess),
+    Paths(&'a str),
     AuditStream(&'a Notification),
     Template(&'a LeaseTemplate),
     Policy(&'a Policy),
@@ -46,10 +47,16 @@ impl<'a> Address<'a> {
         match (old, self) {
             (Self::Target(old), Self::Target(new)) => {
                 let kind = target::find_target_kind(&new.provider).ok().map(|kind| kind.description());
-                named(&[(old.name != new.name, "target"), (old.network != new.network, "network")])
-                    .or_else(|| changed_param(kind, &old.params, &new.params))
-                    // Another secret may log in to another account at the same address.
-                    .or(named(&[(old.admin != new.admin, "access")]))
+                let database = new.params.get("database").filter(|name| is_risky_database(name));
+                let redirects_consumers = database.is_some() && database != old.params.get("database");
+                named(&[
+                    (old.name != new.name, "target"),
+                    (old.network != new.network, "network"),
+                    (redirects_consumers, "database"),
+                ])
+                .or_else(|| changed_param(kind, &old.params, &new.params))
+                // Another secret may log in to another account at the same address.
+                .or(named(&[(old.admin != new.admin, "access")]))
             }
             (Self::Store(old), Self::Store(new)) => {
                 let kind = store::find_store_kind(&new.kind).ok().map(|kind| kind.description());
@@ -78,6 +85,19 @@ impl<'a> Address<'a> {
             _ => Some(""),
         }
     }
+}
+
+/// Characters that end a name in a URL, a list of settings or a shell file, if a consumer does not escape it.
+const DELIMITERS: &str = "?#&;\"'`\\(){}<>|";
+
+pub(super) fn is_risky_database(name: &str) -> bool {
+    name.contains(|c: char| DELIMITERS.contains(c) || "=@".contains(c) || c.is_control())
+}
+
+/// Email addresses and distinguished names are common, so `@` and `=` alone are accepted.
+pub(super) fn is_risky_user(name: &str) -> bool {
+    name.contains(|c: char| DELIMITERS.contains(c) || c == '/' || c.is_control())
+        || name.contains('=') && name.contains(char::is_whitespace)
 }
 
 /// Every parameter of an unknown kind counts.

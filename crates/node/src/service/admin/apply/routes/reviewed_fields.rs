@@ -32,11 +32,11 @@ reviewed_fields! {
     // A further break-glass role still needs an approver.
     Target { routes: name provider params admin network without_approver; harmless: secrets break_glass_roles profile }
     Store { routes: name kind params access; harmless: }
-    PutCredential { routes: name identity target stores adopt settings; harmless: strategy workloads shared unrotated }
+    PutCredential { routes: name identity target strategy stores adopt settings; harmless: workloads shared unrotated }
     CredentialSettings { routes: access_for address; harmless: controls on_leak leak_deadline key_ring issued_by }
     // A JWKS has only public keys.
     KeyRingPolicy { routes: ; harmless: token_lifetime jwks_max_age encrypts_data }
-    ConsumerAddress { routes: host port; harmless: database }
+    ConsumerAddress { routes: host port database; harmless:  }
     SecretPlacement { routes: store path keys; harmless: }
     PutConsumer { routes: name subscription channel labels settings; harmless: owner required instances silence }
     Subscription { routes: all credentials targets; harmless: }

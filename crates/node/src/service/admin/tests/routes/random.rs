@@ -82,6 +82,11 @@ impl Run {
             estate.store("own-vault", "mine", OWN_SECRET).into(),
         ];
         estate.apply("operator", own).await.unwrap();
+        let offered = v1::Resource {
+            labels: strings(&[("operator-paths", "team/*")]),
+            ..estate.store("vault", "vault", "").into()
+        };
+        estate.apply("admin", vec![offered]).await.unwrap();
         let mut run = Self {
             estate,
             random: StdRng::seed_from_u64(seed),
@@ -226,13 +231,17 @@ impl Run {
             8 => self.other_resource(),
             _ => self.credential(name, store).into(),
         };
-        v1::Resource { labels: strings(&[("team", self.pick(&["", "", "", "tools"]))]), ..resource }
+        let labels = [
+            ("team", self.pick(&["", "", "", "tools"])),
+            ("operator-paths", self.pick(&["", "", "", "", "", "*"])),
+        ];
+        v1::Resource { labels: strings(&labels), ..resource }
     }
 
     fn credential(&mut self, name: &str, store: &str) -> v1::Credential {
         let is_ring = ["sessions", "tokens"].contains(&name);
         let target = self.pick(if is_ring { &TARGETS[2..] } else { &TARGETS[..2] });
-        let path = self.pick(&[name, name, "billing"]);
+        let path = self.pick(&[name, name, "billing", "team/a"]);
         let stores = self.chance(0.6).then_some((store, path));
         v1::Credential {
             strategy: if is_ring { "overlapping" } else { "single-user" }.into(),

@@ -31,6 +31,8 @@ async fn only_an_admins_confirmation_ends_the_protection_of_a_data_key() {
     let listener = v1::Consumer { listen_only: true, ..subscriber("app", &["billing", "sessions"]) };
     estate.apply("admin", vec![subscriber("spare", &["sessions"]).into()]).await.unwrap();
     assert_refused(estate.remove("operator", Kind::Consumer, "spare").await, "`sessions@1`");
+    estate.start_rotation("operator", "sessions").await.unwrap();
+    assert_refused(estate.remove("admin", Kind::Consumer, "spare").await, "let it report first");
     for change in [
         subscriber("spare", &["billing"]).into(),
         listener.into(),
@@ -164,4 +166,17 @@ async fn a_departure_revokes_an_admin_token_with_a_ttl_unless_it_is_a_spare() {
         let state = node.context.consensus.local();
         assert_eq!(state.tokens().get(&name.parse().unwrap()).unwrap().revoked.is_none(), is_kept);
     }
+}
+
+#[tokio::test]
+async fn a_read_still_counts_after_the_value_is_released_and_adopted_again() {
+    let estate = Estate::start().await;
+    estate.node.issue_token_with("ada", Role::Admin, |token| token.principal = "ada@example.com".into());
+    estate.read("ada", "billing").await.unwrap();
+    estate.release("admin", "billing").await.unwrap();
+    estate.apply("admin", adopted(login("billing", "erp", &[]), BILLING_PASSWORD)).await.unwrap();
+    let owner = "ada@example.com".into();
+    let departure = model::command::RecordDeparture { owner, has_left: true, reason: "left".into() };
+    estate.node.cluster.apply("admin", departure.into()).unwrap();
+    assert_eq!(findings(&estate, FindingKind::SecretExposed), ["credential/billing"]);
 }
