@@ -1769,6 +1769,7 @@ spec:
                   - secret-leaked
                   - key-rotation-waiting
                   - revoked-key-trusted
+                  - destination-unapproved
                   type: string
                 type: array
               kind:

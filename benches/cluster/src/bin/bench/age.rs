@@ -33,7 +33,7 @@ const FIGURES: [&str; 4] = [
 ];
 
 #[derive(Args)]
-pub struct Options {
+pub struct AgeOptions {
     /// Number of leases, each with ten reads of a secret
     #[arg(long, default_value_t = 100_000)]
     leases: usize,
@@ -43,8 +43,8 @@ pub struct Options {
 }
 
 #[tokio::main]
-pub async fn run(options: Options) -> ExitCode {
-    let Options { leases, first } = options;
+pub async fn run(options: AgeOptions) -> ExitCode {
+    let AgeOptions { leases, first } = options;
     let first = first.unwrap_or(leases / 10);
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let port = listener.local_addr().unwrap().port().to_string();

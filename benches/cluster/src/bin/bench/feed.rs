@@ -22,7 +22,7 @@ const IDLE_PAUSE: Duration = Duration::from_secs(1);
 const SETUP_CONCURRENCY: usize = 32;
 
 #[derive(Args)]
-pub struct Options {
+pub struct FeedOptions {
     /// Numbers of consumers; each is measured separately
     #[arg(long, value_delimiter = ',', default_value = "1,100,1000")]
     consumers: Vec<usize>,
@@ -43,7 +43,7 @@ trait Feed {
 }
 
 #[tokio::main]
-pub async fn run(options: Options) {
+pub async fn run(options: FeedOptions) {
     println!("consumers  events  revolve ms  jetstream ms  ratio");
     for count in &options.consumers {
         let row = (options.consumers.last() == Some(count) && options.row > 0).then_some(options.row);
@@ -166,16 +166,7 @@ async fn consume(mut feed: Subscriber, together: bool, on_committed: UnboundedSe
 }
 
 fn build_resources(names: &[String]) -> Vec<v1::Resource> {
-    let identity = v1::Identity {
-        name: "app".into(),
-        owner: "team".into(),
-        purpose: "is measured".into(),
-        workload: "bench".into(),
-        environment: "test".into(),
-        review_by_ms: 4_000_000_000_000,
-        ..Default::default()
-    };
-    let target = v1::Target { name: "by-hand".into(), provider: "manual".into(), ..Default::default() };
+    let (identity, target) = crate::manual_identity_and_target();
     let credential = v1::Credential {
         name: "orders".into(),
         identity: "app".into(),

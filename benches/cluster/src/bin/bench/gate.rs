@@ -34,7 +34,7 @@ const RESOURCES: [(&str, &str); 6] = [
 ];
 
 #[derive(Args)]
-pub struct Options {
+pub struct GateOptions {
     /// Duration of each measurement
     #[arg(long, default_value_t = 5)]
     seconds: u32,
@@ -54,7 +54,7 @@ struct Measurement {
 }
 
 #[tokio::main]
-pub async fn run(options: Options) {
+pub async fn run(options: GateOptions) {
     let setup = Setup { nodes: 1, ..Setup::default() };
     let (cluster, postgres) = tokio::join!(Cluster::start_with(setup), Postgres::start());
     postgres.admin().await.batch_execute(ROLES).await.unwrap();
@@ -117,7 +117,7 @@ async fn start_gate(cluster: &Cluster, postgres: &Postgres) -> Gate {
     gate
 }
 
-fn measure(options: &Options, mode: &str, port: u16, proxy: u32) -> Measurement {
+fn measure(options: &GateOptions, mode: &str, port: u16, proxy: u32) -> Measurement {
     let common = format!("--no-vacuum --select-only --protocol {mode} --time {}", options.seconds);
     let before = cpu_seconds(proxy);
     let report = pgbench(port, &format!("{common} --client {}", options.clients));

@@ -13,7 +13,7 @@ use policy::{Action, Kind, PolicyEngine, PolicyEntity, PolicyRequest};
 use provider_sdk::Password;
 
 #[derive(Args)]
-pub struct Options {
+pub struct LeaseOptions {
     /// Number of logins to issue and revoke
     #[arg(long, default_value_t = 300)]
     leases: usize,
@@ -26,7 +26,7 @@ pub struct Options {
 }
 
 #[tokio::main]
-pub async fn run(options: Options) {
+pub async fn run(options: LeaseOptions) {
     if options.policies > 0 {
         measure_decisions(options.policies);
     }
@@ -35,7 +35,7 @@ pub async fn run(options: Options) {
     }
 }
 
-async fn measure_leases(options: &Options) {
+async fn measure_leases(options: &LeaseOptions) {
     let (cluster, postgres) = tokio::join!(Cluster::start(), Postgres::start());
     let client = cluster.admin();
     prepare_postgres(&postgres).await;
@@ -55,7 +55,7 @@ fn rate(count: usize, started: Instant) -> f64 {
     count as f64 / started.elapsed().as_secs_f64()
 }
 
-async fn measure_revolve(client: &Client, options: &Options) -> f64 {
+async fn measure_revolve(client: &Client, options: &LeaseOptions) -> f64 {
     let started = Instant::now();
     let run_lease = |index| issue_and_end_lease(client, index);
     stream::iter(0..options.leases).for_each_concurrent(options.at_once, run_lease).await;
@@ -65,7 +65,7 @@ async fn measure_revolve(client: &Client, options: &Options) -> f64 {
 
 /// Runs the steps of a lease directly: create the role, log in, fail with a wrong password, lock the role, terminate its
 /// sessions, fail to log in again, and drop the role.
-async fn measure_bare_loop(postgres: &Postgres, options: &Options) -> f64 {
+async fn measure_bare_loop(postgres: &Postgres, options: &LeaseOptions) -> f64 {
     let started = Instant::now();
     let run_lease = |index: usize| async move {
         let (name, password) = (format!("bare_{index}"), Password::generate(&SecretPolicy::default()));

@@ -17,14 +17,14 @@ use clap::Parser;
 
 #[derive(Parser)]
 enum Benchmark {
-    Age(age::Options),
-    Feed(feed::Options),
-    Gate(gate::Options),
-    Lease(lease::Options),
-    Openbao(openbao::Options),
-    Rotate(rotate::Options),
-    Size(size::Options),
-    Webhooks(webhooks::Options),
+    Age(age::AgeOptions),
+    Feed(feed::FeedOptions),
+    Gate(gate::GateOptions),
+    Lease(lease::LeaseOptions),
+    Openbao(openbao::OpenbaoOptions),
+    Rotate(rotate::RotateOptions),
+    Size(size::SizeOptions),
+    Webhooks(webhooks::WebhooksOptions),
 }
 
 fn main() -> ExitCode {
@@ -39,4 +39,18 @@ fn main() -> ExitCode {
         Benchmark::Webhooks(options) => webhooks::run(options),
     }
     ExitCode::SUCCESS
+}
+
+/// The identity `app` and the target `by-hand`, for benchmarks that rotate nothing.
+fn manual_identity_and_target() -> (client::v1::Identity, client::v1::Target) {
+    let identity = client::v1::Identity {
+        name: "app".into(),
+        owner: "team".into(),
+        purpose: "is measured".into(),
+        workload: "bench".into(),
+        environment: "test".into(),
+        review_by_ms: 4_000_000_000_000,
+        ..Default::default()
+    };
+    (identity, client::v1::Target { name: "by-hand".into(), provider: "manual".into(), ..Default::default() })
 }

@@ -21,7 +21,7 @@ const CALLERS: usize = 12;
 const SINGLE_LEASES: usize = 21;
 
 #[derive(Args)]
-pub struct Options {
+pub struct OpenbaoOptions {
     /// Number of leases and of rotations in each round
     #[arg(long, default_value_t = 100)]
     count: usize,
@@ -50,7 +50,7 @@ trait SecretManager {
 type Figures = Vec<(&'static str, f64)>;
 
 #[tokio::main(flavor = "current_thread")]
-pub async fn run(options: Options) {
+pub async fn run(options: OpenbaoOptions) {
     rustls::crypto::aws_lc_rs::default_provider().install_default().unwrap();
     let postgres = Postgres::start().await;
     prepare_postgres(&postgres).await;
@@ -68,7 +68,7 @@ pub async fn run(options: Options) {
     }
 }
 
-async fn measure_round(manager: &impl SecretManager, options: &Options) -> Figures {
+async fn measure_round(manager: &impl SecretManager, options: &OpenbaoOptions) -> Figures {
     let (count, pids) = (options.count, manager.pids());
     let reads = stream::iter(0..options.reads).for_each_concurrent(READERS, |_| manager.read());
     let ((), read) = measure(&pids, options.reads, reads).await;

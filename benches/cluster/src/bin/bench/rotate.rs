@@ -26,7 +26,7 @@ const CONNECTIONS: usize = 12;
 const HANGING_EVERY: usize = 100;
 
 #[derive(Args)]
-pub struct Options {
+pub struct RotateOptions {
     /// Number of PostgreSQL roles to rotate at once
     #[arg(long, default_value_t = 300)]
     roles: usize,
@@ -36,7 +36,7 @@ pub struct Options {
 }
 
 #[tokio::main]
-pub async fn run(options: Options) {
+pub async fn run(options: RotateOptions) {
     if options.roles > 0 {
         measure_roles(options.roles).await;
     }

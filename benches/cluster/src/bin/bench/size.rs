@@ -40,7 +40,7 @@ const PAGES: [&str; 10] = [
 ];
 
 #[derive(Args)]
-pub struct Options {
+pub struct SizeOptions {
     /// Sizes in credentials; each has a value and a schedule, ten share an identity, and every hundredth has a consumer
     #[arg(long, value_delimiter = ',', default_value = "100000,1000000")]
     credentials: Vec<usize>,
@@ -53,7 +53,7 @@ pub struct Options {
 }
 
 #[tokio::main]
-pub async fn run(options: Options) {
+pub async fn run(options: SizeOptions) {
     let deadline = Instant::now() + Duration::from_secs(options.seconds);
     let environment = vec![("REVOLVE_LOG".into(), "info".into())];
     let setup = Setup { nodes: options.nodes, environment, ..Setup::default() };

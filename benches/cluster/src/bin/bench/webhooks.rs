@@ -26,7 +26,7 @@ const TIMEOUT: Duration = Duration::from_secs(300);
 const LOOPBACK: &str = "[webhooks]\nallow = [\"127.0.0.0/8\"]\n";
 
 #[derive(Args)]
-pub struct Options {
+pub struct WebhooksOptions {
     /// Number of consumers with a webhook
     #[arg(long, default_value_t = 200)]
     receivers: usize,
@@ -48,14 +48,14 @@ pub struct Options {
 type Plan = (String, Vec<String>, Vec<(String, String)>);
 
 #[tokio::main]
-pub async fn run(options: Options) {
+pub async fn run(options: WebhooksOptions) {
     match &options.bare {
         Some(path) => println!("{}", send(path).await.as_secs_f64()),
         None => measure(&options).await,
     }
 }
 
-async fn measure(options: &Options) {
+async fn measure(options: &WebhooksOptions) {
     let secret = BASE64_STANDARD.encode([7; 32]);
     let setup = Setup { nodes: options.nodes, configuration: LOOPBACK.to_owned(), ..Setup::default() };
     let setup = Setup { environment: vec![("REVOLVE_LOG".into(), "info".into())], ..setup };
@@ -141,16 +141,7 @@ fn now() -> Time {
 }
 
 async fn declare(client: &Client, secret: &str, receivers: &[Receiver]) {
-    let identity = v1::Identity {
-        name: "app".into(),
-        owner: "team".into(),
-        purpose: "is measured".into(),
-        workload: "bench".into(),
-        environment: "test".into(),
-        review_by_ms: 4_000_000_000_000,
-        ..Default::default()
-    };
-    let target = v1::Target { name: "by-hand".into(), provider: "manual".into(), ..Default::default() };
+    let (identity, target) = crate::manual_identity_and_target();
     let credential = |name: &str, value: &str| v1::Credential {
         name: name.into(),
         identity: "app".into(),

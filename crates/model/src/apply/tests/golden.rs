@@ -172,6 +172,34 @@ fn rows_of_level_4_keep_their_numbers_and_fields() {
     insta::assert_snapshot!("level-4-rows", serde_json::to_string(&all).unwrap());
 }
 
+#[test]
+fn rows_and_commands_of_level_5_keep_their_numbers_and_fields() {
+    use crate::resource::{
+        if_unchanged::AuthorizationBasis,
+        provenance::{Provenance, Reservation},
+    };
+    assert_eq!([Provenance::TAG, Reservation::TAG, AuthorizationBasis::TAG], [251, 252, 253]);
+    let provenance = Provenance { operator: Some("ci".into()), needs_approval: true };
+    let record = RecordProvenance { resources: [("store/a".into(), (2, provenance))].into() };
+    assert_eq!(
+        serde_json::to_string(&(&record, Reservation { target: Some(name("t")) })).unwrap(),
+        r#"[{"resources":{"store/a":[2,{"operator":"ci","needs_approval":true}]}},{"target":"t"}]"#
+    );
+    let removal = Box::new(RemoveStore { name: name("a") }.into());
+    let command =
+        Box::new(IfGeneration { resource: "store/a".into(), generation: 2, command: removal }.into());
+    let conditional =
+        IfUnchanged { basis: AuthorizationBasis { request: 1, declarations: [7; 32] }, command };
+    let nested = IfUnchanged { command: Box::new(conditional.clone().into()), ..conditional.clone() };
+    for (command, tag, decodes) in
+        [(record.into(), 721, true), (conditional.into(), 720, true), (nested.into(), 720, false)]
+    {
+        let stamped = StampedCommand { at: START, actor: "ann".into(), command };
+        assert_eq!((stamped.command.tag(), stamped.command.level()), (tag, Level::FIFTH));
+        assert_eq!(StampedCommand::decode(&stamped.encode()).ok(), decodes.then_some(stamped));
+    }
+}
+
 /// Asserts that postcard writes the values as 0, 1, 2 … in this order.
 fn assert_numbered<T: Serialize>(values: &[T]) {
     for (number, value) in values.iter().enumerate() {

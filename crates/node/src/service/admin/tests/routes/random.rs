@@ -39,8 +39,9 @@ async fn the_random_steps_find_an_unchecked_move_and_an_unchecked_new_credential
             .is_some_and(|old| old.target.as_str() != put.target)
             && put.stores.iter().all(|placement| placement.store == "vault")
     };
-    let new_credentials: Unchecked =
-        |state, put| put.name == "reports" && !state.credentials().contains(&"reports".parse().unwrap());
+    let new_credentials: Unchecked = |state, put| {
+        ["erp", "keys"].contains(&&*put.target) && !state.credentials().contains(&put.name.parse().unwrap())
+    };
     'faults: for (fault, unchecked) in [("move", moves), ("new credential", new_credentials)] {
         for seed in 1..=200 {
             if Run::perform(seed, unchecked).await.violation.is_some() {
@@ -76,8 +77,10 @@ impl Run {
         estate.node.issue_token_for_environments("limited", Role::Operator, None, None, &["test"]);
         estate.node.issue_token("scanner", Role::Scanner, None, None);
         estate.node.issue_token("backup", Role::Backup, None, None);
+        let mut twin = estate.web_target("own", "mine", OWN_SECRET);
+        twin.params.insert("host".to_owned(), "erp".to_owned());
         let own = vec![
-            estate.web_target("own", "mine", OWN_SECRET).into(),
+            twin.into(),
             key_target("own-keys").into(),
             estate.store("own-vault", "mine", OWN_SECRET).into(),
         ];
@@ -191,6 +194,8 @@ impl Run {
         if let [v1::Resource { kind: Some(v1::resource::Kind::Credential(put)), .. }] = &request.resources[..]
             && result.is_err()
             && put.adopt_password.is_empty()
+            && put.access_for.is_empty()
+            && request.resources[0].labels.is_empty()
             && (self.unchecked)(&self.estate.node.context.consensus.local(), put)
         {
             result = self.estate.send("admin", request.clone()).await;
