@@ -17,12 +17,16 @@ async fn declarations_round_trip_and_only_an_admin_exposes_a_key() {
     let cluster = &scene.cluster;
     succeed(cluster, &["plan", "-f", &scene.write("keys.yaml", &declarations(true))]);
     let operator = scene.token_file("operator", &cluster.token("operator", "olga", "operator").await);
-    succeed(cluster, &["consumer", "register", "reader", "--owner=team", "--all"]);
+    let all = ["consumer", "register", "reader", "--owner=team", "--all"];
+    assert_refused(&cluster.cli(all), "--accept-loss");
+    let reader = document("Consumer", "reader", &json!({ "owner": "team", "subscription": { "all": true } }));
+    succeed(cluster, &["apply", "--accept-loss", "-f", &scene.write("reader.yaml", &reader)]);
     let by_name = ["consumer", "register", "reader", "--owner=team", "--credential=data"];
-    assert_refused(&cluster.cli_as(&operator, by_name), "would read the key ring");
+    assert_refused(&cluster.cli_as(&operator, by_name), "would be read by consumer `reader`");
     let check_url = format!("--check-url=data=http://{}/check", cluster.client_address(1));
+    succeed(cluster, &by_name);
     for (flag, refusal) in
-        [("--key-role=signer", "would read private keys"), (&check_url, "would receive tokens")]
+        [("--key-role=signer", "would give its private keys"), (&check_url, "would sign requests")]
     {
         let arguments = ["consumer", "register", "reader", "--owner=team", "--credential=data", flag];
         assert_refused(&cluster.cli_as(&operator, arguments), refusal);
@@ -69,7 +73,7 @@ async fn a_rotation_shows_its_phase_and_waits_for_reencryption_reports() {
     scene.wait_for(&["prove-refused (phase 3 of 3)", "reader, writer"]).await;
     assert_eq!(scene.json(&["credential", "get", "data"])["status"]["ring"], json!([2]));
 
-    succeed(cluster, &["apply", "-f", &scene.write("keys.yaml", &declarations(false))]);
+    succeed(cluster, &["apply", "--accept-loss", "-f", &scene.write("keys.yaml", &declarations(false))]);
     cluster.cli(["revoke", "data", "--yes", "--timeout=1s"]);
     let status = String::from_utf8(cluster.cli(["revocation", "status", "rev-1"]).stdout).unwrap();
     assert!(status.contains("still trusted by reader, writer"), "{status}");

@@ -40,7 +40,7 @@ pub(crate) fn check_losses(
     let Some(loss) = losses.first() else { return Ok(()) };
     let (code, advice) = match (call.is_admin(), is_confirmed) {
         (true, true) => return Ok(()),
-        (true, false) => (Code::InUse, "confirm that with `revolve apply --accept-loss`"),
+        (true, false) => (Code::InvalidRequest, "confirm that with `revolve apply --accept-loss`"),
         (false, _) => (Code::PermissionDenied, "an admin has to make and confirm this change"),
     };
     Err(CallError::refused(code, format!("`{}`: {}: {advice}", loss.resource, loss.description)))
