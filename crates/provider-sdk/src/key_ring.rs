@@ -2,6 +2,11 @@
 
 use std::{collections::BTreeMap, fmt::Display};
 
+use aws_lc_rs::{
+    encoding::{AsBigEndian as _, EcPrivateKeyBin},
+    error::KeyRejected,
+    signature::{EcdsaKeyPair, EcdsaSigningAlgorithm, KeyPair as _},
+};
 use model::resource::target::Target;
 
 use crate::{Fault, Login, Material, target::kind_of};
@@ -72,5 +77,30 @@ impl KeyRing {
         let mut rendered = kind_of(target)?.render_ring(self, is_signer)?;
         rendered.public.insert(RING.to_owned(), self.version_list());
         Ok(rendered)
+    }
+}
+
+/// Reads an ECDSA key and forgets how it was encoded, for example without its public half. A key then has only one
+/// stored form, by which it is recognized after its revocation.
+pub fn read_ecdsa(curve: &'static EcdsaSigningAlgorithm, der: &[u8]) -> Result<EcdsaKeyPair, KeyRejected> {
+    let pair = EcdsaKeyPair::from_private_key_der(curve, der)?;
+    let private: EcPrivateKeyBin<'_> = pair.private_key().as_be_bytes()?;
+    EcdsaKeyPair::from_private_key_and_public_key(curve, private.as_ref(), pair.public_key().as_ref())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_ecdsa_key_has_one_form_with_or_without_its_public_half() {
+        let curve = &aws_lc_rs::signature::ECDSA_P256_SHA256_FIXED_SIGNING;
+        let pair = EcdsaKeyPair::generate(curve).unwrap();
+        let private: EcPrivateKeyBin<'_> = pair.private_key().as_be_bytes().unwrap();
+        // SEC 1: the version, the private key and the curve.
+        let curve_id = b"\xa0\x0a\x06\x08\x2a\x86\x48\xce\x3d\x03\x01\x07";
+        let bare = [b"\x30\x31\x02\x01\x01\x04\x20", private.as_ref(), curve_id].concat();
+        let read = read_ecdsa(curve, &bare).unwrap();
+        assert!(read.to_pkcs8v1().unwrap().as_ref() == pair.to_pkcs8v1().unwrap().as_ref());
     }
 }

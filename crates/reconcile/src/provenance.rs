@@ -81,7 +81,9 @@ fn missing_provenances(
         let resource = format!("credential/{}", credential.name);
         let authors = history.of(&resource);
         if let operator @ Some(_) = authors.creator.operator() {
-            rows.push((resource, Provenance { operator, needs_approval: false }));
+            // The finding decides whether its paths are offered.
+            let needs_approval = authors.last != Author::Admin && !credential.stores.is_empty();
+            rows.push((resource, Provenance { operator, needs_approval }));
         } else if authors.last.operator().is_some() && target_operator(&credential.target).is_some() {
             rows.push((resource, unapproved()));
         }
@@ -279,6 +281,13 @@ mod tests {
             unrotated: None,
             settings: row.settings,
         };
+        let mut templated = placement("ours");
+        (templated.path, templated.keys) =
+            ("shop".into(), [("URL".into(), "x://{{password}}".into())].into());
+        let strategy = model::resource::credential::Strategy::SingleUser { username: "shop".into() };
+        let name = "shop".parse().unwrap();
+        let shop = model::command::PutCredential { name, strategy, stores: vec![templated], ..put.clone() };
+        apply("ci", shop.clone().into());
         apply("admin", put.into());
         apply("admin", RaiseLevel { to: Level::FIFTH }.into());
 
@@ -294,13 +303,14 @@ mod tests {
             );
             findings.into_iter().map(|finding| finding.object).collect::<Vec<_>>()
         };
-        assert_eq!(reported(), ["store/moved", "store/theirs"]);
+        assert_eq!(reported(), ["credential/shop", "store/moved", "store/theirs"]);
         let state = node.cluster.local();
         let operators = ["ours", "moved", "theirs"].map(|name| state.store_operator(&name.parse().unwrap()));
         assert_eq!(operators, [None, None, Some("ci")]);
         assert!(missing_provenances(&state, &node.cluster.history().audit).unwrap().is_empty());
 
         apply("admin", store("moved", "d"));
+        apply("admin", shop.into());
         assert_eq!(reported(), ["store/theirs"]);
     }
 }

@@ -2,8 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use super::{Finding, Kind, derive::FindingSearch};
-use crate::{name::StoreName, resource::credential::Credential};
+use super::{Finding, Kind, derive::FindingSearch, sanitize_line};
+use crate::{
+    name::StoreName,
+    resource::credential::{Credential, SecretPlacement},
+};
 
 impl<'a> FindingSearch<'a> {
     pub(super) fn destinations_unapproved(self) -> impl Iterator<Item = Finding> + 'a {
@@ -37,10 +40,14 @@ impl<'a> FindingSearch<'a> {
                     format!("an operator declared target `{name}`, which uses the node's own access"),
                     self.selected_owners_at(&name.parse().ok()?)?,
                 ),
-                "credential" => (
-                    format!("an admin's credential `{name}` is at an operator's target"),
-                    vec![self.selected_owner_of(&name.parse().ok()?)?],
-                ),
+                "credential" => {
+                    let credential = state.credentials.get(&name.parse().ok()?)?;
+                    let problem = match row.operator {
+                        None => format!("an admin's credential `{name}` is at an operator's target"),
+                        Some(_) => self.describe_unoffered_path(credential)?,
+                    };
+                    (problem, vec![self.selected_owner_of(&credential.name)?])
+                }
                 _ => {
                     let signer = state.consumers.get(&name.parse().ok()?)?.channel.signing_credential()?;
                     let problem = format!("an operator's webhook `{name}` gets signatures by `{signer}`");
@@ -56,5 +63,22 @@ impl<'a> FindingSearch<'a> {
             let finding = Finding::new(Kind::DestinationUnapproved, resource.clone(), since, text, next_step);
             Some(finding.with_owners(owners))
         })
+    }
+
+    /// Describes content of an operator's choice in another party's store, outside the paths that it offers.
+    fn describe_unoffered_path(self, credential: &Credential) -> Option<String> {
+        let (state, target) = (self.state, &credential.target);
+        let has_chosen_values =
+            state.target_operator(target).is_some() || state.targets.get(target)?.is_manual();
+        let SecretPlacement { store, path, .. } = credential.stores.iter().find(|placement| {
+            (has_chosen_values || placement.has_templates())
+                && !state.have_same_operator(&placement.store, target)
+                && !state.is_path_offered(&placement.store, &placement.path)
+        })?;
+        Some(format!(
+            "an operator's credential `{}` is written to `{}` in store `{store}`, outside its `operator-paths`",
+            credential.name,
+            sanitize_line(path)
+        ))
     }
 }

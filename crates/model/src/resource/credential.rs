@@ -109,6 +109,14 @@ pub struct SecretPlacement {
     pub keys: BTreeMap<String, String>,
 }
 
+impl SecretPlacement {
+    /// Whether one of its keys holds text of its own, and not just a field.
+    #[must_use]
+    pub fn has_templates(&self) -> bool {
+        self.keys.values().any(|content| content.contains("{{"))
+    }
+}
+
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PutCredential {
     pub name: CredentialName,

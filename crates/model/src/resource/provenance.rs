@@ -181,7 +181,9 @@ impl State {
                 (false, operator) => {
                     operator.is_some().then_some(Provenance { operator, needs_approval: false })
                 }
-                (true, None) => old().filter(|row| !row.needs_approval),
+                (true, None) => old()
+                    .filter(|row| row.operator.is_some())
+                    .map(|row| Provenance { needs_approval: false, ..row }),
                 (true, Some(_)) => old(),
             }
         } else if let Command::PutConsumer(_) = command {

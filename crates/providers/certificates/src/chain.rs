@@ -6,12 +6,12 @@ use aws_lc_rs::{
     encoding::AsDer as _,
     signature::{
         ECDSA_P256_SHA256_ASN1_SIGNING, ECDSA_P384_SHA384_ASN1_SIGNING, ECDSA_P521_SHA512_ASN1_SIGNING,
-        EcdsaKeyPair, RsaKeyPair,
+        RsaKeyPair,
     },
 };
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use model::time::{Span, Time};
-use provider_sdk::{Fault, Login, Material};
+use provider_sdk::{Fault, Login, Material, key_ring::read_ecdsa};
 use rcgen::{KeyPair, PublicKeyData as _};
 use rustls_pki_types::{
     CertificateDer, PrivateKeyDer, UnixTime,
@@ -157,17 +157,12 @@ fn to_pkcs8(key: &PrivateKeyDer<'_>) -> Option<Vec<u8>> {
     if let PrivateKeyDer::Pkcs1(_) = key {
         return Some(RsaKeyPair::from_der(der).ok()?.as_der().ok()?.as_ref().to_vec());
     }
-    if let PrivateKeyDer::Sec1(_) = key {
-        let curves = [
-            &ECDSA_P256_SHA256_ASN1_SIGNING,
-            &ECDSA_P384_SHA384_ASN1_SIGNING,
-            &ECDSA_P521_SHA512_ASN1_SIGNING,
-        ];
-        let pair =
-            curves.into_iter().find_map(|curve| EcdsaKeyPair::from_private_key_der(curve, der).ok())?;
-        return Some(pair.to_pkcs8v1().ok()?.as_ref().to_vec());
+    let curves =
+        [&ECDSA_P256_SHA256_ASN1_SIGNING, &ECDSA_P384_SHA384_ASN1_SIGNING, &ECDSA_P521_SHA512_ASN1_SIGNING];
+    match curves.into_iter().find_map(|curve| read_ecdsa(curve, der).ok()) {
+        Some(pair) => Some(pair.to_pkcs8v1().ok()?.as_ref().to_vec()),
+        None => matches!(key, PrivateKeyDer::Pkcs8(_)).then(|| der.to_vec()),
     }
-    Some(der.to_vec())
 }
 
 pub fn parse_checked<'a>(der: &'a CertificateDer<'_>) -> X509Certificate<'a> {

@@ -16,7 +16,7 @@ use base64::{
     Engine as _,
     prelude::{BASE64_STANDARD, BASE64_URL_SAFE_NO_PAD as BASE64_URL},
 };
-use provider_sdk::key_ring::InvalidValueError;
+use provider_sdk::key_ring::{InvalidValueError, read_ecdsa};
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, SubjectPublicKeyInfoDer, pem::PemObject};
 use secrecy::SecretString;
 use zeroize::Zeroizing;
@@ -81,8 +81,8 @@ impl KeyPair {
         Ok(match scheme {
             PairScheme::Rsa(padding) if is_pkcs1 => Self::Rsa(RsaKeyPair::from_der(der)?, padding),
             PairScheme::Rsa(padding) => Self::Rsa(RsaKeyPair::from_pkcs8(der)?, padding),
-            PairScheme::P256 => Self::Ecdsa(EcdsaKeyPair::from_private_key_der(&P256, der)?, scheme),
-            PairScheme::P384 => Self::Ecdsa(EcdsaKeyPair::from_private_key_der(&P384, der)?, scheme),
+            PairScheme::P256 => Self::Ecdsa(read_ecdsa(&P256, der)?, scheme),
+            PairScheme::P384 => Self::Ecdsa(read_ecdsa(&P384, der)?, scheme),
             PairScheme::Ed25519 => Self::Ed25519(Ed25519KeyPair::from_pkcs8(der)?),
         })
     }

@@ -64,7 +64,7 @@ pub(super) async fn apply(call: &ApiCall, request: v1::ApplyRequest) -> Result<v
         retired,
         &mut notes,
     )?;
-    permissions::note_losses([&before, &simulation.after], &planned, &mut notes);
+    permissions::add_notes([&before, &simulation.after], &planned, dry_run, &mut notes);
     let mut notes = target_checks::check_targets(call, &before, &simulation, &planned, notes).await?;
     store_checks::check_stores(call, &simulation, &planned, &mut notes).await?;
     if dry_run {
@@ -103,7 +103,7 @@ async fn compare(
     let planned = plan_changes(call, &before, resources, SecretUse::Ignore).await?;
     let simulation = simulate_on_state(call, &before, &planned).await?;
     let (effects, mut notes) = (simulation.effects_with_labels().collect(), vec![Vec::new(); planned.len()]);
-    permissions::note_losses([&before, &simulation.after], &planned, &mut notes);
+    permissions::add_notes([&before, &simulation.after], &planned, dry_run, &mut notes);
     build_response(call, planned, effects, notes, (!brief).then_some([&before, &simulation.after]))
 }
 

@@ -46,15 +46,32 @@ pub(crate) fn check_losses(
     Err(CallError::refused(code, format!("`{}`: {}: {advice}", loss.resource, loss.description)))
 }
 
-/// Tells the caller what each change would lose. A loss that a label causes elsewhere goes to the first change.
-pub(super) fn note_losses(
+/// Tells the caller what each change would lose, and what they approve. A loss that a label causes elsewhere goes to the
+/// first change.
+pub(super) fn add_notes(
     [before, after]: [&State; 2],
     planned: &[(PlannedChange, Command)],
+    dry_run: bool,
     notes: &mut [Vec<String>],
 ) {
+    let index_of = |resource: &str| {
+        let resource = resource.split_once('/');
+        planned.iter().position(|(change, _)| resource == Some((change.kind.as_str(), &change.name)))
+    };
+    let needs_approval =
+        |state: &State, resource| state.provenances().get(resource).is_some_and(|row| row.needs_approval);
+    for resource in after.provenances().changed_keys(before.provenances()) {
+        if needs_approval(before, resource)
+            && !needs_approval(after, resource)
+            && let Some(index) = index_of(resource)
+        {
+            notes[index].push(
+                "applying it as an admin approves where an operator has chosen to send secrets".to_owned(),
+            );
+        }
+    }
     for loss in after.key_losses_since(before) {
-        let is_cause = |change: &PlannedChange| loss.resource == format!("{}/{}", change.kind, change.name);
-        let index = planned.iter().position(|(change, _)| is_cause(change)).unwrap_or(0);
-        notes[index].insert(0, format!("{}; this needs an admin's `--accept-loss`", loss.description));
+        let advice = if dry_run { "; this needs an admin's `--accept-loss`" } else { "" };
+        notes[index_of(&loss.resource).unwrap_or(0)].insert(0, format!("{}{advice}", loss.description));
     }
 }

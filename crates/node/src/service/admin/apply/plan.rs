@@ -1,6 +1,7 @@
 //! Turns a request into commands, with its secrets sealed.
 
 mod consumer;
+mod labels;
 
 use std::{collections::BTreeMap, mem};
 
@@ -22,6 +23,7 @@ use policy::PolicyEngine;
 use provider_sdk::{FULL_BUILD_ADVICE, Material, notify, params::ParamError, store, target};
 use secrecy::{ExposeSecret as _, SecretString};
 
+use self::labels::set_labels_command;
 use super::findable::resolve_findable;
 use crate::auth::declaration;
 use crate::cooperative::YieldTimer;
@@ -126,7 +128,7 @@ pub(super) async fn plan_changes(
     for ((kind, name), (position, resource)) in ordered {
         call.record_object(kind.as_str(), &name);
         let position = format!("{position} ({kind} `{name}`)");
-        let labels = set_labels_command(state, kind, &name, &resource);
+        let labels = set_labels_command(call, state, kind, &name, &resource);
         let (expected_generation, source) = (resource.expected_generation, resource.source.clone());
         if expected_generation.is_some() {
             crate::service::admin::resource::require_generations(state)?;
@@ -156,13 +158,6 @@ pub(super) async fn plan_changes(
         yield_timer.yield_if_due().await;
     }
     Ok(planned)
-}
-
-/// Returns the command that sets a resource's labels, or `None` if it has none before and after.
-fn set_labels_command(state: &State, kind: Kind, name: &str, declared: &v1::Resource) -> Option<SetLabels> {
-    let resource = format!("{kind}/{name}");
-    let has_any = !declared.labels.is_empty() || !state.labels_of(&resource).is_empty();
-    has_any.then(|| SetLabels { resource, labels: declared.labels.clone() })
 }
 
 /// Adds the position in the request to a refusal.

@@ -242,13 +242,16 @@ impl Step<'_> {
             Place::Target | Place::ConsumerHost(..) | Place::Name(_) | Place::Url(_) => {
                 require(is_controlled, unproven())
             }
-            Place::Store(store, path, keys) => {
+            Place::Store(store, path, _) => {
                 require(is_controlled || old.is_none(), unproven())?;
                 // A template can add any text, such as another host. The check of a store also tests the login that
                 // it finds there at the target, once the credential has a value.
                 let is_chosen = self.has_chosen_values(credential)
                     || old.is_some()
-                    || keys.values().any(|content| content.contains("{{"));
+                    || credential
+                        .stores
+                        .iter()
+                        .any(|placement| placement.store == *store && placement.has_templates());
                 let is_admins_store = after.store_operator(store).is_none()
                     && after.is_store_approved_for(store, &credential.target);
                 let is_provided = is_admins_store && !is_chosen

@@ -241,12 +241,13 @@ async fn a_new_credential_goes_to_an_operators_store_only_at_a_path_that_an_admi
         "{chosen:?}"
     );
     assert_eq!(findings(&estate, model::finding::Kind::DestinationUnapproved), ["store/own-vault"]);
-    estate.apply("admin", vec![store.clone().into()]).await.unwrap();
+    let approved = estate.apply("admin", vec![store.clone().into()]).await.unwrap();
+    assert!(approved.changes[0].notes[0].contains("approves"), "{approved:?}");
     assert_eq!(findings(&estate, model::finding::Kind::DestinationUnapproved), [""; 0]);
     assert_refused(estate.apply("operator", vec![reports()]).await, "no admin has provided");
 
-    estate.apply("admin", vec![offering(store, "a")]).await.unwrap();
-    estate.apply("operator", vec![reports()]).await.unwrap();
+    estate.apply("admin", vec![offering(store.clone(), "a")]).await.unwrap();
+    estate.apply("operator", vec![store.into(), reports()]).await.unwrap();
     let moved = offering(estate.store("own-vault", "mine/moved", OWN_SECRET), "a");
     assert_refused(estate.apply("operator", vec![moved]).await, "`url` has changed");
 }

@@ -131,11 +131,11 @@ impl Run {
         let admin = self.estate.node.admin();
         match self.random.random_range(0..20) {
             0..10 => self.declare(caller).await,
-            10 => {
+            10 if self.chance(0.5) => {
                 let result = self.estate.release(caller, name).await;
                 self.record(format!("{caller} releases {name}"), result);
             }
-            11 => {
+            10 | 11 => {
                 let choices = [
                     (Kind::Target, self.pick(&TARGETS)),
                     (Kind::Store, self.pick(&STORES)),
@@ -188,7 +188,7 @@ impl Run {
     }
 
     async fn declare(&mut self, caller: &str) {
-        let resources: Vec<_> = (0..self.pick(&[1, 1, 1, 2, 3])).map(|_| self.resource()).collect();
+        let resources: Vec<_> = (0..self.pick(&[1, 1, 1, 1, 1, 1, 2, 3])).map(|_| self.resource()).collect();
         let request = v1::ApplyRequest { resources, dry_run: self.chance(0.1), ..Default::default() };
         let mut result = self.estate.send(caller, request.clone()).await;
         if let [v1::Resource { kind: Some(v1::resource::Kind::Credential(put)), .. }] = &request.resources[..]
@@ -217,7 +217,7 @@ impl Run {
     fn resource(&mut self) -> v1::Resource {
         let (secret, name) = (self.pick(&["", OWN_SECRET, OWN_SECRET]), self.pick(&CREDENTIALS));
         let (target, store) = (self.pick(&TARGETS), self.pick(&STORES));
-        let resource: v1::Resource = match self.random.random_range(0..16) {
+        let resource: v1::Resource = match self.random.random_range(0..22) {
             0..3 if target.ends_with("keys") => key_target(target).into(),
             0..3 => {
                 let server = self.pick(&["erp", "mine"]);
@@ -236,10 +236,8 @@ impl Run {
             8 => self.other_resource(),
             _ => self.credential(name, store).into(),
         };
-        let labels = [
-            ("team", self.pick(&["", "", "", "tools"])),
-            ("operator-paths", self.pick(&["", "", "", "", "", "*"])),
-        ];
+        let label = self.pick(&[("team", "tools"), ("team", "tools"), ("operator-paths", "*")]);
+        let labels = if self.chance(0.2) { vec![label] } else { Vec::new() };
         v1::Resource { labels: strings(&labels), ..resource }
     }
 
@@ -247,10 +245,10 @@ impl Run {
         let is_ring = ["sessions", "tokens"].contains(&name);
         let target = self.pick(if is_ring { &TARGETS[2..] } else { &TARGETS[..2] });
         let path = self.pick(&[name, name, "billing", "team/a"]);
-        let stores = self.chance(0.6).then_some((store, path));
+        let stores = self.chance(0.5).then_some((store, path));
         v1::Credential {
             strategy: if is_ring { "overlapping" } else { "single-user" }.into(),
-            adopt_password: self.pick(&["", "", "", OWN_SECRET]).into(),
+            adopt_password: if self.chance(0.15) { OWN_SECRET } else { "" }.into(),
             access_for: if self.chance(0.1) {
                 self.pick(&["target/own#token", "store/own-vault#token"])
             } else {
