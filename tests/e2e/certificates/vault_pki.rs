@@ -50,7 +50,7 @@ async fn an_abort_restores_the_certificate_and_clients_refuse_a_revoked_one() {
     traffic.assert_no_failure();
     node.assert_refused(
         &declaration("again", &target(&bao, ""), "adoptPassword: {file: leaked.pem}"),
-        "has revoked",
+        "which was revoked",
     );
 }
 
