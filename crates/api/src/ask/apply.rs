@@ -31,7 +31,7 @@ pub struct ApplyBody {
     /// With `dryRun`: only compare with the cluster's state, which needs no secrets and only the right to read
     #[serde(default)]
     pub compare_only: bool,
-    /// Confirm changes that can destroy data for good, which a dry run lists in its notes; only an admin may
+    /// Confirm changes that can destroy data permanently, which a dry run lists in its notes; only an admin may
     #[serde(default)]
     pub accept_loss: bool,
 }

@@ -44,7 +44,7 @@ pub struct ApplyArgs {
     /// Prune without confirmation
     #[arg(long, requires = "prune")]
     yes: bool,
-    /// Confirm changes that can destroy data for good, which `plan` lists; needs an admin
+    /// Confirm changes that can destroy data permanently, which `plan` lists; needs an admin
     #[arg(long)]
     accept_loss: bool,
 }

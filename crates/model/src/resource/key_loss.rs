@@ -24,12 +24,12 @@ impl State {
             let description = if !policy.encrypts_data {
                 format!(
                     "without `keyRing.encryptsData`, a rotation destroys {keys} without waiting for re-encryption, and \
-                     data that is still encrypted with it is lost for good"
+                     data that is still encrypted with it is lost permanently"
                 )
             } else if policy.token_lifetime < old.key_ring_policy().token_lifetime {
                 format!(
                     "with a shorter `keyRing.tokenLifetime`, a rotation destroys {keys} sooner, and backups that are \
-                     still encrypted with it are lost for good"
+                     still encrypted with it are lost permanently"
                 )
             } else {
                 return None;
@@ -45,7 +45,7 @@ impl State {
             earlier.data_key_rings_of(old).filter(is_dropped).filter_map(move |ring| {
                 let description = format!(
                     "consumer `{}` would no longer be asked to re-encrypt before a rotation destroys {}, and its data \
-                     that is still encrypted with it is lost for good",
+                     that is still encrypted with it is lost permanently",
                     old.name,
                     earlier.describe_data_keys(ring)?
                 );

@@ -1,8 +1,8 @@
 //! Records who provided each target, store and credential, from feature level 5 on. Nodes use it to decide where an
 //! operator may send a secret (docs/concepts/security.md).
 //!
-//! - A target or store belongs to whoever supplied its secret. One without a secret belongs to the operator who
-//!   created it, until an admin applies it. A credential belongs to whoever created it.
+//! - A target or store belongs to the caller who supplied its secret. One without a secret belongs to the operator who
+//!   created it, until an admin applies it. A credential belongs to its creator.
 //! - A store whose address or secret an operator chose needs approval. An admin gives it by applying the store.
 //! - The label `operator-paths` of an approved store names the paths at which operators may put any content.
 //! - The name of an admin's target or store stays reserved after its removal, and so does that of a credential at such
@@ -166,7 +166,7 @@ impl State {
         }
     }
 
-    /// `actor` includes the token, whose role tells an operator from an admin.
+    /// `actor` includes the token, whose role distinguishes an operator from an admin.
     pub(crate) fn plan_provenance(&self, command: &Command, actor: &str) -> Option<ProvenanceUpdate> {
         if command.removes() {
             return Some(self.plan_removal(command.object()));

@@ -174,7 +174,7 @@ struct Step<'a> {
 }
 
 impl Step<'_> {
-    /// `is_new` tells a route that did not exist from one that leads elsewhere now.
+    /// `is_new` distinguishes a route that did not exist from one that leads elsewhere now.
     fn check(&self, route: Route<'_>, address: Address<'_>, is_new: bool) -> Result<(), Reason> {
         let Self { operator, before, after } = *self;
         let (kind, name) = route.object();

@@ -1,4 +1,4 @@
-//! Derives from a state every route on which a secret, or access to a system, can reach somebody, and every address
+//! Derives from a state every route on which a secret, or access to a system, can reach a recipient, and every address
 //! that consumers trust. [`super::route_check`] compares the routes before and after a change.
 
 mod address;

@@ -1,4 +1,4 @@
-//! Lists every declared field of every resource, so that a new one does not compile until somebody has decided whether
+//! Lists every declared field of every resource, so that a new one does not compile until its author has decided whether
 //! it sends a secret somewhere or changes what consumers trust. If it does, derive a route from it in `routes.rs` or
 //! compare it in `address.rs`, and then list it under `routes`. Templates, policies, sign-ins and the `authentication`
 //! of an identity are compared as a whole.

@@ -52,7 +52,7 @@ async fn only_an_admins_confirmation_ends_the_protection_of_a_data_key() {
         assert_refused(estate.send("admin", request(false, false)).await, "--accept-loss");
         for request in [request(true, false), request(false, true)] {
             let notes = estate.send("admin", request).await.unwrap().changes.remove(0).notes;
-            assert!(notes[0].contains("`sessions@1`") && notes[0].contains("lost for good"), "{notes:?}");
+            assert!(notes[0].contains("`sessions@1`") && notes[0].contains("lost permanently"), "{notes:?}");
         }
     }
 }
