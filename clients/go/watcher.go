@@ -198,7 +198,7 @@ func (w *Watcher) revoke(credential string, matches func(version uint32) bool) {
 
 func (w *Watcher) acknowledge(ctx context.Context) error {
 	count := min(len(w.pending), maxAcknowledgedRanges)
-	err := w.feed.sendReceipt(ctx, "enforced", "", w.pending[:count]...)
+	err := w.feed.sendReceipt(ctx, "enforced", "pool-closed", w.pending[:count]...)
 	if err == nil {
 		w.pending = w.pending[count:]
 	}

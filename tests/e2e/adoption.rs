@@ -41,7 +41,7 @@ impl Adopter {
         node.run(&format!("revolve credential check {name}"));
         let prefix = name.to_uppercase();
         let application =
-            format!("--grace 1s -- sh -c 'echo ${prefix}_USERNAME ${prefix}_PASSWORD; exec sleep 600'");
+            format!("--check true -- sh -c 'echo ${prefix}_USERNAME ${prefix}_PASSWORD; exec sleep 600'");
         let mut process =
             node.spawn(name, &output.lines().next().unwrap().replace("-- YOUR-APPLICATION", &application));
         let wait_for_logins = async |count: usize| {

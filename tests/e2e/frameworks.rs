@@ -1,6 +1,7 @@
 //! The snippets of docs/guides/connection-pools.md work in the real frameworks, each under `revolve exec` and beside an agent.
 
 mod application;
+mod readme;
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;

@@ -7,7 +7,7 @@ import secrets
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
 from typing import Any, TypeAlias, TypeVar
 from urllib.parse import parse_qsl, unquote, urlsplit
@@ -16,6 +16,8 @@ Json: TypeAlias = Any
 DAY = 86400
 # Mocks return short pages, so that a recipe finds its keys only by paging.
 PAGE_SIZE = 3
+# How long a service's servers disagree about a new or deleted key.
+LAG_SECONDS = 0.5
 
 
 @dataclass
@@ -127,6 +129,21 @@ class Key:
     last_used: float | None = None
     is_active: bool = True
 
+    @property
+    def is_valid(self) -> bool:
+        return self.is_active and (self.expires is None or self.expires > time.time())
+
+
+@dataclass
+class RecentChange:
+    """A secret that has become valid or invalid. `snapshot` is the key at the time when the secret was valid."""
+
+    snapshot: Key
+    # What a server finds that has not learned of the change.
+    stale_result: Key | None
+    until: float = field(default_factory=lambda: time.monotonic() + LAG_SECONDS)
+    lookups: int = 0
+
 
 class Service(ABC):
     """A mock of one service. It handles one request at a time."""
@@ -140,6 +157,9 @@ class Service(ABC):
         self.params = {"url": url}
         self.access: dict[str, str] = {}
         self.keys: list[Key] = []
+        # The recipe's `usableAfter` and `refusedAfter`, if it declares them.
+        self.delays: set[str] = set()
+        self.recent_changes: list[RecentChange] = []
         self.set_up()
 
     @abstractmethod
@@ -156,7 +176,23 @@ class Service(ABC):
         assert matches, f"the mock has no route for {request.method} {request.path}"
         _, name, values = max(matches)
         handler: Callable[..., Response] = getattr(self, name)
-        return handler(request, *values)
+        before = {key.secret: (replace(key), key) for key in self.keys if key.is_valid}
+        response = handler(request, *values)
+        after = {key.secret: replace(key) for key in self.keys if key.is_valid}
+        if "usableAfter" in self.delays:
+            self.recent_changes += [RecentChange(after[secret], None) for secret in after.keys() - before]
+        if "refusedAfter" in self.delays:
+            self.recent_changes += [RecentChange(*before[secret]) for secret in before.keys() - after]
+        return response
+
+    def find_accepted_key(self, matches: Callable[[Key], bool]) -> Key | None:
+        """Authenticate. Just after a change, every second request reaches a server that has not learned of it."""
+        recent = (it for it in reversed(self.recent_changes) if it.until > time.monotonic() and matches(it.snapshot))
+        if change := next(recent, None):
+            change.lookups += 1
+            if change.lookups % 2 == 0:
+                return change.stale_result
+        return next((key for key in self.keys if key.is_valid and matches(key)), None)
 
 
 class TargetService(Service):
@@ -189,9 +225,8 @@ class TargetService(Service):
         raise missing
 
     def find_valid_key(self, secret: str, refusal: ServiceError) -> Key:
-        for key in self.keys:
-            if key.secret == secret and key.is_active and (key.expires is None or key.expires > time.time()):
-                return key
+        if key := self.find_accepted_key(lambda key: key.secret == secret):
+            return key
         raise refusal
 
 

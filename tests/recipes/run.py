@@ -18,6 +18,8 @@ from mocking import DAY, Json, NamedKeyService, SelfRevokingService, TargetServi
 from serving import CATALOG, MockServer, load_mock
 
 TIMEOUT_SECONDS = 90
+# Replaces the delays that a recipe declares, which are minutes long.
+SHORT_DELAY = "3s"
 
 
 @dataclass
@@ -139,6 +141,7 @@ def check_adoption(trial: Trial, port: int) -> None:
         print(trial.run_revolve(*(["rotate"] if service.first_value else ["revoke", "--yes"]), name, "--timeout=1m"))
         assert not any(it.secret == adopted.secret and it.is_active for it in service.keys), "the adopted key works"
         assert trial.read_version(2), "the key was not replaced"
+        wait_until("the refusal is final", lambda: "refused" in trial.read_version(1))
         trial.run_revolve("credential", "check", name)
 
 
@@ -170,7 +173,7 @@ def check_self_revocation(trial: Trial, port: int) -> None:
         if service.variant == "ineffective":
             expect("the key still works", *revoke, "--yes", issuer)
             return
-        expect("now refuses it", *revoke, "--yes", issuer, must_fail=False)
+        expect("refused so far", *revoke, "--yes", issuer, must_fail=False)
         assert not key.is_active
         expect("does not accept it", *revoke, "--yes", issuer)
 
@@ -203,7 +206,8 @@ def run_trial(check: Callable[[Trial], None], server: MockServer, binary: Path) 
     with tempfile.TemporaryDirectory(prefix="revolve-recipe-") as directory:
         trial = Trial(binary, Path(directory), server.recipe, service)
         file = f"{server.recipe['name']}.yaml"
-        trial.write_file(f"recipes/{file}", (CATALOG / file).read_text())
+        text = re.sub(r"(usableAfter|refusedAfter): \w+", rf"\1: {SHORT_DELAY}", (CATALOG / file).read_text())
+        trial.write_file(f"recipes/{file}", text)
         check(trial)
     assert not server.failures, f"unexpected requests: {server.failures}"
     for key, before in others:

@@ -32,6 +32,7 @@ class MockServer:
         listener = socket.create_server(("127.0.0.1", 0))
         self.recipe: Json = yaml.safe_load((CATALOG / f"{recipe}.yaml").read_text())
         self.service = load_mock(recipe)(f"http://127.0.0.1:{listener.getsockname()[1]}", variant)
+        self.service.delays = {"usableAfter", "refusedAfter"} & self.recipe.get("keys", {}).keys()
         self.failures: list[str] = []
         self._assert_hosts_are_mocked()
         threading.Thread(target=asyncio.run, args=[self._serve(listener)], daemon=True).start()

@@ -158,7 +158,7 @@ export class Watcher {
       const isEnforced = (await this.#drain()) && ![...this.#outdated.keys()].some((name) => this.#logins.get(name));
       const ranges = this.#unacknowledged.slice(0, MAX_RECEIPT_RANGES);
       if (isEnforced && ranges.length > 0) {
-        if (await feed.sendReceipt(ranges, { stage: "enforced" })) {
+        if (await feed.sendReceipt(ranges, { stage: "enforced", detail: "pool-closed" })) {
           this.#unacknowledged.splice(0, ranges.length);
         } else {
           delaysMs.push(0);

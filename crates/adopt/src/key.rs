@@ -69,6 +69,7 @@ impl KeyAdoption {
             owner,
             environment,
             every,
+            requires_use: false,
             now,
         }
         .to_yaml();

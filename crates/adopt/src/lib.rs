@@ -28,6 +28,7 @@ pub use key::{KeyAdoption, KeyRequest, KeyTarget, choose_strategy, find_recipe};
 pub use login_url::{LoginUrl, LoginUrlError};
 use model::{
     command::PutTarget,
+    level::Level,
     name::{CredentialName, NameError},
     process::attempt::FailureClass,
     resource::{
@@ -73,6 +74,8 @@ pub struct AdoptRequest {
     pub every: String,
     /// Target parameters, such as `ca_cert`, which override those from the URL.
     pub params: BTreeMap<String, String>,
+    /// The cluster's feature level, which limits what can be declared.
+    pub level: Level,
 }
 
 /// A login could not be taken over. The messages contain no secret.
@@ -285,6 +288,7 @@ impl Adoption {
             owner,
             environment,
             every,
+            requires_use: self.request.level >= Level::FIFTH,
             now,
         }
         .to_yaml()

@@ -24,6 +24,7 @@ pub(crate) struct Declarations<'a> {
     pub owner: &'a str,
     pub environment: &'a str,
     pub every: &'a str,
+    pub requires_use: bool,
     pub now: Time,
 }
 
@@ -57,8 +58,12 @@ impl Declarations<'_> {
             "  identity: {name}\n  target: {target}\n{database}  strategy: {strategy}\n  usernames: [{usernames}]\n"
         );
         documents.push(document("Credential", &name, &credential));
-        let schedule =
-            document("Schedule", &name, &format!("  credential: {name}\n  timing: {{every: {every}}}\n"));
+        let policy = if self.requires_use { "  policy: {requireUse: true}\n" } else { "" };
+        let schedule = document(
+            "Schedule",
+            &name,
+            &format!("  credential: {name}\n  timing: {{every: {every}}}\n{policy}"),
+        );
         let mut footer = String::new();
         if has_overlap(self.strategy) {
             documents.push(schedule);

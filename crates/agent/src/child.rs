@@ -5,6 +5,10 @@ use std::{
     io::{self, IsTerminal as _},
     os::unix::process::ExitStatusExt as _,
     process::ExitStatus,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
     time::Duration,
 };
 
@@ -99,7 +103,7 @@ pub struct ChildSupervisor<'a> {
     child: Option<Child>,
     /// `None` once all of the program's processes have exited.
     group: Option<ProcessGroup>,
-    has_started: bool,
+    has_started: Arc<AtomicBool>,
     /// The shutdown signal, once received.
     shutdown_signal: Option<Signal>,
     /// When the program should have reacted to that signal.
@@ -127,14 +131,15 @@ impl<'a> ChildSupervisor<'a> {
             signals,
             child: None,
             group: None,
-            has_started: false,
+            has_started: Arc::default(),
             shutdown_signal: None,
             shutdown_deadline: None,
         })
     }
 
-    pub const fn has_started(&self) -> bool {
-        self.has_started
+    /// Becomes true when the program is first started.
+    pub fn started_flag(&self) -> Arc<AtomicBool> {
+        Arc::clone(&self.has_started)
     }
 
     /// Handles requests until the program exits or this process gets a shutdown signal. Returns immediately after a
@@ -221,7 +226,8 @@ impl<'a> ChildSupervisor<'a> {
         }
         let child = command.spawn().map_err(|error| AgentError::Spawn { program: program.clone(), error })?;
         self.group = shared_group.or_else(|| pid_of(&child).map(ProcessGroup::Own));
-        (self.child, self.has_started) = (Some(child), true);
+        self.child = Some(child);
+        self.has_started.store(true, Ordering::Relaxed);
         Ok(())
     }
 

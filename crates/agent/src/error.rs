@@ -78,6 +78,8 @@ pub enum SinkError {
     Notify(#[from] NotifyError),
     #[error(transparent)]
     Check(HookError),
+    #[error("the program does not listen on {0} again; if it is not meant to, use `--check` or `--grace`")]
+    NotListening(String),
     #[error("the program has exited")]
     ProgramExited,
 }

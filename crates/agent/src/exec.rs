@@ -4,7 +4,12 @@ mod files;
 mod instance;
 mod sink;
 
-use std::{convert::Infallible, path::PathBuf, time::Duration};
+use std::{
+    convert::Infallible,
+    path::PathBuf,
+    sync::atomic::{AtomicBool, Ordering},
+    time::Duration,
+};
 
 use tokio::sync::mpsc;
 
@@ -27,6 +32,7 @@ use crate::{
 
 /// How long to wait for the cluster at startup.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(30);
+const SLOW_STARTUP: Duration = Duration::from_secs(5);
 
 /// How a program receives its credentials.
 pub struct ExecConfig {
@@ -37,7 +43,8 @@ pub struct ExecConfig {
     pub mappings: Vec<EnvMapping>,
     /// The program that must succeed before a new value is acknowledged.
     pub check: Option<String>,
-    /// Without a check: how long the program takes to be ready. `None` means [`DEFAULT_GRACE`].
+    /// Without a check: how long the program takes to be ready. `None` means [`DEFAULT_GRACE`], counted
+    /// from when the program listens on its former ports.
     pub grace: Option<Duration>,
 }
 
@@ -73,14 +80,16 @@ pub async fn run_service(
     let mut follower = FeedFollower::new(sink, options, 0, 0);
     let connect = || connector.connect();
     let mut supervisor = ChildSupervisor::new(program)?;
+    let has_started = supervisor.started_flag();
     let outcome = tokio::select! {
         exit = supervisor.run(&mut requests) => exit,
+        never = warn_if_slow(&has_started) => match never {},
         Err(error) = follower.run(connect) => Err(error),
     };
     let failure = match &outcome {
         Ok(exit) => exit.failure.clone(),
         // An invalid command line is not the fault of the credential version.
-        Err(error) => supervisor.has_started().then(|| error.chain()),
+        Err(error) => has_started.load(Ordering::Relaxed).then(|| error.chain()),
     };
     match failure {
         // The next instance must not get its turn while the remaining processes are being stopped.
@@ -88,6 +97,15 @@ pub async fn run_service(
         None => follower.report_shutdown(connect).await,
     }
     Ok(outcome?.code)
+}
+
+/// The follower tries for [`STARTUP_TIMEOUT`] before it reports a cluster that it cannot reach.
+async fn warn_if_slow(has_started: &AtomicBool) -> Infallible {
+    tokio::time::sleep(SLOW_STARTUP).await;
+    if !has_started.load(Ordering::Relaxed) {
+        tracing::warn!("waiting for the cluster to deliver the first value; the program has not started yet");
+    }
+    std::future::pending().await
 }
 
 /// Runs the program once with the current values and returns its exit code. Only a revocation stops it. `warn`
@@ -118,6 +136,7 @@ fn create_sink(config: ExecConfig) -> Result<(ProgramSink, mpsc::Receiver<ChildR
         credentials,
         on_rotation,
         mappings,
+        awaits_ports: check.is_none() && grace.is_none(),
         check: check.into_iter().collect(),
         grace: grace.unwrap_or(DEFAULT_GRACE),
     };

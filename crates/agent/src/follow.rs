@@ -21,7 +21,7 @@ use self::{acknowledge::VersionAnnouncement, install::InstallOutcome};
 use super::{
     fetch::{FetchResult, explain_token_error},
     pending::{PendingWork, RETRY_MAX, backoff, to_ranges},
-    value_sink::ValueSink,
+    value_sink::{AckBasis, ValueSink},
 };
 use crate::{AgentError, clock};
 
@@ -318,12 +318,20 @@ impl<H: ValueSink> FeedFollower<H> {
         if self.acknowledge(client, ReceiptStage::Enforced, &unrelated_ranges, "").await? {
             self.unrelated_revisions.clear();
         }
+        let weakest = self.credentials.keys().map(|name| self.sink.ack_basis(name)).min();
         if let Some(snapshot_range) = self.snapshot_range
             && self
                 .credentials
                 .values()
                 .all(|pending| pending.failures == 0 && !pending.in_grace_period && !pending.awaits_turn)
-            && self.acknowledge(client, ReceiptStage::Enforced, &[snapshot_range], "").await?
+            && self
+                .acknowledge(
+                    client,
+                    ReceiptStage::Enforced,
+                    &[snapshot_range],
+                    weakest.map_or("", AckBasis::as_str),
+                )
+                .await?
         {
             self.snapshot_range = None;
         }
@@ -357,7 +365,7 @@ impl<H: ValueSink> FeedFollower<H> {
                     (pending.in_grace_period, pending.retry_at) = (true, Some(Instant::now() + grace));
                     return Ok(());
                 }
-                (ReceiptStage::Enforced, String::new())
+                (ReceiptStage::Enforced, self.sink.ack_basis(name).as_str().to_owned())
             }
             InstallOutcome::Failed(detail) => {
                 tracing::error!(credential = name, "the new value is not in use: {detail}");

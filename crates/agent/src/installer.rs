@@ -24,6 +24,7 @@ use super::value_sink::ValueSink;
 use crate::hook;
 use crate::hook::hook_env;
 use crate::secret_file;
+use crate::value_sink::AckBasis;
 use crate::{AgentError, clock, error::SinkError};
 
 const NOTIFY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -357,6 +358,11 @@ impl ValueSink for FileInstaller {
             .map_or(Duration::ZERO, |credential| credential.grace.unwrap_or(DEFAULT_GRACE));
         // The clock may have been set back.
         Duration::from_millis(grace_end_ms.saturating_sub(clock::now_ms())).min(max)
+    }
+
+    fn ack_basis(&self, credential: &str) -> AckBasis {
+        let has_check = self.credential_config(credential).is_ok_and(|config| !config.check.is_empty());
+        if has_check { AckBasis::CheckPassed } else { AckBasis::GraceElapsed }
     }
 
     fn record_cursor(&mut self, cursor: u64, confirmed_ms: u64) {

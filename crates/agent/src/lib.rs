@@ -22,6 +22,7 @@ pub mod limits;
 mod mapping;
 mod notify;
 mod pending;
+mod ports;
 mod process_group;
 mod render;
 mod renewed_files;

@@ -87,17 +87,24 @@ struct ProcessInfo {
     is_zombie: bool,
 }
 
+pub fn all_descendants() -> Vec<Pid> {
+    list_descendants(&[]).into_iter().map(|process| process.id).collect()
+}
+
 /// Returns our running descendants in our own process group, parents first.
 fn find_descendants(unrelated: &[Pid]) -> Vec<Pid> {
+    let in_group = list_descendants(unrelated).into_iter().filter(|process| process.group == getpgrp());
+    in_group.map(|process| process.id).collect()
+}
+
+fn list_descendants(unrelated: &[Pid]) -> Vec<ProcessInfo> {
     let mut candidates = list_processes();
     candidates.retain(|process| !process.is_zombie && !unrelated.contains(&process.id));
     let (mut parents, mut found) = (vec![getpid()], Vec::new());
     while let Some(parent) = parents.pop() {
         for process in candidates.extract_if(.., |process| process.parent == parent) {
             parents.push(process.id);
-            if process.group == getpgrp() {
-                found.push(process.id);
-            }
+            found.push(process);
         }
     }
     found

@@ -42,6 +42,9 @@ pub trait ValueSink {
     /// How long the application may still use the previous version.
     fn remaining_grace(&self, credential: &str) -> Duration;
 
+    /// What an acknowledgement of the installed value rests on.
+    fn ack_basis(&self, credential: &str) -> AckBasis;
+
     /// Records that every event up to `cursor` is acknowledged, and when the cluster last confirmed the values in use.
     fn record_cursor(&mut self, cursor: u64, confirmed_ms: u64);
 }
@@ -51,4 +54,25 @@ pub struct InstalledValue {
     pub version: u32,
     /// Whether the application has switched to this version.
     pub is_in_use: bool,
+}
+
+/// What shows that the application has switched, the weakest first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum AckBasis {
+    GraceElapsed,
+    ProcessAlive,
+    PortListening,
+    CheckPassed,
+}
+
+impl AckBasis {
+    /// The `detail` of the acknowledgement.
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::GraceElapsed => "grace-elapsed",
+            Self::ProcessAlive => "process-alive",
+            Self::PortListening => "port-listening",
+            Self::CheckPassed => "check-passed",
+        }
+    }
 }

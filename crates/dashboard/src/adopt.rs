@@ -11,6 +11,7 @@ use api::{
 };
 use axum::http::StatusCode;
 use maud::{Markup, html};
+use model::level::Level;
 use node::auth::permission::Action;
 use provider_sdk::{Login, params::looks_like_secret_name};
 use secrecy::ExposeSecret as _;
@@ -163,7 +164,7 @@ fn form_page(request: &PageRequest, entered: &FormState) -> PageResult {
     entered.render_page(request, TITLE, &body)
 }
 
-fn build_request(entered: &FormState) -> Result<AdoptRequest, FormError> {
+fn build_request(entered: &FormState, level: Level) -> Result<AdoptRequest, FormError> {
     let (values, secrets) = (&entered.values, &entered.secrets);
     let given = |name: &str| Some(values.get(name).to_owned()).filter(|text| !text.is_empty());
     let url = secrets.get("url").map_or(values.get("url"), |url| url.expose_secret());
@@ -190,6 +191,7 @@ fn build_request(entered: &FormState) -> Result<AdoptRequest, FormError> {
             .filter_map(|name| Some((name.to_owned(), given(name)?)))
             .collect(),
         url,
+        level,
     })
 }
 
@@ -213,7 +215,7 @@ async fn existing_resources(request: &PageRequest) -> Result<Vec<v1::Resource>, 
 }
 
 async fn inspect(request: &PageRequest, entered: &FormState) -> Result<Adoption, FormError> {
-    let (wanted, now) = (build_request(entered)?, request.now);
+    let (wanted, now) = (build_request(entered, request.context().consensus.local().level())?, request.now);
     let existing = existing_resources(request).await?;
     tracing::info!(
         actor = request.caller.principal,

@@ -33,12 +33,13 @@ use crate::{
 const MAX_ROWS_PER_SECTION: usize = 25;
 const AUDIT_SECTION: &str = "Audit log";
 const RECEIPTS_SECTION: &str = "Task receipts";
-const SECTIONS: [&str; 9] = [
+const SECTIONS: [&str; 10] = [
     "Credentials",
     "Legacy keys",
     "Lease templates",
     "Rotations",
     "Revocations",
+    "Tests",
     "Leases",
     RECEIPTS_SECTION,
     "Findings",
@@ -271,7 +272,7 @@ fn evidence_rows(evidence: &EvidenceReport) -> Vec<EvidenceRow> {
     rows
 }
 
-/// Adds the rotations, revocations and leases.
+/// Adds the rotations, revocations, tests and leases.
 fn add_activity_rows(evidence: &EvidenceReport, add: &mut impl FnMut(&'static str, u64, [&str; 4])) {
     for rotation in &evidence.rotations {
         let failure = rotation.failure.as_ref().map(|failure| format!(": {failure}")).unwrap_or_default();
@@ -292,6 +293,12 @@ fn add_activity_rows(evidence: &EvidenceReport, add: &mut impl FnMut(&'static st
             revocation.at.0,
             [&revocation.by, &format!("revocation/{}", revocation.id), status, &detail],
         );
+    }
+    for test in &evidence.tests {
+        let control =
+            if test.control.is_empty() { String::new() } else { format!("; control: {}", test.control) };
+        let detail = format!("{} at {}{control}", test.tried, test.place);
+        add("Tests", test.at.0, ["", &test.subject, &test.describe_result(), &detail]);
     }
     for lease in &evidence.leases {
         let detail = format!("{} at {} for task {}", lease.role, lease.target, lease.task);

@@ -226,13 +226,15 @@ fn render_checks(report: &RevocationReport<'_>) -> Markup {
                     }
                 }
                 td { (check.place) }
+                td { (check.test.tried) }
+                td { (render_time(check.refused_at.map_or(check.test.at_ms, |at| at.0), report.now)) }
                 td { (badge(tone, status)) " " (check.note) }
-                td { (render_time(check.refused_at.unwrap_or_default().0, report.now)) }
+                td { (check.test.control) }
             }
         }
     };
     html! {
-        @if !checks.is_empty() { (table("Checks at the target", &["Login", "Server", "Result", "Seen at"], &rows)) }
+        @if !checks.is_empty() { (table("Checks at the target", &["Login", "Place", "Tried", "When", "Result", "Control"], &rows)) }
         @if checks.len() > MAX_ROWS { p { "and " (checks.len() - MAX_ROWS) " more" } }
     }
 }

@@ -237,6 +237,7 @@ pub(super) async fn detail_page(request: PageRequest, Path(id): Path<String>) ->
         (render_details(&request, &state, rotation))
         (render_actions(&request, rotation))
         (findings::render_object_findings(&request, &object).await)
+        (progress::render_evidence(&request, &state, rotation))
         @if !rotation.history.is_empty() {
             h2 #steps { "Steps" }
             (table("Steps, oldest first", &["When", "Stage", "Details"], &step_rows))

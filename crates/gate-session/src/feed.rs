@@ -184,7 +184,7 @@ impl GateFeedFollower<'_> {
             let outcome = match &self.gate.instance {
                 Some(name) => {
                     let send = |client: Client| async move {
-                        client.acknowledge_as(name, ReceiptStage::Enforced, ranges(), "").await
+                        client.acknowledge_as(name, ReceiptStage::Enforced, ranges(), "pool-closed").await
                     };
                     self.gate.link.call(send).await
                 }

@@ -7,6 +7,7 @@ use api::v1;
 use aws_lc_rs::pbkdf2;
 use gate_policy::{Refusal, RefusalCause};
 use secrecy::ExposeSecret as _;
+use sha2::{Digest as _, Sha256};
 
 use crate::{
     config::{CallerAuth, ListenerConfig},
@@ -28,6 +29,7 @@ pub struct FixedPasswords(Mutex<BTreeMap<String, FixedPassword>>);
 struct FixedPassword {
     credential: String,
     fingerprint: [u8; 16],
+    digest: [u8; 32],
     refusal: Option<Refusal>,
 }
 
@@ -47,7 +49,9 @@ impl FixedPasswords {
             password,
             &mut fingerprint,
         );
-        let password = FixedPassword { credential: credential.to_owned(), fingerprint, refusal: None };
+        let digest = Sha256::digest(password.trim_ascii()).into();
+        let password =
+            FixedPassword { credential: credential.to_owned(), fingerprint, digest, refusal: None };
         lock(&self.0).insert(listener.name.clone(), password);
     }
 
@@ -63,6 +67,7 @@ impl FixedPasswords {
             listener: listener.clone(),
             credential: password.credential.clone(),
             fingerprint: password.fingerprint.to_vec(),
+            digest: password.digest.to_vec(),
             refused: password.refusal.is_some(),
         };
         lock(&self.0).iter().map(describe).collect()

@@ -55,6 +55,8 @@ pub const INSTANCE_REPORT_INTERVAL: Span = Span::seconds(90);
 pub const OVERLAP_QUIET: Span = Span::minutes(5);
 /// How often the target is checked for use of an old version.
 pub const WATCH_INTERVAL: Span = Span::seconds(5);
+/// How long a target is searched without a pause for the first use of a delivered login.
+pub const FIRST_USE_SEARCH: Span = Span::seconds(30);
 /// The longest time that an early rotation sets aside for its steps, in addition to the overlap.
 pub const KEY_EXPIRY_MARGIN: Span = Span::hours(1);
 /// Longest `tokenLifetime` of a key ring.

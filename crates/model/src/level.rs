@@ -28,7 +28,7 @@ impl Level {
     pub const THIRD: Self = Self(3);
     /// Release 0.4: the tagged encoding, generations, running instances and SCIM users.
     pub const FOURTH: Self = Self(4);
-    /// Release 0.5: the provenance of resources, and personal tokens.
+    /// Release 0.5: the provenance of resources, personal tokens, and the evidence behind refusals and switches.
     pub const FIFTH: Self = Self(5);
     /// The highest level that this build supports.
     pub const NEWEST: Self = Self::FIFTH;

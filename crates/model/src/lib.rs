@@ -10,6 +10,7 @@ pub mod calls;
 pub mod caps;
 pub mod cluster;
 pub mod command;
+pub mod evidence;
 pub mod feed;
 pub mod finding;
 pub mod fingerprint;

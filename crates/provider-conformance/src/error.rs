@@ -31,6 +31,8 @@ pub(crate) enum CheckError {
     OldSessionOpen { note: String },
     #[error("a session of the temporary user is still open")]
     TemporarySessionOpen,
+    #[error("`{principal}` works again, and that was not noticed")]
+    RevivalUnnoticed { principal: String },
     #[error("there are {count} values at the target")]
     WrongValueCount { count: usize },
     #[error("a rotation started although `{principal}` is not recorded")]

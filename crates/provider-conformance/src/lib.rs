@@ -156,6 +156,15 @@ impl ConformanceSuite<'_> {
             ConformanceCheck::Retire => {
                 ("a retired login is refused, and its sessions are closed", self.check_retire(trial).await)
             }
+            ConformanceCheck::RefusesEverything => {
+                ("a target that refuses everything proves nothing", trial.check_refusal_of_everything().await)
+            }
+            ConformanceCheck::Disagreement => {
+                ("results count only once the servers agree", trial.check_disagreement().await)
+            }
+            ConformanceCheck::Revival => {
+                ("an old value that comes back is ended again", trial.check_revival().await)
+            }
             ConformanceCheck::InterruptedInstall => (
                 "an install that is interrupted at any point can be completed",
                 check_interrupted_install(trial).await,
@@ -366,6 +375,9 @@ enum ConformanceCheck {
     FirstLogin,
     Overlap,
     Retire,
+    RefusesEverything,
+    Disagreement,
+    Revival,
     InterruptedInstall,
     LostResponse,
     Rollback,
@@ -376,12 +388,15 @@ enum ConformanceCheck {
     NoLeakedSecrets,
 }
 
-const CHECKS: [ConformanceCheck; 13] = [
+const CHECKS: [ConformanceCheck; 16] = [
     ConformanceCheck::MissingAccount,
     ConformanceCheck::FailureClasses,
     ConformanceCheck::FirstLogin,
     ConformanceCheck::Overlap,
     ConformanceCheck::Retire,
+    ConformanceCheck::RefusesEverything,
+    ConformanceCheck::Disagreement,
+    ConformanceCheck::Revival,
     ConformanceCheck::InterruptedInstall,
     ConformanceCheck::LostResponse,
     ConformanceCheck::Rollback,

@@ -1,14 +1,16 @@
 //! Rotates one credential for the conformance test, using the production steps.
 
+mod hostile;
 mod keys;
 #[cfg(test)]
 mod tests;
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use model::{
+    evidence::VersionEvidence,
     name::{CredentialName, GrantId},
-    process::attempt::{Liveness, PlaceholderKey, Step, StepOutcome, UnfinishedStep},
+    process::attempt::{Liveness, PlaceStatus, PlaceholderKey, Step, StepOutcome, UnfinishedStep},
     resource::target::Target,
     sealed::{Ciphertext, associated},
     time::{Span, Time},
@@ -19,7 +21,7 @@ use tokio::time::{Instant, sleep, timeout};
 use workers::{
     seal::DataKey,
     steps,
-    task::{GrantContext, OpenedVersion, RotationContext, StepSubject, StepTask},
+    task::{GrantContext, OpenedVersion, ProofContext, RotationContext, StepSubject, StepTask},
 };
 
 use crate::{ApplicationSession, CheckVerdict, ConformanceSuite, TestApplication, error::CheckError};
@@ -28,6 +30,8 @@ use crate::{ApplicationSession, CheckVerdict, ConformanceSuite, TestApplication,
 const MAX_ATTEMPTS: u32 = 12;
 /// The pause after the first attempt. It grows linearly with each further one.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
+/// The longest pause while the target spreads a change.
+const MAX_PAUSE: Duration = Duration::from_secs(5);
 /// Lifetime of a temporary user.
 const TEMPORARY_USER_TTL: Span = Span::minutes(10);
 /// Secrets shorter than this may appear in a message by chance.
@@ -39,6 +43,9 @@ pub(super) struct TrialRotation<'a> {
     key: Arc<DataKey>,
     /// The versions that are not retired, oldest first.
     versions: Vec<OpenedVersion>,
+    last_retired: Option<OpenedVersion>,
+    /// What tests have shown about each version, as the cluster would store it.
+    evidence: BTreeMap<u32, VersionEvidence>,
     former_user: Option<String>,
     placeholder: Option<PlaceholderKey>,
     /// Whether steps wait for the delays that the target declares.
@@ -56,6 +63,8 @@ impl<'a> TrialRotation<'a> {
             name: "exam".parse().expect("it is a name"),
             key: Arc::new(DataKey::generate(1)),
             versions: Vec::new(),
+            last_retired: None,
+            evidence: BTreeMap::new(),
             former_user: None,
             placeholder: None,
             awaits_delays: true,
@@ -104,6 +113,7 @@ impl<'a> TrialRotation<'a> {
 
     async fn verify(&mut self, candidate: OpenedVersion) -> Result<String, CheckError> {
         let verified = self.run_to_completion(Step::Verify, self.rotation(Some(&candidate), &[])).await?;
+        self.evidence.entry(candidate.number).or_default().accepted.insert(String::new(), now());
         self.former_user = Some(candidate.login.principal.clone());
         self.versions.push(candidate);
         Ok(verified)
@@ -240,11 +250,17 @@ impl<'a> TrialRotation<'a> {
     }
 
     async fn retire(&mut self, old: &OpenedVersion) -> Result<String, CheckError> {
-        let rotation = self.rotation(None, std::slice::from_ref(old));
-        let retired = self.run_to_completion(Step::Retire, rotation.clone()).await?;
-        let note = self.run_to_completion(Step::Sever, rotation.clone()).await?;
-        let proof = self.run_to_completion(Step::ProveRefused, rotation).await;
-        proof.map_err(|error| CheckError::NotProven { error: Box::new(error), retired })?;
+        let rotation = |trial: &Self| trial.rotation(None, std::slice::from_ref(old));
+        let retired = self.run_rotation_step(Step::Retire, rotation(self)).await?;
+        let accepted = hostile::places_of(&retired).map(|place| (place.place.clone(), now()));
+        self.evidence.entry(old.number).or_default().accepted.extend(accepted);
+        let note = self.run_to_completion(Step::Sever, rotation(self)).await?;
+        let proof = self.run_to_completion(Step::ProveRefused, rotation(self)).await;
+        proof.map_err(|error| CheckError::NotProven {
+            error: Box::new(error),
+            retired: retired.to_string(),
+        })?;
+        self.last_retired = Some(old.clone());
         Ok(note)
     }
 
@@ -382,7 +398,13 @@ impl<'a> TrialRotation<'a> {
             ring: None,
             watched_since: now(),
             lifetime: Some(Span::days(1)),
-            places: std::collections::BTreeMap::new(),
+            places: BTreeMap::new(),
+            proof: ProofContext {
+                keeps_evidence: true,
+                now: now(),
+                versions: self.evidence.clone(),
+                ..ProofContext::default()
+            },
         }
     }
 
@@ -413,11 +435,12 @@ impl<'a> TrialRotation<'a> {
 
     /// Repeats a step as the cluster would, with shorter pauses.
     async fn run_with_retries(&mut self, mut task: StepTask) -> Result<StepOutcome, CheckError> {
-        let (mut attempt, started) = (1, Instant::now());
+        let (mut attempt, mut has_agreed, started) = (1, false, Instant::now());
         loop {
             if let StepSubject::Rotation(rotation) = &mut task.subject {
                 let elapsed_ms = u64::try_from(started.elapsed().as_millis()).ok();
-                rotation.waited = Span(elapsed_ms.filter(|_| self.awaits_delays).unwrap_or(u64::MAX));
+                rotation.waited =
+                    Span(elapsed_ms.filter(|_| self.awaits_delays && !has_agreed).unwrap_or(u64::MAX));
                 rotation.placeholder.clone_from(&self.placeholder);
                 rotation.recorded_principals.extend(self.placeholder_id().cloned());
             }
@@ -429,6 +452,24 @@ impl<'a> TrialRotation<'a> {
                     sleep(Duration::from_millis(retry_after.0)).await;
                     continue;
                 }
+                // One round of tests that agree is enough here. The cluster would also wait for the declared delay.
+                StepOutcome::Observed { .. }
+                    if task.step == Step::ProveRefused
+                        && hostile::has_status(&outcome, PlaceStatus::Works) =>
+                {
+                    let Some(pause) = outcome.repeat_after() else {
+                        return Err(CheckError::step(task.step, outcome));
+                    };
+                    sleep(Duration::from_millis(pause.0).min(MAX_PAUSE)).await;
+                    continue;
+                }
+                StepOutcome::Observed { .. }
+                    if outcome.repeat_after().is_some() && task.step == Step::Verify =>
+                {
+                    has_agreed = true;
+                    continue;
+                }
+                StepOutcome::Observed { .. } if hostile::has_status(&outcome, PlaceStatus::NotProven) => true,
                 StepOutcome::Unfinished(UnfinishedStep::Placeholder(key)) => {
                     self.placeholder = Some(key.clone());
                     true

@@ -1,11 +1,55 @@
-//! Summarizes the clients that use a login, ordered by their number of sessions.
+//! Samples the clients that use a login, and summarizes them by their number of sessions.
 
-use std::{cmp::Reverse, collections::BTreeMap};
+use std::{cmp::Reverse, collections::BTreeMap, time::Duration};
+
+use tokio::time::{Instant, sleep};
 
 use crate::LoginActivity;
 
 /// Maximum number of clients that a summary lists by name.
 const MAX_LISTED_CLIENTS: usize = 5;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+const FIRST_USE_DURATION: Duration = Duration::from_secs(2);
+
+/// What a series of looks at a server's sessions is for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SamplingGoal {
+    /// Count every client during this time.
+    AllClients(Duration),
+    /// Find one session, however short it is.
+    FirstUse,
+}
+
+/// Paces the looks at a server's sessions.
+pub struct SessionSampler {
+    goal: SamplingGoal,
+    started: Instant,
+    last_look: Instant,
+}
+
+impl SessionSampler {
+    #[must_use]
+    pub fn start(goal: SamplingGoal) -> Self {
+        Self { goal, started: Instant::now(), last_look: Instant::now() }
+    }
+
+    /// Waits until the next look is due. Returns false if there is none.
+    pub async fn next_look(&mut self, has_seen: bool) -> bool {
+        let (duration, pause) = match self.goal {
+            SamplingGoal::AllClients(duration) => (duration, POLL_INTERVAL),
+            SamplingGoal::FirstUse if has_seen => return false,
+            // The queries keep the server busy for at most half of the time.
+            SamplingGoal::FirstUse => (FIRST_USE_DURATION, self.last_look.elapsed()),
+        };
+        if self.started.elapsed() >= duration {
+            return false;
+        }
+        sleep(pause).await;
+        self.last_look = Instant::now();
+        true
+    }
+}
 
 /// Session counts by application and address.
 #[derive(Debug, Default, PartialEq, Eq)]

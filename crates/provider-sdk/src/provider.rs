@@ -56,6 +56,11 @@ impl Probe {
     }
 
     #[must_use]
+    pub const fn is_accepted(&self) -> bool {
+        matches!(self, Self::Live | Self::Admitted(_))
+    }
+
+    #[must_use]
     pub const fn liveness(&self) -> Liveness {
         match self {
             Self::Live | Self::Admitted(_) => Liveness::Live,

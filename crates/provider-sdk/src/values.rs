@@ -122,7 +122,7 @@ pub async fn explain_not_found(provider: &dyn Provider, login: &Login) -> String
     let probe = if login.password().is_empty() { None } else { Some(provider.probe(login).await) };
     match probe {
         Some(Probe::Refused(_)) => {
-            format!("`{name}` was already gone: `retire` got HTTP 404, and it no longer logs in")
+            format!("`{name}` was not found: `retire` got HTTP 404, and a login with it failed")
         }
         Some(Probe::Live | Probe::Admitted(_)) => {
             format!(

@@ -1,23 +1,24 @@
 //! Invalidates a login, and proves that it is refused, on the servers that its target pointed to before its address
 //! changed.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use futures::future::join_all;
 use model::{
     State, WorkItem,
+    evidence::RefusalControl,
     process::attempt::{
         FailureClass, Job, PlaceObservation, PlaceStatus, Step, StepFailure, StepOutcome, VersionObservation,
     },
     resource::{former_server::FormerServer, target::Target},
-    time::Span,
+    time::{Span, Time},
 };
 use node::task::{SecretCipher, TaskError, open_version};
 use provider_sdk::{Fault, Login, Material};
 use secrecy::SecretString;
 use workers::{
     StepTask, StepTools,
-    steps::{FormerLogin, end_at_former_server},
+    steps::{FormerLogin, FormerRefusal, end_at_former_server},
     task::{LoginProbeRequest, StepSubject},
 };
 
@@ -31,6 +32,8 @@ pub(super) struct FormerServerLogin {
     version: u32,
     place: String,
     login: FormerLogin,
+    /// When this server last accepted the login.
+    accepted: Option<Time>,
 }
 
 /// Returns the logins that a step must invalidate on former servers. Only `ProveRefused` has any.
@@ -41,18 +44,28 @@ pub(super) fn logins_to_invalidate(
     task: &StepTask,
 ) -> Result<Vec<FormerServerLogin>, TaskError> {
     let mut logins = Vec::new();
-    let mut add = |version: u32, created, login: &Login, survivors: &[Login], role: Option<&String>| {
-        let servers = state.former_servers_of(&task.target.name, created);
-        let servers = servers.map(|server| (server, may_receive_access(state, &task.target, server)));
-        logins.extend(servers.map(|(server, has_access)| FormerServerLogin {
-            version,
-            place: format!("{PLACE_PREFIX}{}", server.address),
-            login: FormerLogin {
+    let mut add = |version: u32,
+                   created,
+                   accepted: BTreeMap<String, Time>,
+                   login: &Login,
+                   survivors: &[Login],
+                   role: Option<&String>| {
+        logins.extend(state.former_servers_of(&task.target.name, created).map(|server| {
+            let (place, has_access) = (
+                format!("{PLACE_PREFIX}{}", server.address),
+                may_receive_access(state, &task.target, server),
+            );
+            let accepted =
+                accepted.get(&place).or(accepted.get("").filter(|at| **at <= server.until)).copied();
+            let login = FormerLogin {
                 probe_request: build_probe_request(task, server, login, has_access),
                 can_administer: has_access,
                 survivors: survivors.to_vec(),
                 temporary_role: role.cloned(),
-            },
+                was_accepted: accepted.is_some(),
+                now: state.now(),
+            };
+            FormerServerLogin { version, place, login, accepted }
         }));
     };
     match (&task.subject, work.job, work.step) {
@@ -67,13 +80,20 @@ pub(super) fn logins_to_invalidate(
             }
             for retiring in &rotation.retiring {
                 if let Some(version) = state.versions().get(&(name.clone(), retiring.number)) {
-                    add(retiring.number, version.created, &retiring.login, &survivors, None);
+                    add(
+                        retiring.number,
+                        version.created,
+                        state.acceptances_of(version),
+                        &retiring.login,
+                        &survivors,
+                        None,
+                    );
                 }
             }
         }
         (StepSubject::Grant(grant), Job::Grant(id), Step::ProveRefused) => {
             if let (Some(login), Some(stored_grant)) = (&grant.login, state.grants().get(&id)) {
-                add(0, stored_grant.requested, login, &[], Some(&grant.role));
+                add(0, stored_grant.requested, BTreeMap::new(), login, &[], Some(&grant.role));
             }
         }
         (StepSubject::Rotation(_) | StepSubject::Grant(_), _, _) => {}
@@ -147,8 +167,15 @@ pub(super) async fn invalidate_logins(
         logins.iter().map(|former| end_at_former_server(former.login.clone(), Arc::clone(tools), timeout)),
     );
     for (former, result) in logins.iter().zip(results.await) {
+        let control = result
+            .as_ref()
+            .ok()
+            .and_then(|refusal| refusal.control.or(former.accepted.map(RefusalControl::AcceptedBefore)));
         let (status, detail) = match result {
-            Ok(refusal) => (PlaceStatus::Refused, refusal),
+            Ok(FormerRefusal { reason, .. }) if control.is_some() => (PlaceStatus::Refused, reason),
+            Ok(FormerRefusal { reason, .. }) => {
+                (PlaceStatus::NotProven, format!("this test has not accepted any value here; {reason}"))
+            }
             Err(fault) => (PlaceStatus::NotReached, with_advice(former, &fault)),
         };
         if let (Job::Grant(_), PlaceStatus::NotReached) = (job, status) {
@@ -159,10 +186,9 @@ pub(super) async fn invalidate_logins(
             return StepOutcome::Failed { failure, retry_after: RETRY_AFTER };
         }
         note.push_str(&format!("; at {}: {}, {detail}", former.place, status.as_str()));
-        places.push(VersionObservation {
-            version: former.version,
-            observation: PlaceObservation { place: former.place.clone(), found: status, note: detail },
-        });
+        let mut observation = PlaceObservation::new(&former.place, status, detail);
+        observation.test.control = control;
+        places.push(VersionObservation { version: former.version, observation });
     }
     if let Job::Grant(_) = job {
         places.retain(|observation| !observation.observation.place.starts_with(PLACE_PREFIX));

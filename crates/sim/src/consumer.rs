@@ -13,6 +13,7 @@ use std::{
 use cluster::sim::{SimNode, time};
 use model::{
     command::{AcknowledgeEvents, ConsumerAck, Receipt, RecordDelivery},
+    evidence::AckBasis,
     feed::event::EventSubject,
     name::ConsumerName,
 };
@@ -109,7 +110,7 @@ impl SimConsumer {
     }
 
     async fn send_receipt(&self, node: &SimNode, receipt: Receipt, ranges: Vec<(u64, u64)>) -> bool {
-        let ack = ConsumerAck { consumer: self.name.clone(), receipt, ranges };
+        let ack = ConsumerAck { basis: AckBasis::Unstated, consumer: self.name.clone(), receipt, ranges };
         let command = AcknowledgeEvents { acks: vec![ack], instances: Vec::new() };
         let response = node.propose(self.name.to_string(), command.into()).await;
         matches!(response, Ok(Ok(_)))

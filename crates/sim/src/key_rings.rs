@@ -11,6 +11,7 @@ use model::{
         AcknowledgeEvents, Command, ConsumerAck, LiftRevocation, PutConsumer, PutCredential, PutTarget,
         Receipt, RecordDelivery, ReportReencryption,
     },
+    evidence::AckBasis,
     feed::event::ReasonCode,
     name::{ConsumerName, CredentialName},
     resource::{
@@ -149,6 +150,7 @@ impl KeyInstance {
         if let Some(last) = last {
             self.propose(node, RecordDelivery { upto: [(self.consumer.clone(), last)].into() }).await?;
             let ack = ConsumerAck {
+                basis: AckBasis::Unstated,
                 consumer: self.consumer.clone(),
                 receipt: Receipt::Enforced,
                 ranges: vec![(after + 1, last)],

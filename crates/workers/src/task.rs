@@ -3,6 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use model::{
+    evidence::{EndedLogin, VersionEvidence},
     name::{CredentialName, GrantId},
     process::attempt::{PlaceObservation, PlaceStatus, PlaceholderKey, Step},
     resource::{credential::Strategy, permissions::LeasePermissions, target::Target},
@@ -104,6 +105,31 @@ pub struct RotationContext {
     pub lifetime: Option<Span>,
     /// The last observed status of each version at each place.
     pub places: BTreeMap<u32, Vec<PlaceObservation>>,
+    pub proof: ProofContext,
+}
+
+/// What the steps need to judge their tests.
+#[derive(Clone, Debug, Default)]
+pub struct ProofContext {
+    /// Whether the cluster can store more than the result of a test, which it does from feature level 5 on.
+    pub keeps_evidence: bool,
+    pub now: Time,
+    /// The evidence of the candidate and of the versions to retire.
+    pub versions: BTreeMap<u32, VersionEvidence>,
+    /// A revoked value is going to get a successor.
+    pub expects_replacement: bool,
+    /// The versions to retire whose values are erased, and that were found enabled again.
+    pub revived: Vec<EndedLogin>,
+    /// Nothing shows yet that the application uses what Revolve delivers.
+    pub is_switch_in_doubt: bool,
+}
+
+impl ProofContext {
+    pub(crate) fn evidence_of(&self, version: u32) -> &VersionEvidence {
+        static NONE: VersionEvidence =
+            VersionEvidence { accepted: BTreeMap::new(), retired: None, seen_in_use: None, revived: None };
+        self.versions.get(&version).unwrap_or(&NONE)
+    }
 }
 
 /// A key ring as it will be once the step is done, and the stores that hold it.
@@ -135,7 +161,9 @@ impl RotationContext {
                 .map(|observation| observation.place.clone())
         };
         let pending: Vec<String> = with_status(PlaceStatus::NotReached).collect();
-        (!pending.is_empty() && with_status(PlaceStatus::Refused).next().is_some()).then_some(pending)
+        let has = |status| with_status(status).next().is_some();
+        let is_provisional = has(PlaceStatus::RefusedSoFar) || has(PlaceStatus::NotProven);
+        (is_provisional || !pending.is_empty() && has(PlaceStatus::Refused)).then_some(pending)
     }
 
     /// Whether the version in use was seen to work at a place.

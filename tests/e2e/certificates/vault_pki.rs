@@ -66,6 +66,32 @@ async fn a_short_lived_certificate_is_renewed_although_an_address_is_down() {
         .await;
 }
 
+#[tokio::test]
+async fn a_revoked_rsa_certificate_is_found_beside_an_ecdsa_one() {
+    let node = &SingleNode::init();
+    let (_process, bao, port) = (node.start("").await, start_pki(node).await, port::free());
+    let role = "write pki/roles/web allowed_domains=shop.test allow_bare_domains=true key_type=any";
+    bao.run(&Vec::from_iter(role.split(' ')), "").await.unwrap();
+    node.run(&declaration(
+        "shop",
+        &target(&bao, &format!("key_type: rsa-2048, addresses: '127.0.0.1:{port}'")),
+        "",
+    ));
+    rotate(node).await;
+    save_current(node, "rsa");
+    node.run(
+        "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=shop.test -keyout ec.key -out ec.pem",
+    );
+    let server = format!(
+        "listen 127.0.0.1:{port} ssl; ssl_certificate ec.pem; ssl_certificate_key ec.key; \
+         ssl_certificate rsa.pem; ssl_certificate_key rsa.pem; return 200;"
+    );
+    let _nginx = Nginx::start(node, "both", port, &server).await;
+    node.run("revolve revocation create credential shop --reason-code key-compromise --reason leaked --yes");
+    wait_for_output(node, "revolve revocation status rev-1", "still serves").await;
+    assert!(node.try_run("revolve revocation status rev-1").is_err());
+}
+
 async fn start_pki(node: &SingleNode) -> Openbao {
     let bao = Openbao::start().await;
     for command in [

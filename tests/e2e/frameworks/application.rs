@@ -134,21 +134,25 @@ impl Host {
 }
 
 impl Application {
-    /// Returns the database user that served a request, or else the response, which is empty if there was none.
     pub async fn request(&self) -> Result<String, String> {
-        let mut response = String::new();
-        let exchange = async {
-            let mut stream = TcpStream::connect(port::loopback(self.port)).await?;
-            stream.write_all(b"GET / HTTP/1.0\r\nHost: localhost\r\n\r\n").await?;
-            stream.read_to_string(&mut response).await
-        };
-        if tokio::time::timeout(WITHIN, exchange).await.is_err() {
-            return Err(format!("no response within {WITHIN:?}"));
-        }
-        match response.split_once("\r\n\r\nok ") {
-            Some((_, user)) => Ok(user.to_owned()),
-            None => Err(response),
-        }
+        request(self.port).await
+    }
+}
+
+/// Returns the database user that served a request, or else the response, which is empty if there was none.
+pub async fn request(port: u16) -> Result<String, String> {
+    let mut response = String::new();
+    let exchange = async {
+        let mut stream = TcpStream::connect(port::loopback(port)).await?;
+        stream.write_all(b"GET / HTTP/1.0\r\nHost: localhost\r\n\r\n").await?;
+        stream.read_to_string(&mut response).await
+    };
+    if tokio::time::timeout(WITHIN, exchange).await.is_err() {
+        return Err(format!("no response within {WITHIN:?}"));
+    }
+    match response.split_once("\r\n\r\nok ") {
+        Some((_, user)) => Ok(user.to_owned()),
+        None => Err(response),
     }
 }
 
@@ -167,12 +171,12 @@ fn class_path() -> String {
     format!("classes:{}/*", tool("REVOLVE_TEST_SPRING_JARS").display())
 }
 
-fn tool(variable: &str) -> PathBuf {
+pub fn tool(variable: &str) -> PathBuf {
     let path = std::env::var_os(variable);
     path.unwrap_or_else(|| panic!("`{variable}` is not set; run `cargo xtask test frameworks`")).into()
 }
 
-fn run(command: &mut Command) {
+pub fn run(command: &mut Command) {
     let output = command.output().unwrap();
     assert!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
 }

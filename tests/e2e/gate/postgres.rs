@@ -183,6 +183,26 @@ async fn an_idle_connection_survives_a_single_user_rotation() {
 }
 
 #[tokio::test]
+async fn a_leaked_fixed_password_works_until_the_gate_refuses_it() {
+    let env = GateEnv::start().await;
+    let gate = env.gate(&format!("listeners:\n{}", fixed_listener("legacy", ""))).await;
+    let file = env.file("app.env");
+    fs::write(&file, format!("DB_PASSWORD={OLD_PASSWORD}\n")).unwrap();
+    let check = || env.cluster.cli(["leak", "check", file.to_str().unwrap()]);
+    eventually("the check to find the password", WITHIN, async || {
+        let output = String::from_utf8(check().stdout).unwrap();
+        (output.contains("gate-password") && output.contains("works")).then_some(()).ok_or(output)
+    })
+    .await;
+    assert_eq!(check().status.code(), Some(2));
+
+    let login = env.password();
+    env.run(&format!("leak revoke {} --yes", file.display()));
+    assert!(connect(gate.address("legacy"), "orders", OLD_PASSWORD, "postgres").await.is_err());
+    assert_eq!((check().status.code(), env.password()), (Some(0), login));
+}
+
+#[tokio::test]
 async fn an_agent_is_restricted_by_policies_limits_and_locks() {
     let env = GateEnv::start().await;
     let listener =

@@ -1,6 +1,6 @@
 //! `revolve adopt` at PostgreSQL, as scripts use it. The tutorials cover its questions.
 
-use harness::Postgres;
+use harness::{Postgres, eventually, stage::WITHIN};
 
 use crate::adoption::{Adopter, OLD_PASSWORD};
 
@@ -86,6 +86,28 @@ async fn nothing_changes_without_confirmation_or_after_a_mistake() {
     // No application acknowledges, so the old login must keep working.
     node.assert_refused("revolve rotate shop --timeout 5s", "waiting for shop");
     postgres.client("app", OLD_PASSWORD, "shop").await.unwrap();
+}
+
+#[tokio::test]
+async fn a_revoked_password_that_is_put_back_is_ended_again() {
+    let postgres = Postgres::start().await;
+    let url = create_login(&postgres, "app", "shop").await;
+    let adopter = Adopter::start(postgres.password()).await;
+    let node = &adopter.node;
+    node.run(&Adopter::command(&url, "--yes"));
+    node.run("revolve consumer remove shop --yes; revolve revoke shop --yes");
+    let evidence = node.run("revolve revocation status rev-1");
+    assert!(evidence.contains("CONTROL") && evidence.contains("was accepted"), "{evidence}");
+
+    let restore = format!("ALTER ROLE app LOGIN PASSWORD '{OLD_PASSWORD}'");
+    postgres.admin().await.batch_execute(&restore).await.unwrap();
+    eventually("the user to be disabled again", WITHIN, async || {
+        postgres.client("app", OLD_PASSWORD, "shop").await.is_err()
+    })
+    .await;
+    let (Ok(findings) | Err(findings)) = node.try_run("revolve finding list");
+    assert!(findings.contains("critical") && findings.contains("`app` was enabled again"), "{findings}");
+    node.run_until_success("revolve revocation status rev-1 && revolve credential check shop").await;
 }
 
 mod suite_topologies {

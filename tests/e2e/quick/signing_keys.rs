@@ -137,6 +137,33 @@ async fn a_worker_proves_at_a_check_url_that_the_new_key_is_accepted_and_the_old
 }
 
 #[tokio::test]
+async fn a_check_url_that_refuses_every_key_proves_nothing() {
+    let stage = start(1, ALLOW_LOOPBACK).await;
+    let (url, trusted) = start_verifier().await;
+    stage.apply(resources(target("EdDSA"), credential())).await;
+    stage.apply(vec![consumer("api", "both", &url).into()]).await;
+    let _api = Consumer::follow(&stage.cluster.client(stage.cluster.consumer_token("api").await));
+    let wait_for = async |id: &str, note: &str| {
+        stage.wait_for_rotation_state(id, note, |rotation| describe_rotation(rotation).contains(note)).await;
+    };
+    for note in ["accepts a forged token", "`api` does not accept the new key"] {
+        let id = stage.trigger().await;
+        wait_for(&id, note).await;
+        let jwks = serde_json::from_str(&read(&stage.client).await.connection["jwks"]).unwrap();
+        *trusted.lock().unwrap() = Some(jwks);
+        if note.contains("forged") {
+            stage.wait_until_settled(&id).await;
+        }
+    }
+    wait_for("rot-2", "is still accepted at api").await;
+    *trusted.lock().unwrap() = Some(JwkSet { keys: Vec::new() });
+    let evidence = stage.wait_until_settled("rot-2").await.evidence;
+    let test = evidence.iter().find(|test| test.result == "not proven");
+    assert!(test.is_some_and(|test| test.note.contains("refuses the current value too")), "{evidence:?}");
+    assert!(evidence.iter().all(|test| test.result != "refused"), "{evidence:?}");
+}
+
+#[tokio::test]
 async fn stores_get_each_phase_and_the_private_key_only_on_request() {
     let stage = start(1, "").await;
     let programs = stage.cluster.folder().join("programs/log");

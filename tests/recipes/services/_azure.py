@@ -1,7 +1,6 @@
 """The Microsoft Entra sign-in that Azure's services share."""
 
 import secrets
-import time
 
 from mocking import Key, Request, Response, Service, ServiceError, route
 
@@ -26,11 +25,11 @@ class AzureService(Service):
     def sign_in(self, request: Request) -> Response:
         form = request.form
         assert form["grant_type"] == "client_credentials"
-        key = next(
-            (key for key in self.keys if (key.owner, key.secret) == (form["client_id"], form["client_secret"])), None
-        )
-        if key is None or (key.expires and key.expires < time.time()):
-            code = 7000222 if key else 7000215
+        login = (form["client_id"], form["client_secret"])
+        key = self.find_accepted_key(lambda key: (key.owner, key.secret) == login)
+        if key is None:
+            is_expired = any((key.owner, key.secret) == login and not key.is_valid for key in self.keys)
+            code = 7000222 if is_expired else 7000215
             return Response(
                 401, {"error": "invalid_client", "error_description": f"AADSTS{code}", "error_codes": [code]}
             )

@@ -49,16 +49,20 @@ class GoogleService(Service):
     @route("POST", "/token")
     def sign_in(self, request: Request) -> Response:
         assert request.form["grant_type"] == "urn:ietf:params:oauth:grant-type:jwt-bearer"
-        for key in (key for key in self.keys if "@" in key.owner):
-            claims = verify_jwt(request.form["assertion"], json.loads(key.secret)["private_key"])
-            if claims and claims["iss"] == key.owner:
-                assert claims["aud"] == self.params["token_url"]
-                assert claims["iat"] <= time.time() < claims["exp"] <= claims["iat"] + 3600
-                token = secrets.token_hex(20)
-                if claims["scope"] == "https://www.googleapis.com/auth/cloud-platform":
-                    self.tokens[token] = key
-                return Response(200, {"access_token": token, "expires_in": 3599, "token_type": "Bearer"})
-        return Response(400, {"error": "invalid_grant", "error_description": "Invalid JWT Signature."})
+
+        def read_claims(key: Key) -> Json:
+            return verify_jwt(request.form["assertion"], json.loads(key.secret)["private_key"]) or {}
+
+        key = self.find_accepted_key(lambda key: "@" in key.owner and read_claims(key).get("iss") == key.owner)
+        if key is None:
+            return Response(400, {"error": "invalid_grant", "error_description": "Invalid JWT Signature."})
+        claims = read_claims(key)
+        assert claims["aud"] == self.params["token_url"]
+        assert claims["iat"] <= time.time() < claims["exp"] <= claims["iat"] + 3600
+        token = secrets.token_hex(20)
+        if claims["scope"] == "https://www.googleapis.com/auth/cloud-platform":
+            self.tokens[token] = key
+        return Response(200, {"access_token": token, "expires_in": 3599, "token_type": "Bearer"})
 
     def handle(self, request: Request) -> Response:
         if request.path.startswith(("/v1/", "/v2/")):

@@ -62,10 +62,13 @@ class Mock(AzureService, TargetService):
             *(f"{name}:{value}" for name, value in sorted(request.query.items())),
         ]
         headers = {"content-type": "application/xml"}
-        for key in self.slots.values():
+
+        def has_signed(key: Key) -> bool:
             signature = hmac.digest(base64.b64decode(key.secret), "\n".join(lines).encode(), "sha256")
-            if request.authorization("SharedKey") == f"orders:{base64.b64encode(signature).decode()}":
-                return Response(200, "<EnumerationResults><Containers/><NextMarker/></EnumerationResults>", headers)
+            return request.authorization("SharedKey") == f"orders:{base64.b64encode(signature).decode()}"
+
+        if self.find_accepted_key(lambda key: key.owner in self.slots and has_signed(key)):
+            return Response(200, "<EnumerationResults><Containers/><NextMarker/></EnumerationResults>", headers)
         detail = "<AuthenticationErrorDetail>The MAC signature does not match.</AuthenticationErrorDetail>"
         headers["x-ms-error-code"] = "AuthenticationFailed"
         return Response(

@@ -25,7 +25,8 @@ class Mock(NamedKeyService):
         return key
 
     def authenticate(self, request: Request, owner: str | None = None) -> None:
-        if self.find_key(request.basic[0], UNAUTHORIZED, owner).secret != request.basic[1]:
+        key = self.find_valid_key(request.basic[1], UNAUTHORIZED)
+        if key.id != request.basic[0] or owner not in (None, key.owner):
             raise UNAUTHORIZED
 
     @route("GET", f"/2010-04-01/Accounts/{ACCOUNT_SID}/Applications.json")

@@ -277,9 +277,13 @@ class Feed:
             return error
         return answer
 
-    def send_receipt(self, ranges: list[tuple[int, int]], error: Exception | None = None) -> Steps[bool]:
-        """Report ranges of events as enforced, or as failed with `error`. Returns whether nothing is left to do."""
+    def send_receipt(
+        self, ranges: list[tuple[int, int]], error: Exception | None = None, *, basis: str | None = None
+    ) -> Steps[bool]:
+        """Report ranges of events as enforced on `basis`, or as failed with `error`. Returns whether that is done."""
         body: Document = {"stage": "enforced"} if error is None else {"stage": "failed", "detail": describe(error)}
+        if basis is not None:
+            body["detail"] = basis
         body["ranges"] = [{"first": first, "last": last} for first, last in ranges]
         if self._instance is not None:
             body["instance"] = self._instance

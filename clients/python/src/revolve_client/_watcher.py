@@ -184,7 +184,7 @@ class Watcher:
             delays = [await self._reread(feed, credential) for credential in list(self._outdated)]
             is_enforced = await self._drain() and not any(self._logins[name] for name in self._outdated)
             if is_enforced and (ranges := self._unacknowledged[:MAX_RECEIPT_RANGES]):
-                if await run(feed.send_receipt(ranges)):
+                if await run(feed.send_receipt(ranges, basis="pool-closed")):
                     del self._unacknowledged[: len(ranges)]
                 else:
                     delays.append(0)

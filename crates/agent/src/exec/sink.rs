@@ -21,10 +21,12 @@ use crate::error::SinkError;
 use crate::hook;
 use crate::mapping::EnvMapping;
 use crate::mapping::MappingError;
+use crate::ports::ListeningWait;
 use crate::value::CredentialValue;
 use crate::value::FieldError;
 use crate::value::SIGNING_KEY;
 use crate::value::env_variable_name;
+use crate::value_sink::AckBasis;
 use crate::value_sink::InstalledValue;
 use crate::value_sink::ValueSink;
 
@@ -43,6 +45,8 @@ pub struct ValueDelivery {
     pub mappings: Vec<EnvMapping>,
     pub check: Vec<String>,
     pub grace: Duration,
+    /// Whether a restart lasts until the program listens where it did before.
+    pub awaits_ports: bool,
 }
 
 pub struct ProgramSink {
@@ -59,10 +63,11 @@ pub struct ProgramSink {
     signing_rings: BTreeSet<String>,
     /// When the grace period ends.
     ready_at: Option<Instant>,
+    listening: ListeningWait,
 }
 
 impl ProgramSink {
-    pub const fn new(delivery: ValueDelivery, requests: mpsc::Sender<ChildRequest>) -> Self {
+    pub fn new(delivery: ValueDelivery, requests: mpsc::Sender<ChildRequest>) -> Self {
         Self {
             delivery,
             requests,
@@ -73,6 +78,7 @@ impl ProgramSink {
             in_use: BTreeMap::new(),
             signing_rings: BTreeSet::new(),
             ready_at: None,
+            listening: ListeningWait::default(),
         }
     }
 
@@ -94,6 +100,10 @@ impl ProgramSink {
         }
         if !self.has_all_values() {
             self.restart_or_signal().await?;
+        }
+        if self.listening.until_back().await? {
+            // A server may bind its port before it has loaded the application.
+            self.ready_at = Some(Instant::now() + self.delivery.grace);
         }
         if self.runs_check(&value.credential) {
             let hook_env = hook::hook_env(&value.credential, &value.version.to_string());
@@ -135,9 +145,16 @@ impl ProgramSink {
 
     async fn suspend(&mut self) -> Result<(), SinkError> {
         self.delivered.clear();
+        self.remember_ports();
         self.request_action(ChildAction::Stop).await?;
         (self.is_running, self.is_suspended, self.ready_at) = (false, true, None);
         Ok(())
+    }
+
+    fn remember_ports(&mut self) {
+        if self.is_running && self.delivery.awaits_ports {
+            self.listening.expect_current();
+        }
     }
 
     /// Whether the program already runs with these values. A version may be delivered twice, or equal another one.
@@ -157,6 +174,9 @@ impl ProgramSink {
         };
         // Aborting the rotation cancels this future but not the request, so the restored value must be delivered again.
         self.delivered.clear();
+        if matches!(action, Some(ChildAction::Start(_))) {
+            self.remember_ports();
+        }
         if let Some(action) = action {
             self.request_action(action).await?;
         }
@@ -326,6 +346,16 @@ impl ValueSink for ProgramSink {
         ready_at.map_or(Duration::ZERO, |at| at.saturating_duration_since(Instant::now()))
     }
 
+    fn ack_basis(&self, credential: &str) -> AckBasis {
+        if self.runs_check(credential) {
+            AckBasis::CheckPassed
+        } else if self.listening.is_back() {
+            AckBasis::PortListening
+        } else {
+            AckBasis::ProcessAlive
+        }
+    }
+
     fn record_cursor(&mut self, _: u64, _: u64) {}
 }
 
@@ -347,6 +377,7 @@ mod tests {
             mappings: vec!["URL={{url}}/shop".parse().unwrap()],
             check: Vec::new(),
             grace: DEFAULT_GRACE,
+            awaits_ports: false,
         };
         let program = tokio::spawn(async move {
             let mut urls = Vec::new();

@@ -45,7 +45,8 @@ impl Ask<v1::LeaveInstanceRequest> for InstanceDeparture {
 pub struct Acknowledgement {
     pub stage: Stage,
     pub ranges: Vec<Range>,
-    /// For `failed`: what went wrong
+    /// For `failed`: what went wrong. For `enforced`, optionally what that rests on: `check-passed`, `pool-closed`,
+    /// `port-listening`, `process-alive` or `grace-elapsed`
     pub detail: Option<String>,
     /// The instance that acknowledges, if the consumer has several
     pub instance: Option<String>,

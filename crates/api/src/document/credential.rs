@@ -306,7 +306,7 @@ impl From<&Version> for v1::Version {
             expires_ms: or_zero(row.times.expires),
             last_used_ms: or_zero(row.times.last_used),
             look: None,
-            places: row.places.iter().map(v1::AtPlace::from).collect(),
+            places: super::revocation::named_places(row),
         }
     }
 }

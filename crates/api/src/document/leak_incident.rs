@@ -8,7 +8,7 @@ use crate::{or_zero, v1};
 document! {
     /// What a leaked value belongs to
     struct LeakedSecret shows v1::LeakedSecret {
-        #[schemars(extend("enum" = ["version", "lease", "grant", "token"]))]
+        #[schemars(extend("enum" = ["version", "lease", "grant", "token", "gate-password"]))]
         kind: String,
         /// The credential, the id of the lease or grant, or the token
         name: String,
@@ -60,6 +60,9 @@ document! {
         replaced_at: Option<Timestamp> = replaced_at_ms,
         /// When the last required consumer switched
         switched_at: Option<Timestamp> = switched_at_ms,
+        /// Whether nothing is left but the delay that the target needs before its refusal is final
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        refused_so_far: bool,
         /// Oldest first
         escalations: Vec<LeakEscalation>,
     }
@@ -120,6 +123,7 @@ pub fn to_wire(state: &State, leak: &incident::Leak) -> v1::Leak {
         refused_at_ms: or_zero(leak.refused_at),
         replaced_at_ms: or_zero(leak.replaced_at),
         switched_at_ms: or_zero(leak.switched_at),
+        refused_so_far: progress.is_refused_so_far,
         escalations: escalations.collect(),
     }
 }

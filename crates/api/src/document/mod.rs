@@ -14,6 +14,7 @@ pub mod consumer_job;
 pub(crate) mod conversion;
 pub mod credential;
 pub mod event;
+pub mod evidence;
 pub(crate) mod field;
 pub mod finding;
 pub mod freeze;
@@ -56,6 +57,7 @@ pub use check::{Diagnosis, ExistingLogin, Health, Obstacle, Place, Report, Sever
 pub use cluster::{Cluster, DebugFile, LastBackup, Member};
 pub use consumer_job::ConsumerJob;
 pub use event::{AcknowledgeResult, Event, FeedMessage, FeedPage, Heartbeat, Snapshot, Start};
+pub use evidence::TestResult;
 pub use field::ReadSecret;
 pub use finding::{ClosedFindings, Finding};
 pub use grant::{Grant, GrantReference};

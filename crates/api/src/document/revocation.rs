@@ -19,8 +19,9 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::{
-    Timestamp,
+    TestResult, Timestamp,
     credential::AtPlace,
+    evidence as tests,
     field::document,
     names::{names, string_enum},
 };
@@ -98,6 +99,8 @@ document! {
         /// For a key: the verifiers that have not confirmed that they dropped it
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         trusted_by: Vec<String>,
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        tests: Vec<TestResult>,
     }
 }
 
@@ -130,6 +133,21 @@ impl Evidence {
         self.places.first().map(|place| place.note.as_str()).filter(|note| is_password && !note.is_empty())
     }
 
+    /// Whether every place has refused it, and only the target's delay keeps that from being final.
+    #[must_use]
+    pub fn is_refused_so_far(&self) -> bool {
+        let count = |status| self.tests.iter().filter(|test| test.has_status(status)).count();
+        count(PlaceStatus::RefusedSoFar) > 0
+            && count(PlaceStatus::RefusedSoFar) + count(PlaceStatus::Refused) == self.tests.len()
+    }
+
+    /// Whether it was refused, or is destroyed, unverified or lapsed and will get no further evidence.
+    fn is_final(&self) -> bool {
+        // A grant that lapsed never had a login.
+        let final_states = [VersionState::Destroyed.as_str(), UNVERIFIED, GrantStage::Lapsed.as_str()];
+        self.refused.0 > 0 || final_states.contains(&self.state.as_str())
+    }
+
     /// Describes each place (a server, account or address of the target) that is not yet known to refuse the login.
     #[must_use]
     pub fn open_places(&self) -> Vec<String> {
@@ -149,15 +167,30 @@ impl RevocationStatus {
         !self.evidence.is_empty() && self.evidence.iter().all(|evidence| evidence.refused.0 > 0)
     }
 
-    /// Returns whether every revoked login was refused, or is destroyed, unverified or lapsed and will get no further evidence.
+    /// Returns whether everything is refused, and for some of it only the target's delay keeps that from being final.
+    #[must_use]
+    pub fn is_refused_so_far(&self) -> bool {
+        !self.is_refused()
+            && !self.evidence.is_empty()
+            && self.evidence.iter().all(|it| it.refused.0 > 0 || it.is_refused_so_far())
+    }
+
+    /// Returns whether no revoked login will get further evidence.
     #[must_use]
     pub fn is_ended(&self) -> bool {
-        let is_over = |evidence: &Evidence| {
-            // A grant that lapsed never had a login.
-            let final_states = [VersionState::Destroyed.as_str(), UNVERIFIED, GrantStage::Lapsed.as_str()];
-            evidence.refused.0 > 0 || final_states.contains(&evidence.state.as_str())
-        };
-        !self.evidence.is_empty() && self.evidence.iter().all(is_over)
+        !self.evidence.is_empty() && self.evidence.iter().all(Evidence::is_final)
+    }
+
+    /// Returns whether every revoked login was ended and tested, although a test may still be repeated.
+    #[must_use]
+    pub fn is_tested(&self) -> bool {
+        let is_tested =
+            |evidence: &Evidence| evidence.is_final() || evidence.tests.iter().any(|test| test.provisional);
+        !self.evidence.is_empty() && self.evidence.iter().all(is_tested)
+    }
+
+    pub fn tests(&self) -> impl Iterator<Item = &TestResult> {
+        self.evidence.iter().flat_map(|evidence| &evidence.tests)
     }
 
     /// Returns whether nothing is left to do at the targets. A hold changes nothing there, and neither did a lapsed
@@ -281,14 +314,20 @@ fn version_evidence(state: &State, row: &Version) -> v1::Evidence {
         subject: format!("{}@{}", row.credential, row.number),
         state: row.state.as_str().to_owned(),
         refused_ms: or_zero(row.refused),
-        places: row.places.iter().map(v1::AtPlace::from).collect(),
+        places: named_places(row),
         trusted_by: state.verifiers_trusting(row).map(|consumer| consumer.name.to_string()).collect(),
+        tests: tests::of_version(state, row),
     }
+}
+
+/// The results at the places of a target that has several.
+pub(super) fn named_places(version: &Version) -> Vec<v1::AtPlace> {
+    version.places.iter().filter(|place| !place.place.is_empty()).map(v1::AtPlace::from).collect()
 }
 
 impl From<&PasswordEvidence<'_>> for v1::Evidence {
     fn from(evidence: &PasswordEvidence<'_>) -> Self {
-        let state = if evidence.status == PlaceStatus::CannotBeAsked {
+        let state = if matches!(evidence.status, PlaceStatus::CannotBeAsked | PlaceStatus::Works) {
             UNVERIFIED
         } else {
             VersionState::Revoked.as_str()
@@ -300,6 +339,7 @@ impl From<&PasswordEvidence<'_>> for v1::Evidence {
             refused_ms: or_zero(evidence.refused_at),
             places: vec![v1::AtPlace { place, found, note: evidence.note.to_owned() }],
             trusted_by: Vec::new(),
+            tests: vec![tests::of_gate_password(evidence)],
         }
     }
 }
@@ -322,6 +362,7 @@ impl From<&Grant> for v1::Evidence {
             refused_ms: or_zero(row.refused_at),
             places: Vec::new(),
             trusted_by: Vec::new(),
+            tests: Vec::from_iter(tests::of_grant(row)),
         }
     }
 }

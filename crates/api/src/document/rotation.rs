@@ -12,7 +12,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::{
-    ConsumerJob, Timestamp, consumer_job,
+    ConsumerJob, TestResult, Timestamp, consumer_job, evidence,
     field::document,
     names::{names, string_enum},
 };
@@ -70,6 +70,18 @@ document! {
         /// The latest time until which the rotation waits for those jobs
         #[serde(skip_serializing_if = "Option::is_none")]
         job_wait_until: Option<Timestamp> = (job_wait_until),
+        /// The consumers in `waitingFor` that have never connected
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        never_connected: Vec<String>,
+        /// Whether the target could show the new version in use, but has never shown a delivered login in use
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        switch_unconfirmed: bool,
+        /// Set while that keeps the old version working: what to do about it
+        #[serde(skip_serializing_if = "Option::is_none")]
+        first_use_advice: Option<String>,
+        /// The tests behind what the rotation claims
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        evidence: Vec<TestResult>,
         due: Timestamp = due_ms,
         not_before: Timestamp = not_before_ms,
         drain_until: Timestamp = drain_until_ms,
@@ -194,6 +206,13 @@ pub fn to_wire(state: &State, rotation: &rotation::Rotation) -> v1::Rotation {
             .awaited_certificates(rotation)
             .map(|credential| credential.name.to_string())
             .collect(),
+        evidence: evidence::of_rotation(state, rotation),
+        never_connected: awaited_consumers(state, rotation)
+            .filter(|consumer| state.has_never_connected(consumer))
+            .map(|consumer| consumer.name.to_string())
+            .collect(),
+        switch_unconfirmed: rotation.use_check().is_some() && state.is_switch_in_doubt(rotation),
+        first_use_advice: state.first_use_advice(rotation).unwrap_or_default(),
     }
 }
 

@@ -124,6 +124,9 @@ document! {
         /// How long an old version that was seen in use must be idle before it is retired; `5m` by default
         #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "scalar::nonzero_option")]
         overlap_quiet: Option<scalar::Span> = overlap_quiet_ms,
+        /// Keep the old version until the target has once shown an application using a delivered login, if the acknowledgement rests only on a running process
+        #[serde(skip_serializing_if = "std::ops::Not::not")]
+        require_use: bool,
         /// What happens at `overlapMax` if a consumer has not switched; `hold` by default
         #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "scalar::nonempty_option")]
         #[schemars(extend("enum" = names!(OverlapEndAction)))]
@@ -251,6 +254,7 @@ conversions! {
         stagger,
         max_delay = max_delay_ms,
         overlap_quiet = { policy.overlap_quiet_ms },
+        require_use = { policy.require_use },
     }
 }
 

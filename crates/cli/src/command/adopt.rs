@@ -156,7 +156,8 @@ pub async fn run(app: &App, args: AdoptArgs) -> CommandResult {
     );
     app.output.print_text(&result, &format!("  {}\n", result.command))?;
     app.output.print_note(&format!(
-        "\nA rotation restarts it. To lose no request, run two or more replicas, and replace them one at a time.\n\
+        "\nIt must read its login from that variable: the old login is kept until it has been seen with the new one.\n\
+         A rotation restarts it. To lose no request, run two or more replicas, and replace them one at a time.\n\
          Then run `revolve rotate {name}`. Revolve also rotates the login every {}, the first time within that period.",
         args.every
     ));

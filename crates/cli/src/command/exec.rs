@@ -62,7 +62,7 @@ pub struct ExecArgs {
     /// Health check that must pass before a new value is acknowledged
     #[arg(long, value_name = "PROGRAM", requires = "consumer")]
     check: Option<String>,
-    /// Without a check: how long the program takes to be ready after a restart or signal [default: 10s]
+    /// Without a check: how long the program takes to be ready after a restart or signal [default: until it listens on its ports again, and then 10s]
     #[arg(long, value_name = "SPAN", requires = "consumer", conflicts_with = "check")]
     grace: Option<Span>,
     /// Write the fields to temporary files in this directory; ORDERS_DB_PASSWORD_FILE and so on hold the paths

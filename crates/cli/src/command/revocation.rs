@@ -220,7 +220,7 @@ async fn wait_and_print_status(
     Ok(ExitKind::Done)
 }
 
-/// Waits until a revocation has been enforced at the target.
+/// Waits until a revocation has been enforced at the target, and no test is provisional.
 pub async fn wait_until_enforced(
     app: &App,
     client: &Client,
@@ -228,6 +228,26 @@ pub async fn wait_until_enforced(
     timeout: Span,
 ) -> Result<RevocationStatus, CommandError> {
     wait_for_condition(app, client, id, WaitCondition::Refused, timeout).await
+}
+
+/// Waits until the revoked logins have been ended at the target and tested. A test may still be provisional.
+pub async fn wait_until_tested(
+    app: &App,
+    client: &Client,
+    id: &str,
+    timeout: Span,
+) -> Result<(), CommandError> {
+    let resume = format!("revolve revocation status {id}");
+    let polling = wait::poll_until(&app.output, timeout, &resume, async || {
+        let status =
+            RevocationStatus::from(&client.get_revocation(GetRevocationRequest { id: id.to_owned() }).await?);
+        Ok(if status.is_tested() {
+            PollStatus::Done(())
+        } else {
+            PollStatus::Pending(summarize_unproven(&status))
+        })
+    });
+    polling.await
 }
 
 async fn wait_for_condition(

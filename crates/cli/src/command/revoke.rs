@@ -8,11 +8,11 @@ use api::{
 };
 use clap::builder::PossibleValuesParser;
 use client::Client;
-use model::feed::event::ReasonCode;
+use model::{feed::event::ReasonCode, process::attempt::PlaceStatus};
 
 use super::{
     non_empty,
-    revocation::{SubjectKindArg, allowed_reason_codes, dependents, parse_subject, wait_until_enforced},
+    revocation::{SubjectKindArg, allowed_reason_codes, dependents, parse_subject, wait_until_tested},
     rotate::follow_rotation,
 };
 use crate::{
@@ -20,7 +20,7 @@ use crate::{
     confirm::confirm,
     exit::{CommandError, CommandResult, ExitKind},
     query,
-    show::revocation::summarize_acknowledgements,
+    show::revocation::{summarize_acknowledgements, summarize_unproven},
     wait::{self, PollStatus},
 };
 
@@ -69,7 +69,7 @@ pub async fn run(app: &App, args: RevokeArgs) -> CommandResult {
     let status = fetch_status(&client, &id).await?;
     // A revoked key is tested only after it has been replaced.
     if !status.evidence.is_empty() && before.ring.is_empty() {
-        wait_until_enforced(app, &client, &id, timeout).await?;
+        wait_until_tested(app, &client, &id, timeout).await?;
     }
     let short_timeout = Span(timeout.0.min(SHORT_WAIT_MS));
     if let Some(rotation) = wait_for_replacement(app, &client, credential, &status, short_timeout).await? {
@@ -100,7 +100,8 @@ async fn wait_for_replacement(
     let polling = wait::poll_until(&app.output, timeout, &resume, async || {
         let has_value = active_version(&query::fetch_credential(client, credential).await?).is_some();
         let request = ListRotationsRequest { credential: credential.to_owned(), ..Default::default() };
-        let mut rotations = client.rotations(request).await?.rotations.into_iter();
+        // The oldest comes first, because a later one only repeats its tests.
+        let mut rotations = client.rotations(request).await?.rotations.into_iter().rev();
         // The open rotation of a key ring goes on as the replacement.
         let rotation = rotations.find(|rotation| {
             rotation.cause == "revoked" && rotation.started_ms >= revocation.at.0
@@ -132,9 +133,13 @@ async fn wait_for_acknowledgements(
     let resume = format!("revolve revocation status {id}");
     let polling = wait::poll_until(&app.output, timeout, &resume, async || {
         let status = fetch_status(client, id).await?;
-        Ok(match status.revocation.acked {
-            true => PollStatus::Done(status),
-            false => PollStatus::Pending(format!("  {}", summarize_acknowledgements(&status))),
+        // The replacement may be the control that a refusal has lacked, and a slow target may catch up.
+        let may_improve =
+            status.tests().any(|test| test.provisional && !test.has_status(PlaceStatus::RefusedSoFar));
+        Ok(match (status.revocation.acked, may_improve) {
+            (true, false) => PollStatus::Done(status),
+            (true, true) => PollStatus::Pending(format!("  {}", summarize_unproven(&status))),
+            (false, _) => PollStatus::Pending(format!("  {}", summarize_acknowledgements(&status))),
         })
     });
     match polling.await {
@@ -156,11 +161,17 @@ fn conclude(
         _ if has_key_ring && status.is_refused() => "the check URLs refuse the revoked key",
         _ if has_key_ring => "no check URL has shown that the key is refused",
         _ if status.is_refused() => "the target refuses the revoked login",
+        _ if status.is_refused_so_far() => {
+            "it is refused so far, Revolve tests it until the target's delay has passed"
+        }
+        _ if status.tests().any(|test| test.has_status(PlaceStatus::Works)) => {
+            "it still worked at the last test"
+        }
         _ => "no test could show that the target refuses it",
     };
     let active = active_version(after);
     let replacement = match active {
-        Some(number) if number == before.current_version => format!("version {number} stays in use"),
+        Some(number) if number == before.current_version => format!("version {number} stays current"),
         Some(number) => format!("version {number} replaces it"),
         None => "there is no replacement yet".to_owned(),
     };
@@ -173,6 +184,8 @@ fn conclude(
         (format!("{sentence}, but it is still trusted by {verifiers}; {details}."), ExitKind::Attention)
     } else if !status.revocation.acked {
         (format!("{sentence}, but some consumers have not acknowledged; {details}."), ExitKind::Attention)
+    } else if status.is_refused_so_far() && active.is_some() {
+        (format!("{sentence}; {details}."), ExitKind::Done)
     } else if status.is_carried_out() && active.is_some() {
         (format!("{sentence}."), ExitKind::Done)
     } else {

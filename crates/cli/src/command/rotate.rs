@@ -6,7 +6,10 @@ use api::{
     v1::{self, GetRotationRequest, TriggerScheduleRequest, resource::Kind as Message},
 };
 use client::Client;
-use model::time::Time;
+use model::{
+    process::{attempt::PlaceStatus, gate_password::PasswordEvidence},
+    time::Time,
+};
 
 use super::non_empty;
 use crate::{
@@ -36,6 +39,12 @@ pub async fn run(app: &App, args: RotateArgs) -> CommandResult {
     let rotation = follow_rotation(app, &client, &id, args.timeout).await?;
     let credential = query::fetch_credential(&client, &rotation.credential).await?;
     let (sentence, exit) = conclude(&rotation, &credential);
+    if rotation.switch_unconfirmed && rotation.stage == "settled" {
+        app.output.print_note(
+            "warning: no application has been seen with a login that Revolve delivered, so one that ignores it is now locked out. \
+             `requireUse: true` in the schedule's `policy` prevents that.",
+        );
+    }
     app.output.print_text(&Rotation::from(&rotation), &format!("{}\n", escape_line(&sentence)))?;
     Ok(exit)
 }
@@ -84,6 +93,7 @@ pub async fn follow_rotation(
         let has_ended = ["settled", "aborted", "quarantined"].contains(&rotation.stage.as_str());
         let waits_long = !rotation.by_hand.is_empty()
             || rotation.deferred_until_ms > 0
+            || !rotation.first_use_advice.is_empty()
             || is_key_wait_long(&rotation)
             || (rotation.stage == "drain"
                 && !has_key_ring
@@ -147,7 +157,7 @@ async fn is_overlap_long(client: &Client, rotation: &v1::Rotation) -> Result<boo
 
 /// Describes a step with its result, unless the result only repeats the step.
 fn describe_step(passage: &v1::Passage, has_key_ring: bool) -> String {
-    let note = passage.note.trim_start_matches("done: ");
+    let note = passage.note.trim_start_matches("done: ").trim_start_matches("so far: ");
     let is_redundant = note == "candidate sealed" || note.starts_with("no stores beside");
     // The overlap has two entries: the acknowledgements, and then the result of watching the target.
     let is_watch = passage.stage == "drain" && note != passage.note;
@@ -198,6 +208,11 @@ fn conclude(rotation: &v1::Rotation, credential: &v1::Credential) -> (String, Ex
     let v1::Rotation { id, credential: name, from_version: old, to_version: new, .. } = rotation;
     let is_refused =
         credential.versions.iter().any(|version| version.number == *old && version.refused_ms > 0);
+    let tests = Rotation::from(rotation).evidence;
+    let of_old = || tests.iter().filter(|test| test.subject == format!("{name}@{old}"));
+    let is_refused_so_far = of_old().any(|test| test.has_status(PlaceStatus::RefusedSoFar))
+        && of_old()
+            .all(|test| test.has_status(PlaceStatus::RefusedSoFar) || test.has_status(PlaceStatus::Refused));
     let rotated = format!("`{name}` now uses version {new}");
     let until = format_utc(Time(rotation.drain_until_ms));
     let details = format!("see `revolve rotation get {id}`");
@@ -207,7 +222,23 @@ fn conclude(rotation: &v1::Rotation, credential: &v1::Credential) -> (String, Ex
             (format!("{rotated}, and the check URLs refuse version {old}."), ExitKind::Done)
         }
         "settled" if is_refused => {
-            (format!("{rotated}, and the target refuses version {old}."), ExitKind::Done)
+            // A gate's fixed password is meant to outlive rotations.
+            let gate = tests.iter().find(|test| test.subject.starts_with(PasswordEvidence::SUBJECT));
+            let gate =
+                gate.map(|test| format!(" Its value still works as the {} at {}.", test.subject, test.place));
+            (
+                format!("{rotated}, and the target refuses version {old}.{}", gate.unwrap_or_default()),
+                ExitKind::Done,
+            )
+        }
+        "settled" if is_refused_so_far => (
+            format!(
+                "{rotated}, and version {old} is refused so far. Revolve tests it until the target's delay has passed; {details}."
+            ),
+            ExitKind::Done,
+        ),
+        "drain" if !rotation.first_use_advice.is_empty() => {
+            (format!("`{name}` has version {new}, but {}.", rotation.first_use_advice), ExitKind::Attention)
         }
         "settled" => (
             format!("{rotated}, but no test could show that version {old} is refused; {details}."),

@@ -13,7 +13,9 @@ use crate::{
     confirm::confirm,
     exit::{CommandResult, ExitKind},
     query::unexpected_response,
-    settings, wait,
+    settings,
+    show::rotation::RotationView,
+    wait,
 };
 
 #[derive(Debug, Subcommand)]
@@ -30,7 +32,7 @@ pub enum RotationCommand {
         #[arg(short = 'n', long, default_value_t = 100)]
         limit: u32,
     },
-    /// Show a rotation and its history
+    /// Show a rotation and the evidence for its result
     Get {
         /// Rotation id, such as rot-42
         #[arg(value_parser = non_empty())]
@@ -93,7 +95,12 @@ pub async fn run(app: &App, verb: RotationCommand) -> CommandResult {
         }
         RotationCommand::Get { id, .. } => {
             let rotation = client.get_rotation(GetRotationRequest { id }).await?.rotation;
-            app.output.print_item(&Rotation::from(&rotation.ok_or_else(unexpected_response)?))?;
+            let rotation = Rotation::from(&rotation.ok_or_else(unexpected_response)?);
+            if app.output.is_machine_readable() {
+                app.output.print_item(&rotation)?;
+            } else {
+                app.output.print_view(&RotationView(rotation))?;
+            }
         }
         RotationCommand::Abort { id, reason, yes } => {
             confirm(&app.output, yes, &format!("aborting rotation `{id}`"), &id)?;

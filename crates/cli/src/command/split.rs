@@ -229,7 +229,7 @@ impl CredentialSplit<'_> {
         let status = revocation::wait_until_enforced(self.app, &self.client, &id, self.args.timeout).await?;
         if !status.is_refused() {
             output.print_note(&format!(
-                "`{name}` is revoked, but not proven dead: see `revolve revocation status {id}`"
+                "`{name}` is revoked, but its refusal is not proven: see `revolve revocation status {id}`"
             ));
             return Ok(ExitKind::Attention);
         }

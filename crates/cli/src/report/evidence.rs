@@ -121,6 +121,7 @@ impl TextView for EvidenceReport {
         for (heading, table) in [
             ("Rotations", output.render_table(&self.rotations)),
             ("Revocations", output.render_table(&self.revocations)),
+            ("Tests", output.render_table(&self.tests)),
             ("Leases", output.render_table(&self.leases)),
             ("Task receipts", output.render_table(&self.tasks)),
             ("Findings", output.render_table(&self.findings)),

@@ -155,6 +155,7 @@ fn serialize_secret<S: Serializer>(secret: &v1::LeakedSecret, serializer: S) -> 
 pub fn secret_name(secret: &v1::LeakedSecret) -> String {
     match secret.kind.as_str() {
         "version" => format!("credential/{} version {}", secret.name, secret.version),
+        "gate-password" => format!("the fixed password of a gate for credential/{}", secret.name),
         kind => format!("{kind}/{}", secret.name),
     }
 }

@@ -7,6 +7,7 @@ pub mod change;
 mod check;
 mod cluster;
 pub mod event;
+pub mod evidence;
 mod finding;
 mod grant;
 mod job;

@@ -3,8 +3,9 @@
 use std::fmt::Write as _;
 
 use api::document::{Receipt, Revocation, RevocationResult, RevocationStatus};
-use model::time::Time;
+use model::{process::attempt::PlaceStatus, time::Time};
 
+use super::evidence::render_tests;
 use crate::output::Output;
 use crate::output::TableCell;
 use crate::output::TableRow;
@@ -75,6 +76,10 @@ impl TextView for RevocationStatus {
         for evidence in &self.evidence {
             let unproven_places = evidence.open_places();
             let probe_result = match evidence.refused.0 {
+                0 if evidence.is_refused_so_far() => "refused so far".to_owned(),
+                0 if evidence.tests.iter().any(|test| test.has_status(PlaceStatus::NotProven)) => {
+                    "not proven".to_owned()
+                }
                 0 if unproven_places.is_empty() => "refusal not confirmed yet".to_owned(),
                 0 => "refusal not confirmed at every endpoint".to_owned(),
                 refused_ms => {
@@ -86,14 +91,16 @@ impl TextView for RevocationStatus {
             if !evidence.trusted_by.is_empty() {
                 let _ = write!(text, "\n          still trusted by {}", evidence.trusted_by.join(", "));
             }
-            for line in unproven_places.iter().map(String::as_str).chain(evidence.next_step()) {
+            // Earlier releases send no tests.
+            let unlisted = unproven_places.iter().filter(|_| evidence.tests.is_empty());
+            for line in unlisted.map(String::as_str).chain(evidence.next_step()) {
                 let _ = write!(text, "\n          {}", escape_line(line));
             }
         }
         if !self.evidence.is_empty() {
             text.push('\n');
         }
-        text
+        text + &render_tests(output, &Vec::from_iter(self.tests().cloned()))
     }
 }
 
@@ -104,6 +111,7 @@ pub fn summarize_unproven(status: &RevocationStatus) -> String {
         _ if !evidence.trusted_by.is_empty() => {
             format!("{} (still trusted by {})", evidence.subject, evidence.trusted_by.join(", "))
         }
+        _ if evidence.is_refused_so_far() => format!("{} (refused so far)", evidence.subject),
         places if places.is_empty() => evidence.subject.clone(),
         places => format!("{} at {}", evidence.subject, escape_line(&places)),
     });

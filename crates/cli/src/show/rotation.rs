@@ -2,11 +2,14 @@
 
 use api::document::Rotation;
 use model::time::Time;
+use serde::Serialize;
 
+use super::evidence::render_tests;
 use crate::output::TableCell;
 use crate::output::TableRow;
 use crate::output::Tone;
 use crate::output::time_format;
+use crate::output::{Output, TextView, escape_line};
 
 impl TableRow for Rotation {
     const HEADERS: &'static [&'static str] =
@@ -40,6 +43,19 @@ impl TableRow for Rotation {
     }
 }
 
+/// A rotation with its evidence.
+#[derive(Serialize)]
+pub struct RotationView(pub Rotation);
+
+impl TextView for RotationView {
+    fn render_text(&self, output: &Output) -> String {
+        let advice = self.0.first_use_advice.as_ref().map(|advice| format!("\n{}\n", escape_line(advice)));
+        output.render_table(std::slice::from_ref(&self.0))
+            + &render_tests(output, &self.0.evidence)
+            + &advice.unwrap_or_default()
+    }
+}
+
 pub fn summarize_progress(rotation: &Rotation) -> String {
     let Rotation { id, credential, .. } = rotation;
     let mut line = format!("{id} {credential} {}: {}", versions_text(rotation), stage_text(rotation));
@@ -69,12 +85,22 @@ pub fn waiting_for_text(rotation: &Rotation) -> String {
             .iter()
             .filter_map(|instance| instance.strip_prefix(&prefix))
             .collect();
+        if rotation.never_connected.contains(consumer) {
+            return format!("{consumer} (it has never connected; run the application with `revolve exec`)");
+        }
         if instances.is_empty() { consumer.clone() } else { format!("{consumer} ({})", instances.join(", ")) }
     });
     let window = rotation
         .deferred_until
         .map(|until| format!("its window or a freeze, until {}", time_format::format_utc(Time(until.0))));
-    consumers.chain(jobs).chain(window).chain(key_ring_waits(rotation)).collect::<Vec<_>>().join(", ")
+    let first_use = rotation.first_use_advice.as_ref().map(|_| "the new login to be seen in use".to_owned());
+    consumers
+        .chain(jobs)
+        .chain(window)
+        .chain(first_use)
+        .chain(key_ring_waits(rotation))
+        .collect::<Vec<_>>()
+        .join(", ")
 }
 
 fn key_ring_waits(rotation: &Rotation) -> impl Iterator<Item = String> {

@@ -104,7 +104,7 @@ fn render_properties(request: &PageRequest, state: &State, credential: &Credenti
             dt { "Consumers" }
             dd {
                 @for consumer in consumers.iter().take(MAX_DETAIL_ROWS) {
-                    div { (resource_link(Kind::Consumer, consumer.name.as_str())) (render_instances(state.running_instances(&consumer.name))) }
+                    div { (resource_link(Kind::Consumer, consumer.name.as_str())) (render_instances(state.running_instances(&consumer.name))) @if state.has_never_connected(consumer) { ", no connection seen yet" } }
                 }
                 @if consumers.len() > MAX_DETAIL_ROWS { "and " (consumers.len() - MAX_DETAIL_ROWS) " more" }
                 @if consumers.is_empty() { "none" }
@@ -172,7 +172,12 @@ fn render_probe_status(request: &PageRequest, state: &State, version: &Version) 
                 (None, Some(at)) => { "worked " (render_time(at.0, request.now)) },
                 (None, None) => "none yet",
             }
-            @for observation in version.places.iter().map(v1::AtPlace::from) { small.below { (observation.place) ": " (observation.found) " " (observation.note) } }
+            @for place in version.places.iter().filter(|place| !place.place.is_empty() || version.refused.is_none()) {
+                small.below { (place.place) @if !place.place.is_empty() { ": " } (place.found.as_str()) " " (place.note) }
+            }
+            @if let Some(at) = version.evidence.as_ref().and_then(|evidence| evidence.seen_in_use) {
+                small.below { "seen in use " (render_time(at.0, request.now)) }
+            }
             @if let Some(check) = last_check { small.below { "last check: " (check.found.as_str()) " " (check.note) } }
         }
     }

@@ -198,7 +198,7 @@ pub(super) fn render_status(state: &State, holds: &ActiveHolds<'_>, credential: 
         CredentialHealth::OnHold => (Tone::Warn, "on hold"),
         CredentialHealth::NoValue => (Tone::Warn, "no value"),
         CredentialHealth::Rotating => (Tone::Plain, "rotating"),
-        CredentialHealth::Settled => (Tone::Good, "in use"),
+        CredentialHealth::Settled => (Tone::Good, "current"),
     };
     html! {
         div {

@@ -227,7 +227,12 @@ async fn a_consumer_page_lists_failed_events_before_overdue_ones() {
     assert!(fleet.read("operator", "/ui/consumers/gate").await.contains("not acknowledged yet"));
     fleet.apply(model::command::RecordDelivery { upto: [("gate".parse().unwrap(), 2)].into() });
     let receipt = Receipt::Failed { detail: "no space left".into() };
-    let ack = ConsumerAck { consumer: "gate".parse().unwrap(), receipt, ranges: vec![(2, 2)] };
+    let ack = ConsumerAck {
+        basis: Default::default(),
+        consumer: "gate".parse().unwrap(),
+        receipt,
+        ranges: vec![(2, 2)],
+    };
     fleet.apply(AcknowledgeEvents { acks: vec![ack], instances: Vec::new() });
     fleet.node.cluster.advance(Span::minutes(10));
     let page = fleet.read("operator", "/ui/consumers/gate").await;

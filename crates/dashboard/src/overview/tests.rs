@@ -77,6 +77,7 @@ async fn a_consumer_that_failed_on_a_leak_is_listed_before_late_consumers() {
     let CommandEffect::Revoked { revisions, .. } = revoked else { panic!("{revoked:?}") };
     fleet.apply(RecordDelivery { upto: [("reader-d".parse().unwrap(), revisions[0])].into() });
     let failed = ConsumerAck {
+        basis: Default::default(),
         consumer: "reader-d".parse().unwrap(),
         receipt: Receipt::Failed { detail: "no space left on device".into() },
         ranges: vec![(revisions[0], revisions[0])],

@@ -2,7 +2,10 @@
 
 use std::collections::{BTreeSet, HashMap};
 
-use api::document::Tone;
+use api::{
+    document::{Tone, evidence},
+    v1,
+};
 use model::{
     State,
     feed::event::{EventSubject, ReasonCode, Revocation, RevocationSubject},
@@ -86,6 +89,8 @@ pub(super) struct RefusalCheck<'a> {
     /// The time by which the place was known to refuse the login.
     pub(super) refused_at: Option<Time>,
     pub(super) version: Option<&'a Version>,
+    /// The default until something was tried.
+    pub(super) test: v1::TestResult,
 }
 
 impl<'a> RefusalCheck<'a> {
@@ -99,6 +104,8 @@ impl<'a> RefusalCheck<'a> {
             Some(PlaceStatus::Works) => (Tone::Bad, "worked when last tried"),
             Some(PlaceStatus::NotReached) => (Tone::Bad, "unreachable"),
             Some(PlaceStatus::CannotBeAsked) => (Tone::Warn, "cannot be checked"),
+            Some(PlaceStatus::RefusedSoFar) => (Tone::Warn, "refused so far"),
+            Some(PlaceStatus::NotProven) => (Tone::Warn, "not proven"),
             None => (Tone::Warn, "no refusal seen"),
         }
     }
@@ -113,7 +120,8 @@ impl<'a> RefusalCheck<'a> {
             ..Self::at_target(format!("{}@{}", version.credential, version.number), target, version.refused)
         };
         let at_place = |observation: &'a PlaceObservation| Self {
-            place: &observation.place,
+            place: if observation.place.is_empty() { target } else { &observation.place },
+            test: evidence::at_place(state, version, observation),
             place_status: Some(observation.found),
             note: if observation.found == PlaceStatus::Refused { "" } else { &observation.note },
             ..target_check()
@@ -122,6 +130,7 @@ impl<'a> RefusalCheck<'a> {
             let is_untested = version.state == VersionState::Destroyed && version.refused.is_none();
             return vec![Self {
                 note: if is_untested { "it was revoked without a test" } else { "" },
+                test: evidence::of_version(state, version).pop().unwrap_or_default(),
                 ..target_check()
             }];
         }
@@ -136,6 +145,7 @@ impl<'a> RefusalCheck<'a> {
             note: "",
             refused_at,
             version: None,
+            test: v1::TestResult::default(),
         }
     }
 }
@@ -161,12 +171,14 @@ impl<'a> RevocationProof<'a> {
             versions.into_iter().flat_map(|version| RefusalCheck::for_version(state, version)).collect();
         // A request that ended before its user was created has no login.
         let grants = grants.into_iter().filter(|grant| grant.principal.is_some());
-        checks.extend(grants.map(|grant| {
-            RefusalCheck::at_target(grant.id.to_string(), grant.target.as_str(), grant.refused_at)
+        checks.extend(grants.map(|grant| RefusalCheck {
+            test: evidence::of_grant(grant).unwrap_or_default(),
+            ..RefusalCheck::at_target(grant.id.to_string(), grant.target.as_str(), grant.refused_at)
         }));
         checks.extend(state.password_evidence(revocation).into_iter().map(|evidence| RefusalCheck {
             place_status: Some(evidence.status),
             note: evidence.note,
+            test: evidence::of_gate_password(&evidence),
             ..RefusalCheck::at_target(evidence.subject(), evidence.gate.as_str(), evidence.refused_at)
         }));
         checks.sort_by_key(RefusalCheck::is_refused);
@@ -257,6 +269,9 @@ fn compute_verdict(
         [] if is_dead => return (Tone::Plain, "no login to revoke".to_owned()),
         [] if pruned_logins > 0 => format!("no record is left of {pruned_logins} of its logins"),
         [] => "the last test is not finished".to_owned(),
+        all if all.iter().all(|check| check.place_status == Some(PlaceStatus::RefusedSoFar)) => {
+            return (Tone::Warn, "revoked login refused so far".to_owned());
+        }
         [one] if one.place_status.is_none() => format!("no refusal seen at {}", one.place),
         [one] => format!("{} {}", one.place, one.status().1),
         _ => format!("{} of {} checks saw no refusal", unrefused.len(), checks.len()),

@@ -234,8 +234,12 @@ impl RevocationFixture {
     }
 
     fn acknowledge(&self, consumer: &str, receipt: Receipt) {
-        let ack =
-            ConsumerAck { consumer: consumer.parse().unwrap(), receipt, ranges: vec![(1, self.revision())] };
+        let ack = ConsumerAck {
+            basis: Default::default(),
+            consumer: consumer.parse().unwrap(),
+            receipt,
+            ranges: vec![(1, self.revision())],
+        };
         self.apply(AcknowledgeEvents { acks: vec![ack], instances: Vec::new() });
     }
 

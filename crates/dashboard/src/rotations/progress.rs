@@ -1,6 +1,6 @@
 //! Renders a rotation's progress and what it is waiting for.
 
-use api::resource::Kind;
+use api::{document::TestResult, resource::Kind};
 use maud::{Markup, html};
 use model::{
     State,
@@ -12,7 +12,7 @@ use model::{
 
 use crate::{
     causes::effective_stage,
-    components::{render_message, render_time, resource_link},
+    components::{badge, render_message, render_time, resource_link, table},
     request::PageRequest,
 };
 
@@ -165,6 +165,10 @@ pub(crate) fn render_wait_reasons(request: &PageRequest, state: &State, rotation
                 "Waiting for " (render_names(Kind::Consumer, &awaited))
                 " to confirm that the new secret is in use."
             }
+            @let absent = api::document::rotation::to_wire(state, rotation).never_connected;
+            @if !absent.is_empty() {
+                p { "Never connected: " (render_names(Kind::Consumer, &absent)) ". Run the application with " code { "revolve exec" } ", the agent or a client." }
+            }
             @let instances = api::document::rotation::to_wire(state, rotation).waiting_for_instances;
             @if !instances.is_empty() {
                 p {
@@ -180,9 +184,11 @@ pub(crate) fn render_wait_reasons(request: &PageRequest, state: &State, rotation
         } @else if rotation.stage == RotationStage::Drain && rotation.drain_until.is_none() {
             p { "The old version is revoked when it is no longer in use." }
         } @else if rotation.stage == RotationStage::Drain && state.required_consumers_of(rotation).next().is_none() {
-            p { "The new version is in use. No required consumer can confirm the switch, so the full overlap applies." }
+            p { "The new version is published. No required consumer can confirm the switch, so the full overlap applies." }
+        } @else if state.awaits_first_use(rotation) {
+            p { "Waiting for an application to be seen with the new login." }
         } @else if rotation.stage == RotationStage::Drain {
-            p { "Every required consumer has switched." @if rotation.used_by.is_empty() { " The old version is revoked after the minimum overlap." } }
+            p { "Every required consumer has acknowledged the switch." @if rotation.used_by.is_empty() { " The old version is revoked after the minimum overlap." } }
         }
         @if is_draining && !rotation.used_by.is_empty() { p { "The old login is still used: " (rotation.used_by) } }
         @for job in jobs { p { "Waiting for job " (job.name) " of " (resource_link(Kind::Consumer, &job.consumer)) "." } }
@@ -194,5 +200,24 @@ pub(crate) fn render_wait_reasons(request: &PageRequest, state: &State, rotation
         }
         @if rotation.is_reverted() { p { "The rotation was aborted. The new version is revoked when its users have switched back." } }
         @if let Some(wait_deadline) = wait_deadline { p { "The deadline is " (render_time(wait_deadline.0, request.now)) "." } }
+    }
+}
+
+pub(crate) fn render_evidence(request: &PageRequest, state: &State, rotation: &Rotation) -> Markup {
+    let tests: Vec<_> =
+        api::document::evidence::of_rotation(state, rotation).iter().map(TestResult::from).collect();
+    let rows = html! {
+        @for test in &tests {
+            tr {
+                td { (test.subject) } td { (test.place) } td { (test.tried) } td { (render_time(test.at.0, request.now)) }
+                td { (badge(test.tone(), &test.result)) " " (test.note) } td { (test.control) }
+            }
+        }
+    };
+    html! {
+        @if !tests.is_empty() {
+            h2 #evidence { "Evidence" }
+            (table("Tests behind this rotation", &["Value", "Place", "Tried", "When", "Result", "Control"], &rows))
+        }
     }
 }

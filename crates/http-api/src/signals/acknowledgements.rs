@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use model::{
     caps,
     command::{ChangeStream, ConsumerAck},
+    evidence::AckBasis,
     feed::receipt::Receipt,
     name::ConsumerName,
     resource::signals::{SignalsStream, StreamChange},
@@ -62,7 +63,12 @@ pub(super) async fn commit_acknowledgements(
     }
     if let Some(detail) = transient.filter(|detail| *detail != row.undelivered) {
         let receipt = Receipt::Undelivered { detail };
-        let ack = ConsumerAck { consumer: consumer.clone(), receipt, ranges: Vec::new() };
+        let ack = ConsumerAck {
+            basis: AckBasis::Unstated,
+            consumer: consumer.clone(),
+            receipt,
+            ranges: Vec::new(),
+        };
         call.context.feed_batches.acknowledge(ack, String::new()).await?;
     }
     Ok(())
@@ -75,8 +81,12 @@ pub(super) async fn record_receipts(
     ranges: &[(u64, u64)],
 ) -> Result<(), CallError> {
     for ranges in ranges.chunks(caps::MAX_ACK_RANGES) {
-        let ack =
-            ConsumerAck { consumer: consumer.clone(), receipt: receipt.clone(), ranges: ranges.to_vec() };
+        let ack = ConsumerAck {
+            basis: AckBasis::Unstated,
+            consumer: consumer.clone(),
+            receipt: receipt.clone(),
+            ranges: ranges.to_vec(),
+        };
         call.context.feed_batches.acknowledge(ack, String::new()).await?;
     }
     Ok(())

@@ -8,6 +8,7 @@ use crate::{
     State,
     apply::{Apply, check, join_with_spaces, refuse},
     caps,
+    evidence::AckBasis,
     feed::event::{Event, EventKind, EventSubject, ReasonCode},
     level::Level,
     mutations::{Mutation, is_mutated},
@@ -16,6 +17,7 @@ use crate::{
     refusal::{Code, Refusal},
     resource::consumer::{Consumer, RevisionSet},
     state::Timer,
+    stored,
     time::Span,
 };
 
@@ -43,6 +45,8 @@ pub struct ConsumerAck {
     /// The acknowledged revisions, as inclusive ranges. For a webhook, a range that starts at 0 stands for a snapshot
     /// of the whole state at the range's last revision.
     pub ranges: Vec<(u64, u64)>,
+    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_5")]
+    pub basis: AckBasis,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -313,6 +317,15 @@ impl State {
             consumer.end_outage();
         }
         consumer.needs_snapshot &= ack.ranges.iter().all(|(first, _)| *first > 0);
+        if self.keeps_evidence() && consumer.required && ack.receipt == Receipt::Enforced {
+            for (revision, credential, target) in announced {
+                if ack.ranges.iter().any(|(first, last)| (first..=last).contains(&revision))
+                    && consumer.subscription.covers_credential(credential, target)
+                {
+                    self.record_ack_basis((*revision, credential), &ack.consumer, ack.basis);
+                }
+            }
+        }
         self.consumers.put(ack.consumer.clone(), consumer);
         Ok(())
     }

@@ -11,15 +11,17 @@ use super::{
 use crate::{
     name::TargetName,
     process::{
-        attempt::{FailureClass, PlaceObservation, RetryState, STILL_LIVE_PREFIX},
+        attempt::{FailureClass, PlaceObservation, PlaceStatus, RetryState, STILL_LIVE_PREFIX},
         grant::{Grant, GrantStage},
         rotation::{Rotation, RotationOrder, RotationStage},
     },
     resource::{credential::Version, schedule::OverlapEndAction},
+    time::Span,
 };
 
 /// In an ordinary rotation, the old version becomes a finding after it has still logged in for this many rounds.
 const STILL_LIVE_ROUNDS: u32 = 3;
+const UNPROVEN_GRACE: Span = Span::minutes(1);
 const ENDING_STAGES: [RotationStage; 3] =
     [RotationStage::Retire, RotationStage::Sever, RotationStage::ProveRefused];
 
@@ -44,7 +46,13 @@ impl<'a> FindingSearch<'a> {
         let alert_group =
             is_server_down.then(|| self.outage_group(target, FailureClass::Unreachable)).flatten();
         let reason = if unreachable.is_empty() {
-            last_failure_message(&rotation.progress.retry).or_else(|| describe_still_live(rotation))?
+            let failure =
+                last_failure_message(&rotation.progress.retry).or_else(|| describe_still_live(rotation));
+            failure.or_else(|| {
+                retiring()
+                    .flat_map(Version::provisional_places)
+                    .find_map(|place| self.describe_unproven(place))
+            })?
         } else {
             let all: Vec<String> = unreachable.into_iter().collect();
             let advice = if self.state.is_certificate(&rotation.credential) {
@@ -71,6 +79,13 @@ impl<'a> FindingSearch<'a> {
         let is_about_revocation =
             rotation.order == RotationOrder::RevokeFirst || events.any(|event| event.revocation.is_some());
         Some(self.with_failure_cause(rotation, Finding { is_about_revocation, alert_group, ..finding }))
+    }
+
+    /// A refusal may lack its control for a moment, while the replacement is being created.
+    fn describe_unproven(self, place: &PlaceObservation) -> Option<String> {
+        let is_lasting = place.test.steady_since.is_some_and(|since| self.now.since(since) >= UNPROVEN_GRACE);
+        (place.found == PlaceStatus::NotProven && is_lasting)
+            .then(|| format!("the refusal is not proven: {}", describe_place(place)))
     }
 
     fn grant_still_live(self, grant: &Grant) -> Option<Finding> {
@@ -117,7 +132,8 @@ impl<'a> FindingSearch<'a> {
 
     pub(super) fn old_login_used(self, rotation: &Rotation) -> Option<Finding> {
         let is_used = rotation.stage == RotationStage::Drain && !rotation.used_by.is_empty();
-        let owner = is_used.then(|| self.selected_owner_of(&rotation.credential))??;
+        let advice = self.state.first_use_advice(rotation);
+        let owner = (is_used || advice.is_some()).then(|| self.selected_owner_of(&rotation.credential))??;
         let action = match self.state.overlap_end_of(rotation) {
             OverlapEndAction::Retire => "it is retired",
             OverlapEndAction::Hold => "a person must decide",
@@ -134,7 +150,9 @@ impl<'a> FindingSearch<'a> {
             None => end,
         };
         let (name, users) = (&rotation.credential, sanitize_line(&rotation.used_by));
-        let text = if self.state.is_certificate(name) {
+        let text = if let Some(advice) = advice.filter(|_| !is_used) {
+            advice
+        } else if self.state.is_certificate(name) {
             let seen = format_to_second(rotation.last_used.unwrap_or_else(|| rotation.stage_entered_at()));
             format!("at {seen}, not every address served the current certificate of `{name}`: {users}")
         } else {
@@ -176,5 +194,8 @@ fn last_failure_message(retry: &RetryState) -> Option<String> {
 }
 
 fn describe_place(observation: &PlaceObservation) -> String {
-    format!("{}: {}", observation.place, observation.note)
+    match observation.place.as_str() {
+        "" => observation.note.clone(),
+        place => format!("{place}: {}", observation.note),
+    }
 }

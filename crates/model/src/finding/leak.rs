@@ -3,6 +3,7 @@
 use super::{Finding, Kind, derive::FindingSearch};
 use crate::{
     State,
+    incident::SecretStatus,
     name::{FindingId, LeakId},
 };
 
@@ -24,7 +25,11 @@ impl<'a> FindingSearch<'a> {
             };
             let location =
                 if leak.location.is_empty() { String::new() } else { format!(" ({})", leak.location) };
-            let text = format!("`{}` has leaked{location} and still works", leak.found.subject);
+            let works = match state.secret_status(&leak.found, self.now).0 {
+                SecretStatus::Works => "still works",
+                SecretStatus::Ending | SecretStatus::Refused | SecretStatus::Unknown => "may still work",
+            };
+            let text = format!("`{}` has leaked{location} and {works}", leak.found.subject);
             let (object, next_step) = (format!("leak/{id}"), format!("revolve leak get {id}"));
             let finding = Finding::new(Kind::SecretLeaked, object, leak.reported_at, text, next_step);
             is_selected.then(|| finding.with_owners([owner]))

@@ -159,7 +159,7 @@ impl State {
 }
 
 /// Sanitises external text for one line: removes line breaks and bidirectional controls.
-fn sanitize_line(text: &str) -> String {
+pub(crate) fn sanitize_line(text: &str) -> String {
     sanitize_line_up_to(text, EXTERNAL_TEXT_BYTES)
 }
 

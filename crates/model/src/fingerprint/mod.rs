@@ -54,6 +54,8 @@ pub enum LeakSubject {
         name: TokenName,
         created: Time,
     },
+    /// A fixed password that a gate accepts in place of this credential. Requires feature level 5.
+    GatePassword(CredentialName, Fingerprint),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -155,6 +157,7 @@ impl State {
             LeakSubject::Version(name, number) => self.versions.contains(&(name.clone(), *number)),
             LeakSubject::Grant(id) => self.grants.contains(id),
             LeakSubject::Token { name, created } => self.token_issued_at(name, *created).is_some(),
+            LeakSubject::GatePassword(..) => !self.gate_passwords_of(subject).is_empty(),
         }
     }
 

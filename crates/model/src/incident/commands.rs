@@ -194,6 +194,9 @@ impl State {
                     .is_some_and(|row| row.settings.access_for.is_some() && Some(*number) >= row.current);
                 if is_own_login { action.min(LeakAction::ReplaceFirst) } else { action }
             }
+            (LeakSubject::GatePassword(..), _) => requested
+                .or(self.leaked_credential(found).map(|row| row.settings.on_leak))
+                .unwrap_or_default(),
             (LeakSubject::Token { .. }, None) | (_, Some(LeakAction::Alert)) => LeakAction::Alert,
             (LeakSubject::Grant(_) | LeakSubject::Token { .. }, _) => LeakAction::Revoke,
         }

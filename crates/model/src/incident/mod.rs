@@ -1,6 +1,7 @@
 //! Leak incidents: a secret was reported as leaked, and the cluster replaces it, revokes it or alerts its owner.
 
 mod commands;
+mod gate_password;
 mod respond;
 mod status;
 mod subscribers;
@@ -114,6 +115,7 @@ impl fmt::Display for LeakSubject {
             Self::Version(credential, number) => write!(f, "version/{credential}@{number}"),
             Self::Grant(id) => write!(f, "grant/{id}"),
             Self::Token { name, .. } => write!(f, "token/{name}"),
+            Self::GatePassword(credential, _) => write!(f, "credential/{credential}/gate-password"),
         }
     }
 }

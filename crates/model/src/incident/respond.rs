@@ -7,7 +7,7 @@ use crate::{
     feed::event::{ReasonCode, RevocationSubject},
     finding::Kind,
     fingerprint::LeakSubject,
-    name::{ConsumerName, LeakId},
+    name::{ConsumerName, CredentialName, LeakId},
     outcome::CommandEffect,
     process::rotation::{Rotation, RotationCause},
     resource::{consumer::Consumer, credential::VersionState, schedule::RotationPolicy},
@@ -37,11 +37,25 @@ impl State {
         {
             return;
         }
-        if self.is_leak_revocation_due(leak) {
+        if let Some(credential) = self.credential_open_only_at_gates(leak).cloned() {
+            // Only a person can replace a fixed password, so `replace-first` waits for its deadline.
+            if leak.action == LeakAction::Revoke || leak.is_past_deadline {
+                let (leak, (actor, reason)) = (leak.clone(), actor_and_reason(leak));
+                let revocation = self.revoke_gate_passwords(&leak, &credential, (&actor, &reason));
+                self.update_leak(id, |leak| leak.revocation = leak.revocation.or(Some(revocation)));
+            }
+        } else if self.is_leak_revocation_due(leak) {
             self.revoke_leaked_secret(&leak.clone());
         } else if leak.rotation.is_none() && !self.is_observing() {
             self.replace_leaked_version(&leak.clone());
         }
+    }
+
+    /// The credential whose gate accepts the leaked value, if nothing else does.
+    pub(super) fn credential_open_only_at_gates(&self, leak: &Leak) -> Option<&CredentialName> {
+        let (_, password) = self.open_listener_of(&leak.found.subject)?;
+        let is_only_way = self.status_at_issuer(&leak.found, self.now()).0 != SecretStatus::Works;
+        (is_only_way && password.secret_status().0 == SecretStatus::Works).then_some(&password.credential)
     }
 
     fn is_leak_revocation_due(&self, leak: &Leak) -> bool {
@@ -70,10 +84,7 @@ impl State {
     }
 
     fn revoke_leaked_secret(&mut self, leak: &Leak) {
-        let actor = leak.escalations.last().map_or(&leak.reported_by, |latest| &latest.actor).clone();
-        let mut reasons = leak.escalations.iter().rev().map(|step| &step.reason).chain([&leak.reason]);
-        let cause = reasons.find(|reason| !reason.is_empty()).map_or("reported as leaked", String::as_str);
-        let reason = format!("{}: {cause}", leak.id);
+        let (actor, reason) = actor_and_reason(leak);
         let revoke = |subject, policy: RotationPolicy| {
             let (code, ack_within) = (ReasonCode::KeyCompromise, policy.ack_within);
             Command::from(CreateRevocation { subject, code, reason: reason.clone(), ack_within })
@@ -84,6 +95,7 @@ impl State {
             }
             LeakSubject::Grant(id) => revoke(RevocationSubject::Grant(*id), RotationPolicy::default()),
             LeakSubject::Token { name, .. } => RevokeToken { name: name.clone(), reason }.into(),
+            LeakSubject::GatePassword(..) => return,
         };
         match self.apply_follow_up(&StampedCommand { at: self.now(), actor, command }) {
             Ok(CommandEffect::Revoked { id, .. }) => {
@@ -225,4 +237,12 @@ impl State {
         self.index.update_leak(&leak);
         self.write_with_timer(Timer::Leak(leak.id), |state| state.leaks.put(leak.id, leak));
     }
+}
+
+/// Who asked for the strongest response, and why.
+fn actor_and_reason(leak: &Leak) -> (String, String) {
+    let actor = leak.escalations.last().map_or(&leak.reported_by, |latest| &latest.actor).clone();
+    let mut reasons = leak.escalations.iter().rev().map(|step| &step.reason).chain([&leak.reason]);
+    let cause = reasons.find(|reason| !reason.is_empty()).map_or("reported as leaked", String::as_str);
+    (actor, format!("{}: {cause}", leak.id))
 }

@@ -1,10 +1,13 @@
 //! Describes a leaked secret and the progress of its incident.
 
+use std::cmp::Reverse;
+
 use super::{Leak, LeakAction, SubscriberIndex};
 use crate::{
     State,
     access::token::Token,
     caps,
+    finding::sanitize_line,
     fingerprint::{FingerprintMatch, LeakSubject, ValueStatus},
     name::{ConsumerName, TargetName},
     process::{
@@ -20,10 +23,12 @@ use crate::{
     time::Time,
 };
 
+const REFUSED_SO_FAR: &str = "it is refused so far, and is tested again until the target's delay has passed";
+
 /// What a leaked value belongs to. Fields are empty if they do not apply or their row is gone.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LeakedSecret {
-    /// `version`, `lease`, `grant` or `token`.
+    /// `version`, `lease`, `grant`, `token` or `gate-password`.
     pub kind: &'static str,
     pub name: String,
     pub version: u32,
@@ -38,14 +43,15 @@ pub struct LeakedSecret {
     pub on_leak: LeakAction,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// Sorts the most dangerous first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum SecretStatus {
     Works,
-    /// Revoked or expired, but not yet seen refused.
+    /// Revoked or expired, but not yet proven refused.
     Ending,
-    Refused,
-    /// Revolve no longer has the value, and never saw it refused.
+    /// Revolve no longer has the value, and has no proof that it is refused.
     Unknown,
+    Refused,
 }
 
 impl SecretStatus {
@@ -68,6 +74,8 @@ pub struct LeakProgress {
     /// What the incident waits for, with the next step.
     pub detail: String,
     pub awaited_consumers: Vec<ConsumerName>,
+    /// Whether nothing is left but the target's delay before the refusal is final.
+    pub is_refused_so_far: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -98,6 +106,7 @@ impl State {
             LeakSubject::Version(name, number) => ("version", name.to_string(), *number),
             LeakSubject::Grant(id) => (if id.is_lease() { "lease" } else { "grant" }, id.to_string(), 0),
             LeakSubject::Token { name, .. } => ("token", name.to_string(), 0),
+            LeakSubject::GatePassword(name, _) => ("gate-password", name.to_string(), 0),
         };
         let (status, refused_at) = self.secret_status(found, self.now());
         LeakedSecret {
@@ -122,8 +131,12 @@ impl State {
         let secret = self.leaked_secret(&leak.found, None);
         if leak.closed_at.is_none() {
             let (state, detail) = self.describe_open_leak(leak, secret.status);
-            let awaited_consumers = self.consumers_awaited_by(leak).cloned().collect();
-            return LeakProgress { secret, state, detail, awaited_consumers };
+            let awaited_consumers: Vec<_> = self.consumers_awaited_by(leak).cloned().collect();
+            let is_refused_so_far = self.is_refused_so_far(&leak.found)
+                && awaited_consumers.is_empty()
+                && (leak.replacement.is_some()
+                    || self.leaked_credential(&leak.found).is_none_or(|row| row.rotation.is_none()));
+            return LeakProgress { secret, state, detail, awaited_consumers, is_refused_so_far };
         }
         let (state, detail) = match self.recorded_leak_finding(leak.id) {
             Some(id) => (
@@ -134,7 +147,7 @@ impl State {
             ),
             None => (LeakState::Closed, String::new()),
         };
-        LeakProgress { secret, state, detail, awaited_consumers: Vec::new() }
+        LeakProgress { secret, state, detail, awaited_consumers: Vec::new(), is_refused_so_far: false }
     }
 
     fn describe_open_leak(&self, leak: &Leak, status: SecretStatus) -> (LeakState, String) {
@@ -161,6 +174,11 @@ impl State {
         if works && leak.action == LeakAction::Alert {
             return open(&format!("the policy only alerts: revoke it with {revoke}"));
         }
+        if self.credential_open_only_at_gates(leak).is_some() {
+            return open(
+                "a gate accepts it: give the application and the listener's `password.file` a new password",
+            );
+        }
         if self.is_observing() {
             return open("waiting for `revolve cluster snapshot confirm` after a restore");
         }
@@ -174,14 +192,41 @@ impl State {
             None if works => {
                 open("no rotation is replacing it: lift any hold, or run `revolve schedule trigger`")
             }
+            _ if self.open_listener_of(&leak.found.subject).is_some() && !works => {
+                responding("waiting for a gate to refuse it")
+            }
+            _ if self.is_refused_so_far(&leak.found) => responding(REFUSED_SO_FAR),
             _ if status == SecretStatus::Ending => responding("waiting for the target to refuse it"),
             _ if leak.replacement.is_none() => responding("waiting for the replacement"),
             _ => responding("waiting for its users to switch"),
         }
     }
 
-    /// The status of a secret, and when it was first refused if that is known.
+    /// The status of a secret, and since when it is refused if that is known. It works while any way in accepts it.
     pub(crate) fn secret_status(&self, found: &FingerprintMatch, now: Time) -> (SecretStatus, Option<Time>) {
+        let mut statuses = vec![self.status_at_issuer(found, now)];
+        statuses.extend(
+            self.gate_passwords_of(&found.subject).iter().map(|(_, password)| password.secret_status()),
+        );
+        let unsure_gate = self.leaked_version(found).and_then(|version| self.gate_that_may_accept(version));
+        statuses.extend(unsure_gate.map(|_| (SecretStatus::Unknown, None)));
+        statuses
+            .into_iter()
+            .min_by_key(|(status, at)| (*status, Reverse(*at)))
+            .unwrap_or((SecretStatus::Unknown, None))
+    }
+
+    fn is_refused_so_far(&self, found: &FingerprintMatch) -> bool {
+        self.leaked_version(found).is_some_and(Version::is_refused_so_far)
+            && self.open_listener_of(&found.subject).is_none()
+    }
+
+    /// The status at the target, or for a token at the cluster.
+    pub(super) fn status_at_issuer(
+        &self,
+        found: &FingerprintMatch,
+        now: Time,
+    ) -> (SecretStatus, Option<Time>) {
         use SecretStatus::{Ending, Refused, Unknown, Works};
         match &found.subject {
             LeakSubject::Version(name, number) => match self.leaked_version(found) {
@@ -205,6 +250,7 @@ impl State {
                     None => (Refused, None),
                 }
             }
+            LeakSubject::GatePassword(..) => (Refused, None),
         }
     }
 
@@ -215,12 +261,16 @@ impl State {
         refused_at: Option<Time>,
     ) -> String {
         let is_token = matches!(found.subject, LeakSubject::Token { .. });
+        if let Some(explanation) = self.explain_status_at_gates(found) {
+            return explanation;
+        }
         match (status, refused_at) {
             (SecretStatus::Works, _) => match self.leaked_version(found) {
                 Some(version) => self.explain_live_version(version),
                 None => "it has neither expired nor been revoked".to_owned(),
             },
-            (SecretStatus::Ending, _) => "it is being disabled, but was not yet seen refused".to_owned(),
+            (SecretStatus::Ending, _) if self.is_refused_so_far(found) => REFUSED_SO_FAR.to_owned(),
+            (SecretStatus::Ending, _) => "it is being disabled, but is not yet proven refused".to_owned(),
             (SecretStatus::Refused, Some(at)) if is_token => format!("it expired or was revoked at {at}"),
             (SecretStatus::Refused, Some(at)) => format!("a test login was refused at {at}"),
             (SecretStatus::Refused, None) if found.status == ValueStatus::Replaced => {
@@ -231,9 +281,37 @@ impl State {
                 "a person confirmed that it was disabled; Revolve cannot test this target".to_owned()
             }
             (SecretStatus::Unknown, _) => {
-                "Revolve no longer has the value and never saw it refused, so it may still work".to_owned()
+                "Revolve no longer has the value and has no proof that it is refused, so it may still work"
+                    .to_owned()
             }
         }
+    }
+
+    /// `None` if the status does not depend on a gate.
+    fn explain_status_at_gates(&self, found: &FingerprintMatch) -> Option<String> {
+        let at_issuer = self.status_at_issuer(found, self.now()).0;
+        if let Some((gate, password)) =
+            self.open_listener_of(&found.subject).filter(|_| at_issuer != SecretStatus::Works)
+        {
+            let listener = format!("listener `{}` of gate `{gate}`", sanitize_line(&password.listener));
+            return Some(match password.secret_status().0 {
+                SecretStatus::Works => format!(
+                    "{listener} has reported it as its fixed password, and no revocation has ended it"
+                ),
+                SecretStatus::Ending | SecretStatus::Unknown | SecretStatus::Refused => {
+                    format!("{listener} has not yet confirmed that it refuses this fixed password")
+                }
+            });
+        }
+        if matches!(found.subject, LeakSubject::GatePassword(..)) {
+            return Some("no gate accepts it as a fixed password any more".to_owned());
+        }
+        let gate = self
+            .gate_that_may_accept(self.leaked_version(found)?)
+            .filter(|_| at_issuer == SecretStatus::Refused)?;
+        Some(format!(
+            "the target refuses it, but it may be a fixed password of gate `{gate}`, which is too old to say"
+        ))
     }
 
     fn explain_live_version(&self, version: &Version) -> String {
@@ -306,7 +384,9 @@ impl State {
     }
 
     pub(super) fn leaked_credential(&self, found: &FingerprintMatch) -> Option<&Credential> {
-        let LeakSubject::Version(name, _) = &found.subject else { return None };
+        let (LeakSubject::Version(name, _) | LeakSubject::GatePassword(name, _)) = &found.subject else {
+            return None;
+        };
         self.credentials.get(name)
     }
 

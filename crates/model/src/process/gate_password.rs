@@ -9,13 +9,15 @@ use crate::{
     State,
     apply::Apply,
     caps,
-    feed::event::{CreateRevocation, ReasonCode, Revocation, RevocationSubject},
+    feed::event::{CreateRevocation, EventSubject, ReasonCode, Revocation, RevocationSubject},
     finding::Kind,
+    fingerprint::{Fingerprint, LeakSubject},
     level::Level,
     name::{ConsumerName, CredentialName, RevocationId},
     outcome::{CommandEffect, CommandOutcome},
     process::attempt::PlaceStatus,
     resource::consumer::Consumer,
+    stored,
     table::Row,
     time::Time,
 };
@@ -46,6 +48,9 @@ pub struct FixedPassword {
     pub credential: CredentialName,
     pub fingerprint: PasswordFingerprint,
     pub status: PasswordStatus,
+    /// The keyed fingerprint by which a leaked value is found. Gates of 0.4 report none.
+    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_5")]
+    pub lookup: Option<Fingerprint>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -77,6 +82,8 @@ pub struct ReportedPassword {
     pub credential: CredentialName,
     pub fingerprint: PasswordFingerprint,
     pub is_refused: bool,
+    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_5")]
+    pub lookup: Option<Fingerprint>,
 }
 
 /// The status of one listener, or of a whole gate, after a revocation for compromise.
@@ -164,10 +171,12 @@ impl ReportPasswords {
         let GatePasswords { reported: last_complete, passwords: mut merged } =
             state.gate_passwords.get(&self.gate).cloned().unwrap_or_default();
         for reported in &self.passwords {
-            if !merged.iter().any(|password| password.matches_report(reported)) {
-                let ReportedPassword { listener, credential, fingerprint, .. } = reported.clone();
+            if let Some(known) = merged.iter_mut().find(|password| password.matches_report(reported)) {
+                known.lookup = known.lookup.or(reported.lookup);
+            } else {
+                let ReportedPassword { listener, credential, fingerprint, lookup, .. } = reported.clone();
                 let status = state.initial_password_status(&self.gate, reported);
-                merged.push(FixedPassword { listener, credential, fingerprint, status });
+                merged.push(FixedPassword { listener, credential, fingerprint, status, lookup });
             }
         }
         // A gate that runs only on standard input never sends a complete report, so its report is authoritative for its
@@ -235,13 +244,13 @@ impl PasswordEvidence<'_> {
 }
 
 impl State {
-    /// The listeners that a revocation closes or may have left open. Empty unless the revocation is for compromise.
+    /// The listeners that a revocation closes or may have left open. Only a revocation for compromise closes any.
     #[must_use]
     pub fn password_evidence(&self, revocation: &Revocation) -> Vec<PasswordEvidence<'_>> {
+        let mut entries = self.listeners_left_open_by(revocation);
         if revocation.code != ReasonCode::KeyCompromise {
-            return Vec::new();
+            return entries;
         }
-        let mut entries: Vec<PasswordEvidence<'_>> = Vec::new();
         for (gate, password) in self.passwords_of_gates() {
             let Some((status, refused_at, note)) = self.password_outcome(password, revocation) else {
                 continue;
@@ -264,6 +273,40 @@ impl State {
                    upgrade the gate",
         }));
         entries
+    }
+
+    /// The listeners that accept the value of a version as their fixed password.
+    #[must_use]
+    pub fn listeners_accepting(
+        &self,
+        credential: &CredentialName,
+        version: u32,
+    ) -> Vec<PasswordEvidence<'_>> {
+        let passwords =
+            self.gate_passwords_of(&LeakSubject::Version(credential.clone(), version)).into_iter();
+        let accepted = passwords.filter(|(_, password)| password.status.ended_by().is_none());
+        let to_evidence = accepted.map(|(gate, password)| PasswordEvidence {
+            gate,
+            listener: Some(&password.listener),
+            status: PlaceStatus::Works,
+            refused_at: None,
+            note: "the listener has the same value as its fixed password; `revolve leak revoke` ends it",
+        });
+        to_evidence.collect()
+    }
+
+    fn listeners_left_open_by(&self, revocation: &Revocation) -> Vec<PasswordEvidence<'_>> {
+        let has_effect = revocation.code != ReasonCode::Hold && !self.gate_passwords.is_empty();
+        let events = revocation
+            .revisions
+            .iter()
+            .filter(|_| has_effect)
+            .filter_map(|revision| self.events.get(revision));
+        let listeners = events.flat_map(|event| match &event.about {
+            EventSubject::Version { credential, version } => self.listeners_accepting(credential, *version),
+            EventSubject::Grant(_) => Vec::new(),
+        });
+        listeners.collect()
     }
 
     /// The passwords of all consumers that are currently gates.

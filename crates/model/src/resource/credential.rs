@@ -400,5 +400,6 @@ fn adopted_version(command: &PutCredential, adopt: &AdoptedSecret, now: Time) ->
         revoked_revision: None,
         places: Vec::new(),
         times: adopt.times,
+        evidence: None,
     }
 }

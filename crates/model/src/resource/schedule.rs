@@ -70,6 +70,9 @@ pub struct ScheduleSettings {
     /// Several windows, declared instead of `window`.
     #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_4")]
     pub windows: Vec<Timing>,
+    /// A weak acknowledgement ends the old version only once an application has been seen with a delivered login.
+    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_5")]
+    pub require_use: bool,
 }
 
 impl ScheduleSettings {

@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     State,
+    evidence::VersionEvidence,
     name::CredentialName,
     process::attempt::{PlaceObservation, PlaceStatus},
     sealed::Ciphertext,
@@ -31,11 +32,12 @@ pub struct Version {
     pub refused: Option<Time>,
     /// The event that announced its revocation.
     pub revoked_revision: Option<u64>,
-    /// Its status at each place of the target, if the target has several. A place is a server, an account or a
-    /// consumer address where a login works.
+    /// Its status at each place of the target: a server, an account or a consumer address where a login works.
     pub places: Vec<PlaceObservation>,
     #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_4")]
     pub times: KeyTimes,
+    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_5")]
+    pub evidence: Option<Box<VersionEvidence>>,
 }
 
 /// What a target has reported about a value. A time is `None` if it is unknown.
@@ -73,10 +75,11 @@ impl Version {
         self.places.iter().filter(|observation| observation.found == PlaceStatus::NotReached)
     }
 
-    /// Whether this version is revoked but still has to be retired at an unreachable place.
+    /// Whether this version is revoked but still has to be retired at an unreachable place, or tested again.
     #[must_use]
     pub fn needs_cleanup(&self) -> bool {
-        self.state == VersionState::Revoked && self.unreachable_places().next().is_some()
+        self.state == VersionState::Revoked
+            && self.unreachable_places().chain(self.provisional_places()).next().is_some()
     }
 }
 
@@ -102,6 +105,7 @@ impl State {
             revoked_revision: None,
             places: Vec::new(),
             times: KeyTimes::default(),
+            evidence: None,
         };
         self.versions.put((credential.clone(), number), version);
         number

@@ -216,6 +216,7 @@ impl State {
             revoked_revision: None,
             places: Vec::new(),
             times: Default::default(),
+            evidence: None,
         };
         if self.is_version_pruned(credential, *number) {
             return Version { state: VersionState::Destroyed, ..version };

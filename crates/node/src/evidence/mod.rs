@@ -9,7 +9,9 @@ pub mod task_receipt;
 use std::collections::{BTreeMap, BTreeSet};
 
 use api::{
-    document::{AuditChain, AuditRecord, Finding, Lease, Resource, Revocation, Rotation, Timestamp},
+    document::{
+        AuditChain, AuditRecord, Finding, Lease, Resource, Revocation, Rotation, TestResult, Timestamp,
+    },
     v1::{self, resource::Kind as Wire},
 };
 use model::time::{Span, Time};
@@ -35,6 +37,8 @@ pub struct EvidenceReport {
     pub templates: Vec<Resource>,
     pub rotations: Vec<Rotation>,
     pub revocations: Vec<Revocation>,
+    /// The evidence of the rotations, and with it that of the revocations
+    pub tests: Vec<TestResult>,
     pub leases: Vec<Lease>,
     /// The receipts of the identity's tasks, newest first
     pub receipts: Vec<SignedTaskReceipt>,
@@ -109,6 +113,7 @@ impl EvidenceReport {
             templates: to_documents(&sources.templates),
             rotations: sources.rotations.iter().map(Rotation::from).collect(),
             revocations: sources.revocations.iter().map(Revocation::from).collect(),
+            tests: distinct_tests(&sources.rotations),
             leases: sources.leases.iter().map(Lease::from).collect(),
             findings: findings.map(Finding::from).collect(),
             receipts: Vec::new(),
@@ -161,6 +166,16 @@ impl EvidenceReport {
         }
         self.records.push(record.into());
     }
+}
+
+/// A rotation and its follow-up show the same tests.
+fn distinct_tests(rotations: &[v1::Rotation]) -> Vec<TestResult> {
+    let mut seen = BTreeSet::new();
+    let tests = rotations.iter().flat_map(|rotation| &rotation.evidence);
+    tests
+        .filter(|test| seen.insert((&test.subject, &test.place, &test.tried, &test.result)))
+        .map(TestResult::from)
+        .collect()
 }
 
 /// A set of object names in the audit log's format.

@@ -6,7 +6,7 @@ use aws_lc_rs::hmac;
 use model::{
     State,
     command::AddFingerprintKey,
-    fingerprint::{Fingerprint, FingerprintMatch, FingerprintedValue},
+    fingerprint::{Fingerprint, FingerprintMatch, FingerprintedValue, LeakSubject},
     sealed::{Ciphertext, SecretLocation, associated},
 };
 use provider_sdk::Material;
@@ -70,11 +70,26 @@ impl Keyring {
         digests: &[[u8; 32]],
     ) -> Result<Vec<(usize, FingerprintMatch)>, KeyError> {
         let Some(key) = self.fingerprint_key(state)? else { return Ok(Vec::new()) };
+        let gate_passwords = state.gate_password_matches();
         let matches = digests.iter().enumerate().flat_map(|(index, digest)| {
-            let values = state.find_by_fingerprint(keyed_fingerprint(&key, digest));
-            values.chain(state.find_by_token_hash(digest)).map(move |found| (index, found))
+            let fingerprint = keyed_fingerprint(&key, digest);
+            let mut found: Vec<_> = state.find_by_fingerprint(fingerprint).collect();
+            // A version's status covers the gates that accept the same value.
+            if !found.iter().any(|found| matches!(found.subject, LeakSubject::Version(..))) {
+                found.extend(gate_passwords.get(&fingerprint).into_iter().flatten().cloned());
+            }
+            found.into_iter().chain(state.find_by_token_hash(digest)).map(move |found| (index, found))
         });
         Ok(matches.collect())
+    }
+
+    /// Returns `None` if the cluster has no fingerprint key yet.
+    pub(crate) fn fingerprint_of_digest(
+        &self,
+        state: &State,
+        digest: &[u8; 32],
+    ) -> Result<Option<Fingerprint>, KeyError> {
+        Ok(self.fingerprint_key(state)?.map(|key| keyed_fingerprint(&key, digest)))
     }
 
     /// Seals an adopted value. A private key may have been converted, so its original form gets a fingerprint too.

@@ -20,6 +20,7 @@ pub mod metrics;
 pub(crate) mod policy_evaluator;
 pub mod records;
 pub(crate) mod repeated_reads;
+mod revived_logins;
 pub mod stream;
 mod target_survey;
 pub mod worker;

@@ -7,7 +7,10 @@ use model::{level::Level, name::TargetName, refusal::Refusal};
 use provider_sdk::Fault;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
-use super::context::ServiceContext;
+use super::{
+    context::ServiceContext,
+    revived_logins::{RevivalScope, check_ended_logins},
+};
 use crate::consensus::ConsensusError;
 use crate::cooperative::run_blocking;
 use crate::task;
@@ -41,6 +44,8 @@ pub(super) enum SurveyError {
 struct SurveySchedule {
     due: Instant,
     is_running: bool,
+    /// The number of the next complete survey.
+    number: u64,
 }
 
 pub async fn run(context: &ServiceContext) -> Infallible {
@@ -52,8 +57,8 @@ pub async fn run(context: &ServiceContext) -> Infallible {
     loop {
         tokio::select! {
             _ = ticks.tick() => {}
-            Some((name, due)) = running.next() => {
-                schedules.insert(name, SurveySchedule { due, is_running: false });
+            Some((name, schedule)) = running.next() => {
+                schedules.insert(name, schedule);
                 continue;
             }
         }
@@ -64,35 +69,44 @@ pub async fn run(context: &ServiceContext) -> Infallible {
         schedules.retain(|name, _| state.targets().contains(name));
         let mut candidates = Vec::new();
         for (name, _) in state.targets().iter() {
-            let schedule = schedules
-                .entry(name.clone())
-                .or_insert(SurveySchedule { due: now + survey_interval, is_running: false });
+            let schedule = schedules.entry(name.clone()).or_insert(SurveySchedule {
+                due: now + survey_interval,
+                is_running: false,
+                number: 0,
+            });
             let awaits_use = state.has_unused_break_glass_at(name);
             if !schedule.is_running && (awaits_use || schedule.due <= now) {
-                candidates.push((!awaits_use, schedule.due, name.clone()));
+                candidates.push((!awaits_use, schedule.due, name.clone(), schedule.number));
             }
         }
         candidates.sort();
-        for (_, due, name) in candidates.into_iter().take(MAX_CONCURRENT_SURVEYS - running.len()) {
-            schedules.insert(name.clone(), SurveySchedule { due, is_running: true });
-            running.push(run_scheduled_survey(context, name, due));
+        for (_, due, name, number) in candidates.into_iter().take(MAX_CONCURRENT_SURVEYS - running.len()) {
+            schedules.insert(name.clone(), SurveySchedule { due, is_running: true, number });
+            running.push(run_scheduled_survey(context, name, due, number));
         }
     }
 }
 
-/// Surveys a target, and returns when it is next due.
+/// Surveys a target, and returns its next schedule.
 async fn run_scheduled_survey(
     context: &ServiceContext,
     name: TargetName,
     due: Instant,
-) -> (TargetName, Instant) {
+    number: u64,
+) -> (TargetName, SurveySchedule) {
     let started = Instant::now();
     let depth = if due <= started { SurveyDepth::Everything } else { SurveyDepth::Sessions };
     if let Err(error) = survey_target(context, &name, depth, TIMEOUT).await {
         tracing::info!(target = %name, error = error.to_string(), "failed to survey sessions and rights");
     }
+    if depth == SurveyDepth::Sessions {
+        return (name, SurveySchedule { due, is_running: false, number });
+    }
     let pause = context.limits.survey_interval.max(started.elapsed() * BACKOFF_FACTOR);
-    (name, if depth == SurveyDepth::Everything { Instant::now() + pause } else { due })
+    if let Err(error) = check_ended_logins(context, &name, RevivalScope::Survey(number), TIMEOUT).await {
+        tracing::warn!(target = %name, error = error.to_string(), "failed to check that ended logins stay disabled");
+    }
+    (name, SurveySchedule { due: Instant::now() + pause, is_running: false, number: number + 1 })
 }
 
 /// Surveys one target and commits the changes.

@@ -3,6 +3,7 @@
 pub(crate) mod access;
 pub(crate) mod consumer_address;
 pub(crate) mod key_ring;
+mod proof;
 
 use std::{error::Error as _, sync::Arc};
 
@@ -181,6 +182,7 @@ fn rotation_subject(
         last_used: rotation.last_used,
         lifetime: required_lifetime(state, name),
         places: state.versions_of(name).map(|version| (version.number, version.places.clone())).collect(),
+        proof: proof::build_context(state, credential, rotation),
     };
     if state.has_key_ring(credential) {
         key_ring::add_ring(state, secrets, (credential, rotation), step, &mut subject)?;

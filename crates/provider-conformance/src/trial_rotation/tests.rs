@@ -1,6 +1,6 @@
 //! Runs the suite and single steps against an in-memory service with each of the key rules.
 
-use std::{collections::BTreeMap, sync::Mutex};
+use std::sync::Mutex;
 
 use async_trait::async_trait;
 use model::resource::{credential::Strategy, target::SecretPolicy};
@@ -268,7 +268,7 @@ async fn steps_wait_for_a_declared_delay_and_no_longer() {
     trial.add_version().await.unwrap();
     let old = trial.rotation(None, &trial.versions[..1]);
     for (step, minutes, last_used, expected) in [
-        (Step::ProveRefused, 9, None, "waiting"),
+        (Step::ProveRefused, 9, None, "so far"),
         (Step::ProveRefused, 10, None, "still live"),
         (Step::Watch, 9, Some(Time(1)), "waiting"),
         (Step::Watch, 11, Some(Time(1)), "done"),

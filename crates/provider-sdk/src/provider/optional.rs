@@ -106,6 +106,18 @@ pub trait Inspector: Send + Sync {
     async fn logins_since(&self, _login: &Login, _since: Time) -> Result<LoginActivity, Fault> {
         Ok(LoginActivity::Unsupported)
     }
+
+    /// Like `logins_since`, but watches closely enough to see a session of a few milliseconds. It returns at the first
+    /// sighting.
+    async fn find_first_use(&self, login: &Login, since: Time) -> Result<LoginActivity, Fault> {
+        self.logins_since(login, since).await
+    }
+
+    /// Returns those of `users` that are not disabled in the way that [`Provider::retire`] disables them. Returns `None`
+    /// if the target cannot show that.
+    async fn enabled_users(&self, _users: &BTreeSet<String>) -> Result<Option<BTreeSet<String>>, Fault> {
+        Ok(None)
+    }
 }
 
 /// Operations on a whole account rather than on one of its secrets.

@@ -108,10 +108,7 @@ impl TargetTls {
             TlsMode::VerifyCa => Some(root_store(self.ca.certificates()?)?),
             TlsMode::Require => None,
         };
-        let mut config = build_config(RootCertStore::empty(), identity)?;
-        let algorithms = config.crypto_provider().signature_verification_algorithms;
-        config.dangerous().set_certificate_verifier(Arc::new(AnyHostVerifier { roots, algorithms }));
-        Ok(Some(config))
+        any_host_config(roots, identity, None).map(Some)
     }
 
     /// Returns a preflight notice if the server is not authenticated.
@@ -290,12 +287,49 @@ fn parse_pasted_pem(text: &str) -> Result<Vec<CertificateDer<'static>>, PastedPe
     Ok(certificates)
 }
 
+/// A server may have one certificate of each family for the same name, and serves the one that the client supports.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum KeyFamily {
+    Rsa,
+    EllipticCurve,
+}
+
+impl KeyFamily {
+    fn of_scheme(scheme: SignatureScheme) -> Self {
+        use SignatureScheme as S;
+        let is_curve = matches!(
+            scheme,
+            S::ECDSA_NISTP256_SHA256 | S::ECDSA_NISTP384_SHA384 | S::ECDSA_NISTP521_SHA512 | S::ED25519
+        );
+        if is_curve { Self::EllipticCurve } else { Self::Rsa }
+    }
+}
+
+/// Returns a configuration that accepts any certificate, for a caller that examines it. With `key_family`, it asks for
+/// a certificate of that family.
+pub fn inspection_config(key_family: Option<KeyFamily>) -> Result<ClientConfig, Fault> {
+    any_host_config(None, None, key_family)
+}
+
+fn any_host_config(
+    roots: Option<RootCertStore>,
+    identity: Option<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>)>,
+    key_family: Option<KeyFamily>,
+) -> Result<ClientConfig, Fault> {
+    let mut config = build_config(RootCertStore::empty(), identity)?;
+    let algorithms = config.crypto_provider().signature_verification_algorithms;
+    config.dangerous().set_certificate_verifier(Arc::new(AnyHostVerifier { roots, algorithms, key_family }));
+    Ok(config)
+}
+
 /// Ignores the host name. It checks the chain if there are `roots`, and always that the server holds the certificate's
 /// key.
 #[derive(Debug)]
 struct AnyHostVerifier {
     roots: Option<RootCertStore>,
     algorithms: WebPkiSupportedAlgorithms,
+    /// If set, only the signatures that such a key can make are offered.
+    key_family: Option<KeyFamily>,
 }
 
 impl ServerCertVerifier for AnyHostVerifier {
@@ -333,7 +367,9 @@ impl ServerCertVerifier for AnyHostVerifier {
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.algorithms.supported_schemes()
+        let mut schemes = self.algorithms.supported_schemes();
+        schemes.retain(|scheme| self.key_family.is_none_or(|family| family == KeyFamily::of_scheme(*scheme)));
+        schemes
     }
 }
 

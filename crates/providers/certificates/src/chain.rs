@@ -11,7 +11,7 @@ use aws_lc_rs::{
 };
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use model::time::{Span, Time};
-use provider_sdk::{Fault, Login, Material, key_ring::read_ecdsa};
+use provider_sdk::{Fault, Login, Material, key_ring::read_ecdsa, tls::KeyFamily};
 use rcgen::{KeyPair, PublicKeyData as _};
 use rustls_pki_types::{
     CertificateDer, PrivateKeyDer, UnixTime,
@@ -21,6 +21,7 @@ use x509_parser::{
     error::X509Error,
     parse_x509_certificate,
     prelude::{ASN1Time, GeneralName, X509Certificate},
+    public_key::PublicKey,
 };
 
 pub const CERTIFICATE_FIELD: &str = "certificate";
@@ -115,6 +116,11 @@ impl CertificateChain {
 
     pub fn leaf(&self) -> &CertificateDer<'static> {
         &self.0[0]
+    }
+
+    pub fn key_family(&self) -> KeyFamily {
+        let is_rsa = matches!(parse_checked(self.leaf()).public_key().parsed(), Ok(PublicKey::RSA(_)));
+        if is_rsa { KeyFamily::Rsa } else { KeyFamily::EllipticCurve }
     }
 
     pub fn serial_bytes(&self) -> Vec<u8> {

@@ -1,7 +1,7 @@
 //! The operations on certificates. A certificate is live at the target while it is valid, and live at a place while that
 //! address serves it.
 
-use std::sync::Arc;
+use std::{io, sync::Arc};
 
 use async_trait::async_trait;
 use futures::future::join_all;
@@ -11,7 +11,7 @@ use provider_sdk::{
     PlaceKind, PreflightIssue, Probe, Provider, Requirements, RetireRequest, TargetPlace, Topology,
     Verification,
     network::Endpoint,
-    tls::{TargetTls, TlsMode, TrustedCa},
+    tls::{KeyFamily, inspection_config},
 };
 use tokio::{net::TcpStream, task::spawn_blocking, time::timeout};
 use tokio_rustls::TlsConnector;
@@ -43,12 +43,26 @@ impl CertificateProvider {
 
     /// The handshake proves that the server has the certificate's key. The CA is not checked, because callers compare
     /// the certificate itself. Each call has a new configuration, so that no session is resumed.
-    async fn served_certificate(&self, address: &Endpoint) -> Result<CertificateChain, Fault> {
-        let config = TargetTls { mode: TlsMode::Require, ca: TrustedCa::System }.client_config(None)?;
-        let connector = TlsConnector::from(Arc::new(config.expect("`require` enables TLS")));
-        let handshake = async {
+    async fn served_certificate(
+        &self,
+        address: &Endpoint,
+        family: Option<KeyFamily>,
+    ) -> Result<CertificateChain, Fault> {
+        let connect = async |config| {
             let stream = TcpStream::connect((address.host.as_str(), address.port)).await?;
-            connector.connect(self.settings.server_name.clone(), stream).await
+            Ok::<_, io::Error>(
+                TlsConnector::from(Arc::new(config)).connect(self.settings.server_name.clone(), stream).await,
+            )
+        };
+        let (preferred, any) = (inspection_config(family)?, inspection_config(None)?);
+        let handshake = async {
+            match connect(preferred).await? {
+                // The server has sent an alert, because it has no certificate of that family.
+                Err(error) if family.is_some() && error.kind() == io::ErrorKind::InvalidData => {
+                    connect(any).await?
+                }
+                result => result,
+            }
         };
         let stream = timeout(self.settings.handshake_timeout, handshake)
             .await
@@ -59,8 +73,9 @@ impl CertificateProvider {
     }
 
     async fn probe_address(&self, address: &Endpoint, login: &Login) -> Result<Probe, Fault> {
-        let served = self.served_certificate(address).await?;
-        if served.leaf() == CertificateChain::from_login(login)?.leaf() {
+        let chain = CertificateChain::from_login(login)?;
+        let served = self.served_certificate(address, Some(chain.key_family())).await?;
+        if served.leaf() == chain.leaf() {
             return Ok(Probe::Live);
         }
         Ok(Probe::Refused(format!(
@@ -203,7 +218,8 @@ impl KeyIssuer for CertificateProvider {
 impl Topology for CertificateProvider {
     async fn places(&self) -> Result<Vec<TargetPlace>, Fault> {
         let places = self.settings.addresses.iter().map(|address| async move {
-            let unavailable_reason = self.served_certificate(address).await.err().map(|fault| fault.message);
+            let unavailable_reason =
+                self.served_certificate(address, None).await.err().map(|fault| fault.message);
             TargetPlace { name: address.to_string(), kind: PlaceKind::Server, unavailable_reason }
         });
         Ok(join_all(places).await)

@@ -6,8 +6,11 @@ use std::{
 };
 
 use mysql_async::Error;
-use provider_sdk::Fault;
-use tokio::time::{Instant, sleep};
+use provider_sdk::{
+    Fault,
+    clients::{SamplingGoal, SessionSampler},
+};
+use tokio::time::sleep;
 
 use crate::errors;
 use crate::session::MySqlSession;
@@ -19,7 +22,7 @@ const REQUIRED_EMPTY_POLLS: u32 = 3;
 /// The user shown for a session that has not authenticated yet.
 const UNAUTHENTICATED_USER: &str = "unauthenticated user";
 /// How long to sample sessions, to catch short ones.
-const SAMPLE_DURATION: Duration = Duration::from_secs(1);
+pub const SAMPLE_DURATION: Duration = Duration::from_secs(1);
 
 /// How many sessions there are from each address.
 pub type SessionsByAddress = BTreeMap<String, usize>;
@@ -77,16 +80,16 @@ async fn kill_session(session: &mut MySqlSession, id: u64) -> Result<(), Fault> 
     }
 }
 
-/// Counts by address the user's sessions that were opened or active in the last `elapsed_secs` seconds. Samples for one
-/// second to catch short sessions.
+/// Counts by address the user's sessions that were opened or active in the last `elapsed_secs` seconds.
 pub async fn recent_clients(
     session: &mut MySqlSession,
     username: &str,
     elapsed_secs: u64,
+    goal: SamplingGoal,
 ) -> Result<SessionsByAddress, Fault> {
     const OPEN: &str = "SELECT ID, USER, HOST, COMMAND = 'Sleep', CAST(TIME AS SIGNED) FROM information_schema.PROCESSLIST \
         WHERE USER = ?";
-    let deadline = Instant::now() + SAMPLE_DURATION;
+    let mut sampler = SessionSampler::start(goal);
     let initial_counts = connection_counts(session, username).await?;
     let mut initial_max_id = None;
     let mut seen = BTreeMap::<String, BTreeSet<u64>>::new();
@@ -104,10 +107,9 @@ pub async fn recent_clients(
                 seen.entry(strip_port(&client).to_owned()).or_default().insert(id);
             }
         }
-        if Instant::now() >= deadline {
+        if !sampler.next_look(!seen.is_empty()).await {
             break;
         }
-        sleep(POLL_INTERVAL).await;
     }
     let mut clients: SessionsByAddress = seen.into_iter().map(|(host, ids)| (host, ids.len())).collect();
     for (host, count) in connection_counts(session, username).await? {

@@ -40,6 +40,24 @@ impl MySqlProvider {
     }
 }
 
+/// Returns those of `users` whose account for `user_host` is not locked.
+pub async fn unlocked_users(
+    session: &mut MySqlSession,
+    users: &BTreeSet<String>,
+    user_host: &str,
+) -> Result<BTreeSet<String>, Fault> {
+    let (dialect, mut unlocked) =
+        (crate::accounts::read_server_info(session).await?.dialect, BTreeSet::new());
+    for user in users {
+        let (declared, _) = crate::accounts::split_declared(
+            crate::accounts::read_accounts(session, dialect, user).await?,
+            user_host,
+        );
+        unlocked.extend(declared.filter(|account| !account.is_locked).map(|_| user.clone()));
+    }
+    Ok(unlocked)
+}
+
 /// Lists the rights of every account with one of these names, whatever its host: each account is another way to log in.
 pub async fn list_rights(
     session: &mut MySqlSession,

@@ -48,6 +48,7 @@ use provider_sdk::{
     RetireRequest, RightsByName, TargetAddress, TargetPlace, TemporaryUser, TemporaryUsers, Topology,
     ValueOrigin, Verification,
     adoption::Adoptable,
+    clients::SamplingGoal,
     network::Endpoint,
     params::{KindDescription, ParamError},
     preflight::fail_if_blocking,
@@ -483,7 +484,15 @@ impl Inspector for MySqlProvider {
     }
 
     async fn logins_since(&self, login: &Login, since: Time) -> Result<LoginActivity, Fault> {
-        self.clients_since(&login.principal, since).await
+        self.clients_since(&login.principal, since, SamplingGoal::AllClients(activity::SAMPLE_DURATION)).await
+    }
+
+    async fn find_first_use(&self, login: &Login, since: Time) -> Result<LoginActivity, Fault> {
+        self.clients_since(&login.principal, since, SamplingGoal::FirstUse).await
+    }
+
+    async fn enabled_users(&self, users: &BTreeSet<String>) -> Result<Option<BTreeSet<String>>, Fault> {
+        inspection::unlocked_users(&mut self.admin_session().await?, users, self.user_host()).await.map(Some)
     }
 
     async fn hidden_sessions(&self) -> Result<Option<String>, Fault> {

@@ -6,7 +6,7 @@ use futures::future::join_all;
 use model::{process::attempt::FailureClass, time::Time};
 use provider_sdk::{
     ClosedSessions, Fault, Login, LoginActivity, PlaceKind, Probe, TEMPORARY_PREFIX, TargetPlace,
-    network::Endpoint,
+    clients::SamplingGoal, network::Endpoint,
 };
 use tokio::time::sleep;
 
@@ -276,18 +276,26 @@ impl MySqlProvider {
         server: &Endpoint,
         username: &str,
         since: Time,
+        goal: SamplingGoal,
     ) -> Result<SessionsByAddress, Fault> {
         let mut session = self.connector.open_admin_session(server, &self.admin).await?;
         let now = accounts::read_server_info(&mut session).await?.now;
-        activity::recent_clients(&mut session, username, now.saturating_sub(since.0.div_ceil(1_000))).await
+        activity::recent_clients(&mut session, username, now.saturating_sub(since.0.div_ceil(1_000)), goal)
+            .await
     }
 
     /// Lists the clients that have used a login at any server since `since`.
-    pub(super) async fn clients_since(&self, username: &str, since: Time) -> Result<LoginActivity, Fault> {
+    pub(super) async fn clients_since(
+        &self,
+        username: &str,
+        since: Time,
+        goal: SamplingGoal,
+    ) -> Result<LoginActivity, Fault> {
         let discovered = self.discover_members().await?.endpoints;
         let servers: Vec<&Endpoint> = self.connector.servers().iter().chain(&discovered).collect();
         let results =
-            join_all(servers.iter().map(|server| self.recent_clients_at(server, username, since))).await;
+            join_all(servers.iter().map(|server| self.recent_clients_at(server, username, since, goal)))
+                .await;
         let (mut clients, mut has_failures) = (Vec::new(), false);
         for (server, result) in servers.iter().zip(results) {
             has_failures |= result.is_err();

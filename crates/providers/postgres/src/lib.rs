@@ -56,7 +56,7 @@ use provider_sdk::{
     Verification,
     adoption::Adoptable,
     certificate::{CLIENT_CERTIFICATE, ClientCertificate},
-    clients::ClientCounts,
+    clients::SamplingGoal,
     params::{KindDescription, ParamError},
     preflight::fail_if_blocking,
     provider,
@@ -435,20 +435,15 @@ impl Inspector for PostgresProvider {
     }
 
     async fn logins_since(&self, login: &Login, since: Time) -> Result<LoginActivity, Fault> {
-        let name = login.principal.as_str();
-        let mut clients = ClientCounts::default();
-        let results = self
-            .run_at_all_servers(|client| async move { usage::sample_clients(&client, name, since).await })
-            .await?;
-        for (index, (_, result)) in results.into_iter().enumerate() {
-            match result {
-                Ok(server_clients) => clients.extend(server_clients),
-                // A standby that is down has no clients.
-                Err(_) if index > 0 => {}
-                Err(fault) => return Err(fault),
-            }
-        }
-        Ok(clients.into())
+        self.sample_activity(login, since, SamplingGoal::AllClients(usage::SAMPLE_DURATION)).await
+    }
+
+    async fn find_first_use(&self, login: &Login, since: Time) -> Result<LoginActivity, Fault> {
+        self.sample_activity(login, since, SamplingGoal::FirstUse).await
+    }
+
+    async fn enabled_users(&self, users: &BTreeSet<String>) -> Result<Option<BTreeSet<String>>, Fault> {
+        Ok(Some(self.list_logins().await?.into_iter().filter(|name| users.contains(name)).collect()))
     }
 
     async fn hidden_sessions(&self) -> Result<Option<String>, Fault> {

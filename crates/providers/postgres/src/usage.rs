@@ -6,23 +6,50 @@ use std::{
 };
 
 use model::time::Time;
-use provider_sdk::{Fault, clients::ClientCounts};
-use tokio::time::{Instant, sleep};
+use provider_sdk::{
+    Fault, Login, LoginActivity,
+    clients::{ClientCounts, SamplingGoal, SessionSampler},
+};
 
+use crate::PostgresProvider;
 use crate::admin_session::AdminSession;
 use crate::errors;
 use crate::session::APPLICATION_NAME;
 
 /// How long to sample sessions, to catch short ones.
-const SAMPLE_DURATION: Duration = Duration::from_secs(2);
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
+pub const SAMPLE_DURATION: Duration = Duration::from_secs(2);
+
+impl PostgresProvider {
+    pub async fn sample_activity(
+        &self,
+        login: &Login,
+        since: Time,
+        goal: SamplingGoal,
+    ) -> Result<LoginActivity, Fault> {
+        let name = login.principal.as_str();
+        let mut clients = ClientCounts::default();
+        let results = self
+            .run_at_all_servers(|client| async move { sample_clients(&client, name, since, goal).await })
+            .await?;
+        for (index, (_, result)) in results.into_iter().enumerate() {
+            match result {
+                Ok(server_clients) => clients.extend(server_clients),
+                // A standby that is down has no clients.
+                Err(_) if index > 0 => {}
+                Err(fault) => return Err(fault),
+            }
+        }
+        Ok(clients.into())
+    }
+}
 
 /// Counts the sessions of a role that were opened or active since `since`, or are in a statement or transaction now.
 /// `since` is sent as an age, because the server's clock may differ.
-pub async fn sample_clients(
+async fn sample_clients(
     client: &AdminSession,
     username: &str,
     since: Time,
+    goal: SamplingGoal,
 ) -> Result<ClientCounts, Fault> {
     const QUERY: &str = "SELECT pid, extract(epoch FROM backend_start)::text, \
             coalesce(nullif(application_name, ''), backend_type), coalesce(host(client_addr), 'its own machine') \
@@ -30,8 +57,8 @@ pub async fn sample_clients(
             AND backend_type IN ('client backend', 'walsender') \
             AND (greatest(backend_start, state_change) > clock_timestamp() - $3::bigint * interval '1 millisecond' \
                 OR state IN ('active', 'fastpath function call', 'idle in transaction'))";
-    let (started_at, mut seen, mut clients) =
-        (Instant::now(), BTreeSet::<(i32, String)>::new(), ClientCounts::default());
+    let (mut sampler, mut seen, mut clients) =
+        (SessionSampler::start(goal), BTreeSet::<(i32, String)>::new(), ClientCounts::default());
     loop {
         let age_ms = i64::try_from(age(since).as_millis()).unwrap_or(i64::MAX);
         let sessions = client.query(QUERY, &[&username, &APPLICATION_NAME, &age_ms]).await;
@@ -40,10 +67,9 @@ pub async fn sample_clients(
                 clients.add(session.get(2), session.get(3));
             }
         }
-        if started_at.elapsed() >= SAMPLE_DURATION {
+        if !sampler.next_look(!clients.is_empty()).await {
             return Ok(clients);
         }
-        sleep(POLL_INTERVAL).await;
     }
 }
 

@@ -176,6 +176,20 @@ impl ManagementApi {
         Ok(users.unwrap_or_default().into_iter().map(|user| user.name).collect())
     }
 
+    /// Lists the users that have a password. The hashes are not kept.
+    pub async fn users_with_password(&self) -> Result<Vec<String>, Fault> {
+        #[derive(Deserialize)]
+        struct UserWithHash {
+            name: String,
+            password_hash: Option<String>,
+        }
+
+        let users: Option<Vec<UserWithHash>> = self.get_path(&["users"]).await?;
+        let has_password =
+            |user: &UserWithHash| user.password_hash.as_ref().is_some_and(|hash| !hash.is_empty());
+        Ok(users.unwrap_or_default().into_iter().filter(has_password).map(|user| user.name).collect())
+    }
+
     /// Creates or updates a user with a password, or with none that works. The API replaces the tags, so those of
     /// `template` are sent again.
     pub async fn put_user(

@@ -288,6 +288,12 @@ impl Inspector for RabbitMqProvider {
     async fn logins_since(&self, login: &Login, since: Time) -> Result<LoginActivity, Fault> {
         connections::sample_activity(&self.api, &login.principal, since).await
     }
+
+    async fn enabled_users(&self, users: &BTreeSet<String>) -> Result<Option<BTreeSet<String>>, Fault> {
+        Ok(Some(
+            self.api.users_with_password().await?.into_iter().filter(|name| users.contains(name)).collect(),
+        ))
+    }
 }
 
 /// Whether the user keeps a newer password.

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use model::time::Span;
 use provider_sdk::{Fault, Material, params::ParamError};
 use tokio::time::{Instant, sleep};
 
@@ -9,7 +10,7 @@ use crate::{
     all_names,
     connection::Connection,
     find_kind,
-    kind::RecipeKind,
+    kind::{RecipeKind, Settings},
     run::Run,
     schema::{Pattern, Role, Verb},
     scope::Stop,
@@ -18,6 +19,8 @@ use crate::{
 /// The only parameter of a recipe of `kind: key`.
 pub const URL_PARAM: &str = "url";
 const FIRST_PROBE_INTERVAL: Duration = Duration::from_millis(250);
+/// How many tests in a row must be refused at a service whose servers may disagree.
+const AGREEING_TESTS: usize = 4;
 
 /// A recipe that knows what its keys look like.
 #[derive(Clone, Copy)]
@@ -27,7 +30,10 @@ pub struct KeyFormat {
 }
 
 /// One installation of a service at which keys can revoke themselves.
-pub struct SelfRevoker(Connection);
+pub struct SelfRevoker {
+    kind: &'static RecipeKind,
+    settings: Settings,
+}
 
 #[derive(Debug, thiserror::Error)]
 pub enum SelfRevokerError {
@@ -35,14 +41,14 @@ pub enum SelfRevokerError {
     Unsupported,
     #[error(transparent)]
     Url(#[from] ParamError),
-    #[error(transparent)]
-    Client(#[from] Fault),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SelfRevocation {
     /// The key was accepted before the request, and is refused now.
     Refused,
+    /// The same, but the service can take this long to refuse the key everywhere.
+    RefusedSoFar(Span),
     /// The key was refused from the start. It may still work at another installation, or from another address.
     NotAccepted,
 }
@@ -92,7 +98,7 @@ impl KeyFormat {
             return Err(SelfRevokerError::Unsupported);
         }
         let params = url.into_iter().map(|url| (URL_PARAM.to_owned(), url.to_owned())).collect();
-        Ok(SelfRevoker(Connection::new(self.kind, self.kind.settings(&params)?, Material::default())?))
+        Ok(SelfRevoker { kind: self.kind, settings: self.kind.settings(&params)? })
     }
 }
 
@@ -100,7 +106,7 @@ impl SelfRevoker {
     /// Every origin that a key can be sent to.
     #[must_use]
     pub fn destination(&self) -> String {
-        Vec::from_iter(self.0.settings.hosts.iter().map(|host| host.origin().ascii_serialization()))
+        Vec::from_iter(self.settings.hosts.iter().map(|host| host.origin().ascii_serialization()))
             .join(" and ")
     }
 
@@ -112,10 +118,13 @@ impl SelfRevoker {
         if !self.run(Verb::Retire, key).await? {
             return Err(Stop::NotFound.into());
         }
-        let deadline = Instant::now() + Duration::from_millis(self.0.recipe.keys.refused_after.0.0);
+        let deadline = Instant::now() + Duration::from_millis(self.delay().0);
         let mut interval = FIRST_PROBE_INTERVAL;
         loop {
             let fault = match self.is_accepted(key).await {
+                Ok(false) if Instant::now() < deadline => {
+                    return Ok(SelfRevocation::RefusedSoFar(self.delay()));
+                }
                 Ok(false) => return Ok(SelfRevocation::Refused),
                 Ok(true) => Fault::retryable("the key still works"),
                 Err(fault) => fault,
@@ -128,16 +137,26 @@ impl SelfRevoker {
         }
     }
 
-    async fn is_accepted(&self, key: &str) -> Result<bool, Fault> {
-        match self.run(Verb::Probe, key).await {
-            Ok(_) => Ok(true),
-            Err(Stop::Refused(_)) => Ok(false),
-            Err(stop) => Err(stop.into()),
-        }
+    fn delay(&self) -> Span {
+        self.kind.recipe.keys.refused_after.0
     }
 
+    /// Whether any of the service's servers accepts the key.
+    async fn is_accepted(&self, key: &str) -> Result<bool, Fault> {
+        for _ in 0..if self.delay() > Span(0) { AGREEING_TESTS } else { 1 } {
+            match self.run(Verb::Probe, key).await {
+                Ok(_) => return Ok(true),
+                Err(Stop::Refused(_)) => {}
+                Err(stop) => return Err(stop.into()),
+            }
+        }
+        Ok(false)
+    }
+
+    /// Uses a new connection, which may reach another server.
     async fn run(&self, verb: Verb, key: &str) -> Result<bool, Stop> {
-        let mut run = Run::new(&self.0, verb)?;
+        let connection = Connection::new(self.kind, self.settings.clone(), Material::default())?;
+        let mut run = Run::new(&connection, verb)?;
         run.scope.hide(key);
         run.scope.set("password", key);
         run.execute().await

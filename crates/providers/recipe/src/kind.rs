@@ -31,6 +31,7 @@ pub struct RecipeKind {
 }
 
 /// The validated parameters of a target or store.
+#[derive(Clone)]
 pub struct Settings {
     pub params: BTreeMap<&'static str, Option<String>>,
     /// Never empty.

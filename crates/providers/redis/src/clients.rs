@@ -7,15 +7,17 @@ use std::{
 
 use futures::future::join_all;
 use model::time::{Span, Time};
-use provider_sdk::{Fault, LoginActivity};
-use tokio::time::{Instant, sleep};
+use provider_sdk::{
+    Fault, Login, LoginActivity,
+    clients::{SamplingGoal, SessionSampler},
+};
 
 use crate::errors;
+use crate::servers::RedisServer;
 use crate::session::RedisSession;
 
-/// How long and how often to sample connections.
-const SAMPLE_DURATION: Duration = Duration::from_secs(1);
-const POLL_INTERVAL: Duration = Duration::from_millis(80);
+/// How long to sample connections.
+pub const SAMPLE_DURATION: Duration = Duration::from_secs(1);
 /// Maximum number of clients to name in a message.
 const MAX_CLIENTS_NAMED: usize = 5;
 
@@ -75,13 +77,28 @@ pub async fn list(session: &RedisSession) -> Result<Option<Vec<ClientInfo>>, Fau
     }
 }
 
+/// Samples the servers that respond. Fails if none does.
+pub async fn sample_servers(
+    servers: &[RedisServer],
+    login: &Login,
+    since: Time,
+    goal: SamplingGoal,
+) -> Result<LoginActivity, Fault> {
+    let sessions: Vec<_> = servers.iter().filter_map(|server| server.session().ok()).collect();
+    match sessions.is_empty() {
+        true => servers[0].session().map(|_| LoginActivity::Unsupported),
+        false => sample_activity(&sessions, &login.principal, since, goal).await,
+    }
+}
+
 /// The clients that connected as `user` since an instant, including short connections seen while sampling.
-pub async fn sample_activity(
+async fn sample_activity(
     sessions: &[&RedisSession],
     user: &str,
     since: Time,
+    goal: SamplingGoal,
 ) -> Result<LoginActivity, Fault> {
-    let deadline = Instant::now() + SAMPLE_DURATION;
+    let mut sampler = SessionSampler::start(goal);
     let mut seen = BTreeMap::new();
     let mut is_listed = false;
     loop {
@@ -96,10 +113,9 @@ pub async fn sample_activity(
                 .filter(|client| client.user == user && client.is_active_after(since, now));
             seen.extend(active.map(|client| ((server, client.id), client)));
         }
-        if !is_listed || Instant::now() >= deadline {
+        if !is_listed || !sampler.next_look(!seen.is_empty()).await {
             break;
         }
-        sleep(POLL_INTERVAL).await;
     }
     Ok(match (is_listed, seen.is_empty()) {
         (false, _) => LoginActivity::Unsupported,

@@ -13,7 +13,7 @@ use provider_sdk::{
     AccountControl, ClosedSessions, Fault, Inspector, InstallRequest, IssueSeverity, Login, LoginActivity,
     Password, PlaceKind, PreflightIssue, Probe, Provider, Requirements, RetireRequest, RightsByName,
     TEMPORARY_PREFIX, TargetPlace, TemporaryUser, TemporaryUsers, Topology, Verification,
-    preflight::fail_if_blocking, target::protect_admin,
+    clients::SamplingGoal, preflight::fail_if_blocking, target::protect_admin,
 };
 
 use crate::{
@@ -412,12 +412,32 @@ impl Inspector for RedisProvider {
     }
 
     async fn logins_since(&self, login: &Login, since: Time) -> Result<LoginActivity, Fault> {
-        let servers = self.discover_servers().await;
-        let sessions: Vec<_> = servers.iter().filter_map(|server| server.session().ok()).collect();
-        match sessions.is_empty() {
-            true => servers[0].session().map(|_| LoginActivity::Unsupported),
-            false => clients::sample_activity(&sessions, &login.principal, since).await,
+        clients::sample_servers(
+            &self.discover_servers().await,
+            login,
+            since,
+            SamplingGoal::AllClients(clients::SAMPLE_DURATION),
+        )
+        .await
+    }
+
+    async fn find_first_use(&self, login: &Login, since: Time) -> Result<LoginActivity, Fault> {
+        clients::sample_servers(&self.discover_servers().await, login, since, SamplingGoal::FirstUse).await
+    }
+
+    /// Each server has its own users, so one that restarts with an old file can enable a user again.
+    async fn enabled_users(&self, users: &BTreeSet<String>) -> Result<Option<BTreeSet<String>>, Fault> {
+        let mut lists = Vec::new();
+        for server in &self.discover_servers().await {
+            lists.push(async { server.session()?.query::<Vec<String>>(&["ACL", "LIST"]).await }.await);
         }
+        let lines = provider_sdk::provider::merge_server_lists(lists)?;
+        let enabled = lines.iter().filter_map(|line| {
+            let mut words = line.split(' ').skip(1);
+            let name = words.next().filter(|name| users.contains(*name))?;
+            words.any(|word| word == "on").then(|| name.to_owned())
+        });
+        Ok(Some(enabled.collect()))
     }
 
     async fn hidden_sessions(&self) -> Result<Option<String>, Fault> {

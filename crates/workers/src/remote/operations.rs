@@ -157,6 +157,9 @@ operations! {
         Reads access_stats_with_gate: UsedThroughGate(principal: &str as String, gate: &GateEvidence as Plain<GateEvidence>)
             -> Result<ObservedUsage, Fault>;
         Reads logins_since: Usage { login: &Login as SentLogin, since: Time as Time } -> Result<LoginActivity, Fault>;
+        Reads find_first_use: FirstUse { login: &Login as SentLogin, since: Time as Time } -> Result<LoginActivity, Fault>;
+        Reads enabled_users: EnabledUsers(users: &BTreeSet<String> as Plain<BTreeSet<String>>)
+            -> Result<Option<BTreeSet<String>>, Fault>;
     }
 }
 

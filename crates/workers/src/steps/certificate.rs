@@ -1,14 +1,21 @@
 //! The steps that differ for certificates. The issuer revokes a certificate, but the target's places are the addresses
 //! that serve it, and only their consumers can change what they serve.
 
+use futures::future::{join, join_all};
 use model::{
     caps,
-    process::attempt::{FailureClass, StepOutcome},
+    evidence::RefusalControl,
+    process::attempt::{FailureClass, PlaceStatus, StepOutcome, VersionObservation},
 };
-use provider_sdk::{Fault, Probe, Provider};
+use provider_sdk::{Fault, KeyRules, Probe, Provider};
 
-use super::{done, join_notes, places::to_observation, rotation::retire_request};
-use crate::task::{OpenedVersion, RotationContext};
+use super::{
+    done, join_notes,
+    places::{outcome_with_places, to_observation},
+    proof::{self, RefusalJudge},
+    rotation::retire_request,
+};
+use crate::task::{OpenedVersion, RotationContext, StepTask};
 
 const ISSUER_PLACE: &str = "the issuer";
 
@@ -47,15 +54,16 @@ pub(super) async fn watch(rotation: &RotationContext, provider: &dyn Provider) -
 }
 
 pub(super) async fn retire(
+    task: &StepTask,
     rotation: &RotationContext,
     provider: &dyn Provider,
 ) -> Result<StepOutcome, Fault> {
-    let mut notes = Vec::new();
+    let (mut notes, served) = (Vec::new(), proof::last_acceptances(task, rotation, provider).await);
     for version in &rotation.retiring {
         let result = revoke(rotation, version, provider).await?;
-        notes.push(to_observation(version, ISSUER_PLACE.to_owned(), result).observation.note);
+        notes.push(to_observation(version.number, ISSUER_PLACE.to_owned(), result).observation.note);
     }
-    Ok(done(join_notes(notes)))
+    Ok(outcome_with_places(join_notes(notes), served))
 }
 
 /// Repeats the revocation for the issuer's confirmation, because ACME has no other request for it. An address that still
@@ -64,19 +72,28 @@ pub(super) async fn prove_refused(
     rotation: &RotationContext,
     provider: &dyn Provider,
 ) -> Result<StepOutcome, Fault> {
+    let test_addresses =
+        join_all(rotation.retiring.iter().map(|version| provider.probe_everywhere(&version.login)));
+    let (tested, judge) =
+        join(test_addresses, RefusalJudge::new(rotation, KeyRules::default(), provider)).await;
     let mut places = Vec::new();
-    for version in &rotation.retiring {
-        places.push(to_observation(
-            version,
+    for (version, mut probes) in rotation.retiring.iter().zip(tested) {
+        let mut at_issuer = to_observation(
+            version.number,
             ISSUER_PLACE.to_owned(),
             revoke(rotation, version, provider).await?,
-        ));
-        for (address, mut probe) in provider.probe_everywhere(&version.login).await {
-            if probe == Probe::Live {
-                probe = Probe::Unknown(Fault::retryable("it still serves the old certificate"));
-            }
-            places.push(to_observation(version, address, probe));
+        );
+        if at_issuer.observation.found == PlaceStatus::Refused {
+            at_issuer.observation.test.control = Some(RefusalControl::IssuerStatement);
         }
+        places.push(at_issuer);
+        for (_, probe) in probes.iter_mut().filter(|(_, probe)| probe.is_accepted()) {
+            *probe = Probe::Unknown(Fault::retryable("it still serves the old certificate"));
+        }
+        let at_addresses = judge.judge(version.number, &version.login.principal, probes).into_iter();
+        places.extend(
+            at_addresses.map(|observation| VersionObservation { version: version.number, observation }),
+        );
     }
     let notes = places.iter().map(|place| format!("{}: {}", place.observation.place, place.observation.note));
     Ok(StepOutcome::Observed { note: join_notes(notes.collect()), places })

@@ -33,7 +33,7 @@ pub(super) async fn refusal_outcome(
             Probe::Unknown(fault) => (PlaceStatus::CannotBeAsked, fault.message),
             Probe::Untestable(reason) => (PlaceStatus::CannotBeAsked, reason),
         };
-        VersionObservation { version: 0, observation: PlaceObservation { place, found, note } }
+        VersionObservation { version: 0, observation: PlaceObservation::new(place, found, note) }
     };
     StepOutcome::Observed { note, places: probes.into_iter().map(to_observation).collect() }
 }

@@ -5,6 +5,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use model::{evidence::RefusalControl, time::Time};
 use provider_sdk::{Fault, Login, Probe, Provider, RetireRequest};
 
 use super::StepTools;
@@ -21,14 +22,31 @@ pub struct FormerLogin {
     pub survivors: Vec<Login>,
     /// For a temporary user, which is also removed: the role that inherits what it owns.
     pub temporary_role: Option<String>,
+    /// Whether the server is known to have accepted the login, so that its refusal needs no other control.
+    pub was_accepted: bool,
+    pub now: Time,
 }
 
-/// Ends the login and proves it refused. Returns the server's refusal.
+/// How a former server has refused a login.
+#[derive(Clone, Debug)]
+pub struct FormerRefusal {
+    pub reason: String,
+    /// `None` if the server has accepted nothing during this step.
+    pub control: Option<RefusalControl>,
+}
+
+impl FormerRefusal {
+    fn stated(reason: String) -> Self {
+        Self { reason, control: Some(RefusalControl::IssuerStatement) }
+    }
+}
+
+/// Ends the login and tests it.
 pub async fn end_at_former_server(
     former: FormerLogin,
     tools: Arc<dyn StepTools>,
     within: Duration,
-) -> Result<String, Fault> {
+) -> Result<FormerRefusal, Fault> {
     let timed_out = move |_| Fault::unreachable(format!("no answer within {} ms", within.as_millis()));
     let logins = former.survivors.iter().chain([&former.probe_request.login]).map(|login| &login.material);
     let secrets = former.probe_request.access.iter().chain(logins).cloned().collect();
@@ -38,10 +56,12 @@ pub async fn end_at_former_server(
     .await?
 }
 
-async fn retire_login(former: &FormerLogin, tools: &dyn StepTools) -> Result<String, Fault> {
+async fn retire_login(former: &FormerLogin, tools: &dyn StepTools) -> Result<FormerRefusal, Fault> {
     let LoginProbeRequest { target, access, login } = &former.probe_request;
     if target.profile().has_key_ring {
-        return Ok("a key is trusted only through its ring, so there is nothing to retire there".to_owned());
+        return Ok(FormerRefusal::stated(
+            "a key is trusted only through its ring, so there is nothing to retire there".to_owned(),
+        ));
     }
     let provider = tools.provider(target, access.as_ref())?;
     let provider = provider.as_ref();
@@ -50,14 +70,22 @@ async fn retire_login(former: &FormerLogin, tools: &dyn StepTools) -> Result<Str
         if !former.can_administer {
             return Err(Fault::rejected("the target's new `access` is not sent there: revoke it by hand"));
         }
-        return provider.retire(&RetireRequest { login, survivor: former.survivors.first() }).await;
+        return provider
+            .retire(&RetireRequest { login, survivor: former.survivors.first() })
+            .await
+            .map(FormerRefusal::stated);
     }
     let survivor = former.survivors.iter().find(|survivor| survivor.principal == login.principal);
     let initial_refusal = probe_refusal(provider, login).await?;
     let was_live = initial_refusal.is_none();
+    let control = if was_live {
+        Some(RefusalControl::AcceptedBefore(former.now))
+    } else {
+        accepts_survivor(former, provider).await
+    };
     // If the user stays in use, a server that refuses the old password has the new one, so it is not a former server.
-    if let Some(refusal) = initial_refusal.filter(|_| survivor.is_some() || !former.can_administer) {
-        return Ok(refusal);
+    if let Some(reason) = initial_refusal.filter(|_| survivor.is_some() || !former.can_administer) {
+        return Ok(FormerRefusal { reason, control });
     }
     if !former.can_administer {
         return Err(Fault::rejected(format!(
@@ -78,14 +106,19 @@ async fn retire_login(former: &FormerLogin, tools: &dyn StepTools) -> Result<Str
         return Err(Fault::unreachable(format!("sessions may still be open at {place}: {reason}")));
     }
     let still_live = || Fault::retryable(format!("`{}` still logs in", login.principal));
-    let refusal = probe_refusal(provider, login).await?.ok_or_else(still_live)?;
-    if let Some(role) = &former.temporary_role {
-        return Ok(match provider.temporary_users().remove_user(&login.principal, role).await {
-            Ok(_) => refusal,
-            Err(fault) => format!("{refusal}; the disabled user remains: {fault}"),
-        });
+    let mut reason = probe_refusal(provider, login).await?.ok_or_else(still_live)?;
+    if let Some(role) = &former.temporary_role
+        && let Err(fault) = provider.temporary_users().remove_user(&login.principal, role).await
+    {
+        reason = format!("{reason}; the disabled user remains: {fault}");
     }
-    Ok(refusal)
+    Ok(FormerRefusal { reason, control })
+}
+
+async fn accepts_survivor(former: &FormerLogin, provider: &dyn Provider) -> Option<RefusalControl> {
+    // The current value is sent only to a server that is trusted with the administrative secret.
+    let survivor = former.survivors.last().filter(|_| former.can_administer && !former.was_accepted)?;
+    provider.probe(survivor).await.is_accepted().then_some(RefusalControl::AcceptsCurrent)
 }
 
 /// Returns the server's reason for refusing a login, or `None` if any place accepts it.

@@ -1,4 +1,7 @@
-//! Disables users whose password Revolve never had. A user that cannot be disabled is reported and blocks nothing else.
+//! Disables users and keys whose value Revolve never had or has erased. One that cannot be disabled is reported and blocks
+//! nothing else.
+
+use std::collections::BTreeSet;
 
 use model::process::{
     INHERITED_VERSION,
@@ -15,7 +18,7 @@ use crate::task::{RotationContext, StepTask};
 /// After this many failed attempts, a transient fault is reported instead of retried.
 const MAX_ATTEMPTS: u32 = 3;
 
-/// Disables the inherited users or closes their sessions, and merges the result into the step's `outcome`.
+/// Disables the inherited and revived users or closes their sessions, and merges the result into the step's `outcome`.
 pub(super) async fn retire_users(
     task: &StepTask,
     rotation: &RotationContext,
@@ -23,7 +26,9 @@ pub(super) async fn retire_users(
     provider: &dyn Provider,
     outcome: StepOutcome,
 ) -> Result<StepOutcome, Fault> {
-    if rotation.inherited.is_empty() {
+    let revived = rotation.proof.revived.iter().map(|login| &login.principal);
+    let users: BTreeSet<&String> = rotation.inherited.iter().chain(revived).collect();
+    if users.is_empty() {
         return Ok(outcome);
     }
     let (mut notes, mut places) = (Vec::new(), Vec::new());
@@ -37,13 +42,16 @@ pub(super) async fn retire_users(
     }
     let is_issued = tools.capabilities(&task.target)?.origin == ValueOrigin::Issued;
     let rules = tools.key_rules(&task.target);
-    for user in &rotation.inherited {
+    for user in users {
+        let is_key = !rotation.strategy.usernames().contains(&user.as_str());
         let placeholder = Login::new(user, tools.generate_password(&task.target.secrets));
         let result = match (task.step == Step::Retire, is_issued) {
             (true, true) if rules.rotates_itself => Err(Fault::permanent("only the token itself can end it")),
-            (true, true) if rules.replaces_in_place => retire_by_id(std::slice::from_ref(user), provider)
-                .await
-                .map(|()| format!("the value of `{user}` is ended")),
+            (true, true) if rules.replaces_in_place || is_key => {
+                retire_by_id(std::slice::from_ref(user), provider)
+                    .await
+                    .map(|()| format!("the value of `{user}` is ended"))
+            }
             (true, true) => retire_unrecorded_keys(rotation, user, rules, provider)
                 .await
                 .map(|()| format!("`{user}` has no value any more")),
@@ -61,11 +69,7 @@ pub(super) async fn retire_users(
             }
             Err(fault) => {
                 notes.push(format!("`{user}` may still log in: {fault}"));
-                let observation = PlaceObservation {
-                    place: user.clone(),
-                    found: PlaceStatus::NotReached,
-                    note: fault.message,
-                };
+                let observation = PlaceObservation::new(user, PlaceStatus::NotReached, fault.message);
                 places.push(VersionObservation { version: INHERITED_VERSION, observation });
             }
         }

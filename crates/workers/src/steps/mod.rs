@@ -14,18 +14,22 @@ pub(crate) mod key_ring;
 mod keys;
 mod placeholder;
 mod places;
+mod proof;
 mod proxy;
 mod publish;
+mod revived;
 mod rollback;
 mod rotation;
+mod steady;
 mod stores;
 mod usage;
+mod watch;
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 pub use check::{check, list_logins, probe_login, survey_target, try_login};
-pub use former_server::{FormerLogin, end_at_former_server};
+pub use former_server::{FormerLogin, FormerRefusal, end_at_former_server};
 pub use key_lookup::{KeyMatchError, find_adopted_key, read_key_times};
 use model::{
     process::attempt::{FailureClass, Step, StepFailure, StepOutcome, UnfinishedStep},
@@ -41,6 +45,7 @@ use rand::{
     RngExt as _,
     distr::{Alphanumeric, SampleString},
 };
+pub use revived::find_revived;
 pub use stores::{RepairMode, StoreCheckReport, check_stores};
 pub use usage::measure_usage;
 
@@ -70,6 +75,10 @@ pub trait StepTools: Send + Sync {
     /// An unknown kind has no rules. [`StepTools::capabilities`] reports it.
     fn key_rules(&self, target: &Target) -> KeyRules {
         target::find_target_kind(&target.provider).map(|kind| kind.key_rules(target)).unwrap_or_default()
+    }
+
+    fn lists_sessions(&self, target: &Target) -> bool {
+        target::find_target_kind(&target.provider).is_ok_and(target::TargetKind::can_list_sessions)
     }
 
     async fn store(&self, placement: &StorePlacement) -> Result<Box<dyn Store>, Fault>;

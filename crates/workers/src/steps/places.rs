@@ -1,4 +1,4 @@
-//! Checks at each place of a target whether a version works or is refused.
+//! Checks at each place of a target whether a version works, and records where sessions were closed.
 
 use std::{sync::Arc, time::Duration};
 
@@ -12,10 +12,10 @@ use provider_sdk::{
     ClosedSessions, Fault, KeyRules, Login, Probe, Provider, TargetPlace, fault::strip_place_prefix,
 };
 
-use super::{StepTools, describe_closed_sessions, done, join_notes, retry_delay, rotation::candidate};
+use super::{StepTools, describe_closed_sessions, done, join_notes, rotation::candidate};
 use crate::{
     deadline::timeout,
-    task::{OpenedVersion, RotationContext, StepTask, TargetCheck},
+    task::{OpenedVersion, RotationContext, TargetCheck},
     thread_pool,
 };
 
@@ -83,8 +83,10 @@ pub(super) async fn verify(
         places.retain(|(known, _)| *known != place);
         places.push((place, probe));
     }
+    // A target's only place has no name. That it accepts the version is recorded as the time of the verification.
+    places.retain(|(place, _)| !place.is_empty());
     let observations =
-        places.into_iter().map(|(place, probe)| to_observation(version, place, probe)).collect();
+        places.into_iter().map(|(place, probe)| to_observation(version.number, place, probe)).collect();
     Ok(outcome_with_places(join_notes(notes), observations))
 }
 
@@ -141,10 +143,9 @@ pub(super) fn sever_outcome(
     notes.extend(hidden_sessions_note);
     let missed = |version: &OpenedVersion| {
         let number = version.number;
-        let not_reached = |(place, reason): &(String, String)| PlaceObservation {
-            place: place.clone(),
-            found: PlaceStatus::NotReached,
-            note: format!("what was open may go on: {}", strip_place_prefix(reason, place)),
+        let not_reached = |(place, reason): &(String, String)| {
+            let note = format!("what was open may go on: {}", strip_place_prefix(reason, place));
+            PlaceObservation::new(place, PlaceStatus::NotReached, note)
         };
         closed
             .missed
@@ -158,65 +159,11 @@ pub(super) fn sever_outcome(
     StepOutcome::Observed { note: notes.join("; "), places: retiring.iter().flat_map(missed).collect() }
 }
 
-/// Tries each version at each place; all must refuse it. An unreachable place stays pending, provided that others answered.
-pub(super) async fn prove_refused(
-    task: &StepTask,
-    tools: &dyn StepTools,
-    retiring: &[OpenedVersion],
-    provider: &dyn Provider,
-) -> Result<StepOutcome, Fault> {
-    let (mut notes, mut observations) = (Vec::new(), Vec::new());
-    for version in retiring {
-        let probes = provider.probe_everywhere(&version.login).await;
-        let is_unreachable = |(_, probe): &(String, Probe)| matches!(probe, Probe::Unknown(_));
-        if probes.iter().all(is_unreachable) {
-            let fault = probes.into_iter().find_map(|(_, probe)| match probe {
-                Probe::Unknown(fault) => Some(fault),
-                Probe::Live | Probe::Admitted(_) | Probe::Refused(_) | Probe::Untestable(_) => None,
-            });
-            return Err(fault.unwrap_or_else(|| Fault::permanent("the target names no place to try")));
-        }
-        for (place, probe) in probes {
-            let place_suffix = if place.is_empty() { String::new() } else { format!(" at {place}") };
-            let name = &version.login.principal;
-            let message = match &probe {
-                Probe::Live if task.target.profile().has_key_ring => {
-                    format!("version {} of `{name}` is still accepted{place_suffix}", version.number)
-                }
-                Probe::Live => format!("`{name}` still logs in{place_suffix}"),
-                Probe::Admitted(reason) => {
-                    format!("the password of `{name}` is still accepted{place_suffix}: {reason}")
-                }
-                Probe::Refused(reason) => {
-                    notes.push(format!("`{name}`{place_suffix}: {reason}"));
-                    observations.push(to_observation(version, place, probe));
-                    continue;
-                }
-                Probe::Unknown(_) | Probe::Untestable(_) => {
-                    let observation = to_observation(version, place, probe);
-                    notes.push(format!(
-                        "`{name}`{place_suffix}: {}, {}",
-                        observation.observation.found.as_str(),
-                        observation.observation.note
-                    ));
-                    observations.push(observation);
-                    continue;
-                }
-            };
-            let retry_after = retry_delay(task, tools, FailureClass::Retryable);
-            return Ok(StepOutcome::StillLive { message, retry_after });
-        }
-    }
-    Ok(outcome_with_places(join_notes(notes), observations))
-}
-
-/// Builds the outcome. A target's only place has no name, and is not recorded separately.
-fn outcome_with_places(note: String, mut places: Vec<VersionObservation>) -> StepOutcome {
-    places.retain(|observation| !observation.observation.place.is_empty());
+pub(super) fn outcome_with_places(note: String, places: Vec<VersionObservation>) -> StepOutcome {
     if places.is_empty() { done(note) } else { StepOutcome::Observed { note, places } }
 }
 
-pub(super) fn to_observation(version: &OpenedVersion, place: String, probe: Probe) -> VersionObservation {
+pub(super) fn to_observation(version: u32, place: String, probe: Probe) -> VersionObservation {
     let (found, note) = match probe {
         Probe::Live => (PlaceStatus::Works, String::new()),
         Probe::Admitted(reason) => (PlaceStatus::Works, reason),
@@ -225,5 +172,5 @@ pub(super) fn to_observation(version: &OpenedVersion, place: String, probe: Prob
         Probe::Untestable(reason) => (PlaceStatus::CannotBeAsked, reason),
     };
     let note = strip_place_prefix(&note, &place).to_owned();
-    VersionObservation { version: version.number, observation: PlaceObservation { place, found, note } }
+    VersionObservation { version, observation: PlaceObservation::new(place, found, note) }
 }

@@ -1,14 +1,16 @@
 //! Undoes what an aborted rotation has done, and nothing more.
 
 use model::process::attempt::{StepOutcome, UnfinishedStep};
-use provider_sdk::{Fault, Login, Probe, Provider, RetireRequest, ValueOrigin};
+use provider_sdk::{Fault, KeyRules, Login, Probe, Provider, RetireRequest, ValueOrigin};
 
 use super::{
     StepTools, describe_closed_sessions, done, join_notes,
-    keys::{describe_lost_token, overwrites_current, retire_unrecorded_keys},
+    keys::{describe_lost_token, list_key_ids, overwrites_current, retire_unrecorded_keys},
     placeholder,
-    rotation::{admin_not_disabled, bundle, candidate, disables_admin, install_request, with_store_context},
-    wait_for_delay,
+    rotation::{
+        admin_not_disabled, bundle, candidate, disables_admin, install_request, next_user, with_store_context,
+    },
+    steady, wait_for_delay,
 };
 use crate::{
     crash::crash_point,
@@ -51,7 +53,8 @@ pub(super) async fn rollback(
     crash_point!("rollback.target");
     if !has_value {
         retire_unrecorded_keys(rotation, &candidate.login.principal, rules, provider).await?;
-        return Ok(done("the target had not issued a value"));
+        let waiting = wait_for_delay(rotation, rules.usable_after, "list a key that it may have issued");
+        return Ok(waiting.unwrap_or_else(|| done("the target had not issued a value")));
     }
     restore(task, rotation, tools, candidate).await?;
     if let Some(version) = current.filter(|_| rotation.is_reverting) {
@@ -60,30 +63,69 @@ pub(super) async fn rollback(
             "version {previous} logs in; version {aborted} keeps working until its users have switched back"
         )));
     }
+    retire_candidate(task, rotation, tools, provider).await
+}
+
+async fn retire_candidate(
+    task: &StepTask,
+    rotation: &RotationContext,
+    tools: &dyn StepTools,
+    provider: &dyn Provider,
+) -> Result<StepOutcome, Fault> {
+    let (candidate, current, rules) =
+        (candidate(rotation)?, rotation.current.as_ref(), tools.key_rules(&task.target));
     let request = RetireRequest { login: &candidate.login, survivor: current.map(|version| &version.login) };
     if disables_admin(task, &request) {
         return Err(admin_not_disabled(&candidate.login.principal));
     }
+    let may_be_ignored = rotation.waited < rules.usable_after
+        && !is_known_to_target(rotation, candidate, rules, provider).await?;
     let mut notes = vec![provider.retire(&request).await?];
     if can_distinguish_sessions(task, tools, candidate, current)? {
         notes.push(describe_closed_sessions(&provider.sever(&request).await?));
     }
-    match provider.probe(&candidate.login).await {
-        Probe::Refused(_) => {}
-        // The issuer has confirmed the revocation, and may have no other way to report it.
-        Probe::Live if task.target.profile().is_certificate => {}
-        Probe::Live | Probe::Admitted(_) => {
-            return wait_for_delay(rotation, rules.refused_after, "refuse the aborted value")
-                .ok_or_else(|| Fault::retryable(format!("`{}` still logs in", candidate.login.principal)));
+    if let Some(waiting) =
+        wait_for_delay(rotation, rules.usable_after, "know the aborted value, and delete it")
+            .filter(|_| may_be_ignored)
+    {
+        return Ok(waiting);
+    }
+    for _ in 0..steady::tests_per_round(rules.refused_after) {
+        match tools.provider(&task.target, task.access.as_ref())?.probe(&candidate.login).await {
+            Probe::Refused(_) => {}
+            // The issuer has confirmed the revocation, and may have no other way to report it.
+            Probe::Live if task.target.profile().is_certificate => {}
+            Probe::Live | Probe::Admitted(_) => {
+                return wait_for_delay(rotation, rules.refused_after, "refuse the aborted value").ok_or_else(
+                    || Fault::retryable(format!("`{}` still logs in", candidate.login.principal)),
+                );
+            }
+            Probe::Unknown(fault) => return Err(fault),
+            Probe::Untestable(reason) => return Err(Fault::permanent(reason)),
         }
-        Probe::Unknown(fault) => return Err(fault),
-        Probe::Untestable(reason) => return Err(Fault::permanent(reason)),
     }
     notes.push(match current {
         Some(version) => format!("version {} logs in", version.number),
         None => "there was no version before".to_owned(),
     });
     Ok(done(join_notes(notes)))
+}
+
+/// A target that needs time to know a new key responds to its deletion with "not found", and accepts it later.
+async fn is_known_to_target(
+    rotation: &RotationContext,
+    candidate: &OpenedVersion,
+    rules: KeyRules,
+    provider: &dyn Provider,
+) -> Result<bool, Fault> {
+    // Such a value is ended by overwriting it, which does not depend on finding it.
+    if rules.replaces_in_place || !rotation.proof.evidence_of(candidate.number).accepted.is_empty() {
+        return Ok(true);
+    }
+    if rotation.strategy.usernames().contains(&candidate.login.principal.as_str()) {
+        return Ok(provider.probe(&candidate.login).await.is_accepted());
+    }
+    Ok(list_key_ids(next_user(rotation), rules, provider).await?.contains(&candidate.login.principal))
 }
 
 /// Makes `current` work again. Returns the step's outcome if it cannot: a target never takes back a value that it issued.

@@ -1,20 +1,19 @@
 //! The steps of a rotation.
 
 use model::{
-    caps,
     process::attempt::{FailureClass, Liveness, ProbeResult, Step, StepOutcome},
     resource::credential::Strategy,
     sealed::associated,
     time::Span,
 };
 use provider_sdk::{
-    ClosedSessions, Effect, Fault, InstallRequest, KeyRules, Login, LoginActivity, Probe, Provider,
-    Requirements, RetireRequest, ValueOrigin, bundle::Bundle, secret::contains_name_part,
+    ClosedSessions, Effect, Fault, InstallRequest, KeyRules, Login, Probe, Provider, Requirements,
+    RetireRequest, ValueOrigin, bundle::Bundle, secret::contains_name_part,
 };
 
 use super::{
-    StepTools, certificate, done, inherited, join_notes, keys, no_such_step, placeholder, places, publish,
-    retry_delay, rollback, wait_for_delay,
+    StepTools, certificate, done, inherited, join_notes, keys, no_such_step, placeholder, places, proof,
+    publish, retry_delay, rollback, steady, wait_for_delay, watch,
 };
 use crate::{
     crash::crash_point,
@@ -42,19 +41,21 @@ pub(super) async fn step(
     let is_certificate = task.target.profile().is_certificate;
     match task.step {
         Step::Watch if is_certificate => certificate::watch(rotation, provider).await,
-        Step::Retire if is_certificate => certificate::retire(rotation, provider).await,
+        Step::Retire if is_certificate => certificate::retire(task, rotation, provider).await,
         Step::ProveRefused if is_certificate => certificate::prove_refused(rotation, provider).await,
         Step::Prepare => keys::reserve(rotation, rules, provider).await,
         Step::Install if origin == ValueOrigin::Issued => keys::issue(task, rotation, tools, provider).await,
         Step::Install => install(task, rotation, tools, provider).await,
         Step::Probe => Ok(probe(task, rotation, tools, provider).await),
-        Step::Verify => verify(rotation, rules, provider).await,
+        Step::Verify => verify(task, rotation, tools, provider).await,
         Step::Publish => publish::publish(task, rotation, tools, provider).await,
         Step::Retire => {
             if let Some(unfinished) = placeholder::issue_if_needed(task, rotation, rules, provider).await? {
                 return Ok(unfinished);
             }
-            let outcome = done(retire(task, rotation, rules, provider).await?);
+            let accepted = proof::last_acceptances(task, rotation, provider).await;
+            let outcome =
+                places::outcome_with_places(retire(task, rotation, rules, provider).await?, accepted);
             inherited::retire_users(task, rotation, tools, provider, outcome).await
         }
         Step::Sever => {
@@ -62,24 +63,15 @@ pub(super) async fn step(
             inherited::retire_users(task, rotation, tools, provider, outcome).await
         }
         Step::ProveRefused => {
-            let proven = places::prove_refused(task, tools, &rotation.retiring, provider).await;
+            let proven = proof::prove_refused(task, rotation, tools, provider).await;
             if let Some(survivor) = rotation.survivor.as_ref().map(|version| &version.login)
                 && rotation.retiring.iter().any(|version| version.login.principal == survivor.principal)
             {
                 provider.accounts().clear_failures(survivor).await;
             }
-            let is_live = matches!(proven, Ok(StepOutcome::StillLive { .. }));
-            wait_for_delay(rotation, rules.refused_after, "refuse the old value")
-                .filter(|_| is_live)
-                .map_or(proven, Ok)
+            proven
         }
-        Step::Watch => {
-            let outcome = watch(rotation, origin, provider).await?;
-            // The extra tenth covers the pause between two uses.
-            let delay = Span(rules.last_use_delay.0 + rules.last_use_delay.0 / 10);
-            let waiting = wait_for_delay(rotation, delay, "report use of the old value");
-            Ok(waiting.filter(|_| matches!(outcome, StepOutcome::Done { .. })).unwrap_or(outcome))
-        }
+        Step::Watch => watch::watch(task, rotation, tools, provider).await,
         Step::Rollback | Step::Remove => Err(no_such_step(task.step, "rotation")),
     }
 }
@@ -160,11 +152,25 @@ async fn probe(
 }
 
 async fn verify(
+    task: &StepTask,
     rotation: &RotationContext,
-    rules: KeyRules,
+    tools: &dyn StepTools,
     provider: &dyn Provider,
 ) -> Result<StepOutcome, Fault> {
-    match places::verify(rotation, provider).await {
+    let rules = tools.key_rules(&task.target);
+    let verified = async {
+        // Waiting costs nothing while the value in use keeps working. Without one, any success is better than none.
+        if rules.usable_after > Span(0)
+            && rotation.current.is_some()
+            && rotation.strategy.has_overlap()
+            && let Some(provisional) =
+                steady::await_steady_success(task, rotation, tools, rules.usable_after).await?
+        {
+            return Ok(provisional);
+        }
+        places::verify(rotation, provider).await
+    };
+    match verified.await {
         Err(fault) if !matches!(fault.class, FailureClass::Unreachable | FailureClass::Permanent) => {
             // A delayed request of an earlier attempt may have overwritten the candidate.
             let can_reissue = keys::overwrites_current(rotation, rules) && !rules.rotates_itself;
@@ -241,6 +247,7 @@ async fn sever(
             continue;
         }
         let closed = match rotation.pending_places(version.number) {
+            Some(places) if places.is_empty() => continue,
             Some(places) => provider.sever_at(&request, &places).await?,
             None => provider.sever(&request).await?,
         };
@@ -248,40 +255,6 @@ async fn sever(
         total.missed.extend(closed.missed);
     }
     Ok(places::sever_outcome(&rotation.retiring, &total, provider.inspector().hidden_sessions().await?))
-}
-
-/// Finds clients that have used old versions since they were last seen in use, or else since the new version was published.
-/// Versions of the same user are indistinguishable.
-async fn watch(
-    rotation: &RotationContext,
-    origin: ValueOrigin,
-    provider: &dyn Provider,
-) -> Result<StepOutcome, Fault> {
-    let newest = rotation.survivor.as_ref().map(|version| &version.login.principal);
-    let mut users = Vec::new();
-    let mut is_reported = false;
-    for version in rotation.retiring.iter().filter(|version| Some(&version.login.principal) != newest) {
-        let name = &version.login.principal;
-        let mut activity = provider.inspector().logins_since(&version.login, rotation.watched_since).await?;
-        if activity == LoginActivity::Unsupported && origin == ValueOrigin::Issued {
-            activity = keys::reported_activity(rotation, &version.login, provider).await?;
-        }
-        match activity {
-            // Some targets report use hours late. After a sighting, only a definite answer counts as quiet.
-            LoginActivity::Unsupported if rotation.last_used.is_some() => {
-                users.push(format!("`{name}`: the target cannot confirm yet that its use has stopped"));
-            }
-            LoginActivity::Unsupported => {}
-            LoginActivity::Idle => is_reported = true,
-            LoginActivity::Active(client) => users.push(format!("`{name}`: {client}")),
-        }
-    }
-    Ok(match (users.is_empty(), is_reported, rotation.last_used) {
-        (false, _, _) => StepOutcome::InUse { by: users.join("; "), retry_after: caps::WATCH_INTERVAL },
-        (true, _, Some(last_used)) => done(format!("the old version has been idle since {last_used}")),
-        (true, true, None) => done("the target shows no further use of the old version"),
-        (true, false, None) => done("the target does not tell who uses the old version"),
-    })
 }
 
 /// Returns the requirements that a rotation checks before it changes anything.

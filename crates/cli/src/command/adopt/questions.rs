@@ -7,7 +7,9 @@ use std::{
 };
 
 use adopt::{AdoptRequest, DEFAULT_ADMIN_USER, LoginUrl};
+use api::v1::GetClusterRequest;
 use api::v1::Resource;
+use model::level::Level;
 use provider_sdk::Login;
 use secrecy::{ExposeSecret as _, SecretString};
 
@@ -73,6 +75,7 @@ pub async fn complete_request(
         environment: args.environment.clone(),
         every: args.every.to_string(),
         params,
+        level: Level(app.client()?.get_cluster(GetClusterRequest {}).await?.feature_level),
     })
 }
 

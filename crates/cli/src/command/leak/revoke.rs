@@ -224,7 +224,7 @@ impl RevokeLeaksArgs {
     }
 }
 
-/// Updates the leaks until each is closed or needs a person.
+/// Updates the leaks until each is closed, needs a person, or waits only for the delay of its target.
 async fn follow(
     output: &Output,
     client: &Client,
@@ -236,7 +236,7 @@ async fn follow(
             fetch_leak(client, leak.0.id.clone()).await.map(|current| *leak = current)
         });
         stream::iter(updates).buffer_unordered(MAX_CONCURRENT_POLLS).try_collect::<()>().await?;
-        let Some(pending) = leaks.iter().find(|leak| leak.is_responding()) else {
+        let Some(pending) = leaks.iter().find(|leak| leak.is_responding() && !leak.0.refused_so_far) else {
             return Ok(PollStatus::Done(()));
         };
         let refused = leaks.iter().filter(|leak| leak.0.refused_at_ms > 0).count();

@@ -176,6 +176,10 @@ async fn revoke(revoker: &SelfRevoker, key: &str, value: &mut Unmanaged) {
         Ok(SelfRevocation::Refused) => {
             (IssuerOutcome::Refused, format!("revoked, and {issuer} now refuses it"))
         }
+        Ok(SelfRevocation::RefusedSoFar(delay)) => (
+            IssuerOutcome::Refused,
+            format!("revoked, and refused so far; {issuer} can take {delay} to refuse it everywhere"),
+        ),
         Ok(SelfRevocation::NotAccepted) => (
             IssuerOutcome::NotAccepted,
             format!(

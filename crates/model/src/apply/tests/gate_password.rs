@@ -9,6 +9,8 @@ use crate::{
     command::{Command, PutConsumer, RaiseLevel, RemoveConsumer, ReportLimitUse, ReportPasswords},
     feed::event::{ReasonCode, RevocationSubject},
     finding::Kind,
+    fingerprint::Fingerprint,
+    incident::{LeakAction, SecretStatus},
     ledger::LedgerChainError,
     level::Level,
     name::RevocationId,
@@ -49,6 +51,28 @@ fn a_compromise_invalidates_the_password_and_evidence_tracks_the_reports() {
     machine.ok(gate("other"));
     let moved = ReportPasswords { gate: name("other"), ..report(1, false) };
     assert_eq!(moved.revoked_listeners(&machine.state), [("legacy", FIRST)]);
+}
+
+#[test]
+fn a_leak_stays_open_until_the_gate_refuses_its_fixed_password() {
+    let mut machine = with_gate();
+    let lookup = Fingerprint([7; Fingerprint::BYTES]);
+    let with_lookup = |is_refused| {
+        let mut report = report(1, is_refused);
+        report.passwords[0].lookup = Some(lookup);
+        report
+    };
+    machine.ok(with_lookup(false));
+    let found = machine.state.gate_password_matches()[&lookup][0].clone();
+    let status = |machine: &Machine| machine.state.secret_status(&found, machine.now).0;
+    assert_eq!(status(&machine), SecretStatus::Works);
+
+    machine.ok(super::incident::report(found.subject.clone(), Some(LeakAction::Revoke)));
+    assert_eq!(with_lookup(false).revoked_listeners(&machine.state), [("legacy", FIRST)]);
+    assert_eq!((status(&machine), machine.credential().rotation), (SecretStatus::Ending, None));
+    assert!(machine.state.leaks().values().all(|leak| leak.closed_at.is_none()));
+    machine.ok(with_lookup(true));
+    assert_eq!(status(&machine), SecretStatus::Refused);
 }
 
 #[test]
@@ -147,8 +171,13 @@ fn limit_counters_are_merged_without_loss_and_reset_after_an_idle_period() {
 #[test]
 fn the_rows_keep_their_numbers_and_fields() {
     let ended = PasswordStatus::Ended { by: RevocationId(3), refused: Some(Time(4)), is_replaced: true };
-    let password =
-        FixedPassword { listener: "l".into(), credential: name("c"), fingerprint: [7; 16], status: ended };
+    let password = FixedPassword {
+        lookup: None,
+        listener: "l".into(),
+        credential: name("c"),
+        fingerprint: [7; 16],
+        status: ended,
+    };
     let passwords = GatePasswords { reported: Some(Time(2)), passwords: vec![password] };
     let counter =
         LimitCounter { id: 1, used: LimitUse { rows: 2, bytes: 3, requests: 4 }, updated_at: Time(5) };
@@ -179,7 +208,7 @@ pub(super) fn limit_use(counter: u64, rows: u64) -> ReportLimitUse {
 
 pub(super) fn report(fingerprint: u8, is_refused: bool) -> ReportPasswords {
     let (listener, credential) = ("legacy".to_owned(), name("orders-db"));
-    let password = ReportedPassword { listener, credential, fingerprint: [fingerprint; 16], is_refused };
+    let password = ReportedPassword { lookup: None, listener, credential, fingerprint: [fingerprint; 16], is_refused };
     ReportPasswords { gate: name("edge"), passwords: vec![password], is_complete: true }
 }
 

@@ -35,6 +35,7 @@ use crate::{
         signing::SigningKey,
     },
     command::*,
+    evidence::{AckBasis, EndedLogin, RecordRevivedLogins, RefusalControl},
     feed::event::{Event, EventKind, EventSubject, ReasonCode, Revocation, RevocationSubject},
     finding,
     ledger::{LastBackup, LedgerHead, LoginCheck, LostSecret, RestoreRecord},
@@ -198,6 +199,21 @@ fn rows_and_commands_of_level_5_keep_their_numbers_and_fields() {
         assert_eq!((stamped.command.tag(), stamped.command.level()), (tag, Level::FIFTH));
         assert_eq!(StampedCommand::decode(&stamped.encode()).ok(), decodes.then_some(stamped));
     }
+}
+
+#[test]
+fn a_report_of_revived_logins_keeps_its_form() {
+    let login = EndedLogin { credential: name("c"), version: 2, principal: "p".into() };
+    let record = RecordRevivedLogins { logins: vec![login] };
+    assert_eq!(postcard::to_stdvec(&record).unwrap(), b"\x01\x01c\x02\x01p");
+    let command = Command::from(record);
+    assert_eq!((command.tag(), command.level()), (722, Level::FIFTH));
+    assert_numbered(&AckBasis::ALL);
+    assert_numbered(&[
+        RefusalControl::AcceptsCurrent,
+        RefusalControl::AcceptedBefore(START),
+        RefusalControl::IssuerStatement,
+    ]);
 }
 
 /// Asserts that postcard writes the values as 0, 1, 2 … in this order.

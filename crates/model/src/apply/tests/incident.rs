@@ -37,7 +37,7 @@ use crate::{
     time::{Span, Time},
 };
 
-fn report(subject: LeakSubject, action: Option<LeakAction>) -> ReportLeak {
+pub(super) fn report(subject: LeakSubject, action: Option<LeakAction>) -> ReportLeak {
     ReportLeak {
         found: FingerprintMatch { subject, status: ValueStatus::Stored },
         action,

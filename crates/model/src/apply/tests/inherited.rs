@@ -62,8 +62,7 @@ fn an_unrotated_user_is_disabled_with_its_credential_but_not_with_one_version() 
 fn a_user_that_cannot_be_disabled_is_a_finding_and_does_not_block_the_rotation() {
     let mut machine = Machine::alternating();
     let id = lock(&mut machine).unwrap();
-    let at =
-        PlaceObservation { place: "orders_b".into(), found: PlaceStatus::NotReached, note: "denied".into() };
+    let at = PlaceObservation::new("orders_b", PlaceStatus::NotReached, "denied");
     let places = vec![VersionObservation { version: INHERITED_VERSION, observation: at }];
     machine.attempt(Job::Rotation(id), Step::Retire, StepOutcome::Observed { note: String::new(), places });
     machine.run(id);

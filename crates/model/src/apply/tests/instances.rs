@@ -65,7 +65,12 @@ impl Rollout {
     }
 
     fn send_receipt(&mut self, instance: &str, receipt: Receipt) {
-        let answer = ConsumerAck { consumer: name("edge"), receipt, ranges: vec![(1, self.revision())] };
+        let answer = ConsumerAck {
+            basis: Default::default(),
+            consumer: name("edge"),
+            receipt,
+            ranges: vec![(1, self.revision())],
+        };
         self.machine
             .ok_by("edge", AcknowledgeEvents { acks: vec![answer], instances: vec![instance.into()] });
     }

@@ -273,6 +273,7 @@ fn a_consumer_has_switched_when_all_its_instances_have() {
     let revision = machine.rotation(id).published_revision.unwrap();
     let enforce = |machine: &mut Machine, instance: &str| {
         let ack = ConsumerAck {
+            basis: Default::default(),
             consumer: name("edge"),
             receipt: Receipt::Enforced,
             ranges: vec![(revision, revision)],

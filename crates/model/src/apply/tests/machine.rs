@@ -263,7 +263,12 @@ impl Machine {
         receipt: Receipt,
         ranges: &[(u64, u64)],
     ) -> Vec<Code> {
-        let ack = ConsumerAck { consumer: name(consumer), receipt, ranges: ranges.to_vec() };
+        let ack = ConsumerAck {
+            basis: Default::default(),
+            consumer: name(consumer),
+            receipt,
+            ranges: ranges.to_vec(),
+        };
         let effect = self.ok_by(consumer, AcknowledgeEvents { acks: vec![ack], instances: Vec::new() });
         let CommandEffect::Acknowledged { refused } = effect else { panic!("{effect:?}") };
         refused.into_iter().map(|(_, refusal)| refusal.code).collect()

@@ -16,6 +16,7 @@ mod declared_task;
 mod departure;
 mod directory;
 mod envelope;
+mod evidence;
 mod expiry;
 mod feed;
 mod findings;

@@ -28,7 +28,7 @@ fn machine(strategy: Strategy) -> Machine {
 
 fn observed(places: &[(&str, PlaceStatus)]) -> StepOutcome {
     let observation = |(place, found): &(&str, PlaceStatus)| {
-        let at = PlaceObservation { place: (*place).to_owned(), found: *found, note: "no answer".into() };
+        let at = PlaceObservation::new(*place, *found, "no answer");
         VersionObservation { version: 1, observation: at }
     };
     StepOutcome::Observed { note: String::new(), places: places.iter().map(observation).collect() }

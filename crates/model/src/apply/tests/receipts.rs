@@ -92,6 +92,7 @@ fn an_invalid_receipt_is_refused_and_audited_under_its_consumer() {
 fn one_refused_receipt_does_not_block_the_others() {
     let mut machine = five_events();
     let ack = |consumer: &str, ranges: &[(u64, u64)]| ConsumerAck {
+        basis: Default::default(),
         consumer: name(consumer),
         receipt: Receipt::Enforced,
         ranges: ranges.to_vec(),

@@ -22,7 +22,7 @@ use crate::{
 };
 
 fn observation(place: &str, found: PlaceStatus) -> PlaceObservation {
-    PlaceObservation { place: place.into(), found, note: String::new() }
+    PlaceObservation::new(place, found, "")
 }
 
 fn use_once(machine: &mut Machine, command: IssueLease, places: Vec<PlaceObservation>) -> GrantId {

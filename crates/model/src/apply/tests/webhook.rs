@@ -62,7 +62,12 @@ fn a_delivery_error_is_kept_until_the_next_receipt_and_moves_no_cursor() {
     machine.ok(consumer("core", true));
     machine.send_receipt("core", undelivered.clone(), &[]);
     assert_eq!(machine.consumer("core").undelivered, "", "a feed consumer has no delivery errors");
-    let ack = ConsumerAck { consumer: name("partner"), receipt: undelivered, ranges: Vec::new() };
+    let ack = ConsumerAck {
+        basis: Default::default(),
+        consumer: name("partner"),
+        receipt: undelivered,
+        ranges: Vec::new(),
+    };
     let command = Command::from(AcknowledgeEvents { acks: vec![ack], instances: Vec::new() });
     assert_eq!(command.level().0, 2);
 }

@@ -3,7 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Attempt, Step, StepFailure, StepOutcome};
+use super::{Attempt, PlaceStatus, Step, StepFailure, StepOutcome};
 use crate::process::{Job, JobProcess};
 use crate::{
     State,
@@ -95,8 +95,15 @@ impl Apply for BeginAttempt {
 
 impl Apply for FinishAttempt {
     fn level(&self) -> Level {
-        match self.outcome {
+        match &self.outcome {
             StepOutcome::Reserved { .. } | StepOutcome::Issued { .. } => Level::SECOND,
+            StepOutcome::Observed { places, .. }
+                if places.iter().any(|place| {
+                    matches!(place.observation.found, PlaceStatus::RefusedSoFar | PlaceStatus::NotProven)
+                }) =>
+            {
+                Level::FIFTH
+            }
             StepOutcome::Observed { .. } | StepOutcome::InUse { .. } => Level::THIRD,
             StepOutcome::Unfinished(_) => Level::FOURTH,
             StepOutcome::Prepared { .. }
@@ -139,7 +146,11 @@ impl Apply for FinishAttempt {
             let message = format!("attempt {} is not the one in flight for {}", self.fence, self.job);
             return refuse(Code::StaleAttempt, message);
         };
-        if !self.outcome.is_valid_for(attempt.step) {
+        // The search for the new version in use is reported from feature level 5 on.
+        let is_early = attempt.step == Step::Watch
+            && matches!(self.outcome, StepOutcome::Observed { .. })
+            && !state.keeps_evidence();
+        if is_early || !self.outcome.is_valid_for(attempt.step) {
             let message = format!("that is not an outcome of `{}`", attempt.step.as_str());
             return refuse(Code::OutcomeMismatch, message);
         }

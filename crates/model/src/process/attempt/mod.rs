@@ -1,12 +1,12 @@
 //! Steps, attempts, retries and outcomes, shared by rotations and grants.
 
 pub(super) mod commands;
+mod place;
 mod unfinished;
 
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    apply::truncate_str,
     caps,
     level::Level,
     name::NodeId,
@@ -16,6 +16,7 @@ use crate::{
 };
 
 pub use super::{BeginAttempt, FinishAttempt, Job, StepProgress};
+pub use place::{PlaceObservation, PlaceStatus, VersionObservation};
 pub use unfinished::{PlaceholderKey, UnfinishedStep};
 
 /// The prefix of the note for [`StepOutcome::StillLive`].
@@ -281,51 +282,6 @@ pub enum StepOutcome {
     Unfinished(UnfinishedStep),
 }
 
-/// The observed status of one version at one place.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct VersionObservation {
-    pub version: u32,
-    #[serde(rename = "at")]
-    pub observation: PlaceObservation,
-}
-
-/// The status of a version at one place: a server, account or consumer address where a login works.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PlaceObservation {
-    /// A human-readable name, such as `db-2:5432` or `app@10.%`.
-    pub place: String,
-    pub found: PlaceStatus,
-    pub note: String,
-}
-
-impl PlaceObservation {
-    /// Truncates the texts, which come from the target.
-    pub(crate) fn truncated(&self) -> Self {
-        let truncate = |text: &str| truncate_str(text, caps::PLACE_BYTES).to_owned();
-        Self { place: truncate(&self.place), found: self.found, note: truncate(&self.note) }
-    }
-}
-
-/// The observed status of a version at a place.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum PlaceStatus {
-    Works,
-    Refused,
-    /// The place did not respond, so the step is still pending there.
-    NotReached,
-    /// Revolve has no way to check this place.
-    CannotBeAsked,
-}
-
-impl PlaceStatus {
-    crate::enum_names! {
-        Works = "works",
-        Refused = "refused",
-        NotReached = "not reached",
-        CannotBeAsked = "cannot be asked",
-    }
-}
-
 impl StepOutcome {
     /// Whether the step may still take effect after this outcome was reported.
     #[must_use]
@@ -354,19 +310,7 @@ impl StepOutcome {
                 Self::Issued { principal, sealed, expires: None }
             }
             Self::Unfinished(unfinished) if level < Level::FOURTH => unfinished.to_failure(),
-            Self::Observed { note, places } if level < Level::THIRD => {
-                match places
-                    .into_iter()
-                    .find(|observation| observation.observation.found == PlaceStatus::NotReached)
-                {
-                    None => Self::Done { note },
-                    Some(VersionObservation { observation: at, .. }) => {
-                        let message = format!("{}: {}", at.place, at.note);
-                        let failure = StepFailure { class: FailureClass::Unreachable, message };
-                        Self::Failed { failure, retry_after: Span::seconds(5) }
-                    }
-                }
-            }
+            Self::Observed { note, places } if level < Level::FIFTH => place::downgrade(note, places, level),
             Self::Prepared { .. }
             | Self::Done { .. }
             | Self::Failed { .. }
@@ -381,6 +325,13 @@ impl StepOutcome {
         }
     }
 
+    /// How long to wait before the next test, if a result is provisional.
+    #[must_use]
+    pub fn repeat_after(&self) -> Option<Span> {
+        let Self::Observed { places, .. } = self else { return None };
+        places.iter().filter_map(|place| place.observation.test.repeat_after).min()
+    }
+
     /// Whether `step` can produce this outcome.
     pub(crate) const fn is_valid_for(&self, step: Step) -> bool {
         match self {
@@ -390,7 +341,7 @@ impl StepOutcome {
             Self::Probed(_) => matches!(step, Step::Probe),
             Self::StillLive { .. } => matches!(step, Step::ProveRefused),
             Self::Observed { .. } => {
-                matches!(step, Step::Verify | Step::Retire | Step::Sever | Step::ProveRefused)
+                matches!(step, Step::Verify | Step::Watch | Step::Retire | Step::Sever | Step::ProveRefused)
             }
             Self::InUse { .. } => matches!(step, Step::Watch),
             Self::Unfinished(unfinished) => unfinished.is_valid_for(step),
@@ -429,6 +380,7 @@ impl std::fmt::Display for StepOutcome {
                 write!(f, "candidate {}, current {}", probed.candidate.as_str(), probed.current.as_str())
             }
             Self::StillLive { message, .. } => write!(f, "{STILL_LIVE_PREFIX}{message}"),
+            Self::Observed { note, .. } if self.repeat_after().is_some() => write!(f, "so far: {note}"),
             Self::Observed { note, .. } => write!(f, "done: {note}"),
             Self::InUse { by, .. } => write!(f, "still in use: {by}"),
             Self::Unfinished(unfinished) => unfinished.fmt(f),

@@ -152,6 +152,7 @@ impl State {
             reverting: None,
             is_closing_gate_connections: false,
             ring: has_key_ring.then(Box::default),
+            switch: None,
         };
         if rotation.retiring.is_empty() && order == RotationOrder::OverlapFirst {
             for stage in [

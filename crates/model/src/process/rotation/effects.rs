@@ -1,10 +1,10 @@
 //! Applies a completed rotation stage to the credential's versions, and appends the resulting events.
 
 use crate::{
-    State, caps,
+    State,
     feed::event::{EventKind, EventSubject, ReasonCode},
     process::{
-        attempt::{Job, PlaceStatus, VersionObservation},
+        attempt::{Job, PlaceStatus},
         rotation::{Rotation, RotationStage},
     },
     resource::credential::{Version, VersionState},
@@ -19,6 +19,7 @@ impl State {
             }
             RotationStage::Publish => self.publish_candidate(rotation),
             RotationStage::Retire => {
+                self.record_retirement(rotation);
                 self.update_versions(rotation, rotation.retiring.clone(), |version| {
                     version.state = version.state.max(VersionState::Revoked);
                     version.revoked.get_or_insert(now);
@@ -47,6 +48,7 @@ impl State {
     fn publish_candidate(&mut self, rotation: &mut Rotation) {
         let Some(to) = rotation.to else { return };
         self.interrupt_jobs(rotation);
+        rotation.switch = None;
         self.update_versions(rotation, Some(to), |version| version.state = VersionState::Active);
         self.update_versions(rotation, rotation.from, |version| {
             if version.state == VersionState::Active {
@@ -67,7 +69,7 @@ impl State {
         self.reissue_certificates(rotation);
     }
 
-    /// Erases the secrets of the old versions and notifies consumers, once the versions are proven to be refused.
+    /// Erases the secrets of the old versions and notifies consumers, once no further test of them is due.
     fn destroy_retired_versions(&mut self, rotation: &Rotation) {
         let now = self.now();
         // A person's confirmation does not count as proof.
@@ -96,6 +98,9 @@ impl State {
             self.versions.update(&key, |version| {
                 version.state = VersionState::Destroyed;
                 version.sealed = None;
+                if let Some(evidence) = &mut version.evidence {
+                    evidence.accepted.clear();
+                }
                 // Only check URLs can show that a key is refused.
                 let is_proven = (rotation.ring.is_none() || !version.places.is_empty())
                     && version.places.iter().all(|place| place.found == PlaceStatus::Refused);
@@ -145,30 +150,6 @@ impl State {
                 );
             }
         }
-    }
-
-    /// Records the status per place. A refused login counts as ended only where its sessions were terminated.
-    pub(super) fn record_place_statuses(&mut self, rotation: &Rotation, places: &[VersionObservation]) {
-        let numbers =
-            if rotation.stage == RotationStage::Verify { rotation.to.as_slice() } else { &rotation.retiring };
-        let is_proof = rotation.stage == RotationStage::ProveRefused;
-        self.update_versions(rotation, numbers.to_vec(), |version| {
-            let previous = std::mem::take(&mut version.places);
-            let observed = places
-                .iter()
-                .filter(|observation| observation.version == version.number)
-                .take(caps::MAX_PLACES);
-            version.places = observed.map(|observation| observation.observation.truncated()).collect();
-            for current in
-                version.places.iter_mut().filter(|current| is_proof && current.found == PlaceStatus::Refused)
-            {
-                if let Some(previous) = previous.iter().find(|earlier| {
-                    earlier.place == current.place && earlier.found == PlaceStatus::NotReached
-                }) {
-                    current.clone_from(previous);
-                }
-            }
-        });
     }
 
     pub(crate) fn update_versions(

@@ -128,9 +128,9 @@ impl State {
         }
         self.update_versions(rotation, rotation.retiring.clone(), |version| {
             if version.sealed.is_none() && users.contains(&version.principal) {
-                let note = "Revolve never had its password, and cannot try it".to_owned();
+                let note = "Revolve never had its password, and cannot try it";
                 let place = version.principal.clone();
-                version.places = vec![PlaceObservation { place, found: PlaceStatus::CannotBeAsked, note }];
+                version.places = vec![PlaceObservation::new(place, PlaceStatus::CannotBeAsked, note)];
             }
         });
     }

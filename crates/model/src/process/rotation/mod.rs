@@ -19,6 +19,7 @@ pub mod manual;
 mod outcomes;
 pub(super) mod overlap;
 pub(super) mod pending_retirement;
+mod places;
 mod reorder;
 mod revert;
 mod untouched;
@@ -28,6 +29,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use crate::{
+    evidence::SwitchEvidence,
     mutations::{Mutation, is_mutated},
     name::{ConsumerName, CredentialName, RotationId, ScheduleName},
     process::{
@@ -105,6 +107,8 @@ pub struct Rotation {
     /// Set if the credential is a key ring.
     #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_4")]
     pub ring: Option<Box<RingProgress>>,
+    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_5")]
+    pub switch: Option<Box<SwitchEvidence>>,
 }
 
 impl Row for Rotation {
@@ -242,7 +246,7 @@ pub enum RotationStage {
     /// The target and the stores must be restored to the old version.
     Rollback,
     Quarantined,
-    /// Finished: the old version is proven to be refused.
+    /// Finished: the old version is ended. Its evidence says whether that is proven.
     Settled,
     Aborted,
     /// Verifiers must accept the candidate of a key ring. It follows `Install`, but stages are stored by position.

@@ -28,13 +28,7 @@ impl State {
         if let StepOutcome::Prepared { principal, .. } | StepOutcome::Reserved { principal } = outcome {
             self.check_candidate(&rotation, principal)?;
         }
-        let replaces_places = rotation.stage == RotationStage::Sever
-            || rotation.stage == RotationStage::Retire && rotation.ring.is_some();
-        if let StepOutcome::Observed { places, .. } = outcome {
-            self.record_place_statuses(&rotation, places);
-        } else if replaces_places && matches!(outcome, StepOutcome::Done { .. }) {
-            self.record_place_statuses(&rotation, &[]);
-        }
+        self.record_places(&mut rotation, outcome);
         let event = self.prevent_giving_up(&rotation, self.rotation_event_for(&rotation, outcome));
         let stage = rotation.stage;
         let Ok((mut next, mut completed)) =
@@ -46,7 +40,7 @@ impl State {
             );
         };
         let attempt = rotation.progress.attempt.take();
-        let awaits_quiet = event == RotationEvent::InUse && matches!(outcome, StepOutcome::Done { .. });
+        let awaits_quiet = event == RotationEvent::InUse && !matches!(outcome, StepOutcome::InUse { .. });
         if !awaits_quiet {
             self.record_outcome_in_history(&mut rotation, outcome);
         }
@@ -61,10 +55,9 @@ impl State {
             );
             rotation.progress.retry.after_cancelling(None)
         } else if awaits_quiet {
-            rotation
-                .progress
-                .retry
-                .reset_with_delay(self.now(), self.quiet_remaining(&rotation).min(caps::WATCH_INTERVAL))
+            rotation.progress.retry.reset_with_delay(self.now(), self.watch_pause(&rotation))
+        } else if let Some(pause) = outcome.repeat_after().filter(|_| event == RotationEvent::Unfinished) {
+            rotation.progress.retry.reset_with_delay(self.now(), pause)
         } else {
             self.rotation_retry(&rotation, outcome, next)
         }
@@ -105,6 +98,8 @@ impl State {
                 })
             }
             StepOutcome::Done { .. } => self.apply_stage_effects(rotation, stage),
+            StepOutcome::Observed { .. }
+                if stage == RotationStage::Verify && outcome.repeat_after().is_some() => {}
             StepOutcome::Observed { places, .. } => {
                 self.raise_inherited_login_findings(rotation, places);
                 self.apply_stage_effects(rotation, stage);
@@ -214,18 +209,19 @@ impl State {
     fn rotation_event_for(&self, rotation: &Rotation, outcome: &StepOutcome) -> RotationEvent {
         let is_last_attempt = |count: u32| count.saturating_add(1) >= rotation.policy.max_attempts;
         match outcome {
-            StepOutcome::Done { .. } if rotation.stage == RotationStage::Drain => {
-                if self.quiet_remaining(rotation) > Span(0) {
+            StepOutcome::Done { .. } | StepOutcome::Observed { .. }
+                if rotation.stage == RotationStage::Drain =>
+            {
+                if self.quiet_remaining(rotation) > Span(0) || self.awaits_first_use(rotation) {
                     RotationEvent::InUse
                 } else {
                     RotationEvent::Drained
                 }
             }
-            StepOutcome::Observed { .. }
-                if rotation.stage == RotationStage::ProveRefused && self.must_retry_retirement(rotation) =>
-            {
-                RotationEvent::PlaceUnreachable
+            StepOutcome::Observed { .. } if rotation.stage == RotationStage::ProveRefused => {
+                self.event_after_proof(rotation)
             }
+            StepOutcome::Observed { .. } if outcome.repeat_after().is_some() => RotationEvent::Unfinished,
             StepOutcome::Observed { .. } => RotationEvent::Done,
             StepOutcome::InUse { .. } => RotationEvent::InUse,
             StepOutcome::Unfinished(UnfinishedStep::Irreversible) => RotationEvent::Irreversible,
@@ -284,10 +280,11 @@ impl State {
         }
     }
 
-    /// Adds the outcome to the history. An identical `InUse` or `Unfinished` outcome is not repeated.
+    /// Adds the outcome to the history. An identical outcome of a step that goes on is not repeated.
     fn record_outcome_in_history(&self, rotation: &mut Rotation, outcome: &StepOutcome) {
         let note = outcome.to_string();
-        let is_repeat = matches!(outcome, StepOutcome::InUse { .. } | StepOutcome::Unfinished(_))
+        let is_repeat = (matches!(outcome, StepOutcome::InUse { .. } | StepOutcome::Unfinished(_))
+            || outcome.repeat_after().is_some())
             && rotation.history.last().is_some_and(|last| last.note == truncate_str(&note, caps::TEXT_BYTES));
         if !is_repeat {
             self.add_history_entry(rotation, note);

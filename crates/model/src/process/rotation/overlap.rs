@@ -13,8 +13,6 @@ use crate::{
     time::Span,
 };
 
-const ALL_SWITCHED_NOTE: &str = "every required consumer has moved";
-
 impl State {
     pub(crate) fn overlap_min_of(&self, credential: &CredentialName) -> Span {
         let schedule = self.index.schedule_of(credential).and_then(|name| self.schedules.get(name));
@@ -32,6 +30,22 @@ impl State {
     pub(super) fn quiet_remaining(&self, rotation: &Rotation) -> Span {
         let quiet = self.overlap_quiet_of(&rotation.credential);
         rotation.last_used.map_or(Span(0), |used_at| used_at.plus(quiet).since(self.now()))
+    }
+
+    /// The pause before the target is watched again, after it has shown no use of the old version.
+    pub(super) fn watch_pause(&self, rotation: &Rotation) -> Span {
+        if self.awaits_first_use(rotation) {
+            return self.first_use_pause(rotation);
+        }
+        self.quiet_remaining(rotation).min(caps::WATCH_INTERVAL)
+    }
+
+    fn all_acknowledged_note(&self, rotation: &Rotation) -> String {
+        // The history is part of the state, so lower levels keep the old text.
+        if !self.keeps_evidence() {
+            return "every required consumer has moved".to_owned();
+        }
+        format!("every required consumer has acknowledged{}", rotation.describe_acknowledgements())
     }
 
     /// What happens at `overlapMax`. A halted rollout never loses its old login, and an abort is not aborted again.
@@ -78,36 +92,16 @@ impl State {
         if has_no_consumers && !is_expired {
             return self.end_min_overlap(id);
         }
-        let is_used = !rotation.used_by.is_empty();
+        let is_used = !rotation.used_by.is_empty() || self.awaits_first_use(rotation);
         if missing.is_empty() && !has_no_consumers && !is_expired && self.can_detect_old_version_use(rotation)
         {
             return self.start_watching_old_version(id);
         }
         let (event, note) = match (missing.is_empty(), is_expired, self.overlap_end_of(rotation)) {
             (true, _, _) if has_no_consumers => (RotationEvent::Drained, "the overlap is over".to_owned()),
-            (true, _, _) if !is_used => (RotationEvent::Drained, ALL_SWITCHED_NOTE.to_owned()),
+            (true, _, _) if !is_used => (RotationEvent::Drained, self.all_acknowledged_note(rotation)),
             (false, false, _) => return self.end_min_overlap(id),
-            (_, _, policy) => {
-                let (event, verdict) = match policy {
-                    OverlapEndAction::Retire => {
-                        (RotationEvent::Drained, "retired all the same, as its policy says")
-                    }
-                    OverlapEndAction::Hold if policy == rotation.policy.on_overlap_end => {
-                        (RotationEvent::Held, "held for a decision, as its policy says")
-                    }
-                    OverlapEndAction::Hold => {
-                        (RotationEvent::Held, "held for a decision, to keep applications running")
-                    }
-                    OverlapEndAction::Abort => {
-                        (RotationEvent::AbortRequested, "rolled back, as its policy says")
-                    }
-                };
-                let reason = match missing.is_empty() {
-                    true => format!("overlap over while the old version is in use ({})", rotation.used_by),
-                    false => format!("overlap over without {}", missing.join(", ")),
-                };
-                (event, format!("{reason}: {verdict}"))
-            }
+            (_, _, action) => end_of_overlap(rotation, action, &missing),
         };
         let before = self.content_digest();
         let mut rotation = rotation.clone();
@@ -147,7 +141,8 @@ impl State {
         else {
             return;
         };
-        self.add_history_entry(&mut rotation, ALL_SWITCHED_NOTE.to_owned());
+        let note = self.all_acknowledged_note(&rotation);
+        self.add_history_entry(&mut rotation, note);
         (rotation.is_acknowledged, rotation.held_until) = (true, None);
         self.write_rotation(rotation);
     }
@@ -237,4 +232,26 @@ impl State {
             self.check_drain(id);
         }
     }
+}
+
+/// What happens to an overlap that has expired too early, and the note that says why.
+fn end_of_overlap(
+    rotation: &Rotation,
+    action: OverlapEndAction,
+    missing: &[String],
+) -> (RotationEvent, String) {
+    let (event, verdict) = match action {
+        OverlapEndAction::Retire => (RotationEvent::Drained, "retired all the same, as its policy says"),
+        OverlapEndAction::Hold if action == rotation.policy.on_overlap_end => {
+            (RotationEvent::Held, "held for a decision, as its policy says")
+        }
+        OverlapEndAction::Hold => (RotationEvent::Held, "held for a decision, to keep applications running"),
+        OverlapEndAction::Abort => (RotationEvent::AbortRequested, "rolled back, as its policy says"),
+    };
+    let reason = match (missing.is_empty(), rotation.used_by.as_str()) {
+        (true, "") => "overlap over, and no application has been seen with the new version".to_owned(),
+        (true, users) => format!("overlap over while the old version is in use ({users})"),
+        (false, _) => format!("overlap over without {}", missing.join(", ")),
+    };
+    (event, format!("{reason}: {verdict}"))
 }

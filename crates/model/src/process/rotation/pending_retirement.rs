@@ -1,5 +1,5 @@
-//! Pending retirements at unreachable places. The rotation continues, and a second rotation retries those places
-//! until they respond. Only one of the two runs at a time, because both change the same accounts.
+//! Retirements that are pending because a place is unreachable or a test is provisional. The rotation continues, and a
+//! second rotation completes them. Only one of the two runs at a time, because both change the same accounts.
 
 use crate::{
     State,
@@ -7,7 +7,7 @@ use crate::{
     process::{
         JobProcess as _,
         attempt::{Job, StepProgress},
-        rotation::{CompletedStages, Rotation, RotationOrder, RotationStage},
+        rotation::{CompletedStages, Rotation, RotationEvent, RotationOrder, RotationStage},
     },
     resource::credential::Version,
     time::Span,
@@ -23,22 +23,29 @@ impl State {
         version.state.is_live().then_some(number)
     }
 
-    /// Whether this is the follow-up rotation for pending retirements, and some places are still unreachable.
-    pub(in crate::process) fn must_retry_retirement(&self, rotation: &Rotation) -> bool {
-        self.is_follow_up_rotation(rotation) && self.versions_pending_retirement(rotation).next().is_some()
+    /// How a rotation goes on after its proof. Only the follow-up rotation waits for the pending retirements.
+    pub(super) fn event_after_proof(&self, rotation: &Rotation) -> RotationEvent {
+        if !self.is_follow_up_rotation(rotation)
+            || self.versions_pending_retirement(rotation).next().is_none()
+        {
+            RotationEvent::Done
+        } else if self.has_unreachable_places(rotation) {
+            RotationEvent::PlaceUnreachable
+        } else {
+            RotationEvent::Unfinished
+        }
     }
 
-    /// Hands the versions that could not be retired at every place to a follow-up rotation.
+    /// Hands the versions that are not yet proven refused at every place to a follow-up rotation.
     pub(in crate::process) fn schedule_pending_retirements(&mut self, rotation: &Rotation) {
-        let numbers: Vec<u32> = self.versions_pending_retirement(rotation).collect();
+        let numbers: Vec<u32> =
+            self.versions_pending_retirement(rotation).map(|version| version.number).collect();
         let Some(credential) = self.credentials.get(&rotation.credential).filter(|_| !numbers.is_empty())
         else {
             return;
         };
-        if let Some(mut existing) = credential.owed.and_then(|id| self.rotations.get(&id)).cloned() {
-            let additional = numbers.into_iter().filter(|number| !existing.retiring.contains(number));
-            existing.retiring.extend(additional.collect::<Vec<_>>());
-            return self.write_rotation(existing);
+        if let Some(existing) = credential.owed.and_then(|id| self.rotations.get(&id)).cloned() {
+            return self.extend_follow_up(existing, numbers);
         }
         self.counters.rotations += 1;
         let id = RotationId(self.counters.rotations);
@@ -64,12 +71,33 @@ impl State {
             reverting: None,
             is_closing_gate_connections: false,
             ring: rotation.ring.as_ref().map(|_| Box::default()),
+            switch: None,
             ..rotation.clone()
         };
-        follow_up.progress.retry =
-            follow_up.progress.retry.reset_with_delay(self.now(), super::outcomes::retire_backoff(1));
-        self.add_history_entry(&mut follow_up, format!("what {} could not end everywhere", rotation.id));
+        let provisional = self.versions_pending_retirement(rotation).flat_map(Version::provisional_places);
+        let pause = provisional.filter_map(|place| place.test.repeat_after).min();
+        let (pause, note) = match pause.filter(|_| !self.has_unreachable_places(rotation)) {
+            Some(pause) => {
+                follow_up.skip_to_proof();
+                (pause, format!("repeats the tests of {} until they are conclusive", rotation.id))
+            }
+            None => {
+                (super::outcomes::retire_backoff(1), format!("what {} could not end everywhere", rotation.id))
+            }
+        };
+        follow_up.progress.retry = follow_up.progress.retry.reset_with_delay(self.now(), pause);
+        self.add_history_entry(&mut follow_up, note);
         self.credentials.update(&rotation.credential, |row| row.owed = Some(id));
+        self.write_rotation(follow_up);
+    }
+
+    fn extend_follow_up(&mut self, mut follow_up: Rotation, mut numbers: Vec<u32>) {
+        numbers.retain(|number| !follow_up.retiring.contains(number));
+        // The result of a proof that is in flight would say nothing about these versions.
+        if self.keeps_evidence() && !numbers.is_empty() {
+            follow_up.progress.cancel_attempt();
+        }
+        follow_up.retiring.extend(numbers);
         self.write_rotation(follow_up);
     }
 
@@ -104,13 +132,23 @@ impl State {
             .is_some_and(|credential| credential.owed == Some(rotation.id))
     }
 
-    fn versions_pending_retirement(&self, rotation: &Rotation) -> impl Iterator<Item = u32> {
+    fn has_unreachable_places(&self, rotation: &Rotation) -> bool {
+        self.versions_pending_retirement(rotation).flat_map(Version::unreachable_places).next().is_some()
+    }
+
+    fn versions_pending_retirement(&self, rotation: &Rotation) -> impl Iterator<Item = &Version> {
         let version = |number: &u32| self.versions.get(&(rotation.credential.clone(), *number));
-        rotation
-            .retiring
-            .iter()
-            .filter_map(version)
-            .filter(|version| version.needs_cleanup())
-            .map(|version: &Version| version.number)
+        rotation.retiring.iter().filter_map(version).filter(|version| version.needs_cleanup())
+    }
+}
+
+impl Rotation {
+    /// Retiring again would close the sessions that the same user has opened with its next password.
+    fn skip_to_proof(&mut self) {
+        self.stage = RotationStage::ProveRefused;
+        self.completed_stages = self.completed_stages.with(RotationStage::Retire).with(RotationStage::Sever);
+        if let Some(ring) = &mut self.ring {
+            ring.is_dropped = true;
+        }
     }
 }

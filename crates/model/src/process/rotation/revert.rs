@@ -66,7 +66,7 @@ impl State {
         rotation.retiring.push(aborted);
         rotation.completed_stages =
             rotation.completed_stages.without(RotationStage::Rollback).with(RotationStage::Publish);
-        rotation.overlap_min = Span(0);
+        (rotation.overlap_min, rotation.switch) = (Span(0), None);
         (rotation.is_acknowledged, rotation.used_by, rotation.last_used) = (false, String::new(), None);
         self.reissue_certificates(rotation);
     }

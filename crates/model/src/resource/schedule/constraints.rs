@@ -152,7 +152,8 @@ impl State {
         self.credentials_at(target).into_iter().filter_map(|name| self.schedule_of(name)).collect()
     }
 
-    fn credentials_at(&self, target: &TargetName) -> BTreeSet<&CredentialName> {
+    #[must_use]
+    pub fn credentials_at(&self, target: &TargetName) -> BTreeSet<&CredentialName> {
         self.index.credentials_at(target).collect()
     }
 }

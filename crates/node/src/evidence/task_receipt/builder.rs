@@ -107,6 +107,7 @@ fn login_gaps(login: &LoginRecord) -> Vec<String> {
     let gap_at_place = |observation: &PlaceObservation| {
         let outcome = match observation.found {
             PlaceStatus::Refused => return None,
+            PlaceStatus::RefusedSoFar | PlaceStatus::NotProven => "was not proven refused",
             PlaceStatus::Works => "was still accepted",
             PlaceStatus::NotReached | PlaceStatus::CannotBeAsked => "was not tried",
         };

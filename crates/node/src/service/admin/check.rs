@@ -13,6 +13,7 @@ use model::{
     State,
     command::{LoginCheckResult, RecordLoginChecks, StoreCheckResult},
     level::Level,
+    name::TargetName,
     name::{CredentialName, TemplateName},
     process::attempt::Liveness,
     refusal::Code,
@@ -27,8 +28,9 @@ use workers::{
 use super::resource;
 use crate::error::CallError;
 use crate::service::call::ApiCall;
+use crate::service::revived_logins::{RevivalScope, check_ended_logins};
 use crate::service::target_survey;
-use crate::service::target_survey::SurveyDepth;
+use crate::service::target_survey::{SurveyDepth, SurveyError};
 use crate::task;
 use crate::task::access;
 
@@ -68,13 +70,8 @@ pub(crate) async fn check(call: &ApiCall, request: v1::CheckRequest) -> Result<v
         }
         workers::list_places(target_check.clone(), tools(), TIMEOUT).await.unwrap_or_default()
     };
-    let survey = async {
-        if kind != Kind::Target {
-            return Ok(());
-        }
-        let name = &target_check.target.name;
-        target_survey::survey_target(&call.context, name, SurveyDepth::Everything, TIMEOUT).await
-    };
+    let survey =
+        survey(call, &target_check.target.name, name.parse().ok().filter(|_| kind == Kind::Credential));
     let (places, survey_result, template_issues, preflight_result, store_report) = tokio::join!(
         places,
         survey,
@@ -104,6 +101,25 @@ pub(crate) async fn check(call: &ApiCall, request: v1::CheckRequest) -> Result<v
     }
     wire_issues.extend(store_report.issues.iter().map(issue_to_wire));
     Ok(v1::CheckResponse { obstacles: wire_issues, places: places.iter().map(place_to_wire).collect() })
+}
+
+/// Does now what the leader does periodically, for the whole target or for one credential.
+async fn survey(
+    call: &ApiCall,
+    target: &TargetName,
+    credential: Option<CredentialName>,
+) -> Result<(), SurveyError> {
+    let scope = credential.as_ref().map_or(RevivalScope::All, RevivalScope::Credential);
+    let accounts = async {
+        match credential {
+            Some(_) => Ok(()),
+            None => {
+                target_survey::survey_target(&call.context, target, SurveyDepth::Everything, TIMEOUT).await
+            }
+        }
+    };
+    let (accounts, ended) = tokio::join!(accounts, check_ended_logins(&call.context, target, scope, TIMEOUT));
+    accounts.and(ended)
 }
 
 /// Finds issues that prevent a target from granting leases their permissions, and roles that are too broad for

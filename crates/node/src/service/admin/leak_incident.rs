@@ -181,7 +181,7 @@ async fn propose_report(call: &ApiCall, state: &State, report: &ReportLeak) -> R
 /// Checks the permission that revoking `subject` directly would need.
 fn check_may_revoke(role: Role, subject: &LeakSubject) -> Result<(), CallError> {
     let action = match subject {
-        LeakSubject::Version(..) => Action::Revoke,
+        LeakSubject::Version(..) | LeakSubject::GatePassword(..) => Action::Revoke,
         LeakSubject::Grant(id) if id.is_lease() => Action::EndLease,
         LeakSubject::Grant(_) => Action::EndGrant,
         LeakSubject::Token { .. } => Action::ManageTokens,

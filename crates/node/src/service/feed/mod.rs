@@ -21,7 +21,9 @@ use std::{sync::Arc, time::Duration};
 use api::{FieldError, v1};
 pub(crate) use checkpoint::CheckpointCache;
 pub use checkpoint::sign_snapshot;
-use model::{access::token::Role, caps, command::ConsumerAck, name::ConsumerName, refusal::Code};
+use model::{
+    access::token::Role, caps, command::ConsumerAck, evidence::AckBasis, name::ConsumerName, refusal::Code,
+};
 pub use poll::PollOptions;
 pub(crate) use poll::PollResult;
 use tonic::{Request, Response, Status};
@@ -233,8 +235,10 @@ async fn acknowledge_events(
         let problem = format!("has {} bytes; the maximum is {}", request.detail.len(), caps::TEXT_BYTES);
         return Err(FieldError::new("detail", problem).with_code(Code::TooLong).into());
     }
+    let has_basis = request.stage() == v1::ReceiptStage::Enforced && call.local_state().keeps_evidence();
     let acknowledgement = ConsumerAck {
         consumer,
+        basis: if has_basis { AckBasis::from_detail(&request.detail) } else { AckBasis::Unstated },
         receipt: api::document::consumer::receipt(request.stage, request.detail)?,
         ranges: request.ranges.iter().map(|range| (range.first, range.last)).collect(),
     };

@@ -19,6 +19,7 @@ use super::{
     admit::check_name,
     review::{check_count, subscribed_credential},
 };
+use crate::keys::Keyring;
 use crate::service::call::ApiCall;
 
 /// How long a review waits for its commits. Its response may close sessions, which is more urgent.
@@ -34,13 +35,15 @@ pub(super) struct GateReports {
 impl GateReports {
     /// Ignores credentials and tasks that do not belong to the gate.
     pub(super) fn parse(
+        keys: &Keyring,
         state: &State,
         gate: &ConsumerName,
         request: &v1::ReviewRequest,
     ) -> Result<Self, FieldError> {
         check_count("uses", request.uses.len(), caps::MAX_LIST_ENTRIES)?;
         let counters = request.uses.iter().filter_map(|wire| parse_usage_report(state, gate, wire)).collect();
-        let passwords = request.fixed_passwords.as_ref().map(|wire| parse_password_report(state, gate, wire));
+        let passwords =
+            request.fixed_passwords.as_ref().map(|wire| parse_password_report(keys, state, gate, wire));
         Ok(Self {
             passwords: passwords.transpose()?,
             limit_usage: ReportLimitUse { gate: gate.clone(), counters },
@@ -99,6 +102,7 @@ impl GateReports {
 }
 
 fn parse_password_report(
+    keys: &Keyring,
     state: &State,
     gate: &ConsumerName,
     wire: &v1::FixedPasswordReport,
@@ -109,12 +113,19 @@ fn parse_password_report(
         check_name("listener", &password.listener, caps::NAME_BYTES)?;
         let fingerprint = password.fingerprint.as_slice().try_into();
         let fingerprint = fingerprint.map_err(|_| FieldError::new("fingerprint", "must be 16 bytes long"))?;
+        // A node that cannot open the key must still take the report, and the next review adds the fingerprint.
+        let digest = password.digest.as_slice().try_into().ok().filter(|_| state.keeps_evidence());
+        let lookup = digest.map(|digest| keys.fingerprint_of_digest(state, digest)).transpose();
+        let lookup =
+            lookup.inspect_err(|error| tracing::warn!(%error, "cannot fingerprint a gate's password"));
+        let lookup = lookup.unwrap_or_default().flatten();
         passwords.extend(subscribed_credential(state, gate, &password.credential).map(|credential| {
             ReportedPassword {
                 listener: password.listener.clone(),
                 credential: credential.name.clone(),
                 fingerprint,
                 is_refused: password.refused,
+                lookup,
             }
         }));
     }

@@ -58,7 +58,7 @@ pub(super) async fn review_sessions(
     let gate = caller_gate(call, &state)?;
     check_count("sessions", request.sessions.len(), caps::MAX_GATE_SESSIONS)?;
     check_count("credentials", request.credentials.len(), caps::MAX_LIST_ENTRIES)?;
-    let reports = GateReports::parse(&state, &gate, &request)?;
+    let reports = GateReports::parse(&call.context.keys, &state, &gate, &request)?;
     let state = reports.commit(call, state).await;
     let credentials: Vec<&Credential> =
         request.credentials.iter().filter_map(|name| subscribed_credential(&state, &gate, name)).collect();

@@ -116,8 +116,12 @@ fn grant_request() -> RequestGrant {
 fn operations() -> Vec<Command> {
     let reason = || "why".to_owned();
     let (id, grant) = (RotationId(7), GrantId(3));
-    let ack =
-        ConsumerAck { consumer: name("edge"), receipt: Receipt::Enforced, ranges: vec![(1, 3), (5, 5)] };
+    let ack = ConsumerAck {
+        basis: Default::default(),
+        consumer: name("edge"),
+        receipt: Receipt::Enforced,
+        ranges: vec![(1, 3), (5, 5)],
+    };
     vec![
         begin(Job::Rotation(id), Step::Install).into(),
         FinishAttempt { job: Job::Grant(grant), fence: 300, outcome: prepared_for("u"), begin_next_on: None }

@@ -203,7 +203,7 @@ impl Move {
         let rotation = state.rotations().get(&id).unwrap();
         let observation = |version: &u32, place: &str, found| VersionObservation {
             version: *version,
-            observation: PlaceObservation { place: place.into(), found, note: String::new() },
+            observation: PlaceObservation::new(place, found, ""),
         };
         let places = rotation.retiring.iter().chain(&rotation.to).flat_map(|version| {
             [
@@ -440,7 +440,7 @@ impl Move {
                 };
                 let ranges = vec![(first, if self.a.is_multiple_of(2) { first } else { last })];
                 AcknowledgeEvents {
-                    acks: vec![ConsumerAck { consumer: who(), receipt, ranges }],
+                    acks: vec![ConsumerAck { basis: Default::default(), consumer: who(), receipt, ranges }],
                     instances: if self.b < 128 { Vec::new() } else { vec![pick(&PODS, self.a).into()] },
                 }
                 .into()

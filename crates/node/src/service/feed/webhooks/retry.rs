@@ -5,6 +5,7 @@ use std::{collections::BTreeMap, sync::atomic::Ordering, time::Duration};
 use model::{
     State,
     command::{ChangeStream, ConsumerAck},
+    evidence::AckBasis,
     feed::{
         event::{Event, EventKind},
         receipt::Receipt,
@@ -162,7 +163,12 @@ impl PushSender {
     }
 
     async fn record_receipt(&self, receipt: Receipt) -> Result<(), CallError> {
-        let acknowledgement = ConsumerAck { consumer: self.consumer.clone(), receipt, ranges: Vec::new() };
+        let acknowledgement = ConsumerAck {
+            basis: AckBasis::Unstated,
+            consumer: self.consumer.clone(),
+            receipt,
+            ranges: Vec::new(),
+        };
         self.context.feed_batches.acknowledge(acknowledgement, String::new()).await.map(drop)
     }
 

@@ -13,6 +13,7 @@ use std::{
 use api::v1;
 use model::{
     command::{ChangeStream, ConsumerAck},
+    evidence::AckBasis,
     feed::receipt::Receipt,
     name::ConsumerName,
     resource::signals::{SignalsStream, StreamChange},
@@ -174,8 +175,12 @@ impl PushSender {
 
     async fn commit_receipts(&self, pending: Option<PendingReceipts>) -> Result<(), CallError> {
         let Some(PendingReceipts { receipt, first, last, .. }) = pending else { return Ok(()) };
-        let acknowledgement =
-            ConsumerAck { consumer: self.consumer.clone(), receipt, ranges: vec![(first, last)] };
+        let acknowledgement = ConsumerAck {
+            basis: AckBasis::Unstated,
+            consumer: self.consumer.clone(),
+            receipt,
+            ranges: vec![(first, last)],
+        };
         self.context.feed_batches.acknowledge(acknowledgement, String::new()).await?;
         self.committed_revision.store(last, Ordering::SeqCst);
         Ok(())

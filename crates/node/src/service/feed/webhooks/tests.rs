@@ -239,7 +239,8 @@ async fn failing_for(span: Span, status: u16) -> (TestNode, TestReceiver) {
     put_consumer(&node, &receiver, everything());
     hold_and_lift(&node);
     let receipt = Receipt::Undelivered { detail: "no answer".into() };
-    let answers = vec![ConsumerAck { consumer: partner(), receipt, ranges: Vec::new() }];
+    let answers =
+        vec![ConsumerAck { basis: Default::default(), consumer: partner(), receipt, ranges: Vec::new() }];
     apply(&node, AcknowledgeEvents { acks: answers, instances: Vec::new() });
     node.cluster.advance(span);
     (node, receiver)

@@ -46,7 +46,7 @@ reviewed_fields! {
     PutNotification { routes: kind params access settings; harmless: name owner repeat_every }
     NotificationSettings { routes: streams_audit; harmless: events selector }
     PutSchedule { routes: ; harmless: name credential timing jitter misfire policy settings job_wait }
-    ScheduleSettings { routes: ; harmless: overlap_min window stagger max_delay overlap_quiet windows }
+    ScheduleSettings { routes: ; harmless: overlap_min window stagger max_delay overlap_quiet windows require_use }
     Freeze { routes: ; harmless: name owner reason dates zone selector labels periods }
 }
 

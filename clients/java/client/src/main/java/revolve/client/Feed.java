@@ -95,9 +95,14 @@ final class Feed {
     }
 
     void acknowledge() throws InterruptedException {
+        acknowledge("");
+    }
+
+    /** Acknowledges the handled updates, and says what that rests on. */
+    void acknowledge(String basis) throws InterruptedException {
         while (!unacknowledged.isEmpty()) {
             var ranges = unacknowledged.subList(0, Math.min(unacknowledged.size(), PAGE_SIZE));
-            sendReceipt(Map.of("stage", "enforced", "ranges", List.copyOf(ranges)));
+            sendReceipt(Map.of("stage", "enforced", "ranges", List.copyOf(ranges), "detail", basis));
             ranges.clear();
         }
     }

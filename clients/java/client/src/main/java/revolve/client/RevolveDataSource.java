@@ -183,7 +183,7 @@ public class RevolveDataSource extends HikariDataSource {
             // An eviction misses a connection that HikariCP is still setting up.
             evictConnections();
         }
-        feed.acknowledge();
+        feed.acknowledge("pool-closed");
     }
 
     private void evictConnections() {

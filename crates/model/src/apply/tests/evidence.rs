@@ -1,0 +1,190 @@
+//! Provisional refusals, acknowledgements that rest on little, and users that can log in again.
+
+use super::{
+    findings::finding_objects,
+    machine::{Machine, consumer, name, overlapping, revoke, schedule},
+};
+use crate::{
+    caps,
+    command::{AbortRotation, AcknowledgeEvents, ConsumerAck, PutSchedule, RaiseLevel, Receipt},
+    evidence::{AckBasis, PlaceTest, RecordRevivedLogins, RefusalControl},
+    feed::event::{ReasonCode, RevocationSubject},
+    finding::Kind,
+    level::Level,
+    name::RotationId,
+    outcome::CommandEffect,
+    process::{
+        attempt::{Job, PlaceObservation, PlaceStatus, Step, StepOutcome, VersionObservation},
+        rotation::RotationStage,
+    },
+    resource::{credential::VersionState, schedule::ScheduleSettings},
+    time::Span,
+};
+
+const RENEWAL: [Step; 4] = [Step::Prepare, Step::Install, Step::Verify, Step::Publish];
+const PAUSE: Span = Span::seconds(30);
+
+fn at_newest_level(mut machine: Machine) -> Machine {
+    machine.ok(RaiseLevel { to: Level::NEWEST });
+    machine
+}
+
+fn observed(version: u32, status: PlaceStatus, repeat_after: Option<Span>) -> StepOutcome {
+    let test =
+        PlaceTest { repeat_after, control: Some(RefusalControl::AcceptsCurrent), ..PlaceTest::default() };
+    let observation = PlaceObservation { test, ..PlaceObservation::new("", status, "10.0.0.7") };
+    StepOutcome::Observed { note: String::new(), places: vec![VersionObservation { version, observation }] }
+}
+
+fn compromise(machine: &mut Machine) -> RotationId {
+    machine.ok(revoke(RevocationSubject::Credential(name("orders-db")), ReasonCode::KeyCompromise));
+    let id = machine.credential().rotation.unwrap();
+    machine.perform(id, &[Step::Retire, Step::Sever]);
+    id
+}
+
+#[test]
+fn a_provisional_refusal_is_repeated_and_does_not_delay_the_replacement() {
+    let mut machine = at_newest_level(Machine::with_credential(overlapping()));
+    let id = compromise(&mut machine);
+    let so_far = observed(1, PlaceStatus::RefusedSoFar, Some(PAUSE));
+    machine.attempt(Job::Rotation(id), Step::ProveRefused, so_far.clone());
+    machine.perform(id, &RENEWAL);
+    assert_eq!(machine.credential().current, Some(2));
+    assert!(machine.version(1).is_refused_so_far() && machine.version(1).refused.is_none());
+    assert_eq!(finding_objects(&machine, Kind::EndOutstanding), [""; 0]);
+
+    let (follow_up, first_test) = (machine.credential().owed.unwrap(), machine.now);
+    assert_eq!(machine.rotation(follow_up).progress.retry.not_before, machine.now.plus(PAUSE));
+    machine.wait_for_retry(follow_up);
+    machine.attempt(Job::Rotation(follow_up), Step::ProveRefused, so_far);
+    assert_eq!(machine.version(1).places[0].test.steady_since, Some(first_test));
+
+    machine.wait_for_retry(follow_up);
+    let accepted = observed(1, PlaceStatus::Works, Some(PAUSE));
+    machine.attempt(Job::Rotation(follow_up), Step::ProveRefused, accepted);
+    assert!(!machine.version(1).is_refused_so_far());
+    assert_eq!(machine.version(1).places[0].test.steady_since, Some(machine.now));
+
+    machine.wait_for_retry(follow_up);
+    machine.attempt(Job::Rotation(follow_up), Step::ProveRefused, observed(1, PlaceStatus::Refused, None));
+    let version = machine.version(1);
+    assert_eq!((version.state, version.refused), (VersionState::Destroyed, Some(machine.now)));
+    assert_eq!(machine.credential().owed, None);
+}
+
+#[test]
+fn a_refusal_without_a_control_is_no_proof() {
+    let mut machine = at_newest_level(Machine::with_credential(overlapping()));
+    let id = compromise(&mut machine);
+    machine.attempt(Job::Rotation(id), Step::ProveRefused, observed(1, PlaceStatus::NotProven, None));
+    let version = machine.version(1);
+    assert_eq!((version.state, version.refused), (VersionState::Destroyed, None));
+}
+
+/// Publishes version 2, which the only required consumer acknowledges on this basis.
+fn acknowledged(require_use: bool, basis: AckBasis) -> (Machine, RotationId) {
+    let mut machine = at_newest_level(Machine::alternating());
+    let settings = ScheduleSettings { require_use, ..ScheduleSettings::default() };
+    machine.ok(PutSchedule { settings, ..schedule("nightly", "orders-db") });
+    machine.ok(consumer("shop", true));
+    let id = publish_and_acknowledge(&mut machine, basis);
+    (machine, id)
+}
+
+fn publish_and_acknowledge(machine: &mut Machine, basis: AckBasis) -> RotationId {
+    let id = machine.trigger();
+    machine.perform(id, &RENEWAL);
+    machine.deliver("shop");
+    let revision = machine.rotation(id).published_revision.unwrap();
+    let ranges = vec![(revision, revision)];
+    let ack = ConsumerAck { basis, consumer: name("shop"), receipt: Receipt::Enforced, ranges };
+    machine.ok_by("shop", AcknowledgeEvents { acks: vec![ack], instances: Vec::new() });
+    id
+}
+
+fn search(machine: &mut Machine, id: RotationId, status: PlaceStatus) {
+    machine.wait_for_retry(id);
+    machine.attempt(Job::Rotation(id), Step::Watch, observed(2, status, None));
+}
+
+#[test]
+fn staying_alive_does_not_end_the_old_login_until_a_delivered_one_is_seen_in_use() {
+    let (mut machine, id) = acknowledged(true, AckBasis::ProcessAlive);
+    search(&mut machine, id, PlaceStatus::NotProven);
+    assert_eq!(machine.state.first_use_advice(&machine.rotation(id)), None);
+    machine.wait(caps::FIRST_USE_SEARCH.plus(Span::days(2)));
+    search(&mut machine, id, PlaceStatus::NotProven);
+    assert_eq!(machine.stage(id), RotationStage::Drain, "not even the longest overlap ends it");
+    let advice = machine.state.first_use_advice(&machine.rotation(id)).unwrap();
+    assert!(advice.contains("revolve revoke orders-db@1"), "{advice}");
+
+    search(&mut machine, id, PlaceStatus::Works);
+    machine.run(id);
+    assert_eq!(machine.stage(id), RotationStage::Settled);
+    let next = publish_and_acknowledge(&mut machine, AckBasis::ProcessAlive);
+    assert!(!machine.state.awaits_first_use(&machine.rotation(next)), "the application is known now");
+}
+
+#[test]
+fn the_old_login_is_not_kept_for_a_check_an_existing_schedule_or_a_target_that_shows_no_use() {
+    for (require_use, basis) in [(true, AckBasis::CheckPassed), (false, AckBasis::ProcessAlive)] {
+        let (machine, id) = acknowledged(require_use, basis);
+        assert!(!machine.state.awaits_first_use(&machine.rotation(id)));
+        assert_eq!(machine.state.is_switch_in_doubt(&machine.rotation(id)), basis.is_weak());
+    }
+    let (mut machine, id) = acknowledged(true, AckBasis::PortListening);
+    assert!(machine.state.awaits_first_use(&machine.rotation(id)));
+    machine.run(id);
+    assert_eq!(machine.stage(id), RotationStage::Settled);
+}
+
+#[test]
+fn a_rotation_that_waits_for_use_can_be_aborted_or_ended_by_a_revocation() {
+    let (mut machine, id) = acknowledged(true, AckBasis::ProcessAlive);
+    search(&mut machine, id, PlaceStatus::NotProven);
+    machine.ok(revoke(RevocationSubject::Version(name("orders-db"), 1), ReasonCode::Superseded));
+    machine.run(id);
+    assert_eq!((machine.stage(id), machine.credential().current), (RotationStage::Settled, Some(2)));
+
+    let (mut machine, id) = acknowledged(true, AckBasis::ProcessAlive);
+    search(&mut machine, id, PlaceStatus::NotProven);
+    machine.ok(AbortRotation { id, reason: "the application ignores it".into() });
+    assert_eq!(machine.credential().current, Some(1));
+    assert!(!machine.state.awaits_first_use(&machine.rotation(id)));
+}
+
+fn report_revival(machine: &Machine) -> RecordRevivedLogins {
+    RecordRevivedLogins { logins: machine.state.ended_logins_of(&machine.credential()) }
+}
+
+#[test]
+fn a_user_that_is_enabled_again_loses_its_proof_and_is_ended_again() {
+    let mut machine = at_newest_level(Machine::alternating());
+    let id = machine.trigger();
+    machine.run(id);
+    assert!(machine.version(1).refused.is_some());
+
+    let report = report_revival(&machine);
+    assert_eq!(Vec::from_iter(report.logins.iter().map(|login| &login.principal)), ["orders_a"]);
+    machine.ok_by("system", report.clone());
+    assert!(machine.version(1).is_revived() && machine.version(1).refused.is_none());
+    assert_eq!(finding_objects(&machine, Kind::EndOutstanding), ["credential/orders-db/orders_a/enabled"]);
+    assert_eq!(machine.ok_by("system", report), CommandEffect::Unchanged);
+
+    let again = machine.credential().rotation.unwrap();
+    assert_eq!(machine.run(again), [Step::Retire, Step::Sever, Step::ProveRefused]);
+    assert_eq!((machine.version_state(1), machine.credential().current), (VersionState::Destroyed, Some(2)));
+}
+
+#[test]
+fn a_late_report_does_not_end_a_user_that_a_rotation_has_taken_up_again() {
+    let mut machine = at_newest_level(Machine::alternating());
+    let id = machine.trigger();
+    machine.run(id);
+    let report = report_revival(&machine);
+    let next = machine.trigger();
+    machine.perform(next, &[Step::Prepare, Step::Install]);
+    assert_eq!(machine.ok_by("system", report), CommandEffect::Unchanged);
+    assert!(machine.version(1).refused.is_some());
+}

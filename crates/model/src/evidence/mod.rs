@@ -1,0 +1,111 @@
+//! The evidence behind the claims that a value is refused and that consumers have switched.
+//!
+//! - A refusal counts only with a [`RefusalControl`]: a sign that the same test can also succeed.
+//! - Where a target needs time to spread a change, a test is repeated until its results are steady.
+//! - A user that can log in again after its proof is disabled again (`revival`).
+//! - An acknowledgement says what it rests on, and the new login is looked for at the target (`switch`).
+//!
+//! Workers judge each test. This module stores their results, from feature level 5 on.
+
+mod revival;
+mod switch;
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+pub use self::{
+    revival::{EndedLogin, RecordRevivedLogins},
+    switch::{AckBasis, SwitchEvidence, UseCheck, UseCheckResult},
+};
+use crate::{
+    State,
+    level::Level,
+    process::attempt::{Liveness, PlaceObservation, PlaceStatus},
+    resource::credential::Version,
+    time::{Span, Time},
+};
+
+/// The details of the latest test at a place. The default is a test that an earlier release recorded.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PlaceTest {
+    /// When the result was recorded.
+    pub at: Option<Time>,
+    /// Since when every test has had this result.
+    pub steady_since: Option<Time>,
+    pub control: Option<RefusalControl>,
+    /// Set while the result is provisional: how long to wait before the next test.
+    pub repeat_after: Option<Span>,
+}
+
+/// Why a refusal means something.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum RefusalControl {
+    /// The same test accepted the value that stays in use.
+    AcceptsCurrent,
+    /// The same test accepted this value at that time.
+    AcceptedBefore(Time),
+    /// The result is a statement of the issuer, which needs no control.
+    IssuerStatement,
+}
+
+/// What is known about a version in addition to its latest tests.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct VersionEvidence {
+    /// When each place last accepted the version. It is kept from the retirement until the proof.
+    pub accepted: BTreeMap<String, Time>,
+    /// When the target was first told to end it, from which the target's delay counts.
+    pub retired: Option<Time>,
+    /// When the target first showed an application using it.
+    pub seen_in_use: Option<Time>,
+    /// When its user or key was last found enabled again after the proof.
+    pub revived: Option<Time>,
+}
+
+impl Version {
+    pub(crate) fn evidence_mut(&mut self) -> &mut VersionEvidence {
+        self.evidence.get_or_insert_default()
+    }
+
+    /// The places where the test is provisional, and is going to be repeated.
+    pub fn provisional_places(&self) -> impl Iterator<Item = &PlaceObservation> {
+        self.places.iter().filter(|place| place.test.repeat_after.is_some())
+    }
+
+    /// Whether every place has refused the version, and only the target's delay keeps that from being final.
+    #[must_use]
+    pub fn is_refused_so_far(&self) -> bool {
+        let has = |status| self.places.iter().filter(|place| place.found == status).count();
+        has(PlaceStatus::RefusedSoFar) > 0
+            && has(PlaceStatus::RefusedSoFar) + has(PlaceStatus::Refused) == self.places.len()
+    }
+}
+
+impl State {
+    /// Whether the cluster stores the evidence of this module.
+    #[must_use]
+    pub fn keeps_evidence(&self) -> bool {
+        self.level() >= Level::FIFTH
+    }
+
+    /// When each place last accepted a version. The empty name stands for a target that is a single place.
+    #[must_use]
+    pub fn acceptances_of(&self, version: &Version) -> BTreeMap<String, Time> {
+        let mut accepted = version.evidence.as_ref().map(|known| known.accepted.clone()).unwrap_or_default();
+        let name = &version.credential;
+        // Keys and certificates are verified even if no place has seen them.
+        if !self.is_key_ring(name) && !self.is_certificate(name) {
+            // Below level 5, the test just before the retirement cannot be stored.
+            let check = self.login_checks.get(&(name.clone(), version.number));
+            let check = check.filter(|check| check.found == Liveness::Live && !self.keeps_evidence());
+            if let Some(at) = version.verified.max(check.map(|check| check.at)) {
+                accepted.entry(String::new()).or_insert(at);
+            }
+        }
+        let working = version.places.iter().filter(|place| place.found == PlaceStatus::Works);
+        accepted.extend(
+            working.filter_map(|place| Some((place.place.clone(), place.test.at.or(version.verified)?))),
+        );
+        accepted
+    }
+}

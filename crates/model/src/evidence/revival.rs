@@ -1,0 +1,172 @@
+//! Users and keys that work again after their end, for example because a database was restored. Their values are erased,
+//! so the target is asked which of them are enabled.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use super::PlaceTest;
+use crate::{
+    State,
+    apply::{Apply, check},
+    caps,
+    finding::Kind,
+    level::Level,
+    name::CredentialName,
+    outcome::{CommandEffect, CommandOutcome},
+    process::{
+        attempt::{PlaceObservation, PlaceStatus},
+        rotation::{Rotation, RotationCause, RotationOrder},
+    },
+    resource::credential::{Credential, Version, VersionState},
+};
+
+/// A user that a rotation has disabled, or a key that it has deleted.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EndedLogin {
+    pub credential: CredentialName,
+    /// The last version that had this principal.
+    pub version: u32,
+    pub principal: String,
+}
+
+impl From<&Version> for EndedLogin {
+    fn from(version: &Version) -> Self {
+        Self {
+            credential: version.credential.clone(),
+            version: version.number,
+            principal: version.principal.clone(),
+        }
+    }
+}
+
+/// Reports ended logins that the target shows as enabled.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RecordRevivedLogins {
+    pub logins: Vec<EndedLogin>,
+}
+
+impl Apply for RecordRevivedLogins {
+    const SINCE: Level = Level::FIFTH;
+
+    fn object(&self) -> String {
+        match self.logins.first() {
+            Some(login) => format!("credential/{}", login.credential),
+            None => "cluster".to_owned(),
+        }
+    }
+
+    fn detail(&self) -> String {
+        let names = self.logins.iter().map(|login| format!("{}@{}", login.credential, login.version));
+        format!("enabled again: {}", names.collect::<Vec<_>>().join(", "))
+    }
+
+    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+        check::max_count("logins", self.logins.len(), caps::MAX_LIST_ENTRIES)?;
+        state.check_restore_confirmed("nothing is disabled")?;
+        // A rotation may have given the user a new password since the target was asked.
+        let revived: Vec<_> = self.logins.iter().filter(|login| state.is_revival_news(login)).collect();
+        for login in &revived {
+            state.end_again(login);
+        }
+        Ok(if revived.is_empty() { CommandEffect::Unchanged } else { CommandEffect::Changed })
+    }
+}
+
+impl Version {
+    /// Whether the version was found enabled again, and has yet to be ended a second time.
+    #[must_use]
+    pub fn is_revived(&self) -> bool {
+        self.state == VersionState::Revoked
+            && self.evidence.as_ref().is_some_and(|known| known.revived.is_some())
+    }
+}
+
+impl State {
+    /// The users and keys of a credential that must stay disabled.
+    #[must_use]
+    pub fn ended_logins_of(&self, credential: &Credential) -> Vec<EndedLogin> {
+        let is_testable = self.targets.get(&credential.target).is_some_and(|target| {
+            !target.is_manual() && !target.profile().has_key_ring && !target.profile().is_certificate
+        });
+        let (users, mut seen) = (credential.strategy.usernames(), BTreeSet::new());
+        let newest_first = self.versions_of(&credential.name).rev().filter(|_| is_testable);
+        let ended = newest_first.filter(|version| seen.insert(&version.principal)).filter(|version| {
+            // A deleted key may stay listed for a while, so only one that was proven refused counts.
+            let was_ended = match users.contains(&version.principal.as_str()) {
+                true => version.revoked_revision.is_some(),
+                false => {
+                    version.refused.is_some()
+                        || version.places.iter().any(|place| place.found == PlaceStatus::Works)
+                }
+            };
+            version.state == VersionState::Destroyed && was_ended
+        });
+        ended.map(EndedLogin::from).collect()
+    }
+
+    /// Whether reporting that this login is enabled would change anything.
+    #[must_use]
+    pub fn is_revival_news(&self, login: &EndedLogin) -> bool {
+        let Some(credential) = self.credentials.get(&login.credential) else { return false };
+        let is_reported = |object: &str| self.recorded_finding(Kind::EndOutstanding, object).is_some();
+        self.ended_logins_of(credential).contains(login)
+            // Revolve has already reported that it cannot disable this user.
+            && !is_reported(&format!("credential/{}/{}", login.credential, login.principal))
+            && (credential.rotation.is_none() || !is_reported(&revival_object(login)))
+    }
+
+    /// Withdraws the proofs of the login's versions, because any of their values may be the one that came back. The login is
+    /// ended at once, unless an open rotation may be about to use it. It is then reported again after that rotation.
+    fn end_again(&mut self, login: &EndedLogin) {
+        let Some(credential) = self.credentials.get(&login.credential).cloned() else { return };
+        let (name, principal, now) = (&credential.name, &login.principal, self.now());
+        let text = format!(
+            "`{principal}` was enabled again at `{}` after Revolve had ended it, so a former value of `{name}` may have worked. \
+             Revolve ends it again. Find out what enabled it, such as a restore or a database operator",
+            credential.target
+        );
+        let identity = Some(&credential.identity);
+        self.record_finding_at(
+            &credential.target,
+            identity,
+            Kind::EndOutstanding,
+            &revival_object(login),
+            text,
+        );
+        let versions = self.versions_of(name).filter(|version| {
+            version.principal == *principal
+                && version.state == VersionState::Destroyed
+                && version.revoked_revision.is_some()
+        });
+        let numbers: Vec<u32> = versions.map(|version| version.number).collect();
+        let enabled = PlaceObservation {
+            test: PlaceTest { at: Some(now), ..PlaceTest::default() },
+            ..PlaceObservation::new(
+                "",
+                PlaceStatus::Works,
+                format!("the target lists `{principal}` as enabled again"),
+            )
+        };
+        for number in &numbers {
+            self.versions.update(&(name.clone(), *number), |version| {
+                (version.refused, version.places) = (None, vec![enabled.clone()]);
+                let evidence = version.evidence_mut();
+                (evidence.revived, evidence.retired) = (Some(now), None);
+                if credential.rotation.is_none() {
+                    version.state = VersionState::Revoked;
+                }
+            });
+        }
+        if credential.rotation.is_none() {
+            let policy = self.rotation_policy_of(name);
+            let id = self.start_rotation(name, RotationCause::Revoked, RotationOrder::RevokeOnly, policy);
+            let Some(rotation) = self.rotations.get(&id).cloned() else { return };
+            self.write_rotation(Rotation { from: None, retiring: numbers, ..rotation });
+        }
+    }
+}
+
+fn revival_object(login: &EndedLogin) -> String {
+    format!("credential/{}/{}/enabled", login.credential, login.principal)
+}

@@ -1,0 +1,232 @@
+//! What shows that consumers have switched: the basis of each acknowledgement, and the use that the target reports.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    State, caps,
+    name::{ConsumerName, CredentialName},
+    process::{
+        attempt::{PlaceStatus, StepOutcome},
+        rotation::{Rotation, RotationStage},
+    },
+    resource::consumer::Consumer,
+    time::{Span, Time},
+};
+
+/// How many acknowledgements a rotation keeps. The weakest stay.
+const MAX_KEPT_ACKNOWLEDGEMENTS: usize = 16;
+/// How many of them one entry of the history names.
+const MAX_NAMED_ACKNOWLEDGEMENTS: usize = 3;
+
+/// What an acknowledgement rests on, the weakest first.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum AckBasis {
+    GraceElapsed,
+    ProcessAlive,
+    PortListening,
+    #[default]
+    Unstated,
+    CheckPassed,
+    PoolClosed,
+}
+
+impl AckBasis {
+    crate::enum_names! {
+        GraceElapsed = "grace-elapsed",
+        ProcessAlive = "process-alive",
+        PortListening = "port-listening",
+        Unstated = "unstated",
+        CheckPassed = "check-passed",
+        PoolClosed = "pool-closed",
+    }
+
+    /// Reads the `detail` of an acknowledgement. Released clients may send any text there.
+    #[must_use]
+    pub fn from_detail(detail: &str) -> Self {
+        Self::ALL.into_iter().find(|basis| basis.as_str() == detail).unwrap_or_default()
+    }
+
+    #[must_use]
+    pub const fn describe(self) -> &'static str {
+        match self {
+            Self::GraceElapsed => "only its grace period passed",
+            Self::ProcessAlive => "only its process stayed alive",
+            Self::PortListening => "it listens on its ports again",
+            Self::Unstated => "it did not say what that rests on",
+            Self::CheckPassed => "its check passed",
+            Self::PoolClosed => "its pool closed the old connections",
+        }
+    }
+
+    /// Whether an application that ignores the new value would be acknowledged in the same way.
+    #[must_use]
+    pub fn is_weak(self) -> bool {
+        self < Self::Unstated
+    }
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SwitchEvidence {
+    /// The latest acknowledgement of required consumers.
+    pub acknowledgements: BTreeMap<ConsumerName, (AckBasis, Time)>,
+    pub use_check: Option<UseCheck>,
+}
+
+/// The search for the new version among the target's sessions.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UseCheck {
+    pub began: Time,
+    pub at: Time,
+    pub result: UseCheckResult,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum UseCheckResult {
+    /// Describes the clients.
+    Seen(String),
+    NotSeen,
+    /// The target cannot tell who uses the new version.
+    Unsupported,
+}
+
+impl Rotation {
+    pub fn acknowledgements(&self) -> impl Iterator<Item = (&ConsumerName, AckBasis, Time)> {
+        let all = self.switch.iter().flat_map(|switch| &switch.acknowledgements);
+        all.map(|(consumer, (basis, at))| (consumer, *basis, *at))
+    }
+
+    #[must_use]
+    pub fn use_check(&self) -> Option<&UseCheck> {
+        self.switch.as_ref()?.use_check.as_ref()
+    }
+
+    /// Returns a message suffix with the basis of the acknowledgements that state one.
+    pub(crate) fn describe_acknowledgements(&self) -> String {
+        let mut stated: Vec<_> =
+            self.acknowledgements().filter(|(_, basis, _)| *basis != AckBasis::Unstated).collect();
+        stated.sort_by_key(|(_, basis, _)| *basis);
+        let named = stated.iter().take(MAX_NAMED_ACKNOWLEDGEMENTS);
+        named
+            .map(|(consumer, basis, _)| format!("; {consumer}: {}", basis.describe()))
+            .collect::<Vec<_>>()
+            .concat()
+    }
+}
+
+impl State {
+    /// Whether the target has ever shown an application with a login that a rotation created.
+    #[must_use]
+    pub fn was_seen_in_use(&self, credential: &CredentialName) -> bool {
+        let mut evidence = self.versions_of(credential).rev().filter_map(|version| version.evidence.as_ref());
+        evidence.any(|evidence| evidence.seen_in_use.is_some())
+    }
+
+    /// Whether the application may ignore what Revolve delivers, although the target could show that it does not.
+    #[must_use]
+    pub fn is_switch_in_doubt(&self, rotation: &Rotation) -> bool {
+        rotation.acknowledgements().any(|(_, basis, _)| basis.is_weak())
+            && rotation.use_check().is_none_or(|check| check.result == UseCheckResult::NotSeen)
+            && rotation.reverting.is_none()
+            && rotation.ring.is_none()
+            && self.credentials.get(&rotation.credential).is_some_and(|row| row.strategy.has_overlap())
+            && !self.was_seen_in_use(&rotation.credential)
+    }
+
+    /// Whether the old version is kept until the new one is seen in use.
+    #[must_use]
+    pub fn awaits_first_use(&self, rotation: &Rotation) -> bool {
+        rotation.stage == RotationStage::Drain
+            && self.schedule_of(&rotation.credential).is_some_and(|schedule| schedule.settings.require_use)
+            && self.is_switch_in_doubt(rotation)
+    }
+
+    /// Explains why the old version is kept and how to go on, once the first search for the new version has ended.
+    #[must_use]
+    pub fn first_use_advice(&self, rotation: &Rotation) -> Option<String> {
+        let check =
+            rotation.use_check().filter(|_| rotation.is_acknowledged && self.awaits_first_use(rotation))?;
+        let (id, name, old) = (rotation.id, &rotation.credential, rotation.from?);
+        (check.at.since(check.began) >= caps::FIRST_USE_SEARCH).then(||         format!(
+            "no application has been seen with the new login of `{name}`, so the old login keeps working. Make sure that the \
+             application reads the login that Revolve delivers, and send it some requests; the rotation then continues. Or run \
+             it with a `--check`, end the old login with `revolve revoke {name}@{old} --reason-code superseded`, or go back \
+             with `revolve rotation abort {id} --reason REASON`"
+        ))
+    }
+
+    /// The pause before the next search. There is none at first, so that no short session is missed.
+    pub(crate) fn first_use_pause(&self, rotation: &Rotation) -> Span {
+        let searched = rotation.use_check().map_or(Span(0), |check| self.now().since(check.began));
+        Span(searched.0.saturating_sub(caps::FIRST_USE_SEARCH.0) / 50).min(caps::WATCH_INTERVAL)
+    }
+
+    /// Whether nothing has ever read the consumer's feed or one of its credentials under its name.
+    #[must_use]
+    pub fn has_never_connected(&self, consumer: &Consumer) -> bool {
+        let has_read = |name: &CredentialName| {
+            let activity =
+                self.credentials.get(name).and_then(|row| self.identity_activities.get(&row.identity));
+            activity.is_some_and(|activity| activity.readers.get(name) == Some(&consumer.name))
+        };
+        !consumer.channel.has_server_cursor()
+            && consumer.last_answer.is_none()
+            && consumer.delivered <= consumer.since
+            && self.running_instances(&consumer.name).next().is_none()
+            && !consumer.subscription.credentials.iter().any(has_read)
+    }
+
+    /// Records what a consumer's acknowledgement of the credential's new version rests on.
+    pub(crate) fn record_ack_basis(
+        &mut self,
+        (revision, credential): (u64, &CredentialName),
+        consumer: &ConsumerName,
+        basis: AckBasis,
+    ) {
+        let open = self.credentials.get(credential).and_then(|row| self.rotations.get(&row.rotation?));
+        let Some(rotation) = open.filter(|rotation| rotation.published_revision == Some(revision)) else {
+            return;
+        };
+        let (id, now) = (rotation.id, self.now());
+        let strongest = rotation.acknowledgements().map(|(name, basis, _)| (basis, name.clone())).max();
+        let is_full = rotation.acknowledgements().filter(|(name, ..)| *name != consumer).count()
+            >= MAX_KEPT_ACKNOWLEDGEMENTS;
+        let displaced = strongest.filter(|_| is_full);
+        if displaced.as_ref().is_some_and(|(strongest, _)| *strongest <= basis) {
+            return;
+        }
+        self.rotations.update(&id, |rotation| {
+            let kept = &mut rotation.switch.get_or_insert_default().acknowledgements;
+            if let Some((_, name)) = displaced {
+                kept.remove(&name);
+            }
+            kept.insert(consumer.clone(), (basis, now));
+        });
+    }
+
+    /// Records what the step `watch` has found out about the new version.
+    pub(crate) fn record_use_check(&mut self, rotation: &mut Rotation, outcome: &StepOutcome) {
+        let result = if let StepOutcome::Observed { places, .. } = outcome {
+            let seen = places.iter().find(|place| place.observation.found == PlaceStatus::Works);
+            seen.map_or(UseCheckResult::NotSeen, |place| {
+                UseCheckResult::Seen(place.observation.truncated().note)
+            })
+        } else if matches!(outcome, StepOutcome::Done { .. }) {
+            UseCheckResult::Unsupported
+        } else {
+            return;
+        };
+        let earlier = rotation.use_check();
+        if earlier.is_some_and(|check| matches!(check.result, UseCheckResult::Seen(_))) {
+            return;
+        }
+        let (began, now) = (earlier.map_or(self.now(), |check| check.began), self.now());
+        if matches!(result, UseCheckResult::Seen(_)) {
+            self.update_versions(rotation, rotation.to, |version| {
+                version.evidence_mut().seen_in_use.get_or_insert(now);
+            });
+        }
+        rotation.switch.get_or_insert_default().use_check = Some(UseCheck { began, at: now, result });
+    }
+}

@@ -1,0 +1,114 @@
+//! Stores what a rotation's steps have found at each place of the target.
+
+use super::{Rotation, RotationOrder, RotationStage};
+use crate::{
+    State, caps,
+    evidence::RefusalControl,
+    process::attempt::{PlaceObservation, PlaceStatus, StepOutcome, VersionObservation},
+    time::Time,
+};
+
+impl State {
+    pub(super) fn record_places(&mut self, rotation: &mut Rotation, outcome: &StepOutcome) {
+        let (stage, keeps_evidence) = (rotation.stage, self.keeps_evidence());
+        if stage == RotationStage::Drain {
+            if keeps_evidence {
+                self.record_use_check(rotation, outcome);
+            }
+        } else if let StepOutcome::Observed { places, .. } = outcome {
+            self.record_place_statuses(rotation, places);
+        } else if matches!(outcome, StepOutcome::Done { .. })
+            && (stage == RotationStage::Sever || stage == RotationStage::Retire && rotation.ring.is_some())
+        {
+            self.record_place_statuses(rotation, &[]);
+        } else if keeps_evidence
+            && (stage == RotationStage::Verify || matches!(outcome, StepOutcome::StillLive { .. }))
+        {
+            // Any other result ends a series of tests that agreed.
+            self.update_versions(rotation, tested_versions(rotation), |version| {
+                version.places.retain(|place| place.test.repeat_after.is_none());
+            });
+        }
+    }
+
+    /// Starts the target's delay, and keeps the acceptances that later refusals need as their control.
+    pub(super) fn record_retirement(&mut self, rotation: &Rotation) {
+        let now = self.now();
+        if self.keeps_evidence() {
+            self.keep_acceptances(rotation);
+            self.update_versions(rotation, rotation.retiring.clone(), |version| {
+                version.evidence_mut().retired.get_or_insert(now);
+                version.places.retain(|place| place.found != PlaceStatus::Works);
+            });
+        }
+    }
+
+    fn record_place_statuses(&mut self, rotation: &Rotation, places: &[VersionObservation]) {
+        let is_verification = rotation.stage == RotationStage::Verify;
+        let is_proof = rotation.stage == RotationStage::ProveRefused;
+        let now = self.keeps_evidence().then_some(self.now());
+        if now.is_some() && !is_verification {
+            self.keep_acceptances(rotation);
+        }
+        self.update_versions(rotation, tested_versions(rotation), |version| {
+            let previous = std::mem::take(&mut version.places);
+            let observed =
+                places.iter().filter(|place| place.version == version.number).take(caps::MAX_PLACES);
+            version.places = observed.map(|place| place.observation.truncated()).collect();
+            for current in &mut version.places {
+                let earlier = previous.iter().find(|earlier| earlier.place == current.place);
+                let is_refusal = matches!(
+                    current.found,
+                    PlaceStatus::Refused | PlaceStatus::RefusedSoFar | PlaceStatus::NotProven
+                );
+                // A refused login counts as ended only where its sessions were terminated.
+                match earlier
+                    .filter(|earlier| is_proof && is_refusal && earlier.found == PlaceStatus::NotReached)
+                {
+                    Some(unreached) => current.clone_from(unreached),
+                    None if is_verification && current.test.repeat_after.is_none() => {}
+                    None => date_test(current, earlier, now),
+                }
+            }
+        });
+        // Some targets report a late control as a use, which must not be taken for an application's.
+        let has_control =
+            places.iter().any(|place| place.observation.test.control == Some(RefusalControl::AcceptsCurrent));
+        if has_control && rotation.order == RotationOrder::RevokeOnly {
+            let current = self.credentials.get(&rotation.credential).and_then(|row| row.current);
+            self.update_versions(rotation, current, |version| version.verified = version.verified.and(now));
+        }
+    }
+
+    fn keep_acceptances(&mut self, rotation: &Rotation) {
+        for number in &rotation.retiring {
+            let key = (rotation.credential.clone(), *number);
+            let Some(version) = self.versions.get(&key) else { continue };
+            let mut accepted = self.acceptances_of(version);
+            accepted.extend(version.places.iter().filter_map(|place| {
+                let Some(RefusalControl::AcceptedBefore(at)) = place.test.control else { return None };
+                Some((place.place.clone(), at))
+            }));
+            if !accepted.is_empty() {
+                self.versions.update(&key, |version| version.evidence_mut().accepted = accepted);
+            }
+        }
+    }
+}
+
+fn tested_versions(rotation: &Rotation) -> Vec<u32> {
+    if rotation.stage == RotationStage::Verify {
+        Vec::from_iter(rotation.to)
+    } else {
+        rotation.retiring.clone()
+    }
+}
+
+fn date_test(current: &mut PlaceObservation, earlier: Option<&PlaceObservation>, now: Option<Time>) {
+    let agreeing = earlier.filter(|earlier| {
+        earlier.found == current.found
+            || (earlier.found, current.found) == (PlaceStatus::RefusedSoFar, PlaceStatus::Refused)
+    });
+    current.test.at = now;
+    current.test.steady_since = agreeing.and_then(|earlier| earlier.test.steady_since).or(now);
+}

@@ -1,0 +1,86 @@
+//! Checks that the users and keys which Revolve has ended stay ended.
+
+use std::{sync::Arc, time::Duration};
+
+use model::{
+    State,
+    command::RecordRevivedLogins,
+    name::{CredentialName, TargetName},
+};
+use provider_sdk::ValueOrigin;
+
+use super::{context::ServiceContext, target_survey::SurveyError};
+use crate::{cooperative::run_blocking, task};
+
+/// Keys are listed account by account, and services limit the rate of such requests. So the accounts take turns, and one
+/// survey in this many lists this many of them.
+const SURVEYS_PER_KEY_LISTING: u64 = 20;
+const ACCOUNTS_PER_KEY_LISTING: usize = 16;
+const MAX_LOGINS_PER_COMMAND: usize = 64;
+
+/// Which credentials of a target to check.
+pub(super) enum RevivalScope<'a> {
+    /// Those whose turn it is in the survey with this number.
+    Survey(u64),
+    All,
+    Credential(&'a CredentialName),
+}
+
+/// Asks the target, and reports the logins that are enabled again.
+pub(super) async fn check_ended_logins(
+    context: &ServiceContext,
+    name: &TargetName,
+    scope: RevivalScope<'_>,
+    timeout: Duration,
+) -> Result<(), SurveyError> {
+    let state = context.consensus.local();
+    let Some(target) = state.targets().get(name).filter(|_| state.keeps_evidence() && !state.is_observing())
+    else {
+        return Ok(());
+    };
+    let has_keys = context.tools.capabilities(target)?.origin == ValueOrigin::Issued;
+    let is_turn = !matches!(scope, RevivalScope::Survey(number) if number % SURVEYS_PER_KEY_LISTING != 0);
+    if !(context.tools.lists_sessions(target) || has_keys && is_turn) {
+        return Ok(());
+    }
+    let mut credentials: Vec<_> = run_blocking(|| {
+        let selected =
+            state.credentials_at(name).into_iter().filter_map(|name| state.credentials().get(name));
+        let selected =
+            selected.filter(|row| !matches!(scope, RevivalScope::Credential(only) if *only != row.name));
+        selected
+            .map(|row| (row.strategy.clone(), state.ended_logins_of(row)))
+            .filter(|(_, ended)| !ended.is_empty())
+            .collect()
+    });
+    if credentials.is_empty() {
+        return Ok(());
+    }
+    if has_keys {
+        let listing =
+            if let RevivalScope::Survey(number) = scope { number / SURVEYS_PER_KEY_LISTING } else { 0 };
+        let first = usize::try_from(listing).unwrap_or_default().wrapping_mul(ACCOUNTS_PER_KEY_LISTING)
+            % credentials.len();
+        credentials.rotate_left(first);
+        credentials.truncate(ACCOUNTS_PER_KEY_LISTING);
+    }
+    let check = task::build_check(&state, &*context.keys, name, None)?;
+    let revived =
+        workers::steps::find_revived(check, credentials, Arc::clone(&context.tools), timeout).await?;
+    report(context, &context.consensus.local(), revived.unwrap_or_default()).await
+}
+
+async fn report(
+    context: &ServiceContext,
+    state: &State,
+    mut logins: Vec<model::evidence::EndedLogin>,
+) -> Result<(), SurveyError> {
+    logins.retain(|login| state.is_revival_news(login));
+    for part in logins.chunks(MAX_LOGINS_PER_COMMAND) {
+        context
+            .consensus
+            .propose("system".to_owned(), RecordRevivedLogins { logins: part.to_vec() }.into())
+            .await??;
+    }
+    Ok(())
+}

@@ -1,0 +1,27 @@
+//! Collects what a rotation's steps need to judge their tests.
+
+use model::{
+    State,
+    evidence::{EndedLogin, VersionEvidence},
+    process::rotation::{Rotation, RotationOrder},
+    resource::credential::{Credential, Version},
+};
+use workers::task::ProofContext;
+
+pub(super) fn build_context(state: &State, credential: &Credential, rotation: &Rotation) -> ProofContext {
+    let version = |number: &u32| state.versions().get(&(credential.name.clone(), *number));
+    let evidence = |version: &Version| {
+        let stored = version.evidence.as_deref().cloned().unwrap_or_default();
+        (version.number, VersionEvidence { accepted: state.acceptances_of(version), ..stored })
+    };
+    let revived = rotation.retiring.iter().filter_map(version).filter(|version| version.is_revived());
+    let open = credential.rotation.and_then(|id| state.rotations().get(&id));
+    ProofContext {
+        keeps_evidence: state.keeps_evidence(),
+        now: state.now(),
+        versions: rotation.retiring.iter().chain(&rotation.to).filter_map(version).map(evidence).collect(),
+        expects_replacement: open.is_some_and(|open| open.order == RotationOrder::RevokeFirst),
+        revived: revived.map(EndedLogin::from).collect(),
+        is_switch_in_doubt: state.is_switch_in_doubt(rotation),
+    }
+}

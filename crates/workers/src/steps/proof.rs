@@ -1,0 +1,254 @@
+//! Judges whether tests prove that a version is refused. These rules hold for every kind of target:
+//!
+//! - A refusal needs a control at the same place: the value that stays in use is accepted there now. If there is no such
+//!   value, or it gets no response, the refused value must have been accepted there before.
+//! - If the target declares a delay, a refusal is provisional until that has passed and the tests have agreed for a while.
+
+use std::time::Duration;
+
+use futures::future::{OptionFuture, join};
+use model::{
+    evidence::{PlaceTest, RefusalControl},
+    process::attempt::{FailureClass, PlaceObservation, PlaceStatus, StepOutcome, VersionObservation},
+    time::Span,
+};
+use provider_sdk::{Fault, KeyRules, Login, Probe, Provider};
+
+use super::{StepTools, done, join_notes, places::to_observation, retry_delay, revived, steady};
+use crate::{
+    deadline::timeout,
+    task::{RotationContext, StepTask},
+};
+
+/// How long the test of a revoked value may delay its retirement.
+const LAST_TEST_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a value is kept while its refusal has no control, and the bounds of the pause between its tests.
+const CONTROL_PATIENCE: Span = Span::days(1);
+const CONTROL_PAUSES: (Span, Span) = (Span(500), Span::minutes(15));
+
+pub(super) type PlaceProbes = Vec<(String, Probe)>;
+
+/// Tests the versions just before they are retired, if their refusal may get no other control.
+pub(super) async fn last_acceptances(
+    task: &StepTask,
+    rotation: &RotationContext,
+    provider: &dyn Provider,
+) -> Vec<VersionObservation> {
+    let mut accepted = Vec::new();
+    if !rotation.proof.keeps_evidence || rotation.survivor.is_some() || task.failures > 0 {
+        return accepted;
+    }
+    for version in &rotation.retiring {
+        let known = rotation.proof.evidence_of(version.number);
+        if known.retired.is_some() || rotation.proof.expects_replacement && !known.accepted.is_empty() {
+            continue;
+        }
+        let probes = timeout(LAST_TEST_TIMEOUT, provider.probe_everywhere(&version.login)).await;
+        let working = probes.unwrap_or_default().into_iter().filter(|(_, probe)| probe.is_accepted());
+        accepted.extend(working.map(|(place, probe)| to_observation(version.number, place, probe)));
+    }
+    accepted
+}
+
+/// Tries each version at each place; all must refuse it. An unreachable place stays pending, provided that others answered.
+pub(super) async fn prove_refused(
+    task: &StepTask,
+    rotation: &RotationContext,
+    tools: &dyn StepTools,
+    provider: &dyn Provider,
+) -> Result<StepOutcome, Fault> {
+    let rules = tools.key_rules(&task.target);
+    let test_retiring = async {
+        let mut all = Vec::new();
+        for version in &rotation.retiring {
+            let delay = refusal_delay(rotation, version.number, rules);
+            all.push((
+                version,
+                steady::probe_for_refusal(task, tools, provider, &version.login, delay).await?,
+            ));
+        }
+        Ok::<_, Fault>(all)
+    };
+    let (tested, judge) = join(test_retiring, RefusalJudge::new(rotation, rules, provider)).await;
+    let (mut notes, mut places) = (Vec::new(), Vec::new());
+    for (version, probes) in tested? {
+        let name = &version.login.principal;
+        for observation in judge.judge(version.number, name, probes) {
+            if observation.found == PlaceStatus::Works && observation.test.repeat_after.is_none() {
+                let message = describe_acceptance(task, version.number, name, &observation);
+                return Ok(StepOutcome::StillLive {
+                    message,
+                    retry_after: retry_delay(task, tools, FailureClass::Retryable),
+                });
+            }
+            notes.push(describe(name, &observation));
+            places.push(VersionObservation { version: version.number, observation });
+        }
+    }
+    let without_values = RefusalJudge { current: None, ..judge };
+    for (login, probe) in revived::probe_all(rotation, rules, provider).await? {
+        for observation in without_values.judge(login.version, &login.principal, vec![(String::new(), probe)])
+        {
+            notes.push(describe(&login.principal, &observation));
+            places.push(VersionObservation { version: login.version, observation });
+        }
+    }
+    let note = join_notes(notes);
+    Ok(if places.is_empty() { done(note) } else { StepOutcome::Observed { note, places } })
+}
+
+pub(super) struct RefusalJudge<'a> {
+    rotation: &'a RotationContext,
+    rules: KeyRules,
+    /// The value that stays in use, and how each place has responded to it.
+    current: Option<(&'a Login, PlaceProbes)>,
+}
+
+impl<'a> RefusalJudge<'a> {
+    /// Runs the control.
+    pub(super) async fn new(rotation: &'a RotationContext, rules: KeyRules, provider: &dyn Provider) -> Self {
+        let survivor = rotation.survivor.as_ref().filter(|_| !rotation.retiring.is_empty());
+        let probes =
+            survivor.map(async |version| (&version.login, provider.probe_everywhere(&version.login).await));
+        Self { rotation, rules, current: OptionFuture::from(probes).await }
+    }
+
+    /// Turns the responses to one version into its status at each place.
+    pub(super) fn judge(&self, version: u32, principal: &str, probes: PlaceProbes) -> Vec<PlaceObservation> {
+        let is_only_place = probes.len() == 1;
+        let delay = refusal_delay(self.rotation, version, self.rules);
+        let judge_place = |(place, probe)| {
+            let observation = to_observation(version, place, probe).observation;
+            match observation.found {
+                PlaceStatus::Refused => {
+                    match self.find_control(version, principal, &observation.place, is_only_place) {
+                        Ok(control) => self.controlled_refusal(version, observation, control, delay),
+                        Err(reason) => self.unproven(version, observation, reason),
+                    }
+                }
+                PlaceStatus::Works if self.since_retirement(version) < delay => {
+                    self.early_acceptance(version, observation, delay)
+                }
+                PlaceStatus::Works
+                | PlaceStatus::NotReached
+                | PlaceStatus::CannotBeAsked
+                | PlaceStatus::RefusedSoFar
+                | PlaceStatus::NotProven => observation,
+            }
+        };
+        probes.into_iter().map(judge_place).collect()
+    }
+
+    fn find_control(
+        &self,
+        version: u32,
+        principal: &str,
+        place: &str,
+        is_only_place: bool,
+    ) -> Result<RefusalControl, &'static str> {
+        let current = self.current.as_ref().and_then(|(login, probes)| {
+            // An account is named after its user, such as `app@10.%`.
+            let account = place.strip_prefix(principal).map(|rest| format!("{}{rest}", login.principal));
+            probes.iter().find(|(name, _)| name == place || Some(name) == account.as_ref())
+        });
+        match current.map(|(_, probe)| probe) {
+            Some(Probe::Live | Probe::Admitted(_)) => return Ok(RefusalControl::AcceptsCurrent),
+            Some(Probe::Refused(_)) => return Err("the same test refuses the current value too"),
+            Some(Probe::Unknown(_) | Probe::Untestable(_)) | None => {}
+        }
+        let accepted = &self.rotation.proof.evidence_of(version).accepted;
+        let before = accepted.get(place).or_else(|| accepted.get("").filter(|_| is_only_place));
+        before
+            .map(|at| RefusalControl::AcceptedBefore(*at))
+            .ok_or("this test has not accepted any value here")
+    }
+
+    fn controlled_refusal(
+        &self,
+        version: u32,
+        mut observation: PlaceObservation,
+        control: RefusalControl,
+        delay: Span,
+    ) -> PlaceObservation {
+        observation.test.control = Some(control);
+        let is_steady = || {
+            steady::is_steady(self.rotation, version, &observation.place, PlaceStatus::RefusedSoFar, delay)
+        };
+        if delay > Span(0) && !(self.since_retirement(version) >= delay && is_steady()) {
+            observation.found = PlaceStatus::RefusedSoFar;
+            observation.note =
+                format!("the target can take {delay} to refuse it everywhere; {}", observation.note);
+            observation.test.repeat_after = Some(steady::pause(delay));
+        }
+        observation
+    }
+
+    /// The test is repeated while a value exists, or is about to exist, that can become its control.
+    fn unproven(&self, version: u32, observation: PlaceObservation, reason: &str) -> PlaceObservation {
+        let waited = self.since_retirement(version);
+        let may_get_control = self.current.is_some() || self.rotation.proof.expects_replacement;
+        let pause = Span(waited.0 / 4).clamp(CONTROL_PAUSES.0, CONTROL_PAUSES.1);
+        let repeat_after = (may_get_control && waited < CONTROL_PATIENCE).then_some(pause);
+        PlaceObservation {
+            found: PlaceStatus::NotProven,
+            note: format!("{reason}; {}", observation.note),
+            test: PlaceTest { repeat_after, ..PlaceTest::default() },
+            ..observation
+        }
+    }
+
+    fn early_acceptance(
+        &self,
+        version: u32,
+        mut observation: PlaceObservation,
+        delay: Span,
+    ) -> PlaceObservation {
+        // A target may report a new key as missing, and thus ignore its deletion. A pending place is retired again.
+        if may_come_to_life(self.rotation, version, self.rules) {
+            observation.found = PlaceStatus::NotReached;
+            "it has started to work after its deletion".clone_into(&mut observation.note);
+        } else {
+            observation.note = format!("the target can take {delay} to refuse the old value");
+            observation.test.repeat_after = Some(steady::pause(delay));
+        }
+        observation
+    }
+
+    fn since_retirement(&self, version: u32) -> Span {
+        let retired = self.rotation.proof.evidence_of(version).retired;
+        retired.map_or(self.rotation.waited, |at| self.rotation.proof.now.since(at))
+    }
+}
+
+/// Whether the version was retired before any test had accepted it, at a target where new values need time.
+fn may_come_to_life(rotation: &RotationContext, version: u32, rules: KeyRules) -> bool {
+    rules.usable_after > Span(0)
+        && rotation.proof.keeps_evidence
+        && rotation.proof.evidence_of(version).accepted.is_empty()
+}
+
+fn refusal_delay(rotation: &RotationContext, version: u32, rules: KeyRules) -> Span {
+    let to_come_to_life =
+        if may_come_to_life(rotation, version, rules) { rules.usable_after } else { Span(0) };
+    rules.refused_after.max(to_come_to_life)
+}
+
+fn describe(name: &str, PlaceObservation { place, found, note, .. }: &PlaceObservation) -> String {
+    let status = if *found == PlaceStatus::Refused { String::new() } else { format!("{}, ", found.as_str()) };
+    format!("`{name}`{}: {status}{note}", place_suffix(place))
+}
+
+fn describe_acceptance(task: &StepTask, version: u32, name: &str, observation: &PlaceObservation) -> String {
+    let place = place_suffix(&observation.place);
+    match observation.note.as_str() {
+        "" if task.target.profile().has_key_ring => {
+            format!("version {version} of `{name}` is still accepted{place}")
+        }
+        "" => format!("`{name}` still logs in{place}"),
+        reason => format!("the password of `{name}` is still accepted{place}: {reason}"),
+    }
+}
+
+fn place_suffix(place: &str) -> String {
+    if place.is_empty() { String::new() } else { format!(" at {place}") }
+}

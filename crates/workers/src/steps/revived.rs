@@ -1,0 +1,86 @@
+//! Asks a target whether users and keys that Revolve has ended are enabled again. Their values are erased, so no login
+//! is tried.
+
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
+
+use model::{evidence::EndedLogin, resource::credential::Strategy};
+use provider_sdk::{Fault, KeyRules, Probe, Provider, ValueOrigin};
+
+use super::{StepTools, keys::list_key_ids};
+use crate::{
+    deadline::timeout,
+    task::{RotationContext, TargetCheck},
+    thread_pool,
+};
+
+/// Returns those of the logins that the target shows as enabled, or `None` if it cannot show that. Each credential's
+/// logins come with its strategy.
+pub async fn find_revived(
+    check: TargetCheck,
+    credentials: Vec<(Strategy, Vec<EndedLogin>)>,
+    tools: Arc<dyn StepTools>,
+    within: Duration,
+) -> Result<Option<Vec<EndedLogin>>, Fault> {
+    let timed_out = move |_| Fault::unreachable(format!("no answer within {} ms", within.as_millis()));
+    let secrets = check.secrets();
+    let query = async move {
+        let provider = tools.provider(&check.target, check.access.as_ref())?;
+        let (strategies, logins): (Vec<_>, Vec<_>) = credentials.into_iter().unzip();
+        let mut logins = logins.concat();
+        // The administrative user is never disabled.
+        logins.retain(|login| {
+            check.target.params.get("admin_user").is_none_or(|admin| admin.trim() != login.principal)
+        });
+        let is_issued = tools.capabilities(&check.target)?.origin == ValueOrigin::Issued;
+        let accounts = strategies.iter().flat_map(Strategy::usernames).collect();
+        let rules = tools.key_rules(&check.target);
+        let enabled = enabled_principals(&logins, is_issued.then_some(accounts), rules, &*provider).await?;
+        Ok(enabled
+            .map(|enabled| logins.into_iter().filter(|login| enabled.contains(&login.principal)).collect()))
+    };
+    thread_pool::run(secrets, async move { timeout(within, query).await.map_err(timed_out)? }).await?
+}
+
+/// Asks about the logins that the rotation ends a second time, and returns the answers in the form of a test.
+pub(super) async fn probe_all<'a>(
+    rotation: &'a RotationContext,
+    rules: KeyRules,
+    provider: &dyn Provider,
+) -> Result<Vec<(&'a EndedLogin, Probe)>, Fault> {
+    let (logins, accounts) = (&rotation.proof.revived, rotation.strategy.usernames());
+    let Some(first) = logins.first() else { return Ok(Vec::new()) };
+    let are_keys = !accounts.contains(&first.principal.as_str());
+    let enabled = enabled_principals(logins, are_keys.then_some(accounts), rules, provider).await?;
+    let to_probe =
+        |login: &EndedLogin| match enabled.as_ref().map(|enabled| enabled.contains(&login.principal)) {
+            Some(true) => Probe::Admitted("the target lists it as enabled".to_owned()),
+            Some(false) => Probe::Refused("the target no longer lists it as enabled".to_owned()),
+            None => Probe::Untestable(
+                "its value is erased, and the target does not show whether it is enabled".to_owned(),
+            ),
+        };
+    Ok(logins.iter().map(|login| (login, to_probe(login))).collect())
+}
+
+/// The logins are keys of `key_accounts` if those are given, and users otherwise.
+async fn enabled_principals(
+    logins: &[EndedLogin],
+    key_accounts: Option<Vec<&str>>,
+    rules: KeyRules,
+    provider: &dyn Provider,
+) -> Result<Option<BTreeSet<String>>, Fault> {
+    let Some(accounts) = key_accounts else {
+        return provider
+            .inspector()
+            .enabled_users(&logins.iter().map(|login| login.principal.clone()).collect())
+            .await;
+    };
+    if rules.replaces_in_place {
+        return Ok(None);
+    }
+    let mut ids = BTreeSet::new();
+    for account in accounts {
+        ids.extend(list_key_ids(account, rules, provider).await?);
+    }
+    Ok(Some(ids))
+}

@@ -1,0 +1,105 @@
+//! Repeats tests at a target whose servers may disagree for a while after a change.
+//!
+//! A round is several tests, each on a new connection. Results are steady once the rounds have agreed for a fifth of the
+//! delay that the target declares.
+
+use model::{
+    evidence::PlaceTest,
+    process::attempt::{PlaceObservation, PlaceStatus, StepOutcome, VersionObservation},
+    time::Span,
+};
+use provider_sdk::{Fault, Login, Probe, Provider};
+
+use super::{StepTools, proof::PlaceProbes, rotation::candidate};
+use crate::task::{RotationContext, StepTask};
+
+const TESTS_PER_ROUND: usize = 4;
+const MIN_PAUSE: Span = Span(100);
+
+/// A target without a delay needs only one test.
+pub(super) fn tests_per_round(delay: Span) -> usize {
+    if delay > Span(0) { TESTS_PER_ROUND } else { 1 }
+}
+
+/// The pause between two rounds.
+pub(super) fn pause(delay: Span) -> Span {
+    Span(delay.0 / 20).max(MIN_PAUSE)
+}
+
+const fn steady_period(delay: Span) -> Span {
+    Span(delay.0 / 5)
+}
+
+/// Whether the earlier rounds at a place have had the result `status` for long enough.
+pub(super) fn is_steady(
+    rotation: &RotationContext,
+    version: u32,
+    place: &str,
+    status: PlaceStatus,
+    delay: Span,
+) -> bool {
+    let earlier = rotation.places.get(&version).into_iter().flatten().find(|earlier| earlier.place == place);
+    earlier.is_some_and(|earlier| {
+        let is_long_enough = |since| rotation.proof.now.since(since) >= steady_period(delay);
+        // Another place may have kept the proof open.
+        let was_final = (earlier.found, status) == (PlaceStatus::Refused, PlaceStatus::RefusedSoFar);
+        was_final || earlier.found == status && earlier.test.steady_since.is_some_and(is_long_enough)
+    })
+}
+
+/// Runs one round with the candidate. Returns the outcome that repeats the step, unless the successes are steady.
+pub(super) async fn await_steady_success(
+    task: &StepTask,
+    rotation: &RotationContext,
+    tools: &dyn StepTools,
+    delay: Span,
+) -> Result<Option<StepOutcome>, Fault> {
+    let candidate = candidate(rotation)?;
+    let name = &candidate.login.principal;
+    for _ in 0..TESTS_PER_ROUND {
+        match tools.provider(&task.target, task.access.as_ref())?.probe(&candidate.login).await {
+            Probe::Live | Probe::Admitted(_) => {}
+            Probe::Refused(reason) => return Err(Fault::retryable(format!("`{name}` is refused: {reason}"))),
+            Probe::Unknown(fault) => return Err(fault),
+            Probe::Untestable(_) => return Ok(None),
+        }
+    }
+    if rotation.waited >= delay || is_steady(rotation, candidate.number, "", PlaceStatus::Works, delay) {
+        return Ok(None);
+    }
+    let note = format!(
+        "`{name}` logs in; it is published when it has done so on new connections for {}",
+        steady_period(delay)
+    );
+    let test = PlaceTest { repeat_after: Some(pause(delay)), ..PlaceTest::default() };
+    let observation = PlaceObservation { test, ..PlaceObservation::new("", PlaceStatus::Works, "") };
+    Ok(Some(StepOutcome::Observed {
+        note,
+        places: vec![VersionObservation { version: candidate.number, observation }],
+    }))
+}
+
+/// Tests a login that must be refused: once, or for one round if there is a `delay`. Returns the first test that was not
+/// refused everywhere, or else the last. Fails if no place has responded.
+pub(super) async fn probe_for_refusal(
+    task: &StepTask,
+    tools: &dyn StepTools,
+    provider: &dyn Provider,
+    login: &Login,
+    delay: Span,
+) -> Result<PlaceProbes, Fault> {
+    let mut probes = provider.probe_everywhere(login).await;
+    for _ in 1..tests_per_round(delay) {
+        if !probes.iter().all(|(_, probe)| matches!(probe, Probe::Refused(_))) {
+            break;
+        }
+        probes = tools.provider(&task.target, task.access.as_ref())?.probe_everywhere(login).await;
+    }
+    if probes.iter().any(|(_, probe)| !matches!(probe, Probe::Unknown(_))) {
+        return Ok(probes);
+    }
+    match probes.into_iter().next() {
+        Some((_, Probe::Unknown(fault))) => Err(fault),
+        Some(_) | None => Err(Fault::permanent("the target names no place to try")),
+    }
+}

@@ -1,0 +1,110 @@
+//! Asks the target who uses the old version and the new one, once consumers have acknowledged the switch.
+
+use futures::future::join;
+use model::{
+    caps,
+    process::attempt::{PlaceObservation, PlaceStatus, StepOutcome, VersionObservation},
+    time::Span,
+};
+use provider_sdk::{Fault, KeyRules, LoginActivity, Provider, ValueOrigin};
+
+use super::{StepTools, done, keys, wait_for_delay};
+use crate::task::{RotationContext, StepTask};
+
+pub(super) async fn watch(
+    task: &StepTask,
+    rotation: &RotationContext,
+    tools: &dyn StepTools,
+    provider: &dyn Provider,
+) -> Result<StepOutcome, Fault> {
+    let origin = tools.capabilities(&task.target)?.origin;
+    let new_use = async {
+        if tools.lists_sessions(&task.target) { find_new_use(rotation, provider).await } else { Ok(None) }
+    };
+    let (old_use, new_use) = join(find_old_use(rotation, origin, provider), new_use).await;
+    let outcome = old_use?;
+    let StepOutcome::Done { note } = &outcome else { return Ok(outcome) };
+    if let Some(waiting) = await_reports(rotation, tools.key_rules(&task.target)) {
+        return Ok(waiting);
+    }
+    Ok(match new_use? {
+        Some((finding, place)) => {
+            StepOutcome::Observed { note: format!("{note}; {finding}"), places: vec![place] }
+        }
+        None => outcome,
+    })
+}
+
+fn await_reports(rotation: &RotationContext, rules: KeyRules) -> Option<StepOutcome> {
+    // The extra tenth covers the pause between two uses.
+    let delay = Span(rules.last_use_delay.0 + rules.last_use_delay.0 / 10);
+    wait_for_delay(rotation, delay, "report use of the old value")
+}
+
+/// Looks for sessions of the new version. Returns `None` if the target cannot tell them from others.
+async fn find_new_use(
+    rotation: &RotationContext,
+    provider: &dyn Provider,
+) -> Result<Option<(String, VersionObservation)>, Fault> {
+    let Some(new) =
+        rotation.survivor.as_ref().filter(|_| rotation.proof.keeps_evidence && !rotation.is_reverting)
+    else {
+        return Ok(None);
+    };
+    let (name, inspector, since) = (&new.login.principal, provider.inspector(), rotation.watched_since);
+    if rotation.retiring.iter().any(|old| old.login.principal == *name) {
+        return Ok(None);
+    }
+    let is_in_doubt = rotation.proof.is_switch_in_doubt;
+    let closely = if is_in_doubt { Some(inspector.find_first_use(&new.login, since).await) } else { None };
+    let activity = match closely {
+        Some(Ok(activity)) => activity,
+        // A worker of release 0.4 does not know the call. Any other fault happens again.
+        Some(Err(_)) | None => inspector.logins_since(&new.login, since).await?,
+    };
+    let (finding, found, note) = match activity {
+        LoginActivity::Active(clients) => (format!("`{name}` is in use"), PlaceStatus::Works, clients),
+        LoginActivity::Unsupported if !is_in_doubt => return Ok(None),
+        LoginActivity::Idle | LoginActivity::Unsupported => {
+            (format!("`{name}` was not seen in use"), PlaceStatus::NotProven, String::new())
+        }
+    };
+    Ok(Some((
+        finding,
+        VersionObservation { version: new.number, observation: PlaceObservation::new("", found, note) },
+    )))
+}
+
+/// Finds clients that have used old versions since they were last seen in use, or else since the new version was published.
+/// Versions of the same user are indistinguishable.
+async fn find_old_use(
+    rotation: &RotationContext,
+    origin: ValueOrigin,
+    provider: &dyn Provider,
+) -> Result<StepOutcome, Fault> {
+    let newest = rotation.survivor.as_ref().map(|version| &version.login.principal);
+    let mut users = Vec::new();
+    let mut is_reported = false;
+    for version in rotation.retiring.iter().filter(|version| Some(&version.login.principal) != newest) {
+        let name = &version.login.principal;
+        let mut activity = provider.inspector().logins_since(&version.login, rotation.watched_since).await?;
+        if activity == LoginActivity::Unsupported && origin == ValueOrigin::Issued {
+            activity = keys::reported_activity(rotation, &version.login, provider).await?;
+        }
+        match activity {
+            // Some targets report use hours late. After a sighting, only a definite answer counts as quiet.
+            LoginActivity::Unsupported if rotation.last_used.is_some() => {
+                users.push(format!("`{name}`: the target cannot confirm yet that its use has stopped"));
+            }
+            LoginActivity::Unsupported => {}
+            LoginActivity::Idle => is_reported = true,
+            LoginActivity::Active(client) => users.push(format!("`{name}`: {client}")),
+        }
+    }
+    Ok(match (users.is_empty(), is_reported, rotation.last_used) {
+        (false, _, _) => StepOutcome::InUse { by: users.join("; "), retry_after: caps::WATCH_INTERVAL },
+        (true, _, Some(last_used)) => done(format!("the old version has been idle since {last_used}")),
+        (true, true, None) => done("the target shows no further use of the old version"),
+        (true, false, None) => done("the target does not tell who uses the old version"),
+    })
+}
