@@ -115,7 +115,7 @@ fn render_timeline(leak: &v1::Leak, now: Time) -> Markup {
         ("Reported", leak.reported_at_ms, true),
         ("Refused", leak.refused_at_ms, true),
         ("Replaced", leak.replaced_at_ms, is_version),
-        ("All consumers switched", leak.switched_at_ms, !leak.awaited_consumers.is_empty()),
+        ("All consumers acknowledged", leak.switched_at_ms, !leak.awaited_consumers.is_empty()),
     ];
     events.retain(|(_, at_ms, is_expected)| *at_ms > 0 || *is_expected && leak.state != "closed");
     events.sort_by_key(|(_, at_ms, _)| (*at_ms == 0, *at_ms));

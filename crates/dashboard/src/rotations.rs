@@ -300,7 +300,7 @@ fn render_actions(request: &PageRequest, rotation: &Rotation) -> Markup {
         @if !rollback_form.0.is_empty() {
             p {
                 @match rotation.from {
-                    Some(from) => { "Rolling back ends the rotation, and version " (from) " stays in use." },
+                    Some(from) => { "Rolling back ends the rotation, and version " (from) " stays current." },
                     None => "Rolling back ends the rotation. There is no earlier version, so the credential stays without a login.",
                 }
             }
@@ -313,7 +313,7 @@ fn render_actions(request: &PageRequest, rotation: &Rotation) -> Markup {
 fn reword_note(note: &str) -> &str {
     match note {
         "candidate sealed" => "the new value was generated and stored encrypted",
-        "every required consumer has moved" => "every required consumer has switched",
+        "every required consumer has moved" => "every required consumer has acknowledged",
         "done: no stores beside `builtin`" => "published; the credential has no external store",
         other => other,
     }

@@ -171,7 +171,7 @@ async function respondToLeak(url) {
   await page.getByRole("row", { name: /app\.env:2/ }).waitFor();
   await check("Review the matches", "leak-matches");
   await press("Revoke now");
-  await page.locator(".steps .passed", { hasText: "All consumers switched" }).waitFor();
+  await page.locator(".steps .passed", { hasText: "All consumers acknowledged" }).waitFor();
   await check("Leak", "leak-timeline");
   assert(!logsIn(url));
   await visit(address, ["/ui/leaks", "/ui/leaks/check", new URL(page.url()).pathname, "/ui/leaks"]);

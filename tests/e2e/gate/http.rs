@@ -360,5 +360,5 @@ async fn the_gate_commands_that_dev_prints_work() {
     // After `kill -9`, a run without a gate does not wait for the previous run's gate.
     drop(dev);
     let dev = Dev::start(&["--data", &data]).await;
-    assert!(dev.output().contains("every required consumer has moved"), "{}", dev.output());
+    assert!(dev.output().contains("every required consumer has acknowledged"), "{}", dev.output());
 }

@@ -81,7 +81,7 @@ async fn old_version_is_retired_as_soon_as_every_consumer_acknowledges() {
     let shipping = Consumer::follow(&shipping);
     let rotation = stage.wait_until_settled(&id).await;
     assert_eq!(
-        count_history_entries(&rotation, "drain", "every required consumer has moved"),
+        count_history_entries(&rotation, "drain", "every required consumer has acknowledged"),
         1,
         "{}",
         describe_rotation(&rotation)

@@ -158,14 +158,19 @@ pub fn of_gate_password(evidence: &PasswordEvidence<'_>) -> v1::TestResult {
 #[must_use]
 pub fn of_grant(grant: &Grant) -> Option<v1::TestResult> {
     let control = grant.revealed.map(|at| format!("it was accepted before it was handed out at {at}"));
+    let (status, note, control) = match grant.untested_reason() {
+        Some(reason) => (PlaceStatus::CannotBeAsked, reason, String::new()),
+        None => (PlaceStatus::Refused, "", control.unwrap_or_else(|| "not recorded".to_owned())),
+    };
     Some(v1::TestResult {
         subject: grant.id.to_string(),
         place: grant.target.to_string(),
         tried: "a login".to_owned(),
         at_ms: grant.refused_at?.0,
-        result: PlaceStatus::Refused.as_str().to_owned(),
-        control: control.unwrap_or_else(|| "not recorded".to_owned()),
-        ..v1::TestResult::default()
+        result: status.as_str().to_owned(),
+        note: note.to_owned(),
+        control,
+        provisional: false,
     })
 }
 

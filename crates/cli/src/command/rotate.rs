@@ -203,47 +203,47 @@ fn describe_key_stage(stage: &str) -> &str {
     }
 }
 
-/// States the outcome in one sentence.
-fn conclude(rotation: &v1::Rotation, credential: &v1::Credential) -> (String, ExitKind) {
-    let v1::Rotation { id, credential: name, from_version: old, to_version: new, .. } = rotation;
+/// Ends the sentence about a settled rotation with what is known about its old version.
+fn describe_proof(rotation: &v1::Rotation, credential: &v1::Credential, details: &str) -> String {
+    let (name, old) = (&rotation.credential, rotation.from_version);
     let is_refused =
-        credential.versions.iter().any(|version| version.number == *old && version.refused_ms > 0);
+        credential.versions.iter().any(|version| version.number == old && version.refused_ms > 0);
     let tests = Rotation::from(rotation).evidence;
     let of_old = || tests.iter().filter(|test| test.subject == format!("{name}@{old}"));
     let is_refused_so_far = of_old().any(|test| test.has_status(PlaceStatus::RefusedSoFar))
         && of_old()
             .all(|test| test.has_status(PlaceStatus::RefusedSoFar) || test.has_status(PlaceStatus::Refused));
+    if is_refused && is_key_rotation(rotation) {
+        format!("and the check URLs refuse version {old}.")
+    } else if is_refused {
+        // A gate's fixed password is meant to outlive rotations.
+        let gate = tests.iter().find(|test| test.subject.starts_with(PasswordEvidence::SUBJECT));
+        let gate =
+            gate.map(|test| format!(" Its value still works as the {} at {}.", test.subject, test.place));
+        format!("and the target refuses version {old}.{}", gate.unwrap_or_default())
+    } else if is_refused_so_far {
+        format!(
+            "and version {old} is refused so far. Revolve tests it until the target's delay has passed; {details}."
+        )
+    } else {
+        format!("but no test could show that version {old} is refused; {details}.")
+    }
+}
+
+/// States the outcome in one sentence.
+fn conclude(rotation: &v1::Rotation, credential: &v1::Credential) -> (String, ExitKind) {
+    let v1::Rotation { id, credential: name, from_version: old, to_version: new, .. } = rotation;
     let rotated = format!("`{name}` now uses version {new}");
     let until = format_utc(Time(rotation.drain_until_ms));
     let details = format!("see `revolve rotation get {id}`");
     match rotation.stage.as_str() {
         "settled" if *old == 0 => (format!("{rotated}."), ExitKind::Done),
-        "settled" if is_refused && is_key_rotation(rotation) => {
-            (format!("{rotated}, and the check URLs refuse version {old}."), ExitKind::Done)
+        "settled" => {
+            (format!("{rotated}, {}", describe_proof(rotation, credential, &details)), ExitKind::Done)
         }
-        "settled" if is_refused => {
-            // A gate's fixed password is meant to outlive rotations.
-            let gate = tests.iter().find(|test| test.subject.starts_with(PasswordEvidence::SUBJECT));
-            let gate =
-                gate.map(|test| format!(" Its value still works as the {} at {}.", test.subject, test.place));
-            (
-                format!("{rotated}, and the target refuses version {old}.{}", gate.unwrap_or_default()),
-                ExitKind::Done,
-            )
-        }
-        "settled" if is_refused_so_far => (
-            format!(
-                "{rotated}, and version {old} is refused so far. Revolve tests it until the target's delay has passed; {details}."
-            ),
-            ExitKind::Done,
-        ),
         "drain" if !rotation.first_use_advice.is_empty() => {
             (format!("`{name}` has version {new}, but {}.", rotation.first_use_advice), ExitKind::Attention)
         }
-        "settled" => (
-            format!("{rotated}, but no test could show that version {old} is refused; {details}."),
-            ExitKind::Done,
-        ),
         "quarantined" => (
             format!(
                 "The rotation of `{name}` has stopped; fix the cause above and run `revolve rotation retry {id}`."

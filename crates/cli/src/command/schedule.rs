@@ -170,10 +170,10 @@ pub async fn wait_for_rotation(
         let (version, end) = (ended.to_version, time_format::format_utc(Time(ended.drain_until_ms)));
         app.output.print_note(&match ended.used_by.as_str() {
             "" => format!(
-                "version {version} is in use; the old one ends by {end}, unless it is still used then"
+                "version {version} is current; the old one ends by {end}, unless it is still used then"
             ),
             used_by => format!(
-                "version {version} is in use, and the old one is still used ({used_by}); it works until {end}"
+                "version {version} is current, and the old one is still used ({used_by}); it works until {end}"
             ),
         });
     }

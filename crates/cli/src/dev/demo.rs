@@ -428,7 +428,7 @@ fn stage_text(rotation: &v1::Rotation, entry: &v1::Passage) -> Option<String> {
         ("drain", None) => Some(format!("drained           {}", entry.note)),
         ("retire", Some(_)) => Some(format!("retired           v{from} at the demo target")),
         ("sever", Some(note)) => Some(format!("severed           {note}")),
-        ("prove-refused", Some(note)) if note.contains(": not reached") => {
+        ("prove-refused", Some(note)) if ["not reached", "not proven"].iter().any(|it| note.contains(it)) => {
             Some(format!("not yet proven    {note}"))
         }
         ("prove-refused", Some(_)) => {

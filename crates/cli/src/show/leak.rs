@@ -83,7 +83,7 @@ impl LeakView {
         steps.extend([
             ("refused", leak.refused_at_ms, leak.revocation.clone()),
             ("replaced", leak.replaced_at_ms, format!("by version {}", leak.replacement)),
-            ("switched", leak.switched_at_ms, "all required consumers".to_owned()),
+            ("switched", leak.switched_at_ms, "as all required consumers report".to_owned()),
         ]);
         steps.sort_by_key(|(_, at_ms, _)| *at_ms);
         let lines = steps.into_iter().filter(|(_, at_ms, _)| *at_ms > 0).map(|(step, at_ms, note)| {

@@ -82,6 +82,9 @@ impl TextView for RevocationStatus {
                 }
                 0 if unproven_places.is_empty() => "refusal not confirmed yet".to_owned(),
                 0 => "refusal not confirmed at every endpoint".to_owned(),
+                _ if evidence.tests.iter().any(|test| test.has_status(PlaceStatus::CannotBeAsked)) => {
+                    "ended, but not tested everywhere".to_owned()
+                }
                 refused_ms => {
                     format!("login refused {}", time_format::format_with_relative(refused_ms, output.now()))
                 }

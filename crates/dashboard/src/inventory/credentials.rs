@@ -269,7 +269,7 @@ fn render_consumer_count(state: &State, credential: &Credential) -> Markup {
         .values()
         .filter(|consumer| consumer.subscription.covers_credential(&credential.name, &credential.target));
     html! {
-        @if required > 0 { (required - pending) " of " (required) " switched" }
+        @if required > 0 { (required - pending) " of " (required) " acknowledged" }
         @else { @match subscribers.count() { 0 => "none", count => (count), } }
     }
 }

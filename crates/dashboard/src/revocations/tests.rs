@@ -210,7 +210,7 @@ impl RevocationFixture {
     fn finish_probe(&self, places: &[(&str, PlaceStatus)]) {
         let observation = |(place, found): &(&str, PlaceStatus)| VersionObservation {
             version: 1,
-            observation: PlaceObservation { place: (*place).to_owned(), found: *found, note: String::new() },
+            observation: PlaceObservation::new(*place, *found, ""),
         };
         let probe_outcome =
             StepOutcome::Observed { note: String::new(), places: places.iter().map(observation).collect() };

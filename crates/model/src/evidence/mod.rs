@@ -22,6 +22,7 @@ use crate::{
     State,
     level::Level,
     process::attempt::{Liveness, PlaceObservation, PlaceStatus},
+    process::grant::Grant,
     resource::credential::Version,
     time::{Span, Time},
 };
@@ -78,6 +79,17 @@ impl Version {
         let has = |status| self.places.iter().filter(|place| place.found == status).count();
         has(PlaceStatus::RefusedSoFar) > 0
             && has(PlaceStatus::RefusedSoFar) + has(PlaceStatus::Refused) == self.places.len()
+    }
+}
+
+impl Grant {
+    /// Starts the note of a proof that could not try the login at some place.
+    pub const UNTESTED_PREFIX: &str = "no login could be tried: ";
+
+    /// Why the end of the login was not tested everywhere.
+    #[must_use]
+    pub fn untested_reason(&self) -> Option<&str> {
+        self.notes.iter().find_map(|note| note.strip_prefix(Self::UNTESTED_PREFIX))
     }
 }
 

@@ -19,6 +19,7 @@ use crate::{
         rotation::{Rotation, RotationCause, RotationOrder},
     },
     resource::credential::{Credential, Version, VersionState},
+    time::Time,
 };
 
 /// A user that a rotation has disabled, or a key that it has deleted.
@@ -83,26 +84,38 @@ impl Version {
 }
 
 impl State {
-    /// The users and keys of a credential that must stay disabled.
+    /// The users and keys of a credential that must stay disabled: a rotation has ended them, and no version needs them.
     #[must_use]
     pub fn ended_logins_of(&self, credential: &Credential) -> Vec<EndedLogin> {
         let is_testable = self.targets.get(&credential.target).is_some_and(|target| {
             !target.is_manual() && !target.profile().has_key_ring && !target.profile().is_certificate
         });
-        let (users, mut seen) = (credential.strategy.usernames(), BTreeSet::new());
-        let newest_first = self.versions_of(&credential.name).rev().filter(|_| is_testable);
-        let ended = newest_first.filter(|version| seen.insert(&version.principal)).filter(|version| {
+        // A rotation that the restore has lost may have taken up a user again.
+        let restore = self.restoration.get(&0).filter(|restore| restore.accepted_loss.is_some());
+        let known_since = restore.map_or(Time(0), |restore| restore.at);
+        let users = credential.strategy.usernames();
+        let was_ended = |version: &&Version| {
+            let ended = version.evidence.as_ref().and_then(|known| known.retired.or(known.revived));
             // A deleted key may stay listed for a while, so only one that was proven refused counts.
-            let was_ended = match users.contains(&version.principal.as_str()) {
-                true => version.revoked_revision.is_some(),
-                false => {
-                    version.refused.is_some()
-                        || version.places.iter().any(|place| place.found == PlaceStatus::Works)
-                }
-            };
-            version.state == VersionState::Destroyed && was_ended
-        });
+            ended.is_some_and(|at| at >= known_since)
+                && (users.contains(&version.principal.as_str())
+                    || version.refused.is_some()
+                    || version.places.iter().any(|place| place.found == PlaceStatus::Works))
+        };
+        let newest_first = || self.versions_of(&credential.name).rev().filter(|_| is_testable);
+        let needed = newest_first().filter(|version| version.state != VersionState::Destroyed);
+        let mut seen: BTreeSet<_> = needed.map(|version| &version.principal).collect();
+        let ended = newest_first().filter(was_ended).filter(|version| seen.insert(&version.principal));
         ended.map(EndedLogin::from).collect()
+    }
+
+    /// Call this when a credential leaves its target. Users of the same names are then no longer Revolve's to disable.
+    pub(crate) fn forget_ended_logins(&mut self, name: &CredentialName) {
+        let known = self.versions_of(name).filter(|version| version.evidence.is_some());
+        let ended = known.filter(|version| version.state == VersionState::Destroyed);
+        for number in Vec::from_iter(ended.map(|version| version.number)) {
+            self.versions.update(&(name.clone(), number), |version| version.evidence = None);
+        }
     }
 
     /// Whether reporting that this login is enabled would change anything.

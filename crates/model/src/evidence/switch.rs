@@ -19,6 +19,7 @@ use crate::{
 const MAX_KEPT_ACKNOWLEDGEMENTS: usize = 16;
 /// How many of them one entry of the history names.
 const MAX_NAMED_ACKNOWLEDGEMENTS: usize = 3;
+const MIN_SEARCH_PAUSE: Span = Span(100);
 
 /// What an acknowledgement rests on, the weakest first.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -148,7 +149,7 @@ impl State {
         let check =
             rotation.use_check().filter(|_| rotation.is_acknowledged && self.awaits_first_use(rotation))?;
         let (id, name, old) = (rotation.id, &rotation.credential, rotation.from?);
-        (check.at.since(check.began) >= caps::FIRST_USE_SEARCH).then(||         format!(
+        (check.at.since(check.began) >= caps::FIRST_USE_SEARCH).then(|| format!(
             "no application has been seen with the new login of `{name}`, so the old login keeps working. Make sure that the \
              application reads the login that Revolve delivers, and send it some requests; the rotation then continues. Or run \
              it with a `--check`, end the old login with `revolve revoke {name}@{old} --reason-code superseded`, or go back \
@@ -156,10 +157,11 @@ impl State {
         ))
     }
 
-    /// The pause before the next search. There is none at first, so that no short session is missed.
+    /// The pause before the next search. It is short at first, so that few short sessions are missed.
     pub(crate) fn first_use_pause(&self, rotation: &Rotation) -> Span {
         let searched = rotation.use_check().map_or(Span(0), |check| self.now().since(check.began));
-        Span(searched.0.saturating_sub(caps::FIRST_USE_SEARCH.0) / 50).min(caps::WATCH_INTERVAL)
+        Span(searched.0.saturating_sub(caps::FIRST_USE_SEARCH.0) / 50)
+            .clamp(MIN_SEARCH_PAUSE, caps::WATCH_INTERVAL)
     }
 
     /// Whether nothing has ever read the consumer's feed or one of its credentials under its name.

@@ -272,7 +272,7 @@ impl State {
             (SecretStatus::Ending, _) if self.is_refused_so_far(found) => REFUSED_SO_FAR.to_owned(),
             (SecretStatus::Ending, _) => "it is being disabled, but is not yet proven refused".to_owned(),
             (SecretStatus::Refused, Some(at)) if is_token => format!("it expired or was revoked at {at}"),
-            (SecretStatus::Refused, Some(at)) => format!("a test login was refused at {at}"),
+            (SecretStatus::Refused, Some(at)) => format!("{} at {at}", self.describe_proof(found)),
             (SecretStatus::Refused, None) if found.status == ValueStatus::Replaced => {
                 "the token no longer accepts this secret".to_owned()
             }
@@ -312,6 +312,18 @@ impl State {
         Some(format!(
             "the target refuses it, but it may be a fixed password of gate `{gate}`, which is too old to say"
         ))
+    }
+
+    fn describe_proof(&self, found: &FingerprintMatch) -> &'static str {
+        let evidence = self.leaked_version(found).and_then(|version| version.evidence.as_ref());
+        let grant = if let LeakSubject::Grant(id) = &found.subject { self.grants.get(id) } else { None };
+        if evidence.is_some_and(|known| known.revived.is_some()) {
+            "it had been enabled again, and the target listed it as disabled"
+        } else if grant.is_some_and(|grant| grant.untested_reason().is_some()) {
+            "no login could be tried, but the target disabled it"
+        } else {
+            "a test login was refused"
+        }
     }
 
     fn explain_live_version(&self, version: &Version) -> String {

@@ -204,6 +204,9 @@ impl Apply for PutCredential {
         }
         if let Some(old) = old {
             state.index.remove_credential(old);
+            if old.target != self.target {
+                state.forget_ended_logins(&self.name);
+            }
         }
         state.index.add_credential(&credential);
         let effect = put_if_changed(&mut state.credentials, self.name.clone(), credential);

@@ -488,7 +488,11 @@ impl Inspector for MySqlProvider {
     }
 
     async fn find_first_use(&self, login: &Login, since: Time) -> Result<LoginActivity, Fault> {
-        self.clients_since(&login.principal, since, SamplingGoal::FirstUse).await
+        // A server that was not checked does not excuse the application from showing itself.
+        Ok(match self.clients_since(&login.principal, since, SamplingGoal::FirstUse).await? {
+            LoginActivity::Unsupported => LoginActivity::Idle,
+            activity @ (LoginActivity::Idle | LoginActivity::Active(_)) => activity,
+        })
     }
 
     async fn enabled_users(&self, users: &BTreeSet<String>) -> Result<Option<BTreeSet<String>>, Fault> {

@@ -2,6 +2,7 @@
 
 use model::{
     process::attempt::{FailureClass, Liveness, ProbeResult, Step, StepOutcome},
+    process::grant::Grant,
     sealed::associated,
 };
 use provider_sdk::{Effect, Fault, Login, Probe, Provider, RetireRequest, TEMPORARY_PREFIX, TemporaryUser};
@@ -106,10 +107,12 @@ async fn prove_refused(
         let retry_after = retry_delay(task, tools, FailureClass::Retryable);
         return Ok(StepOutcome::StillLive { message, retry_after });
     }
+    let is_tested = probes.iter().all(|(_, probe)| matches!(probe, Probe::Refused(_)));
+    let note = format!("{}{}", if is_tested { "" } else { Grant::UNTESTED_PREFIX }, join_notes(notes));
     if grant.id.is_lease() {
-        return Ok(super::ended_lease::refusal_outcome(join_notes(notes), probes, login, provider).await);
+        return Ok(super::ended_lease::refusal_outcome(note, probes, login, provider).await);
     }
-    Ok(done(join_notes(notes)))
+    Ok(done(note))
 }
 
 fn prepare(task: &StepTask, grant: &GrantContext, tools: &dyn StepTools) -> Result<StepOutcome, Fault> {

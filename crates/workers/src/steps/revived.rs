@@ -25,14 +25,17 @@ pub async fn find_revived(
     let secrets = check.secrets();
     let query = async move {
         let provider = tools.provider(&check.target, check.access.as_ref())?;
-        let (strategies, logins): (Vec<_>, Vec<_>) = credentials.into_iter().unzip();
-        let mut logins = logins.concat();
-        // The administrative user is never disabled.
-        logins.retain(|login| {
-            check.target.params.get("admin_user").is_none_or(|admin| admin.trim() != login.principal)
-        });
         let is_issued = tools.capabilities(&check.target)?.origin == ValueOrigin::Issued;
-        let accounts = strategies.iter().flat_map(Strategy::usernames).collect();
+        let admin = check.target.params.get("admin_user").map(|admin| admin.trim());
+        // Neither the administrative user nor one that the credential no longer names is disabled.
+        let own_logins = credentials.iter().flat_map(|(strategy, logins)| {
+            logins.iter().filter(move |login| {
+                let user = login.principal.as_str();
+                Some(user) != admin && (is_issued || strategy.usernames().contains(&user))
+            })
+        });
+        let logins: Vec<_> = own_logins.cloned().collect();
+        let accounts = credentials.iter().flat_map(|(strategy, _)| strategy.usernames()).collect();
         let rules = tools.key_rules(&check.target);
         let enabled = enabled_principals(&logins, is_issued.then_some(accounts), rules, &*provider).await?;
         Ok(enabled

@@ -64,8 +64,8 @@ async fn find_new_use(
     };
     let (finding, found, note) = match activity {
         LoginActivity::Active(clients) => (format!("`{name}` is in use"), PlaceStatus::Works, clients),
-        LoginActivity::Unsupported if !is_in_doubt => return Ok(None),
-        LoginActivity::Idle | LoginActivity::Unsupported => {
+        LoginActivity::Unsupported => return Ok(None),
+        LoginActivity::Idle => {
             (format!("`{name}` was not seen in use"), PlaceStatus::NotProven, String::new())
         }
     };

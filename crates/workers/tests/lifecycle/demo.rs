@@ -250,6 +250,7 @@ impl Fixture {
 
 fn rotation(candidate: Option<&OpenedVersion>, current: Option<&OpenedVersion>) -> RotationContext {
     RotationContext {
+        proof: workers::task::ProofContext::default(),
         credential: credential(),
         strategy: Strategy::Overlapping { username: "app".into() },
         former_user: current.map(|version| version.login.principal.clone()),
@@ -280,6 +281,7 @@ fn pending_places_are_listed_only_once_a_version_is_refused_somewhere() {
     use PlaceStatus::{CannotBeAsked, NotReached, Refused, Works};
     let pending_places = |found: &[PlaceStatus]| {
         let observation = |(number, found): (usize, &PlaceStatus)| PlaceObservation {
+            test: model::evidence::PlaceTest::default(),
             place: number.to_string(),
             found: *found,
             note: String::new(),

@@ -63,6 +63,7 @@ impl Fixture {
     async fn perform(&self, step: Step, candidate: Option<&Login>, recorded: &[&str]) -> StepOutcome {
         let opened = |login: &Login| OpenedVersion { number: 2, login: login.clone() };
         let rotation = RotationContext {
+            proof: workers::task::ProofContext::default(),
             credential: "erp-key".parse().unwrap(),
             strategy: Strategy::Overlapping { username: "erp".into() },
             former_user: None,

@@ -83,8 +83,8 @@ impl TableRow for CredentialStatusRow {
     fn cells(&self, now: Time) -> Vec<TableCell> {
         let state = match (&self.problem, self.in_use, self.version) {
             (Some(problem), _, _) => TableCell::with_tone(problem.clone(), Tone::Warn),
-            (None, true, _) => "in use".to_owned().into(),
-            (None, false, Some(_)) => "being put in use".to_owned().into(),
+            (None, true, _) => "delivered".to_owned().into(),
+            (None, false, Some(_)) => "being delivered".to_owned().into(),
             (None, false, None) if self.ring.is_some() => {
                 TableCell::with_tone("no current key".to_owned(), Tone::Warn)
             }

@@ -2,11 +2,13 @@
 
 use super::{
     findings::finding_objects,
-    machine::{Machine, consumer, name, overlapping, revoke, schedule},
+    machine::{Machine, alternating, consumer, credential, name, overlapping, revoke, schedule},
 };
 use crate::{
     caps,
-    command::{AbortRotation, AcknowledgeEvents, ConsumerAck, PutSchedule, RaiseLevel, Receipt},
+    command::{
+        AbortRotation, AcknowledgeEvents, ConsumerAck, PutSchedule, RaiseLevel, Receipt, ReleaseCredential,
+    },
     evidence::{AckBasis, PlaceTest, RecordRevivedLogins, RefusalControl},
     feed::event::{ReasonCode, RevocationSubject},
     finding::Kind,
@@ -17,7 +19,10 @@ use crate::{
         attempt::{Job, PlaceObservation, PlaceStatus, Step, StepOutcome, VersionObservation},
         rotation::RotationStage,
     },
-    resource::{credential::VersionState, schedule::ScheduleSettings},
+    resource::{
+        credential::VersionState,
+        schedule::{OverlapEndAction, ScheduleSettings},
+    },
     time::Span,
 };
 
@@ -86,7 +91,9 @@ fn a_refusal_without_a_control_is_no_proof() {
 fn acknowledged(require_use: bool, basis: AckBasis) -> (Machine, RotationId) {
     let mut machine = at_newest_level(Machine::alternating());
     let settings = ScheduleSettings { require_use, ..ScheduleSettings::default() };
-    machine.ok(PutSchedule { settings, ..schedule("nightly", "orders-db") });
+    let mut nightly = PutSchedule { settings, ..schedule("nightly", "orders-db") };
+    nightly.policy.on_overlap_end = OverlapEndAction::Retire;
+    machine.ok(nightly);
     machine.ok(consumer("shop", true));
     let id = publish_and_acknowledge(&mut machine, basis);
     (machine, id)
@@ -113,9 +120,9 @@ fn staying_alive_does_not_end_the_old_login_until_a_delivered_one_is_seen_in_use
     let (mut machine, id) = acknowledged(true, AckBasis::ProcessAlive);
     search(&mut machine, id, PlaceStatus::NotProven);
     assert_eq!(machine.state.first_use_advice(&machine.rotation(id)), None);
-    machine.wait(caps::FIRST_USE_SEARCH.plus(Span::days(2)));
+    machine.wait(caps::FIRST_USE_SEARCH);
     search(&mut machine, id, PlaceStatus::NotProven);
-    assert_eq!(machine.stage(id), RotationStage::Drain, "not even the longest overlap ends it");
+    assert_eq!(machine.stage(id), RotationStage::Drain);
     let advice = machine.state.first_use_advice(&machine.rotation(id)).unwrap();
     assert!(advice.contains("revolve revoke orders-db@1"), "{advice}");
 
@@ -152,6 +159,38 @@ fn a_rotation_that_waits_for_use_can_be_aborted_or_ended_by_a_revocation() {
     machine.ok(AbortRotation { id, reason: "the application ignores it".into() });
     assert_eq!(machine.credential().current, Some(1));
     assert!(!machine.state.awaits_first_use(&machine.rotation(id)));
+}
+
+#[test]
+fn the_end_of_the_overlap_does_not_end_the_login_of_an_application_that_was_never_seen() {
+    let (mut machine, id) = acknowledged(true, AckBasis::ProcessAlive);
+    search(&mut machine, id, PlaceStatus::NotProven);
+    machine.wait(Span::hours(2));
+    assert_eq!(machine.stage(id), RotationStage::Quarantined);
+}
+
+#[test]
+fn a_user_is_not_ended_after_an_abort_has_returned_to_it() {
+    let mut machine = at_newest_level(Machine::with_credential(overlapping()));
+    machine.ok(consumer("shop", true));
+    let id = publish_and_acknowledge(&mut machine, AckBasis::CheckPassed);
+    machine.ok(AbortRotation { id, reason: "a mistake".into() });
+    machine.deliver("shop");
+    machine.enforce("shop", machine.state.revision());
+    machine.run(id);
+    assert_eq!((machine.version_state(2), machine.credential().current), (VersionState::Destroyed, Some(1)));
+    assert_eq!(report_revival(&machine).logins, []);
+}
+
+#[test]
+fn a_released_credential_forgets_its_ended_users() {
+    let mut machine = at_newest_level(Machine::alternating());
+    let id = machine.trigger();
+    machine.run(id);
+    assert_eq!(report_revival(&machine).logins.len(), 1);
+    machine.ok(ReleaseCredential { name: name("orders-db"), reason: "managed by hand".into() });
+    machine.ok(credential("orders-db", alternating()));
+    assert_eq!(report_revival(&machine).logins, []);
 }
 
 fn report_revival(machine: &Machine) -> RecordRevivedLogins {

@@ -208,7 +208,8 @@ pub(super) fn limit_use(counter: u64, rows: u64) -> ReportLimitUse {
 
 pub(super) fn report(fingerprint: u8, is_refused: bool) -> ReportPasswords {
     let (listener, credential) = ("legacy".to_owned(), name("orders-db"));
-    let password = ReportedPassword { lookup: None, listener, credential, fingerprint: [fingerprint; 16], is_refused };
+    let password =
+        ReportedPassword { lookup: None, listener, credential, fingerprint: [fingerprint; 16], is_refused };
     ReportPasswords { gate: name("edge"), passwords: vec![password], is_complete: true }
 }
 

@@ -76,7 +76,10 @@ impl State {
         if let (GrantStage::Remove, StepOutcome::Done { note }) = (stage, outcome) {
             self.add_grant_note(&mut grant, note);
         }
-        if matches!(outcome, StepOutcome::Done { .. }) && stage == GrantStage::ProveRefused {
+        if let (GrantStage::ProveRefused, StepOutcome::Done { note }) = (stage, outcome) {
+            if self.keeps_evidence() && note.starts_with(Grant::UNTESTED_PREFIX) {
+                self.add_grant_note(&mut grant, note);
+            }
             self.mark_grant_refused(&mut grant);
         }
         self.write_grant(grant);

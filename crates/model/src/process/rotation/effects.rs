@@ -71,7 +71,7 @@ impl State {
 
     /// Erases the secrets of the old versions and notifies consumers, once no further test of them is due.
     fn destroy_retired_versions(&mut self, rotation: &Rotation) {
-        let now = self.now();
+        let (now, keeps_evidence) = (self.now(), self.keeps_evidence());
         // A person's confirmation does not count as proof.
         let is_probed =
             self.target_of_job(Job::Rotation(rotation.id)).is_none_or(|target| !target.is_manual());
@@ -97,12 +97,13 @@ impl State {
             };
             self.versions.update(&key, |version| {
                 version.state = VersionState::Destroyed;
+                // Only check URLs can show that a key is refused, and a version without a value cannot be tried.
+                let needs_place = rotation.ring.is_some() || keeps_evidence && version.sealed.is_none();
                 version.sealed = None;
                 if let Some(evidence) = &mut version.evidence {
                     evidence.accepted.clear();
                 }
-                // Only check URLs can show that a key is refused.
-                let is_proven = (rotation.ring.is_none() || !version.places.is_empty())
+                let is_proven = (!needs_place || !version.places.is_empty())
                     && version.places.iter().all(|place| place.found == PlaceStatus::Refused);
                 version.refused = (is_probed && is_proven).then_some(now);
                 version.revoked_revision = version.revoked_revision.or(revision);

@@ -48,10 +48,14 @@ impl State {
         format!("every required consumer has acknowledged{}", rotation.describe_acknowledgements())
     }
 
-    /// What happens at `overlapMax`. A halted rollout never loses its old login, and an abort is not aborted again.
+    /// What happens at `overlapMax`. A halted rollout and an application that may ignore the new login never lose
+    /// the old one, and an abort is not aborted again.
     pub(crate) fn overlap_end_of(&self, rotation: &Rotation) -> OverlapEndAction {
         match rotation.policy.on_overlap_end {
-            OverlapEndAction::Retire if self.halting_instances(rotation, self.now()).next().is_some() => {
+            OverlapEndAction::Retire
+                if self.halting_instances(rotation, self.now()).next().is_some()
+                    || self.awaits_first_use(rotation) =>
+            {
                 OverlapEndAction::Hold
             }
             OverlapEndAction::Abort if rotation.is_reverted() => OverlapEndAction::Hold,

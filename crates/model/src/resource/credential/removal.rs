@@ -60,6 +60,7 @@ impl Apply for RemoveCredential {
         if let Some(schedule) = state.index.schedule_of(&self.name) {
             return refuse(Code::InUse, format!("schedule `{schedule}` rotates credential `{}`", self.name));
         }
+        state.forget_ended_logins(&self.name);
         state.lost.remove(&self.name);
         state.control_watches.remove(&self.name);
         state.readers.remove(&self.name);
@@ -121,6 +122,7 @@ impl Apply for ReleaseCredential {
                 version.revoked.get_or_insert(now);
             });
         }
+        state.forget_ended_logins(&self.name);
         state.lost.remove(&self.name);
         state.control_watches.remove(&self.name);
         state.readers.remove(&self.name);

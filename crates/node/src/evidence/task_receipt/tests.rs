@@ -288,7 +288,7 @@ fn end(node: &TestNode, task: &str) {
 fn remove(node: &TestNode, id: GrantId, places: &[(&str, PlaceStatus)]) {
     let observation = |(place, found): &(&str, PlaceStatus)| VersionObservation {
         version: 0,
-        observation: PlaceObservation { place: (*place).into(), found: *found, note: "why".into() },
+        observation: PlaceObservation::new(*place, *found, "why"),
     };
     let probe_outcome =
         StepOutcome::Observed { note: String::new(), places: places.iter().map(observation).collect() };
