@@ -349,6 +349,7 @@ impl StoreFixture {
             claims: SecretOwnership::default(),
         };
         let rotation = RotationContext {
+            proof: workers::task::ProofContext::default(),
             credential: "orders-db".parse().unwrap(),
             strategy: Strategy::Overlapping { username: "app".into() },
             former_user: None,

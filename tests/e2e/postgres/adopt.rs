@@ -95,8 +95,10 @@ async fn a_revoked_password_that_is_put_back_is_ended_again() {
     let adopter = Adopter::start(postgres.password()).await;
     let node = &adopter.node;
     node.run(&Adopter::command(&url, "--yes"));
-    node.run("revolve consumer remove shop --yes; revolve revoke shop --yes");
-    let evidence = node.run("revolve revocation status rev-1");
+    node.run("revolve revocation create credential shop --reason-code key-compromise --reason leaked --yes --wait=refused");
+    node.run_until_success("revolve secret get shop").await;
+    // The consumer has not acknowledged.
+    let evidence = node.try_run("revolve revocation status rev-1").unwrap_err();
     assert!(evidence.contains("CONTROL") && evidence.contains("was accepted"), "{evidence}");
 
     let restore = format!("ALTER ROLE app LOGIN PASSWORD '{OLD_PASSWORD}'");
@@ -107,7 +109,7 @@ async fn a_revoked_password_that_is_put_back_is_ended_again() {
     .await;
     let (Ok(findings) | Err(findings)) = node.try_run("revolve finding list");
     assert!(findings.contains("critical") && findings.contains("`app` was enabled again"), "{findings}");
-    node.run_until_success("revolve revocation status rev-1 && revolve credential check shop").await;
+    node.run_until_success("revolve revocation status rev-1 | grep 'login refused'").await;
 }
 
 mod suite_topologies {

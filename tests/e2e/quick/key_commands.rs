@@ -53,7 +53,9 @@ async fn a_rotation_shows_its_phase_and_waits_for_reencryption_reports() {
     let scene = KeyScene::start().await;
     let cluster = &scene.cluster;
     succeed(cluster, &["schedule", "trigger", "data"]);
-    scene.wait_for(&["distribute (phase 1 of 3)", "reader, writer"]).await;
+    scene
+        .wait_for(&["distribute (phase 1 of 3)", "reader (never connected), writer (never connected)"])
+        .await;
     scene.waive(&["reader", "writer"]);
     scene.wait_for(&["drain (phase 2 of 3)", "writer, re-encryption by reader, writer"]).await;
     let report = |flags: &[&str]| {

@@ -21,6 +21,8 @@ use crate::{
     wait::{self, PollStatus},
 };
 
+const START_CONSUMER: &str = ". Start the application with `revolve exec`, an agent or a client";
+
 #[derive(Debug, clap::Args)]
 pub struct RotateArgs {
     /// Credential name
@@ -90,6 +92,7 @@ pub async fn follow_rotation(
         printed.clone_from(&rotation.history);
         let document = Rotation::from(&rotation);
         let awaited = waiting_for_text(&document);
+        let advice = if rotation.never_connected.is_empty() { "" } else { START_CONSUMER };
         let has_ended = ["settled", "aborted", "quarantined"].contains(&rotation.stage.as_str());
         let waits_long = !rotation.by_hand.is_empty()
             || rotation.deferred_until_ms > 0
@@ -106,12 +109,12 @@ pub async fn follow_rotation(
         } else if awaited.is_empty() {
             PollStatus::Pending(String::new())
         } else if let Some(phase) = document.describe_phase() {
-            PollStatus::Pending(format!("  {phase}; waiting for {awaited}"))
+            PollStatus::Pending(format!("  {phase}; waiting for {awaited}{advice}"))
         } else {
             let is_replaced = rotation.stage == "drain"
                 && query::fetch_credential(client, &rotation.credential).await?.strategy == "single-user";
             let old_login = if is_replaced { "has already stopped working" } else { "keeps working" };
-            PollStatus::Pending(format!("  waiting for {awaited}; the old login {old_login}"))
+            PollStatus::Pending(format!("  waiting for {awaited}; the old login {old_login}{advice}"))
         })
     })
     .await

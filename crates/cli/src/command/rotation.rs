@@ -14,7 +14,7 @@ use crate::{
     exit::{CommandResult, ExitKind},
     query::unexpected_response,
     settings,
-    show::rotation::RotationView,
+    show::rotation::print_with_evidence,
     wait,
 };
 
@@ -32,7 +32,7 @@ pub enum RotationCommand {
         #[arg(short = 'n', long, default_value_t = 100)]
         limit: u32,
     },
-    /// Show a rotation and the evidence for its result
+    /// Show a rotation, its history and its evidence
     Get {
         /// Rotation id, such as rot-42
         #[arg(value_parser = non_empty())]
@@ -95,12 +95,7 @@ pub async fn run(app: &App, verb: RotationCommand) -> CommandResult {
         }
         RotationCommand::Get { id, .. } => {
             let rotation = client.get_rotation(GetRotationRequest { id }).await?.rotation;
-            let rotation = Rotation::from(&rotation.ok_or_else(unexpected_response)?);
-            if app.output.is_machine_readable() {
-                app.output.print_item(&rotation)?;
-            } else {
-                app.output.print_view(&RotationView(rotation))?;
-            }
+            print_with_evidence(&app.output, Rotation::from(&rotation.ok_or_else(unexpected_response)?))?;
         }
         RotationCommand::Abort { id, reason, yes } => {
             confirm(&app.output, yes, &format!("aborting rotation `{id}`"), &id)?;

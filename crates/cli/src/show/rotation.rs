@@ -1,15 +1,16 @@
 //! Renders rotations.
 
+use std::io;
+
 use api::document::Rotation;
 use model::time::Time;
-use serde::Serialize;
 
 use super::evidence::render_tests;
+use crate::output::Output;
 use crate::output::TableCell;
 use crate::output::TableRow;
 use crate::output::Tone;
 use crate::output::time_format;
-use crate::output::{Output, TextView, escape_line};
 
 impl TableRow for Rotation {
     const HEADERS: &'static [&'static str] =
@@ -43,17 +44,16 @@ impl TableRow for Rotation {
     }
 }
 
-/// A rotation with its evidence.
-#[derive(Serialize)]
-pub struct RotationView(pub Rotation);
-
-impl TextView for RotationView {
-    fn render_text(&self, output: &Output) -> String {
-        let advice = self.0.first_use_advice.as_ref().map(|advice| format!("\n{}\n", escape_line(advice)));
-        output.render_table(std::slice::from_ref(&self.0))
-            + &render_tests(output, &self.0.evidence)
-            + &advice.unwrap_or_default()
+/// Prints a rotation. For people, its evidence follows as a table, in comments so that the output is still YAML.
+pub fn print_with_evidence(output: &Output, mut rotation: Rotation) -> io::Result<()> {
+    if output.is_machine_readable() {
+        return output.print_item(&rotation);
     }
+    let table = render_tests(output, &std::mem::take(&mut rotation.evidence));
+    output.print_item(&rotation)?;
+    let lines =
+        table.lines().map(|line| if line.is_empty() { "\n".to_owned() } else { format!("# {line}\n") });
+    output.print_text(&(), &lines.collect::<String>())
 }
 
 pub fn summarize_progress(rotation: &Rotation) -> String {
@@ -86,7 +86,7 @@ pub fn waiting_for_text(rotation: &Rotation) -> String {
             .filter_map(|instance| instance.strip_prefix(&prefix))
             .collect();
         if rotation.never_connected.contains(consumer) {
-            return format!("{consumer} (it has never connected; run the application with `revolve exec`)");
+            return format!("{consumer} (never connected)");
         }
         if instances.is_empty() { consumer.clone() } else { format!("{consumer} ({})", instances.join(", ")) }
     });

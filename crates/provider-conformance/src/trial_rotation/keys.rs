@@ -66,7 +66,10 @@ impl TrialRotation<'_> {
     pub(crate) async fn overwrite_lost_value(&mut self, candidate: OpenedVersion) -> Result<(), CheckError> {
         let lost = self.install(candidate.clone()).await?;
         self.complete(candidate).await?;
-        self.run_to_completion(Step::ProveRefused, self.rotation(None, &[lost])).await?;
+        // The lost value and its replacement have the same version number.
+        let proof =
+            RotationContext { survivor: self.versions.last().cloned(), ..self.rotation(None, &[lost]) };
+        self.run_to_completion(Step::ProveRefused, proof).await?;
         self.retire_previous().await.map(drop)
     }
 

@@ -163,7 +163,7 @@ async fn retire_explains_a_404_and_protects_the_admin_token() {
     let [leaked, admin_login] =
         ["leaked", "own"].map(|token| Login::new("7", secrecy::SecretString::from(token)));
 
-    for (probe_status, expected) in [(200, "still logs in; most likely"), (401, "was already gone:")] {
+    for (probe_status, expected) in [(200, "still logs in; most likely"), (401, "was not found:")] {
         let request = RetireRequest { login: &leaked, survivor: None };
         let (note, ()) = tokio::join!(service.retire(&request), async {
             for status in [404, probe_status] {

@@ -10,7 +10,7 @@ use model::{
 use provider_sdk::{Fault, KeyRules, Probe, Provider};
 
 use super::{
-    done, join_notes,
+    StepTools, done, join_notes,
     places::{outcome_with_places, to_observation},
     proof::{self, RefusalJudge},
     rotation::retire_request,
@@ -56,9 +56,10 @@ pub(super) async fn watch(rotation: &RotationContext, provider: &dyn Provider) -
 pub(super) async fn retire(
     task: &StepTask,
     rotation: &RotationContext,
+    tools: &dyn StepTools,
     provider: &dyn Provider,
 ) -> Result<StepOutcome, Fault> {
-    let (mut notes, served) = (Vec::new(), proof::last_acceptances(task, rotation, provider).await);
+    let (mut notes, served) = (Vec::new(), proof::last_acceptances(task, rotation, tools, provider).await);
     for version in &rotation.retiring {
         let result = revoke(rotation, version, provider).await?;
         notes.push(to_observation(version.number, ISSUER_PLACE.to_owned(), result).observation.note);

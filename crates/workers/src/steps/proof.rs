@@ -15,10 +15,7 @@ use model::{
 use provider_sdk::{Fault, KeyRules, Login, Probe, Provider};
 
 use super::{StepTools, done, join_notes, places::to_observation, retry_delay, revived, steady};
-use crate::{
-    deadline::timeout,
-    task::{RotationContext, StepTask},
-};
+use crate::task::{RotationContext, StepTask};
 
 /// How long the test of a revoked value may delay its retirement.
 const LAST_TEST_TIMEOUT: Duration = Duration::from_secs(1);
@@ -32,6 +29,7 @@ pub(super) type PlaceProbes = Vec<(String, Probe)>;
 pub(super) async fn last_acceptances(
     task: &StepTask,
     rotation: &RotationContext,
+    tools: &dyn StepTools,
     provider: &dyn Provider,
 ) -> Vec<VersionObservation> {
     let mut accepted = Vec::new();
@@ -43,8 +41,8 @@ pub(super) async fn last_acceptances(
         if known.retired.is_some() || rotation.proof.expects_replacement && !known.accepted.is_empty() {
             continue;
         }
-        let probes = timeout(LAST_TEST_TIMEOUT, provider.probe_everywhere(&version.login)).await;
-        let working = probes.unwrap_or_default().into_iter().filter(|(_, probe)| probe.is_accepted());
+        let probes = tools.probe_briefly(provider, &version.login, LAST_TEST_TIMEOUT).await;
+        let working = probes.into_iter().filter(|(_, probe)| probe.is_accepted());
         accepted.extend(working.map(|(place, probe)| to_observation(version.number, place, probe)));
     }
     accepted

@@ -41,7 +41,7 @@ pub(super) async fn step(
     let is_certificate = task.target.profile().is_certificate;
     match task.step {
         Step::Watch if is_certificate => certificate::watch(rotation, provider).await,
-        Step::Retire if is_certificate => certificate::retire(task, rotation, provider).await,
+        Step::Retire if is_certificate => certificate::retire(task, rotation, tools, provider).await,
         Step::ProveRefused if is_certificate => certificate::prove_refused(rotation, provider).await,
         Step::Prepare => keys::reserve(rotation, rules, provider).await,
         Step::Install if origin == ValueOrigin::Issued => keys::issue(task, rotation, tools, provider).await,
@@ -53,7 +53,7 @@ pub(super) async fn step(
             if let Some(unfinished) = placeholder::issue_if_needed(task, rotation, rules, provider).await? {
                 return Ok(unfinished);
             }
-            let accepted = proof::last_acceptances(task, rotation, provider).await;
+            let accepted = proof::last_acceptances(task, rotation, tools, provider).await;
             let outcome =
                 places::outcome_with_places(retire(task, rotation, rules, provider).await?, accepted);
             inherited::retire_users(task, rotation, tools, provider, outcome).await

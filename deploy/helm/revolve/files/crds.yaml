@@ -1246,6 +1246,11 @@ spec:
                       `5m` by default
                     pattern: ^[0-9]
                     type: string
+                  requireUse:
+                    description: >-
+                      Keep the old version until the target has once shown an application using a
+                      delivered login, if the acknowledgement rests only on a running process
+                    type: boolean
                   stepTimeout:
                     description: Timeout of one attempt; `30s` by default
                     pattern: ^[0-9]

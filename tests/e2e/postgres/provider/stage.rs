@@ -217,6 +217,7 @@ pub async fn perform(task: &StepTask) -> StepOutcome {
 
 fn rotation(strategy: Strategy) -> RotationContext {
     RotationContext {
+        proof: workers::task::ProofContext::default(),
         credential: "orders-db".parse::<CredentialName>().unwrap(),
         strategy,
         former_user: None,

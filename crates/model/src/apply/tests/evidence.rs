@@ -157,6 +157,7 @@ fn a_rotation_that_waits_for_use_can_be_aborted_or_ended_by_a_revocation() {
     let (mut machine, id) = acknowledged(true, AckBasis::ProcessAlive);
     search(&mut machine, id, PlaceStatus::NotProven);
     machine.ok(AbortRotation { id, reason: "the application ignores it".into() });
+    machine.run(id);
     assert_eq!(machine.credential().current, Some(1));
     assert!(!machine.state.awaits_first_use(&machine.rotation(id)));
 }
@@ -175,6 +176,7 @@ fn a_user_is_not_ended_after_an_abort_has_returned_to_it() {
     machine.ok(consumer("shop", true));
     let id = publish_and_acknowledge(&mut machine, AckBasis::CheckPassed);
     machine.ok(AbortRotation { id, reason: "a mistake".into() });
+    machine.run(id);
     machine.deliver("shop");
     machine.enforce("shop", machine.state.revision());
     machine.run(id);
@@ -184,13 +186,20 @@ fn a_user_is_not_ended_after_an_abort_has_returned_to_it() {
 
 #[test]
 fn a_released_credential_forgets_its_ended_users() {
-    let mut machine = at_newest_level(Machine::alternating());
-    let id = machine.trigger();
-    machine.run(id);
+    let mut machine = rotated_once();
     assert_eq!(report_revival(&machine).logins.len(), 1);
     machine.ok(ReleaseCredential { name: name("orders-db"), reason: "managed by hand".into() });
     machine.ok(credential("orders-db", alternating()));
     assert_eq!(report_revival(&machine).logins, []);
+}
+
+fn rotated_once() -> Machine {
+    let mut machine = at_newest_level(Machine::alternating());
+    let id = machine.trigger();
+    machine.run(id);
+    machine.wait(Span::hours(1));
+    machine.run(id);
+    machine
 }
 
 fn report_revival(machine: &Machine) -> RecordRevivedLogins {
@@ -199,9 +208,7 @@ fn report_revival(machine: &Machine) -> RecordRevivedLogins {
 
 #[test]
 fn a_user_that_is_enabled_again_loses_its_proof_and_is_ended_again() {
-    let mut machine = at_newest_level(Machine::alternating());
-    let id = machine.trigger();
-    machine.run(id);
+    let mut machine = rotated_once();
     assert!(machine.version(1).refused.is_some());
 
     let report = report_revival(&machine);
@@ -218,9 +225,7 @@ fn a_user_that_is_enabled_again_loses_its_proof_and_is_ended_again() {
 
 #[test]
 fn a_late_report_does_not_end_a_user_that_a_rotation_has_taken_up_again() {
-    let mut machine = at_newest_level(Machine::alternating());
-    let id = machine.trigger();
-    machine.run(id);
+    let mut machine = rotated_once();
     let report = report_revival(&machine);
     let next = machine.trigger();
     machine.perform(next, &[Step::Prepare, Step::Install]);
