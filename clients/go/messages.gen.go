@@ -7,7 +7,8 @@ import "time"
 // acknowledgeRequest is the body of POST /v1/feed/acknowledgements.
 // A consumer's acknowledgement of events.
 type acknowledgeRequest struct {
-	// For `failed`: what went wrong.
+	// For `failed`: what went wrong. For `enforced`, optionally what that rests on: `check-passed`, `pool-closed`,
+	// `port-listening`, `process-alive` or `grace-elapsed`.
 	Detail string `json:"detail,omitzero"`
 	// The instance that acknowledges, if the consumer has several.
 	Instance string          `json:"instance,omitzero"`
