@@ -74,7 +74,7 @@ async fn a_revoked_rsa_certificate_is_found_beside_an_ecdsa_one() {
     bao.run(&Vec::from_iter(role.split(' ')), "").await.unwrap();
     node.run(&declaration(
         "shop",
-        &target(&bao, &format!("key_type: rsa-2048, addresses: '127.0.0.1:{port}'")),
+        &target(&bao, &format!("ttl: 1d, key_type: rsa-2048, addresses: '127.0.0.1:{port}'")),
         "",
     ));
     rotate(node).await;

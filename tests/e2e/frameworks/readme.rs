@@ -105,7 +105,7 @@ async fn an_application_that_ignores_the_variable_keeps_its_login() {
     shop.start_replica(0).await;
     let (code, output, _) = shop.rotate("", LIGHT_TRAFFIC).await;
     assert_eq!(code, Some(2), "{output}");
-    assert!(output.contains("no application has been seen with the new login of `shop`"), "{output}");
+    assert!(output.contains("no application has been seen with the new login"), "{output}");
     assert_eq!(shop.request().await.as_deref(), Some("app"));
 
     shop.adopter.node.run("revolve revoke shop@1 --reason-code superseded --yes");

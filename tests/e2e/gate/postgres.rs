@@ -191,7 +191,9 @@ async fn a_leaked_fixed_password_works_until_the_gate_refuses_it() {
     let check = || env.cluster.cli(["leak", "check", file.to_str().unwrap()]);
     eventually("the check to find the password", WITHIN, async || {
         let output = String::from_utf8(check().stdout).unwrap();
-        (output.contains("gate-password") && output.contains("works")).then_some(()).ok_or(output)
+        (output.contains("the fixed password of a gate") && output.contains("works"))
+            .then_some(())
+            .ok_or(output)
     })
     .await;
     assert_eq!(check().status.code(), Some(2));

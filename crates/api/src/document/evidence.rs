@@ -7,7 +7,7 @@ use model::{
         attempt::{PlaceObservation, PlaceStatus},
         gate_password::PasswordEvidence,
         grant::Grant,
-        rotation::Rotation,
+        rotation::{Rotation, RotationStage},
     },
     resource::credential::{Version, VersionState},
     time::Time,
@@ -84,7 +84,16 @@ pub fn of_rotation(state: &State, rotation: &Rotation) -> Vec<v1::TestResult> {
     let mut tests = Vec::new();
     if let Some(new) = rotation.to.iter().find_map(version) {
         tests.extend(verification(state, new));
-        tests.extend(switch_tests(state, rotation, new));
+        // After an abort, the acknowledgements may be those of the way back.
+        if rotation.reverting.is_none() && rotation.stage != RotationStage::Aborted {
+            tests.extend(switch_tests(state, rotation, new));
+        }
+        if rotation.stage == RotationStage::Aborted
+            && new.verified.is_some()
+            && !rotation.retiring.contains(&new.number)
+        {
+            tests.extend(of_version(state, new));
+        }
     }
     let retired = rotation.retiring.iter().filter_map(version).filter(|old| !old.state.is_live());
     for old in retired {
@@ -104,7 +113,7 @@ pub fn of_version(state: &State, version: &Version) -> Vec<v1::TestResult> {
     let single = match version.refused {
         Some(_) => Some(PlaceObservation::new("", PlaceStatus::Refused, "")),
         None if version.state == VersionState::Destroyed => {
-            Some(PlaceObservation::new("", PlaceStatus::NotProven, "it was ended without a test"))
+            Some(PlaceObservation::new("", PlaceStatus::NotProven, "no test of its end is recorded"))
         }
         None => None,
     };

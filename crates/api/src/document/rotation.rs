@@ -211,7 +211,8 @@ pub fn to_wire(state: &State, rotation: &rotation::Rotation) -> v1::Rotation {
             .filter(|consumer| state.has_never_connected(consumer))
             .map(|consumer| consumer.name.to_string())
             .collect(),
-        switch_unconfirmed: rotation.use_check().is_some() && state.is_switch_in_doubt(rotation),
+        switch_unconfirmed: state.is_switch_in_doubt(rotation)
+            && (rotation.use_check().is_some() || !rotation.used_by.is_empty()),
         first_use_advice: state.first_use_advice(rotation).unwrap_or_default(),
     }
 }

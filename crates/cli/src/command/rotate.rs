@@ -106,6 +106,8 @@ pub async fn follow_rotation(
             PollStatus::Done(rotation)
         } else if !rotation.failure.is_empty() {
             PollStatus::Pending(format!("  retrying: {}", escape_line(&rotation.failure)))
+        } else if awaited.is_empty() && rotation.stage == "drain" && rotation.switch_unconfirmed {
+            PollStatus::Pending("  looking for the new login in use; the old login keeps working".to_owned())
         } else if awaited.is_empty() {
             PollStatus::Pending(String::new())
         } else if let Some(phase) = document.describe_phase() {
@@ -233,6 +235,17 @@ fn describe_proof(rotation: &v1::Rotation, credential: &v1::Credential, details:
     }
 }
 
+/// The old version is in use, and no delivered one ever was.
+fn describe_ignored_login(rotation: &v1::Rotation) -> String {
+    let v1::Rotation { id, credential: name, from_version: old, to_version: new, used_by, .. } = rotation;
+    format!(
+        "`{name}` has version {new}, but version {old} keeps working because it is still in use ({used_by}), and no \
+         application has been seen with the new login. Make sure that the application reads the login that Revolve \
+         delivers; the rotation then continues. Or end the old login with `revolve revoke {name}@{old} --reason-code \
+         superseded`, or go back with `revolve rotation abort {id} --reason REASON`."
+    )
+}
+
 /// States the outcome in one sentence.
 fn conclude(rotation: &v1::Rotation, credential: &v1::Credential) -> (String, ExitKind) {
     let v1::Rotation { id, credential: name, from_version: old, to_version: new, .. } = rotation;
@@ -269,6 +282,7 @@ fn conclude(rotation: &v1::Rotation, credential: &v1::Credential) -> (String, Ex
             format!("{rotated}, and version {old} keeps working during the overlap, at most until {until}."),
             ExitKind::Done,
         ),
+        "drain" if rotation.switch_unconfirmed => (describe_ignored_login(rotation), ExitKind::Attention),
         "drain" => (
             format!(
                 "{rotated}, and version {old} keeps working because it is still in use ({}).",

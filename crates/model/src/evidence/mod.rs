@@ -23,7 +23,7 @@ use crate::{
     level::Level,
     process::attempt::{Liveness, PlaceObservation, PlaceStatus},
     process::grant::Grant,
-    resource::credential::Version,
+    resource::credential::{Version, VersionState},
     time::{Span, Time},
 };
 
@@ -66,6 +66,10 @@ pub struct VersionEvidence {
 impl Version {
     pub(crate) fn evidence_mut(&mut self) -> &mut VersionEvidence {
         self.evidence.get_or_insert_default()
+    }
+
+    pub(crate) fn is_destroyed(&self) -> bool {
+        self.state == VersionState::Destroyed
     }
 
     /// The places where the test is provisional, and is going to be repeated.

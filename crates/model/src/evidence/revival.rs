@@ -90,19 +90,18 @@ impl State {
         let is_testable = self.targets.get(&credential.target).is_some_and(|target| {
             !target.is_manual() && !target.profile().has_key_ring && !target.profile().is_certificate
         });
-        // A rotation that the restore has lost may have taken up a user again.
-        let restore = self.restoration.get(&0).filter(|restore| restore.accepted_loss.is_some());
-        let known_since = restore.map_or(Time(0), |restore| restore.at);
-        let users = credential.strategy.usernames();
+        // A rotation that the backup lacks may have taken up a user again.
+        let known_since = self.restoration.get(&0).map_or(Time(0), |restore| restore.at);
+        let (users, is_lost) = (credential.strategy.usernames(), self.lost.get(&credential.name).is_some());
         let was_ended = |version: &&Version| {
             let ended = version.evidence.as_ref().and_then(|known| known.retired.or(known.revived));
             // A deleted key may stay listed for a while, so only one that was proven refused counts.
-            ended.is_some_and(|at| at >= known_since)
+            ended.is_some_and(|at| at > known_since)
                 && (users.contains(&version.principal.as_str())
                     || version.refused.is_some()
                     || version.places.iter().any(|place| place.found == PlaceStatus::Works))
         };
-        let newest_first = || self.versions_of(&credential.name).rev().filter(|_| is_testable);
+        let newest_first = || self.versions_of(&credential.name).rev().filter(|_| is_testable && !is_lost);
         let needed = newest_first().filter(|version| version.state != VersionState::Destroyed);
         let mut seen: BTreeSet<_> = needed.map(|version| &version.principal).collect();
         let ended = newest_first().filter(was_ended).filter(|version| seen.insert(&version.principal));

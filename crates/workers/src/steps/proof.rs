@@ -25,7 +25,8 @@ const CONTROL_PAUSES: (Span, Span) = (Span(500), Span::minutes(15));
 
 pub(super) type PlaceProbes = Vec<(String, Probe)>;
 
-/// Tests the versions just before they are retired, if their refusal may get no other control.
+/// Tests the versions just before they are retired, if their refusal may get no other control, or if they are not
+/// known to have started working.
 pub(super) async fn last_acceptances(
     task: &StepTask,
     rotation: &RotationContext,
@@ -33,12 +34,15 @@ pub(super) async fn last_acceptances(
     provider: &dyn Provider,
 ) -> Vec<VersionObservation> {
     let mut accepted = Vec::new();
-    if !rotation.proof.keeps_evidence || rotation.survivor.is_some() || task.failures > 0 {
+    if !rotation.proof.keeps_evidence || task.failures > 0 {
         return accepted;
     }
     for version in &rotation.retiring {
         let known = rotation.proof.evidence_of(version.number);
-        if known.retired.is_some() || rotation.proof.expects_replacement && !known.accepted.is_empty() {
+        let has_control =
+            rotation.survivor.is_some() || rotation.proof.expects_replacement && !known.accepted.is_empty();
+        let is_unseen = may_come_to_life(rotation, version.number, tools.key_rules(&task.target));
+        if known.retired.is_some() || has_control && !is_unseen {
             continue;
         }
         let probes = tools.probe_briefly(provider, &version.login, LAST_TEST_TIMEOUT).await;
@@ -204,7 +208,7 @@ impl<'a> RefusalJudge<'a> {
         // A target may report a new key as missing, and thus ignore its deletion. A pending place is retired again.
         if may_come_to_life(self.rotation, version, self.rules) {
             observation.found = PlaceStatus::NotReached;
-            "it has started to work after its deletion".clone_into(&mut observation.note);
+            "it works after its deletion, so it is deleted again".clone_into(&mut observation.note);
         } else {
             observation.note = format!("the target can take {delay} to refuse the old value");
             observation.test.repeat_after = Some(steady::pause(delay));

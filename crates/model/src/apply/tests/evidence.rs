@@ -3,6 +3,7 @@
 use super::{
     findings::finding_objects,
     machine::{Machine, alternating, consumer, credential, name, overlapping, revoke, schedule},
+    workers::{backup, restored},
 };
 use crate::{
     caps,
@@ -76,6 +77,30 @@ fn a_provisional_refusal_is_repeated_and_does_not_delay_the_replacement() {
     let version = machine.version(1);
     assert_eq!((version.state, version.refused), (VersionState::Destroyed, Some(machine.now)));
     assert_eq!(machine.credential().owed, None);
+}
+
+#[test]
+fn a_version_keeps_its_proof_while_a_later_one_is_still_tested() {
+    let mut machine = at_newest_level(Machine::with_credential(overlapping()));
+    for version in [1, 2] {
+        let id = compromise(&mut machine);
+        let so_far = observed(version, PlaceStatus::RefusedSoFar, Some(PAUSE));
+        machine.attempt(Job::Rotation(id), Step::ProveRefused, so_far);
+        machine.perform(id, &RENEWAL);
+    }
+    let follow_up = machine.credential().owed.unwrap();
+    let places = |outcome| match outcome {
+        StepOutcome::Observed { places, .. } => places,
+        other => panic!("{other:?}"),
+    };
+    let both = [observed(1, PlaceStatus::Refused, None), observed(2, PlaceStatus::RefusedSoFar, Some(PAUSE))];
+    let both = StepOutcome::Observed { note: String::new(), places: both.map(places).concat() };
+    for outcome in [both, observed(2, PlaceStatus::Refused, None)] {
+        machine.wait_for_retry(follow_up);
+        machine.attempt(Job::Rotation(follow_up), Step::ProveRefused, outcome);
+    }
+    assert!(machine.version(1).refused.is_some() && machine.version(1).refused < machine.version(2).refused);
+    assert_eq!(machine.version(1).places.len(), 1);
 }
 
 #[test]
@@ -181,6 +206,25 @@ fn a_user_is_not_ended_after_an_abort_has_returned_to_it() {
     machine.enforce("shop", machine.state.revision());
     machine.run(id);
     assert_eq!((machine.version_state(2), machine.credential().current), (VersionState::Destroyed, Some(1)));
+    assert_eq!(report_revival(&machine).logins, []);
+}
+
+#[test]
+fn a_user_that_an_abort_has_ended_is_watched() {
+    let mut machine = at_newest_level(Machine::alternating());
+    machine.ok(consumer("shop", true));
+    let id = machine.trigger();
+    machine.perform(id, &RENEWAL);
+    machine.ok(AbortRotation { id, reason: "a mistake".into() });
+    machine.run(id);
+    assert_eq!(Vec::from_iter(report_revival(&machine).logins.iter().map(|login| login.version)), [2]);
+}
+
+#[test]
+fn a_user_that_a_rotation_may_have_taken_up_after_the_backup_is_left_alone() {
+    let mut machine = rotated_once();
+    let backup = backup(&mut machine);
+    machine.state = restored(backup, &mut machine);
     assert_eq!(report_revival(&machine).logins, []);
 }
 

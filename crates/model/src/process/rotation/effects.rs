@@ -77,7 +77,11 @@ impl State {
             self.target_of_job(Job::Rotation(rotation.id)).is_none_or(|target| !target.is_manual());
         for number in &rotation.retiring {
             let key = (rotation.credential.clone(), *number);
-            if self.versions.get(&key).is_some_and(Version::needs_cleanup) {
+            if self
+                .versions
+                .get(&key)
+                .is_some_and(|row| row.needs_cleanup() || keeps_evidence && row.is_destroyed())
+            {
                 continue;
             }
             let is_announced =
@@ -114,11 +118,18 @@ impl State {
     /// Restores the old version in the model after the target and the stores were rolled back. Notifies consumers if
     /// the new version had been published.
     fn roll_back_versions(&mut self, rotation: &mut Rotation) {
-        let now = self.now();
+        let (now, keeps_evidence) = (self.now(), self.keeps_evidence());
+        let was_published = rotation.published_revision.is_some();
         self.update_versions(rotation, rotation.to, |version| {
             version.state = VersionState::Destroyed;
             version.sealed = None;
             version.revoked.get_or_insert(now);
+            if keeps_evidence {
+                version.places.retain(|place| place.found != PlaceStatus::Works);
+            }
+            if keeps_evidence && was_published {
+                version.evidence_mut().retired = Some(now);
+            }
         });
         self.update_versions(rotation, rotation.from, |version| {
             if version.state == VersionState::Tainted {
@@ -126,7 +137,7 @@ impl State {
             }
         });
         self.announce_dropped_keys(rotation, rotation.staged_version().as_slice());
-        if rotation.published_revision.is_some() {
+        if was_published {
             self.credentials.update(&rotation.credential, |credential| credential.current = rotation.from);
             let ack_within = rotation.policy.ack_within;
             let subject =

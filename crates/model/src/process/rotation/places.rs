@@ -51,6 +51,10 @@ impl State {
             self.keep_acceptances(rotation);
         }
         self.update_versions(rotation, tested_versions(rotation), |version| {
+            // The rotation may go on for other versions, and no longer tests this one.
+            if now.is_some() && version.is_destroyed() {
+                return;
+            }
             let previous = std::mem::take(&mut version.places);
             let observed =
                 places.iter().filter(|place| place.version == version.number).take(caps::MAX_PLACES);
@@ -83,7 +87,7 @@ impl State {
     fn keep_acceptances(&mut self, rotation: &Rotation) {
         for number in &rotation.retiring {
             let key = (rotation.credential.clone(), *number);
-            let Some(version) = self.versions.get(&key) else { continue };
+            let Some(version) = self.versions.get(&key).filter(|row| !row.is_destroyed()) else { continue };
             let mut accepted = self.acceptances_of(version);
             accepted.extend(version.places.iter().filter_map(|place| {
                 let Some(RefusalControl::AcceptedBefore(at)) = place.test.control else { return None };
